@@ -4,7 +4,8 @@
 //!  ssi-begun NODE CONNECTION SESSION ARGUMENT...                  rexec(3), with the remote task already started
 //!  ssi-shadow NODE PROGRAM ARGUMENT...                            rexec(3), where the task could not be started before the exec
 //!  ssi-shadow --image NODE PID ADDRESS ENTRY THREAD READY TELL    rfork(3): sends the image of process PID
-//!  ssi-shadow --migrated NODE SESSION NAME                        a process that has migrated: see `pm::migrate`
+//!  ssi-shadow --migrated NODE SESSION NAME [REAPED]               a process that has migrated: see `pm::migrate`
+//!  ssi-shadow --child                                             the proxy of a child that such a process has left behind
 //! ```
 //!
 //! Users never type this command line, and its start-up time adds to rexec(3)'s latency. So it uses no clap, and makes no request
@@ -43,9 +44,13 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
     let first = words.next().unwrap_or_default();
     let (name, ran) = if first == IMAGE {
         (NAME.to_owned(), run_image(words.filter_map(|word| word.to_str()?.parse().ok()).collect()))
+    } else if first == pm::client::PROXY_FLAG {
+        pm::client::run_child_proxy()
     } else if first == pm::migrate::SHADOW_FLAG {
         let numbers = words.by_ref().take(2).filter_map(|word| word.to_str()?.parse().ok()).collect();
-        (words.next().unwrap_or_default().to_string_lossy().into_owned(), follow_migrated(numbers))
+        let name = words.next().unwrap_or_default().to_string_lossy().into_owned();
+        let reaped = words.next().and_then(|word| inherited_descriptor(word.to_str()?.parse().ok()?));
+        (name, follow_migrated(numbers, reaped.map(File::from)))
     } else {
         let words: Vec<OsString> = words.collect();
         let name =
@@ -101,11 +106,15 @@ fn follow(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
 }
 
-fn follow_migrated(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
+fn follow_migrated(numbers: Vec<u64>, reaped: Option<File>) -> Result<TaskOutcome, Error> {
     let [node, session] = numbers[..] else { return Err(usage()) };
     let node = u32::try_from(node).map_err(|_| usage())?;
     let tasks = TaskClient::of_migrated(&SocketPaths::find(None)?.admin_socket(), session, NodeId(node))?;
-    run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
+    let (spec, node_name) =
+        (TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, &format!("node {node}"));
+    let options =
+        ForegroundOptions { tasks, node: NodeId(node), node_name, spec, shadow: true, parcel: None };
+    Ok(pm::client::foreground_with_children(options, reaped)?)
 }
 
 fn run_image(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {

@@ -14,6 +14,7 @@
 //! Invariant: no byte of a stream is lost or duplicated, whatever happens to the connection within the grace period. Each
 //! stream's window bounds its unacknowledged data.
 
+mod children;
 mod connection;
 mod error;
 mod event;
@@ -41,9 +42,13 @@ mod watch;
 
 pub(crate) use crate::rfork::image::processor;
 pub use crate::rfork::image::{ImageSender, PausedProcess};
+#[doc(hidden)]
+pub use children::{PROXY_FLAG, run_child_proxy};
 pub use error::Error;
 pub use event::{TaskEvent, TaskEventKind};
 pub(crate) use files::open_files;
+#[doc(hidden)]
+pub use foreground::foreground_with_children;
 pub use foreground::{ForegroundOptions, foreground};
 pub use inherit::{environment, stdio_here};
 pub use input::InputSource;

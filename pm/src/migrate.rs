@@ -11,26 +11,39 @@
 //! Invariant: the copy runs only after the source has committed, and the original never runs after that, unless the target has
 //! confirmed that it discarded the copy.
 
+mod affinity;
 pub(crate) mod api;
 pub(crate) mod arch;
 mod call_sites;
 mod capture;
+mod channels;
+mod children;
 pub(crate) mod clock;
 mod cpu_clocks;
 mod descriptors;
 mod device;
 pub(crate) mod directory;
+mod events;
 mod files;
+mod forwarder;
 mod hooks;
 pub(crate) mod image;
+mod lender;
+mod locks;
 mod memory;
 pub(crate) mod mover;
+mod namespace;
 mod process;
 pub(crate) mod ranges;
 mod rebuild;
+mod relayed;
 mod renamed;
+mod reopen;
 mod restore;
 mod shared_input;
+mod shared_memory;
+mod sharers;
+mod sockets;
 mod source;
 mod survey;
 mod target;
@@ -42,6 +55,10 @@ pub use api::{Client, ClientError, MoveRequest, MoveState, MoveStatus, Phase, SE
 #[doc(hidden)]
 pub use crate::compat::migrate_service::*;
 
+use std::time::{Duration, Instant};
+
+/// Begins the warning that says what a process needs of a node that it has left.
+pub const DEPENDENCY: &str = "it depends on node";
 /// Why a user may not move a process.
 pub(crate) const NOT_OWNER: &str = "only its owner or root may move it";
 /// The path of the stub, an idle program into which a process is restored. It is set-user-id root unless `node.toml` says
@@ -89,4 +106,19 @@ impl<T, E: Into<std::io::Error>> ErrorContext<T> for Result<T, E> {
 /// Fails with all `reasons`, if there are any.
 fn refuse_if_any(reasons: Vec<String>) -> Result<(), Error> {
     if reasons.is_empty() { Ok(()) } else { Err(Error::Refused(reasons)) }
+}
+
+fn pause(time: Duration) {
+    let _ = rustix::event::poll(&mut [], time.try_into().ok().as_ref());
+}
+
+/// Repeats `attempt` for up to `limit`, where the kernel has no event to wait for.
+fn wait_for<T>(limit: Duration, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
+    let began = Instant::now();
+    loop {
+        match attempt() {
+            None if began.elapsed() < limit => pause((began.elapsed() / 8).max(Duration::from_micros(200))),
+            outcome => return outcome,
+        }
+    }
 }

@@ -14,6 +14,7 @@ pub mod mount;
 pub mod native;
 pub mod notify;
 pub(crate) mod null;
+pub(crate) mod objects;
 pub mod pending_calls;
 pub mod pidfd;
 pub mod pidfd_proxy;

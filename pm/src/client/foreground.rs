@@ -23,6 +23,7 @@ use bytes::Bytes;
 use rustix::event::PollFlags;
 use rustix::stdio::dup2_stdin;
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
 
@@ -58,8 +59,17 @@ pub struct ForegroundOptions<'a> {
 /// # Errors
 /// [`Error`]: the local `ssid` is unreachable, or a local system call failed. The task is killed after the grace period.
 pub fn foreground(options: ForegroundOptions<'_>) -> Result<TaskOutcome, Error> {
+    foreground_with_children(options, None)
+}
+
+/// As [`foreground`], for the shadow of a process whose children have stayed here. The pipe `reaped` names those to reap.
+pub fn foreground_with_children(
+    options: ForegroundOptions<'_>,
+    reaped: Option<File>,
+) -> Result<TaskOutcome, Error> {
     keep_for_streams();
     let mut run = ForegroundRun::start(options)?;
+    run.reaped = reaped;
     while !run.step()? {}
     if let Some(unread) = run.returned.take() {
         run.inputs.restore_terminal();
@@ -109,6 +119,7 @@ struct ForegroundRun<'a> {
     ending: Option<TaskOutcome>,
     /// Set if the task migrates home to replace this process: the input that we have read but the task has not.
     returned: Option<Vec<u8>>,
+    reaped: Option<File>,
 }
 
 impl<'a> ForegroundRun<'a> {
@@ -151,6 +162,7 @@ impl<'a> ForegroundRun<'a> {
             window: None,
             ending: None,
             returned: None,
+            reaped: None,
         })
     }
 
@@ -166,12 +178,14 @@ impl<'a> ForegroundRun<'a> {
             watches.len() - 1
         });
         self.outputs.watch(&mut watches);
+        watches.extend(self.reaped.iter().map(|pipe| PollEntry::new(pipe.as_fd(), PollFlags::IN)));
         let events = self.tasks.wait(&mut watches, timeout)?;
         let (caught, hung_up) =
             (watches[0].is_ready(), window.is_some_and(|place| watches[place].is_ready()));
         let ready: Vec<i32> =
             watches.iter().filter(|watch| watch.is_ready()).map(|watch| watch.fd.as_raw_fd()).collect();
         let silent = events.is_empty() && ready.is_empty();
+        self.reaped.take_if(|pipe| ready.contains(&pipe.as_raw_fd()) && !super::children::reap_next(pipe));
         // Handle signals before their consequences: a task continued by SIGCONT may have stopped again.
         if caught {
             self.take_signals();

@@ -64,6 +64,7 @@ fn read_thread(tracee: &Tracee, tid: u32) -> Result<Thread, Error> {
         rseq: rseq.into(),
         name,
         nice: Process(tid).stat([NICE])?[0] as i32,
+        cpus: super::affinity::of(Process(tid)),
         ..Thread::default()
     })
 }

@@ -1,16 +1,18 @@
 //! Sorts the descriptors of a process into what can be reopened, what the shadow (a remote task's stand-in on its home node) relays, and
 //! what prevents a move.
 
+use super::channels::Channels;
 use super::files::{self, FileResolver, PathLookupError};
 use super::image::{DescriptionKind, Descriptor, FileDescription, FileId, Image, Pipe};
 use super::process::{Process, StatusFile, shown};
-use super::{Error, ErrorContext};
+use super::sharers::Sharers;
+use super::{Error, ErrorContext, children, events, locks};
+use crate::loans::ObjectId;
 use crate::procfs::stat::TERMINAL;
 use crate::sys::inject;
 use crate::wire::migration::StreamPipe;
 use rustix::fs::{FlockOperation, OFlags, major, makedev, minor};
 use rustix::pipe::{SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size};
-use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
 use std::io::Read;
 use std::os::fd::AsFd;
@@ -32,13 +34,13 @@ pub enum StandardStreams {
 }
 
 #[derive(Debug)]
-struct OpenDescriptor {
-    number: u32,
-    path: Vec<u8>,
-    metadata: Metadata,
-    flags: OFlags,
+pub struct OpenDescriptor {
+    pub number: u32,
+    pub path: Vec<u8>,
+    pub metadata: Metadata,
+    pub flags: OFlags,
     offset: u64,
-    is_locked: bool,
+    pub info: StatusFile,
 }
 
 impl OpenDescriptor {
@@ -52,11 +54,11 @@ impl OpenDescriptor {
                 .context(format!("inspect descriptor {number}"))?,
             flags: OFlags::from_bits_retain(info.number("flags", 8) as u32),
             offset: info.number("pos", 10),
-            is_locked: !info.field("lock").is_empty(),
+            info,
         })
     }
 
-    fn access(&self) -> OFlags {
+    pub fn access(&self) -> OFlags {
         self.flags & OFlags::RWMODE
     }
 
@@ -72,14 +74,12 @@ pub struct DescriptorClassifier {
     streams: StandardStreams,
     /// The connection over which the process requested its own move.
     caller: Option<u32>,
-    /// For each descriptor and path, another process that shares the pipe or open file. It is cached, because a process without children gains
-    /// no new sharer.
-    sharers: BTreeMap<(u32, Vec<u8>), Option<u32>>,
+    sharers: Sharers,
 }
 
 impl DescriptorClassifier {
     pub fn new(process: Process, streams: StandardStreams, caller: Option<u32>) -> DescriptorClassifier {
-        DescriptorClassifier { process, streams, caller, sharers: BTreeMap::new() }
+        DescriptorClassifier { process, streams, caller, sharers: Sharers::default() }
     }
 
     /// Fills in the descriptors of `image`; pipes get their content only if `is_frozen`.
@@ -98,10 +98,32 @@ impl DescriptorClassifier {
                 Err(_) => {}
             }
         }
-        self.find_sharers(&all);
+        let has_own_streams = matches!(self.streams, StandardStreams::Own);
+        let matters = |open: &&OpenDescriptor| {
+            open.metadata.is_file()
+                || open.device().is_none()
+                    && !open.metadata.is_dir()
+                    && !(has_own_streams && open.number <= 2)
+        };
+        // Children that have no shadow to stay with must end before the freeze.
+        let passing =
+            if has_own_streams || is_frozen { Vec::new() } else { children::descendants(self.process) };
+        self.sharers.search(
+            self.process,
+            all.iter().filter(matters).collect(),
+            !image.children.is_empty() || !passing.is_empty(),
+            &passing,
+        );
         let [terminal] = self.process.stat([TERMINAL])?;
         let mut first_of: Vec<&OpenDescriptor> = Vec::new();
-        let mut pipes: Vec<&OpenDescriptor> = Vec::new();
+        let mut channels = Channels {
+            process: self.process,
+            all: &all,
+            sharers: &self.sharers,
+            has_own_streams,
+            is_frozen,
+            places: Default::default(),
+        };
         for open in &all {
             let pid = self.process.0;
             let is_same = |other: &&OpenDescriptor| {
@@ -119,11 +141,16 @@ impl DescriptorClassifier {
             let known = first_of.iter().position(is_same).filter(|index| !is_stream(index));
             let description = known.unwrap_or(first_of.len());
             if known.is_none() {
-                let found =
-                    self.describe(open, &all, terminal as u64, files, &mut pipes).unwrap_or_else(|what| {
+                let found = match self.describe(open, terminal as u64, files, &mut channels, image) {
+                    Ok(found) => found,
+                    Err(what @ Error::Refused(_)) => {
                         reasons.push(format!("descriptor {} is {what}: {}", open.number, shown(&open.path)));
                         FileDescription::default()
-                    });
+                    }
+                    Err(error) if is_frozen => return Err(error),
+                    // A running process may have closed it.
+                    Err(_) => FileDescription::default(),
+                };
                 image.descriptions.push(found);
                 first_of.push(open);
             }
@@ -134,7 +161,6 @@ impl DescriptorClassifier {
             });
         }
         if is_frozen {
-            image.pipes = pipes.iter().map(|open| self.content(open)).collect::<Result<_, _>>()?;
             let is_input = |(found, open): &(&FileDescription, &&OpenDescriptor)| {
                 found.kind() == DescriptionKind::Stream
                     && found.index == 0
@@ -142,20 +168,20 @@ impl DescriptorClassifier {
             };
             let input = image.descriptions.iter().zip(&first_of).find(is_input);
             let input = input.filter(|_| matches!(self.streams, StandardStreams::OfTask { .. }));
-            image.input = input.map(|(_, open)| self.content(open)).transpose()?;
+            image.input = input.map(|(_, open)| open.content(self.process)).transpose()?;
         }
         Ok(())
     }
 
     /// The file description of `open`, or the reason why it cannot move.
-    fn describe<'a>(
+    fn describe(
         &self,
-        open: &'a OpenDescriptor,
-        all: &[OpenDescriptor],
+        open: &OpenDescriptor,
         terminal: u64,
         files: &mut FileResolver,
-        pipes: &mut Vec<&'a OpenDescriptor>,
-    ) -> Result<FileDescription, String> {
+        channels: &mut Channels<'_>,
+        image: &mut Image,
+    ) -> Result<FileDescription, Error> {
         let flags = open.flags.difference(OFlags::CLOEXEC).bits();
         let of_kind = |kind: DescriptionKind, index| FileDescription {
             kind: kind.into(),
@@ -170,14 +196,18 @@ impl DescriptorClassifier {
         if self.caller == Some(open.number) {
             return Ok(device("/dev/null"));
         }
-        if open.is_locked {
-            return Err("a locked file".into());
+        let is_local_file = open.metadata.is_file() && !files.is_shared(&open.path);
+        let object = ObjectId { device: open.metadata.dev(), number: open.metadata.ino() };
+        let segment = image.segments.iter().position(|segment| segment.object == object);
+        let can_stay = files.lender.is_some() && is_local_file && segment.is_none();
+        if !open.info.field("lock").is_empty() && !can_stay {
+            return Err(Error::refused("a locked file"));
         }
         if open.flags.contains(OFlags::ASYNC) {
-            return Err("set up for signal-driven I/O".into());
+            return Err(Error::refused("set up for signal-driven I/O"));
         }
         if files::is_of_kernel(&open.path) {
-            return Err("a file that describes this node".into());
+            return Err(Error::refused("a file that describes this node"));
         }
         let stateless = open.device().filter(|device| major(*device) == 1);
         if let Some((_, path)) = DEVICES.iter().find(|known| stateless.map(minor) == Some(known.0)) {
@@ -185,7 +215,7 @@ impl DescriptorClassifier {
         }
         let is_terminal =
             terminal != 0 && open.device().is_some_and(|own| own == terminal || own == makedev(5, 0));
-        let sharer = self.sharers.get(&(open.number, open.path.clone())).copied().flatten();
+        let sharer = self.sharers.of(open).holder;
         let is_own_stream = matches!(self.streams, StandardStreams::Own) && open.number <= 2;
         if is_terminal {
             let index = match self.streams {
@@ -205,95 +235,99 @@ impl DescriptorClassifier {
                 .find(|pipe| open.metadata.file_type().is_fifo() && pipe.inode == open.metadata.ino())
         {
             return match sharer {
-                Some(pid) => Err(format!("a stream shared with process {pid}")),
+                Some(pid) => Err(Error::refused(format!("a stream shared with process {pid}"))),
                 None => Ok(of_kind(DescriptionKind::Stream, pipe.stream)),
             };
         }
-        let is_shared_file =
-            files.is_shared(&open.path) && (open.metadata.is_file() || open.metadata.is_dir());
-        if is_shared_file && is_locked_in_cluster(self.process, open) {
-            return Err("a locked file".into());
+        if let Some(kind) = events::kind_of(&open.path) {
+            if let Some(pid) = sharer {
+                return Err(Error::refused(format!("a kernel object shared with process {pid}")));
+            }
+            let event =
+                channels.is_frozen.then(|| events::capture(self.process, open.number, kind, &open.info));
+            return Ok(FileDescription { event: event.transpose()?, ..of_kind(kind, 0) });
         }
-        let shares_offset =
-            sharer.filter(|_| !(open.flags.contains(OFlags::APPEND) && open.access() == OFlags::WRONLY));
         let kind = open.metadata.file_type();
         // A relayed stream becomes a pipe, so one that can seek is treated like any other descriptor.
         if is_own_stream && !(kind.is_file() || kind.is_dir() || kind.is_block_device()) {
             return Ok(of_kind(DescriptionKind::Stream, open.number));
         }
-        if open.path.starts_with(b"pipe:") {
-            let ends = || all.iter().filter(|other| other.path == open.path).map(OpenDescriptor::access);
-            let has_both = ends().any(|end| end != OFlags::WRONLY) && ends().any(|end| end != OFlags::RDONLY);
-            let is_relayed = matches!(self.streams, StandardStreams::Own)
-                && all.iter().any(|other| other.number <= 2 && other.path == open.path);
-            if !has_both || sharer.is_some() || is_relayed || open.flags.contains(OFlags::DIRECT) {
-                return Err("a pipe to another process".into());
-            }
-            let index = pipes.iter().position(|known| known.path == open.path).unwrap_or_else(|| {
-                pipes.push(open);
-                pipes.len() - 1
-            });
-            return Ok(of_kind(DescriptionKind::Pipe, index as u32));
+        if open.path.starts_with(b"pipe:") || open.path.starts_with(b"socket:") {
+            return channels
+                .place(open, files.lender.as_ref(), image)
+                .map(|(kind, index)| of_kind(kind, index));
         }
-        Err(match shares_offset {
+        let is_appended = open.flags.contains(OFlags::APPEND) && open.access() == OFlags::WRONLY;
+        Err(Error::refused(match (sharer.filter(|_| !is_appended), segment) {
             _ if kind.is_socket() => "a socket".into(),
             _ if kind.is_fifo() => "a named pipe".into(),
             _ if kind.is_char_device() || kind.is_block_device() => "a device".into(),
             _ if !open.path.starts_with(b"/") => "a kernel object".into(),
             // Its locks are not visible here, and reading a device for a digest would consume its input.
-            _ if !is_shared_file && crate::procfs::is_forwarded(open.metadata.dev()) => {
+            _ if !files.is_shared(&open.path) && crate::procfs::is_forwarded(open.metadata.dev()) => {
                 "a file of an export, or another node's device".into()
             }
-            _ if !is_shared_file && kind.is_dir() => "a node-local directory".into(),
-            _ if !is_shared_file && open.access() != OFlags::RDONLY => "a writable node-local file".into(),
-            Some(pid) => format!("a file whose offset is shared with process {pid}"),
-            None => match files.locate(&open.path, &open.metadata) {
-                Ok(file) => {
-                    return Ok(FileDescription {
-                        file: Some(file),
-                        offset: open.offset,
-                        ..of_kind(DescriptionKind::File, 0)
-                    });
-                }
-                Err(PathLookupError::Deleted) => "a deleted file".into(),
-                Err(what) => format!("a file that was {what}"),
-            },
-        })
+            _ if !files.is_shared(&open.path) && kind.is_dir() => "a node-local directory".into(),
+            (Some(pid), _) => format!("a file whose offset is shared with process {pid}"),
+            (None, Some(index)) => {
+                return Ok(FileDescription {
+                    offset: open.offset,
+                    ..of_kind(DescriptionKind::Segment, index as u32)
+                });
+            }
+            (None, None) => {
+                let (file, locks) = self.describe_file(open, files, channels.is_frozen)?;
+                return Ok(FileDescription {
+                    file: Some(file),
+                    locks,
+                    offset: open.offset,
+                    ..of_kind(DescriptionKind::File, 0)
+                });
+            }
+        }))
     }
 
-    /// Searches the node's other processes, once for each pipe and file.
-    fn find_sharers(&mut self, all: &[OpenDescriptor]) {
-        let is_relayed =
-            |open: &OpenDescriptor| open.number <= 2 && matches!(self.streams, StandardStreams::Own);
-        let matters = |open: &&OpenDescriptor| {
-            open.metadata.is_file() || open.metadata.file_type().is_fifo() && !is_relayed(open)
-        };
-        let key = |open: &OpenDescriptor| (open.number, open.path.clone());
-        let new: Vec<&OpenDescriptor> =
-            all.iter().filter(matters).filter(|open| !self.sharers.contains_key(&key(open))).collect();
-        if new.is_empty() {
-            return;
-        }
-        self.sharers.extend(new.iter().map(|open| (key(open), None)));
-        // `ssi-init` has the other end of a task's streams.
-        for other in Process::all().into_iter().filter(|pid| ![1, self.process.0].contains(pid)).map(Process)
-        {
-            for number in other.list("fd").unwrap_or_default() {
-                let Ok(path) = other.link(&format!("fd/{number}")) else { continue };
-                for open in new.iter().filter(|open| open.path == path) {
-                    let same = || inject::same_description((self.process.0, open.number), (other.0, number));
-                    if open.metadata.file_type().is_fifo() || same().unwrap_or(true) {
-                        self.sharers.insert(key(open), Some(other.0));
-                    }
+    fn describe_file(
+        &self,
+        open: &OpenDescriptor,
+        files: &mut FileResolver,
+        is_frozen: bool,
+    ) -> Result<(FileId, Vec<locks::Lock>), Error> {
+        let (mut locks, copy) = (Vec::new(), || self.process.descriptor(open.number));
+        // A file that is a loan of its own is the root of its mount.
+        match (&files.lender, files.is_shared(&open.path) && open.path != b"/") {
+            (Some(_), _) if !open.metadata.is_file() || open.flags.contains(OFlags::PATH) => {}
+            (Some(_), true) => locks = locks::list(&copy()?)?,
+            (Some(lender), false) => {
+                let fd = is_frozen.then(copy).transpose()?;
+                if let Some(file) = lender.file(&open.path, &open.metadata, open.flags, &open.info.0, fd)? {
+                    return Ok((file, locks));
                 }
             }
+            (None, true) if is_locked_in_cluster(self.process, open) => {
+                return Err(Error::refused("a locked file"));
+            }
+            (None, false) if open.access() != OFlags::RDONLY => {
+                return Err(Error::refused("a writable node-local file"));
+            }
+            (None, _) => {}
+        }
+        if let Some(pid) = self.sharers.of(open).holder.filter(|_| !locks.is_empty()) {
+            return Err(Error::refused(format!("a file whose lock is shared with process {pid}")));
+        }
+        match files.locate(&open.path, &open.metadata) {
+            Ok(file) => Ok((file, locks)),
+            Err(PathLookupError::Deleted) => Err(Error::refused("a deleted file")),
+            Err(what) => Err(Error::refused(format!("a file that was {what}"))),
         }
     }
+}
 
+impl OpenDescriptor {
     /// Copies a pipe's contents without consuming them.
-    fn content(&self, open: &OpenDescriptor) -> Result<Pipe, Error> {
+    pub fn content(&self, process: Process) -> Result<Pipe, Error> {
         let peek = || -> std::io::Result<Pipe> {
-            let pipe = open_again(self.process, open)?;
+            let pipe = open_again(process, self)?;
             let (capacity, length) =
                 (fcntl_getpipe_size(&pipe)?, rustix::io::ioctl_fionread(&pipe)? as usize);
             let mut content = vec![0; length];
@@ -306,7 +340,7 @@ impl DescriptorClassifier {
             }
             Ok(Pipe { capacity: capacity as u32, content })
         };
-        peek().context(format!("read the pipe at descriptor {}", open.number))
+        peek().context(format!("read the pipe at descriptor {}", self.number))
     }
 }
 

@@ -1,89 +1,150 @@
-//! Detects whether a process would find a different working directory under the same path on the target.
+//! Chooses the node-local directories that a process keeps seeing after a move.
 
 use super::files::{as_path, as_user};
-use super::image::FileId;
+use super::forwarder::Forwarder;
+use super::process::{Process, shown};
+use super::{Error, ErrorContext};
+use crate::loans::{Action, Loan, LoanKind, ObjectId, Order};
+use crate::procfs::MountTable;
 use crate::wire::Credentials;
-use rustix::fs::{Access, AtFlags, CWD};
+use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, ResolveFlags};
+use std::collections::BTreeSet;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
-/// The statfs(2) types of NFS, SMB, CIFS, Lustre, GPFS, BeeGFS, CephFS, PanFS, GFS2 and OCFS2.
-const NETWORK_FILESYSTEMS: [u32; 10] = [
-    0x6969,
-    0xfe53_4d42,
-    0xff53_4d42,
-    0x0bd0_0bd0,
-    0x4750_4653,
-    0x1983_0326,
-    0x00c3_6400,
-    0xaad7_aaea,
-    0x0116_1970,
-    0x7461_636f,
+const SCRATCH: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
+/// The target needs its own instance of these directories, and of everything in these trees.
+const SYSTEM_DIRECTORIES: [&str; 13] = [
+    "/",
+    "/bin",
+    "/etc",
+    "/lib",
+    "/lib64",
+    "/run",
+    "/sbin",
+    "/usr",
+    "/usr/bin",
+    "/usr/lib",
+    "/usr/lib64",
+    "/usr/sbin",
+    "/var",
 ];
+const SYSTEM_TREES: [&str; 4] = ["/dev", "/proc", "/run/ssi", "/sys"];
+const DIRECTORIES_MAX: usize = 32;
 
-/// A directory outside the cluster filesystem.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct LocalWorkingDirectory {
+pub struct LentDirectory {
     #[prost(bytes = "vec", tag = "1")]
     pub path: Vec<u8>,
-    #[prost(uint64, tag = "2")]
-    device: u64,
+    #[prost(message, required, tag = "2")]
+    pub loan: Loan,
+    /// Its device number on the source.
     #[prost(uint64, tag = "3")]
-    inode: u64,
-    #[prost(uint32, tag = "4")]
-    filesystem: u32,
+    pub device: u64,
 }
 
-impl LocalWorkingDirectory {
-    /// `directory`, if it is outside the cluster filesystem and `user` can create files in it.
-    pub fn if_writable(directory: &FileId, user: &Credentials) -> Option<LocalWorkingDirectory> {
-        let access =
-            || rustix::fs::accessat(CWD, as_path(&directory.path), Access::WRITE_OK, AtFlags::EACCESS);
-        (!directory.shared && as_user(user, access).is_ok())
-            .then(|| LocalWorkingDirectory::at(&directory.path, user))?
+pub fn is_of_system(path: &Path) -> bool {
+    SYSTEM_DIRECTORIES.iter().any(|own| path == Path::new(own))
+        || SYSTEM_TREES.iter().any(|tree| path.starts_with(tree)) && !path.starts_with("/dev/shm")
+}
+
+/// Follows no link, since the user may have put one in the path meanwhile.
+pub fn open(path: &Path, user: &Credentials) -> rustix::io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    as_user(user, || rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS))
+}
+
+#[derive(Debug, Default)]
+pub struct Directories {
+    /// Parents first.
+    pub lent: Vec<LentDirectory>,
+    /// Those that have ended with their host, and their device numbers.
+    pub lost: Vec<(PathBuf, u64)>,
+}
+
+impl Directories {
+    /// Finds the directories that the process has borrowed, and lends those of this node.
+    pub fn collect(
+        process: Process,
+        user: &Credentials,
+        forwarder: &Forwarder,
+    ) -> Result<Directories, Error> {
+        let (mounts, mut all) = (MountTable::parse(&process.read("mountinfo")?), Directories::default());
+        for mount in mounts.0.iter().filter(|mount| mount.is_borrowed) {
+            let (path, object) = (mount.point.as_os_str().as_bytes().to_vec(), ObjectId::mount(mount.device));
+            match (forwarder.find(object)?, forwarder.call(&Order::for_object(object, Action::Probe), &[])) {
+                (Some(loan), Ok(_)) => all.lent.push(LentDirectory { path, loan, device: mount.device }),
+                (_, Err(error)) if error.raw_os_error() != Some(libc::EHOSTDOWN) => {
+                    return Err(error).context(format!("reach {}", shown(&path)));
+                }
+                _ => all.lost.push((mount.point.clone(), mount.device)),
+            }
+        }
+        for path in all.missing(process, user)? {
+            let bytes = path.as_os_str().as_bytes();
+            let loan = (|| forwarder.lend(LoanKind::Directory, &open(&path, user)?, user))();
+            let loan = loan.context(format!("keep {} within its reach", shown(bytes)))?;
+            all.lent.push(LentDirectory { path: bytes.to_vec(), device: loan.object.device, loan });
+        }
+        all.lent.sort_by(|one, other| one.path.cmp(&other.path));
+        Ok(all)
     }
 
-    fn at(path: &[u8], user: &Credentials) -> Option<LocalWorkingDirectory> {
-        as_user(user, || {
-            let (stat, filesystem) =
-                (rustix::fs::stat(as_path(path)).ok()?, rustix::fs::statfs(as_path(path)).ok()?);
-            let filesystem = filesystem.f_type as u32;
-            Some(LocalWorkingDirectory {
-                path: path.to_vec(),
-                device: stat.st_dev,
-                inode: stat.st_ino,
-                filesystem,
-            })
-        })
+    /// The directories of this node that the process needs, and that are not lent yet.
+    pub fn missing(&self, process: Process, user: &Credentials) -> Result<Vec<PathBuf>, Error> {
+        let mounts = MountTable::parse(&process.read("mountinfo")?);
+        let is_local =
+            |path: &PathBuf| mounts.at(path).is_some_and(|mount| !mount.is_borrowed && !mount.is_global);
+        let variables = ["HOME", "TMPDIR"].into_iter().filter_map(|name| process.variable(name));
+        let named: Vec<Vec<u8>> = variables.chain(SCRATCH.map(Vec::from)).collect();
+        let working = process.link("cwd")?;
+        let parents = written_directories(process)?;
+        let wanted: BTreeSet<PathBuf> = as_user(user, || {
+            let may =
+                |path: &PathBuf, access| rustix::fs::accessat(CWD, path, access, AtFlags::EACCESS).is_ok();
+            let named = named.iter().map(|path| as_path(path).to_owned()).filter(is_local);
+            let named =
+                named.filter_map(|path| path.canonicalize().ok()).filter(|path| may(path, Access::WRITE_OK));
+            // Relative paths may lead upwards.
+            let above = as_path(&working).ancestors().map(Path::to_owned);
+            let above = above.take_while(|path| is_local(path) && may(path, Access::WRITE_OK));
+            let all = named.chain(above).chain(parents).filter(|path| is_local(path) && !is_of_system(path));
+            all.filter(|path| path.is_dir() && may(path, Access::EXEC_OK)).collect()
+        });
+        let mut missing: Vec<PathBuf> = Vec::new();
+        for path in wanted {
+            let known =
+                self.lent.iter().map(|lent| as_path(&lent.path)).chain(missing.iter().map(PathBuf::as_path));
+            match known.filter(|above| path.starts_with(above)).max() {
+                None => missing.push(path),
+                Some(above) if mounts.at(above) == mounts.at(&path) => {}
+                // A loan ends at the next mount point.
+                Some(_) => missing.extend(mounts.at(&path).map(|mount| mount.point.clone())),
+            }
+        }
+        if self.lent.len() + missing.len() > DIRECTORIES_MAX {
+            return Err(Error::refused(format!(
+                "it writes in more than {DIRECTORIES_MAX} node-local directories"
+            )));
+        }
+        Ok(missing)
     }
 
-    /// True if the same path on this node names the same directory.
-    pub fn is_here(&self, user: &Credentials, is_same_machine: bool) -> bool {
-        LocalWorkingDirectory::at(&self.path, user).is_some_and(|own| {
-            self.is_same(&own, is_same_machine)
-                || (self.inode, self.filesystem) == (own.inode, own.filesystem)
-                    && crate::procfs::is_forwarded(own.device)
-        })
-    }
-
-    fn is_same(&self, other: &LocalWorkingDirectory, is_same_machine: bool) -> bool {
-        (self.inode, self.filesystem) == (other.inode, other.filesystem)
-            && (is_same_machine && self.device == other.device
-                || NETWORK_FILESYSTEMS.contains(&self.filesystem))
+    /// The innermost lent directory that has `path`.
+    pub fn around(&self, path: &[u8]) -> Option<&LentDirectory> {
+        self.lent.iter().rfind(|lent| as_path(path).starts_with(as_path(&lent.path)))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_network_filesystem_has_the_same_directory_on_two_machines() {
-        let on =
-            |filesystem, device, inode| LocalWorkingDirectory { path: Vec::new(), device, inode, filesystem };
-        let (ext4, nfs) = (0xef53, 0x6969);
-        assert!(on(ext4, 1, 7).is_same(&on(ext4, 1, 7), true));
-        assert!(!on(ext4, 1, 7).is_same(&on(ext4, 1, 7), false));
-        assert!(!on(ext4, 1, 7).is_same(&on(ext4, 2, 7), true));
-        assert!(on(nfs, 1, 7).is_same(&on(nfs, 2, 7), false));
-        assert!(!on(nfs, 1, 7).is_same(&on(nfs, 1, 8), false));
-    }
+/// The directories of the files that are open for writing, which the process may rename or open again.
+fn written_directories(process: Process) -> Result<Vec<PathBuf>, Error> {
+    let directory = |number: u32| {
+        let link = process.path(&format!("fd/{number}"));
+        link.symlink_metadata().ok().filter(|link| link.mode() & libc::S_IWUSR != 0)?;
+        link.metadata().ok().filter(|file| file.is_file() && file.nlink() > 0)?;
+        link.read_link().ok()?.parent().map(Path::to_owned)
+    };
+    Ok(process.list("fd")?.into_iter().filter_map(directory).collect())
 }

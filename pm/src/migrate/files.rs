@@ -1,6 +1,8 @@
 //! Recognises the same file on two nodes: on the cluster filesystem by its inode number, elsewhere by its content.
 
 use super::image::FileId;
+use super::lender::Lender;
+use super::namespace::Borrower;
 use super::process::{Process, shown};
 use super::{Error, ErrorContext, renamed};
 use crate::sys::inject;
@@ -15,6 +17,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// Kernel filesystems, whose files describe whichever node reads them.
@@ -59,6 +62,9 @@ pub struct FileResolver {
     renamed: BTreeMap<u64, PathBuf>,
     /// The time spent so far searching for renamed files.
     search_time: Duration,
+    /// Set on the source and on the target of a move. Without them, nothing can stay on another node.
+    pub lender: Option<Lender>,
+    pub borrower: Option<Rc<Borrower>>,
 }
 
 impl FileResolver {
@@ -113,6 +119,7 @@ impl FileResolver {
             modified_ns: modified_ns(&metadata),
             digest: Vec::new(),
             is_directory: metadata.is_dir(),
+            ..FileId::default()
         };
         if self.compares_content && !id.shared && metadata.is_file() {
             let key = (id.device, id.inode, id.size, id.modified_ns);
@@ -127,10 +134,36 @@ impl FileResolver {
     /// Opens this node's instance of `wanted`. A node-local file must be accessible to `user`; a shared one is the very file that the
     /// process has open, whatever its mode is now.
     pub fn open(&mut self, wanted: &FileId, flags: OFlags, user: &Credentials) -> Result<OwnedFd, Error> {
+        if !wanted.is_plain() {
+            return self.borrower()?.open(wanted, flags, user);
+        }
         if wanted.shared {
-            return self.open_same(wanted, flags);
+            // A directory leads to the mounts of the namespace in which it was opened.
+            return match self.borrower.clone().filter(|_| wanted.is_directory) {
+                Some(borrower) => borrower.inside(|| self.open_same(wanted, flags)),
+                None => self.open_same(wanted, flags),
+            };
         }
         as_user(user, || self.open_same(wanted, flags))
+    }
+
+    pub fn borrower(&self) -> Result<Rc<Borrower>, Error> {
+        self.borrower
+            .clone()
+            .ok_or_else(|| Error::refused("it has left files, pipes or children on another node"))
+    }
+
+    /// Opens a working directory, in the process's namespace. A node-local one that is not lent need only exist, as for a remote command.
+    pub fn open_directory(&mut self, wanted: &FileId, user: &Credentials) -> Result<OwnedFd, Error> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        if wanted.shared || wanted.is_lent {
+            return self.open(wanted, flags, user);
+        }
+        let open = || {
+            as_user(user, || rustix::fs::open(as_path(&wanted.path), flags, Mode::empty()))
+                .context(format!("enter the working directory {}", shown(&wanted.path)))
+        };
+        self.borrower.as_ref().map_or_else(open, |borrower| borrower.inside(open))
     }
 
     fn open_same(&mut self, wanted: &FileId, flags: OFlags) -> Result<OwnedFd, Error> {

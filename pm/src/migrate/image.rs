@@ -1,6 +1,13 @@
 //! The state of a frozen process, except the content of its memory.
 
+use super::children::Child;
+use super::events::EventState;
+use super::locks::Lock;
 use super::ranges::Range;
+use super::relayed::RelayedStream;
+use super::shared_memory::Segment;
+use super::sockets::SocketPair;
+use crate::loans::Loan;
 use crate::wire::{ResourceLimit, SchedulingAttributes};
 
 /// A file that the process has open or mapped.
@@ -24,6 +31,15 @@ pub struct FileId {
     pub digest: Vec<u8>,
     #[prost(bool, tag = "20")]
     pub is_directory: bool,
+    /// It has this path and inode number in a lent directory.
+    #[prost(bool, tag = "30")]
+    pub is_lent: bool,
+    /// The open file itself is lent.
+    #[prost(message, optional, tag = "31")]
+    pub loan: Option<Loan>,
+    /// It is one of [`Image::segments`].
+    #[prost(uint32, optional, tag = "32")]
+    pub segment: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -56,9 +72,19 @@ pub struct Mapping {
     /// Guard pages installed by madvise(2).
     #[prost(message, repeated, tag = "11")]
     pub guards: Vec<Range>,
+    /// It is shared, and its file is open for writing.
+    #[prost(bool, tag = "30")]
+    pub may_write: bool,
+    /// The pages of a segment that travel through this mapping.
+    #[prost(message, repeated, tag = "31")]
+    pub content: Vec<Range>,
 }
 
 impl Mapping {
+    pub fn is_segment(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| file.segment.is_some())
+    }
+
     pub fn range(&self) -> Range {
         Range { start: self.start, end: self.end }
     }
@@ -77,6 +103,17 @@ pub enum DescriptionKind {
     Terminal = 3,
     /// An end of [`Image::pipes`]`[index]`.
     Pipe = 4,
+    /// An eventfd. It and the next three have a [`FileDescription::event`].
+    EventCounter = 5,
+    Timer = 6,
+    Signals = 7,
+    Epoll = 8,
+    /// An end of [`Image::socket_pairs`]`[index / 2]`.
+    SocketPair = 9,
+    /// [`Image::segments`]`[index]`.
+    Segment = 10,
+    /// [`Image::relayed`]`[index]`.
+    Relayed = 11,
 }
 
 /// An open file description.
@@ -93,6 +130,10 @@ pub struct FileDescription {
     pub offset: u64,
     #[prost(message, optional, tag = "5")]
     pub file: Option<FileId>,
+    #[prost(message, optional, tag = "30")]
+    pub event: Option<EventState>,
+    #[prost(message, repeated, tag = "31")]
+    pub locks: Vec<Lock>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -151,6 +192,9 @@ pub struct Thread {
     pub death_signal: u32,
     #[prost(uint32, tag = "15")]
     pub personality: u32,
+    /// The cores to which it is bound, if it is.
+    #[prost(uint32, repeated, tag = "30")]
+    pub cpus: Vec<u32>,
 }
 
 /// A POSIX timer.
@@ -245,6 +289,41 @@ pub struct Image {
     pub features: u64,
     #[prost(message, optional, tag = "25")]
     pub hooks: Option<SyscallHooks>,
+    #[prost(message, repeated, tag = "30")]
+    pub socket_pairs: Vec<SocketPair>,
+    #[prost(message, repeated, tag = "31")]
+    pub segments: Vec<Segment>,
+    #[prost(message, repeated, tag = "32")]
+    pub relayed: Vec<RelayedStream>,
+    #[prost(message, repeated, tag = "33")]
+    pub children: Vec<Child>,
+}
+
+impl Image {
+    /// Each description with its lowest descriptor.
+    pub fn numbered_descriptions(&self) -> impl Iterator<Item = (u32, &FileDescription)> {
+        let mut seen = std::collections::BTreeSet::new();
+        let first = self.descriptors.iter().filter(move |open| seen.insert(open.description));
+        first.filter_map(|open| Some((open.number, self.descriptions.get(open.description as usize)?)))
+    }
+
+    /// False if a target of release 0.2 would ignore a part of the image.
+    pub fn suits_old_target(&self) -> bool {
+        let is_plain = |file: &Option<FileId>| file.as_ref().is_none_or(FileId::is_plain);
+        self.children.is_empty()
+            && self.descriptions.iter().all(|open| {
+                open.kind() <= DescriptionKind::Pipe && open.locks.is_empty() && is_plain(&open.file)
+            })
+            && self.mappings.iter().all(|mapping| !mapping.may_write && is_plain(&mapping.file))
+            && self.threads.iter().all(|thread| thread.cpus.is_empty())
+    }
+}
+
+impl FileId {
+    /// True if the target must find the file among its own.
+    pub fn is_plain(&self) -> bool {
+        !self.is_lent && self.loan.is_none() && self.segment.is_none()
+    }
 }
 
 /// A location at which the process makes a system call that gets a hook.

@@ -7,6 +7,7 @@ use super::process::{Process, shown};
 use super::ranges::{self, Range};
 use super::tracee::SCRATCH_BYTES;
 use super::{Error, ErrorContext};
+use crate::loans::ObjectId;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
@@ -42,8 +43,9 @@ pub struct MemoryArea {
     pub range: Range,
     permissions: String,
     offset: u64,
-    inode: u64,
-    path: Vec<u8>,
+    pub device: u64,
+    pub inode: u64,
+    pub path: Vec<u8>,
     flags: String,
     /// The area's private bytes: anonymous, or copied on write.
     pub private_bytes: u64,
@@ -55,7 +57,11 @@ impl MemoryArea {
         self.flags.split(' ').any(|own| own == flag)
     }
 
-    fn is_shared(&self) -> bool {
+    pub fn object(&self) -> ObjectId {
+        ObjectId { device: self.device, number: self.inode }
+    }
+
+    pub fn is_shared(&self) -> bool {
         self.permissions.ends_with('s')
     }
 
@@ -81,12 +87,14 @@ impl MemoryArea {
         self.inode == 0 && !self.is_special() && self.private_bytes > 0 && !self.has("gd") && !self.has("dp")
     }
 
-    fn obstacle(&self) -> Option<&'static str> {
+    pub fn obstacle(&self) -> Option<&'static str> {
         let flagged = UNMOVABLE.iter().find(|(flag, _)| self.has(flag)).map(|(_, what)| *what);
         match flagged {
             _ if self.is_special() => None,
             Some(what) => Some(what),
-            None if self.is_shared() && self.has("mw") => Some("writable shared memory"),
+            None if self.is_shared() && shown(&self.path).contains("/.ssi-segments/") => {
+                Some("System V shared memory")
+            }
             None if self.has_key => Some("memory with a protection key"),
             None if self.range.end > ADDRESSES_END => Some("memory above the usual address space"),
             None => None,
@@ -117,6 +125,8 @@ impl MemoryArea {
             locked: self.has("lo"),
             tracked: self.has("uw"),
             guards: Vec::new(),
+            may_write: self.is_shared() && self.has("mw"),
+            content: Vec::new(),
         }
     }
 }
@@ -148,13 +158,14 @@ fn parse(text: &[u8]) -> Vec<MemoryArea> {
 fn parse_header(line: &[u8]) -> Option<MemoryArea> {
     let mut words = line.splitn(6, |byte| *byte == b' ');
     let mut word = || str::from_utf8(words.next()?).ok();
-    let ((start, end), permissions, offset, _device, inode) =
-        (word()?.split_once('-')?, word()?, word()?, word()?, word()?);
+    let ((start, end), permissions, offset, (major, minor), inode) =
+        (word()?.split_once('-')?, word()?, word()?, word()?.split_once(':')?, word()?);
     let hex = |text| u64::from_str_radix(text, 16).ok();
     Some(MemoryArea {
         range: Range { start: hex(start)?, end: hex(end)? },
         permissions: permissions.to_owned(),
         offset: hex(offset)?,
+        device: rustix::fs::makedev(hex(major)? as u32, hex(minor)? as u32),
         inode: inode.parse().ok()?,
         path: words.next().unwrap_or_default().trim_ascii_start().to_vec(),
         ..MemoryArea::default()
@@ -163,6 +174,14 @@ fn parse_header(line: &[u8]) -> Option<MemoryArea> {
 
 pub fn areas(process: Process) -> Result<Vec<MemoryArea>, Error> {
     Ok(parse(&process.read("smaps")?))
+}
+
+/// What a process has mapped as shared.
+pub fn shared_objects(process: Process) -> Vec<ObjectId> {
+    let text = String::from_utf8_lossy(&process.read("maps").unwrap_or_default()).into_owned();
+    let areas =
+        text.lines().filter(|line| line.contains("s ")).filter_map(|line| parse_header(line.as_bytes()));
+    areas.filter(MemoryArea::is_shared).map(|area| area.object()).collect()
 }
 
 /// The mappings that the kernel provides.
@@ -179,7 +198,8 @@ pub fn vdso(mappings: &[Mapping]) -> Result<Range, Error> {
     found.map(Mapping::range).ok_or_else(|| Error::refused("it has no vDSO"))
 }
 
-/// One mapping for each area. A private one whose file is deleted, or is among `missing`, has no file and travels as a copy.
+/// One mapping for each area. A private one whose file is deleted, or is among `missing`, has no file and travels as a copy. So does
+/// one of a borrowed file. Shared ones are left for `shared_memory`.
 pub fn mappings(
     areas: &[MemoryArea],
     files: &mut FileResolver,
@@ -189,10 +209,20 @@ pub fn mappings(
     let mut describe = |area: &MemoryArea| {
         let mut mapping = area.mapping();
         let mut obstacle = area.obstacle();
-        if obstacle.is_none() && area.inode != 0 {
-            let file = files.identify(&area.path).filter(|file| file.inode == area.inode);
-            mapping.file = file.filter(|file| area.is_shared() || !missing.contains(&file.path));
-            obstacle = (mapping.file.is_none() && area.is_shared()).then_some("shared memory");
+        if obstacle.is_none() && area.inode != 0 && !area.is_shared() {
+            match &files.lender {
+                Some(lender) if lender.directories.lost.iter().any(|lost| lost.1 == area.device) => {
+                    obstacle = Some("a file of a lost node")
+                }
+                Some(lender)
+                    if lender.directories.around(&area.path).is_some()
+                        && !matches!(lender.borrowed(area.device), Ok(None)) => {}
+                _ => {
+                    mapping.file = files
+                        .identify(&area.path)
+                        .filter(|file| file.inode == area.inode && !missing.contains(&file.path))
+                }
+            }
         }
         if let Some(what) = obstacle {
             reasons.push(
@@ -233,6 +263,7 @@ pub fn pages(process: Process, areas: &[MemoryArea], mappings: &[Mapping]) -> Re
     let memory = File::open(process.path("mem")).context("open the process's memory")?;
     let (mut pages, mut entries) = (PrivatePages::default(), vec![0; 128 << 10]);
     for (area, mapping) in areas.iter().zip(mappings).filter(|(area, _)| !area.is_special()) {
+        mapping.content.iter().for_each(|range| ranges::push(&mut pages.all, *range));
         if area.inode != 0 && mapping.file.is_none() {
             // Pages beyond the end of the file cannot be read.
             let mut copied = area.range;
@@ -243,7 +274,8 @@ pub fn pages(process: Process, areas: &[MemoryArea], mappings: &[Mapping]) -> Re
             continue;
         }
         let mut address = area.range.start;
-        let is_searched = (area.private_bytes > 0 || area.may_have_guards()) && !area.has("dp");
+        let is_searched =
+            (area.private_bytes > 0 || area.may_have_guards()) && !area.has("dp") && !area.is_shared();
         while is_searched && address < area.range.end {
             let length = ((area.range.end - address) / PAGE * 8).min(entries.len() as u64) as usize;
             pagemap.read_exact_at(&mut entries[..length], address / PAGE * 8).context("read the page map")?;
@@ -276,7 +308,7 @@ mod tests {
     fn smaps_gives_sizes_flags_and_obstacles() {
         let [shared, heap] = &parse(SMAPS)[..] else { panic!("two areas") };
         assert_eq!((&shared.path[..], shared.offset), (&b"/dev/shm/a b (deleted)"[..], 0x2000));
-        assert_eq!((shared.obstacle(), heap.obstacle()), (Some("writable shared memory"), None));
+        assert_eq!((shared.mapping().may_write, shared.device, heap.obstacle()), (true, 1, None));
         assert_eq!((heap.private_bytes, heap.mapping().advice), (12 << 10, vec![libc::MADV_HUGEPAGE as u32]));
         assert_eq!(heap.mapping().flags as i32, libc::MAP_PRIVATE | libc::MAP_NORESERVE);
     }

@@ -6,6 +6,7 @@ use crate::procfs::LOCAL_PROC;
 use crate::procfs::stat::StatFields;
 use std::fs::File;
 use std::io::Read;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
@@ -58,6 +59,19 @@ impl Process {
         let text = self.read("stat")?;
         let parsed = StatFields::parse(&text).ok_or(Error::Ended)?;
         Ok(fields.map(|field| parsed.number(field).unwrap_or(0)))
+    }
+
+    /// A variable of the environment with which the process was started.
+    pub fn variable(self, name: &str) -> Option<Vec<u8>> {
+        let value = |entry: &[u8]| Some(entry.strip_prefix(name.as_bytes())?.strip_prefix(b"=")?.to_vec());
+        self.read("environ").ok()?.split(|byte| *byte == 0).find_map(value)
+    }
+
+    /// Duplicates one of the process's descriptors.
+    pub fn descriptor(self, number: u32) -> Result<OwnedFd, Error> {
+        let flags = rustix::process::PidfdGetfdFlags::empty();
+        let pidfd = crate::sys::native::pidfd_open(self.0).context("open the process")?;
+        rustix::process::pidfd_getfd(pidfd, number.cast_signed(), flags).context("copy a descriptor")
     }
 
     pub fn exists(self) -> bool {

@@ -172,10 +172,12 @@ fn map(calls: &mut SyscallBatch, mapping: &Mapping, range: Range, file: Option<u
         Some(number) => (flags, number, mapping.offset),
         None => (flags | libc::MAP_ANONYMOUS as u64, u64::MAX, 0),
     };
+    let protection =
+        if mapping.is_segment() { (libc::PROT_READ | libc::PROT_WRITE) as u32 } else { mapping.protection };
     calls.must(
         "map memory",
         libc::SYS_mmap,
-        &[range.start, range.len(), mapping.protection.into(), flags, number, offset],
+        &[range.start, range.len(), protection.into(), flags, number, offset],
     );
 }
 

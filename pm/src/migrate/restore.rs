@@ -2,6 +2,7 @@
 //!
 //! The stub has root's capabilities until its credentials are restored, which comes after every step that needs them.
 
+use super::affinity::CoreMap;
 use super::arch::{self, Registers};
 use super::capture::{ACTION_BYTES, TIMER_BYTES};
 use super::cpu_clocks::ClockQuery;
@@ -11,7 +12,7 @@ use super::process::Process;
 use super::rebuild::MOVER;
 use super::source::word;
 use super::tracee::{SavedThread, SyscallBatch, Tracee};
-use super::{Error, ErrorContext, clock};
+use super::{Error, ErrorContext, clock, events, locks, shared_memory};
 use crate::sys::inject;
 use crate::wire::ProcessClocks;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -55,6 +56,9 @@ pub fn restore(
     let mut calls = tracee.calls();
     set_attributes(&mut calls, image, opened);
     place_descriptors(&mut calls, tracee, image, opened)?;
+    events::add_watches(&mut calls, image);
+    locks::take_posix(&mut calls, image);
+    shared_memory::protect(&mut calls, image);
     set_limits(&mut calls, tracee, image)?;
     for thread in image.threads.iter().filter(|thread| thread.id != leader) {
         let tid = calls.words(&[thread.id.into()]);
@@ -64,12 +68,17 @@ pub fn restore(
     tracee.run(leader, &calls)?;
     let current = tracee.process.status()?.credentials();
     let mut times = Vec::new();
+    let cores = CoreMap::choose(
+        tracee.process,
+        image.threads.iter().flat_map(|thread| thread.cpus.clone()).collect(),
+    );
     for thread in &image.threads {
         if thread.id != leader {
             tracee.adopt(thread.id)?;
         }
         let mut calls = tracee.calls();
         set_schedule(&mut calls, thread);
+        cores.bind(&mut calls, &thread.cpus);
         set_credentials(&mut calls, &credentials, &current, image.keeps_capabilities);
         set_thread(&mut calls, leader, thread);
         let query = ClockQuery::of_thread(&mut calls, thread.id);
@@ -113,7 +122,7 @@ fn continue_clocks(tracee: &mut Tracee, clocks: &ProcessClocks) -> Result<(), Er
 }
 
 /// Gives the stub one of the mover's files for the duration of `work`.
-fn with_file(calls: &mut SyscallBatch, file: &impl AsRawFd, work: impl FnOnce(&mut SyscallBatch, u64)) {
+pub fn with_file(calls: &mut SyscallBatch, file: &impl AsRawFd, work: impl FnOnce(&mut SyscallBatch, u64)) {
     calls.must("take a file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
     work(calls, MOVER + 1);
     calls.may(libc::SYS_close, &[MOVER + 1]);
@@ -241,7 +250,7 @@ fn set_schedule(calls: &mut SyscallBatch, thread: &Thread) {
     calls.may(libc::SYS_ioprio_set, &[1, 0, schedule.io_priority.into()]);
 }
 
-fn set_credentials(
+pub fn set_credentials(
     calls: &mut SyscallBatch,
     wanted: &Credentials,
     current: &Credentials,

@@ -7,10 +7,10 @@ use super::process::{Process, StatusFile};
 use crate::procfs::stat::PARENT;
 use crate::sys::pipe;
 use rustix::fs::{FileType, OFlags, fstat};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 
 /// The `migrate` command inherits its shell's input but never reads it, so it does not count as a reader.
-const MIGRATE: &str = "migrate";
+pub const MIGRATE: &str = "migrate";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InputSharing {
@@ -23,7 +23,7 @@ pub enum InputSharing {
 }
 
 pub fn find(process: Process) -> InputSharing {
-    let Some((input, path)) = standard_input(process).zip(process.link("fd/0").ok()) else {
+    let Some((input, path)) = process.descriptor(0).ok().zip(process.link("fd/0").ok()) else {
         return InputSharing::None;
     };
     let is_pipe = match fstat(&input).map(|stat| FileType::from_raw_mode(stat.st_mode)) {
@@ -52,11 +52,6 @@ pub fn find(process: Process) -> InputSharing {
         None if is_pipe && (is_named || !readers.is_empty()) => InputSharing::InTurn,
         None => InputSharing::None,
     }
-}
-
-fn standard_input(process: Process) -> Option<OwnedFd> {
-    let pidfd = crate::sys::native::pidfd_open(process.0).ok()?;
-    rustix::process::pidfd_getfd(pidfd, 0, rustix::process::PidfdGetfdFlags::empty()).ok()
 }
 
 fn can_read(process: Process, path: &[u8]) -> bool {

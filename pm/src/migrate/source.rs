@@ -1,17 +1,21 @@
 //! The mover on the node that a process leaves.
 
 use super::descriptors::{DescriptorClassifier, StandardStreams};
-use super::directory::LocalWorkingDirectory;
 use super::files::FileResolver;
 use super::image::{CallSite, DescriptionKind, Image};
+use super::lender::Lender;
+use super::locks::LockedFiles;
 use super::memory::{self, MemoryArea};
-use super::process::Process;
+use super::process::{Process, shown};
 use super::ranges::{self, Range};
 use super::shared_input::{self, InputSharing};
 use super::survey::{self, ProcessSurvey};
 use super::tracee::Tracee;
 use super::tracking::DirtyPageTracker;
-use super::{Error, ErrorContext, SHADOW_FLAG, call_sites, capture, clock, device, hooks, refuse_if_any};
+use super::{
+    DEPENDENCY, Error, ErrorContext, SHADOW_FLAG, call_sites, capture, children, clock, device, hooks,
+    refuse_if_any,
+};
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{inject, native};
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest};
@@ -24,7 +28,7 @@ use rustix::termios::{isatty, tcgetattr, tcgetwinsize};
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 
-const SHADOW: &str = "/run/ssi/bin/ssi-shadow";
+pub const SHADOW: &str = "/run/ssi/bin/ssi-shadow";
 /// Ranges in one reply.
 const RANGES_MAX: usize = 16_384;
 /// The largest encoded image; it must fit into one frame with a page list and some output.
@@ -41,9 +45,7 @@ pub struct SourceMover {
     spec: Option<TaskSpec>,
     /// The streams and ancestry that were offered to the target.
     offered: Option<TaskSpec>,
-    /// The user and the writable node-local working directory that were offered to the target.
-    user: Credentials,
-    directory: Option<LocalWorkingDirectory>,
+    locked: LockedFiles,
     /// How the process's standard input is shared, when it first leaves its home.
     input: InputSharing,
     areas: Vec<MemoryArea>,
@@ -70,8 +72,7 @@ impl SourceMover {
             classifier: DescriptorClassifier::new(process, streams, begin.caller),
             spec: begin.spec.clone(),
             offered: None,
-            user: Credentials::default(),
-            directory: None,
+            locked: LockedFiles::default(),
             input: InputSharing::None,
             areas: Vec::new(),
             sites: Vec::new(),
@@ -102,12 +103,13 @@ impl SourceMover {
                 Ok(self.next_pages())
             }
             MoveStep::More => Ok(self.next_pages()),
-            MoveStep::Freeze => self.freeze(&order.missing),
+            MoveStep::Freeze => self.freeze(&order.missing, order.mover),
             MoveStep::Commit => {
                 self.frozen.as_ref().ok_or(Error::Ended)?.0.kill_on_exit(true).map(|()| StepReply::default())
             }
             MoveStep::Finish => self.finish(),
             MoveStep::Abort => {
+                self.locked.settle();
                 self.frozen.take().into_iter().for_each(|(tracee, _)| tracee.release());
                 Ok(StepReply::default())
             }
@@ -142,6 +144,21 @@ impl SourceMover {
         if requester.is_some_and(|uid| credentials.uids.iter().any(|own| *own != uid)) {
             return Err(Error::refused(super::NOT_OWNER));
         }
+        let id = |ids: &[u32]| ids.get(1).copied().unwrap_or(u32::MAX);
+        let user = Credentials {
+            uid: id(&credentials.uids),
+            gid: id(&credentials.gids),
+            groups: credentials.groups,
+        };
+        // The survey refuses a process whose root is gone with its main thread.
+        if self.files.lender.is_none() && self.process.link("root").is_ok() {
+            self.files.lender = Some(Lender::new(
+                self.process,
+                self.plan.source,
+                user.clone(),
+                self.plan.hop() == MoveKind::First,
+            )?);
+        }
         let mut survey = self.survey(&[], false)?;
         let timers = capture::timers(self.process).unwrap_or_else(|error| {
             survey.reasons.extend(error.reasons());
@@ -153,16 +170,18 @@ impl SourceMover {
         if let InputSharing::Refused(reason) = &self.input {
             survey.reasons.push(reason.clone());
         }
-        let id = |ids: &[u32]| ids.get(1).copied().unwrap_or(u32::MAX);
-        let (uid, gid) = (id(&credentials.uids), id(&credentials.gids));
-        self.user = Credentials { uid, gid, groups: credentials.groups };
-        self.directory = self.local_directory(&survey.image);
-        let warnings = self.clock_warning(&survey.image).into_iter().collect();
+        let warnings =
+            self.clock_warning(&survey.image).into_iter().chain(self.dependencies(&survey.image)).collect();
         let (required, mapped) = survey.files();
         let offer = ProcessRequirements {
             name: survey.name(),
             machine: Some(survey::machine()?),
-            memory_bytes: survey.areas.iter().map(|area| area.private_bytes).sum(),
+            memory_bytes: survey
+                .areas
+                .iter()
+                .map(|area| area.private_bytes)
+                .chain(survey.image.mappings.iter().map(|mapping| ranges::bytes(&mapping.content)))
+                .sum(),
             required,
             mapped,
             special: survey
@@ -176,13 +195,14 @@ impl SourceMover {
             threads: survey.threads.clone(),
             timers: timers.last().map_or(0, |timer| timer.id + 1),
             descriptor_max: survey.image.descriptors.last().map_or(0, |last| last.number),
-            directory: self.directory.clone(),
+            directories: self.lender()?.directories.lent.clone(),
+            children: survey.image.children.iter().map(|child| child.pid).collect(),
         };
         let mut spec = match self.spec.clone() {
             Some(spec) => self.onward(spec)?,
             None => self.first(&survey.image)?,
         };
-        spec.credentials = Some(self.user.clone());
+        spec.credentials = Some(user);
         (self.areas, self.offered) = (survey.areas, Some(streams_of(&spec)));
         let (plan, reasons) = (Some(self.plan), survey.reasons);
         Ok(StepReply {
@@ -195,8 +215,39 @@ impl SourceMover {
         })
     }
 
-    fn local_directory(&self, image: &Image) -> Option<LocalWorkingDirectory> {
-        LocalWorkingDirectory::if_writable(image.directory.as_ref()?, &self.user)
+    fn lender(&self) -> Result<&Lender, Error> {
+        self.files.lender.as_ref().ok_or(Error::Ended)
+    }
+
+    /// What the process will need of nodes other than the target.
+    fn dependencies(&self, image: &Image) -> Vec<String> {
+        let Ok(Lender { directories, .. }) = self.lender() else { return Vec::new() };
+        let mut needs = BTreeMap::<u32, Vec<String>>::new();
+        directories
+            .lent
+            .iter()
+            .for_each(|lent| needs.entry(lent.loan.host).or_default().push(shown(&lent.path)));
+        needs
+            .values_mut()
+            .for_each(|paths| *paths = vec![format!("any files that it uses in {}", paths.join(", "))]);
+        for host in
+            image.relayed.iter().map(|stream| stream.loan.host).collect::<std::collections::BTreeSet<_>>()
+        {
+            needs.entry(host).or_default().push("its pipes and connections".into());
+        }
+        if let Some(task) = self.plan.task.filter(|_| !image.children.is_empty()) {
+            needs.entry(task.home).or_default().push("its children".into());
+        }
+        needs.remove(&self.plan.target);
+        let lost = directories
+            .lost
+            .iter()
+            .map(|(path, _)| format!("its {path:?} was lost with its node; it will see the target's"));
+        needs
+            .iter()
+            .map(|(node, what)| format!("{DEPENDENCY} {node} for {}", what.join(", and for ")))
+            .chain(lost)
+            .collect()
     }
 
     fn clock_warning(&self, image: &Image) -> Option<String> {
@@ -289,19 +340,20 @@ impl SourceMover {
         StepReply { pages, more: !self.unlisted.is_empty(), ..StepReply::default() }
     }
 
-    fn freeze(&mut self, missing: &[Vec<u8>]) -> Result<StepReply, Error> {
+    fn freeze(&mut self, missing: &[Vec<u8>], mover: u32) -> Result<StepReply, Error> {
         self.check_identity()?;
         let wait_channel = |tid| (tid, Process(tid).text("wchan").unwrap_or_default());
         let wait_channels: BTreeMap<u32, String> =
             self.process.list("task")?.into_iter().map(wait_channel).collect();
         let mut tracee = Tracee::stop(self.process, true)?;
-        match self.capture(&mut tracee, &wait_channels, missing) {
+        match self.capture(&mut tracee, &wait_channels, missing, mover) {
             Ok((image, discard)) => {
                 let clocks = Some(clock::read(self.process.0));
                 self.frozen = Some((tracee, image.clone()));
                 Ok(StepReply { image: Some(image), discard, clocks, ..self.next_pages() })
             }
             Err(error) => {
+                self.locked.settle();
                 tracee.release();
                 Err(error)
             }
@@ -314,17 +366,19 @@ impl SourceMover {
         tracee: &mut Tracee,
         wait_channels: &BTreeMap<u32, String>,
         missing: &[Vec<u8>],
+        mover: u32,
     ) -> Result<(Image, Vec<Range>), Error> {
         if tracee.is_stopped {
             return Err(Error::refused("it is stopped; continue it first"));
         }
+        children::await_local(self.process, self.lender()?);
         let ProcessSurvey { mut image, areas, mut reasons, .. } = self.survey(missing, true)?;
         if self.spec.is_none() && self.offered != Some(streams_of(&self.first(&image)?)) {
             reasons.push("its standard streams or its relatives changed during the move".into());
         }
-        if self.local_directory(&image).is_some_and(|directory| Some(directory) != self.directory) {
-            reasons.push("its working directory changed during the move".into());
-        }
+        let Lender { directories, user, .. } = self.lender()?;
+        let new = directories.missing(self.process, user)?;
+        reasons.extend(new.iter().map(|path| format!("it began to use {path:?} during the move")));
         for (tid, saved) in &mut tracee.threads {
             if !saved.registers.is_native() {
                 reasons.push("it is a 32-bit program".into());
@@ -351,12 +405,20 @@ impl SourceMover {
                 "its mappings, threads and pipe contents take more than 2 MiB to describe",
             ));
         }
+        if mover == 0 && !image.suits_old_target() {
+            return Err(Error::refused(
+                "the target has an older release, which cannot restore all that it has; upgrade and restart that node",
+            ));
+        }
+        self.locked = LockedFiles::of(self.process, &image)?;
+        self.locked.set_heirs(self.process.0, mover)?;
         self.unlisted = unlisted;
         Ok((image, discard))
     }
 
     fn finish(&mut self) -> Result<StepReply, Error> {
         let (mut tracee, image) = self.frozen.take().ok_or(Error::Ended)?;
+        self.locked = LockedFiles::default();
         let mut late = self.late_signals(&tracee, &image);
         if self.plan.hop() != MoveKind::First {
             tracee.kill();
@@ -435,6 +497,9 @@ impl SourceMover {
         let root = calls.bytes(b"/");
         calls.may(libc::SYS_chdir, &[root]);
         tracee.run(leader, &calls)?;
+        let forwarder = &self.lender()?.forwarder;
+        let reaper =
+            (!image.children.is_empty()).then(|| children::connect_reaper(tracee, forwarder)).transpose()?;
 
         let mut calls = tracee.calls();
         let zero = calls.buffer(16);
@@ -452,7 +517,8 @@ impl SourceMover {
         let numbers = [u64::from(self.plan.target), task.session].map(|number| number.to_string());
         let words = [SHADOW, SHADOW_FLAG, &numbers[0], &numbers[1]].map(|word| calls.bytes(word.as_bytes()));
         let name = calls.bytes(&image.threads[0].name);
-        let arguments = calls.words(&[&words[..], &[name]].concat());
+        let reaper = reaper.map(|number| calls.bytes(number.to_string().as_bytes()));
+        let arguments = calls.words(&[&words[..], &[name], reaper.as_slice()].concat());
         tracee.run(leader, &calls)?;
         tracee.call("execute the shadow", libc::SYS_execve, [words[0], arguments, zero, 0, 0, 0])?;
         inject::set_mask(leader, u64::MAX).context("block signals")

@@ -5,13 +5,16 @@ use super::files::{FileResolver, PathLookupError};
 use super::image::{DescriptionKind, FileId, Image, MachineFeatures};
 use super::memory::{self, MemoryArea};
 use super::process::{Process, StatusFile, shown};
-use super::{Error, ErrorContext, arch, clock};
+use super::{Error, ErrorContext, arch, children, clock, namespace, shared_memory};
 use crate::rights::{MovePolicy, Right, Rights};
 use crate::sys::{inject, signal};
+use rustix::fs::Access;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
 pub const THREADS_MAX: usize = 1_024;
-const NAMESPACES: [&str; 8] = ["mnt", "pid", "pid_for_children", "net", "user", "ipc", "uts", "cgroup"];
+/// Relayed streams, children and lent open files together.
+const LOANS_MAX: usize = 256;
+const NAMESPACES: [&str; 7] = ["pid", "pid_for_children", "net", "user", "ipc", "uts", "cgroup"];
 
 /// The part of an image that procfs shows.
 #[derive(Debug)]
@@ -47,18 +50,46 @@ pub fn survey(
     // Locate the working directory first, because finding a renamed directory corrects the paths of the files in it.
     let path = process.link("cwd")?;
     let directory = std::fs::metadata(process.path("cwd")).map_err(|_| PathLookupError::Deleted);
-    match directory.and_then(|metadata| files.locate(&path, &metadata)) {
+    let locate = |metadata: std::fs::Metadata| {
+        let lent =
+            files.lender.as_ref().and_then(|lender| lender.by_path(&path, metadata.ino(), Access::EXISTS));
+        lent.map_or_else(|| files.locate(&path, &metadata), Ok)
+    };
+    match directory.and_then(locate) {
         Ok(directory) => image.directory = Some(directory),
         Err(what) => reasons.push(format!("its working directory was {what}")),
     }
     let areas = memory::areas(process)?;
     image.mappings = memory::mappings(&areas, files, missing, &mut reasons);
+    shared_memory::survey(process, &areas, files, &mut image, &mut reasons)?;
+    image.children = children::survey(process, files.lender.as_ref(), is_frozen, &mut reasons)?;
     classifier.classify(files, is_frozen, &mut image, &mut reasons)?;
+    check_loans(&image, &mut reasons);
     let inode = std::fs::metadata(process.path("exe")).ok().map(|program| program.ino());
     let program = process.link("exe").ok().and_then(|path| files.identify(&path));
     image.program =
         program.filter(|program| Some(program.inode) == inode && !missing.contains(&program.path));
+    if let (None, Some(lender), Some(inode)) = (&image.program, &files.lender, inode) {
+        image.program = lender.by_path(&process.link("exe")?, inode, Access::READ_OK);
+    }
     Ok(ProcessSurvey { image, areas, status, threads, reasons })
+}
+
+fn check_loans(image: &Image, reasons: &mut Vec<String>) {
+    let lent =
+        image.descriptions.iter().filter_map(|open| open.file.as_ref()).filter(|file| file.loan.is_some());
+    if lent.clone().count() + image.relayed.len() + image.children.len() > LOANS_MAX {
+        reasons.push(format!("it has more than {LOANS_MAX} children, pipes, connections and removed or locked files to leave behind"));
+    }
+    // The descriptor and the mapping would be on two mounts, with a cache each.
+    for mapped in
+        image.mappings.iter().filter_map(|mapping| mapping.file.as_ref()).filter(|file| file.is_lent)
+    {
+        if lent.clone().any(|file| (file.device, file.inode) == (mapped.device, mapped.inode)) {
+            reasons
+                .push(format!("it has both locked and mapped the node-local file {}", shown(&mapped.path)));
+        }
+    }
 }
 
 fn check_process(
@@ -90,6 +121,7 @@ fn check_process(
     let has_trap = ["SigIgn", "ShdPnd"].iter().any(|set| status.number(set, 16) & trap != 0);
     refuse_if(has_trap, "it ignores SIGTRAP or has it pending");
     refuse_if(process.link("root")? != b"/", "it runs in a chroot");
+    refuse_if(!namespace::is_of_view(process), "it has its own mnt namespace");
     for name in NAMESPACES {
         let link = |of: Process| of.link(&format!("ns/{name}")).ok();
         refuse_if(link(process) != link(Process::own()), &format!("it has its own {name} namespace"));
@@ -111,16 +143,10 @@ fn check_threads(
     let mut found = std::collections::BTreeSet::new();
     for &tid in threads {
         // A thread of a running process may have exited.
-        let (Ok(status), Ok(children)) =
-            (Process(tid).status(), process.text(&format!("task/{tid}/children")))
-        else {
-            continue;
-        };
+        let Ok(status) = Process(tid).status() else { continue };
         let differs = |name: &str| status.field(name) != own.field(name);
         let checks = [
-            (!children.is_empty(), format!("it has child processes: {}", children.trim())),
-            (differs("Seccomp_filters"), "it has a seccomp filter of its own".into()),
-            (differs("Cpus_allowed"), "it is pinned to processors (taskset)".into()),
+            (differs("Seccomp_filters"), "it has a seccomp filter of its own".to_owned()),
             (status.field("x86_Thread_features").contains("shstk"), "it uses a shadow stack".into()),
             (status.number("SigPnd", 16) & signal::bit(libc::SIGTRAP) != 0, "it has SIGTRAP pending".into()),
             (
@@ -145,6 +171,7 @@ impl ProcessSurvey {
             let list = if mapping.flags as i32 & libc::MAP_SHARED == 0 { &mut mapped } else { &mut required };
             list.extend(mapping.file.clone().filter(|file| !list.contains(file)));
         }
+        required.retain(FileId::is_plain);
         (required, mapped)
     }
 

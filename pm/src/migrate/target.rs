@@ -6,26 +6,30 @@
 
 use super::capture::TIMER_ID_MAX;
 use super::files::{self, FileResolver};
-use super::image::{DescriptionKind, FileDescription, FileId, Image, Pipe};
-use super::process::{Process, shown};
+use super::image::{FileId, Image};
+use super::locks::LockedFiles;
+use super::namespace::{self, Borrower};
+use super::process::Process;
 use super::rebuild::TracedStub;
+use super::reopen::{self, fill, give_to_user};
 use super::restore::{self, OpenedFiles, SPARE_DESCRIPTORS};
-use super::{Error, ErrorContext, STUB, clock, refuse_if_any, survey};
+use super::tracee::Tracee;
+use super::{Error, ErrorContext, STUB, children, clock, refuse_if_any, survey};
+use crate::loans::{Action, ObjectId, Order};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, native, signal};
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest};
 use crate::wire::{Credentials, ProcessClocks};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{Mode, OFlags, SeekFrom};
+use rustix::fs::OFlags;
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 const STUB_WITHIN: Duration = Duration::from_secs(10);
-/// CAP_SETGID, CAP_SETUID, CAP_SETPCAP, CAP_SYS_PTRACE and CAP_SYS_ADMIN.
-const NEEDED_CAPABILITIES: u64 = 0b111 << 6 | 1 << 19 | 1 << 21;
+/// CAP_SETGID, CAP_SETUID, CAP_SETPCAP, CAP_SYS_CHROOT, CAP_SYS_PTRACE and CAP_SYS_ADMIN.
+const NEEDED_CAPABILITIES: u64 = 0b111 << 6 | 0b11 << 18 | 1 << 21;
 
 #[derive(Debug)]
 pub struct TargetMover {
@@ -39,6 +43,7 @@ pub struct TargetMover {
     image: Image,
     mapped: BTreeMap<Vec<u8>, OwnedFd>,
     opened: Option<OpenedFiles>,
+    locked: LockedFiles,
     clocks: Option<(ProcessClocks, Instant)>,
 }
 
@@ -55,6 +60,7 @@ impl TargetMover {
             image: Image::default(),
             mapped: BTreeMap::new(),
             opened: None,
+            locked: LockedFiles::default(),
             clocks: None,
         }
     }
@@ -83,7 +89,10 @@ impl TargetMover {
             MoveStep::KeepAlive => {}
             MoveStep::Restore => self.restore(order.clocks.unwrap_or_default())?,
             MoveStep::Resume if self.plan.hop() == MoveKind::Home => self.replace_shadow()?,
-            MoveStep::Resume => self.stub.take().ok_or(Error::Ended)?.tracee.release(),
+            MoveStep::Resume => {
+                let stub = self.stub.take().ok_or(Error::Ended)?;
+                self.release(stub.tracee)?;
+            }
             MoveStep::Abort => self.stub.take().into_iter().for_each(|stub| stub.tracee.kill()),
             step => return Err(Error::refused(format!("{step:?} is no step of the target"))),
         }
@@ -116,20 +125,21 @@ impl TargetMover {
         let is_missing = |file: &&FileId| self.files.open(file, OFlags::RDONLY, &self.user).is_err();
         let missing = offer.mapped.iter().filter(is_missing).map(|file| file.path.clone()).collect();
         reasons.extend(self.obstacles(offer.timers, offer.descriptor_max)?);
-        let other = offer
-            .directory
-            .iter()
-            .filter(|directory| !directory.is_here(&self.user, source.boot_id == own.boot_id));
-        let warnings = other
-            .map(|directory| {
-                format!(
-                    "its working directory {} is another one there, without the files that it wrote",
-                    shown(&directory.path)
-                )
-            })
-            .collect();
+        let taken =
+            offer.children.iter().filter(|pid| self.plan.hop() != MoveKind::Home && Process(**pid).exists());
+        reasons.extend(taken.map(|pid| format!("its child {pid} runs there, or the pid is in use")));
+        match Borrower::new(self.plan.target, &offer.directories) {
+            Ok(borrower) => self.files.borrower = Some(borrower.into()),
+            Err(error) => reasons.extend(error.reasons()),
+        }
         self.offer = offer;
-        Ok(StepReply { reasons, warnings, missing, can_share_input: true, ..StepReply::default() })
+        Ok(StepReply {
+            reasons,
+            missing,
+            mover: Process::own().0,
+            can_share_input: true,
+            ..StepReply::default()
+        })
     }
 
     /// The reasons why the stub, or the shadow that replaces it, could not restore the process. `timers` exceeds the highest timer id.
@@ -142,7 +152,8 @@ impl TargetMover {
         let is_root = credentials.uids.get(1) == Some(&0);
         let is_confined = credentials.no_new_privs && !is_root
             || credentials.capabilities[3] & NEEDED_CAPABILITIES != NEEDED_CAPABILITIES
-            || ["ns/mnt", "ns/user", "root"]
+            || !namespace::is_of_view(restorer)
+            || ["ns/user", "root"]
                 .iter()
                 .any(|name| restorer.link(name).ok() != Process::own().link(name).ok());
         let is_setuid = std::fs::metadata(STUB).is_ok_and(|stub| stub.mode() & libc::S_ISUID != 0);
@@ -168,71 +179,35 @@ impl TargetMover {
     }
 
     fn open_files(&mut self) -> Result<(), Error> {
-        for file in self.image.mappings.iter().filter_map(|mapping| mapping.file.as_ref()) {
-            if !self.mapped.contains_key(&file.path) {
-                self.mapped.insert(file.path.clone(), self.files.open(file, OFlags::RDONLY, &self.user)?);
-            }
+        let (opened, mapped) = reopen::open_all(&self.image, &mut self.files, &self.user)?;
+        self.locked.take(&self.image, &opened.descriptions).context("take its locks")?;
+        (self.opened, self.mapped) = (Some(opened), mapped);
+        self.locked.set_heirs(self.plan.pid, Process::own().0)
+    }
+
+    /// Restores everything but the memory.
+    fn complete(
+        &self,
+        tracee: &mut Tracee,
+        opened: OpenedFiles,
+        clocks: &ProcessClocks,
+    ) -> Result<(), Error> {
+        let borrower = self.files.borrower()?;
+        children::restore(tracee, &self.image, &borrower.forwarder, self.plan.hop() == MoveKind::Home)?;
+        borrower.admit(tracee)?;
+        restore::restore(tracee, &self.image, &opened, clocks)
+    }
+
+    /// Starts the relays, and lets the process run.
+    fn release(&mut self, mut tracee: Tracee) -> Result<(), Error> {
+        if !self.image.relayed.is_empty() || !self.image.children.is_empty() {
+            let start = Order::for_object(ObjectId::default(), Action::Start);
+            self.files.borrower()?.forwarder.call(&start, &[]).context("start its relays")?;
         }
-        let pipes = self.image.pipes.iter().map(|pipe| self.make_pipe(pipe));
-        let pipes = pipes.collect::<std::io::Result<Vec<_>>>().context("restore a pipe")?;
-        let open = |description: &FileDescription| -> Result<Option<OwnedFd>, Error> {
-            let flags = OFlags::from_bits_retain(description.flags);
-            let file = description.file.clone().unwrap_or_default();
-            Ok(Some(match description.kind() {
-                DescriptionKind::Stream | DescriptionKind::Terminal => return Ok(None),
-                DescriptionKind::Device => {
-                    rustix::fs::open(files::as_path(&file.path), flags | OFlags::CLOEXEC, Mode::empty())
-                        .context("open a device")?
-                }
-                DescriptionKind::Pipe => {
-                    let (end, _) = pipes.get(description.index as usize).ok_or(Error::Ended)?;
-                    files::reopen(end, flags).context("restore a pipe")?
-                }
-                DescriptionKind::File => {
-                    let opened = self.files.open(&file, flags, &self.user)?;
-                    if description.offset != 0 {
-                        rustix::fs::seek(&opened, SeekFrom::Start(description.offset))
-                            .context("restore a file offset")?;
-                    }
-                    opened
-                }
-            }))
-        };
-        let descriptions = self.image.descriptions.iter().map(open).collect::<Result<_, _>>()?;
-        let directory = self.image.directory.clone().unwrap_or_default();
-        let directory = match directory.shared {
-            true => self.files.open(&directory, OFlags::PATH, &self.user)?,
-            false => self.open_directory(&directory.path)?,
-        };
-        let program = self
-            .image
-            .program
-            .as_ref()
-            .and_then(|file| self.files.open(file, OFlags::RDONLY, &self.user).ok());
-        self.opened = Some(OpenedFiles { descriptions, directory, program, device: self.files.device() });
+        self.locked.settle();
+        children::report_late_ends(&mut tracee, &self.image);
+        tracee.release();
         Ok(())
-    }
-
-    /// Opens the working directory. A node-local one need only exist, as for a remote command.
-    fn open_directory(&self, path: &[u8]) -> Result<OwnedFd, Error> {
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        files::as_user(&self.user, || rustix::fs::open(files::as_path(path), flags, Mode::empty()))
-            .context(format!("enter the working directory {}", shown(path)))
-    }
-
-    fn make_pipe(&self, pipe: &Pipe) -> std::io::Result<(OwnedFd, OwnedFd)> {
-        let (reader, writer) =
-            rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC | rustix::pipe::PipeFlags::NONBLOCK)?;
-        self.give_to_user(&reader);
-        Ok((reader, fill(writer, pipe)?))
-    }
-
-    /// Lets the process open a pipe or terminal again through /proc.
-    fn give_to_user(&self, file: &OwnedFd) {
-        if !crate::sys::null::is_null(file) && !crate::sys::null::is_directory(file) {
-            // Errors are ignored: in a single-id user namespace the file already belongs to the only user.
-            let _ = rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(self.user.uid)), None);
-        }
     }
 
     fn restore(&mut self, clocks: ProcessClocks) -> Result<(), Error> {
@@ -244,11 +219,11 @@ impl TargetMover {
         refuse_if_any(reasons)?;
         if self.plan.hop() == MoveKind::Home {
             self.clocks = Some((clocks, Instant::now()));
-            return Ok(());
+            return children::reclaim(&self.image, &self.files.borrower()?.forwarder);
         }
         let tracee = &self.stub.as_ref().ok_or(Error::Ended)?.tracee;
         for number in 0..3 {
-            self.give_to_user(&tracee.descriptor(number)?);
+            give_to_user(&tracee.descriptor(number)?, &self.user);
         }
         if let Some(input) = &self.image.input {
             let writer = files::reopen(&tracee.descriptor(0)?, OFlags::WRONLY | OFlags::NONBLOCK);
@@ -257,8 +232,11 @@ impl TargetMover {
                 .and_then(|writer| fill(writer, input))
                 .context("restore unread input")?;
         }
-        let (stub, opened) = self.stub.as_mut().zip(self.opened.take()).ok_or(Error::Ended)?;
-        restore::restore(&mut stub.tracee, &self.image, &opened, &clocks)
+        let (mut stub, opened) = self.stub.take().zip(self.opened.take()).ok_or(Error::Ended)?;
+        let completed = self.complete(&mut stub.tracee, opened, &clocks);
+        self.stub = Some(stub);
+        // Covers the locks that the copy has just taken, in case the original resumes.
+        completed.and_then(|()| self.locked.set_heirs(self.plan.pid, Process::own().0))
     }
 
     fn replace_shadow(&mut self) -> Result<(), Error> {
@@ -272,9 +250,8 @@ impl TargetMover {
             stub.lay_out(&self.image.mappings, &[], &self.mapped)?;
             stub.take_pages(&mut holder, &self.image.mappings)?;
             clock::advance(&mut clocks, read_at.elapsed());
-            restore::restore(&mut stub.tracee, &self.image, &opened, &clocks)?;
-            stub.tracee.release();
-            Ok(())
+            self.complete(&mut stub.tracee, opened, &clocks)?;
+            self.release(stub.tracee)
         });
         if replaced.is_err() {
             signal::kill(shadow.as_fd());
@@ -282,13 +259,6 @@ impl TargetMover {
         holder.tracee.kill();
         replaced
     }
-}
-
-fn fill(writer: OwnedFd, pipe: &Pipe) -> std::io::Result<OwnedFd> {
-    rustix::pipe::fcntl_setpipe_size(&writer, pipe.capacity as usize)?;
-    let mut writer = std::fs::File::from(writer);
-    writer.write_all(&pipe.content)?;
-    Ok(writer.into())
 }
 
 /// Waits until the process has executed the stub and has no tracer.

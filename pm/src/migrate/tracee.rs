@@ -382,6 +382,25 @@ impl Tracee {
         self.run_until(tid, libc::PTRACE_CONT as _, PtraceStop::Interrupted)
     }
 
+    /// Starts a child with this pid, which runs `calls` and then executes `command` with all signals blocked.
+    pub fn start_child(&mut self, pid: u32, mut calls: SyscallBatch, command: &[&str]) -> Result<(), Error> {
+        let mut clone = self.calls();
+        let (flags, wanted) = ((libc::CLONE_VM | libc::CLONE_PTRACE) as u64, clone.words(&[pid.into()]));
+        let arguments = clone.words(&[flags, 0, 0, 0, libc::SIGCHLD as u64, 0, 0, 0, wanted, 1]);
+        clone.must("create a child with its pid", libc::SYS_clone3, &[arguments, 80]);
+        self.run(self.leader(), &clone)?;
+        next_stop(pid, CALLS_WITHIN)?;
+        let words: Vec<u64> = command.iter().map(|word| calls.bytes(word.as_bytes())).collect();
+        let arguments = [words[0], calls.words(&words), calls.buffer(8), 0, 0, 0];
+        self.run(pid, &calls)?;
+        self.enter_call(pid, libc::SYS_execve, arguments)?;
+        traced("continue a child", native::ptrace(libc::PTRACE_SYSCALL as _, pid, 0))?;
+        if next_stop(pid, CALLS_WITHIN)? == PtraceStop::Syscall {
+            check("execute a child", registers(pid)?.result())?;
+        }
+        traced("release a child", inject::set_mask(pid, u64::MAX).and_then(|()| ptrace::detach(pid, 0)))
+    }
+
     /// Takes over a thread that an injected call has created.
     pub fn adopt(&mut self, tid: u32) -> Result<(), Error> {
         next_stop(tid, CALLS_WITHIN)?;

@@ -5,6 +5,7 @@
 use super::LOCAL_PROC;
 use super::snapshot::{ReaderIds, read_at};
 use rustix::fd::BorrowedFd;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ struct MountInfoLine<'a> {
     device: &'a [u8],
     root: &'a [u8],
     point: &'a [u8],
+    flags: &'a [u8],
     kind: &'a [u8],
     source: &'a [u8],
     options: &'a [u8],
@@ -24,11 +26,13 @@ impl MountInfoLine<'_> {
     fn of_line(line: &[u8]) -> Option<MountInfoLine<'_>> {
         let mut fields = line.split(|&byte| byte == b' ');
         let (device, root, point) = (fields.nth(2)?, fields.next()?, fields.next()?);
+        let flags = fields.next()?;
         fields.find(|field| *field == b"-")?;
         Some(MountInfoLine {
             device,
             root,
             point,
+            flags,
             kind: fields.next()?,
             source: fields.next()?,
             options: fields.next().unwrap_or_default(),
@@ -99,6 +103,73 @@ pub(crate) fn is_forwarded(device: u64) -> bool {
     };
     rustix::fs::major(device) == 0
         && std::fs::read(format!("{LOCAL_PROC}/self/mountinfo")).is_ok_and(|text| parse(&text).any(matches))
+}
+
+/// Filesystems that are the same on every node that has them.
+const NETWORK_TYPES: [&str; 12] = [
+    "nfs",
+    "nfs4",
+    "smb3",
+    "cifs",
+    "lustre",
+    "gpfs",
+    "beegfs",
+    "ceph",
+    "panfs",
+    "gfs2",
+    "ocfs2",
+    FORWARDED_TYPE,
+];
+
+/// A mount, as migration sees it.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Mount {
+    pub point: PathBuf,
+    pub device: u64,
+    /// It is a directory that a moved process has left on another node.
+    pub is_borrowed: bool,
+    /// It is of the cluster filesystem, an export or a network filesystem.
+    pub is_global: bool,
+    root: Vec<u8>,
+    is_read_only: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct MountTable(pub Vec<Mount>);
+
+impl MountTable {
+    pub(crate) fn parse(mountinfo: &[u8]) -> MountTable {
+        let describe = |line: MountInfoLine<'_>| {
+            let (major, minor) = str::from_utf8(line.device).ok()?.split_once(':')?;
+            let is_borrowed = line.kind == FORWARDED_TYPE.as_bytes()
+                && line.source == crate::loans::MOUNT_SOURCE.as_bytes();
+            let is_network = NETWORK_TYPES.iter().any(|kind| kind.as_bytes() == line.kind);
+            Some(Mount {
+                point: line.path(),
+                device: rustix::fs::makedev(major.parse().ok()?, minor.parse().ok()?),
+                is_borrowed,
+                is_global: is_network && !is_borrowed || line.kind == b"fuse" && line.source == b"ssi",
+                root: line.root.to_vec(),
+                is_read_only: line.flags.starts_with(b"ro"),
+            })
+        };
+        MountTable(parse(mountinfo).filter_map(describe).collect())
+    }
+
+    /// The mount that has `path`. A borrowed directory hides the node's own mounts below it.
+    pub(crate) fn at(&self, path: &Path) -> Option<&Mount> {
+        let above = || self.0.iter().filter(|mount| path.starts_with(&mount.point));
+        let is_covered = above().any(|mount| mount.is_borrowed);
+        above()
+            .filter(|mount| !is_covered || mount.is_borrowed || mount.is_global)
+            .max_by_key(|mount| mount.point.as_os_str().len())
+    }
+
+    /// True if these are the mounts of `view` and some borrowed directories.
+    pub(crate) fn only_borrows_over(&self, view: &MountTable) -> bool {
+        let (borrowed, own): (BTreeSet<_>, BTreeSet<_>) = self.0.iter().partition(|mount| mount.is_borrowed);
+        !borrowed.is_empty() && own == view.0.iter().collect()
+    }
 }
 
 /// The procfs mount options `hidepid` and `gid`, which hide other users' processes.

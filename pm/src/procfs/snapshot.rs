@@ -156,8 +156,12 @@ pub(crate) fn local_link(
 ) -> Result<Option<Vec<u8>>, Errno> {
     let text = read_file(procfs, pid, name, uid, gid)?;
     let link = |path: String| rustix::fs::readlinkat(procfs, path, Vec::new()).ok();
-    let same_mounts =
-        link(format!("{pid}/ns/mnt")).is_some_and(|mounts| Some(mounts) == link("1/ns/mnt".to_owned()));
+    let table = |pid: u32| {
+        super::MountTable::parse(&read_at(procfs, &format!("{pid}/mountinfo")).unwrap_or_default())
+    };
+    let same_mounts = link(format!("{pid}/ns/mnt"))
+        .is_some_and(|mounts| Some(mounts) == link("1/ns/mnt".to_owned()))
+        || table(pid).only_borrows_over(&table(1));
     let same_root = link(format!("{pid}/root")).is_some_and(|root| root.as_bytes() == b"/");
     let there = text.starts_with(b"/") && !text.ends_with(b" (deleted)");
     Ok((same_mounts && same_root && there).then_some(text))

@@ -1,6 +1,6 @@
 //! The steps of a move. The driver in the source's `ssid` sends each to a mover, through the `ssi-init` of the mover's node.
 
-use crate::migrate::directory::LocalWorkingDirectory;
+use crate::migrate::directory::LentDirectory;
 use crate::migrate::image::{FileId, Image, MachineFeatures, Mapping};
 use crate::migrate::ranges::Range;
 use crate::wire::modes::TerminalModes;
@@ -105,9 +105,11 @@ pub struct ProcessRequirements {
     pub timers: u32,
     #[prost(uint32, tag = "10")]
     pub descriptor_max: u32,
-    /// The working directory, if it is writable and outside the cluster filesystem.
-    #[prost(message, optional, tag = "11")]
-    pub directory: Option<LocalWorkingDirectory>,
+    // Release 0.2 uses tag 11.
+    #[prost(message, repeated, tag = "30")]
+    pub directories: Vec<LentDirectory>,
+    #[prost(uint32, repeated, tag = "31")]
+    pub children: Vec<u32>,
 }
 
 /// The offsets of one endpoint's streams.
@@ -202,6 +204,9 @@ pub struct StepRequest {
     pub clocks: Option<ProcessClocks>,
     #[prost(uint32, tag = "17")]
     pub stub: u32,
+    /// `Freeze`: the [`StepReply::mover`] of the target.
+    #[prost(uint32, tag = "30")]
+    pub mover: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -257,6 +262,9 @@ pub struct StepReply {
     /// In the reply to `Offer`: the target understands [`TaskSpec::shares_input`].
     #[prost(bool, tag = "22")]
     pub can_share_input: bool,
+    /// In the reply to `Offer`: the pid of the target's mover; 0 from release 0.2, which has no loans.
+    #[prost(uint32, tag = "30")]
+    pub mover: u32,
 }
 
 impl StepRequest {

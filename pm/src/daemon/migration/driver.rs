@@ -174,7 +174,10 @@ impl MoveDriver {
             );
         }
         reasons.extend(offered.as_ref().err().into_iter().flatten().cloned());
-        let (Ok(accepted), true) = (offered, reasons.is_empty()) else { return Err(reasons) };
+        let (Ok(mut accepted), true) = (offered, reasons.is_empty()) else { return Err(reasons) };
+        if accepted.mover == 0 {
+            accepted.warnings.push("an older release cannot show it the files that it leaves behind".into());
+        }
         let warnings = self.of_target(accepted.warnings);
         if self.request.levelled && !warnings.is_empty() {
             // An automatic move treats warnings as a refusal, because no user would read them.
@@ -192,7 +195,7 @@ impl MoveDriver {
         let is_tracked = !mappings.is_empty();
         self.at_target(StepRequest { mappings, ..self.order(MoveStep::Stage) }).await?;
         let unsent = if is_tracked { self.precopy(&memory).await? } else { Vec::new() };
-        self.stop_and_copy(&memory, accepted.missing, unsent).await?;
+        self.stop_and_copy(&memory, accepted.missing, accepted.mover, unsent).await?;
         self.plan.incarnation = accepted.incarnation;
         self.at_source(StepRequest { plan: Some(self.plan), ..self.order(MoveStep::Commit) }).await.map(drop)
     }
@@ -266,12 +269,14 @@ impl MoveDriver {
         &mut self,
         memory: &Arc<ProcessMemory>,
         missing: Vec<Vec<u8>>,
+        mover: u32,
         unsent: Vec<Range>,
     ) -> Result<(), FailureReasons> {
         self.enter(Phase::Freeze).await;
         self.frozen_at = Some(Instant::now());
-        let mut frozen =
-            self.at_source(StepRequest { missing, ranges: unsent, ..self.order(MoveStep::Freeze) }).await?;
+        let mut frozen = self
+            .at_source(StepRequest { missing, mover, ranges: unsent, ..self.order(MoveStep::Freeze) })
+            .await?;
         let (mut clocks, read_at) = (frozen.clocks.take(), Instant::now());
         let limits = frozen.image.iter_mut().flat_map(|image| &mut image.limits);
         limits.filter(|_| self.request.levelled).for_each(MovePolicy::opt_in);

@@ -104,6 +104,9 @@ impl Server {
                     .map(|thread| thread.id)
                     .collect();
                 arrival.threads.clone().into_iter().for_each(|tid| self.unreserve_pid(tid));
+                for child in order.image.iter().flat_map(|image| &image.children) {
+                    self.expect_child_proxy(id, child.pid);
+                }
                 self.make_room_for_threads();
             }
             MoveStep::Activate => return self.activate(id),
@@ -122,6 +125,9 @@ impl Server {
                 return StepDisposition::refuse(
                     "its pid is held by a command that started it through another node",
                 );
+            }
+            _ if self.moves.child_proxies.contains_key(&plan.pid) && self.procfs.stat(plan.pid).is_some() => {
+                return StepDisposition::refuse("its parent has moved there, and a proxy holds its pid");
             }
             _ if self.tasks.len() >= TASKS_MAX => {
                 return StepDisposition::refuse(format!("{TASKS_MAX} tasks run there already"));
@@ -178,8 +184,33 @@ impl Server {
         Ok(pid)
     }
 
+    /// If the pid is taken, the mover fails or, at home, finds the child itself.
+    fn expect_child_proxy(&mut self, id: u64, pid: u32) {
+        if self.procfs.stat(pid).is_none() {
+            self.moves.child_proxies.insert(pid, id);
+            self.hide(pid);
+        }
+    }
+
+    /// Their parents reap proxies without notice.
+    fn forget_reaped_proxies(&mut self) {
+        for (pid, id) in self.moves.child_proxies.clone() {
+            if !self.moves.arrivals.contains_key(&id) && self.procfs.stat(pid).is_none() {
+                self.moves.child_proxies.remove(&pid);
+                self.placeholder_changed(pid, true);
+            }
+        }
+    }
+
     fn make_room_for_threads(&mut self) {
-        let highest = self.moves.arrivals.values().flat_map(|arrival| &arrival.threads).max();
+        let proxies = self.moves.child_proxies.iter().filter(|(_, id)| self.moves.arrivals.contains_key(id));
+        let highest = self
+            .moves
+            .arrivals
+            .values()
+            .flat_map(|arrival| &arrival.threads)
+            .chain(proxies.map(|(pid, _)| pid))
+            .max();
         self.cursor.make_room_for_threads(highest.copied().unwrap_or(0));
     }
 
@@ -309,6 +340,7 @@ impl Server {
     }
 
     pub(in crate::init) fn check_arrivals(&mut self, now: Instant) {
+        self.forget_reaped_proxies();
         let all =
             self.moves.arrivals.iter().map(|(id, arrival)| (*id, arrival.plan, arrival.state, arrival.due));
         for (id, plan, state, due) in all.collect::<Vec<_>>() {

@@ -39,6 +39,8 @@ pub(in crate::init) struct MoveTable {
     pub arrivals: BTreeMap<u64, IncomingMove>,
     /// The latest moves whose copies were activated here.
     pub activated: VecDeque<u64>,
+    /// The proxies of children whose parents have moved here, each with the move that brought it.
+    pub child_proxies: BTreeMap<u32, u64>,
     /// Outgoing moves that were undone when the daemon disconnected; the next daemon notifies their target nodes.
     abandoned: Vec<(u64, MovePlan)>,
 }
@@ -50,6 +52,7 @@ impl MoveTable {
 
     pub fn awaits_thread(&self, tid: u32) -> bool {
         self.arrivals.values().any(|arrival| arrival.threads.contains(&tid))
+            || self.child_proxies.contains_key(&tid)
     }
 
     /// True if the process with this pid has migrated away, and its original here is being terminated.

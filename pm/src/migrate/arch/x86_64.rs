@@ -71,6 +71,11 @@ const SIGTIMEDWAIT: u64 = 128;
 const FUTEX: u64 = 202;
 const RESTART_SYSCALL: u64 = 219;
 const CLOCK_NANOSLEEP: u64 = 230;
+const EPOLL_WAIT: u64 = 232;
+const EPOLL_PWAIT: u64 = 281;
+const EPOLL_PWAIT2: u64 = 441;
+/// A stop interrupts these if the socket has a timeout: read, write, readv, writev, sendto, recvfrom, sendmsg and recvmsg.
+const SOCKET_CALLS: [u64; 8] = [0, 1, 19, 20, 44, 45, 46, 47];
 /// Results that make the kernel repeat a call unless a signal handler runs: with the same arguments, or from the thread's restart block.
 const RESTART_NO_HANDLER: u64 = 514u64.wrapping_neg();
 const RESTART_BLOCK: u64 = 516u64.wrapping_neg();
@@ -173,9 +178,15 @@ impl Registers {
         true
     }
 
-    /// Makes the kernel repeat a sigtimedwait(2) that only the stop has interrupted.
+    /// Makes the kernel repeat a wait for a signal or a socket, or an epoll_wait(2) without a timeout, that only the stop has
+    /// interrupted. One with a timeout returns EINTR, from which event loops work out the time that is left.
     pub fn repeat_signal_wait(&mut self) {
-        if self.0[ORIG_RAX] == SIGTIMEDWAIT && self.0[RAX] == (libc::EINTR as u64).wrapping_neg() {
+        let is_repeated = match (self.0[ORIG_RAX], self.0[ARGUMENTS[3]]) {
+            (EPOLL_WAIT | EPOLL_PWAIT, timeout) => (timeout as i32) < 0,
+            (EPOLL_PWAIT2, timeout) => timeout == 0,
+            (number, _) => number == SIGTIMEDWAIT || SOCKET_CALLS.contains(&number),
+        };
+        if is_repeated && self.0[RAX] == (libc::EINTR as u64).wrapping_neg() {
             self.0[RAX] = RESTART_NO_HANDLER;
         }
     }

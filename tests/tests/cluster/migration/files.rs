@@ -1,7 +1,7 @@
-//! A move changes no file's contents, and does not silently change the directory that a process writes to.
+//! A move changes no file's contents.
 
-use super::{Script, WAIT_LIMIT, can_move, compile_source, start_state};
-use ssi_tests::{cluster, wait_until};
+use super::{Script, can_move, compile_source, start_state};
+use ssi_tests::cluster;
 
 /// Writes a header, waits for input, and seeks back to complete the header.
 const ARCHIVER: &str = "/usr/bin/python3 -c 'import os; os.write(1, b\"count=? record\"); os.write(2, b\"%d\\n\" % os.getpid()); \
@@ -15,7 +15,7 @@ fn a_seekable_standard_stream_still_seeks_or_the_move_is_refused() {
     let cluster = cluster!(2);
     for (parent, file, obstacle) in [
         ("", "/ssi/own", ""),
-        ("", "/dev/shm/local", "descriptor 1 is a writable node-local file"),
+        ("", "/dev/shm/local", ""),
         ("timeout --foreground 600", "/ssi/shared", "descriptor 1 is a file whose offset is shared"),
     ] {
         let mut script =
@@ -58,39 +58,6 @@ fn a_directory_or_file_that_another_node_renamed_is_not_deleted() {
     let pid = script.line();
     let refused = cluster.sh(3, &format!("rmdir /ssi/runs/a; migrate {pid} 2"));
     assert!(refused.err.contains("its working directory was deleted"), "{refused:?}");
-}
-
-#[test]
-fn another_working_directory_stops_the_leveller_and_is_a_warning_otherwise() {
-    if !can_move() {
-        return;
-    }
-    let cluster = cluster!(2, "--cpus", "1");
-    let tmp = tempfile::tempdir().unwrap();
-    let tmp = tmp.path().display();
-    let spin = "loadlevel nice -n 5 sh -c 'echo $$; while :; do :; done' </dev/null &";
-    let script = Script::start(&cluster, 1, &format!("cd {tmp}; {spin} {spin} cat"));
-    let (first, second) = (script.line(), script.line());
-    let same = cluster.sh(1, &format!("migrate --check {first} 2"));
-    assert!(same.code == 0 && same.err.is_empty(), "{same:?}");
-
-    cluster.ok(2, &format!("mount -t tmpfs none {tmp}; loadlevel -a on"));
-    let warning = format!("on node 2: its working directory {tmp} is another one there");
-    wait_until("the leveller has skipped both", WAIT_LIMIT, || {
-        let history = cluster.ok(1, "migrate --history");
-        let is_skipped = |pid: &String| {
-            history.lines().any(|line| line.contains(&format!(" {pid} ")) && line.contains(&warning))
-        };
-        is_skipped(&first) && is_skipped(&second)
-    });
-    assert_eq!(cluster.ok(1, &format!("loadlevel -a off; where_pid {first} {second}")), "1\n1");
-    let moved = cluster.sh(1, &format!("migrate {first} 2"));
-    assert!(
-        moved.code == 0 && moved.err.contains(&format!("warning: process {first}: {warning}")),
-        "{moved:?}"
-    );
-    let drained = cluster.sh(2, "ssi node drain 1 --migrate");
-    assert!(drained.err.contains(&format!("warning: process {second}: {warning}")), "{drained:?}");
 }
 
 #[test]

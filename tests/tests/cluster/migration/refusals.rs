@@ -10,10 +10,13 @@ fn check_lists_every_obstacle_and_the_process_runs_on() {
     }
     let cluster = cluster!(2);
     let program = r#"
-import fcntl, mmap, os, select, socket, subprocess, sys, tempfile
-held = [socket.socket(socket.AF_UNIX), select.epoll(), mmap.mmap(-1, 4096), tempfile.NamedTemporaryFile(), open("/dev/ptmx"),
-        subprocess.Popen("cat", stdin=subprocess.PIPE), open("/ssi/a", "w"), open("/ssi/b", "w"), open("/proc/uptime")]
-fcntl.lockf(held[6], fcntl.LOCK_EX); fcntl.flock(held[7], fcntl.LOCK_SH)
+import ctypes, fcntl, mmap, os, socket, tempfile
+held = [None, open("/ssi/a", "a"), socket.socket(socket.AF_UNIX), socket.create_server(("127.0.0.1", 0)),
+        os.eventfd(0), mmap.mmap(-1, 4096), open("/dev/ptmx"), os.pipe(), socket.socketpair(), open("/proc/uptime")]
+if os.fork() == 0:
+    os.read(held[4], 8)
+held[0] = tempfile.NamedTemporaryFile(dir="/dev/shm"); ctypes.CDLL(None).inotify_init()
+fcntl.lockf(held[0], fcntl.LOCK_EX); fcntl.flock(held[1], fcntl.LOCK_SH)
 print(os.getpid(), flush=True)
 print(input(), os.uname().nodename)"#;
     let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 -c '{program}'; true"));
@@ -21,15 +24,16 @@ print(input(), os.uname().nodename)"#;
     let check = cluster.sh(2, &format!("migrate --check {pid}"));
     assert_eq!(check.code, 1, "{check:?}");
     let expected = [
-        "a socket",
-        "a kernel object: anon_inode:[eventpoll]",
-        "writable shared memory",
-        "a writable node-local file",
+        "not a connected stream",
+        "a listening socket",
+        "a kernel object: anon_inode:inotify",
+        "a kernel object shared with process",
+        "memory shared with process",
         "a device: /dev/",
-        "child processes",
-        "a pipe to another process",
-        "a locked file: /ssi/a",
-        "a locked file: /ssi/b",
+        "a pipe that process",
+        "a socket that process",
+        "a node-local file with a record lock",
+        "a file whose lock is shared with process",
         "a file that describes this node",
     ];
     expected.iter().for_each(|reason| assert!(check.out.contains(reason), "{reason}: {}", check.out));
@@ -61,10 +65,10 @@ fn rights_pins_and_the_target_are_obeyed() {
     if rustix::process::geteuid().is_root() {
         assert!(refusal(&format!("setpriv --reuid 61028 migrate {pid} 2")).contains("only its owner"));
     }
-    // A file that only node 1 has.
+    // A file that only node 1 has, outside the directories that a process keeps.
     let private =
-        Script::start(&cluster, 1, "cd /; echo 1 >/dev/shm/f; sh -c 'echo $$; read line' 5</dev/shm/f; true");
-    assert!(refusal(&format!("migrate {} 2", private.line())).contains("on node 2: cannot open /dev/shm/f"));
+        Script::start(&cluster, 1, "cd /; echo 1 >/run/f; sh -c 'echo $$; read line' 5</run/f; true");
+    assert!(refusal(&format!("migrate {} 2", private.line())).contains("on node 2: cannot open /run/f"));
     wait_until("node 2 takes it", super::WAIT_LIMIT, || {
         cluster.sh(1, &format!("migrate --check {pid} 2")).code == 0
     });

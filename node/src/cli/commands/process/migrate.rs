@@ -7,7 +7,7 @@ use crate::units::format_bytes;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::Args;
-use pm::migrate::{Client, ClientError, MoveRequest, MoveState, MoveStatus};
+use pm::migrate::{Client, ClientError, DEPENDENCY, MoveRequest, MoveState, MoveStatus};
 use pm::rights::MovePolicy;
 use std::io::IsTerminal;
 use std::path::Path;
@@ -24,9 +24,9 @@ const PROGRESS_AFTER: Duration = Duration::from_secs(1);
 /// Move a running process to another node.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The process keeps its pid, parent, terminal, standard streams and files on /ssi. One with sockets, children, \
-    writable shared memory, locks or writable node-local files (as standard streams too) is refused, and runs on. \
-    Files that it has closed in /tmp or another node-local directory stay behind."
+    after_help = "The process keeps its pid, parent, terminal, open files and locks on /ssi. Its children, pipes, \
+    connections and node-local files stay on its home node, and it uses them there. One with a listening socket, a device or \
+    memory shared with another process is refused, and runs on."
 )]
 pub struct Migrate {
     /// The process.
@@ -87,7 +87,11 @@ impl Migrate {
             ..MoveRequest::default()
         };
         let done = run_move(&sockets, request)?;
-        warn(&done);
+        let is_shown = |warning: &&String| check || !warning.starts_with(DEPENDENCY);
+        warn(&MoveStatus {
+            warnings: done.warnings.iter().filter(is_shown).cloned().collect(),
+            ..done.clone()
+        });
         match done.state() {
             _ if self.json => drop(print_json(&as_json(&done))?),
             MoveState::Movable => say!("process {pid} can move")?,
@@ -215,7 +219,7 @@ fn reason(known: &MoveStatus) -> String {
     [&known.cause]
         .into_iter()
         .chain(&known.reasons)
-        .chain(&known.warnings)
+        .chain(known.warnings.iter().filter(|warning| !warning.starts_with(DEPENDENCY)))
         .cloned()
         .collect::<Vec<_>>()
         .join("; ")

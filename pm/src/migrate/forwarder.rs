@@ -1,0 +1,116 @@
+//! A mover's connection to its node's `ssi-forward`, which hosts and borrows [loans](crate::loans).
+
+use super::{Error, ErrorContext, clock};
+use crate::loans::{self, Action, Answer, Loan, LoanKind, Locate, ObjectId, Order};
+use crate::wire::Credentials;
+use std::cell::OnceCell;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+pub const ADMIN_SOCKET: &str = "/run/ssi/admin.sock";
+const SOCKET_DIRECTORY: &str = "/run/ssi/admin";
+/// More than the forwarder's own limit for an order.
+const ANSWER_WITHIN: Duration = Duration::from_secs(12);
+
+/// Connects on first use.
+#[derive(Debug)]
+pub struct Forwarder {
+    pub node: u32,
+    socket: OnceCell<UnixStream>,
+}
+
+impl Order {
+    pub(super) fn about(loan: &Loan, action: Action, number: u64) -> Order {
+        Order { action: action.into(), loan: loan.clone(), number, ..Order::default() }
+    }
+
+    pub(super) fn for_object(object: ObjectId, action: Action) -> Order {
+        Order { action: action.into(), object, ..Order::default() }
+    }
+}
+
+impl Forwarder {
+    pub fn new(node: u32) -> Forwarder {
+        Forwarder { node, socket: OnceCell::new() }
+    }
+
+    fn connect(&self) -> io::Result<&UnixStream> {
+        if let Some(socket) = self.socket.get() {
+            return Ok(socket);
+        }
+        let socket = UnixStream::connect(Path::new(SOCKET_DIRECTORY).join(loans::SOCKET))?;
+        socket.set_read_timeout(Some(ANSWER_WITHIN))?;
+        Ok(self.socket.get_or_init(|| socket))
+    }
+
+    fn start(&self) -> io::Result<&UnixStream> {
+        let mut daemon = base::Client::open(ADMIN_SOCKET.as_ref(), loans::SERVICE)?;
+        daemon.set_timeout(Some(ANSWER_WITHIN))?;
+        daemon.call::<()>(&Locate { node: self.node, must_start: true })?;
+        self.connect()
+    }
+
+    pub fn call(&self, order: &Order, fds: &[BorrowedFd<'_>]) -> io::Result<(Answer, Option<OwnedFd>)> {
+        let exchange = || {
+            let socket = self.connect().or_else(|_| self.start())?;
+            let answer = loans::send(socket, order, fds).and_then(|()| loans::receive::<Answer>(socket));
+            // A late answer must not pass for the next one.
+            answer.inspect_err(|_| drop(socket.shutdown(std::net::Shutdown::Both)))
+        };
+        let (answer, mut fds) = exchange().map_err(|error| {
+            io::Error::other(format!("ssi-forward does not answer ({error}); see its log"))
+        })?;
+        match answer.errno {
+            0 => Ok((answer, fds.pop())),
+            libc::ETIMEDOUT => {
+                Err(io::Error::other("its node does not answer on the forwarders' TCP port (`port` + 2)"))
+            }
+            libc::ENOBUFS => Err(io::Error::other("it has more than 512 KiB of unread input there")),
+            errno => Err(io::Error::from_raw_os_error(errno)),
+        }
+    }
+
+    /// For an order that makes a loan.
+    pub fn make(&self, order: &Order, fds: &[BorrowedFd<'_>]) -> io::Result<Loan> {
+        self.call(order, fds)?.0.loan.ok_or(io::ErrorKind::InvalidData.into())
+    }
+
+    /// The loan for which a mount, pipe, socket or process of this node stands.
+    pub fn find(&self, object: ObjectId) -> Result<Option<Loan>, Error> {
+        if self.connect().is_err() {
+            return Ok(None);
+        }
+        Ok(self
+            .call(&Order::for_object(object, Action::Find), &[])
+            .context("find what it has on other nodes")?
+            .0
+            .loan)
+    }
+
+    pub fn lend(&self, kind: LoanKind, file: &OwnedFd, user: &Credentials) -> io::Result<Loan> {
+        let loan = Loan {
+            kind: kind.into(),
+            object: ObjectId::of(file)?,
+            boot_id: clock::boot_id(),
+            ..Loan::default()
+        };
+        let user = Credentials { groups: Vec::new(), ..*user };
+        self.make(&Order { user, ..Order::about(&loan, Action::Lend, 0) }, &[file.as_fd()])
+    }
+
+    pub fn mount(&self, loan: &Loan) -> io::Result<OwnedFd> {
+        self.call(&Order::about(loan, Action::Mount, 0), &[])?.1.ok_or(io::ErrorKind::InvalidData.into())
+    }
+
+    /// The original descriptor, if it is on this node and has not been read beyond `offset`.
+    pub fn take_back(&self, loan: &Loan, offset: u64) -> io::Result<Option<OwnedFd>> {
+        if loan.host == self.node {
+            Ok(self.call(&Order::about(loan, Action::TakeBack, offset), &[])?.1)
+        } else {
+            Ok(None)
+        }
+    }
+}

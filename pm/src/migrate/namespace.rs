@@ -1,0 +1,174 @@
+//! The mount namespace of a moved process: a copy of the node view, with its lent directories mounted at their paths.
+
+use super::directory::{self, LentDirectory};
+use super::files::{as_path, as_user, reopen};
+use super::forwarder::Forwarder;
+use super::image::FileId;
+use super::process::{Process, shown};
+use super::tracee::Tracee;
+use super::{Error, ErrorContext, clock};
+use crate::loans::{Action, LockUse, ObjectId, Order};
+use crate::procfs::MountTable;
+use crate::sys::objects;
+use crate::wire::Credentials;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
+use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::Path;
+
+/// True if the process has the node view's mounts, apart from borrowed directories.
+pub fn is_of_view(process: Process) -> bool {
+    let mounts = |of: Process| MountTable::parse(&of.read("mountinfo").unwrap_or_default());
+    process.link("ns/mnt").ok() == Process::own().link("ns/mnt").ok()
+        || mounts(process).only_borrows_over(&mounts(Process::own()))
+}
+
+/// The target's means to reach what a process has left behind.
+#[derive(Debug)]
+pub struct Borrower {
+    pub forwarder: Forwarder,
+    /// The view's own, if nothing needed mounting.
+    pub namespace: File,
+    view: File,
+}
+
+fn current() -> Result<File, Error> {
+    File::open(Process::own().path("ns/mnt")).context("open the mount namespace")
+}
+
+fn enter(namespace: &File) -> Result<(), Error> {
+    rustix::thread::move_into_link_name_space(namespace.as_fd(), None).context("enter a mount namespace")
+}
+
+/// The mount point need not be open to the user.
+fn open(path: &Path) -> io::Result<OwnedFd> {
+    Ok(directory::open(path, &Credentials::default())?)
+}
+
+fn attach(mount: OwnedFd, path: &Path) -> io::Result<()> {
+    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
+    Ok(move_mount(mount, c"", open(path)?, c"", flags)?)
+}
+
+fn is_locked(file: &OwnedFd) -> bool {
+    Process::own()
+        .text(&format!("fdinfo/{}", file.as_raw_fd()))
+        .is_ok_and(|info| LockUse::of(&info) != LockUse::Unlocked)
+}
+
+impl LentDirectory {
+    fn object_here(&self) -> Option<ObjectId> {
+        ObjectId::of(open(as_path(&self.path)).ok()?).ok()
+    }
+
+    fn is_here(&self) -> bool {
+        self.loan.boot_id == clock::boot_id() && self.object_here() == Some(self.loan.object)
+    }
+}
+
+impl Borrower {
+    pub fn new(node: u32, directories: &[LentDirectory]) -> Result<Borrower, Error> {
+        let mut borrower =
+            Borrower { forwarder: Forwarder::new(node), namespace: current()?, view: current()? };
+        if directories.iter().all(LentDirectory::is_here) {
+            return Ok(borrower);
+        }
+        let mounts = MountTable::parse(&Process::own().read("mountinfo")?);
+        objects::copy_mount_namespace().context("create a mount namespace")?;
+        borrower.namespace = current()?;
+        borrower.inside(|| {
+            directories.iter().filter(|lent| !lent.is_here()).try_for_each(|lent| {
+                borrower.mount(lent, &mounts).context(format!(
+                    "mount {} of node {}",
+                    shown(&lent.path),
+                    lent.loan.host
+                ))
+            })
+        })?;
+        Ok(borrower)
+    }
+
+    /// Runs `work` in the process's namespace.
+    pub fn inside<T>(&self, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+        let outcome = enter(&self.namespace).and_then(|()| work());
+        enter(&self.view).and(outcome)
+    }
+
+    /// Opens a file that is lent, or is in a lent directory.
+    pub fn open(&self, wanted: &FileId, flags: OFlags, user: &Credentials) -> Result<OwnedFd, Error> {
+        let what = || format!("open {}", shown(&wanted.path));
+        if let Some(loan) = &wanted.loan {
+            let open = || match self.forwarder.take_back(loan, 0)? {
+                // Only the original has the lock. Any other may be the file behind several of the process's descriptions.
+                Some(original) if is_locked(&original) => {
+                    Ok(rustix::fs::fcntl_setfl(&original, flags).map(|()| original)?)
+                }
+                Some(original) => Ok(reopen(&original, flags)?),
+                None => io::Result::Ok(reopen(&self.forwarder.mount(loan)?, flags)?),
+            };
+            return open().context(what());
+        }
+        self.inside(|| {
+            as_user(user, || {
+                let handle = rustix::fs::openat2(
+                    CWD,
+                    &wanted.path[..],
+                    OFlags::PATH,
+                    Mode::empty(),
+                    ResolveFlags::NO_SYMLINKS,
+                );
+                match handle.context(what())? {
+                    handle if ObjectId::of(&handle).context(what())?.number == wanted.inode => {
+                        reopen(&handle, flags).context(what())
+                    }
+                    _ => Err(Error::refused(format!("{} was replaced during the move", shown(&wanted.path)))),
+                }
+            })
+        })
+    }
+
+    /// Moves a stub that has one thread into the process's namespace.
+    pub fn admit(&self, tracee: &mut Tracee) -> Result<(), Error> {
+        let own = File::open(tracee.process.path("ns/mnt")).context("open the mount namespace")?;
+        if ObjectId::of(own) == ObjectId::of(&self.namespace) {
+            return Ok(());
+        }
+        let mut calls = tracee.calls();
+        super::restore::with_file(&mut calls, &self.namespace, |calls, number| {
+            calls.must("enter its mount namespace", libc::SYS_setns, &[number, libc::CLONE_NEWNS as u64]);
+        });
+        tracee.run(tracee.leader(), &calls).map(drop)
+    }
+
+    /// If this node has no directory at that path, the nearest parent that it has is borrowed instead.
+    fn mount(&self, lent: &LentDirectory, mounts: &MountTable) -> io::Result<()> {
+        let (mut path, mut loan) = (as_path(&lent.path), lent.loan.clone());
+        while open(path).is_err() {
+            let missing =
+                || io::Error::other(format!("create the directory {} on this node", path.display()));
+            let is_local = |parent: &&Path| {
+                !directory::is_of_system(parent) && mounts.at(parent).is_some_and(|mount| !mount.is_global)
+            };
+            path = path.parent().filter(is_local).ok_or_else(missing)?;
+            loan = self.forwarder.make(&Order::about(&loan, Action::LendParent, 0), &[])?;
+        }
+        let below = mounts
+            .0
+            .iter()
+            .filter(|mount| mount.is_global && mount.point.starts_with(path) && mount.point != path);
+        let copies: Vec<_> = below
+            .map(|mount| (open_tree(CWD, &mount.point, OpenTreeFlags::OPEN_TREE_CLONE), &mount.point))
+            .collect();
+        attach(self.forwarder.mount(&loan)?, path)?;
+        for (copy, point) in copies {
+            // A mount point that the host lacks was not the process's.
+            let _ = copy.map(|copy| attach(copy, point));
+        }
+        match loan.object.device == lent.loan.object.device {
+            true => Ok(()),
+            false => attach(self.forwarder.mount(&lent.loan)?, as_path(&lent.path)),
+        }
+    }
+}
