@@ -8,6 +8,7 @@ mod descendants;
 mod environment;
 mod hwloc;
 mod io;
+mod moved;
 mod pmix;
 mod python;
 mod ranks;

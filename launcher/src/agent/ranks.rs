@@ -17,7 +17,7 @@ use std::os::fd::{AsFd, OwnedFd};
 pub struct RankProcesses {
     pub numbers: Vec<u32>,
     pub phases: Vec<RankPhase>,
-    pids: Vec<u32>,
+    pub pids: Vec<u32>,
     running: HashMap<Pid, usize>,
 }
 

@@ -3,14 +3,14 @@
 use super::io::ReadSet;
 use super::pmix::{NOT_SUPPORTED, PmixServer, Upcall};
 use super::ranks::RankProcesses;
-use super::{Error, descendants};
+use super::{Error, descendants, moved};
 use crate::pmi::{RankPhase, Server, ServerAction};
 use crate::protocol::{
     AgentReport, CollectiveKind, Fence, LaunchPlan, Operation, Reply, Request, ResultCode,
 };
 use base::{JobId, NodeId, Time};
 use rustix::io::{Errno, read, write};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
+use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, recv, socketpair};
 use std::os::fd::OwnedFd;
 use std::time::Instant;
 
@@ -74,6 +74,16 @@ impl PmiServers {
     pub fn read(&mut self, local: usize, ranks: &mut RankProcesses) {
         let Some(socket) = &self.open[local] else { return };
         let mut buffer = [0; 4_096];
+        let has_written =
+            || matches!(recv(socket, &mut [0], RecvFlags::PEEK | RecvFlags::DONTWAIT), Ok((1, _)));
+        if ranks.phases[local] == RankPhase::Fresh && has_written() {
+            moved::forbid_moves(socket);
+            if let Err(error) = moved::bring_home(ranks.pids[local]) {
+                let why = format!("it has migrated, and cannot return for MPI_Init: {error}");
+                self.open[local] = None;
+                return self.reports.push(AgentReport::Failed(ranks.event(local, 1, why)));
+            }
+        }
         match read(socket, &mut buffer) {
             Err(Errno::AGAIN) => {}
             Ok(0) | Err(_) => self.open[local] = None,
@@ -152,6 +162,7 @@ impl PmiServers {
 
     fn enter(&mut self, local: usize, phase: RankPhase, ranks: &mut RankProcesses) {
         ranks.phases[local] = phase;
+        self.open[local].iter().for_each(moved::forbid_moves);
         if !std::mem::replace(&mut self.has_joined, true) {
             self.reports.push(AgentReport::Joined(ranks.numbers[local]));
         }
