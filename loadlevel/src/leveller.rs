@@ -75,6 +75,7 @@ impl MigrationAdmission {
             demand_millicores,
             memory_bytes,
             age: Duration::from_millis(age_ms),
+            io_delay: 0.0,
             allocation: None,
         };
         let (mut reserved, sampled) = (self.reserved.lock(), self.load.shared.processes.borrow());
@@ -182,6 +183,7 @@ impl Leveller {
             demand_millicores,
             memory_bytes: row.rss_bytes,
             age: uptime.saturating_sub(tick.mul_f64(row.start as f64)),
+            io_delay: 0.0,
             allocation: None,
         };
         let helps = |process: &MigrationCandidate| {
@@ -200,6 +202,7 @@ impl Leveller {
             allowed
                 .map(|process| MigrationCandidate {
                     allocation: migration.allocation(&root.join(process.pid.to_string())),
+                    io_delay: crate::local_io::delay(&root.join(process.pid.to_string()), process.age),
                     ..process
                 })
                 .collect()

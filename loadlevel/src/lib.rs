@@ -17,6 +17,7 @@ mod error;
 mod gossip;
 mod idle;
 mod leveller;
+mod local_io;
 mod placement;
 mod policy;
 mod procfs;

@@ -30,6 +30,8 @@ pub struct MigrationCandidate {
     pub memory_bytes: u64,
     /// How long the process has been on its node. It is expected to run as long again.
     pub age: Duration,
+    /// The seconds that forwarding its node-local I/O would add to each second of its work.
+    pub io_delay: f64,
     /// The nodes allocated to the process's batch job.
     pub allocation: Option<Vec<NodeId>>,
 }
@@ -97,7 +99,7 @@ pub fn gain(
     let prices = [price(source), price(&without(source, process)), price(target), price(&after)];
     let [processor, memory] =
         [0, 1].map(|part| prices[0][part] - prices[1][part] + prices[2][part] - prices[3][part]);
-    let gain = processor + memory;
+    let gain = processor + memory - process.io_delay;
     let pays_off = process.age.as_secs_f64() * gain > move_time(process).as_secs_f64();
     let cause = if memory > GAIN_MIN { OverloadedResource::Memory } else { OverloadedResource::Processor };
     (gain >= GAIN_MIN && pays_off).then_some((gain, cause))
@@ -155,6 +157,7 @@ pub(crate) mod tests {
             demand_millicores: cores * 1_000,
             memory_bytes,
             age: Duration::from_secs(age_s),
+            io_delay: 0.0,
             allocation: None,
         }
     }
@@ -184,6 +187,15 @@ pub(crate) mod tests {
     fn a_large_process_must_be_old_enough_to_repay_its_move() {
         let decide = |age_s| decision(node(1, 1, 2, 20), &[node(2, 1, 0, 0)], &[process(1, 20 * GIB, age_s)]);
         assert_eq!((decide(10), decide(100)), (None, Some((0, 2, OverloadedResource::Processor))));
+    }
+
+    #[test]
+    fn local_io_counts_against_a_move() {
+        let writer = |io_delay| MigrationCandidate { io_delay, ..process(1, 0, 5) };
+        let chosen = |candidates: &[_]| {
+            decision(node(1, 1, 2, 0), &[node(2, 1, 0, 0)], candidates).map(|found| found.0)
+        };
+        assert_eq!((chosen(&[writer(3.0)]), chosen(&[writer(0.1), writer(1.0)])), (None, Some(0)));
     }
 
     #[test]
