@@ -10,6 +10,7 @@ use admin::SocketPaths;
 use admin::wire::{DrainRequest, Process, RequestKind, TableChange};
 use clap::Args;
 use pm::migrate::{MoveRequest, MoveState};
+use std::collections::HashMap;
 use std::path::Path;
 
 /// Nodes that are tried for one process.
@@ -65,8 +66,20 @@ impl Drain {
         let processes = list.rows.iter().filter(|process| {
             process.node == node && process.pid > 1 && process.state != "Z" && !is_own(process)
         });
-        let results: Vec<_> =
-            processes.map(|process| (process, evacuate(&sockets, process.pid, &mut targets))).collect();
+        let parents: HashMap<u32, u32> =
+            list.rows.iter().map(|process| (process.pid, process.parent)).collect();
+        let lineage =
+            |pid| std::iter::successors(Some(pid), |pid| parents.get(pid).copied()).take(parents.len());
+        // Children go first: they do the work, and cannot join a parent that has moved.
+        let mut processes: Vec<&Process> = processes.collect();
+        processes.sort_by_cached_key(|process| std::cmp::Reverse(lineage(process.pid).count()));
+        let mut outcome = |pid| match sockets.in_view && lineage(std::process::id()).any(|own| own == pid) {
+            true => Err(vec!["it runs this command".to_owned()]),
+            false => evacuate(&sockets, pid, &mut targets),
+        };
+        let mut results: Vec<_> =
+            processes.into_iter().map(|process| (process, outcome(process.pid))).collect();
+        results.sort_by_key(|(process, _)| process.pid);
         self.print(&results)?;
         if results.iter().any(|(_, result)| result.is_ok()) {
             note!(
