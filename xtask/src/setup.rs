@@ -126,6 +126,11 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("/usr/share/doc/python3-h5py-mpi", "python3-h5py-mpi", Prerequisites::LongTests),
     ("/usr/share/doc/python3-venv", "python3-venv", Prerequisites::LongTests),
     ("clang", "clang", Prerequisites::LongTests),
+    ("node", "nodejs", Prerequisites::LongTests),
+    ("ruby", "ruby", Prerequisites::LongTests),
+    ("javac", "default-jdk-headless", Prerequisites::LongTests),
+    ("go", "golang-go", Prerequisites::LongTests),
+    ("/usr/lib/python3/dist-packages/tqdm", "python3-tqdm", Prerequisites::LongTests),
     // Without dbus-x11, apt would choose a session bus that brings in systemd and the system bus.
     ("chromium", "chromium dbus-x11", Prerequisites::LongTests),
     ("/sbin/mkfs.xfs", "xfsprogs", Prerequisites::LowMemory),

@@ -1,11 +1,13 @@
 //! Migration of running processes, and load levelling.
 
+mod belongings;
 mod faults;
 mod files;
 mod levelling;
 mod memory;
 mod programs;
 mod refusals;
+mod runtimes;
 mod state;
 
 use ssi_tests::Cluster;

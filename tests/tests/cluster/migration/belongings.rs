@@ -1,0 +1,158 @@
+//! Kernel objects, shared memory and locks move with a process. Its local files, connections and children stay within its reach.
+
+use super::{Script, WAIT_LIMIT, can_move};
+use crate::launch::file;
+use ssi_tests::{Cluster, cluster, wait_until};
+
+const ROUTE: [u32; 4] = [2, 3, 1, 2];
+
+/// Starts scenes of `belongings.py` on node 1, as an ordinary user if there are any.
+fn start(cluster: &Cluster, scenes: &str) -> (Script, String) {
+    let program = file(cluster, "belongings.py", include_str!("belongings.py"));
+    let user = if rustix::process::geteuid().is_root() {
+        "setpriv --reuid 61028 --regid 61028 --clear-groups"
+    } else {
+        ""
+    };
+    let command = format!(
+        "cd /; HOME=/mnt/user {user} /usr/bin/python3 -c \"$(cat {program})\" {scenes}; echo status $?"
+    );
+    let script = Script::start(cluster, 1, &command);
+    let pid = script.line();
+    (script, pid)
+}
+
+fn tour(setup: &str, scenes: &str) {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    cluster.ok(1, setup);
+    let (mut script, pid) = start(&cluster, scenes);
+    for node in ROUTE {
+        cluster.ok(1, &format!("migrate {pid} {node}"));
+        assert_eq!(script.node(), node);
+    }
+    assert_eq!(script.finish(), "status 0");
+}
+
+#[test]
+fn event_descriptors_shared_memory_and_affinity_move() {
+    tour("true", "events memory");
+}
+
+#[test]
+fn a_process_and_its_later_children_keep_the_files_of_its_home() {
+    let setup = "onall sh -c 'mount -t tmpfs none /var/tmp; mount -t tmpfs none /mnt'; mkdir -m 777 /mnt/user; umask 77; echo >/dev/shm/secret";
+    tour(setup, "files");
+}
+
+#[test]
+fn pipes_and_connections_lose_no_byte() {
+    tour("true", "streams");
+}
+
+#[test]
+fn a_parent_waits_for_the_children_that_it_has_left() {
+    tour("true", "children");
+}
+
+#[test]
+#[ignore = "long"]
+fn an_aborted_move_leaves_relays_and_locks_as_they_were() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    cluster.ok(1, "cd /ssi; umask 0; touch flock posix ofd");
+    let (mut script, pid) = start(&cluster, "streams locks events");
+    for (from, to) in [(1, 2), (2, 3), (3, 1), (1, 2)] {
+        let mut steps = Script::start(&cluster, 1, &format!("migrate --step {pid} {to} 2>&1"));
+        while steps.line() != "activate" {
+            steps.send("");
+        }
+        cluster.process(to, "ssi-mover").into_iter().for_each(ssi_tests::kill);
+        assert!(steps.finish().contains("stays on node"));
+        assert_eq!(script.node(), from);
+        cluster.ok(1, &format!("migrate {pid} {to}"));
+    }
+    assert_eq!(script.finish(), "status 0");
+}
+
+#[test]
+fn locks_move_without_a_gap() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    cluster.ok(1, "cd /ssi; umask 0; touch flock posix ofd");
+    let (mut script, pid) = start(&cluster, "locks");
+    let rivals = [("flock", "flock"), ("lockf", "posix"), ("lockf", "ofd")].map(|(call, name)| {
+        let wait = format!("import fcntl, os; print(); fcntl.{call}(open('/ssi/{name}'), fcntl.LOCK_SH); print(os.path.exists('/ssi/over'))");
+        Script::start(&cluster, 3, &format!("/usr/bin/python3 -uc \"{wait}\""))
+    });
+    rivals.iter().for_each(|rival| drop(rival.line()));
+    for node in ROUTE {
+        cluster.ok(1, &format!("migrate {pid} {node}"));
+        assert_eq!(script.node(), node);
+    }
+    cluster.ok(1, "touch /ssi/over");
+    assert_eq!(script.finish(), "status 0");
+    assert_eq!(rivals.map(|rival| rival.line()), ["True"; 3]);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_detached_process_outlives_its_home_and_gets_errors_for_the_files_there() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let program = "import os, signal; signal.pthread_sigmask(0, [10]); print(os.getpid(), flush=True); signal.sigwait([10]); \
+                   os.system('cat /dev/shm/f >/ssi/out 2>&1'); signal.sigwait([10])";
+    let script = Script::start(
+        &cluster,
+        3,
+        &format!("cd /; echo >/dev/shm/f; setsid -f /usr/bin/python3 -c \"{program}\" </dev/null; cat"),
+    );
+    let pid = script.line();
+    for command in [format!("migrate --check {pid} 2"), "ssi node drain 3 --migrate".into()] {
+        let ran = cluster.sh(1, &command);
+        assert!(
+            ran.err.contains(&format!(
+                "process {pid}: it depends on node 3 for any files that it uses in /dev/shm"
+            )),
+            "{ran:?}"
+        );
+    }
+    cluster.ok(1, &format!("migrate {pid} 2 && ssi node stop 3"));
+    cluster.wait_state(2, 3, "DOWN", WAIT_LIMIT);
+    cluster.ok(2, &format!("kill -USR1 {pid}"));
+    wait_until("it has tried its file", WAIT_LIMIT, || {
+        cluster.sh(1, "cat /ssi/out").out.contains("Input/output error")
+    });
+    let moved = cluster.sh(2, &format!("migrate {pid} 1"));
+    assert!(moved.code == 0 && moved.err.contains("was lost with its node"), "{moved:?}");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_rank_moves_until_it_initialises_mpi() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let source = file(&cluster, "rank.c", include_str!("rank.c"));
+    cluster.ok(1, &format!("mpicc.mpich -o /ssi/rank {source}"));
+    let mut script = Script::start(&cluster, 1, "cd /; ssirun -n 2 --host 1,1 /ssi/rank; echo status $?");
+    let pid = script.line();
+    assert_eq!(cluster.ok(1, &format!("migrate {pid} 2 && where_pid {pid}")), "2");
+    script.send("");
+    assert_eq!(script.line(), "2 ranks");
+    let refused = cluster.sh(1, &format!("migrate {pid} 2"));
+    assert!(
+        refused.err.contains("stays on node 1") && refused.err.contains("has initialised MPI"),
+        "{refused:?}"
+    );
+    assert_eq!(script.finish(), "status 0");
+}
