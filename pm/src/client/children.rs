@@ -15,7 +15,11 @@ pub fn run_child_proxy() -> ! {
     let read = std::io::stdin().read_exact(&mut bytes);
     let wait_status = read.map_or(libc::SIGKILL as u32, |()| u32::from_le_bytes(bytes));
     let change = StatusChange { ended: true, wait_status, ..StatusChange::default() };
-    TaskOutcome::of(&change).expect("the change is an end").imitate()
+    let outcome = TaskOutcome::of(&change).expect("the change is an end");
+    if let TaskOutcome::Killed { signal, .. } = outcome {
+        crate::sys::signal::queue_only(signal.into());
+    }
+    outcome.imitate()
 }
 
 /// Reaps the child whose pid is next in the pipe. False at the pipe's end.

@@ -167,6 +167,15 @@ pub fn die_of(signal: i32) {
     }
 }
 
+/// Makes `signal` the only one that is pending, with its default action. Unlike raise(3), this stays on the node even if the caller
+/// only holds the pid of a process elsewhere.
+pub(crate) fn queue_only(signal: i32) {
+    set_dispositions(u64::MAX, !bit(signal));
+    // SAFETY: plain numbers.
+    let _ =
+        unsafe { super::native::call(libc::SYS_kill, [std::process::id().into(), signal as u64, 0, 0, 0]) };
+}
+
 /// Ignores SIGCHLD, so that children are reaped automatically.
 pub fn ignore_children() {
     // SAFETY: SIG_IGN is a valid disposition and no handler of ours.

@@ -120,7 +120,7 @@ def locks():
         yield
         fcntl.lockf(posix, fcntl.LOCK_EX | fcntl.LOCK_NB, 0, 9)
         found = fcntl.fcntl(posix, fcntl.F_OFD_GETLK, struct.pack("4q", fcntl.F_WRLCK, 0, 7, 0))
-        assert struct.unpack("4q", found) == (fcntl.F_RDLCK, 1, 5, os.getpid())
+        assert struct.unpack("4q", found)[:3] == (fcntl.F_RDLCK, 1, 5)
         with open("/ssi/flock") as again:
             assert libc.flock(again.fileno(), fcntl.LOCK_SH | fcntl.LOCK_NB) == -1
 

@@ -125,7 +125,8 @@ fn a_detached_process_outlives_its_home_and_gets_errors_for_the_files_there() {
             "{ran:?}"
         );
     }
-    cluster.ok(1, &format!("migrate {pid} 2 && ssi node stop 3"));
+    cluster.ok(1, &format!("migrate {pid} 2"));
+    cluster.kill_node(3);
     cluster.wait_state(2, 3, "DOWN", WAIT_LIMIT);
     cluster.ok(2, &format!("kill -USR1 {pid}"));
     wait_until("it has tried its file", WAIT_LIMIT, || {
