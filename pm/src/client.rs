@@ -55,6 +55,8 @@ pub use rexec::RexecTask;
 pub use run_all::{RunAllOptions, run_on_all};
 pub use session::Session;
 pub use signals::CaughtSignals;
+pub(crate) use signals::FORWARDED;
+pub(crate) use suspension::suspend;
 pub use tasks::TaskClient;
 pub use terminal::{RawMode, in_foreground};
 pub use watch::PollEntry;

@@ -28,6 +28,7 @@ pub(crate) mod migration;
 mod node_requests;
 mod outbox;
 mod reserve;
+mod restart;
 mod rpc;
 mod runtime;
 

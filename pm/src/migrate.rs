@@ -15,6 +15,8 @@ pub(crate) mod api;
 pub(crate) mod arch;
 mod call_sites;
 mod capture;
+#[doc(hidden)]
+pub mod checkpoint;
 pub(crate) mod clock;
 mod cpu_clocks;
 mod descriptors;
@@ -38,6 +40,7 @@ mod tracee;
 mod tracking;
 
 pub use api::{Client, ClientError, MoveRequest, MoveState, MoveStatus, Phase, SERVICE};
+pub(crate) use survey::THREADS_MAX;
 
 #[doc(hidden)]
 pub use crate::compat::migrate_service::*;

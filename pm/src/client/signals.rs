@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 
 /// Signals that a command without a shadow passes on.
-pub(super) const FORWARDED: [i32; 8] = [
+pub(crate) const FORWARDED: [i32; 8] = [
     libc::SIGINT,
     libc::SIGTERM,
     libc::SIGHUP,

@@ -11,7 +11,7 @@ use rustix::process::{
 };
 
 /// Stops this process until it is continued.
-pub(super) fn suspend(tasks: &mut TaskClient) {
+pub(crate) fn suspend(tasks: &mut TaskClient) {
     let client = rustix::process::getpid();
     let copy = match fork_whole() {
         Ok(None) => {

@@ -173,6 +173,7 @@ impl ClientConnection {
                 self.complete_specs(&mut batch)
                     .inspect_err(|error| tracing::warn!("client rejected: {error}"))
                     .ok()?;
+                self.shared.check_restored_ids(&mut batch).await;
                 return Some(batch);
             }
             if !matches!(self.stream.read(&mut self.reader).await, Ok(1..)) {

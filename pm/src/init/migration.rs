@@ -3,3 +3,4 @@
 pub(super) mod arrival;
 pub(super) mod departure;
 pub(super) mod moves;
+mod restart;

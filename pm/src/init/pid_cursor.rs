@@ -114,6 +114,17 @@ impl PidCursor {
         }
     }
 
+    /// Moves a cursor in the first quarter of its range to a random place in the middle half.
+    pub fn skip_early_pids(&self) {
+        let (quarter, mut random) = (self.range.len() as u32 / 4, [0; 4]);
+        let _ = rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::NONBLOCK);
+        if read_number(&self.last_pid).is_ok_and(|last| last < self.range.start + quarter) {
+            let offset = quarter + u32::from_ne_bytes(random) % (2 * quarter + 1);
+            self.margins_left.set(1);
+            let _ = write_number(&self.last_pid, self.range.start + offset);
+        }
+    }
+
     /// Rewinds the cursor to the start of the range if it has left it or is about to; true if so. The kernel skips pids in use,
     /// and falls back to the node-local region if all are.
     pub fn rewind_if_needed(&self) -> bool {

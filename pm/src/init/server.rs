@@ -236,6 +236,7 @@ impl Server {
                 self.kill_overdue_helpers(now);
                 self.retry_signals();
                 self.check_arrivals(now);
+                self.check_restarts(now);
                 self.groups.remove_unused(self.tasks.keys().copied().chain(self.moves.arriving_tasks()));
                 self.dismiss_idle(now);
                 self.reserve_free_pids();

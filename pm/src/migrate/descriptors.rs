@@ -29,7 +29,12 @@ pub enum StandardStreams {
     Own,
     /// The process is a task: its stream pipes, and the bit set of the streams that are on its terminal.
     OfTask { pipes: Vec<StreamPipe>, on_terminal: u32 },
+    /// For a checkpoint: the streams that a restart replaces by its own.
+    Replaced([Option<StreamIdentity>; 3]),
 }
+
+/// Device, inode and access mode.
+pub type StreamIdentity = (u64, u64, OFlags);
 
 #[derive(Debug)]
 struct OpenDescriptor {
@@ -80,6 +85,10 @@ pub struct DescriptorClassifier {
 impl DescriptorClassifier {
     pub fn new(process: Process, streams: StandardStreams, caller: Option<u32>) -> DescriptorClassifier {
         DescriptorClassifier { process, streams, caller, sharers: BTreeMap::new() }
+    }
+
+    pub fn is_for_checkpoint(&self) -> bool {
+        matches!(self.streams, StandardStreams::Replaced(_))
     }
 
     /// Fills in the descriptors of `image`; pipes get their content only if `is_frozen`.
@@ -176,6 +185,13 @@ impl DescriptorClassifier {
         if open.flags.contains(OFlags::ASYNC) {
             return Err("set up for signal-driven I/O".into());
         }
+        if let StandardStreams::Replaced(streams) = &self.streams {
+            let identity = Some((open.metadata.dev(), open.metadata.ino(), open.access()));
+            let is_it = |index: &u32| streams.get(*index as usize) == Some(&identity);
+            if let Some(index) = [open.number, 1, 2, 0].into_iter().find(is_it) {
+                return Ok(of_kind(DescriptionKind::Stream, index));
+            }
+        }
         if files::is_of_kernel(&open.path) {
             return Err("a file that describes this node".into());
         }
@@ -189,7 +205,7 @@ impl DescriptorClassifier {
         let is_own_stream = matches!(self.streams, StandardStreams::Own) && open.number <= 2;
         if is_terminal {
             let index = match self.streams {
-                StandardStreams::Own => open.number.min(NO_STREAM),
+                StandardStreams::Own | StandardStreams::Replaced(_) => open.number.min(NO_STREAM),
                 StandardStreams::OfTask { on_terminal, .. }
                     if open.number <= 2 && on_terminal >> open.number & 1 == 1 =>
                 {

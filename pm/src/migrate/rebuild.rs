@@ -14,6 +14,7 @@ pub const MOVER: u64 = 3;
 /// Files that the stub has open at once while it maps them.
 const FILES_AT_ONCE: usize = 256;
 const MADV_GUARD_INSTALL: u64 = 102;
+const RSEQ_UNREGISTER: u64 = 1;
 
 /// A traced stub process whose address space is being rebuilt.
 #[derive(Debug)]
@@ -34,6 +35,13 @@ impl TracedStub {
         tracee.map_scratch(scratch)?;
         let scratch = Range { start: scratch, end: scratch + 2 * SCRATCH_BYTES };
         let mut calls = tracee.calls();
+        if let Ok([area @ (1..), length, signature]) = crate::sys::inject::rseq(process.0) {
+            calls.must(
+                "end a restartable sequence",
+                libc::SYS_rseq,
+                &[area, length, RSEQ_UNREGISTER, signature],
+            );
+        }
         for limit in crate::sys::limits::in_text(&process.text("limits")?) {
             let raised = calls.words(&[limit.hard, limit.hard]);
             calls.may(libc::SYS_prlimit64, &[0, limit.resource.into(), raised, 0]);

@@ -22,7 +22,7 @@ const THREAD_FLAGS: i32 = libc::CLONE_VM
     | libc::CLONE_SIGHAND
     | libc::CLONE_THREAD
     | libc::CLONE_SYSVSEM;
-const CAPABILITY_VERSION_3: u64 = 0x2008_0522;
+pub const CAPABILITY_VERSION_3: u64 = 0x2008_0522;
 /// Descriptors that a stub needs above the highest of the process.
 pub const SPARE_DESCRIPTORS: u32 = 8;
 
@@ -56,16 +56,14 @@ pub fn restore(
     set_attributes(&mut calls, image, opened);
     place_descriptors(&mut calls, tracee, image, opened)?;
     set_limits(&mut calls, tracee, image)?;
-    for thread in image.threads.iter().filter(|thread| thread.id != leader) {
-        let tid = calls.words(&[thread.id.into()]);
-        let arguments = calls.words(&[THREAD_FLAGS as u64, 0, 0, 0, 0, 0, 0, 0, tid, 1]);
-        calls.must("create a thread with its id", libc::SYS_clone3, &[arguments, 80]);
+    for thread in image.threads.iter().filter(|thread| !tracee.threads.contains_key(&thread.id)) {
+        create_thread(&mut calls, thread.id);
     }
     tracee.run(leader, &calls)?;
     let current = tracee.process.status()?.credentials();
     let mut times = Vec::new();
     for thread in &image.threads {
-        if thread.id != leader {
+        if !tracee.threads.contains_key(&thread.id) {
             tracee.adopt(thread.id)?;
         }
         let mut calls = tracee.calls();
@@ -97,6 +95,12 @@ pub fn restore(
     image.hooks.iter().try_for_each(|hooks| hooks::restore(tracee, hooks, &native))?;
     image.threads.iter().try_for_each(|thread| set_registers(tracee, thread))?;
     tracee.restore_threads()
+}
+
+pub fn create_thread(calls: &mut SyscallBatch, id: u32) {
+    let tid = calls.words(&[id.into()]);
+    let arguments = calls.words(&[THREAD_FLAGS as u64, 0, 0, 0, 0, 0, 0, 0, tid, 1]);
+    calls.must("create a thread with its id", libc::SYS_clone3, &[arguments, 80]);
 }
 
 fn continue_clocks(tracee: &mut Tracee, clocks: &ProcessClocks) -> Result<(), Error> {

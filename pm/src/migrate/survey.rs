@@ -42,7 +42,10 @@ pub fn survey(
         ..Image::default()
     };
     let mut reasons = Vec::new();
-    check_process(process, &status, &image, is_frozen, &mut reasons)?;
+    if !classifier.is_for_checkpoint() {
+        check_placement(process, &image, &mut reasons)?;
+    }
+    check_process(process, &status, is_frozen, &mut reasons)?;
     check_threads(process, &threads, &image, &mut reasons)?;
     // Locate the working directory first, because finding a renamed directory corrects the paths of the files in it.
     let path = process.link("cwd")?;
@@ -61,15 +64,8 @@ pub fn survey(
     Ok(ProcessSurvey { image, areas, status, threads, reasons })
 }
 
-fn check_process(
-    process: Process,
-    status: &StatusFile,
-    image: &Image,
-    is_frozen: bool,
-    reasons: &mut Vec<String>,
-) -> Result<(), Error> {
+fn check_placement(process: Process, image: &Image, reasons: &mut Vec<String>) -> Result<(), Error> {
     let mut refuse_if = |is_so: bool, reason: &str| reasons.extend(is_so.then(|| reason.to_owned()));
-    refuse_if(!arch::SUPPORTED, "only x86-64 processes can move");
     let locks =
         image.limits.iter().find(|limit| limit.resource == libc::RLIMIT_LOCKS).cloned().unwrap_or_default();
     refuse_if(
@@ -83,6 +79,17 @@ fn check_process(
     refuse_if(image.limits.iter().any(is_mark), "it belongs to a service (ssi service move)");
     let is_pin = |variable: &[u8]| variable.starts_with(b"SSI_PINNED=");
     refuse_if(process.read("environ")?.split(|byte| *byte == 0).any(is_pin), "it is pinned (onnode --pin)");
+    Ok(())
+}
+
+fn check_process(
+    process: Process,
+    status: &StatusFile,
+    is_frozen: bool,
+    reasons: &mut Vec<String>,
+) -> Result<(), Error> {
+    let mut refuse_if = |is_so: bool, reason: &str| reasons.extend(is_so.then(|| reason.to_owned()));
+    refuse_if(!arch::SUPPORTED, "only x86-64 processes can move");
     refuse_if(status.field("State").starts_with('T'), "it is stopped; continue it first");
     let tracer = status.number("TracerPid", 10);
     refuse_if(!is_frozen && tracer != 0, &format!("process {tracer} traces it"));

@@ -59,6 +59,17 @@ impl TargetMover {
         }
     }
 
+    /// Opens the mapped and the other files of a checkpoint, with this process's own rights.
+    pub fn open_as_caller(
+        image: &Image,
+        files: FileResolver,
+    ) -> Result<(BTreeMap<Vec<u8>, OwnedFd>, OpenedFiles), Error> {
+        let mut mover = TargetMover::new(&StepRequest::default(), files);
+        (mover.image, mover.user.uid) = (image.clone(), rustix::process::geteuid().as_raw());
+        mover.open_files()?;
+        Ok((mover.mapped, mover.opened.ok_or(Error::Ended)?))
+    }
+
     pub fn step(&mut self, order: StepRequest) -> Result<StepReply, Error> {
         match order.step() {
             MoveStep::Offer => return self.check(order.offer.unwrap_or_default()),

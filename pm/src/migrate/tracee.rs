@@ -394,11 +394,15 @@ impl Tracee {
         self.unmap_scratch()?;
         // After a system call stop the kernel would not restart an interrupted call.
         self.interrupt(self.leader())?;
+        self.apply_registers()?;
         for (tid, saved) in &self.threads {
-            set_registers(*tid, &saved.registers)?;
             traced("restore a signal mask", inject::set_mask(*tid, saved.blocked))?;
         }
         Ok(())
+    }
+
+    pub fn apply_registers(&self) -> Result<(), Error> {
+        self.threads.iter().try_for_each(|(tid, saved)| set_registers(*tid, &saved.registers))
     }
 
     /// Lets the process run.

@@ -34,13 +34,32 @@ pub struct DirtyPageTracker {
 impl DirtyPageTracker {
     /// Stops the leader for two system calls. `None` if the kernel cannot track writes.
     pub fn start(process: Process, areas: &[MemoryArea]) -> Result<Option<DirtyPageTracker>, Error> {
-        let vdso = memory::vdso(&areas.iter().map(MemoryArea::mapping).collect::<Vec<_>>())?;
         let wait_channel = process.text("wchan")?;
+        DirtyPageTracker::start_with(process, areas, |registers| {
+            registers.detach_from_restart_block(&wait_channel)
+        })
+    }
+
+    /// As `start`, for a process that stays: its leader's timeout does not begin again.
+    pub fn start_in_place(process: Process, areas: &[MemoryArea]) -> Result<Option<DirtyPageTracker>, Error> {
+        DirtyPageTracker::start_with(process, areas, |registers| {
+            registers.repeat_endless_wait();
+            true
+        })
+    }
+
+    fn start_with(
+        process: Process,
+        areas: &[MemoryArea],
+        continue_call: impl Fn(&mut arch::Registers) -> bool,
+    ) -> Result<Option<DirtyPageTracker>, Error> {
+        let vdso = memory::vdso(&areas.iter().map(MemoryArea::mapping).collect::<Vec<_>>())?;
         let mut tracee = Tracee::stop(process, false)?;
         let is_usable = !tracee.is_stopped
-            && tracee.threads.values_mut().all(|saved| {
-                saved.registers.is_native() && saved.registers.detach_from_restart_block(&wait_channel)
-            });
+            && tracee
+                .threads
+                .values_mut()
+                .all(|saved| saved.registers.is_native() && continue_call(&mut saved.registers));
         if !is_usable {
             tracee.release();
             return Ok(None);

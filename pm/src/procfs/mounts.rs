@@ -56,6 +56,14 @@ fn parse(mountinfo: &[u8]) -> impl DoubleEndedIterator<Item = MountInfoLine<'_>>
     mountinfo.split(|&byte| byte == b'\n').filter_map(MountInfoLine::of_line)
 }
 
+/// Where the calling process's node view has the shared filesystem.
+pub(crate) fn shared_mount() -> Option<PathBuf> {
+    let mountinfo = std::fs::read(format!("{LOCAL_PROC}/self/mountinfo")).ok()?;
+    let is_it =
+        |mount: &MountInfoLine<'_>| mount.kind == b"fuse" && mount.source == b"ssi" && mount.root == b"/";
+    parse(&mountinfo).find(is_it).map(|mount| mount.path())
+}
+
 /// Tells which paths of a node view are on the shared filesystem: those below its mount point, and most of a shared root.
 #[derive(Debug, Default)]
 pub(crate) struct SharedPaths(Vec<(PathBuf, bool)>);

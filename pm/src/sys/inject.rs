@@ -188,7 +188,7 @@ fn vectors(ranges: &[Range]) -> Vec<libc::iovec> {
         .collect()
 }
 
-/// Appends memory of process `pid` to `buffer`, up to its capacity or the first page that cannot be read. Not for use in a node view.
+/// Appends memory of process `pid` to `buffer`, up to its capacity or the first page that cannot be read. In a node view it may wait for `ssid`.
 pub(crate) fn read_memory(pid: u32, ranges: &[Range], buffer: &mut Vec<u8>) {
     let (remote, spare) = (vectors(ranges), buffer.spare_capacity_mut());
     let local = libc::iovec { iov_base: spare.as_mut_ptr().cast(), iov_len: spare.len() };
@@ -200,7 +200,7 @@ pub(crate) fn read_memory(pid: u32, ranges: &[Range], buffer: &mut Vec<u8>) {
     }
 }
 
-/// Writes to the memory of another process; returns how many bytes. Not for use in a node view.
+/// Writes to the memory of another process; returns how many bytes. In a node view it may wait for `ssid`.
 pub(crate) fn write_memory(pid: u32, ranges: &[Range], bytes: &[u8]) -> usize {
     assert_ne!(pid, std::process::id());
     let remote = vectors(ranges);

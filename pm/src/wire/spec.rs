@@ -121,6 +121,15 @@ pub struct TaskSpec {
     /// The pid that the task must have, which its shadow (a stand-in process) holds on the home node; 0: a new one.
     #[prost(uint32, tag = "12")]
     pub keep_pid: u32,
+    /// If not empty, the task continues a checkpoint, with this pid and these further thread ids.
+    #[prost(uint32, repeated, tag = "200")]
+    pub restored_ids: Vec<u32>,
+    /// Why it may not have those ids. Filled in by `ssid`.
+    #[prost(message, optional, tag = "201")]
+    pub id_conflict: Option<super::TaskFailure>,
+    /// The task will be checkpointed, so it should not get the ids that its node hands out first after a reboot.
+    #[prost(bool, tag = "202")]
+    pub avoids_early_pids: bool,
     /// Signals ignored at the start, bit n-1 for signal n (nohup, `trap ''`).
     #[prost(fixed64, tag = "13")]
     pub ignored_signals: u64,

@@ -177,7 +177,7 @@ impl ProcessControl {
             let what = format!("pid {} is not the caller's own ({})", spec.keep_pid, session.client_pid);
             return Err(failed(Errno::PERM, what, here));
         }
-        Ok(spec)
+        spec.id_conflict.take().map_or(Ok(spec), Err)
     }
 
     pub(in crate::daemon) fn send_spawns(&mut self, spawns: SpawnsByNode) {

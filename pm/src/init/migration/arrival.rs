@@ -178,9 +178,8 @@ impl Server {
         Ok(pid)
     }
 
-    fn make_room_for_threads(&mut self) {
-        let highest = self.moves.arrivals.values().flat_map(|arrival| &arrival.threads).max();
-        self.cursor.make_room_for_threads(highest.copied().unwrap_or(0));
+    pub(super) fn make_room_for_threads(&mut self) {
+        self.cursor.make_room_for_threads(self.moves.awaited_threads().max().unwrap_or(0));
     }
 
     pub(in crate::init) fn arrival_reply(&mut self, id: u64, step: MoveStep, reply: &StepReply) {

@@ -67,7 +67,8 @@ impl Server {
                 return StepDisposition::refuse("it is still starting");
             }
             Some((id, task, spec)) => {
-                let is_return = id.home == plan.target && !task.orphan;
+                // A process that was restarted from a checkpoint has no shadow, and so no family.
+                let is_return = id.home == plan.target && !task.orphan && spec.family.is_some();
                 if is_return && !spec.may_return {
                     return StepDisposition::refuse(
                         "its shadow is of an older release and cannot take it back",

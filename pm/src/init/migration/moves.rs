@@ -37,6 +37,7 @@ pub(in crate::init) struct MoveTable {
     movers: BTreeMap<u64, MoverConnection>,
     pub departures: BTreeMap<u64, OutgoingMove>,
     pub arrivals: BTreeMap<u64, IncomingMove>,
+    pub restarts: Vec<super::restart::PendingRestart>,
     /// The latest moves whose copies were activated here.
     pub activated: VecDeque<u64>,
     /// Outgoing moves that were undone when the daemon disconnected; the next daemon notifies their target nodes.
@@ -49,7 +50,12 @@ impl MoveTable {
     }
 
     pub fn awaits_thread(&self, tid: u32) -> bool {
-        self.arrivals.values().any(|arrival| arrival.threads.contains(&tid))
+        self.awaited_threads().any(|awaited| awaited == tid)
+    }
+
+    pub fn awaited_threads(&self) -> impl Iterator<Item = u32> + '_ {
+        let restarting = self.restarts.iter().flat_map(|restart| &restart.ids[1..]);
+        self.arrivals.values().flat_map(|arrival| &arrival.threads).chain(restarting).copied()
     }
 
     /// True if the process with this pid has migrated away, and its original here is being terminated.

@@ -49,6 +49,7 @@ impl Server {
         }
         let cgroup_files = self.groups.prepare(id, spec.allowance.as_ref())?;
         self.maintain_pid_cursor();
+        let spec = self.prepare_ids(spec);
         self.evict_proxy(spec.keep_pid);
         let (pid, launch, place) = self.fork_task(&spec, cgroup_files)?;
         self.attach(id, spec, pid, launch, place)
@@ -83,6 +84,7 @@ impl Server {
             alone,
             on_null,
             agent,
+            threads: spec.restored_ids.iter().skip(1).copied().collect(),
             shares_input: sips && spec.shares_input,
             ..StartedTask::default()
         };

@@ -158,6 +158,7 @@ fn exec_params(
         env: strings(&env, "the environment")?,
         cwd: strings(std::slice::from_ref(&spec.cwd), "the working directory")?,
         umask: spec.umask & 0o777,
+        may_restore: !spec.restored_ids.is_empty(),
         limits: spec.limits.iter().chain(others).cloned().collect(),
         uid: credentials.uid,
         gid: credentials.gid,

@@ -180,6 +180,22 @@ impl Registers {
         }
     }
 
+    /// Makes the kernel repeat a wait without a timeout that only the stop has interrupted. One with a timeout fails with EINTR: it
+    /// would start anew, and never end in a process that is stopped regularly.
+    pub fn repeat_endless_wait(&mut self) {
+        let [_, _, third, fourth, ..] = ARGUMENTS.map(|place| self.0[place]);
+        let is_endless = match self.0[ORIG_RAX] {
+            SIGTIMEDWAIT => third == 0,
+            // epoll_wait and epoll_pwait; then semtimedop and epoll_pwait2; then semop.
+            232 | 281 => (fourth as i32) < 0,
+            220 | 441 => fourth == 0,
+            number => number == 65,
+        };
+        if is_endless && self.0[RAX] == (libc::EINTR as u64).wrapping_neg() {
+            self.0[RAX] = RESTART_NO_HANDLER;
+        }
+    }
+
     /// The sleep to continue, if the thread is in one.
     pub fn sleep(&self) -> Option<InterruptedSleep> {
         let [first, second, _, fourth, ..] = ARGUMENTS.map(|place| self.0[place]);

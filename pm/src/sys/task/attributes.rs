@@ -4,9 +4,13 @@
 
 use super::{ExecParams, LaunchFailure, LaunchStep, checked};
 use crate::wire::SchedulingAttributes;
+use rustix::thread::{self, CapabilitySet, CapabilitySets};
 
 /// Sets the nice value, scheduling attributes and bounding set, which need privilege.
 pub(super) fn apply(params: &ExecParams) -> Result<(), LaunchFailure> {
+    if needs_capability(params) {
+        thread::set_keep_capabilities(true).map_err(|errno| (LaunchStep::User, errno.raw_os_error()))?;
+    }
     let Some(attributes) = params.standing else { return Ok(()) };
     attributes.schedule.iter().for_each(SchedulingAttributes::take);
     // SAFETY: plain numbers.
@@ -30,8 +34,21 @@ pub(super) fn apply(params: &ExecParams) -> Result<(), LaunchFailure> {
     Ok(())
 }
 
+fn needs_capability(params: &ExecParams) -> bool {
+    params.may_restore && params.uid != 0
+}
+
 /// Sets the attributes that a change of user would reset, or that would obstruct it.
 pub(super) fn apply_after_setuid(params: &ExecParams) -> Result<(), LaunchFailure> {
+    if needs_capability(params) {
+        let only = CapabilitySet::CHECKPOINT_RESTORE;
+        thread::set_capabilities(
+            None,
+            CapabilitySets { effective: only, permitted: only, inheritable: only },
+        )
+        .and_then(|()| thread::configure_capability_in_ambient_set(only, true))
+        .map_err(|errno| (LaunchStep::User, errno.raw_os_error()))?;
+    }
     // SAFETY: plain numbers.
     unsafe {
         if params.personality != 0 {

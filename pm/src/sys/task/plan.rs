@@ -37,6 +37,9 @@ pub struct ExecParams {
     /// umask(2).
     #[prost(uint32, tag = "5")]
     pub umask: u32,
+    /// The program gets CAP_CHECKPOINT_RESTORE.
+    #[prost(bool, tag = "200")]
+    pub may_restore: bool,
     /// Limits to set.
     #[prost(message, repeated, tag = "6")]
     pub limits: Vec<ResourceLimit>,

@@ -1,0 +1,53 @@
+//! Admits a restart from a checkpoint only if no node uses its pid or its thread ids.
+
+use super::runtime::RuntimeState;
+use crate::migrate::THREADS_MAX;
+use crate::wire::TaskFailure;
+use crate::wire::client::{Request, ToDaemon};
+use base::regions::PID_LIMIT;
+use futures_util::{StreamExt, stream};
+use rustix::io::Errno;
+
+const LOOKUPS_AT_ONCE: usize = 32;
+
+impl RuntimeState {
+    /// Sets [`crate::wire::TaskSpec::id_conflict`] in the spawns of a batch.
+    pub(super) async fn check_restored_ids(&self, batch: &mut [ToDaemon]) {
+        for ToDaemon { request, .. } in batch {
+            if let Some(Request::Spawn(spawn)) = request
+                && let Some(spec) = spawn.spec.as_mut().filter(|spec| !spec.restored_ids.is_empty())
+            {
+                spec.keep_pid = 0;
+                spec.id_conflict = self.id_conflict(spec.restored_ids.clone()).await.map(|(errno, what)| {
+                    TaskFailure { errno: errno.raw_os_error() as u32, what, node: self.node.0 }
+                });
+            }
+        }
+    }
+
+    async fn id_conflict(&self, ids: Vec<u32>) -> Option<(Errno, String)> {
+        if ids.len() > THREADS_MAX || ids.iter().any(|id| !(2..PID_LIMIT).contains(id)) {
+            return Some((Errno::INVAL, "restore its thread ids".into()));
+        }
+        self.until_known().await;
+        let lookups = stream::iter(ids).map(|id| async move { (id, self.where_pid(id).await) });
+        let mut lookups = lookups.buffered(LOOKUPS_AT_ONCE);
+        loop {
+            match lookups.next().await? {
+                (_, Err(Errno::SRCH)) => {}
+                (id, Ok(node)) => {
+                    return Some((
+                        Errno::EXIST,
+                        format!("node {node} has a process or thread with the id {id}"),
+                    ));
+                }
+                (id, Err(_)) => {
+                    return Some((
+                        Errno::AGAIN,
+                        format!("nodes that do not answer may still run process {id}"),
+                    ));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Saves a process to a file, and continues it from there. docs/design/checkpoints.md has the format and the protocol.
+//!
+//! ```text
+//!  ssi checkpoint PID --ptrace--> process
+//!  ssi restart        ==task====> stub, which becomes the process <--ptrace-- helper
+//!  Supervisor         ==task====> helper: relays the streams, saves --ptrace--> process
+//! ```
+//!
+//! Invariant: all of this runs as the user, so the kernel checks every access. The helper of a restart has one capability more, and
+//! gives it up before the stub gets any memory or register of the image.
+
+mod format;
+pub mod helper;
+mod manifest;
+mod open_files;
+mod protocol;
+mod relay;
+mod replay;
+mod restart;
+mod save;
+mod store;
+mod streams;
+mod supervisor;
+
+pub use open_files::FilePolicy;
+pub use save::{Progress, SaveReport, save};
+pub use store::{Checkpoint, is_shared};
+pub use supervisor::{Attempt, Schedule, Supervisor};
+
+/// Why a process cannot be saved or restarted.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct CheckpointError(super::Error);
+
+impl From<super::Error> for CheckpointError {
+    fn from(error: super::Error) -> CheckpointError {
+        CheckpointError(error)
+    }
+}

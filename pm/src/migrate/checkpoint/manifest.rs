@@ -1,0 +1,184 @@
+//! All of a checkpoint but its pages. These messages, and those of `migrate::image`, are stored: their tags never change.
+
+use crate::migrate::arch::{ADDRESSES_END, PAGE};
+use crate::migrate::image::{CallSite, DescriptionKind, FileId, Image, MachineFeatures, Mapping};
+use crate::migrate::ranges::{self, Range};
+use crate::migrate::survey::THREADS_MAX;
+use crate::migrate::tracee::SCRATCH_BYTES;
+use crate::wire::ProcessClocks;
+use prost::Message;
+
+/// More than `fs.nr_open` is on any system.
+const DESCRIPTORS_MAX: u32 = 1 << 30;
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Manifest {
+    #[prost(message, required, tag = "1")]
+    pub image: Image,
+    #[prost(message, required, tag = "2")]
+    pub machine: MachineFeatures,
+    #[prost(message, required, tag = "3")]
+    pub clocks: ProcessClocks,
+    /// The pages that the file's records provide.
+    #[prost(message, repeated, tag = "4")]
+    pub pages: Vec<Range>,
+    /// A free address for the restorer's scratch memory.
+    #[prost(uint64, tag = "5")]
+    pub scratch: u64,
+    #[prost(message, repeated, tag = "6")]
+    pub written: Vec<WrittenFile>,
+    /// Known only under a supervisor.
+    #[prost(message, optional, tag = "7")]
+    pub positions: Option<Positions>,
+}
+
+/// How many bytes the process has read from, or written to, its relayed streams.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Positions {
+    #[prost(uint64, tag = "1")]
+    pub input: u64,
+    #[prost(uint64, tag = "2")]
+    pub output: u64,
+    #[prost(uint64, tag = "3")]
+    pub error: u64,
+}
+
+impl Positions {
+    pub fn by_stream(self) -> [u64; 3] {
+        [self.input, self.output, self.error]
+    }
+}
+
+/// A file that the process has open for writing.
+#[derive(Clone, PartialEq, Message)]
+pub struct WrittenFile {
+    #[prost(message, required, tag = "1")]
+    pub file: FileId,
+    /// The process can read it too, and so would see what was written after the checkpoint.
+    #[prost(bool, tag = "2")]
+    pub is_read: bool,
+    /// It is open for appending, as other processes may have it too.
+    #[prost(bool, tag = "3")]
+    pub is_appended: bool,
+    /// The process's next write goes to its end.
+    #[prost(bool, tag = "4")]
+    pub is_at_end: bool,
+    /// Of all of it if `is_read`, and else of its last page if `is_at_end`.
+    #[prost(fixed64, optional, tag = "5")]
+    pub checksum: Option<u64>,
+    /// A copy, if `is_read` and there was room.
+    #[prost(bytes = "vec", optional, tag = "6")]
+    pub content: Option<Vec<u8>>,
+}
+
+/// Why the image holds something that only a migration can carry. Whatever is not listed as restorable is refused.
+pub fn obstacles(image: &Image) -> Vec<String> {
+    use DescriptionKind::{Device, File, Pipe, Stream, Terminal};
+    let mut reasons = Vec::new();
+    for open in &image.descriptors {
+        let kind = image.descriptions.get(open.description as usize).map(|found| found.kind.try_into());
+        if !matches!(kind, Some(Ok(File | Device | Stream | Terminal | Pipe))) {
+            reasons.push(format!("descriptor {} is of a kind that no checkpoint holds", open.number));
+        }
+    }
+    reasons
+}
+
+fn is_page_set(set: &[Range]) -> bool {
+    let is_valid = |range: &Range| {
+        range.start < range.end && range.end <= ADDRESSES_END && (range.start | range.end) % PAGE == 0
+    };
+    set.iter().all(is_valid) && set.is_sorted_by(|one, next| one.end <= next.start)
+}
+
+impl Manifest {
+    /// Decodes a manifest, and checks what the restorer relies on. The kernel checks the rest.
+    pub fn parse(bytes: &[u8]) -> Option<Manifest> {
+        Manifest::decode(bytes).ok().filter(Manifest::is_valid)
+    }
+
+    fn is_valid(&self) -> bool {
+        let image = &self.image;
+        let mapped: Vec<Range> = image.mappings.iter().map(Mapping::range).collect();
+        let scratch = [Range { start: self.scratch, end: self.scratch.saturating_add(2 * SCRATCH_BYTES) }];
+        let is_site = |site: &CallSite| site.address.max(site.hook) < ADDRESSES_END;
+        [&mapped[..], &self.pages, &scratch].into_iter().all(is_page_set)
+            && self.scratch.trailing_zeros() >= 32
+            && ranges::intersect(&scratch, &mapped).is_empty()
+            && ranges::subtract(&self.pages, &mapped).is_empty()
+            && (1..=THREADS_MAX).contains(&image.threads.len())
+            && image.descriptors.is_sorted_by(|one, next| one.number < next.number)
+            && image.descriptors.iter().all(|open| open.number < DESCRIPTORS_MAX)
+            && image.timers.iter().all(|timer| timer.id < i32::MAX as u32)
+            && image.hooks.iter().flat_map(|hooks| &hooks.sites).all(is_site)
+            && image
+                .credentials
+                .as_ref()
+                .is_some_and(|ids| ids.uids.len() == 4 && ids.capabilities.len() == 5)
+            && image.layout.len() == 11
+            && obstacles(image).is_empty()
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.image.threads[0].id
+    }
+
+    /// The pid, then the ids of the other threads.
+    pub fn ids(&self) -> Vec<u32> {
+        self.image.threads.iter().map(|thread| thread.id).collect()
+    }
+
+    pub fn has_stream(&self, stream: u32) -> bool {
+        let mut all = self.image.descriptions.iter();
+        all.any(|open| open.kind() == DescriptionKind::Stream && open.index == stream)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::migrate::image::{Credentials, Descriptor, FileDescription, Thread};
+
+    fn sample() -> Manifest {
+        let mapping = |start, end| Mapping { start, end, ..Mapping::default() };
+        let image = Image {
+            mappings: vec![mapping(0x1000, 0x9000), mapping(0x10_0000, 0x20_0000)],
+            threads: vec![Thread { id: 40_000, ..Thread::default() }],
+            descriptions: vec![FileDescription::default()],
+            descriptors: vec![Descriptor { number: 3, ..Descriptor::default() }],
+            credentials: Some(Credentials {
+                uids: vec![7; 4],
+                capabilities: vec![0; 5],
+                ..Default::default()
+            }),
+            layout: vec![1; 11],
+            ..Image::default()
+        };
+        let pages = vec![Range { start: 0x2000, end: 0x4000 }];
+        Manifest { image, pages, scratch: 1 << 40, ..Manifest::default() }
+    }
+
+    #[test]
+    fn a_mutated_manifest_is_refused_or_keeps_its_pages_in_its_mappings() {
+        let (mut prng, whole) = (base::Prng::new(45), sample().encode_to_vec());
+        assert_eq!(Manifest::parse(&whole), Some(sample()));
+        for _ in 0..10_000 {
+            let mut bytes = whole.clone();
+            for _ in 0..1 + prng.below(3) {
+                bytes[prng.below(whole.len() as u64) as usize] = prng.below(256) as u8;
+            }
+            let Some(found) = Manifest::parse(&bytes) else { continue };
+            let is_mapped = |at| found.image.mappings.iter().any(|area| (area.start..area.end).contains(&at));
+            assert!(found.pages.iter().all(|range| is_mapped(range.start) && is_mapped(range.end - 1)));
+            assert!(!is_mapped(found.scratch) && !found.ids().is_empty());
+        }
+    }
+
+    #[test]
+    fn an_unknown_kind_of_descriptor_is_an_obstacle() {
+        let mut manifest = sample();
+        manifest.image.descriptions[0].kind = 99;
+        assert_eq!(obstacles(&manifest.image), ["descriptor 3 is of a kind that no checkpoint holds"]);
+        assert_eq!(Manifest::parse(&manifest.encode_to_vec()), None);
+    }
+}

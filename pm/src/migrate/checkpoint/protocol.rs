@@ -1,0 +1,84 @@
+//! The messages between a supervisor and its helper, on the task's channel.
+
+use super::manifest::Positions;
+
+/// The supervisor's first message.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Setup {
+    #[prost(bytes = "vec", tag = "1")]
+    pub path: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub interval_ms: u64,
+    /// Where the relayed streams begin.
+    #[prost(message, required, tag = "3")]
+    pub positions: Positions,
+    /// Standard error is standard output.
+    #[prost(bool, tag = "4")]
+    pub is_merged: bool,
+    /// The streams that a new command opens for itself.
+    #[prost(message, repeated, tag = "5")]
+    pub files: Vec<StreamFile>,
+}
+
+/// A standard stream that is a file on the cluster filesystem.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StreamFile {
+    #[prost(uint32, tag = "1")]
+    pub stream: u32,
+    #[prost(bytes = "vec", tag = "2")]
+    pub path: Vec<u8>,
+    #[prost(uint64, tag = "3")]
+    pub inode: u64,
+    #[prost(uint32, tag = "4")]
+    pub flags: u32,
+    #[prost(uint64, tag = "5")]
+    pub offset: u64,
+    /// All that follows `offset` is the command's output.
+    #[prost(bool, tag = "6")]
+    pub is_exclusive: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Frame {
+    #[prost(oneof = "Notice", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    pub notice: Option<Notice>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum Notice {
+    /// To the helper, as are the next three.
+    #[prost(message, tag = "1")]
+    Setup(Setup),
+    #[prost(message, tag = "2")]
+    SaveNow(()),
+    /// Save the process and kill it; if that fails, send it SIGTERM.
+    #[prost(message, tag = "3")]
+    Suspend(()),
+    /// The reply to `Frozen`: all that output has arrived.
+    #[prost(message, tag = "4")]
+    Received(()),
+    #[prost(message, tag = "5")]
+    Running(()),
+    /// The process cannot run on this node.
+    #[prost(string, tag = "6")]
+    Refused(String),
+    /// One of the process's thread ids is in use on this node.
+    #[prost(string, tag = "7")]
+    Busy(String),
+    #[prost(string, tag = "8")]
+    Warning(String),
+    /// A checkpoint at these positions waits to be committed.
+    #[prost(message, tag = "9")]
+    Frozen(Positions),
+    #[prost(message, tag = "10")]
+    Saved(Positions),
+    /// The process has ended, and its streams were relayed faithfully up to here.
+    #[prost(message, tag = "11")]
+    Ended(Positions),
+}
+
+impl Notice {
+    pub fn encoded(self) -> bytes::Bytes {
+        base::encode_frame(&Frame { notice: Some(self) }).into()
+    }
+}

@@ -1,0 +1,112 @@
+//! The helper's pipes between a task's streams and the process, which tell how far the process is in each.
+
+use crate::migrate::descriptors::StreamIdentity;
+use crate::wire::STDIN;
+use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::fs::OFlags;
+use rustix::io::{Errno, ioctl_fionbio, ioctl_fionread};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Weak};
+
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// A pipe for one standard stream, before the helper and the process part.
+#[derive(Debug)]
+pub struct StreamPipe {
+    stream: u32,
+    ours: OwnedFd,
+    pub theirs: OwnedFd,
+}
+
+/// A stream that a thread relays.
+#[derive(Debug)]
+pub struct Relay {
+    /// The bytes that have passed our end of the pipe. Locked during each transfer.
+    count: Arc<Mutex<u64>>,
+    reader: ReadEnd,
+}
+
+#[derive(Debug)]
+enum ReadEnd {
+    Input(OwnedFd),
+    /// Closed when the task's stream breaks, so that the process gets EPIPE.
+    Output(Weak<OwnedFd>),
+}
+
+impl StreamPipe {
+    pub fn new(stream: u32) -> io::Result<StreamPipe> {
+        let (reader, writer) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
+        let (ours, theirs) = if stream == STDIN { (writer, reader) } else { (reader, writer) };
+        ioctl_fionbio(&ours, true)?;
+        Ok(StreamPipe { stream, ours, theirs })
+    }
+
+    pub fn identity(&self) -> Option<StreamIdentity> {
+        let access = if self.stream == STDIN { OFlags::RDONLY } else { OFlags::WRONLY };
+        rustix::fs::fstat(&self.theirs).ok().map(|stat| (stat.st_dev, stat.st_ino, access))
+    }
+
+    /// Starts to relay from or to the task's own stream, counting from `position`.
+    pub fn start(self, outer: File, position: u64) -> io::Result<Relay> {
+        let (count, pipe) = (Arc::new(Mutex::new(position)), Arc::new(self.ours));
+        let (counter, is_input) = (count.clone(), self.stream == STDIN);
+        let reader =
+            if is_input { ReadEnd::Input(self.theirs) } else { ReadEnd::Output(Arc::downgrade(&pipe)) };
+        let copy = if is_input { copy_input } else { copy_output };
+        std::thread::Builder::new().spawn(move || copy(outer, &pipe, &counter))?;
+        Ok(Relay { count, reader })
+    }
+}
+
+impl Relay {
+    /// How much the process has read or written. It must not be running.
+    pub fn position(&self) -> u64 {
+        let count = self.count.lock();
+        match &self.reader {
+            ReadEnd::Input(pipe) => count.saturating_sub(ioctl_fionread(pipe).unwrap_or(0)),
+            ReadEnd::Output(pipe) => {
+                *count + pipe.upgrade().and_then(|pipe| ioctl_fionread(pipe).ok()).unwrap_or(0)
+            }
+        }
+    }
+}
+
+/// Makes one counted transfer, when the pipe is ready for it.
+fn transfer(
+    pipe: &OwnedFd,
+    readiness: PollFlags,
+    count: &Mutex<u64>,
+    mut call: impl FnMut() -> Result<usize, Errno>,
+) -> io::Result<usize> {
+    loop {
+        let mut count = count.lock();
+        match call().inspect(|length| *count += *length as u64) {
+            Err(Errno::AGAIN | Errno::INTR) => drop(count),
+            done => return Ok(done?),
+        }
+        let _ = poll(&mut [PollFd::new(pipe, readiness)], None);
+    }
+}
+
+fn copy_input(mut outer: File, pipe: &OwnedFd, count: &Mutex<u64>) -> io::Result<()> {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    while let length @ 1.. = outer.read(&mut buffer)? {
+        let mut rest = &buffer[..length];
+        while !rest.is_empty() {
+            rest = &rest[transfer(pipe, PollFlags::OUT, count, || rustix::io::write(pipe, rest))?..];
+        }
+    }
+    Ok(())
+}
+
+fn copy_output(mut outer: File, pipe: &OwnedFd, count: &Mutex<u64>) -> io::Result<()> {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    while let length @ 1.. = transfer(pipe, PollFlags::IN, count, || rustix::io::read(pipe, &mut buffer[..]))?
+    {
+        outer.write_all(&buffer[..length])?;
+    }
+    Ok(())
+}

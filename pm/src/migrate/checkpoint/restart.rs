@@ -1,0 +1,138 @@
+//! Rebuilds a saved process in a stub, which already has its pid and the caller's credentials.
+
+use super::open_files::{self, FilePolicy};
+use super::store::Checkpoint;
+use crate::migrate::files::as_path;
+use crate::migrate::image::{Credentials, Image, Mapping};
+use crate::migrate::process::{Process, StatusFile};
+use crate::migrate::ranges::{self, Range};
+use crate::migrate::rebuild::{MOVER, TracedStub};
+use crate::migrate::restore::{self, SPARE_DESCRIPTORS};
+use crate::migrate::target::TargetMover;
+use crate::migrate::tracee::Tracee;
+use crate::migrate::{Error, ErrorContext, refuse_if_any, survey};
+use crate::procfs::LOCAL_PROC;
+use crate::sys::{inject, limits};
+use crate::wire::ProcessClocks;
+use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
+use std::fs::File;
+use std::os::fd::AsRawFd;
+
+/// The limits that hold a process's cluster rights, and its membership of a job or service.
+const MARKS: [u32; 2] = [libc::RLIMIT_LOCKS, libc::RLIMIT_RTTIME];
+
+/// Refuses a process that this node cannot run.
+pub fn check_node(Checkpoint { manifest, .. }: &Checkpoint) -> Result<(), Error> {
+    let mut reasons = survey::incompatibilities(&manifest.machine, &survey::machine()?);
+    let meminfo = StatusFile(std::fs::read_to_string(format!("{LOCAL_PROC}/meminfo")).unwrap_or_default());
+    let (needed, available) =
+        (ranges::bytes(&manifest.pages) >> 20, meminfo.number("MemAvailable", 10) >> 10);
+    if needed > available {
+        reasons.push(format!("it needs {needed} MiB of memory, and {available} MiB are available"));
+    }
+    let needed = manifest.image.descriptors.last().map_or(0, |last| last.number) + SPARE_DESCRIPTORS;
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+    if limit.is_some_and(|limit| limit < needed.into()) {
+        reasons.push(format!("it needs a limit of {needed} open files (ulimit -Hn)"));
+    }
+    refuse_if_any(reasons)
+}
+
+/// Stops the stub and empties its address space.
+pub fn take_stub(process: Process, Checkpoint { manifest, .. }: &Checkpoint) -> Result<TracedStub, Error> {
+    let special = manifest.image.mappings.iter().filter(|mapping| !mapping.special.is_empty());
+    TracedStub::clear(process, manifest.scratch, &special.cloned().collect::<Vec<Mapping>>())
+}
+
+/// Leaves the process stopped, ready to be released, and returns warnings. No file changes unless all else has succeeded.
+pub fn rebuild(
+    stub: &mut TracedStub,
+    checkpoint: Checkpoint,
+    policy: FilePolicy,
+) -> Result<Vec<String>, Error> {
+    let Checkpoint { mut reader, mut manifest, .. } = checkpoint;
+    assume_identity(&mut stub.tracee, &manifest.image)?;
+    let mut files = open_files::resolver();
+    let repairs = open_files::compare(&mut manifest, &mut files, policy)?;
+    let mut image = manifest.image;
+    confine(&mut image)?;
+    let (mapped, opened) = TargetMover::open_as_caller(&image, files)?;
+    stub.lay_out(&image.mappings, &[], &mapped)?;
+    let mut filled = Vec::new();
+    while let Some(record) = reader.next_record()? {
+        for (start, content) in record.runs(&manifest.pages) {
+            let range = Range { start, end: start + content.len() as u64 };
+            // Only the slower way can write to protected pages.
+            if content.len() < 64 << 10
+                || inject::write_memory(stub.tracee.leader(), &[range], content) < content.len()
+            {
+                stub.tracee.write(start, content)?;
+            }
+            filled.push(range);
+        }
+    }
+    if let Some(missing) = ranges::subtract(&manifest.pages, &ranges::union(&filled, &[])).first() {
+        return Err(Error::refused(format!("it lacks the page at {:#x}", missing.start)));
+    }
+    // `ssi-init` has set the clocks.
+    restore::restore(&mut stub.tracee, &image, &opened, &ProcessClocks::default())?;
+    repairs.apply()?;
+    Ok(repairs.warnings)
+}
+
+/// Gives the stub the process's program file and thread ids. Then it and this process drop the capability for that.
+fn assume_identity(tracee: &mut Tracee, image: &Image) -> Result<(), Error> {
+    let mut calls = tracee.calls();
+    let path = image.program.as_ref().map(|file| as_path(&file.path)).filter(|path| path.is_file());
+    let program = path.and_then(|path| File::open(path).ok());
+    if let Some(program) = &program {
+        calls.must("take a file", libc::SYS_pidfd_getfd, &[MOVER, program.as_raw_fd() as u64, 0]);
+        let map = calls.words(&[&image.layout[..], &[0, (MOVER + 1) << 32]].concat());
+        calls.may(libc::SYS_prctl, &[libc::PR_SET_MM as u64, libc::PR_SET_MM_MAP as u64, map, 104]);
+        calls.may(libc::SYS_close, &[MOVER + 1]);
+    }
+    tracee.run(tracee.leader(), &calls)?;
+    for thread in &image.threads[1..] {
+        let mut calls = tracee.calls();
+        restore::create_thread(&mut calls, thread.id);
+        tracee.run(tracee.leader(), &calls)?;
+        tracee.adopt(thread.id)?;
+    }
+    if rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    // Through a thread without the capability, the user could otherwise write the memory of one that still has it.
+    let set_dumpable = |tracee: &mut Tracee, is_on: bool| {
+        let arguments = [libc::PR_SET_DUMPABLE as u64, is_on.into(), 0, 0, 0, 0];
+        tracee.call("protect the stub", libc::SYS_prctl, arguments).map(drop)
+    };
+    set_dumpable(tracee, false)?;
+    let mut calls = tracee.calls();
+    let arguments = [calls.words(&[restore::CAPABILITY_VERSION_3]), calls.buffer(24)];
+    calls.must("drop capabilities", libc::SYS_capset, &arguments);
+    image.threads.iter().try_for_each(|thread| tracee.run(thread.id, &calls).map(drop))?;
+    let none = CapabilitySet::empty();
+    set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })
+        .context("drop capabilities")?;
+    set_dumpable(tracee, true)
+}
+
+/// Replaces the saved credentials and marks by the caller's. What the process had given up, it does not regain.
+fn confine(image: &mut Image) -> Result<(), Error> {
+    const BOUNDING: usize = 3;
+    let (own, saved) = (Process::own().status()?.credentials(), image.credentials.take().unwrap_or_default());
+    let mut capabilities: Vec<u64> =
+        own.capabilities.iter().zip(saved.capabilities).map(|(a, b)| a & b).collect();
+    if !rustix::process::geteuid().is_root() {
+        // Only root can shrink this set.
+        capabilities[BOUNDING] = own.capabilities[BOUNDING];
+    }
+    image.credentials = Some(Credentials { capabilities, no_new_privs: saved.no_new_privs, ..own });
+    for (saved, own) in image.limits.iter_mut().zip(limits::in_text(&Process::own().text("limits")?)) {
+        if MARKS.contains(&own.resource) {
+            *saved = own;
+        }
+    }
+    image.program = None;
+    Ok(())
+}
