@@ -67,6 +67,10 @@ table::commands! {
     NodePid(process::where_pid::WherePid) => run("node_pid", dir) only_prints,
     /// Move a running process to another node.
     Migrate(process::migrate::Migrate) => run(dir),
+    /// Save a process to a file, or run a command that is saved regularly and survives its node.
+    Checkpoint(process::checkpoint::Checkpoint) => run(dir),
+    /// Continue a process from its checkpoint.
+    Restart(process::restart::Restart) => run(dir),
     /// Let the cluster move processes from busy nodes to idle ones.
     Loadlevel(process::loadlevel::Loadlevel) => run(dir),
     /// Run a command that sees this node's own /proc only.

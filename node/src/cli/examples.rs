@@ -29,6 +29,14 @@ const PAGES: &[(&str, &str, &[&str])] = &[
         &["ssi address add 10.0.0.100/24 --port 80,443", "ssi address list", "ssi address remove 10.0.0.100"],
     ),
     (
+        "checkpoint",
+        "0 on success, 1 on failure, 2 on a usage error. With --every: the command's; 125 if it cannot go on; 126 not executable; 127 not found.",
+        &[
+            "ssi checkpoint 40000 /ssi/me/solver.checkpoint --kill",
+            "ssi checkpoint --every 10m ./solver input",
+        ],
+    ),
+    (
         "cluster",
         DEFAULT_EXIT_CODES,
         &["ssi cluster up --nodes 3", "ssi cluster init --address 10.0.0.1", "ssi cluster voters 5"],
@@ -91,6 +99,11 @@ const PAGES: &[(&str, &str, &[&str])] = &[
     ("onclass", REMOTE_EXIT_CODES, &["onclass big free -h"]),
     ("onnode", REMOTE_EXIT_CODES, &["onnode 2 hostname", "onnode -P 40000 perf top -p 40000"]),
     ("ps", DEFAULT_EXIT_CODES, &["ssi ps --node 2 --user alice"]),
+    (
+        "restart",
+        "the process's; 125 if it cannot be restarted; 255 if its node fails.",
+        &["ssi restart solver.checkpoint", "ssi restart --every 10m --roll-back solver.checkpoint"],
+    ),
     ("rmnode", DEFAULT_EXIT_CODES, &["ssi rmnode 3"]),
     ("runlevel", DEFAULT_EXIT_CODES, &["ssi runlevel", "ssi runlevel maintenance"]),
     (

@@ -19,6 +19,14 @@ pub enum ProcessError {
     Move { pid: u32, error: pm::migrate::ClientError },
     #[error("{error}; `where_pid {pid}` shows where it runs")]
     MoveUnknown { error: Box<super::Error>, pid: u32 },
+    #[error("process {pid} was not saved: {error}")]
+    NotSaved { pid: u32, error: pm::migrate::checkpoint::CheckpointError },
+    #[error("cannot restart {}: {reason}", path.display())]
+    NotRestarted { path: std::path::PathBuf, reason: String },
+    #[error("cannot save to {}: {reason}", path.display())]
+    BadDestination { path: std::path::PathBuf, reason: String },
+    #[error("cannot run the command: {reason}")]
+    NotRun { reason: String },
     #[error("{pid}: no such process")]
     NotFound { pid: u32 },
     #[error("{first} runs on {first_node} and {pid} on {node}: attach to one at a time")]

@@ -2,6 +2,7 @@
 
 pub mod bash_ll;
 pub mod cap;
+pub mod checkpoint;
 pub mod limit;
 pub mod loadlevel;
 pub mod loads;
@@ -9,6 +10,7 @@ pub mod migrate;
 pub mod onall;
 pub mod onnode;
 pub mod ps;
+pub mod restart;
 pub mod shell;
 pub mod top;
 pub mod tracer;

@@ -29,6 +29,29 @@ const TRANSACTION_VARIABLE: &str = "SSI_LOCK_TRANSACTION";
 /// Passes the lock's fencing token to the command.
 const TOKEN_VARIABLE: &str = "SSI_LOCK_TOKEN";
 
+/// Takes an exclusive lock for another command, which has it until it drops the result. `None` if it stays taken for `wait`.
+pub(in crate::cli) fn hold(
+    sockets: &SocketPaths,
+    name: &str,
+    wait: Duration,
+) -> Result<Option<dlm::client::Connection>, String> {
+    let (mode, timeout_ms) = (Mode::EX as u32, wait.as_millis() as u64);
+    let lock = wire::Lock {
+        name: name.into(),
+        mode,
+        timeout_ms,
+        transaction: transaction(),
+        ..wire::Lock::default()
+    };
+    let session = LockSession::open(sockets, OPEN_SPACE.as_ref(), name.as_ref(), false);
+    let mut session = session.map_err(|error| error.message)?;
+    match session.complete(Operation::Lock(lock)).map_err(|error| error.message)?.status {
+        status::OK => Ok(Some(session.connection)),
+        status::TIMED_OUT => Ok(None),
+        other => Err(ExitError::of_status(name, other).message),
+    }
+}
+
 /// Hold a lock of the cluster around a command, as flock(1) does.
 #[derive(Debug, Args)]
 #[command(

@@ -93,7 +93,7 @@ impl Onnode {
 ///
 /// # Errors
 /// There is no such process.
-fn runs_on(sockets: &SocketPaths, pid: u32) -> Result<u32, Error> {
+pub(super) fn runs_on(sockets: &SocketPaths, pid: u32) -> Result<u32, Error> {
     let node = sockets.ask(RequestKind::WherePid(pid))?.nodes.first().copied();
     node.ok_or_else(|| Error::from(ProcessError::NotFound { pid }))
 }
