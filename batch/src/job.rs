@@ -344,6 +344,9 @@ pub struct Job {
     /// This subjob must truncate its array's shared output file, and has not yet reported doing so.
     #[prost(bool, tag = "28")]
     pub truncates: bool,
+    /// The time between two checkpoints, in milliseconds. Such a job is queued again if its node is lost.
+    #[prost(uint64, optional, tag = "29")]
+    pub checkpoint_ms: Option<u64>,
 }
 
 impl Job {
@@ -479,6 +482,7 @@ impl Submission {
             || !job.chunk_threads.is_empty()
             || job.exclusive
             || job.pack
+            || job.checkpoint_ms.is_some()
             || payload.group.is_some()
             || !payload.shell.is_empty()
             || !payload.directory.is_empty()

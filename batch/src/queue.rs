@@ -225,6 +225,13 @@ impl Queue {
             (Some(Operation::SetSuspended(suspended)), State::Running | State::Suspended) => {
                 self.set_state(number, if suspended { State::Suspended } else { State::Running }, time);
             }
+            (Some(Operation::Requeue(lost)), State::Running | State::Suspended)
+                if lost == job.incarnation =>
+            {
+                self.set_state(number, State::Queued, time);
+                self.job_mut(number).slots.clear();
+                self.queued.insert(number);
+            }
             (Some(Operation::Finish(finish)), State::Cancelling) => {
                 self.job_mut(number).exit_code = finish.exit_code;
                 self.set_state(number, State::Cancelled, time);
@@ -312,7 +319,7 @@ impl Queue {
         self.queued.remove(&number);
         if job.array.is_none() && state.is_active() && self.active.insert(number) {
             self.load.add(job);
-        } else if state.is_final() && self.active.remove(&number) {
+        } else if !state.is_active() && self.active.remove(&number) {
             self.load.remove(job);
         }
         if state.is_final() {
@@ -443,6 +450,7 @@ impl Queue {
             chunk_threads,
             exclusive,
             pack,
+            checkpoint_ms,
             ..
         } = job;
         let common = Job {
@@ -457,6 +465,7 @@ impl Queue {
             chunk_threads,
             exclusive,
             pack,
+            checkpoint_ms,
             submitted: time,
             updated: time,
             ..Job::default()

@@ -30,17 +30,17 @@ const KILLED: u8 = 128 + libc::SIGKILL as u8;
 const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens the output files inside the node view and runs the script, which is no rank of an MPI job. The arguments are
-/// stdout and stderr, each with its mode, the directory, a file to write to once they are open, and the command. The files are opened for appending,
+/// stdout and stderr, each with its mode, the directory, a file to write to once they are open, the job's checkpoint, and the command. The files are opened for appending,
 /// because a program that shares a file offset with its parent cannot migrate.
 const WRAPPER: &str = r#"cd 2>/dev/null
 unset PMI_RANK PMI_SIZE MPI_LOCALNRANKS MPI_LOCALRANKID OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE
 unset OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE
-[ "$2" = append ] || : >"$1"
+[ "$2" = append ] || [ -s "$7" ] || : >"$1"
 exec >>"$1"
-if [ "$1" = "$3" ]; then exec 2>&1; else [ "$4" = append ] || : >"$3"; exec 2>>"$3"; fi
+if [ "$1" = "$3" ]; then exec 2>&1; else [ "$4" = append ] || [ -s "$7" ] || : >"$3"; exec 2>>"$3"; fi
 [ -z "$6" ] || echo >"$6"
 [ -z "$5" ] || cd "$5" || exit
-shift 6
+shift 7
 exec "$@""#;
 
 pub(crate) fn spool_path(number: JobNumber) -> String {
@@ -75,7 +75,10 @@ pub fn main() -> u8 {
     let mut arguments = [stdout, stderr.clone()].concat();
     arguments.push(OsStr::from_bytes(&payload.directory).into());
     arguments.push(if job.truncates { path_in_view(job, TRUNCATED_FILE).into() } else { OsString::new() });
+    let (image, saver) = checkpoints(job, payload, &mut env).unwrap_or_default();
+    arguments.push(image);
     arguments.extend(carry_past_shell(&mut env));
+    arguments.extend(saver);
     arguments.extend(interpreter(payload, &env));
     arguments.push(path_in_view(job, "script").into());
     let mut launch = shell_launch(job, WRAPPER, arguments, env);
@@ -103,6 +106,28 @@ pub fn main() -> u8 {
         launch.run("admin.sock".as_ref(), None);
     }
     0
+}
+
+/// For a checkpointed job: its image, and the command that starts or continues the script.
+fn checkpoints(
+    job: &Job,
+    payload: &JobPayload,
+    env: &mut BTreeMap<OsString, OsString>,
+) -> Option<(OsString, Vec<OsString>)> {
+    let every = format!("--every={}ms", job.checkpoint_ms?);
+    // The job's directory would not be there after a restart. The submitter's own choice stands.
+    match payload.env.iter().rev().find_map(|pair| pair.strip_prefix(b"TMPDIR=")) {
+        Some(own) => env.insert("TMPDIR".into(), OsStr::from_bytes(own).into()),
+        None => env.remove(OsStr::new("TMPDIR")),
+    };
+    let mut image = env.get(OsStr::new("PBS_O_WORKDIR")).cloned().unwrap_or_default();
+    // The time tells it from a job of an earlier queue.
+    image.push(format!("/job{}.{}.checkpoint", job.number, job.submitted));
+    let shares_output =
+        job.subjob.is_some() && (is_common_file(&payload.stdout) || is_common_file(&payload.stderr));
+    let role = if shares_output { "--for=subjob" } else { "--for=job" };
+    let words = ["/run/ssi/bin/ssi", "checkpoint", &every, role, "--file"].map(OsString::from);
+    Some((image.clone(), [&words[..], &[image, "--".into()]].concat()))
 }
 
 /// dash drops variables whose names are not identifiers, such as the functions that bash exports. Renames those in `env`, and returns

@@ -14,7 +14,7 @@ pub const VERSION: u32 = 1;
 pub struct Request {
     #[prost(
         oneof = "Operation",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35, 36"
     )]
     pub operation: Option<Operation>,
     /// The number of the job concerned; for a listing, the number to start from.
@@ -76,6 +76,9 @@ pub enum Operation {
     SetHeld(bool),
     #[prost(message, tag = "16")]
     Configure(SettingsChange),
+    /// Puts a checkpointed job back in the queue, because the incarnation of its first node with this number was lost.
+    #[prost(uint64, tag = "36")]
+    Requeue(u64),
     /// Records that all voters support this protocol version.
     #[prost(uint32, tag = "17")]
     Upgrade(u32),
@@ -128,6 +131,7 @@ impl Operation {
             Operation::Submit(submission) => submission.is_extended(),
             Operation::SubmitExtended(_)
             | Operation::SetHeld(_)
+            | Operation::Requeue(_)
             | Operation::Configure(_)
             | Operation::Upgrade(_)
             | Operation::Truncated(())

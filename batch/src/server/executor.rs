@@ -127,6 +127,7 @@ impl Executor {
     async fn supervise(self: &Arc<Self>, job: &Job, entry: SpoolDirectory) -> Option<JobExit> {
         let (id, is_running) = (job.full_id(), entry.is_running());
         match job.state() {
+            _ if entry.is_of_earlier_run(job) => drop(spawn_blocking(move || entry.remove()).await),
             State::Running if !entry.exists() => {
                 let launched = self.launch(job, entry).await;
                 if job.truncates {

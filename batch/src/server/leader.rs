@@ -1,4 +1,4 @@
-//! What the queue's leader does by itself: it starts jobs, fails those whose node is lost, and wakes the executors and
+//! What the queue's leader does by itself: it starts jobs, fails or requeues those whose node is lost, and wakes the executors and
 //! sweepers.
 
 use super::replica;
@@ -41,6 +41,9 @@ fn fail_if_lost(job: &Job, view: &View) -> Option<Request> {
     let is_lost = view.node(NodeId(first)).is_none_or(|node| {
         node.incarnation > job.incarnation || node.incarnation == job.incarnation && !node.is_alive()
     });
+    if job.checkpoint_ms.is_some() && job.state() != State::Cancelling {
+        return is_lost.then(|| Request::new(job.number, Operation::Requeue(job.incarnation)));
+    }
     let finish =
         JobExit { exit_code: None, message: format!("node {first}, which ran the script, went down") };
     is_lost.then(|| Request::new(job.number, Operation::Finish(finish)))

@@ -188,7 +188,17 @@ impl SpoolDirectory {
 
     /// The mark of the job's processes.
     pub fn mark(&self) -> Option<u64> {
-        JobAssignment::decode(&fs::read(self.path.join("job")).ok()?[..]).ok()?.mark
+        self.assignment()?.mark
+    }
+
+    fn assignment(&self) -> Option<JobAssignment> {
+        JobAssignment::decode(&fs::read(self.path.join("job")).ok()?[..]).ok()
+    }
+
+    /// True if an earlier incarnation of this node has left the directory, before the job was queued again.
+    pub fn is_of_earlier_run(&self, job: &Job) -> bool {
+        job.checkpoint_ms.is_some()
+            && self.assignment().is_some_and(|own| own.submission.job.incarnation != job.incarnation)
     }
 
     pub fn has_truncated(&self) -> bool {

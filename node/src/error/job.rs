@@ -11,6 +11,8 @@ pub enum JobError {
     Interactive,
     #[error("give a script or a command after --, not both")]
     ScriptAndCommand,
+    #[error("a job with --every is one process; ask for one chunk, as in -l select=1:ncpus=8")]
+    CheckpointedChunks,
     #[error("-W group_list: there is no group {name:?}")]
     UnknownGroup { name: String },
     #[error("job {id} has ended, and the queue no longer remembers how")]

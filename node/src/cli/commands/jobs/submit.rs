@@ -64,6 +64,9 @@ pub struct Submit {
     /// Start in this directory [default: the home directory].
     #[arg(short = 'd', long, value_name = "PATH")]
     chdir: Option<String>,
+    /// Save the job this often, such as 10m, and continue it elsewhere if its node fails. It must be one process.
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::commands::process::restart::interval)]
+    every: Option<Duration>,
     /// Accepted, as are -A, -P, -m, -M, -k and -r: there is one queue, no accounting and no mail.
     #[arg(short, long, value_name = "NAME")]
     queue: Option<String>,
@@ -199,6 +202,18 @@ impl Submit {
                 .map(|(name, value)| format!("{name}={value}").into_bytes()),
         );
         submission.payload.group = group.transpose()?;
+        submission.job.checkpoint_ms = self.every.map(|every| every.as_millis() as u64);
+        if self.every.is_some() && !matches!(&submission.job.chunks[..], [chunk] if chunk.count == 1) {
+            return Err(JobError::CheckpointedChunks.into());
+        }
+        let path = directory.join(std::ffi::OsStr::from_bytes(&submission.payload.directory));
+        if self.every.is_some()
+            && sockets.in_view
+            && !pm::migrate::checkpoint::is_shared(&path.canonicalize().unwrap_or(path.clone()))
+        {
+            let reason = "it would be lost with the node; submit from a directory on /ssi".into();
+            return Err(crate::error::ProcessError::BadDestination { path, reason }.into());
+        }
         let subscript = if submission.job.array.is_some() { Subscript::All } else { Subscript::None };
         let id = Id { number: crate::client::jobs::connect(&sockets)?.submit(submission)?, subscript };
         if self.json {
