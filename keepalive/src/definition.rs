@@ -62,6 +62,9 @@ pub struct Program {
     /// Volumes as `NAME:DIRECTORY`, which are mounted for as long.
     #[prost(string, repeated, tag = "15")]
     pub volumes: Vec<String>,
+    /// The time between two checkpoints, from which the command continues on its next node.
+    #[prost(uint64, optional, tag = "16")]
+    pub checkpoint_ms: Option<u64>,
 }
 
 /// A service's program, and where and when it runs.
@@ -267,7 +270,21 @@ impl Definition {
         program.validate()?;
         let (is_agent, is_cron) = (program.agent.is_some(), program.cron.is_some());
         let has_address = program.address.is_some();
+        let is_saved = program.checkpoint_ms.is_some();
         for (is_combined, one, other) in [
+            (is_saved && (is_agent || is_cron), "every", "an agent or cron"),
+            (is_saved && self.replicas != Some(1), "every", "replicas or everywhere"),
+            (is_saved && program.check.is_some(), "every", "check: a restart would bring the fault back"),
+            (
+                is_saved && program.stop_signal != libc::SIGTERM,
+                "every",
+                "stop-signal: a stop saves and kills it",
+            ),
+            (
+                is_saved && program.directory == "/",
+                "every",
+                "the directory /; give one on /ssi, for the checkpoint",
+            ),
             (!is_agent && !program.parameters.is_empty(), "param", "a command"),
             (is_agent && program.check.is_some(), "check", "an agent, which has its own monitor action"),
             (is_agent && program.stop_signal != libc::SIGTERM, "stop-signal", "an agent"),

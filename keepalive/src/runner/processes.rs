@@ -47,7 +47,11 @@ fn command(
 ) -> io::Result<Command> {
     let program = &assignment.program;
     let check = program.check.as_ref().filter(|_| step == Step::Check);
-    let mut command = Command::new(if check.is_some() { "/bin/sh".into() } else { program.executable() });
+    let mut command = match program.checkpoint_ms {
+        _ if check.is_some() => Command::new("/bin/sh"),
+        Some(interval) => checkpointed(assignment, interval),
+        None => Command::new(program.executable()),
+    };
     command.env_clear().env("PATH", program.search_path()).env("HOME", &account.home);
     command.env("USER", &account.name).env("LOGNAME", &account.name).env("SSI_SERVICE", &assignment.name);
     match check {
@@ -61,6 +65,17 @@ fn command(
     command.envs(&program.environment).stdin(Stdio::null()).stdout(stdout).stderr(output.try_clone()?);
     account.apply(&mut command, &program.directory)?;
     Ok(command)
+}
+
+/// Starts the program, or continues it from its checkpoint. A service that was changed, or added anew, has another file.
+fn checkpointed(Assignment { name, program, log, .. }: &Assignment, interval_ms: u64) -> Command {
+    let words = [log].into_iter().chain(&program.command).chain(&program.user);
+    let words = words.chain(program.environment.iter().flat_map(|(name, value)| [name, value]));
+    let identity = words.fold(0, |seed, word| xxhash_rust::xxh3::xxh3_64_with_seed(word.as_bytes(), seed));
+    let mut command = Command::new("/run/ssi/bin/ssi");
+    command.args(["checkpoint", "--for=service", &format!("--every={interval_ms}ms")]);
+    command.args([&format!("--file={name}.{identity:016x}.checkpoint"), "--", &program.executable()]);
+    command
 }
 
 /// Sets the action and the environment of the OCF resource agent API.

@@ -74,6 +74,7 @@ fn options(definition: &Definition, table: &View) -> serde_json::Map<String, Val
         ("address", json!(program.address)),
         ("volume", json!(program.volumes)),
         ("cron", json!(program.cron)),
+        ("every", json!(program.checkpoint_ms.map(time))),
         ("user", json!(program.user)),
         ("directory", json!(program.directory)),
         ("env", json!(program.environment)),

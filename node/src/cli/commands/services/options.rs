@@ -3,6 +3,7 @@
 use crate::Error;
 use crate::cli::commands::find_node;
 use crate::cli::commands::jobs::resource_limits::{bytes, permille};
+use crate::cli::commands::process::restart::interval;
 use crate::error::ServicesError;
 use admin::wire::View;
 use clap::Args;
@@ -58,6 +59,10 @@ pub struct Options {
     /// Run the command once at each due time, such as "30 2 * * *" or @daily.
     #[arg(long, value_name = "SPEC")]
     pub cron: Option<String>,
+    /// Save the command this often, such as 10m, and continue it from there on its next node. It must be one process.
+    #[arg(long, value_name = "TIME")]
+    #[serde(deserialize_with = "text")]
+    pub every: Option<String>,
     /// The user to run as [default: you].
     #[arg(long)]
     #[serde(deserialize_with = "text")]
@@ -222,6 +227,7 @@ impl Options {
             cron: self.cron,
             address: parse(name, "address", self.address, address)?,
             volumes: self.volume,
+            checkpoint_ms: parse(name, "every", self.every, interval)?.map(|time| time.as_millis() as u64),
         };
         let mut nodes = Vec::new();
         for node in &self.nodes {
