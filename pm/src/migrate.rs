@@ -27,6 +27,7 @@ mod hooks;
 pub(crate) mod image;
 mod memory;
 pub(crate) mod mover;
+mod postcopy;
 mod process;
 pub(crate) mod ranges;
 mod rebuild;

@@ -30,6 +30,7 @@ pub mod socket;
 pub(crate) mod stat_hook;
 pub mod stream;
 pub mod task;
+pub(crate) mod userfault;
 pub mod wait;
 
 #[doc(hidden)]

@@ -15,7 +15,7 @@ const REACH: u64 = (1 << 31) - 2 * HOOK_BYTES;
 /// The usual `vm.mmap_min_addr`.
 const ADDRESSES_START: u64 = 0x1_0000;
 /// The index of the heap's end in [`Image::layout`].
-const HEAP_END: usize = 5;
+pub const HEAP_END: usize = 5;
 
 /// The uncorrected values that this node's kernel reports to the process.
 #[derive(Debug)]

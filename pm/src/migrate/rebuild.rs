@@ -147,24 +147,32 @@ impl TracedStub {
         self.tracee.run(self.tracee.leader(), &calls).map(drop)
     }
 
-    /// Moves all pages from `other`, which has the same layout, a few at a time.
-    pub fn take_pages(&mut self, other: &mut TracedStub, mappings: &[Mapping]) -> Result<(), Error> {
-        let areas = memory::areas(other.tracee.process)?;
+    /// The private pages that the stub has in these mappings.
+    pub fn pages(&self, mappings: &[Mapping]) -> Result<Vec<Range>, Error> {
+        let areas = memory::areas(self.tracee.process)?;
         let found: Vec<Mapping> =
             areas.iter().map(|area| Mapping { file: Some(Default::default()), ..area.mapping() }).collect();
         let wanted: Vec<Range> = mappings.iter().map(Mapping::range).collect();
-        let pages = ranges::intersect(&memory::pages(other.tracee.process, &areas, &found)?.all, &wanted);
-        for batch in ranges::batches(&pages, 16 << 20, 1_024) {
-            let mut calls = other.tracee.calls();
-            for range in batch {
-                for part in ranges::batches(&[range], 256 << 10, 1).concat() {
-                    self.tracee.write(part.start, &other.tracee.read(part.start, part.len() as usize)?)?;
-                }
-                calls.may(libc::SYS_madvise, &[range.start, range.len(), libc::MADV_DONTNEED as u64]);
+        Ok(ranges::intersect(&memory::pages(self.tracee.process, &areas, &found)?.all, &wanted))
+    }
+
+    /// Moves pages from `other`, which has the same layout, a few at a time.
+    pub fn take_pages(&mut self, other: &mut TracedStub, pages: &[Range]) -> Result<(), Error> {
+        for batch in ranges::batches(pages, 16 << 20, 1_024) {
+            for part in ranges::batches(&batch, 256 << 10, 1).concat() {
+                self.tracee.write(part.start, &other.tracee.read(part.start, part.len() as usize)?)?;
             }
-            other.tracee.run(other.tracee.leader(), &calls)?;
+            other.discard(&batch)?;
         }
         Ok(())
+    }
+
+    pub fn discard(&mut self, pages: &[Range]) -> Result<(), Error> {
+        let mut calls = self.tracee.calls();
+        for range in pages {
+            calls.may(libc::SYS_madvise, &[range.start, range.len(), libc::MADV_DONTNEED as u64]);
+        }
+        self.tracee.run(self.tracee.leader(), &calls).map(drop)
     }
 }
 

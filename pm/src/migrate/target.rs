@@ -7,10 +7,11 @@
 use super::capture::TIMER_ID_MAX;
 use super::files::{self, FileResolver};
 use super::image::{DescriptionKind, FileDescription, FileId, Image, Pipe};
+use super::postcopy::PostCopy;
 use super::process::{Process, shown};
 use super::rebuild::TracedStub;
 use super::restore::{self, OpenedFiles, SPARE_DESCRIPTORS};
-use super::{Error, ErrorContext, STUB, clock, refuse_if_any, survey};
+use super::{Error, ErrorContext, STUB, clock, ranges, refuse_if_any, survey};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, native, signal};
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest};
@@ -93,7 +94,10 @@ impl TargetMover {
             }
             MoveStep::KeepAlive => {}
             MoveStep::Restore => self.restore(order.clocks.unwrap_or_default())?,
-            MoveStep::Resume if self.plan.hop() == MoveKind::Home => self.replace_shadow()?,
+            MoveStep::Resume if self.plan.hop() == MoveKind::Home => {
+                let running_us = self.replace_shadow()?.elapsed().as_micros() as u64;
+                return Ok(StepReply { running_us, ..StepReply::default() });
+            }
             MoveStep::Resume => self.stub.take().ok_or(Error::Ended)?.tracee.release(),
             MoveStep::Abort => self.stub.take().into_iter().for_each(|stub| stub.tracee.kill()),
             step => return Err(Error::refused(format!("{step:?} is no step of the target"))),
@@ -272,20 +276,33 @@ impl TargetMover {
         restore::restore(&mut stub.tracee, &self.image, &opened, &clocks)
     }
 
-    fn replace_shadow(&mut self) -> Result<(), Error> {
+    /// Returns when the process has all its memory, with the moment at which it began to run.
+    fn replace_shadow(&mut self) -> Result<Instant, Error> {
         let (mut holder, shadow) = self.stub.take().zip(self.shadow.take()).ok_or(Error::Ended)?;
         let (opened, (mut clocks, read_at)) =
             self.opened.take().zip(self.clocks.take()).ok_or(Error::Ended)?;
         let process = Process(self.plan.pid);
+        let pages = holder.pages(&self.image.mappings);
         // The shadow first writes all output, which takes as long as its reader likes.
         let replaced = await_stub(process, &shadow, None).and_then(|()| {
             let mut stub = TracedStub::clear(process, self.offer.scratch, &self.offer.special)?;
             stub.lay_out(&self.image.mappings, &[], &self.mapped)?;
-            stub.take_pages(&mut holder, &self.image.mappings)?;
+            let pages = pages?;
+            let lazy = PostCopy::prepare(&mut stub.tracee, &mut holder.tracee, &self.image, &pages)?;
+            stub.take_pages(
+                &mut holder,
+                &ranges::subtract(&pages, lazy.as_ref().map_or(&[], |lazy| &lazy.pages)),
+            )?;
             clock::advance(&mut clocks, read_at.elapsed());
-            restore::restore(&mut stub.tracee, &self.image, &opened, &clocks)?;
+            let image = &self.image;
+            // The files are closed with it, or else the running process would miss the end of its own pipes.
+            let restore = move |tracee: &mut _| restore::restore(tracee, image, &opened, &clocks);
+            if let Some(lazy) = lazy {
+                return lazy.run(stub.tracee, &mut holder, restore);
+            }
+            restore(&mut stub.tracee)?;
             stub.tracee.release();
-            Ok(())
+            Ok(Instant::now())
         });
         if replaced.is_err() {
             signal::kill(shadow.as_fd());

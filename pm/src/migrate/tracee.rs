@@ -3,6 +3,8 @@
 //! Invariant: between two methods every thread is stopped. A caller that injects system calls puts the registers and signal masks back with
 //! [`Tracee::restore_threads`]; until then the process is killed if the mover dies, so that it never continues in a corrupted state.
 
+mod following;
+
 use super::arch::{self, PAGE, Registers};
 use super::process::Process;
 use super::{Error, ErrorContext};

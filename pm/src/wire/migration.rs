@@ -241,6 +241,9 @@ pub struct StepReply {
     pub clocks: Option<ProcessClocks>,
     #[prost(uint32, tag = "16")]
     pub stub: u32,
+    /// In the reply to `Resume`: how long the process has run by now.
+    #[prost(uint64, tag = "200")]
+    pub running_us: u64,
     #[prost(bool, tag = "17")]
     pub activated: bool,
     #[prost(uint64, tag = "18")]

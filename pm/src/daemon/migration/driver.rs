@@ -387,21 +387,13 @@ impl MoveDriver {
         self.note_thaw();
         self.enter(Phase::Finish).await;
         let lost = lost || hop == MoveKind::Onward && !self.plan.orphan && !self.await_home().await;
-        let finished = self.service.shared.step(&StepRequest { lost, ..self.order(MoveStep::Finish) }).await;
+        let finish = StepRequest { lost, ..self.order(MoveStep::Finish) };
+        // A process that returns home need not wait until the original has freed its memory.
+        let (finished, failures) = tokio::join!(self.service.shared.step(&finish), self.resume_at_home());
         if lost {
             return (MoveState::Lost, went_down);
         }
-        reasons.extend(finished.reasons);
-        if hop == MoveKind::Home {
-            // Resuming at home may outlast the timeout, because the shadow first writes all output.
-            reasons.extend(
-                self.request_target(&self.order(MoveStep::Resume), STEP_WITHIN)
-                    .await
-                    .into_iter()
-                    .flat_map(|reply| reply.reasons),
-            );
-            self.note_thaw();
-        }
+        reasons.extend(finished.reasons.into_iter().chain(failures));
         for signal in finished.late {
             for _ in 0..20 {
                 if self.service.shared.kill(signal.clone()).await != UNKNOWN.raw_os_error().cast_unsigned() {
@@ -410,6 +402,19 @@ impl MoveDriver {
             }
         }
         (if reasons.is_empty() { MoveState::Moved } else { MoveState::Lost }, reasons)
+    }
+
+    async fn resume_at_home(&self) -> FailureReasons {
+        if self.plan.hop() != MoveKind::Home {
+            return Vec::new();
+        }
+        // This may outlast the timeout, because the shadow first writes all output.
+        let reply = self.request_target(&self.order(MoveStep::Resume), STEP_WITHIN).await.unwrap_or_default();
+        self.note_thaw();
+        self.progress
+            .state
+            .send_modify(|state| state.frozen_us = state.frozen_us.saturating_sub(reply.running_us));
+        reply.reasons
     }
 
     /// Waits until the task's home node has recorded the move to the target, or is down. False if the target goes down first.

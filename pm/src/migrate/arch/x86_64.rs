@@ -103,6 +103,12 @@ impl Registers {
         self.0[RAX]
     }
 
+    /// At a system call stop: the number and arguments, if the call is yet to be made.
+    pub fn entered_call(&self) -> Option<(libc::c_long, [u64; 6])> {
+        let is_entry = self.0[RAX] == (libc::ENOSYS as u64).wrapping_neg();
+        is_entry.then(|| (self.0[ORIG_RAX] as libc::c_long, ARGUMENTS.map(|place| self.0[place])))
+    }
+
     /// The address after the last list entry that `RUN_LIST` ran.
     pub fn list_position(&self) -> u64 {
         self.0[R12]
