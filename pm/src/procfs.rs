@@ -47,7 +47,7 @@ pub(crate) use holders::held_pidfds;
 pub use mounts::FORWARDED_TYPE;
 pub use mounts::HidePid;
 pub(crate) use mounts::SharedPaths;
-pub(crate) use mounts::{is_forwarded, shared_mount};
+pub(crate) use mounts::{MOUNT_LINK, is_forwarded, shared_mount};
 pub use resources::read_machine;
 pub(crate) use rows::shown_to;
 pub use rows::{PART_BYTES_MAX, ids_in_use, read_part, read_row, read_rows};

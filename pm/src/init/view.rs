@@ -10,6 +10,7 @@
 //!  /run/ssi/bin        the executable (and ssi-quick), and a link for each user command
 //!  /run/ssi/admin.sock a link into /run/ssi/admin, which is the admin socket's directory, bound
 //!  /run/ssi/node       a dangling link whose target is the node id
+//!  /run/ssi/filesystem a link to /ssi
 //!  /run/ssi/closed     empty: the working directory of commands started from an inaccessible one
 //!  /run/ssi/empty      the working directory of commands from a host's directory that the shared root lacks
 //!  /run/ssi/restore    the stub that a migrating process is restored into
@@ -338,6 +339,8 @@ fn mount_shared(config: &ViewConfig, point: &Path) -> Result<OwnedFd, Error> {
     if is_top_level(point) {
         make_directory(&inside, 0o755)?;
     }
+    symlink(point, config.scaffold.join(&crate::procfs::MOUNT_LINK[1..]))
+        .map_err(|error| failed("link the shared filesystem", "", error))?;
     let options = fuse::MountOptions {
         allow_other: true,
         default_permissions: true,

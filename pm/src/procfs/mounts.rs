@@ -56,12 +56,11 @@ fn parse(mountinfo: &[u8]) -> impl DoubleEndedIterator<Item = MountInfoLine<'_>>
     mountinfo.split(|&byte| byte == b'\n').filter_map(MountInfoLine::of_line)
 }
 
-/// Where the calling process's node view has the shared filesystem.
+/// A link to where the node view has the shared filesystem. A view of an older release lacks it.
+pub(crate) const MOUNT_LINK: &str = "/run/ssi/filesystem";
+
 pub(crate) fn shared_mount() -> Option<PathBuf> {
-    let mountinfo = std::fs::read(format!("{LOCAL_PROC}/self/mountinfo")).ok()?;
-    let is_it =
-        |mount: &MountInfoLine<'_>| mount.kind == b"fuse" && mount.source == b"ssi" && mount.root == b"/";
-    parse(&mountinfo).find(is_it).map(|mount| mount.path())
+    std::fs::read_link(MOUNT_LINK).ok()
 }
 
 /// Tells which paths of a node view are on the shared filesystem: those below its mount point, and most of a shared root.
@@ -69,25 +68,33 @@ pub(crate) fn shared_mount() -> Option<PathBuf> {
 pub(crate) struct SharedPaths(Vec<(PathBuf, bool)>);
 
 impl SharedPaths {
-    fn parse(mountinfo: &[u8]) -> SharedPaths {
+    fn parse(mountinfo: &[u8], point: Option<PathBuf>) -> SharedPaths {
         // A mount that only this node has, such as one of `ssi mount`, does not count.
         let mut is_first = true;
         let mut is_shared = |mount: &MountInfoLine<'_>| {
             mount.kind == b"fuse"
                 && mount.source == b"ssi"
-                && (mount.root.starts_with(b"/.roots/") || std::mem::take(&mut is_first))
+                && (mount.root.starts_with(b"/.roots/")
+                    || point
+                        .as_ref()
+                        .map_or_else(|| std::mem::take(&mut is_first), |point| mount.path() == *point))
         };
         SharedPaths(parse(mountinfo).map(|mount| (mount.path(), is_shared(&mount))).collect())
     }
 
     /// For the view of `procfs`.
     pub(crate) fn of_view(procfs: BorrowedFd<'_>) -> SharedPaths {
-        SharedPaths::parse(&read_at(procfs, "1/mountinfo").unwrap_or_default())
+        let link = rustix::fs::readlinkat(procfs, format!("1/root{MOUNT_LINK}"), Vec::new());
+        let point = link.ok().map(|point| OsString::from_vec(point.into_bytes()).into());
+        SharedPaths::parse(&read_at(procfs, "1/mountinfo").unwrap_or_default(), point)
     }
 
     /// For the calling process.
     pub(crate) fn own() -> SharedPaths {
-        SharedPaths::parse(&std::fs::read(format!("{LOCAL_PROC}/self/mountinfo")).unwrap_or_default())
+        SharedPaths::parse(
+            &std::fs::read(format!("{LOCAL_PROC}/self/mountinfo")).unwrap_or_default(),
+            shared_mount(),
+        )
     }
 
     pub(crate) fn contains(&self, path: &Path) -> bool {
@@ -180,16 +187,23 @@ mod tests {
     fn the_shared_filesystem_is_known_by_its_source() {
         let root =
             "33 22 0:27 /.roots/a/var /var rw - fuse ssi rw\n34 33 8:1 /x /var/log rw - ext4 /dev/a rw";
-        let shared = SharedPaths::parse(format!("{MOUNTS}\n{root}\nnonsense\n1 2 - x").as_bytes());
+        let shared = SharedPaths::parse(format!("{MOUNTS}\n{root}\nnonsense\n1 2 - x").as_bytes(), None);
         let found = ["/shared/a", "/var/lib", "/var/log/a", "/proc/1", "/"]
             .map(|path| shared.contains(path.as_ref()));
         assert_eq!(found, [true, true, false, false, false]);
     }
 
     #[test]
+    fn a_mount_of_the_host_is_not_taken_for_the_shared_one() {
+        let mounts = format!("9 1 0:9 / /mnt rw - fuse ssi rw\n{MOUNTS}");
+        let shared = SharedPaths::parse(mounts.as_bytes(), Some("/shared".into()));
+        assert_eq!(["/mnt/a", "/shared/a"].map(|path| shared.contains(path.as_ref())), [false, true]);
+    }
+
+    #[test]
     fn a_mount_point_may_hold_escapes_and_any_bytes() {
         let mounts = b"1 0 0:1 / /\xfe rw - tmpfs  rw\n2 1 0:2 / /a\\040-\\040b\\012\\134040\xff rw shared:1 - fuse ssi rw\n";
-        let point = SharedPaths::parse(mounts).0.pop().unwrap().0;
+        let point = SharedPaths::parse(mounts, None).0.pop().unwrap().0;
         assert_eq!(point.into_os_string().into_vec(), b"/a - b\n\\040\xff");
     }
 
