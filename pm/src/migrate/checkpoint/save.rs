@@ -358,6 +358,12 @@ impl PageCopier<'_> {
         let (mut record, mut previous) = (Vec::new(), u64::MAX);
         for _ in 0..ROUNDS_MAX {
             let written = tracker.scan()?;
+            let bytes = ranges::bytes(&written);
+            if bytes > previous / 4 * 3 {
+                // The process would rewrite most of these before the freeze.
+                tracker.unsent(&written);
+                break;
+            }
             for pages in batches(&written) {
                 match self.read(&pages, &mut record) {
                     Ok(()) => self.write(&pages, &mut record)?,
@@ -365,8 +371,7 @@ impl PageCopier<'_> {
                     Err(_) => tracker.unsent(&pages),
                 }
             }
-            let bytes = ranges::bytes(&written);
-            if bytes <= LAST_ROUND_BYTES || bytes > previous / 4 * 3 {
+            if bytes <= LAST_ROUND_BYTES {
                 break;
             }
             previous = bytes;

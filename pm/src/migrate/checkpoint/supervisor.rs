@@ -238,7 +238,7 @@ impl Supervisor {
                 self.feed(run, room)?;
                 continue;
             }
-            let may_read = room > 0 && in_foreground(stdin());
+            let may_read = room > 0 && (!rustix::termios::isatty(stdin()) || in_foreground(stdin()));
             let mut watches = vec![PollEntry::new(self.signals.as_fd(), PollFlags::IN)];
             watches.extend(may_read.then(|| PollEntry::new(stdin(), PollFlags::IN)));
             self.outputs.watch(&mut watches);
