@@ -1,9 +1,11 @@
 //! Migration of running processes, and load levelling.
 
+mod checkpoints;
 mod faults;
 mod files;
 mod levelling;
 mod memory;
+mod periodic;
 mod programs;
 mod refusals;
 mod state;

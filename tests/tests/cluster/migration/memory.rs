@@ -81,6 +81,11 @@ fn tour(source: &str, feature: &str) {
 }
 
 #[test]
+fn memory_can_be_remapped_and_forked_while_it_returns_home() {
+    tour("remap", "mremap");
+}
+
+#[test]
 fn guard_pages_stay_guard_pages() {
     tour("guards", "MADV_GUARD_INSTALL");
 }

@@ -133,6 +133,9 @@ int main(int argc, char **argv)
 		struct rlimit limit;
 		stack_t stack;
 		cpu_set_t processors;
+#ifdef RESTARTED
+		parent = getppid(), group = getpgrp(), session = getsid(0);
+#endif
 		CHECK(getpid() == pid && getppid() == parent && getpgrp() == group && getsid(0) == session);
 		CHECK(getuid() == uid && geteuid() == uid && umask(027) == 027);
 		CHECK(getrlimit(RLIMIT_CORE, &limit) == 0 && limit.rlim_max == 12345);

@@ -1,0 +1,153 @@
+//! `ssi checkpoint PID FILE` and `ssi restart`.
+
+use super::{Script, can_move, compile, start_state};
+use ssi_tests::{Cluster, cluster};
+
+const USER: &str = "setpriv --reuid 61028 --regid 61028 --clear-groups";
+/// Prints its pid, and then runs each line of its input.
+const SHELL: &str = r#"bash -c 'echo $$; while read -r line; do eval "$line"; echo "status $?"; done'"#;
+
+fn start_shell(cluster: &Cluster, prefix: &str, first: &str) -> (Script, String) {
+    let mut shell = Script::start(cluster, 1, &format!("cd /ssi; {prefix} {SHELL}; echo ended"));
+    let pid = shell.line();
+    run(&mut shell, first);
+    (shell, pid)
+}
+
+#[track_caller]
+fn run(shell: &mut Script, line: &str) {
+    shell.send(line);
+    assert_eq!(shell.line(), "status 0", "{line}");
+}
+
+#[track_caller]
+fn assert_fails(cluster: &Cluster, command: &str, code: i32, reason: &str) {
+    let ran = cluster.sh(2, &format!("cd /ssi; {command}"));
+    assert!(ran.code == code && ran.err.contains(reason), "{command}: {ran:?}");
+}
+
+#[test]
+fn a_process_is_restarted_with_all_its_state_and_can_move_on() {
+    let Some(dir) = compile(&["-DRESTARTED"]) else { return };
+    let cluster = cluster!(2);
+    let user = if rustix::process::geteuid().is_root() { USER } else { "" };
+    let (mut script, pid) = start_state(&cluster, &dir, user, "6 /ssi");
+    cluster.ok(2, &format!("{user} ssi checkpoint {pid} /ssi/image"));
+    assert_eq!((script.node(), script.finish()), (1, "status 7".into()));
+    let restart = format!("cd /; {user} ssi restart --roll-back /ssi/image; echo status $?");
+    let mut script = Script::start(&cluster, 2, &restart);
+    assert_eq!((script.node(), cluster.ok(1, &format!("where_pid {pid}"))), (2, "2".into()));
+    for node in [1, 2] {
+        cluster.ok(1, &format!("migrate {pid} {node}"));
+        assert_eq!(script.node(), node);
+    }
+    cluster.ok(1, &format!("{user} ssi checkpoint {pid} /ssi/image --kill"));
+    assert_eq!(script.line(), "status 137");
+    let mut script = Script::start(&cluster, 1, &restart);
+    assert_eq!((script.node(), script.finish()), (1, "status 7".into()));
+    super::assert_ran_once(&cluster, "/ssi/log");
+}
+
+#[test]
+fn a_restart_notices_changed_files_and_undoes_only_what_it_may() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let open = "echo in >in; echo old >db; exec 3<in 4>out 5>>log 6<>db; echo 1 >&4; echo 1 >&5";
+    let (mut shell, pid) = start_shell(&cluster, "", open);
+    cluster.ok(1, &format!("cd /ssi; ssi checkpoint {pid} image; cp -p in in.kept"));
+    run(&mut shell, "echo later >&4; echo later >&5; echo new >&6");
+    assert_eq!(shell.finish(), "ended");
+    let files = |command: &str| cluster.ok(2, &format!("cd /ssi; {command} && cat out log db | xargs"));
+    assert_fails(&cluster, "ssi restart image", 125, "/ssi/db has changed (--roll-back");
+    assert_fails(
+        &cluster,
+        "echo IN >in; ssi restart --roll-back image",
+        125,
+        "the input /ssi/in has changed",
+    );
+    assert_eq!(files("mv in.kept in"), "1 later 1 later new");
+    let restart = "echo 'echo 2 >&4; echo 2 >&5' | ssi restart >/dev/null image";
+    assert_eq!(files(&format!("{restart} --force")), "1 2 1 later 2 new");
+    assert_eq!(files(&format!("{restart} --roll-back")), "1 2 1 2 old");
+    assert_fails(&cluster, "echo another run >out; ssi restart image", 125, "/ssi/out has changed");
+}
+
+#[test]
+fn a_failed_save_keeps_the_checkpoint_and_a_bad_restart_is_refused() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let (mut shell, pid) = start_shell(&cluster, "", "printf -v big %1000000s; x=1");
+    let save = format!("ssi checkpoint {pid} /ssi/image");
+    let sizes =
+        [(); 2].map(|()| cluster.ok(1, &format!("{save} && stat -c %s /ssi/image")).parse::<u64>().unwrap());
+    assert!(sizes[0] > 1_000_000 && sizes[1] - sizes[0] < 100_000, "{sizes:?}");
+    assert_fails(&cluster, "ssi restart image", 125, &format!("process {pid} exists, on node 1"));
+    run(&mut shell, "x=2");
+    assert_fails(
+        &cluster,
+        &format!("prlimit --fsize={} {save} --kill", sizes[1] + 5_000),
+        1,
+        "File too large",
+    );
+    assert_fails(
+        &cluster,
+        &format!("echo text >notes; ssi checkpoint {pid} notes"),
+        1,
+        "is not a checkpoint",
+    );
+    for (obstacle, reason) in [
+        ("exec 7>/dev/shm/scratch", "descriptor 7 is a writable node-local file"),
+        ("exec 7>lock; flock 7", "descriptor 7 is a locked file"),
+        ("exec 7> >(cat)", "descriptor 7 is a pipe to another process"),
+        ("true", "it has child processes"),
+    ] {
+        run(&mut shell, obstacle);
+        assert_fails(&cluster, &format!("{save} --kill"), 1, reason);
+    }
+    assert_eq!(shell.finish(), "ended");
+    for (damage, reason) in [
+        ("cat notes >copy", "it is not a checkpoint"),
+        ("truncate -s -1 copy", "it is truncated"),
+        ("dd if=notes of=copy bs=1 seek=99999 conv=notrunc", "it is damaged"),
+        ("chmod g+w copy", "others may have changed it"),
+    ] {
+        assert_fails(&cluster, &format!("cp image copy; {damage}; ssi restart copy"), 125, reason);
+    }
+    assert_eq!(
+        cluster.ok(2, "echo 'echo $$ $x ${#big}; exit' | ssi restart /ssi/image"),
+        format!("{pid} 1 1000000")
+    );
+}
+
+#[test]
+fn a_checkpoint_gives_no_rights() {
+    if !can_move() || !rustix::process::geteuid().is_root() {
+        return println!("skipped: it needs root, for a second user");
+    }
+    let cluster = cluster!(2);
+    let (shell, pid) = start_shell(&cluster, "", "umask 077; echo text >secret; exec 3<secret");
+    assert_fails(&cluster, &format!("{USER} ssi checkpoint {pid} image"), 1, "the right to trace it");
+    assert_eq!(
+        cluster.ok(1, &format!("cd /ssi; ssi checkpoint --kill {pid} image; stat -c %a image")),
+        "600"
+    );
+    assert_eq!(shell.line(), "ended");
+    assert_fails(&cluster, "chown 61028 image; ssi restart image", 125, "it belongs to user 61028");
+    assert_fails(&cluster, &format!("{USER} ssi restart image"), 125, "/ssi/secret: Permission denied");
+    let mut shell =
+        Script::start(&cluster, 2, &format!("cd /ssi; chmod 644 secret; {USER} ssi restart image"));
+    run(&mut shell, "read -u 3 word && [ $word = text ]");
+    let fields =
+        format!("grep -E '^(Uid|Gid|Groups|Cap[IPEA])' /proc/{pid}/status | cut -f 2- | xargs -n1 | sort -u");
+    assert_eq!(cluster.ok(2, &fields), "0000000000000000\n61028");
+    assert_fails(
+        &cluster,
+        &format!("ssi checkpoint {pid} second; ssi restart second"),
+        125,
+        "would run as root",
+    );
+}

@@ -1,0 +1,147 @@
+//! `--every`: commands, jobs and services that go on from their checkpoints.
+
+use super::{Script, WAIT_LIMIT, can_move};
+use ssi_tests::{Cluster, cluster, wait_until};
+
+/// Counts until /ssi/end exists. Its lines show a repeat, a gap, or a new start.
+const COUNTER: &str =
+    r#"perl -e '$| = 1; until (-e "/ssi/end") { print ++$i, " $$\n"; select undef, undef, undef, .02 }'"#;
+
+/// Waits until a checkpoint has been both taken and committed.
+fn await_checkpoint(cluster: &Cluster) {
+    let header = || cluster.sh(1, "od -N 64 /ssi/*.checkpoint").out;
+    for _ in 0..2 {
+        let before = header();
+        wait_until("a checkpoint is committed", WAIT_LIMIT, || header() != before);
+    }
+}
+
+/// The node of the only process with this name.
+fn node_of(cluster: &Cluster, name: &str) -> u32 {
+    let find = || (1..=3).find(|node| !cluster.process(*node, name).is_empty());
+    wait_until("it runs", WAIT_LIMIT, || find().is_some());
+    find().unwrap()
+}
+
+/// Kills a node, and starts it again once it is DOWN.
+fn crash(cluster: &Cluster, node: u32) {
+    wait_until("all files have their copies", WAIT_LIMIT, || {
+        cluster.sh(1, &format!("ssi node ok-to-stop {node}")).code == 0
+    });
+    let network = cluster.network(node);
+    cluster.kill_node(node);
+    cluster.wait_state(1, node, "DOWN", WAIT_LIMIT);
+    cluster.start_node(&network);
+    cluster.wait_state(1, node, "UP", WAIT_LIMIT);
+}
+
+#[track_caller]
+fn assert_counted(cluster: &Cluster, file: &str, pid: &str) {
+    let text = cluster.ok(1, &format!("cat {file}"));
+    assert!(
+        !text.is_empty() && (1..).zip(text.lines()).all(|(number, line)| line == format!("{number} {pid}")),
+        "{text}"
+    );
+}
+
+#[test]
+fn a_filter_neither_loses_nor_repeats_a_line_when_it_is_restarted() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    for every in ["1h", "200ms"] {
+        let command = format!(
+            "cd /ssi; ssi checkpoint --every {every} cat -n; echo status $? $(ls | grep -c checkpoint)"
+        );
+        let mut filter = Script::start(&cluster, 1, &command);
+        for number in 1..=5 {
+            filter.send(&format!("line {number}"));
+            assert_eq!(filter.line().trim(), format!("{number}\tline {number}"));
+            match number {
+                1 if every != "1h" => await_checkpoint(&cluster),
+                2 | 4 => drop(cluster.ok(1, "pkill -9 -x ssi-checkpoint")),
+                _ => {}
+            }
+        }
+        assert_eq!(filter.finish(), "status 0 0");
+    }
+}
+
+#[test]
+fn checkpoints_do_not_prolong_a_timeout() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    // poll(2) for a second.
+    let ran = cluster.sh(
+        1,
+        "cd /ssi; ssi checkpoint --every 100ms perl -e '$x = 1 x 5e6; exit 3 + syscall 7, 0, 0, 1000'",
+    );
+    assert!(ran.code == 3 && !ran.err.contains("warning"), "{ran:?}");
+}
+
+#[test]
+#[ignore = "long"]
+fn xz_loses_its_node_twice_and_its_output_is_exact() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let xz = "xz -T2 -1 --block-size=200000";
+    let feed = "while read part; do seq ${part}00000 ${part}99999; echo fed >&3; done";
+    let command =
+        format!("cd /ssi; exec 3>&1; {feed} | ssi checkpoint --every 2s {xz} >out.xz; echo status $?");
+    let mut script = Script::start(&cluster, 1, &command);
+    for part in 1..=9 {
+        script.send(&part.to_string());
+        assert_eq!(script.line(), "fed");
+        match part {
+            2 | 6 => await_checkpoint(&cluster),
+            4 | 8 => crash(&cluster, node_of(&cluster, "xz")),
+            _ => {}
+        }
+    }
+    assert_eq!(script.finish(), "status 0");
+    cluster.ok(1, &format!("seq 100000 999999 | {xz} | cmp - /ssi/out.xz"));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_job_goes_on_from_its_checkpoint_when_its_node_is_back() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let submit = "ssi job submit --every 500ms -z -W block=true -l nodes=node2 -o out";
+    let job = Script::start(&cluster, 1, &format!("cd /ssi; {submit} -- {COUNTER}; echo status $?"));
+    assert_eq!(node_of(&cluster, "perl"), 2);
+    await_checkpoint(&cluster);
+    let pid = cluster.ok(1, "pgrep -x perl");
+    crash(&cluster, 2);
+    await_checkpoint(&cluster);
+    cluster.ok(1, "touch /ssi/end");
+    assert_eq!(job.line(), "status 0");
+    assert_counted(&cluster, "/ssi/out", &pid);
+    assert!(!cluster.ok(1, "ls -A /ssi").contains("checkpoint"));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_service_keeps_its_state_through_a_move_and_the_loss_of_its_node() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let add = "ssi service add count --nodes 2,3 --every 500ms --directory /ssi";
+    cluster.ok(1, &format!("{add} -- sh -c 'exec \"$@\" >out' sh {COUNTER}"));
+    assert_eq!(node_of(&cluster, "perl"), 2);
+    let pid = cluster.ok(1, "pgrep -x perl");
+    cluster.ok(1, "ssi service move count 3");
+    await_checkpoint(&cluster);
+    crash(&cluster, 3);
+    await_checkpoint(&cluster);
+    assert_eq!(cluster.ok(1, &format!("where_pid {pid}; ssi service stop count >&2")), "2");
+    assert_counted(&cluster, "/ssi/out", &pid);
+}
