@@ -1,4 +1,4 @@
-//! Migration: a process's freeze time, the transfer rate of its memory, and automatic load levelling against manual placement.
+//! Migration: a process's freeze time, the transfer rate of its memory, checkpoints, and automatic load levelling against manual placement.
 
 use super::cluster::cluster;
 use super::fabric::peers::iperf;
@@ -7,11 +7,11 @@ use crate::Error;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-use ssi_benches::{PerformanceGoal, Unit, alternate};
+use ssi_benches::{BlockMeasurements, PerformanceGoal, Unit, alternate};
 use ssi_tests::Cluster;
 use std::hint::black_box;
-use std::io::{BufRead, BufReader, Write};
-use std::process::Stdio;
+use std::io::{BufRead, BufReader, Lines, Write};
+use std::process::{Child, ChildStdout, Stdio};
 use std::time::{Duration, Instant};
 
 const TCP: [&str; 3] = ["--no-shm", "--security", "authenticated"];
@@ -21,7 +21,8 @@ const JOB_SECONDS: f64 = 10.0;
 /// Measures and prints the groups of results that have `part` in their name.
 pub fn run(part: &str) -> Result<(), Error> {
     type BenchmarkGroup = fn() -> Result<(), Error>;
-    let groups: [(&str, BenchmarkGroup); 3] = [("small", small), ("large", large), ("level", level)];
+    let groups: [(&str, BenchmarkGroup); 5] =
+        [("small", small), ("large", large), ("home", home), ("checkpoint", checkpoint), ("level", level)];
     groups.iter().filter(|(name, _)| name.contains(part)).try_for_each(|(_, measure)| measure())
 }
 
@@ -49,7 +50,7 @@ fn hold(mib: usize, mib_per_second: usize) -> Result<(), Error> {
         let due = (began.elapsed().as_secs_f64() * ((mib_per_second << 20) / PAGE) as f64) as usize;
         // Scatter the writes over all memory, in batches too small to look like a freeze.
         for page in (written..due).take(16) {
-            black_box(&mut memory)[page * 7_919 % ((mib << 20) / PAGE) * PAGE] = page as u8;
+            black_box(&mut memory)[page * 7_919 % ((mib << 20) / PAGE) * PAGE] ^= page as u8 | 1;
             written += 1;
         }
         if has_input {
@@ -68,6 +69,40 @@ fn spin(rounds: u64) {
     );
 }
 
+/// A running `migrate-worker hold`, started on node 1.
+struct Worker {
+    child: Child,
+    lines: Lines<BufReader<ChildStdout>>,
+    pid: String,
+}
+
+impl Worker {
+    fn start(cluster: &Cluster, mib: u32, rate: u32) -> Result<Worker, Error> {
+        let script = format!("cd /; {} migrate-worker hold {mib} {rate}; true", own_path()?);
+        let mut child = cluster
+            .command(1, &["sh", "-c", &script])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let mut lines = BufReader::new(child.stdout.take().ok_or("no output")?).lines();
+        let pid = lines.next().ok_or("the process did not start")??;
+        Ok(Worker { child, lines, pid })
+    }
+
+    /// In microseconds, since the previous call.
+    fn longest_gap(&mut self) -> Result<f64, Error> {
+        writeln!(self.child.stdin.as_ref().ok_or("no input")?)?;
+        Ok(self.lines.next().ok_or("the process has ended")??.parse()?)
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        // This closes its input first.
+        let _ = self.child.wait();
+    }
+}
+
 struct MigrationTimings {
     frozen_us: f64,
     mib_per_second: f64,
@@ -81,27 +116,19 @@ fn measure(
     route: &[u32],
     flags: &str,
 ) -> Result<MigrationTimings, Error> {
-    let script = format!("cd /; {} migrate-worker hold {mib} {rate}; true", own_path()?);
-    let mut child =
-        cluster.command(1, &["sh", "-c", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let (mut input, output) = child.stdin.take().zip(child.stdout.take()).ok_or("no streams")?;
-    let mut lines = BufReader::new(output).lines();
-    let pid = lines.next().ok_or("the process did not start")??;
-    let mut longest_gap = || -> Result<f64, Error> {
-        writeln!(input)?;
-        Ok(lines.next().ok_or("the process has ended")??.parse()?)
-    };
+    let mut worker = Worker::start(cluster, mib, rate)?;
+    let pid = worker.pid.clone();
     let mut measured = None;
     for node in route {
-        longest_gap()?;
+        worker.longest_gap()?;
         let done: serde_json::Value =
             serde_json::from_str(&cluster.ok(1, &format!("migrate --json {flags} {pid} {node}")))?;
         let seconds = done["elapsed_us"].as_f64().ok_or("no time")? / 1e6;
-        measured =
-            Some(MigrationTimings { frozen_us: longest_gap()?, mib_per_second: f64::from(mib) / seconds });
+        measured = Some(MigrationTimings {
+            frozen_us: worker.longest_gap()?,
+            mib_per_second: f64::from(mib) / seconds,
+        });
     }
-    drop(input);
-    child.wait()?;
     Ok(measured.ok_or("no route")?)
 }
 
@@ -130,7 +157,6 @@ fn large() -> Result<(), Error> {
         |route: &[u32], flags| measure(&cluster, 1_024, 10, route, flags).map(|found| found.frozen_us);
     let blocks = alternate(3, || frozen(&[2], ""), || frozen(&[2], "--stop-and-copy"))?;
     print("migrate.freeze.1GiB", &blocks, "stop-and-copy", Unit::Micros, PerformanceGoal::AtMost(0.2));
-    print_alone("migrate.freeze.1GiB.home", &[frozen(&[2, 1], "")?], Unit::Micros, PerformanceGoal::None);
     let peer = || {
         let server = cluster.command(2, &["iperf3", "-s", "-1", "--forceflush"]);
         iperf::between(server, cluster.command(1, &["iperf3", "-c", "10.77.0.2", "-t", "1", "-J"]))
@@ -140,6 +166,46 @@ fn large() -> Result<(), Error> {
     print("migrate.rate.1GiB", &blocks, "iperf3", Unit::MibPerSecond, PerformanceGoal::AtLeast(0.3));
     let grown = peaks().into_iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
     print_alone("migrate.daemon.memory", &[grown], Unit::Kib, PerformanceGoal::Limit(65_536.0));
+    Ok(())
+}
+
+fn home() -> Result<(), Error> {
+    let cluster = cluster(2, &TCP)?;
+    let frozen = |route: &[u32]| measure(&cluster, 1_024, 10, route, "").map(|found| found.frozen_us);
+    let blocks = alternate(3, || frozen(&[2, 1]), || frozen(&[2]))?;
+    print("migrate.freeze.1GiB.home", &blocks, "outwards", Unit::Micros, PerformanceGoal::AtMost(3.0));
+    Ok(())
+}
+
+fn checkpoint() -> Result<(), Error> {
+    let cluster = cluster(2, &TCP)?;
+    let mut worker = Worker::start(&cluster, 1_024, 10)?;
+    let save = format!("ssi checkpoint {} /ssi/image", worker.pid);
+    let rate = |command: &str| {
+        cluster.ok(1, "rm -f /ssi/image");
+        let began = Instant::now();
+        cluster.ok(1, command);
+        1_024.0 / began.elapsed().as_secs_f64()
+    };
+    let size = || cluster.ok(1, "stat -c %s /ssi/image").parse::<f64>().map(|bytes| bytes / 1_024.0);
+    let (mut frozen, mut sizes) = (Vec::new(), BlockMeasurements { ours: Vec::new(), peer: Vec::new() });
+    let ours = || -> Result<f64, Error> {
+        worker.longest_gap()?;
+        let rate = rate(&save);
+        frozen.push(worker.longest_gap()?);
+        if sizes.ours.is_empty() {
+            sizes.peer.push(size()?);
+            ssi_tests::sleep_for(Duration::from_secs(10));
+            cluster.ok(1, &save);
+            sizes.ours.push(size()? - sizes.peer[0]);
+        }
+        Ok(rate)
+    };
+    let blocks =
+        alternate(3, ours, || Ok(rate("dd if=/dev/zero of=/ssi/image bs=1M count=1024 conv=fsync")))?;
+    print_alone("checkpoint.freeze.1GiB", &frozen, Unit::Micros, PerformanceGoal::Limit(200_000.0));
+    print("checkpoint.rate.1GiB", &blocks, "dd", Unit::MibPerSecond, PerformanceGoal::AtLeast(0.6));
+    print("checkpoint.second", &sizes, "first", Unit::Kib, PerformanceGoal::AtMost(0.15));
     Ok(())
 }
 
