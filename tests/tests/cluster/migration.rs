@@ -1,5 +1,6 @@
 //! Migration of running processes, and load levelling.
 
+mod belongings;
 mod checkpoints;
 mod faults;
 mod files;
@@ -8,6 +9,7 @@ mod memory;
 mod periodic;
 mod programs;
 mod refusals;
+mod runtimes;
 mod state;
 
 use ssi_tests::Cluster;

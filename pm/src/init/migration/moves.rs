@@ -40,6 +40,8 @@ pub(in crate::init) struct MoveTable {
     pub restarts: Vec<super::restart::PendingRestart>,
     /// The latest moves whose copies were activated here.
     pub activated: VecDeque<u64>,
+    /// The proxies of children whose parents have moved here, each with the move that brought it.
+    pub child_proxies: BTreeMap<u32, u64>,
     /// Outgoing moves that were undone when the daemon disconnected; the next daemon notifies their target nodes.
     abandoned: Vec<(u64, MovePlan)>,
 }
@@ -50,7 +52,7 @@ impl MoveTable {
     }
 
     pub fn awaits_thread(&self, tid: u32) -> bool {
-        self.awaited_threads().any(|awaited| awaited == tid)
+        self.awaited_threads().any(|awaited| awaited == tid) || self.child_proxies.contains_key(&tid)
     }
 
     pub fn awaited_threads(&self) -> impl Iterator<Item = u32> + '_ {

@@ -73,14 +73,32 @@ pub struct WrittenFile {
 
 /// Why the image holds something that only a migration can carry. Whatever is not listed as restorable is refused.
 pub fn obstacles(image: &Image) -> Vec<String> {
-    use DescriptionKind::{Device, File, Pipe, Stream, Terminal};
+    use DescriptionKind::*;
+    const RESTORABLE: [DescriptionKind; 11] =
+        [File, Device, Stream, Terminal, Pipe, EventCounter, Timer, Signals, Epoll, SocketPair, Segment];
+    let is_lent =
+        |file: &Option<FileId>| file.as_ref().is_some_and(|file| file.is_lent || file.loan.is_some());
     let mut reasons = Vec::new();
     for open in &image.descriptors {
-        let kind = image.descriptions.get(open.description as usize).map(|found| found.kind.try_into());
-        if !matches!(kind, Some(Ok(File | Device | Stream | Terminal | Pipe))) {
-            reasons.push(format!("descriptor {} is of a kind that no checkpoint holds", open.number));
-        }
+        let what = match image.descriptions.get(open.description as usize) {
+            Some(found) if found.kind() == Relayed || is_lent(&found.file) => "kept on another node",
+            Some(found) if !found.locks.is_empty() => "a locked file",
+            Some(found) if RESTORABLE.map(i32::from).contains(&found.kind) => continue,
+            _ => "of a kind that no checkpoint holds",
+        };
+        reasons.push(format!("descriptor {} is {what}", open.number));
     }
+    let writes_file =
+        |mapping: &Mapping| mapping.may_write && mapping.file.is_some() && !mapping.is_segment();
+    let checks = [
+        (!image.children.is_empty(), "it has child processes"),
+        (image.mappings.iter().any(writes_file), "it has a writable shared mapping of a file"),
+        (
+            is_lent(&image.directory) || image.mappings.iter().any(|mapping| is_lent(&mapping.file)),
+            "it uses files of another node",
+        ),
+    ];
+    reasons.extend(checks.into_iter().filter(|check| check.0).map(|check| check.1.to_owned()));
     reasons
 }
 
@@ -177,6 +195,8 @@ mod tests {
     #[test]
     fn an_unknown_kind_of_descriptor_is_an_obstacle() {
         let mut manifest = sample();
+        manifest.image.descriptions[0].set_kind(DescriptionKind::Relayed);
+        assert_eq!(obstacles(&manifest.image), ["descriptor 3 is kept on another node"]);
         manifest.image.descriptions[0].kind = 99;
         assert_eq!(obstacles(&manifest.image), ["descriptor 3 is of a kind that no checkpoint holds"]);
         assert_eq!(Manifest::parse(&manifest.encode_to_vec()), None);

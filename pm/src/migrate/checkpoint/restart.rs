@@ -8,9 +8,8 @@ use crate::migrate::process::{Process, StatusFile};
 use crate::migrate::ranges::{self, Range};
 use crate::migrate::rebuild::{MOVER, TracedStub};
 use crate::migrate::restore::{self, SPARE_DESCRIPTORS};
-use crate::migrate::target::TargetMover;
 use crate::migrate::tracee::Tracee;
-use crate::migrate::{Error, ErrorContext, refuse_if_any, survey};
+use crate::migrate::{Error, ErrorContext, refuse_if_any, reopen, survey};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, limits};
 use crate::wire::ProcessClocks;
@@ -56,7 +55,8 @@ pub fn rebuild(
     let repairs = open_files::compare(&mut manifest, &mut files, policy)?;
     let mut image = manifest.image;
     confine(&mut image)?;
-    let (mapped, opened) = TargetMover::open_as_caller(&image, files)?;
+    let user = crate::wire::Credentials { uid: rustix::process::geteuid().as_raw(), ..Default::default() };
+    let (opened, mapped) = reopen::open_all(&image, &mut files, &user)?;
     stub.lay_out(&image.mappings, &[], &mapped)?;
     let mut filled = Vec::new();
     while let Some(record) = reader.next_record()? {

@@ -7,7 +7,7 @@ use super::streams::{self, ReplacedStreams};
 use super::{CheckpointError, open_files};
 use crate::migrate::arch::Registers;
 use crate::migrate::descriptors::{DescriptorClassifier, StandardStreams};
-use crate::migrate::files::FileResolver;
+use crate::migrate::files::{Digests, FileResolver};
 use crate::migrate::image::CallSite;
 use crate::migrate::process::{Process, shown};
 use crate::migrate::ranges::{self, Range};
@@ -116,7 +116,7 @@ pub(super) struct Saver {
     process: Process,
     pub pidfd: OwnedFd,
     path: PathBuf,
-    files: FileResolver,
+    digests: Digests,
     destination: Option<Destination>,
     /// The streams that a supervisor relays.
     pub relayed: Option<ReplacedStreams>,
@@ -126,6 +126,7 @@ pub(super) struct Saver {
 
 /// What is known of the running process before it is frozen.
 struct Preparation {
+    files: FileResolver,
     streams: ReplacedStreams,
     classifier: DescriptorClassifier,
     sites: Vec<CallSite>,
@@ -146,7 +147,7 @@ impl Saver {
             process: Process(pid),
             pidfd: native::pidfd_open(pid).context("open the process")?,
             path: path.into(),
-            files: open_files::resolver(),
+            digests: Digests::new(),
             destination: None,
             relayed: None,
             exclusive: Vec::new(),
@@ -177,7 +178,8 @@ impl Saver {
         })?;
         let (mut preparation, survey) = self.prepare()?;
         let (machine, writing) = (survey::machine()?, format!("write {}", self.path.display()));
-        let memory_bytes = survey.areas.iter().map(|area| area.private_bytes).sum();
+        let segments = survey.image.mappings.iter().map(|mapping| ranges::bytes(&mapping.content));
+        let memory_bytes = survey.areas.iter().map(|area| area.private_bytes).chain(segments).sum();
         let kept = self.destination.take().filter(|kept| kept.is_current(memory_bytes));
         let destination =
             kept.map_or_else(|| Destination::open(&self.path, self.process.0, memory_bytes), Ok);
@@ -219,16 +221,17 @@ impl Saver {
         Ok(SaveReport { memory_bytes, written_bytes, frozen, warnings: preparation.streams.warnings })
     }
 
-    fn streams(&self) -> Result<ReplacedStreams, Error> {
-        self.relayed.clone().map_or_else(|| streams::find(self.process, &self.pidfd, &self.files), Ok)
+    fn streams(&self, files: &FileResolver) -> Result<ReplacedStreams, Error> {
+        self.relayed.clone().map_or_else(|| streams::find(self.process, &self.pidfd, files), Ok)
     }
 
     fn survey(
-        &mut self,
+        &self,
+        files: &mut FileResolver,
         classifier: &mut DescriptorClassifier,
         is_frozen: bool,
     ) -> Result<ProcessSurvey, Error> {
-        let mut survey = survey::survey(self.process, &mut self.files, classifier, &[], is_frozen)?;
+        let mut survey = survey::survey(self.process, files, classifier, &[], is_frozen)?;
         if self.has_ended() {
             return Err(Error::Ended);
         }
@@ -240,13 +243,17 @@ impl Saver {
     }
 
     fn prepare(&mut self) -> Result<(Preparation, ProcessSurvey), Error> {
-        let streams = self.streams()?;
+        let mut files = open_files::resolver();
+        files.digests.clone_from(&self.digests);
+        let streams = self.streams(&files)?;
         let replaced = StandardStreams::Replaced(streams.identities);
         let mut classifier = DescriptorClassifier::new(self.process, replaced, None);
-        let survey = self.survey(&mut classifier, false)?;
+        let survey = self.survey(&mut files, &mut classifier, false);
+        self.digests.clone_from(&files.digests);
+        let survey = survey?;
         let (sites, vdso) =
             (call_sites::find(self.process, &survey.areas)?, memory::vdso(&survey.image.mappings)?);
-        Ok((Preparation { streams, classifier, sites, vdso, tracker: None }, survey))
+        Ok((Preparation { files, streams, classifier, sites, vdso, tracker: None }, survey))
     }
 
     /// Stops the process, and returns the registers for its image. The process keeps its own, or else every checkpoint would start
@@ -282,16 +289,20 @@ impl Saver {
         preparation: &mut Preparation,
         copier: &mut PageCopier<'_>,
     ) -> Result<Snapshot, Error> {
-        let ProcessSurvey { mut image, areas, .. } = self.survey(&mut preparation.classifier, true)?;
+        let ProcessSurvey { mut image, areas, .. } =
+            self.survey(&mut preparation.files, &mut preparation.classifier, true)?;
         let checks = [
             (tracee.is_stopped, "it is stopped; continue it first"),
             (!registers.values().all(Registers::is_native), "it is a 32-bit program"),
-            (self.streams()? != preparation.streams, "its standard streams changed meanwhile"),
+            (
+                self.streams(&preparation.files)? != preparation.streams,
+                "its standard streams changed meanwhile",
+            ),
             (memory::vdso(&image.mappings)? != preparation.vdso, "it executed another program meanwhile"),
         ];
         let reasons = checks.into_iter().filter(|check| check.0).map(|check| check.1.to_owned());
         refuse_if_any(reasons.chain(device::obstacle(&image, &areas, &preparation.sites)).collect())?;
-        capture::capture(tracee, &mut image, &preparation.sites, self.files.device())?;
+        capture::capture(tracee, &mut image, &preparation.sites, preparation.files.device())?;
         image.threads.iter_mut().for_each(|thread| thread.registers = registers[&thread.id].0.into());
         let pages = memory::pages(self.process, &areas, &image.mappings)?;
         for mapping in &mut image.mappings {
