@@ -30,7 +30,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The first argument with which the `ssi` binary acts as this program.
 pub const ARGUMENT: &str = "checkpoint-helper";
@@ -101,7 +101,8 @@ fn launch<'a>(arguments: &'a [OsString], channel: &mut Channel) -> Result<&'a [O
         }
         _ => return Err(Error::refused("only `ssi checkpoint` and `ssi restart` start this program")),
     };
-    let setup = if let Some(Notice::Setup(setup)) = channel.receive() { Some(setup) } else { None };
+    let setup =
+        if let Ok(Some(Notice::Setup(setup))) = channel.wait(None, None) { Some(setup) } else { None };
     let files = setup.iter().flat_map(|setup| &setup.files).filter(|_| saved.is_none());
     let (mut pipes, mut opened) = ([None, None, None], [None, None, None]);
     for file in files {
@@ -262,7 +263,9 @@ fn serve(
     }
     let positions = session.positions().unwrap_or_default();
     session.channel.send(Notice::Ended(positions));
-    while session.channel.receive().is_some() {}
+    if let Some(socket) = &session.channel.socket {
+        let _ = poll(&mut [PollFd::new(socket, PollFlags::HUP)], None);
+    }
     Ok(())
 }
 
@@ -280,12 +283,12 @@ impl Session<'_> {
         loop {
             if !self.must_suspend {
                 let pause = if failures == 0 { interval } else { interval.min(RETRY_AFTER) };
-                let notice = self.channel.wait(Some((saver.pidfd.as_fd(), Instant::now() + pause)));
+                let notice = self.channel.wait(Some(saver.pidfd.as_fd()), Some(pause));
+                if saver.has_ended() {
+                    return Ok(());
+                }
                 let notice = notice.inspect_err(|_| signal::kill(saver.pidfd.as_fd()));
                 self.must_suspend = notice.context("reach the supervisor")? == Some(Notice::Suspend(()));
-            }
-            if saver.has_ended() {
-                return Ok(());
             }
             let kill = std::mem::take(&mut self.must_suspend);
             match saver.save(kill, self) {
@@ -319,10 +322,12 @@ impl Observer for Session<'_> {
         Some(self.frozen_at)
     }
 
-    fn secure_output(&mut self, positions: Positions) -> Result<(), Error> {
+    fn secure_output(&mut self, positions: Positions, pidfd: &OwnedFd) -> Result<(), Error> {
         self.channel.send(Notice::Frozen(positions));
         loop {
-            match self.channel.receive().ok_or_else(|| Error::refused("its supervisor is gone"))? {
+            // A task that has ended gets no more input.
+            let notice = self.channel.wait(Some(pidfd.as_fd()), None).context("reach the supervisor")?;
+            match notice.ok_or(Error::Ended)? {
                 Notice::Received(()) => return Ok(()),
                 notice => self.must_suspend |= notice == Notice::Suspend(()),
             }
@@ -358,20 +363,16 @@ impl Channel {
         });
     }
 
-    fn receive(&mut self) -> Option<Notice> {
-        self.wait(None).ok()?
-    }
-
-    /// The next notice; `None` if the descriptor of `limit` is readable first, or its time has come.
-    fn wait(&mut self, limit: Option<(BorrowedFd<'_>, Instant)>) -> io::Result<Option<Notice>> {
+    /// The next notice; `None` if `other` is readable first, or `limit` has passed.
+    fn wait(&mut self, other: Option<BorrowedFd<'_>>, limit: Option<Duration>) -> io::Result<Option<Notice>> {
         let mut socket = self.socket.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         loop {
             if let Some(Frame { notice }) = self.frames.next().map_err(io::Error::other)? {
                 return Ok(notice);
             }
-            if let Some((other, until)) = limit {
+            if let Some(other) = other {
                 let mut ready = [socket.as_fd(), other].map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
-                let left = Timespec::try_from(until.saturating_duration_since(Instant::now())).ok();
+                let left = limit.and_then(|limit| Timespec::try_from(limit).ok());
                 if poll(&mut ready, left.as_ref()).is_err() || ready[0].revents().is_empty() {
                     return Ok(None);
                 }

@@ -72,7 +72,7 @@ pub(super) trait Observer: Send {
     }
 
     /// Returns when the output up to these positions would survive this node.
-    fn secure_output(&mut self, _: Positions) -> Result<(), Error> {
+    fn secure_output(&mut self, _: Positions, _pidfd: &OwnedFd) -> Result<(), Error> {
         Ok(())
     }
 }
@@ -211,7 +211,10 @@ impl Saver {
             for (written, output) in manifest.written.iter().zip(outputs) {
                 output.sync_data().context(format!("sync {}", shown(&written.file.path)))?;
             }
-            manifest.positions.into_iter().try_for_each(|positions| observer.secure_output(positions))?;
+            manifest
+                .positions
+                .into_iter()
+                .try_for_each(|positions| observer.secure_output(positions, &self.pidfd))?;
             let memory_bytes = ranges::bytes(&manifest.pages);
             destination.commit(&Manifest { machine, ..manifest }).context(&writing).map(|()| memory_bytes)
         });
