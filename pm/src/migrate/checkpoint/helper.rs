@@ -205,7 +205,7 @@ fn assist(
     });
     let outcome = outcome.and_then(|()| {
         let Some((setup, pipes)) = supervised else { return Ok(()) };
-        exclusive.extend(setup.files.iter().filter(|file| file.is_exclusive).map(|file| file.inode));
+        exclusive.extend(setup.files.iter().map(|file| file.inode));
         serve(process, &setup, pipes, exclusive, channel)
     });
     outcome.unwrap_or_else(|error| channel.refuse(&error));

@@ -20,7 +20,7 @@ pub struct Setup {
     pub files: Vec<StreamFile>,
 }
 
-/// A standard stream that is a file on the cluster filesystem.
+/// A standard stream that is a file on the cluster filesystem, and has no other writer.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StreamFile {
     #[prost(uint32, tag = "1")]
@@ -33,9 +33,6 @@ pub struct StreamFile {
     pub flags: u32,
     #[prost(uint64, tag = "5")]
     pub offset: u64,
-    /// All that follows `offset` is the command's output.
-    #[prost(bool, tag = "6")]
-    pub is_exclusive: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -106,6 +106,11 @@ impl Checkpoint {
         self.manifest.pid()
     }
 
+    /// How much the process is known to have written to a standard output that a restart replaces.
+    pub fn output_bytes(&self) -> u64 {
+        self.manifest.positions.unwrap_or_default().output
+    }
+
     /// Turns a task that inherits from the caller into the one that continues the process.
     pub fn task(&self, inherited: TaskSpec, policy: FilePolicy) -> TaskSpec {
         // Without a boot id the clocks continue from their saved values, on the same machine too.

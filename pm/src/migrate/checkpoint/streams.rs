@@ -22,9 +22,16 @@ pub struct ReplacedStreams {
     pub warnings: Vec<String>,
 }
 
+/// True if the process shares this open file with its parent, whose other children may then use it too.
+pub fn is_parents_too(process: Process, number: u32) -> bool {
+    let parent = Process(process.stat([PARENT]).map_or(0, |[parent]| parent as u32));
+    let is_same = |other| inject::same_description((process.0, number), (parent.0, other)).unwrap_or(false);
+    parent.list("fd").unwrap_or_default().into_iter().any(is_same)
+}
+
 /// Inspects the streams of a process that runs without a supervisor.
 pub fn find(process: Process, pidfd: &OwnedFd, files: &FileResolver) -> Result<ReplacedStreams, Error> {
-    let (mut streams, [parent]) = (ReplacedStreams::default(), process.stat([PARENT])?);
+    let mut streams = ReplacedStreams::default();
     let flags_of = |number: u32| {
         let info = StatusFile(process.text(&format!("fdinfo/{number}")).unwrap_or_default());
         OFlags::from_bits_retain(info.number("flags", 8) as u32)
@@ -35,11 +42,10 @@ pub fn find(process: Process, pidfd: &OwnedFd, files: &FileResolver) -> Result<R
         let (kind, path, flags) = (found.file_type(), path_of(number), flags_of(number));
         let access = flags & OFlags::RWMODE;
         let is_other_end = |other| path_of(other) == path && flags_of(other) & OFlags::RWMODE != access;
-        let is_parents = |other| inject::same_description((process.0, number), (parent as u32, other));
         let is_replaced = match kind.is_file() {
             true if number == 0 || access != OFlags::WRONLY => false,
             true if !files.is_shared(&path) => true,
-            true => !flags.contains(OFlags::APPEND) && (1..3).any(|other| is_parents(other).unwrap_or(false)),
+            true => !flags.contains(OFlags::APPEND) && is_parents_too(process, number),
             false if kind.is_fifo() => !process.list("fd")?.into_iter().any(is_other_end),
             false => kind.is_socket() || kind.is_char_device() && major(found.rdev()) != MEMORY_DEVICES,
         };

@@ -105,7 +105,7 @@ fn own_stream(stream: u32) -> BorrowedFd<'static> {
     [stdin(), stdout(), stderr()][stream as usize]
 }
 
-/// Describes one of our streams, if the command can open it on any node. `has_notes`: this process writes to it too.
+/// Describes one of our streams, if the command can open it on any node and is its only user. `has_notes`: this process writes to it too.
 fn stream_file(stream: u32, has_notes: bool, is_owned: bool) -> Option<StreamFile> {
     let (fd, path) = (own_stream(stream), Process::own().link(&format!("fd/{stream}")).ok()?);
     let found =
@@ -115,12 +115,15 @@ fn stream_file(stream: u32, has_notes: bool, is_owned: bool) -> Option<StreamFil
     rustix::fs::open(as_path(&path), flags | OFlags::CLOEXEC, rustix::fs::Mode::empty()).ok()?;
     let appends = flags.contains(OFlags::APPEND);
     let offset = if appends { found.len() } else { rustix::fs::tell(fd).ok()? };
-    let is_exclusive = stream != STDIN && offset == found.len() && (is_owned || !appends);
+    let is_at_own_end = offset == found.len() && (is_owned || !appends);
+    if super::streams::is_parents_too(Process::own(), stream) || stream != STDIN && !is_at_own_end {
+        return None;
+    }
     if has_notes {
         flags |= OFlags::APPEND;
         rustix::fs::fcntl_setfl(fd, flags).ok()?;
     }
-    Some(StreamFile { stream, path, inode: found.ino(), flags: flags.bits(), offset, is_exclusive })
+    Some(StreamFile { stream, path, inode: found.ino(), flags: flags.bits(), offset })
 }
 
 impl Supervisor {
@@ -206,7 +209,7 @@ impl Supervisor {
                 (from.task(self.spec.clone(), self.schedule.policy), from.manifest.has_stream(STDIN))
             }
             None => {
-                for file in self.setup.files.iter().filter(|file| file.is_exclusive && self.has_run) {
+                for file in self.setup.files.iter().filter(|file| file.stream != STDIN && self.has_run) {
                     rustix::fs::ftruncate(own_stream(file.stream), file.offset).context("cut its output")?;
                 }
                 let argv = helper::start_arguments(&self.spec.argv);

@@ -69,6 +69,31 @@ fn a_filter_neither_loses_nor_repeats_a_line_when_it_is_restarted() {
 }
 
 #[test]
+fn a_restart_keeps_what_others_wrote_to_the_same_output() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let feed = "echo a; until [ -s log ]; do sleep .02; done; echo b >&3; pkill -9 -x ssi-checkpoint; echo c";
+    cluster.ok(1, &format!("cd /ssi; exec >log 3>&1; ({feed}) | ssi checkpoint --every 1h cat"));
+    assert_eq!(cluster.ok(1, "xargs </ssi/log"), "a b c");
+}
+
+#[test]
+fn a_command_can_exit_while_a_checkpoint_waits_for_its_output() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let writer = r#"perl -e 'alarm 1; syswrite STDOUT, "x" x 4096 while 1'"#;
+    let reader = "head -c 1; while pgrep -x perl; do sleep .1; done; cat";
+    let script = format!(
+        "cd /ssi; (ssi checkpoint --every 300ms {writer}; echo $? >code) | ({reader}) >/dev/null; cat code"
+    );
+    assert_eq!(cluster.ok(1, &script), "142");
+}
+
+#[test]
 fn checkpoints_do_not_prolong_a_timeout() {
     if !can_move() {
         return;

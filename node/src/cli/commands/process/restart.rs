@@ -119,6 +119,9 @@ impl Restart {
         }
         run.await_exit(checkpoint.pid())?;
         checkpoint.skip_input(policy).map_err(|error| run.failure(error))?;
+        if let written @ 1.. = checkpoint.output_bytes() {
+            note!("ssi: its standard output goes on here, after the first {written} bytes");
+        }
         if let Some(interval) = self.options.every {
             drop(checkpoint);
             return run.supervise(Vec::new(), interval);
