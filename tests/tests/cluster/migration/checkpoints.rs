@@ -1,6 +1,6 @@
 //! `ssi checkpoint PID FILE` and `ssi restart`.
 
-use super::{Script, can_move, compile, start_state};
+use super::{Script, can_move, compile, compile_source, start_state};
 use ssi_tests::{Cluster, cluster};
 
 const USER: &str = "setpriv --reuid 61028 --regid 61028 --clear-groups";
@@ -46,6 +46,17 @@ fn a_process_is_restarted_with_all_its_state_and_can_move_on() {
     let mut script = Script::start(&cluster, 1, &restart);
     assert_eq!((script.node(), script.finish()), (1, "status 7".into()));
     super::assert_ran_once(&cluster, "/ssi/log");
+}
+
+#[test]
+fn the_objects_of_an_event_loop_are_saved_and_left_as_they_were() {
+    let Some(dir) = compile_source("event_loop", &[]) else { return };
+    let cluster = cluster!(2);
+    let user = if rustix::process::geteuid().is_root() { USER } else { "" };
+    let (mut script, pid) = start_state(&cluster, &dir, user, "");
+    cluster.ok(1, &format!("{user} ssi checkpoint {pid} /ssi/image"));
+    assert_eq!((script.node(), script.finish()), (1, "status 7".into()));
+    assert_eq!(Script::start(&cluster, 2, &format!("cd /; {user} ssi restart /ssi/image")).node(), 2);
 }
 
 #[test]
