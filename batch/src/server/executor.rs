@@ -24,6 +24,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a job waits for a node that is alive but does not reply, as during a restart of its daemon.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// A node that is stopped kills its processes before it leaves. So the end of a killed job with checkpoints is reported only after
+/// this time, and otherwise the leader queues it again.
+const NODE_STOP_WITHIN: Duration = Duration::from_secs(60);
 /// Added to a memory limit for the job agent and the shell.
 const MEMORY_OVERHEAD: u64 = 16 << 20;
 
@@ -147,7 +150,12 @@ impl Executor {
             }
             _ if !is_running => {
                 self.kill_leftovers(job, entry.mark()).await;
-                return Some(entry.outcome());
+                let outcome = entry.outcome();
+                let was_killed = matches!(outcome.exit_code, None | Some(137 | 255));
+                if was_killed && job.checkpoint_ms.is_some() && job.state() != State::Cancelling {
+                    tokio::time::sleep(NODE_STOP_WITHIN).await;
+                }
+                return Some(outcome);
             }
             State::Cancelling => {
                 entry.set_reason(job);

@@ -26,11 +26,12 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const INPUT_BYTES_MAX: usize = 64 << 10;
 /// How often a background job looks whether it may read its terminal, and how long the last messages may take.
 const TICK: Duration = Duration::from_millis(500);
+const KILLED: TaskOutcome = TaskOutcome::Killed { signal: libc::SIGKILL as u8, core: false };
 const TERMINATING: [i32; 4] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT];
 
 /// How a command is saved.
@@ -90,6 +91,7 @@ struct Run {
     frozen_at: Option<Positions>,
     ended_at: Option<Positions>,
     outcome: Option<TaskOutcome>,
+    killed_at: Option<Instant>,
     is_channel_closed: bool,
     closed_outputs: Vec<u32>,
     failure: Option<Attempt>,
@@ -245,7 +247,9 @@ impl Supervisor {
             let mut watches = vec![PollEntry::new(self.signals.as_fd(), PollFlags::IN)];
             watches.extend(may_read.then(|| PollEntry::new(stdin(), PollFlags::IN)));
             self.outputs.watch(&mut watches);
-            let events = self.tasks.wait(&mut watches, (room > 0 && !may_read).then_some(TICK))?;
+            let events = self
+                .tasks
+                .wait(&mut watches, (room > 0 && !may_read || run.killed_at.is_some()).then_some(TICK))?;
             let ready: Vec<i32> =
                 watches.iter().filter(|watch| watch.is_ready()).map(|watch| watch.fd.as_raw_fd()).collect();
             if ready.contains(&0) {
@@ -419,6 +423,15 @@ impl Supervisor {
         }
         let end = run.ended_at.filter(|end| self.has_received(*end))?;
         let outcome = run.outcome.clone()?;
+        if outcome == KILLED && self.interrupted_by.is_none() {
+            // A node that is being stopped kills the helper too, a moment later.
+            if run.is_channel_closed {
+                return Some(Attempt::Lost("its helper was killed".into()));
+            }
+            if run.killed_at.get_or_insert_with(Instant::now).elapsed() < TICK {
+                return None;
+            }
+        }
         if outcome == TaskOutcome::Exited(0) && self.logs[1].is_replaying() {
             self.outputs.say("ssi: warning: the output has more than the restarted command wrote");
         }

@@ -23,13 +23,18 @@ fn node_of(cluster: &Cluster, name: &str) -> u32 {
     find().unwrap()
 }
 
-/// Kills a node, and starts it again once it is DOWN.
 fn crash(cluster: &Cluster, node: u32) {
+    interrupt(cluster, node, || cluster.kill_node(node));
+}
+
+/// Ends a node, and starts it again once it is DOWN.
+fn interrupt(cluster: &Cluster, node: u32, end: impl FnOnce()) {
     wait_until("all files have their copies", WAIT_LIMIT, || {
         cluster.sh(1, &format!("ssi node ok-to-stop {node}")).code == 0
     });
     let network = cluster.network(node);
-    cluster.kill_node(node);
+    end();
+    wait_until("its supervisor has ended", WAIT_LIMIT, || cluster.process(node, "ssi-keeper").is_empty());
     cluster.wait_state(1, node, "DOWN", WAIT_LIMIT);
     cluster.start_node(&network);
     cluster.wait_state(1, node, "UP", WAIT_LIMIT);
@@ -145,6 +150,8 @@ fn a_job_goes_on_from_its_checkpoint_when_its_node_is_back() {
     await_checkpoint(&cluster);
     let pid = cluster.ok(1, "pgrep -x perl");
     crash(&cluster, 2);
+    await_checkpoint(&cluster);
+    interrupt(&cluster, 2, || assert!(cluster.ssi_on(2).args(["node", "stop"]).status().unwrap().success()));
     await_checkpoint(&cluster);
     cluster.ok(1, "touch /ssi/end");
     assert_eq!(job.line(), "status 0");
