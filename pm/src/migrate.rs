@@ -17,6 +17,8 @@ pub(crate) mod arch;
 mod call_sites;
 mod capture;
 mod channels;
+#[doc(hidden)]
+pub mod checkpoint;
 mod children;
 pub(crate) mod clock;
 mod cpu_clocks;
@@ -33,6 +35,7 @@ mod locks;
 mod memory;
 pub(crate) mod mover;
 mod namespace;
+mod postcopy;
 mod process;
 pub(crate) mod ranges;
 mod rebuild;
@@ -51,6 +54,7 @@ mod tracee;
 mod tracking;
 
 pub use api::{Client, ClientError, MoveRequest, MoveState, MoveStatus, Phase, SERVICE};
+pub(crate) use survey::THREADS_MAX;
 
 #[doc(hidden)]
 pub use crate::compat::migrate_service::*;

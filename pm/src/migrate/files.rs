@@ -41,6 +41,8 @@ pub fn reopen(file: &impl AsRawFd, flags: OFlags) -> rustix::io::Result<OwnedFd>
     )
 }
 
+pub type Digests = BTreeMap<(u64, u64, u64, i64), Vec<u8>>;
+
 /// Why an open file has no known path.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub enum PathLookupError {
@@ -57,7 +59,7 @@ pub struct FileResolver {
     /// The other node is another machine, so node-local files need digests.
     pub compares_content: bool,
     /// Cached digests, by device, inode, size and modification time.
-    digests: BTreeMap<(u64, u64, u64, i64), Vec<u8>>,
+    pub digests: Digests,
     /// The new paths of renamed files, by inode.
     renamed: BTreeMap<u64, PathBuf>,
     /// The time spent so far searching for renamed files.

@@ -14,6 +14,7 @@ pub const MOVER: u64 = 3;
 /// Files that the stub has open at once while it maps them.
 const FILES_AT_ONCE: usize = 256;
 const MADV_GUARD_INSTALL: u64 = 102;
+const RSEQ_UNREGISTER: u64 = 1;
 
 /// A traced stub process whose address space is being rebuilt.
 #[derive(Debug)]
@@ -34,6 +35,13 @@ impl TracedStub {
         tracee.map_scratch(scratch)?;
         let scratch = Range { start: scratch, end: scratch + 2 * SCRATCH_BYTES };
         let mut calls = tracee.calls();
+        if let Ok([area @ (1..), length, signature]) = crate::sys::inject::rseq(process.0) {
+            calls.must(
+                "end a restartable sequence",
+                libc::SYS_rseq,
+                &[area, length, RSEQ_UNREGISTER, signature],
+            );
+        }
         for limit in crate::sys::limits::in_text(&process.text("limits")?) {
             let raised = calls.words(&[limit.hard, limit.hard]);
             calls.may(libc::SYS_prlimit64, &[0, limit.resource.into(), raised, 0]);
@@ -139,24 +147,32 @@ impl TracedStub {
         self.tracee.run(self.tracee.leader(), &calls).map(drop)
     }
 
-    /// Moves all pages from `other`, which has the same layout, a few at a time.
-    pub fn take_pages(&mut self, other: &mut TracedStub, mappings: &[Mapping]) -> Result<(), Error> {
-        let areas = memory::areas(other.tracee.process)?;
+    /// The private pages that the stub has in these mappings.
+    pub fn pages(&self, mappings: &[Mapping]) -> Result<Vec<Range>, Error> {
+        let areas = memory::areas(self.tracee.process)?;
         let found: Vec<Mapping> =
             areas.iter().map(|area| Mapping { file: Some(Default::default()), ..area.mapping() }).collect();
         let wanted: Vec<Range> = mappings.iter().map(Mapping::range).collect();
-        let pages = ranges::intersect(&memory::pages(other.tracee.process, &areas, &found)?.all, &wanted);
-        for batch in ranges::batches(&pages, 16 << 20, 1_024) {
-            let mut calls = other.tracee.calls();
-            for range in batch {
-                for part in ranges::batches(&[range], 256 << 10, 1).concat() {
-                    self.tracee.write(part.start, &other.tracee.read(part.start, part.len() as usize)?)?;
-                }
-                calls.may(libc::SYS_madvise, &[range.start, range.len(), libc::MADV_DONTNEED as u64]);
+        Ok(ranges::intersect(&memory::pages(self.tracee.process, &areas, &found)?.all, &wanted))
+    }
+
+    /// Moves pages from `other`, which has the same layout, a few at a time.
+    pub fn take_pages(&mut self, other: &mut TracedStub, pages: &[Range]) -> Result<(), Error> {
+        for batch in ranges::batches(pages, 16 << 20, 1_024) {
+            for part in ranges::batches(&batch, 256 << 10, 1).concat() {
+                self.tracee.write(part.start, &other.tracee.read(part.start, part.len() as usize)?)?;
             }
-            other.tracee.run(other.tracee.leader(), &calls)?;
+            other.discard(&batch)?;
         }
         Ok(())
+    }
+
+    pub fn discard(&mut self, pages: &[Range]) -> Result<(), Error> {
+        let mut calls = self.tracee.calls();
+        for range in pages {
+            calls.may(libc::SYS_madvise, &[range.start, range.len(), libc::MADV_DONTNEED as u64]);
+        }
+        self.tracee.run(self.tracee.leader(), &calls).map(drop)
     }
 }
 

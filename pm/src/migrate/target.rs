@@ -9,12 +9,13 @@ use super::files::{self, FileResolver};
 use super::image::{FileId, Image};
 use super::locks::LockedFiles;
 use super::namespace::{self, Borrower};
+use super::postcopy::PostCopy;
 use super::process::Process;
 use super::rebuild::TracedStub;
 use super::reopen::{self, fill, give_to_user};
 use super::restore::{self, OpenedFiles, SPARE_DESCRIPTORS};
 use super::tracee::Tracee;
-use super::{Error, ErrorContext, STUB, children, clock, refuse_if_any, survey};
+use super::{Error, ErrorContext, STUB, children, clock, ranges, refuse_if_any, survey};
 use crate::loans::{Action, ObjectId, Order};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, native, signal};
@@ -88,10 +89,14 @@ impl TargetMover {
             }
             MoveStep::KeepAlive => {}
             MoveStep::Restore => self.restore(order.clocks.unwrap_or_default())?,
-            MoveStep::Resume if self.plan.hop() == MoveKind::Home => self.replace_shadow()?,
+            MoveStep::Resume if self.plan.hop() == MoveKind::Home => {
+                let running_us = self.replace_shadow()?.elapsed().as_micros() as u64;
+                return Ok(StepReply { running_us, ..StepReply::default() });
+            }
             MoveStep::Resume => {
-                let stub = self.stub.take().ok_or(Error::Ended)?;
-                self.release(stub.tracee)?;
+                let mut stub = self.stub.take().ok_or(Error::Ended)?;
+                self.connect(&mut stub.tracee)?;
+                stub.tracee.release();
             }
             MoveStep::Abort => self.stub.take().into_iter().for_each(|stub| stub.tracee.kill()),
             step => return Err(Error::refused(format!("{step:?} is no step of the target"))),
@@ -198,15 +203,14 @@ impl TargetMover {
         restore::restore(tracee, &self.image, &opened, clocks)
     }
 
-    /// Starts the relays, and lets the process run.
-    fn release(&mut self, mut tracee: Tracee) -> Result<(), Error> {
+    /// Starts the relays, just before the process runs.
+    fn connect(&mut self, tracee: &mut Tracee) -> Result<(), Error> {
         if !self.image.relayed.is_empty() || !self.image.children.is_empty() {
             let start = Order::for_object(ObjectId::default(), Action::Start);
             self.files.borrower()?.forwarder.call(&start, &[]).context("start its relays")?;
         }
         self.locked.settle();
-        children::report_late_ends(&mut tracee, &self.image);
-        tracee.release();
+        children::report_late_ends(tracee, &self.image);
         Ok(())
     }
 
@@ -239,19 +243,34 @@ impl TargetMover {
         completed.and_then(|()| self.locked.set_heirs(self.plan.pid, Process::own().0))
     }
 
-    fn replace_shadow(&mut self) -> Result<(), Error> {
+    /// Returns when the process has all its memory, with the moment at which it began to run.
+    fn replace_shadow(&mut self) -> Result<Instant, Error> {
         let (mut holder, shadow) = self.stub.take().zip(self.shadow.take()).ok_or(Error::Ended)?;
         let (opened, (mut clocks, read_at)) =
             self.opened.take().zip(self.clocks.take()).ok_or(Error::Ended)?;
         let process = Process(self.plan.pid);
+        let pages = holder.pages(&self.image.mappings);
         // The shadow first writes all output, which takes as long as its reader likes.
         let replaced = await_stub(process, &shadow, None).and_then(|()| {
             let mut stub = TracedStub::clear(process, self.offer.scratch, &self.offer.special)?;
             stub.lay_out(&self.image.mappings, &[], &self.mapped)?;
-            stub.take_pages(&mut holder, &self.image.mappings)?;
+            let pages = pages?;
+            let lazy = PostCopy::prepare(&mut stub.tracee, &mut holder.tracee, &self.image, &pages)?;
+            stub.take_pages(
+                &mut holder,
+                &ranges::subtract(&pages, lazy.as_ref().map_or(&[], |lazy| &lazy.pages)),
+            )?;
             clock::advance(&mut clocks, read_at.elapsed());
-            self.complete(&mut stub.tracee, opened, &clocks)?;
-            self.release(stub.tracee)
+            let restore = |tracee: &mut Tracee| {
+                self.complete(tracee, opened, &clocks)?;
+                self.connect(tracee)
+            };
+            if let Some(lazy) = lazy {
+                return lazy.run(stub.tracee, &mut holder, restore);
+            }
+            restore(&mut stub.tracee)?;
+            stub.tracee.release();
+            Ok(Instant::now())
         });
         if replaced.is_err() {
             signal::kill(shadow.as_fd());

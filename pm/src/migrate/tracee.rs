@@ -3,6 +3,8 @@
 //! Invariant: between two methods every thread is stopped. A caller that injects system calls puts the registers and signal masks back with
 //! [`Tracee::restore_threads`]; until then the process is killed if the mover dies, so that it never continues in a corrupted state.
 
+mod following;
+
 use super::arch::{self, PAGE, Registers};
 use super::process::Process;
 use super::{Error, ErrorContext};
@@ -413,11 +415,15 @@ impl Tracee {
         self.unmap_scratch()?;
         // After a system call stop the kernel would not restart an interrupted call.
         self.interrupt(self.leader())?;
+        self.apply_registers()?;
         for (tid, saved) in &self.threads {
-            set_registers(*tid, &saved.registers)?;
             traced("restore a signal mask", inject::set_mask(*tid, saved.blocked))?;
         }
         Ok(())
+    }
+
+    pub fn apply_registers(&self) -> Result<(), Error> {
+        self.threads.iter().try_for_each(|(tid, saved)| set_registers(*tid, &saved.registers))
     }
 
     /// Lets the process run.

@@ -1,10 +1,12 @@
 //! Migration of running processes, and load levelling.
 
 mod belongings;
+mod checkpoints;
 mod faults;
 mod files;
 mod levelling;
 mod memory;
+mod periodic;
 mod programs;
 mod refusals;
 mod runtimes;

@@ -202,16 +202,10 @@ impl Server {
         }
     }
 
-    fn make_room_for_threads(&mut self) {
+    pub(super) fn make_room_for_threads(&mut self) {
         let proxies = self.moves.child_proxies.iter().filter(|(_, id)| self.moves.arrivals.contains_key(id));
-        let highest = self
-            .moves
-            .arrivals
-            .values()
-            .flat_map(|arrival| &arrival.threads)
-            .chain(proxies.map(|(pid, _)| pid))
-            .max();
-        self.cursor.make_room_for_threads(highest.copied().unwrap_or(0));
+        let highest = self.moves.awaited_threads().chain(proxies.map(|(pid, _)| *pid)).max();
+        self.cursor.make_room_for_threads(highest.unwrap_or(0));
     }
 
     pub(in crate::init) fn arrival_reply(&mut self, id: u64, step: MoveStep, reply: &StepReply) {

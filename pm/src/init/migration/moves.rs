@@ -37,6 +37,7 @@ pub(in crate::init) struct MoveTable {
     movers: BTreeMap<u64, MoverConnection>,
     pub departures: BTreeMap<u64, OutgoingMove>,
     pub arrivals: BTreeMap<u64, IncomingMove>,
+    pub restarts: Vec<super::restart::PendingRestart>,
     /// The latest moves whose copies were activated here.
     pub activated: VecDeque<u64>,
     /// The proxies of children whose parents have moved here, each with the move that brought it.
@@ -51,8 +52,12 @@ impl MoveTable {
     }
 
     pub fn awaits_thread(&self, tid: u32) -> bool {
-        self.arrivals.values().any(|arrival| arrival.threads.contains(&tid))
-            || self.child_proxies.contains_key(&tid)
+        self.awaited_threads().any(|awaited| awaited == tid) || self.child_proxies.contains_key(&tid)
+    }
+
+    pub fn awaited_threads(&self) -> impl Iterator<Item = u32> + '_ {
+        let restarting = self.restarts.iter().flat_map(|restart| &restart.ids[1..]);
+        self.arrivals.values().flat_map(|arrival| &arrival.threads).chain(restarting).copied()
     }
 
     /// True if the process with this pid has migrated away, and its original here is being terminated.

@@ -108,6 +108,12 @@ impl Registers {
         self.0[RAX]
     }
 
+    /// At a system call stop: the number and arguments, if the call is yet to be made.
+    pub fn entered_call(&self) -> Option<(libc::c_long, [u64; 6])> {
+        let is_entry = self.0[RAX] == (libc::ENOSYS as u64).wrapping_neg();
+        is_entry.then(|| (self.0[ORIG_RAX] as libc::c_long, ARGUMENTS.map(|place| self.0[place])))
+    }
+
     /// The address after the last list entry that `RUN_LIST` ran.
     pub fn list_position(&self) -> u64 {
         self.0[R12]
@@ -187,6 +193,22 @@ impl Registers {
             (number, _) => number == SIGTIMEDWAIT || SOCKET_CALLS.contains(&number),
         };
         if is_repeated && self.0[RAX] == (libc::EINTR as u64).wrapping_neg() {
+            self.0[RAX] = RESTART_NO_HANDLER;
+        }
+    }
+
+    /// Makes the kernel repeat a wait without a timeout that only the stop has interrupted. One with a timeout fails with EINTR: it
+    /// would start anew, and never end in a process that is stopped regularly.
+    pub fn repeat_endless_wait(&mut self) {
+        let [_, _, third, fourth, ..] = ARGUMENTS.map(|place| self.0[place]);
+        let is_endless = match self.0[ORIG_RAX] {
+            SIGTIMEDWAIT => third == 0,
+            // epoll_wait and epoll_pwait; then semtimedop and epoll_pwait2; then semop.
+            232 | 281 => (fourth as i32) < 0,
+            220 | 441 => fourth == 0,
+            number => number == 65,
+        };
+        if is_endless && self.0[RAX] == (libc::EINTR as u64).wrapping_neg() {
             self.0[RAX] = RESTART_NO_HANDLER;
         }
     }
