@@ -133,6 +133,8 @@ fn a_virtual_machine_boots_by_pxe_and_runs_a_rank_also_after_a_reboot() {
             ssi_tests::sleep_for(Duration::from_secs(1));
             listed(cluster) == "diskless1 2 current"
         });
+        // An emulated machine can take longer to mount its root than a command waits.
+        wait_until("it runs commands", BOOT_LIMIT, || cluster.on(1, &["onnode", "2", "true"]).code == 0);
         assert_eq!(view(cluster, 1, "onnode 2 cat /run/ssi/root"), "debian");
         assert_eq!(
             view(cluster, 1, "ssirun -hosts node1,diskless1 /ssi/ranks | grep +"),
