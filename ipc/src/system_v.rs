@@ -13,6 +13,7 @@ mod forward;
 mod kernel;
 mod memory;
 mod namespace;
+mod owners;
 mod pids;
 mod preload;
 mod proxy;

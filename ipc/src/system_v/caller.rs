@@ -47,6 +47,10 @@ impl Caller {
         Some(Caller { thread, process, pid, credentials: Credentials { uid, gid, groups, capabilities } })
     }
 
+    pub fn has_own_users(&self) -> bool {
+        namespace_of(self.thread, "user") != *USER_NAMESPACE
+    }
+
     pub fn sees_cluster(&self) -> bool {
         pm::rights::Rights::of(self.thread).is_some_and(|rights| rights.include(pm::rights::Right::Cluster))
     }

@@ -2,6 +2,7 @@
 
 use super::arguments::{MSG_TYPE_BYTES, Pointers, SEM_STAT_ANY, TIMEOUT_BYTES, semaphores_in};
 use super::caller::Caller;
+use super::owners;
 use super::wire::{Forward, Function, Kind, SystemCall};
 use crate::client::{RETRY_DELAY, RelayClient};
 use crate::wire::{Order, Reply, Task};
@@ -44,6 +45,7 @@ impl Forwarding<'_> {
             call.count = semaphores_in(&stat?.data);
         }
         call.input = self.caller.read(pointers.buffer, call.buffer_bytes()?.0).ok();
+        owners::from_caller(self.caller, &mut call)?;
         if pointers.timeout != 0 {
             call.timeout = self.caller.read(pointers.timeout, TIMEOUT_BYTES)?;
         }
@@ -53,7 +55,7 @@ impl Forwarding<'_> {
             data.truncate(MSG_TYPE_BYTES + value as usize);
         }
         if !data.is_empty() && self.trap.is_waiting() {
-            self.caller.write(pointers.buffer, call.native(&data))?;
+            self.caller.write(pointers.buffer, owners::to_caller(self.caller, &call, call.native(&data)))?;
         }
         Ok(value)
     }

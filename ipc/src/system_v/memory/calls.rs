@@ -4,6 +4,7 @@ use super::status::Status;
 use crate::client::RelayClient;
 use crate::system_v::caller::Caller;
 use crate::system_v::directory::Directory;
+use crate::system_v::owners;
 use crate::system_v::wire::{Extent, Function, Map, Query, SystemCall, Unmap};
 use crate::wire::Task;
 use pm::sys::notify::Response;
@@ -78,6 +79,7 @@ impl SegmentCalls<'_> {
     fn control(&self, mut call: SystemCall, buffer: u64) -> Result<Response> {
         let (input, output) = call.buffer_bytes()?;
         call.input = self.caller.read(buffer, input).ok();
+        owners::from_caller(self.caller, &mut call)?;
         let (id, mut status) = self.on_host(call.clone())?;
         if status.is_removed() || output != 0 {
             match self.count_attachments(id, &status, 0)? {
@@ -86,7 +88,7 @@ impl SegmentCalls<'_> {
             }
         }
         if output != 0 && self.trap.is_waiting() {
-            self.caller.write(buffer, status.0.to_vec())?;
+            self.caller.write(buffer, owners::to_caller(self.caller, &call, status.0.to_vec()))?;
         }
         Ok(Response::Value(if call.takes_segment_index() { id.into() } else { 0 }))
     }

@@ -133,6 +133,19 @@ fn a_read_from_a_remote_fifo_reaches_a_segment_that_has_moved_meanwhile() {
 }
 
 #[test]
+fn owners_are_translated_for_a_user_namespace() {
+    let cluster = cluster!(2);
+    let [mut host, _] = attached(&cluster);
+    let id = host.python.eval("m");
+    let script = format!(
+        "from ctypes import *; c = CDLL(None).shmctl; s = (c_int * 28)(); print(c({id}, 2, s), s[1:5], c({id}, 1, s))"
+    );
+    let seen = cluster.ok(1, &format!("unshare --map-user 5 --map-group 6 python3 -c '{script}'"));
+    assert_eq!(seen, "0 [5, 6, 5, 6] 0");
+    host.expect("segment_status(m) and struct.unpack_from('2i', buffer, 4)", "(0, 0)");
+}
+
+#[test]
 fn attaching_survives_signals_and_the_daemons() {
     let cluster = cluster!(2);
     let [mut host, mut remote] = attached(&cluster);
