@@ -29,7 +29,7 @@ pub const PEERS_DIRECT: usize = 16;
 /// Timeout for delivering a sample; after it the next one is due anyway.
 const GOSSIP_TIMEOUT: Duration = Duration::from_millis(400);
 /// The collector encodes its table at most this often, so the ages in its replies may be too low by as much.
-const REPLY_KEPT: Duration = Duration::from_millis(100);
+const REPLY_KEPT: Duration = Duration::from_millis(250);
 /// A task that runs on an idle machine is usually a daemon's thread, which is done within this time.
 const SECOND_LOOK_DELAY: Duration = Duration::from_millis(10);
 
@@ -188,10 +188,12 @@ async fn run(
     let (mut idle, mut complained, mut has_sent) = (IdleSample::default(), false, false);
     let mut announced: Option<(u64, crate::Sample)> = None;
     loop {
-        // A membership change triggers a sample at once, so that a new node need not wait for the next tick.
+        // A membership change triggers a sample at once, so that a new node need not wait for the next tick. In a large
+        // cluster all those samples would reach the collector together.
+        let is_small = !views.borrow().is_large();
         tokio::select! {
             _ = ticks.tick() => {}
-            Ok(()) = views.changed() => {}
+            Ok(()) = views.changed(), if is_small => {}
         }
         let Some(shared) = shared.upgrade() else { return };
         let mut tasks = procfs::task_counts(&*procfs);

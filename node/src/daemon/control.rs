@@ -42,7 +42,7 @@ struct InitFds {
 /// the blocking pool; heartbeats, membership and locks have their own threads.
 const WORKERS: usize = 1;
 
-/// The nice value of `ssid`. All cluster agreement passes through it, also while users keep every core busy.
+/// The nice value of `ssid`, added to a negative one of its supervisor. All cluster agreement passes through it, also while users keep every core busy.
 const NICE: i32 = -10;
 
 /// Runs until killed. `harmless_ms`: see [`membership::Node`].
@@ -52,7 +52,8 @@ const NICE: i32 = -10;
 pub fn run(state: StateDir, harmless_ms: u64) -> Result<(), Error> {
     pm::sys::memory::share_heaps();
     // All threads inherit the priority. Without permission they keep the default.
-    let _ = rustix::process::setpriority_process(None, NICE);
+    let inherited = rustix::process::getpriority_process(None).unwrap_or(0);
+    let _ = rustix::process::setpriority_process(None, NICE + inherited.min(0));
     super::run(state, c"ssid", WORKERS, move |state, config| serve(state, config, harmless_ms))
 }
 

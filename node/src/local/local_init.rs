@@ -1,5 +1,6 @@
 //! ssi-local, the init process of a local cluster: creates the namespaces, starts the nodes, and cleans up at the end.
 
+use super::member::{CROWDED_NODES, FAVOURED_NODES};
 use super::{
     LOG, LocalConfig, RunningCluster, check_owner, claim, clear, is_kept, keep, network, node_name,
     permission, start_time,
@@ -276,6 +277,10 @@ impl LocalInit {
                 self.wait_for_daemon(members[earlier], &signals)?;
             }
             self.start_node(k)?;
+            if self.plan.nodes > CROWDED_NODES && k <= FAVOURED_NODES {
+                // These start one by one, so that they become the voters.
+                self.wait_for_daemon(k, &signals)?;
+            }
         }
         self.wait_until_up(&signals)?;
         Ok(signals)

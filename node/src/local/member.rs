@@ -10,6 +10,10 @@ use std::time::{Duration, Instant};
 
 /// Up to this many nodes join one by one, as machines do. Each join is a transition that all earlier nodes apply.
 const JOINED_NODES_MAX: u32 = 8;
+/// In a cluster larger than this, the first nodes get more of the processor.
+pub(super) const CROWDED_NODES: u32 = 32;
+pub(super) const FAVOURED_NODES: u32 = 5;
+const FAVOURED_NICE: i32 = -10;
 /// Timeout for becoming a member, plus an allowance for each earlier node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const JOIN_TIMEOUT_PER_NODE: Duration = Duration::from_secs(2);
@@ -25,6 +29,13 @@ pub fn run(plan: &LocalConfig, k: u32) -> Result<(), Error> {
     std::io::stdin().read_exact(&mut go).map_err(Error::step("wait for the network"))?;
     network::set_address(k)?;
     network::add_neighbours(k, plan.nodes)?;
+    if plan.nodes > CROWDED_NODES && k <= FAVOURED_NODES {
+        // The first nodes lead the Raft groups and serve all others. With only an equal share of the cores they would lose one
+        // election after another. A session has a share of its own where the kernel groups by session; nice needs privilege.
+        crate::sys::new_session();
+        let _ = rustix::process::nice(FAVOURED_NICE);
+        let _ = std::fs::write("/proc/self/autogroup", FAVOURED_NICE.to_string());
+    }
     let state = plan.state(k);
     if state.config_file().exists() {
         return Supervisor::new(state)?.run();
