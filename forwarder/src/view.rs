@@ -106,6 +106,7 @@ impl NodeView {
         self,
         source: &'static str,
         kind: u32,
+        is_noexec: bool,
     ) -> io::Result<(OwnedFd, OwnedFd)> {
         use rustix::mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags};
         self.enter(move || {
@@ -125,7 +126,8 @@ impl NodeView {
             mount::fsconfig_set_flag(&context, "allow_other")?;
             mount::fsconfig_set_flag(&context, "default_permissions")?;
             mount::fsconfig_create(&context)?;
-            let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
+            let mut attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
+            attributes.set(MountAttrFlags::MOUNT_ATTR_NOEXEC, is_noexec);
             Ok((device.into(), mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?))
         })
         .await

@@ -59,6 +59,8 @@ pub struct Loan {
     pub object: ObjectId,
     #[prost(string, tag = "5")]
     pub boot_id: String,
+    #[prost(bool, tag = "6")]
+    pub is_noexec: bool,
 }
 
 /// An inode, a whole mount or a process of one kernel.

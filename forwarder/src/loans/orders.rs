@@ -172,7 +172,8 @@ impl Session {
 /// The mount keeps `hold` until its last user has gone.
 async fn mount(hold: Arc<Hold>, view: NodeView) -> Result<OwnedFd> {
     let kind = if hold.loan.kind() == LoanKind::Directory { libc::S_IFDIR } else { libc::S_IFREG };
-    let (device, root) = view.mount_detached(loans::MOUNT_SOURCE, kind).await.map_err(errno_of)?;
+    let (device, root) =
+        view.mount_detached(loans::MOUNT_SOURCE, kind, hold.loan.is_noexec).await.map_err(errno_of)?;
     let stat =
         rustix::fs::statx(&root, c"", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
     hold.stands_for(ObjectId::mount(rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor)));

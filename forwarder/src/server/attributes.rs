@@ -49,6 +49,9 @@ impl Tree {
         if self.kind == TreeKind::Devices {
             super::devices::show_as_file(inode.kind, &mut attr);
         }
+        if let Some(terms) = &self.loan {
+            attr.mode = terms.shown_mode(inode, attr.mode);
+        }
         let has_xattrs = fs::listxattr(inode.path(), &mut [0u8; 1]) != Ok(0);
         inode.had_no_xattrs.store(!has_xattrs, std::sync::atomic::Ordering::Relaxed);
         Ok(Reply { inode: inode.handle.clone(), has_xattrs, ..Reply::with(attr.as_bytes()) })

@@ -2,14 +2,15 @@
 
 use super::Server;
 use super::files::OpenFile;
-use super::inodes::path_of;
+use super::inodes::{Inode, path_of};
 use super::tree::{Job, Tree, TreeKind};
-use crate::wire::{Credentials, HeldLock, Reply, RunId, TreeId};
+use crate::wire::{Credentials, Handle, HeldLock, Reply, RunId, TreeId};
 use fuse::{Operation, abi};
 use parking_lot::Mutex;
 use pm::loans::LockUse;
-use rustix::fs::{self, Mode, OFlags};
+use rustix::fs::{self, FileType, Mode, OFlags};
 use rustix::io::{Errno, Result, fcntl_dupfd_cloexec};
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -27,6 +28,8 @@ static MAPPED: Mutex<Vec<(Weak<OpenFile>, Weak<Terms>)>> = Mutex::new(Vec::new()
 pub struct Terms {
     original: OwnedFd,
     user: Credentials,
+    /// Those that the borrower has made.
+    fifos: Mutex<HashSet<Handle>>,
 }
 
 pub struct LentTree {
@@ -70,7 +73,7 @@ impl Server {
 impl LentTree {
     pub fn new(original: OwnedFd, user: Credentials) -> io::Result<LentTree> {
         let mut tree = Tree::new(original.try_clone()?, original.try_clone()?, TreeKind::Fixed)?;
-        let terms = tree.loan.insert(Arc::new(Terms { original, user })).clone();
+        let terms = tree.loan.insert(Arc::new(Terms { original, user, fifos: Mutex::default() })).clone();
         Ok(LentTree { tree: Arc::new(tree), terms })
     }
 
@@ -114,6 +117,16 @@ impl LentTree {
 }
 
 impl Terms {
+    pub fn note_created(&self, inode: &Inode) {
+        self.fifos.lock().extend((inode.kind == FileType::Fifo).then(|| inode.handle.clone()));
+    }
+
+    /// The borrower's kernel would open a FIFO itself, and wait for ever for a peer on the host. Opening a socket fails instead.
+    pub fn shown_mode(&self, inode: &Inode, mode: u32) -> u32 {
+        let is_foreign = inode.kind == FileType::Fifo && !self.fifos.lock().contains(&inode.handle);
+        if is_foreign { mode & !libc::S_IFMT | libc::S_IFSOCK } else { mode }
+    }
+
     /// The descriptor and the writer's credentials for a file that `caller` has opened. That may be a mover, whose privileges must
     /// not lift the user's quota. A lent file's lock is on its original descriptor.
     pub fn adapt(&self, fd: OwnedFd, caller: &Credentials, is_root: bool) -> Result<(OwnedFd, Credentials)> {

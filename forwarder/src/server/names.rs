@@ -81,7 +81,9 @@ impl Tree {
             // No other client removes the name before it is looked up.
             let _adding = parent.contents.read();
             caller.apply(|| make(self.checked(parent, name)?))?;
-            self.describe(&*self.look_up(parent, name)?)
+            let inode = self.look_up(parent, name)?;
+            self.loan.iter().for_each(|terms| terms.note_created(&inode));
+            self.describe(&inode)
         };
         let remove = |work: &dyn Fn() -> Result<()>| {
             let _removing = parent.contents.write();

@@ -95,6 +95,7 @@ impl Forwarder {
             kind: kind.into(),
             object: ObjectId::of(file)?,
             boot_id: clock::boot_id(),
+            is_noexec: rustix::fs::fstatvfs(file)?.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC),
             ..Loan::default()
         };
         let user = Credentials { groups: Vec::new(), ..*user };

@@ -60,6 +60,12 @@ pub fn survey(
         Err(what) => reasons.push(format!("its working directory was {what}")),
     }
     let areas = memory::areas(process)?;
+    if is_pmix_client(process, &areas) {
+        reasons.push(
+            "it is a rank that has loaded Open MPI or PMIx, which reaches its server only on this node"
+                .into(),
+        );
+    }
     image.mappings = memory::mappings(&areas, files, missing, &mut reasons);
     shared_memory::survey(process, &areas, files, &mut image, &mut reasons)?;
     image.children = children::survey(process, files.lender.as_ref(), is_frozen, &mut reasons)?;
@@ -73,6 +79,12 @@ pub fn survey(
         image.program = lender.by_path(&process.link("exe")?, inode, Access::READ_OK);
     }
     Ok(ProcessSurvey { image, areas, status, threads, reasons })
+}
+
+fn is_pmix_client(process: Process, areas: &[MemoryArea]) -> bool {
+    let has = |library| areas.iter().any(|area| shown(&area.path).contains(library));
+    process.variable("PMIX_RANK").is_some()
+        && (has("/libopen-pal") || has("/libpmix") && process.variable("PMI_FD").is_none())
 }
 
 fn check_loans(image: &Image, reasons: &mut Vec<String>) {

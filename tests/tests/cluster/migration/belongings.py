@@ -54,7 +54,7 @@ def memory():
 
 
 def files():
-    os.makedirs("/var/tmp/work"), os.chdir("/var/tmp/work")
+    os.makedirs("/var/tmp/work"), os.chdir("/var/tmp/work"), os.mkfifo("fifo")
     log, locked, removed = open("log", "wb", 0), open("/dev/shm/locked", "w"), []
     fcntl.flock(locked, fcntl.LOCK_EX)
     for turn in range(1, 99):
@@ -65,6 +65,7 @@ def files():
         yield
         assert [(file.tell(), os.pread(file.fileno(), 99, 0)) for file in removed] == [(n, b"x" * n) for n in range(turn, 0, -1)]
         assert os.getcwd() == os.readlink(f"/proc/{os.getpid()}/cwd") == "/var/tmp/work"
+        assert run("true 2>&- <>fifo || echo fails") == ("" if os.uname().nodename == "node1" else "fails")
         for where in "", "onnode 1":
             assert run(f"{where} cat log /dev/shm/closed $HOME/closed | wc -c") == str(3 * turn)
             assert run(f"{where} flock -n /dev/shm/locked true || echo held") == "held"

@@ -156,4 +156,14 @@ fn a_rank_moves_until_it_initialises_mpi() {
         "{refused:?}"
     );
     assert_eq!(script.finish(), "status 0");
+
+    let load =
+        "import ctypes, os; ctypes.CDLL('libmpi.so.40'); print(os.getpid(), flush=True); os.read(0, 1)";
+    let script = Script::start(
+        &cluster,
+        1,
+        &format!("cd /; ssirun -n 1 --mpi pmix --host 1 /usr/bin/python3 -c \"{load}\""),
+    );
+    let refused = cluster.sh(1, &format!("migrate {} 2", script.line()));
+    assert!(refused.err.contains("has loaded Open MPI"), "{refused:?}");
 }

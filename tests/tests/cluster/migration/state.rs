@@ -56,12 +56,9 @@ fn clocks_and_files_are_matched_on_another_machine() {
     let id = "/run/ssi/localproc/sys/kernel/random/boot_id";
     cluster.ok(3, &format!("echo other >/dev/shm/id; mount --bind /dev/shm/id {id}"));
     for (text, code) in [("two", 1), ("one", 0)] {
-        cluster.ok(3, &format!("echo {text} >/dev/shm/f"));
-        let reader = Script::start(
-            &cluster,
-            1,
-            "cd /; echo one >/dev/shm/f; sh -c 'echo $$; read line' 5</dev/shm/f; true",
-        );
+        cluster.ok(3, &format!("echo {text} >/run/f"));
+        let reader =
+            Script::start(&cluster, 1, "cd /; echo one >/run/f; sh -c 'echo $$; read line' 5</run/f; true");
         let moved = cluster.sh(1, &format!("migrate {} 3", reader.line()));
         assert!(moved.code == code && moved.err.contains("is a different file") == (code == 1), "{moved:?}");
     }
