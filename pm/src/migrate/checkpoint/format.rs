@@ -381,6 +381,6 @@ mod tests {
         let mut writer = Writer::new(file_of(&[]));
         writer.add_pages(&[Range { start: 0x5000, end: 0x7000 }], &mut [3; 3 * PAGE]).unwrap();
         writer.commit(b"manifest").unwrap();
-        assert_eq!(xxh3_64_with_seed(&bytes_of(&writer), 0), 0);
+        assert_eq!(xxh3_64_with_seed(&bytes_of(&writer), 0), 0xfd88_3402_570b_cc49);
     }
 }
