@@ -279,7 +279,7 @@ struct Session<'a> {
 
 impl Session<'_> {
     fn save_until_end(&mut self, mut saver: Saver, interval: Duration) -> Result<(), Error> {
-        let mut failures = 0;
+        let (mut failures, mut warned) = (0, Vec::new());
         loop {
             if !self.must_suspend {
                 let pause = if failures == 0 { interval } else { interval.min(RETRY_AFTER) };
@@ -292,10 +292,15 @@ impl Session<'_> {
             }
             let kill = std::mem::take(&mut self.must_suspend);
             match saver.save(kill, self) {
-                Ok(_) if std::mem::take(&mut failures) > 0 => {
-                    self.channel.send(Notice::Warning("checkpoints work again".into()));
+                Ok(report) => {
+                    if std::mem::take(&mut failures) > 0 {
+                        self.channel.send(Notice::Warning("checkpoints work again".into()));
+                    }
+                    for warning in report.warnings.iter().filter(|warning| !warned.contains(*warning)) {
+                        self.channel.send(Notice::Warning(warning.clone()));
+                    }
+                    warned = report.warnings;
                 }
-                Ok(_) => {}
                 Err(_) if saver.has_ended() => return Ok(()),
                 Err(error) => {
                     failures += 1;

@@ -2,7 +2,8 @@
 
 use super::manifest::{Manifest, WrittenFile};
 use crate::migrate::files::{FileResolver, as_path, reopen};
-use crate::migrate::image::{DescriptionKind, FileId, Image};
+use crate::migrate::image::{DescriptionKind, FileDescription, FileId, Image};
+use crate::migrate::lender::access_of;
 use crate::migrate::process::shown;
 use crate::migrate::tracee::Tracee;
 use crate::migrate::{Error, ErrorContext, refuse_if_any};
@@ -75,6 +76,17 @@ pub fn record(tracee: &Tracee, image: &Image, exclusive: &[u64]) -> Result<Vec<(
         all.push((written, handle));
     }
     Ok(all)
+}
+
+/// Warns of open files that the user could not open again.
+pub fn access_warnings(image: &Image) -> Vec<String> {
+    let warn = |open: &FileDescription| {
+        let file = open.file.as_ref().filter(|_| open.kind() == DescriptionKind::File)?;
+        let error =
+            rustix::fs::access(as_path(&file.path), access_of(OFlags::from_bits_retain(open.flags))).err()?;
+        Some(format!("a restart could not open {} now: {error}", shown(&file.path)))
+    };
+    image.descriptions.iter().filter_map(warn).collect()
 }
 
 fn is_same(one: &FileId, other: &FileId) -> bool {

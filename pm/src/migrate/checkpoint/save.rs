@@ -221,7 +221,8 @@ impl Saver {
         held.into_iter().for_each(if committed.is_ok() { Tracee::kill } else { Tracee::release });
         let (memory_bytes, written_bytes) = (committed?, destination.writer.len() - length);
         self.destination = Some(destination);
-        Ok(SaveReport { memory_bytes, written_bytes, frozen, warnings: preparation.streams.warnings })
+        let warnings = [preparation.streams.warnings, open_files::access_warnings(&survey.image)].concat();
+        Ok(SaveReport { memory_bytes, written_bytes, frozen, warnings })
     }
 
     fn streams(&self, files: &FileResolver) -> Result<ReplacedStreams, Error> {

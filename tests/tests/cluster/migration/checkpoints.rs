@@ -32,7 +32,8 @@ fn a_process_is_restarted_with_all_its_state_and_can_move_on() {
     let cluster = cluster!(2);
     let user = if rustix::process::geteuid().is_root() { USER } else { "" };
     let (mut script, pid) = start_state(&cluster, &dir, user, "6 /ssi");
-    cluster.ok(2, &format!("{user} ssi checkpoint {pid} /ssi/image"));
+    let warnings = cluster.ok(2, &format!("{user} ssi checkpoint {pid} /ssi/image 2>&1 && chmod 600 /ssi/*"));
+    assert!(user.is_empty() || warnings.contains("a restart could not open /ssi/log"), "{warnings}");
     assert_eq!((script.node(), script.finish()), (1, "status 7".into()));
     let restart = format!("cd /; {user} ssi restart --roll-back /ssi/image; echo status $?");
     let mut script = Script::start(&cluster, 2, &restart);
