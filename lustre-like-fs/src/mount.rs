@@ -12,6 +12,7 @@ mod io;
 pub mod ipc;
 mod listings;
 mod locks;
+mod mapped_buffers;
 mod moves;
 mod names;
 mod open;
@@ -102,6 +103,7 @@ struct MountState {
     locks: Arc<Locks>,
     requests: Arc<PendingRequests>,
     direct_writes: direct_writes::DirectWrites,
+    mappings: mapped_buffers::MappingActivity,
     listings: listings::ListingEndCookies,
     retries: races::SyscallRetries,
     fifos: ipc::FifoState,
@@ -129,6 +131,7 @@ impl Mount {
             locks,
             requests,
             direct_writes: Default::default(),
+            mappings: Default::default(),
             listings: Default::default(),
             retries: Default::default(),
             fifos: Default::default(),
@@ -205,6 +208,9 @@ impl Filesystem for Mount {
         let client = &self.shared.client;
         let cache =
             Arc::new(Cache::new((*client.peers).clone(), &client.options, notifier, state, &unanswered));
+        if !cache.state().log.contents.page_locks.is_empty() {
+            self.shared.mappings.note_writable_pages();
+        }
         if client.cache.set(cache.clone()).is_ok() {
             ipc::serve_handovers(&self.shared);
             let follow = moves::follow(client.clone(), cache.clone(), self.shared.processes.clone());
@@ -403,8 +409,8 @@ impl RequestTask {
         match operation {
             operation if self.is_synthetic(&operation) => Box::pin(self.synthetic(operation)),
             // Only direct reads and writes name their process.
-            Operation::Read { fh, offset, size, lock_owner, .. } => {
-                Box::pin(self.read(fh, offset, size, lock_owner.is_none()))
+            Operation::Read { fh, offset, size, flags, lock_owner } => {
+                Box::pin(self.read(fh, offset, size, flags.cast_signed(), lock_owner.is_none()))
             }
             Operation::Write { fh, offset, data, flags, cached, lock_owner } => {
                 let flags = (!cached).then_some(flags.cast_signed());

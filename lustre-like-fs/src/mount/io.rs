@@ -1,12 +1,12 @@
 //! Reads and writes, under the file's cache lock, and keeping the kernel's pages right.
 
 use super::open::opened_by;
-use super::{ReplyResult, RequestTask};
+use super::{ReplyResult, RequestTask, mapped_buffers, processes};
 use crate::buffers::WritePayload;
 use crate::cache::{Cache, IoGuard, LockDemand, Write, now};
 use crate::error::Error;
 use crate::layout::FILE_BYTES_MAX;
-use crate::rpc::{InlineIo, IoAccessMode, MetadataCall, TRANSFER_BYTES_MAX};
+use crate::rpc::{InlineIo, IoAccessMode, MetadataCall, TRANSFER_BYTES_MAX, WRITING_HANDLE};
 use bytes::Bytes;
 use rustix::io::Errno;
 use std::ops::Range;
@@ -25,14 +25,25 @@ impl RequestTask {
     }
 
     /// Handles a FUSE read. `paged`: the read fills the page cache.
-    pub(super) async fn read(&self, handle: u64, offset: u64, mut size: u32, paged: bool) -> ReplyResult {
+    pub(super) async fn read(
+        &self,
+        handle: u64,
+        offset: u64,
+        mut size: u32,
+        flags: i32,
+        paged: bool,
+    ) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         let access = if paged { IoAccessMode::Pages } else { IoAccessMode::Read };
-        let lock = self.lock(&LockDemand::new(now().steady, ino, access)).await?;
+        let need = LockDemand::new(now().steady, ino, access);
+        let mut lock = self.lock(&need).await?;
         if let Some(lock) = lock.as_ref().filter(|_| paged) {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
             self.mount.write_error(ino, handle)?;
             lock.add_pages(offset..offset + u64::from(size));
+            if handle & WRITING_HANDLE != 0 {
+                self.mount.mappings.note_writable_pages();
+            }
         }
         client.drain(ino).await;
         if let Some(attr) = client.cache().and_then(|cache| cache.state().attributes(ino)) {
@@ -43,11 +54,32 @@ impl RequestTask {
             1..=TRANSFER_BYTES_MAX => client.read_pooled(ino, offset, size).await?,
             _ => Box::pin(client.read(ino, offset, size)).await?,
         };
-        Ok(Box::new(move |reply| {
+        if !paged {
+            // The buffer may be a mapping of this very file, whose pages need another lock.
+            lock = None;
+            if self.mount.mappings.may_have_unmapped(need.since) {
+                Box::pin(self.deliver_by_address(offset, pieces.concat())).await;
+            }
+        }
+        let send = move |reply: fuse::Reply| {
             let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &piece[..]).collect();
             reply.data_vectored(&pieces);
             drop(lock);
-        }))
+        };
+        // The reply to an asynchronous read locks the buffer's pages, and their holder may be waiting for this daemon.
+        if !paged && flags & libc::O_DIRECT != 0 && self.mount.mappings.may_exist() {
+            return Ok(Box::new(move |reply| drop(tokio::task::spawn_blocking(move || send(reply)))));
+        }
+        Ok(Box::new(send))
+    }
+
+    async fn deliver_by_address(&self, offset: u64, data: Vec<u8>) {
+        let (access, thread, ino) = (&*self.mount.processes, self.header.pid, self.header.nodeid);
+        let (task, call) =
+            (access.procfs().join(thread.to_string()), processes::system_call(access, thread).await);
+        let _ =
+            tokio::task::spawn_blocking(move || mapped_buffers::deliver(&task, &call, ino, offset, &data))
+                .await;
     }
 
     /// `flags` are those of the open file, with those of pwritev2(2); `None` for the write-back of a mapping.
@@ -62,6 +94,9 @@ impl RequestTask {
     ) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
+        if is_write_back {
+            self.mount.mappings.note_write_back();
+        }
         // The kernel writes nothing back beyond the size that it knows, so no write-back overlaps an append.
         let is_direct = !is_write_back && !is_paged && flags & libc::O_APPEND == 0;
         let in_flight = is_direct.then(|| self.mount.direct_writes.begin(ino, offset, data.clone()));

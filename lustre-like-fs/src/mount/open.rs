@@ -106,6 +106,9 @@ impl RequestTask {
         let state = self.client().cache().and_then(|cache| cache.state_for_kernel());
         let cacheable = state.map(|mut state| state.open(ino)).unwrap_or_default();
         let is_paged = handle & BUFFERED != 0 || (cacheable.is_mapped && may_be_mapped(flags));
+        if is_paged && handle & WRITING_HANDLE != 0 {
+            self.mount.mappings.note_writable_pages();
+        }
         let is_direct = !is_paged && (handle & WRITING_HANDLE != 0 || !cacheable.now);
         (if is_direct { open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES } else { 0 })
             | (if cacheable.keep { open_flags::KEEP_CACHE } else { 0 })

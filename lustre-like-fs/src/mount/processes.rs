@@ -64,6 +64,13 @@ pub(super) async fn may_be_renaming(processes: &dyn ProcessAccess, thread: u32) 
     #[cfg(not(target_arch = "x86_64"))]
     // System call 38 is renameat.
     const RENAMES: [libc::c_long; 2] = [libc::SYS_renameat2, 38];
+    let call = system_call(processes, thread).await;
+    let number = call.split(' ').next().and_then(|number| number.parse().ok());
+    number.is_none_or(|number: libc::c_long| number < 0 || RENAMES.contains(&number))
+}
+
+/// The text of the thread's `syscall` file; empty if the thread cannot be seen.
+pub(super) async fn system_call(processes: &dyn ProcessAccess, thread: u32) -> String {
     const ATTEMPTS: usize = 100;
     let mut call = String::new();
     for _ in 0..ATTEMPTS {
@@ -75,8 +82,7 @@ pub(super) async fn may_be_renaming(processes: &dyn ProcessAccess, thread: u32) 
         }
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
-    let number = call.split(' ').next().and_then(|number| number.parse().ok());
-    number.is_none_or(|number: libc::c_long| number < 0 || RENAMES.contains(&number))
+    call
 }
 
 /// Whether the thread is known to have this supplementary group.

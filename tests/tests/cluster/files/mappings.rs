@@ -145,3 +145,27 @@ fn a_foreground_cluster_leaves_no_process_although_the_fuse_device_stays_open() 
     let status = std::fs::read_to_string(format!("/proc/{writer}/status")).unwrap_or_default();
     assert!(!status.contains("State:\tD"), "an unkillable process is left: {status}");
 }
+
+#[test]
+fn reads_into_a_mapping_arrive_while_another_node_stores_to_it() {
+    let cluster = cluster!(2, "--lease=2s", "--failure-timeout=15s");
+    cluster.ok(1, "truncate -s 16K /ssi/f; yes | head -c 8192 > /ssi/source");
+    let [mut storer, mut reader] = [1, 2].map(|node| Python::on(&cluster, node, "f"));
+    for python in [&mut storer, &mut reader] {
+        python.eval("(m := memoryview(mmap.mmap(f, 16384))), (g := opened('source'))");
+    }
+    storer.start(
+        "any(m.__setitem__(9000, 1) or __import__('time').sleep(0.002) for _ in iter(lambda: m[9001], 1))",
+    );
+    reader.eval("(direct := os.open('/ssi/source', os.O_DIRECT))");
+    for read in [
+        "preadv(g, [m[:4096]], 4096)",
+        "lseek(g, 2, 0) and os.readv(g, [m[9:11], m[:2]])",
+        "preadv(direct, [m[:4096]], 0)",
+    ] {
+        let found = format!("{{m.__setitem__(0, 0) or os.{read} and chr(m[0]) for _ in range(40)}}");
+        assert_eq!(reader.eval(&found), "{'y'}", "{read}");
+    }
+    reader.ok("m.__setitem__(9001, 1)");
+    assert_eq!(storer.result(), "False");
+}
