@@ -224,7 +224,7 @@ fn a_package_and_a_user_of_one_node_work_on_another_and_outlive_the_first() {
     host(
         cluster,
         &format!(
-            "ssi root create debian --from '{}' --exclude /usr/lib/python3 --exclude /usr/lib/python3.11 --exclude /usr/share/zoneinfo --exclude /usr/share/man; ssi root use debian",
+            "ssi root create debian --from '{}' --exclude /usr/lib/python3 --exclude /usr/lib/python3.11 --exclude /usr/share/man; ssi root use debian",
             debian.display()
         ),
     );
