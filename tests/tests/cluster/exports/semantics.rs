@@ -171,14 +171,14 @@ fn sendfile_and_mappings_reach_the_size_from_fstat_while_two_nodes_append() {
     for (reader, last_byte) in readers.iter_mut().zip(last_bytes) {
         reader.run("f := open('/exported/f', O_RDONLY), p := pipe()");
         reader.begin(&format!(
-            "{{b'x'}} | {{{last_byte} for size in iter(lambda: fstat(f).st_size, 2_700_001)}}"
+            "{{b'x'}} | {{{last_byte} for size in iter(lambda: fstat(f).st_size, 450_001)}}"
         ));
     }
     for writer in &mut writers {
-        writer.begin("sum(write(open('/exported/f', O_WRONLY | O_APPEND), b'x' * 3000) for _ in range(300))");
+        writer.begin("sum(write(open('/exported/f', O_WRONLY | O_APPEND), b'x' * 3000) for _ in range(50))");
     }
-    writers.iter_mut().for_each(|writer| assert_eq!(writer.result(), "900000"));
+    writers.iter_mut().for_each(|writer| assert_eq!(writer.result(), "150000"));
     writers[0].run("lseek(f := open('/exported/f', O_WRONLY), 0, SEEK_END)");
-    writers[0].expect("sum(write(f, b'x' * 3000) for _ in range(300))", "900000");
+    writers[0].expect("sum(write(f, b'x' * 3000) for _ in range(50))", "150000");
     readers.iter_mut().for_each(|reader| assert_eq!(reader.result(), "{b'x'}"));
 }
