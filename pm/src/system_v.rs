@@ -36,6 +36,11 @@ pub(crate) const CONTROLS: [(libc::c_long, u32, u32); 2] =
 /// Calls that are always trapped.
 pub(crate) const GETS: [libc::c_long; 3] = [libc::SYS_msgget, libc::SYS_semget, libc::SYS_shmget];
 
+/// In the node view: a directory that exists while a process has SEM_UNDO adjustments on other nodes.
+pub fn undo_marker(pid: u32) -> String {
+    format!("/run/ssi/undo/{pid}")
+}
+
 /// Takes a trapped call over. It must not block.
 pub type Handler = Box<dyn Fn(TrappedCall) + Send + Sync>;
 

@@ -12,12 +12,13 @@ use rustix::io::{Errno, Result};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::sync::{RwLock, SetOnce};
+use tokio::sync::{OnceCell, RwLock, SetOnce};
 use tokio::time::timeout;
 
 const IDLE_TIME: Duration = Duration::from_secs(5);
@@ -45,10 +46,32 @@ struct Forwarded {
 struct Session {
     handle: Handle,
     exited: Event,
-    has_undo: AtomicBool,
+    undo: OnceCell<UndoMarker>,
     was_used: AtomicBool,
     /// Each call holds it for reading.
     in_use: RwLock<()>,
+}
+
+/// Keeps a process from migrating, which would apply or split its adjustments.
+struct UndoMarker(PathBuf);
+
+impl UndoMarker {
+    async fn create(path: PathBuf) -> Result<UndoMarker> {
+        crate::blocking::briefly(move || {
+            std::fs::create_dir_all(&path).map_err(|_| Errno::NOMEM)?;
+            Ok(UndoMarker(path))
+        })
+        .await
+    }
+}
+
+impl Drop for UndoMarker {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.0);
+        let _ = crate::blocking::spawn_thread(move || {
+            let _ = path.ancestors().take(2).try_for_each(std::fs::remove_dir);
+        });
+    }
 }
 
 /// A session takes no calls, but holding it for the peer has the peer monitored.
@@ -113,7 +136,15 @@ impl Forwarded {
         let session = Session::of(relays, key).await?;
         let in_use = session.in_use.try_read().map_err(|_| LOST)?;
         session.was_used.store(true, Relaxed);
-        session.has_undo.fetch_or(call.has_undo(), Relaxed);
+        if call.has_undo() {
+            let marker = || {
+                relays
+                    .view
+                    .path(&pm::system_v::undo_marker(call.pid.cast_unsigned()))
+                    .join(session.handle.id.0.to_string())
+            };
+            session.undo.get_or_try_init(|| UndoMarker::create(marker())).await?;
+        }
         let result = session.call(call.clone(), &self.cancelled).await;
         let _ = self.result.set(result.clone());
         let is_delivered = match session.exited.unless(self.is_delivered.wait()).await {
@@ -143,8 +174,8 @@ impl Session {
         if let Some(session) = known() {
             return Ok(session);
         }
-        let (exited, has_undo, was_used, in_use) = Default::default();
-        let session = Arc::new(Session { handle, exited, has_undo, was_used, in_use });
+        let (exited, undo, was_used, in_use) = Default::default();
+        let session = Arc::new(Session { handle, exited, undo, was_used, in_use });
         let (closed, relays, own) =
             (session.handle.insert(session.clone())?, relays.clone(), session.clone());
         relays.callers.sessions.lock().insert(key, session.clone());
@@ -165,7 +196,7 @@ impl Session {
     async fn exit_or_idleness(&self, pidfd: AsyncFd<OwnedFd>) {
         while timeout(IDLE_TIME, pidfd.readable()).await.is_err() {
             if !self.was_used.swap(false, Relaxed)
-                && !self.has_undo.load(Relaxed)
+                && !self.undo.initialized()
                 && self.in_use.try_write().is_ok()
             {
                 return;

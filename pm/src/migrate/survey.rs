@@ -138,6 +138,8 @@ fn check_process(
     refuse_if(!is_frozen && tracer != 0, &format!("process {tracer} traces it"));
     let trap = signal::bit(libc::SIGTRAP);
     let has_trap = ["SigIgn", "ShdPnd"].iter().any(|set| status.number(set, 16) & trap != 0);
+    let has_undo = std::path::Path::new(&crate::system_v::undo_marker(process.0)).exists();
+    refuse_if(has_undo, "it has used SEM_UNDO on another node's semaphores");
     refuse_if(has_trap, "it ignores SIGTRAP or has it pending");
     refuse_if(process.link("root")? != b"/", "it runs in a chroot");
     refuse_if(!namespace::is_of_view(process), "it has its own mnt namespace");

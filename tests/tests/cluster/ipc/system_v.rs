@@ -111,6 +111,7 @@ fn a_killed_caller_is_undone_and_takes_nothing_with_it() {
     let [mut killed, mut other] = [1, 1].map(|node| user(&cluster, node, &mut host));
     killed.run("semop(s, 1, SEM_UNDO)");
     other.run("semop(s, 2, SEM_UNDO)");
+    assert!(cluster.sh(1, &format!("migrate {} 2", other.pid)).err.contains("SEM_UNDO"));
     killed.block(&cluster, "receive(q)");
     other.expect("values(s)", "(3, 0)");
     let forwarder = cluster.process(1, "ssi-forward");
