@@ -62,10 +62,11 @@ fn refused(cluster: &Cluster, script: &str, reason: &str) {
     assert!(ran.code != 0 && (ran.err.contains(reason) || ran.out.contains(reason)), "{script}: {ran:?}");
 }
 
-/// Runs a script in a view, whose root may lack bash.
+/// Runs a script in a view, whose root may lack bash and the host's TMPDIR.
 #[track_caller]
 fn view(cluster: &Cluster, node: u32, script: &str) -> String {
-    output(script, cluster.on(node, &["sh", "-ec", &format!("PATH=$PATH:/usr/sbin:/sbin; {script}")]))
+    let whole = format!("unset TMPDIR; PATH=$PATH:/usr/sbin:/sbin; {script}");
+    output(script, cluster.on(node, &["sh", "-ec", &whole]))
 }
 
 fn restart(cluster: &Cluster, node: u32) {
