@@ -40,8 +40,8 @@ unsafe fn in_child(work: impl Fn() -> Result<u64>) -> Result<u64> {
     let child =
         unsafe { libc::clone(run, stack.as_mut_ptr_range().end.cast(), flags, (&raw mut job).cast()) };
     checked(child).map_err(|_| Errno::NOMEM)?;
-    // SAFETY: no status is asked for.
     rustix::io::retry_on_intr(|| {
+        // SAFETY: no status is asked for.
         checked(unsafe { libc::waitpid(child, std::ptr::null_mut(), libc::__WALL) })
     })?;
     result

@@ -104,7 +104,9 @@ pub fn obstacles(image: &Image) -> Vec<String> {
 
 fn is_page_set(set: &[Range]) -> bool {
     let is_valid = |range: &Range| {
-        range.start < range.end && range.end <= ADDRESSES_END && (range.start | range.end) % PAGE == 0
+        range.start < range.end
+            && range.end <= ADDRESSES_END
+            && (range.start | range.end).is_multiple_of(PAGE)
     };
     set.iter().all(is_valid) && set.is_sorted_by(|one, next| one.end <= next.start)
 }

@@ -52,7 +52,7 @@ fn a_lost_relay_or_inner_node_ends_the_job_and_leaves_no_rank() {
     let faults: [(&dyn Fn(), i32, &str); 3] = [
         (&|| kill("ssirun"), 137, ""),
         (&|| kill("ssi-job-agent .* relay"), 255, "relay on node2 has ended"),
-        (&|| _ = cluster.kill_node(2), 255, "node2 is DOWN"),
+        (&|| cluster.kill_node(2), 255, "node2 is DOWN"),
     ];
     for (fault, code, message) in faults {
         let job = sleeping_job(&cluster);
