@@ -391,7 +391,11 @@ impl<'a> ForegroundRun<'a> {
 
     /// Raw mode while the task has our terminal and we are in the foreground.
     fn adapt_terminal(&mut self) {
-        if self.started && !self.stopped && self.ending.is_none() && self.inputs.enter_raw_mode() {
+        if self.started
+            && !self.stopped
+            && self.ending.is_none()
+            && self.inputs.enter_raw_mode(self.reaped.is_some())
+        {
             self.send_window_size(true);
         }
     }

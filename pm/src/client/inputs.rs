@@ -104,8 +104,9 @@ impl TaskInputs {
         self.list.iter_mut().find_map(InputSource::take_failure)
     }
 
-    /// Enters raw mode if the task has the terminal and we are in the foreground. True if newly entered.
-    pub fn enter_raw_mode(&mut self) -> bool {
+    /// Enters raw mode if the task has the terminal and we are in the foreground. True if newly entered. `has_children`: the task has left
+    /// children here, which need the signal keys.
+    pub fn enter_raw_mode(&mut self, has_children: bool) -> bool {
         if let Some(raw) = &mut self.raw {
             if self.on_terminal.is_some() {
                 raw.renew();
@@ -113,7 +114,7 @@ impl TaskInputs {
             return false;
         }
         let wanted = self.terminal().filter(|input| input.is_wanted()).map(InputSource::fd);
-        let shared = self.has_neighbours();
+        let shared = self.has_neighbours() || has_children;
         self.raw = wanted.zip(self.modes.clone()).and_then(|(fd, modes)| RawMode::enter(fd, modes, shared));
         self.raw.is_some()
     }

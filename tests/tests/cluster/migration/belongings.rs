@@ -167,3 +167,23 @@ fn a_rank_moves_until_it_initialises_mpi() {
     let refused = cluster.sh(1, &format!("migrate {} 2", script.line()));
     assert!(refused.err.contains("has loaded Open MPI"), "{refused:?}");
 }
+
+#[test]
+fn the_interrupt_key_reaches_a_child_that_has_stayed() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = r#"import os, pty, termios, time
+pid, terminal = pty.fork()
+if pid == 0:
+    os.execvp("bash", ["bash", "-c", "trap : INT; sh -c 'echo; exec sleep 60'; exit $?"])
+os.read(terminal, 9)
+assert os.system(f"migrate {pid} 2") == 0
+while termios.tcgetattr(terminal)[3] & termios.ICANON:
+    time.sleep(0.01)
+os.write(terminal, b"\x03")
+print(os.wait()[1] >> 8)"#;
+    let program = file(&cluster, "keys.py", program);
+    assert_eq!(cluster.ok(1, &format!("cd /; /usr/bin/python3 {program}")), "130");
+}
