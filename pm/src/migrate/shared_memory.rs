@@ -139,7 +139,14 @@ fn named_file(area: &MemoryArea, path: &[u8], files: &mut FileResolver) -> Resul
                 .and_then(fs::fdatasync)
                 .context(format!("write {} back", shown(path)))?;
         }
-        if file.is_some() || is_borrowed {
+        // A store into a hole would be lost without notice if the host's disk were full.
+        let stat = lender.open(path, OFlags::PATH).and_then(fs::fstat);
+        if may_write && file.is_some() && stat.is_ok_and(|stat| stat.st_blocks * 512 < stat.st_size) {
+            let path = shown(path);
+            return Err(Error::refused(format!("it has mapped the sparse local file {path} for writing")));
+        }
+        // A reader's pages would miss the host's later writes, so it needs the same file on the target.
+        if file.is_some() && may_write || is_borrowed {
             return Ok(file);
         }
     }

@@ -67,6 +67,7 @@ fn an_aborted_move_leaves_relays_and_locks_as_they_were() {
     cluster.ok(1, "cd /ssi; umask 0; touch flock posix ofd");
     let (mut script, pid) = start(&cluster, "streams locks events");
     for (from, to) in [(1, 2), (2, 3), (3, 1), (1, 2)] {
+        cluster.ok(1, &format!("migrate {pid} {from}"));
         let mut steps = Script::start(&cluster, 1, &format!("migrate --step {pid} {to}; echo $?"));
         while steps.line() != "activate" {
             steps.send("");
@@ -74,7 +75,6 @@ fn an_aborted_move_leaves_relays_and_locks_as_they_were() {
         cluster.process(to, "ssi-mover").into_iter().for_each(ssi_tests::kill);
         assert_eq!(steps.finish(), "1");
         assert_eq!(script.node(), from);
-        cluster.ok(1, &format!("migrate {pid} {to}"));
     }
     assert_eq!(script.finish(), "status 0");
 }
