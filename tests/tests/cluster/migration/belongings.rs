@@ -67,6 +67,7 @@ fn an_aborted_move_leaves_relays_and_locks_as_they_were() {
     cluster.ok(1, "cd /ssi; umask 0; touch flock posix ofd");
     let (mut script, pid) = start(&cluster, "streams locks events");
     for (from, to) in [(1, 2), (2, 3), (3, 1), (1, 2)] {
+        cluster.ok(1, &format!("migrate {pid} {from}"));
         let mut steps = Script::start(&cluster, 1, &format!("migrate --step {pid} {to}; echo $?"));
         while steps.line() != "activate" {
             steps.send("");
@@ -74,7 +75,6 @@ fn an_aborted_move_leaves_relays_and_locks_as_they_were() {
         cluster.process(to, "ssi-mover").into_iter().for_each(ssi_tests::kill);
         assert_eq!(steps.finish(), "1");
         assert_eq!(script.node(), from);
-        cluster.ok(1, &format!("migrate {pid} {to}"));
     }
     assert_eq!(script.finish(), "status 0");
 }
@@ -166,4 +166,24 @@ fn a_rank_moves_until_it_initialises_mpi() {
     );
     let refused = cluster.sh(1, &format!("migrate {} 2", script.line()));
     assert!(refused.err.contains("has loaded Open MPI"), "{refused:?}");
+}
+
+#[test]
+fn the_interrupt_key_reaches_a_child_that_has_stayed() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = r#"import os, pty, termios, time
+pid, terminal = pty.fork()
+if pid == 0:
+    os.execvp("bash", ["bash", "-c", "trap : INT; sh -c 'echo; exec sleep 60'; exit $?"])
+os.read(terminal, 9)
+assert os.system(f"migrate {pid} 2") == 0
+while termios.tcgetattr(terminal)[3] & termios.ICANON:
+    time.sleep(0.01)
+os.write(terminal, b"\x03")
+print(os.wait()[1] >> 8)"#;
+    let program = file(&cluster, "keys.py", program);
+    assert_eq!(cluster.ok(1, &format!("cd /; /usr/bin/python3 {program}")), "130");
 }
