@@ -157,6 +157,7 @@ impl Machine {
         let mut disk = store.into_disk();
         if power {
             disk.crash(prng);
+            self.inbox.clear();
         }
         self.disk = Some(disk);
     }
