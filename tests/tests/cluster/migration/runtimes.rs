@@ -11,13 +11,17 @@ fn compare(name: &str, source: &str, build: &str, command: &str) {
     }
     let cluster = cluster!(3);
     let source = file(&cluster, name, source);
-    cluster.ok(1, &format!("set -e; cd /ssi; cp {source} .; onall mount -t tmpfs none /tmp; {build}"));
+    cluster.ok(
+        1,
+        &format!("set -e; unset TMPDIR; cd /ssi; cp {source} .; onall mount -t tmpfs none /tmp; {build}"),
+    );
     let run = |route: [u32; 4]| {
         // Each part is larger than a pipe, so the program is at work when it moves.
         let input = "while read n; do seq ${n}00000 ${n}20000; cat pid >&3; done";
         let pipeline =
             format!("{input} | (echo $BASHPID >pid; exec {command} 3>&-) | cksum; echo ${{PIPESTATUS[1]}}");
-        let mut script = Script::start(&cluster, 1, &format!("cd $(mktemp -d); exec 3>&1; {pipeline}"));
+        let mut script =
+            Script::start(&cluster, 1, &format!("unset TMPDIR; cd $(mktemp -d); exec 3>&1; {pipeline}"));
         for (part, node) in (1..).zip(route) {
             script.send(&part.to_string());
             let moved = cluster.ok(1, &format!("migrate {0} {node} && where_pid {0}", script.line()));
