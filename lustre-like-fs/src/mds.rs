@@ -45,7 +45,6 @@ pub(crate) mod ops {
     mod open;
     mod remove;
     pub mod rename;
-    mod spare;
     mod xattr;
 }
 
