@@ -40,6 +40,9 @@ pub struct Health {
     /// The on-disk format that is in effect; 0 if that is not known, and then neither are the `sole_copies` and the `scrub`.
     #[prost(uint32, tag = "11")]
     pub format: u32,
+    /// Files that are open for writing, or whose objects have not been synced and given a version since they were.
+    #[prost(uint64, tag = "12")]
+    pub unconfirmed: u64,
 }
 
 impl Health {

@@ -62,6 +62,7 @@ impl MetadataServer {
             let (census, scrub) = (namespace.census.as_ref().ok_or(Error::Stopped)?, namespace.index.scrub);
             (health.files, health.degraded, health.unavailable) =
                 (census.files, census.degraded, census.unavailable.len() as u64);
+            health.unconfirmed = namespace.index.unsynced.total() as u64;
             let sole = census.sole.iter().filter(|(_, files)| **files > 0);
             health.sole_copies =
                 sole.map(|(node, files)| SoleCopies { node: node.0, files: *files }).collect();

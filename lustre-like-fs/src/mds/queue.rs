@@ -25,6 +25,11 @@ impl InodeWorkQueue {
         self.due.len()
     }
 
+    /// How many files are queued, including those that are handed out.
+    pub fn total(&self) -> usize {
+        self.due.len() + self.taken.len()
+    }
+
     pub fn contains(&self, ino: u64) -> bool {
         self.due.contains(&ino) || self.taken.contains(&ino)
     }

@@ -34,7 +34,12 @@ pub fn on_host(cluster: &Cluster, script: &str) -> String {
 /// True if all of a node's objects are synced, have a recorded version, and have not changed since.
 pub fn is_confirmed(cluster: &Cluster, node: u32) -> bool {
     let each = "$(od -An -tu8 -j32 -N8 $f | xargs) != 0 -a $(od -An -tu4 -j56 -N4 $f | xargs) = 0";
-    on_host(cluster, &format!("for f in node{node}/ost/checksums/*/*; do test {each} 2>&1 || echo no; done"))
+    let status = serde_json::from_str::<serde_json::Value>(&cluster.sh(node, "ssi fs status --json").out);
+    status.is_ok_and(|status| status["unconfirmed"] == 0)
+        && on_host(
+            cluster,
+            &format!("for f in node{node}/ost/checksums/*/*; do test {each} 2>&1 || echo no; done"),
+        )
         .is_empty()
 }
 

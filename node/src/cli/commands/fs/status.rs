@@ -94,6 +94,7 @@ impl StatusReport {
                 &serde_json::json!({"healthy": self.is_healthy(), "metadata_has_copies": overview.has_metadata_copies,
                 "verdict": health.verdict(), "causes": health.causes.iter().map(cause).collect::<Vec<_>>(),
                 "files": health.files, "degraded": health.degraded, "unavailable": health.unavailable,
+                "unconfirmed": health.unconfirmed,
                 "damaged": health.damaged, "slow_requests": health.slow_requests, "format": health.format, "scrub": scrub,
                 "nodes": overview.nodes.iter().map(row).collect::<Vec<_>>(), "problems": as_json(&health.problems)}),
             )?;
