@@ -101,6 +101,7 @@ pub struct Cache {
     work_due: Notify,
     work_urgent: Notify,
     too_large: Notify,
+    spares_due: Notify,
     /// Directories that have been renamed, on any node.
     moved: Mutex<Vec<MovedDirectory>>,
     has_moved: Notify,
@@ -158,6 +159,7 @@ impl Cache {
             work_due: Notify::new(),
             work_urgent: Notify::new(),
             too_large: Notify::new(),
+            spares_due: Notify::new(),
             moved: Mutex::default(),
             has_moved: Notify::new(),
             counters: Counters::default(),

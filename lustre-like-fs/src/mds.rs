@@ -45,6 +45,7 @@ pub(crate) mod ops {
     mod open;
     mod remove;
     pub mod rename;
+    mod spare;
     mod xattr;
 }
 

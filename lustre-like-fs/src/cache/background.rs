@@ -1,13 +1,17 @@
-//! A cache's start and end, and its periodic work: flushing, eviction, forgetting expired names.
+//! A cache's start and end, and its periodic work: flushing, eviction, spare files, forgetting expired names.
 
 use super::revoke::CallbackService;
 use super::state::{CacheState, LockDemand};
 use super::{Cache, InstalledReply, checked, now};
 use crate::client::{Client, must_retry};
 use crate::error::Error;
-use crate::rpc::{CALLBACKS, CacheRequest, IoAccessMode, MetadataCall, RequestNumber};
+use crate::rpc::{
+    CALLBACKS, CacheRequest, IoAccessMode, MetadataCall, ObjectCall, ObjectList, RequestNumber,
+};
+use base::NodeId;
 use fuse::RetainedWrite;
 use rustix::io::Errno;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -38,7 +42,7 @@ impl Cache {
                 let _ = self.peers.metadata_for_cache(MetadataCall::ReleaseAll(()), request).await;
             }
         };
-        tokio::join!(release, self.flush_periodically(&client), self.evict(&client));
+        tokio::join!(release, self.flush_periodically(&client), self.evict(&client), self.keep_spares());
     }
 
     async fn resume(self: &Arc<Self>, client: &Client, mut writes: Vec<RetainedWrite>) -> Result<(), Error> {
@@ -98,6 +102,27 @@ impl Cache {
             if must_retry(&flushed).await || has_names || self.writeback.bytes() > 0 {
                 self.work_due.notify_one();
             }
+        }
+    }
+
+    async fn keep_spares(&self) {
+        loop {
+            self.spares_due.notified().await;
+            if !self.is_serving() || self.is_leaving.load(Relaxed) {
+                continue;
+            }
+            let spares = self.state().create_spares(now());
+            if spares.is_empty() || self.flush().await.is_err() {
+                continue;
+            }
+            self.state().add_spares(&spares);
+            let mut lists = BTreeMap::<NodeId, ObjectList>::new();
+            for (object, nodes) in spares.iter().filter_map(|inode| inode.placed_object(0)) {
+                nodes.into_iter().for_each(|node| lists.entry(node).or_default().objects.push(object));
+            }
+            let hints =
+                lists.into_iter().map(|(node, list)| self.peers.store(node, ObjectCall::Prefetch(list)));
+            let _ = timeout(GATHER, futures_util::future::join_all(hints)).await;
         }
     }
 

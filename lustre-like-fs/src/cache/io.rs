@@ -95,6 +95,10 @@ impl Cache {
         self.patterns.lock().remove(&handle);
         {
             let mut state = self.state();
+            let size = state.attributes(ino).map(|attr| attr.size);
+            if state.note_written(now().steady, size) {
+                self.spares_due.notify_one();
+            }
             if !state.has_range_lock(ino) {
                 return Ok(());
             }

@@ -59,6 +59,8 @@ struct Client {
     state: CacheState,
     calls: Vec<Call>,
     flush: Option<(CacheRequest, MetadataCall)>,
+    /// The spare files in that flush.
+    spares: Vec<Inode>,
     /// A callback or an eviction, whether it is for all locks, and the inodes still to be given up.
     revocations: Vec<(Option<CallbackId>, bool, Vec<u64>)>,
     /// The kernel's attribute cache: each inode's owner and the entry's expiry time.
@@ -75,6 +77,7 @@ struct Coverage {
     turns: u64,
     /// Updates of a retained listing that had lost names.
     updates: u64,
+    spares_taken: u64,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -83,6 +86,7 @@ enum CanaryBug {
     SkipsRevocation,
     /// The update of a retained listing lacks the removed names.
     KeepsRemovedNames,
+    UsesUncommittedSpares,
 }
 
 struct World {
@@ -111,6 +115,7 @@ fn new_client(node: u32, incarnation: u64) -> Client {
         state: CacheState::new(NodeId(node), Box::new(vec![0; 256 << 10])),
         calls: Vec::new(),
         flush: None,
+        spares: Vec::new(),
         revocations: Vec::new(),
         kernel: HashMap::new(),
         inherited_until: Duration::ZERO,
@@ -153,6 +158,14 @@ impl World {
         let is_possible = match call.verb().unwrap() {
             NamespaceOp::Create(create) => {
                 let attr = response.reply.attr.as_ref().unwrap();
+                if response.objects.as_ref().is_some_and(|map| !map.objects.is_empty()) {
+                    self.coverage.spares_taken += 1;
+                    let stored = self.server.namespace.store().read(&record::inode_key(attr.ino)).unwrap();
+                    let stored = stored.map(|value| Inode::decode(&value[..]).unwrap());
+                    if !stored.is_some_and(|inode| inode.writers == 1 && inode.placed_object(0).is_some()) {
+                        return Err(format!("the server's record of spare file {} is stale", attr.ino));
+                    }
+                }
                 files.insert(name(&create.place), (attr.ino, attr.uid)).is_none()
             }
             NamespaceOp::Unlink(place) => files.remove(&place.name[0]).is_some(),
@@ -233,8 +246,9 @@ impl World {
 
     /// Starts a flush, or sends it again.
     fn flush(&mut self, at: usize) {
-        let Client { id, state, flush, .. } = &mut self.clients[at];
+        let Client { id, state, flush, spares, .. } = &mut self.clients[at];
         let (request, call) = flush.get_or_insert_with(|| {
+            *spares = state.create_spares(self.now);
             let call = MetadataCall::Flush(state.begin_flush());
             (state.begin_request(self.now.steady, &call), call)
         });
@@ -254,6 +268,10 @@ impl World {
             && call.call.operation().is_some_and(|op| state.stored_reply(op.sequence).is_some())
         {
             return Ok(());
+        }
+        if self.canary == Some(CanaryBug::UsesUncommittedSpares) {
+            let spares = state.create_spares(self.now);
+            state.add_spares(&spares);
         }
         let runs_here = call.request.is_none() && !call.is_repeated;
         match if runs_here { state.execute(self.now, &call.call) } else { CacheAttempt::Miss } {
@@ -288,6 +306,9 @@ impl World {
         let ino = result.ok().and_then(|response| response.reply.attr.as_ref()).map(|attr| attr.ino);
         if let Some(attr) = ino.and_then(|ino| state.give_attributes(self.now.steady, ino)) {
             kernel.insert(attr.ino, (attr.uid, self.now.steady + KERNEL_VALID));
+        } else if let (Some(NamespaceOp::Setattr(_)), Some(ino)) = (call.call.verb(), ino) {
+            // The reply to a change replaces the kernel's attributes, also if it may not keep the new ones.
+            kernel.remove(&ino);
         }
         self.check(call, result)
     }
@@ -380,11 +401,12 @@ impl World {
         number: u64,
         mut response: MetadataResponse,
     ) -> Result<(), String> {
-        let Client { state, calls, flush, .. } = &mut self.clients[at];
+        let Client { state, calls, flush, spares, .. } = &mut self.clients[at];
         let delegated = response.cache.as_ref().is_some_and(|cache| cache.delegated);
         let ignored = state.end_request(self.now.steady, number, response.cache.take());
         if flush.take_if(|(request, _)| request.number == number).is_some() {
             state.end_flush();
+            state.add_spares(spares);
         }
         let is_answered = |call: &Call| call.request.as_ref().is_some_and(|request| request.number == number);
         let Some(mut call) = calls.iter().position(is_answered).map(|index| calls.remove(index)) else {
@@ -482,11 +504,22 @@ impl World {
             110..190 => self.advance_call((self.now.steady.as_secs() / 3) as usize % CLIENTS)?,
             _ => self.deliver()?,
         }
+        self.clients[at].state.note_written(self.now.steady, (!self.random.one_in(20)).then_some(u64::MAX));
+        if self.random.one_in(200) {
+            self.expire_spares();
+        }
         let live: Vec<ClientId> = self.clients.iter().map(|client| client.id).collect();
         self.server.expire(self.now, |client| (!live.contains(&client)).then_some(self.now.steady)).unwrap();
         self.callbacks.retain(|_, (client, _)| self.server.has_client(*client));
         self.check_listing(at)?;
         self.check_kernels()
+    }
+
+    fn expire_spares(&mut self) {
+        let handles = self.server.namespace.index.handles.iter().filter(|(_, writes)| **writes);
+        for handle in Vec::from_iter(handles.filter_map(|(key, _)| record::open_of_key(key))) {
+            self.server.run(self.now, |change| change.close(&handle)).unwrap();
+        }
     }
 
     /// Checks that a client that has the whole directory would list the model's names.
@@ -570,6 +603,7 @@ fn no_result_is_stale_and_no_change_is_lost() {
     let run = |seed| simulate(seed, None).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
     let runs: Vec<Coverage> = seeds().map(run).collect();
     assert!(runs.iter().any(|run| run.turns > 0) && runs.iter().any(|run| run.updates > 0), "{runs:?}");
+    assert!(runs.iter().any(|run| run.spares_taken > 0), "{runs:?}");
     let hits: u64 = runs.iter().map(|run| run.hits).sum();
     assert!(hits > 20 * seeds().count() as u64, "only {hits} operations ran on a cache");
 }
@@ -582,6 +616,11 @@ fn one_skipped_revocation_is_caught() {
 #[test]
 fn a_retained_listing_that_keeps_removed_names_is_caught() {
     assert_caught(CanaryBug::KeepsRemovedNames);
+}
+
+#[test]
+fn a_spare_file_that_is_used_before_its_commit_is_caught() {
+    assert_caught(CanaryBug::UsesUncommittedSpares);
 }
 
 fn assert_caught(bug: CanaryBug) {

@@ -7,6 +7,7 @@ mod failures;
 mod kernel;
 mod resume;
 mod revocation;
+mod spares;
 mod syncs;
 mod usage;
 
@@ -86,6 +87,7 @@ pub struct CacheState {
     last_number: RequestNumber,
     released: Vec<LockRef>,
     spare_inos: Option<rpc::Extent>,
+    spares: spares::SpareFiles,
     extent_versions: u64,
 }
 
@@ -113,6 +115,7 @@ impl CacheState {
             last_number: 0,
             released: Vec::new(),
             spare_inos: None,
+            spares: Default::default(),
             extent_versions: 0,
         }
     }
@@ -131,9 +134,13 @@ impl CacheState {
         if self.records.inos.is_empty() && call.creates() {
             return CacheAttempt::Miss;
         }
+        let spare = self.next_spare(call);
+        let has_spare = spare.is_some();
         let mut change = MetadataTransaction::new(&self.records, now.wall, (0, 0), &self.servers);
         (change.keeps_replaced, change.copies, change.racks) = (true, self.copies, &self.racks);
-        let (result, mut writes) = (change.execute(call), change.into_batch());
+        change.spare = spare;
+        let result = change.execute(call);
+        let (takes_spare, mut writes) = (has_spare && change.spare.is_none(), change.into_batch());
         let response = match result {
             Ok(response) => response,
             // The server may know other object servers by now.
@@ -178,6 +185,9 @@ impl CacheState {
             reply: response.reply.clone(),
         };
         self.commit(writes, call.operation().map(stored));
+        if takes_spare {
+            self.spare_taken(now);
+        }
         CacheAttempt::Done(Ok(response.into()))
     }
 

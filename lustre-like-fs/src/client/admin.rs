@@ -111,7 +111,9 @@ impl Client {
         let MetadataCall::Namespace(request) = once(caller, NamespaceOp::Create(create)) else {
             return Err(Errno::IO.into());
         };
-        let made = self.call(MetadataCall::Make(MountCreate { request, umask: 0, unnamed: true })).await?;
+        let made = self
+            .call(MetadataCall::Make(MountCreate { request, umask: 0, unnamed: true, is_spare: false }))
+            .await?;
         let new = made.reply.attr.ok_or(Errno::IO)?.ino;
         let _open =
             ReleaseOnDrop { client: self, handle: Some(self.handle(new, self.handle_number(caller))) };

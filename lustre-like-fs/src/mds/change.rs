@@ -42,6 +42,8 @@ pub struct MetadataTransaction<'a, S> {
     pub(crate) copies: u32,
     /// Whether a file that a rename replaces stays for a few seconds; see [`super::Namespace::keep_replaced_files`].
     pub keeps_replaced: bool,
+    /// A spare file that a create may take over.
+    pub(crate) spare: Option<Inode>,
 }
 
 impl<'a, S: Store> MetadataTransaction<'a, S> {
@@ -63,6 +65,7 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
             racks: &crate::racks::NONE,
             copies: 1,
             keeps_replaced: false,
+            spare: None,
         }
     }
 

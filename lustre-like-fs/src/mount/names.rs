@@ -97,7 +97,7 @@ impl RequestTask {
     fn make_call(&self, create: Create, umask: u32, unnamed: bool) -> MetadataCall {
         let (uid, gid, operation) = (self.caller.uid, self.caller.gid, Some(self.caller.operation));
         let request = MetaRequest { operation, uid, gid, verb: Some(NamespaceOp::Create(create)) };
-        MetadataCall::Make(MountCreate { request, umask, unnamed })
+        MetadataCall::Make(MountCreate { request, umask, unnamed, is_spare: false })
     }
 
     async fn charge_create(&self, place: &EntryName) -> Result<Option<QuotaCharge>, Error> {

@@ -323,6 +323,12 @@ impl ObjectServer {
                 list.objects.iter().for_each(|object| copies.placements.forget_if_idle((*object).into()));
                 return response;
             }
+            ObjectCall::Prefetch(list) => {
+                futures_util::future::join_all(
+                    list.objects.iter().map(|object| copies.require_current(*object)),
+                )
+                .await;
+            }
             ObjectCall::Destroy(list) => {
                 for object in list.objects {
                     copies.placements.invalidate(object.into());

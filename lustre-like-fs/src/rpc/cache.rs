@@ -205,6 +205,9 @@ pub struct MountCreate {
     /// O_TMPFILE: the name is ignored.
     #[prost(bool, tag = "3")]
     pub unnamed: bool,
+    /// Create a spare file. Only executed in a cache.
+    #[prost(bool, tag = "4")]
+    pub is_spare: bool,
 }
 
 /// A read, write or resize of the bytes that are stored with the inode.

@@ -44,7 +44,7 @@ pub struct ObjectRequest {
     pub syncs: bool,
     #[prost(
         oneof = "ObjectCall",
-        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58"
+        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59"
     )]
     pub call: Option<ObjectCall>,
 }
@@ -116,6 +116,9 @@ pub enum ObjectCall {
     Prepare(u64),
     #[prost(message, tag = "58")]
     MarkLost(MarkLost),
+    /// A hint: fetch the placements of these objects, which will soon be written.
+    #[prost(message, tag = "59")]
+    Prefetch(ObjectList),
 }
 
 impl ObjectCall {

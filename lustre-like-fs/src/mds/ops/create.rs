@@ -47,7 +47,10 @@ impl<S: Store> MetadataTransaction<'_, S> {
         }
         if let Some(map) = &mut inode.objects {
             // A file with an explicit pattern keeps no data inline.
-            map.inline.growable = make.is_some() && create.pattern.is_none() && directory.pattern.is_none();
+            map.inline.growable = make.is_some()
+                && map.objects.is_empty()
+                && create.pattern.is_none()
+                && directory.pattern.is_none();
             if let Some(handle) = &create.handle {
                 let handle = wire::Handle { ino: inode.ino, ..*handle };
                 // Assigning an object now saves the first write an RPC. Not for a mount, which would have to flush the
@@ -73,7 +76,13 @@ impl<S: Store> MetadataTransaction<'_, S> {
             return Err(Errno::INVAL.into());
         }
         let inherits = directory.mode & SETGID != 0;
-        let ino = self.allocate()?;
+        let pattern = create.pattern.as_ref().or(directory.pattern.as_ref());
+        let spare = if kind == REGULAR && pattern.is_none() && directory.copies == 0 {
+            self.take_spare()
+        } else {
+            None
+        };
+        let ino = spare.as_ref().map_or_else(|| self.allocate(), |spare| Ok(spare.ino))?;
         let mut inode = Inode {
             ino,
             mode: create.mode & (KIND_MASK | 0o7777),
@@ -91,7 +100,6 @@ impl<S: Store> MetadataTransaction<'_, S> {
             tree: directory.tree,
             ..Inode::default()
         };
-        let pattern = create.pattern.as_ref().or(directory.pattern.as_ref());
         match kind {
             DIRECTORY => {
                 inode.nlink = 2;
@@ -99,6 +107,9 @@ impl<S: Store> MetadataTransaction<'_, S> {
                 inode.next_cookie = record::COOKIE_FIRST;
                 inode.pattern = pattern.cloned();
                 inode.mode |= if inherits { SETGID } else { 0 };
+            }
+            REGULAR if let Some(spare) = spare => {
+                (inode.layout, inode.objects) = (spare.layout, spare.objects)
             }
             REGULAR => {
                 let pattern = pattern.unwrap_or(&StripePattern::UNSET);

@@ -22,6 +22,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
                 return Ok(MetadataResponse { names, ..self.readdir(readdir)?.into() });
             }
             MetadataCall::Namespace(request) => self.execute_verb(request.verb.as_ref().ok_or(Errno::NOSYS)?),
+            MetadataCall::Make(make) if make.is_spare => self.create_spare(),
             MetadataCall::Make(make) => self.make(make),
             MetadataCall::OpenForWriting(handle) => self.open(handle, true),
             MetadataCall::Close(handle) => self.close(handle),

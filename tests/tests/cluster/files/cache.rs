@@ -391,6 +391,30 @@ fn two_nodes_buffer_interleaved_records_until_another_looks() {
 }
 
 #[test]
+#[ignore = "long"]
+fn a_run_of_large_files_shares_commits_and_leaves_no_spare_files() {
+    let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
+    let [mut writer, mut reader] = two_nodes(&cluster, "f");
+    let inodes =
+        || cluster.ok(1, "ssi fs sync; df --output=iused /ssi | tail -1").trim().parse::<u64>().unwrap();
+    let (before, flushes, started) = (inodes(), counter(&cluster, 2, "flushes"), std::time::Instant::now());
+    assert_eq!(
+        writer.eval("sum(open(f'/ssi/{i}', 'wb').write(bytes([i]) * 40000) for i in range(200))"),
+        "8000000"
+    );
+    // The timer flushes ten times a second, and the server then recalls the closed files.
+    let flushes_max = 40 + started.elapsed().as_millis() / 40;
+    let flushes = counter(&cluster, 2, "flushes") - flushes;
+    assert!(u128::from(flushes) < flushes_max, "{flushes} flushes, limit {flushes_max}");
+    restart_daemon(&cluster, 2, "ssid-data");
+    wait_until("the spare files are gone", PATIENCE, || inodes() == before + 200);
+    assert_eq!(
+        reader.eval("all(open(f'/ssi/{i}', 'rb').read() == bytes([i]) * 40000 for i in range(200))"),
+        "True"
+    );
+}
+
+#[test]
 fn the_size_of_a_growing_file_never_falls_beside_cached_reads() {
     let cluster = cluster!(1);
     let [mut writer, mut readers @ ..] = [(); 3].map(|()| Python::on(&cluster, 1, "f"));
