@@ -66,6 +66,8 @@ struct Client {
     /// The kernel's attribute cache: each inode's owner and the entry's expiry time.
     kernel: HashMap<u64, (u32, Duration)>,
     inherited_until: Duration,
+    /// A restarted daemon flushes its predecessor's changes before it serves anything.
+    is_resuming: bool,
     is_cut_off: bool,
 }
 
@@ -119,6 +121,7 @@ fn new_client(node: u32, incarnation: u64) -> Client {
         revocations: Vec::new(),
         kernel: HashMap::new(),
         inherited_until: Duration::ZERO,
+        is_resuming: false,
         is_cut_off: false,
     }
 }
@@ -256,6 +259,12 @@ impl World {
     }
 
     fn advance_call(&mut self, at: usize) -> Result<(), String> {
+        let Client { state, is_resuming, .. } = &mut self.clients[at];
+        *is_resuming &= state.has_changes();
+        if *is_resuming {
+            self.flush(at);
+            return Ok(());
+        }
         let index = self.random.below(2) as usize;
         if index >= self.clients[at].calls.len() {
             let call = self.new_call(at);
@@ -471,6 +480,7 @@ impl World {
             2 | 3 => {
                 client.state = CacheState::new(client.id.node, client.state.log.copy_area());
                 (client.inherited_until, client.flush) = (client.state.log.valid_until(), None);
+                client.is_resuming = true;
                 client.revocations.clear();
                 client.calls.iter_mut().for_each(|call| (call.request, call.is_repeated) = (None, true));
             }
