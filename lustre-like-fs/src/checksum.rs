@@ -22,7 +22,45 @@ pub fn of_block(bytes: &[u8]) -> u32 {
 /// The checksums of `bytes` at `offset` of an object, as they travel: one for each block or part of a block.
 pub fn of_range(offset: u64, bytes: &[u8]) -> Vec<u32> {
     let (head, rest) = bytes.split_at(bytes.len().min((offset.wrapping_neg() % BLOCK) as usize));
-    head.chunks(BLOCK as usize).chain(rest.chunks(BLOCK as usize)).map(of_block).collect()
+    let mut checksums = Vec::with_capacity(bytes.len() / ZEROS.len() + 2);
+    let (groups, tail) = rest.as_chunks();
+    checksums.extend(head.chunks(ZEROS.len()).map(of_block));
+    groups.iter().for_each(|group| checksums.extend(of_four_blocks(group)));
+    checksums.extend(tail.chunks(ZEROS.len()).map(of_block));
+    checksums
+}
+
+/// The library keeps the CRC unit busy by splitting a block, and joining the parts costs as much again. Separate blocks
+/// need no joining. Starting from 0 without a final inversion is the same as subtracting [`CRC_OF_ZEROS`].
+fn of_four_blocks(blocks: &[u8; 4 * BLOCK as usize]) -> [u32; 4] {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("sse4.2") {
+        let mut sums = [0u32; 4];
+        // SAFETY: the processor has the instruction, and the loop reads exactly the bytes of `blocks`.
+        #[expect(unsafe_code, reason = "the intrinsics are very slow in a debug build")]
+        unsafe {
+            std::arch::asm!(
+                "2:",
+                "crc32 {0:r}, qword ptr [{at}]",
+                "crc32 {1:r}, qword ptr [{at} + {block}]",
+                "crc32 {2:r}, qword ptr [{at} + 2 * {block}]",
+                "crc32 {3:r}, qword ptr [{at} + 3 * {block}]",
+                "add {at}, 8",
+                "cmp {at}, {end}",
+                "jne 2b",
+                inout(reg) sums[0],
+                inout(reg) sums[1],
+                inout(reg) sums[2],
+                inout(reg) sums[3],
+                at = inout(reg) blocks.as_ptr() => _,
+                end = in(reg) blocks[ZEROS.len()..].as_ptr(),
+                block = const BLOCK,
+                options(readonly, nostack),
+            );
+        }
+        return sums;
+    }
+    std::array::from_fn(|index| of_block(&blocks[index * ZEROS.len()..][..ZEROS.len()]))
 }
 
 /// The numbers of the blocks that these bytes touch.
@@ -39,6 +77,15 @@ mod tests {
         assert_eq!(crc_fast::crc32_iscsi(b"123456789"), 0xe306_9283);
         assert_eq!((of_block(&ZEROS), of_block(&[])), (0, 0));
         assert_eq!(of_block(b"a"), of_block(b"a\0"));
+    }
+
+    #[test]
+    fn blocks_have_the_same_checksums_together_as_alone() {
+        let mut random = base::Prng::new(1);
+        let bytes: Vec<u8> = (0..10 * BLOCK).map(|_| random.below(256) as u8).collect();
+        for part in (0..bytes.len()).step_by(2_047).map(|start| &bytes[start..]) {
+            assert_eq!(of_range(0, part), Vec::from_iter(part.chunks(ZEROS.len()).map(of_block)));
+        }
     }
 
     #[test]
