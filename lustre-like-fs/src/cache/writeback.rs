@@ -205,7 +205,10 @@ impl Cache {
             let mode = if write.syncs { SendMode::ThroughAndSync } else { SendMode::Through };
             return WriteOutcome::Sending(self.send(client, files, buffer, mode));
         }
-        if !gathers || is_awaited || buffer.write.range().count() as u64 >= FULL_BYTES {
+        // The kernel cuts the largest write short by less than a page if the program's memory is not aligned. The rest follows.
+        let is_cut = continued.is_none()
+            && (1..rustix::param::page_size()).contains(&TRANSFER_BYTES_MAX.saturating_sub(write.data.len()));
+        if is_awaited || (!is_cut && (!gathers || buffer.write.range().count() as u64 >= FULL_BYTES)) {
             self.send(client, files, buffer, SendMode::Back);
             return WriteOutcome::Buffered;
         }
