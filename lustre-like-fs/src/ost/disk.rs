@@ -5,9 +5,11 @@ use super::ring::Ring;
 use super::volume::SharedFile;
 use super::watchdog::{SyscallKind, Watchdog};
 use crate::buffers::Buffer;
+use crate::checksum::BLOCK;
 use crate::error::Error;
 use bytes::Bytes;
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
+use std::io::IoSliceMut;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -98,6 +100,9 @@ impl DiskIo {
         length: usize,
     ) -> Result<(Buffer, usize), ObjectError> {
         if let IoBackend::Ring(ring) = &self.engine {
+            if length <= BLOCK as usize && read_cached(file, offset, &mut buffer[..length]) {
+                return Ok((buffer, length));
+            }
             let result;
             (buffer, result) =
                 ring.read(file, offset, buffer, length, self.watchdog.begin(SyscallKind::Transfer)).await;
@@ -113,4 +118,11 @@ impl DiskIo {
         let file = file.clone();
         self.run(move || Ok(file.write_fully(offset, &bytes)?)).await
     }
+}
+
+/// Fills `buffer` if the page cache has all of it, which spares the ring's bookkeeping and its wake-up.
+fn read_cached(file: &SharedFile, offset: u64, buffer: &mut [u8]) -> bool {
+    let length = buffer.len();
+    let read = |fd| preadv2(fd, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT);
+    file.descriptor().map(read) == Some(Ok(length))
 }
