@@ -108,7 +108,7 @@ struct World {
 }
 
 fn place(name: u64) -> EntryName {
-    EntryName { parent: ROOT, name: vec![b'a' + name as u8] }
+    EntryName { parent: ROOT, name: vec![b'0' + name as u8] }
 }
 
 fn new_client(node: u32, incarnation: u64) -> Client {

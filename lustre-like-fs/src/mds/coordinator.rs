@@ -8,6 +8,7 @@
 
 mod clients;
 mod grants;
+mod prefetch;
 mod ranges;
 
 use super::change::{MetadataTransaction, ReadSet};
@@ -20,7 +21,8 @@ use crate::error::Error;
 use crate::rpc::{self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataResponse};
 use clients::Session;
 use dlm::Mode;
-use grants::{DirectoryScans, GrantPlan};
+use grants::GrantPlan;
+use prefetch::DirectoryScans;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use crate::mds::change::ReadSet;
 use crate::mds::contention::InodeAccess;
 use crate::mds::lock_table::Holder;
 use crate::mds::ops::acl;
-use crate::mds::record::{self, DentryRecord, Inode, ListingRecord};
+use crate::mds::record::{self, Inode, ListingRecord};
 use crate::mds::store::{Batch, Store};
 use crate::rpc::{
     Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, FORMAT, IoAccessMode, ListingUpdate,
@@ -16,28 +16,18 @@ use crate::wire::{Handle, NamespaceOp};
 use dlm::Mode;
 use prost::Message;
 use rustix::io::Errno;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 /// A directory with at most this many names is sent whole with any lock.
-const SMALL_DIRECTORY: u64 = 256;
+pub(super) const SMALL_DIRECTORY: u64 = 256;
 const NAMES_PER_GRANT: usize = 2_048;
 /// With more bytes of extended attributes only the ACLs are cached.
 const XATTR_BYTES_MAX: usize = 4_096;
-/// How many following files are prefetched for a client that goes through a directory in order: at first, and at most.
-const PREFETCH: [usize; 2] = [8, 128];
 const PREFETCH_BYTES_MAX: usize = 512 << 10;
-/// Inodes that go with a listing.
-const LISTED_INODES_MAX: usize = 256;
 const SEQUENCES_MAX: usize = 4_096;
 
 /// The locks to be granted.
 pub type GrantPlan = BTreeMap<u64, Mode>;
-
-/// A client, a directory, and whether the client removes files there.
-type DirectoryScanner = (ClientId, u64, bool);
-/// The cookies at which a scan would continue in order, and how many files were prefetched for it.
-type ScanPosition = (std::ops::RangeInclusive<u64>, usize);
-pub type DirectoryScans = HashMap<DirectoryScanner, ScanPosition>;
 
 /// Who has a file open.
 #[derive(Default)]
@@ -70,7 +60,13 @@ impl<S: Store> Coordinator<S> {
     }
 
     /// The lock under which `client` can cache `ino`, and change it if `writes`; `None` if it should not.
-    fn caching_mode(&self, now: RequestTime, client: ClientId, inode: &Inode, writes: bool) -> Option<Mode> {
+    pub(super) fn caching_mode(
+        &self,
+        now: RequestTime,
+        client: ClientId,
+        inode: &Inode,
+        writes: bool,
+    ) -> Option<Mode> {
         let (held, users) = (self.table.holder(inode.ino, client), self.users(client, inode.ino));
         match held {
             Some(held) if held.is_being_revoked => return None,
@@ -326,7 +322,7 @@ impl<S: Store> Coordinator<S> {
         Ok(Some(ListingUpdate { from, to: directory.names_version(), names }))
     }
 
-    fn names_after(
+    pub(super) fn names_after(
         &self,
         directory: u64,
         cookie: u64,
@@ -338,76 +334,4 @@ impl<S: Store> Coordinator<S> {
             .map(|(key, value)| Ok((record::cookie_of(key), crate::mds::change::decode(key, value)?)))
             .collect()
     }
-
-    /// The inodes of a listing, or those that follow a file if the client goes through its directory in order.
-    fn prefetch(
-        &self,
-        now: RequestTime,
-        client: ClientId,
-        plus: bool,
-        call: &MetadataCall,
-        reads: &ReadSet,
-    ) -> Result<Prefetch, Error> {
-        let mut prefetch = Prefetch::default();
-        let writes = matches!(call.verb(), Some(NamespaceOp::Unlink(_)));
-        let names = match (call, call.verb()) {
-            (_, Some(NamespaceOp::Readdir(readdir))) if plus => {
-                self.names_after(readdir.ino, readdir.after, LISTED_INODES_MAX)?
-            }
-            (MetadataCall::Acquire(_), _)
-            | (_, Some(NamespaceOp::Lookup(_) | NamespaceOp::Getattr(_) | NamespaceOp::Unlink(_))) => {
-                // In a contended directory every lookup comes here, also those of cached files.
-                let target = reads.inos.last().copied();
-                let is_held = target.is_some_and(|ino| self.table.holder(ino, client).is_some());
-                if is_held && matches!(call.verb(), Some(NamespaceOp::Lookup(_))) {
-                    return Ok(prefetch);
-                }
-                let Some((directory, cookie)) = self.position(target)? else {
-                    return Ok(prefetch);
-                };
-                let key = (client, directory, writes);
-                let last = self.sequences.get(&key).filter(|(next, _)| next.contains(&cookie));
-                let count = last.map_or(0, |(_, count)| (count * 4).clamp(PREFETCH[0], PREFETCH[1]));
-                let names = self.names_after(directory, cookie, count)?;
-                let end = names.last().map_or(cookie, |(cookie, _)| *cookie);
-                prefetch.sequence = Some((key, (cookie + 1..=end + PREFETCH[1] as u64 / 2, count)));
-                prefetch.with_data = !writes;
-                names
-            }
-            _ => Vec::new(),
-        };
-        for (_, ListingRecord { ino, .. }) in names {
-            let held = self.table.holder(ino, client).map(|held| held.mode);
-            // A file's inline data may be missing although the client holds its lock.
-            let is_wanted = match held {
-                Some(Mode::PR) => writes || matches!(call, MetadataCall::Acquire(_)),
-                Some(_) => false,
-                None => true,
-            };
-            let inode = if is_wanted { self.namespace.inode(ino)? } else { None };
-            // A directory may be delegated to a client that is busy in it.
-            if let Some(inode) = inode.filter(|inode| inode.writers == 0 && (plus || !inode.is_directory())) {
-                prefetch.plan.extend(self.caching_mode(now, client, &inode, writes).map(|mode| (ino, mode)));
-            }
-        }
-        Ok(prefetch)
-    }
-
-    /// The directory and cookie of the last name of a file.
-    fn position(&self, ino: Option<u64>) -> Result<Option<(u64, u64)>, Error> {
-        let inode = ino.map(|ino| self.namespace.inode(ino)).transpose()?.flatten();
-        let Some(place) = inode.filter(|inode| !inode.is_directory()).and_then(|inode| inode.last_name)
-        else {
-            return Ok(None);
-        };
-        let link = self.namespace.store().read(&record::name_key(place.parent, &place.name))?;
-        Ok(link.and_then(|link| DentryRecord::decode(&link[..]).ok()).map(|link| (place.parent, link.cookie)))
-    }
-}
-
-#[derive(Default)]
-struct Prefetch {
-    plan: GrantPlan,
-    with_data: bool,
-    sequence: Option<(DirectoryScanner, ScanPosition)>,
 }
