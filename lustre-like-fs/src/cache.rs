@@ -276,7 +276,7 @@ impl Cache {
                         self.work_due.notify_one();
                     }
                     let response = result?;
-                    if call.is_durable(&response) && !self.state().is_synced(call) {
+                    if call.is_durable() && !self.state().is_synced(call) {
                         Box::pin(self.flush()).await?;
                     }
                     return Ok(Some(MetadataResponse { is_local: true, ..*response }));
@@ -327,6 +327,12 @@ impl Cache {
         if state.bytes() > self.bytes_max {
             self.too_large.notify_one();
         }
+    }
+
+    /// Returns when the server knows that the file is open for writing, as it must before an object changes.
+    pub async fn commit_writers(&self, ino: u64) -> Result<(), Error> {
+        let is_due = self.state().has_uncommitted_writer(ino);
+        if is_due { Box::pin(self.flush()).await } else { Ok(()) }
     }
 
     /// Returns when all changes made so far are durable.

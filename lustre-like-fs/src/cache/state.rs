@@ -77,7 +77,10 @@ pub struct CacheState {
     flushing_bytes: usize,
     /// Dirty records that the server does not have, so that removing them leaves nothing to flush.
     unborn: HashSet<Vec<u8>>,
+    /// Changed other than in their handles.
     changed: syncs::ChangedInodes,
+    /// Opened for writing.
+    opened: syncs::ChangedInodes,
     credit: u64,
     pub servers: Vec<NodeId>,
     racks: Racks,
@@ -109,6 +112,7 @@ impl CacheState {
             flushing_bytes: 0,
             unborn: HashSet::new(),
             changed: Default::default(),
+            opened: Default::default(),
             credit: 0,
             servers: Vec::new(),
             requests: BTreeMap::new(),
@@ -359,6 +363,7 @@ impl CacheState {
         }
         self.unborn.clear();
         self.changed.flushing.extend(self.changed.dirty.drain());
+        self.opened.flushing.extend(self.opened.dirty.drain());
         self.flushing_bytes += std::mem::take(&mut self.dirty_bytes);
         Flush { rows: rows_of(&self.log.contents.flushing) }
     }
@@ -368,5 +373,6 @@ impl CacheState {
         self.log.append(Record { flush_ended: true, ..Record::default() });
         self.flushing_bytes = 0;
         self.changed.flushing.clear();
+        self.opened.flushing.clear();
     }
 }

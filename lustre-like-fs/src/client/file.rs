@@ -144,6 +144,12 @@ impl Client {
 
     /// Calls the servers of one object until one serves. An errno in the response is an error.
     pub(super) async fn call_object(&self, file: &File, io: ObjectIo<'_>) -> Result<ServedReply, Error> {
+        if let Some((cache, call)) = self.cache().zip(io.request.call.as_ref())
+            && !call.is_read_only()
+            && *call != ObjectCall::Sync(())
+        {
+            cache.commit_writers(file.attr.ino).await?;
+        }
         match self.call_copies(file, &io).await? {
             Ok(reply) => Ok(reply),
             Err(round) => tokio::select! {

@@ -238,12 +238,8 @@ impl MetadataCall {
 
     /// Whether a client that has executed it must flush before it goes on. The server has to know which objects are being
     /// written, because a crash can lose those writes, or leave the copies different.
-    pub fn is_durable(&self, response: &MetadataResponse) -> bool {
-        match self {
-            MetadataCall::Assign(_) | MetadataCall::SyncFile(_) | MetadataCall::SetHost(_) => true,
-            MetadataCall::OpenForWriting(_) => response.objects.iter().any(|map| !map.objects.is_empty()),
-            _ => false,
-        }
+    pub fn is_durable(&self) -> bool {
+        matches!(self, MetadataCall::Assign(_) | MetadataCall::SyncFile(_) | MetadataCall::SetHost(_))
     }
 }
 

@@ -12,15 +12,24 @@ use crate::wire::NamespaceOp;
 use dlm::Mode;
 use std::collections::HashSet;
 
-/// The inodes that have changed, other than in their handles, since the start of the last complete flush.
+/// Inodes with some kind of change since the start of the last complete flush.
 #[derive(Default)]
 pub struct ChangedInodes {
     pub dirty: HashSet<u64>,
     pub flushing: HashSet<u64>,
 }
 
+impl ChangedInodes {
+    fn contains(&self, ino: u64) -> bool {
+        self.dirty.contains(&ino) || self.flushing.contains(&ino)
+    }
+}
+
 impl CacheState {
     pub(super) fn note_changes(&mut self, call: &MetadataCall, writes: &Batch) {
+        if let MetadataCall::OpenForWriting(handle) = call {
+            self.opened.dirty.insert(handle.ino);
+        }
         let is_handle = matches!(call, MetadataCall::OpenForWriting(_) | MetadataCall::Close(_))
             || matches!(call.verb(), Some(NamespaceOp::Open(_)));
         if !is_handle {
@@ -30,8 +39,11 @@ impl CacheState {
 
     /// Whether the call is an fsync of a file whose changes the server has.
     pub fn is_synced(&self, call: &MetadataCall) -> bool {
-        let ChangedInodes { dirty, flushing } = &self.changed;
-        matches!(call, MetadataCall::SyncFile(ino) if !dirty.contains(ino) && !flushing.contains(ino))
+        matches!(call, MetadataCall::SyncFile(ino) if !self.changed.contains(*ino))
+    }
+
+    pub fn has_uncommitted_writer(&self, ino: u64) -> bool {
+        self.opened.contains(ino)
     }
 
     /// Identifies the exclusive lock on the file, if this node holds it.

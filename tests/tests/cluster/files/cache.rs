@@ -63,6 +63,20 @@ fn fsync_commits_only_if_its_file_has_changed() {
 }
 
 #[test]
+fn an_open_for_writing_is_committed_by_its_first_write() {
+    let cluster = cluster!(1);
+    cluster.ok(1, "seq 20000 > /ssi/f; sync /ssi/f");
+    let flushes = |work: &str| {
+        let before = counter(&cluster, 1, "flushes");
+        let each = format!(r#"f = os.open("/ssi/f", os.O_WRONLY); {work}; os.close(f)"#);
+        cluster.ok(1, &format!("python3 -c 'import os\nfor n in range(40): {each}'"));
+        counter(&cluster, 1, "flushes") - before
+    };
+    assert!(flushes("pass") < 30);
+    assert!(flushes("os.pwrite(f, bytes(1), 90000)") >= 30);
+}
+
+#[test]
 fn buffered_writes_survive_a_restart_and_keep_their_time() {
     let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
     keep_one_copy(&cluster);
