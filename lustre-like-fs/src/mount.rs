@@ -103,6 +103,7 @@ struct MountState {
     locks: Arc<Locks>,
     requests: Arc<PendingRequests>,
     direct_writes: direct_writes::DirectWrites,
+    idle_writers: open::IdleWriters,
     mappings: mapped_buffers::MappingActivity,
     listings: listings::ListingEndCookies,
     retries: races::SyscallRetries,
@@ -131,6 +132,7 @@ impl Mount {
             locks,
             requests,
             direct_writes: Default::default(),
+            idle_writers: Default::default(),
             mappings: Default::default(),
             listings: Default::default(),
             retries: Default::default(),
@@ -233,6 +235,7 @@ impl Filesystem for Mount {
         let _ = self.in_use.set(());
         let clears_set_id = request.clears_set_id();
         let (Request { header, operation, reply }, mount) = (request, &self.shared);
+        mount.idle_writers.note(header.nodeid, &operation);
         match operation {
             Operation::Forget { forgotten } => {
                 if let Some(mut state) = mount.client.cache().map(|cache| cache.state()) {

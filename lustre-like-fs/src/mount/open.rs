@@ -7,7 +7,9 @@ use crate::error::Error;
 use crate::rpc::{CACHING_HANDLE, EXECUTING_HANDLE, IoAccessMode, MetadataCall, WRITING_HANDLE};
 use crate::wire::NamespaceOp;
 use fuse::{Operation, open_flags};
+use parking_lot::Mutex;
 use rustix::io::Errno;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -20,6 +22,30 @@ const OPEN_FOR_EXEC: i32 = 0x20;
 /// this long.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
 
+/// By inode, the latest handle that is open for writing, if this node has not changed the file since it was opened.
+#[derive(Default)]
+pub struct IdleWriters(Mutex<HashMap<u64, u64>>);
+
+impl IdleWriters {
+    /// Called for every request, before it is executed.
+    pub fn note(&self, ino: u64, operation: &Operation) {
+        match operation {
+            Operation::Release { fh, .. } if !self.contains(ino, *fh) => {}
+            Operation::Release { .. }
+            | Operation::Write { .. }
+            | Operation::Fallocate { .. }
+            | Operation::SetAttr(_) => {
+                self.0.lock().remove(&ino);
+            }
+            _ => {}
+        }
+    }
+
+    fn contains(&self, ino: u64, handle: u64) -> bool {
+        self.0.lock().get(&ino) == Some(&handle)
+    }
+}
+
 impl MountState {
     /// What close(2) reports: the loss of a write, if one is known.
     pub(super) fn write_error(&self, ino: u64, handle: u64) -> Result<(), Errno> {
@@ -29,7 +55,9 @@ impl MountState {
 
     /// Whether a close has to wait before it knows if a write was lost.
     pub(super) fn must_settle(&self, ino: u64, handle: u64) -> bool {
-        handle & WRITING_HANDLE != 0 && self.client.has_unsettled_writes(ino)
+        handle & WRITING_HANDLE != 0
+            && !self.idle_writers.contains(ino, handle)
+            && self.client.has_unsettled_writes(ino)
     }
 }
 
@@ -140,6 +168,10 @@ impl RequestTask {
             .await
             .map_err(|error| self.retry_if_gone(error))?;
         let _ = self.opened.set((ino, number));
+        if number & WRITING_HANDLE != 0 && self.client().cache().is_some_and(|cache| !cache.has_buffers(ino))
+        {
+            self.mount.idle_writers.0.lock().insert(ino, number);
+        }
         let flags = self.open_flags(ino, number, flags);
         Ok(Box::new(move |reply| reply.opened(number, flags)))
     }
