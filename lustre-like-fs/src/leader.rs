@@ -18,8 +18,8 @@ impl Leader {
     /// Returns when another node than `node` leads. A leader that hangs or is cut off does not say so itself.
     pub async fn moves_from(&self, peers: &Peers, node: NodeId) {
         while self.node(peers) == node {
-            tokio::time::sleep(LeaderSearch::TIMEOUT).await;
-            self.search(peers, LeaderSearch::TIMEOUT).await;
+            tokio::time::sleep(probe_timeout(peers)).await;
+            self.search(peers, probe_timeout(peers)).await;
         }
     }
 
@@ -27,7 +27,7 @@ impl Leader {
     pub async fn search(&self, peers: &Peers, age: Duration) {
         let locate = |node| async move {
             let reply =
-                peers.group(node, GroupCall::Locate(()), LeaderSearch::TIMEOUT).await.unwrap_or_default();
+                peers.group(node, GroupCall::Locate(()), probe_timeout(peers)).await.unwrap_or_default();
             LeaderSearchReply {
                 is_leader: reply.is_leader,
                 members: reply.members.into_iter().map(NodeId).collect(),
@@ -35,4 +35,12 @@ impl Leader {
         };
         self.0.run(age, || peers.view(), locate).await;
     }
+}
+
+/// Probes that time out widen the search. In a large cluster that would add to the load that has slowed them, until every
+/// node connects to every other.
+fn probe_timeout(peers: &Peers) -> Duration {
+    let view = peers.view();
+    let share = if view.is_large() { view.timeouts().failure_ms / 8 } else { 0 };
+    LeaderSearch::TIMEOUT.max(Duration::from_millis(share.into()))
 }
