@@ -13,7 +13,7 @@ use crate::rpc::{
 use base::NodeId;
 use std::collections::HashSet;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const FILES_PER_ROUND: usize = 256;
 /// This many inodes of maximum size fit into one Raft log entry.
@@ -25,7 +25,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Pauses in which work gathers into batches. A purge costs a sync.
 const PURGE_PAUSE: Duration = Duration::from_millis(100);
 const MOVE_PAUSE: Duration = Duration::from_millis(50);
-const CLOSE_PAUSE: Duration = Duration::from_millis(2);
+/// The least and the most. It doubles while files keep being closed: each round revokes their writers' locks, and commits.
+const CLOSE_PAUSE: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(250)];
 
 /// Runs the leader's background tasks until it is dropped.
 pub async fn run(server: &MetadataServer) {
@@ -157,6 +158,7 @@ async fn purge_round(server: &MetadataServer) -> Result<usize, Error> {
 
 /// Fetches size and mtime of files whose last writer has gone, so that `stat` needs no object server.
 async fn record_sizes(server: &MetadataServer) {
+    let mut pause = CLOSE_PAUSE[0];
     loop {
         let inos = server.with(|core| {
             Ok(std::iter::from_fn(|| core.coordinator.namespace.index.closed.pop_first())
@@ -165,10 +167,15 @@ async fn record_sizes(server: &MetadataServer) {
         });
         let inos: Vec<u64> = logged(inos);
         if inos.is_empty() {
+            let idle_since = Instant::now();
             server.files_closed.notified().await;
+            if idle_since.elapsed() > CLOSE_PAUSE[1] {
+                pause = CLOSE_PAUSE[0];
+            }
         } else {
             logged(refresh(server, &inos, false).await);
-            sleep(CLOSE_PAUSE).await;
+            sleep(if inos.len() < FILES_PER_ROUND { pause } else { CLOSE_PAUSE[0] }).await;
+            pause = CLOSE_PAUSE[1].min(pause * 2);
         }
     }
 }
