@@ -18,7 +18,8 @@ use std::ops::RangeInclusive;
 const PREFETCH: [usize; 2] = [8, 128];
 /// Each batch of a scan that removes files costs a commit.
 const REMOVALS_MAX: usize = 512;
-/// How many files a scan may skip.
+/// How many files a scan may skip. One that skips more than the first number uses few of them, and gets fewer.
+const GAP_SMALL: usize = 8;
 const GAP_MAX: u64 = 64;
 /// Inodes that go with a listing.
 const LISTED_INODES_MAX: usize = 256;
@@ -60,7 +61,8 @@ impl NumberedName {
     fn follows(&self, scan: &ScanPosition) -> bool {
         scan.name.as_ref().is_some_and(|last| {
             (&last.prefix, &last.suffix) == (&self.prefix, &self.suffix)
-                && (last.number + 1..=last.number + 1 + 2 * scan.count as u64).contains(&self.number)
+                && (last.number + 1..=last.number + 1 + (scan.count + scan.count.min(GAP_SMALL)) as u64)
+                    .contains(&self.number)
         })
     }
 }
@@ -139,7 +141,10 @@ impl<S: Store> Coordinator<S> {
         let numbered = name.as_ref().filter(|name| last.is_some_and(|last| name.follows(last)));
         let count =
             last.filter(|last| numbered.is_some() || last.cookies.contains(&cookie)).map_or(0, |last| {
-                (last.count * 4).clamp(PREFETCH[0], if removes { REMOVALS_MAX } else { PREFETCH[1] })
+                let is_dense =
+                    numbered.is_some() || cookie + GAP_MAX <= last.cookies.end() + GAP_SMALL as u64;
+                let count = if is_dense { last.count * 4 } else { last.count / 4 };
+                count.clamp(PREFETCH[0], if removes { REMOVALS_MAX } else { PREFETCH[1] })
             });
         let next = |steps| self.link(directory, &numbered?.after(steps)).transpose();
         let mut files: Vec<(u64, u64)> = (1..=count)
