@@ -37,12 +37,15 @@ pub fn start(cluster: &Cluster) -> Result<[ClientMount<'_>; 2], Error> {
          bluestore_debug_enforce_settings = ssd\n"
     );
     std::fs::write(dir.join("ceph.conf"), configuration)?;
+    let libraries = format!("lib/{}-linux-gnu", std::env::consts::ARCH);
+    let libraries =
+        format!("LD_LIBRARY_PATH={tree}/{libraries}:{tree}/usr/{libraries}:{tree}/usr/{libraries}/ceph");
     // Ceph's programs look for their plug-ins in /usr.
     let overlay = format!("mount -t overlay none -o lowerdir={tree}/usr:/usr /usr");
     cluster.inside_ok(
         Some(&cluster.network(1)),
         &format!(
-            "unshare -m sh -ec '{overlay}; cd {at}; export CEPH_CONF={at}/ceph.conf
+            "unshare -m sh -ec '{overlay}; cd {at}; export {libraries} CEPH_CONF={at}/ceph.conf
              monmaptool --create --fsid {FSID} --addv a \"{MONITOR}\" map
              ceph-mon -i a --mkfs --monmap map; ceph-mon -i a
              for osd in 0 1 2; do
@@ -54,12 +57,9 @@ pub fn start(cluster: &Cluster) -> Result<[ClientMount<'_>; 2], Error> {
              until ceph mds stat | grep -q up:active; do sleep 1; done' >{at}/start.log 2>&1 || ! cat {at}/start.log >&2"
         ),
     );
-    let libraries = format!("{tree}/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
     Ok(CLIENT_NODES.map(|node| {
         let (network, mount) = (cluster.network(node), dir.join(format!("mount{node}")));
-        let fuse = format!(
-            "LD_LIBRARY_PATH={libraries}:{libraries}/ceph {tree}/usr/bin/ceph-fuse -c {at}/ceph.conf"
-        );
+        let fuse = format!("{libraries} {tree}/usr/bin/ceph-fuse -c {at}/ceph.conf");
         cluster.inside_ok(
             Some(&network),
             &format!("mkdir {0} && {fuse} {0} >{0}.log 2>&1 || ! cat {0}.log >&2", mount.display()),
