@@ -7,6 +7,8 @@ use membership::token::Tickets;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+const LARGE_HANDSHAKE_FACTOR: u32 = 8;
+
 /// How long to wait for links to reconnect with a new key. Slower ones finish in the background.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Poll interval while waiting for links to reconnect.
@@ -35,7 +37,11 @@ impl KeyedEndpoint {
     /// No key, or the endpoint cannot listen.
     pub async fn start(state: &StateDir, config: &NodeConfig, role: Role) -> Result<KeyedEndpoint, Error> {
         let ring = state.key_ring()?;
-        let (links, rdma) = (config.daemon_endpoint(state, role, &ring.keys()), config.rdma.settings());
+        let (mut links, rdma) = (config.daemon_endpoint(state, role, &ring.keys()), config.rdma.settings());
+        // All nodes may dial the servers of one file at once, and a handshake that times out has to be repeated.
+        if role == Role::Data && membership::saved_table(&state.0)?.view().is_large() {
+            links.limits.handshake *= LARGE_HANDSHAKE_FACTOR;
+        }
         Ok(KeyedEndpoint::new(state, Endpoint::bind_with_rdma(links, &rdma).await?, ring))
     }
 
