@@ -52,6 +52,8 @@ pub use crate::compat::mount::*;
 const LOCK_FLAGS: u64 = init_flags::POSIX_LOCKS | init_flags::FLOCK_LOCKS;
 /// How often a slow request checks whether its caller is being killed.
 const KILL_CHECK: Duration = Duration::from_millis(200);
+/// The checks for a caller's exit read `/proc`, once for each request of a read-ahead, so they slow down to this.
+const EXIT_CHECK_MAX: Duration = Duration::from_secs(1);
 /// After this time, any signal interrupts a caller outside the mount's pid namespace. It is longer than a daemon's restart.
 const UNSEEN_CALLER_WAIT: Duration = Duration::from_secs(3);
 /// A revocation waits for read-ahead and write-back, so these must not queue behind requests that wait for locks.
@@ -397,7 +399,7 @@ impl RequestTask {
     async fn caller_exits(&self) {
         let (processes, pid, started) = (&*self.mount.processes, self.header.pid, Instant::now());
         loop {
-            tokio::time::sleep(KILL_CHECK).await;
+            tokio::time::sleep(started.elapsed().clamp(KILL_CHECK, EXIT_CHECK_MAX)).await;
             let is_ending = processes::is_dying(processes, pid)
                 .map(|is_dying| is_dying || processes::is_exiting(processes, pid));
             if is_ending.unwrap_or(
