@@ -18,13 +18,13 @@ use crate::message::Key;
 use crate::mode::Mode;
 use crate::name::Name;
 use crate::node::{Config, Member};
-use crate::runtime::{self, Runtime};
+use crate::runtime::{self, Runtime, missed_views};
 use crate::server::{
     LocalClients, PurgeRequest, RecoveredState, RecoveryStore, RemoteLockListing, WaitSnapshot,
 };
 use base::{Epoch, NodeId, Time};
 use fabric::Endpoint;
-use membership::Clock;
+use membership::{Clock, HistoryError, View};
 use process_owner::ProcessOwner;
 use std::sync::Arc;
 use std::task::Waker;
@@ -99,7 +99,8 @@ impl Handle {
         self.shared.update(|state, _| state.resume(store, left));
     }
 
-    /// Applies a membership view. `era` is the last epoch in which an incarnation began or ended.
+    /// Applies a membership view. `era` is the last epoch in which an incarnation began or ended. After the first view, no era
+    /// may be skipped.
     pub fn view(&self, era: Epoch, members: Vec<Member>) {
         self.shared.update(|state, now| state.view(now, era, members));
     }
@@ -115,28 +116,54 @@ impl Handle {
         self.shared.inspect(|state| state.core().directory_of(key))
     }
 
-    /// Applies membership's views and lease changes, until membership or the handle's last clone is gone.
+    /// As [`Handle::try_follow`], but only logs its error.
     pub async fn follow(self, membership: membership::Handle) {
+        if let Err(error) = self.try_follow(membership).await {
+            tracing::error!(%error, "the lock manager missed membership changes and has stopped; restart its daemon");
+        }
+    }
+
+    /// Applies membership's views and lease changes, until membership ends.
+    ///
+    /// # Errors
+    /// [`HistoryError::TooOld`] if this node missed changes that it cannot replay. The lock manager then grants nothing more, and
+    /// other nodes' recovery waits until the daemon restarts.
+    pub async fn try_follow(self, membership: membership::Handle) -> Result<(), HistoryError> {
         let (me, own) = (self.shared.node, runtime::lock_incarnation(membership.local()));
         let mut views = membership.watch();
         let mut lease = membership.lease();
         self.process_owner.lease.attach(lease.clone());
         self.shared.update(|state, _| state.attach_lease(lease.clone()));
+        let history = membership.history();
+        let mut last: Option<Arc<View>> = None;
         loop {
             let view = views.borrow_and_update().clone();
             if let Some((era, members)) = runtime::members(&view, me, own) {
-                // Recovery connects every pair of nodes, which a large cluster that takes no locks is spared.
-                match view.is_large() {
-                    true => self.shared.update(|state, now| state.view_on_demand(now, era, members)),
-                    false => self.view(era, members),
+                let last = last.replace(view.clone());
+                let missed = missed_views::between(&history, last.as_ref().unwrap_or(&view), &view);
+                let applied = self.shared.update(|state, now| {
+                    // Any view can be the core's first. A request may apply a postponed one, so this is checked under the mutex.
+                    if state.core().era() != Epoch(0) {
+                        missed?.into_iter().for_each(|(era, members)| state.view(now, era, members));
+                    }
+                    // Recovery connects every pair of nodes, which a large cluster that takes no locks is spared.
+                    match view.is_large() {
+                        true => state.view_on_demand(now, era, members),
+                        false => state.view(now, era, members),
+                    }
+                    Ok(())
+                });
+                if applied.is_err() {
+                    self.lease(false);
+                    return applied;
                 }
             }
             self.lease(lease.is_held());
             tokio::select! {
                 // A fixed polling order keeps simulated runs deterministic.
                 biased;
-                changed = views.changed() => if changed.is_err() { return },
-                changed = lease.changed() => if changed.is_none() { return },
+                changed = views.changed() => if changed.is_err() { return Ok(()) },
+                changed = lease.changed() => if changed.is_none() { return Ok(()) },
             }
         }
     }

@@ -91,7 +91,7 @@ pub struct Config {
 /// An input to a node's state machine.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A new membership view. Views must be applied in order, with none skipped.
+    /// A new membership view. Views must be applied in order, with none skipped; [`crate::Handle::follow`] knows the exceptions.
     View {
         /// The view's epoch.
         epoch: Epoch,

@@ -16,6 +16,7 @@
 mod deferred;
 mod handler;
 mod listing;
+pub(crate) mod missed_views;
 mod owners;
 mod peers;
 mod purge;

@@ -16,8 +16,11 @@ pub fn lock_incarnation(row: &Node) -> Incarnation {
     Incarnation(Prng::new(row.incarnation ^ row.daemon.rotate_left(32)).next_u64())
 }
 
-/// The membership era and members of a view; `None` if this run of `me` is not live in it.
-pub fn members(view: &View, me: NodeId, own: Incarnation) -> Option<(Epoch, Vec<Member>)> {
+/// The membership era and members of a view.
+pub type EraView = (Epoch, Vec<Member>);
+
+/// Converts a view.
+pub fn era_view(view: &View) -> EraView {
     let state = |row: &Node| match row.state() {
         NodeState::Up => MemberState::Alive,
         NodeState::Stalled => MemberState::Stalled,
@@ -32,9 +35,14 @@ pub fn members(view: &View, me: NodeId, own: Incarnation) -> Option<(Epoch, Vec<
         speaks: speaks(row),
     };
     // A node that never joined has no locks.
-    let members: Vec<Member> = view.nodes.iter().filter(|row| row.incarnation > 0).map(member).collect();
+    (view.era(), view.nodes.iter().filter(|row| row.incarnation > 0).map(member).collect())
+}
+
+/// Converts a view; `None` if this run of `me` is not live in it.
+pub fn members(view: &View, me: NodeId, own: Incarnation) -> Option<EraView> {
+    let (era, members) = era_view(view);
     let incarnations = |member: &Member| (member.node, member.life) == (me, own) && member.state.lives();
-    members.iter().any(incarnations).then(|| (view.era(), members))
+    members.iter().any(incarnations).then_some((era, members))
 }
 
 #[cfg(test)]

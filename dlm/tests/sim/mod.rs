@@ -1,5 +1,5 @@
 //! A deterministic cluster simulation with delays, losses, pauses, clock drift, partitions (also one-way), crashes, rejoins, and
-//! skewed or duplicate views.
+//! skewed, duplicate or missed views.
 //!
 //! Invariant: the same seed gives the same run. The oracles check every effect delivered to a user.
 //!
@@ -22,7 +22,7 @@ mod cycles {
 use crate::node::CanaryBug;
 use simkit::seeds::{self, number};
 use users::Workload;
-use world::{FaultSet, SimConfig, World};
+use world::{FaultSet, SimConfig, Views, World};
 
 /// Runs a seed. On failure, reruns it to print its history.
 fn run_seed(seed: u64, plan: SimConfig) -> World {
@@ -96,6 +96,34 @@ fn restarts_of_daemons_are_survived_in_storms() {
     let storm =
         SimConfig { nodes: 5, faults: 8, restarts: 6, fault_set: FaultSet::All, ..SimConfig::default() };
     run_seeds(50, storm);
+}
+
+/// Storms in which nodes miss views: one of deaths and returns, and one of all faults and daemon restarts.
+fn lagging(views: Views) -> [SimConfig; 2] {
+    let deaths = SimConfig { nodes: 6, faults: 20, views, ..SimConfig::default() };
+    [deaths, SimConfig { nodes: 5, restarts: 6, fault_set: FaultSet::All, ..deaths }]
+}
+
+#[test]
+fn missed_views_are_survived() {
+    let (mut replayed, mut skipped, mut count) = (0, 0, 0);
+    for seed in seeds::sweep("DLM", 0, 30) {
+        for world in lagging(Views::Required).map(|plan| run_seed(seed, plan)) {
+            (replayed, skipped) = (replayed + world.replayed, skipped + world.skipped);
+        }
+        count += 1;
+    }
+    println!("{count} seeds, {replayed} views replayed, {skipped} skipped");
+    assert!(
+        seeds::skips_coverage("DLM", count) || replayed.min(skipped) > count,
+        "too few views were missed"
+    );
+}
+
+#[test]
+fn applying_only_the_newest_view_is_caught() {
+    let (seed, fault) = caught(CanaryBug::None, lagging(Views::Newest)[0], 0);
+    println!("seed {seed}: {fault}");
 }
 
 #[test]

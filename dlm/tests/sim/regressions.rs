@@ -4,6 +4,7 @@
 
 mod callbacks;
 mod manual_cluster;
+mod missed_views;
 mod moves;
 mod scoped;
 

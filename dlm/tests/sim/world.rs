@@ -5,6 +5,7 @@
 
 mod effects;
 mod faults;
+mod lag;
 mod machine;
 mod network;
 mod report;
@@ -17,6 +18,7 @@ use crate::Envelope;
 use crate::node::{CanaryBug, Effect, Event, JournalEntry, Member};
 use base::{Epoch, Incarnation, NodeId, Prng, Time};
 use faults::Fault;
+pub use lag::Views;
 use machine::Machine;
 use network::Network;
 use std::collections::{BTreeMap, VecDeque};
@@ -54,6 +56,7 @@ pub struct SimConfig {
     /// The number of daemon restarts, which the users survive.
     pub restarts: u32,
     pub fault_set: FaultSet,
+    pub views: Views,
     pub workload: Workload,
     /// The number of resources.
     pub keys: u64,
@@ -70,6 +73,7 @@ impl Default for SimConfig {
             faults: 0,
             restarts: 0,
             fault_set: FaultSet::Deaths,
+            views: Views::Every,
             workload: Workload::One,
             keys: 6,
             idle_max: 3,
@@ -126,6 +130,8 @@ pub struct World {
     machines: BTreeMap<NodeId, Machine>,
     members: BTreeMap<NodeId, Member>,
     epoch: Epoch,
+    /// The era and members of each epoch.
+    published: BTreeMap<Epoch, (Epoch, Vec<Member>)>,
     network: Network,
     last_view: BTreeMap<NodeId, Time>,
     oracle: Oracle,
@@ -140,6 +146,9 @@ pub struct World {
     pub victims: u64,
     /// The number of reclaimed locks.
     pub declared: u64,
+    /// The numbers of missed views that were applied late, and never.
+    pub replayed: u64,
+    pub skipped: u64,
     steps: u64,
     history: Option<VecDeque<String>>,
 }
@@ -155,6 +164,7 @@ impl World {
             machines: BTreeMap::new(),
             members: BTreeMap::new(),
             epoch: Epoch(0),
+            published: BTreeMap::new(),
             network: Network::default(),
             last_view: BTreeMap::new(),
             oracle: Oracle::default(),
@@ -166,6 +176,8 @@ impl World {
             messages: 0,
             victims: 0,
             declared: 0,
+            replayed: 0,
+            skipped: 0,
             steps: 0,
             history: is_told.then(VecDeque::new),
         };
@@ -309,6 +321,9 @@ impl World {
         let is_in_it = members.iter().any(|member| member.node == to && member.life == machine.incarnation);
         if machine.drops_incoming || !is_in_it || epoch < machine.epoch {
             return Ok(());
+        }
+        if self.plan.views != Views::Every {
+            return self.catch_up(to, epoch);
         }
         let is_first = machine.epoch < epoch;
         machine.epoch = epoch;

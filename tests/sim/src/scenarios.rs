@@ -4,6 +4,9 @@
 use crate::fault_test::{formed_cluster, heal_and_converge};
 use crate::users::Workload;
 use crate::world::{SimConfig, World};
+use membership::{HistoryError, TableUpdate, View};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 
 /// The number of seeds per scenario.
 const SEEDS: u64 = 4;
@@ -78,4 +81,36 @@ fn no_old_value_is_read_after_the_master_has_gone() {
         }
         assert!(world.locks.values_read > 0);
     });
+}
+
+/// *A start and an end that one node missed.* It saw the same members as before and sent no report, so recovery never finished.
+#[test]
+fn a_stalled_node_catches_up_with_a_start_and_an_end() {
+    run_scenario(&SimConfig { nodes: Some(6), programs: 1, ..SimConfig::default() }, |world| {
+        world.run(1_000);
+        world.kill_node(6);
+        world.run(2_000);
+        world.pause_fabric(5, 6_000);
+        world.start_node(6, 2_500);
+        assert!(world.run_until(5_000, |world| world.lives(6)), "{}", world.describe());
+        world.kill_node(6);
+        world.run(4_000);
+        assert!(world.lives(5) && !world.lives(6), "{}", world.describe());
+        let (locks, membership) = world.handles(5);
+        assert_eq!(locks.mastered().0, membership.view().era(), "{}", world.describe());
+    });
+}
+
+#[test]
+fn a_lock_manager_stops_if_it_cannot_replay_what_it_missed() {
+    let world = formed_cluster(0, SimConfig::default(), false);
+    let (locks, membership) = world.handles(2);
+    let mut following = pin!(locks.clone().try_follow(membership.clone()));
+    let mut poll = || following.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+    assert!(poll().is_pending() && locks.serves());
+    let epoch = membership.view().epoch + 2;
+    let view = View { epoch, era: epoch, ..View::clone(&membership.view()) };
+    membership.history().take(&TableUpdate { steps: Vec::new(), view: Some(view) });
+    assert_eq!(poll(), Poll::Ready(Err(HistoryError::TooOld { oldest: epoch + 1 })));
+    assert!(!locks.serves());
 }

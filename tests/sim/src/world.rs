@@ -346,6 +346,12 @@ impl World {
         self.schedule_in(MS * ms, SimEvent::Resume { node });
     }
 
+    /// Stops a node's messages for `ms`. Its heartbeats continue, so it becomes STALLED.
+    pub fn pause_fabric(&mut self, node: u32, ms: u32) {
+        self.note(|| format!("{node}: its fabric pauses for {ms} ms"));
+        self.network.pause(address(node), self.now + MS * ms);
+    }
+
     /// Ends a pause, unless another has started, and runs the deferred events in order.
     fn resume(&mut self, node: u32) {
         let now = self.now;

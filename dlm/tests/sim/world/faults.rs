@@ -9,7 +9,7 @@
 //!
 //! Invariant: no running node is declared DOWN; its lease expires first.
 
-use super::{BUSY, FaultSet, LEASE, SimEvent, World};
+use super::{BUSY, FaultSet, LEASE, SimEvent, Views, World};
 use crate::node::{Member, MemberState};
 use crate::sim::users::User;
 use crate::{Event as UserEvent, Owner, PurgeCause};
@@ -205,6 +205,11 @@ impl World {
         }
         self.oracle.fenced(node);
         self.publish_view();
+        if self.plan.views != Views::Every && self.prng.one_in(3) {
+            // An operator removes the node.
+            self.members.remove(&node);
+            self.publish_view();
+        }
     }
 
     /// Starts the node's next incarnation, which implies that the previous one is fenced.
@@ -222,12 +227,13 @@ impl World {
         self.epoch = self.epoch.next();
         self.disturbed = self.now;
         let members: Vec<Member> = self.members.values().copied().collect();
+        self.record_view(&members);
         let epoch = self.epoch;
         self.log(|| format!("view {epoch}: {members:?}"));
         for member in members.iter().filter(|member| member.state.lives()) {
             let delay = 1 + if self.prng.one_in(4) { self.prng.below(20) } else { self.prng.below(800) };
             let last = self.last_view.get(&member.node).copied().unwrap_or_default();
-            let when = Time((self.now.0 + delay).max(last.0 + 1));
+            let when = Time((self.now.0 + delay + self.lag()).max(last.0 + 1));
             self.last_view.insert(member.node, when);
             self.at(when, SimEvent::View { to: member.node, epoch, members: members.clone() });
         }

@@ -41,9 +41,17 @@ pub fn start(
     let (mut book, left) = RecoveryStore::open(&state.lock_book(), membership.local().incarnation)
         .map_err(Error::step("open the lock manager's state directory"))?;
     locks.resume(&mut book, &left);
-    tokio::spawn(locks.clone().follow(membership.clone()));
+    tokio::spawn(follow_or_exit(locks.clone(), membership.clone()));
     let listener = listen(&state.lock_socket()).map_err(Error::step("open the lock manager's socket"))?;
     let keeping = Persistence { book, left, seed: getrandom::u64()? };
     tokio::spawn(server::run_persistent(listener, locks.clone(), keeping));
     Ok(locks)
+}
+
+/// Exits if the lock manager cannot follow membership. The supervisor starts another `ssid`, from which clients reclaim their locks.
+async fn follow_or_exit(locks: Handle, membership: membership::Handle) {
+    if let Err(error) = locks.try_follow(membership).await {
+        tracing::error!(%error, "the lock manager missed membership changes; restarting ssid");
+        crate::daemon::log::exit(1);
+    }
 }

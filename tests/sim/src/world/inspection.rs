@@ -31,6 +31,12 @@ impl World {
         self.lives.contains_key(&node)
     }
 
+    /// The lock manager and membership of a running daemon.
+    pub fn handles(&self, node: u32) -> (&dlm::Handle, &membership::Handle) {
+        let daemon = self.machines[&node].daemon.as_ref().expect("the daemon runs");
+        (&daemon.locks, &daemon.membership)
+    }
+
     /// A node that masters some lock tree.
     pub fn lock_master(&self) -> Option<u32> {
         let is_master = |machine: &Machine| {
