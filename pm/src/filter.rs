@@ -269,17 +269,31 @@ impl ProgramBuilder {
         self.jump(JUMP_GREATER_EQUAL, regions.node_local().end, JumpTarget::Notify, otherwise);
     }
 
+    /// Emits a short cut for the use of this node's own queues and semaphores, which is so quick that each instruction shows.
+    /// It needs no test of the architecture, because the others' calls with these numbers are allowed too.
+    fn emit_own_objects(&mut self, node: NodeId) {
+        use JumpTarget::{Next, Skip};
+        let first = system_v::first_id(node).unwrap_or(0);
+        self.plain(LOAD, NR);
+        self.skip_unless_use(4);
+        self.plain(LOAD, argument(0));
+        self.jump(JUMP_GREATER_EQUAL, first + (1 << system_v::NODE_SHIFT), Skip(2), Next);
+        self.jump(JUMP_GREATER_EQUAL, first, Next, Skip(1));
+        self.plain(RETURN, ALLOW);
+    }
+
+    /// Emits a jump over the next `steps` instructions, unless the loaded number is one of `system_v::USES`.
+    fn skip_unless_use(&mut self, steps: u8) {
+        use JumpTarget::Skip;
+        for (number, further) in system_v::USES.into_iter().zip((0..system_v::USES.len() as u8).rev()) {
+            self.jump(JUMP_EQUAL, number as u32, Skip(further), Skip(if further == 0 { steps } else { 0 }));
+        }
+    }
+
     /// Emits the verdicts on System V calls. Any other call goes on with its number still loaded.
     fn emit_system_v(&mut self, node: NodeId) {
         use JumpTarget::{Next, Notify, Skip};
-        for (number, further) in system_v::USES.into_iter().zip((0..system_v::USES.len() as u8).rev()) {
-            self.jump(
-                JUMP_EQUAL,
-                number as u32,
-                Skip(further),
-                Skip(if further == 0 { FOREIGN_ID_STEPS } else { 0 }),
-            );
-        }
+        self.skip_unless_use(FOREIGN_ID_STEPS);
         self.foreign_id(node);
         for (number, command, first) in system_v::CONTROLS {
             self.jump(JUMP_EQUAL, number as u32, Next, Skip(3 + FOREIGN_ID_STEPS));
@@ -385,6 +399,7 @@ impl ProgramBuilder {
 /// The program for a node whose home region is that of `node`.
 pub fn program(regions: PidRegions, node: NodeId) -> Vec<Instruction> {
     let mut draft = ProgramBuilder::default();
+    draft.emit_own_objects(node);
     draft.plain(LOAD, ARCH);
     draft.jump(JUMP_EQUAL, NATIVE_ARCH, JumpTarget::Skip(COMPAT_STEPS), JumpTarget::Next);
     draft.emit_compat();
