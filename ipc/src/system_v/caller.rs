@@ -1,25 +1,59 @@
 //! The thread that waits in a trapped call.
 
 use forwarder::extension::{Credentials, copy_memory};
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Result;
-use std::path::PathBuf;
-use std::sync::LazyLock;
+use std::collections::VecDeque;
+use std::ffi::CString;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, LazyLock};
 
-static USER_NAMESPACE: LazyLock<Option<PathBuf>> = LazyLock::new(|| namespace_of("self", "user"));
+const RECENT_MAX: usize = 16;
 
-pub fn namespace_of(thread: impl std::fmt::Display, kind: &str) -> Option<PathBuf> {
-    std::fs::read_link(format!("/proc/{thread}/ns/{kind}")).ok()
+static USER_NAMESPACE: LazyLock<Option<CString>> = LazyLock::new(|| namespace_of("self", "user"));
+/// Opening a caller's files costs as much as reading them.
+static RECENT: Mutex<VecDeque<Arc<ProcFiles>>> = Mutex::new(VecDeque::new());
+
+pub fn namespace_of(thread: impl std::fmt::Display, kind: &str) -> Option<CString> {
+    rustix::fs::readlink(format!("/proc/{thread}/ns/{kind}"), Vec::new()).ok()
 }
 
-fn status(thread: u32) -> Option<String> {
-    let file = rustix::fs::open(format!("/proc/{thread}/status"), OFlags::CLOEXEC, Mode::empty()).ok()?;
-    let mut text = Vec::new();
-    while text.len() == text.capacity() {
-        text.reserve(4_096);
-        rustix::io::read(&file, rustix::buffer::spare_capacity(&mut text)).ok()?;
+/// A thread's open files in /proc. Each read is current, and fails after the thread's end even if its id is in use again.
+struct ProcFiles {
+    thread: u32,
+    status: OwnedFd,
+    namespaces: OwnedFd,
+}
+
+impl ProcFiles {
+    fn recent(thread: u32) -> Option<Arc<ProcFiles>> {
+        RECENT.lock().iter().find(|files| files.thread == thread).cloned()
     }
-    Some(String::from_utf8_lossy(&text).into_owned())
+
+    fn open(thread: u32) -> Option<Arc<ProcFiles>> {
+        let open = |name: &str, flags: OFlags| {
+            rustix::fs::open(format!("/proc/{thread}/{name}"), flags | OFlags::CLOEXEC, Mode::empty()).ok()
+        };
+        let (status, namespaces) = (open("status", OFlags::RDONLY)?, open("ns", OFlags::PATH)?);
+        let (files, mut recent) = (Arc::new(ProcFiles { thread, status, namespaces }), RECENT.lock());
+        recent.truncate(RECENT_MAX - 1);
+        recent.push_front(files.clone());
+        Some(files)
+    }
+
+    fn status(&self) -> Option<String> {
+        let mut text = Vec::new();
+        while text.len() == text.capacity() {
+            text = Vec::with_capacity(4_096 + 2 * text.len());
+            rustix::io::pread(&self.status, rustix::buffer::spare_capacity(&mut text), 0).ok()?;
+        }
+        Some(String::from_utf8_lossy(&text).into_owned())
+    }
+
+    fn namespace(&self, kind: &str) -> Option<CString> {
+        rustix::fs::readlinkat(&self.namespaces, kind, Vec::new()).ok()
+    }
 }
 
 pub struct Caller {
@@ -28,11 +62,18 @@ pub struct Caller {
     /// The process's id in the cluster.
     pub pid: i32,
     pub credentials: Credentials,
+    files: Arc<ProcFiles>,
 }
 
 impl Caller {
     pub fn of(thread: u32) -> Option<Caller> {
-        let text = status(thread)?;
+        ProcFiles::recent(thread)
+            .and_then(Caller::from_files)
+            .or_else(|| Caller::from_files(ProcFiles::open(thread)?))
+    }
+
+    fn from_files(files: Arc<ProcFiles>) -> Option<Caller> {
+        let (thread, text) = (files.thread, files.status()?);
         let mut lines = text.lines();
         let mut field =
             |name: &str| Some(lines.find_map(|line| line.strip_prefix(name))?.split_ascii_whitespace());
@@ -41,14 +82,24 @@ impl Caller {
         let groups = field("Groups:")?.filter_map(|group| group.parse().ok()).collect();
         let pid = field("NStgid:")?.nth(1).and_then(|pid| pid.parse().ok()).unwrap_or(0);
         let mut capabilities = u64::from_str_radix(field("CapEff:")?.next()?, 16).ok()?;
-        if capabilities != 0 && namespace_of(thread, "user") != *USER_NAMESPACE {
+        if capabilities != 0 && files.namespace("user") != *USER_NAMESPACE {
             capabilities = 0;
         }
-        Some(Caller { thread, process, pid, credentials: Credentials { uid, gid, groups, capabilities } })
+        Some(Caller {
+            thread,
+            process,
+            pid,
+            credentials: Credentials { uid, gid, groups, capabilities },
+            files,
+        })
+    }
+
+    pub fn namespace(&self, kind: &str) -> Option<CString> {
+        self.files.namespace(kind)
     }
 
     pub fn has_own_users(&self) -> bool {
-        namespace_of(self.thread, "user") != *USER_NAMESPACE
+        self.namespace("user") != *USER_NAMESPACE
     }
 
     pub fn sees_cluster(&self) -> bool {
@@ -57,7 +108,7 @@ impl Caller {
 
     /// A signal or a stop does not end the wait for a trapped call, but makes it uninterruptible.
     pub fn is_interrupted(&self) -> bool {
-        status(self.thread).is_some_and(|text| text.contains("\nState:\tD"))
+        self.files.status().is_some_and(|text| text.contains("\nState:\tD"))
     }
 
     pub fn read(&self, address: u64, bytes: usize) -> Result<Vec<u8>> {

@@ -7,6 +7,7 @@ use super::wire::{Forward, Function, Kind, SystemCall};
 use crate::client::{RETRY_DELAY, RelayClient};
 use crate::wire::{Order, Reply, Task};
 use pm::system_v::TrappedCall;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, Result};
 use std::cell::Cell;
 use std::io::ErrorKind::WouldBlock;
@@ -65,15 +66,20 @@ impl Forwarding<'_> {
         let call = SystemCall { caller: self.caller.credentials.clone(), pid: self.caller.pid, ..call };
         let mut connection =
             self.submit(Task::Forward(Forward { trap, process: self.caller.process, call }))?;
-        connection.set_timeout(Some(self.interval)).map_err(crate::sys::errno)?;
+        let interval = Timespec::try_from(self.interval).map_err(|_| Errno::INVAL)?;
+        // A blocked read would also be woken when the forwarder takes the order.
+        while poll(&mut [PollFd::new(&connection, PollFlags::IN)], Some(&interval)) != Ok(1) {
+            if !self.trap.is_waiting() {
+                return Err(Errno::IDRM);
+            }
+            if self.caller.is_interrupted() {
+                self.tell(Task::Interrupt(trap));
+            }
+        }
         let reply: Reply = loop {
             match connection.receive() {
-                Ok(reply) => break reply,
-                Err(error) if error.kind() != WouldBlock || !self.trap.is_waiting() => {
-                    return Err(Errno::IDRM);
-                }
-                Err(_) if self.caller.is_interrupted() => self.tell(Task::Interrupt(trap)),
-                Err(_) => {}
+                Err(error) if error.kind() == WouldBlock && self.trap.is_waiting() => {}
+                reply => break reply.map_err(|_| Errno::IDRM)?,
             }
         };
         CONNECTION.set(Some(connection));

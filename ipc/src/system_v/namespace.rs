@@ -1,7 +1,7 @@
 //! `ssid`'s access to the node view's IPC namespace.
 
 use super::arguments::SHM_STAT_ANY;
-use super::caller::namespace_of;
+use super::caller::{Caller, namespace_of};
 use super::kernel;
 use super::wire::{Get, Kind, SystemCall};
 use crate::sys::{errno, random};
@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use pm::system_v::{SEGMENT_MARK, first_id, host_of};
 use rustix::io::{Errno, Result};
 use std::cell::OnceCell;
+use std::ffi::CString;
 use std::io;
-use std::path::PathBuf;
 use tokio::task::JoinHandle;
 
 /// The bits of an id below its sequence number.
@@ -31,7 +31,7 @@ pub struct Inside(());
 pub struct Namespace {
     pub node: NodeId,
     view: NodeView,
-    identity: Option<PathBuf>,
+    identity: Option<CString>,
     /// Only its pool of blocking threads is used, which is empty when idle.
     threads: &'static tokio::runtime::Runtime,
     own: Credentials,
@@ -44,7 +44,7 @@ impl Namespace {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let threads =
             Box::leak(Box::new(builder.max_blocking_threads(threads_max).thread_name("ssi-sysv").build()?));
-        let own = super::caller::Caller::of(std::process::id()).ok_or(Errno::SRCH)?.credentials;
+        let own = Caller::of(std::process::id()).ok_or(Errno::SRCH)?.credentials;
         let (identity, serial) = (namespace_of(view.0, "ipc"), Mutex::new(random()? as u16));
         Ok(Namespace { node, view, identity, threads, own, serial })
     }
@@ -59,8 +59,8 @@ impl Namespace {
         })
     }
 
-    pub fn contains(&self, thread: u32) -> bool {
-        self.identity.is_some() && namespace_of(thread, "ipc") == self.identity
+    pub fn contains(&self, caller: &Caller) -> bool {
+        self.identity.is_some() && caller.namespace("ipc") == self.identity
     }
 
     /// An object that was created without a trap may have any id.

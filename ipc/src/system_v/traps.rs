@@ -167,7 +167,7 @@ impl SystemV {
             let caller = Caller::of(trap.call.pid).ok_or(Errno::SRCH)?;
             return self.on_segment(trap, &caller, |calls| calls.detach(id, extents));
         }
-        let caller = Caller::of(trap.call.pid).filter(|caller| self.namespace.contains(caller.thread));
+        let caller = Caller::of(trap.call.pid).filter(|caller| self.namespace.contains(caller));
         let Some((inside, caller)) = inside.ok().zip(caller) else { return Ok(Outcome::Native) };
         let Some((mut call, pointers)) = SystemCall::from_registers(trap.call.nr.into(), trap.call.args)
         else {
