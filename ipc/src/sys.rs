@@ -2,8 +2,10 @@
 #![allow(unsafe_code)]
 
 use forwarder::extension::{Credentials, set_groups};
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::{Errno, Result};
+use rustix::process::DumpableBehavior;
 use rustix::thread::{CapabilitySet, CapabilitySets};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
@@ -60,20 +62,30 @@ pub fn assume(who: &Credentials) -> Result<()> {
     enable(CapabilitySet::from_bits_retain(who.capabilities) & sets.permitted)
 }
 
-/// Runs `work`, which must not wait, as `who` on a thread that has the credentials `own`.
+/// Runs `work` as `who` on a thread that has the credentials `own`.
 pub fn as_user<T>(who: &Credentials, own: &Credentials, work: impl FnOnce() -> Result<T>) -> Result<T> {
-    // A change of credentials clears the whole process's flag.
-    static DUMPABLE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    // A change of credentials clears the whole process's flag. The last of the threads in here restores it.
+    static DUMPABLE: Mutex<(usize, DumpableBehavior)> = Mutex::new((0, DumpableBehavior::NotDumpable));
     if who == own {
         return work();
     }
-    let (_alone, dumpable) = (DUMPABLE.lock(), rustix::process::dumpable_behavior()?);
+    {
+        let (threads, dumpable) = &mut *DUMPABLE.lock();
+        if *threads == 0 {
+            *dumpable = rustix::process::dumpable_behavior()?;
+        }
+        *threads += 1;
+    }
     let result = assume(who).and_then(|()| work());
     if let Err(errno) = assume(own) {
         tracing::error!("a thread cannot get its credentials back: {errno}");
         std::process::abort();
     }
-    let _ = rustix::process::set_dumpable_behavior(dumpable);
+    let (threads, dumpable) = &mut *DUMPABLE.lock();
+    *threads -= 1;
+    if *threads == 0 {
+        let _ = rustix::process::set_dumpable_behavior(*dumpable);
+    }
     result
 }
 

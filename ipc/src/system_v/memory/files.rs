@@ -1,8 +1,10 @@
 //! The segments' files, each named after its id. Users reach them only through `shmat`.
 
+use crate::system_v::namespace::{Inside, Namespace};
 use forwarder::extension::Credentials;
-use rustix::fs::{self, AtFlags, Gid, Mode, OFlags, Uid};
+use rustix::fs::{self, AtFlags, Mode, OFlags};
 use rustix::io::{Errno, Result};
+use rustix::thread::CapabilitySet;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
@@ -35,17 +37,26 @@ impl Files {
         fs::fchmod(&directory, Mode::RWXU)
     }
 
-    /// The file counts against its creator's quota.
-    pub fn create(&self, id: i32, bytes: u64, creator: &Credentials) -> Result<()> {
+    /// The file counts against its creator's quota. So the creator makes it: root's `chown` is never refused.
+    pub fn create(
+        &self,
+        namespace: &Namespace,
+        inside: Inside,
+        id: i32,
+        bytes: u64,
+        creator: &Credentials,
+    ) -> Result<()> {
         if self.directory().is_err() {
             self.claim()?;
         }
         self.remove(id)?;
         let flags = FLAGS | OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY;
-        let file = fs::openat(self.directory()?, id.to_string(), flags, Mode::empty())?;
+        let creator = Credentials { capabilities: CapabilitySet::DAC_OVERRIDE.bits(), ..creator.clone() };
+        let directory = self.directory()?;
+        let file = namespace
+            .as_caller(inside, &creator, || fs::openat(directory, id.to_string(), flags, Mode::empty()))?;
         let pages = bytes.checked_next_multiple_of(rustix::param::page_size() as u64);
-        fs::ftruncate(&file, pages.ok_or(Errno::INVAL)?)?;
-        fs::fchown(&file, Some(Uid::from_raw(creator.uid)), Some(Gid::from_raw(creator.gid)))
+        fs::ftruncate(&file, pages.ok_or(Errno::INVAL)?)
     }
 
     /// A store for which the filesystem has no room would be lost.

@@ -80,13 +80,15 @@ impl Segments {
     }
 
     fn create_as(&self, inside: Inside, get: &Get, id: i32) -> Result<i32> {
-        self.files.create(id, get.bytes, &get.caller).map_err(|errno| match errno {
-            Errno::INVAL | Errno::FBIG => Errno::INVAL,
-            _ => {
-                tracing::warn!("cannot store a segment in {DIRECTORY} of the shared filesystem: {errno}");
-                Errno::NOSPC
-            }
-        })?;
+        self.files.create(&self.namespace, inside, id, get.bytes, &get.caller).map_err(
+            |errno| match errno {
+                Errno::INVAL | Errno::FBIG => Errno::INVAL,
+                _ => {
+                    tracing::warn!("cannot store a segment in {DIRECTORY} of the shared filesystem: {errno}");
+                    Errno::NOSPC
+                }
+            },
+        )?;
         let flags = get.flags | libc::IPC_EXCL;
         let created = self.namespace.create_anchor(inside, &Get { flags, ..get.clone() }, id)?;
         // Only now has the kernel checked the size.

@@ -118,6 +118,11 @@ fn a_segment_beyond_the_quota_is_refused() {
     program.run("become(800, 801, [])");
     program.expect("c('shmget', 1, 8 << 20, 0o1600)", "ENOSPC");
     program.run("c('shmget', 1, 4096, 0o3600)");
+    cluster.ok(1, "ssi fs quota set --user 800 --inodes 2");
+    program.run("c('shmget', 2, 4096, 0o3600)");
+    program.expect("c('shmget', 3, 4096, 0o3600)", "ENOSPC");
+    cluster.ok(1, "ssi fs quota remove --user 800; ssi fs quota set --group 801 --inodes 2");
+    program.expect("c('shmget', 3, 4096, 0o3600)", "ENOSPC");
 }
 
 #[test]
