@@ -20,12 +20,13 @@ const BLOCKS: usize = 9;
 /// Measures and prints each group in which a result's name contains `part`.
 pub fn run(part: &str) -> Result<(), Error> {
     type BenchmarkGroup = fn() -> Result<(), Error>;
-    let groups: [(&[&str], BenchmarkGroup); 5] = [
+    let groups: [(&[&str], BenchmarkGroup); 6] = [
         (&["pm.syscall", "pm.kill.remote", "pm.getpriority.remote"], calls),
         (&["pm.onnode.true", "pm.rexec.true"], starts::run),
         (&["pm.ps", "pm.stat"], proc::run),
         (&["pm.pipe"], pipe::run),
-        (&["pm.ipc"], ipc::run),
+        (&["pm.ipc.local"], ipc::within_a_node),
+        (&["pm.ipc.semop.remote", "pm.ipc.socket", "pm.ipc.fifo"], ipc::between_nodes),
     ];
     for (names, measure) in groups {
         if names.iter().any(|name| name.contains(part)) {

@@ -15,10 +15,11 @@
 #include <unistd.h>
 
 #define MUST(call) ({ long result = (call); if (result < 0) err(1, #call); result; })
-#define MICROS_EACH(work) ({ \
+#define MICROS_EACH(work) MICROS_EACH_DURING(2e4, work)
+#define MICROS_EACH_DURING(micros, work) ({ \
     work; \
     double start = now(), count = 0; \
-    for (; now() - start < 2e5; count += 100) for (int i = 0; i < 100; i++) { work; } \
+    for (; now() - start < micros; count += 100) for (int i = 0; i < 100; i++) { work; } \
     (now() - start) / count; })
 
 static char block[128 << 10];
@@ -50,7 +51,7 @@ static void serve(int fd, int listens) {
 
 static double ping(int fd) { return MICROS_EACH(MUST(write(fd, "x", 1)); MUST(read(fd, block, 1) - 1)); }
 
-static double pour(int fd) { return 1e6 * sizeof block / (1 << 20) / MICROS_EACH(MUST(write(fd, block, sizeof block))); }
+static double pour(int fd) { return 1e6 * sizeof block / (1 << 20) / MICROS_EACH_DURING(2e5, MUST(write(fd, block, sizeof block))); }
 
 static double operate(int id) { return MICROS_EACH(MUST(semop(id, &(struct sembuf){0}, 1))); }
 

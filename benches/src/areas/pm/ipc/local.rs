@@ -1,5 +1,6 @@
 //! What programs that stay on one node pay. The peer is the `ssi` program of an earlier build, which `SSI_BENCH_BASELINE` names.
 
+use super::BLOCKS;
 use crate::Error;
 use crate::areas::cluster::{cluster, number};
 use crate::areas::{print, print_alone};
@@ -7,7 +8,6 @@ use ssi_benches::PerformanceGoal::{self, AtMost};
 use ssi_benches::{Unit, alternate};
 use ssi_tests::Cluster;
 
-const BLOCKS: usize = 7;
 const GOAL: PerformanceGoal = AtMost(1.05);
 const MPI_PROGRAM: &str = "#include <mpi.h>\nint main(void) { return MPI_Init(0, 0) || MPI_Finalize(); }";
 
@@ -62,10 +62,9 @@ pub fn run(program: &str) -> Result<(), Error> {
         sides.measure(name, &format!("{program} {arguments}"), goal)?;
     }
     sides.prepare(&format!("echo '{MPI_PROGRAM}' > /run/mpi.c && mpicc.mpich -o /run/mpi /run/mpi.c"));
-    let jobs = "for _ in 1 2 3 4; do mpiexec.hydra -n 2 /run/mpi >&2 || exit; done";
     sides.measure(
         "mpi",
-        &format!("start=$(date +%s%6N); {jobs}; echo $((($(date +%s%6N) - start) / 4))"),
+        "start=$(date +%s%6N); mpiexec.hydra -n 2 /run/mpi >&2 && echo $(($(date +%s%6N) - start))",
         GOAL,
     )?;
     pgbench(&sides)
@@ -87,5 +86,5 @@ fn pgbench(sides: &Sides) -> Result<(), Error> {
          {run}/pg_ctl start -l /dev/shm/log -o '-c listen_addresses= -k /ssi' && {run}/pgbench -i",
         root.join("usr").display()
     ));
-    sides.measure("pgbench", &format!("{run}/pgbench -c 4 -t 200 | awk '/^tps/ {{ print 1e6 / $3 }}'"), GOAL)
+    sides.measure("pgbench", &format!("{run}/pgbench -c 4 -t 100 | awk '/^tps/ {{ print 1e6 / $3 }}'"), GOAL)
 }
