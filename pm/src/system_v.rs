@@ -26,6 +26,8 @@ pub const CLUSTER_KEYS_FILE: &str = "cluster-keys";
 const CLUSTER_KEYS_LIMIT: u64 = 0x5353_4950 << 30;
 /// In the node view: the library that tasks with cluster-wide keys preload.
 pub const PRELOAD: &str = "/run/ssi/libssi-ipc.so";
+/// The low byte of the shared filesystem's device number, where a node can choose it. Elsewhere [`PRELOAD`] puts it into ftok(3) keys.
+pub const SHARED_DEVICE_BYTE: u8 = 0xc8;
 
 /// Calls that are trapped for another node's id.
 pub(crate) const USES: [libc::c_long; 4] =

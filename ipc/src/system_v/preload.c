@@ -14,7 +14,7 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
-/* Far above the numbers that the kernel gives to mounts. */
+/* Far above the numbers that the kernel gives to mounts. The low byte is SHARED_DEVICE_BYTE. */
 #define COMMON makedev(0, 0xfffc8)
 
 /* Calls the function that this library hides. */

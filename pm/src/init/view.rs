@@ -22,6 +22,7 @@
 //! Invariant: these mounts never propagate to the host. `enter` touches no path below the FUSE mounts /proc and /ssi, which no
 //! daemon serves yet.
 
+mod device;
 pub mod root;
 
 use crate::init::Error;
@@ -348,7 +349,8 @@ fn mount_shared(config: &ViewConfig, point: &Path) -> Result<OwnedFd, Error> {
         nodev: true,
         ..fuse::MountOptions::default()
     };
-    fuse::mount(&inside, "ssi", options).map_err(fuse_failed)
+    let mount = || fuse::mount(&inside, "ssi", options);
+    device::with_common_number(&config.scaffold.join("run/ssi/empty"), mount).map_err(fuse_failed)
 }
 
 fn fuse_failed(error: fuse::Error) -> Error {
