@@ -9,6 +9,7 @@ mod arguments;
 mod caller;
 mod callers;
 mod directory;
+mod file_keys;
 mod forward;
 mod kernel;
 mod memory;

@@ -1,5 +1,6 @@
 //! Cluster-wide keys and listings. There is no name server: the nodes' kernels are asked, and a lock keeps two from creating one key.
 
+use super::file_keys::{FileKeys, with_device};
 use super::memory::{Attachments, Segments};
 use super::namespace::{Inside, Namespace};
 use super::setting::Setting;
@@ -24,6 +25,7 @@ pub struct Directory {
     pub context: Context,
     pub locks: dlm::Handle,
     pub namespace: Arc<Namespace>,
+    pub file_keys: Arc<FileKeys>,
     pub setting: Setting,
     pub segments: Arc<Segments>,
     pub attachments: Arc<Attachments>,
@@ -82,9 +84,11 @@ impl Directory {
     }
 
     async fn get_here(self: &Arc<Self>, get: Get) -> Result<i32> {
-        self.inside(move |own, inside| match get.kind() {
-            Kind::Memory if get.may_create() => own.segments.create(inside, &get),
-            _ => own.namespace.get(inside, &get),
+        self.inside(move |own, inside| {
+            own.file_keys.get(inside, &get, || match get.kind() {
+                Kind::Memory if get.may_create() => own.segments.create(inside, &get),
+                _ => own.namespace.get(inside, &get),
+            })
         })
         .await
     }
@@ -147,7 +151,8 @@ impl Directory {
             Err(Errno::NOENT) if get.may_create() => {}
             found => return found,
         }
-        let name = dlm::Name::new(format!("{:?} {:#x}", get.kind(), get.key).as_bytes())
+        // All keys of one file share the lock.
+        let name = dlm::Name::new(format!("{:?} {:#x}", get.kind(), with_device(get.key, 0)).as_bytes())
             .map_err(|_| Errno::INVAL)?;
         let lock = self.locks.lock(dlm::server::lockspace(LOCKSPACE), name, dlm::Mode::EX, dlm::Flags::NONE);
         let _lock = lock.await.map_err(|_| Errno::NOMEM)?;

@@ -136,7 +136,7 @@ fn next_id_from(first: u32, serial: &mut u16) -> u32 {
     first | sequence << INDEX_BITS | index
 }
 
-fn name(kind: Kind) -> &'static str {
+pub fn name(kind: Kind) -> &'static str {
     match kind {
         Kind::Queue => "msg",
         Kind::Semaphores => "sem",

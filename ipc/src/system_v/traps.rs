@@ -2,6 +2,7 @@
 
 use super::caller::Caller;
 use super::directory::Directory;
+use super::file_keys::FileKeys;
 use super::forward::Forwarding;
 use super::memory::{Attachments, SegmentCalls, Segments, sweep_periodically};
 use super::namespace::{INDEX_BITS, Inside, Namespace};
@@ -44,6 +45,7 @@ struct Listing {
 /// Serves a node's trapped System V calls.
 pub struct SystemV {
     namespace: Arc<Namespace>,
+    file_keys: Arc<FileKeys>,
     relays: RelayClient,
     segments: Arc<Segments>,
     attachments: Arc<Attachments>,
@@ -87,6 +89,7 @@ impl SystemV {
         let attachments = Arc::new(Attachments::new(view, &state_dir, &shared));
         let (directory, listings) = Default::default();
         Ok(Arc::new(SystemV {
+            file_keys: Arc::new(FileKeys::new(namespace.clone(), view, mount)),
             namespace,
             relays,
             segments,
@@ -132,6 +135,7 @@ impl SystemV {
             context: context.clone(),
             locks,
             namespace: self.namespace.clone(),
+            file_keys: self.file_keys.clone(),
             setting,
             segments: self.segments.clone(),
             attachments: self.attachments.clone(),
@@ -151,7 +155,10 @@ impl SystemV {
             libc::SYS_shmdt => !self.attachments.may_exist(),
             // MPI libraries need their private segments in real memory, so the cluster's setting leaves those alone.
             libc::SYS_shmget if arguments[0] as i32 == libc::IPC_PRIVATE => !has_own_cluster_keys(thread),
-            libc::SYS_shmget => !has_cluster_keys(thread, &self.run_dir),
+            libc::SYS_shmget => {
+                !self.file_keys.may_have_alias(arguments[0] as i32)
+                    && !has_cluster_keys(thread, &self.run_dir)
+            }
             libc::SYS_shmctl => {
                 arguments[0] as i32 & SEGMENT_MARK == 0 && !has_cluster_keys(thread, &self.run_dir)
             }
@@ -234,14 +241,19 @@ impl SystemV {
             flags,
             caller: caller.credentials.clone(),
             pid: caller.pid,
+            is_file_key: self.file_keys.is_file_key(caller.thread, key),
         };
         let is_shared = (key != libc::IPC_PRIVATE || kind == Kind::Memory) && self.has_cluster_keys(caller);
         let id = match trap.is_waiting() {
-            true if is_shared => self.wait_for(self.directory.wait().clone().get(get))?,
-            true if get.may_create() && kind != Kind::Memory => self.namespace.get(inside, &get)?,
-            _ => return Ok(Outcome::Native),
+            true if is_shared => Some(self.wait_for(self.directory.wait().clone().get(get))?),
+            true => self.file_keys.get(inside, &get, || {
+                (get.may_create() && kind != Kind::Memory)
+                    .then(|| self.namespace.get(inside, &get))
+                    .transpose()
+            })?,
+            false => None,
         };
-        Ok(Outcome::Value(id as u64))
+        Ok(id.map_or(Outcome::Native, |id| Outcome::Value(id as u64)))
     }
 
     fn wait_for<T: Send + 'static>(

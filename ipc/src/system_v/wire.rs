@@ -82,6 +82,9 @@ pub struct Get {
     pub bytes: u64,
     #[prost(int32, tag = "7")]
     pub pid: i32,
+    /// ftok(3) may have made the key from a shared file.
+    #[prost(bool, tag = "8")]
+    pub is_file_key: bool,
 }
 
 /// Between daemons. It has one field.

@@ -206,6 +206,39 @@ fn ftok_of_a_shared_file_is_the_same_wherever_keys_are_cluster_wide() {
 }
 
 #[test]
+fn ftok_finds_one_object_with_and_without_the_preloaded_library() {
+    let cluster = cluster!(2);
+    let [plain_1, plain_2] = [1, 2].map(|node| Program::on(&cluster, node));
+    cluster.ok(1, "ssi cluster ipc-keys cluster");
+    let mut programs = [plain_1, plain_2, Program::on(&cluster, 1), Program::on(&cluster, 2)];
+    let get = |project: usize, flags: &str| {
+        format!(
+            "c('msgget', k := c('ftok', b'.', {project} + 1), {flags}), c('semget', k, 1, {flags}), c('shmget', k, 1, {flags})"
+        )
+    };
+    for creator in 0..programs.len() {
+        let ids = programs[creator].python.eval(&get(creator, "0o3600"));
+        assert!(ids.starts_with('('), "{ids}");
+        for program in &mut programs {
+            program.expect(&get(creator, "0"), &ids);
+            program.expect(&get(creator, "0o1600"), &ids);
+            program.expect(&get(creator, "0o3600"), "EEXIST");
+        }
+    }
+    // One program's own keys stay apart.
+    for (number, program) in (100..).zip(&mut programs) {
+        program.run("devices = sorted({0xc8, os.stat('.').st_dev & 255})");
+        program.run(&format!("for d in devices: c('msgget', d << 16 | {number}, 0o3600)"));
+        program.run(&format!("for d in reversed(devices): c('semget', d << 16 | {number}, 1, 0o3600)"));
+    }
+    cluster.ok(1, "ssi cluster ipc-keys node");
+    for (plain, preloaded) in [(0, 2), (1, 3)] {
+        let ids = programs[preloaded].python.eval(&get(preloaded, "0"));
+        programs[plain].expect(&get(preloaded, "0o1600"), &ids);
+    }
+}
+
+#[test]
 #[ignore = "long"]
 fn an_idle_proxy_goes_and_a_lost_node_is_undone_and_removed() {
     let cluster = cluster!(3, QUICK_DETECTION);
