@@ -1,7 +1,6 @@
 //! FIFOs. Every open, read, write and poll runs on the host's pipe, so nothing is read ahead and several readers share it exactly.
 
 mod attributes;
-mod delivery;
 mod disguise;
 mod mount;
 mod pipe;

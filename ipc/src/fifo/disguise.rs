@@ -50,7 +50,9 @@ fn stat_buffer(thread: u32) -> Option<(libc::c_long, u64)> {
     {
         return None;
     }
-    let (number, arguments) = system_call(thread)?;
+    let call = system_call(thread)?;
+    let mut words = call.split_ascii_whitespace();
+    let number: libc::c_long = words.next()?.parse().ok()?;
     let argument: usize = match number {
         #[cfg(target_arch = "x86_64")]
         libc::SYS_stat => 1,
@@ -59,20 +61,17 @@ fn stat_buffer(thread: u32) -> Option<(libc::c_long, u64)> {
         libc::SYS_statx => 4,
         _ => return None,
     };
-    Some((number, *arguments.get(argument)?))
+    Some((number, u64::from_str_radix(words.nth(argument)?.strip_prefix("0x")?, 16).ok()?))
 }
 
 /// The number and arguments of the call in which a thread waits for our reply.
-pub fn system_call(thread: u32) -> Option<(libc::c_long, Vec<u64>)> {
-    let text = (0..ATTEMPTS_MAX).find_map(|_| {
+pub fn system_call(thread: u32) -> Option<String> {
+    (0..ATTEMPTS_MAX).find_map(|_| {
         let text = std::fs::read_to_string(format!("/proc/{thread}/syscall")).unwrap_or_default();
         if text.starts_with("running") {
             std::thread::park_timeout(RETRY_DELAY);
             return None;
         }
         Some(text)
-    })?;
-    let mut words = text.split_ascii_whitespace();
-    let number: libc::c_long = words.next()?.parse().ok()?;
-    Some((number, words.map_while(|word| u64::from_str_radix(word.strip_prefix("0x")?, 16).ok()).collect()))
+    })
 }

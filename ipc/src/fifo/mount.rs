@@ -2,7 +2,7 @@
 //! reached the FIFO's own name learns.
 
 use super::remote::RemoteFifo;
-use super::{attributes, delivery, disguise, redirect};
+use super::{attributes, disguise, redirect};
 use crate::blocking::briefly;
 use crate::peer::{Event, LOST};
 use crate::relays::Relays;
@@ -11,6 +11,7 @@ use crate::wire::{Inode, OpenFifo, Redirect};
 use base::NodeId;
 use forwarder::extension::{ViewMount, credentials, is_dying};
 use fuse::{Attr, EntryOut, Header, Operation, Reply, Request, open_flags};
+use lustre_like_fs::mount::ipc::deliver;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
@@ -25,7 +26,7 @@ const NAMES_MAX: usize = 16_384;
 const NAME_LIFETIME: Duration = Duration::from_secs(60);
 /// A caller that is being killed waits this long for the host.
 const KILL_DELAY: Duration = Duration::from_secs(1);
-/// Beside such a wait, [`delivery`] costs little.
+/// Beside such a wait, [`deliver`] costs little.
 const LONG_READ: Duration = Duration::from_millis(2);
 const OPEN_FLAGS: u32 = open_flags::DIRECT_IO | open_flags::STREAM | open_flags::NOFLUSH;
 
@@ -263,10 +264,15 @@ impl Mount {
                 let data = file(fh)?.read(size, flags, interrupted).await?;
                 // A caller that was released early may have passed its thread id on.
                 let waits = self.interrupts.lock().contains_key(&header.unique);
-                if (start.elapsed() > LONG_READ || self.relays.has_mapped_segments()) && waits {
-                    let copy = data.clone();
-                    let _ =
-                        tokio::task::spawn_blocking(move || delivery::deliver(thread, offset, &copy)).await;
+                if (start.elapsed() > LONG_READ || self.relays.has_mapped_segments())
+                    && waits
+                    && let Some(Attr { ino, .. }) = self.attr(header.nodeid)
+                {
+                    // The buffer may be a shared mapping, with which another node has taken its turn meanwhile.
+                    let (task, copy) = (format!("/proc/{thread}"), data.clone());
+                    let by_address =
+                        move || deliver(task.as_ref(), &disguise::system_call(thread)?, ino, offset, &copy);
+                    let _ = tokio::task::spawn_blocking(by_address).await;
                 }
                 Ok(Box::new(move |reply| reply.data(&data)))
             }
