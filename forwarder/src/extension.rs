@@ -41,6 +41,11 @@ impl Transport {
         self.0.endpoint.local().node
     }
 
+    /// Has the runtime poll for a moment, because more work is about to come.
+    pub fn stay_awake(&self) {
+        self.0.activity.notify_one();
+    }
+
     /// Starts the node's forwarder, and waits for it. `None` if the node is DOWN or cannot have one.
     pub async fn link(&self, node: NodeId) -> Option<Link> {
         self.0.map.subscribe().wait_for(|map| map.live(self.node()).is_some()).await.ok()?;

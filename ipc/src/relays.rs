@@ -123,6 +123,7 @@ impl Relays {
         let mut reader = FrameReader::default();
         next_frame::<base::ServiceHello>(&mut stream, &mut reader).await?;
         while let Some(Order { task: Some(task) }) = next_frame(&mut stream, &mut reader).await? {
+            self.transport.stay_awake();
             self.obey(task, &mut stream).await?;
         }
         Ok(())
