@@ -106,8 +106,7 @@ impl SystemV {
     pub fn handler(self: Arc<Self>) -> Handler {
         Box::new(move |trap| {
             if self.is_node_local_memory(&trap) {
-                trap.respond(Response::Continue);
-                return;
+                return trap.continue_in_place();
             }
             let own = self.clone();
             self.namespace.spawn(move |inside| match own.serve(inside, &trap) {

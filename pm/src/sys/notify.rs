@@ -133,8 +133,19 @@ impl Listener {
 
     /// Enables direct CPU handoff between caller and listener (Linux 6.6). False if the kernel lacks it, which only costs speed.
     pub fn wake_up_synchronously(&self) -> bool {
+        self.set_flags(SYNC_WAKE_UP)
+    }
+
+    /// Suspends that handoff during `work`, for all threads.
+    pub(crate) fn without_handoff(&self, work: impl FnOnce()) {
+        self.set_flags(0);
+        work();
+        self.wake_up_synchronously();
+    }
+
+    fn set_flags(&self, flags: libc::c_ulong) -> bool {
         // SAFETY: the request takes its argument by value.
-        unsafe { libc::ioctl(self.fd.as_raw_fd(), SET_FLAGS as _, SYNC_WAKE_UP) == 0 }
+        unsafe { libc::ioctl(self.fd.as_raw_fd(), SET_FLAGS as _, flags) == 0 }
     }
 }
 

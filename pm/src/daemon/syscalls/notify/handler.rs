@@ -71,6 +71,12 @@ impl TrappedCall {
         self.handler.still_waits(self.call.id)
     }
 
+    /// Leaves the call to the kernel, without pulling the caller to this thread's core. The ranks of a job make the same calls at
+    /// the same time, and would end up on one core.
+    pub fn continue_in_place(&self) {
+        self.handler.listener.without_handoff(|| _ = self.respond(Response::Continue));
+    }
+
     /// Completes the call. False if the caller is gone.
     pub fn respond(&self, response: Response) -> bool {
         let is_delivered = self.handler.listener.respond(self.call.id, response).unwrap_or(false);
