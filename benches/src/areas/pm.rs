@@ -20,12 +20,16 @@ const BLOCKS: usize = 9;
 /// Measures and prints each group in which a result's name contains `part`.
 pub fn run(part: &str) -> Result<(), Error> {
     type BenchmarkGroup = fn() -> Result<(), Error>;
-    let groups: [(&[&str], BenchmarkGroup); 6] = [
+    let groups: [(&[&str], BenchmarkGroup); 7] = [
         (&["pm.syscall", "pm.kill.remote", "pm.getpriority.remote"], calls),
         (&["pm.onnode.true", "pm.rexec.true"], starts::run),
         (&["pm.ps", "pm.stat"], proc::run),
         (&["pm.pipe"], pipe::run),
-        (&["pm.ipc.local"], ipc::within_a_node),
+        (
+            &["pm.ipc.local.semop", "pm.ipc.local.msgsnd", "pm.ipc.local.socket", "pm.ipc.local.fifo"],
+            ipc::local_calls,
+        ),
+        (&["pm.ipc.local.mpi", "pm.ipc.local.pgbench"], ipc::local_programs),
         (&["pm.ipc.semop.remote", "pm.ipc.socket", "pm.ipc.fifo"], ipc::between_nodes),
     ];
     for (names, measure) in groups {

@@ -2,6 +2,8 @@
 
 mod local;
 
+pub use local::programs as local_programs;
+
 use crate::Error;
 use crate::areas::cluster::{cluster, number};
 use crate::areas::print;
@@ -14,8 +16,8 @@ const BLOCKS: usize = 81;
 const THROUGHPUT_BLOCKS: usize = 5;
 const NODE_2: &str = "10.77.0.2";
 
-pub fn within_a_node() -> Result<(), Error> {
-    with_program(local::run)
+pub fn local_calls() -> Result<(), Error> {
+    with_program(local::calls)
 }
 
 pub fn between_nodes() -> Result<(), Error> {

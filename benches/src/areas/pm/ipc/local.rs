@@ -17,6 +17,13 @@ struct Sides {
 }
 
 impl Sides {
+    fn start() -> Result<Sides, Error> {
+        let ours = cluster(1, &[])?;
+        let baseline =
+            std::env::var_os("SSI_BENCH_BASELINE").map(|ssi| Cluster::start_exactly(ssi.as_ref(), 1, &[]));
+        Ok(Sides { ours, baseline })
+    }
+
     fn prepare(&self, script: &str) {
         for cluster in self.baseline.iter().chain([&self.ours]) {
             cluster.ok(1, script);
@@ -45,11 +52,8 @@ impl Sides {
 }
 
 /// `program` is `ipc.c`.
-pub fn run(program: &str) -> Result<(), Error> {
-    let ours = cluster(1, &[])?;
-    let baseline =
-        std::env::var_os("SSI_BENCH_BASELINE").map(|ssi| Cluster::start_exactly(ssi.as_ref(), 1, &[]));
-    let sides = Sides { ours, baseline };
+pub fn calls(program: &str) -> Result<(), Error> {
+    let sides = Sides::start()?;
     sides.prepare(&format!("{program} serve /ssi/socket"));
     for (name, arguments, goal) in [
         ("semop", "semop $(ipcmk -S 1 | cut -d: -f2)", GOAL),
@@ -61,6 +65,11 @@ pub fn run(program: &str) -> Result<(), Error> {
     ] {
         sides.measure(name, &format!("{program} {arguments}"), goal)?;
     }
+    Ok(())
+}
+
+pub fn programs() -> Result<(), Error> {
+    let sides = Sides::start()?;
     sides.prepare(&format!("echo '{MPI_PROGRAM}' > /run/mpi.c && mpicc.mpich -o /run/mpi /run/mpi.c"));
     sides.measure(
         "mpi",
