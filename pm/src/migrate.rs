@@ -23,7 +23,7 @@ mod children;
 pub(crate) mod clock;
 mod cpu_clocks;
 mod descriptors;
-mod device;
+pub(crate) mod device;
 pub(crate) mod directory;
 mod events;
 mod files;

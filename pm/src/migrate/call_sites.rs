@@ -4,6 +4,8 @@
 //!  site:  mov eax, NUMBER   [other moves]   syscall   ...      patched:  jmp hook, in place of the first mov
 //!  hook:  mov eax, NUMBER   [other moves]   call sys::clock_hook or stat_hook   jmp ...
 //! ```
+//!
+//! In a *wrapper* for any system call, the last moves are replaced. Its hook jumps back to the `syscall` unless the call is a stat.
 
 use super::arch::SYSCALL;
 use super::image::CallSite;
@@ -20,7 +22,16 @@ pub const CLOCK_GETTIME: u32 = 228;
 const CLOCK_CALLS: [u32; 3] = [GETRUSAGE, TIMES, CLOCK_GETTIME];
 /// The system call numbers of stat, fstat, lstat, newfstatat and statx.
 const STAT_CALLS: [u32; 5] = [4, 5, 6, 262, 332];
+/// The moves before the `syscall` of the C library's syscall(3), which libuv uses for statx, and of Go's `Syscall6`: those that stay, and the site.
+const WRAPPERS: [(&[u8], &[u8]); 2] = [
+    (&[0x4d, 0x89, 0xc2, 0x4d, 0x89, 0xc8], &[0x4c, 0x8b, 0x4c, 0x24, 0x08]),
+    (&[0x49, 0x89, 0xf2, 0x48, 0x89, 0xfa], &[0x48, 0x89, 0xce, 0x48, 0x89, 0xdf]),
+];
+/// The type and name of the note with a Go program's build id.
+const GO_NOTE: &[u8] = b"\x04\0\0\0Go\0\0";
 
+const CMP_EAX: u8 = 0x3d;
+const JE: u8 = 0x74;
 const MOV_EAX: u8 = 0xb8;
 const CALL: u8 = 0xe8;
 const JMP: u8 = 0xe9;
@@ -29,8 +40,8 @@ const PATCH_BYTES: usize = 5;
 /// The most bytes from the start of a site to its `syscall`.
 const PREFIX_BYTES_MAX: usize = 24;
 /// The offset of `MARK`, which identifies a hook. The call site's own instructions precede it, and the code common to all hooks follows.
-const MARK_OFFSET: usize = 48;
-const CODE_OFFSET: usize = 64;
+const MARK_OFFSET: usize = 112;
+const CODE_OFFSET: usize = 128;
 pub const TABLE_OFFSET: usize = CODE_OFFSET + clock_hook::TABLE_DISTANCE;
 const MARK: [u8; 8] = *b"ssi-cpu1";
 /// Limits for a process without a shared C library, all of whose code is searched.
@@ -38,12 +49,15 @@ const SEARCHED_BYTES_MAX: u64 = 256 << 20;
 const SITES_MAX: usize = 64;
 const CHUNK_BYTES: u64 = 128 << 10;
 
-/// The sites in the vDSO and the C library, patched or not.
+/// The sites in the vDSO, the C library and a Go program, patched or not.
 pub fn find(process: Process, areas: &[MemoryArea]) -> Result<Vec<CallSite>, Error> {
     let memory = File::open(process.path("mem")).context("open the process's memory")?;
     let has_libc = areas.iter().any(MemoryArea::is_libc);
-    let searched =
-        areas.iter().filter(|area| area.is_code() && (!has_libc || area.is_libc() || area.is_special()));
+    let go = go_program(process);
+    let searched = areas.iter().filter(|area| {
+        area.is_code()
+            && (!has_libc || area.is_libc() || area.is_special() || go.as_ref() == Some(&area.path))
+    });
     let (mut sites, mut budget) = (Vec::new(), SEARCHED_BYTES_MAX);
     let mut buffer = vec![0; CHUNK_BYTES as usize + PREFIX_BYTES_MAX + 1];
     for area in searched {
@@ -65,16 +79,27 @@ pub fn find(process: Process, areas: &[MemoryArea]) -> Result<Vec<CallSite>, Err
     Ok(sites)
 }
 
+/// The program's path, if it is in Go, which bypasses the C library.
+fn go_program(process: Process) -> Option<Vec<u8>> {
+    let mut head = [0; 4_096];
+    File::open(process.path("exe")).ok()?.read_exact_at(&mut head, 0).ok()?;
+    inject::find_bytes(&head, GO_NOTE).and_then(|_| process.link("exe").ok())
+}
+
 /// The sites in `code`, which lies at `base`. `read_hook` returns the bytes that a jump leads to.
 fn search(code: &[u8], base: u64, read_hook: impl Fn(u64) -> Option<[u8; CODE_OFFSET]>) -> Vec<CallSite> {
     let site_at = |start: usize, end: usize| {
         let (address, found) = (base + start as u64, &code[start..end]);
         let (first, moves) = found.split_first_chunk::<PATCH_BYTES>()?;
+        let wrapper = WRAPPERS.iter().find(|(before, _)| code[..start].ends_with(before));
         match *first {
+            _ if wrapper.is_some_and(|(_, site)| *site == found) => {
+                Some(CallSite { address, code: found.to_vec(), hook: 0 })
+            }
             [MOV_EAX, number @ ..] if is_hooked(u32::from_le_bytes(number)) && are_moves(moves) => {
                 Some(CallSite { address, code: found.to_vec(), hook: 0 })
             }
-            [JMP, distance @ ..] if are_moves(moves) => {
+            [JMP, distance @ ..] if are_moves(moves) || wrapper.is_some() => {
                 let hook =
                     (address + PATCH_BYTES as u64).wrapping_add_signed(i32::from_le_bytes(distance).into());
                 let head = read_hook(hook)?;
@@ -130,9 +155,13 @@ impl CallSite {
         self.code.get(1..)?.first_chunk().copied().map(u32::from_le_bytes)
     }
 
+    fn is_wrapper(&self) -> bool {
+        WRAPPERS.iter().any(|(_, site)| *site == self.code)
+    }
+
     /// True if the call reads file attributes, and false if it reads a clock.
     pub fn is_stat(&self) -> bool {
-        self.number().is_some_and(|number| STAT_CALLS.contains(&number))
+        self.is_wrapper() || self.number().is_some_and(|number| STAT_CALLS.contains(&number))
     }
 
     /// The address of the table in this site's hook, if it has a hook.
@@ -156,7 +185,16 @@ impl CallSite {
         const SKIP_RED_ZONE: [u8; 5] = [0x48, 0x8d, 0x64, 0x24, 0x80];
         const UNDO_SKIP: [u8; 8] = [0x48, 0x8d, 0xa4, 0x24, 0x80, 0, 0, 0];
         let behind_site = self.address + (self.code.len() + SYSCALL.len()) as u64;
-        let mut bytes = [&self.code[..], &SKIP_RED_ZONE].concat();
+        let mut bytes = self.code.clone();
+        if self.is_wrapper() {
+            for (later, number) in STAT_CALLS.iter().enumerate().rev() {
+                // Skips the later comparisons, of 7 bytes each, and the jump.
+                let distance = (7 * later + PATCH_BYTES) as u8;
+                bytes.extend([&[CMP_EAX][..], &number.to_le_bytes(), &[JE, distance]].concat());
+            }
+            bytes.extend(branch(JMP, self.hook + bytes.len() as u64, self.address + self.code.len() as u64));
+        }
+        bytes.extend(SKIP_RED_ZONE);
         bytes.extend(branch(CALL, self.hook + bytes.len() as u64, self.hook + CODE_OFFSET as u64));
         bytes.extend(UNDO_SKIP);
         bytes.extend(branch(JMP, self.hook + bytes.len() as u64, behind_site));
@@ -172,7 +210,7 @@ impl CallSite {
     /// system call.
     pub fn redirect(&self, instruction: u64) -> Option<u64> {
         let offset = instruction.checked_sub(self.address)?;
-        (PATCH_BYTES as u64..=self.code.len() as u64).contains(&offset).then(|| self.hook + offset)
+        (1..=self.code.len() as u64).contains(&offset).then(|| self.hook + offset)
     }
 }
 
@@ -201,6 +239,22 @@ mod tests {
             [None, Some(0x2005), Some(0x200c), None]
         );
         assert!(clock_hook::code().len().max(stat_hook::code().len()) <= clock_hook::TABLE_DISTANCE);
+    }
+
+    #[test]
+    fn a_wrapper_is_found_before_and_after_it_is_patched() {
+        for (before, moves) in WRAPPERS {
+            let mut code = [before, moves, &SYSCALL].concat();
+            let mut site = CallSite { address: 0x9006, code: moves.to_vec(), hook: 0 };
+            assert_eq!(search(&code, 0x9000, |_| None), std::slice::from_ref(&site));
+            assert_eq!(search(&code[1..], 0x9001, |_| None), []);
+            site.hook = 0x2000;
+            code[6..11].copy_from_slice(&site.patch());
+            assert_eq!(
+                search(&code, 0x9000, |_| site.hook_code().first_chunk().copied()),
+                std::slice::from_ref(&site)
+            );
+        }
     }
 
     #[test]

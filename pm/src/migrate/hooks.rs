@@ -4,9 +4,10 @@
 
 use super::arch::{ADDRESSES_END, PAGE, Registers};
 use super::call_sites::TABLE_OFFSET;
+use super::device::DeviceMap;
 use super::image::{CallSite, CpuTime, Image, Mapping, SyscallHooks};
 use super::tracee::Tracee;
-use super::{Error, cpu_clocks, device};
+use super::{Error, cpu_clocks};
 use rustix::fs::Dev;
 
 const HOOK_BYTES: u64 = ((TABLE_OFFSET + cpu_clocks::TABLE_BYTES_MAX) as u64).next_multiple_of(PAGE);
@@ -37,9 +38,10 @@ pub fn capture(
     };
     let sites: Vec<CallSite> = sites.iter().filter(is_unchanged).cloned().collect();
     let generation = sites.iter().find_map(CallSite::table).map_or(Ok(0), |table| tracee.read_word(table))?;
+    let devices = DeviceMap::read(tracee.process, &sites)?;
     Ok(SyscallHooks {
         times: cpu_clocks::capture(tracee, &sites, native.times)?,
-        device: device::capture(tracee, &sites)?.or(native.device),
+        device: native.device.map(|own| devices.seen(own)),
         generation: generation.wrapping_add(1),
         sites,
     })
@@ -90,10 +92,18 @@ fn free_hook_address(mappings: &[Mapping], heap_end: u64, near: u64) -> Option<u
         .filter(|place| place.abs_diff(near) < REACH)
 }
 
-/// Writes the hooks and patches their sites.
-pub fn restore(tracee: &Tracee, hooks: &SyscallHooks, native: &UncorrectedValues) -> Result<(), Error> {
+/// Writes the hooks and patches their sites. `devices` has the numbers of the lent files.
+pub fn restore(
+    tracee: &Tracee,
+    hooks: &SyscallHooks,
+    native: &UncorrectedValues,
+    mut devices: DeviceMap,
+) -> Result<(), Error> {
     let clocks = cpu_clocks::table(hooks.generation, tracee.leader(), &hooks.times, &native.times);
-    let devices = device::table(hooks.generation, hooks.device, native.device);
+    if let Some((own, seen)) = native.device.zip(hooks.device) {
+        devices.insert(own, seen);
+    }
+    let devices = devices.table(hooks.generation);
     for site in &hooks.sites {
         let table = if site.is_stat() { &devices } else { &clocks };
         tracee.write(site.hook, &[&site.hook_code()[..], table].concat())?;

@@ -1,5 +1,6 @@
 //! The mount namespace of a moved process: a copy of the node view, with its lent directories mounted at their paths.
 
+use super::device::DeviceMap;
 use super::directory::{self, LentDirectory};
 use super::files::{as_path, as_user, reopen};
 use super::forwarder::Forwarder;
@@ -7,12 +8,13 @@ use super::image::FileId;
 use super::process::{Process, shown};
 use super::tracee::Tracee;
 use super::{Error, ErrorContext, clock};
-use crate::loans::{Action, LockUse, ObjectId, Order};
+use crate::loans::{Action, Loan, LockUse, ObjectId, Order};
 use crate::procfs::MountTable;
 use crate::sys::objects;
 use crate::wire::Credentials;
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
+use rustix::fs::{AtFlags, CWD, Dev, Mode, OFlags, ResolveFlags, StatxFlags};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
+use std::cell::RefCell;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -32,6 +34,8 @@ pub struct Borrower {
     /// The view's own, if nothing needed mounting.
     pub namespace: File,
     view: File,
+    source_devices: DeviceMap,
+    devices: RefCell<DeviceMap>,
 }
 
 fn current() -> Result<File, Error> {
@@ -58,28 +62,27 @@ fn is_locked(file: &OwnedFd) -> bool {
         .is_ok_and(|info| LockUse::of(&info) != LockUse::Unlocked)
 }
 
-impl LentDirectory {
-    fn object_here(&self) -> Option<ObjectId> {
-        ObjectId::of(open(as_path(&self.path)).ok()?).ok()
-    }
-
-    fn is_here(&self) -> bool {
-        self.loan.boot_id == clock::boot_id() && self.object_here() == Some(self.loan.object)
-    }
-}
-
 impl Borrower {
-    pub fn new(node: u32, directories: &[LentDirectory]) -> Result<Borrower, Error> {
-        let mut borrower =
-            Borrower { forwarder: Forwarder::new(node), namespace: current()?, view: current()? };
-        if directories.iter().all(LentDirectory::is_here) {
+    pub fn new(
+        node: u32,
+        directories: &[LentDirectory],
+        source_devices: DeviceMap,
+    ) -> Result<Borrower, Error> {
+        let mut borrower = Borrower {
+            forwarder: Forwarder::new(node),
+            namespace: current()?,
+            view: current()?,
+            source_devices,
+            devices: RefCell::default(),
+        };
+        if directories.iter().all(|lent| borrower.use_own(lent)) {
             return Ok(borrower);
         }
         let mounts = MountTable::parse(&Process::own().read("mountinfo")?);
         objects::copy_mount_namespace().context("create a mount namespace")?;
         borrower.namespace = current()?;
         borrower.inside(|| {
-            directories.iter().filter(|lent| !lent.is_here()).try_for_each(|lent| {
+            directories.iter().filter(|lent| !borrower.use_own(lent)).try_for_each(|lent| {
                 borrower.mount(lent, &mounts).context(format!(
                     "mount {} of node {}",
                     shown(&lent.path),
@@ -88,6 +91,38 @@ impl Borrower {
             })
         })?;
         Ok(borrower)
+    }
+
+    /// The numbers that the process must see for what has been mounted and opened so far.
+    pub fn devices(&self) -> DeviceMap {
+        self.devices.borrow().clone()
+    }
+
+    /// Shows the loan's filesystem as the source showed `device`. False if it is another machine's, or has another number already: a
+    /// program that was executed away from it has seen one for each mount.
+    fn use_filesystem(&self, loan: &Loan, device: Dev) -> bool {
+        loan.boot_id == clock::boot_id()
+            && self.devices.borrow_mut().insert(loan.object.device, self.source_devices.seen(device))
+    }
+
+    /// False if the directory needs a mount.
+    fn use_own(&self, lent: &LentDirectory) -> bool {
+        self.use_filesystem(&lent.loan, lent.device)
+            && open(as_path(&lent.path)).is_ok_and(|own| ObjectId::of(own) == Ok(lent.loan.object))
+    }
+
+    /// A detached mount that shows as the source showed `device`.
+    fn mount_as(&self, loan: &Loan, device: Dev) -> io::Result<OwnedFd> {
+        let mount = self.forwarder.mount(loan)?;
+        let stat = rustix::fs::statx(
+            &mount,
+            c"",
+            AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
+            StatxFlags::empty(),
+        )?;
+        let own = rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor);
+        self.devices.borrow_mut().insert(own, self.source_devices.seen(device));
+        Ok(mount)
     }
 
     /// Runs `work` in the process's namespace.
@@ -100,13 +135,14 @@ impl Borrower {
     pub fn open(&self, wanted: &FileId, flags: OFlags, user: &Credentials) -> Result<OwnedFd, Error> {
         let what = || format!("open {}", shown(&wanted.path));
         if let Some(loan) = &wanted.loan {
-            let open = || match self.forwarder.take_back(loan, 0)? {
+            let is_own = self.use_filesystem(loan, wanted.device);
+            let open = || match self.forwarder.take_back(loan, 0)?.filter(|_| is_own) {
                 // Only the original has the lock. Any other may be the file behind several of the process's descriptions.
                 Some(original) if is_locked(&original) => {
                     Ok(rustix::fs::fcntl_setfl(&original, flags).map(|()| original)?)
                 }
                 Some(original) => Ok(reopen(&original, flags)?),
-                None => io::Result::Ok(reopen(&self.forwarder.mount(loan)?, flags)?),
+                None => io::Result::Ok(reopen(&self.mount_as(loan, wanted.device)?, flags)?),
             };
             return open().context(what());
         }
@@ -161,14 +197,17 @@ impl Borrower {
         let copies: Vec<_> = below
             .map(|mount| (open_tree(CWD, &mount.point, OpenTreeFlags::OPEN_TREE_CLONE), &mount.point))
             .collect();
-        attach(self.forwarder.mount(&loan)?, path)?;
+        let is_one_filesystem = loan.object.device == lent.loan.object.device;
+        let mount =
+            if is_one_filesystem { self.mount_as(&loan, lent.device) } else { self.forwarder.mount(&loan) };
+        attach(mount?, path)?;
         for (copy, point) in copies {
             // A mount point that the host lacks was not the process's.
             let _ = copy.map(|copy| attach(copy, point));
         }
-        match loan.object.device == lent.loan.object.device {
+        match is_one_filesystem {
             true => Ok(()),
-            false => attach(self.forwarder.mount(&lent.loan)?, as_path(&lent.path)),
+            false => attach(self.mount_as(&lent.loan, lent.device)?, as_path(&lent.path)),
         }
     }
 }

@@ -56,7 +56,8 @@ pub fn open_all(
         .collect::<Result<_, _>>()?;
     let directory = files.open_directory(&image.directory.clone().unwrap_or_default(), user)?;
     let program = image.program.as_ref().and_then(|file| files.open(file, OFlags::RDONLY, user).ok());
-    Ok((OpenedFiles { descriptions, directory, program, device: files.device() }, mapped))
+    let lent_devices = files.borrower.as_ref().map(|borrower| borrower.devices()).unwrap_or_default();
+    Ok((OpenedFiles { descriptions, directory, program, device: files.device(), lent_devices }, mapped))
 }
 
 impl Objects {

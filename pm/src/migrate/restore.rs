@@ -6,6 +6,7 @@ use super::affinity::CoreMap;
 use super::arch::{self, Registers};
 use super::capture::{ACTION_BYTES, TIMER_BYTES};
 use super::cpu_clocks::ClockQuery;
+use super::device::DeviceMap;
 use super::hooks::{self, UncorrectedValues};
 use super::image::{Credentials, DescriptionKind, Image, Thread};
 use super::process::Process;
@@ -36,6 +37,7 @@ pub struct OpenedFiles {
     pub program: Option<OwnedFd>,
     /// The device number of the cluster filesystem on this node.
     pub device: Option<u64>,
+    pub lent_devices: DeviceMap,
 }
 
 /// Restores the image's remaining state in the stub, and leaves it stopped, ready to be released.
@@ -101,7 +103,10 @@ pub fn restore(
     let results = tracee.run(leader, &calls)?;
     times.extend(query.read_times(tracee, &results)?);
     let native = UncorrectedValues { times, device: opened.device };
-    image.hooks.iter().try_for_each(|hooks| hooks::restore(tracee, hooks, &native))?;
+    image
+        .hooks
+        .iter()
+        .try_for_each(|hooks| hooks::restore(tracee, hooks, &native, opened.lent_devices.clone()))?;
     image.threads.iter().try_for_each(|thread| set_registers(tracee, thread))?;
     tracee.restore_threads()
 }

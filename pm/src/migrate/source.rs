@@ -197,6 +197,7 @@ impl SourceMover {
             descriptor_max: survey.image.descriptors.last().map_or(0, |last| last.number),
             directories: self.lender()?.directories.lent.clone(),
             children: survey.image.children.iter().map(|child| child.pid).collect(),
+            devices: device::DeviceMap::read(self.process, &self.sites)?,
         };
         let mut spec = match self.spec.clone() {
             Some(spec) => self.onward(spec)?,
@@ -395,7 +396,10 @@ impl SourceMover {
         for mapping in image.mappings.iter_mut().filter(|_| !pages.guards.is_empty()) {
             mapping.guards = ranges::intersect(&[mapping.range()], &pages.guards);
         }
-        hooks::place(&mut image)?;
+        // A target of release 0.2 writes no hooks.
+        if mover != 0 {
+            hooks::place(&mut image)?;
+        }
         let (unlisted, discard) = match &self.tracker {
             Some(tracker) => tracker.remainder(&pages),
             None => (pages.all, Vec::new()),

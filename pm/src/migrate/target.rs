@@ -133,7 +133,7 @@ impl TargetMover {
         let taken =
             offer.children.iter().filter(|pid| self.plan.hop() != MoveKind::Home && Process(**pid).exists());
         reasons.extend(taken.map(|pid| format!("its child {pid} runs there, or the pid is in use")));
-        match Borrower::new(self.plan.target, &offer.directories) {
+        match Borrower::new(self.plan.target, &offer.directories, offer.devices.clone()) {
             Ok(borrower) => self.files.borrower = Some(borrower.into()),
             Err(error) => reasons.extend(error.reasons()),
         }

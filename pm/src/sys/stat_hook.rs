@@ -1,9 +1,10 @@
 //! The machine code that a moved process runs in place of stat(2), its relatives and statx(2). See `migrate::device`.
 //!
-//! It makes the call and exchanges two device numbers in the result. Like the `syscall` instruction, it changes only rax, rcx and
+//! It makes the call and replaces the device number in the result. Like the `syscall` instruction, it changes only rax, rcx and
 //! r11. It starts again if the table's generation has changed, because the process may move at any instruction.
 //!
-//! The table has five words: the generation, the two numbers as `st_dev` has them, and the two as `struct statx` has them.
+//! The table has the generation, then rows of four words: this node's number and its replacement as `st_dev` has them, and the two as
+//! `struct statx` has them. A row of zeros ends it.
 #![allow(unsafe_code)]
 
 #[cfg(target_arch = "x86_64")]
@@ -24,30 +25,31 @@ ssi_stat_hook:
     test rax, rax
     jnz .Lstat_return
 
-    // Points rcx at the result's device number, and r11 at the table's pair in the same format.
+    // Points rcx at the result's device number, and r11 at the first row's pair in the same format.
     lea rcx, [r8 + {statx_device}]
     lea r11, [rbx + 24]
     cmp r12d, {statx}
-    je .Lstat_exchange
+    je .Lstat_row
     lea r11, [rbx + 8]
     mov rcx, rdx
     cmp r12d, {fstatat}
-    je .Lstat_exchange
+    je .Lstat_row
     // stat, fstat and lstat have consecutive numbers.
     mov rcx, rsi
     lea r14d, [r12 - {stat}]
     cmp r14d, 2
     ja .Lstat_return
 
-.Lstat_exchange:
-    mov r14, [rcx]
-    cmp r14, [r11]
-    cmove r14, [r11 + 8]
-    je .Lstat_store
-    cmp r14, [r11 + 8]
-    cmove r14, [r11]
-.Lstat_store:
+.Lstat_row:
+    mov r14, [r11]
+    test r14, r14
+    jz .Lstat_check
+    add r11, 32
+    cmp r14, [rcx]
+    jne .Lstat_row
+    mov r14, [r11 - 24]
     mov [rcx], r14
+.Lstat_check:
     cmp r13, [rbx]
     jne .Lstat_call
 .Lstat_return:

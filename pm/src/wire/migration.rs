@@ -1,5 +1,6 @@
 //! The steps of a move. The driver in the source's `ssid` sends each to a mover, through the `ssi-init` of the mover's node.
 
+use crate::migrate::device::DeviceMap;
 use crate::migrate::directory::LentDirectory;
 use crate::migrate::image::{FileId, Image, MachineFeatures, Mapping};
 use crate::migrate::ranges::Range;
@@ -110,6 +111,9 @@ pub struct ProcessRequirements {
     pub directories: Vec<LentDirectory>,
     #[prost(uint32, repeated, tag = "31")]
     pub children: Vec<u32>,
+    /// As the process sees them on the source.
+    #[prost(message, required, tag = "32")]
+    pub devices: DeviceMap,
 }
 
 /// The offsets of one endpoint's streams.

@@ -72,6 +72,16 @@ def files():
             assert os.getuid() == 0 or run(f"{where} cat /dev/shm/secret 2>&- || echo denied") == "denied"
 
 
+def identities():
+    os.makedirs("/var/tmp/same"), run("echo >/var/tmp/same/file; echo >$HOME/file")
+    unwritable, removed = os.open("/dev/shm/unwritable", os.O_CREAT | os.O_RDWR, 0o400), tempfile.TemporaryFile(dir="/var/tmp")
+    files = ["/ssi", "/var/tmp/same", "/var/tmp/same/file", "/mnt/user/file", "/dev/shm/unwritable", unwritable, removed.fileno()]
+    first = [os.stat(file)[1:3] for file in files]
+    while True:
+        yield
+        assert [os.stat(file)[1:3] for file in files] == first
+
+
 def streams():
     with socket.create_server(("127.0.0.1", 0)) as server:
         pairs = [(socket.create_connection(server.getsockname()), server.accept()[0]), socket.socketpair()]

@@ -47,6 +47,37 @@ fn a_process_and_its_later_children_keep_the_files_of_its_home() {
     tour(setup, "files");
 }
 
+/// Two lent directories on one filesystem, as on most machines.
+const ONE_DISK: &str =
+    "onall sh -c 'mount -t tmpfs none /mnt; mkdir -m 777 /mnt/user /mnt/tmp; mount --bind /mnt/tmp /var/tmp'";
+
+#[test]
+fn the_files_of_its_home_keep_their_device_and_inode_numbers() {
+    tour(ONE_DISK, "identities");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_program_that_was_executed_away_keeps_its_device_numbers_at_home() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    cluster.ok(1, ONE_DISK);
+    let program = file(&cluster, "belongings.py", include_str!("belongings.py"));
+    let shell = format!("echo $$; read go; exec /usr/bin/python3 {program} identities");
+    let mut script =
+        Script::start(&cluster, 1, &format!("cd /; HOME=/mnt/user sh -c '{shell}'; echo status $?"));
+    cluster.ok(1, &format!("migrate {} 2", script.line()));
+    script.send("");
+    let pid = script.line();
+    for node in [1, 3, 1] {
+        cluster.ok(1, &format!("migrate {pid} {node}"));
+        assert_eq!(script.node(), node);
+    }
+    assert_eq!(script.finish(), "status 0");
+}
+
 #[test]
 fn pipes_and_connections_lose_no_byte() {
     tour("true", "streams");

@@ -2,6 +2,7 @@
 #include "serve.h"
 #include <fcntl.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/sysmacros.h>
 #include <sys/wait.h>
 
@@ -18,6 +19,9 @@ static void compare(void)
 	CHECK(fstatat(directory, ".", &found, 0) == 0 && found.st_dev == first);
 	CHECK(statx(AT_FDCWD, "/ssi", 0, STATX_BASIC_STATS, &extended) == 0);
 	CHECK(makedev(extended.stx_dev_major, extended.stx_dev_minor) == first);
+	CHECK(syscall(SYS_statx, AT_FDCWD, "/ssi", 0, STATX_BASIC_STATS, &extended) == 0);
+	CHECK(makedev(extended.stx_dev_major, extended.stx_dev_minor) == first);
+	CHECK(syscall(SYS_fstat, directory, &found) == 0 && found.st_dev == first && syscall(SYS_getpid) == getpid());
 	CHECK(stat("/", &found) == 0 && found.st_dev != first);
 	CHECK(stat("/missing", &found) == -1 && errno == ENOENT);
 }

@@ -51,7 +51,8 @@ fn a_shell_script_with_a_child() {
 #[test]
 #[ignore = "long"]
 fn node_js() {
-    let source = "const fs = require('fs'), zlib = require('zlib');
+    let source = "const fs = require('fs'), zlib = require('zlib'), device = fs.statSync('.').dev;
+        process.on('exit', () => process.exitCode = Number(fs.statSync('.').dev != device));
         process.stdin.pipe(zlib.createGzip()).pipe(fs.createWriteStream('/tmp/all.gz')).on('close', () =>
             setTimeout(() => process.stdout.write(zlib.gunzipSync(fs.readFileSync('/tmp/all.gz'))), 10));";
     compare("job.js", source, "", "node /ssi/job.js");
@@ -87,12 +88,13 @@ fn go() {
         import ("bufio"; "os"; "time")
         func main() {
             file, _ := os.CreateTemp("", "")
+            before, _ := file.Stat()
             out := bufio.NewWriter(file)
             for lines := bufio.NewScanner(os.Stdin); lines.Scan(); { out.WriteString(lines.Text()) }
             out.Flush()
             time.Sleep(time.Millisecond)
             all, _ := os.ReadFile(file.Name())
-            os.Stdout.Write(all)
+            if after, _ := os.Stat(file.Name()); os.SameFile(before, after) { os.Stdout.Write(all) }
         }"#;
     compare("job.go", source, "GOCACHE=/tmp/go go build job.go", "/ssi/job");
 }
