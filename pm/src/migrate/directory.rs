@@ -7,7 +7,8 @@ use super::{Error, ErrorContext};
 use crate::loans::{Action, Loan, LoanKind, ObjectId, Order};
 use crate::procfs::MountTable;
 use crate::wire::Credentials;
-use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, ResolveFlags};
+use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxAttributes, StatxFlags};
+use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -43,6 +44,30 @@ pub struct LentDirectory {
     /// Its device number on the source.
     #[prost(uint64, tag = "3")]
     pub device: u64,
+    /// [`LentDirectory::digest_mounts`] on the source; empty if that has borrowed it.
+    #[prost(bytes = "vec", tag = "4")]
+    pub mounts: Vec<u8>,
+}
+
+impl LentDirectory {
+    /// Identifies the mounts below it that no other loan covers. Nodes of one machine can share a directory and differ in these.
+    pub(crate) fn digest_mounts(&self, mounts: &MountTable, all: &[LentDirectory]) -> Vec<u8> {
+        let below = mounts.0.iter().filter(|mount| {
+            mount.point != as_path(&self.path)
+                && innermost(all, &mount.point).is_some_and(|lent| lent.path == self.path)
+        });
+        let below: BTreeSet<_> =
+            below.map(|mount| (&mount.point, if mount.is_global { 0 } else { mount.device })).collect();
+        let mut hash = Sha256::new();
+        for (point, device) in below {
+            hash.update([point.as_os_str().as_bytes(), &[0], &device.to_le_bytes()].concat());
+        }
+        hash.finalize().to_vec()
+    }
+}
+
+fn innermost<'a>(all: &'a [LentDirectory], path: &Path) -> Option<&'a LentDirectory> {
+    all.iter().rfind(|lent| path.starts_with(as_path(&lent.path)))
 }
 
 pub fn is_of_system(path: &Path) -> bool {
@@ -75,20 +100,35 @@ impl Directories {
         for mount in mounts.0.iter().filter(|mount| mount.is_borrowed) {
             let (path, object) = (mount.point.as_os_str().as_bytes().to_vec(), ObjectId::mount(mount.device));
             match (forwarder.find(object)?, forwarder.call(&Order::for_object(object, Action::Probe), &[])) {
-                (Some(loan), Ok(_)) => all.lent.push(LentDirectory { path, loan, device: mount.device }),
+                (Some(loan), Ok(_)) => {
+                    all.lent.push(LentDirectory { path, loan, device: mount.device, mounts: Vec::new() })
+                }
                 (_, Err(error)) if error.raw_os_error() != Some(libc::EHOSTDOWN) => {
                     return Err(error).context(format!("reach {}", shown(&path)));
                 }
                 _ => all.lost.push((mount.point.clone(), mount.device)),
             }
         }
-        for path in all.missing(process, user)? {
+        let mut own = all.missing(process, user)?;
+        let room = DIRECTORIES_MAX - all.lent.len() - own.len();
+        own.extend(storage_below(&own, &mounts, user).into_iter().take(room));
+        for path in &own {
             let bytes = path.as_os_str().as_bytes();
-            let loan = (|| forwarder.lend(LoanKind::Directory, &open(&path, user)?, user))();
+            let loan = (|| forwarder.lend(LoanKind::Directory, &open(path, user)?, user))();
             let loan = loan.context(format!("keep {} within its reach", shown(bytes)))?;
-            all.lent.push(LentDirectory { path: bytes.to_vec(), device: loan.object.device, loan });
+            all.lent.push(LentDirectory {
+                path: bytes.to_vec(),
+                device: loan.object.device,
+                loan,
+                mounts: Vec::new(),
+            });
         }
         all.lent.sort_by(|one, other| one.path.cmp(&other.path));
+        let lent = all.lent.clone();
+        for directory in all.lent.iter_mut().filter(|lent| own.iter().any(|path| path == as_path(&lent.path)))
+        {
+            directory.mounts = directory.digest_mounts(&mounts, &lent);
+        }
         Ok(all)
     }
 
@@ -134,8 +174,22 @@ impl Directories {
 
     /// The innermost lent directory that has `path`.
     pub fn around(&self, path: &[u8]) -> Option<&LentDirectory> {
-        self.lent.iter().rfind(|lent| as_path(path).starts_with(as_path(&lent.path)))
+        innermost(&self.lent, as_path(path))
     }
+}
+
+/// The local filesystems that are mounted below `directories`, where the user can reach them.
+fn storage_below(directories: &[PathBuf], mounts: &MountTable, user: &Credentials) -> BTreeSet<PathBuf> {
+    let is_below = |point: &PathBuf| {
+        !directories.contains(point) && directories.iter().any(|above| point.starts_with(above))
+    };
+    let is_visible = |point: &PathBuf| {
+        let stat = open(point, user)
+            .and_then(|root| rustix::fs::statx(root, c"", AtFlags::EMPTY_PATH, StatxFlags::empty()));
+        stat.is_ok_and(|stat| stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    };
+    let points = mounts.0.iter().map(|mount| mount.point.clone()).filter(is_below);
+    points.filter(|point| mounts.at(point).is_some_and(|top| top.is_storage)).filter(is_visible).collect()
 }
 
 /// The directories of the files that are open for writing, which the process may rename or open again.

@@ -75,20 +75,25 @@ impl Borrower {
             source_devices,
             devices: RefCell::default(),
         };
-        if directories.iter().all(|lent| borrower.use_own(lent)) {
+        let mounts = MountTable::parse(&Process::own().read("mountinfo")?);
+        let has_same_mounts = |lent: &LentDirectory| {
+            lent.loan.host == node || lent.mounts == lent.digest_mounts(&mounts, directories)
+        };
+        if directories.iter().all(|lent| borrower.use_own(lent) && has_same_mounts(lent)) {
             return Ok(borrower);
         }
-        let mounts = MountTable::parse(&Process::own().read("mountinfo")?);
         objects::copy_mount_namespace().context("create a mount namespace")?;
         borrower.namespace = current()?;
         borrower.inside(|| {
-            directories.iter().filter(|lent| !borrower.use_own(lent)).try_for_each(|lent| {
-                borrower.mount(lent, &mounts).context(format!(
-                    "mount {} of node {}",
-                    shown(&lent.path),
-                    lent.loan.host
-                ))
-            })
+            directories.iter().filter(|lent| !(borrower.use_own(lent) && has_same_mounts(lent))).try_for_each(
+                |lent| {
+                    borrower.mount(lent, &mounts).context(format!(
+                        "mount {} of node {}",
+                        shown(&lent.path),
+                        lent.loan.host
+                    ))
+                },
+            )
         })?;
         Ok(borrower)
     }

@@ -136,6 +136,9 @@ const NETWORK_TYPES: [&str; 12] = [
     FORWARDED_TYPE,
 ];
 
+/// Local filesystems for files whose device number is not a disk's.
+const DISKLESS_TYPES: [&str; 5] = ["tmpfs", "ramfs", "btrfs", "zfs", "overlay"];
+
 /// A mount, as migration sees it.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Mount {
@@ -145,6 +148,8 @@ pub(crate) struct Mount {
     pub is_borrowed: bool,
     /// It is of the cluster filesystem, an export or a network filesystem.
     pub is_global: bool,
+    /// It stores files on this node.
+    pub is_storage: bool,
     root: Vec<u8>,
     is_read_only: bool,
 }
@@ -164,6 +169,8 @@ impl MountTable {
                 device: rustix::fs::makedev(major.parse().ok()?, minor.parse().ok()?),
                 is_borrowed,
                 is_global: is_network && !is_borrowed || line.kind == b"fuse" && line.source == b"ssi",
+                is_storage: major != "0" && !is_network
+                    || DISKLESS_TYPES.iter().any(|kind| kind.as_bytes() == line.kind),
                 root: line.root.to_vec(),
                 is_read_only: line.flags.starts_with(b"ro"),
             })

@@ -79,6 +79,25 @@ fn a_program_that_was_executed_away_keeps_its_device_numbers_at_home() {
 }
 
 #[test]
+fn a_write_lands_in_the_mounts_of_its_home() {
+    if !can_move() {
+        return;
+    }
+    let (cluster, shared) = (cluster!(3), tempfile::tempdir().unwrap());
+    let enter = format!("cd {}", shared.path().display());
+    cluster.ok(1, &format!("{enter}; mkdir 1 3; for n in 1 3; do onnode $n mount -t tmpfs none $n; done"));
+    let shell = "echo $$; while read n; do echo $n >>1/f; echo $n >>3/f; echo; done";
+    let mut script = Script::start(&cluster, 1, &format!("{enter}; sh -c '{shell}'; cat 1/f 3/f | xargs"));
+    let pid = script.line();
+    for node in [2, 3, 1, 3] {
+        cluster.ok(1, &format!("migrate {pid} {node}"));
+        script.send(&node.to_string());
+        script.line();
+    }
+    assert_eq!(script.finish(), "2 3 1 3 2 3 1 3");
+}
+
+#[test]
 fn pipes_and_connections_lose_no_byte() {
     tour("true", "streams");
 }
