@@ -43,6 +43,7 @@ mod relayed;
 mod renamed;
 mod reopen;
 mod restore;
+mod semaphores;
 mod shared_input;
 mod shared_memory;
 mod sharers;

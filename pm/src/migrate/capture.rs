@@ -5,7 +5,7 @@ use super::hooks::{self, UncorrectedValues};
 use super::image::{CallSite, CpuTime, Image, Thread, Timer};
 use super::process::{Process, StatusFile};
 use super::tracee::Tracee;
-use super::{Error, ErrorContext, arch, memory};
+use super::{Error, ErrorContext, arch, memory, semaphores};
 use crate::sys::inject;
 use crate::wire::SchedulingAttributes;
 
@@ -35,6 +35,7 @@ pub fn capture(
     image.oom_score_adj = tracee.process.text("oom_score_adj")?.trim().parse().unwrap_or(0);
     tracee.take_control(memory::vdso(&image.mappings)?)?;
     let captured = tracee.map_scratch(0).and_then(|()| {
+        semaphores::check(tracee)?;
         let mut times = Vec::new();
         image.threads.iter_mut().try_for_each(|thread| query_thread(tracee, thread, &mut times))?;
         query_process(tracee, image, &mut times)?;

@@ -44,6 +44,40 @@ print(input(), os.uname().nodename)"#;
 }
 
 #[test]
+fn a_process_stays_while_it_holds_a_semaphore_with_undo() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = r#"
+import ctypes, os, struct, sys, threading
+libc = ctypes.CDLL(None); threading.Thread().start()
+made = libc.semget(0, 2, 0o600); libc.semctl(made, 0, 16, 1); libc.semctl(made, 1, 16, 32766)
+print(os.getpid())
+for line in sys.stdin:
+    assert libc.semop(made, struct.pack("3h", *map(int, line.split()), 0x1000), 1) == 0
+    print(libc.semctl(made, 0, 12), libc.semctl(made, 1, 12))"#;
+    let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 -uc '{program}'; true"));
+    let pid = script.line();
+    let (migrate, checkpoint) =
+        (format!("migrate {pid} 2"), format!("ssi checkpoint {pid} /ssi/image --kill"));
+    for (index, change, command) in
+        [(0, -1, &migrate), (0, 1, &migrate), (1, -1, &migrate), (1, 1, &checkpoint)]
+    {
+        script.send(&format!("{index} {change}"));
+        script.line();
+        let refused = cluster.sh(1, command);
+        assert!(
+            refused.code != 0 && refused.err.contains(&format!("holds semaphore {index} of")),
+            "{refused:?}"
+        );
+        script.send(&format!("{index} {}", -change));
+        assert_eq!(script.line(), "1 32766");
+    }
+    assert_eq!(cluster.ok(1, &format!("{migrate} && where_pid {pid}")), "2");
+}
+
+#[test]
 fn rights_pins_and_the_target_are_obeyed() {
     let Some(dir) = compile(&[]) else { return };
     let cluster = cluster!(2);
