@@ -107,7 +107,7 @@ impl Mount {
 
     pub fn is_in_use(&self) -> bool {
         let closing = self.closing.borrow();
-        self.files.lock().open.keys().any(|file| !closing.contains_key(file))
+        self.files.lock().numbers().any(|file| !closing.contains_key(file))
     }
 
     /// The open files, after the requests that are in flight now. A reply is recorded without an await.

@@ -1,26 +1,58 @@
 //! A mount's record of its open files and locks, from which a new owner restores them. Pure.
 
 use crate::wire::{FileState, HeldLock};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 const OPEN_FILES_MAX: usize = 16_384;
 const USER_FILES_MAX: usize = OPEN_FILES_MAX / 2;
 
-pub struct OpenFile {
-    pub inode: u64,
-    pub state: FileState,
-    /// The poll events for which a task is waiting.
-    pub watched: u32,
+struct OpenFile {
+    inode: u64,
+    state: FileState,
+    watched: u32,
 }
 
 #[derive(Default)]
 pub struct FileTable {
-    pub open: HashMap<u64, OpenFile>,
+    open: HashMap<u64, OpenFile>,
+    /// The keys of `open`.
+    by_inode: HashMap<u64, HashSet<u64>>,
     /// By inode.
     locks: HashMap<u64, Vec<HeldLock>>,
 }
 
 impl FileTable {
+    pub fn insert(&mut self, inode: u64, state: FileState) {
+        self.by_inode.entry(inode).or_default().insert(state.file);
+        self.open.insert(state.file, OpenFile { inode, state, watched: 0 });
+    }
+
+    pub fn remove(&mut self, file: u64) {
+        let Some(OpenFile { inode, .. }) = self.open.remove(&file) else { return };
+        if self.by_inode.get_mut(&inode).is_some_and(|files| files.remove(&file) && files.is_empty()) {
+            self.by_inode.remove(&inode);
+        }
+    }
+
+    pub fn numbers(&self) -> impl Iterator<Item = &u64> {
+        self.open.keys()
+    }
+
+    /// The poll events for which a task is waiting.
+    pub fn watched(&mut self, file: u64) -> Option<&mut u32> {
+        self.open.get_mut(&file).map(|file| &mut file.watched)
+    }
+
+    pub fn has_pages(&self, inode: u64) -> bool {
+        self.by_inode.get(&inode).into_iter().flatten().any(|file| self.open[file].state.has_pages)
+    }
+
+    pub fn note_pages(&mut self, inode: u64) {
+        for file in self.by_inode.get(&inode).into_iter().flatten() {
+            self.open.entry(*file).and_modify(|file| file.state.has_pages = true);
+        }
+    }
+
     /// Only root can use up the table alone.
     pub fn has_room_for(&self, uid: u32) -> bool {
         let own = self.open.values().filter(|file| file.state.credentials.uid == uid);
@@ -48,7 +80,7 @@ impl FileTable {
     }
 
     pub fn open_count(&self, inode: u64) -> usize {
-        self.open.values().filter(|file| file.inode == inode).count()
+        self.by_inode.get(&inode).map_or(0, HashSet::len)
     }
 
     pub fn lock_count(&self, inode: u64) -> usize {
@@ -85,12 +117,13 @@ mod tests {
             let mut state = FileState::default();
             state.credentials.uid = uid;
             for _ in 0..USER_FILES_MAX {
-                table
-                    .open
-                    .insert(table.open.len() as u64, OpenFile { inode: 1, state: state.clone(), watched: 0 });
+                table.insert(1, FileState { file: table.open.len() as u64, ..state.clone() });
             }
             assert_eq!([0, 1, 2].map(|uid| table.has_room_for(uid)), room);
         }
+        assert_eq!([1, 2].map(|inode| table.open_count(inode)), [OPEN_FILES_MAX, 0]);
+        (0..OPEN_FILES_MAX as u64).for_each(|file| table.remove(file));
+        assert!(table.by_inode.is_empty());
     }
 
     proptest! {

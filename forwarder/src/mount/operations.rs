@@ -2,7 +2,6 @@
 
 use super::RecentReply;
 use super::call::{Call, CallerState, Effect};
-use super::files::OpenFile;
 use super::inodes::RemoteInode;
 use crate::ioctls::{Argument, Ioctl};
 use crate::wire::{FileState, HeldLock, Reply, Request, fuse_message};
@@ -192,7 +191,7 @@ impl Call {
             credentials,
             ..FileState::default()
         };
-        self.mount.files.lock().open.insert(file, OpenFile { inode, state, watched: 0 });
+        self.mount.files.lock().insert(inode, state);
         let stream = if reply.is_stream { open_flags::STREAM | open_flags::NONSEEKABLE } else { 0 };
         let open_flags = open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES | stream;
         let opened = encode(abi::OpenOut { fh: file, open_flags, backing_id: 0 });
@@ -207,7 +206,7 @@ impl Call {
     }
 
     async fn release(&self, file: u64) -> Result<Bytes> {
-        self.mount.files.lock().open.remove(&file);
+        self.mount.files.lock().remove(file);
         self.mount.files.lock().drop_locks(self.header.nodeid, |lock| lock.file == file);
         let result = self.plain(Effect::CleanUp).await;
         self.mount.closing.send_modify(|closing| _ = closing.remove(&file));
@@ -262,7 +261,7 @@ impl Call {
         let mount = self.mount.clone();
         let update = |change: &dyn Fn(u32) -> u32| {
             let mut files = mount.files.lock();
-            let watched = &mut files.open.get_mut(&fh)?.watched;
+            let watched = files.watched(fh)?;
             Some(std::mem::replace(watched, change(*watched)))
         };
         let Some(earlier) = update(&|watched| watched | events) else { return };

@@ -26,7 +26,7 @@ impl Mount {
         let _ = tokio::task::spawn_blocking(move || notifier.extend(id, size, change.last_byte as u8)).await;
         // The stored byte may be old already. It is visible if its page was read, or holds nothing else.
         let last = size.get() - 1;
-        let has_pages = self.files.lock().open.values().any(|file| file.inode == id && file.state.has_pages);
+        let has_pages = self.files.lock().has_pages(id);
         if has_pages || last.is_multiple_of(rustix::param::page_size() as u64) {
             self.drop_pages(id, last).await;
         }
@@ -41,12 +41,7 @@ impl Mount {
 impl Call {
     /// Records for the next owner that this node has pages of the inode.
     pub fn note_page_read(&self) {
-        let mut files = self.mount.files.lock();
-        files
-            .open
-            .values_mut()
-            .filter(|file| file.inode == self.header.nodeid)
-            .for_each(|file| file.state.has_pages = true);
+        self.mount.files.lock().note_pages(self.header.nodeid);
     }
 
     /// Returns when the nodes have updated the caches that this call has outdated, or are DOWN.

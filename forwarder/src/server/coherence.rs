@@ -26,27 +26,30 @@ pub fn uncached_size(job: &Job, inode: &Inode) -> Option<u64> {
         .filter(|size| *size != job.request.cached_size)
 }
 
-impl Tree {
-    /// The size may come from a write whose invalidation is still on its way, and a kernel caches no attributes that race with
-    /// another update.
-    fn stat_tracked(&self, job: &Job) -> Result<(Reply, HashMap<RunId, Invalidation>)> {
-        let inode = self.inodes.get(&job.request.inode)?;
-        let reply = Reply { inode: inode.handle.clone(), ..self.execute(job)? };
-        let grown = uncached_size(job, &inode).and_then(|size| growth(&inode, size));
-        let drops_pages =
-            inode.usage.lock().files.iter().any(|(file, has_pages)| file.0 == job.client() && *has_pages);
-        Ok((
-            reply,
-            grown.map(|grown| (job.client(), Invalidation { drops_pages, ..grown })).into_iter().collect(),
-        ))
-    }
+/// The size may come from a write whose invalidation is still on its way, and a kernel caches no attributes that race with
+/// another update.
+fn after_stat(job: &Job, inode: &Inode) -> Option<Invalidation> {
+    let grown = growth(inode, uncached_size(job, inode)?)?;
+    let drops_pages =
+        inode.usage.lock().files.iter().any(|(file, has_pages)| file.0 == job.client() && *has_pages);
+    Some(Invalidation { drops_pages, ..grown })
+}
 
-    /// The file may have grown since the client's lookup.
-    fn open_tracked(&self, job: &Job) -> Result<(Reply, HashMap<RunId, Invalidation>)> {
+/// The file may have grown since the client's lookup.
+fn after_open(job: &Job, inode: &Inode) -> Option<Invalidation> {
+    growth(inode, Some(inode.size()).filter(|size| *size > job.request.cached_size)?)
+}
+
+impl Tree {
+    /// Runs a job, and tells only its own client what `outdated` then finds.
+    fn execute_and_update(
+        &self,
+        job: &Job,
+        outdated: fn(&Job, &Inode) -> Option<Invalidation>,
+    ) -> Result<(Reply, HashMap<RunId, Invalidation>)> {
         let inode = self.inodes.get(&job.request.inode)?;
         let reply = Reply { inode: inode.handle.clone(), ..self.execute(job)? };
-        let grown = Some(inode.size()).filter(|size| *size > job.request.cached_size);
-        Ok((reply, grown.and_then(|size| Some((job.client(), growth(&inode, size)?))).into_iter().collect()))
+        Ok((reply, outdated(job, &inode).map(|change| (job.client(), change)).into_iter().collect()))
     }
 
     /// Runs a job. If it outdates any client's cache, the reply has the inode's handle.
@@ -58,8 +61,8 @@ impl Tree {
             Operation::Fallocate { offset, length, .. } => offset + length,
             Operation::SetAttr(fuse::SetAttr { size: Some(size), .. }) => size,
             Operation::Open { flags } | Operation::Create { flags, .. } if truncates(flags) => 0,
-            Operation::Open { .. } => return self.open_tracked(job),
-            Operation::GetAttr { .. } => return self.stat_tracked(job),
+            Operation::Open { .. } => return self.execute_and_update(job, after_open),
+            Operation::GetAttr { .. } => return self.execute_and_update(job, after_stat),
             _ => return Ok((self.execute(job)?, HashMap::new())),
         };
         let creates = matches!(job.operation, Operation::Create { .. });
