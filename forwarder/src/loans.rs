@@ -11,8 +11,11 @@ mod history;
 mod host;
 mod orders;
 mod relay;
+mod sequencer;
 mod stream;
 mod wire;
+
+pub use sequencer::Sequencer;
 
 use crate::peers::{Link, Peers};
 use crate::server::Server;
@@ -20,6 +23,7 @@ use crate::wire::{Purpose, Reply, Request, RunId};
 use base::NodeId;
 use bytes::Bytes;
 use fabric::Priority;
+use futures_util::future::BoxFuture;
 use host::{Borrower, Host};
 use parking_lot::Mutex;
 use pm::loans::{Loan, ObjectId};
@@ -27,7 +31,7 @@ use prost::Message;
 use rustix::io::{Errno, Result};
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -103,7 +107,7 @@ impl Loans {
     async fn new_hold(self: &Arc<Self>, loan: Loan) -> Result<Hold> {
         let link = self.peers.link(NodeId(loan.host), false).await.ok_or(Errno::HOSTDOWN)?;
         let id = HoldId(crate::peers::random()?);
-        Ok(Hold { loans: self.clone(), link, loan, id, relay: Mutex::default() })
+        Ok(Hold { loans: self.clone(), link, loan, id, relay: Mutex::default(), parent: OnceLock::new() })
     }
 
     /// Holds a loan, and a stream's data from `offset` on.
@@ -127,6 +131,8 @@ struct Hold {
     loan: Loan,
     id: HoldId,
     relay: Mutex<Weak<relay::Relay>>,
+    /// For a child: what orders its parent's output.
+    parent: OnceLock<Arc<Sequencer>>,
 }
 
 impl Hold {
@@ -152,6 +158,12 @@ impl Hold {
                 return result;
             }
         }
+    }
+}
+
+impl relay::RemoteStream for Hold {
+    fn call(&self, call: Call) -> BoxFuture<'_, Result<CallResult>> {
+        Box::pin(Hold::call(self, call))
     }
 }
 

@@ -44,10 +44,15 @@ struct RecentReply {
     at: Instant,
 }
 
+/// What the mount of a loan has in addition.
+pub struct Lender {
+    pub host: base::NodeId,
+    pub sequencer: Arc<crate::loans::Sequencer>,
+}
+
 pub struct Mount {
     tree: TreeId,
-    /// The host, if the tree is a loan.
-    lender: Option<base::NodeId>,
+    lender: Option<Lender>,
     peers: Arc<Peers>,
     notifier: Notifier,
     inodes: Mutex<InodeTable>,
@@ -64,12 +69,7 @@ pub struct Mount {
 }
 
 impl Mount {
-    pub fn new(
-        tree: TreeId,
-        lender: Option<base::NodeId>,
-        peers: Arc<Peers>,
-        channel: &Channel,
-    ) -> Arc<Mount> {
+    pub fn new(tree: TreeId, lender: Option<Lender>, peers: Arc<Peers>, channel: &Channel) -> Arc<Mount> {
         let notifier = Notifier::new(channel.device());
         let (inodes, files, recent, lookups, interrupts, closing, in_flight) = Default::default();
         Arc::new(Mount {

@@ -17,10 +17,18 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The forwarder's socket, beside the admin socket.
 pub const SOCKET: &str = "loans.sock";
+/// Its directory in the node view.
+pub(crate) const SOCKET_DIRECTORY: &str = "/run/ssi/admin";
 /// The service of `ssid` that answers [`Locate`].
 pub const SERVICE: &str = "forwarders";
 /// The source of a loan's mount.
 pub const MOUNT_SOURCE: &str = "ssi-home";
+/// A forwarder and `ssi-init` have a socket pair for each moved task, on which they ask each other to deliver its earlier output. Each
+/// message is one byte. This is the answer to the oldest request. A forwarder's request is a bit set of the task's streams.
+pub const FLUSHED: u8 = 0x80;
+/// The requests of `ssi-init`, before it reports the task's end.
+pub const EXITED: u8 = 0;
+pub const KILLED: u8 = 1;
 const DESCRIPTORS_MAX: usize = 3;
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
@@ -61,6 +69,21 @@ pub struct Loan {
     pub boot_id: String,
     #[prost(bool, tag = "6")]
     pub is_noexec: bool,
+    #[prost(enumeration = "StreamRole", tag = "7")]
+    pub role: i32,
+    /// For a child: the bit set of its parent's standard streams to which the children write too.
+    #[prost(uint32, tag = "8")]
+    pub shared_streams: u32,
+}
+
+/// How a stream's output is ordered with the process's other output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum StreamRole {
+    Independent = 0,
+    /// Another process writes to it too.
+    Shared = 1,
+    /// A descendant reads it, so it must not overtake shared output.
+    ToChild = 2,
 }
 
 /// An inode, a whole mount or a process of one kernel.
@@ -110,10 +133,12 @@ pub enum Action {
     Follow = 9,
     /// On the host: returns the lent descriptor, unless it has been read beyond the offset `number`. A child is only held.
     TakeBack = 10,
-    /// Starts what this connection has prepared. Without it, closing the connection undoes everything.
+    /// Starts what this connection has prepared. Without it, closing the connection undoes everything. Takes the socket for [`FLUSHED`].
     Start = 11,
     /// Takes a pipe, for the pids of this connection's children once their proxies are reaped.
     ReportReaped = 12,
+    /// Returns when the parent of the child `object` has no shared output on its way.
+    Flush = 13,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]

@@ -46,6 +46,7 @@ mod restore;
 mod semaphores;
 mod shared_input;
 mod shared_memory;
+mod shared_output;
 mod sharers;
 mod sockets;
 mod source;

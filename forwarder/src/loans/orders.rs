@@ -5,13 +5,13 @@ use super::host::{Borrower, Host, Lent};
 use super::relay::Relay;
 use super::stream::{LentStream, Pause};
 use super::wire::{Call, CallKind};
-use super::{Hold, Loans, errno_of};
+use super::{Hold, Loans, Sequencer, errno_of};
 use crate::NodeView;
-use crate::mount::{Channel, Mount};
+use crate::mount::{Channel, Lender, Mount};
 use crate::wire::{Credentials, TreeId};
 use base::NodeId;
 use futures_util::future::BoxFuture;
-use pm::loans::{self, Action, Answer, Loan, LoanKind, ObjectId, Order};
+use pm::loans::{self, Action, Answer, Loan, LoanKind, ObjectId, Order, StreamRole};
 use rustix::fs::{AtFlags, StatxFlags};
 use rustix::io::{Errno, Result};
 use rustix::process::Pid;
@@ -39,8 +39,8 @@ async fn converse(loans: Arc<Loans>, stream: UnixStream) -> io::Result<()> {
     let mover = peer.pid().and_then(Pid::from_raw).filter(|_| service::local::is_administrator(peer.uid()));
     let (view, node) = (NodeView(mover.ok_or(Errno::PERM)?), loans.peers.endpoint.local().node);
     let _ = loans.peers.map.subscribe().wait_for(|map| map.live(node).is_some()).await;
-    let (holds, prepared, pauses, reaper) = Default::default();
-    let mut session = Session { loans, node, view, holds, prepared, pauses, reaper };
+    let (holds, prepared, pauses, reaper, sequencer) = Default::default();
+    let mut session = Session { loans, node, view, holds, prepared, pauses, reaper, sequencer };
     loop {
         let (order, fds) = stream.async_io(Interest::READABLE, || loans::receive(&stream)).await?;
         let result = tokio::time::timeout(ORDER_TIMEOUT, session.obey(order, fds)).await;
@@ -59,6 +59,7 @@ struct Session {
     prepared: Vec<BoxFuture<'static, ()>>,
     pauses: Vec<Pause>,
     reaper: Reaper,
+    sequencer: Arc<Sequencer>,
 }
 
 impl Session {
@@ -85,15 +86,14 @@ impl Session {
                 (answer.start, answer.number) = (relay.start, relay.position()?);
             }
             Action::Mount => {
-                return Ok((answer, Some(mount(loans.hold(&order.loan, 0).await?, self.view).await?)));
+                let hold = loans.hold(&order.loan, 0).await?;
+                return Ok((answer, Some(mount(hold, self.view, self.sequencer.clone()).await?)));
             }
-            Action::Relay => {
-                let hold = loans.hold(&order.loan, order.number).await?;
-                self.prepared.push(Box::pin(Relay::new(hold, order.number, &fd()?, &fd()?)?.run()));
-            }
+            Action::Relay => self.prepare_relay(&order, fd()?, fd()?).await?,
             Action::Follow => {
                 let (hold, input, proxy) = (loans.hold(&order.loan, 0).await?, fd()?, fd()?);
                 hold.stands_for(order.loan.object);
+                self.sequencer.add_child(&hold);
                 let parent = crate::sys::register(fd()?).map_err(errno_of)?;
                 self.prepared.push(Box::pin(child::follow(hold, input, proxy, parent)));
             }
@@ -102,12 +102,27 @@ impl Session {
             }
             Action::TakeBack => return Ok((answer, self.take_back(&order)?)),
             Action::Start => {
+                self.sequencer.start(fd()?)?;
                 self.prepared.drain(..).for_each(|work| drop(tokio::spawn(work)));
                 self.pauses.drain(..).for_each(Pause::make_permanent);
+            }
+            Action::Flush => {
+                found.and_then(|child| child.parent.get().cloned()).ok_or(Errno::CHILD)?.flush().await
             }
             Action::ReportReaped => drop(self.reaper.set(fd()?)),
         }
         Ok((answer, None))
+    }
+
+    async fn prepare_relay(&mut self, order: &Order, own: OwnedFd, theirs: OwnedFd) -> Result<()> {
+        let (hold, role) = (self.loans.hold(&order.loan, order.number).await?, order.loan.role());
+        let behind = (role == StreamRole::ToChild).then(|| self.sequencer.clone());
+        let relay = Relay::new(hold.clone(), order.loan.kind(), order.number, [&own, &theirs], behind)?;
+        hold.stands_for(ObjectId::of(theirs)?);
+        *hold.relay.lock() = Arc::downgrade(&relay);
+        self.sequencer.add_relay(&relay, role);
+        self.prepared.push(Box::pin(relay.run()));
+        Ok(())
     }
 
     fn keep(&mut self, hold: Arc<Hold>) -> Loan {
@@ -170,7 +185,7 @@ impl Session {
 }
 
 /// The mount keeps `hold` until its last user has gone.
-async fn mount(hold: Arc<Hold>, view: NodeView) -> Result<OwnedFd> {
+async fn mount(hold: Arc<Hold>, view: NodeView, sequencer: Arc<Sequencer>) -> Result<OwnedFd> {
     let kind = if hold.loan.kind() == LoanKind::Directory { libc::S_IFDIR } else { libc::S_IFREG };
     let (device, root) =
         view.mount_detached(loans::MOUNT_SOURCE, kind, hold.loan.is_noexec).await.map_err(errno_of)?;
@@ -178,8 +193,8 @@ async fn mount(hold: Arc<Hold>, view: NodeView) -> Result<OwnedFd> {
         rustix::fs::statx(&root, c"", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
     hold.stands_for(ObjectId::mount(rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor)));
     let channel = Channel::with_flags(device, fuse::init_flags::DIRECT_IO_ALLOW_MMAP).map_err(errno_of)?;
-    let mount =
-        Mount::new(TreeId(hold.loan.id), Some(NodeId(hold.loan.host)), hold.loans.peers.clone(), &channel);
+    let lender = Lender { host: NodeId(hold.loan.host), sequencer };
+    let mount = Mount::new(TreeId(hold.loan.id), Some(lender), hold.loans.peers.clone(), &channel);
     tokio::spawn(async move {
         mount.run(channel).await;
         // The kernel gives the device number to the next mount.

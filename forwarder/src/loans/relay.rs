@@ -1,32 +1,45 @@
 //! Copies between a lent stream and the local pipe or socket that stands for it.
 
-use super::Hold;
 use super::history::CHUNK_BYTES;
 use super::stream::StreamEnd;
-use super::wire::{Call, CallKind};
-use pm::loans::{LoanKind, ObjectId};
+use super::wire::{Call, CallKind, CallResult};
+use super::{Sequencer, errno_of};
+use futures_util::future::BoxFuture;
+use pm::loans::LoanKind;
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::io::{Errno, Result};
-use rustix::net::{Shutdown, shutdown, sockopt};
+use rustix::net::{AddressFamily, Shutdown, shutdown, sockopt};
 use rustix::pipe::PIPE_BUF;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::watch;
 
 const BATCH_BYTES: usize = 256 << 10;
-/// TCP does not report a close that follows a shutdown.
-const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The lent stream, as a relay reaches it. The simulation has its own network.
+pub trait RemoteStream: Send + Sync {
+    fn call(&self, call: Call) -> BoxFuture<'_, Result<CallResult>>;
+}
 
 pub struct Relay {
-    hold: Arc<Hold>,
+    hold: Arc<dyn RemoteStream>,
+    kind: LoanKind,
+    /// For a stream to a child: what is flushed before each write, and before the end.
+    behind: Option<Arc<Sequencer>>,
     end: StreamEnd,
     /// An epoll with the process's end, which it does not keep open. It tells a close from a shutdown.
     process_end: OwnedFd,
+    /// An epoll that reports only the hang-up of `end`.
+    hang_up: AsyncFd<Arc<OwnedFd>>,
     pub start: u64,
     delivered: AtomicU64,
-    is_sending: AtomicBool,
+    /// The bytes read from the process, and those of them that the host has written: `u64::MAX` once no more can follow.
+    taken: AtomicU64,
+    sent: watch::Sender<u64>,
     has_sent_all: AtomicBool,
 }
 
@@ -34,34 +47,53 @@ pub fn is_readable(fd: impl AsFd) -> bool {
     poll(&mut [PollFd::new(&fd, PollFlags::IN)], Some(&Timespec::default())) != Ok(0)
 }
 
+fn watch(fd: impl AsFd, events: epoll::EventFlags) -> Result<OwnedFd> {
+    let watcher = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+    epoll::add(&watcher, fd, epoll::EventData::new_u64(0), events).map(|()| watcher)
+}
+
 impl Relay {
-    pub(super) fn new(hold: Arc<Hold>, offset: u64, own: &OwnedFd, theirs: &OwnedFd) -> Result<Arc<Relay>> {
-        let process_end = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        epoll::add(&process_end, theirs, epoll::EventData::new_u64(0), epoll::EventFlags::OUT)?;
-        hold.stands_for(ObjectId::of(theirs)?);
-        let relay = Arc::new(Relay {
-            end: StreamEnd::new(own)?,
-            process_end,
+    pub fn new(
+        hold: Arc<dyn RemoteStream>,
+        kind: LoanKind,
+        offset: u64,
+        [own, theirs]: [&OwnedFd; 2],
+        behind: Option<Arc<Sequencer>>,
+    ) -> Result<Arc<Relay>> {
+        let (end, is_input) = (StreamEnd::new(own)?, kind == LoanKind::Input);
+        Ok(Arc::new(Relay {
+            hold,
+            kind,
+            behind,
+            process_end: watch(theirs, epoll::EventFlags::OUT)?,
+            hang_up: crate::sys::register(watch(&end.fd, epoll::EventFlags::HUP)?).map_err(errno_of)?,
+            end,
             start: offset,
             delivered: offset.into(),
-            is_sending: false.into(),
-            has_sent_all: (hold.loan.kind() == LoanKind::Input).into(),
-            hold,
-        });
-        *relay.hold.relay.lock() = Arc::downgrade(&relay);
-        Ok(relay)
+            taken: 0.into(),
+            sent: watch::Sender::new(if is_input { u64::MAX } else { 0 }),
+            has_sent_all: is_input.into(),
+        }))
+    }
+
+    /// Ends when the host has written what the process has written so far, or never will.
+    pub fn flush(&self) -> impl Future<Output = ()> + Send + use<> {
+        let written = self.taken.load(Relaxed) + rustix::io::ioctl_fionread(&self.end.fd).unwrap_or(0);
+        let mut sent = self.sent.subscribe();
+        async move { _ = sent.wait_for(|sent| *sent >= written).await }
     }
 
     /// The offset after the last delivered byte. EAGAIN until the host has written all that the process has.
     pub fn position(&self) -> Result<u64> {
-        let is_busy =
-            !self.has_sent_all.load(Relaxed) && (self.is_sending.load(Relaxed) || is_readable(&self.end.fd));
+        let is_sending = *self.sent.borrow() != self.taken.load(Relaxed);
+        let is_busy = !self.has_sent_all.load(Relaxed) && (is_sending || is_readable(&self.end.fd));
         if is_busy { Err(Errno::AGAIN) } else { Ok(self.delivered.load(Relaxed)) }
     }
 
     pub async fn run(self: Arc<Self>) {
-        match self.hold.loan.kind() {
+        match self.kind {
             LoanKind::Input => tokio::select! {
+                biased;
                 _ = self.receive() => {}
                 _ = self.end.fd.ready(Interest::ERROR) => {}
             },
@@ -87,19 +119,19 @@ impl Relay {
                 let _ = self.hold.call(Call::of(CallKind::Shutdown, 0)).await;
             }
             self.has_sent_all.store(true, Relaxed);
-            while is_readable(&self.process_end) {
-                tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
-            }
+            let _ = self.hang_up.readable().await;
             Ok::<(), Errno>(())
         };
         tokio::pin!(receive, send);
         tokio::select! {
+            biased;
             received = &mut receive => if received.is_ok() {
                 let _ = send.await;
             },
             // What the peer wrote before it stopped reading must still arrive.
             sent = &mut send => if sent.is_err() {
                 tokio::select! {
+                    biased;
                     _ = receive => {}
                     () = self.discard() => {}
                 }
@@ -126,18 +158,28 @@ impl Relay {
     }
 
     async fn send(&self) -> Result<()> {
-        let mut sent = 0;
-        loop {
-            let batch = self.end.when(Interest::READABLE, || self.next_batch()).await.unwrap_or_default();
-            self.is_sending.store(true, Relaxed);
+        let result = loop {
+            let batch = self.await_batch().await;
             let length = batch.data.len() as u64;
-            if length == 0 {
-                return Ok(());
+            let offset = self.taken.fetch_add(length, Relaxed);
+            if let Some(sequencer) = &self.behind {
+                sequencer.flush().await;
             }
-            self.hold.call(Call { number: sent, ..batch }).await?;
-            self.is_sending.store(false, Relaxed);
-            sent += length;
-        }
+            if length == 0 {
+                break Ok(());
+            }
+            match self.hold.call(Call { number: offset, ..batch }).await {
+                Ok(_) => self.sent.send_replace(offset + length),
+                Err(errno) => break Err(errno),
+            };
+        };
+        self.sent.send_replace(u64::MAX);
+        result
+    }
+
+    /// Empty at the end of the process's output.
+    async fn await_batch(&self) -> Call {
+        self.end.when(Interest::READABLE, || self.next_batch()).await.unwrap_or_default()
     }
 
     /// The process's pipe is in packet mode, so each read has one write, which then stays atomic on the host.
@@ -158,10 +200,11 @@ impl Relay {
 
     /// Refuses or drops what the process writes, until it closes its end.
     async fn discard(&self) {
-        let _ = shutdown(&self.end.fd, Shutdown::Read);
-        self.has_sent_all.store(true, Relaxed);
-        while self.next_batch().is_ok_and(|batch| !batch.data.is_empty()) || is_readable(&self.process_end) {
-            tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+        if sockopt::socket_domain(&self.end.fd) == Ok(AddressFamily::UNIX) {
+            let _ = shutdown(&self.end.fd, Shutdown::Read);
         }
+        self.has_sent_all.store(true, Relaxed);
+        while !self.await_batch().await.data.is_empty() {}
+        let _ = self.hang_up.readable().await;
     }
 }

@@ -80,13 +80,21 @@ impl Call {
     fn owner(&self) -> Result<(NodeId, bool), Errno> {
         let map = self.mount.peers.map.borrow();
         let routed = || map.route(self.mount.tree).map(|route| (NodeId(route.owner), route.has_standby));
-        self.inode.node.or(self.mount.lender).map(|node| (node, false)).or_else(routed).ok_or(Errno::IO)
+        let host = self.mount.lender.as_ref().map(|lender| lender.host);
+        self.inode.node.or(host).map(|node| (node, false)).or_else(routed).ok_or(Errno::IO)
     }
 
     pub async fn send(&self, effect: Effect, mut request: Request) -> Result<Reply, Errno> {
         let Mount { peers, tree, in_flight, .. } = &*self.mount;
         (request.tree, request.inode) = (tree.0, self.inode.handle.clone());
-        request.is_lent = self.mount.lender.is_some();
+        if let Some(lender) = &self.mount.lender {
+            request.is_lent = true;
+            // A child may wait for this change. The kernel's writeback has no pid, and no place in the process's order.
+            let is_change = effect == Effect::CleanUp || effect != Effect::None && self.header.pid != 0;
+            if is_change && lender.sequencer.has_children() {
+                lender.sequencer.flush().await;
+            }
+        }
         loop {
             let flying = in_flight.read().await;
             let (owner, has_standby) = self.owner()?;

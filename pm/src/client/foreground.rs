@@ -69,6 +69,9 @@ pub fn foreground_with_children(
 ) -> Result<TaskOutcome, Error> {
     keep_for_streams();
     let mut run = ForegroundRun::start(options)?;
+    if reaped.is_some() {
+        run.tasks.acknowledge_at_once();
+    }
     run.reaped = reaped;
     while !run.step()? {}
     if let Some(unread) = run.returned.take() {

@@ -28,6 +28,8 @@ pub struct Session {
     tasks: BTreeMap<u32, SessionTask>,
     /// Exits that became reportable when the caller refused output.
     due: Vec<TaskEvent>,
+    /// Each write of output is acknowledged, not only a part of the window.
+    pub(super) acknowledges_at_once: bool,
 }
 
 /// The client's state for one task.
@@ -81,7 +83,7 @@ struct RetainedInput {
 impl Session {
     /// Creates a session. `id` must be random and non-zero.
     pub fn new(id: u64) -> Session {
-        Session { id, next_index: 0, tasks: BTreeMap::new(), due: Vec::new() }
+        Session { id, next_index: 0, tasks: BTreeMap::new(), due: Vec::new(), acknowledges_at_once: false }
     }
 
     /// The session inherited over exec by a shadow whose first task runs on `node`.
@@ -176,7 +178,7 @@ impl Session {
         let output = task.outputs.get_mut(&stream)?;
         output.written = (output.written + bytes as u64).min(output.received);
         let credit = FlowWindow::of(task.wide, stream, output.acknowledged).credit;
-        let is_due = output.written - output.acknowledged >= credit as u64;
+        let is_due = self.acknowledges_at_once || output.written - output.acknowledged >= credit as u64;
         is_due.then(|| {
             output.acknowledged = output.written;
             to_daemon(index, Request::Acknowledge(StreamOffset { stream, offset: output.written }))

@@ -77,6 +77,11 @@ impl TaskClient {
         TaskClient { path: socket.to_owned(), session, link, held: Vec::new() }
     }
 
+    /// Tells the runner of each write, for a task that waits until its output is written.
+    pub(super) fn acknowledge_at_once(&mut self) {
+        self.session.acknowledges_at_once = true;
+    }
+
     /// The inherited task, if any.
     pub(super) fn begun(&self) -> Option<u32> {
         self.session.tasks().next()

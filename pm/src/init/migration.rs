@@ -2,5 +2,6 @@
 
 pub(super) mod arrival;
 pub(super) mod departure;
+mod flushes;
 pub(super) mod moves;
 mod restart;

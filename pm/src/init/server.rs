@@ -60,6 +60,7 @@ pub(super) enum EventSource {
     Endpoint(TaskId),
     Placeholder,
     Mover(u64),
+    Flushes(u64),
     ErrorPipe(TaskId),
 }
 
@@ -206,6 +207,7 @@ impl Server {
     /// Runs the event loop until `ssi-init` is told to exit.
     pub(super) fn serve(&mut self) -> Result<(), Error> {
         while !self.ending {
+            self.answer_flushes();
             self.send_output();
             self.flush_movers();
             self.flush_daemons();
@@ -273,6 +275,7 @@ impl Server {
             Some(EventSource::Endpoint(task)) => self.endpoint_ready(task, key, ready),
             Some(EventSource::Placeholder) => self.read_placeholder(key),
             Some(EventSource::Mover(id)) => self.read_mover(id),
+            Some(EventSource::Flushes(id)) => self.read_flush_channel(id),
             Some(EventSource::ErrorPipe(task)) => self.check_launch(task),
             None => {}
         }

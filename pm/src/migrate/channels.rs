@@ -8,7 +8,7 @@ use super::relayed::{self, RelayedStream};
 use super::sharers::Sharers;
 use super::sockets::{self, SocketPair};
 use super::{Error, ErrorContext};
-use crate::loans::{LoanKind, ObjectId};
+use crate::loans::{LoanKind, ObjectId, StreamRole};
 use rustix::event::PollFlags;
 use rustix::fs::OFlags;
 use std::collections::HashMap;
@@ -46,8 +46,13 @@ impl Channels<'_> {
             true => self.socket(open, lender, image)?,
             false => self.pipe(open, lender, image)?,
         };
-        self.places
-            .insert((open.path.clone(), (place.0 == DescriptionKind::Relayed).then(|| open.access())), place);
+        self.places.insert(
+            (
+                open.path.clone(),
+                matches!(place.0, DescriptionKind::Relayed | DescriptionKind::Stream).then(|| open.access()),
+            ),
+            place,
+        );
         Ok(place)
     }
 
@@ -65,6 +70,15 @@ impl Channels<'_> {
         lender: Option<&Lender>,
         image: &mut Image,
     ) -> Result<Place, Error> {
+        // A second way to one pipe, as from opening /dev/stdout, would reorder the writes.
+        let is_same_output = |other: &&OpenDescriptor| {
+            matches!(other.number, 1 | 2)
+                && other.path == open.path
+                && [other.access(), open.access()] == [OFlags::WRONLY; 2]
+        };
+        if let Some(stream) = self.all.iter().find(is_same_output).filter(|_| self.has_own_streams) {
+            return Ok((DescriptionKind::Stream, stream.number));
+        }
         let object = ObjectId { device: open.metadata.dev(), number: open.metadata.ino() };
         let is_relay = lender.map(|lender| lender.forwarder.find(object)).transpose()?.flatten().is_some();
         if open.flags.contains(OFlags::DIRECT) && !is_relay {
@@ -137,12 +151,15 @@ impl Channels<'_> {
         lender: &Lender,
         image: &mut Image,
     ) -> Result<Place, Error> {
-        image.relayed.push(RelayedStream::capture(
-            lender,
-            &self.process.descriptor(open.number)?,
-            kind,
-            self.is_frozen,
-        )?);
+        let mut stream =
+            RelayedStream::capture(lender, &self.process.descriptor(open.number)?, kind, self.is_frozen)?;
+        if kind == LoanKind::Output
+            && self.sharers.of(open).has_writer
+            && stream.loan.role() == StreamRole::Independent
+        {
+            stream.loan.set_role(StreamRole::Shared);
+        }
+        image.relayed.push(stream);
         Ok((DescriptionKind::Relayed, image.relayed.len() as u32 - 1))
     }
 }

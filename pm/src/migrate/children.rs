@@ -31,7 +31,7 @@ pub struct Child {
     status: Option<u32>,
     /// None for a zombie that goes with the original.
     #[prost(message, optional, tag = "3")]
-    loan: Option<Loan>,
+    pub loan: Option<Loan>,
     #[prost(bool, tag = "4")]
     leads_group: bool,
 }

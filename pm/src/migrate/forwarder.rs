@@ -11,7 +11,6 @@ use std::path::Path;
 use std::time::Duration;
 
 pub const ADMIN_SOCKET: &str = "/run/ssi/admin.sock";
-const SOCKET_DIRECTORY: &str = "/run/ssi/admin";
 /// More than the forwarder's own limit for an order.
 const ANSWER_WITHIN: Duration = Duration::from_secs(12);
 
@@ -41,7 +40,7 @@ impl Forwarder {
         if let Some(socket) = self.socket.get() {
             return Ok(socket);
         }
-        let socket = UnixStream::connect(Path::new(SOCKET_DIRECTORY).join(loans::SOCKET))?;
+        let socket = UnixStream::connect(Path::new(loans::SOCKET_DIRECTORY).join(loans::SOCKET))?;
         socket.set_read_timeout(Some(ANSWER_WITHIN))?;
         Ok(self.socket.get_or_init(|| socket))
     }

@@ -8,6 +8,7 @@ use crate::wire::migration::{MoveStep, StepReply, StepRequest};
 use base::{FrameReader, encode_frame};
 use prost::Message;
 use std::io::{Read, Write};
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
@@ -15,8 +16,8 @@ use std::path::PathBuf;
 const REPLY_BYTES_MAX: usize = 2_816 << 10;
 
 /// Runs a mover, the process that executes one node's side of a move. `first` is the step `Begin` (source) or `Offer` (target); `mount` is the
-/// cluster filesystem's mount point.
-pub fn serve(socket: &UnixStream, first: StepRequest, mount: Option<PathBuf>) {
+/// cluster filesystem's mount point. A target hands `flushes` to its forwarder.
+pub fn serve(socket: &UnixStream, flushes: &UnixStream, first: StepRequest, mount: Option<PathBuf>) {
     let _ = rustix::thread::set_name(c"ssi-mover");
     // Raise the priority, because a frozen process waits for this one. Only root may do so.
     let _ = rustix::process::setpriority_process(None, -10);
@@ -25,7 +26,7 @@ pub fn serve(socket: &UnixStream, first: StepRequest, mount: Option<PathBuf>) {
         let mut source = SourceMover::new(&first, files);
         serve_steps(socket, first, |order| source.step(order));
     } else {
-        let mut target = TargetMover::new(&first, files);
+        let mut target = TargetMover::new(&first, files, flushes.as_fd());
         serve_steps(socket, first, |order| target.step(order));
     }
 }

@@ -180,5 +180,8 @@ fn tcp_pair(addresses: [SocketAddr; 2]) -> io::Result<(OwnedFd, OwnedFd)> {
     net::listen(&listener, 1)?;
     sockopt::set_tcp_nodelay(&relay, true)?;
     net::connect(&relay, &net::getsockname(&listener)?)?;
-    Ok((net::accept(&listener)?, relay))
+    let end = net::accept(&listener)?;
+    // Its close then sends a reset behind its data. The relay would not notice one that follows a shutdown.
+    objects::set_socket_option(&end, (libc::IPPROTO_TCP, libc::TCP_LINGER2), &(-1i32).to_ne_bytes())?;
+    Ok((end, relay))
 }

@@ -11,6 +11,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 pub struct Sharing {
     pub holder: Option<u32>,
     pub reader: Option<u32>,
+    pub has_writer: bool,
 }
 
 /// By descriptor and path. A result is kept for the freeze, unless children may have changed it.
@@ -50,14 +51,13 @@ impl Sharers {
                 for open in wanted.iter().filter(|open| open.path == path) {
                     let same = || inject::same_description((process.0, open.number), (other.0, number));
                     if open.metadata.file_type().is_fifo() || same().unwrap_or(true) {
-                        let reads = other
-                            .path(&name)
-                            .symlink_metadata()
-                            .is_ok_and(|link| link.mode() & libc::S_IRUSR != 0)
+                        let mode = other.path(&name).symlink_metadata().map_or(0, |link| link.mode());
+                        let reads = mode & libc::S_IRUSR != 0
                             && other.text("comm").is_ok_and(|name| name.trim_end() != MIGRATE);
                         let sharing = self.known.entry(key(open)).or_default();
                         *sharing = Sharing {
                             holder: Some(other.0),
+                            has_writer: sharing.has_writer || mode & libc::S_IWUSR != 0,
                             reader: sharing.reader.or(reads.then_some(other.0)),
                         };
                     }

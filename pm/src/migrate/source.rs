@@ -14,7 +14,7 @@ use super::tracee::Tracee;
 use super::tracking::DirtyPageTracker;
 use super::{
     DEPENDENCY, Error, ErrorContext, SHADOW_FLAG, call_sites, capture, children, clock, device, hooks,
-    refuse_if_any,
+    refuse_if_any, shared_output,
 };
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{inject, native};
@@ -391,6 +391,9 @@ impl SourceMover {
             }
         }
         refuse_if_any(reasons)?;
+        if self.spec.is_none() && !image.children.is_empty() {
+            shared_output::mark(self.process, &mut image);
+        }
         capture::capture(tracee, &mut image, &self.sites, self.files.device())?;
         let pages = memory::pages(self.process, &areas, &image.mappings)?;
         for mapping in image.mappings.iter_mut().filter(|_| !pages.guards.is_empty()) {

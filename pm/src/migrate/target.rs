@@ -24,7 +24,7 @@ use crate::wire::{Credentials, ProcessClocks};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::OFlags;
 use std::collections::BTreeMap;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
@@ -33,7 +33,7 @@ const STUB_WITHIN: Duration = Duration::from_secs(10);
 const NEEDED_CAPABILITIES: u64 = 0b111 << 6 | 0b11 << 18 | 1 << 21;
 
 #[derive(Debug)]
-pub struct TargetMover {
+pub struct TargetMover<'a> {
     plan: MovePlan,
     files: FileResolver,
     user: Credentials,
@@ -45,11 +45,13 @@ pub struct TargetMover {
     mapped: BTreeMap<Vec<u8>, OwnedFd>,
     opened: Option<OpenedFiles>,
     locked: LockedFiles,
+    /// The forwarder's end of the socket for [`crate::loans::FLUSHED`].
+    flushes: BorrowedFd<'a>,
     clocks: Option<(ProcessClocks, Instant)>,
 }
 
-impl TargetMover {
-    pub fn new(offer: &StepRequest, files: FileResolver) -> TargetMover {
+impl<'a> TargetMover<'a> {
+    pub fn new(offer: &StepRequest, files: FileResolver, flushes: BorrowedFd<'a>) -> TargetMover<'a> {
         let plan = offer.plan.unwrap_or_default();
         TargetMover {
             plan,
@@ -62,6 +64,7 @@ impl TargetMover {
             mapped: BTreeMap::new(),
             opened: None,
             locked: LockedFiles::default(),
+            flushes,
             clocks: None,
         }
     }
@@ -207,7 +210,7 @@ impl TargetMover {
     fn connect(&mut self, tracee: &mut Tracee) -> Result<(), Error> {
         if !self.image.relayed.is_empty() || !self.image.children.is_empty() {
             let start = Order::for_object(ObjectId::default(), Action::Start);
-            self.files.borrower()?.forwarder.call(&start, &[]).context("start its relays")?;
+            self.files.borrower()?.forwarder.call(&start, &[self.flushes]).context("start its relays")?;
         }
         self.locked.settle();
         children::report_late_ends(tracee, &self.image);

@@ -16,6 +16,7 @@ mod descriptor;
 mod handler;
 mod memory;
 mod open_dirs;
+mod parent_output;
 
 pub use handler::TrappedCall;
 pub(crate) use handler::serve;

@@ -38,6 +38,8 @@ pub(in crate::init) struct MoveTable {
     pub departures: BTreeMap<u64, OutgoingMove>,
     pub arrivals: BTreeMap<u64, IncomingMove>,
     pub restarts: Vec<super::restart::PendingRestart>,
+    /// By move.
+    pub(super) flushes: BTreeMap<u64, super::flushes::FlushChannel>,
     /// The latest moves whose copies were activated here.
     pub activated: VecDeque<u64>,
     /// The proxies of children whose parents have moved here, each with the move that brought it.
@@ -148,7 +150,10 @@ impl Server {
         let start = || {
             let (ours, theirs) = UnixStream::pair()?;
             let (connection, mut registration) = (Connection::new(ours)?, self.poller.register());
-            let pid = placeholder::start(None, &[theirs.as_fd()], || mover::serve(&theirs, first, mount))?;
+            let (flushes, forwarders) = UnixStream::pair()?;
+            let kept = [theirs.as_fd(), forwarders.as_fd()];
+            let pid = placeholder::start(None, &kept, || mover::serve(&theirs, &forwarders, first, mount))?;
+            self.open_flush_channel(id, flushes)?;
             self.poller.watch(&mut registration, &connection, Readiness::READ)?;
             Ok::<_, std::io::Error>((
                 pid,

@@ -391,8 +391,8 @@ impl StreamEndpoint {
         let _ = self.watch(poller);
     }
 
-    /// For a migration: reads all output of the frozen task, even beyond the window, and returns the streams' state and retained bytes.
-    pub fn save(&mut self) -> (StreamState, Vec<Chunk>) {
+    /// Reads all output so far, even beyond the window or while paused.
+    pub fn read_all(&mut self) {
         if let (Some(fd), Some(output), false) =
             (&self.fd, &mut self.output, self.silent || self.discards_output)
         {
@@ -403,6 +403,11 @@ impl StreamEndpoint {
                 output.push(take_read(&mut buffer));
             }
         }
+    }
+
+    /// For a migration: reads all output of the frozen task, and returns the streams' state and retained bytes.
+    pub fn save(&mut self) -> (StreamState, Vec<Chunk>) {
+        self.read_all();
         let mut state =
             StreamState { drained: self.ack_on_read.then_some(self.drained), ..StreamState::default() };
         self.input.iter().for_each(|input| input.save(&mut state));

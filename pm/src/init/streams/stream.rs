@@ -96,6 +96,11 @@ impl OutputStream {
         self.acknowledged + self.kept.len() as u64
     }
 
+    /// The number of bytes that the client has acknowledged.
+    pub fn acknowledged(&self) -> u64 {
+        self.acknowledged
+    }
+
     /// The next chunk not yet sent to this daemon.
     pub fn next_chunk(&mut self) -> Option<Chunk> {
         let data = self.kept.piece((self.sent - self.acknowledged) as usize, self.window().piece);

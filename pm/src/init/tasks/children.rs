@@ -202,6 +202,9 @@ impl Server {
             return;
         };
         if waited.has_ended() {
+            if self.defers_end(id, waited) {
+                return;
+            }
             // The error pipe closed before the exit, so handle its report first.
             self.check_launch(id);
             self.pids.remove(&waited.pid);

@@ -218,6 +218,32 @@ fn a_rank_moves_until_it_initialises_mpi() {
     assert!(refused.err.contains("has loaded Open MPI"), "{refused:?}");
 }
 
+/// Runs `order.py` with each set of arguments: the outputs, what follows the writes, and the route.
+fn check_order(runs: &[&str]) {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let program = file(&cluster, "order.py", include_str!("order.py"));
+    for arguments in runs {
+        assert_eq!(
+            cluster.ok(1, &format!("cd /; /usr/bin/python3 {program} {arguments} </dev/null")),
+            "in order"
+        );
+    }
+}
+
+#[test]
+fn output_stays_ahead_of_a_child_and_of_the_exit() {
+    check_order(&["1 pipe 2", "9 exit 2"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn each_kind_of_output_stays_ahead_of_all_that_it_precedes() {
+    check_order(&["1,9,terminal pipe,socket,close,signal,file,exit,self 2", "2,9 pipe,signal,file,exit 2 3"]);
+}
+
 #[test]
 fn the_interrupt_key_reaches_a_child_that_has_stayed() {
     if !can_move() {

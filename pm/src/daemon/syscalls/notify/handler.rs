@@ -298,6 +298,9 @@ impl TrapHandler {
         self.complete_async(entry, move |handler| {
             let signal = signal.clone();
             async move {
+                if super::parent_output::is_pending(&handler.shared, &signal).await {
+                    return Response::Errno(UNKNOWN.raw_os_error());
+                }
                 match handler.shared.kill(signal).await {
                     0 if exists => Response::Value(0),
                     0 => Response::Errno(Errno::INVAL.raw_os_error()),

@@ -1,0 +1,112 @@
+//! Keeps a moved process's output ahead of what the process causes afterwards on its home node.
+//!
+//! Its writes return before they arrive. So whatever could make a child write waits for the output that the two share, and the
+//! process's end waits for its relays. `ssi-init` carries the standard streams and the end.
+
+use super::Hold;
+use super::relay::Relay;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use pm::loans::{EXITED, FLUSHED, StreamRole};
+use rustix::io::Result;
+use rustix::net::{RecvFlags, SendFlags, recv, send};
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// A reader may wait for the end before it reads. So the end waits for longer only if another writer could get ahead.
+const END_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// Counts the requests to `ssi-init`.
+#[derive(Default)]
+struct Requests {
+    sent: u64,
+    answered: u64,
+}
+
+#[derive(Default)]
+pub struct Sequencer {
+    children: Mutex<Vec<Weak<Hold>>>,
+    shared_streams: AtomicU8,
+    relays: Mutex<Vec<(Weak<Relay>, StreamRole)>>,
+    init: OnceLock<AsyncFd<Arc<OwnedFd>>>,
+    requests: watch::Sender<Requests>,
+}
+
+impl Sequencer {
+    pub(super) fn add_child(self: &Arc<Self>, child: &Arc<Hold>) {
+        self.children.lock().push(Arc::downgrade(child));
+        self.shared_streams.fetch_or(child.loan.shared_streams as u8, Relaxed);
+        child.parent.get_or_init(|| self.clone());
+    }
+
+    pub(super) fn add_relay(&self, relay: &Arc<Relay>, role: StreamRole) {
+        self.relays.lock().push((Arc::downgrade(relay), role));
+    }
+
+    pub(super) fn start(self: &Arc<Self>, init: OwnedFd) -> Result<()> {
+        let _ = self.init.set(crate::sys::register(init).map_err(super::errno_of)?);
+        tokio::spawn(self.clone().listen());
+        Ok(())
+    }
+
+    pub fn has_children(&self) -> bool {
+        self.children.lock().iter().any(|child| child.strong_count() > 0)
+    }
+
+    /// Returns when the shared output so far has been written on the home node.
+    pub async fn flush(&self) {
+        self.flush_relays(|role| role == StreamRole::Shared).await;
+        let (streams, mut requests) = (self.shared_streams.load(Relaxed), self.requests.subscribe());
+        let _ = requests.wait_for(|requests| requests.answered >= requests.sent).await;
+        if streams != 0 && self.send(streams) {
+            self.requests.send_modify(|requests| requests.sent += 1);
+            let own = requests.borrow().sent;
+            let _ = requests.wait_for(|requests| requests.answered >= own).await;
+        }
+    }
+
+    async fn flush_relays(&self, is_meant: fn(StreamRole) -> bool) {
+        let flushes: Vec<_> = {
+            let relays = self.relays.lock();
+            relays
+                .iter()
+                .filter(|each| is_meant(each.1))
+                .filter_map(|each| Some(each.0.upgrade()?.flush()))
+                .collect()
+        };
+        join_all(flushes).await;
+    }
+
+    fn send(&self, message: u8) -> bool {
+        self.init
+            .get()
+            .is_some_and(|init| send(init, &[message], SendFlags::DONTWAIT | SendFlags::NOSIGNAL).is_ok())
+    }
+
+    async fn listen(self: Arc<Self>) {
+        let (Some(init), mut message) = (self.init.get(), [0]) else { return };
+        while let Ok((1, _)) =
+            init.async_io(Interest::READABLE, |init| Ok(recv(init, &mut message, RecvFlags::DONTWAIT)?)).await
+        {
+            match message[0] {
+                FLUSHED => self.requests.send_modify(|requests| requests.answered += 1),
+                end => drop(tokio::spawn(self.clone().finish(end == EXITED))),
+            }
+        }
+        self.requests.send_modify(|requests| requests.answered = u64::MAX);
+    }
+
+    async fn finish(self: Arc<Self>, has_exited: bool) {
+        if has_exited {
+            self.flush_relays(|role| role == StreamRole::Shared).await;
+        }
+        let _ = timeout(END_DELAY_MAX, self.flush_relays(|_| true)).await;
+        self.send(FLUSHED);
+    }
+}

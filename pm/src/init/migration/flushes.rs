@@ -1,0 +1,107 @@
+//! Orders a moved task's standard output and its end with what its forwarder carries. [`FLUSHED`] has the messages.
+
+use crate::init::poller::{EpollRegistration, Readiness};
+use crate::init::server::{EventSource, Server};
+use crate::loans::{EXITED, FLUSHED, KILLED};
+use crate::sys::wait::WaitResult;
+use crate::wire::migration::MoveKind;
+use crate::wire::{StreamOffset, TaskId};
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, SendFlags, recv, send};
+use std::os::unix::net::UnixStream;
+
+/// Each side has at most one request outstanding.
+#[derive(Debug)]
+pub(super) struct FlushChannel {
+    task: TaskId,
+    socket: UnixStream,
+    registration: EpollRegistration,
+    /// The forwarder waits until the shadow has written this much.
+    awaited: Option<Vec<StreamOffset>>,
+    /// The task's end, while its relays deliver.
+    end: Option<WaitResult>,
+    has_asked: bool,
+}
+
+impl FlushChannel {
+    fn send(&self, message: u8) -> bool {
+        send(&self.socket, &[message], SendFlags::DONTWAIT | SendFlags::NOSIGNAL).is_ok()
+    }
+}
+
+impl Server {
+    /// Keeps our end if the move brings a task here. The other closes with the mover, unless the task has relays or children.
+    pub(super) fn open_flush_channel(&mut self, id: u64, socket: UnixStream) -> std::io::Result<()> {
+        let arrival = self.moves.arrivals.get(&id).filter(|arrival| arrival.plan.hop() != MoveKind::Home);
+        let Some(task) = arrival.and_then(|arrival| arrival.plan.task) else { return Ok(()) };
+        let mut registration = self.poller.register();
+        self.poller.watch(&mut registration, &socket, Readiness::READ)?;
+        self.sources.insert(registration.key(), EventSource::Flushes(id));
+        let channel = FlushChannel { task, socket, registration, awaited: None, end: None, has_asked: false };
+        self.moves.flushes.insert(id, channel);
+        Ok(())
+    }
+
+    pub(in crate::init) fn read_flush_channel(&mut self, id: u64) {
+        let (Some(channel), mut message) = (self.moves.flushes.get_mut(&id), [0]) else { return };
+        match recv(&channel.socket, &mut message, RecvFlags::DONTWAIT) {
+            Err(Errno::AGAIN | Errno::INTR) => {}
+            Ok((1, _)) if message == [FLUSHED] => {
+                channel.end.take().iter().for_each(|end| self.handle_wait_result(end))
+            }
+            Ok((1, _)) => {
+                let endpoints =
+                    self.tasks.get_mut(&channel.task).into_iter().flat_map(|task| &mut task.endpoints);
+                let marks = endpoints.filter_map(|endpoint| {
+                    let stream = Some(endpoint.output.as_ref()?.number())
+                        .filter(|stream| message[0] >> stream & 1 == 1)?;
+                    endpoint.read_all();
+                    let _ = endpoint.watch(&self.poller);
+                    Some(StreamOffset { stream, offset: endpoint.output.as_ref()?.length() })
+                });
+                channel.awaited = Some(marks.collect());
+                self.pending_output.insert(channel.task);
+            }
+            _ => self.close_flush_channel(id),
+        }
+    }
+
+    fn close_flush_channel(&mut self, id: u64) {
+        let Some(mut channel) = self.moves.flushes.remove(&id) else { return };
+        self.sources.remove(&channel.registration.key());
+        let _ = self.poller.watch(&mut channel.registration, &channel.socket, Readiness::default());
+        if let Some(end) = channel.end.filter(|_| self.tasks.contains_key(&channel.task)) {
+            self.handle_wait_result(&end);
+        }
+    }
+
+    /// Answers the forwarder where the output has been written, and closes the channels of tasks that are gone.
+    pub(in crate::init) fn answer_flushes(&mut self) {
+        let mut gone = Vec::new();
+        for (id, channel) in &mut self.moves.flushes {
+            let Some(task) = self.tasks.get_mut(&channel.task) else {
+                gone.extend((!self.moves.arrivals.contains_key(id)).then_some(*id));
+                continue;
+            };
+            let is_written = |mark: &StreamOffset| {
+                let output = task.output_of(mark).and_then(|endpoint| endpoint.output.as_ref());
+                output.is_none_or(|output| output.acknowledged() >= mark.offset)
+            };
+            if channel.awaited.take_if(|marks| marks.iter().all(is_written)).is_some() {
+                channel.send(FLUSHED);
+            }
+        }
+        gone.into_iter().for_each(|id| self.close_flush_channel(id));
+    }
+
+    /// True if the task's end must wait for its relays. It is then handled again.
+    pub(in crate::init) fn defers_end(&mut self, task: TaskId, end: &WaitResult) -> bool {
+        let mut channels = self.moves.flushes.values_mut();
+        let Some(channel) = channels.find(|channel| channel.task == task && !channel.has_asked) else {
+            return false;
+        };
+        channel.has_asked = true;
+        channel.end = channel.send(if end.status & 0x7f == 0 { EXITED } else { KILLED }).then_some(*end);
+        channel.end.is_some()
+    }
+}
