@@ -17,9 +17,10 @@ mod wire;
 
 pub use sequencer::Sequencer;
 
+use crate::mount::Mount;
 use crate::peers::{Link, Peers};
 use crate::server::Server;
-use crate::wire::{Purpose, Reply, Request, RunId};
+use crate::wire::{Purpose, Reply, Request, RunId, TreeId};
 use base::NodeId;
 use bytes::Bytes;
 use fabric::Priority;
@@ -89,6 +90,11 @@ impl Loans {
         })
     }
 
+    pub fn mount(&self, tree: TreeId, device: u64) -> Option<Arc<Mount>> {
+        let hold = self.borrowed.lock().get(&ObjectId::mount(device))?.upgrade()?;
+        hold.mount.get().filter(|_| hold.loan.id == tree.0).cloned()
+    }
+
     async fn send(&self, link: &Link, mut call: Call) -> Result<CallResult> {
         let data = std::mem::take(&mut call.data);
         let extension = call.encode_to_vec().into();
@@ -107,7 +113,15 @@ impl Loans {
     async fn new_hold(self: &Arc<Self>, loan: Loan) -> Result<Hold> {
         let link = self.peers.link(NodeId(loan.host), false).await.ok_or(Errno::HOSTDOWN)?;
         let id = HoldId(crate::peers::random()?);
-        Ok(Hold { loans: self.clone(), link, loan, id, relay: Mutex::default(), parent: OnceLock::new() })
+        Ok(Hold {
+            loans: self.clone(),
+            link,
+            loan,
+            id,
+            relay: Mutex::default(),
+            mount: OnceLock::new(),
+            parent: OnceLock::new(),
+        })
     }
 
     /// Holds a loan, and a stream's data from `offset` on.
@@ -131,6 +145,7 @@ struct Hold {
     loan: Loan,
     id: HoldId,
     relay: Mutex<Weak<relay::Relay>>,
+    mount: OnceLock<Arc<Mount>>,
     /// For a child: what orders its parent's output.
     parent: OnceLock<Arc<Sequencer>>,
 }

@@ -5,6 +5,7 @@ pub mod caller;
 mod channel;
 mod files;
 mod inodes;
+mod mappings;
 mod operations;
 mod pages;
 mod renames;
@@ -47,6 +48,8 @@ struct RecentReply {
 /// What the mount of a loan has in addition.
 pub struct Lender {
     pub host: base::NodeId,
+    /// The mount's device number.
+    pub device: u64,
     pub sequencer: Arc<crate::loans::Sequencer>,
 }
 
@@ -180,7 +183,7 @@ impl Mount {
         let call = Call::new(self.clone(), header, inode, message);
         let mut running = std::pin::pin!(async {
             let result = call.run(&operation).await;
-            // A lent tree has one mount in use, whose kernel keeps its own pages right. Dropping them would deadlock a writeback.
+            // A lent tree's host recalls pages itself. Dropping them here would deadlock a writeback.
             if self.lender.is_none() {
                 call.invalidate_others().await;
             }

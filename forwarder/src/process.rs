@@ -169,6 +169,12 @@ impl Process {
                 }
                 Reply::default()
             }
+            Ok(Purpose::Recall) => {
+                if let Some(mount) = self.loans.mount(TreeId(request.tree), request.mount) {
+                    mount.recall(request).await;
+                }
+                Reply::default()
+            }
             Ok(Purpose::Loan) => self.loans.answer(from, request, message).await,
             Ok(Purpose::Extension) => extension::answer(self.extension.clone(), from, request, message).await,
             Err(_) => Reply::failed(Errno::PROTO),

@@ -8,6 +8,7 @@ mod files;
 mod inodes;
 mod lent;
 mod locks;
+mod mappings;
 mod names;
 mod orphans;
 mod tree;
@@ -85,6 +86,7 @@ pub struct Server {
     changes: Mutex<HashMap<TreeId, Arc<tokio::sync::Mutex<()>>>>,
     clients: Mutex<HashMap<RunId, Client>>,
     device_waits: Semaphore,
+    mappings: mappings::Mappings,
 }
 
 impl Server {
@@ -92,12 +94,13 @@ impl Server {
         let dev = OwnedFd::from(std::fs::File::open("/dev")?);
         let devices = Arc::new(Tree::new(dev.try_clone()?, dev, TreeKind::Devices)?);
         let trees = Mutex::new([(TreeId::DEVICES, Some(devices))].into());
-        let (changes, clients) = Default::default();
+        let (changes, clients, mappings) = Default::default();
         let server = Arc::new(Server {
             peers,
             trees,
             changes,
             clients,
+            mappings,
             device_waits: Semaphore::new(DEVICE_WAITS_MAX),
         });
         tokio::spawn(server.clone().sweep());
@@ -208,6 +211,9 @@ impl Server {
         if let Some(result) = tree.execute_cached(&job) {
             return result.unwrap_or_else(Reply::failed);
         }
+        if let Some(reply) = self.check_mappings(&tree, &job).await {
+            return reply;
+        }
         let may_wait = tree.kind == TreeKind::Devices && devices::may_wait(&job.operation);
         let Ok(_permit) = may_wait.then(|| self.device_waits.try_acquire()).transpose() else {
             return Reply::failed(Errno::BUSY);
@@ -235,6 +241,7 @@ impl Server {
             let _ = timeout(LOCK_POLL_INTERVAL, unlocked).await;
             result = run().await;
         }
+        self.mappings.after(&tree, &job, result.as_ref().ok().map(|done| &done.0));
         result.map_or_else(Reply::failed, |(reply, outdated)| {
             let address =
                 |(run, each)| Some(Invalidation { node: self.clients.lock().get(&run)?.node.0, ..each });
@@ -247,6 +254,7 @@ impl Server {
         let mut map = self.peers.map.subscribe();
         loop {
             let _ = timeout(SWEEP_INTERVAL, map.changed()).await;
+            tokio::spawn(self.clone().sweep_mappings());
             let trees: Vec<_> = self.trees.lock().values().flatten().cloned().collect();
             let users: HashSet<RunId> = trees.iter().flat_map(|tree| tree.clients()).collect();
             let mut clients = self.clients.lock();

@@ -59,6 +59,57 @@ pub fn open_handle(mount: &OwnedFd, bytes: &[u8]) -> Result<OwnedFd> {
     }
 }
 
+/// A fanotify group that does not block.
+pub fn fanotify_init(flags: u32) -> Result<OwnedFd> {
+    let (flags, file_flags) =
+        (flags | libc::FAN_CLOEXEC | libc::FAN_NONBLOCK, (libc::O_RDONLY | libc::O_CLOEXEC) as u32);
+    // SAFETY: the call takes numbers, and the new descriptor has no other owner.
+    unsafe { checked(libc::fanotify_init(flags, file_flags)).map(|fd| OwnedFd::from_raw_fd(fd as i32)) }
+}
+
+pub fn fanotify_mark(group: &OwnedFd, flags: u32, mask: u64, path: String) -> Result<()> {
+    let path = std::ffi::CString::new(path).map_err(|_| Errno::INVAL)?;
+    // SAFETY: the path is a live string.
+    checked(unsafe { libc::fanotify_mark(group.as_raw_fd(), flags, mask, libc::AT_FDCWD, path.as_ptr()) })
+        .map(drop)
+}
+
+pub struct FanotifyEvent {
+    pub mask: u64,
+    pub pid: i32,
+    pub file: Option<OwnedFd>,
+    /// The records behind the header.
+    pub information: Vec<u8>,
+}
+
+/// The next few events. `group` must be from [`fanotify_init`].
+pub fn fanotify_read(group: &OwnedFd) -> Result<Vec<FanotifyEvent>> {
+    const HEADER_BYTES: usize = size_of::<libc::fanotify_event_metadata>();
+    let (mut buffer, mut events) = ([0; 1_024], Vec::new());
+    let length = rustix::io::read(group, &mut buffer)?;
+    let mut rest = &buffer[..length];
+    while rest.len() >= HEADER_BYTES {
+        // SAFETY: the header is plain data within the buffer. The kernel has opened its descriptor for us alone.
+        let (header, file) = unsafe {
+            let header = rest.as_ptr().cast::<libc::fanotify_event_metadata>().read_unaligned();
+            (header, (header.fd >= 0).then(|| OwnedFd::from_raw_fd(header.fd)))
+        };
+        let information = rest[HEADER_BYTES..header.event_len as usize].to_vec();
+        events.push(FanotifyEvent { mask: header.mask, pid: header.pid, file, information });
+        rest = &rest[header.event_len as usize..];
+    }
+    Ok(events)
+}
+
+/// With their directories in /proc.
+pub fn other_processes() -> impl Iterator<Item = (rustix::process::Pid, std::path::PathBuf)> {
+    let own = rustix::process::getpid();
+    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(move |entry| {
+        let pid = rustix::process::Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        (pid != own).then(|| (pid, entry.path()))
+    })
+}
+
 /// Sets the calling thread's ids for file access.
 pub fn set_file_ids(uid: u32, gid: u32) -> Result<()> {
     // SAFETY: the calls take numbers. They report no errors, but an invalid id returns the current one.

@@ -5,6 +5,10 @@
 //! only gain fields.
 #![allow(missing_docs, reason = "plumbing between two crates")]
 
+mod file_use;
+
+pub use file_use::{FileUse, shared_mappings};
+
 use crate::wire::Credentials;
 use prost::{Enumeration, Message};
 use rustix::net::{

@@ -32,7 +32,7 @@ mod hooks;
 pub(crate) mod image;
 mod lender;
 mod locks;
-mod memory;
+pub(crate) mod memory;
 pub(crate) mod mover;
 mod namespace;
 mod postcopy;

@@ -191,10 +191,12 @@ async fn mount(hold: Arc<Hold>, view: NodeView, sequencer: Arc<Sequencer>) -> Re
         view.mount_detached(loans::MOUNT_SOURCE, kind, hold.loan.is_noexec).await.map_err(errno_of)?;
     let stat =
         rustix::fs::statx(&root, c"", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
-    hold.stands_for(ObjectId::mount(rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor)));
+    let number = rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor);
+    hold.stands_for(ObjectId::mount(number));
     let channel = Channel::with_flags(device, fuse::init_flags::DIRECT_IO_ALLOW_MMAP).map_err(errno_of)?;
-    let lender = Lender { host: NodeId(hold.loan.host), sequencer };
+    let lender = Lender { host: NodeId(hold.loan.host), device: number, sequencer };
     let mount = Mount::new(TreeId(hold.loan.id), Some(lender), hold.loans.peers.clone(), &channel);
+    hold.mount.get_or_init(|| mount.clone());
     tokio::spawn(async move {
         mount.run(channel).await;
         // The kernel gives the device number to the next mount.

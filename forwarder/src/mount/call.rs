@@ -88,7 +88,7 @@ impl Call {
         let Mount { peers, tree, in_flight, .. } = &*self.mount;
         (request.tree, request.inode) = (tree.0, self.inode.handle.clone());
         if let Some(lender) = &self.mount.lender {
-            request.is_lent = true;
+            (request.is_lent, request.mount) = (true, lender.device);
             // A child may wait for this change. The kernel's writeback has no pid, and no place in the process's order.
             let is_change = effect == Effect::CleanUp || effect != Effect::None && self.header.pid != 0;
             if is_change && lender.sequencer.has_children() {

@@ -73,7 +73,8 @@ impl Call {
             Operation::Read { .. } if self.is_device() => self.plain(Effect::Once).await.map(payload),
             // Only a read for the page cache has no lock owner.
             Operation::Read { lock_owner: None, .. } => {
-                self.plain(Effect::None).await.map(payload).inspect(|_| self.note_page_read())
+                let request = Request { mapped: self.mapped_inodes().await, ..Request::default() };
+                self.send(Effect::None, request).await.map(payload).inspect(|_| self.note_page_read())
             }
             Operation::Write { flags, .. }
                 if self.is_device() || flags.cast_signed() & libc::O_APPEND != 0 =>

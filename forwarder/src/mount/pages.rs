@@ -32,7 +32,7 @@ impl Mount {
         }
     }
 
-    async fn drop_pages(&self, id: u64, start: u64) {
+    pub(super) async fn drop_pages(&self, id: u64, start: u64) {
         let notifier = self.notifier.clone();
         let _ = tokio::task::spawn_blocking(move || notifier.invalidate_pages(id, start..u64::MAX)).await;
     }

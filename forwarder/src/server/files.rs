@@ -2,11 +2,13 @@
 
 use super::devices;
 use super::inodes::{Inode, reopen};
+use super::mappings::MountId;
 use super::tree::{Job, Tree, TreeKind};
 use crate::mount::IO_BYTES_MAX;
 use crate::wire::{Credentials, Reply, RunId};
 use fuse::abi;
 use parking_lot::Mutex;
+use pm::loans::FileUse;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{self, FileType, OFlags, SeekFrom};
 use rustix::io::{self, Errno, Result};
@@ -28,6 +30,7 @@ pub struct FileId(pub RunId, pub u64);
 pub struct OpenFile {
     pub fd: OwnedFd,
     pub inode: Arc<Inode>,
+    pub mount: MountId,
     opener: Credentials,
     flags: AtomicU32,
     /// For a disk that was opened with `O_TRUNC`: the end of what has been written since.
@@ -45,12 +48,13 @@ impl Tree {
         self.files.lock().get(&id).cloned().ok_or(Errno::IO)
     }
 
-    pub fn register(&self, id: FileId, inode: Arc<Inode>, fd: OwnedFd, opener: Credentials) {
+    pub fn register(&self, id: FileId, mount: MountId, inode: Arc<Inode>, fd: OwnedFd, opener: Credentials) {
         inode.usage.lock().files.insert(id, false);
         let flags = AtomicU32::new(u32::MAX);
-        self.files
-            .lock()
-            .insert(id, Arc::new(OpenFile { fd, inode, opener, flags, overwritten: Mutex::default() }));
+        self.files.lock().insert(
+            id,
+            Arc::new(OpenFile { fd, inode, mount, opener, flags, overwritten: Mutex::default() }),
+        );
     }
 
     pub fn open(&self, job: &Job, inode: Arc<Inode>, raw_flags: u32) -> Result<Reply> {
@@ -76,7 +80,7 @@ impl Tree {
             Some(terms) => terms.adapt(fd, caller, inode.handle.is_empty())?,
             None => (fd, caller.clone()),
         };
-        self.register(id, inode.clone(), fd, opener);
+        self.register(id, job.mount(), inode.clone(), fd, opener);
         if inode.kind == FileType::BlockDevice && flags.contains(OFlags::TRUNC) {
             *self.file(id)?.overwritten.lock() = Some(0);
         }
@@ -112,6 +116,27 @@ impl OpenFile {
     /// A program such as `cp` takes a truncated disk for an empty file, and skips zeros. The old data would stay there.
     pub fn refuse_hole_before(&self, offset: u64) -> Result<()> {
         if self.overwritten.lock().is_some_and(|end| offset > end) { Err(Errno::SPIPE) } else { Ok(()) }
+    }
+
+    pub fn usage(&self) -> FileUse {
+        let access = fs::fcntl_getfl(&self.fd).map(|flags| flags & OFlags::ACCMODE);
+        if access == Ok(OFlags::RDONLY) { FileUse::Reads } else { FileUse::Writes }
+    }
+
+    /// Allocates the holes in pages that a mapping may write, so that a full disk fails the page fault and not the writeback.
+    pub fn reserve(&self, offset: u64, length: u32) -> Result<()> {
+        let (size, disk) = (self.inode.size(), fs::fstatfs(&self.fd)?);
+        if ![libc::EXT4_SUPER_MAGIC, libc::TMPFS_MAGIC, libc::XFS_SUPER_MAGIC].contains(&disk.f_type) {
+            // It may copy on write, so every page may need a new block. ramfs states no size.
+            let has_room = disk.f_blocks == 0 || disk.f_bavail.saturating_mul(disk.f_bsize as u64) >= size;
+            return if has_room { Ok(()) } else { Err(Errno::NOSPC) };
+        }
+        let end = size.min(offset + u64::from(length));
+        let allocate = |start| fs::fallocate(&self.fd, fs::FallocateFlags::KEEP_SIZE, start, end - start);
+        match fs::seek(&self.fd, SeekFrom::Hole(offset)) {
+            Ok(hole) if hole < end => self.opener.apply(|| allocate(hole)),
+            _ => Ok(()),
+        }
     }
 
     pub fn note_page_read(&self, client: RunId) {

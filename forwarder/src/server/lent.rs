@@ -15,14 +15,11 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use zerocopy::IntoBytes;
 
 /// Begins the handle of a mount point. A kernel's handle begins with its small length, and a serial number is shorter.
 const MOUNT_POINT: &[u8] = b"mount point:";
-
-/// The files that moved processes may have mapped for writing, with their loans.
-static MAPPED: Mutex<Vec<(Weak<OpenFile>, Weak<Terms>)>> = Mutex::new(Vec::new());
 
 /// What was lent, and for whom.
 pub struct Terms {
@@ -142,31 +139,6 @@ impl Terms {
         Ok((if has_lock { fcntl_dupfd_cloexec(&self.original, 0)? } else { fd }, writer))
     }
 
-    /// Refuses the pages of a file that another process shares as memory, because the two would not see each other's stores.
-    pub fn admit_pages(self: &Arc<Self>, file: &Arc<OpenFile>) -> Result<()> {
-        let is_known = MAPPED.lock().iter().any(|(other, _)| other.as_ptr() == Arc::as_ptr(file));
-        if is_known || fs::fcntl_getfl(&file.fd)? & OFlags::ACCMODE != OFlags::RDWR {
-            return Ok(());
-        }
-        let is_mapped_here = is_shared_memory(file.inode.identity);
-        let mut mapped = MAPPED.lock();
-        mapped.retain(|(other, _)| other.strong_count() > 0);
-        let others = mapped.iter().filter(|(_, terms)| terms.as_ptr() != Arc::as_ptr(self));
-        if is_mapped_here
-            || others
-                .filter_map(|(other, _)| other.upgrade())
-                .any(|other| other.inode.identity == file.inode.identity)
-        {
-            let path = std::fs::read_link(path_of(&file.fd)).unwrap_or_default();
-            tracing::warn!(
-                "a moved process cannot map {path:?}, which another process has mapped; it gets SIGBUS"
-            );
-            return Err(Errno::IO);
-        }
-        mapped.push((Arc::downgrade(file), Arc::downgrade(self)));
-        Ok(())
-    }
-
     /// SQLite's users of a write-ahead log share its `-shm` file as memory, under read locks. Write locks keep the host's out.
     pub fn strengthen(file: &OpenFile, lock: HeldLock) -> HeldLock {
         let is_index = || {
@@ -175,20 +147,4 @@ impl Terms {
         };
         if lock.kind == libc::F_RDLCK && is_index() { HeldLock { kind: libc::F_WRLCK, ..lock } } else { lock }
     }
-}
-
-/// True if a process of this machine has a writable shared mapping of the file. The traced original of a moving one does not count.
-fn is_shared_memory((device, inode): (u64, u64)) -> bool {
-    let file = format!(" {:02x}:{:02x} {inode} ", fs::major(device), fs::minor(device));
-    std::fs::read_dir("/proc").into_iter().flatten().flatten().any(|process| {
-        let read = |name| {
-            String::from_utf8_lossy(&std::fs::read(process.path().join(name)).unwrap_or_default())
-                .into_owned()
-        };
-        let maps_it = || {
-            let maps = read("maps");
-            maps.contains(&file) && maps.lines().any(|line| line.contains(" rw-s ") && line.contains(&file))
-        };
-        maps_it() && read("status").contains("TracerPid:\t0\n") && maps_it()
-    })
 }

@@ -163,7 +163,7 @@ impl Tree {
                 Ok(fd) => {
                     let inode = self.inodes.insert(reopen(&fd, OFlags::PATH)?)?;
                     let id = FileId(job.client(), job.request.file);
-                    self.register(id, inode.clone(), fd, caller.clone());
+                    self.register(id, job.mount(), inode.clone(), fd, caller.clone());
                     return self
                         .commit(parent)
                         .and_then(|()| self.describe(&inode))

@@ -40,6 +40,10 @@ impl Job {
         RunId(self.request.client_run)
     }
 
+    pub fn mount(&self) -> super::mappings::MountId {
+        (self.client(), self.request.mount)
+    }
+
     pub fn caller(&self) -> Result<&Credentials> {
         self.request.credentials.as_ref().ok_or(Errno::PROTO)
     }
@@ -93,7 +97,7 @@ impl Tree {
             let restore = || {
                 let inode = self.inodes.get(&inode)?;
                 let fd = reopen(&inode.fd, super::files::open_flags(flags) - OFlags::TRUNC)?;
-                self.register(id, inode.clone(), fd, credentials);
+                self.register(id, (client, 0), inode.clone(), fd, credentials);
                 inode.usage.lock().files.insert(id, has_pages);
                 locks.into_iter().try_for_each(|lock| self.file(id)?.set_lock(client, lock))
             };
@@ -182,7 +186,6 @@ impl Tree {
             }
             Operation::Read { fh, offset, size, flags, lock_owner } => {
                 if lock_owner.is_none() {
-                    self.loan.iter().try_for_each(|terms| terms.admit_pages(&file(fh)?))?;
                     file(fh)?.note_page_read(job.client());
                 }
                 return file(fh)?.read(offset, size, flags);

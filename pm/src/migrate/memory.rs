@@ -7,7 +7,7 @@ use super::process::{Process, shown};
 use super::ranges::{self, Range};
 use super::tracee::SCRATCH_BYTES;
 use super::{Error, ErrorContext};
-use crate::loans::ObjectId;
+use crate::loans::{FileUse, ObjectId};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
@@ -176,12 +176,14 @@ pub fn areas(process: Process) -> Result<Vec<MemoryArea>, Error> {
     Ok(parse(&process.read("smaps")?))
 }
 
-/// What a process has mapped as shared.
-pub fn shared_objects(process: Process) -> Vec<ObjectId> {
-    let text = String::from_utf8_lossy(&process.read("maps").unwrap_or_default()).into_owned();
+/// The shared mappings in the text of `maps`.
+pub fn shared_in(maps: &[u8]) -> Vec<(ObjectId, FileUse)> {
+    let text = String::from_utf8_lossy(maps);
     let areas =
         text.lines().filter(|line| line.contains("s ")).filter_map(|line| parse_header(line.as_bytes()));
-    areas.filter(MemoryArea::is_shared).map(|area| area.object()).collect()
+    let usage =
+        |area: &MemoryArea| if area.permissions.contains('w') { FileUse::Writes } else { FileUse::Maps };
+    areas.filter(MemoryArea::is_shared).map(|area| (area.object(), usage(&area))).collect()
 }
 
 /// The mappings that the kernel provides.

@@ -4,12 +4,12 @@
 use super::arch::PAGE;
 use super::files::{FileResolver, as_path};
 use super::image::{FileId, Image, Mapping};
-use super::memory::{self, MemoryArea};
+use super::memory::MemoryArea;
 use super::process::{Process, shown};
 use super::ranges::{self, Range};
 use super::tracee::SyscallBatch;
 use super::{Error, ErrorContext};
-use crate::loans::ObjectId;
+use crate::loans::{FileUse, ObjectId, shared_mappings};
 use rustix::fs::{self, Access, MemfdFlags, OFlags, SealFlags, SeekFrom};
 use std::collections::HashMap;
 use std::fs::File;
@@ -57,6 +57,8 @@ pub fn survey(
         let name = name_of(process, area);
         let file = name.as_ref().map(|path| named_file(area, path, files)).transpose()?.flatten();
         let other = (mapping.may_write || file.is_none()).then(|| others.get(&area.object())).flatten();
+        let is_lent = file.as_ref().is_some_and(|file| file.is_lent);
+        let other = other.copied().or_else(|| is_lent.then(|| rival(process, area.object()))?);
         let what = match (other, file) {
             (Some(pid), _) => format!("memory shared with process {pid}"),
             (None, Some(file)) => {
@@ -102,15 +104,21 @@ fn nameless_files(process: Process) -> HashMap<ObjectId, (u32, bool)> {
 /// The shared mappings and removed files of the node's other processes.
 fn other_users(process: Process) -> HashMap<ObjectId, u32> {
     let of = |pid: u32| {
-        let objects =
-            memory::shared_objects(Process(pid)).into_iter().chain(nameless_files(Process(pid)).into_keys());
+        let mapped = shared_mappings(&Process(pid).path("")).into_iter().map(|each| each.0);
+        let objects = mapped.chain(nameless_files(Process(pid)).into_keys());
         objects.map(move |object| (object, pid))
     };
-    Process::all()
-        .into_iter()
-        .filter(|pid| ![1, Process::own().0, process.0].contains(pid))
-        .flat_map(of)
-        .collect()
+    other_processes(process).flat_map(of).collect()
+}
+
+fn other_processes(process: Process) -> impl Iterator<Item = u32> {
+    Process::all().into_iter().filter(move |pid| ![1, Process::own().0, process.0].contains(pid))
+}
+
+/// A process for which a mapping of this local file would have to wait after the move.
+fn rival(process: Process, file: ObjectId) -> Option<u32> {
+    let own = FileUse::of(&process.path(""), file);
+    other_processes(process).find(|pid| own.conflicts_with(FileUse::of(&Process(*pid).path(""), file)))
 }
 
 /// sem_open(3) maps a file under one name and keeps it under another.
@@ -139,14 +147,7 @@ fn named_file(area: &MemoryArea, path: &[u8], files: &mut FileResolver) -> Resul
                 .and_then(fs::fdatasync)
                 .context(format!("write {} back", shown(path)))?;
         }
-        // A store into a hole would be lost without notice if the host's disk were full.
-        let stat = lender.open(path, OFlags::PATH).and_then(fs::fstat);
-        if may_write && file.is_some() && stat.is_ok_and(|stat| stat.st_blocks * 512 < stat.st_size) {
-            let path = shown(path);
-            return Err(Error::refused(format!("it has mapped the sparse local file {path} for writing")));
-        }
-        // A reader's pages would miss the host's later writes, so it needs the same file on the target.
-        if file.is_some() && may_write || is_borrowed {
+        if file.is_some() || is_borrowed {
             return Ok(file);
         }
     }

@@ -53,6 +53,18 @@ def memory():
         assert reader[1] == os.pread(memfd, 1, 1)[0] == turn and os.pread(memfd, 99, 8192) == b"unmapped"
 
 
+def turns():
+    run("printf 0 >/dev/shm/read; printf 00 >/dev/shm/written")
+    read = mmap.mmap(os.open("/dev/shm/read", os.O_RDONLY), 0, prot=mmap.PROT_READ)
+    written = mmap.mmap(os.open("/dev/shm/written", os.O_RDWR), 0)
+    for turn in range(1, 10):
+        yield
+        assert read[:] * 2 == written[:] == b"%d" % (turn - 1) * 2
+        written[1:] = b"%d" % turn
+        change = f"cd /dev/shm; cat written; printf {turn} 1<>read; printf {turn} 1<>written"
+        assert run(f"onnode 1 sh -c '{change}'") == f"{turn - 1}{turn}" and read[:] * 2 == written[:] == b"%d" % turn * 2
+
+
 def files():
     os.makedirs("/var/tmp/work"), os.chdir("/var/tmp/work"), os.mkfifo("fifo")
     log, locked, removed = open("log", "wb", 0), open("/dev/shm/locked", "w"), []

@@ -47,6 +47,55 @@ fn a_process_and_its_later_children_keep_the_files_of_its_home() {
     tour(setup, "files");
 }
 
+#[test]
+fn a_mapping_and_the_processes_of_its_home_see_each_others_writes() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: only root gets fanotify's permission events");
+    }
+    tour("true", "turns");
+}
+
+/// Maps 1 MiB of /mnt/f, on a disk of 256 KiB. For each number that it reads, it fills that many bytes.
+fn start_mapper(cluster: &Cluster) -> (Script, String) {
+    let program = "import mmap, os, sys
+file = open('f', 'w+b'); file.truncate(1 << 20); memory = mmap.mmap(file.fileno(), 0); print(os.getpid())
+for count in map(int, sys.stdin): memory[:count] = b'x' * count; print('stored')";
+    let setup = "ulimit -c 0; mount -t tmpfs -o size=256k none /mnt; cd /mnt";
+    let script =
+        Script::start(cluster, 1, &format!("{setup}; /usr/bin/python3 -uc \"{program}\"; kill -l $?"));
+    let pid = script.line();
+    (script, pid)
+}
+
+#[test]
+fn a_store_that_the_disk_of_its_home_cannot_take_raises_sigbus() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let (mut script, pid) = start_mapper(&cluster);
+    let refused = cluster.sh(1, &format!("migrate {pid} 2 9>>/mnt/f"));
+    assert!(refused.err.contains("memory shared with process"), "{refused:?}");
+    cluster.ok(1, &format!("migrate {pid} 2"));
+    script.send("262144\n262145");
+    assert_eq!([script.line(), script.line()], ["stored", "BUS"]);
+    assert_eq!(cluster.ok(1, "tr -cd x </mnt/f | wc -c"), "262144");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_mapping_that_cannot_get_its_turn_raises_sigbus() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let (mut script, pid) = start_mapper(&cluster);
+    let writer = Script::start(&cluster, 1, &format!("migrate {pid} 2; exec 9>>/mnt/f; echo; cat"));
+    writer.line();
+    script.send("1");
+    assert_eq!(script.line(), "BUS");
+}
+
 /// Two lent directories on one filesystem, as on most machines.
 const ONE_DISK: &str =
     "onall sh -c 'mount -t tmpfs none /mnt; mkdir -m 777 /mnt/user /mnt/tmp; mount --bind /mnt/tmp /var/tmp'";

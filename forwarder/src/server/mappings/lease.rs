@@ -1,0 +1,155 @@
+//! One mount's right to keep the pages of a file that it has mapped as shared.
+
+use super::watcher::Access;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use pm::loans::FileUse;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long a page fault waits for the file's other users.
+pub const WAIT_MAX: Duration = Duration::from_secs(30);
+/// The borrower's kernel cannot drop a page that it is reading. So a read waits only this long for a recall, which is then repeated.
+const HOLD_TIME: Duration = Duration::from_millis(100);
+/// Nothing reports that a process has closed or unmapped its share of an open file.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+const RECALLS_MAX: usize = 50;
+/// The time for an open that may go on to show in /proc.
+const OPEN_TIME: Duration = Duration::from_millis(100);
+
+/// The mount that has the lease. The simulation has its own.
+pub trait Holder: Send + Sync {
+    /// Writes back and drops the file's pages.
+    fn drop_pages(&self) -> BoxFuture<'_, ()>;
+    /// Sends SIGBUS to the processes that have mapped the file.
+    fn fail(&self, reason: &'static str) -> BoxFuture<'_, ()>;
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Admission {
+    Now,
+    /// Ask again.
+    Later,
+    Never,
+}
+
+#[derive(Default)]
+struct State {
+    /// What the holder can do with the pages that it has.
+    pages: FileUse,
+    is_recalling: bool,
+    /// Each reader has opened the file since it is watched, so that its reads are reported.
+    knows_readers: bool,
+    /// One of them could map the file without notice.
+    has_readers: bool,
+    waiting_since: Option<Instant>,
+    writebacks: u64,
+}
+
+pub struct Lease<H> {
+    pub holder: H,
+    state: Mutex<State>,
+    /// Held during a recall or an admission.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Keeps the pages from going out again.
+pub struct Turn(Option<OwnedMutexGuard<()>>);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        if let Some(turn) = self.0.take() {
+            tokio::spawn(async move {
+                sleep(OPEN_TIME).await;
+                drop(turn);
+            });
+        }
+    }
+}
+
+impl<H: Holder> Lease<H> {
+    pub fn new(holder: H) -> Lease<H> {
+        Lease { holder, state: Mutex::default(), turn: Arc::default() }
+    }
+
+    pub fn has_pages(&self) -> bool {
+        let state = self.state.lock();
+        state.pages != FileUse::None || state.is_recalling
+    }
+
+    pub fn has_readers(&self) -> bool {
+        let state = self.state.lock();
+        state.has_readers && state.pages == FileUse::Writes
+    }
+
+    pub fn note_writeback(&self) {
+        self.state.lock().writebacks += 1;
+    }
+
+    /// Decides on a page read for the use `own`. `others` finds how all other processes use the file.
+    pub async fn admit(&self, own: FileUse, others: impl Future<Output = FileUse>) -> Admission {
+        let Ok(turn) = timeout(HOLD_TIME, self.turn.lock()).await else {
+            let mut state = self.state.lock();
+            if !state.is_recalling {
+                return Admission::Later;
+            }
+            state.pages = state.pages.max(own);
+            return Admission::Now;
+        };
+        if self.state.lock().pages >= own {
+            return Admission::Now;
+        }
+        let others = others.await;
+        let waited = {
+            let mut state = self.state.lock();
+            state.knows_readers |= others == FileUse::None;
+            if !own.conflicts_with(others) || others == FileUse::Reads && state.knows_readers {
+                (state.pages, state.has_readers, state.waiting_since) = (own, others != FileUse::None, None);
+                return Admission::Now;
+            }
+            state.waiting_since.get_or_insert_with(Instant::now).elapsed()
+        };
+        drop(turn);
+        if waited > WAIT_MAX {
+            return Admission::Never;
+        }
+        sleep((waited / 8).min(POLL_INTERVAL_MAX)).await;
+        Admission::Later
+    }
+
+    /// Makes way for another process. `None` if the holder keeps reading pages.
+    pub async fn yield_to(&self, access: Access) -> Option<Turn> {
+        if access == Access::HasWritten {
+            self.holder.fail("another process has changed it").await;
+        }
+        let before = self.state.lock().writebacks;
+        let turn = self.turn.clone().lock_owned().await;
+        for _ in 0..RECALLS_MAX {
+            let pages = self.state.lock().pages;
+            if pages == FileUse::Writes || pages == FileUse::Maps && access != Access::Reading {
+                self.recall().await;
+            }
+            if access == Access::HasRead && self.state.lock().writebacks != before {
+                self.holder.fail("another process has read it without the latest stores").await;
+            }
+            if access != Access::Opening {
+                return Some(Turn(None));
+            }
+            if !self.has_pages() {
+                return Some(Turn(Some(turn)));
+            }
+        }
+        None
+    }
+
+    async fn recall(&self) {
+        {
+            let mut state = self.state.lock();
+            (state.pages, state.is_recalling) = (FileUse::None, true);
+        }
+        self.holder.drop_pages().await;
+        self.state.lock().is_recalling = false;
+    }
+}

@@ -1,0 +1,105 @@
+//! Learns through fanotify(7) when other processes of this machine use certain files.
+
+use crate::server::inodes::Inode;
+use crate::sys::{self, FanotifyEvent};
+use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::{Errno, Result};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
+
+const BEFORE: u64 = libc::FAN_OPEN_PERM | libc::FAN_ACCESS_PERM;
+/// For a forwarder that may not delay other processes: a rootless one, or one whose kernel lacks permission events.
+const AFTER: u64 = libc::FAN_OPEN | libc::FAN_ACCESS;
+/// In an event's information: behind the record's header and the filesystem's id.
+const HANDLE_OFFSET: usize = 12;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    Opening,
+    Reading,
+    HasRead,
+    HasWritten,
+}
+
+/// A process that waits for it goes on when it is dropped.
+pub struct Event {
+    raw: FanotifyEvent,
+    group: Arc<OwnedFd>,
+    pub is_denied: bool,
+}
+
+impl Event {
+    pub fn access(&self) -> Access {
+        match self.raw.mask {
+            mask if mask & libc::FAN_MODIFY != 0 => Access::HasWritten,
+            mask if mask & libc::FAN_ACCESS != 0 => Access::HasRead,
+            mask if mask & libc::FAN_ACCESS_PERM != 0 => Access::Reading,
+            _ => Access::Opening,
+        }
+    }
+
+    pub fn is_about(&self, inode: &Inode) -> bool {
+        match (&self.raw.file, self.raw.information.get(HANDLE_OFFSET..)) {
+            (Some(file), _) => {
+                rustix::fs::fstat(file).is_ok_and(|stat| (stat.st_dev, stat.st_ino) == inode.identity)
+            }
+            (_, handle) => {
+                handle.zip(sys::handle_of(&inode.fd).ok()).is_some_and(|(found, own)| found.starts_with(&own))
+            }
+        }
+    }
+}
+
+impl Drop for Event {
+    fn drop(&mut self) {
+        if let Some(file) = self.raw.file.as_ref().filter(|_| self.raw.mask & BEFORE != 0) {
+            let verdict = if self.is_denied { libc::FAN_DENY } else { libc::FAN_ALLOW };
+            let _ = rustix::io::write(
+                &self.group,
+                &[file.as_raw_fd().to_ne_bytes(), verdict.to_ne_bytes()].concat(),
+            );
+        }
+    }
+}
+
+pub struct Watcher {
+    group: Arc<OwnedFd>,
+    handle: Mutex<Box<dyn Fn(Event) + Send>>,
+}
+
+impl Watcher {
+    /// It has a thread, because the forwarder's own opens and reads wait for it too.
+    pub fn start(handle: impl Fn(Event) + Send + 'static) -> Result<Arc<Watcher>> {
+        let group = sys::fanotify_init(libc::FAN_CLASS_CONTENT)
+            .or_else(|_| sys::fanotify_init(libc::FAN_REPORT_FID))?;
+        let watcher = Arc::new(Watcher { group: Arc::new(group), handle: Mutex::new(Box::new(handle)) });
+        let own = watcher.clone();
+        let run = move || {
+            while matches!(
+                poll(&mut [PollFd::new(&own.group, PollFlags::IN)], None),
+                Ok(_) | Err(Errno::INTR)
+            ) {
+                own.catch_up();
+            }
+        };
+        std::thread::Builder::new().spawn(run).map(|_| watcher).map_err(|_| Errno::AGAIN)
+    }
+
+    pub fn set_watched(&self, inode: &Inode, is_watched: bool) -> Result<()> {
+        let action = if is_watched { libc::FAN_MARK_ADD } else { libc::FAN_MARK_REMOVE };
+        let mark = |events| sys::fanotify_mark(&self.group, action, events | libc::FAN_MODIFY, inode.path());
+        mark(BEFORE).or_else(|_| mark(AFTER))
+    }
+
+    /// Returns when all earlier events have been handled.
+    pub fn catch_up(&self) {
+        let handle = self.handle.lock();
+        for raw in std::iter::from_fn(|| sys::fanotify_read(&self.group).ok()).flatten() {
+            let event = Event { raw, group: self.group.clone(), is_denied: false };
+            if event.raw.pid.cast_unsigned() != std::process::id() {
+                handle(event);
+            }
+        }
+    }
+}
