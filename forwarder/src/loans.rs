@@ -12,6 +12,8 @@ mod host;
 mod orders;
 mod relay;
 mod sequencer;
+#[cfg(test)]
+mod sim;
 mod stream;
 mod wire;
 

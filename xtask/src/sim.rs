@@ -46,7 +46,7 @@ struct ScaleTest {
 /// Selects the simulations among a crate's unit tests.
 const UNIT_TESTS: &str = "--lib sim::";
 
-const ALL: [Simulation; 9] = [
+const ALL: [Simulation; 10] = [
     Simulation {
         name: "replog",
         package: "replog",
@@ -122,6 +122,14 @@ const ALL: [Simulation; 9] = [
         nodes_max: None,
     },
     Simulation {
+        name: "loans",
+        package: "forwarder",
+        selector: UNIT_TESTS,
+        prefix: "LOANS",
+        large: None,
+        nodes_max: None,
+    },
+    Simulation {
         name: "shared-disk",
         package: "shared-disk",
         selector: UNIT_TESTS,
@@ -146,7 +154,7 @@ struct SimRun {
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// replog, membership, dlm, cluster (whole nodes), fs, services, address, exports, shared-disk, or all [default: all]
+    /// replog, membership, dlm, cluster (whole nodes), fs, services, address, exports, loans, shared-disk, or all [default: all]
     #[arg(value_name = "SIMULATION")]
     simulations: Vec<String>,
     /// The number of seeds for each simulation [default: 2000; with --nodes: 1]
@@ -220,7 +228,7 @@ fn chosen(args: &[String]) -> Result<Vec<&'static Simulation>, Error> {
     let find = |name: &&str| {
         let known = || {
             format!(
-                "no simulation `{name}`; there are replog, membership, dlm, cluster, fs, services, address, exports, shared-disk, and all"
+                "no simulation `{name}`; there are replog, membership, dlm, cluster, fs, services, address, exports, loans, shared-disk, and all"
             )
         };
         ALL.iter().find(|simulation| simulation.name == *name).ok_or_else(|| Error::Usage(known()))
@@ -290,11 +298,33 @@ mod tests {
         };
         assert_eq!(
             names("").unwrap(),
-            ["replog", "membership", "dlm", "cluster", "fs", "services", "address", "exports", "shared-disk"]
+            [
+                "replog",
+                "membership",
+                "dlm",
+                "cluster",
+                "fs",
+                "services",
+                "address",
+                "exports",
+                "loans",
+                "shared-disk"
+            ]
         );
         assert_eq!(
             names("all").unwrap(),
-            ["replog", "membership", "dlm", "cluster", "fs", "services", "address", "exports", "shared-disk"]
+            [
+                "replog",
+                "membership",
+                "dlm",
+                "cluster",
+                "fs",
+                "services",
+                "address",
+                "exports",
+                "loans",
+                "shared-disk"
+            ]
         );
         assert_eq!(names("dlm").unwrap(), ["dlm"]);
         assert!(names("fuse").unwrap_err().to_string().contains("`fuse`"));
@@ -319,8 +349,8 @@ mod tests {
         let runs = |seeds, nodes, seed| -> Vec<String> {
             ALL.iter().flat_map(|all| all.runs(seeds, nodes, seed)).map(|run| run.description).collect()
         };
-        assert_eq!(runs(None, None, None), ["2000 seeds of each"; 9]);
-        assert_eq!(runs(Some(5), None, Some(9)), ["seed 9"; 9]);
+        assert_eq!(runs(None, None, None), ["2000 seeds of each"; 10]);
+        assert_eq!(runs(Some(5), None, Some(9)), ["seed 9"; 10]);
         let large = [
             "2 seeds of each",
             "10000 nodes, seed 1",
@@ -328,6 +358,7 @@ mod tests {
             "1000 nodes (its most), seed 1",
             "1000 nodes (its most), seed 2",
             "100 nodes, 2 seeds of each",
+            "2 seeds of each",
             "2 seeds of each",
             "2 seeds of each",
             "2 seeds of each",

@@ -123,9 +123,7 @@ impl Host {
             (CallKind::InspectLocks, Lent::Tree(tree)) => {
                 result.number = tree.locks(from.run, call.number) as u64
             }
-            (CallKind::Read, Lent::Stream(stream)) => result.data = stream.read(hold, call.number).await?,
-            (CallKind::Write, Lent::Stream(stream)) => stream.write(hold, call).await?,
-            (CallKind::Shutdown, Lent::Stream(stream)) => stream.shut_down()?,
+            (_, Lent::Stream(stream)) => result.data = stream.answer(hold, call).await?,
             (CallKind::Wait, Lent::Child(child)) => {
                 result.number = child.wait(call.number as u32).await.into()
             }

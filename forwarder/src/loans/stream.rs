@@ -2,13 +2,13 @@
 
 use super::errno_of;
 use super::history::{CHUNK_BYTES, History};
-use super::wire::{Call, HoldId};
+use super::wire::{Call, CallKind, HoldId};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::fs::{self, FileType, OFlags};
 use rustix::io::{Errno, Result};
 use rustix::net::{self, RecvFlags, ReturnFlags, SendFlags};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::IoSliceMut;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -69,6 +69,8 @@ struct State {
     history: History,
     ending: Option<Result<()>>,
     written: HashMap<HoldId, u64>,
+    /// Late copies of their calls must not attach them again, and then repeat their first writes.
+    released: HashSet<HoldId>,
     pauses: usize,
 }
 
@@ -108,6 +110,9 @@ impl LentStream {
 
     pub fn attach(&self, hold: HoldId, offset: u64) -> Result<()> {
         let mut state = self.state.lock();
+        if state.released.contains(&hold) {
+            return Err(Errno::STALE);
+        }
         state.history.attach(hold, offset).map(|()| _ = state.written.entry(hold).or_default())
     }
 
@@ -115,6 +120,7 @@ impl LentStream {
         let mut state = self.state.lock();
         state.history.detach(hold);
         state.written.remove(&hold);
+        state.released.insert(hold);
     }
 
     /// `None` if more than `offset` bytes, or an error, have been taken from the kernel.
@@ -126,7 +132,18 @@ impl LentStream {
         })
     }
 
-    pub async fn read(&self, hold: HoldId, offset: u64) -> Result<Bytes> {
+    /// Runs a relay's call, and returns what it has read.
+    pub async fn answer(&self, hold: HoldId, call: &Call) -> Result<Bytes> {
+        match call.kind() {
+            CallKind::Read => return self.read(hold, call.number).await,
+            CallKind::Write => self.write(hold, call).await?,
+            CallKind::Shutdown => net::shutdown(&self.original, net::Shutdown::Write)?,
+            _ => return Err(Errno::PROTO),
+        }
+        Ok(Bytes::new())
+    }
+
+    async fn read(&self, hold: HoldId, offset: u64) -> Result<Bytes> {
         loop {
             let changed = self.changed.notified();
             let is_paused = {
@@ -159,7 +176,7 @@ impl LentStream {
     }
 
     /// Writes what earlier copies of the call have left.
-    pub async fn write(&self, hold: HoldId, call: &Call) -> Result<()> {
+    async fn write(&self, hold: HoldId, call: &Call) -> Result<()> {
         let attempt = || {
             let mut state = self.state.lock();
             let written = state.written.get_mut(&hold).ok_or(Errno::STALE)?;
@@ -173,9 +190,5 @@ impl LentStream {
             Err(Errno::AGAIN) => self.end.when(Interest::WRITABLE, attempt).await,
             result => result,
         }
-    }
-
-    pub fn shut_down(&self) -> Result<()> {
-        net::shutdown(&self.original, net::Shutdown::Write)
     }
 }

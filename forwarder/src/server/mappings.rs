@@ -5,6 +5,8 @@
 //! be written, the mapping processes get SIGBUS.
 
 mod lease;
+#[cfg(test)]
+mod sim;
 mod watcher;
 
 use super::Server;
