@@ -1,5 +1,8 @@
 //! File locks. The rules are those of [`dlm::posix`]; the granted locks are records, so they outlast both daemons.
 
+#[cfg(test)]
+mod sim;
+
 use crate::error::Error;
 use crate::mds::change::MetadataTransaction;
 use crate::mds::record::{self, FileLocksRecord};
