@@ -23,7 +23,7 @@ use files::FileTable;
 use fuse::{Errno, Notifier, Operation, Request, abi};
 use inodes::InodeTable;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, RwLock, watch};
@@ -69,6 +69,8 @@ pub struct Mount {
     closing: watch::Sender<HashMap<u64, u64>>,
     /// Shared by the requests that are on their way to a server or back.
     in_flight: RwLock<()>,
+    /// Our threads that open a file only to drop its pages.
+    recalling: Mutex<HashSet<u32>>,
 }
 
 impl Mount {
@@ -87,6 +89,7 @@ impl Mount {
             interrupts,
             closing,
             in_flight,
+            recalling: Mutex::default(),
         })
     }
 

@@ -169,9 +169,11 @@ impl Process {
                 }
                 Reply::default()
             }
-            Ok(Purpose::Recall) => {
-                if let Some(mount) = self.loans.mount(TreeId(request.tree), request.mount) {
-                    mount.recall(request).await;
+            Ok(purpose @ (Purpose::Recall | Purpose::FailMapping)) => {
+                match self.loans.mount(TreeId(request.tree), request.mount) {
+                    Some(mount) if purpose == Purpose::Recall => mount.recall(request.file).await,
+                    Some(mount) => mount.signal_mappers(request.file).await,
+                    None => {}
                 }
                 Reply::default()
             }

@@ -9,7 +9,6 @@ use zerocopy::IntoBytes;
 
 /// The only service on the forwarders' endpoints.
 pub(crate) const FILES: ServiceId = ServiceId(1);
-pub(crate) const ANY_INODE: u64 = u64::MAX;
 
 /// A directory tree that one node serves to the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,6 +49,8 @@ pub(crate) enum Purpose {
     Recover = 2,
     /// From a writer: update what the kernel has cached of the inode.
     Invalidate = 3,
+    /// From a loan's host: send SIGBUS to the processes that have mapped an inode, which is named as for a recall.
+    FailMapping = 12,
     /// From a loan's host: write back and drop the pages of the inode that has the id `file` in `mount`.
     Recall = 13,
     /// About what a moved process has left on a node. The call is in `extension`.
@@ -112,10 +113,9 @@ pub(crate) struct Request {
     /// For a loan: the device number of the client's mount.
     #[prost(uint64, tag = "32")]
     pub mount: u64,
-    /// For a loan's page read: the inode numbers that the caller has mapped as shared, or [`ANY_INODE`]. For [`Purpose::Recall`]:
-    /// those whose mappers must get SIGBUS.
-    #[prost(uint64, repeated, tag = "33")]
-    pub mapped: Vec<u64>,
+    /// For a loan's page read: the file is mapped as shared.
+    #[prost(bool, tag = "33")]
+    pub is_mapped: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]

@@ -11,6 +11,7 @@ pub use file_use::{FileUse, shared_mappings};
 
 use crate::wire::Credentials;
 use prost::{Enumeration, Message};
+use rustix::fs::{AtFlags, StatxFlags, makedev, statx};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags,
@@ -102,6 +103,12 @@ pub struct ObjectId {
 impl ObjectId {
     pub fn of(file: impl AsFd) -> rustix::io::Result<ObjectId> {
         rustix::fs::fstat(file).map(|stat| ObjectId { device: stat.st_dev, number: stat.st_ino })
+    }
+
+    /// Sends no request to a FUSE or network filesystem. An empty `path` means `at` itself.
+    pub fn cached(at: impl AsFd, path: &std::path::Path) -> rustix::io::Result<ObjectId> {
+        let stat = statx(at, path, AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
+        Ok(ObjectId { device: makedev(stat.stx_dev_major, stat.stx_dev_minor), number: stat.stx_ino })
     }
 
     pub fn mount(device: u64) -> ObjectId {

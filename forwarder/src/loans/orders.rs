@@ -12,7 +12,6 @@ use crate::wire::{Credentials, TreeId};
 use base::NodeId;
 use futures_util::future::BoxFuture;
 use pm::loans::{self, Action, Answer, Loan, LoanKind, ObjectId, Order, StreamRole};
-use rustix::fs::{AtFlags, StatxFlags};
 use rustix::io::{Errno, Result};
 use rustix::process::Pid;
 use std::io;
@@ -189,9 +188,7 @@ async fn mount(hold: Arc<Hold>, view: NodeView, sequencer: Arc<Sequencer>) -> Re
     let kind = if hold.loan.kind() == LoanKind::Directory { libc::S_IFDIR } else { libc::S_IFREG };
     let (device, root) =
         view.mount_detached(loans::MOUNT_SOURCE, kind, hold.loan.is_noexec).await.map_err(errno_of)?;
-    let stat =
-        rustix::fs::statx(&root, c"", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
-    let number = rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor);
+    let number = ObjectId::cached(&root, "".as_ref())?.device;
     hold.stands_for(ObjectId::mount(number));
     let channel = Channel::with_flags(device, fuse::init_flags::DIRECT_IO_ALLOW_MMAP).map_err(errno_of)?;
     let lender = Lender { host: NodeId(hold.loan.host), device: number, sequencer };

@@ -1,7 +1,9 @@
-//! A mount's record of its open files and locks, from which a new owner restores them. Pure.
+//! A mount's record of its open files and locks, from which a new owner restores them.
 
 use crate::wire::{FileState, HeldLock};
 use std::collections::{HashMap, HashSet};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 const OPEN_FILES_MAX: usize = 16_384;
 const USER_FILES_MAX: usize = OPEN_FILES_MAX / 2;
@@ -17,6 +19,8 @@ pub struct FileTable {
     open: HashMap<u64, OpenFile>,
     /// The keys of `open`.
     by_inode: HashMap<u64, HashSet<u64>>,
+    /// The open inodes that have been mapped as shared, each with an `O_PATH` descriptor if we could get one.
+    mapped: HashMap<u64, Option<Arc<OwnedFd>>>,
     /// By inode.
     locks: HashMap<u64, Vec<HeldLock>>,
 }
@@ -31,6 +35,7 @@ impl FileTable {
         let Some(OpenFile { inode, .. }) = self.open.remove(&file) else { return };
         if self.by_inode.get_mut(&inode).is_some_and(|files| files.remove(&file) && files.is_empty()) {
             self.by_inode.remove(&inode);
+            self.mapped.remove(&inode);
         }
     }
 
@@ -41,6 +46,16 @@ impl FileTable {
     /// The poll events for which a task is waiting.
     pub fn watched(&mut self, file: u64) -> Option<&mut u32> {
         self.open.get_mut(&file).map(|file| &mut file.watched)
+    }
+
+    pub fn mapped(&self, inode: u64) -> Option<Option<Arc<OwnedFd>>> {
+        self.mapped.get(&inode).cloned()
+    }
+
+    pub fn note_mapped(&mut self, inode: u64, handle: Option<OwnedFd>) {
+        if self.by_inode.contains_key(&inode) {
+            self.mapped.insert(inode, handle.map(Arc::new));
+        }
     }
 
     pub fn has_pages(&self, inode: u64) -> bool {

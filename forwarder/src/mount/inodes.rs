@@ -18,6 +18,8 @@ pub struct InodeTable {
     known: HashMap<u64, (RemoteInode, u64)>,
     /// What the kernel was last told.
     sizes: HashMap<u64, u64>,
+    /// As `st_ino`.
+    numbers: HashMap<u64, u64>,
     created: u64,
 }
 
@@ -28,6 +30,10 @@ impl InodeTable {
 
     pub fn id_of(&self, inode: &RemoteInode) -> Option<u64> {
         self.ids.get(inode).copied()
+    }
+
+    pub fn number(&self, id: u64) -> Option<u64> {
+        self.numbers.get(&id).copied()
     }
 
     pub fn size(&self, id: u64) -> u64 {
@@ -41,12 +47,13 @@ impl InodeTable {
     }
 
     /// Counts one reference, and returns the inode's id.
-    pub fn remember(&mut self, inode: RemoteInode) -> u64 {
+    pub fn remember(&mut self, inode: RemoteInode, number: u64) -> u64 {
         let id = *self.ids.entry(inode.clone()).or_insert_with(|| {
             self.created += 1;
             fuse::ROOT_ID + self.created
         });
         self.known.entry(id).or_insert((inode, 0)).1 += 1;
+        self.numbers.insert(id, number);
         id
     }
 
@@ -57,6 +64,7 @@ impl InodeTable {
             self.ids.remove(inode);
             self.known.remove(&id);
             self.sizes.remove(&id);
+            self.numbers.remove(&id);
         }
     }
 }

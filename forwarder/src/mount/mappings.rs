@@ -2,49 +2,99 @@
 
 use super::Mount;
 use super::call::Call;
-use crate::wire::{ANY_INODE, Request};
+use crate::sys;
+use pm::loans::{ObjectId, shared_mappings};
+use rustix::fs::{Mode, OFlags};
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use std::path::Path;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 
 /// A page fault can hold the lock that reading its process's mappings needs.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn mapped_by(process: &Path, device: u64) -> Vec<u64> {
-    let all = pm::loans::shared_mappings(process).into_iter();
-    all.filter(|(file, _)| file.device == device).map(|(file, _)| file.number).collect()
+/// A borrowed file, as this node's kernel shows it.
+#[derive(Clone, Copy)]
+struct LocalFile {
+    device: u64,
+    /// `None` if it is the mount's root.
+    number: Option<u64>,
 }
 
-fn signal_mappers(device: u64, inode: u64) {
-    for (pid, directory) in crate::sys::other_processes() {
-        if let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty())
-            && mapped_by(&directory, device).contains(&inode)
-        {
-            let _ = pidfd_send_signal(pidfd, Signal::BUS);
-        }
+impl LocalFile {
+    fn is(self, object: ObjectId) -> bool {
+        object.device == self.device && self.number.is_none_or(|number| number == object.number)
+    }
+
+    fn is_mapped_by(self, process: &Path) -> bool {
+        shared_mappings(process).into_iter().any(|mapping| self.is(mapping.0))
+    }
+
+    /// Needs no request. Only the machine's root may follow the links of `map_files`.
+    fn handle(self, process: &Path) -> Option<OwnedFd> {
+        let links = ["fd", "map_files"]
+            .into_iter()
+            .flat_map(|name| process.join(name).read_dir())
+            .flatten()
+            .flatten();
+        let mut handles = links
+            .flat_map(|link| rustix::fs::open(link.path(), OFlags::PATH | OFlags::CLOEXEC, Mode::empty()));
+        handles.find(|handle| ObjectId::cached(handle, "".as_ref()).is_ok_and(|object| self.is(object)))
     }
 }
 
 impl Call {
     /// FUSE does not say whether a page is read for a shared mapping.
-    pub async fn mapped_inodes(&self) -> Vec<u64> {
-        let Some(device) = self.mount.lender.as_ref().map(|lender| lender.device) else { return Vec::new() };
-        let caller = format!("/proc/{}", self.header.pid);
-        let inspection = spawn_blocking(move || mapped_by(caller.as_ref(), device));
-        tokio::time::timeout(INSPECTION_TIMEOUT, inspection)
-            .await
-            .ok()
-            .and_then(Result::ok)
-            .unwrap_or(vec![ANY_INODE])
+    pub async fn is_mapped(&self) -> bool {
+        let Some(file) = self.mount.local_file(self.header.nodeid) else { return false };
+        if self.mount.files.lock().mapped(self.header.nodeid).is_some() {
+            return true;
+        }
+        let (mount, inode, caller) =
+            (self.mount.clone(), self.header.nodeid, PathBuf::from(format!("/proc/{}", self.header.pid)));
+        let inspection = spawn_blocking(move || {
+            let handle = file.is_mapped_by(&caller).then(|| file.handle(&caller));
+            handle.map(|handle| mount.files.lock().note_mapped(inode, handle)).is_some()
+        });
+        !matches!(tokio::time::timeout(INSPECTION_TIMEOUT, inspection).await, Ok(Ok(false)))
     }
 }
 
 impl Mount {
-    pub async fn recall(&self, request: Request) {
-        match request.mapped.first() {
-            Some(&inode) => _ = spawn_blocking(move || signal_mappers(request.mount, inode)).await,
-            None => self.drop_pages(request.file, 0).await,
+    fn local_file(&self, inode: u64) -> Option<LocalFile> {
+        Some(LocalFile { device: self.lender.as_ref()?.device, number: self.inodes.lock().number(inode) })
+    }
+
+    /// An open writes back and drops the pages. So does a notification, but its sender keeps the FUSE device open, and would wait
+    /// for ever if the forwarder were killed meanwhile.
+    pub async fn recall(self: Arc<Self>, inode: u64) {
+        let (mount, handle) = (self.clone(), self.files.lock().mapped(inode).flatten());
+        let reopened = spawn_blocking(move || {
+            let mut thread = 0;
+            let result = sys::reopen_in_isolation(&*handle?, |own| {
+                thread = own;
+                mount.recalling.lock().insert(own);
+            });
+            mount.recalling.lock().remove(&thread);
+            result.ok()
+        });
+        if !matches!(reopened.await, Ok(Some(()))) {
+            self.drop_pages(inode, 0).await;
         }
+    }
+
+    pub async fn signal_mappers(&self, inode: u64) {
+        let is_known = |file: &LocalFile| file.number.is_some() || inode == fuse::ROOT_ID;
+        let Some(file) = self.local_file(inode).filter(is_known) else { return };
+        let signal = move |(pid, process): (_, PathBuf)| {
+            if let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty())
+                && file.is_mapped_by(&process)
+            {
+                let _ = pidfd_send_signal(pidfd, Signal::BUS);
+            }
+        };
+        let _ = spawn_blocking(move || sys::other_processes().for_each(signal)).await;
     }
 }

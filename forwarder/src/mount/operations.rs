@@ -68,12 +68,15 @@ impl Call {
             | Operation::SetXattr { .. }
             | Operation::RemoveXattr { .. } => self.send(Effect::Once, self.as_caller()).await.map(payload),
             Operation::ListXattr { .. } => self.send(Effect::None, self.as_caller()).await.map(payload),
+            Operation::Open { .. } if self.mount.recalling.lock().contains(&self.header.pid) => {
+                Ok(encode(abi::OpenOut { fh: 0, open_flags: open_flags::DIRECT_IO, backing_id: 0 }))
+            }
             Operation::Open { flags } | Operation::OpenDir { flags } => self.open(flags, false).await,
             Operation::Create { flags, .. } => self.open(flags, true).await,
             Operation::Read { .. } if self.is_device() => self.plain(Effect::Once).await.map(payload),
             // Only a read for the page cache has no lock owner.
             Operation::Read { lock_owner: None, .. } => {
-                let request = Request { mapped: self.mapped_inodes().await, ..Request::default() };
+                let request = Request { is_mapped: self.is_mapped().await, ..Request::default() };
                 self.send(Effect::None, request).await.map(payload).inspect(|_| self.note_page_read())
             }
             Operation::Write { flags, .. }
@@ -149,7 +152,11 @@ impl Call {
         let attr = self.attributes(reply)?;
         // A copy, because the reply is a part of a large receive buffer.
         let inode = RemoteInode { node: self.inode.node, handle: Bytes::copy_from_slice(&reply.inode) };
-        Ok(abi::Entry { nodeid: self.mount.inodes.lock().remember(inode), attr, ..Default::default() })
+        Ok(abi::Entry {
+            nodeid: self.mount.inodes.lock().remember(inode, attr.ino),
+            attr,
+            ..Default::default()
+        })
     }
 
     /// Waits until the owner knows of this node's earlier closes of the inode.

@@ -14,7 +14,7 @@ use super::files::OpenFile;
 use super::inodes::Inode;
 use super::tree::{Job, Tree};
 use crate::peers::Peers;
-use crate::wire::{ANY_INODE, Outcome, Purpose, Reply, Request, RunId};
+use crate::wire::{Outcome, Purpose, Reply, Request, RunId};
 use base::NodeId;
 use bytes::Bytes;
 use fuse::{Operation, SetAttr, abi};
@@ -40,8 +40,6 @@ struct MappedFile {
     mount: MountId,
     tree: Weak<Tree>,
     inode: Arc<Inode>,
-    /// The inode number that the mount shows.
-    number: u64,
     recall: Request,
 }
 
@@ -73,7 +71,7 @@ impl Holder for MappedFile {
 
     fn fail(&self, reason: &'static str) -> BoxFuture<'_, ()> {
         tracing::warn!("a moved process that has mapped {:?} gets SIGBUS: {reason}", name_of(&self.inode));
-        Box::pin(self.send(Request { mapped: vec![self.number], ..self.recall.clone() }))
+        Box::pin(self.send(Request { purpose: Purpose::FailMapping.into(), ..self.recall.clone() }))
     }
 }
 
@@ -154,7 +152,7 @@ impl Server {
     /// Precedes each job. Returns the reply to one that may not run now.
     pub(super) async fn check_mappings(&self, tree: &Arc<Tree>, job: &Job) -> Option<Reply> {
         let access = match job.operation {
-            _ if job.request.mapped.is_empty() && self.mappings.leases.lock().is_empty() => return None,
+            _ if !job.request.is_mapped && self.mappings.leases.lock().is_empty() => return None,
             Operation::Open { .. } | Operation::SetAttr(SetAttr { size: Some(_), .. }) => Access::Opening,
             Operation::Read { lock_owner: Some(_), .. } => Access::Reading,
             Operation::Write { .. } | Operation::Fallocate { .. } => Access::HasWritten,
@@ -194,10 +192,11 @@ impl Server {
     fn lease_for(&self, tree: &Arc<Tree>, job: &Job) -> Result<Option<Arc<Lease<MappedFile>>>> {
         let Some(inode) = tree.inodes.cached(&job.request.inode) else { return Ok(None) };
         let known = self.mappings.of(&inode, job.mount()).0.pop();
-        let number = tree.inode_number(inode.identity.0, inode.identity.1);
-        let is_mapped = job.request.mapped.iter().any(|mapped| [number, ANY_INODE].contains(mapped));
         // A monitor that maps a JVM's counters must not stop it.
-        if known.is_some() || !is_mapped || name_of(&inode).to_string_lossy().contains("/hsperfdata_") {
+        if known.is_some()
+            || !job.request.is_mapped
+            || name_of(&inode).to_string_lossy().contains("/hsperfdata_")
+        {
             return Ok(known);
         }
         let node = self.clients.lock().get(&job.client()).ok_or(Errno::IO)?.node;
@@ -218,8 +217,7 @@ impl Server {
             },
         )?;
         let (peers, tree) = (self.peers.clone(), Arc::downgrade(tree));
-        let lease =
-            Arc::new(Lease::new(MappedFile { peers, node, mount: job.mount(), tree, inode, number, recall }));
+        let lease = Arc::new(Lease::new(MappedFile { peers, node, mount: job.mount(), tree, inode, recall }));
         self.mappings.leases.lock().push(lease.clone());
         Ok(Some(lease))
     }

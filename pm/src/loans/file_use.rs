@@ -1,7 +1,7 @@
 //! How a process uses a file, from its directory in procfs.
 
 use super::ObjectId;
-use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
+use rustix::fs::CWD;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -20,9 +20,7 @@ pub enum FileUse {
 impl FileUse {
     pub fn of(process: &Path, file: ObjectId) -> FileUse {
         let by_descriptor = |link: std::fs::DirEntry| {
-            let stat = statx(CWD, link.path(), AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
-            let object =
-                ObjectId { device: makedev(stat.stx_dev_major, stat.stx_dev_minor), number: stat.stx_ino };
+            let object = ObjectId::cached(CWD, &link.path()).ok()?;
             match (object == file).then(|| link.metadata())?.ok()?.mode() {
                 mode if mode & libc::S_IWUSR != 0 => Some(FileUse::Writes),
                 mode => (mode & libc::S_IRUSR != 0).then_some(FileUse::Reads),

@@ -12,7 +12,7 @@ use crate::loans::{Action, Loan, LockUse, ObjectId, Order};
 use crate::procfs::MountTable;
 use crate::sys::objects;
 use crate::wire::Credentials;
-use rustix::fs::{AtFlags, CWD, Dev, Mode, OFlags, ResolveFlags, StatxFlags};
+use rustix::fs::{CWD, Dev, Mode, OFlags, ResolveFlags};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use std::cell::RefCell;
 use std::fs::File;
@@ -119,13 +119,7 @@ impl Borrower {
     /// A detached mount that shows as the source showed `device`.
     fn mount_as(&self, loan: &Loan, device: Dev) -> io::Result<OwnedFd> {
         let mount = self.forwarder.mount(loan)?;
-        let stat = rustix::fs::statx(
-            &mount,
-            c"",
-            AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
-            StatxFlags::empty(),
-        )?;
-        let own = rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor);
+        let own = ObjectId::cached(&mount, "".as_ref())?.device;
         self.devices.borrow_mut().insert(own, self.source_devices.seen(device));
         Ok(mount)
     }

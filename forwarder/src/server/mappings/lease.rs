@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long a page fault waits for the file's other users.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
-/// The borrower's kernel cannot drop a page that it is reading. So a read waits only this long for a recall, which is then repeated.
+/// The borrower's kernel cannot drop a page that it is reading. So a read waits only this long for a recall that makes no progress, which is then repeated.
 const HOLD_TIME: Duration = Duration::from_millis(100);
 /// Nothing reports that a process has closed or unmapped its share of an open file.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
@@ -90,9 +90,10 @@ impl<H: Holder> Lease<H> {
 
     /// Decides on a page read for the use `own`. `others` finds how all other processes use the file.
     pub async fn admit(&self, own: FileUse, others: impl Future<Output = FileUse>) -> Admission {
+        let before = self.state.lock().writebacks;
         let Ok(turn) = timeout(HOLD_TIME, self.turn.lock()).await else {
             let mut state = self.state.lock();
-            if !state.is_recalling {
+            if !state.is_recalling || state.writebacks != before {
                 return Admission::Later;
             }
             state.pages = state.pages.max(own);

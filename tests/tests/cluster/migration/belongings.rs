@@ -128,6 +128,38 @@ fn a_program_that_was_executed_away_keeps_its_device_numbers_at_home() {
 }
 
 #[test]
+#[ignore = "long"]
+fn a_busy_mapping_yields_to_a_writer_and_ends_with_its_forwarder() {
+    if !can_move() || !rustix::process::geteuid().is_root() {
+        return println!("skipped: only root gets fanotify's permission events");
+    }
+    let cluster = cluster!(2);
+    let program = "import mmap, os
+file = open('/dev/shm/f', 'w+b'); file.truncate(16 << 20); memory = mmap.mmap(file.fileno(), 0); print(os.getpid()); last = 0
+while True:
+    memory[1::4096] = bytes(4096)
+    if memory[0] != last: last = memory[0]; memory[2::4096] = b'x' * 4096; print(chr(last))";
+    let script = Script::start(
+        &cluster,
+        1,
+        &format!("cd /; ulimit -c 0; /usr/bin/python3 -uc \"{program}\"; kill -l $?"),
+    );
+    cluster.ok(1, &format!("migrate {} 2", script.line()));
+    for letter in ["a", "b"] {
+        cluster.ok(1, &format!("printf {letter} 1<>/dev/shm/f"));
+        assert_eq!(script.line(), letter);
+    }
+    // The first page that is written back changes the file's time.
+    let changed = "stat -c %y /dev/shm/f";
+    let wait =
+        format!("old=$({changed}); true </dev/shm/f & while [ \"$({changed})\" = \"$old\" ]; do :; done");
+    let opener = Script::start(&cluster, 1, &format!("{wait}; echo; wait $!; echo $?"));
+    opener.line();
+    ssi_tests::kill(cluster.process(2, "ssi-forward")[0]);
+    assert_eq!([opener.line(), script.line()], ["0", "BUS"]);
+}
+
+#[test]
 fn a_write_lands_in_the_mounts_of_its_home() {
     if !can_move() {
         return;
