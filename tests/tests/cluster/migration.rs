@@ -1,6 +1,6 @@
 //! Migration of running processes, and load levelling.
 
-mod belongings;
+pub mod belongings;
 mod checkpoints;
 mod faults;
 mod files;

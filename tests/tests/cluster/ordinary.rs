@@ -38,7 +38,7 @@ if [ "$7" = true ]; then
 fi
 chown "$6:$6" "$1/home" && cd "$1/home"
 exec setpriv "--reuid=$6" "--regid=$6" --clear-groups $rights \
-    env "HOME=$1/home" "TMPDIR=$1/home" "SSI_TEST_SOURCE=$1/source/tests" "$1/built/$4" --exact "ordinary::$5" --nocapture
+    env "HOME=$1/home" "TMPDIR=$1/home" "SSI_TEST_SOURCE=$1/source/tests" "$1/built/$4" --exact "ordinary::$5" --include-ignored --nocapture
 "#;
 
 #[test]
@@ -75,6 +75,15 @@ fn ipc_joins_nodes_without_root() {
     assert!(agent.out.contains("no identities"), "{agent:?}");
     let removal = "id=$(ipcmk -Q | cut -d: -f2); onnode 2 ipcrm -q $id && ipcs -q | grep ^0x | wc -l";
     assert_eq!(cluster.ok(1, removal), "0");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_process_moves_without_root() {
+    if geteuid().is_root() {
+        return rerun_unprivileged("a_process_moves_without_root", false);
+    }
+    crate::migration::belongings::tour_with_everything();
 }
 
 #[test]

@@ -5,6 +5,9 @@ use crate::launch::file;
 use ssi_tests::{Cluster, cluster, wait_until};
 
 const ROUTE: [u32; 4] = [2, 3, 1, 2];
+/// Two lent directories on one filesystem, as on most machines.
+const ONE_DISK: &str =
+    "onall sh -c 'mount -t tmpfs none /mnt; mkdir -m 777 /mnt/user /mnt/tmp; mount --bind /mnt/tmp /var/tmp'";
 
 /// Starts scenes of `belongings.py` on node 1, as an ordinary user if there are any.
 fn start(cluster: &Cluster, scenes: &str) -> (Script, String) {
@@ -34,6 +37,16 @@ fn tour(setup: &str, scenes: &str) {
         assert_eq!(script.node(), node);
     }
     assert_eq!(script.finish(), "status 0");
+}
+
+/// For a cluster without root.
+pub fn tour_with_everything() {
+    tour(
+        &format!("{ONE_DISK}; cd /ssi; touch flock posix ofd"),
+        "events memory files identities streams locks",
+    );
+    tour("true", "children");
+    check_order(&["1,9 pipe,signal,exit 2"]);
 }
 
 #[test]
@@ -95,10 +108,6 @@ fn a_mapping_that_cannot_get_its_turn_raises_sigbus() {
     script.send("1");
     assert_eq!(script.line(), "BUS");
 }
-
-/// Two lent directories on one filesystem, as on most machines.
-const ONE_DISK: &str =
-    "onall sh -c 'mount -t tmpfs none /mnt; mkdir -m 777 /mnt/user /mnt/tmp; mount --bind /mnt/tmp /var/tmp'";
 
 #[test]
 fn the_files_of_its_home_keep_their_device_and_inode_numbers() {
