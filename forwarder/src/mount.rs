@@ -69,8 +69,10 @@ pub struct Mount {
     closing: watch::Sender<HashMap<u64, u64>>,
     /// Shared by the requests that are on their way to a server or back.
     in_flight: RwLock<()>,
-    /// Our threads that open a file only to drop its pages.
+    /// Our threads that open a file only for a recall.
     recalling: Mutex<HashSet<u32>>,
+    /// By the host's number, under which it repeats a long one.
+    recalls: Mutex<HashMap<u64, watch::Sender<()>>>,
 }
 
 impl Mount {
@@ -90,6 +92,7 @@ impl Mount {
             closing,
             in_flight,
             recalling: Mutex::default(),
+            recalls: Mutex::default(),
         })
     }
 

@@ -171,7 +171,7 @@ impl Process {
             }
             Ok(purpose @ (Purpose::Recall | Purpose::FailMapping)) => {
                 match self.loans.mount(TreeId(request.tree), request.mount) {
-                    Some(mount) if purpose == Purpose::Recall => mount.recall(request.file).await,
+                    Some(mount) if purpose == Purpose::Recall => mount.recall(&request).await,
                     Some(mount) => mount.signal_mappers(request.file).await,
                     None => {}
                 }

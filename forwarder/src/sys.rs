@@ -134,12 +134,16 @@ pub fn unshare_directories() -> Result<()> {
 }
 
 /// Opens `file` once more and closes it, on a new thread that has no other descriptor. `before` gets that thread's id.
-pub fn reopen_in_isolation(file: &OwnedFd, before: impl FnOnce(u32) + Send) -> Result<()> {
+pub fn reopen_in_isolation(
+    file: &OwnedFd,
+    flags: rustix::fs::OFlags,
+    before: impl FnOnce(u32) + Send,
+) -> Result<()> {
     let run = || {
         before(rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned());
         // SAFETY: the other threads keep their descriptors, and this one uses none of them afterwards. /proc/self is the leader's.
         checked(unsafe { libc::syscall(libc::SYS_close_range, 0, u32::MAX, libc::CLOSE_RANGE_UNSHARE) })?;
-        crate::server::reopen(file, rustix::fs::OFlags::RDONLY).map(drop)
+        crate::server::reopen(file, flags).map(drop)
     };
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, run).map_err(|_| Errno::AGAIN)?;

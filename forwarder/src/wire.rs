@@ -51,7 +51,7 @@ pub(crate) enum Purpose {
     Invalidate = 3,
     /// From a loan's host: send SIGBUS to the processes that have mapped an inode, which is named as for a recall.
     FailMapping = 12,
-    /// From a loan's host: write back and drop the pages of the inode that has the id `file` in `mount`.
+    /// From a loan's host: write back the pages of the inode that has the id `file` in `mount`. With `invalidation`, drop them too.
     Recall = 13,
     /// About what a moved process has left on a node. The call is in `extension`.
     Loan = 14,

@@ -190,7 +190,7 @@ async fn mount(hold: Arc<Hold>, view: NodeView, sequencer: Arc<Sequencer>) -> Re
         view.mount_detached(loans::MOUNT_SOURCE, kind, hold.loan.is_noexec).await.map_err(errno_of)?;
     let number = ObjectId::cached(&root, "".as_ref())?.device;
     hold.stands_for(ObjectId::mount(number));
-    let channel = Channel::with_flags(device, fuse::init_flags::DIRECT_IO_ALLOW_MMAP).map_err(errno_of)?;
+    let channel = Channel::for_loan(device).map_err(errno_of)?;
     let lender = Lender { host: NodeId(hold.loan.host), device: number, sequencer };
     let mount = Mount::new(TreeId(hold.loan.id), Some(lender), hold.loans.peers.clone(), &channel);
     hold.mount.get_or_init(|| mount.clone());

@@ -39,12 +39,16 @@ pub struct Channel {
 
 impl Channel {
     pub fn new(device: OwnedFd) -> io::Result<Channel> {
-        Channel::with_flags(device, 0)
+        Channel::with_flags(device, FLAGS)
     }
 
-    pub fn with_flags(device: OwnedFd, more: u64) -> io::Result<Channel> {
-        let config =
-            fuse::Config { flags: FLAGS | more, max_write: super::IO_BYTES_MAX, ..fuse::Config::default() };
+    /// Allows shared mappings. Their writeback changes the file's time, which must not drop their pages.
+    pub fn for_loan(device: OwnedFd) -> io::Result<Channel> {
+        Channel::with_flags(device, FLAGS & !flag::AUTO_INVAL_DATA | flag::DIRECT_IO_ALLOW_MMAP)
+    }
+
+    fn with_flags(device: OwnedFd, flags: u64) -> io::Result<Channel> {
+        let config = fuse::Config { flags, max_write: super::IO_BYTES_MAX, ..fuse::Config::default() };
         let inbox = Arc::new(Inbox::default());
         let session =
             Session::adopt(device.try_clone()?, None, inbox.clone(), config).map_err(io::Error::other)?;

@@ -3,6 +3,7 @@
 use super::Mount;
 use super::call::Call;
 use crate::sys;
+use crate::wire::Request;
 use pm::loans::{ObjectId, shared_mappings};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -14,6 +15,8 @@ use tokio::task::spawn_blocking;
 
 /// A page fault can hold the lock that reading its process's mappings needs.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// Marks the open of a recall whose close only writes the pages back.
+pub const KEEP_PAGES: OFlags = OFlags::NONBLOCK;
 
 /// A borrowed file, as this node's kernel shows it.
 #[derive(Clone, Copy)]
@@ -67,13 +70,30 @@ impl Mount {
         Some(LocalFile { device: self.lender.as_ref()?.device, number: self.inodes.lock().number(inode) })
     }
 
+    pub async fn recall(self: Arc<Self>, &Request { number, file: inode, invalidation, .. }: &Request) {
+        let mount = self.clone();
+        let start = || {
+            tokio::spawn(async move {
+                // Dropping writes one page at a time.
+                mount.reopen(inode, KEEP_PAGES).await;
+                if invalidation.is_some() {
+                    mount.reopen(inode, OFlags::RDONLY).await;
+                }
+                mount.recalls.lock().remove(&number);
+            });
+            tokio::sync::watch::Sender::new(())
+        };
+        let mut running = self.recalls.lock().entry(number).or_insert_with(start).subscribe();
+        let _ = running.changed().await;
+    }
+
     /// An open writes back and drops the pages. So does a notification, but its sender keeps the FUSE device open, and would wait
     /// for ever if the forwarder were killed meanwhile.
-    pub async fn recall(self: Arc<Self>, inode: u64) {
+    async fn reopen(self: &Arc<Self>, inode: u64, flags: OFlags) {
         let (mount, handle) = (self.clone(), self.files.lock().mapped(inode).flatten());
         let reopened = spawn_blocking(move || {
             let mut thread = 0;
-            let result = sys::reopen_in_isolation(&*handle?, |own| {
+            let result = sys::reopen_in_isolation(&*handle?, flags, |own| {
                 thread = own;
                 mount.recalling.lock().insert(own);
             });

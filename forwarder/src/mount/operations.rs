@@ -68,8 +68,10 @@ impl Call {
             | Operation::SetXattr { .. }
             | Operation::RemoveXattr { .. } => self.send(Effect::Once, self.as_caller()).await.map(payload),
             Operation::ListXattr { .. } => self.send(Effect::None, self.as_caller()).await.map(payload),
-            Operation::Open { .. } if self.mount.recalling.lock().contains(&self.header.pid) => {
-                Ok(encode(abi::OpenOut { fh: 0, open_flags: open_flags::DIRECT_IO, backing_id: 0 }))
+            Operation::Open { flags } if self.mount.recalling.lock().contains(&self.header.pid) => {
+                let keeps =
+                    if flags & super::mappings::KEEP_PAGES.bits() == 0 { 0 } else { open_flags::KEEP_CACHE };
+                Ok(encode(abi::OpenOut { fh: 0, open_flags: open_flags::DIRECT_IO | keeps, backing_id: 0 }))
             }
             Operation::Open { flags } | Operation::OpenDir { flags } => self.open(flags, false).await,
             Operation::Create { flags, .. } => self.open(flags, true).await,

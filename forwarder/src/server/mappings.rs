@@ -1,7 +1,7 @@
 //! Keeps shared mappings of lent files coherent with the files' other users.
 //!
 //! Invariant: a mount has a file's pages only while nobody else can write the file or, if the mount can, has it mapped. Another's
-//! open or read first recalls the pages, and a page fault waits for the others. If an access comes to light too late, or a store cannot
+//! open first recalls the pages, its read waits for the stores, and a page fault waits for the others. If an access comes to light too late, or a store cannot
 //! be written, the mapping processes get SIGBUS.
 
 mod lease;
@@ -14,7 +14,7 @@ use super::files::OpenFile;
 use super::inodes::Inode;
 use super::tree::{Job, Tree};
 use crate::peers::Peers;
-use crate::wire::{Outcome, Purpose, Reply, Request, RunId};
+use crate::wire::{Invalidation, Outcome, Purpose, Reply, Request, RunId};
 use base::NodeId;
 use bytes::Bytes;
 use fuse::{Operation, SetAttr, abi};
@@ -65,8 +65,9 @@ impl MappedFile {
 }
 
 impl Holder for MappedFile {
-    fn drop_pages(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.send(self.recall.clone()))
+    fn write_back(&self, drops_pages: bool) -> BoxFuture<'_, ()> {
+        let invalidation = drops_pages.then(Invalidation::default);
+        Box::pin(self.send(Request { number: self.peers.next_number(), invalidation, ..self.recall.clone() }))
     }
 
     fn fail(&self, reason: &'static str) -> BoxFuture<'_, ()> {
@@ -81,15 +82,15 @@ pub struct Mappings {
     watcher: OnceLock<Result<Arc<Watcher>>>,
 }
 
-/// Whether an access came too late is decided at once, before pages can go out again.
+/// Whether an access came too late is decided at once, before pages can go out again. `None` if a mount has kept some.
 fn make_way(mut leases: Leases, access: Access) -> impl Future<Output = Option<Vec<Turn>>> + Send {
     leases.retain(|lease| access == Access::Opening || lease.has_pages());
     async move {
         let mut turns = Vec::new();
         for lease in leases {
-            turns.push(lease.yield_to(access).await?);
+            turns.push(lease.yield_to(access).await);
         }
-        Some(turns)
+        turns.into_iter().collect()
     }
 }
 
@@ -101,7 +102,7 @@ impl Mappings {
                 leases.lock().iter().filter(|lease| event.is_about(&lease.holder.inode)).cloned().collect();
             let made = make_way(meant, event.access());
             runtime.spawn(async move {
-                event.is_denied = made.await.is_none();
+                event.is_denied = made.await.is_none() && event.may_write();
                 drop(event);
             });
         };
@@ -164,7 +165,8 @@ impl Server {
             _ => return None,
         };
         let others = self.mappings.of(&*tree.inodes.cached(&job.request.inode)?, job.mount()).1;
-        make_way(others, access).await.is_none().then(|| Reply::failed(Errno::PERM))
+        let only_reads = matches!(job.operation, Operation::Open { flags } if watcher::only_reads(flags));
+        (make_way(others, access).await.is_none() && !only_reads).then(|| Reply::failed(Errno::PERM))
     }
 
     /// False if the read must be repeated.

@@ -15,14 +15,13 @@ pub const WAIT_MAX: Duration = Duration::from_secs(30);
 const HOLD_TIME: Duration = Duration::from_millis(100);
 /// Nothing reports that a process has closed or unmapped its share of an open file.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
-const RECALLS_MAX: usize = 50;
+const RECALLS_MAX: usize = 4;
 /// The time for an open that may go on to show in /proc.
 const OPEN_TIME: Duration = Duration::from_millis(100);
 
 /// The mount that has the lease. The simulation has its own.
 pub trait Holder: Send + Sync {
-    /// Writes back and drops the file's pages.
-    fn drop_pages(&self) -> BoxFuture<'_, ()>;
+    fn write_back(&self, drops_pages: bool) -> BoxFuture<'_, ()>;
     /// Sends SIGBUS to the processes that have mapped the file.
     fn fail(&self, reason: &'static str) -> BoxFuture<'_, ()>;
 }
@@ -90,6 +89,9 @@ impl<H: Holder> Lease<H> {
 
     /// Decides on a page read for the use `own`. `others` finds how all other processes use the file.
     pub async fn admit(&self, own: FileUse, others: impl Future<Output = FileUse>) -> Admission {
+        if self.state.lock().pages >= own {
+            return Admission::Now;
+        }
         let before = self.state.lock().writebacks;
         let Ok(turn) = timeout(HOLD_TIME, self.turn.lock()).await else {
             let mut state = self.state.lock();
@@ -120,28 +122,34 @@ impl<H: Holder> Lease<H> {
         Admission::Later
     }
 
-    /// Makes way for another process. `None` if the holder keeps reading pages.
+    /// Makes way for another process. `None` if the holder keeps reading pages, so that only a reader may open the file.
     pub async fn yield_to(&self, access: Access) -> Option<Turn> {
         if access == Access::HasWritten {
             self.holder.fail("another process has changed it").await;
         }
         let before = self.state.lock().writebacks;
-        let turn = self.turn.clone().lock_owned().await;
-        for _ in 0..RECALLS_MAX {
-            let pages = self.state.lock().pages;
-            if pages == FileUse::Writes || pages == FileUse::Maps && access != Access::Reading {
-                self.recall().await;
+        if access != Access::Opening {
+            let _turn = self.turn.lock().await;
+            if self.state.lock().pages == FileUse::Writes {
+                self.holder.write_back(false).await;
             }
             if access == Access::HasRead && self.state.lock().writebacks != before {
                 self.holder.fail("another process has read it without the latest stores").await;
             }
-            if access != Access::Opening {
-                return Some(Turn(None));
+            return Some(Turn(None));
+        }
+        for _ in 0..RECALLS_MAX {
+            let turn = self.turn.clone().lock_owned().await;
+            if self.has_pages() {
+                self.recall().await;
             }
             if !self.has_pages() {
                 return Some(Turn(Some(turn)));
             }
+            // Lets the holder finish its reads, which would block the next recall.
+            sleep(2 * HOLD_TIME).await;
         }
+        self.state.lock().has_readers = true;
         None
     }
 
@@ -150,7 +158,7 @@ impl<H: Holder> Lease<H> {
             let mut state = self.state.lock();
             (state.pages, state.is_recalling) = (FileUse::None, true);
         }
-        self.holder.drop_pages().await;
+        self.holder.write_back(true).await;
         self.state.lock().is_recalling = false;
     }
 }

@@ -47,12 +47,13 @@ impl World {
 }
 
 impl Holder for World {
-    fn drop_pages(&self) -> BoxFuture<'_, ()> {
+    fn write_back(&self, drops_pages: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.delay(150).await;
-            if let Some(value) = self.page.lock().await.take() {
-                self.file.store(value, Relaxed);
-            }
+            let mut page = self.page.lock().await;
+            page.iter().for_each(|value| self.file.store(*value, Relaxed));
+            page.take_if(|_| drops_pages);
+            drop(page);
             self.delay(150).await;
         })
     }
@@ -83,11 +84,11 @@ async fn use_file(lease: &Lease<World>, index: usize) {
     let world = &lease.holder;
     for _ in 0..10 {
         world.delay(3_000).await;
+        let mut usage = [FileUse::Reads, FileUse::Maps, FileUse::Writes][world.prng.lock().below(3) as usize];
         if world.canary != Some(Canary::UnreportedOpens) && lease.yield_to(Access::Opening).await.is_none() {
-            continue;
+            usage = FileUse::Reads;
         }
         world.delay(90).await;
-        let usage = [FileUse::Reads, FileUse::Maps, FileUse::Writes][world.prng.lock().below(3) as usize];
         world.users.lock()[index] = usage;
         for _ in 0..3 {
             world.delay(400).await;

@@ -29,7 +29,23 @@ pub struct Event {
     pub is_denied: bool,
 }
 
+pub fn only_reads(open_flags: u32) -> bool {
+    open_flags.cast_signed() & (libc::O_ACCMODE | libc::O_TRUNC) == libc::O_RDONLY
+}
+
 impl Event {
+    /// For an open, whose flags the event lacks.
+    pub fn may_write(&self) -> bool {
+        let flags = |thread: std::fs::DirEntry| {
+            let call = std::fs::read_to_string(thread.path().join("syscall")).ok()?;
+            let third = call.strip_prefix(&format!("{} ", libc::SYS_openat))?.split(' ').nth(2)?;
+            u64::from_str_radix(third.strip_prefix("0x")?, 16).ok()
+        };
+        let threads =
+            std::fs::read_dir(format!("/proc/{}/task", self.raw.pid)).into_iter().flatten().flatten();
+        threads.filter_map(flags).map(|flags| !only_reads(flags as u32)).max().unwrap_or(true)
+    }
+
     pub fn access(&self) -> Access {
         match self.raw.mask {
             mask if mask & libc::FAN_MODIFY != 0 => Access::HasWritten,

@@ -138,26 +138,24 @@ fn a_program_that_was_executed_away_keeps_its_device_numbers_at_home() {
 
 #[test]
 #[ignore = "long"]
-fn a_busy_mapping_yields_to_a_writer_and_ends_with_its_forwarder() {
+fn a_busy_mapping_can_be_read_and_ends_with_its_forwarder() {
     if !can_move() || !rustix::process::geteuid().is_root() {
         return println!("skipped: only root gets fanotify's permission events");
     }
     let cluster = cluster!(2);
     let program = "import mmap, os
-file = open('/dev/shm/f', 'w+b'); file.truncate(16 << 20); memory = mmap.mmap(file.fileno(), 0); print(os.getpid()); last = 0
-while True:
-    memory[1::4096] = bytes(4096)
-    if memory[0] != last: last = memory[0]; memory[2::4096] = b'x' * 4096; print(chr(last))";
-    let script = Script::start(
+file = open('/dev/shm/f', 'w+b'); file.truncate(16 << 20); memory = mmap.mmap(file.fileno(), 0); print(os.getpid())
+memory[0] = ord(input()); print()
+while True: memory[1::4096] = bytes(4096)";
+    let mut script = Script::start(
         &cluster,
         1,
         &format!("cd /; ulimit -c 0; /usr/bin/python3 -uc \"{program}\"; kill -l $?"),
     );
     cluster.ok(1, &format!("migrate {} 2", script.line()));
-    for letter in ["a", "b"] {
-        cluster.ok(1, &format!("printf {letter} 1<>/dev/shm/f"));
-        assert_eq!(script.line(), letter);
-    }
+    script.send("a");
+    script.line();
+    assert_eq!(cluster.ok(1, "head -c1 /dev/shm/f"), "a");
     // The first page that is written back changes the file's time.
     let changed = "stat -c %y /dev/shm/f";
     let wait =
