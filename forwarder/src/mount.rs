@@ -184,7 +184,11 @@ impl Mount {
 
     /// Runs a request to its end, but lets a caller go that is being killed.
     async fn attend(self: Arc<Self>, request: Request, inode: RemoteInode, interrupt: Arc<Notify>) {
-        let Request { header, operation, reply } = request;
+        let Request { mut header, operation, reply } = request;
+        // Newer kernels name the process that has started a writeback. Its stores must arrive even if it is killed.
+        if matches!(operation, Operation::Write { cached: true, .. }) {
+            header.pid = 0;
+        }
         let message = Bytes::from_owner(reply.slot().clone());
         let call = Call::new(self.clone(), header, inode, message);
         let mut running = std::pin::pin!(async {

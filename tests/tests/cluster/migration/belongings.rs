@@ -2,6 +2,7 @@
 
 use super::{Script, WAIT_LIMIT, can_move};
 use crate::launch::file;
+use rustix::process::{Pid, Signal, kill_process};
 use ssi_tests::{Cluster, cluster, wait_until};
 
 const ROUTE: [u32; 4] = [2, 3, 1, 2];
@@ -144,9 +145,9 @@ fn a_busy_mapping_can_be_read_and_ends_with_its_forwarder() {
     }
     let cluster = cluster!(2);
     let program = "import mmap, os
-file = open('/dev/shm/f', 'w+b'); file.truncate(16 << 20); memory = mmap.mmap(file.fileno(), 0); print(os.getpid())
+file = open('/dev/shm/f', 'w+b'); file.truncate(2 << 20); memory = mmap.mmap(file.fileno(), 0); print(os.getpid())
 memory[0] = ord(input()); print()
-while True: memory[1::4096] = bytes(4096)";
+while True: memory[1::4096] = bytes(512)";
     let mut script = Script::start(
         &cluster,
         1,
@@ -164,6 +165,33 @@ while True: memory[1::4096] = bytes(4096)";
     opener.line();
     ssi_tests::kill(cluster.process(2, "ssi-forward")[0]);
     assert_eq!([opener.line(), script.line()], ["0", "BUS"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn the_stores_of_a_killed_process_reach_a_slow_home() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = "import mmap, os
+file = open('/dev/shm/f', 'w+b'); file.truncate(8 << 20); memory = mmap.mmap(file.fileno(), 0); print(os.getpid())
+input(); memory[::8192] = b'x' * 1024; print(); input(); os.kill(os.getpid(), 9)";
+    let mut script = Script::start(
+        &cluster,
+        1,
+        &format!("cd /; /usr/bin/python3 -uc \"{program}\"; tr -cd x </dev/shm/f | wc -c"),
+    );
+    cluster.ok(1, &format!("migrate {} 2", script.line()));
+    script.send("");
+    script.line();
+    let forwarder = Pid::from_raw(cluster.process(1, "ssi-forward")[0]).unwrap();
+    kill_process(forwarder, Signal::STOP).unwrap();
+    script.send("");
+    // Longer than the requests of a killed process are otherwise kept.
+    cluster.ok(2, "sleep 2");
+    kill_process(forwarder, Signal::CONT).unwrap();
+    assert_eq!(script.line(), "1024");
 }
 
 #[test]
