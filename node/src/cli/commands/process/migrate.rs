@@ -186,7 +186,7 @@ impl Progress {
             known.pid,
             phase(known),
             format_bytes(known.sent_bytes),
-            format_bytes(known.memory_bytes)
+            format_bytes(known.memory_bytes.max(known.sent_bytes))
         );
         self.is_shown = std::io::stderr().is_terminal();
         if self.is_shown {
