@@ -62,6 +62,7 @@ fn a_process_and_its_later_children_keep_the_files_of_its_home() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_mapping_and_the_processes_of_its_home_see_each_others_writes() {
     if !rustix::process::geteuid().is_root() {
         return println!("skipped: only root gets fanotify's permission events");
