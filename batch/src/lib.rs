@@ -34,7 +34,7 @@ pub use job::{
     Dependency, DependencyCondition, Id, Job, JobNumber, JobPayload, NodeAllocation, ResourceChunk, State,
     SubjobPosition, Submission, Subscript, WaitReason,
 };
-pub use server::{Config, Server, remove_spool};
+pub use server::{Config, Server, announce_node_stop, remove_spool};
 pub use settings::{Settings, SettingsChange, UserLimits};
 pub use wire::NodeUsage;
 

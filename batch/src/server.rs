@@ -7,6 +7,7 @@ mod router;
 mod spool;
 mod sweeper;
 
+pub use executor::announce_node_stop;
 pub use spool::remove_spool;
 
 use crate::job::{CHUNKS_MAX, DEPENDENCIES_MAX, NAME_BYTES_MAX};

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -24,11 +25,18 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a job waits for a node that is alive but does not reply, as during a restart of its daemon.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// A node that is stopped kills its processes before it leaves. So the end of a killed job with checkpoints is reported only after
-/// this time, and otherwise the leader queues it again.
-const NODE_STOP_WITHIN: Duration = Duration::from_secs(60);
+/// When a node fails, its daemon may outlive its jobs by this long.
+const NODE_FAILS_WITHIN: Duration = Duration::from_secs(2);
 /// Added to a memory limit for the job agent and the shell.
 const MEMORY_OVERHEAD: u64 = 16 << 20;
+
+static IS_NODE_STOPPING: AtomicBool = AtomicBool::new(false);
+
+/// Tells this daemon's queue server that the node is about to kill its processes and leave. The jobs with checkpoints among them
+/// are then not reported as ended, so the leader queues them again.
+pub fn announce_node_stop() {
+    IS_NODE_STOPPING.store(true, Ordering::SeqCst);
+}
 
 /// Starts, signals and cleans up after the batch jobs on this node.
 pub struct Executor {
@@ -153,7 +161,10 @@ impl Executor {
                 let outcome = entry.outcome();
                 let was_killed = matches!(outcome.exit_code, None | Some(137 | 255));
                 if was_killed && job.checkpoint_ms.is_some() && job.state() != State::Cancelling {
-                    tokio::time::sleep(NODE_STOP_WITHIN).await;
+                    tokio::time::sleep(NODE_FAILS_WITHIN).await;
+                    if IS_NODE_STOPPING.load(Ordering::SeqCst) {
+                        return None;
+                    }
                 }
                 return Some(outcome);
             }

@@ -105,6 +105,7 @@ impl ControlHandler {
     /// cluster, and sends SIGTERM to the supervisor, which ends the rest; if the supervisor is dead, it shuts the node view down
     /// itself.
     async fn stop(&self) -> Response {
+        batch::announce_node_stop();
         self.pm.end_processes().await;
         crate::daemon::forwarder::hand_over(&self.state).await;
         crate::supervisor::volumes::unmount(&self.state, self.membership.lease()).await;

@@ -177,3 +177,14 @@ fn a_service_keeps_its_state_through_a_move_and_the_loss_of_its_node() {
     assert_eq!(cluster.ok(1, &format!("where_pid {pid}; ssi service stop count >&2")), "2");
     assert_counted(&cluster, "/ssi/out", &pid);
 }
+
+#[test]
+#[ignore = "long"]
+fn the_end_of_a_killed_job_is_reported_soon() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let submit = "ssi job submit --every 1h -z -W block=true -- sh -c 'kill -9 $$'";
+    assert_eq!(cluster.sh(1, &format!("cd /ssi; timeout 50 {submit}")).code, 137);
+}
