@@ -4,6 +4,7 @@
 //! [`Tracee::restore_threads`]; until then the process is killed if the mover dies, so that it never continues in a corrupted state.
 
 mod following;
+mod transfers;
 
 use super::arch::{self, PAGE, Registers};
 use super::process::Process;
@@ -426,14 +427,18 @@ impl Tracee {
         self.threads.iter().try_for_each(|(tid, saved)| set_registers(*tid, &saved.registers))
     }
 
-    /// Lets the process run.
-    pub fn release(self) {
-        for number in self.deferred {
+    fn send_deferred(&mut self) {
+        for number in self.deferred.drain(..) {
             let _ = signal::send(
                 self.pidfd.as_fd(),
                 signal::SignalInfo { number, code: 0, pid: 1, uid: 0, value: 0 },
             );
         }
+    }
+
+    /// Lets the process run.
+    pub fn release(mut self) {
+        self.send_deferred();
         for tid in self.threads.keys() {
             // Detaching fails only for a thread that was killed.
             let _ = ptrace::detach(*tid, 0);
@@ -465,7 +470,8 @@ pub fn await_call_end(tid: u32) -> Result<(), Error> {
 fn await_interrupt(tid: u32) -> Result<PtraceStop, Error> {
     loop {
         let number = match next_stop(tid, STOP_WITHIN)? {
-            stop @ (PtraceStop::Interrupted | PtraceStop::Group) => return Ok(stop),
+            stop @ PtraceStop::Interrupted => return transfers::resume(tid).map(|()| stop),
+            stop @ PtraceStop::Group => return Ok(stop),
             PtraceStop::Signal(number) => number,
             PtraceStop::Syscall | PtraceStop::Event(_) => 0,
         };

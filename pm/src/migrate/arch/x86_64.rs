@@ -1,5 +1,9 @@
 //! Registers, system call conventions and injected code on x86-64.
 
+mod transfer;
+
+pub use transfer::{AFTER_TRANSFER, FINISH_TRANSFER, Remainder};
+
 pub const PAGE: u64 = 4_096;
 /// User addresses end here unless a program asks for more.
 pub const ADDRESSES_END: u64 = 0x7fff_ffff_f000;

@@ -48,6 +48,7 @@ impl Tracee {
             }
         }
         for tid in self.threads.keys() {
+            let _ = super::transfers::resume(*tid);
             if let Ok(mut registers) = registers(*tid) {
                 registers.repeat_signal_wait();
                 let _ = set_registers(*tid, &registers);

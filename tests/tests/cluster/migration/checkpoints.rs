@@ -163,3 +163,18 @@ fn a_checkpoint_gives_no_rights() {
         "would run as root",
     );
 }
+
+#[test]
+fn blocked_transfers_are_completed_after_a_save_a_move_and_a_restart() {
+    let Some(dir) = compile_source("transfers", &[]) else { return };
+    let cluster = cluster!(2);
+    let (mut script, pid) = start_state(&cluster, &dir, "", "");
+    cluster.ok(1, &format!("ssi checkpoint {pid} /ssi/image"));
+    assert_eq!(script.node(), 1);
+    for node in [2, 1] {
+        cluster.ok(1, &format!("migrate {pid} {node}"));
+        assert_eq!(script.node(), node);
+    }
+    assert_eq!(script.finish(), "status 7");
+    assert_fails(&cluster, "ssi restart image </dev/null", 7, "");
+}
