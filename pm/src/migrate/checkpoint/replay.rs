@@ -2,6 +2,7 @@
 //! repeated output is not passed on twice.
 
 use rustix::fs::{FallocateFlags, MemfdFlags, Mode, OFlags};
+use rustix::process::{Resource, getrlimit};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -75,8 +76,11 @@ impl ReplayLog {
 
     /// Adds bytes at the cursor, in place of all that follow it.
     pub fn append(&mut self, bytes: &[u8]) {
+        // A write beyond the limit would kill this process.
+        let fits =
+            getrlimit(Resource::Fsize).current.is_none_or(|limit| self.cursor + bytes.len() as u64 <= limit);
         let (before, is_written) =
-            (self.end - self.start, self.file.write_all_at(bytes, self.cursor).is_ok());
+            (self.end - self.start, fits && self.file.write_all_at(bytes, self.cursor).is_ok());
         self.cursor += bytes.len() as u64;
         self.end = self.cursor;
         self.wants_save |= (self.end - self.start) / EARLY_SAVE_BYTES > before / EARLY_SAVE_BYTES;

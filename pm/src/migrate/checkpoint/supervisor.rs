@@ -75,6 +75,7 @@ pub struct Supervisor {
     is_input_over: bool,
     has_run: bool,
     has_lost_output: bool,
+    has_binary_output: bool,
     interrupted_by: Option<u8>,
 }
 
@@ -170,6 +171,7 @@ impl Supervisor {
             is_input_over: false,
             has_run: false,
             has_lost_output: false,
+            has_binary_output: false,
             interrupted_by: None,
         })
     }
@@ -202,8 +204,7 @@ impl Supervisor {
         let positions =
             from.as_ref().and_then(|from| from.manifest.positions).unwrap_or(self.setup.positions);
         if !self.logs.iter_mut().zip(positions.by_stream()).all(|(log, position)| log.rewind(position)) {
-            let reason =
-                "its input or output since the checkpoint was not kept: over 4 GiB, or /var/tmp is full";
+            let reason = "its input or output since the checkpoint was not kept: over 4 GiB or `ulimit -f`, or /var/tmp is full";
             return Err(Error::refused(reason).into());
         }
         let (spec, takes_input) = match from {
@@ -269,7 +270,12 @@ impl Supervisor {
             }
             attempt = attempt.or_else(|| self.conclusion(run));
             if let Some(attempt) = attempt.take_if(|_| !self.outputs.is_waiting()) {
-                return Ok(attempt);
+                return Ok(match attempt {
+                    Attempt::Ended(outcome) if self.has_lost_output && outcome != KILLED => {
+                        Attempt::Ended(TaskOutcome::Exited(1))
+                    }
+                    attempt => attempt,
+                });
             }
         }
     }
@@ -374,9 +380,10 @@ impl Supervisor {
     }
 
     fn take_output(&mut self, run: &Run, stream: u32, data: &Bytes) -> Result<(), Error> {
+        self.has_binary_output |= stream == STDOUT && data.contains(&0);
         let new = match self.logs[stream as usize].compare(data).context("compare its output")? {
             Verdict::Skip(repeated) => data.slice(repeated..),
-            Verdict::Differs(bytes) if stream == STDOUT && bytes.contains(&0) => {
+            Verdict::Differs(_) if stream == STDOUT && self.has_binary_output => {
                 return Err(Error::refused(
                     "its binary output differs from what it wrote before the restart; send it to a file on /ssi",
                 ));
@@ -434,12 +441,13 @@ impl Supervisor {
         }
         if outcome == TaskOutcome::Exited(0) && self.logs[1].is_replaying() {
             self.outputs.say("ssi: warning: the output has more than the restarted command wrote");
+            self.has_lost_output |= self.has_binary_output;
         }
         // The next command that shares these files must find their offsets advanced.
         let _ = seek(stdin(), SeekFrom::Start(end.input));
         for file in &self.setup.files {
             let _ = seek(own_stream(file.stream), SeekFrom::End(0));
         }
-        Some(Attempt::Ended(if self.has_lost_output { TaskOutcome::Exited(1) } else { outcome }))
+        Some(Attempt::Ended(outcome))
     }
 }

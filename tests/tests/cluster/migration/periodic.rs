@@ -188,3 +188,20 @@ fn the_end_of_a_killed_job_is_reported_soon() {
     let submit = "ssi job submit --every 1h -z -W block=true -- sh -c 'kill -9 $$'";
     assert_eq!(cluster.sh(1, &format!("cd /ssi; timeout 50 {submit}")).code, 137);
 }
+
+#[test]
+fn output_is_whole_or_the_command_fails() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let full = cluster.sh(1, "cd /ssi; ssi checkpoint --every 1h echo text >/dev/full");
+    assert!(full.code == 1 && full.err.contains("No space left"), "{full:?}");
+    assert_eq!(cluster.ok(1, "cd /ssi; ulimit -f 100; ssi checkpoint --every 1h seq 99999 | wc -l"), "99999");
+    let shorter = r#"perl -e '$| = 1; print "\0\n"; mkdir "once" or exit; print "more\n"; sleep'"#;
+    let script =
+        Script::start(&cluster, 1, &format!("cd /ssi; ssi checkpoint --every 1h {shorter}; echo status $?"));
+    assert_eq!([script.line(), script.line()], ["\0", "more"]);
+    cluster.ok(1, "pkill -9 -x ssi-checkpoint");
+    assert_eq!(script.line(), "status 1");
+}
