@@ -11,6 +11,7 @@
 
 mod format;
 pub mod helper;
+mod input;
 mod manifest;
 mod open_files;
 mod protocol;

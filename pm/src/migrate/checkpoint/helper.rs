@@ -249,7 +249,9 @@ fn serve(
     for ((pipe, outer), position) in
         pipes.into_iter().zip(standard_streams()).zip(setup.positions.by_stream())
     {
-        let relay = pipe.map(|pipe| pipe.start(outer.try_clone_to_owned()?.into(), position));
+        let mut sender = session.channel.sender()?;
+        let consumed = move |position| sender.send(Notice::Consumed(position));
+        let relay = pipe.map(|pipe| pipe.start(outer.try_clone_to_owned()?.into(), position, consumed));
         session.relays.push(relay.transpose().context("relay a stream")?);
     }
     match Saver::new(process.0, as_path(&setup.path)) {
@@ -263,6 +265,14 @@ fn serve(
     }
     let positions = session.positions().unwrap_or_default();
     session.channel.send(Notice::Ended(positions));
+    let ([output, error], mut sender) =
+        ([1, 2].map(|stream| session.relays[stream].take()), session.channel.sender()?);
+    let drain = move || {
+        let output = output.map_or(positions.output, Relay::finish);
+        let error = error.map_or(positions.error, Relay::finish);
+        sender.send(Notice::Drained(Positions { output, error, ..positions }));
+    };
+    std::thread::Builder::new().spawn(drain).context("start a thread")?;
     if let Some(socket) = &session.channel.socket {
         let _ = poll(&mut [PollFd::new(socket, PollFlags::HUP)], None);
     }
@@ -347,6 +357,13 @@ struct Channel {
 }
 
 impl Channel {
+    /// A copy for another thread to send on. Notices are small enough to be written in one piece.
+    fn sender(&self) -> Result<Channel, Error> {
+        let socket =
+            self.socket.as_ref().map(UnixStream::try_clone).transpose().context("copy a descriptor")?;
+        Ok(Channel { socket, frames: FrameReader::default() })
+    }
+
     fn send(&mut self, notice: Notice) {
         // A supervisor that is gone is noticed by reading.
         let _ = match (&mut self.socket, notice) {

@@ -37,7 +37,7 @@ pub struct StreamFile {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Frame {
-    #[prost(oneof = "Notice", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "Notice", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub notice: Option<Notice>,
 }
 
@@ -72,6 +72,12 @@ pub enum Notice {
     /// The process has ended, and its streams were relayed faithfully up to here.
     #[prost(message, tag = "11")]
     Ended(Positions),
+    /// Follows `Ended`, once the process's children have closed its output too.
+    #[prost(message, tag = "12")]
+    Drained(Positions),
+    /// The process has read its input up to here. Sent only for the part that may have been peeked at.
+    #[prost(uint64, tag = "13")]
+    Consumed(u64),
 }
 
 impl Notice {

@@ -1,6 +1,8 @@
 //! The helper's pipes between a task's streams and the process, which tell how far the process is in each.
 
+use super::input::PEEKED_BYTES;
 use crate::migrate::descriptors::StreamIdentity;
+use crate::sys::pipe::{narrow, widen};
 use crate::wire::STDIN;
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -10,6 +12,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
+use std::thread::JoinHandle;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -27,6 +30,7 @@ pub struct Relay {
     /// The bytes that have passed our end of the pipe. Locked during each transfer.
     count: Arc<Mutex<u64>>,
     reader: ReadEnd,
+    thread: Option<JoinHandle<io::Result<()>>>,
 }
 
 #[derive(Debug)]
@@ -49,19 +53,33 @@ impl StreamPipe {
         rustix::fs::fstat(&self.theirs).ok().map(|stat| (stat.st_dev, stat.st_ino, access))
     }
 
-    /// Starts to relay from or to the task's own stream, counting from `position`.
-    pub fn start(self, outer: File, position: u64) -> io::Result<Relay> {
+    /// Starts to relay from or to the task's own stream, counting from `position`. `consumed` is told how far the process has
+    /// read, up to [`PEEKED_BYTES`].
+    pub fn start(
+        self,
+        outer: File,
+        position: u64,
+        consumed: impl FnMut(u64) + Send + 'static,
+    ) -> io::Result<Relay> {
         let (count, pipe) = (Arc::new(Mutex::new(position)), Arc::new(self.ours));
         let (counter, is_input) = (count.clone(), self.stream == STDIN);
         let reader =
             if is_input { ReadEnd::Input(self.theirs) } else { ReadEnd::Output(Arc::downgrade(&pipe)) };
-        let copy = if is_input { copy_input } else { copy_output };
-        std::thread::Builder::new().spawn(move || copy(outer, &pipe, &counter))?;
-        Ok(Relay { count, reader })
+        let thread = std::thread::Builder::new().spawn(move || match is_input {
+            true => copy_input(outer, &pipe, &counter, consumed),
+            false => copy_output(outer, &pipe, &counter),
+        })?;
+        Ok(Relay { count, reader, thread: Some(thread) })
     }
 }
 
 impl Relay {
+    /// Waits for the end of the stream, and returns its length.
+    pub fn finish(mut self) -> u64 {
+        let _ = self.thread.take().map(JoinHandle::join);
+        self.position()
+    }
+
     /// How much the process has read or written. It must not be running.
     pub fn position(&self) -> u64 {
         let count = self.count.lock();
@@ -91,12 +109,27 @@ fn transfer(
     }
 }
 
-fn copy_input(mut outer: File, pipe: &OwnedFd, count: &Mutex<u64>) -> io::Result<()> {
+fn copy_input(
+    mut outer: File,
+    pipe: &OwnedFd,
+    count: &Mutex<u64>,
+    mut consumed: impl FnMut(u64),
+) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     while let length @ 1.. = outer.read(&mut buffer)? {
         let mut rest = &buffer[..length];
         while !rest.is_empty() {
+            let is_watched = *count.lock() < PEEKED_BYTES;
+            if is_watched {
+                narrow(pipe);
+            }
             rest = &rest[transfer(pipe, PollFlags::OUT, count, || rustix::io::write(pipe, rest))?..];
+            if is_watched {
+                rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(pipe, PollFlags::OUT)], None))?;
+                widen(pipe);
+                let position = *count.lock();
+                consumed(position);
+            }
         }
     }
     Ok(())

@@ -3,6 +3,7 @@
 //! Invariant: a checkpoint is committed only after all output before it has arrived here, and the logs reach back to the last
 //! checkpoint that is known to be committed.
 
+use super::input::Input;
 use super::manifest::Positions;
 use super::protocol::{Frame, Notice, Setup, StreamFile};
 use super::replay::{ReplayLog, Verdict};
@@ -31,6 +32,8 @@ use std::time::{Duration, Instant};
 const INPUT_BYTES_MAX: usize = 64 << 10;
 /// How often a background job looks whether it may read its terminal, and how long the last messages may take.
 const TICK: Duration = Duration::from_millis(500);
+/// How long an interrupted command waits for a reader that takes no output.
+const READER_WITHIN: Duration = Duration::from_secs(2);
 const KILLED: TaskOutcome = TaskOutcome::Killed { signal: libc::SIGKILL as u8, core: false };
 const TERMINATING: [i32; 4] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT];
 
@@ -47,6 +50,8 @@ pub struct Schedule {
     pub suspends: bool,
     /// Output files that are open for appending have no other writer.
     pub owns_output: bool,
+    /// After the process has exited, output is relayed until its children have closed it too.
+    pub awaits_children: bool,
 }
 
 /// How a run on one node ended.
@@ -70,6 +75,7 @@ pub struct Supervisor {
     schedule: Schedule,
     setup: Setup,
     signals: CaughtSignals,
+    input: Input,
     outputs: OutputQueues,
     logs: [ReplayLog; 3],
     is_input_over: bool,
@@ -91,7 +97,10 @@ struct Run {
     /// A checkpoint that waits for output.
     frozen_at: Option<Positions>,
     ended_at: Option<Positions>,
+    is_drained: bool,
     outcome: Option<TaskOutcome>,
+    /// A signal to end came when the process was gone.
+    is_interrupted_late: bool,
     killed_at: Option<Instant>,
     is_channel_closed: bool,
     closed_outputs: Vec<u32>,
@@ -166,6 +175,7 @@ impl Supervisor {
             schedule,
             setup,
             signals: CaughtSignals::catch(&FORWARDED)?,
+            input: Input::new(positions.input),
             outputs: OutputQueues::here(),
             logs: [input?, output?, error?],
             is_input_over: false,
@@ -207,6 +217,7 @@ impl Supervisor {
             let reason = "its input or output since the checkpoint was not kept: over 4 GiB or `ulimit -f`, or /var/tmp is full";
             return Err(Error::refused(reason).into());
         }
+        self.input.consume(positions.input);
         let (spec, takes_input) = match from {
             Some(from) => {
                 (from.task(self.spec.clone(), self.schedule.policy), from.manifest.has_stream(STDIN))
@@ -235,7 +246,7 @@ impl Supervisor {
         node: NodeId,
         positions: Positions,
     ) -> Result<Attempt, CheckpointError> {
-        let mut attempt = None;
+        let (mut attempt, mut active_at) = (None, Instant::now());
         loop {
             let room =
                 if run.is_running && run.takes_input { self.tasks.input_room(run.index, STDIN) } else { 0 };
@@ -244,15 +255,22 @@ impl Supervisor {
                 self.feed(run, room)?;
                 continue;
             }
+            let is_killed = matches!(run.outcome, Some(TaskOutcome::Killed { .. }));
+            let fatal = self.interrupted_by.filter(|_| is_killed || run.is_interrupted_late);
+            let room = if self.input.may_read() { room } else { 0 };
             let may_read = room > 0 && (!rustix::termios::isatty(stdin()) || in_foreground(stdin()));
             let mut watches = vec![PollEntry::new(self.signals.as_fd(), PollFlags::IN)];
             watches.extend(may_read.then(|| PollEntry::new(stdin(), PollFlags::IN)));
             self.outputs.watch(&mut watches);
-            let events = self
-                .tasks
-                .wait(&mut watches, (room > 0 && !may_read || run.killed_at.is_some()).then_some(TICK))?;
+            let ticks = room > 0 && !may_read || run.killed_at.is_some() || fatal.is_some();
+            let events = self.tasks.wait(&mut watches, ticks.then_some(TICK))?;
             let ready: Vec<i32> =
                 watches.iter().filter(|watch| watch.is_ready()).map(|watch| watch.fd.as_raw_fd()).collect();
+            if !ready.is_empty() || !events.is_empty() {
+                active_at = Instant::now();
+            } else if let Some(signal) = fatal.filter(|_| active_at.elapsed() > READER_WITHIN) {
+                return Ok(Attempt::Ended(TaskOutcome::Killed { signal, core: false }));
+            }
             if ready.contains(&0) {
                 self.feed(run, room)?;
             }
@@ -287,10 +305,9 @@ impl Supervisor {
     fn feed(&mut self, run: &mut Run, room: usize) -> Result<(), Error> {
         let mut bytes = self.logs[0].replay(room).context("repeat its input")?;
         if bytes.is_empty() && !self.is_input_over {
-            bytes = vec![0; room];
-            match rustix::io::read(stdin(), &mut bytes[..]) {
+            match self.input.read(room) {
                 Err(Errno::AGAIN | Errno::INTR) => return Ok(()),
-                length => bytes.truncate(length.context("read standard input")?),
+                read => bytes = read.context("read standard input")?,
             }
             self.logs[0].append(&bytes);
         }
@@ -303,10 +320,11 @@ impl Supervisor {
         Ok(())
     }
 
-    fn forward_signals(&mut self, run: &Run) {
+    fn forward_signals(&mut self, run: &mut Run) {
         for number in self.signals.take() {
             if TERMINATING.contains(&number) {
                 self.interrupted_by = Some(number as u8);
+                run.is_interrupted_late = run.outcome.is_some();
             }
             match number {
                 libc::SIGTERM if self.schedule.suspends && run.is_running => {
@@ -375,6 +393,8 @@ impl Supervisor {
                 self.logs.iter_mut().zip(positions.by_stream()).for_each(|(log, at)| log.forget_before(at));
             }
             Notice::Ended(positions) => run.ended_at = Some(positions),
+            Notice::Drained(positions) => (run.ended_at, run.is_drained) = (Some(positions), true),
+            Notice::Consumed(position) => self.input.consume(position),
             Notice::Setup(_) | Notice::SaveNow(()) | Notice::Suspend(()) | Notice::Received(()) => {}
         }
     }
@@ -416,7 +436,12 @@ impl Supervisor {
     }
 
     fn conclusion(&mut self, run: &mut Run) -> Option<Attempt> {
-        let is_cut_short = match run.ended_at {
+        let awaits_children = self.schedule.awaits_children
+            && !run.is_drained
+            && self.interrupted_by.is_none()
+            && matches!(run.outcome, Some(TaskOutcome::Exited(_)));
+        let ended_at = run.ended_at.filter(|_| !awaits_children);
+        let is_cut_short = match ended_at {
             Some(end) => run.closed_outputs.iter().any(|stream| self.lacks(*stream, end)),
             None => run.is_channel_closed,
         };
@@ -428,7 +453,7 @@ impl Supervisor {
             None if is_cut_short => return Some(Attempt::Refused("it was killed while it started".into())),
             None => {}
         }
-        let end = run.ended_at.filter(|end| self.has_received(*end))?;
+        let end = ended_at.filter(|end| self.has_received(*end))?;
         let outcome = run.outcome.clone()?;
         if outcome == KILLED && self.interrupted_by.is_none() {
             // A node that is being stopped kills the helper too, a moment later.
@@ -444,6 +469,7 @@ impl Supervisor {
             self.has_lost_output |= self.has_binary_output;
         }
         // The next command that shares these files must find their offsets advanced.
+        self.input.consume(end.input);
         let _ = seek(stdin(), SeekFrom::Start(end.input));
         for file in &self.setup.files {
             let _ = seek(own_stream(file.stream), SeekFrom::End(0));

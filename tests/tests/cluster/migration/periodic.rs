@@ -205,3 +205,35 @@ fn output_is_whole_or_the_command_fails() {
     cluster.ok(1, "pkill -9 -x ssi-checkpoint");
     assert_eq!(script.line(), "status 1");
 }
+
+#[test]
+fn unread_input_stays_and_late_output_arrives() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let lines = "seq 4 | while read a; do ssi checkpoint --every 1h sh -c 'read b; echo $0-$b' $a; done";
+    assert_eq!(cluster.ok(1, &format!("cd /ssi; {lines}")), "1-2\n3-4");
+    let late = "ssi checkpoint --every 1h bash -c 'exec > >(tac); exec cat'";
+    assert_eq!(
+        cluster.ok(1, &format!("cd /ssi; seq 99999 | {late} | tac | cksum")),
+        cluster.ok(1, "seq 99999 | cksum")
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn a_signal_ends_a_command_whose_reader_is_stuck() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let writer = r#"perl -e 'syswrite STDOUT, "x" x 100000; mkdir "written"; sleep'"#;
+    let start = format!("cd /ssi; ssi checkpoint --every 1h {writer} > >(exec sleep 999) &");
+    let script = Script::start(
+        &cluster,
+        1,
+        &format!("{start} until [ -e written ]; do sleep .1; done; kill $!; wait $!; echo $?"),
+    );
+    assert_eq!(script.line(), "143");
+}

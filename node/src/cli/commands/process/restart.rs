@@ -214,8 +214,14 @@ impl Continuation {
     /// Returns how the process ended, and whether it was told to.
     fn follow(&mut self, command: Vec<OsString>, interval: Duration) -> Result<(TaskOutcome, bool), Error> {
         let (suspends, owns_output) = (self.role == Some(Role::Service), self.role == Some(Role::Job));
-        let schedule =
-            Schedule { path: self.path.clone(), interval, policy: self.policy, suspends, owns_output };
+        let schedule = Schedule {
+            path: self.path.clone(),
+            interval,
+            policy: self.policy,
+            suspends,
+            owns_output,
+            awaits_children: self.role.is_none(),
+        };
         let mut supervisor = Supervisor::new(
             tasks(&self.sockets)?,
             spec(&self.sockets, command)?,
