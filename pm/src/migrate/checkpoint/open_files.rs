@@ -136,6 +136,8 @@ pub fn compare(
         };
         let is_unchanged = match then.shared {
             _ if then.is_directory || manifest.written.iter().any(|known| is_same(&known.file, then)) => true,
+            // Files from one archive often agree in size and time.
+            true if !is_mapped && now.inode != then.inode => false,
             true => (now.size, now.modified_ns) == (then.size, then.modified_ns),
             false => now.digest == then.digest,
         };

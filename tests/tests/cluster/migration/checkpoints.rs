@@ -79,7 +79,9 @@ fn a_restart_notices_changed_files_and_undoes_only_what_it_may() {
         125,
         "the input /ssi/in has changed",
     );
-    assert_eq!(files("mv in.kept in"), "1 later 1 later new");
+    let replace = "mv in in.first; echo IN >in; touch -r in.kept in; ssi restart --roll-back image";
+    assert_fails(&cluster, replace, 125, "the input /ssi/in has changed");
+    assert_eq!(files("mv in.first in; cp -p in.kept in"), "1 later 1 later new");
     let restart = "echo 'echo 2 >&4; echo 2 >&5' | ssi restart >/dev/null image";
     assert_eq!(files(&format!("{restart} --force")), "1 2 1 later 2 new");
     assert_eq!(files(&format!("{restart} --roll-back")), "1 2 1 2 old");

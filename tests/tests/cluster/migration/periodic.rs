@@ -237,3 +237,22 @@ fn a_signal_ends_a_command_whose_reader_is_stuck() {
     );
     assert_eq!(script.line(), "143");
 }
+
+#[test]
+#[ignore = "long"]
+fn a_service_that_cannot_go_on_says_how_to_start_afresh() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let add = "ssi service add idle --every 200ms --directory /ssi -- sh -c 'exec sleep 999 <in'";
+    cluster.ok(1, &format!("echo a >/ssi/in; {add}"));
+    wait_until("it runs", WAIT_LIMIT, || !cluster.process(1, "sleep").is_empty());
+    await_checkpoint(&cluster);
+    cluster.ok(1, "ssi service stop idle; echo b >>/ssi/in; ssi service start idle --no-wait");
+    wait_until("it names the remedy", WAIT_LIMIT, || {
+        cluster.sh(1, "ssi service logs idle").out.contains("remove the checkpoint")
+    });
+    cluster.ok(1, "ssi service stop idle; rm /ssi/*.checkpoint; ssi service start idle --no-wait");
+    wait_until("it runs", WAIT_LIMIT, || !cluster.process(1, "sleep").is_empty());
+}

@@ -235,6 +235,9 @@ impl Continuation {
             let node = self.first.take().map_or_else(|| self.next_node(&tried), |node| Ok(Some(node)))?;
             let pause = if node.is_some() { Duration::ZERO } else { RETRY_AFTER };
             if node.is_none() && obstacle.is_none() {
+                if self.role == Some(Role::Service) && !self.is_empty() {
+                    refusals.push("remove the checkpoint to start the service afresh".into());
+                }
                 return Err(self.gave_up(refusals.join("; ")));
             }
             if let Some(signal) = supervisor.pause(pause).map_err(|error| self.failure(error))? {
@@ -251,8 +254,14 @@ impl Continuation {
                 claim = Some(self.claim(checkpoint.pid())?);
             }
             let point = if from.is_some() { "last checkpoint" } else { "start" };
-            let greeting = (!cause.is_empty() || from.is_some() && self.role.is_some())
-                .then(|| format!("ssi: {cause}the command goes on from its {point}, on node {node}"));
+            let repeats = match from {
+                None => "; what it appended to files may repeat",
+                Some(_) if self.role == Some(Role::Subjob) => "; its output since then may repeat",
+                Some(_) => "",
+            };
+            let greeting = (!cause.is_empty() || from.is_some() && self.role.is_some()).then(|| {
+                format!("ssi: {cause}the command goes on from its {point}, on node {node}{repeats}")
+            });
             tried.insert(node);
             match supervisor.attempt(node, from, greeting).map_err(|error| self.gave_up(error.to_string()))? {
                 Attempt::Ended(outcome) => return Ok((outcome, supervisor.interrupted_by().is_some())),
