@@ -9,6 +9,7 @@
 //!
 //! Invariant: nothing before the header's end changes, except the header's first sector, and that only after a sync.
 
+use super::disk;
 use crate::migrate::ranges::{self, Range};
 use std::collections::HashMap;
 use std::fs::File;
@@ -219,7 +220,7 @@ impl Writer {
 
     fn append(&mut self, record: &mut [u8], hashes: &[u128]) -> io::Result<()> {
         set_word(record, 0, record_checksum(record, hashes, self.end));
-        self.file.write_all_at(record, self.end)?;
+        disk::write(&self.file, record, self.end)?;
         self.end += record.len() as u64;
         Ok(())
     }
@@ -234,11 +235,11 @@ impl Writer {
         set_word(&mut record, 1, manifest.len() as u64);
         let hashes: Vec<u128> = record[PAGE..].chunks(PAGE).map(xxh3_128).collect();
         self.append(&mut record, &hashes)?;
-        self.file.sync_data()?;
+        disk::sync(&self.file)?;
         // A write that fails may still have taken effect, so the records must stay from here on.
         self.committed = self.end;
-        self.file.write_all_at(&header(VERSION, offset, self.end), 0)?;
-        self.file.sync_data()
+        disk::write(&self.file, &header(VERSION, offset, self.end), 0)?;
+        disk::sync(&self.file)
     }
 }
 
@@ -315,31 +316,6 @@ mod tests {
         let (mut writer, mut state) = (Writer::new(file_of(&[])), State::default());
         (0..2).for_each(|_| advance(prng, &mut state, &mut writer));
         (bytes_of(&writer), state)
-    }
-
-    #[test]
-    fn a_crash_anywhere_in_a_save_leaves_the_earlier_checkpoint_to_go_on_from() {
-        let mut prng = Prng::new(45);
-        for _ in 0..30 {
-            let (mut disk, mut state) = sample(&mut prng);
-            for _ in 0..6 {
-                let mut writer = Writer::continuing(Reader::open(file_of(&disk)).unwrap()).unwrap();
-                let (committed, mut next) = (writer.len() as usize, state.clone());
-                advance(&mut prng, &mut next, &mut writer);
-                let mut written = bytes_of(&writer);
-                if prng.below(2) == 0 {
-                    state = next;
-                } else {
-                    // Before the first sync, any of the new sectors may be missing.
-                    written[..512].copy_from_slice(&disk[..512]);
-                    written.truncate(committed + prng.below((written.len() - committed) as u64) as usize);
-                    let lost = written[committed..].chunks_mut(512).filter(|_| prng.below(4) == 0);
-                    lost.for_each(|sector| sector.fill(0));
-                }
-                disk = written;
-                assert_eq!(load(&disk).unwrap(), state);
-            }
-        }
     }
 
     #[test]

@@ -155,11 +155,11 @@ impl Manifest {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::migrate::image::{Credentials, Descriptor, FileDescription, Thread};
 
-    fn sample() -> Manifest {
+    pub fn sample() -> Manifest {
         let mapping = |start, end| Mapping { start, end, ..Mapping::default() };
         let image = Image {
             mappings: vec![mapping(0x1000, 0x9000), mapping(0x10_0000, 0x20_0000)],

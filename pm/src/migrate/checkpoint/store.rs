@@ -2,7 +2,7 @@
 
 use super::format::{self, Reader, Writer};
 use super::manifest::Manifest;
-use super::{CheckpointError, FilePolicy, helper};
+use super::{CheckpointError, FilePolicy, disk, helper};
 use crate::migrate::{Error, ErrorContext};
 use crate::wire::{ProcessClocks, STDIN, TaskSpec};
 use prost::Message;
@@ -182,6 +182,8 @@ impl Destination {
                 && reader.manifest().ok().and_then(Manifest::parse).is_some_and(|last| last.pid() == pid)
                 && let Ok(writer) = Writer::continuing(reader)
             {
+                // The save that renamed it may have ended before its sync.
+                disk::sync_name(path)?;
                 return Ok(Destination { path: path.into(), writer, is_partial: false, replaced: None });
             }
         }
@@ -207,9 +209,9 @@ impl Destination {
     pub fn commit(&mut self, manifest: &Manifest) -> io::Result<()> {
         self.writer.commit(&manifest.encode_to_vec())?;
         if self.is_partial {
-            std::fs::rename(partial_path(&self.path), &self.path)?;
+            disk::rename(&partial_path(&self.path), &self.path)?;
             (self.is_partial, self.replaced) = (false, None);
-            File::open(self.path.parent().unwrap_or(&self.path))?.sync_all()?;
+            disk::sync_name(&self.path)?;
         }
         Ok(())
     }
