@@ -141,6 +141,9 @@ fn a_node_that_starts_without_a_quorum_knows_the_accounts() {
     let Some(module) = unpacked("nss-systemd") else { return };
     let cluster = &as_root!(2);
     host(cluster, "ssi accounts enable; ssi accounts useradd -l -u 20007 ada");
+    wait_until("it has saved a view in which it is UP", LIMIT, || {
+        membership::saved_table(&cluster.node_dir(2)).is_ok_and(|table| table.view().lives().count() == 2)
+    });
     let network = cluster.network(2);
     [1, 2].into_iter().for_each(|node| cluster.kill_node(node));
     cluster.start_node(&network);
