@@ -18,6 +18,8 @@ pub struct Options {
     pub cache_mib: usize,
     /// Whether new objects may be placed on this node. If not, no object store is created.
     pub storage: bool,
+    /// Whether the object server frees the cached pages of large objects behind their first write and their first read.
+    pub drop_behind: bool,
     /// The file that records which stores this node has. It must exist, empty, before a new node's first start.
     /// `None`: a file beside the object store, created when needed.
     pub store_registry: Option<PathBuf>,
@@ -53,6 +55,7 @@ impl Default for Options {
             buffer_mib: Options::BUFFER_MIB,
             cache_mib: Options::CACHE_MIB,
             storage: true,
+            drop_behind: true,
             store_registry: None,
             incarnation: None,
             lease: None,

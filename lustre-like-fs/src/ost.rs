@@ -5,6 +5,7 @@
 //! [`summary`]. [`store`] keeps the open [`object`]s, whose [`header`] tells how new they are and which checksums a crash may
 //! have left behind their data; its [`superblock`] tells the same of the whole store, and [`grants`] what space is spoken for.
 //! [`disk`] does the I/O on a [`volume`], through [`ring`] where it can, and [`watchdog`] notices when that hangs.
+//! [`streams`] tells which pages to write back early, and which to free.
 
 mod append;
 mod copies;
@@ -21,6 +22,7 @@ mod server;
 mod service;
 pub mod space;
 mod store;
+mod streams;
 mod summary;
 mod superblock;
 mod upgrade;

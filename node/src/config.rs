@@ -73,6 +73,9 @@ pub struct NodeConfig {
     /// The bound on the filesystem's cache of metadata and small files, MiB, from 1 to 4096. Default 192.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_mib: Option<usize>,
+    /// Whether the object store keeps large files out of the page cache until their second read. Default `true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drop_behind: Option<bool>,
     /// Extra addresses of this node, one for each further network (rail). The daemons listen on the same ports there, bulk data
     /// uses all rails, and a failed rail loses no data. At most 7. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -4,6 +4,7 @@
 use super::object::ChangeOrder;
 use super::placement::{CachedPlacement, PlacementCache, PlacementEntry};
 use super::store::Store;
+use super::streams::{Direction, StreamTable};
 use super::{ObjectError, append};
 use crate::buffers::{Pool, WritePayload};
 use crate::layout::FILE_BYTES_MAX;
@@ -15,6 +16,7 @@ use crate::rpc::{
 use base::NodeId;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,6 +31,7 @@ pub struct ObjectReplicator {
     pub placements: PlacementCache,
     /// The object server's buffer pool.
     pub buffers: Arc<Pool>,
+    pub streams: Mutex<StreamTable>,
 }
 
 impl ObjectReplicator {
@@ -215,12 +218,14 @@ impl ObjectReplicator {
                 let range = range_of(Extent { offset, length: response.length })?;
                 let _changing = store.superblock.begin_change().await?;
                 let open = store.get_or_create(object).await?;
-                let claim = store.claim(&open, range, grant.is_buffered).await?;
+                let claim = store.claim(&open, range.clone(), grant.is_buffered).await?;
                 match is_repair {
                     true => Box::pin(open.restore(offset, bytes, checksums, time)).await?,
                     false => open.write(offset, bytes, checksums, ChangeOrder { time, sequence }).await?,
                 }
                 response.has_room = claim.renew(grant);
+                let advice = self.streams.lock().record(object.into(), Direction::Write, range);
+                open.advise(advice).await?;
                 if syncs {
                     Box::pin(store.sync_changes(object)).await?;
                     response.is_synced = true;
@@ -255,6 +260,9 @@ impl ObjectReplicator {
                 open.allocate(mode, range).await.map(|()| open)?
             }
             ObjectCall::Truncate(length) => {
+                if length == 0 {
+                    self.streams.lock().forget(object.into());
+                }
                 let open = match store.get(object).await {
                     Ok(Some(open)) => open,
                     Ok(None) if length == 0 => return Ok(()),

@@ -9,6 +9,7 @@ mod sync;
 use super::ObjectError;
 use super::disk::DiskIo;
 use super::header::{self, HEADER_BYTES, Header, STAMP_AT, TimedStamp};
+use super::streams::PageAdvice;
 use super::volume::{SharedFile, StoredFile};
 use super::watchdog::SyscallKind;
 use crate::buffers::Buffer;
@@ -21,9 +22,6 @@ use rustix::fs::{FallocateFlags, SeekFrom};
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::RwLock;
-
-/// Sequentially written data goes to the disk in pieces of this size, so that the disk works before the sync.
-const WRITE_BACK_BYTES: u64 = 2 << 20;
 
 pub struct Object {
     pub data: SharedFile,
@@ -206,13 +204,8 @@ impl Object {
         }
         self.begin_change(state, &range).await?;
         let (files, at) = ([self.data.clone(), self.checksums.clone()], header::position(blocks.start));
-        let passed = range.start / WRITE_BACK_BYTES * WRITE_BACK_BYTES
-            ..range.end / WRITE_BACK_BYTES * WRITE_BACK_BYTES;
         let write_both = move || {
             files[0].write_fully(offset, &bytes)?;
-            if !passed.is_empty() {
-                files[0].start_write_back(passed);
-            }
             Ok(files[1].write_fully(at, &header::encode_checksums(&checksums))?)
         };
         if let Err(fault) = self.disk.run(write_both).await {
@@ -223,6 +216,20 @@ impl Object {
         }
         state.length = state.length.max(range.end);
         Ok(())
+    }
+
+    /// Passes the advice to the kernel. The next sync reports a failed write-back.
+    pub async fn advise(&self, advice: PageAdvice) -> Result<(), ObjectError> {
+        if advice == PageAdvice::default() {
+            return Ok(());
+        }
+        let data = self.data.clone();
+        let calls = move || {
+            advice.write_back.into_iter().for_each(|range| data.start_write_back(range));
+            advice.free.into_iter().for_each(|range| data.free_pages(range));
+            Ok(())
+        };
+        self.disk.run(calls).await
     }
 
     pub async fn truncate(&self, length: u64) -> Result<(), ObjectError> {

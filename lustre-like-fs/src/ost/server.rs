@@ -5,6 +5,7 @@ use super::copies::{ObjectReplicator, range_of};
 use super::object::ReadResult;
 use super::service::{Hooks, ServingState};
 use super::store::Store;
+use super::streams::{Direction, StreamTable};
 use super::{ObjectError, reconcile};
 use crate::buffers::{Buffer, ONE_SIDED_BYTES_MIN, Pool, WritePayload};
 use crate::checksum::{self, BLOCK};
@@ -81,6 +82,7 @@ impl ObjectServer {
             peers: peers.clone(),
             placements: Default::default(),
             buffers: buffers.clone(),
+            streams: Mutex::new(StreamTable::new(options.drop_behind)),
         });
         ObjectServer {
             copies,
@@ -151,7 +153,7 @@ impl ObjectServer {
         let resend = || ObjectResponse { transfer_failed: true, ..ObjectResponse::default() };
         let mut response = match *request.call.as_ref().ok_or(Errno::NOSYS)? {
             ObjectCall::Read(extent) => {
-                return self.read(&copies.store, from, &request, range_of(extent)?).await;
+                return self.read(copies, from, &request, range_of(extent)?).await;
             }
             ObjectCall::Write(offset) => {
                 let pool = if request.is_direct { &self.copy_buffers } else { &self.buffers };
@@ -221,7 +223,7 @@ impl ObjectServer {
 
     async fn read(
         &self,
-        store: &Store,
+        copies: &ObjectReplicator,
         from: NodeId,
         request: &ObjectRequest,
         wanted: Range<u64>,
@@ -229,7 +231,7 @@ impl ObjectServer {
         if wanted.end - wanted.start > TRANSFER_BYTES_MAX as u64 {
             return Err(Errno::INVAL.into());
         }
-        let Some(object) = store.get(request.object).await? else { return Ok(Default::default()) };
+        let Some(object) = copies.store.get(request.object).await? else { return Ok(Default::default()) };
         let room = checksum::blocks(&wanted).count() * BLOCK as usize;
         let buffer = match request.buffer {
             Some(_) => {
@@ -242,7 +244,10 @@ impl ObjectServer {
             None => None,
         };
         let ReadResult { buffer, range, checksums } =
-            object.read(wanted, buffer.unwrap_or_else(|| Buffer::heap(room))).await?;
+            object.read(wanted.clone(), buffer.unwrap_or_else(|| Buffer::heap(room))).await?;
+        let read = wanted.start..wanted.start + range.len() as u64;
+        let advice = copies.streams.lock().record(request.object.into(), Direction::Read, read);
+        object.advise(advice).await?;
         let mut response =
             ObjectResponse { length: range.len() as u64, checksums, ..ObjectResponse::default() };
         if let Some(target) = request.buffer.as_ref().filter(|_| range.len() >= ONE_SIDED_BYTES_MIN) {
@@ -332,6 +337,7 @@ impl ObjectServer {
             ObjectCall::Destroy(list) => {
                 for object in list.objects {
                     copies.placements.invalidate(object.into());
+                    copies.streams.lock().forget(object.into());
                     store.destroy(object).await?;
                     response.stats.push(ObjectStat::default());
                 }

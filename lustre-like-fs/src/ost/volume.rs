@@ -6,6 +6,7 @@ use rustix::fs::{Advice, FallocateFlags, SeekFrom, Timespec, Timestamps, XattrFl
 use rustix::io::{Errno, ReadWriteFlags};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IoSlice};
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -55,6 +56,8 @@ pub trait StoredFile: Send + Sync {
     }
     /// Starts to write the range's dirty pages to the disk. The next sync reports a failure.
     fn start_write_back(&self, _range: Range<u64>) {}
+    /// A hint that the range's clean pages will not be needed again.
+    fn free_pages(&self, _range: Range<u64>) {}
     fn sync(&self) -> Result<(), Errno>;
     fn stat(&self) -> Result<FileStat, Errno>;
     fn resize(&self, length: u64) -> Result<(), Errno>;
@@ -155,6 +158,15 @@ impl StoredFile for File {
 
     fn start_write_back(&self, range: Range<u64>) {
         let _ = sync_file_range(self, range, libc::SYNC_FILE_RANGE_WRITE);
+    }
+
+    fn free_pages(&self, range: Range<u64>) {
+        let _ = rustix::fs::fadvise(
+            self,
+            range.start,
+            NonZeroU64::new(range.end - range.start),
+            Advice::DontNeed,
+        );
     }
 
     fn sync(&self) -> Result<(), Errno> {

@@ -57,6 +57,7 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     options.storage = config.storage.unwrap_or(true);
     options.buffer_mib = config.buffer_mib.unwrap_or(options.buffer_mib);
     options.cache_mib = config.cache_mib.unwrap_or(options.cache_mib);
+    options.drop_behind = config.drop_behind.unwrap_or(options.drop_behind);
     options.io_timeout = Duration::ZERO;
     options.store_registry = Some(state.stores_file());
     options.incarnation = Some(incarnation);

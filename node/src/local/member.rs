@@ -83,6 +83,7 @@ fn node_config(plan: &LocalConfig, k: u32) -> NodeConfig {
         storage: None,
         buffer_mib: None,
         cache_mib: None,
+        drop_behind: None,
         rails: Vec::new(),
         security: plan.security,
         providers: all_providers()

@@ -181,6 +181,7 @@ impl NodeOptions {
             storage: self.no_storage.then_some(false),
             buffer_mib: None,
             cache_mib: None,
+            drop_behind: None,
             rails: self.rails.clone(),
             security: self.security,
             providers: config::all_providers(),
