@@ -21,6 +21,9 @@ pub const ONE_SIDED_BYTES_MIN: usize = 16 << 10;
 const EMULATED_BYTES_MIN: usize = 128 << 10;
 /// The largest transfer, rounded out to whole blocks.
 const BUFFER_BYTES: usize = TRANSFER_BYTES_MAX + BLOCK as usize;
+/// Where a buffer starts in its region. AMD processors copy ten times slower to a page offset just above the source's, and
+/// malloc(3) puts a program's large buffers at 16.
+const BUFFER_OFFSET: usize = 2_048;
 /// After this timeout of a one-sided transfer, the payload is sent inside the RPC instead.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -82,13 +85,17 @@ impl Pool {
         let Some(Buffer::Pooled(pooled)) = buffer.flatten() else { return bytes.into() };
         let (memory, mut buffer) = (pooled.memory.clone(), Buffer::Pooled(pooled));
         buffer[..bytes.len()].copy_from_slice(&bytes);
-        WritePayload { bytes: Bytes::from_owner(buffer).slice(..bytes.len()), memory: Some((memory, 0)) }
+        WritePayload {
+            bytes: Bytes::from_owner(buffer).slice(..bytes.len()),
+            memory: Some((memory, BUFFER_OFFSET as u64)),
+        }
     }
 
     fn buffer(&self, permit: OwnedSemaphorePermit) -> Option<Buffer> {
         let reused = self.idle.lock().pop();
         let memory = reused.or_else(|| {
-            RegisteredRegion::new(self.endpoint.as_ref()?, Memory::new(BUFFER_BYTES).ok()?).map(Arc::new)
+            RegisteredRegion::new(self.endpoint.as_ref()?, Memory::new(BUFFER_OFFSET + BUFFER_BYTES).ok()?)
+                .map(Arc::new)
         })?;
         Some(Buffer::Pooled(PooledBuffer {
             memory,
@@ -113,6 +120,12 @@ pub struct PooledBuffer {
     _permit: OwnedSemaphorePermit,
 }
 
+impl PooledBuffer {
+    fn address(&self) -> *mut u8 {
+        self.memory.region().span().address().wrapping_add(BUFFER_OFFSET)
+    }
+}
+
 impl Drop for PooledBuffer {
     fn drop(&mut self) {
         if self.reusable {
@@ -130,7 +143,7 @@ impl Buffer {
     pub fn expose(&mut self) -> RemoteAccessGuard<'_> {
         let memory = match self {
             Buffer::Heap(_) => None,
-            Buffer::Pooled(pooled) => Some((&*pooled.memory, 0)),
+            Buffer::Pooled(pooled) => Some((&*pooled.memory, BUFFER_OFFSET as u64)),
         };
         RemoteAccessGuard {
             memory,
@@ -143,17 +156,20 @@ impl Buffer {
     pub async fn pull(mut self, endpoint: &Endpoint, from: &RemoteBuffer) -> Option<WritePayload> {
         let Buffer::Pooled(pooled) = &mut self else { return None };
         let (memory, length) = (pooled.memory.clone(), from.length as usize);
-        let (key, span) = (key_of(from)?, memory.region().part(0, length)?);
+        let (key, span) = (key_of(from)?, memory.region().part(BUFFER_OFFSET, length)?);
         pooled.reusable = false;
         succeeded(endpoint.read(&key, from.offset, &[span], TRANSFER_TIMEOUT).await)?;
         pooled.reusable = true;
-        Some(WritePayload { bytes: Bytes::from_owner(self).slice(..length), memory: Some((memory, 0)) })
+        Some(WritePayload {
+            bytes: Bytes::from_owner(self).slice(..length),
+            memory: Some((memory, BUFFER_OFFSET as u64)),
+        })
     }
 
     /// Places `range` of this buffer in a client's memory by a one-sided write.
     pub async fn push(&self, endpoint: &Endpoint, range: Range<usize>, to: &RemoteBuffer) -> Option<()> {
         let Buffer::Pooled(pooled) = self else { return None };
-        let span = pooled.memory.region().part(range.start, range.len())?;
+        let span = pooled.memory.region().part(BUFFER_OFFSET + range.start, range.len())?;
         succeeded(endpoint.write(&key_of(to)?, to.offset, &[span], TRANSFER_TIMEOUT).await)
     }
 }
@@ -172,11 +188,9 @@ impl Deref for Buffer {
     fn deref(&self) -> &[u8] {
         match self {
             Buffer::Heap(bytes) => bytes,
-            // SAFETY: the mapping has this length and lives as long as `self`. Others write to it only in `pull`, which
+            // SAFETY: the mapping contains these bytes and lives as long as `self`. Others write to it only in `pull`, which
             // consumes the buffer, and during a `RemoteAccessGuard`, which borrows it mutably.
-            Buffer::Pooled(pooled) => unsafe {
-                std::slice::from_raw_parts(pooled.memory.region().span().address(), BUFFER_BYTES)
-            },
+            Buffer::Pooled(pooled) => unsafe { std::slice::from_raw_parts(pooled.address(), BUFFER_BYTES) },
         }
     }
 }
@@ -187,7 +201,7 @@ impl DerefMut for Buffer {
             Buffer::Heap(bytes) => bytes,
             // SAFETY: as in `deref`, and a pool gives its memory to one `Buffer` at a time.
             Buffer::Pooled(pooled) => unsafe {
-                std::slice::from_raw_parts_mut(pooled.memory.region().span().address(), BUFFER_BYTES)
+                std::slice::from_raw_parts_mut(pooled.address(), BUFFER_BYTES)
             },
         }
     }
