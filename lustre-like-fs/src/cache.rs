@@ -96,6 +96,8 @@ pub struct Cache {
     /// Notified when a request, a use of a lock that is being revoked, or a step of a revocation has ended.
     changed: Notify,
     acquiring: FileMutex,
+    /// Held for reading while the kernel's names are checked, which a program waits for at the start of its turn in a directory.
+    name_checks: tokio::sync::RwLock<()>,
     flush_turn: tokio::sync::Mutex<()>,
     /// Wake the background task: to work soon, or at once.
     work_due: Notify,
@@ -155,6 +157,7 @@ impl Cache {
             is_leaving: AtomicBool::new(false),
             changed: Notify::new(),
             acquiring: FileMutex::default(),
+            name_checks: Default::default(),
             flush_turn: tokio::sync::Mutex::new(()),
             work_due: Notify::new(),
             work_urgent: Notify::new(),

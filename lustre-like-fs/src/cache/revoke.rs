@@ -29,7 +29,7 @@ const SIZE_WAIT: Duration = Duration::from_secs(1);
 /// leader serves no request until all caches have answered.
 const IO_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
-/// A turn in a shared directory ends after this time, or when the directory has been idle for the second.
+/// A turn in a shared directory ends after this time, or when the directory has been idle for twice the second.
 const TURN_MAX: Duration = Duration::from_millis(50);
 const TURN_IDLE: Duration = Duration::from_millis(2);
 
@@ -90,8 +90,14 @@ impl CallbackService {
 
 impl Cache {
     async fn finish_turn(&self, directory: u64) {
-        let deadline = Instant::now() + TURN_MAX;
-        while Instant::now() < deadline && self.state().is_in_use(directory, now().steady - TURN_IDLE) {
+        let (deadline, mut was_in_use) = (Instant::now() + TURN_MAX, true);
+        while Instant::now() < deadline {
+            let is_in_use = self.name_checks.try_write().is_err()
+                || self.state().is_in_use(directory, now().steady - TURN_IDLE);
+            // After a wait for the server, the program needs time to send its next request.
+            if !std::mem::replace(&mut was_in_use, is_in_use) && !is_in_use {
+                return;
+            }
             sleep(TURN_IDLE).await;
         }
     }
@@ -261,6 +267,7 @@ impl Cache {
 
     /// Drops those of the kernel's names in a directory that have changed since its lock was lost.
     pub async fn check_names(&self, parent: u64, version: NamesVersion) -> Result<(), Error> {
+        let _checking = self.name_checks.read().await;
         let (since, mut removed) = (self.state().names.outdated_since(parent, version), None);
         if let Some(since) = since {
             let call = MetadataCall::RemovedSince(RemovedSince { directory: parent, removed: since });
