@@ -67,6 +67,8 @@ impl CallbackService {
             Callback::RevokeCaching(()) => return cache.revoke_all(client, true, request.accepts_kept).await,
             Callback::RevokeAll(()) => return cache.revoke_all(client, false, request.accepts_kept).await,
             Callback::Flush(()) => {
+                // The reply brings the current settings, so the second flush covers all that was placed under the old ones.
+                cache.send_changes(true).await?;
                 cache.drain_all(client).await;
                 cache.flush().await?
             }

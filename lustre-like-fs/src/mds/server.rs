@@ -232,6 +232,13 @@ impl MetadataServer {
         Ok(clients)
     }
 
+    /// Has all clients fetch the settings, and send what they hold back.
+    pub(super) async fn flush_clients(&self) -> Result<(), Error> {
+        let flushes =
+            self.live_clients()?.into_iter().map(|client| self.peers.callback(client, Callback::Flush(())));
+        join_all(flushes).await.into_iter().try_for_each(|flushed| flushed.map(drop))
+    }
+
     /// Runs work on the namespace that no cache lock concerns.
     pub(super) fn namespace<T>(
         &self,
@@ -387,13 +394,7 @@ impl MetadataServer {
             | MetadataCall::Leave(())) => {
                 response.cache = Some(self.manage_cache(client, sender, cache.ok_or(Errno::PROTO)?, call)?)
             }
-            MetadataCall::FlushClients(()) => {
-                let flushes = self
-                    .live_clients()?
-                    .into_iter()
-                    .map(|client| self.peers.callback(client, Callback::Flush(())));
-                join_all(flushes).await.into_iter().try_for_each(|flushed| flushed.map(drop))?;
-            }
+            MetadataCall::FlushClients(()) => self.flush_clients().await?,
             MetadataCall::Lock(lock) => return self.lock(from, sender, lock).await,
             MetadataCall::HeldLocks(()) => {
                 response.held = self.namespace(|namespace| namespace.locks_of(from))?

@@ -22,11 +22,13 @@ use tokio::time::Instant;
 /// A step of a survey ends after this time, or once it has found [`STEP_PROBLEMS`] problems.
 const STEP_TIME: Duration = Duration::from_secs(1);
 const STEP_PROBLEMS: usize = 256;
+/// How long a change of the settings waits for a client that hangs.
+const CLIENTS_WAIT: Duration = Duration::from_secs(2);
 
 impl MetadataServer {
     pub(super) async fn administer(&self, request: Request) -> Result<Response, Error> {
         match request.call.ok_or(Errno::NOSYS)? {
-            Call::Overview(()) => {}
+            Call::Overview(()) => return Ok(Response { overview: self.overview()?, ..Response::default() }),
             Call::Configure(changes) => self.configure(&changes)?,
             Call::Drain(node) => {
                 if !self.namespace(|namespace| Ok(namespace.node(NodeId(node)).draining))? {
@@ -39,6 +41,9 @@ impl MetadataServer {
                 return Ok(Response { findings: self.survey(survey).await?, ..Response::default() });
             }
         }
+        // Clients place objects themselves, by the settings of their last reply.
+        let _ = tokio::time::timeout(CLIENTS_WAIT, self.flush_clients()).await;
+        self.backlog.add_all();
         Ok(Response { overview: self.overview()?, ..Response::default() })
     }
 

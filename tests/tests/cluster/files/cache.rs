@@ -442,3 +442,14 @@ fn the_size_of_a_growing_file_never_falls_beside_cached_reads() {
     assert_eq!(writer.eval("sum(os.write(f, bytes(777)) for _ in range(300))"), "233100");
     readers.iter_mut().for_each(|reader| assert_eq!(reader.result(), "True"));
 }
+
+#[test]
+fn a_node_with_a_cached_directory_uses_a_new_number_of_copies_at_once() {
+    let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
+    cluster.ok(2, "ssi fs status --wait; mkdir /ssi/d; touch /ssi/d/first; ssi fs sync");
+    let mut writer = Python::on(&cluster, 2, "d/f");
+    writer.eval("os.fsync(f)");
+    cluster.ok(1, "ssi fs config --copies 3");
+    writer.eval("os.write(f, bytes(99999)), os.fsync(f)");
+    assert_eq!(cluster.ok(2, "ssi fs getstripe /ssi/d/f | grep 'copies of' | cut -d: -f2 | wc -w"), "3");
+}
