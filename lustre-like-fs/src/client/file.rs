@@ -145,8 +145,7 @@ impl Client {
     /// Calls the servers of one object until one serves. An errno in the response is an error.
     pub(super) async fn call_object(&self, file: &File, io: ObjectIo<'_>) -> Result<ServedReply, Error> {
         if let Some((cache, call)) = self.cache().zip(io.request.call.as_ref())
-            && !call.is_read_only()
-            && *call != ObjectCall::Sync(())
+            && call.is_change()
         {
             cache.commit_writers(file.attr.ino).await?;
         }
@@ -177,8 +176,7 @@ impl Client {
         for node in nodes {
             match self.call_copy(node, io).await {
                 Ok((response, bulk)) if response.errno == 0 => {
-                    let is_change =
-                        !call.is_read_only() && *call != ObjectCall::Sync(()) && !response.is_synced;
+                    let is_change = call.is_change() && !response.is_synced;
                     if is_change || !response.verifiers.is_empty() {
                         self.verify(object.ino, &response.verifiers, is_change);
                     }
@@ -222,11 +220,7 @@ impl Client {
             let placement = self.locate(object).await?;
             if placement.current.is_empty() {
                 // The object was never written and has been dropped, so it reads as a hole.
-                let is_hole = io
-                    .request
-                    .call
-                    .as_ref()
-                    .is_some_and(|call| call.is_read_only() || *call == ObjectCall::Sync(()));
+                let is_hole = io.request.call.as_ref().is_some_and(|call| !call.is_change());
                 return if is_hole {
                     Ok((self.peers.local(), ObjectResponse::default(), Bytes::new()))
                 } else {

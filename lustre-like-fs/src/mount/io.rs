@@ -159,7 +159,7 @@ impl RequestTask {
             _ if was_executed => offset..offset + length,
             Some((cache, lock)) => {
                 let has_failed = cache.state().failure(ino, opened_by(handle)).is_some();
-                self.write_exclusively(
+                self.write_buffered(
                     cache,
                     lock,
                     offset,
@@ -204,7 +204,7 @@ impl RequestTask {
     }
 
     /// Writes under the exclusive lock or a range lock. Returns where the data went.
-    async fn write_exclusively(
+    async fn write_buffered(
         &self,
         cache: &Arc<Cache>,
         lock: &IoGuard,

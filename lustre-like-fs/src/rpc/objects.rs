@@ -127,6 +127,11 @@ impl ObjectCall {
         use ObjectCall::{FindAppend, Read, SeekData, SeekHole, Stat};
         matches!(self, Read(_) | SeekData(_) | SeekHole(_) | Stat(_) | FindAppend(_))
     }
+
+    /// Whether a client's call changes the object. A sync does not, but goes to all copies.
+    pub fn is_change(&self) -> bool {
+        !self.is_read_only() && *self != ObjectCall::Sync(())
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -140,7 +140,7 @@ impl Hosting for Node {
     }
 
     async fn ask(&self, host: u32, ino: u64, _: &EntryName) {
-        let (copies, patience) =
+        let (copies, timeout_ms) =
             if self.0.loses_requests.get() { (self.0.below(3), self.0.below(300)) } else { (1, 2_000) };
         for _ in 0..copies {
             let (host, to) = (Node(self.0.clone(), host), self.1);
@@ -148,7 +148,7 @@ impl Hosting for Node {
                 host.delay().await;
                 host.hand_over(ino, EntryName::default(), to).await;
             });
-            let _ = tokio::time::timeout(Duration::from_millis(patience), call).await;
+            let _ = tokio::time::timeout(Duration::from_millis(timeout_ms), call).await;
         }
     }
 }
