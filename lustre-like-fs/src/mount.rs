@@ -368,6 +368,7 @@ impl RequestTask {
                     && work.await.is_ok()
                     && let Some(&(ino, handle)) = self.opened.get()
                 {
+                    self.mount.idle_writers.release(ino, handle);
                     let _ = Box::pin(self.mount.locks.release(ino, handle)).await;
                 }
             }

@@ -30,14 +30,17 @@ impl IdleWriters {
     /// Called for every request, before it is executed.
     pub fn note(&self, ino: u64, operation: &Operation) {
         match operation {
-            Operation::Release { fh, .. } if !self.contains(ino, *fh) => {}
-            Operation::Release { .. }
-            | Operation::Write { .. }
-            | Operation::Fallocate { .. }
-            | Operation::SetAttr(_) => {
+            Operation::Release { fh, .. } => self.release(ino, *fh),
+            Operation::Write { .. } | Operation::Fallocate { .. } | Operation::SetAttr(_) => {
                 self.0.lock().remove(&ino);
             }
             _ => {}
+        }
+    }
+
+    pub fn release(&self, ino: u64, handle: u64) {
+        if self.contains(ino, handle) {
+            self.0.lock().remove(&ino);
         }
     }
 
