@@ -53,6 +53,13 @@ struct HangTimer {
 }
 
 impl HangTimer {
+    /// A daemon that is only busy gets a quarter of the failure timeout, because each transition adds to the load.
+    fn is_stalled(&self, failure_timeout: u32) -> bool {
+        self.hung_at.is_some()
+            || self.idle_seconds >= STALLED_AFTER
+            || self.seconds >= STALLED_AFTER.max(failure_timeout / 4)
+    }
+
     /// One more second has passed without a heartbeat.
     fn count(&mut self, is_running: bool, failure_timeout: u32) -> HangResponse {
         self.seconds += 1;
@@ -164,11 +171,13 @@ impl DataDaemonMonitor {
             self.note_heartbeat();
             return HangResponse::Wait;
         }
-        if seen.silence.seconds + 1 >= STALLED_AFTER {
+        let is_running = seen.silence.seconds > 1 && data_daemon().is_some_and(has_running_thread);
+        let failure_timeout = self.membership.view().timeouts().failure_ms / 1_000;
+        let response = seen.silence.count(is_running, failure_timeout);
+        if seen.silence.is_stalled(failure_timeout) {
             self.membership.set_data_up(false);
         }
-        let is_running = seen.silence.seconds > 1 && data_daemon().is_some_and(has_running_thread);
-        seen.silence.count(is_running, self.membership.view().timeouts().failure_ms / 1_000)
+        response
     }
 }
 
@@ -233,5 +242,17 @@ mod tests {
         assert_eq!(seconds_until(false, 15), [10, 18, 41]);
         assert_eq!(seconds_until(true, 15), [24, 32, 55]);
         assert_eq!(seconds_until(false, 60), [10, 60, 128]);
+    }
+
+    #[test]
+    fn a_long_failure_timeout_delays_stalled_only_for_a_busy_daemon() {
+        let stalled_after = |(is_running, failure_timeout)| {
+            let mut silence = HangTimer::default();
+            while !silence.is_stalled(failure_timeout) {
+                silence.count(is_running, failure_timeout);
+            }
+            silence.seconds
+        };
+        assert_eq!([(true, 15), (false, 60), (true, 60), (true, 600)].map(stalled_after), [4, 4, 15, 24]);
     }
 }
