@@ -214,8 +214,9 @@ impl Cache {
         }
         file.gathering.push(buffer);
         if file.gathering.len() > GATHERING_MAX {
-            let oldest = file.gathering.remove(0);
-            self.send(client, files, oldest, SendMode::Back);
+            // Writes that leave together share their system calls and wake-ups.
+            let older: Vec<Buffer> = file.gathering.drain(..GATHERING_MAX).collect();
+            older.into_iter().for_each(|buffer| _ = self.send(client, files, buffer, SendMode::Back));
         }
         self.work_due.notify_one();
         WriteOutcome::Buffered

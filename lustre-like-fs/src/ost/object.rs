@@ -5,6 +5,7 @@
 
 mod repair;
 mod sync;
+mod write;
 
 use super::ObjectError;
 use super::disk::DiskIo;
@@ -16,7 +17,6 @@ use crate::buffers::Buffer;
 use crate::checksum::{self, BLOCK, ZEROS};
 use crate::clock::now_ns;
 use crate::rpc::{AllocateMode, ObjectStat, ObjectState, VersionStamp};
-use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, SeekFrom};
 use std::ops::Range;
@@ -31,6 +31,8 @@ pub struct Object {
     /// Changed only under the write lock of the `state`, and read without waiting for it.
     stamp: Mutex<VersionStamp>,
     stamp_writer: Arc<sync::StampWriter>,
+    /// The writes that wait for the lock of the `state`, oldest first.
+    queued: Mutex<Vec<write::QueuedWrite>>,
 }
 
 /// The time and sequence number that the primary gives a change.
@@ -133,7 +135,15 @@ impl Object {
             synced_stamp: timed,
             ..ObjectMetadata::default()
         });
-        Ok(Object { data, checksums, disk, state, stamp, stamp_writer: Arc::default() })
+        Ok(Object {
+            data,
+            checksums,
+            disk,
+            state,
+            stamp,
+            stamp_writer: Arc::default(),
+            queued: Mutex::default(),
+        })
     }
 
     pub fn stamp(&self) -> VersionStamp {
@@ -161,61 +171,6 @@ impl Object {
             }
         }
         Ok(ReadResult { buffer, range, checksums })
-    }
-
-    /// Writes `bytes`, which are not empty and have these `checksums` (see [`checksum::of_range`]).
-    pub async fn write(
-        &self,
-        offset: u64,
-        bytes: Bytes,
-        checksums: Vec<u32>,
-        mark: ChangeOrder,
-    ) -> Result<(), ObjectError> {
-        let mut state = self.state.write().await;
-        let (earlier, before, end) = (state.changed_at, state.version, offset + bytes.len() as u64);
-        self.write_locked(&mut state, offset, bytes, checksums).await?;
-        if end <= state.header.stable_length {
-            let first = if state.overwrites.end == before { state.overwrites.start } else { before };
-            state.overwrites = first..state.version;
-        }
-        let time = if mark.time == 0 { 0 } else { mark.time.max(earlier.unwrap_or(i64::MIN)) };
-        self.note(&mut state, ChangeOrder { time, ..mark });
-        Ok(())
-    }
-
-    async fn write_locked(
-        &self,
-        state: &mut ObjectMetadata,
-        offset: u64,
-        bytes: Bytes,
-        mut checksums: Vec<u32>,
-    ) -> Result<(), ObjectError> {
-        let range = offset..offset + bytes.len() as u64;
-        let blocks = checksum::blocks(&range);
-        for block in [blocks.start, blocks.end - 1].into_iter().take(checksums.len()) {
-            let start = block * BLOCK;
-            let part = range.start.max(start)..range.end.min(start + BLOCK);
-            if part.start > start || part.end < state.length.min(start + BLOCK) {
-                let mut merged = self.verified_block(state, block).await?;
-                merged[(part.start - start) as usize..(part.end - start) as usize]
-                    .copy_from_slice(&bytes[(part.start - offset) as usize..(part.end - offset) as usize]);
-                checksums[(block - blocks.start) as usize] = checksum::of_block(&merged);
-            }
-        }
-        self.begin_change(state, &range).await?;
-        let (files, at) = ([self.data.clone(), self.checksums.clone()], header::position(blocks.start));
-        let write_both = move || {
-            files[0].write_fully(offset, &bytes)?;
-            Ok(files[1].write_fully(at, &header::encode_checksums(&checksums))?)
-        };
-        if let Err(fault) = self.disk.run(write_both).await {
-            // Bytes that the failed write appended are cut off. Bytes that it overwrote are in an unknown state.
-            state.unverified.push(blocks.start..blocks.end.min(state.length.div_ceil(BLOCK)));
-            self.set_lengths(state.length).await?;
-            return Err(fault);
-        }
-        state.length = state.length.max(range.end);
-        Ok(())
     }
 
     /// Passes the advice to the kernel. The next sync reports a failed write-back.
@@ -289,7 +244,8 @@ impl Object {
         for edge in [range.start..whole.start, whole.end..range.end] {
             let zeros = &ZEROS[..edge.end.min(state.length).saturating_sub(edge.start) as usize];
             if !zeros.is_empty() {
-                self.write_locked(state, edge.start, zeros.into(), vec![0]).await?;
+                let write = write::BlockWrite { offset: edge.start, bytes: zeros.into(), checksums: vec![0] };
+                self.write_locked(state, write).await?;
             }
         }
         Ok(())

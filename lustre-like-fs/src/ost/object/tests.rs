@@ -175,3 +175,36 @@ async fn repairing_a_copy_that_was_cut_short_restores_its_holes_and_hides_no_los
     assert_eq!(read(&short, 2 * BLOCK..5 * BLOCK).await, Some([block(7), block(0), block(0)].concat()));
     assert_eq!(read(&short, 5 * BLOCK..6 * BLOCK).await, None);
 }
+
+#[tokio::test]
+async fn concurrent_writes_that_share_blocks_keep_their_checksums() {
+    let disk = DiskIo::new(IoBackend::Threads);
+    for seed in 0..40 {
+        let (mut random, object) = (Prng::new(seed), load(&[], &[], &disk));
+        let length = 1 + random.below(2 * BLOCK);
+        for pass in [1, 101] {
+            let mut records = Vec::from_iter(0..12u8);
+            records.sort_by_cached_key(|_| random.below(99));
+            let bytes = |record: u8| vec![pass + record; length as usize];
+            let writes =
+                records.iter().map(|&record| write(&object, u64::from(record) * length, bytes(record)));
+            futures_util::future::try_join_all(writes).await.unwrap();
+            assert!(
+                read(&object, 0..12 * length).await == Some((0..12).flat_map(bytes).collect()),
+                "seed {seed}"
+            );
+            object.end_sync(object.begin_sync().await.unwrap(), Ok(()), true).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_is_cancelled_in_the_queue_is_not_applied() {
+    use futures_util::FutureExt;
+    let object = load(&[], &[], &DiskIo::new(IoBackend::Memory));
+    let reader = object.state.read().await;
+    assert!(write(&object, BLOCK, vec![1]).now_or_never().is_none());
+    drop(reader);
+    write(&object, 0, vec![2]).await.unwrap();
+    assert_eq!(contents(&object.data), [2]);
+}
