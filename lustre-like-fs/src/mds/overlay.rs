@@ -4,20 +4,26 @@
 
 use super::store::{Batch, Row, Store};
 use crate::error::Error;
+use parking_lot::Mutex;
 use rustix::io::Errno;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 /// Batches are merged into one log entry up to this size.
 const GROUP_BYTES: usize = 512 << 10;
 /// A log entry has to fit into one message.
 pub const BATCH_BYTES_MAX: usize = 3 << 20;
 const ROW_OVERHEAD: usize = 16;
+/// Bounds on the number of recently read records that are kept, and on the size of each.
+const RECENT_MAX: usize = 4_096;
+const RECENT_VALUE_BYTES_MAX: usize = 512;
 
 /// Counts the batches of one term as leader.
 pub type BatchNumber = u64;
 
 pub struct Overlay<S> {
     applied: S,
+    /// Applied records that were read lately and have not changed since. A request repeats its reads after each revocation.
+    recent: Mutex<HashMap<Vec<u8>, Vec<u8>>>,
     /// The uncommitted batches, merged into log entries, oldest first.
     groups: VecDeque<UnappliedLogEntry>,
     last: BatchNumber,
@@ -33,7 +39,7 @@ struct UnappliedLogEntry {
 
 impl<S> Overlay<S> {
     pub fn new(applied: S) -> Overlay<S> {
-        Overlay { applied, groups: VecDeque::new(), last: 0 }
+        Overlay { applied, recent: Mutex::default(), groups: VecDeque::new(), last: 0 }
     }
 
     pub fn last(&self) -> BatchNumber {
@@ -59,10 +65,21 @@ impl<S> Overlay<S> {
 
 impl<S: Store> Store for Overlay<S> {
     fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        match self.groups.iter().rev().find_map(|group| group.rows.get(key)) {
-            Some(value) => Ok(value.clone()),
-            None => self.applied.read(key),
+        if let Some(value) = self.groups.iter().rev().find_map(|group| group.rows.get(key)) {
+            return Ok(value.clone());
         }
+        let mut recent = self.recent.lock();
+        if let Some(value) = recent.get(key) {
+            return Ok(Some(value.clone()));
+        }
+        let value = self.applied.read(key)?;
+        if let Some(value) = value.as_ref().filter(|value| value.len() <= RECENT_VALUE_BYTES_MAX) {
+            if recent.len() >= RECENT_MAX {
+                recent.clear();
+            }
+            recent.insert(key.to_vec(), value.clone());
+        }
+        Ok(value)
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
@@ -96,6 +113,7 @@ impl<S: Store> Store for Overlay<S> {
             self.groups.back().is_some_and(|group| !group.is_proposed && group.bytes + bytes <= GROUP_BYTES);
         let mut group = has_room.then(|| self.groups.pop_back()).flatten().unwrap_or_default();
         self.last += 1;
+        batch.keys().for_each(|key| _ = self.recent.get_mut().remove(key));
         group.rows.extend(batch);
         (group.bytes, group.last) = (group.bytes + bytes, self.last);
         self.groups.push_back(group);
