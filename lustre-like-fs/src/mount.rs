@@ -390,8 +390,10 @@ impl RequestTask {
                 if processes::is_dying(&*self.mount.processes, self.header.pid).unwrap_or(unseen) {
                     return;
                 }
+                tokio::time::sleep(KILL_CHECK).await;
+            } else {
+                let _ = tokio::time::timeout(check_interval(started), self.pending.interrupted()).await;
             }
-            tokio::time::sleep(KILL_CHECK).await;
         }
     }
 
@@ -400,7 +402,7 @@ impl RequestTask {
     async fn caller_exits(&self) {
         let (processes, pid, started) = (&*self.mount.processes, self.header.pid, Instant::now());
         loop {
-            tokio::time::sleep(started.elapsed().clamp(KILL_CHECK, EXIT_CHECK_MAX)).await;
+            tokio::time::sleep(check_interval(started)).await;
             let is_ending = processes::is_dying(processes, pid)
                 .map(|is_dying| is_dying || processes::is_exiting(processes, pid));
             if is_ending.unwrap_or(
@@ -446,6 +448,10 @@ impl RequestTask {
             other => Box::pin(self.name(other)),
         }
     }
+}
+
+fn check_interval(started: Instant) -> Duration {
+    started.elapsed().clamp(KILL_CHECK, EXIT_CHECK_MAX)
 }
 
 /// The operation's name in reports of slow requests; `None` if it may wait without limit.
