@@ -50,12 +50,16 @@ impl Client {
     ) -> Result<T, Error> {
         for _ in 0..MOVES_MAX {
             match write().await {
-                Err(Error::Errno(Errno::NOSPC))
-                    if Box::pin(self.peers.metadata(MetadataCall::MakeRoom(ino))).await.is_ok() => {}
+                Err(Error::Errno(Errno::NOSPC)) if self.make_room(ino).await => {}
                 result => return result,
             }
         }
         write().await
+    }
+
+    /// False if a copy of the file has to stay on a full store.
+    pub(crate) async fn make_room(&self, ino: u64) -> bool {
+        Box::pin(self.peers.metadata(MetadataCall::MakeRoom(ino))).await.is_ok()
     }
 
     pub(crate) async fn write_open(

@@ -20,6 +20,7 @@ use super::wait_queue::{Ticket, WaitQueue};
 use super::waiters::LockWaiters;
 use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
+use crate::file_mutex::FileMutex;
 use crate::peers::Peers;
 use crate::racks::Racks;
 use crate::rpc::{
@@ -74,6 +75,8 @@ pub struct MetadataServer {
     pub(super) group: Mutex<GroupStatus>,
     pub(super) placements: PlacementTracker,
     pub(super) backlog: RebuildBacklog,
+    /// Held while a file is moved off full stores. Half of a move would look as if no other store were left.
+    pub(super) making_room: FileMutex,
     pub(super) reports: StoreReports,
     pub(super) scrubs: ScrubberState,
     pub(super) quotas: Quotas,
@@ -147,6 +150,7 @@ impl MetadataServer {
             group: Mutex::default(),
             placements: PlacementTracker::default(),
             backlog: RebuildBacklog::default(),
+            making_room: FileMutex::default(),
             reports: StoreReports::default(),
             scrubs: ScrubberState::default(),
             quotas: Quotas::default(),

@@ -109,20 +109,31 @@ impl RequestTask {
             },
         };
         let attempt = || self.write_locked(handle, offset, &data, flags, &need);
-        // A revocation may be waiting for the write-back, and moving a copy would wait for that revocation.
-        let (lock, written) = match is_write_back {
-            true => attempt().await.inspect_err(|error| self.record_lost_pages(error))?,
-            false => client.making_room(ino, attempt).await?,
+        let store = || async {
+            // A revocation may be waiting for the write-back, and moving a copy would wait for that revocation.
+            let (lock, written) = match is_write_back {
+                true => attempt().await.inspect_err(|error| self.record_lost_pages(error))?,
+                false => client.making_room(ino, attempt).await?,
+            };
+            if let Some((cache, lock)) = client.cache().zip(lock).filter(|_| !is_write_back) {
+                update_pages(cache, lock, written.clone(), is_paged).await;
+            }
+            Ok::<_, Error>((written.end - written.start) as usize)
         };
-        if let Some((cache, lock)) = client.cache().zip(lock).filter(|_| !is_write_back) {
-            update_pages(cache, lock, written.clone(), is_paged).await;
+        let mut length = store().await?;
+        // The store of a later stripe may be full, and many programs take a short write for a full disk.
+        if length < data.len() && flags & libc::O_APPEND == 0 && client.make_room(ino).await {
+            length = match Box::pin(store()).await {
+                Err(Error::Stopped) => return Err(Error::Stopped),
+                again => length.max(again.unwrap_or(0)),
+            };
         }
         drop(in_flight);
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
         if flags & libc::O_DSYNC != 0 {
             Box::pin(self.sync(handle)).await?;
         }
-        Ok(Box::new(move |reply| reply.written((written.end - written.start) as u32)))
+        Ok(Box::new(move |reply| reply.written(length as u32)))
     }
 
     /// The kernel drops the pages of a failed write-back, and no program may be waiting for the result.

@@ -47,6 +47,7 @@ impl MetadataServer {
 
     /// ENOSPC if a copy of the file has to stay on a full store, and none could be moved.
     pub(in crate::mds) async fn make_room(&self, ino: u64) -> Result<(), Error> {
+        let _alone = self.making_room.lock(ino).await;
         let (mut spaces, mut has_moved) = (self.spaces().await?, false);
         let inode = self.namespace(|namespace| namespace.inode(ino))?.ok_or(Errno::NOENT)?;
         let mut is_stuck = false;

@@ -1,6 +1,7 @@
 //! Object stores that are full or unevenly filled, and the placement of copies in different racks.
 
 use super::PATIENCE;
+use super::python::Python;
 use super::stores::{on_host, reboot};
 use ssi_tests::{Cluster, cluster, wait_until};
 
@@ -122,4 +123,24 @@ fn a_write_to_a_volume_fails_if_only_its_first_stripe_has_room() {
     let direct = "print(os.pwrite(os.open('/ssi/.volumes/v', os.O_WRONLY | os.O_DIRECT), bytes(128 << 10), 3008 << 10))";
     let ran = cluster.on(1, &["python3", "-c", &format!("import os; {direct}")]);
     assert!(ran.err.contains("No space left"), "{ran:?}");
+}
+
+#[test]
+#[ignore = "long"]
+fn writers_of_a_shared_file_all_wait_for_it_to_leave_a_full_store() {
+    let cluster = cluster!(3);
+    use_small_disks(&cluster, [200, 32, 200]);
+    cluster.ok(1, "cd /ssi; ssi fs setstripe -i 1 .; head -c 9M /dev/zero | tee f > g; sync f g");
+    let mut writers = [1, 2, 3].map(|node| Python::on(&cluster, node, "f"));
+    on_host(&cluster, "head -c 32M /dev/zero > m2/filler 2>&1 || true");
+    for (rank, writer) in writers.iter_mut().enumerate() {
+        writer.start(&format!("os.pwrite(f, b'x' * 999, (9 << 20) + 8192 * {rank})"));
+    }
+    assert_eq!(writers.each_mut().map(Python::result), ["999"; 3]);
+    // Only the second stripe of this write needs space.
+    assert_eq!(
+        writers[0].eval("os.pwrite(os.open('/ssi/g', os.O_WRONLY), b'x' * 999, (9 << 20) - 9)"),
+        "999"
+    );
+    assert_eq!(cluster.ok(2, "cat /ssi/f /ssi/g | tr -cd x | wc -c"), "3996");
 }
