@@ -289,12 +289,16 @@ impl Cache {
                 let dropped = name.clone();
                 // The caller may hold the directory's kernel lock, which blocks the invalidation. The name then has to
                 // expire.
-                let _ = timeout(
+                let invalidated = timeout(
                     rest,
                     self.notify_blocking(move |notifier| notifier.invalidate_name(parent, &dropped)),
                 )
                 .await;
-                self.state().names.dropped(parent, &name, until);
+                let mut state = self.state();
+                state.names.dropped(parent, &name, until);
+                if invalidated.is_ok() {
+                    state.sightings.invalidated(ino, &EntryName { parent, name }, until);
+                }
             }
         }
         self.state().names.checked(parent, version, now().steady);

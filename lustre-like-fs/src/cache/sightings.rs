@@ -10,6 +10,8 @@ struct RecentLookup {
     /// The only thread that can use the lookup's result; `None` if the kernel caches it, or the thread cannot be
     /// identified.
     thread: Option<u32>,
+    /// The kernel has dropped the name under its directory's lock, so no rename is using it.
+    is_invalidated: bool,
 }
 
 #[derive(Default)]
@@ -22,7 +24,7 @@ pub struct RecentLookups {
 
 impl RecentLookups {
     pub fn add(&mut self, ino: u64, place: &EntryName, until: Duration, thread: Option<u32>) {
-        let mut new = RecentLookup { place: place.clone(), until, thread };
+        let mut new = RecentLookup { place: place.clone(), until, thread, is_invalidated: false };
         match self.take(ino) {
             Some(old) if old.place == *place && old.thread != thread && self.is_usable(ino, &old) => {
                 (new.until, new.thread) = (until.max(old.until), None)
@@ -60,8 +62,16 @@ impl RecentLookups {
         place: &EntryName,
         follows_own: bool,
     ) -> Option<EntryName> {
-        let sighting = self.by_ino.get(&ino).filter(|sighting| sighting.place != *place)?;
+        let sighting =
+            self.by_ino.get(&ino).filter(|sighting| sighting.place != *place && !sighting.is_invalidated)?;
         (follows_own || (sighting.thread.is_none() && time < sighting.until)).then(|| sighting.place.clone())
+    }
+
+    /// Records the end of an invalidation of the name that was valid `until` then. A later lookup is not affected.
+    pub fn invalidated(&mut self, ino: u64, place: &EntryName, until: Duration) {
+        if let Some(sighting) = self.by_ino.get_mut(&ino) {
+            sighting.is_invalidated |= sighting.place == *place && sighting.until == until;
+        }
     }
 
     /// Forgets the inode's lookup. True if a system call may have reached the inode by a name at `time`.

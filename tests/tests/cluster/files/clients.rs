@@ -21,6 +21,9 @@ fn a_host_mount_shares_files_and_locks_and_survives_a_restart() {
     let host = |script: &str| cluster.inside_ok(None, &line(script));
     host("mkdir m; ssi mount --node 2 m; ssi mount --node 2 m; echo host > m/f; ssi fs getstripe m/f");
     assert_eq!(cluster.ok(1, "cat /ssi/f; echo view > /ssi/f"), "host");
+    let renamed =
+        "mkdir m/d; touch m/d/a; ssi shell -- mv /ssi/d/a /ssi/d/b; ln -sfT x m/d/b; readlink m/d/b";
+    assert_eq!(host(renamed), "x\n");
     restart_daemon(&cluster, 2, "ssid-data");
     assert_eq!(
         host("cat m/f; flock m/f ssi shell -- flock -n /ssi/f true || echo held; umount m; ls m"),
