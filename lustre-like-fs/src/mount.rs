@@ -115,6 +115,8 @@ struct MountState {
     maps_direct_files: AtomicBool,
     /// The kernel tells whether setting an ACL clears the set-group-id bit.
     judges_acls: AtomicBool,
+    /// A lookup has arrived, so the kernel has taken the root's mode. It starts with 0, and ignores a reply that an invalidation overtakes.
+    knows_root_mode: AtomicBool,
 }
 
 impl Mount {
@@ -142,6 +144,7 @@ impl Mount {
             processes,
             maps_direct_files: AtomicBool::new(false),
             judges_acls: AtomicBool::new(false),
+            knows_root_mode: AtomicBool::new(false),
         };
         Mount { shared: Arc::new(shared), runtime, in_use: SetOnce::new(), tasks }
     }

@@ -8,13 +8,16 @@ use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR};
 use crate::rpc::KERNEL_VALID;
 use crate::wire::{Attr, NamespaceOp, SetTime, Setattr};
 use rustix::io::Errno;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 impl RequestTask {
     pub(super) async fn getattr(&self) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         self.mount.retries.entered(ino);
-        let given = || client.cache()?.state_for_kernel()?.give_attributes(now().steady, ino);
+        let may_cache = ino != fuse::ROOT_ID || self.mount.knows_root_mode.load(Relaxed);
+        let given =
+            || client.cache().filter(|_| may_cache)?.state_for_kernel()?.give_attributes(now().steady, ino);
         let (attr, valid) = match given() {
             Some(attr) => (attr, KERNEL_VALID),
             None => {

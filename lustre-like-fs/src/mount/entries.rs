@@ -8,6 +8,7 @@ use crate::wire::{Attr, EntryName};
 use fuse::EntryOut;
 use rustix::io::Errno;
 use std::ffi::OsString;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 impl RequestTask {
@@ -36,6 +37,7 @@ impl RequestTask {
     }
 
     pub(super) async fn lookup(&self, name: OsString) -> ReplyResult {
+        self.mount.knows_root_mode.store(true, Relaxed);
         let place = self.place(name);
         let entry = match &place.name[..] {
             // The kernel asks for these two only to open a file handle.
