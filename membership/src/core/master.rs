@@ -9,6 +9,7 @@ use super::event::{Effect, RequestId};
 use super::{Core, is_alive_in};
 use crate::candidates;
 use crate::command::{CommandOutcome, FenceReport, Operation};
+use crate::observers::lease::LeaseTable;
 use crate::observers::observer_node;
 use crate::rpc::{
     ChangeReply, ChangeRequest, HeartbeatReply, MasterHeartbeat, ReplaceVoter, ReplyBody, RequestBody,
@@ -45,6 +46,8 @@ pub(super) struct MasterState {
     pub(super) inherited: Time,
     /// In direct mode no node is declared DOWN for silence before this time, because the previous master's leases may still run.
     pub(super) down_not_before: Time,
+    /// The tree's leases, kept while the tree pauses for this master's disk, so that no failure timeout starts over.
+    pub(super) paused_leases: Option<LeaseTable>,
     /// Incarnations that the cut detector found failed, and that are not yet proposed DOWN.
     pub(super) failed: BTreeSet<(NodeId, Incarnation)>,
     /// Incarnations that are proposed DOWN.
@@ -85,6 +88,7 @@ impl MasterState {
             sent_epoch: 0,
             inherited,
             down_not_before,
+            paused_leases: None,
             failed: BTreeSet::new(),
             proposed_down: BTreeSet::new(),
             removals: Vec::new(),

@@ -164,11 +164,23 @@ impl Core {
             inherited: if blindly { Time(0) } else { now.max(master_state.inherited) },
         });
         let term = master_term.map(|master_term| master_term.term);
+        // Otherwise leases may be granted outside this tree.
+        let keeps_tree = is_watched && self.log.followed_until().is_some_and(|until| now < until);
+        if !keeps_tree && let Some(master_state) = &mut self.master_state {
+            master_state.paused_leases = None;
+        }
         if term == std::mem::replace(&mut self.root_term, term) {
             return;
         }
+        let paused = self.observer_node.cut_mut().filter(|_| keeps_tree && term.is_none());
+        let paused = paused.map(|cut| cut.leases_mut().clone());
         self.drive_observers(now, observer_node::Event::Lead(master_term));
         if let Some(master_state) = &mut self.master_state {
+            if let Some(earlier) = std::mem::replace(&mut master_state.paused_leases, paused)
+                && let Some(cut) = self.observer_node.cut_mut()
+            {
+                cut.leases_mut().resume(earlier);
+            }
             // Discard failure verdicts from an earlier term. Pending proposals may still commit, so those stay.
             master_state.failed.clear();
             let doomed = master_state

@@ -139,6 +139,10 @@ impl CutDetector {
         self.leases.end(node)
     }
 
+    pub(crate) fn leases_mut(&mut self) -> &mut LeaseTable {
+        &mut self.leases
+    }
+
     /// Handles one event and appends its effects to `effects`.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         match event {

@@ -91,6 +91,11 @@ impl LeaseTable {
         self.latest = self.latest.max(at);
     }
 
+    /// Takes the silent nodes' last renewals from `earlier`. No lease may have been granted since that table was in use.
+    pub(crate) fn resume(&mut self, earlier: LeaseTable) {
+        self.others = earlier.others;
+    }
+
     /// The latest time at which `node` may have renewed its lease.
     pub fn last(&self, node: NodeId) -> Time {
         self.others.get(&node).copied().unwrap_or(self.latest)

@@ -70,6 +70,22 @@ fn the_lease_and_the_failure_timeout_keep_their_lengths() {
 }
 
 #[test]
+fn commits_that_overtake_the_masters_disk_do_not_restart_the_failure_timeout() {
+    for seed in super::seeds(0, 3) {
+        let mut world = slowed(seed);
+        world.disk_us_max = 40_000;
+        world.isolate(12, true);
+        for _ in 0..25 {
+            world.change(world.master().unwrap(), Operation::Timeouts(LONG));
+            world.run(2_000);
+        }
+        assert!(world.oracle.ends.is_empty(), "seed {seed}");
+        assert!(world.run_until(18_000, |world| all_see(world, 12, NodeState::Down)), "seed {seed}");
+        super::check(&world, seed);
+    }
+}
+
+#[test]
 fn no_node_is_down_with_a_lease_while_the_pace_changes() {
     super::check_seeds(90_000, 12, ClusterKind::Slowed);
 }
