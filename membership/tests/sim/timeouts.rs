@@ -75,9 +75,10 @@ fn a_long_lease_is_honoured_after_the_setting_was_shortened() {
         world.isolate(victim, true);
         world.run(2_000);
         world.change(world.master().unwrap(), Operation::Timeouts(Timeouts::FAST));
-        world.run(5_000);
+        // The lease counts from its last renewal, which may be two rounds older than the outage.
+        world.run(4_000);
         assert!(world.is_leased(victim) && world.oracle.ends.is_empty(), "seed {seed}: {}", world.describe());
-        assert!(world.run_until(10_000, |world| all_see(world, victim, NodeState::Down)), "seed {seed}");
+        assert!(world.run_until(11_000, |world| all_see(world, victim, NodeState::Down)), "seed {seed}");
         super::check(&world, seed);
     }
 }
