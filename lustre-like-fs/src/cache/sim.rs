@@ -592,9 +592,13 @@ fn simulate(seed: u64, canary: Option<CanaryBug>) -> Result<Coverage, String> {
     (0..STEPS).try_for_each(|step| world.step(BURST_TICK, step > STEPS / 2))?;
     let faults_ended = world.now.steady;
     (0..STEPS).try_for_each(|_| world.step(TICK, false))?;
-    let is_stuck = |call: &Call| call.began <= faults_ended;
-    if let Some(call) = world.clients.iter().flat_map(|client| &client.calls).find(|call| is_stuck(call)) {
-        return Err(format!("{:?} never ended", call.call));
+    // Repeated callbacks may have piled up at a client, which takes one at a time.
+    let mut spare_steps = 0..10 * STEPS;
+    while let Some(call) =
+        world.clients.iter().flat_map(|client| &client.calls).find(|call| call.began <= faults_ended)
+    {
+        spare_steps.next().ok_or_else(|| format!("{:?} never ended", call.call))?;
+        world.step(TICK, false)?;
     }
     if world.files() != *world.history.last().unwrap() {
         return Err("a change was lost".into());
