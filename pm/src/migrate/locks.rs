@@ -125,14 +125,14 @@ impl LockedFiles {
 }
 
 /// Comes after the last close, which would release these locks.
-pub fn take_posix(calls: &mut SyscallBatch, image: &Image) {
+///
+/// Only the copy of an earlier, aborted move can get past a bridge. A committed move cannot abort, so it waits for that copy to end.
+pub fn take_posix(calls: &mut SyscallBatch, image: &Image, is_committed: bool) {
+    let command = if is_committed { libc::F_SETLKW } else { libc::F_SETLK };
     for (number, description) in image.numbered_descriptions() {
         for lock in description.locks.iter().filter(|lock| lock.kind() == LockKind::Posix) {
-            let arguments = [
-                number.into(),
-                libc::F_SETLK as u64,
-                calls.words(&[lock.mode as u64, lock.start, lock.length]),
-            ];
+            let arguments =
+                [number.into(), command as u64, calls.words(&[lock.mode as u64, lock.start, lock.length])];
             calls.must("take its locks", libc::SYS_fcntl, &arguments);
         }
     }

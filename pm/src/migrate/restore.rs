@@ -40,12 +40,14 @@ pub struct OpenedFiles {
     pub lent_devices: DeviceMap,
 }
 
-/// Restores the image's remaining state in the stub, and leaves it stopped, ready to be released.
+/// Restores the image's remaining state in the stub, and leaves it stopped, ready to be released. `is_committed`: the original
+/// has ended, so an error loses the process.
 pub fn restore(
     tracee: &mut Tracee,
     image: &Image,
     opened: &OpenedFiles,
     clocks: &ProcessClocks,
+    is_committed: bool,
 ) -> Result<(), Error> {
     let credentials = image.credentials.clone().unwrap_or_default();
     if credentials.uids.len() != 4 || credentials.gids.len() != 4 || credentials.capabilities.len() != 5 {
@@ -59,7 +61,7 @@ pub fn restore(
     set_attributes(&mut calls, image, opened);
     place_descriptors(&mut calls, tracee, image, opened)?;
     events::add_watches(&mut calls, image);
-    locks::take_posix(&mut calls, image);
+    locks::take_posix(&mut calls, image, is_committed);
     shared_memory::protect(&mut calls, image);
     set_limits(&mut calls, tracee, image)?;
     for thread in image.threads.iter().filter(|thread| !tracee.threads.contains_key(&thread.id)) {

@@ -201,9 +201,10 @@ impl<'a> TargetMover<'a> {
         clocks: &ProcessClocks,
     ) -> Result<(), Error> {
         let borrower = self.files.borrower()?;
-        children::restore(tracee, &self.image, &borrower.forwarder, self.plan.hop() == MoveKind::Home)?;
+        let is_home = self.plan.hop() == MoveKind::Home;
+        children::restore(tracee, &self.image, &borrower.forwarder, is_home)?;
         borrower.admit(tracee)?;
-        restore::restore(tracee, &self.image, &opened, clocks)
+        restore::restore(tracee, &self.image, &opened, clocks, is_home)
     }
 
     /// Starts the relays, just before the process runs.

@@ -75,7 +75,7 @@ pub fn rebuild(
         return Err(Error::refused(format!("it lacks the page at {:#x}", missing.start)));
     }
     // `ssi-init` has set the clocks.
-    restore::restore(&mut stub.tracee, &image, &opened, &ProcessClocks::default())?;
+    restore::restore(&mut stub.tracee, &image, &opened, &ProcessClocks::default(), false)?;
     repairs.apply()?;
     Ok(repairs.warnings)
 }

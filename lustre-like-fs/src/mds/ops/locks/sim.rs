@@ -16,6 +16,7 @@ const BYTES: u64 = 4;
 enum Canary {
     NoBridge,
     HeirsStay,
+    NoWait,
 }
 
 /// A lock owner. The mover's bridge has a handle of its own.
@@ -136,7 +137,15 @@ impl World<'_> {
         if self.canary != Some(Canary::HeirsStay) {
             after.extend(runs.on_handles(LockAction::SetHeir, None));
         }
-        self.send(&after)?.then_some(()).ok_or("a lock is refused after the commit")?;
+        for request in after {
+            loop {
+                let may_wait = !self.late.is_empty() && self.canary != Some(Canary::NoWait);
+                if self.send(&[request])? {
+                    break;
+                }
+                may_wait.then_some(()).ok_or("a lock is refused after the commit")?;
+            }
+        }
         self.check(PROCESS).map(|()| runs)
     }
 }
@@ -182,4 +191,5 @@ fn each_canary_is_caught() {
     for canary in [Canary::NoBridge, Canary::HeirsStay] {
         assert!((0..100).any(|seed| run(seed, Some(canary)) == Err("a lock has a gap")), "{canary:?}");
     }
+    assert_eq!(run(122_800_022, Some(Canary::NoWait)), Err("a lock is refused after the commit"));
 }
