@@ -80,7 +80,7 @@ impl Test {
 
     /// True if the test runs in virtual time, where the same seeds give the same result.
     pub fn is_simulation(&self) -> bool {
-        self.is_in(BACKGROUND) || self.name.starts_with("sim::") && self.package != "xtask"
+        self.is_in(BACKGROUND) || self.name.split("::").any(|part| part == "sim") && self.package != "xtask"
     }
 
     fn is_in(&self, prefixes: &[&str]) -> bool {
