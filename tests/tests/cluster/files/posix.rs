@@ -77,6 +77,19 @@ fn a_program_is_busy_for_writers_on_other_nodes_and_the_other_way_round() {
 }
 
 #[test]
+fn users_on_several_nodes_may_be_the_first_to_enter_the_root() {
+    if !is_root() {
+        return println!("skipped: it needs root, to act as other users");
+    }
+    for _ in 0..scaled(1, 20) {
+        let cluster = cluster!(4);
+        let create = "setpriv --reuid 4001 --regid 4001 --clear-groups sh -c 'echo x >> /ssi/f'";
+        let script = format!("chmod 1777 /ssi; ssirun -ppn 1 {create}; wc -l < /ssi/f");
+        assert_eq!(cluster.ok(1, &script), "4");
+    }
+}
+
+#[test]
 fn changes_clear_set_group_id_and_capabilities_as_ext4_does() {
     if !is_root() {
         return println!("skipped: it needs root, to act as other users");
