@@ -6,6 +6,7 @@ use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::SignalOnly;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 
 /// Signals that a command without a shadow passes on.
 pub(crate) const FORWARDED: [i32; 8] = [
@@ -21,7 +22,10 @@ pub(crate) const FORWARDED: [i32; 8] = [
 
 /// A set of caught signals, delivered through a descriptor. Their default actions are never restored.
 pub struct CaughtSignals {
-    delivery: SignalDelivery<UnixStream, SignalOnly>,
+    delivery: SignalDelivery<Arc<UnixStream>, SignalOnly>,
+    /// Closes after `delivery` has removed the handlers. One that wrote to a closed socket would raise SIGPIPE, whose handler would do
+    /// the same for ever.
+    read: Arc<UnixStream>,
 }
 
 impl std::fmt::Debug for CaughtSignals {
@@ -37,10 +41,11 @@ impl CaughtSignals {
     /// A signal that cannot be caught, or no descriptors.
     pub fn catch(numbers: &[i32]) -> Result<CaughtSignals, Error> {
         let (read, write) = UnixStream::pair().map_err(Error::system("socketpair for signals"))?;
+        let read = Arc::new(read);
         let wanted = numbers.iter().filter(|number| !is_ignored(**number));
-        let delivery =
-            SignalDelivery::with_pipe(read, write, SignalOnly, wanted).map_err(Error::system("sigaction"))?;
-        Ok(CaughtSignals { delivery })
+        let delivery = SignalDelivery::with_pipe(read.clone(), write, SignalOnly, wanted)
+            .map_err(Error::system("sigaction"))?;
+        Ok(CaughtSignals { delivery, read })
     }
 
     /// The signals that came since the last call, each once.
@@ -51,7 +56,7 @@ impl CaughtSignals {
 
 impl AsFd for CaughtSignals {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.delivery.get_read().as_fd()
+        self.read.as_fd()
     }
 }
 

@@ -45,6 +45,16 @@ fn relays_carry_output_fences_and_exit_codes() {
 
 #[test]
 #[ignore = "long"]
+fn no_relay_outlives_its_job() {
+    let cluster = cluster!(5, "--lease=5s", "--failure-timeout=20s");
+    for _ in 0..10 {
+        cluster.ok(1, &format!("seq 60 | xargs -P6 -n1 env {RUN} true"));
+    }
+    await_processes(&cluster, "ssi-job-agent", "0");
+}
+
+#[test]
+#[ignore = "long"]
 fn a_lost_relay_or_inner_node_ends_the_job_and_leaves_no_rank() {
     let cluster = cluster!(5, "--lease=2s", "--failure-timeout=3s");
     let kill =
