@@ -14,6 +14,9 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
+/// A call that starts over may wait out a failover before it reaches its file.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+
 /// The threads whose system calls start over. Thread 0 stands for all that are outside the mount's pid namespace.
 #[derive(Default)]
 pub struct SyscallRetries {
@@ -31,6 +34,8 @@ struct SyscallRetry {
 enum RetryCause {
     /// This inode had been removed; 0: the name to be created already existed.
     Gone(u64),
+    /// The retry has looked this name up. If that only revalidated the removed inode, the kernel asks again and may find a third.
+    Kept(EntryName),
     /// The lookup of this name was refused.
     Renamed(EntryName),
 }
@@ -40,7 +45,9 @@ impl SyscallRetries {
     fn begin(&self, thread: u32, cause: RetryCause) -> Option<RetryCause> {
         let (mut retries, now) = (self.threads.lock(), now().steady);
         retries.retain(|_, retry| now < retry.until);
-        retries.insert(thread, SyscallRetry { until: now + KERNEL_VALID, cause }).map(|old| old.cause)
+        let valid =
+            if thread != 0 && matches!(cause, RetryCause::Gone(_)) { RETRY_DELAY_MAX } else { KERNEL_VALID };
+        retries.insert(thread, SyscallRetry { until: now + valid, cause }).map(|old| old.cause)
     }
 
     fn has(&self, thread: u32, is_meant: impl Fn(&RetryCause) -> bool) -> bool {
@@ -94,10 +101,15 @@ impl RequestTask {
             retries.end(thread);
             return Err(Errno::STALE.into());
         }
-        let attr = match retries.has(thread, |cause| matches!(cause, RetryCause::Gone(_))) {
+        let starts_over = is_unknown || retries.has(thread, |cause| matches!(cause, RetryCause::Gone(_)));
+        let asks_again = |cause: &RetryCause| matches!(cause, RetryCause::Kept(kept) if kept == place);
+        let attr = match starts_over || retries.has(thread, asks_again) {
             true => Box::pin(self.find_and_keep(place)).await?,
             false => client.lookup(place.clone()).await?,
         };
+        if starts_over && thread != 0 && attr.mode & KIND_MASK == REGULAR {
+            retries.begin(thread, RetryCause::Kept(place.clone()));
+        }
         retries.entered(attr.ino);
         let other = cache.state().sightings.other_name(began, attr.ino, place, previous == Some(attr.ino));
         if (other.is_some() || is_unknown)
@@ -123,12 +135,9 @@ impl RequestTask {
             let keep = NamespaceOp::Open(record::passing_handle(attr.ino, now().wall));
             match self.client().peers.metadata(idempotent(keep)).await {
                 Err(Error::Errno(Errno::NOENT)) => {}
-                kept => {
-                    if self.header.pid != 0 {
-                        self.mount.retries.end(self.header.pid);
-                    }
-                    return kept.map(|_| attr);
-                }
+                // Lookups must work on a full metadata disk.
+                Ok(_) | Err(Error::Errno(Errno::NOSPC)) => return Ok(attr),
+                Err(error) => return Err(error),
             }
         }
     }

@@ -77,6 +77,24 @@ fn a_program_is_busy_for_writers_on_other_nodes_and_the_other_way_round() {
 }
 
 #[test]
+#[ignore = "long"]
+fn a_name_that_all_nodes_keep_creating_and_removing_is_never_stale() {
+    let cluster = cluster!(4, "--lease=5s", "--failure-timeout=20s");
+    let program = r#"
+import contextlib, os
+for _ in range(300):
+    open("/ssi/f", "a").close()
+    for use in [os.stat, lambda name: open(name).close(), os.unlink]:
+        with contextlib.suppress(FileNotFoundError):
+            use("/ssi/f")
+print(end="x")
+"#;
+    for _ in 0..10 {
+        assert_eq!(cluster.ok(1, &format!("ssirun -ppn 2 python3 -c '{program}' | tr -dc x")), "xxxxxxxx");
+    }
+}
+
+#[test]
 fn users_on_several_nodes_may_be_the_first_to_enter_the_root() {
     if !is_root() {
         return println!("skipped: it needs root, to act as other users");
