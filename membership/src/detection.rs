@@ -122,6 +122,8 @@ impl FailureDetector {
     pub fn attend(&mut self) {
         for peer in self.peers.values_mut() {
             (peer.last_heartbeat, peer.not_yet_targeted) = (peer.last_heartbeat.max(self.drained_at), true);
+            // In observer mode the master asks a node too rarely for the age of its last reply to mean anything.
+            (peer.awaiting_since, peer.condition) = (peer.awaiting_since.max(self.drained_at), None);
         }
     }
 

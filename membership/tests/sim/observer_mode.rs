@@ -26,6 +26,22 @@ fn nobody_is_suspected_while_the_cluster_goes_over_and_back() {
 }
 
 #[test]
+fn no_node_is_stalled_by_the_return_to_direct_mode() {
+    for seed in super::seeds(0, 8) {
+        let mut world = observer_world(seed, 12);
+        let master = world.master().unwrap();
+        world.change(master, Operation::Timeouts(crate::Timeouts::TOLERANT));
+        let length = 3_000 + world.prng.below(4_000) as u32;
+        world.run(length);
+        world.change(master, Operation::DirectMax(200));
+        let is_troubled =
+            |world: &World| (1..=12).any(|node| world.state(master, node) != Some(NodeState::Up));
+        assert!(!world.run_until(3_000, is_troubled), "seed {seed}: {}", world.describe());
+        super::check(&world, seed);
+    }
+}
+
+#[test]
 fn several_nodes_that_are_cut_off_together_are_one_transition() {
     // The extra seed is a regression case: a node misses the view in which its new parent in the tree rejoins.
     for seed in super::seeds(0, 20).chain([309_725_802]) {
