@@ -110,11 +110,14 @@ impl MasterState {
 }
 
 impl Core {
-    /// True if this node is the Raft leader, a quorum follows it, and it has applied every committed entry.
-    pub(super) fn is_ready(&self, now: Time) -> bool {
+    /// True if this node is the Raft leader and a quorum follows it.
+    pub(super) fn has_leader_lease(&self, now: Time) -> bool {
         self.log.followed_until().is_some_and(|until| now < until)
-            && self.restoring.is_none()
-            && self.machine.index >= self.log.commit()
+    }
+
+    /// True if this node has the leader lease and has applied every committed entry.
+    pub(super) fn is_ready(&self, now: Time) -> bool {
+        self.has_leader_lease(now) && self.restoring.is_none() && self.machine.index >= self.log.commit()
     }
 
     /// Performs the master's duties, or gives them up after losing leadership.

@@ -165,7 +165,7 @@ impl Core {
         });
         let term = master_term.map(|master_term| master_term.term);
         // Otherwise leases may be granted outside this tree.
-        let keeps_tree = is_watched && self.log.followed_until().is_some_and(|until| now < until);
+        let keeps_tree = is_watched && self.has_leader_lease(now);
         if !keeps_tree && let Some(master_state) = &mut self.master_state {
             master_state.paused_leases = None;
         }
