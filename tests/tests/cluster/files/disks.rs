@@ -203,7 +203,7 @@ fn killed_readers_of_a_store_that_is_away_hold_up_nothing() {
         "for i in $(seq 60); do head -c 600K /dev/urandom > away/f$i; done; seq 100000 > here/f; ssi fs sync";
     let places = "ssi fs setstripe -c 1 -i 3 --copies 1 away; ssi fs setstripe -c 1 -i 1 --copies 1 here";
     cluster.ok(2, &format!("cd /ssi; ssi fs status --wait; mkdir away here; {places}; {files}"));
-    wait_until("the leader has recorded the sizes", PATIENCE, || status(&cluster, 1)["unconfirmed"] == 0);
+    wait_until("the leader has recorded the sizes", PATIENCE, || is_confirmed(&cluster, 3));
     halt(&cluster, &[3]);
     cluster
         .ok(1, "cd /ssi; ls -l away; for i in $(seq 60); do timeout -s KILL 0.2 cat away/f$i || true; done");
