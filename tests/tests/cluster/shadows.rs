@@ -88,8 +88,10 @@ fn a_signal_while_a_command_ends_changes_nothing() {
     // once its handler is installed.
     let ends = "onnode 2 perl -e '$SIG{TERM} = sub { $SIG{TERM} = IGNORE; syswrite STDOUT, \"saved\"; exit 7 }; \
                 kill ALRM => getppid; sleep 60'";
+    // Until timeout(1) has returned from fork, an alarm makes it exit without signalling anybody.
+    let once_waited_for = "sh -c 'until grep -q ^State:.S /proc/$PPID/status; do :; done; exec \"$@\"' sh";
     let all = format!(
-        "for i in $(seq 25); do echo $(timeout --preserve-status 50 {ends}; echo $?); done | sort | uniq -c"
+        "for i in $(seq 25); do echo $(timeout --preserve-status 50 {once_waited_for} {ends}; echo $?); done | sort | uniq -c"
     );
     assert_eq!(cluster.ok(1, &all).split_whitespace().collect::<Vec<_>>(), ["25", "saved7"]);
 }
