@@ -24,7 +24,6 @@ mod heartbeat_sources;
 pub mod history;
 mod lease;
 mod links;
-mod log_disk;
 mod log_writer;
 pub mod observers;
 mod pace;

@@ -5,10 +5,9 @@
 //! lag the published table, so several transitions share one write.
 
 use crate::core::Event;
-use crate::log_disk::LogDisk;
 use crate::runtime::{Input, RuntimeState};
 use crate::table::Table;
-use replog::{CHUNK_BYTES, Disk, DiskOp, DiskOutcome, Error, Member, Store, WriteId};
+use replog::{CHUNK_BYTES, Disk, DiskOp, DiskOutcome, Error, Member, Store, WaitingDirectory, WriteId};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
@@ -34,7 +33,7 @@ pub(crate) struct LogWriter<D> {
     pub(crate) shared: Arc<RuntimeState>,
 }
 
-impl LogWriter<LogDisk> {
+impl LogWriter<WaitingDirectory> {
     /// Starts the thread, which exits when the returned sender is dropped.
     pub(crate) fn start(self, on_thread_start: fn()) -> std::io::Result<(Sender<DiskJob>, JoinHandle<()>)> {
         let (orders, ordered) = channel();

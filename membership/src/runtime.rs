@@ -25,7 +25,6 @@ use crate::fencing::{FencePlan, FencingTask};
 use crate::heartbeat_sources::HeartbeatSources;
 use crate::history::History;
 use crate::lease::Lease;
-use crate::log_disk::LogDisk;
 use crate::log_writer::LogWriter;
 use crate::receiver::HeartbeatReceiver;
 use crate::rpc::DataDaemonState;
@@ -36,7 +35,7 @@ use crate::{Error, links, table_file};
 use base::NodeId;
 use event_loop::{EffectSinks, EventLoop, StatePublishers};
 use fabric::{Endpoint, service};
-use replog::{Directory, Member, RecoveredState, Store};
+use replog::{Directory, Member, RecoveredState, Store, WaitingDirectory};
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI32};
@@ -208,11 +207,11 @@ fn open_log(
     dir: &Path,
     node: NodeId,
     stopping: &Arc<AtomicBool>,
-) -> Result<(Store<LogDisk>, RecoveredState), Error> {
+) -> Result<(Store<WaitingDirectory>, RecoveredState), Error> {
     let open = || {
         let file = dir.display().to_string();
         let at = Directory::at(dir).map_err(|source| replog::Error::Disk { action: "open", file, source })?;
-        Store::open(LogDisk::new(at, stopping.clone()))
+        Store::open(WaitingDirectory::new(at, stopping.clone()))
     };
     match open() {
         Err(replog::Error::NoStore) => {

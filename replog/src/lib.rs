@@ -37,10 +37,10 @@ pub use ids::{DiskId, Index, LogId, Member, RequestId, Term, WriteId};
 pub use message::{AckContext, Envelope, Message};
 pub use runtime::{
     ApplyResult, Handle, INBOX_MAX, Leadership, StartOptions, StateMachine, Transport, create,
-    force_sole_voter, start,
+    force_sole_voter, start, start_waiting_for_room,
 };
 pub use session::{SLOTS_MAX, SessionLookup, Sessions};
-pub use store::{CHUNK_BYTES, Directory, Disk, DiskOutcome, Store};
+pub use store::{CHUNK_BYTES, Directory, Disk, DiskOutcome, Store, WaitingDirectory};
 pub use voters::{LEARNERS_MAX, VOTERS_MAX, Voters};
 
 #[doc(hidden)]

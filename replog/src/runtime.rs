@@ -26,7 +26,7 @@ use crate::error::Error;
 use crate::event::Event;
 use crate::ids::{DiskId, Index, LogId, Member, Term};
 use crate::session::Sessions;
-use crate::store::{Directory, Store};
+use crate::store::{Directory, Disk, Store, WaitingDirectory};
 use crate::voters::Voters;
 use applier::{Applier, BusyTimer, ReadCallback, ReplySender};
 use base::NodeId;
@@ -37,7 +37,7 @@ use log_writer::LogWriter;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use tokio::sync::{oneshot, watch};
 
@@ -162,9 +162,33 @@ pub fn start<S: StateMachine>(
     transport: Arc<Transport>,
     machine: S,
 ) -> Result<Handle<S>, Error> {
+    start_on(start, transport, machine, |directory, _| directory)
+}
+
+/// As [`start`], but the running member waits on a full disk instead of stopping.
+///
+/// # Errors
+/// As [`start`].
+pub fn start_waiting_for_room<S: StateMachine>(
+    start: StartOptions,
+    transport: Arc<Transport>,
+    machine: S,
+) -> Result<Handle<S>, Error> {
+    start_on(start, transport, machine, WaitingDirectory::new)
+}
+
+fn start_on<S: StateMachine, D: Disk + Send + 'static>(
+    start: StartOptions,
+    transport: Arc<Transport>,
+    machine: S,
+    wrap: fn(Directory, Arc<AtomicBool>) -> D,
+) -> Result<Handle<S>, Error> {
     let StartOptions { log, node, dir, tune, on_thread_start } = start;
     let disk = Directory::at(&dir).map_err(disk_error("open", &dir))?;
-    let (store, recovered) = Store::open(disk)?;
+    // Opening must not wait for room, because there is no handle yet that could end the wait.
+    let stopping = Arc::new(AtomicBool::new(true));
+    let (store, recovered) = Store::open(wrap(disk, stopping.clone()))?;
+    stopping.store(false, Ordering::Relaxed);
     let me = Member { node, disk: store.id() };
     // Members must draw different election timeouts.
     let seed = getrandom::u64().unwrap_or(u64::from(node.0) ^ me.disk.0 as u64);
@@ -193,7 +217,6 @@ pub fn start<S: StateMachine>(
     threads.spawn("replog-apply", on_thread_start, move || applier.run(&tasked))?;
     transport.attach(log, inbox.clone());
     let watches = StateWatchers { leadership, voters, ended };
-    let stopping = Arc::new(AtomicBool::new(false));
     let handle = Handle::new(me, inbox, watches, stopping.clone());
     let event_loop = EventLoop {
         core,

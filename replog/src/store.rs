@@ -16,9 +16,11 @@ mod execute;
 mod frame;
 mod open;
 mod snapshot;
+mod waiting;
 
 pub use disk::{Directory, Disk};
 pub use execute::{CHUNK_BYTES, DiskOutcome};
+pub use waiting::WaitingDirectory;
 
 #[doc(hidden)]
 pub use crate::compat::store::*;

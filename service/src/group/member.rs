@@ -142,7 +142,7 @@ impl<M: Replicated> Group<M> {
         let options =
             replog::StartOptions { log: group, node: context.node, dir, tune, on_thread_start: || () };
         context.claim(Duplicate::Log(group))?;
-        let log = replog::start(options, context.transport.clone(), state);
+        let log = replog::start_waiting_for_room(options, context.transport.clone(), state);
         Ok((group, log.inspect_err(|_| context.release(&Duplicate::Log(group))).map_err(store.log_error())?))
     }
 }

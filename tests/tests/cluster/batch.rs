@@ -5,6 +5,7 @@ mod commands;
 mod directives;
 mod ending;
 mod format;
+mod full_disks;
 mod queue;
 
 use crate::launch::TIMEOUT;

@@ -1,10 +1,7 @@
-//! The directory of the cluster table's log. A write that finds the disk full waits for space.
-//!
-//! To Raft that is a slow disk: the member acknowledges nothing meanwhile, and a master transfers leadership. The node keeps its
-//! lease and gets its views from the master, as non-voters do.
+//! A log's directory in which a write that finds the disk full waits for space.
 
+use super::{Directory, Disk};
 use bytes::Bytes;
-use replog::{Directory, Disk};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,15 +9,18 @@ use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) struct LogDisk {
+/// A [`Directory`] that makes a full disk look like a slow one: the member acknowledges nothing meanwhile, and a leader transfers
+/// leadership.
+#[derive(Debug)]
+pub struct WaitingDirectory {
     directory: Directory,
-    /// Once set, a waiting write returns its error.
     stopping: Arc<AtomicBool>,
 }
 
-impl LogDisk {
-    pub fn new(directory: Directory, stopping: Arc<AtomicBool>) -> LogDisk {
-        LogDisk { directory, stopping }
+impl WaitingDirectory {
+    /// While `stopping` is set, a write returns its error instead of waiting.
+    pub fn new(directory: Directory, stopping: Arc<AtomicBool>) -> WaitingDirectory {
+        WaitingDirectory { directory, stopping }
     }
 
     fn with_room(&mut self, mut write: impl FnMut(&mut Directory) -> io::Result<()>) -> io::Result<()> {
@@ -44,7 +44,7 @@ impl LogDisk {
     }
 }
 
-impl Disk for LogDisk {
+impl Disk for WaitingDirectory {
     fn list(&self) -> io::Result<Vec<String>> {
         self.directory.list()
     }

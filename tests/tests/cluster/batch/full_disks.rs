@@ -1,0 +1,31 @@
+//! The queue on a node whose state directory fills its disk.
+
+use super::{TIMEOUT, submit};
+use ssi_tests::{Cluster, cluster, wait_until};
+
+fn give_node_3_a_small_disk(cluster: &Cluster) {
+    let (network, before) = (cluster.network(3), cluster.life(1, 3));
+    cluster.onto_small_disk(&network, 8_192, TIMEOUT);
+    wait_until("node 3 is back", TIMEOUT, || {
+        cluster.life(1, 3) > before && cluster.sh(3, "ssi nodes | grep -cw UP").out == "3\n"
+    });
+}
+
+#[test]
+fn a_replica_catches_up_once_there_is_room() {
+    let cluster = cluster!(3);
+    give_node_3_a_small_disk(&cluster);
+    let await_stored = |text: &str| {
+        let search = format!("grep -rq {text} {}/queue", cluster.node_dir(3).display());
+        wait_until(&format!("node 3 has {text}"), TIMEOUT, || cluster.inside_sh(None, &search).code == 0);
+    };
+    submit(&cluster, "", "#PBS -h\n: before-filling");
+    await_stored("before-filling");
+    cluster.fill_disk(3);
+    for _ in 0..3 {
+        submit(&cluster, "", &format!("#PBS -h\n: {} while-full", "x".repeat(60_000)));
+    }
+    cluster.make_room(3);
+    submit(&cluster, "", "#PBS -h\n: after-freeing");
+    await_stored("after-freeing");
+}
