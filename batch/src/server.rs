@@ -1,6 +1,7 @@
 //! The queue's server in `ssid`: checks the caller's permissions, and passes requests to the leader.
 
 mod executor;
+mod full_disks;
 mod leader;
 mod replica;
 mod router;
@@ -64,6 +65,7 @@ pub struct Server {
     router: Arc<Router>,
     executor: Arc<Executor>,
     sweeper: Arc<LeftoverProcessSweeper>,
+    run_dir: PathBuf,
 }
 
 impl Server {
@@ -72,8 +74,9 @@ impl Server {
         let group = Group::start(context)?;
         let router = Arc::new(Router(group.clone()));
         let sweeper = LeftoverProcessSweeper::start(config.procfs.clone(), router.clone());
+        let run_dir = config.run_dir.clone();
         let executor = Executor::start(config, router.clone(), sweeper.clone());
-        let server = Arc::new(Server { router: router.clone(), executor, sweeper });
+        let server = Arc::new(Server { router: router.clone(), executor, sweeper, run_dir });
         let for_peers = server.clone();
         group.intercept(move |request: Request| match request.operation {
             Some(operation) if operation.is_for_node() => Ok(for_peers.clone().serve_peer(operation).boxed()),
@@ -104,6 +107,9 @@ impl Server {
             Operation::Wake(()) => self.executor.wake(),
             Operation::Sweep(()) => self.sweeper.wake(),
             Operation::Kill(marks) => self.sweeper.kill(marks.marks).await,
+            Operation::CheckRoom(tmpdir) => {
+                return full_disks::check([self.run_dir.clone(), tmpdir.into()]).await;
+            }
             Operation::Prepare(assignment) => {
                 if let Err(error) = self.executor.prepare(*assignment).await {
                     return Reply::refusal(error);

@@ -14,7 +14,7 @@ pub const VERSION: u32 = 1;
 pub struct Request {
     #[prost(
         oneof = "Operation",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35, 36"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35, 36, 37"
     )]
     pub operation: Option<Operation>,
     /// The number of the job concerned; for a listing, the number to start from.
@@ -102,6 +102,9 @@ pub enum Operation {
     /// To any node: jobs have ended, so kill their leftover processes.
     #[prost(message, tag = "35")]
     Sweep(()),
+    /// To any node: refused if its spool, or this directory for TMPDIRs, has no room for a job.
+    #[prost(string, tag = "37")]
+    CheckRoom(String),
 }
 
 impl Operation {
@@ -121,7 +124,11 @@ impl Operation {
     pub fn is_for_node(&self) -> bool {
         matches!(
             self,
-            Operation::Wake(()) | Operation::Sweep(()) | Operation::Kill(_) | Operation::Prepare(_)
+            Operation::Wake(())
+                | Operation::Sweep(())
+                | Operation::Kill(_)
+                | Operation::Prepare(_)
+                | Operation::CheckRoom(_)
         )
     }
 

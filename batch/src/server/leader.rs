@@ -1,6 +1,7 @@
 //! What the queue's leader does by itself: it starts jobs, fails or requeues those whose node is lost, and wakes the executors and
 //! sweepers.
 
+use super::full_disks::FullNodes;
 use super::replica;
 use super::router::{Router, stamp};
 use crate::fifo;
@@ -69,15 +70,26 @@ async fn request_sweeps(router: &Arc<Router>, ended: &Notify) {
     }
 }
 
+fn starting_nodes(requests: &[Request]) -> BTreeSet<NodeId> {
+    let slots = requests.iter().flat_map(|request| match &request.operation {
+        Some(Operation::Start(start)) => &start.slots[..],
+        _ => &[],
+    });
+    slots.map(|slot| NodeId(slot.node)).collect()
+}
+
 /// The state and the nodes of an active job, as last announced to the executors.
 type ActiveJobState = (State, Vec<NodeId>);
 
 async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) {
     let (mut announced, mut since) = (None::<BTreeMap<u64, ActiveJobState>>, Instant::now());
+    let (mut full, mut must_replan) = (FullNodes::default(), false);
     loop {
-        // Start times pass, and lost requests are retried, without any change.
-        let _ = tokio::time::timeout(INTERVAL, leader.changed()).await;
-        let view = router.view();
+        if !std::mem::take(&mut must_replan) {
+            // Start times pass, and lost requests are retried, without any change.
+            let _ = tokio::time::timeout(INTERVAL, leader.changed()).await;
+        }
+        let view = full.exclude_from(router.view());
         let plan = move |queue: &Queue| {
             let mut requests: Vec<Request> =
                 queue.active().filter_map(|job| fail_if_lost(job, &view)).collect();
@@ -86,9 +98,11 @@ async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) 
             let nodes = |job: &Job| job.slots.iter().map(|slot| NodeId(slot.node)).collect();
             let active: BTreeMap<u64, ActiveJobState> =
                 queue.active().map(|job| (job.number, (job.state(), nodes(job)))).collect();
-            (requests, active)
+            // Protocol version 0 cannot be asked for room.
+            let tmpdir = (queue.version() > 0).then(|| queue.settings().tmpdir_root().to_owned());
+            (requests, active, tmpdir)
         };
-        let Ok((requests, active)) = leader.read(plan).await else {
+        let Ok((requests, active, tmpdir)) = leader.read(plan).await else {
             announced = None;
             continue;
         };
@@ -98,6 +112,9 @@ async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) 
         }
         if since.elapsed() >= INTERVAL {
             (announced, since) = (None, Instant::now());
+            if let Some(tmpdir) = &tmpdir {
+                full.refresh(router, tmpdir).await;
+            }
         }
         let changed = active
             .iter()
@@ -106,6 +123,12 @@ async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) 
             notify(router, *node, Operation::Wake(()));
         }
         announced = Some(active);
+        if let Some(tmpdir) = &tmpdir
+            && full.ask(router, starting_nodes(&requests), tmpdir).await
+        {
+            must_replan = true;
+            continue;
+        }
         join_all(
             requests.into_iter().map(|request| Queue::execute(leader, RequestId::random(), stamp(request))),
         )

@@ -1,6 +1,6 @@
 //! The queue on a node whose state directory fills its disk.
 
-use super::{TIMEOUT, submit};
+use super::{TIMEOUT, show, submit, wait_for};
 use ssi_tests::{Cluster, cluster, wait_until};
 
 fn give_node_3_a_small_disk(cluster: &Cluster) {
@@ -28,4 +28,18 @@ fn a_replica_catches_up_once_there_is_room() {
     cluster.make_room(3);
     submit(&cluster, "", "#PBS -h\n: after-freeing");
     await_stored("after-freeing");
+}
+
+#[test]
+fn a_full_node_gets_no_job_until_there_is_room() {
+    let cluster = cluster!(3);
+    give_node_3_a_small_disk(&cluster);
+    let pinned = submit(&cluster, "", "#PBS -h\n#PBS -l nodes=node3\ntrue");
+    cluster.fill_disk(3);
+    cluster.ok(2, &format!("ssi job release {pinned}"));
+    let array = submit(&cluster, "", "#PBS -J 1-6\n#PBS -l place=excl\ntrue");
+    assert_eq!(wait_for(&cluster, &array, "completed")["exit_code"], 0);
+    assert_eq!(show(&cluster, &pinned)["state"], "queued");
+    cluster.make_room(3);
+    assert_eq!(wait_for(&cluster, &pinned, "completed")["exit_code"], 0);
 }
