@@ -43,3 +43,5 @@ pub use crate::compat::root::*;
 
 /// The service's name on the admin socket.
 pub const SERVICE: &str = "queue";
+/// The directory of a node's replica, in its state directory.
+pub const DIRECTORY: &str = "queue";

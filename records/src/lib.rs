@@ -14,3 +14,6 @@ mod transaction;
 pub use state::{Changes, Record, Records, TABLE_BYTES_MAX};
 pub use table::{Error, Table};
 pub use transaction::{Refusal, Transaction, Version};
+
+/// The directory of a node's replica, in its state directory.
+pub const DIRECTORY: &str = "records";

@@ -47,7 +47,7 @@ impl replog::StateMachine for Records {
 }
 
 impl Replicated for Records {
-    const NAME: &'static str = "records";
+    const NAME: &'static str = crate::DIRECTORY;
     const NUMBER: ServiceId = service::numbers::RECORDS;
     const REQUEST_BYTES_MAX: usize = 2 << 20;
     type Request = Request;

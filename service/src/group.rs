@@ -7,12 +7,14 @@
 mod client;
 mod leader;
 mod member;
+mod recovery;
 mod rollback;
 mod store;
 mod wire;
 
 pub use leader::{Leader, NotLeader};
-pub use store::{StoreError, recover_all, set_aside_all};
+pub use recovery::{StoppedReplica, set_aside_all};
+pub use store::StoreError;
 
 use crate::{Context, Duplicate, LeaderSearch};
 use base::NodeId;

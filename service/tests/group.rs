@@ -5,6 +5,7 @@
 use base::{Incarnation, NodeId, Prng};
 use fabric::{ClusterKey, Endpoint, Peer, Role};
 use membership::{Lease, NodeState, View};
+use service::group::{StoppedReplica, StoreError};
 use service::local::{Registry, listen};
 use service::{Context, Duplicate};
 use std::path::PathBuf;
@@ -92,6 +93,11 @@ impl Cluster {
         wait_until("the store is free", || !store.exists() || replog::Directory::at(&store).is_ok());
     }
 
+    fn replica(&self, node: u32) -> StoppedReplica {
+        let [replica] = StoppedReplica::all(&self.dir(node), &[]).unwrap().try_into().unwrap();
+        replica
+    }
+
     fn add(&self, node: u32, amount: u64) -> u64 {
         counter::add(&self.dir(node).join("socket"), amount).unwrap()
     }
@@ -167,8 +173,7 @@ fn a_wiped_voter_gets_a_new_replica_and_one_survivor_can_be_recovered() {
     wait_until("it has caught up", || cluster.has_logged(wiped, AMOUNT));
 
     (1..=3).for_each(|node| cluster.kill(node));
-    let recovered = service::group::recover_all(&cluster.dir(wiped), NodeId(wiped)).unwrap();
-    assert_eq!(recovered, [cluster.dir(wiped).join("counter")]);
+    cluster.replica(wiped).recover(NodeId(wiped), None).unwrap();
     cluster.start_node(wiped, view(wiped, &[wiped]));
     assert_eq!(cluster.add(wiped, 1), AMOUNT + 1);
     for other in (1..=3).filter(|node| *node != wiped) {
@@ -204,7 +209,30 @@ fn an_old_copy_of_a_replica_does_not_vote_until_it_is_recovered() {
     assert_eq!(cluster.value(3), AMOUNT + 20);
 
     (1..=3).for_each(|node| cluster.kill(node));
-    service::group::recover_all(&cluster.dir(2), NodeId(2)).unwrap();
+    let (newest, oldest) = (cluster.replica(1), cluster.replica(2));
+    assert!(newest.last > oldest.last && oldest.has_lost_entries && !newest.has_lost_entries);
+    oldest.recover(NodeId(2), None).unwrap();
     cluster.start_node(2, view(2, &[2]));
     assert_eq!(cluster.value(2), AMOUNT);
+}
+
+#[test]
+fn a_replica_without_its_group_or_identity_is_not_recovered() {
+    for damage in
+        ["rm counter/group", ": > counter/group", "mv counter inner; mkdir counter; mv inner counter"]
+    {
+        let mut cluster = Cluster::start([1; 3]);
+        cluster.add(1, 1);
+        cluster.kill(1);
+        assert!(
+            std::process::Command::new("sh")
+                .args(["-ec", damage])
+                .current_dir(cluster.dir(1))
+                .status()
+                .unwrap()
+                .success()
+        );
+        let found = StoppedReplica::all(&cluster.dir(1), &["counter"]);
+        assert!(matches!(found, Err(StoreError::Incomplete(_))), "{damage}: {found:?}");
+    }
 }

@@ -13,7 +13,7 @@ use service::group::{NotLeader, RequestId};
 use service::{Leader, Replicated, numbers};
 
 impl Replicated for Queue {
-    const NAME: &'static str = "queue";
+    const NAME: &'static str = crate::DIRECTORY;
     const NUMBER: ServiceId = numbers::QUEUE;
     const VERSION: u32 = VERSION;
     const IS_FLAT: bool = true;

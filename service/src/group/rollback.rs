@@ -5,13 +5,14 @@
 
 use super::store::{Store, StoreError};
 use bytes::Bytes;
-use replog::{Directory, DiskId, Handle, Index, StateMachine, Voters};
+use replog::{DiskId, Handle, Index, StateMachine, Voters};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
 
+pub const EXTENSION: &str = "committed";
 /// The least time between two writes of the file.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -55,13 +56,18 @@ impl<M: StateMachine> StateMachine for Observed<M> {
 }
 
 fn path(store: &Store) -> PathBuf {
-    store.0.with_extension("committed")
+    store.0.with_extension(EXTENSION)
 }
 
 fn read(path: &Path) -> Option<(DiskId, Index)> {
     let text = fs::read_to_string(path).ok()?;
     let (disk, index) = text.trim().split_once(' ')?;
     Some((DiskId(u128::from_str_radix(disk, 16).ok()?), Index(index.parse().ok()?)))
+}
+
+/// The highest committed index that this node is known to have stored. Blocks.
+pub fn committed(store: &Store) -> Option<Index> {
+    Some(read(&path(store))?.1)
 }
 
 /// The line has a fixed length and is overwritten in place, which also works on a full disk.
@@ -77,9 +83,7 @@ fn raise(path: &Path, disk: DiskId, index: Index) -> io::Result<()> {
 /// Fails if the stopped replica has been rolled back, or is one that this node has replaced since. Blocks.
 pub fn check(store: &Store) -> Result<(), StoreError> {
     let Some((disk, committed)) = read(&path(store)) else { return Ok(()) };
-    let directory = Directory::at(&store.0).map_err(|error| StoreError::Io(store.0.clone(), error))?;
-    let (log, found) = replog::Store::open(directory).map_err(store.log_error())?;
-    let last = found.entries.last().map_or(found.snapshot.stamp, |entry| entry.stamp);
+    let (log, last) = store.open()?;
     if log.id() != disk || last.index < committed {
         Err(StoreError::RolledBack(store.0.clone()))
     } else {

@@ -3,14 +3,11 @@
 use super::rollback;
 use crate::Duplicate;
 use base::NodeId;
-use replog::Voters;
+use replog::{Directory, LogId, Voters};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-
-/// The suffix with which a replica's directory is renamed when the cluster is recovered from another node.
-const SET_ASIDE: &str = "before-recovery";
 
 /// A replica cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +24,9 @@ pub enum StoreError {
     /// This directory lacks changes that it once had.
     #[error("{} has returned with older contents, and does not serve. Put the newer one back; or remove it and restart the node; or, if no other node has a copy, run `ssi cluster recover`", .0.display())]
     RolledBack(PathBuf),
+    /// This directory does not say which group or member it belongs to.
+    #[error("{} lacks a valid `group` or `identity` file; move it away, or replace it with another node's copy", .0.display())]
+    Incomplete(PathBuf),
     /// The group's log id is in use.
     #[error(transparent)]
     Duplicate(#[from] Duplicate),
@@ -43,8 +43,19 @@ impl Store {
     }
 
     pub fn group(&self) -> Result<u64, StoreError> {
-        let text = fs::read_to_string(self.0.join("group"));
-        text.and_then(|text| text.trim().parse().map_err(io::Error::other)).map_err(io_error(&self.0))
+        match fs::read_to_string(self.0.join("group")) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(&self.0)(error)),
+            text => {
+                text.unwrap_or_default().trim().parse().map_err(|_| StoreError::Incomplete(self.0.clone()))
+            }
+        }
+    }
+
+    /// Opens the log of a stopped member. Also returns the id of its last entry.
+    pub fn open(&self) -> Result<(replog::Store<Directory>, LogId), StoreError> {
+        let directory = Directory::at(&self.0).map_err(io_error(&self.0))?;
+        let (log, found) = replog::Store::open(directory).map_err(self.log_error())?;
+        Ok((log, found.entries.last().map_or(found.snapshot.stamp, |entry| entry.stamp)))
     }
 
     pub fn create(&self, group: u64, node: NodeId, is_founder: bool) -> Result<(), StoreError> {
@@ -66,46 +77,10 @@ impl Store {
     }
 }
 
-fn io_error(path: &Path) -> impl FnOnce(io::Error) -> StoreError {
+pub fn io_error(path: &Path) -> impl FnOnce(io::Error) -> StoreError {
     |error| StoreError::Io(path.into(), error)
 }
 
-fn sync_directory(path: &Path) -> Result<(), StoreError> {
+pub fn sync_directory(path: &Path) -> Result<(), StoreError> {
     File::open(path).and_then(|directory| directory.sync_all()).map_err(io_error(path))
-}
-
-fn stores(state_dir: &Path) -> Result<Vec<Store>, StoreError> {
-    let entries = fs::read_dir(state_dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    let all = entries.map_err(io_error(state_dir))?.into_iter().map(|entry| Store(entry.path()));
-    Ok(all
-        .filter(|store| store.0.extension().is_none() && store.exists() && store.0.join("group").exists())
-        .collect())
-}
-
-/// Makes a stopped node the only voter of every group that it has a replica of, and returns their directories. Changes that had
-/// not reached it are lost. All other nodes must [`set_aside_all`] before they start.
-///
-/// # Errors
-/// A replica is damaged, or cannot be written.
-pub fn recover_all(state_dir: &Path, node: NodeId) -> Result<Vec<PathBuf>, StoreError> {
-    let recover = |store: Store| {
-        rollback::forget(&store)?;
-        replog::force_sole_voter(&store.0, node).map_err(store.log_error()).map(|()| store.0)
-    };
-    stores(state_dir)?.into_iter().map(recover).collect()
-}
-
-/// Renames the replicas of a stopped node, so that it joins the recovered groups anew. Returns their new paths.
-///
-/// # Errors
-/// The state directory cannot be written.
-pub fn set_aside_all(state_dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
-    let mut kept = Vec::new();
-    for Store(dir) in stores(state_dir)? {
-        let names = (1..).map(|number| dir.with_extension(format!("{SET_ASIDE}-{number}")));
-        let new = names.into_iter().find(|name| !name.exists()).expect("the numbers do not end");
-        fs::rename(&dir, &new).map_err(io_error(&dir))?;
-        kept.push(new);
-    }
-    sync_directory(state_dir).map(|()| kept)
 }

@@ -4,9 +4,10 @@ use crate::cli::commands::CommandResult;
 use crate::config::StateDir;
 use crate::error::SetupError;
 use crate::setup::bootstrap::{join, row};
-use crate::{Error, say};
+use crate::{Error, note, say};
 use base::Incarnation;
 use clap::Args;
+use service::group::StoppedReplica;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +18,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 #[command(after_help = "Steps:
   1. Stop every node. Make sure that the lost ones cannot come back by themselves.
   2. Put each machine's present address into its node.toml.
-  3. On one node, best the former voter that stopped last: ssi cluster recover [--metadata], then ssi node start.
+  3. On the node with the newest replicas (compare them with --check): ssi cluster recover [--metadata], then ssi node start.
   4. On each other node: ssi cluster recover --from ADDRESS:PORT, then ssi node start.
   5. Remove the lost nodes with ssi rmnode, and run ssi fs check.")]
 pub struct Recover {
@@ -28,6 +29,10 @@ pub struct Recover {
     /// are lost: changes that had not reached this one are lost too.
     #[arg(long, conflicts_with = "from")]
     metadata: bool,
+    /// Only show how far this node's replicas of the batch queue and the table of records reach. The newest has the highest
+    /// term, and then the highest entry.
+    #[arg(long, conflicts_with_all = ["from", "metadata"])]
+    check: bool,
 }
 
 impl Recover {
@@ -50,22 +55,29 @@ impl Recover {
             membership::discard_log(&state.0)?;
             for kept in service::group::set_aside_all(&state.0)? {
                 say!(
-                    "this node's old replica is kept in {}; remove it once the cluster works",
+                    "this node's replica is kept in {}; it may be newer than the recovered one, so keep it until you have checked the jobs and services",
                     kept.display()
                 )?;
             }
             say!("node {id} follows the recovered cluster; {start}")?;
             return Ok(0);
         }
+        let replicas = StoppedReplica::all(&state.0, &[batch::DIRECTORY, records::DIRECTORY])?;
+        replicas.iter().try_for_each(|replica| say!("{replica}"))?;
+        if self.check {
+            return Ok(0);
+        }
         if self.metadata {
             lustre_like_fs::recover_metadata(&state.mdt_dir(&config), config.node_id())?;
         }
-        let recovered = service::group::recover_all(&state.0, config.node_id())?;
-        if recovered.is_empty() {
-            say!(
-                "this node has no replica of the batch queue; if another has queue/, copy it into {} and repeat this command",
-                state.0.display()
-            )?;
+        for replica in replicas {
+            replica.recover(config.node_id(), None)?;
+            if replica.last.is_none() || replica.has_lost_entries {
+                note!(
+                    "ssi: warning: if another node has a better copy of {}, put that in its place and repeat this command; otherwise what it lacks is lost",
+                    replica.dir.display()
+                );
+            }
         }
         membership::recover_table(&state.0, &row(&config, Incarnation(0)))?;
         say!("node {} is the only voter of cluster {}; {start}", config.id, config.cluster)?;
