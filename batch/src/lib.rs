@@ -36,7 +36,7 @@ pub use job::{
 };
 pub use server::{Config, Server, announce_node_stop, remove_spool};
 pub use settings::{Settings, SettingsChange, UserLimits};
-pub use wire::NodeUsage;
+pub use wire::{NodeUsage, recovery_command};
 
 #[doc(hidden)]
 pub use crate::compat::root::*;

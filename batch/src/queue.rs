@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const JOBS_MAX: usize = 100_000;
 const BYTES_MAX: usize = 256 << 20;
 const BYTES_PER_USER_MAX: usize = 64 << 20;
+const NUMBERS_SKIPPED_AT_RECOVERY: u64 = 1_000_000;
 
 /// Why the queue refuses a change.
 #[derive(Debug, thiserror::Error)]
@@ -172,6 +173,7 @@ impl Queue {
             Some(Operation::SetExternal(external)) => self.stored.external = external,
             Some(Operation::Configure(setting)) => self.stored.settings.apply(setting),
             Some(Operation::Upgrade(version)) => self.stored.version = self.stored.version.max(version),
+            Some(Operation::Recovered(())) => self.hold_after_recovery(time),
             Some(Operation::Start(start)) if start.external != self.stored.external => {
                 return Err(Refusal::OtherScheduler);
             }
@@ -182,6 +184,20 @@ impl Queue {
             }
         }
         Ok(0)
+    }
+
+    fn hold_after_recovery(&mut self, time: u64) {
+        // Version 0 has no holds, so it must not become a voter.
+        self.stored.version = self.stored.version.max(1);
+        self.stored.last_number += NUMBERS_SKIPPED_AT_RECOVERY;
+        for Submission { job, .. } in self.stored.jobs.values_mut() {
+            let may_start = job.state() == State::Queued
+                || !job.state().is_final() && (job.array.is_some() || job.checkpoint_ms.is_some());
+            // The operator's release would also end the owner's hold.
+            if may_start && job.subjob.is_none() && !job.user_hold {
+                (job.operator_hold, job.updated) = (true, time);
+            }
+        }
     }
 
     fn advance(

@@ -14,7 +14,7 @@ pub const VERSION: u32 = 1;
 pub struct Request {
     #[prost(
         oneof = "Operation",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35, 36, 37"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35, 36, 37, 38"
     )]
     pub operation: Option<Operation>,
     /// The number of the job concerned; for a listing, the number to start from.
@@ -40,6 +40,14 @@ impl Request {
     pub fn new(job: u64, operation: Operation) -> Request {
         Request { job, operation: Some(operation), ..Request::default() }
     }
+}
+
+/// The log entry for a recovered replica that may lack the latest changes. It holds the waiting jobs, which may have run or been
+/// cancelled since, and skips the job numbers that may have been used.
+pub fn recovery_command() -> bytes::Bytes {
+    Request { time: crate::now(), version: VERSION, ..Request::new(0, Operation::Recovered(())) }
+        .encode_to_vec()
+        .into()
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -79,6 +87,9 @@ pub enum Operation {
     /// Puts a checkpointed job back in the queue, because the incarnation of its first node with this number was lost.
     #[prost(uint64, tag = "36")]
     Requeue(u64),
+    /// See [`recovery_command`].
+    #[prost(message, tag = "38")]
+    Recovered(()),
     /// Records that all voters support this protocol version.
     #[prost(uint32, tag = "17")]
     Upgrade(u32),
@@ -139,6 +150,7 @@ impl Operation {
             Operation::SubmitExtended(_)
             | Operation::SetHeld(_)
             | Operation::Requeue(_)
+            | Operation::Recovered(())
             | Operation::Configure(_)
             | Operation::Upgrade(_)
             | Operation::Truncated(())

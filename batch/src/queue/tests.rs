@@ -64,6 +64,24 @@ fn schedule(queue: &mut Queue) -> Vec<u64> {
 }
 
 #[test]
+fn after_a_recovery_nothing_starts_unreleased_and_no_number_is_used_again() {
+    let mut queue = upgraded();
+    let saved = submit(&mut queue, Job { checkpoint_ms: Some(1), ..cores(1) });
+    let array = submit(&mut queue, Job { array: Array::parse("1-2"), ..cores(2) });
+    assert_eq!(schedule(&mut queue), [saved, array + 1]);
+    let waiting = submit(&mut queue, cores(1));
+    queue.apply(replog::Index(0), &crate::recovery_command());
+    run(&mut queue, saved, Operation::Requeue(0));
+    run(&mut queue, array + 1, finish(1));
+    assert!(schedule(&mut queue).is_empty());
+    for job in [saved, array, waiting] {
+        run(&mut queue, job, Operation::SetHeld(false));
+    }
+    assert_eq!(schedule(&mut queue), [saved, array + 2, waiting]);
+    assert_eq!(submit(&mut queue, cores(1)), waiting + 1_000_001);
+}
+
+#[test]
 fn each_condition_is_settled_by_each_outcome() {
     // `wanted` is whether a dependent job may start under after, afterok, afternotok and afterany.
     for (code, wanted) in [

@@ -33,6 +33,10 @@ pub struct Recover {
     /// term, and then the highest entry.
     #[arg(long, conflicts_with_all = ["from", "metadata"])]
     check: bool,
+    /// Do not hold the waiting batch jobs, and skip no job numbers. Use it only if this node has the queue's last change:
+    /// otherwise jobs run twice.
+    #[arg(long, conflicts_with_all = ["from", "check"])]
+    no_hold: bool,
 }
 
 impl Recover {
@@ -71,7 +75,14 @@ impl Recover {
             lustre_like_fs::recover_metadata(&state.mdt_dir(&config), config.node_id())?;
         }
         for replica in replicas {
-            replica.recover(config.node_id(), None)?;
+            let holds_jobs =
+                replica.dir.ends_with(batch::DIRECTORY) && replica.last.is_some() && !self.no_hold;
+            replica.recover(config.node_id(), holds_jobs.then(batch::recovery_command))?;
+            if holds_jobs {
+                say!(
+                    "waiting batch jobs are held, as they may have run or been cancelled already; see `ssi jobs` and `ssi job release`"
+                )?;
+            }
             if replica.last.is_none() || replica.has_lost_entries {
                 note!(
                     "ssi: warning: if another node has a better copy of {}, put that in its place and repeat this command; otherwise what it lacks is lost",
