@@ -85,6 +85,9 @@ pub enum Error {
     /// There was no leader for ten seconds. A change may have been applied.
     #[error("most of the cluster's voters must be UP")]
     NoLeader,
+    /// As [`Error::NoLeader`], and this node's replica does not run, for the given reason.
+    #[error("on node {0}, {1}; most of the cluster's voters must be UP")]
+    BrokenReplica(NodeId, String),
     /// The membership master could not create the group, for the given reason.
     #[error("{0}")]
     CannotCreate(String),
@@ -118,6 +121,8 @@ struct GroupState<M: Replicated> {
     /// The group's id and this node's log, once its store is open.
     member: SetOnce<(u64, Log<M>)>,
     opening: Mutex<()>,
+    /// Why the store did not open at the last attempt.
+    open_error: parking_lot::Mutex<Option<String>>,
     /// Held while the voters change.
     reconfiguring: Mutex<()>,
     changed: Notify,
@@ -138,6 +143,7 @@ impl<M: Replicated> Group<M> {
             search: LeaderSearch::default(),
             member: SetOnce::new(),
             opening: Mutex::default(),
+            open_error: parking_lot::Mutex::default(),
             reconfiguring: Mutex::default(),
             changed: Notify::new(),
             proposing: Notify::new(),

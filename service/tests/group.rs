@@ -236,3 +236,26 @@ fn a_replica_without_its_group_or_identity_is_not_recovered() {
         assert!(matches!(found, Err(StoreError::Incomplete(_))), "{damage}: {found:?}");
     }
 }
+
+#[test]
+fn a_group_whose_replicas_are_gone_starts_empty_only_by_a_recovery() {
+    let mut cluster = Cluster::start([1; 3]);
+    cluster.add(1, 5);
+    for node in 1..=3 {
+        let file = cluster.dir(node).join("counter.committed");
+        wait_until("it has noted a change", || file.metadata().is_ok_and(|file| file.len() > 0));
+    }
+    for node in 1..=3 {
+        cluster.kill(node);
+        std::fs::remove_dir_all(cluster.dir(node).join("counter")).unwrap();
+    }
+    (1..=3).for_each(|node| cluster.start_node(node, view(1, &[1, 2, 3])));
+    let error = counter::add(&cluster.dir(2).join("socket"), 1).unwrap_err().to_string();
+    assert!(error.contains("counter is missing"), "{error}");
+
+    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.replica(1).recover(NodeId(1), None).unwrap();
+    (2..=3).for_each(|node| assert!(service::group::set_aside_all(&cluster.dir(node)).unwrap().is_empty()));
+    (1..=3).for_each(|node| cluster.start_node(node, view(1, &[1, 2, 3])));
+    assert_eq!(cluster.add(2, 1), 1);
+}

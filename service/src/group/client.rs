@@ -41,6 +41,9 @@ impl<M: Replicated> Group<M> {
                 if reply.version < M::required_version(request) {
                     return Err(Error::Outdated(node));
                 }
+                if let Some(problem) = reply.problem {
+                    error = Error::BrokenReplica(node, problem);
+                }
                 exists |= reply.knows_group != Some(false);
                 replies += 1;
             }

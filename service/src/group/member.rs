@@ -54,9 +54,23 @@ impl<M: Replicated> Group<M> {
         match opened {
             Some(Ok(disk)) => reply.disk = disk.0.to_le_bytes().into(),
             Some(Err(error)) => reply.error = error.to_string(),
-            None => reply.knows_group = Some(self.store().exists()),
+            None => {
+                reply.problem = self.problem();
+                reply.knows_group = Some(self.store().exists() || self.store().is_lost());
+            }
         }
         reply.encode_to_vec().into()
+    }
+
+    /// Why this node's replica does not run.
+    fn problem(&self) -> Option<String> {
+        match self.0.member.get() {
+            Some((_, log)) => {
+                log.ended().borrow().as_ref().map(|why| format!("{why}; mend that and run `ssi node reload`"))
+            }
+            None if self.store().is_lost() => Some(StoreError::Missing(self.store().0).to_string()),
+            None => self.0.open_error.lock().clone(),
+        }
     }
 
     /// Executes a request; `None` if this node cannot, as when it is not the leader.
@@ -114,7 +128,8 @@ impl<M: Replicated> Group<M> {
         let state = Observed { machine: M::default(), changed };
         let started = tokio::task::spawn_blocking(move || this.start_log(new, state)).await;
         let (group, log) = started.unwrap_or(Err(StoreError::Stopping)).inspect_err(|error| {
-            tracing::error!("cannot open this node's replica of {}: {error}", M::NAME)
+            tracing::error!("cannot open this node's replica of {}: {error}", M::NAME);
+            *self.0.open_error.lock() = Some(error.to_string());
         })?;
         let disk = log.member().disk;
         let _ = self.0.member.set((group, log.clone()));

@@ -24,6 +24,9 @@ pub enum StoreError {
     /// This directory lacks changes that it once had.
     #[error("{} has returned with older contents, and does not serve. Put the newer one back; or remove it and restart the node; or, if no other node has a copy, run `ssi cluster recover`", .0.display())]
     RolledBack(PathBuf),
+    /// This directory is gone, although the node has stored changes in it.
+    #[error("{} is missing; put it back, or run `ssi cluster recover`", .0.display())]
+    Missing(PathBuf),
     /// This directory does not say which group or member it belongs to.
     #[error("{} lacks a valid `group` or `identity` file; move it away, or replace it with another node's copy", .0.display())]
     Incomplete(PathBuf),
@@ -40,6 +43,11 @@ pub struct Store(pub PathBuf);
 impl Store {
     pub fn exists(&self) -> bool {
         self.0.join("identity").exists()
+    }
+
+    /// True if the directory is gone, although it has held committed entries.
+    pub fn is_lost(&self) -> bool {
+        !self.exists() && rollback::committed(self).is_some()
     }
 
     pub fn group(&self) -> Result<u64, StoreError> {

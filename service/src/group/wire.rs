@@ -39,7 +39,7 @@ pub struct Reply {
     pub error: String,
     #[prost(bytes = "bytes", optional, tag = "100")]
     pub body: Option<Bytes>,
-    /// Set only by a node that has not executed the request: true if it has a replica of the group.
+    /// Set only by a node that has not executed the request: true if it has, or has lost, a replica of the group.
     #[prost(bool, optional, tag = "113")]
     pub knows_group: Option<bool>,
     #[prost(bytes = "vec", tag = "114")]
@@ -52,6 +52,9 @@ pub struct Reply {
     pub is_leader: bool,
     #[prost(uint32, repeated, tag = "201")]
     pub members: Vec<u32>,
+    /// Why the node's replica does not run.
+    #[prost(string, optional, tag = "202")]
+    pub problem: Option<String>,
 }
 
 /// Encodes a service's `message` together with the group's own fields. `header` builds those, given the body to embed, if any.
