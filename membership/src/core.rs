@@ -34,6 +34,7 @@ pub use crate::compat::core::*;
 use crate::detection::FailureDetector;
 use crate::heartbeat::Heartbeat;
 use crate::observers::{ObserverNode, ObserverTimings, observer_node};
+use crate::recovery::is_recovered_since;
 use crate::rpc::{
     DataDaemonState, Hello, HelloReply, NodeCondition, ReplyBody, Request, RequestBody, RpcReply,
 };
@@ -329,6 +330,10 @@ impl Core {
         if let Err(why) = table::check_row(&row) {
             return ReplyBody::Refused(why);
         }
+        // The reply makes a node that has not followed a recovery stop, so it must not be admitted.
+        if is_recovered_since(knows, self.view()) {
+            return self.hello_reply(now, knows);
+        }
         if self.view().node(from).is_some_and(|known| {
             known.incarnation < row.incarnation && self.detector.returning(known).is_none()
         }) {
@@ -339,6 +344,10 @@ impl Core {
             self.reach.push(row);
         }
         self.detector.answered(from, condition, now);
+        self.hello_reply(now, knows)
+    }
+
+    fn hello_reply(&self, now: Time, knows: u64) -> ReplyBody {
         let update = Some(self.known.feed(knows)).filter(|update| !update.is_empty());
         ReplyBody::Noted(HelloReply { master: self.master(now).map_or(0, |id| id.0), feed: update })
     }

@@ -10,9 +10,9 @@ use std::path::Path;
 /// Added to the epoch, so that it exceeds any that a lost node has seen. Fencing tokens derive from it.
 const EPOCH_GAP: u64 = 1 << 20;
 
-/// True if `newer` comes from a cluster that was recovered after `own`. The recovered node's table may have lagged behind `own`.
-pub(crate) fn is_recovered_since(own: &View, newer: &View) -> bool {
-    newer.epoch.saturating_sub(own.epoch) >= EPOCH_GAP / 2
+/// True if `newer` comes from a cluster that was recovered after the epoch `own`. The recovered node's table may have lagged behind `own`.
+pub(crate) fn is_recovered_since(own: u64, newer: &View) -> bool {
+    newer.epoch.saturating_sub(own) >= EPOCH_GAP / 2
 }
 
 /// Starts a new log from this node's saved table, with `local` as the only voter, at the addresses of that row. All nodes keep

@@ -100,7 +100,7 @@ impl Core {
             return;
         }
         // As a voter with the old cluster's log, this node could never agree with the others.
-        if let Some(view) = update.view.as_ref().filter(|view| is_recovered_since(self.view(), view)) {
+        if let Some(view) = update.view.as_ref().filter(|view| is_recovered_since(self.view().epoch, view)) {
             let master = view.node(NodeId(view.master)).map_or("ADDRESS:PORT", |row| &row.control_address);
             self.ended = true;
             return self.out.push(Effect::Failed(format!(

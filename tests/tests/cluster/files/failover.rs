@@ -228,15 +228,22 @@ fn a_node_that_has_not_followed_a_recovery_is_refused_until_it_has() {
             cluster.inside_sh(Some(network), &format!("{} cluster recover {flags}", ssi(node))).code == 0
         });
     };
+    let incarnation = cluster.life(1, 2);
     let networks = halt(&cluster, &[1, 2]);
     recover(&networks[0], 1, "");
-    networks.iter().for_each(|network| cluster.start_node(network));
-    let refusal =
-        format!("grep -q 'recover --from 10.77.0.1:7100' {}/ssid.log", cluster.node_dir(2).display());
-    wait_until("node 2 names the remedy", PATIENCE, || cluster.inside_sh(None, &refusal).code == 0);
+    cluster.start_node(&networks[0]);
     wait_until("node 1 goes on alone", PATIENCE, || {
         cluster.sh(1, "ssi nodes").out.contains("the only voter")
     });
+    cluster.start_node(&networks[1]);
+    let refusal = format!(
+        "test $(grep -c 'recover --from 10.77.0.1:7100' {}/ssid.log) -ge 8",
+        cluster.node_dir(2).display()
+    );
+    wait_until("node 2 has named the remedy at several starts", PATIENCE, || {
+        cluster.inside_sh(None, &refusal).code == 0
+    });
+    assert_eq!(cluster.life(1, 2), incarnation, "node 2 was never admitted");
 
     let network = halt(&cluster, &[2]).remove(0);
     recover(&network, 2, "--from 10.77.0.1:7100");
