@@ -246,9 +246,14 @@ fn a_group_whose_replicas_are_gone_starts_empty_only_by_a_recovery() {
         wait_until("it has noted a change", || file.metadata().is_ok_and(|file| file.len() > 0));
     }
     for node in 1..=3 {
-        cluster.kill(node);
-        std::fs::remove_dir_all(cluster.dir(node).join("counter")).unwrap();
+        std::fs::rename(cluster.dir(node).join("counter"), cluster.dir(node).join("counter.gone")).unwrap();
     }
+    let mut client = base::Client::open(&cluster.dir(2).join("socket"), "counter").unwrap();
+    client.send(&1_u64).unwrap();
+    wait_until("a member stops", || {
+        (1..=3).any(|node| replog::Directory::at(&cluster.dir(node).join("counter.gone")).is_ok())
+    });
+    (1..=3).for_each(|node| cluster.kill(node));
     (1..=3).for_each(|node| cluster.start_node(node, view(1, &[1, 2, 3])));
     let error = counter::add(&cluster.dir(2).join("socket"), 1).unwrap_err().to_string();
     assert!(error.contains("counter is missing"), "{error}");

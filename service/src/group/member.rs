@@ -65,10 +65,10 @@ impl<M: Replicated> Group<M> {
     /// Why this node's replica does not run.
     fn problem(&self) -> Option<String> {
         match self.0.member.get() {
+            _ if self.store().is_lost() => Some(StoreError::Missing(self.store().0).to_string()),
             Some((_, log)) => {
                 log.ended().borrow().as_ref().map(|why| format!("{why}; mend that and run `ssi node reload`"))
             }
-            None if self.store().is_lost() => Some(StoreError::Missing(self.store().0).to_string()),
             None => self.0.open_error.lock().clone(),
         }
     }

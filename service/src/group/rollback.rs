@@ -99,13 +99,17 @@ pub fn forget(store: &Store) -> Result<(), StoreError> {
     }
 }
 
-/// Keeps the file up to date while the member runs.
+/// Keeps the file up to date while the member runs. Stops a member whose directory is removed, which would go on writing to unlinked files.
 pub async fn record<M: StateMachine>(store: Store, log: Handle<M>, mut changes: watch::Receiver<()>) {
     while changes.changed().await.is_ok() {
         let Ok(status) = log.status().await else { return };
         let (path, disk, index) = (path(&store), status.me.disk, status.commit.min(status.safe));
-        let written = tokio::task::spawn_blocking(move || raise(&path, disk, index)).await;
-        if index < status.commit || !matches!(written, Ok(Ok(()))) {
+        let store = store.clone();
+        let written = tokio::task::spawn_blocking(move || (raise(&path, disk, index), store.is_lost())).await;
+        if matches!(written, Ok((_, true))) {
+            return log.stop();
+        }
+        if index < status.commit || !matches!(written, Ok((Ok(()), _))) {
             changes.mark_changed();
         }
         tokio::time::sleep(PAUSE).await;

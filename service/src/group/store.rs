@@ -25,7 +25,7 @@ pub enum StoreError {
     #[error("{} has returned with older contents, and does not serve. Put the newer one back; or remove it and restart the node; or, if no other node has a copy, run `ssi cluster recover`", .0.display())]
     RolledBack(PathBuf),
     /// This directory is gone, although the node has stored changes in it.
-    #[error("{} is missing; put it back, or run `ssi cluster recover`", .0.display())]
+    #[error("{} is missing. Put it back; or restart the node, if most voters have theirs; or run `ssi cluster recover`", .0.display())]
     Missing(PathBuf),
     /// This directory does not say which group or member it belongs to.
     #[error("{} lacks a valid `group` or `identity` file; move it away, or replace it with another node's copy", .0.display())]
@@ -38,6 +38,7 @@ pub enum StoreError {
     Stopping,
 }
 
+#[derive(Clone)]
 pub struct Store(pub PathBuf);
 
 impl Store {
