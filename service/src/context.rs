@@ -2,7 +2,7 @@
 
 use crate::local::Registry;
 use base::{Incarnation, NodeId};
-use fabric::Endpoint;
+use fabric::{Endpoint, ServiceId};
 use membership::{Lease, View};
 use parking_lot::Mutex;
 use replog::Transport;
@@ -47,6 +47,8 @@ pub struct Context {
     pub local: Registry,
     /// Carries the Raft messages of all groups.
     pub(crate) transport: Arc<Transport>,
+    /// The name and number of each group.
+    pub(crate) groups: Arc<Mutex<Vec<(&'static str, ServiceId)>>>,
     /// The identifiers in use, each stored as the error that a second claim of it gets.
     claims: Arc<Mutex<BTreeSet<Duplicate>>>,
 }
@@ -71,6 +73,7 @@ impl Context {
             state_dir,
             local,
             transport,
+            groups: Arc::default(),
             claims: Arc::default(),
         }
     }

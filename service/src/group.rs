@@ -5,6 +5,7 @@
 //! has a random id and a node joins only one, so of two groups that a crash may leave, at most one ever serves.
 
 mod client;
+pub mod health;
 mod leader;
 mod member;
 mod recovery;
@@ -151,6 +152,7 @@ impl<M: Replicated> Group<M> {
         }));
         let server = group.clone();
         context.serve_raw(M::NUMBER, move |_, request| Box::pin(server.clone().handle(request)))?;
+        context.groups.lock().push((M::NAME, M::NUMBER));
         if group.store().exists() {
             tokio::spawn(group.clone().open(None));
         }

@@ -129,6 +129,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         &context,
         batch::Config { run_dir: state.run_dir(), registry, procfs: for_queue.into(), cgroups },
     )?;
+    service::group::health::serve(&context)?;
     let table = records::Table::start(&context)?;
     system_v.join(&context, locks, table.clone())?;
     let root = super::services::provision::start(&context, &config, table.clone(), membership.clone())?;

@@ -51,3 +51,18 @@ fn wrong_addresses_and_blocked_ports_are_named_with_their_remedy() {
     let out = on_second("doctor").out;
     assert!(out.contains("allow TCP port 7101") && out.contains("allow TCP port 7102"), "{out}");
 }
+
+#[test]
+fn a_lost_replica_of_the_queue_is_named_on_other_nodes() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "echo true | ssi pbs qsub -h");
+    let noted = cluster.node_dir(3).join("queue.committed");
+    wait_until("node 3 has a replica", Duration::from_secs(60), || {
+        noted.metadata().is_ok_and(|file| file.len() > 0)
+    });
+    std::fs::remove_dir_all(noted.with_extension("")).unwrap();
+    wait_until("the check fails", Duration::from_secs(60), || {
+        let ran = cluster.sh(1, "ssi doctor");
+        ran.code == 1 && ran.out.contains("queue on node 3 does not run") && ran.out.contains("is missing")
+    });
+}

@@ -129,6 +129,7 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
         ),
     }];
     findings.extend(super::shared_disks::findings(sockets));
+    findings.extend(replicas(sockets));
     findings.extend(services(sockets, reply.quorum));
     findings.extend(addresses(sockets));
     findings.extend(super::exports::findings(sockets));
@@ -146,6 +147,18 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
             findings.extend(problems.map(|why| Finding::warning("rdma", why, "see `ssi fabric status`")));
             findings.extend(filesystem(sockets));
             findings.extend(super::volumes::findings(sockets));
+        }
+    }
+    findings
+}
+
+/// The replicas of the batch queue and the table of records that do not run, although their nodes do.
+fn replicas(sockets: &SocketPaths) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for group in service::group::health::fetch(&sockets.admin_socket()).unwrap_or_default() {
+        for (node, problem) in group.problems {
+            let detail = format!("the replica of {} on node {node} does not run", group.name);
+            findings.push(Finding::failed("replicas", detail, problem));
         }
     }
     findings
