@@ -27,6 +27,10 @@ pub enum ClusterError {
         "node {id} ({name}) cannot be removed: the other nodes have no quorum; bring a majority of the voters UP first"
     )]
     NoQuorumWithout { id: u32, name: String },
+    #[error(
+        "node {id} ({name}) cannot be removed yet: the {group} would have no majority of replicas; see `ssi doctor`, and try again"
+    )]
+    ReplicaNeeded { id: u32, name: String, group: String },
     #[error("cannot stop node {node}")]
     StopRefused { node: u32 },
     #[error("node {node} is {state} and does not stop{why}. Power it off, and remove it once it is DOWN")]

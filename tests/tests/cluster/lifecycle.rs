@@ -74,6 +74,17 @@ fn inside_a_view_stop_and_reload_concern_that_node() {
 }
 
 #[test]
+fn the_voters_can_be_removed_one_right_after_the_other() {
+    let cluster = cluster!(5);
+    cluster.ok(
+        4,
+        "ssi fs status --wait; echo kept > /ssi/file; ssi fs sync; echo true | ssi pbs qsub -h -N kept",
+    );
+    cluster.ok(4, "for node in 1 2 3; do ssi rmnode --force $node || exit; done");
+    assert_eq!(cluster.ok(5, "cat /ssi/file; ssi jobs | grep -c kept"), "kept\n1");
+}
+
+#[test]
 fn a_refused_rmnode_stops_nothing() {
     let cluster = cluster!(3, "--lease", "2s", "--failure-timeout", "5s");
     cluster.ok(1, "ssi fs config --metadata-copies 1; ssi fs status --wait");

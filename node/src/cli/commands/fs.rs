@@ -12,6 +12,7 @@ mod status;
 mod stopping;
 
 pub use servers::{await_metadata, has_only_metadata, only_on};
+pub(super) use stopping::metadata_depends_on;
 pub use stopping::{OkToStop, check_stop};
 
 use super::{CommandResult, print_json, print_table};

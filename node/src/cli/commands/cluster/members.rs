@@ -1,7 +1,9 @@
 //! `ssi rmnode`, and the `ssi node` subcommands that drain, rename or describe a node.
 
+use crate::cli::commands::fs::metadata_depends_on;
 use crate::cli::commands::process::onnode;
 use crate::cli::commands::{CommandResult, change, find_node};
+use crate::client::files::{overview_within, survey};
 use crate::client::view;
 use crate::error::ClusterError;
 use crate::{Error, say};
@@ -17,6 +19,9 @@ pub use crate::compat::commands_membership::*;
 
 /// Timeout for stopping a node with `--force`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long `--force` waits for other replicas to replace those of a node that was removed before.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
+const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// Membership changes fetched at once while waiting for a node to stop.
 const PAGE: usize = 64;
 
@@ -110,6 +115,9 @@ impl Rmnode {
             }
             .into());
         }
+        if alive {
+            await_majorities_without(&sockets, node)?;
+        }
         crate::cli::commands::netboot::withdraw(&sockets, &table, node)?;
         if alive {
             stop(&sockets, &table, node.id)?;
@@ -133,6 +141,29 @@ fn check_removable(table: &View, node: &admin::wire::Node) -> Result<(), Error> 
         return Err(ClusterError::NoQuorumWithout { id: node.id, name: node.name.clone() }.into());
     }
     Ok(())
+}
+
+/// Waits until the metadata and the replicated services, whose voters lag behind the cluster's, can all do without the node.
+fn await_majorities_without(sockets: &SocketPaths, node: &admin::wire::Node) -> Result<(), Error> {
+    let dependent = || {
+        if overview_within(sockets, OVERVIEW_TIMEOUT)
+            .is_ok_and(|overview| metadata_depends_on(&overview, node.id))
+        {
+            return Some("metadata".to_owned());
+        }
+        let groups = service::group::health::fetch(&sockets.admin_socket()).ok()?;
+        Some(groups.into_iter().find(|group| group.depends_on(base::NodeId(node.id)))?.name)
+    };
+    let started = Instant::now();
+    survey::wait(|| match dependent() {
+        None => Ok(Ok(())),
+        Some(group) if started.elapsed() < HANDOVER_TIMEOUT => {
+            Ok(Err(format!("waiting for another replica of the {group}")))
+        }
+        Some(group) => {
+            Err(ClusterError::ReplicaNeeded { id: node.id, name: node.name.clone(), group }.into())
+        }
+    })
 }
 
 /// Stops another node, and waits until the cluster declares it DOWN.

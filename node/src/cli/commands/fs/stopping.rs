@@ -9,7 +9,7 @@ use crate::error::FilesError;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::Args;
-use lustre_like_fs::admin::{MetadataRole, StoreState};
+use lustre_like_fs::admin::{MetadataRole, Overview, StoreState};
 use lustre_like_fs::health::HealthProblemKind;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -101,14 +101,19 @@ fn reasons(sockets: &SocketPaths, node: u32, timeout: Duration) -> Result<Option
     };
     let mut reasons =
         Vec::from_iter((sole > 0).then(|| format!("it has the only current copy of data of {sole} file(s)")));
+    if metadata_depends_on(&overview, node) {
+        reasons.push("the metadata has no majority without it".into());
+    }
+    Ok(Some(reasons))
+}
+
+/// True if the metadata has no majority without `node`. A member that is copying may stand for a removed voter, which is not listed.
+pub fn metadata_depends_on(overview: &Overview, node: u32) -> bool {
     let with = |roles: &'static [MetadataRole]| {
         overview.nodes.iter().filter(move |status| roles.contains(&status.metadata()))
     };
     let voters = || with(&[MetadataRole::Leader, MetadataRole::Follower]);
-    if voters().any(|status| status.node == node)
-        && 2 * (voters().count() - 1) <= voters().count() + with(&[MetadataRole::Unreachable]).count()
-    {
-        reasons.push("the metadata has no majority without it".into());
-    }
-    Ok(Some(reasons))
+    voters().any(|status| status.node == node)
+        && 2 * (voters().count() - 1)
+            <= voters().count() + with(&[MetadataRole::Unreachable, MetadataRole::Copying]).count()
 }
