@@ -250,3 +250,22 @@ fn a_node_that_has_not_followed_a_recovery_is_refused_until_it_has() {
     cluster.start_node(&network);
     wait_until("both are up", 2 * PATIENCE, || cluster.sh(2, "ssi nodes | grep -cw UP").out == "2\n");
 }
+
+#[test]
+fn a_recovery_that_is_known_to_lose_nothing_holds_no_job() {
+    let cluster = cluster!(2);
+    let submit = "cd /; echo true | ssi pbs qsub -a 209901010000 | cut -d. -f1";
+    assert_eq!(cluster.ok(1, submit), "1");
+    let network = halt(&cluster, &[1, 2]).remove(0);
+    let recover =
+        format!("{} --dir {} cluster recover", ssi_binary().display(), cluster.node_dir(1).display());
+    let check = || cluster.inside_sh(Some(&network), &format!("{recover} --check")).out;
+    wait_until("the replica is shown", PATIENCE, || check().contains("queue ends at term"));
+    assert_eq!(check(), check(), "a check changes nothing");
+    cluster.inside_ok(Some(&network), &format!("{recover} --no-hold"));
+    cluster.start_node(&network);
+    wait_until("the job waits as before", PATIENCE, || {
+        cluster.sh(1, "ssi jobs").out.contains("waiting until")
+    });
+    assert_eq!(cluster.ok(1, submit), "2");
+}
