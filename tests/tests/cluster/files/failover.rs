@@ -228,13 +228,13 @@ fn a_node_that_has_not_followed_a_recovery_is_refused_until_it_has() {
             cluster.inside_sh(Some(network), &format!("{} cluster recover {flags}", ssi(node))).code == 0
         });
     };
-    let incarnation = cluster.life(1, 2);
     let networks = halt(&cluster, &[1, 2]);
     recover(&networks[0], 1, "");
     cluster.start_node(&networks[0]);
     wait_until("node 1 goes on alone", PATIENCE, || {
         cluster.sh(1, "ssi nodes").out.contains("the only voter")
     });
+    let incarnation = cluster.life(1, 2);
     cluster.start_node(&networks[1]);
     let refusal = format!(
         "test $(grep -c 'recover --from 10.77.0.1:7100' {}/ssid.log) -ge 8",
