@@ -13,6 +13,7 @@ mod fixtures;
 mod leases;
 mod machine;
 mod observer_mode;
+mod recovery;
 mod restarts;
 mod scenarios;
 mod slow_observers;
