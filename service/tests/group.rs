@@ -95,6 +95,7 @@ impl Cluster {
 
     fn replica(&self, node: u32) -> StoppedReplica {
         let [replica] = StoppedReplica::all(&self.dir(node), &[]).unwrap().try_into().unwrap();
+        assert_eq!(replica.dir, self.dir(node).join("counter"));
         replica
     }
 

@@ -172,10 +172,11 @@ fn files_are_restriped_and_the_first_node_is_drained_while_one_is_open() {
 fn a_cluster_is_recovered_from_one_node_and_at_new_addresses() {
     let cluster = cluster!(3);
     cluster.ok(2, "cd /ssi; ssi fs status --wait; ssi fs config --copies 3; seq 500000 > large; echo small > small; ssi fs sync");
-    let job = cluster.ok(2, "cd /ssi; echo true | ssi pbs qsub -a 209901010000");
+    cluster.ok(2, "cd /ssi; echo true | ssi pbs qsub -N waiting -a 209901010000");
+    let job = cluster.ok(2, "cd /ssi; echo true | ssi pbs qsub -h -N last-job");
     wait_until("all hold the queue", PATIENCE, || {
         let holds = |node| {
-            cluster.inside_sh(None, &format!("grep -rq STDIN {}/queue", cluster.node_dir(node).display()))
+            cluster.inside_sh(None, &format!("grep -rq last-job {}/queue", cluster.node_dir(node).display()))
         };
         (1..=3).all(|node| holds(node).code == 0)
     });
@@ -203,8 +204,9 @@ fn a_cluster_is_recovered_from_one_node_and_at_new_addresses() {
     recover(survivor, "--metadata");
     wait_until("it serves alone", PATIENCE, || cluster.sh(survivor, read).out == "small\n");
     cluster.ok(survivor, "seq 9 > /ssi/new");
+    assert_eq!(cluster.ok(survivor, &format!("ssi pbs qstat {job} | grep -c ' H '")), "1");
     assert_eq!(cluster.ok(survivor, "ssi jobs | grep -c 'held by the operator'"), "1");
-    assert_eq!(cluster.ok(survivor, "cd /ssi; echo true | ssi pbs qsub -h | cut -d. -f1"), "1000002");
+    assert_eq!(cluster.ok(survivor, "cd /ssi; echo true | ssi pbs qsub -h | cut -d. -f1"), "1000003");
     // The other nodes were not really lost. Restarting them shows that their old logs do no harm.
     (1..=3)
         .filter(|node| *node != survivor)
