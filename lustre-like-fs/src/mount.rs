@@ -154,6 +154,11 @@ impl Mount {
         self.in_use.wait().await;
     }
 
+    /// The client that has this mount's cache and knows its unsynced writes.
+    pub(crate) fn client(&self) -> &Client {
+        &self.shared.client
+    }
+
     /// What the cache has done; zeros without one.
     pub fn cache_stats(&self) -> CacheStats {
         self.shared.client.cache().map(|cache| cache.stats()).unwrap_or_default()
