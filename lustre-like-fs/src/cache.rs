@@ -205,7 +205,7 @@ impl Cache {
             flushes: flushes.load(Relaxed),
             locks: state.records.entries.len() as u64,
             bytes: state.bytes() as u64,
-            dirty_bytes: state.dirty_bytes as u64 + buffered,
+            dirty_bytes: (state.dirty_bytes + state.flushing_bytes) as u64 + buffered,
         }
     }
 

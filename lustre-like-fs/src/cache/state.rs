@@ -74,7 +74,7 @@ pub struct CacheState {
     bytes: usize,
     /// Bytes logged since the last flush began, and bytes in the flush under way. Repeated changes of a record count once.
     pub dirty_bytes: usize,
-    flushing_bytes: usize,
+    pub flushing_bytes: usize,
     /// Dirty records that the server does not have, so that removing them leaves nothing to flush.
     unborn: HashSet<Vec<u8>>,
     /// Changed other than in their handles.
