@@ -120,6 +120,7 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     // Tasks join this session, each in its own group, so that no group is orphaned and SIGTSTP stops it.
     let _ = rustix::process::setsid();
     crate::sys::signal::reset_for_init();
+    crate::sys::isolation::leave_starting_session().map_err(starting("drop the inheritable capabilities"))?;
     // Do this while /proc is still the host's. A failure only slows each task's start a little.
     let _ = crate::sys::memory::share_page_tables();
     crate::sys::memory::keep_for_streams();

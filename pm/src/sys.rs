@@ -7,6 +7,8 @@ pub(crate) mod clock_hook;
 pub mod clone;
 pub mod credential_helper;
 pub(crate) mod inject;
+#[doc(hidden)]
+pub mod isolation;
 pub(crate) mod kernel_file;
 pub(crate) mod limits;
 pub mod memory;

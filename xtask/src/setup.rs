@@ -111,6 +111,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("nft", "nftables", Prerequisites::Addresses),
     ("tmux", "tmux", Prerequisites::Tests),
     ("fakeroot-sysv", "fakeroot", Prerequisites::Tests),
+    ("keyctl", "keyutils", Prerequisites::Tests),
     ("zsh", "zsh", Prerequisites::Tests),
     ("script", "bsdutils", Prerequisites::Tests),
     ("newuidmap", "uidmap", Prerequisites::Tests),

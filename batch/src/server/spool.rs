@@ -145,9 +145,10 @@ impl SpoolDirectory {
         let groups: Vec<Gid> = groups.chain(own).map(Gid::from_raw).collect();
         let become_submitter = move || {
             rustix::process::setsid()?;
-            // The job must not inherit the daemon's priority, blocked signals or descriptors.
+            pm::sys::isolation::new_session_keyring(uid.as_raw())?;
+            // The job must not inherit the daemon's priority, blocked or ignored signals, or descriptors.
             rustix::process::setpriority_process(None, rustix::process::getpriority_process(None)?.max(0))?;
-            pm::sys::signal::block_only(0);
+            pm::sys::isolation::reset_signals();
             // SAFETY: only sets a flag on descriptors.
             unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
             // A user namespace with a single user forbids setgroups, and has nothing to drop.

@@ -93,6 +93,7 @@ impl Account {
         let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
         let become_user = move || {
             rustix::process::setsid()?;
+            pm::sys::isolation::new_session_keyring(uid.as_raw())?;
             // A user namespace with a single user forbids setgroups, and has nothing to drop.
             if let Err(errno) = rustix::thread::set_thread_groups(&groups)
                 && uid != rustix::process::geteuid()

@@ -138,7 +138,7 @@ pub fn restore_sigpipe() {
 /// `ssi-init` ignores SIGPIPE, so that a closed reader yields EPIPE.
 const IGNORED_BY_INIT: u64 = bit(libc::SIGPIPE);
 
-fn set_dispositions(signals: u64, ignored: u64) {
+pub(super) fn set_dispositions(signals: u64, ignored: u64) {
     for signal in (1..=64).filter(|signal| signals & bit(*signal) != 0) {
         let disposition = if ignored & bit(signal) == 0 { libc::SIG_DFL } else { libc::SIG_IGN };
         // SAFETY: sets no handler, only a predefined disposition; for SIGKILL, SIGSTOP and glibc's own two signals it is

@@ -10,6 +10,7 @@ pub use plan::{ExecParams, InteriorNul, LaunchPlan, SessionRole, TerminalAction,
 pub use crate::compat::sys_task::*;
 
 use super::clone::exit_at_once;
+use super::isolation;
 use super::mount::bind;
 use crate::wire::ResourceLimit;
 use plan::strings;
@@ -161,6 +162,7 @@ fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> LaunchFailure {
                 // On a kernel without time namespaces, the task keeps the node's clocks.
                 let _ = crate::migrate::clock::continue_here(clocks);
             }
+            isolation::drop_oom_protection();
             set_limits(params);
             attributes::apply(params)?;
             leave_directory(params)?;
@@ -305,6 +307,7 @@ fn set_limits(params: &ExecParams) {
 /// Group ids, then the user id. Plain system calls: glibc's wrappers would look for other threads.
 fn set_user(params: &ExecParams) -> Result<(), LaunchFailure> {
     let &ExecParams { uid, gid, ref groups, .. } = params;
+    isolation::new_session_keyring(uid).map_err(|errno| (LaunchStep::User, errno.raw_os_error()))?;
     // SAFETY: setgroups reads `len` ids from a live slice; the others take plain numbers.
     unsafe {
         let set = libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr());
@@ -320,6 +323,7 @@ fn set_user(params: &ExecParams) -> Result<(), LaunchFailure> {
         set_ids(libc::SYS_setresgid, attributes.real_gid.unwrap_or(gid), gid)?;
         set_ids(libc::SYS_setresuid, attributes.real_uid.unwrap_or(uid), uid)?;
     }
+    isolation::link_user_keyring();
     Ok(())
 }
 
