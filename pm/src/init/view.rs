@@ -117,24 +117,23 @@ pub fn enter(config: &ViewConfig) -> Result<NodeView, Error> {
     let view = mount_processes_and_files(config)?;
     done("set the host name", "", rustix::system::sethostname(config.hostname.as_bytes()))?;
     switch_root(root)?;
-    cover_etc();
+    for name in ETC_FILES {
+        // The daemon tries again.
+        let _ = cover_etc_file(name);
+    }
     Ok(view)
 }
 
-/// Binds the node's own `ETC_FILES` over the host's. Where that fails, the view keeps the host's file.
-fn cover_etc() {
-    for name in ETC_FILES {
-        let target = Path::new("/etc").join(name);
-        if rustix::mount::mount_bind(Path::new("/run/ssi/admin").join(name), &target).is_ok() {
-            // An edit here would never reach the host. A user namespace may add the other flags but not clear them.
-            let flags = MountFlags::BIND
-                | MountFlags::RDONLY
-                | MountFlags::NOSUID
-                | MountFlags::NODEV
-                | MountFlags::NOEXEC;
-            let _ = rustix::mount::mount_remount(&target, flags, c"");
-        }
-    }
+/// Binds the node's own copy of one of the `ETC_FILES` over the host's. Where that fails, the view keeps the host's file.
+/// The caller must be in the view's mount namespace.
+#[doc(hidden)]
+pub fn cover_etc_file(name: &str) -> io::Result<()> {
+    let target = Path::new("/etc").join(name);
+    rustix::mount::mount_bind(Path::new("/run/ssi/admin").join(name), &target)?;
+    // An edit here would never reach the host. A user namespace may add the other flags but not clear them.
+    let flags =
+        MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    Ok(rustix::mount::mount_remount(&target, flags, c"")?)
 }
 
 fn failed(step: impl Into<String>, advice: &'static str, source: io::Error) -> Error {

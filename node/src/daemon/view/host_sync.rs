@@ -1,8 +1,10 @@
-//! Keeps the node view (the node's namespaces) in step with its host and the cluster: IPC limits, the entries of /run, and the node's name.
+//! Keeps the node view (the node's namespaces) in step with its host and the cluster: IPC limits, the entries of /run, the
+//! mounts in /etc, and the node's name.
 
 use crate::config::StateDir;
 use base::NodeId;
 use membership::View;
+use pm::init::view::{ETC_FILES, cover_etc_file};
 use rustix::fs::CWD;
 use rustix::mount::{MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
 use rustix::process::Pid;
@@ -54,6 +56,7 @@ async fn maintain(mut mirror: HostMirror, node: NodeId, mut views: watch::Receiv
         let update = tokio::task::spawn_blocking(move || {
             mirror.rename(name);
             mirror.follow_run();
+            mirror.cover_etc();
             mirror
         });
         let Ok(updated) = update.await else { return };
@@ -112,8 +115,7 @@ impl HostMirror {
     fn follow_run(&mut self) {
         let mut run = listing();
         // In a shared root, the host's nscd would answer with the wrong accounts.
-        let shared_root = forwarder::NodeView(self.init).path(pm::init::view::root::NAME);
-        run.retain(|(path, _)| !(path.ends_with("nscd") && shared_root.exists()));
+        run.retain(|(path, _)| !(path.ends_with("nscd") && self.has_shared_root()));
         for (path, identity) in run.iter().filter(|entry| !self.run.contains(entry)) {
             // Entries appear and vanish all the time, and an ordinary user cannot access some.
             if let Err(error) = self.bind_entry(path, *identity) {
@@ -121,6 +123,33 @@ impl HostMirror {
             }
         }
         self.run = run;
+    }
+
+    fn has_shared_root(&self) -> bool {
+        forwarder::NodeView(self.init).path(pm::init::view::root::NAME).exists()
+    }
+
+    /// Mounts the node's own files in /etc again where the view shows the host's. The kernel removes such a mount when the
+    /// host replaces the file below it, as `sed -i` and configuration managers do.
+    fn cover_etc(&self) {
+        // The /etc of a shared root is not the host's, and has its own agent.
+        if self.has_shared_root() {
+            return;
+        }
+        let identity = |path: &Path| fs::metadata(path).ok().map(|stat| (stat.dev(), stat.ino()));
+        for name in ETC_FILES {
+            let path = PathBuf::from(format!("/etc/{name}"));
+            let is_of_host = |seen: &Path, of_host| identity(seen) == Some(of_host);
+            let from_outside = forwarder::NodeView(self.init).path(&path.to_string_lossy());
+            let Some(of_host) = identity(&path).filter(|of_host| is_of_host(&from_outside, *of_host)) else {
+                continue;
+            };
+            // Look again from inside, because a symbolic link leads out of the view when it is followed from here.
+            let cover = || if is_of_host(&path, of_host) { cover_etc_file(name) } else { Ok(()) };
+            if let Err(error) = self.inside("mnt", cover) {
+                tracing::debug!("cannot mount the node's own {} in the view: {error}", path.display());
+            }
+        }
     }
 
     /// Runs `work` on a thread of its own in one namespace of the view.
