@@ -13,6 +13,7 @@ mod fencing;
 mod files;
 mod groups;
 mod ipc;
+mod isolation;
 mod jobs;
 mod join;
 mod large_cluster;
