@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 const LOCKSPACE: &[u8] = b"ssi.system-v";
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A daemon that lacks the service for longer is of an older release.
-const START_UP_MAX: Duration = Duration::from_secs(5);
+/// When a wait for a daemon that lacks the service is logged. A starting daemon lacks it too, for a moment.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 pub struct Directory {
     pub context: Context,
@@ -104,12 +104,13 @@ impl Directory {
         join_all(calls).await.into_iter().map(|found| Ok(found?.ids)).collect()
     }
 
-    /// A node that is DOWN finds nothing.
+    /// Waits until the node has answered or is DOWN. Only then is it known to have nothing: going on without its answer could
+    /// give one key two objects.
     pub async fn ask(self: &Arc<Self>, node: NodeId, query: &Query) -> Result<Found> {
         if node == self.namespace.node {
             return self.answer_here(query.clone()).await;
         }
-        let (mut refused, mut limit) = (None::<Instant>, CALL_TIMEOUT);
+        let (mut report_at, mut limit) = (Some(Instant::now() + REPORT_AFTER), CALL_TIMEOUT);
         loop {
             let start = Instant::now();
             match self.context.call::<Found>(node, SYSTEM_V_OBJECTS, query, limit).await {
@@ -119,12 +120,15 @@ impl Directory {
                 }
                 Err(Error::Down(_)) => return Ok(Found::default()),
                 Err(Error::Fabric(_, fabric::Error::Refused { why: fabric::Refusal::NoService, .. })) => {
-                    if refused.get_or_insert_with(Instant::now).elapsed() > START_UP_MAX {
-                        return Ok(Found::default());
+                    if report_at.take_if(|at| *at < start).is_some() {
+                        tracing::warn!(
+                            "a System V call waits for node {node}, whose ssid is starting or is too old to share \
+                             keys; upgrade or stop that node"
+                        );
                     }
                 }
                 // A node with many processes needs long to list its attachments.
-                Err(_) => (refused, limit) = (None, limit.max(2 * start.elapsed())),
+                Err(_) => limit = limit.max(2 * start.elapsed()),
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
