@@ -5,9 +5,14 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <fts.h>
+#include <stdatomic.h>
 #include <stdbool.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/ipc.h>
+#include <sys/msg.h>
+#include <sys/resource.h>
+#include <sys/sem.h>
 #include <sys/shm.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -49,6 +54,30 @@ key_t ftok(const char *path, int project) {
     bool is_shared = key != -1 && device && device == shared_device();
     return is_shared ? (key & ~0xff0000) | (key_t)(COMMON & 0xff) << 16 : key;
 }
+
+/* The soft RLIMIT_RSS that gives a process cluster-wide keys: CLUSTER_KEYS_LIMIT. */
+#define CLUSTER_KEYS_LIMIT (0x53534950ULL << 30)
+
+/* This library is inherited from a command that had cluster-wide keys. If the program has lost them since, the same key
+ * now names a second object, so it is told once. */
+static key_t checked(key_t key) {
+    static atomic_flag has_warned = ATOMIC_FLAG_INIT;
+    struct rlimit limit;
+    int saved = errno;
+    if (key != IPC_PRIVATE && getrlimit(RLIMIT_RSS, &limit) == 0 && limit.rlim_cur != CLUSTER_KEYS_LIMIT
+        && access("/run/ssi/admin/cluster-keys", F_OK) != 0 && !atomic_flag_test_and_set(&has_warned))
+        dprintf(STDERR_FILENO, "ssi: warning: %s uses this node's own System V keys, though its ancestor had "
+                "cluster-wide ones. `ulimit -m` or a batch job ends them; run it under `ssi view --ipc`\n",
+                program_invocation_short_name);
+    errno = saved;
+    return key;
+}
+
+int msgget(key_t key, int flags) { return NEXT(msgget, -1, checked(key), flags); }
+
+int semget(key_t key, int count, int flags) { return NEXT(semget, -1, checked(key), count, flags); }
+
+int shmget(key_t key, size_t bytes, int flags) { return NEXT(shmget, -1, checked(key), bytes, flags); }
 
 #define STAT(name, parameters, ...) int name parameters { \
     int result = NEXT(name, -1, __VA_ARGS__); \

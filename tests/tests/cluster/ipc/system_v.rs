@@ -192,6 +192,25 @@ fn keys_and_listings_are_per_node_unless_asked_for() {
 }
 
 #[test]
+fn a_program_or_job_that_loses_its_cluster_wide_keys_is_told() {
+    let cluster = cluster!(2);
+    let said = |script: &str| {
+        let ran = cluster.on(1, &["ssi", "view", "--ipc", "bash", "-ec", script]);
+        assert_eq!(ran.code, 0, "{ran:?}");
+        ran.err
+    };
+    assert_eq!(said("ipcmk -S 1; onnode 2 ipcmk -Q"), "");
+    let reset = said("ulimit -m unlimited; ipcmk -S 1 -Q -M 1");
+    assert!(
+        reset.contains("ipcmk uses this node's own System V keys") && reset.lines().count() == 1,
+        "{reset}"
+    );
+    assert!(
+        said("cd /ssi; ssi job submit -h - <<<true").contains("does not inherit cluster-wide System V keys")
+    );
+}
+
+#[test]
 fn ftok_of_a_shared_file_is_the_same_wherever_keys_are_cluster_wide() {
     let cluster = cluster!(2);
     let key = |node, prefix: &str, path: &str| {

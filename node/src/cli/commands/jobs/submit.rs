@@ -186,6 +186,12 @@ impl Submit {
         for warning in &script.warnings {
             note!("ssi: warning: {warning}");
         }
+        if pm::system_v::has_own_cluster_keys(std::process::id()) {
+            note!(
+                "ssi: warning: a job does not inherit cluster-wide System V keys; put `ssi view --ipc` before the \
+                 commands in its script"
+            );
+        }
         let directory = std::env::current_dir().map_err(Error::step("find the working directory"))?;
         // Reading the umask changes it, but this command creates no file.
         let umask = rustix::process::umask(rustix::fs::Mode::RWXO).bits();
