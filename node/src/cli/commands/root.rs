@@ -14,6 +14,7 @@ use provision::root::{
     self, Creation, HOST, Manager, Name, NodeRoot, Placement, Roots, Source, Tree, TreePath,
 };
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -125,7 +126,11 @@ impl Root {
                 create(client, &name, Source::Path(path), exclude, paths)?;
             }
             Root::Clone { original, name } => {
-                create(client, &name, Source::Tree(original), Vec::new(), Paths::default())?
+                create(client, &name, Source::Tree(original.clone()), Vec::new(), Paths::default())?;
+                note!(
+                    "ssi: warning: {name} has its own /etc/passwd and /home. What changes in {original} from now on, \
+                     or changed during the copy, may be missing there"
+                );
             }
             Root::Use { name, nodes } => choose(client, &name, &nodes)?,
             Root::List { json } => return list(client, json),
@@ -179,7 +184,14 @@ fn choose(client: &Client, name: &str, nodes: &[String]) -> Result<(), Error> {
     let tree = (name != HOST).then(|| name.parse()).transpose().map_err(provision::Error::Root)?;
     root::choose(client, tree.as_ref(), &nodes)?;
     let roots: Roots = client.get()?;
-    match &names(&roots.nodes(&view), |own| own.next == name && needs_restart(own))[..] {
+    let mut left = roots.nodes(&view);
+    left.retain(|own| own.next == name && needs_restart(own));
+    for former in BTreeSet::from_iter(left.iter().filter_map(|own| own.current)) {
+        if former != HOST {
+            note!("ssi: warning: the accounts and the shared /home of the root {former} stay in that root");
+        }
+    }
+    match &names(&left, |_| true)[..] {
         [] => say!("no node needs a restart"),
         nodes => say!("restart these nodes to give them the root {name}: {}", nodes.join(", ")),
     }

@@ -31,6 +31,7 @@ fn a_node_has_its_chosen_root_from_its_next_start() {
     assert_eq!(view(cluster, 1, "cd /ssi/.roots/a; find tmp var -type f"), "var/shared");
     refused(cluster, "ssi root remove a", "chosen for node2");
     refused(cluster, "cd /; ssi shell -- sh -c 'sleep 60 >&- 2>&- & migrate $! 2'", "another root");
+    assert!(host(cluster, "ssi root use host 2>&1").contains("/home of the root a stay in that root"));
 }
 
 #[test]
@@ -45,7 +46,8 @@ fn a_copy_keeps_modes_and_leaves_out_what_belongs_to_one_machine() {
         cluster,
         "unshare -m sh -ec 'mount --bind tree/etc tree/srv/disk; ssi root create a --from tree --exclude /srv/big/'",
     );
-    host(cluster, "ssi root create b --from tree.tar --exclude /srv/big; ssi root clone b c");
+    host(cluster, "ssi root create b --from tree.tar --exclude /srv/big");
+    assert!(host(cluster, "ssi root clone b c 2>&1").contains("c has its own /etc/passwd and /home"));
     for name in ["a", "c"] {
         let script = "find etc/ssh srv var -type f; cat etc/machine-id; stat -c %u:%g,%a,%h etc/mark";
         assert_eq!(
