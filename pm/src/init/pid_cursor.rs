@@ -130,6 +130,13 @@ impl PidCursor {
     pub fn rewind_if_needed(&self) -> bool {
         let margin = self.range.len() as u32 / 8;
         let Ok(last) = read_number(&self.last_pid) else { return false };
+        if last >= self.range.end {
+            tracing::error!(
+                "forks were given the pids {} to {last}, beyond this node's range, so calls on those pids can reach \
+                 another node's processes. End them. Linux 6.14 prevents this; a larger pid_region makes it rarer",
+                self.range.end
+            );
+        }
         let left = last + 1 < self.range.start || last >= self.range.end - margin;
         self.margins_left.set(if left { 1 } else { (self.range.end - last) / margin.max(1) });
         left && write_number(&self.last_pid, self.range.start - 1).is_ok()
