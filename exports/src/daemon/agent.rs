@@ -4,7 +4,7 @@ use super::mount_point::{self, MountNote};
 use super::{Daemon, startup, storage};
 use crate::error::Error;
 use crate::ownership::{self, Candidate, Duty};
-use crate::record::{self, Entry, Ownership, Stored};
+use crate::record::{self, Entry, Kind, Ownership, Stored};
 use forwarder::Route;
 use records::{Records, Transaction, Version};
 use std::sync::Arc;
@@ -118,7 +118,7 @@ impl Follower {
             self.failing = None;
         }
         let Some(stored) = stored else { return Ok(()) };
-        let note = match note {
+        let mut note = match note {
             Some(note) => note,
             None => MountNote::create(daemon, stored).await?,
         };
@@ -127,7 +127,14 @@ impl Follower {
             && definition.directory == definition.path
             && owner.node == daemon.context.node.0;
         if !covers_source {
-            let mounted = mount_point::mount(daemon, &note, &stored.entry).await;
+            // mount(8) may outlast the wait of a starting node's tasks, so its cover comes first.
+            if definition.kind() == Kind::Mount {
+                note.cover(daemon).await?;
+            }
+            let mut mounted = mount_point::mount(daemon, &note, &stored.entry).await;
+            if mounted.is_err() {
+                mounted = note.cover(daemon).await.and(mounted);
+            }
             daemon.progress.send_modify(|all| all.entry(self.path.clone()).or_default().is_attempted = true);
             return self.do_duty(stored).await.and(mounted);
         }

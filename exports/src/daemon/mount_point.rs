@@ -1,16 +1,22 @@
 //! An entry's mount point in this node's view.
+//!
+//! Invariant: while an entry is not mounted, an empty read-only tmpfs, the *cover*, keeps programs from the directory
+//! underneath. The mount is made on top of the cover, so that there is no moment without either.
 
 use super::{Daemon, storage};
 use crate::error::Error;
 use crate::record::{Definition, Entry, Kind, Stored};
 use forwarder::TreeId;
 use prost::Message;
+use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// In the view, so that the notes end with its mounts.
 const NOTES: &str = "/run/ssi/mounts";
 const RESERVED: [&str; 5] = ["/proc", "/sys", "/dev", "/run/ssi", "/cluster"];
+/// The cover's source in the mount table.
+const COVER: &str = "ssi-not-mounted";
 
 /// What the next daemon needs to undo an entry. It is written before anything is mounted.
 #[derive(Clone, PartialEq, Message)]
@@ -25,6 +31,9 @@ pub struct MountNote {
     /// How many of the path's directories did not exist.
     #[prost(uint32, tag = "4")]
     missing: u32,
+    /// The first of our mounts at the path, if there is one, is the cover.
+    #[prost(bool, tag = "5")]
+    has_cover: bool,
 }
 
 /// The types of the mounts at `path`, from the bottom.
@@ -55,7 +64,7 @@ impl MountNote {
         let missing =
             view.enter(move || Ok(path.ancestors().take_while(|each| !each.exists()).count() as u32)).await?;
         let covered = mounts_at(daemon, &definition.path)?.len() as u32;
-        let note = MountNote { id: stored.id.0, definition, covered, missing };
+        let note = MountNote { id: stored.id.0, definition, covered, missing, has_cover: false };
         fs::create_dir_all(view.path(NOTES))?;
         fs::write(note.file(daemon), note.encode_to_vec())?;
         Ok(note)
@@ -74,12 +83,43 @@ impl MountNote {
         Ok(())
     }
 
+    /// The types of the mounts that were made at the path since the note, from the bottom.
+    fn layers(&self, daemon: &Daemon) -> io::Result<Vec<String>> {
+        Ok(mounts_at(daemon, &self.definition.path)?.into_iter().skip(self.covered as usize).collect())
+    }
+
     fn is_mounted(&self, daemon: &Daemon) -> io::Result<bool> {
-        let kinds = mounts_at(daemon, &self.definition.path)?;
-        Ok(kinds
-            .iter()
-            .skip(self.covered as usize)
-            .any(|kind| self.definition.kind() == Kind::Mount || kind == forwarder::MOUNT_TYPE))
+        let layers = self.layers(daemon)?;
+        Ok(match self.definition.kind() {
+            Kind::Mount => layers.len() > usize::from(self.has_cover),
+            _ => layers.iter().any(|kind| kind == forwarder::MOUNT_TYPE),
+        })
+    }
+
+    fn is_covered(&self, daemon: &Daemon) -> io::Result<bool> {
+        Ok(self.has_cover && !self.layers(daemon)?.is_empty())
+    }
+
+    /// Mounts the cover, unless the path has one of our mounts.
+    pub async fn cover(&mut self, daemon: &Daemon) -> Result<(), Error> {
+        if !self.layers(daemon)?.is_empty() {
+            return Ok(());
+        }
+        let (view, text) = (daemon.config.view, self.definition.path.clone());
+        check_unreserved(daemon, &text)?;
+        self.has_cover = true;
+        fs::write(self.file(daemon), self.encode_to_vec())?;
+        let path = PathBuf::from(&text);
+        // The mount table would show the cover at another path, where it would never be found and removed.
+        let create = move || match path.ancestors().any(Path::is_symlink) {
+            true => Ok(None),
+            false => fs::create_dir_all(&path).map(|()| Some(path)),
+        };
+        let path = view.edit(create).await.map_err(Error::at(&text))?;
+        let path = path.ok_or_else(|| Error::PathInUse(text.clone(), "it leads through a symbolic link"))?;
+        let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+        let mount = move || Ok(rustix::mount::mount(COVER, path, "tmpfs", flags, c"mode=0,size=4k")?);
+        view.enter(mount).await.map_err(Error::at(&text))
     }
 }
 
@@ -102,24 +142,36 @@ fn check_shareable(Definition { filesystem, source, .. }: &Definition) -> Result
     }
 }
 
+fn check_unreserved(daemon: &Daemon, path: &str) -> Result<(), Error> {
+    let mut reserved = RESERVED.iter().map(Path::new).chain([&*daemon.config.shared]);
+    if reserved.any(|own| crate::paths::overlap(own, path)) {
+        Err(Error::Reserved(path.into()))
+    } else {
+        Ok(())
+    }
+}
+
 /// Fails if a mount at the entry's path would hide something, other than the exported directory itself.
 pub async fn check(daemon: &Daemon, entry: &Entry) -> Result<(), Error> {
+    check_below(daemon, entry, false).await
+}
+
+/// As [`check`], for a path that may have the cover.
+async fn check_below(daemon: &Daemon, entry: &Entry, is_covered: bool) -> Result<(), Error> {
     let (text, identity) = (&entry.definition.path, entry.identity.clone());
     let path = PathBuf::from(text);
-    if RESERVED
-        .iter()
-        .map(Path::new)
-        .chain([&*daemon.config.shared])
-        .any(|own| crate::paths::overlap(own, &path))
-    {
-        return Err(Error::Reserved(text.clone()));
-    }
+    check_unreserved(daemon, text)?;
     if entry.definition.kind() == Kind::Mount {
         check_shareable(&entry.definition)?;
     }
     let is_source = entry.definition.kind() == Kind::Directory && entry.definition.directory == *text;
     let is_owner = entry.owner.node == daemon.context.node.0;
     let objection = move || {
+        if is_covered {
+            // This thread has a copy of the view's mounts, from which no unmount may propagate.
+            rustix::mount::mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
+            rustix::mount::unmount(&path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
+        }
         if path.ancestors().any(Path::is_symlink) {
             return Ok(Some("it leads through a symbolic link"));
         }
@@ -137,7 +189,9 @@ pub async fn check(daemon: &Daemon, entry: &Entry) -> Result<(), Error> {
             Err(error) => Err(error),
         }
     };
-    let objection = daemon.config.view.enter(objection).await.map_err(Error::at(text))?;
+    let view = daemon.config.view;
+    let objection = if is_covered { view.edit(objection).await } else { view.enter(objection).await };
+    let objection = objection.map_err(Error::at(text))?;
     objection.map_or(Ok(()), |why| Err(Error::PathInUse(text.clone(), why)))
 }
 
@@ -145,7 +199,7 @@ pub async fn mount(daemon: &Daemon, note: &MountNote, entry: &Entry) -> Result<(
     let (definition, path) = (entry.definition.clone(), entry.definition.path.clone());
     // A dead mount is covered, not replaced, so that no program reaches the directory underneath meanwhile.
     if !note.is_mounted(daemon)? {
-        check(daemon, entry).await?;
+        check_below(daemon, entry, note.is_covered(daemon)?).await?;
         daemon
             .config
             .view
@@ -174,7 +228,7 @@ pub async fn mount(daemon: &Daemon, note: &MountNote, entry: &Entry) -> Result<(
 
 pub async fn unmount(daemon: &Daemon, note: &MountNote) -> Result<(), Error> {
     let path = &note.definition.path;
-    while note.is_mounted(daemon)? {
+    while note.is_mounted(daemon)? || note.is_covered(daemon)? {
         daemon.config.view.unmount(path.as_ref()).await.map_err(Error::at(path))?;
     }
     Ok(())

@@ -51,7 +51,8 @@ fn every_node_has_the_same_tree() {
     cluster.start_node(&network);
     let mut first = String::new();
     wait_until("node 3 runs a command", LIMIT, || {
-        first = cluster.sh(3, "grep -cE ' /(exported|a.040part) ' /proc/mounts").out;
+        first =
+            cluster.sh(3, "grep -v ^ssi-not-mounted /proc/mounts | grep -cE ' /(exported|a.040part) '").out;
         !first.is_empty()
     });
     assert_eq!(first, "2\n");
@@ -69,4 +70,36 @@ fn every_node_has_the_same_tree() {
     program.expect("read(f, 9)", "EIO");
     program.expect("path.exists('/exported'), path.exists('/a part')", "(False, False)");
     assert_eq!(cluster.ok(2, "cat /dev/shm/own/file"), "shared");
+}
+
+#[test]
+fn nothing_is_written_below_a_mount_that_has_failed() {
+    let cluster = root_cluster!(2);
+    let point = cluster.dir.join("point");
+    let (write, state) = (format!("echo data > {}/file", point.display()), "ssi mounts | sed -n 2p");
+    // Only node 1 has the source.
+    cluster.ok(
+        1,
+        &format!(
+            "mkdir /dev/shm/source; ssi mounts add /dev/shm/source {} -t bind; {write}",
+            point.display()
+        ),
+    );
+    assert!(cluster.ok(1, state).contains("failed on node2"));
+    assert!(cluster.sh(2, &write).err.contains("Read-only file system"));
+    assert_eq!(point.read_dir().unwrap().count(), 0);
+
+    // The cover does not hide from the check that the mount would hide a file.
+    std::fs::write(point.join("own"), "").unwrap();
+    wait_until("it is refused", LIMIT, || cluster.sh(1, "ssi mounts 2>&1").out.contains("it is not empty"));
+    assert!(cluster.sh(2, &write).err.contains("Read-only file system"));
+    std::fs::remove_file(point.join("own")).unwrap();
+    cluster.ok(2, "mkdir /dev/shm/source");
+    wait_until("node 2 has it", LIMIT, || cluster.sh(2, &write).code == 0);
+    assert_eq!(cluster.ok(2, "cat /dev/shm/source/file"), "data");
+
+    cluster.sh(2, &format!("umount {}; {write}", point.display()));
+    assert_eq!(point.read_dir().unwrap().count(), 0);
+    let left = format!("ssi mounts remove {0}; onall grep -c {0} /proc/mounts", point.display());
+    assert_eq!(cluster.sh(1, &left).out.lines().filter(|line| line.ends_with('0')).count(), 2);
 }
