@@ -18,6 +18,8 @@ pub const DIRECTOR: &str = "director";
 const INGRESS: &str = "ingress";
 const BUCKETS: u64 = 1_024;
 const FLOWS_MAX: usize = 1 << 20;
+/// Each is copied to all backends, so a flood must not pass. A router repeats one that was left out.
+const TOO_BIG_PER_SECOND: u32 = 100;
 
 /// This node's interface on the network of an address.
 #[derive(Clone, Debug, PartialEq)]
@@ -61,8 +63,19 @@ pub fn script(ip: IpAddr, ports: &[u16], link: &Link, routes: &Routes) -> String
     if !ports.is_empty() {
         let ports = ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
         chains += &levelling(family, link, routes);
-        level = format!("{family} daddr {ip} iif @{HELD} tcp dport {{ {ports} }} goto level");
-        backend = format!("{family} daddr {ip} tcp dport {{ {ports} }} ether saddr @{DIRECTOR} accept");
+        chains += &path_mtu(link, routes);
+        let too_big = match ip {
+            IpAddr::V4(_) => "icmp type destination-unreachable icmp code frag-needed",
+            IpAddr::V6(_) => "icmpv6 type packet-too-big",
+        };
+        level = format!(
+            "{family} daddr {ip} iif @{HELD} tcp dport {{ {ports} }} goto level
+             {family} daddr {ip} iif @{HELD} {too_big} limit rate {TOO_BIG_PER_SECOND}/second burst {TOO_BIG_PER_SECOND} packets goto too_big"
+        );
+        backend = format!(
+            "{family} daddr {ip} tcp dport {{ {ports} }} ether saddr @{DIRECTOR} accept
+             {family} daddr {ip} {too_big} ether saddr @{DIRECTOR} accept"
+        );
         pins = pinning(&table, routes);
     }
     let mut script = format!(
@@ -137,6 +150,21 @@ fn levelling(family: &str, link: &Link, routes: &Routes) -> String {
            ether daddr set {flow} map @recent goto deliver
            ether daddr set {flow} map @pinned goto deliver
            {unknown}
+         }}\n"
+    )
+}
+
+/// The chain `too_big` copies a router's report that a reply was too large to all nodes with connections. The kernel
+/// that has the connection then sends smaller packets, and the others ignore the report.
+fn path_mtu(Link { name, mac, .. }: &Link, routes: &Routes) -> String {
+    let backends = routes.backends.values().flatten();
+    let nodes = BTreeMap::from_iter(backends.chain(routes.pinned.iter().map(|(node, (mac, _))| (node, mac))));
+    let copy = |other| format!("ether saddr set {mac} ether daddr set {other} dup to \"{name}\"\n");
+    let copies: String = nodes.into_values().filter(|other| *other != mac).map(copy).collect();
+    format!(
+        "chain too_big {{
+           {copies}
+           ether daddr set {mac} accept
          }}\n"
     )
 }

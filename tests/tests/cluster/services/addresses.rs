@@ -348,3 +348,39 @@ fn an_ordinary_users_listener_gets_connections_only_if_the_address_names_that_us
     wait_until("the named user serves", LIMIT, || answers(named));
     assert!(!answers(V4) && listed(&cluster, 1, V4)["state"] == "unserved");
 }
+
+#[test]
+fn a_routers_report_of_a_smaller_mtu_reaches_the_backend() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let (router, client) = (cluster.plug_in(CLIENT), cluster.plug_in(CLIENT + 1));
+    // The router shares the segment with the client, but its route there takes only small packets.
+    let quiet = "for each in all eth0; do echo 0 > /proc/sys/net/ipv4/conf/$each/send_redirects; done";
+    cluster.inside_ok(
+        Some(&router),
+        &format!(
+            "{quiet}; echo 1 > /proc/sys/net/ipv4/ip_forward; ip route add 10.77.0.201 dev eth0 mtu lock 1000"
+        ),
+    );
+    for node in 1..=3 {
+        cluster.inside_ok(Some(&cluster.network(node)), "ip route add 10.77.0.201 via 10.77.0.200");
+    }
+    let server = r#"$s = IO::Socket::INET->new(LocalPort => 80, Listen => 99);
+        while ($c = $s->accept) { <$c>; print $c "x" x 20000, "\n", `uname -n`; close $c }"#;
+    cluster.ok(1, &format!("ssi address add {V4}/24 --port 80"));
+    cluster.ok(1, &format!("ssi service add web --everywhere -- perl -MIO::Socket::INET -e '{server}'"));
+    await_backends(&cluster, 1, V4, &[1, 2, 3]);
+    let mut served = BTreeSet::new();
+    wait_until("each node has sent a large reply", LIMIT, || {
+        let Ok(mut connection) = Connection::open(&client, V4) else { return false };
+        connection.0.get_mut().write_all(b"\n").unwrap();
+        served.insert(connection.0.lines().nth(1).unwrap().expect("the reply arrives"));
+        served.len() == 3
+    });
+    for node in 1..=3 {
+        let route = cluster.inside_ok(Some(&cluster.network(node)), "ip route get 10.77.0.201");
+        assert!(route.contains("mtu 1000"), "node {node}: {route}");
+    }
+}
