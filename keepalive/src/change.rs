@@ -258,7 +258,7 @@ pub fn relocate(situation: &Situation<'_>, caller: Caller, request: &Move) -> Re
     let why_not = || match request.to.and_then(|to| situation.view.node(NodeId(to))) {
         None => "no other node can take it".into(),
         Some(node) if entry.service.definition.allows(node.node_id()) => {
-            crate::status::obstacle(situation, node)
+            crate::status::obstacle(situation, entry, node)
         }
         Some(node) => format!("{} is not among its nodes", node.name),
     };

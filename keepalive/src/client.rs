@@ -1,7 +1,7 @@
 //! The commands' side.
 
 use crate::Program;
-use crate::wire::{Operation, Reply, Request, SERVICE};
+use crate::wire::{HALT_SERVICE, Operation, Reply, Request, SERVICE};
 use base::NodeId;
 use std::io;
 use std::path::Path;
@@ -37,6 +37,15 @@ impl Client {
     /// No daemon listens there.
     pub fn open(socket: &Path) -> Result<Client, Error> {
         Ok(Client(base::Client::open(socket, SERVICE)?))
+    }
+
+    /// Tells the services of all nodes to stop, in the order of `--after`. They stay off while the connection lasts.
+    ///
+    /// # Errors
+    /// See [`Error`]. A daemon of an older release refuses.
+    pub fn halt_all(socket: &Path) -> Result<Client, Error> {
+        let mut client = Client(base::Client::open(socket, HALT_SERVICE)?);
+        client.call(Operation::Leave(())).map(|_| client)
     }
 
     /// Sends one request.

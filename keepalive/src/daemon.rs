@@ -14,6 +14,7 @@ use service::{Context, Duplicate};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -47,6 +48,10 @@ struct Daemon {
     decoded: Mutex<Arc<State>>,
     /// The number of commands that keep services off this node.
     leaving: watch::Sender<usize>,
+    /// How many of them keep services off all nodes. It changes just before `leaving`.
+    halting: AtomicUsize,
+    /// The failures to write out volumes that those commands have yet to hear of.
+    unwritten: Mutex<Vec<String>>,
 }
 
 /// Starts the services' parts in a daemon.
@@ -55,8 +60,8 @@ struct Daemon {
 /// A name or number is in use.
 pub fn start(context: &Context, config: Config) -> Result<(), Duplicate> {
     let decoded = Mutex::new(Arc::new(State::decode(&Records::default())));
-    let daemon =
-        Arc::new(Daemon { context: context.clone(), config, decoded, leaving: watch::Sender::new(0) });
+    let (leaving, halting, unwritten) = Default::default();
+    let daemon = Arc::new(Daemon { context: context.clone(), config, decoded, leaving, halting, unwritten });
     requests::serve(&daemon)?;
     let leader = daemon.clone();
     daemon.config.table.while_leading(move || planner::run(leader.clone()));

@@ -13,6 +13,26 @@ const DURATION_MIN: Duration = Duration::from_millis(100);
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
 const PATH: &str = "/run/ssi/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const OCF_ROOT: &str = "/usr/lib/ocf";
+/// These keys of [`Program::parameters`] hold the [`ServiceType`]. The planner of an older release keeps them when it
+/// rewrites the record, whereas it would drop a new field. No parameter of an agent can have such a name.
+const FOREGROUND_KEY: &str = "--type=foreground";
+const PID_FILE_KEY: &str = "--pid-file";
+
+/// How the server is found among a service's processes. The service is restarted when its server has gone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ServiceType {
+    /// The command; whenever the server exits with 0, the oldest remaining process takes its place.
+    #[default]
+    Automatic,
+    /// The command itself.
+    Foreground,
+    /// The process that a file names once the command has exited with 0.
+    Forking {
+        /// The file's path, which may be relative to the working directory.
+        pid_file: String,
+    },
+}
 
 /// What a node runs. A change of it restarts the service.
 #[derive(Clone, PartialEq, Message)]
@@ -23,7 +43,7 @@ pub struct Program {
     /// An OCF resource agent: `PROVIDER:TYPE` or an absolute path.
     #[prost(string, optional, tag = "2")]
     pub agent: Option<String>,
-    /// The agent's parameters.
+    /// The agent's parameters, or for a command its [`Program::service_type`].
     #[prost(btree_map = "string, string", tag = "3")]
     pub parameters: BTreeMap<String, String>,
     /// The name or number of the user to run as; by default the service's owner.
@@ -162,6 +182,30 @@ impl Program {
         }
     }
 
+    /// How the command's server is found.
+    pub fn service_type(&self) -> ServiceType {
+        match self.parameters.get(PID_FILE_KEY) {
+            Some(path) => ServiceType::Forking { pid_file: path.clone() },
+            None if self.parameters.contains_key(FOREGROUND_KEY) => ServiceType::Foreground,
+            None => ServiceType::Automatic,
+        }
+    }
+
+    /// Sets [`Program::service_type`].
+    pub fn set_service_type(&mut self, service_type: ServiceType) {
+        self.parameters.retain(|name, _| ![FOREGROUND_KEY, PID_FILE_KEY].contains(&name.as_str()));
+        self.parameters.extend(match service_type {
+            ServiceType::Automatic => None,
+            ServiceType::Foreground => Some((FOREGROUND_KEY.into(), String::new())),
+            ServiceType::Forking { pid_file } => Some((PID_FILE_KEY.into(), pid_file)),
+        });
+    }
+
+    /// The parameters that are meant for an agent.
+    pub fn agent_parameters(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.parameters.iter().filter(|(name, _)| ![FOREGROUND_KEY, PID_FILE_KEY].contains(&name.as_str()))
+    }
+
     /// The directories in which the command is looked up.
     pub fn search_path(&self) -> &str {
         self.environment.get("PATH").map_or(PATH, String::as_str)
@@ -211,7 +255,7 @@ impl Program {
         if !self.directory.starts_with('/') {
             return Err(Invalid::Directory(self.directory.clone()));
         }
-        let pairs = || self.environment.iter().chain(&self.parameters);
+        let pairs = || self.environment.iter().chain(self.agent_parameters());
         let is_identifier = |name: &str| {
             !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
         };
@@ -219,7 +263,8 @@ impl Program {
             return Err(Invalid::Variable(name.clone()));
         }
         let texts = self.command.iter().chain(&self.agent).chain(&self.user).chain(&self.check);
-        let mut texts = texts.chain([&self.directory]).chain(pairs().map(|(_, value)| value));
+        let mut texts =
+            texts.chain([&self.directory]).chain(self.environment.values()).chain(self.parameters.values());
         if let Some(text) = texts.find(|text| text.contains('\0')) {
             return Err(Invalid::Nul(text.clone()));
         }
@@ -271,7 +316,11 @@ impl Definition {
         let (is_agent, is_cron) = (program.agent.is_some(), program.cron.is_some());
         let has_address = program.address.is_some();
         let is_saved = program.checkpoint_ms.is_some();
+        let service_type = program.service_type();
+        let is_forking = matches!(service_type, ServiceType::Forking { .. });
         for (is_combined, one, other) in [
+            (is_agent && service_type != ServiceType::Automatic, "type", "an agent"),
+            (is_forking && (is_saved || is_cron), "pid-file", "every or cron"),
             (is_saved && (is_agent || is_cron), "every", "an agent or cron"),
             (is_saved && self.replicas != Some(1), "every", "replicas or everywhere"),
             (is_saved && program.check.is_some(), "every", "check: a restart would bring the fault back"),
@@ -285,7 +334,7 @@ impl Definition {
                 "every",
                 "the directory /; give one on /ssi, for the checkpoint",
             ),
-            (!is_agent && !program.parameters.is_empty(), "param", "a command"),
+            (!is_agent && program.agent_parameters().next().is_some(), "param", "a command"),
             (is_agent && program.check.is_some(), "check", "an agent, which has its own monitor action"),
             (is_agent && program.stop_signal != libc::SIGTERM, "stop-signal", "an agent"),
             (is_cron && is_agent, "cron", "an agent"),

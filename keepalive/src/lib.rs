@@ -31,5 +31,5 @@ pub mod task;
 pub mod wire;
 
 pub use daemon::{Config, start};
-pub use definition::{Definition, InvalidDefinition, Program};
+pub use definition::{Definition, InvalidDefinition, Program, ServiceType};
 pub use model::{Phase, Report, Settings};

@@ -19,6 +19,8 @@ const SERVICES: &str = "services/service/";
 const INSTANCES: &str = "services/instance/";
 const OFFERS: &str = "services/node/";
 pub const DEFAULT_LEVEL: &str = "default";
+/// Starts the message of an instance that has ended, but whose volumes could not be written out or released.
+pub const UNWRITTEN: &str = "its volumes were not unmounted cleanly";
 
 /// The cluster's settings for services.
 #[derive(Clone, PartialEq, Message)]
@@ -58,6 +60,9 @@ pub struct Service {
     /// The owner is not the administrator.
     #[prost(bool, tag = "9")]
     pub is_unprivileged: bool,
+    /// A due time of the last period in which runs were skipped; seconds since 1970.
+    #[prost(uint64, optional, tag = "10")]
+    pub skipped_at: Option<u64>,
 }
 
 /// How far an instance has come.
@@ -134,6 +139,12 @@ pub struct Offer {
     /// `ssi node stop` waits for its services to stop.
     #[prost(bool, tag = "2")]
     pub is_leaving: bool,
+    /// Its runners follow a [`crate::ServiceType`]. Those of older releases would ignore it.
+    #[prost(bool, tag = "3")]
+    pub knows_types: bool,
+    /// `ssi cluster stop` waits for all nodes' services to stop. One record says so, or they would stop out of order.
+    #[prost(bool, tag = "4")]
+    pub halts_all: bool,
 }
 
 /// Names a service or an instance, and never another one.

@@ -3,7 +3,7 @@
 //! Invariant: a transaction that creates an instance also writes the service's record, and deletes the instance that it
 //! replaces. So a plan made from outdated records, as by a paused former leader, is refused.
 
-use crate::model::{Entry, Instance, Report, State, Stored, create_instance};
+use crate::model::{Entry, Instance, Report, Service, State, Stored, create_instance};
 use crate::quota::USER_STOP_SECONDS_MAX;
 use crate::schedule::Calendar;
 use crate::situation::{Fate, Situation};
@@ -13,6 +13,12 @@ use records::Transaction;
 
 /// A scheduled run that cannot start within this many seconds is skipped.
 const LATENESS_MAX: u64 = 60;
+
+/// The first due time that has passed without a run, and is too long ago to get one.
+pub fn missed(service: &Service, now: u64, calendar: Calendar) -> Option<u64> {
+    let due = calendar(service.definition.program.cron.as_ref()?, service.handled_until)?;
+    (due <= now.saturating_sub(LATENESS_MAX)).then_some(due)
+}
 
 #[derive(Debug, Default)]
 pub struct Plan {
@@ -41,7 +47,7 @@ pub fn plan(state: &State, view: &View, now: u64, calendar: Calendar) -> Plan {
                 plan.next_due = plan.next_due.into_iter().chain(calendar(cron, handled.max(now))).min();
             }
             if is_due {
-                fill(&mut situation, entry, now, &mut transaction);
+                fill(&mut situation, entry, now, calendar, &mut transaction);
             }
         }
         if !transaction.is_empty() {
@@ -91,7 +97,13 @@ fn forget<'a>(situation: &Situation<'a>, entry: &'a Entry, transaction: &mut Tra
 }
 
 /// Creates the missing instances. One that has ended stays until it is replaced, because it says where its successor goes.
-fn fill<'a>(situation: &mut Situation<'a>, entry: &'a Entry, now: u64, transaction: &mut Transaction) {
+fn fill<'a>(
+    situation: &mut Situation<'a>,
+    entry: &'a Entry,
+    now: u64,
+    calendar: Calendar,
+    transaction: &mut Transaction,
+) {
     let (service, missing) = (&entry.service, situation.missing(entry));
     let mut past: Vec<&Stored<Instance>> =
         [situation.with_fate(entry, Fate::Lost), situation.with_fate(entry, Fate::Ended)].concat();
@@ -120,7 +132,14 @@ fn fill<'a>(situation: &mut Situation<'a>, entry: &'a Entry, now: u64, transacti
     }
     // A due time at which the previous run goes on is skipped.
     if count > 0 || is_cron && missing == 0 {
+        // One run serves the first due time, unless that is too long ago.
+        let next =
+            |after| calendar(service.definition.program.cron.as_ref()?, after).filter(|due| *due <= now);
+        let first = next(service.handled_until);
+        let skipped =
+            if count == 0 { first } else { missed(service, now, calendar).or_else(|| first.and_then(next)) };
         service.update(transaction, |service| {
+            service.skipped_at = skipped.or(service.skipped_at);
             service.launches += count as u64;
             service.handled_until = service.handled_until.max(now);
         });

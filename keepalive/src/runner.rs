@@ -6,7 +6,9 @@
 
 mod backoff;
 pub(crate) mod log;
+mod pid_file;
 mod processes;
+mod scripts;
 mod supervisor;
 mod sys;
 
@@ -189,8 +191,8 @@ impl Runner {
 
     fn wait(&self, deadline: Option<Instant>) {
         let agent = self.agent.as_ref().map(|agent| agent.stream.as_fd());
-        let output = self.supervisor.as_ref().map(Supervisor::output);
-        let sources = [self.listener.as_fd(), self.signals.as_fd()].into_iter().chain(agent).chain(output);
+        let service = self.supervisor.iter().flat_map(Supervisor::sources);
+        let sources = [self.listener.as_fd(), self.signals.as_fd()].into_iter().chain(agent).chain(service);
         let mut sources: Vec<_> = sources.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         // An interruption only makes the loop look again.

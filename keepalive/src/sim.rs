@@ -263,7 +263,12 @@ impl World {
                 copy.put_offer(
                     &mut transaction,
                     node,
-                    &Offer { incarnation: machine.incarnation, is_leaving: false },
+                    &Offer {
+                        incarnation: machine.incarnation,
+                        is_leaving: false,
+                        knows_types: true,
+                        halts_all: false,
+                    },
                 );
                 transactions.push(transaction);
             }

@@ -3,6 +3,7 @@
 //! Invariant: the view may be older or newer than the records, so an instance counts as lost only by facts that never change
 //! back.
 
+use crate::ServiceType;
 use crate::model::{Entry, Instance, Phase, State, Stored};
 use base::NodeId;
 use membership::{Node, NodeState, View};
@@ -26,15 +27,21 @@ pub struct Situation<'a> {
     pub view: &'a View,
     /// The nodes that take new instances, each with its number of live ones.
     pub loads: BTreeMap<NodeId, usize>,
+    /// The whole cluster is about to stop.
+    pub is_halted: bool,
 }
 
 impl<'a> Situation<'a> {
     pub fn new(state: &'a State, view: &'a View) -> Situation<'a> {
+        let is_halted = view.nodes.iter().any(|node| {
+            node.is_alive()
+                && state.offer(node.node_id(), node.incarnation).is_some_and(|offer| offer.halts_all)
+        });
         let is_open = |node: &&Node| {
-            let offer = state.offer(node.node_id(), node.incarnation);
+            let offer = state.offer(node.node_id(), node.incarnation).filter(|_| !is_halted);
             node.state() == NodeState::Up && !node.drained && offer.is_some_and(|offer| !offer.is_leaving)
         };
-        let mut situation = Situation { state, view, loads: BTreeMap::new() };
+        let mut situation = Situation { state, view, loads: BTreeMap::new(), is_halted };
         let mut loads: BTreeMap<_, _> =
             view.nodes.iter().filter(is_open).map(|node| (node.node_id(), 0)).collect();
         for instance in state.entries.values().flat_map(|entry| situation.with_fate(entry, Fate::Live)) {
@@ -100,10 +107,19 @@ impl<'a> Situation<'a> {
         })
     }
 
+    /// True if the node's release would ignore the service's type.
+    pub fn is_too_old(&self, entry: &Entry, node: NodeId) -> bool {
+        let offer = || self.state.offer(node, self.view.node(node)?.incarnation);
+        entry.service.definition.program.service_type() != ServiceType::Automatic
+            && offer().is_some_and(|offer| !offer.knows_types)
+    }
+
     /// The nodes that could take another instance, best first.
     pub fn free_nodes(&self, entry: &'a Entry) -> Vec<NodeId> {
         let (definition, holders) = (&entry.service.definition, self.holders(entry));
-        let is_free = |node: &NodeId| holders.iter().all(|holder| holder.node != node.0);
+        let is_free = |node: &NodeId| {
+            holders.iter().all(|holder| holder.node != node.0) && !self.is_too_old(entry, *node)
+        };
         let mut nodes: Vec<NodeId> =
             self.loads.keys().copied().filter(|node| definition.allows(*node) && is_free(node)).collect();
         nodes.sort_by_key(|node| (definition.nodes.iter().position(|id| *id == node.0), self.loads[node]));
@@ -130,10 +146,12 @@ impl<'a> Situation<'a> {
         let is_outgoing = |instance: &&Stored<Instance>| {
             let node = NodeId(instance.node);
             instance.must_stop
+                || self.is_halted
                 || instance.target.is_some()
                 || instance.generation != service.generation
                 || !self.is_wanted(entry)
                 || !definition.allows(node)
+                || self.is_too_old(entry, node)
                 || self.state.offer(node, instance.incarnation).is_some_and(|offer| offer.is_leaving)
         };
         let (mut outgoing, mut staying): (Vec<_>, Vec<_>) =

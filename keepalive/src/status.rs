@@ -1,6 +1,6 @@
 //! Explains the state of each service.
 
-use crate::model::{Entry, Instance, Phase, Stored};
+use crate::model::{Entry, Instance, Phase, Stored, UNWRITTEN};
 use crate::schedule::{self, Calendar};
 use crate::situation::{Fate, Situation};
 use crate::wire::{InstanceStatus, ServiceState, ServiceStatus};
@@ -25,12 +25,24 @@ pub fn status<'a>(
     {
         let next = calendar(cron, now.max(entry.service.handled_until));
         reason = format!("next run at {}", next.map_or_else(|| "no time".into(), schedule::format));
+        let skipped = crate::plan::missed(&entry.service, now, calendar).or(entry.service.skipped_at);
+        reason.extend(skipped.map(|due| format!("; the run at {} was skipped", schedule::format(due))));
         reason.extend(
             entry
                 .instances
                 .last()
                 .map(|last| format!("; last run: {}", row(situation, entry, last).report.message)),
         );
+    }
+    let is_in_this_run = |due: &u64| entry.instances.last().is_some_and(|last| last.report.since < *due);
+    if let Some(due) =
+        entry.service.skipped_at.filter(is_in_this_run).filter(|_| state == ServiceState::Running)
+    {
+        reason = format!("the run at {} was skipped, because this one goes on", schedule::format(due));
+    }
+    if state == ServiceState::Stopped {
+        let mut messages = entry.instances.iter().map(|instance| &instance.report.message);
+        reason.extend(messages.find(|message| message.starts_with(UNWRITTEN)).map(|why| format!("; {why}")));
     }
     let instances: Vec<_> = entry.instances.iter().map(|instance| row(situation, entry, instance)).collect();
     let running = instances.iter().filter(|row| row.is_live && row.report.phase() == Phase::Running).count();
@@ -143,18 +155,19 @@ fn explain<'a>(situation: &Situation<'a>, entry: &'a Entry) -> (ServiceState, St
         );
     }
     let obstacles: Vec<_> =
-        situation.view.nodes.iter().filter(is_allowed).map(|node| obstacle(situation, node)).collect();
+        situation.view.nodes.iter().filter(is_allowed).map(|node| obstacle(situation, entry, node)).collect();
     let obstacles = if obstacles.is_empty() { "its nodes were removed".into() } else { summarize(obstacles) };
     (Blocked, format!("no node can take it: {obstacles}"))
 }
 
 /// Why an allowed node is not free.
-pub fn obstacle(situation: &Situation<'_>, node: &Node) -> String {
+pub fn obstacle(situation: &Situation<'_>, entry: &Entry, node: &Node) -> String {
     let why = match situation.state.offer(NodeId(node.id), node.incarnation) {
         _ if node.state() != NodeState::Up => format!("is {}", format!("{:?}", node.state()).to_uppercase()),
         _ if node.drained => "is drained".into(),
         None => "does not accept services yet".into(),
-        Some(offer) if offer.is_leaving => "is stopping".into(),
+        Some(offer) if offer.is_leaving || situation.is_halted => "is stopping".into(),
+        Some(_) if situation.is_too_old(entry, node.node_id()) => "has a release without --type".into(),
         Some(_) => "already runs it".into(),
     };
     format!("{} {why}", node.name)

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 /// The name on the admin socket.
 pub const SERVICE: &str = "services";
+/// As [`SERVICE`], except that [`Operation::Leave`] keeps the services off all nodes.
+pub(crate) const HALT_SERVICE: &str = "services-halt";
 
 /// A command's request.
 #[derive(Clone, PartialEq, Message)]
@@ -230,7 +232,7 @@ pub struct Reply {
     /// For [`Operation::List`].
     #[prost(message, required, tag = "3")]
     pub settings: Settings,
-    /// For [`Operation::Log`].
+    /// For [`Operation::Log`]. For [`Operation::Leave`], a line for each new failure to write out a volume.
     #[prost(bytes = "vec", tag = "4")]
     pub log: Vec<u8>,
 }

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use records::Transaction;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinHandle;
 
@@ -134,7 +135,9 @@ impl Agent {
 
     fn unpublished(&self, state: &State, is_leaving: bool) -> Vec<Transaction> {
         let (node, incarnation) = (self.daemon.context.node, self.daemon.context.incarnation.0);
-        let (offer, mut transactions) = (Offer { incarnation, is_leaving }, Vec::new());
+        let halts_all = self.daemon.halting.load(Ordering::SeqCst) > 0;
+        let (offer, mut transactions) =
+            (Offer { incarnation, is_leaving, knows_types: true, halts_all }, Vec::new());
         if !state.entries.is_empty() && state.offer(node, incarnation) != Some(&offer) {
             let mut transaction = Transaction::default();
             state.put_offer(&mut transaction, node, &offer);

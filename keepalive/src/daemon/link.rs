@@ -73,7 +73,7 @@ pub async fn run(
                 if let Some(holding) = holding.take() {
                     holding.release().await;
                 }
-                volumes::release(&agent.daemon, &assignment).await;
+                volumes::release(&agent.daemon, &mut assignment).await;
                 assignment.report.set_phase(Phase::Ended);
                 agent.report(id, Report { pid: 0, ..assignment.report.clone() });
                 while duties.changed().await.is_ok() {}
@@ -181,7 +181,7 @@ async fn converse(
                     return Ok(());
                 }
                 report = next_frame::<Report>(&mut stream, &mut reader) => {
-                    let report = report?.ok_or(io::ErrorKind::UnexpectedEof)?;
+                    let mut report = report?.ok_or(io::ErrorKind::UnexpectedEof)?;
                     if report.phase() != Phase::Pending {
                         assignment.report = report.clone();
                     }
@@ -191,6 +191,7 @@ async fn converse(
                     }
                     if report.phase() == Phase::Ended {
                         volumes::release(&agent.daemon, assignment).await;
+                        report = assignment.report.clone();
                     }
                     agent.report(id, with_problem(report, &problem));
                 }

@@ -7,7 +7,7 @@ use crate::runner::log;
 use crate::schedule;
 use crate::situation::{Fate, Situation};
 use crate::status::{redact, status};
-use crate::wire::{List, LogRequest, Operation, Reply, Request, SERVICE};
+use crate::wire::{HALT_SERVICE, List, LogRequest, Operation, Reply, Request, SERVICE};
 use base::NodeId;
 use pm::rights::{Right, Rights};
 use records::Transaction;
@@ -15,10 +15,13 @@ use service::Duplicate;
 use service::local::{Access, Connection, is_administrator};
 use service::numbers::SERVICE_LOGS;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How long a change is tried again while others get in before it.
 const CONFLICT_BUDGET: Duration = Duration::from_secs(10);
+/// After this time the command goes on, and reports the services that do not stop.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// Services stay off the node for this long after `ssi node stop` has gone, because a stopping node kills that command too.
 const LEAVE_LINGER: Duration = Duration::from_secs(10);
@@ -40,11 +43,12 @@ enum Error {
 }
 
 pub fn serve(daemon: &Arc<Daemon>) -> Result<(), Duplicate> {
-    let (local, remote) = (daemon.clone(), daemon.clone());
-    daemon
-        .context
-        .local
-        .register(SERVICE, Access::Cluster, move |connection| converse(local.clone(), connection))?;
+    for (name, halts_all) in [(SERVICE, false), (HALT_SERVICE, true)] {
+        let local = daemon.clone();
+        let serve = move |connection| converse(local.clone(), connection, halts_all);
+        daemon.context.local.register(name, Access::Cluster, serve)?;
+    }
+    let remote = daemon.clone();
     daemon.context.serve(SERVICE_LOGS, move |_, request: LogRequest| {
         let names =
             remote.state().entries.get(&request.name).map(|entry| log::names(&entry.name, entry.service.id));
@@ -54,7 +58,7 @@ pub fn serve(daemon: &Arc<Daemon>) -> Result<(), Duplicate> {
     })
 }
 
-async fn converse(daemon: Arc<Daemon>, mut connection: Connection) {
+async fn converse(daemon: Arc<Daemon>, mut connection: Connection, halts_all: bool) {
     let peer = connection.peer;
     let caller = Caller { uid: peer.uid(), gid: peer.gid(), is_administrator: is_administrator(peer.uid()) };
     let rights = Rights::of(peer.pid().unwrap_or(0).cast_unsigned());
@@ -63,7 +67,9 @@ async fn converse(daemon: Arc<Daemon>, mut connection: Connection) {
     while let Some(Request { operation }) = connection.receive().await {
         if matches!(operation, Some(Operation::Leave(()))) && caller.is_administrator && !is_leaving {
             is_leaving = true;
+            daemon.halting.fetch_add(halts_all.into(), Ordering::SeqCst);
             daemon.leaving.send_modify(|count| *count += 1);
+            await_offer(&daemon, halts_all).await;
         }
         let result = match operation {
             Some(Operation::Define(_)) if is_confined => Err(Error::Confined),
@@ -77,7 +83,25 @@ async fn converse(daemon: Arc<Daemon>, mut connection: Connection) {
     }
     if is_leaving {
         tokio::time::sleep(LEAVE_LINGER).await;
+        daemon.halting.fetch_sub(halts_all.into(), Ordering::SeqCst);
         daemon.leaving.send_modify(|count| *count -= 1);
+    }
+}
+
+/// Waits until the table says that this node is leaving, so that no service is placed on it after the reply.
+async fn await_offer(daemon: &Daemon, halts_all: bool) {
+    let (context, start) = (&daemon.context, Instant::now());
+    let mut records = daemon.config.table.watch();
+    while daemon.config.enforces_lease && context.lease.is_held() && start.elapsed() < OFFER_TIMEOUT {
+        records.mark_unchanged();
+        let state = daemon.state();
+        let offer = state.offer(context.node, context.incarnation.0);
+        if state.entries.is_empty()
+            || offer.is_some_and(|own| own.is_leaving && (own.halts_all || !halts_all))
+        {
+            return;
+        }
+        let _ = tokio::time::timeout(super::RETRY_INTERVAL, records.changed()).await;
     }
 }
 
@@ -112,7 +136,8 @@ async fn handle(daemon: &Daemon, caller: Caller, operation: Operation) -> Result
             };
             let reply = list(daemon, &daemon.state(), caller, is_here);
             if reply.services.is_empty() || daemon.context.lease.is_held() {
-                Ok(reply)
+                let unwritten = std::mem::take(&mut *daemon.unwritten.lock());
+                Ok(Reply { log: unwritten.join("\n").into_bytes(), ..reply })
             } else {
                 Err(Error::NoLease)
             }

@@ -11,7 +11,7 @@ use std::os::unix::fs::chown;
 use std::process::{Command, Stdio};
 
 /// The node's own procfs, which needs no daemon.
-const PROCFS: &str = "/run/ssi/localproc";
+pub const PROCFS: &str = "/run/ssi/localproc";
 /// Holds a directory for each user's agents. It goes with the node's incarnation, as agents expect of a reboot.
 const AGENT_STATE: &str = "/run/ssi/agents";
 
@@ -114,6 +114,19 @@ fn prepare_agent(
 pub fn children(parent: Pid) -> Vec<Pid> {
     let listed = fs::read_to_string(format!("{PROCFS}/{parent}/task/{parent}/children")).unwrap_or_default();
     listed.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
+}
+
+/// A line of a process's `status` file, without its name.
+pub fn status_field(pid: Pid, name: &str) -> Option<String> {
+    let status = fs::read(format!("{PROCFS}/{pid}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    status.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim().to_owned()))
+}
+
+/// True if a process descends from the runner.
+pub fn is_descendant(pid: Pid) -> bool {
+    let parent = |pid: &Pid| Pid::from_raw(status_field(*pid, "PPid")?.parse().ok()?);
+    std::iter::successors(parent(&pid), parent).any(|ancestor| ancestor == getpid())
 }
 
 /// True if a process is a check command, or descends from one.

@@ -9,13 +9,17 @@
 //! Invariant: the service is started, and reported as ended, only while the runner has no descendants, and no other process has its mark.
 
 use super::log::Log;
+use super::pid_file::PidFile;
 use super::processes::{self, Step};
+use super::scripts::StopRequests;
 use super::{Assignment, backoff};
+use crate::ServiceType;
 use crate::model::{Phase, RecordId, Report};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid};
 use std::io::{self, PipeReader, PipeWriter, Read};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -50,6 +54,16 @@ enum Check {
     Running { pid: Pid, until: Instant },
 }
 
+/// How far the search for a forking service's server has come.
+enum Server {
+    /// The service has no pid file, or does not run.
+    Untracked,
+    /// The pid file is read as soon as the command has exited.
+    Awaited(PidFile),
+    /// The server is the main process. This pidfd reports its exit, also if a helper is its parent.
+    Found(OwnedFd),
+}
+
 pub struct Supervisor {
     id: RecordId,
     assignment: Assignment,
@@ -61,6 +75,8 @@ pub struct Supervisor {
     until: Option<Instant>,
     /// The command's main process, or the agent's `start` or `stop`.
     main: Option<Pid>,
+    server: Server,
+    stop_requests: StopRequests,
     check: Check,
     failed_checks: u32,
     /// Failures in a row on this node.
@@ -81,6 +97,8 @@ impl Supervisor {
             until: Some(Instant::now()),
             now: Instant::now(),
             main: None,
+            server: Server::Untracked,
+            stop_requests: StopRequests::default(),
             check: Check::Off,
             failed_checks: 0,
             failures_here: 0,
@@ -95,9 +113,10 @@ impl Supervisor {
         &self.report
     }
 
-    /// Readable when [`Supervisor::advance`] has output to copy.
-    pub fn output(&self) -> BorrowedFd<'_> {
-        self.output.0.as_fd()
+    /// Readable when [`Supervisor::advance`] has output to copy, or the exit of a forked server to handle.
+    pub fn sources(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        let exit = if let Server::Found(exit) = &self.server { Some(exit.as_fd()) } else { None };
+        exit.into_iter().chain([self.output.0.as_fd()])
     }
 
     /// When [`Supervisor::advance`] is due, unless a child exits before.
@@ -143,7 +162,12 @@ impl Supervisor {
     pub fn advance(&mut self) {
         self.tick();
         self.copy_output();
+        let has_server_exited = self.has_server_exited();
         let has_children = self.reap();
+        self.follow_server(has_server_exited, has_children);
+        if self.stage == Stage::Stopping && !self.is_agent() {
+            self.ask_the_rest();
+        }
         if !has_children && matches!(self.stage, Stage::Stopping | Stage::Killing) {
             self.copy_output();
             if processes::kill_leftovers(self.id) {
@@ -162,6 +186,50 @@ impl Supervisor {
                 self.on_check_failed("timed out", false);
             }
             _ => {}
+        }
+    }
+
+    fn has_server_exited(&self) -> bool {
+        let Server::Found(exit) = &self.server else { return false };
+        poll(&mut [PollFd::new(exit, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
+    }
+
+    /// Looks for a forking service's server, or handles an exit of it that was not ours to reap.
+    fn follow_server(&mut self, has_exited: bool, has_children: bool) {
+        match &self.server {
+            Server::Awaited(file) if self.stage == Stage::Starting && self.main.is_none() => {
+                match file.server() {
+                    Ok((pid, exit)) => {
+                        self.log.note(&format!("its server is process {pid}"));
+                        self.set_main(Some(pid));
+                        self.server = Server::Found(exit);
+                        match self.assignment.program.check {
+                            Some(_) => self.check = Check::Due(self.now),
+                            None => self.enter(Stage::Starting, SETTLING_TIME),
+                        }
+                    }
+                    Err(_) if !has_children => self.fail("it exited with code 0, and left no server".into()),
+                    Err(_) => {}
+                }
+            }
+            Server::Found(_) if has_exited => {
+                self.set_main(None);
+                if matches!(self.stage, Stage::Starting | Stage::Running) {
+                    self.fail("its server has exited".into());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Passes the request to stop on to the processes that nobody else has stopped.
+    fn ask_the_rest(&mut self) {
+        if self.main.is_none() {
+            self.stop_requests.ask_orphans();
+        }
+        let half = Duration::from_millis(self.assignment.program.stop_timeout_ms) / 2;
+        if self.until.is_some_and(|until| until <= self.now + half) {
+            self.stop_requests.ask_deferred();
         }
     }
 
@@ -202,6 +270,9 @@ impl Supervisor {
 
     fn set_main(&mut self, main: Option<Pid>) {
         self.main = main;
+        if matches!(self.server, Server::Found(_)) {
+            self.server = Server::Untracked;
+        }
         self.report.pid = main.filter(|_| !self.is_agent()).map_or(0, |pid| pid.as_raw_pid().cast_unsigned());
     }
 
@@ -241,6 +312,16 @@ impl Supervisor {
                 self.report.restarts = self.report.restarts.saturating_add(1);
                 self.start();
             }
+            Stage::Starting if matches!(self.server, Server::Awaited(_)) => {
+                let why = match &self.server {
+                    Server::Awaited(file) if self.main.is_none() => {
+                        file.server().err().map(|why| why.to_string())
+                    }
+                    _ => None,
+                };
+                let why = why.as_deref().unwrap_or("its command has not exited in time");
+                self.fail(format!("no server was found within its start timeout: {why}"));
+            }
             Stage::Starting if self.is_agent() || self.assignment.program.check.is_some() => {
                 self.fail("it was not ready within its start timeout".into());
             }
@@ -265,6 +346,10 @@ impl Supervisor {
             return self
                 .fail(format!("volume {name} has been unmounted; `ssi service restart` mounts it again"));
         }
+        if let ServiceType::Forking { pid_file } = self.assignment.program.service_type() {
+            let path = Path::new(&self.assignment.program.directory).join(pid_file);
+            self.server = Server::Awaited(PidFile::new(path));
+        }
         let pid = match self.spawn(Step::Start) {
             Ok(pid) => pid,
             Err(message) => return self.fail(message),
@@ -275,8 +360,10 @@ impl Supervisor {
         self.failed_checks = 0;
         let program = &self.assignment.program;
         let (has_check, timeout) = (program.check.is_some(), Duration::from_millis(program.start_timeout_ms));
-        self.enter(Stage::Starting, if has_check || self.is_agent() { timeout } else { SETTLING_TIME });
-        if has_check {
+        let is_forking = matches!(self.server, Server::Awaited(_));
+        let has_own_readiness = has_check || is_forking || self.is_agent();
+        self.enter(Stage::Starting, if has_own_readiness { timeout } else { SETTLING_TIME });
+        if has_check && !is_forking {
             self.check = Check::Due(self.now + SETTLING_TIME);
         }
     }
@@ -321,14 +408,16 @@ impl Supervisor {
                 .into_iter()
                 .filter(|pid| Some(*pid) != check && !processes::is_of_check(*pid))
         };
+        let has_heir = has_succeeded && self.assignment.program.service_type() == ServiceType::Automatic;
         match self.stage {
+            Stage::Starting if has_succeeded && matches!(self.server, Server::Awaited(_)) => {}
             Stage::Starting if self.is_agent() && has_succeeded => {
                 self.on_ready();
                 self.check = Check::Due(self.now + self.check_interval());
             }
             Stage::Starting if self.is_agent() => self.fail(format!("the agent's start {how}")),
             // A daemon has forked: its oldest remaining process takes over.
-            Stage::Starting | Stage::Running => match others().next().filter(|_| has_succeeded) {
+            Stage::Starting | Stage::Running => match others().next().filter(|_| has_heir) {
                 Some(heir) => self.set_main(Some(heir)),
                 None if status.terminating_signal() == Some(libc::SIGKILL) => {
                     self.fail(format!("it {how}{}", self.memory_hint()));
@@ -339,7 +428,6 @@ impl Supervisor {
                 self.log.note(&format!("the agent's stop {how}"));
                 self.enter(Stage::Killing, Duration::ZERO);
             }
-            Stage::Stopping => others().for_each(|pid| processes::signal(pid, Signal::TERM)),
             _ => {}
         }
     }
@@ -386,16 +474,17 @@ impl Supervisor {
 
     fn ask_to_stop(&mut self) {
         self.enter(Stage::Stopping, Duration::from_millis(self.assignment.program.stop_timeout_ms));
+        self.stop_requests = StopRequests::default();
         if self.is_agent() {
             self.main.into_iter().for_each(|start| processes::signal(start, Signal::KILL));
             let stop = self.spawn(Step::Stop).inspect_err(|message| self.log.note(message));
             self.set_main(stop.ok());
         } else if let Some(main) = self.main {
             let signal = Signal::from_named_raw(self.assignment.program.stop_signal).unwrap_or(Signal::TERM);
-            processes::signal(main, signal);
-            processes::signal(main, Signal::CONT);
+            self.stop_requests.ask(main, signal);
         }
-        if self.main.is_none() {
+        // A server that has not written its pid file yet is among the orphans.
+        if self.main.is_none() && !matches!(self.server, Server::Awaited(_)) {
             self.enter(Stage::Killing, Duration::ZERO);
         }
     }

@@ -5,6 +5,7 @@ mod definitions;
 mod disks;
 mod failover;
 pub mod programs;
+mod servers;
 mod supervision;
 
 use serde_json::Value;

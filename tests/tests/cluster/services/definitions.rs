@@ -120,6 +120,18 @@ fn a_scheduled_command_runs_once_per_due_time_on_some_node() {
 }
 
 #[test]
+fn a_skipped_run_is_shown() {
+    let cluster = cluster!(1);
+    let gate = host_file(&cluster, "gate");
+    let script = format!("until [ -e {gate} ]; do sleep 0.1; done");
+    cluster.ok(1, &format!("ssi service add slow --cron '* * * * * *' --no-wait -- sh -c '{script}'"));
+    let says = |text| show(&cluster, 1, "slow")["reason"].as_str().is_some_and(|why| why.contains(text));
+    wait_until("the run holds up the next", LIMIT, || says("was skipped, because this one goes on"));
+    std::fs::write(&gate, "").unwrap();
+    wait_until("the skip stays on record", LIMIT, || says("was skipped; last run"));
+}
+
+#[test]
 fn ordinary_users_manage_their_own_services_once_allowed() {
     if !rustix::process::geteuid().is_root() {
         return println!("skipped: other users need root");
@@ -162,7 +174,11 @@ fn ordinary_users_manage_their_own_services_once_allowed() {
 fn spawndaemon_registers_and_keepalive_lists() {
     let cluster = cluster!(2);
     let file = write(&cluster, "sleeper", "# a daemon\r\n:/bin/sleep:999:5:root:root::::\r\n");
-    assert_eq!(cluster.ok(1, &format!("spawndaemon -F 2 -B 1 -r {file}")), "sleep is running on node2");
+    let added = cluster.sh(1, &format!("spawndaemon -F 2 -B 1 -r {file}"));
+    assert!(
+        added.out == "sleep is running on node2\n" && added.err.contains("the GID is ignored"),
+        "{added:?}"
+    );
     assert_eq!(show(&cluster, 1, "sleep")["definition"]["stop-timeout"], "5s");
     assert!(
         cluster.ok(1, "keepalive").contains("sleep  running")

@@ -11,9 +11,10 @@ use crate::{Error, note, say};
 use admin::SocketPaths;
 use admin::wire::View;
 use clap::Args;
-use keepalive::Definition;
 use keepalive::wire::{InstanceStatus, LogRequest, Operation, ServiceStatus};
+use keepalive::{Definition, ServiceType};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -61,10 +62,17 @@ fn options(definition: &Definition, table: &View) -> serde_json::Map<String, Val
     let (program, limits) = (&definition.program, definition.program.limits.unwrap_or_default());
     let time = |millis| humantime::format_duration(Duration::from_millis(millis)).to_string();
     let signal = SIGNALS.iter().find(|(_, number)| *number == program.stop_signal).map(|(name, _)| name);
+    let (service_type, pid_file) = match program.service_type() {
+        ServiceType::Foreground => (Some("foreground"), None),
+        ServiceType::Forking { pid_file } => (Some("forking"), Some(pid_file)),
+        _ => (None, None),
+    };
     let all = [
         ("command", json!(program.command)),
         ("agent", json!(program.agent)),
-        ("param", json!(program.parameters)),
+        ("param", json!(program.agent_parameters().collect::<BTreeMap<_, _>>())),
+        ("type", json!(service_type)),
+        ("pid-file", json!(pid_file)),
         ("replicas", json!(definition.replicas)),
         ("everywhere", json!(definition.replicas.is_none())),
         ("nodes", definition.nodes.iter().map(|node| table.name_of(*node)).collect()),

@@ -7,7 +7,7 @@ use crate::cli::commands::process::restart::interval;
 use crate::error::ServicesError;
 use admin::wire::View;
 use clap::Args;
-use keepalive::{Definition, Program};
+use keepalive::{Definition, Program, ServiceType};
 use pm::wire::CgroupLimits;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
@@ -85,6 +85,14 @@ pub struct Options {
     /// Limit on the processes and threads of an instance, including its check.
     #[arg(long, value_name = "N")]
     pub processes: Option<std::num::NonZeroU32>,
+    /// Which process is the server, whose end restarts the service: `foreground` for the command itself, `forking`
+    /// for the one in --pid-file [default: the command, and after each exit with 0 the oldest process left].
+    #[arg(long = "type", value_name = "TYPE", value_parser = ["foreground", "forking"])]
+    #[serde(rename = "type")]
+    pub service_type: Option<String>,
+    /// The file into which a forking server writes its pid. It implies --type forking.
+    #[arg(long, value_name = "PATH")]
+    pub pid_file: Option<String>,
     /// A shell command that succeeds while the service is healthy. Three failures in a row restart it.
     #[arg(long, value_name = "COMMAND")]
     pub check: Option<String>,
@@ -180,6 +188,27 @@ fn address(text: &str) -> Result<String, String> {
     text.parse::<address::Cidr>().map(|cidr| cidr.to_string()).map_err(|why| why.to_string())
 }
 
+fn service_type(
+    name: &str,
+    given: Option<String>,
+    pid_file: Option<String>,
+) -> Result<ServiceType, ServicesError> {
+    let why = match (given.as_deref(), pid_file.filter(|path| !path.is_empty())) {
+        (None, None) => return Ok(ServiceType::Automatic),
+        (Some("foreground"), None) => return Ok(ServiceType::Foreground),
+        (None | Some("forking"), Some(pid_file)) => return Ok(ServiceType::Forking { pid_file }),
+        (Some("foreground"), Some(_)) => "only a forking service has a pid-file",
+        (Some("forking"), None) => "give its pid-file too",
+        (Some(_), _) => "use foreground or forking",
+    };
+    Err(ServicesError::Value {
+        name: name.into(),
+        option: "type",
+        value: given.unwrap_or_default(),
+        why: why.into(),
+    })
+}
+
 /// Parses an option of the service `name`, if it is given.
 fn parse<T>(
     name: &str,
@@ -210,7 +239,7 @@ impl Options {
         let time = |option, value, default| {
             parse(name, option, value, milliseconds).map(|time| time.unwrap_or(default))
         };
-        let program = Program {
+        let mut program = Program {
             command: self.command,
             agent: self.agent,
             parameters: self.param.into_iter().collect(),
@@ -229,6 +258,7 @@ impl Options {
             volumes: self.volume,
             checkpoint_ms: parse(name, "every", self.every, interval)?.map(|time| time.as_millis() as u64),
         };
+        program.set_service_type(service_type(name, self.service_type, self.pid_file)?);
         let mut nodes = Vec::new();
         for node in &self.nodes {
             let id = find_node(table, node)?.id;

@@ -45,8 +45,8 @@ fn service_name(program: &str) -> String {
     program.rsplit('/').next().unwrap_or_default().into()
 }
 
-/// The service's name and options, and whether the file has fields that have no counterpart.
-fn parse(text: &str) -> Result<(String, Options, bool), String> {
+/// The service's name and options, and a warning for each field of the file that has no counterpart.
+fn parse(text: &str) -> Result<(String, Options, Vec<&'static str>), String> {
     let lines: Vec<&str> =
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
     let fields: Vec<&str> = lines.iter().flat_map(|line| line.split(':')).map(str::trim).collect();
@@ -66,7 +66,12 @@ fn parse(text: &str) -> Result<(String, Options, bool), String> {
     let user = field(4).filter(|user| !is_caller(user)).map(str::to_owned);
     let options = Options { command, user, stop_timeout: field(3).map(str::to_owned), ..Options::default() };
     let has_others = (6..fields.len()).any(|index| index != 9 && field(index).is_some());
-    Ok((service_name(program), options, has_others))
+    let warnings = [
+        field(0).map(|_| "the group of daemons is ignored: each is restarted by itself"),
+        field(5).map(|_| "the GID is ignored: the program runs with the groups of its user"),
+        has_others.then_some("error limits and scripts other than the startup script are ignored"),
+    ];
+    Ok((service_name(program), options, warnings.into_iter().flatten().collect()))
 }
 
 /// Fails if the service of this name runs a program of the same name from another directory.
@@ -96,9 +101,9 @@ impl Spawndaemon {
             return List::default().run(dir);
         };
         let parsed = parse(&file::read_text(&path)?);
-        let (name, options, has_others) = parsed.map_err(|why| ServicesError::File { path, why })?;
-        if has_others {
-            note!("spawndaemon: error limits and scripts other than the startup script are ignored");
+        let (name, options, warnings) = parsed.map_err(|why| ServicesError::File { path, why })?;
+        for warning in warnings {
+            note!("spawndaemon: {warning}");
         }
         let options = Options { nodes: self.favored.into_iter().chain(self.backup).collect(), ..options };
         define(&sockets, [(name, options)].into(), false, Wait::default())
