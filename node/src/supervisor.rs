@@ -16,7 +16,7 @@
 //!   ssid is silent for 10 s    it hangs: kill and restart it
 //!   no lease for too long      (with a watchdog) other nodes may take over its resources: end it, start another
 //!   ssi-init fails to start    no node view can be created: exit, unless one was created before
-//!   SIGTERM, SIGINT, SIGHUP    end the incarnation and exit
+//!   SIGTERM, SIGINT, SIGHUP    stop the services, write volumes and files, end the incarnation and exit
 //! ```
 
 mod daemon;
@@ -26,6 +26,7 @@ mod hang_detector;
 mod lease;
 mod pid_file;
 mod reload;
+pub(crate) mod shutdown;
 mod unfence;
 pub(crate) mod volumes;
 pub mod watchdog;
@@ -53,6 +54,7 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait, waitpid};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 #[doc(hidden)]
@@ -60,6 +62,8 @@ pub use crate::compat::supervisor::*;
 
 /// The longest sleep while a daemon is waiting to be started.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// How often the watchdog is looked after while the node prepares to stop.
+const STOP_TICK: Duration = Duration::from_millis(10);
 
 /// Why an incarnation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,8 +206,7 @@ impl Supervisor {
             }
             let end = self.run_incarnation(signals);
             if matches!(end, EndReason::Signalled) {
-                volumes::sync(&self.state.clone(), || !self.notify_watchdog(Event::Tick));
-                crate::supervisor::flush::sync_nodes(std::slice::from_ref(&self.state));
+                self.prepare_stop();
             }
             self.end_incarnation();
             self.notify_watchdog(Event::Ended);
@@ -220,6 +223,24 @@ impl Supervisor {
             // Back off, so that a node view that keeps failing at once does not keep the machine busy.
             let pause = Timespec { tv_sec: i64::from(started.elapsed() < EARLY_EXIT), tv_nsec: 0 };
             let _ = poll(&mut [PollFd::new(signals, PollFlags::IN)], Some(&pause));
+        }
+    }
+
+    /// Stops the services and writes the volumes and files, unless the watchdog needs the node's end sooner.
+    fn prepare_stop(&mut self) {
+        let ((done, result), state) = (mpsc::channel(), self.state.clone());
+        // No child is forked from now on, so there may be a second thread. It ends with the process.
+        let _ = std::thread::Builder::new().spawn(move || done.send(shutdown::prepare(&[state])));
+        let losses = loop {
+            match result.recv_timeout(STOP_TICK) {
+                Ok(losses) => break losses,
+                Err(RecvTimeoutError::Timeout) if !self.notify_watchdog(Event::Tick) => {}
+                Err(_) => break vec!["volumes and files may lose their unsynced writes".into()],
+            }
+        };
+        // The exit code stays 0, since a service manager would otherwise start the node again.
+        if let Err(error) = DaemonError::unless_lossless(losses) {
+            note!("ssi-keeper: {error}");
         }
     }
 

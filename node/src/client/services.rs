@@ -1,5 +1,8 @@
 //! The supervised services, as the commands and the monitor list them.
 
+pub mod leaving;
+pub mod progress;
+
 use super::jobs::{printable, user};
 use admin::SocketPaths;
 use keepalive::client::{Client, Error};

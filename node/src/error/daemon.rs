@@ -46,4 +46,15 @@ pub enum DaemonError {
     NotRestarted { name: &'static str, dir: PathBuf },
     #[error("cannot unfence this node with {agent}: {why}")]
     Unfence { agent: PathBuf, why: String },
+    #[error("{problem}. Run `ssi service stop` and `ssi volume unmount` first, or pass --force")]
+    OthersStranded { problem: String },
+    #[error("stopped, but not cleanly: {}", .losses.join("; "))]
+    UncleanStop { losses: Vec<String> },
+}
+
+impl DaemonError {
+    /// The result of a stop, given a sentence for each loss.
+    pub(crate) fn unless_lossless(losses: Vec<String>) -> Result<(), DaemonError> {
+        if losses.is_empty() { Ok(()) } else { Err(DaemonError::UncleanStop { losses }) }
+    }
 }

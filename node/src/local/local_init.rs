@@ -6,7 +6,7 @@ use super::{
     permission, start_time,
 };
 use crate::config::StateDir;
-use crate::error::{Error, LocalError};
+use crate::error::{DaemonError, Error, LocalError};
 use crate::supervisor::fuse_connection::FuseConnection;
 use crate::sys::{self, ForkResult, SignalFd};
 use admin::Client;
@@ -77,17 +77,18 @@ pub fn start(dir: &Path) -> Result<u32, Error> {
     Ok(members(&plan).len() as u32)
 }
 
-/// Ends all processes of the local cluster in `dir` and keeps its files.
+/// Stops the services of the local cluster in `dir`, writes its volumes and files, and ends all its processes.
 ///
 /// # Errors
-/// There is none, its stores are in memory, or it does not end.
+/// There is none, its stores are in memory, it does not end, or it has ended without writing everything.
 pub fn stop(dir: &Path) -> Result<(), Error> {
     let plan = restartable(dir)?;
     keep(dir)?;
+    let mut losses = Vec::new();
     if let Some(running) = RunningCluster::find(dir) {
         await_saved_table(&plan);
-        (1..=plan.nodes).for_each(|k| crate::supervisor::volumes::sync(&plan.state(k), || true));
-        crate::supervisor::flush::sync_nodes(&(1..=plan.nodes).map(|k| plan.state(k)).collect::<Vec<_>>());
+        losses =
+            crate::supervisor::shutdown::prepare(&Vec::from_iter((1..=plan.nodes).map(|k| plan.state(k))));
         // On SIGTERM the ssi-local of an earlier release would remove the files.
         end_by(&running, &[Signal::KILL])?;
     }
@@ -98,7 +99,7 @@ pub fn stop(dir: &Path) -> Result<(), Error> {
             let _ = std::fs::remove_file(socket);
         }
     }
-    Ok(())
+    Ok(DaemonError::unless_lossless(losses)?)
 }
 
 /// Waits for the table file, which [`members`] reads and the daemon writes shortly after each change.

@@ -3,6 +3,7 @@
 mod commands;
 mod failures;
 mod services;
+mod stopping;
 
 use serde_json::Value;
 use ssi_tests::{Cluster, run};

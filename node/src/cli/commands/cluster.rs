@@ -10,6 +10,7 @@ pub mod nodes;
 mod recover;
 mod rekey;
 mod status;
+mod stop;
 mod timeouts;
 pub mod transitions;
 
@@ -53,7 +54,7 @@ pub enum ClusterCommand {
     Init(Init),
     /// Start a local cluster: N nodes on this machine, each in its own network namespace. Returns when all are UP.
     Up(Up),
-    /// Stop the local cluster and keep its files.
+    /// Stop the local cluster and keep its files. Its services stop first, and then its volumes are written.
     Stop,
     /// Start a stopped local cluster again, with its files and settings.
     Start,

@@ -13,6 +13,7 @@ mod stopping;
 
 pub use servers::{await_metadata, has_only_metadata, only_on};
 pub(super) use stopping::metadata_depends_on;
+pub(crate) use stopping::{Dependence, dependence};
 pub use stopping::{OkToStop, check_stop};
 
 use super::{CommandResult, print_json, print_table};

@@ -8,7 +8,7 @@ mod waiting;
 
 pub use listing::List;
 pub use spawndaemon::Spawndaemon;
-pub(crate) use waiting::{await_drain, leave};
+pub(crate) use waiting::await_drain;
 
 use super::{CommandResult, find_node};
 use crate::client::view;

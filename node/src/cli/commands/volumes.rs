@@ -210,6 +210,14 @@ impl Change {
                 Ok(())
             }
             Change::Resize { name, size, force } => {
+                let volume = catalog::find(sockets, &name)?;
+                let holds_data =
+                    volume.label.filesystem() == Filesystem::Ext4 && volume.label.empty_at.is_none();
+                if holds_data && volume.node.is_none() {
+                    note!(
+                        "ssi: warning: an unmounted ext4 can be damaged if {node} fails while it is resized"
+                    );
+                }
                 with_progress("resizing", || volume::resize(&name, size, force))?;
                 doctor::warn_of_space(sockets);
                 Ok(())

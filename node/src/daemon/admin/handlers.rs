@@ -103,15 +103,28 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 impl ControlHandler {
     /// Stops the node. Its processes are killed first, so that none is left when other nodes get their locks. Then it leaves the
     /// cluster, and sends SIGTERM to the supervisor, which ends the rest; if the supervisor is dead, it shuts the node view down
-    /// itself.
+    /// itself. The reply is an error if volumes or files could not be written.
     async fn stop(&self) -> Response {
+        // `ssi node stop` has stopped the services already, but a caller of the cluster API has not.
+        let sockets = admin::SocketPaths { run_dir: self.state.run_dir(), in_view: false };
+        let leave = move || crate::client::services::leaving::leave(&[sockets]);
+        let departure = match self.membership.lease().is_held() {
+            true => tokio::task::spawn_blocking(leave).await.ok(),
+            false => None,
+        };
+        let mut losses = Vec::from_iter(departure.iter().flat_map(|departure| departure.losses.clone()));
         batch::announce_node_stop();
         self.pm.end_processes().await;
         crate::daemon::forwarder::hand_over(&self.state).await;
-        crate::supervisor::volumes::unmount(&self.state, self.membership.lease()).await;
+        let unmounted = crate::supervisor::volumes::unmount(&self.state, self.membership.lease()).await;
+        losses.extend(unmounted.err().map(|loss| format!("node {}: {loss}", self.node)));
         // Flush before leaving: once the node has left the cluster, the file servers refuse its buffered writes.
         let state = self.state.clone();
-        let _ = tokio::task::spawn_blocking(move || crate::supervisor::flush::sync_nodes(&[state])).await;
+        match tokio::task::spawn_blocking(move || crate::supervisor::flush::sync_nodes(&[state])).await {
+            Ok(unsynced) => losses.extend(unsynced.iter().map(|(_, loss)| loss.to_string())),
+            Err(error) => losses.push(format!("the files were not synced: {error}")),
+        }
+        losses.iter().for_each(|loss| tracing::error!("stopping: {loss}"));
         if let Err(error) = tokio::time::timeout(LEAVE_TIMEOUT, self.membership.leave()).await {
             tracing::warn!(%error, "timed out waiting for the cluster to commit this node's departure");
         }
@@ -123,7 +136,7 @@ impl ControlHandler {
             }
             None => self.pm.shutdown_view(),
         }
-        Response::default()
+        if losses.is_empty() { Response::default() } else { refuse(losses.join("; ")) }
     }
 
     async fn nodes(&self) -> Response {

@@ -10,7 +10,6 @@ use crate::setup::doctor::{self, CheckStatus, host};
 use crate::supervisor::Supervisor;
 use crate::{Error, say};
 use admin::SocketPaths;
-use admin::wire::RequestKind;
 use clap::{Args, Subcommand};
 use membership::token::Token;
 use std::io::Read;
@@ -31,9 +30,6 @@ const TOKEN_JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum bytes of standard input that are read for a token.
 const INPUT_BYTES_MAX: u64 = 4_096;
 
-/// How long a node's processes may take to end.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// The subcommands of `ssi node`.
 #[derive(Debug, Subcommand)]
 pub enum Node {
@@ -43,7 +39,7 @@ pub enum Node {
     Start,
     /// Move this machine's services away, kill its node's processes, unmount its volumes and stop it.
     Stop {
-        /// On a terminal, stop it although the other nodes need its copies of files or of the metadata.
+        /// On a terminal, stop it although the other nodes need it for their files, volumes or services.
         #[arg(long)]
         force: bool,
     },
@@ -158,21 +154,7 @@ impl Node {
             Node::Stop { force } => {
                 let sockets = enclosing_view
                     .unwrap_or_else(|| SocketPaths { run_dir: state.run_dir(), in_view: false });
-                crate::cli::commands::fs::check_stop(&sockets, force)?;
-                let _kept_off = crate::cli::commands::services::leave(&sockets);
-                crate::cli::commands::shared_disks::leave(&sockets)?;
-                match sockets.ask_within(RequestKind::Stop(()), STOP_TIMEOUT) {
-                    // ssid may exit with its node before it replies. The wait below shows whether the node has stopped.
-                    Ok(_) | Err(admin::Error::Closed | admin::Error::Broken(_)) => {}
-                    // An ssid that fails at every start never replies, so signal the supervisor.
-                    Err(admin::Error::NoDaemon { .. })
-                        if !sockets.in_view && crate::supervisor::signal_stop(&state) => {}
-                    Err(error) => return Err(error.into()),
-                }
-                // Inside the view, this process ends with the node.
-                if !sockets.in_view {
-                    crate::supervisor::wait_until_free(&state, STOP_TIMEOUT)?;
-                }
+                super::stop::run(&state, &sockets, force)?;
             }
             Node::Drain(drain) => return drain.run(dir),
             Node::Undrain(named) => return drain(&named, false, dir),

@@ -54,28 +54,58 @@ impl OkToStop {
 /// # Errors
 /// Other nodes depend on them, and the command runs on a terminal without `force`.
 pub fn check_stop(sockets: &SocketPaths, force: bool) -> Result<(), Error> {
+    dependence(sockets).check(force)
+}
+
+/// Whether the other nodes depend on this node's copies of files or metadata.
+pub enum Dependence {
+    None,
+    /// The metadata server has not answered in time.
+    Unknown,
+    Needed {
+        node: u32,
+        reasons: Vec<String>,
+    },
+}
+
+pub fn dependence(sockets: &SocketPaths) -> Dependence {
     // A data daemon that is unreachable serves no files, so stopping it loses nothing.
     if std::os::unix::net::UnixStream::connect(sockets.data_socket()).is_err() {
-        return Ok(());
+        return Dependence::None;
     }
     let ((done, reply), asked) = (std::sync::mpsc::channel(), sockets.clone());
     std::thread::spawn(move || {
-        let (table, local) = view(&asked).ok()?;
+        let (table, node) = view(&asked).ok()?;
         let has_others =
-            table.nodes.iter().any(|node| node.id != local && node.state() < admin::wire::NodeState::Down);
-        done.send((local, has_others.then(|| reasons(&asked, local, STOP_TIME))?.ok()??)).ok()
+            table.nodes.iter().any(|other| other.id != node && other.state() < admin::wire::NodeState::Down);
+        let reasons = if has_others { reasons(&asked, node, STOP_TIME).ok()?? } else { Vec::new() };
+        done.send(if reasons.is_empty() { Dependence::None } else { Dependence::Needed { node, reasons } })
+            .ok()
     });
-    let Some((node, reasons)) = reply.recv_timeout(STOP_TIME).ok().filter(|(_, reasons)| !reasons.is_empty())
-    else {
-        return Ok(());
-    };
-    let problem =
-        format!("without node {node}, programs on the other nodes will wait: {}", reasons.join("; "));
-    if std::io::stdin().is_terminal() && !force {
-        return Err(FilesError::NodeNeeded { problem, node }.into());
+    reply.recv_timeout(STOP_TIME).unwrap_or(Dependence::Unknown)
+}
+
+impl Dependence {
+    /// See [`check_stop`].
+    pub fn check(self, force: bool) -> Result<(), Error> {
+        match self {
+            Dependence::None => {}
+            Dependence::Unknown => {
+                note!("ssi: warning: cannot tell whether other nodes need this node's files")
+            }
+            Dependence::Needed { node, reasons } => {
+                let problem = format!(
+                    "without node {node}, programs on the other nodes will wait: {}",
+                    reasons.join("; ")
+                );
+                if std::io::stdin().is_terminal() && !force {
+                    return Err(FilesError::NodeNeeded { problem, node }.into());
+                }
+                note!("ssi: warning: {problem}");
+            }
+        }
+        Ok(())
     }
-    note!("ssi: warning: {problem}");
-    Ok(())
 }
 
 /// The reasons why the filesystem needs `node`; `None` if the check times out.
