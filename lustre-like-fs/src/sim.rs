@@ -43,9 +43,11 @@ pub enum CanaryBug {
     ReinstatesChanged,
     /// The sync of an overwrite leaves out the data.
     SyncsOnlyStamp,
+    /// A client whose table of unsynced writes is full forgets the oldest.
+    ForgetsOldWrites,
 }
 
-const CANARIES: [CanaryBug; 7] = [
+const CANARIES: [CanaryBug; 8] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -53,15 +55,22 @@ const CANARIES: [CanaryBug; 7] = [
     CanaryBug::TrustsOneCopy,
     CanaryBug::ReinstatesChanged,
     CanaryBug::SyncsOnlyStamp,
+    CanaryBug::ForgetsOldWrites,
 ];
 
 thread_local! {
     static CANARY: Cell<Option<CanaryBug>> = const { Cell::new(None) };
+    static HAS_SMALLEST_TABLE: Cell<bool> = const { Cell::new(false) };
     static START: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 pub fn has(canary: CanaryBug) -> bool {
     CANARY.get() == Some(canary)
+}
+
+/// Whether the clients of this run have room for only one object with unsynced writes.
+pub fn has_smallest_table() -> bool {
+    HAS_SMALLEST_TABLE.get()
 }
 
 /// Virtual time since 1970, inside a run.
@@ -135,6 +144,7 @@ fn run_here(seed: u64, canary: Option<CanaryBug>) {
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let trace = runtime.block_on(async {
         CANARY.set(canary);
+        HAS_SMALLEST_TABLE.set([3, 5, 6].contains(&(seed % 8)));
         START.set(Some(Instant::now()));
         faults::run(seed).await
     });
@@ -189,6 +199,15 @@ fn assert_caught(canary: CanaryBug, symptom: &str) {
 #[ignore = "long"]
 fn an_fsync_that_hides_a_lost_write_is_caught() {
     assert_caught(CanaryBug::IgnoresLostWrites, "wrong data");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_client_that_forgets_its_oldest_unsynced_write_is_caught() {
+    let is_caught = |seed| {
+        run(seed, Some(CanaryBug::ForgetsOldWrites)).is_err_and(|output| output.contains("a write was lost"))
+    };
+    assert!((3..100).step_by(8).any(is_caught));
 }
 
 #[test]

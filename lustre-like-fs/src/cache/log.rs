@@ -10,6 +10,7 @@
 use crate::mds::store::Batch;
 use crate::rpc::{MetadataRow, ObjectId};
 use crate::wire::MetaReply;
+use base::limits::shrinkable;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{Ordering, fence};
@@ -18,7 +19,11 @@ use std::time::Duration;
 const HEADER_BYTES: usize = 16;
 /// The number of stored replies to keep. It far exceeds the number of changes that can be executed but not yet answered.
 const REPLIES_MAX: usize = 1_024;
-const FAILURES_MAX: usize = 4_096;
+/// Beyond this many files with write errors, the table keeps only a [`MergedFailures`] of the others.
+const FAILURES_MAX: usize = 32_768;
+
+/// In the place of an inode number, the key of the latest write error of any file. syncfs(2) reports that.
+pub const ANY_FILE: u64 = 0;
 
 /// Stands for a range lock among the modes of [`Record::page_locks`].
 pub const RANGE_LOCK: u32 = 1 << 8;
@@ -47,6 +52,26 @@ pub struct Record {
     pub reported: BTreeMap<u64, FailureReports>,
     #[prost(message, repeated, tag = "9")]
     pub unsynced: Vec<UnsyncedObject>,
+    #[prost(message, optional, tag = "10")]
+    pub merged_failures: Option<MergedFailures>,
+}
+
+/// Covers all write errors for which the table had no room, and may cover files and descriptors that had none.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct MergedFailures {
+    #[prost(uint64, tag = "1")]
+    first_ino: u64,
+    #[prost(uint64, tag = "2")]
+    last_ino: u64,
+    /// No error is due to a descriptor that this FUSE request or a later one has opened.
+    #[prost(uint64, tag = "3")]
+    opened_before: u64,
+}
+
+impl MergedFailures {
+    pub fn covers(&self, ino: u64, opened: u64) -> bool {
+        (self.first_ino..=self.last_ino).contains(&ino) && opened < self.opened_before
+    }
 }
 
 /// The descriptors to which fsync has reported a file's write error.
@@ -55,6 +80,7 @@ pub struct FailureReports {
     /// The number of the FUSE request that first reported the error. Descriptors opened later do not see the error.
     #[prost(uint64, tag = "1")]
     pub first: u64,
+    /// The numbers of the requests that opened those descriptors, and of those that reported the error.
     #[prost(uint64, repeated, tag = "2")]
     pub handles: Vec<u64>,
 }
@@ -89,6 +115,9 @@ pub struct ReplayedState {
     pub page_locks: BTreeMap<u64, u32>,
     pub failures: BTreeMap<u64, u32>,
     pub reported: BTreeMap<u64, FailureReports>,
+    pub merged_failures: Option<MergedFailures>,
+    /// Grows with every write error. Only its changes under one daemon have a meaning.
+    pub failure_count: u64,
     pub unsynced: BTreeMap<ObjectId, u64>,
 }
 
@@ -105,6 +134,9 @@ impl ReplayedState {
         self.replies.drain(..self.replies.len().saturating_sub(REPLIES_MAX));
         record.failures.keys().for_each(|ino| _ = self.reported.remove(ino));
         self.reported.extend(record.reported);
+        self.merged_failures = record.merged_failures.or(self.merged_failures);
+        self.failure_count += u64::from(record.failures.contains_key(&ANY_FILE));
+        let newest = record.failures.keys().next_back().copied();
         for UnsyncedObject { ino, stripe, losses } in record.unsynced {
             match losses {
                 Some(losses) => self.unsynced.insert(ObjectId { ino, stripe }, losses),
@@ -122,12 +154,24 @@ impl ReplayedState {
                 };
             }
         }
-        if self.failures.len() > FAILURES_MAX {
-            match self.reported.pop_first() {
-                Some((ino, _)) => self.failures.remove(&ino),
-                None => self.failures.pop_first().map(|(_, errno)| errno),
-            };
+        if let Some(newest) = newest.filter(|_| self.failures.len() > shrinkable(FAILURES_MAX, 2)) {
+            self.merge_failure(newest);
         }
+    }
+
+    /// Moves the error of one file other than `newest` into `merged_failures`, if possible one that has been reported.
+    fn merge_failure(&mut self, newest: u64) {
+        let mut inos = self.reported.keys().chain(self.failures.keys()).copied();
+        let Some(ino) = inos.find(|ino| ![ANY_FILE, newest].contains(ino)) else { return };
+        self.failures.remove(&ino);
+        let opened_before = self.reported.remove(&ino).map_or(u64::MAX, |reported| reported.first);
+        let old =
+            self.merged_failures.unwrap_or(MergedFailures { first_ino: ino, last_ino: ino, opened_before });
+        self.merged_failures = Some(MergedFailures {
+            first_ino: old.first_ino.min(ino),
+            last_ino: old.last_ino.max(ino),
+            opened_before: old.opened_before.max(opened_before),
+        });
     }
 
     fn summary(&self) -> [Record; 2] {
@@ -139,6 +183,7 @@ impl ReplayedState {
                 page_locks: self.page_locks.clone(),
                 failures: self.failures.clone(),
                 reported: self.reported.clone(),
+                merged_failures: self.merged_failures,
                 unsynced: self
                     .unsynced
                     .iter()

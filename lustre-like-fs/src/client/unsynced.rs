@@ -1,17 +1,19 @@
 //! The objects that this node has written and not synced, each with the [`WriteVerifier`] of its first such write. If a later reply
 //! has another, the servers may have lost that write, and the next fsync or close has to fail.
 
+mod settle;
+
 use super::Client;
 use crate::error::Error;
 use crate::rpc::{ObjectCall, ObjectId, ObjectList, ObjectRef, WriteVerifier};
+use base::limits::shrinkable;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Beyond this the object that was written longest ago is forgotten.
-const OBJECTS_MAX: usize = 8_192;
-/// No store fails and returns within this time, so a close this soon after a reply need not check the verifiers again.
+/// A close this soon after a reply does not check the verifiers again. Its check is only best effort, because a loss can
+/// also follow the close. An fsync always checks.
 const FRESH: Duration = Duration::from_secs(1);
 
 /// Orders the replies to writes.
@@ -35,6 +37,8 @@ pub struct UnsyncedWrites {
     by_age: BTreeMap<WriteSequence, ObjectId>,
     last: WriteSequence,
     untracked: UntrackedChanges,
+    /// A task is settling the oldest objects.
+    is_shrinking: bool,
     /// The files whose loss a client without a cache has yet to report.
     lost: BTreeSet<u64>,
 }
@@ -44,6 +48,10 @@ impl UnsyncedWrites {
         self.objects
             .range(ObjectId { ino, stripe: 0 }..=ObjectId { ino, stripe: u32::MAX })
             .map(|(object, entry)| (*object, entry))
+    }
+
+    fn written_until(&self, ino: u64, ticket: WriteSequence) -> Vec<ObjectId> {
+        self.of(ino).filter(|(_, entry)| entry.ticket <= ticket).map(|(object, _)| object).collect()
     }
 
     fn insert(&mut self, object: ObjectId, losses: u64, heard: Option<Instant>) -> Option<u64> {
@@ -68,7 +76,8 @@ impl Client {
 
     /// Checks the verifiers in a reply about a file's objects for lost writes.
     pub(super) fn verify(&self, ino: u64, verifiers: &[WriteVerifier], is_change: bool) {
-        let unsynced = &mut *self.unsynced.lock();
+        let mut table = self.unsynced.lock();
+        let unsynced = &mut *table;
         // A server of format 2 sends no verifiers.
         unsynced.untracked.0 += u64::from(is_change && verifiers.is_empty());
         for &WriteVerifier { stripe, losses } in verifiers {
@@ -88,12 +97,7 @@ impl Client {
                 }
             }
         }
-        while unsynced.objects.len() > OBJECTS_MAX
-            && let Some((_, oldest)) = unsynced.by_age.pop_first()
-        {
-            unsynced.untracked.0 += 1;
-            self.forget_unsynced(unsynced, oldest);
-        }
+        self.limit_unsynced(table);
     }
 
     /// The state at the start of a sync, with the stripes that this node has changed.
@@ -106,9 +110,7 @@ impl Client {
     /// loss.
     pub(super) fn conclude_sync(&self, ino: u64, ticket: WriteSequence, synced: &[u32]) -> Result<(), Error> {
         let unsynced = &mut *self.unsynced.lock();
-        let covered: Vec<ObjectId> =
-            unsynced.of(ino).filter(|(_, entry)| entry.ticket <= ticket).map(|(object, _)| object).collect();
-        for object in covered {
+        for object in unsynced.written_until(ino, ticket) {
             // A written object that the sync did not reach has become a hole again in a power cut.
             if !synced.contains(&object.stripe) {
                 self.report_loss(unsynced, ino);
@@ -146,13 +148,23 @@ impl Client {
 
     fn unheard_of(&self, ino: u64) -> Vec<u32> {
         let unsynced = self.unsynced.lock();
+        let fresh = shrinkable(FRESH, Duration::ZERO);
         let old =
-            unsynced.of(ino).filter(|(_, entry)| entry.heard.is_none_or(|heard| heard.elapsed() >= FRESH));
+            unsynced.of(ino).filter(|(_, entry)| entry.heard.is_none_or(|heard| heard.elapsed() >= fresh));
         old.map(|(object, _)| object.stripe).collect()
     }
 
-    /// Forgets the file's writes, and returns their verifiers: it is empty now, or they were made for another node.
-    pub(crate) fn take_unsynced(&self, ino: u64) -> Vec<WriteVerifier> {
+    /// Forgets the file's writes up to `ticket`, lost or not, after a truncation has discarded all its data.
+    pub(super) fn discard_unsynced(&self, ino: u64, ticket: WriteSequence) {
+        let unsynced = &mut *self.unsynced.lock();
+        for object in unsynced.written_until(ino, ticket) {
+            self.forget_unsynced(unsynced, object);
+        }
+        unsynced.lost.remove(&ino);
+    }
+
+    /// Hands over the writes that were made for another node, as their verifiers. `None` if one may be lost already.
+    pub(crate) fn take_unsynced(&self, ino: u64) -> Option<Vec<WriteVerifier>> {
         let unsynced = &mut *self.unsynced.lock();
         let all: Vec<WriteVerifier> = unsynced
             .of(ino)
@@ -160,9 +172,8 @@ impl Client {
             .collect();
         all.iter()
             .for_each(|verifier| self.forget_unsynced(unsynced, ObjectId { ino, stripe: verifier.stripe }));
-        unsynced.lost.remove(&ino);
         unsynced.untracked.0 += all.len() as u64;
-        all
+        (!unsynced.lost.remove(&ino)).then_some(all)
     }
 
     fn forget_unsynced(&self, unsynced: &mut UnsyncedWrites, object: ObjectId) {

@@ -276,14 +276,15 @@ impl Client {
             // A lost object can still be truncated.
             let _ = self.call_objects(&file, barrier).await;
         }
-        if size == 0 {
-            self.take_unsynced(file.attr.ino);
-        }
+        let (ticket, ..) = self.begin_sync(file.attr.ino);
         self.call_objects(&file, |object| {
             Some(ObjectCall::Truncate(file.layout.object_length(object.stripe, size)))
         })
-        .await
-        .map(drop)
+        .await?;
+        if size == 0 {
+            self.discard_unsynced(file.attr.ino, ticket);
+        }
+        Ok(())
     }
 
     /// fallocate(2) on a range of the file: plain, KEEP_SIZE, or PUNCH_HOLE with KEEP_SIZE.

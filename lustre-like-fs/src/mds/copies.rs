@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::file_mutex::FileMutex;
 use crate::rpc::{
     ClientId, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectStat, ObjectState, Placement,
-    PlacementRequest, RebuildAttempt, VersionStamp,
+    PlacementRequest, RebuildAttempt, VersionStamp, WriteOutcome,
 };
 use base::NodeId;
 use futures_util::future::join_all;
@@ -94,6 +94,23 @@ impl MetadataServer {
                 .map(|node| node.0)
                 .collect(),
             is_expected: copies.current.iter().any(|node| self.is_expected(*node)),
+        })
+    }
+
+    /// A restart of a store counts as a loss only for files that are unsynced. So for any other file, the count is final
+    /// for all writes so far.
+    pub(super) fn write_outcomes(&self, list: &ObjectList) -> Result<Vec<WriteOutcome>, Error> {
+        self.namespace(|namespace| {
+            let outcome = |object: &ObjectRef| {
+                let Some(inode) = namespace.inode(object.ino)? else {
+                    return Ok(WriteOutcome { losses: None, is_removed: true });
+                };
+                let is_durable = !namespace.index.unsynced.contains(object.ino)
+                    && inode.placed_object(object.stripe).is_some();
+                let history = is_durable.then(|| namespace.history((*object).into())).transpose()?;
+                Ok(WriteOutcome { losses: history.map(|history| history.losses), is_removed: false })
+            };
+            list.objects.iter().map(outcome).collect()
         })
     }
 

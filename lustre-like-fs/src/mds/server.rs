@@ -419,6 +419,7 @@ impl MetadataServer {
             MetadataCall::Placement(request) => {
                 response.placement = Some(Box::pin(self.placement_for(client, request)).await?)
             }
+            MetadataCall::WriteOutcomes(list) => response.outcomes = self.write_outcomes(&list)?,
             MetadataCall::Servers(()) => {
                 response.servers =
                     self.namespace(|namespace| Ok(namespace.servers().iter().map(|node| node.0).collect()))?

@@ -143,7 +143,8 @@ impl AppendSequencer {
         history.record(operation, offset, length);
         history.save(copies, object).await?;
         let result = self.client.write_in_order(object.ino, offset, payload).await;
-        let verifiers = self.client.take_unsynced(object.ino);
+        // If the first stripes were lost before the last was written, the client sends the append again.
+        let verifiers = self.client.take_unsynced(object.ino).ok_or(MISDIRECTED)?;
         let written = *result.as_ref().unwrap_or(&0);
         // After a stop the next daemon finds the record and writes all of it.
         if written < length && !matches!(result, Err(Error::Stopped)) {

@@ -231,6 +231,10 @@ impl ObjectReplicator {
                     response.is_synced = true;
                 }
             }
+            // Nothing changes, so nothing can be lost. A client would take the object's later removal for a loss.
+            ObjectCall::Truncate(0) if matches!(store.get(object).await, Ok(None)) => {
+                response.is_synced = true
+            }
             call => Box::pin(self.apply_rare(object, call, ChangeOrder { time, sequence })).await?,
         }
         Ok(response)

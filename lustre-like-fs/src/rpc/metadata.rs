@@ -1,9 +1,9 @@
 //! Requests to the metadata server, and its responses.
 
 use super::{
-    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MountCreate, ObjectRef, ObjectStat, QuotaRequest,
-    QuotaResponse, Registration, RegistrationStatus, RemovedSince, Response, ResumeLocks, SenderInfo,
-    StoreReport, WriteVerifier,
+    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MountCreate, ObjectList, ObjectRef, ObjectStat,
+    QuotaRequest, QuotaResponse, Registration, RegistrationStatus, RemovedSince, Response, ResumeLocks,
+    SenderInfo, StoreReport, WriteOutcome, WriteVerifier,
 };
 use crate::admin;
 use crate::health::{Health, RebalanceProgress};
@@ -20,7 +20,7 @@ pub struct MetadataRequest {
     pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75"
     )]
     pub call: Option<MetadataCall>,
     /// The cache protocol's part of a request from a caching client.
@@ -117,6 +117,9 @@ pub enum MetadataCall {
     RemovedSince(RemovedSince),
     #[prost(message, tag = "70")]
     SetHost(SetHost),
+    /// What has become of the writes to these objects. Never waits for a cache lock.
+    #[prost(message, tag = "75")]
+    WriteOutcomes(ObjectList),
 }
 
 /// Gives a FIFO the host `to` if its host is `from`. The reply has the attributes either way.
@@ -417,6 +420,9 @@ pub struct MetadataResponse {
     /// The nodes that may have buffered writes to the file in `reply`, under range locks.
     #[prost(uint32, repeated, tag = "53")]
     pub buffering: Vec<u32>,
+    /// After `WriteOutcomes`: one for each object, in order.
+    #[prost(message, repeated, tag = "60")]
+    pub outcomes: Vec<WriteOutcome>,
 }
 
 /// How many names a directory has gained and lost. Replacing one counts as both.

@@ -98,6 +98,17 @@ pub struct GrantRequest {
     pub is_buffered: bool,
 }
 
+/// What has become of the writes to an object. With neither field set, only a sync of the object can tell.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct WriteOutcome {
+    /// As [`WriteVerifier::losses`], if all copies have been synced since the file's last writer closed it.
+    #[prost(uint64, optional, tag = "1")]
+    pub losses: Option<u64>,
+    /// The file no longer exists.
+    #[prost(bool, tag = "2")]
+    pub is_removed: bool,
+}
+
 /// Comes with every reply about an object. If `losses` grows between a write and its sync, that write may be lost.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct WriteVerifier {

@@ -136,6 +136,9 @@ pub async fn run(seed: u64) -> u64 {
     if seed % 16 == 4 {
         within("a first write", run.cut_power_during_first_write()).await;
     }
+    if super::has_smallest_table() && !is_strict {
+        within("a loss beyond the table", run.lose_write_beyond_table()).await;
+    }
     run.remove_files().await;
     world.network.trace()
 }

@@ -2,16 +2,21 @@
 //! the first report gets the error once from fsync, and until then from close.
 
 use super::CacheState;
-use crate::cache::log::{Record, UnsyncedObject};
+use crate::cache::log::{ANY_FILE, FailureReports, Record, UnsyncedObject};
 use crate::rpc::{self, ObjectId};
 use rustix::io::Errno;
+
+/// How many write errors there have been.
+#[derive(Clone, Copy, PartialEq)]
+pub struct FailureCount(u64);
 
 impl CacheState {
     /// Records the loss of a write, or with `None` forgets it.
     pub fn set_failure(&mut self, ino: u64, errno: Option<Errno>) {
         if errno.is_some() || self.log.contents.failures.contains_key(&ino) {
             let code = errno.map_or(0, |errno| errno.raw_os_error().unsigned_abs());
-            self.log.append(Record { failures: [(ino, code)].into(), ..Record::default() });
+            let failures = [(ino, code)].into_iter().chain(errno.map(|_| (ANY_FILE, code))).collect();
+            self.log.append(Record { failures, ..Record::default() });
         }
     }
 
@@ -25,11 +30,42 @@ impl CacheState {
 
     /// Like [`CacheState::failure`], and marks the error as reported to that descriptor by FUSE request number `request`.
     pub fn take_failure(&mut self, ino: u64, opened: u64, request: u64) -> Option<Errno> {
+        let contents = &self.log.contents;
+        if contents.reported.get(&ino).is_some_and(|reported| reported.handles.contains(&request)) {
+            // The last daemon died before it had sent its reply to this request.
+            return contents.failures.get(&ino).copied().map(rpc::errno_of);
+        }
+        let is_merged = contents.merged_failures.is_some_and(|merged| merged.covers(ino, opened));
+        if is_merged && !contents.failures.contains_key(&ino) {
+            tracing::error!(
+                ino,
+                "more files have lost writes than this node can list; this one may be among them"
+            );
+            self.set_failure(ino, Some(Errno::IO));
+        }
         let errno = self.failure(ino, opened)?;
         let mut reported = self.log.contents.reported.get(&ino).cloned().unwrap_or_default();
         reported.first = if reported.handles.is_empty() { request } else { reported.first };
-        reported.handles.push(opened);
+        reported.handles.extend([opened, request]);
         self.log.append(Record { reported: [(ino, reported)].into(), ..Record::default() });
+        Some(errno)
+    }
+
+    pub fn failure_count(&self) -> FailureCount {
+        FailureCount(self.log.contents.failure_count)
+    }
+
+    /// The error for the syncfs(2) with the id `call`: one that no other such call has reported, or that has happened `since`
+    /// the call began. A repeated call gets its error again.
+    pub fn take_any_failure(&mut self, call: u64, since: FailureCount) -> Option<Errno> {
+        let errno = rpc::errno_of(*self.log.contents.failures.get(&ANY_FILE)?);
+        let mut handles = self.log.contents.reported.get(&ANY_FILE).cloned().unwrap_or_default().handles;
+        if !(handles.is_empty() || handles.contains(&call) || self.failure_count() != since) {
+            return None;
+        }
+        handles.push(call);
+        let reported = [(ANY_FILE, FailureReports { first: 0, handles })].into();
+        self.log.append(Record { reported, ..Record::default() });
         Some(errno)
     }
 
@@ -53,5 +89,42 @@ mod tests {
         assert_eq!([10, 20, 40].map(|opened| state.failure(7, opened)), [None, Some(Errno::IO), None]);
         state.set_failure(7, Some(Errno::NOSPC));
         assert_eq!([10, 20, 40].map(|opened| state.take_failure(7, opened, 50)), [Some(Errno::NOSPC); 3]);
+    }
+
+    #[test]
+    fn an_fsync_that_the_next_daemon_repeats_fails_again() {
+        let mut state = CacheState::new(NodeId(1), Box::new(vec![0; 4_096]));
+        state.set_failure(7, Some(Errno::IO));
+        assert_eq!(state.take_failure(7, 10, 30), Some(Errno::IO));
+        let mut state = CacheState::new(NodeId(1), state.log.copy_area());
+        assert_eq!([30, 32].map(|request| state.take_failure(7, 10, request)), [Some(Errno::IO), None]);
+    }
+
+    #[test]
+    fn no_error_is_forgotten_when_the_table_is_full() {
+        let mut state = CacheState::new(NodeId(1), Box::new(vec![0; 800_000]));
+        state.set_failure(7, Some(Errno::IO));
+        assert_eq!(state.take_failure(7, 10, 30), Some(Errno::IO));
+        (100..40_000).for_each(|ino| state.set_failure(ino, Some(Errno::IO)));
+        let mut state = CacheState::new(NodeId(1), state.log.copy_area());
+        assert!(state.log.contents.failures.len() < 35_000);
+        for ino in [7, 100, 5_000, 39_999] {
+            let results = [50, 52].map(|request| state.take_failure(ino, 20, request));
+            assert_eq!(results, [Some(Errno::IO), None], "{ino}");
+        }
+        assert_eq!(state.take_failure(40_000, 20, 60), None);
+    }
+
+    #[test]
+    fn syncfs_reports_a_loss_once_and_to_all_calls_that_are_under_way() {
+        let mut state = CacheState::new(NodeId(1), Box::new(vec![0; 4_096]));
+        let before = state.failure_count();
+        assert_eq!(state.take_any_failure(1, before), None);
+        state.set_failure(7, Some(Errno::NOSPC));
+        let after = state.failure_count();
+        let calls = [(2, after), (3, before), (2, after), (4, after)];
+        let failed = calls.map(|(call, since)| state.take_any_failure(call, since) == Some(Errno::NOSPC));
+        assert_eq!(failed, [true, true, true, false]);
+        assert_eq!(state.take_failure(7, 10, 30), Some(Errno::NOSPC));
     }
 }

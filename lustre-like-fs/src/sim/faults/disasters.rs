@@ -10,6 +10,7 @@ use crate::wire::{EntryName, NamespaceOp};
 use crate::{Client, StripePattern};
 use base::NodeId;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -91,6 +92,48 @@ impl FaultRun {
         assert!(client.read(ino, 0, 64 << 10).await.unwrap().concat() == bytes, "wrong data in the new file");
         let unlink = NamespaceOp::Unlink(EntryName { parent: ROOT, name: name.into() });
         client.change(client.caller(0, 0), unlink).await.unwrap();
+    }
+
+    /// All stores lose power just after a write. The writer then writes more files than its table of unsynced writes holds,
+    /// and only then syncs the first, which it has kept open or has closed long ago.
+    pub(super) async fn lose_write_beyond_table(&self) {
+        let (world, client, names) = (&self.world, &self.client, ["lost", "a", "b", "c"]);
+        let mut inos = Vec::new();
+        for name in names {
+            let pattern = StripePattern { stripe_size: 64 << 10, stripe_count: 1, start: 0 };
+            client.setstripe(name, pattern, 0, 0).await.unwrap();
+            inos.push(client.resolve(name, 0, 0).await.unwrap().attr.unwrap().ino);
+        }
+        let (ino, handle, bytes) = (inos[0], client.handle(inos[0], 3), Bytes::from(vec![7; 64 << 10]));
+        client.call(MetadataCall::OpenForWriting(handle.clone())).await.unwrap();
+        // The lost write is an overwrite, or the object's first.
+        if world.below(2) == 0 {
+            client.write_open(ino, 0, &Bytes::from(vec![1; bytes.len()]).into()).await.unwrap();
+            client.sync(ino).await.unwrap();
+        }
+        client.write_open(ino, 0, &bytes.clone().into()).await.unwrap();
+        let images: Vec<_> = (1..=STORES).map(NodeId).map(|node| (node, self.switch_off(node))).collect();
+        join_all(images.iter().map(|(node, image)| self.switch_on(*node, image))).await;
+        if world.below(2) == 0 {
+            client.call(MetadataCall::Close(handle.clone())).await.unwrap();
+            sleep(SETTLE).await;
+        }
+        for other in &inos[1..] {
+            client.write(*other, 0, bytes.clone()).await.unwrap();
+        }
+        sleep(SETTLE).await;
+
+        let is_synced = client.sync(ino).await.is_ok();
+        let is_intact = client.read(ino, 0, 64 << 10).await.is_ok_and(|read| read.concat() == bytes);
+        assert!(is_intact || !is_synced, "fsync succeeds after other writes, but a write was lost");
+        for other in &inos[1..] {
+            client.sync(*other).await.expect("a file that has lost nothing is synced");
+        }
+        client.call(MetadataCall::Close(handle)).await.unwrap();
+        for name in names {
+            let unlink = NamespaceOp::Unlink(EntryName { parent: ROOT, name: name.into() });
+            client.change(client.caller(0, 0), unlink).await.unwrap();
+        }
     }
 
     /// For each object, its inode number and whether `node` has a copy, stale or not.
