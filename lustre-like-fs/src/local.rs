@@ -17,7 +17,7 @@ pub const SERVICE: &str = "files";
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20")]
     pub call: Option<Call>,
 }
 
@@ -57,6 +57,16 @@ pub enum Call {
     Quotas(QuotaRequest),
     #[prost(message, tag = "14")]
     SetQuota(QuotaRequest),
+    /// A program in the node view has called sync(2) or syncfs(2).
+    #[prost(message, tag = "20")]
+    SyncMount(SyncMount),
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct SyncMount {
+    /// The id of a syncfs(2), which fails if a write was lost. The id stays the same when the request is repeated.
+    #[prost(uint64, optional, tag = "1")]
+    pub reports_to: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

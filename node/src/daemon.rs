@@ -10,6 +10,7 @@ mod log;
 pub(crate) mod reserve;
 pub(crate) mod services;
 mod startup;
+mod sync_calls;
 pub(crate) mod view;
 
 use crate::config::{NodeConfig, StateDir};

@@ -1,4 +1,5 @@
-//! The node view's seccomp filter, which traps system calls that may target a process on another node.
+//! The node view's seccomp filter, which traps system calls that may target a process on another node, and the
+//! two that sync whole filesystems.
 //!
 //! This module only builds the BPF program; `sys::seccomp` installs it. All other calls are allowed by number alone, which the
 //! kernel caches in a bitmap.
@@ -138,6 +139,15 @@ pub const CALLS: [TrapRule; 30] = [
     (libc::SYS_ioprio_get, TrapCondition::AnybodyOrUser(IOPRIO_WHO_USER)),
     (libc::SYS_ioprio_set, TrapCondition::AnybodyOrUser(IOPRIO_WHO_USER)),
 ];
+
+/// These calls are always trapped, because the kernel does not pass them to FUSE.
+const SYNCS: [libc::c_long; 2] = [libc::SYS_sync, libc::SYS_syncfs];
+
+/// Whether this is the number of sync(2) or syncfs(2).
+#[doc(hidden)]
+pub fn is_sync(number: u32) -> bool {
+    SYNCS.contains(&number.into())
+}
 
 /// The size of a `cpu_set_t`: 1,024 processors.
 const CPU_SET_BYTES: u32 = 128;
@@ -411,6 +421,9 @@ pub fn program(regions: PidRegions, node: NodeId) -> Vec<Instruction> {
     for (nr, request) in others {
         draft.jump(JUMP_EQUAL, *nr as u32, JumpTarget::Test(*request), JumpTarget::Next);
     }
+    for nr in SYNCS {
+        draft.jump(JUMP_EQUAL, nr as u32, JumpTarget::Notify, JumpTarget::Next);
+    }
     draft.jump(JUMP_EQUAL, last.0 as u32, JumpTarget::Test(last.1), JumpTarget::Allow);
     // BPF jumps only forward, so compound conditions come before the simple ones.
     let mut questions = CALLS.map(|(_, request)| request).to_vec();
@@ -599,6 +612,12 @@ mod tests {
     }
 
     #[test]
+    fn syncs_of_whole_filesystems_are_trapped() {
+        assert!(verdict(libc::SYS_sync, &[]) && verdict(libc::SYS_syncfs, &[3]));
+        assert!(!verdict(libc::SYS_fsync, &[3]));
+    }
+
+    #[test]
     fn a_call_is_in_the_table_once() {
         let numbers: std::collections::BTreeSet<i64> = CALLS.iter().map(|(nr, _)| *nr).collect();
         assert_eq!(numbers.len(), CALLS.len());
@@ -625,7 +644,7 @@ mod tests {
 
         #[test]
         fn every_other_call_is_allowed(nr in 0u32..1_000, arg: u64) {
-            prop_assume!(!system_v::is_call(nr) && CALLS.iter().all(|(looked_at, _)| *looked_at != i64::from(nr)));
+            prop_assume!(!system_v::is_call(nr) && !is_sync(nr) && CALLS.iter().all(|(looked_at, _)| *looked_at != i64::from(nr)));
             prop_assert_eq!(run(&node_two(), NATIVE_ARCH, nr, [arg; 6]), ALLOW);
         }
     }

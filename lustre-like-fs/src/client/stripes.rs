@@ -3,7 +3,7 @@
 use super::{Client, idempotent};
 use crate::admin::{Call, Request};
 use crate::error::Error;
-use crate::layout::{Layout, StripePattern};
+use crate::layout::{FILE_BYTES_MAX, Layout, StripePattern};
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
 use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest};
 use crate::wire::{Attr, Create, DiskSpace, EntryName, MetaReply, NamespaceOp, SetPattern};
@@ -204,16 +204,44 @@ impl Client {
     /// # Errors
     /// A disk failed, or a server cannot be reached.
     pub async fn sync_all(&self) -> Result<(), Error> {
-        self.call(MetadataCall::FlushClients(())).await?;
+        self.sync_stores().await?.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// As [`Client::sync_all`], and returns the errors of the stores that could not be synced.
+    async fn sync_stores(&self) -> Result<Vec<Error>, Error> {
+        // If a client's node goes DOWN meanwhile, the second attempt leaves it out.
+        if self.call(MetadataCall::FlushClients(())).await.is_err() {
+            self.call(MetadataCall::FlushClients(())).await?;
+        }
         let nodes: Vec<NodeId> = self.peers.view().lives().map(|(node, ..)| node).collect();
         let results =
             join_all(nodes.into_iter().map(|node| self.peers.store(node, ObjectCall::SyncStore(())))).await;
         self.sync_metadata().await?;
-        results
+        Ok(results
             .into_iter()
             .filter_map(Result::err)
-            .find(|error| error.errno() != Errno::NODEV)
-            .map_or(Ok(()), Err)
+            .filter(|error| error.errno() != Errno::NODEV)
+            .collect())
+    }
+
+    /// sync(2) or syncfs(2) of the mount that has this client. Like [`Client::sync_all`], but it includes this node's
+    /// mappings, and succeeds without a store that is out of service if other copies have this node's writes.
+    /// With the id of a call in `reports_to`, it also fails if this node has lost a write since the last such call.
+    pub(crate) async fn sync_mount(&self, reports_to: Option<u64>) -> Result<(), Error> {
+        let cache = self.cache().ok_or(Errno::NOSYS)?;
+        let failures = cache.state().failure_count();
+        // A new daemon knows the kernel's pages once it has taken over the buffers.
+        self.drain(ROOT).await;
+        let mapped = cache.state().files_with_writable_pages();
+        for ino in mapped {
+            // The kernel writes a dirty page back before it drops it, and waits for the reply.
+            cache.invalidate_pages(ino, 0..FILE_BYTES_MAX).await;
+        }
+        let is_out = |error: &Error| matches!(error, Error::Down { .. } | Error::Directory { .. });
+        self.sync_stores().await?.into_iter().find(|error| !is_out(error)).map_or(Ok(()), Err)?;
+        self.settle_all().await?;
+        let failure = reports_to.and_then(|call| cache.state().take_any_failure(call, failures));
+        Ok(failure.map_or(Ok(()), Err)?)
     }
 
     /// Room and inodes of the whole filesystem, as far as its servers answer.

@@ -43,6 +43,11 @@ impl LocalFileService {
         let (mut response, is_owner) = (Response::default(), is_administrator(peer.uid()));
         match request.call.ok_or(Errno::NOSYS)? {
             Call::SyncCluster(()) => self.client.sync_all().await?,
+            Call::SyncMount(sync) => {
+                if let Some(mount) = &self.mount {
+                    mount.client().sync_mount(sync.reports_to).await?;
+                }
+            }
             Call::SyncNode(()) => {
                 if is_owner {
                     self.servers.hand_over();

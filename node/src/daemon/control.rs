@@ -86,7 +86,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     tokio::spawn(crate::supervisor::tell_lease(state.clone(), incarnation, lease, guarded));
     let copy = |fd: &OwnedFd| fd.try_clone().map_err(Error::step("duplicate a descriptor"));
     let (for_load, for_proc, for_queue) = (copy(&held.procfs)?, copy(&held.procfs)?, copy(&held.procfs)?);
-    let for_services = copy(&held.procfs)?;
+    let (for_services, for_syncs) = (copy(&held.procfs)?, copy(&held.procfs)?);
     let load = LoadLevel::start(load_config(&config), endpoint.clone(), for_load, membership.watch());
     let processes = pm::Config {
         node: config.node_id(),
@@ -97,7 +97,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         accounts: Some(state.usage_file()),
     };
     let system_v = super::forwarder::system_v(&state, &config, welcome.fuse_state.is_empty())?;
-    let traps = Some(system_v.clone().handler());
+    let traps = Some(super::sync_calls::handler(state.data_socket(), for_syncs, system_v.clone().handler()));
     let pm = pm::Pm::start_with(processes, endpoint.clone(), link, membership.watch(), traps)?;
     serve_proc(held.fuse, for_proc, &welcome.fuse_state, &pm)?;
     let incarnation = Incarnation(welcome.incarnation);

@@ -51,6 +51,14 @@ impl CacheState {
         self.records.entries.get(&ino).filter(|entry| entry.mode == Mode::EX).map(|entry| entry.generation)
     }
 
+    /// The files of which the kernel may have dirty pages: those with pages that are open for writing.
+    pub fn files_with_writable_pages(&self) -> Vec<u64> {
+        let entries = self.records.entries.iter();
+        let paged = entries.filter(|(_, entry)| entry.pages.is_some() && entry.mode != Mode::PR);
+        let written = paged.filter(|(ino, entry)| entry.inode(**ino).is_none_or(|inode| inode.writers > 0));
+        written.map(|(ino, _)| *ino).collect()
+    }
+
     /// Records a sync of all the file's objects that began under `lock`.
     pub fn note_full_sync(&mut self, ino: u64, lock: LockGeneration, untracked: UntrackedChanges) {
         if let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| entry.generation == lock) {

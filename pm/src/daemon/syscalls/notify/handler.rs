@@ -55,6 +55,7 @@ pub(super) struct TrapHandler {
     listener: Listener,
     ledger: Mutex<PendingCalls>,
     pub(super) shared: Arc<RuntimeState>,
+    /// Also gets sync(2) and syncfs(2).
     system_v: Option<system_v::Handler>,
 }
 
@@ -155,7 +156,8 @@ impl TrapHandler {
     }
 
     fn decide(self: &Arc<Self>, entry: &PendingCall) {
-        if let Some(serve) = self.system_v.as_ref().filter(|_| system_v::is_call(entry.nr)) {
+        let is_for_others = system_v::is_call(entry.nr) || crate::filter::is_sync(entry.nr);
+        if let Some(serve) = self.system_v.as_ref().filter(|_| is_for_others) {
             return serve(TrappedCall { call: *entry, handler: self.clone() });
         }
         if !self.shared.knows_processes() {
