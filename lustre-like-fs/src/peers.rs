@@ -61,6 +61,22 @@ struct Call {
     slow: bool,
 }
 
+/// The field `is_resent` of [`MetadataRequest`] and [`ObjectRequest`]. Appending it to an encoded request sets it there.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct ResentMark {
+    #[prost(bool, tag = "100")]
+    is_resent: bool,
+}
+
+impl Call {
+    fn mark_resent(&mut self) {
+        let mark = ResentMark { is_resent: true }.encode_to_vec();
+        if [service::METADATA, service::OBJECTS].contains(&self.service) {
+            self.message.head = [&self.message.head[..], &mark].concat().into();
+        }
+    }
+}
+
 impl Peers {
     pub fn new(
         transport: Transport,
@@ -209,7 +225,9 @@ impl Peers {
             MetadataCall::Report(_) | MetadataCall::Health(()) | MetadataCall::Path(_) => Priority::Control,
             _ => Priority::Meta,
         };
-        let head = MetadataRequest { sender: self.sender, call: Some(call), cache }.encode_to_vec().into();
+        let head = MetadataRequest { sender: self.sender, call: Some(call), cache, is_resent: false }
+            .encode_to_vec()
+            .into();
         let call = Call {
             node: None,
             service: service::METADATA,
@@ -319,14 +337,19 @@ impl Peers {
 
     async fn call<R: Response>(
         &self,
-        call: Call,
+        mut call: Call,
         exposure: &RemoteAccessGuard<'_>,
     ) -> Result<(R, Bytes), Error> {
         let limit = self.limit();
         let timeout =
             limit.unwrap_or(ATTEMPT_TIMEOUT).max(if call.slow { SLOW_TIMEOUT } else { Duration::ZERO });
         let (mut deadline, mut backoff) = (Instant::now() + timeout, BACKOFF[0]);
+        let mut attempts = 0u64;
         loop {
+            attempts += 1;
+            if attempts == 2 {
+                call.mark_resent();
+            }
             while self.lacks_lease() {
                 self.pause(&mut backoff).await;
                 deadline = Instant::now() + timeout;

@@ -149,7 +149,7 @@ impl Client {
         {
             cache.commit_writers(file.attr.ino).await?;
         }
-        match self.call_copies(file, &io).await? {
+        match self.call_copies(file, &io, false).await? {
             Ok(reply) => Ok(reply),
             Err(round) => tokio::select! {
                 biased;
@@ -164,6 +164,7 @@ impl Client {
         &self,
         file: &File,
         io: &ObjectIo<'_>,
+        is_retry: bool,
     ) -> Result<Result<ServedReply, CopyAttempts>, Error> {
         let (object, call) = (io.request.object, io.request.call.as_ref().ok_or(Errno::INVAL)?);
         let mut round = CopyAttempts { known: self.copies_of(file, object.stripe), failures: Vec::new() };
@@ -174,7 +175,7 @@ impl Client {
         }
         nodes.rotate_left(io.skip % round.known.len());
         for node in nodes {
-            match self.call_copy(node, io).await {
+            match self.call_copy(node, io, is_retry || !round.failures.is_empty()).await {
                 Ok((response, bulk)) if response.errno == 0 => {
                     let is_change = call.is_change() && !response.is_synced;
                     if is_change || !response.verifiers.is_empty() {
@@ -237,7 +238,7 @@ impl Client {
                 }
                 self.peers.pause(&mut backoff).await;
             }
-            round = match self.call_copies(file, io).await? {
+            round = match self.call_copies(file, io, true).await? {
                 Ok(reply) => return Ok(reply),
                 Err(round) => round,
             };
@@ -251,12 +252,18 @@ impl Client {
         self.peers.notice_wait(object.ino, || format!("the store of node {}", nodes())).await
     }
 
-    async fn call_copy(&self, node: NodeId, io: &ObjectIo<'_>) -> Result<(ObjectResponse, Bytes), Error> {
+    async fn call_copy(
+        &self,
+        node: NodeId,
+        io: &ObjectIo<'_>,
+        is_retry: bool,
+    ) -> Result<(ObjectResponse, Bytes), Error> {
+        let is_resent = is_retry || io.request.is_resent;
         let range = io.buffer.clone().filter(|_| node != self.peers.local());
         let mut buffer = range.and_then(|range| io.exposure.grant(node, range));
         loop {
             let bulk = if buffer.is_some() { Bytes::new() } else { io.bulk.clone() };
-            let request = ObjectRequest { buffer: buffer.take(), ..io.request.clone() };
+            let request = ObjectRequest { buffer: buffer.take(), is_resent, ..io.request.clone() };
             let (response, bulk) = self.peers.object(node, request, bulk, io.exposure).await?;
             if !response.transfer_failed || io.bulk.is_empty() {
                 return Ok((response, bulk));

@@ -143,7 +143,7 @@ impl Locks {
             if !must_retry(&result).await {
                 let readers = result?.servers;
                 if handle & WRITING_HANDLE != 0 {
-                    self.client.announce_size(ino, &readers).await;
+                    self.client.announce_size(ino, &readers).await?;
                 }
                 return Ok(());
             }

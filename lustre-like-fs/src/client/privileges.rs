@@ -3,6 +3,7 @@
 use super::Client;
 use crate::error::Error;
 use crate::wire::{Attr, EntryName, NamespaceOp, Setattr};
+use base::limits::shrinkable;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
@@ -21,7 +22,7 @@ impl Client {
     /// Removes the file's capabilities, and clears `bits` in its mode.
     pub(crate) async fn drop_privileges(&self, ino: u64, bits: impl Fn(&Attr) -> u32) -> Result<(), Error> {
         let mut file = self.file(ino).await?;
-        if bits(&file.attr) != 0 || file.fetched.elapsed() >= MODE_VALID {
+        if bits(&file.attr) != 0 || file.fetched.elapsed() >= shrinkable(MODE_VALID, Duration::ZERO) {
             file = Box::pin(self.fetch(ino)).await?.into();
         }
         if file.may_have_xattrs && self.checked.0.lock().get(&ino) != Some(&file.attr.ctime) {
@@ -31,7 +32,7 @@ impl Client {
                 Err(error) => return Err(error),
             }
             let mut checked = self.checked.0.lock();
-            if checked.len() >= CHECKED_MAX {
+            if checked.len() >= shrinkable(CHECKED_MAX, 1) {
                 checked.clear();
             }
             checked.insert(ino, file.attr.ctime);

@@ -14,6 +14,7 @@ use crate::rpc::{
 };
 use crate::wire::NamespaceOp;
 use base::NodeId;
+use base::limits::shrinkable;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -25,8 +26,6 @@ use tokio::time::Instant;
 /// How long a server's grant of space for buffered writes is trusted.
 const ROOM_VALID: Duration = Duration::from_secs(5);
 const MOVES_MAX: usize = 2;
-/// How long a writer waits for a reader's node to take note of a new size.
-const READERS_WAIT: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Writes at `offset`; returns how many bytes were written, all of them unless a disk is full.
@@ -164,7 +163,7 @@ impl Client {
                     has_room.iter().filter(|(known, _)| known[0] == nodes[0]).map(|(_, asked)| asked).max()
                 }
             };
-            granted.is_some_and(|asked| asked.elapsed() < ROOM_VALID)
+            granted.is_some_and(|asked| asked.elapsed() < shrinkable(ROOM_VALID, Duration::ZERO))
         };
         Ok(file.layout.pieces(range.start, range.end - range.start).iter().all(has_room))
     }
@@ -192,10 +191,15 @@ impl Client {
             return Ok(0);
         }
         self.assign(&mut file, 0).await?;
+        let is_resent = self.cache().is_some_and(|cache| cache.is_repeated(caller.operation.sequence));
         self.send(
             &file,
             0,
-            ObjectRequest { call: Some(ObjectCall::Append(caller.operation)), ..ObjectRequest::default() },
+            ObjectRequest {
+                call: Some(ObjectCall::Append(caller.operation)),
+                is_resent,
+                ..ObjectRequest::default()
+            },
             payload,
             0..payload.bytes.len(),
             &payload.expose(),
@@ -350,7 +354,7 @@ impl Client {
         if has_later_writes {
             current = Box::pin(self.fetch_flushed(ino)).await?;
         }
-        self.announce_size(ino, &response.servers).await;
+        self.announce_size(ino, &response.servers).await?;
         // Other nodes may have added objects.
         let is_new = |object: ObjectRef| {
             has_later_writes || known.object(object.stripe).is_none_or(|old| old.assigned != object.assigned)
@@ -369,23 +373,27 @@ impl Client {
 
     /// Returns when the servers have what these nodes have buffered for a file, or the nodes are DOWN.
     pub(super) async fn flush_writers(&self, ino: u64, nodes: &[u32]) -> Result<(), Error> {
-        let writers = nodes.iter().map(|&node| ClientId { node: NodeId(node), incarnation: 0 });
-        let results =
-            join_all(writers.map(|writer| self.peers.callback(writer, Callback::FlushFile(ino)))).await;
+        self.call_back(nodes, Callback::FlushFile(ino)).await
+    }
+
+    /// Tells the nodes that read a file to look at its size. Their kernels do not, before sendfile(2) or a page fault.
+    pub(super) async fn announce_size(&self, ino: u64, readers: &[u32]) -> Result<(), Error> {
+        match self.call_back(readers, Callback::Grown(ino)).await {
+            // A build of format 2 does not know this call.
+            Err(Error::Errno(Errno::NOSYS)) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Returns when each of the nodes has executed the callback, or is DOWN.
+    async fn call_back(&self, nodes: &[u32], callback: Callback) -> Result<(), Error> {
+        let clients = nodes.iter().map(|&node| ClientId { node: NodeId(node), incarnation: 0 });
+        let results = join_all(clients.map(|client| self.peers.callback(client, callback.clone()))).await;
         results
             .into_iter()
             .filter_map(Result::err)
             .find(|error| !matches!(error, Error::Down { .. }))
             .map_or(Ok(()), Err)
-    }
-
-    /// Tells the nodes that read a file to look at its size. Their kernels do not, before sendfile(2) or a page fault.
-    pub(super) async fn announce_size(&self, ino: u64, readers: &[u32]) {
-        if !readers.is_empty() {
-            let readers = readers.iter().map(|&node| ClientId { node: NodeId(node), incarnation: 0 });
-            let notices = readers.map(|reader| self.peers.callback(reader, Callback::Grown(ino)));
-            let _ = tokio::time::timeout(READERS_WAIT, join_all(notices)).await;
-        }
     }
 
     /// Returns when all metadata are on disk.

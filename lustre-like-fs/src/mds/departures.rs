@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// After this time a departure counts as having just happened, which only makes a new leader wait longer.
 const KEPT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -29,7 +30,7 @@ impl DepartureTimes {
             let lived = lived.map(|row| ClientId { node: row.node_id(), incarnation: row.incarnation });
             let ended = lived.filter(|client| crate::rpc::has_ended(&view, client.node, client.incarnation));
             let mut times = self.0.lock();
-            times.retain(|_, time| now < *time + KEPT);
+            times.retain(|_, time| now < *time + base::limits::shrinkable(KEPT, Duration::ZERO));
             times.extend(ended.map(|client| (client, now)));
             drop(times);
             before = view;

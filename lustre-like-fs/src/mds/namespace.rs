@@ -7,6 +7,7 @@ mod census;
 mod copies;
 mod index;
 mod removals;
+mod replies;
 mod usage;
 
 pub(crate) use census::CensusInputs;
@@ -23,7 +24,7 @@ use crate::wire::{Handle, MetaReply, MetaRequest, OperationId};
 use base::NodeId;
 use index::Index;
 use prost::Message;
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 
 /// Replies kept for each source of changes. A mount has far fewer requests under way.
 pub const REPLIES_PER_SOURCE_MAX: usize = 4_096;
@@ -39,8 +40,8 @@ pub struct Namespace<S> {
     pub(super) racks: Racks,
     /// Counts of degraded files, kept from the first [`Namespace::count`] on.
     pub(super) census: Option<census::RedundancyCensus>,
-    /// The kept replies of each source, oldest first.
-    kept: HashMap<(u32, u64), VecDeque<u64>>,
+    /// The kept replies of each source.
+    kept: HashMap<(u32, u64), replies::KeptReplies>,
     pub(crate) index: Index,
     keeps_replaced: bool,
     /// The directories that batches have renamed, if those are being recorded.
@@ -68,13 +69,7 @@ impl<S: Store> Namespace<S> {
             };
             store.commit(Batch::from([(record::inode_key(ROOT), Some(root.encode_to_vec()))]))?;
         }
-        let mut kept: HashMap<(u32, u64), VecDeque<u64>> = HashMap::new();
-        for (key, _) in store.scan(record::REPLIES, record::REPLIES, usize::MAX)? {
-            if let Some(operation) = record::operation_of_key(&key) {
-                let source = (operation.node, operation.source);
-                kept.entry(source).or_default().push_back(operation.sequence);
-            }
-        }
+        let kept = replies::load(&store)?;
         let mut index = Index::default();
         for prefix in Index::PREFIXES {
             store
@@ -320,25 +315,6 @@ impl<S: Store> Namespace<S> {
         self.commit(rows).map(|()| changed)
     }
 
-    fn remembered(&self, operation: Option<&OperationId>) -> Result<Option<MetaReply>, Error> {
-        let Some(operation) = operation else { return Ok(None) };
-        let key = record::reply_key(operation);
-        let reply = self.store.read(&key)?;
-        reply.map(|value| super::change::decode(&key, &value)).transpose()
-    }
-
-    /// Adds the reply to the batch of its change, and drops the source's oldest beyond the maximum.
-    fn keep(&mut self, operation: &OperationId, reply: &MetaReply, batch: &mut Batch) {
-        batch.insert(record::reply_key(operation), Some(reply.encode_to_vec()));
-        let kept = self.kept.entry((operation.node, operation.source)).or_default();
-        kept.push_back(operation.sequence);
-        if kept.len() > REPLIES_PER_SOURCE_MAX
-            && let Some(sequence) = kept.pop_front()
-        {
-            batch.insert(record::reply_key(&OperationId { sequence, ..*operation }), None);
-        }
-    }
-
     /// Drops the handles, locks and stored replies of node incarnations that have ended (`is_over(node, incarnation)`).
     /// Unlinked files that only those held open are destroyed.
     ///
@@ -360,8 +336,9 @@ impl<S: Store> Namespace<S> {
     /// Drops the file locks and stored replies of incarnations that have ended.
     pub(super) fn forget_ended(&mut self, is_over: impl Fn(NodeId, u64) -> bool) -> Result<(), Error> {
         let ended = self.kept.extract_if(|&(node, source), _| is_over(NodeId(node), incarnation_of(source)));
-        for ((node, source), sequences) in ended.collect::<Vec<_>>() {
-            let keys = sequences
+        for ((node, source), kept) in ended.collect::<Vec<_>>() {
+            let keys = kept
+                .sequences
                 .into_iter()
                 .map(|sequence| record::reply_key(&OperationId { node, source, sequence }));
             self.commit(keys.map(|key| (key, None)).collect())?;

@@ -201,7 +201,7 @@ impl MetadataServer {
         let now = steady_now();
         if now >= *self.leads_until.lock() {
             self.log.confirm().await.then_some(()).ok_or(Error::Stopped)?;
-            *self.leads_until.lock() = now + LEADERSHIP_VALID;
+            *self.leads_until.lock() = now + base::limits::shrinkable(LEADERSHIP_VALID, Duration::ZERO);
         }
         Ok(())
     }
@@ -387,7 +387,7 @@ impl MetadataServer {
     }
 
     async fn execute(&self, from: NodeId, request: MetadataRequest) -> Result<MetadataResponse, Error> {
-        let MetadataRequest { sender, cache, call } = request;
+        let MetadataRequest { sender, cache, call, is_resent } = request;
         let client = ClientId { node: from, incarnation: sender.incarnation };
         let mut response = MetadataResponse::default();
         match call.ok_or(Errno::NOSYS)? {
@@ -434,7 +434,7 @@ impl MetadataServer {
                     Ok(namespace.removed_since(&directory, since.removed).ok_or(Errno::NODATA)?)
                 })?
             }
-            call => return self.serve(client, sender, cache, call).await,
+            call => return self.serve(client, sender, cache, call, is_resent).await,
         }
         Ok(response)
     }
@@ -446,6 +446,7 @@ impl MetadataServer {
         sender: rpc::SenderInfo,
         cache: Option<CacheRequest>,
         call: MetadataCall,
+        is_resent: bool,
     ) -> Result<MetadataResponse, Error> {
         if call.grows() && self.spare_bytes() == 0 {
             return Err(Errno::NOSPC.into());
@@ -454,6 +455,9 @@ impl MetadataServer {
             // Checked again at the commit: a handle recorded after its node was cleaned up would stay.
             self.peers.admit(client.node, sender)?;
             cache.iter().try_for_each(|_| coordinator.admit(client))?;
+            if let Some(operation) = call.operation().filter(|_| is_resent) {
+                coordinator.namespace.require_known_outcome(operation)?;
+            }
             let mut response = coordinator.serve(now, client, cache.as_ref(), &call)?;
             response
                 .iter_mut()

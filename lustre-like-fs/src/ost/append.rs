@@ -2,7 +2,8 @@
 //!
 //! Before it writes, it records the append's offset in an extended attribute of every copy of object 0. A resent append gets the same
 //! offset, and a later one never starts before the end of a recorded one, also after a restart or failover. If that has interrupted
-//! an append, later ones are refused until it has been resent, since readers would see zeros in the gap.
+//! an append, later ones are refused until it has been resent, since readers would see zeros in the gap. A resent append
+//! whose record may have been dropped fails, so that it is never written twice.
 
 use super::ObjectError;
 use super::copies::ObjectReplicator;
@@ -14,6 +15,7 @@ use crate::file_mutex::FileMutex;
 use crate::rpc::{MISDIRECTED, ObjectCall, ObjectRef, ObjectRequest, ObjectResponse};
 use crate::wire::OperationId;
 use base::NodeId;
+use base::limits::shrinkable;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
@@ -28,6 +30,10 @@ const RECORDS_PER_NODE: usize = 2;
 const RECORDS_MAX: usize = 64;
 /// How long a live node has to resend an interrupted append. It never does if it has restarted since.
 const RESEND_WAIT: Duration = Duration::from_secs(10);
+
+fn records_max() -> usize {
+    shrinkable(RECORDS_MAX, 1)
+}
 
 #[derive(Clone, PartialEq, Message)]
 struct AppendRecord {
@@ -68,9 +74,37 @@ impl AppendHistory {
             (0..self.records.len()).filter(|&at| self.records[at].operation.node == operation.node).collect();
         if own.len() > RECORDS_PER_NODE {
             self.records.remove(own[0]);
-        } else if self.records.len() > RECORDS_MAX {
-            self.records.remove(0);
+        } else if self.records.len() > records_max() {
+            let is_superseded = |at: &usize| {
+                let node = self.records[*at].operation.node;
+                self.records[at + 1..].iter().any(|later| later.operation.node == node)
+            };
+            let dropped = (0..self.records.len()).find(is_superseded).unwrap_or(0);
+            self.records.remove(dropped);
         }
+    }
+
+    /// Whether other nodes' records may have pushed out the latest of `node`.
+    fn may_have_dropped(&self, node: u32) -> bool {
+        self.records.len() >= records_max() && self.records.iter().all(|record| record.operation.node != node)
+    }
+
+    /// For an append that has been sent before: fails unless the history tells whether it was placed.
+    async fn require_known(
+        &self,
+        store: &Store,
+        first: &OpenObject,
+        operation: OperationId,
+    ) -> Result<(), ObjectError> {
+        let file = first.data.clone();
+        let why = if self.may_have_dropped(operation.node) {
+            "too many other nodes append to the file"
+        } else if self.records.is_empty() && !store.disk.run(move || Ok(file.keeps_attribute())).await? {
+            "the store's filesystem has no user extended attributes"
+        } else {
+            return Ok(());
+        };
+        Err(ObjectError::Other(format!("cannot tell whether an interrupted append was written: {why}")))
     }
 
     async fn load(store: &Store, first: &OpenObject) -> Result<AppendHistory, ObjectError> {
@@ -88,7 +122,7 @@ pub async fn load_history(store: &Store, first: &OpenObject) -> Result<Vec<u8>, 
     store.disk.run(move || Ok(file.attribute()?)).await
 }
 
-/// On a filesystem without extended attributes nothing is saved, and a resent append is written twice.
+/// On a filesystem without extended attributes nothing is saved, and a resent append fails.
 pub async fn save_history(store: &Store, first: &OpenObject, value: Vec<u8>) -> Result<(), ObjectError> {
     let file = first.data.clone();
     store.disk.run(move || Ok(file.set_attribute(&value)?)).await
@@ -99,7 +133,12 @@ pub async fn recorded_offset(
     first: &OpenObject,
     operation: OperationId,
 ) -> Result<Option<u64>, ObjectError> {
-    Ok(AppendHistory::load(store, first).await?.offset_of(operation))
+    let history = AppendHistory::load(store, first).await?;
+    // A truncation asks about no append, only to wait for those that are under way.
+    if operation != OperationId::default() {
+        history.require_known(store, first, operation).await?;
+    }
+    Ok(history.offset_of(operation))
 }
 
 pub struct AppendSequencer {
@@ -117,14 +156,21 @@ impl AppendSequencer {
     pub async fn append(
         &self,
         copies: &ObjectReplicator,
-        object: ObjectRef,
+        request: &ObjectRequest,
         operation: OperationId,
         payload: &WritePayload,
     ) -> Result<ObjectResponse, ObjectError> {
+        let object = request.object;
         let _turn = self.files.lock(object.ino).await;
         let known = copies.require_primary(&copies.placements.entry(object.into()), object).await?;
         let mut history = match copies.store.get(known.placement.reference(object)).await {
-            Ok(Some(first)) => AppendHistory::load(&copies.store, &first).await?,
+            Ok(Some(first)) => {
+                let history = AppendHistory::load(&copies.store, &first).await?;
+                if request.is_resent {
+                    history.require_known(&copies.store, &first, operation).await?;
+                }
+                history
+            }
             Ok(None) => AppendHistory::default(),
             // This copy cannot be opened: mark it stale, so that another copy, which has the append history, becomes the primary.
             Err(_) if copies.mark_stale(object, &[copies.peers.local()]).await? => {
@@ -134,9 +180,18 @@ impl AppendSequencer {
         };
         let size = self.client.size_on_servers(object.ino).await.map_err(|error| error.errno())?;
         let recorded = history.offset_of(operation);
-        if recorded.is_none() && history.incomplete(size).is_some_and(|other| self.expects_resend(other)) {
-            // The client retries after a pause.
-            return Err(MISDIRECTED.into());
+        if let Some(other) = history.incomplete(size).filter(|_| recorded.is_none()) {
+            if self.expects_resend(other) {
+                // The client retries after a pause.
+                return Err(MISDIRECTED.into());
+            }
+            let (node, bytes) = (other.node, size..history.end());
+            tracing::warn!(
+                object.ino,
+                node,
+                ?bytes,
+                "an interrupted append was not sent again; these bytes read as zeros"
+            );
         }
         let offset = recorded.unwrap_or(size.max(history.end()));
         let length = payload.bytes.len() as u64;
@@ -210,5 +265,21 @@ mod tests {
         assert_eq!((history.records.len(), history.end()), (3, 1_003));
         (3..1_000).for_each(|node| history.record(operation(node, u64::MAX), u64::MAX, 4 << 20));
         assert!(history.encoded_len() < 3_500);
+    }
+
+    #[test]
+    fn the_latest_append_of_a_node_has_a_record_or_is_known_to_be_in_doubt() {
+        let (mut history, mut random, mut latest) =
+            (AppendHistory::default(), base::Prng::new(1), BTreeMap::new());
+        for sequence in 0..2_000 {
+            let nodes = if sequence < 1_000 { RECORDS_MAX as u64 } else { 100 };
+            let operation = OperationId { node: random.below(nodes) as u32, source: 2, sequence };
+            history.record(operation, sequence, 1);
+            latest.insert(operation.node, operation);
+            for (node, operation) in &latest {
+                assert_eq!(history.offset_of(*operation).is_none(), history.may_have_dropped(*node));
+                assert!(sequence >= 1_000 || !history.may_have_dropped(*node));
+            }
+        }
     }
 }

@@ -33,7 +33,7 @@ impl SpaceGrants {
         let bytes = request.bytes.saturating_mul(2);
         let has_room = self.room(now, usable, false) >= ROOM_BYTES.saturating_add(bytes);
         if has_room && bytes > 0 {
-            self.held.insert(request.node, (bytes, now + HELD));
+            self.held.insert(request.node, (bytes, now + base::limits::shrinkable(HELD, Duration::ZERO)));
         }
         has_room
     }

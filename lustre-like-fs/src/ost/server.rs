@@ -167,7 +167,7 @@ impl ObjectServer {
                 match self.receive(&self.append_buffers, from, &request, 0, bulk).await? {
                     None => resend(),
                     Some(payload) => {
-                        Box::pin(self.appends.append(copies, request.object, operation, &payload)).await?
+                        Box::pin(self.appends.append(copies, &request, operation, &payload)).await?
                     }
                 }
             }

@@ -69,6 +69,10 @@ pub trait StoredFile: Send + Sync {
     fn attribute(&self) -> Result<Vec<u8>, Errno>;
     /// On a filesystem without extended attributes nothing is saved.
     fn set_attribute(&self, value: &[u8]) -> Result<(), Errno>;
+    /// Whether the filesystem has extended attributes.
+    fn keeps_attribute(&self) -> bool {
+        true
+    }
     /// Drops the file's clean pages. After a failed write-back they hold data that the disk lacks.
     fn drop_cache(&self);
     /// The file descriptor, for io_uring.
@@ -213,6 +217,10 @@ impl StoredFile for File {
             false => rustix::fs::fsetxattr(self, ATTRIBUTE, value, XattrFlags::empty()),
         };
         if matches!(result, Err(Errno::NODATA | Errno::NOTSUP)) { Ok(()) } else { result }
+    }
+
+    fn keeps_attribute(&self) -> bool {
+        rustix::fs::fgetxattr(self, ATTRIBUTE, &mut [0u8; 0]) != Err(Errno::NOTSUP)
     }
 
     fn drop_cache(&self) {

@@ -26,6 +26,9 @@ pub struct MetadataRequest {
     /// The cache protocol's part of a request from a caching client.
     #[prost(message, optional, tag = "64")]
     pub cache: Option<CacheRequest>,
+    /// An earlier attempt may have reached a server.
+    #[prost(bool, tag = "100")]
+    pub is_resent: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]

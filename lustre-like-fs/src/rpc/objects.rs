@@ -42,6 +42,9 @@ pub struct ObjectRequest {
     /// Sync the object after this write, for which space was granted. A server of format 2 ignores this.
     #[prost(bool, tag = "69")]
     pub syncs: bool,
+    /// An earlier attempt may have reached a server.
+    #[prost(bool, tag = "100")]
+    pub is_resent: bool,
     #[prost(
         oneof = "ObjectCall",
         tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59"
