@@ -3,6 +3,7 @@
 mod cache;
 mod clients;
 mod disks;
+mod durability;
 mod failover;
 pub mod history;
 mod locks;
