@@ -73,6 +73,10 @@ impl Recover {
         }
         if self.metadata {
             lustre_like_fs::recover_metadata(&state.mdt_dir(&config), config.node_id())?;
+            note!(
+                "ssi: warning: changes of files that had not reached this node's copy of the metadata are lost, even synced \
+                 ones, and the space of their data is not freed"
+            );
         }
         for replica in replicas {
             let holds_jobs =

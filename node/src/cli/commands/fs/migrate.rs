@@ -103,18 +103,19 @@ impl MigrationWalk<'_> {
         let device = top.metadata().map_err(Error::step("read the attributes"))?.dev();
         let mut paths = vec![top];
         while let Some(path) = paths.pop() {
-            let Some(stat) = path.symlink_metadata().ok().filter(|stat| stat.dev() == device) else {
+            let Some(stat) = self.unless_failed(&path, path.symlink_metadata()) else { continue };
+            if stat.dev() != device {
                 continue;
-            };
+            }
             if stat.is_dir() {
                 self.change(&path, stat.ino(), None)?;
-                match std::fs::read_dir(&path) {
-                    Ok(entries) => paths.extend(entries.flatten().map(|entry| entry.path())),
-                    Err(error) => self.skipped.push((path, error.to_string())),
-                }
+                let entries = self.unless_failed(&path, std::fs::read_dir(&path)).into_iter().flatten();
+                paths.extend(entries.filter_map(|entry| Some(self.unless_failed(&path, entry)?.path())));
             } else if stat.is_file()
-                && let Some((parent, name)) =
-                    path.parent().and_then(|parent| parent.metadata().ok()).zip(path.file_name())
+                && let Some((parent, name)) = path
+                    .parent()
+                    .and_then(|parent| self.unless_failed(&path, parent.metadata()))
+                    .zip(path.file_name())
             {
                 let entry =
                     lustre_like_fs::wire::EntryName { parent: parent.ino(), name: name.as_bytes().into() };
@@ -125,6 +126,17 @@ impl MigrationWalk<'_> {
             self.progress.show(|| format!("{} files migrated", self.done.len()));
         }
         Ok(())
+    }
+
+    /// Lists `path` as skipped if the `result` is an error, unless the file has been removed meanwhile.
+    fn unless_failed<T>(&mut self, path: &Path, result: std::io::Result<T>) -> Option<T> {
+        match result {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                self.skipped.push((path.into(), error.to_string()));
+                None
+            }
+            result => result.ok(),
+        }
     }
 
     /// Migrates one file. False if the file is gone or was skipped.
