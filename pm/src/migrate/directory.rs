@@ -33,6 +33,27 @@ const SYSTEM_DIRECTORIES: [&str; 13] = [
     "/var",
 ];
 const SYSTEM_TREES: [&str; 4] = ["/dev", "/proc", "/run/ssi", "/sys"];
+/// These trees hold a node's software and state, of which the target has its own.
+const INSTALLED_TREES: [&str; 16] = [
+    "/bin",
+    "/boot",
+    "/dev",
+    "/efi",
+    "/etc",
+    "/lib",
+    "/lib32",
+    "/lib64",
+    "/lost+found",
+    "/nix",
+    "/opt",
+    "/run",
+    "/sbin",
+    "/snap",
+    "/usr",
+    "/var",
+];
+/// Sites also put scratch space in these, such as /var/scratch.
+const MIXED_DIRECTORIES: [&str; 3] = ["/opt", "/usr/local", "/var"];
 const DIRECTORIES_MAX: usize = 32;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -47,6 +68,9 @@ pub struct LentDirectory {
     /// [`LentDirectory::digest_mounts`] on the source; empty if that has borrowed it.
     #[prost(bytes = "vec", tag = "4")]
     pub mounts: Vec<u8>,
+    /// The process is not known to use it, so a target that has no place for it only warns.
+    #[prost(bool, tag = "5")]
+    pub is_optional: bool,
 }
 
 impl LentDirectory {
@@ -100,16 +124,24 @@ impl Directories {
         for mount in mounts.0.iter().filter(|mount| mount.is_borrowed) {
             let (path, object) = (mount.point.as_os_str().as_bytes().to_vec(), ObjectId::mount(mount.device));
             match (forwarder.find(object)?, forwarder.call(&Order::for_object(object, Action::Probe), &[])) {
-                (Some(loan), Ok(_)) => {
-                    all.lent.push(LentDirectory { path, loan, device: mount.device, mounts: Vec::new() })
-                }
+                (Some(loan), Ok(_)) => all.lent.push(LentDirectory {
+                    path,
+                    loan,
+                    device: mount.device,
+                    ..LentDirectory::default()
+                }),
                 (_, Err(error)) if error.raw_os_error() != Some(libc::EHOSTDOWN) => {
                     return Err(error).context(format!("reach {}", shown(&path)));
                 }
                 _ => all.lost.push((mount.point.clone(), mount.device)),
             }
         }
-        let mut own = all.missing(process, user)?;
+        let used = used_directories(process, &mounts, user)?;
+        // A process that has borrowed directories already has those of its home, and must not come to depend on a node
+        // that it only passes through.
+        let is_first_move = all.lent.is_empty() && all.lost.is_empty();
+        let disks = if is_first_move { data_directories(&mounts, user) } else { BTreeSet::new() };
+        let mut own = all.uncovered(&used | &disks, &mounts)?;
         let room = DIRECTORIES_MAX - all.lent.len() - own.len();
         own.extend(storage_below(&own, &mounts, user).into_iter().take(room));
         for path in &own {
@@ -121,6 +153,7 @@ impl Directories {
                 device: loan.object.device,
                 loan,
                 mounts: Vec::new(),
+                is_optional: !used.iter().any(|used| used.starts_with(path) || path.starts_with(used)),
             });
         }
         all.lent.sort_by(|one, other| one.path.cmp(&other.path));
@@ -135,24 +168,11 @@ impl Directories {
     /// The directories of this node that the process needs, and that are not lent yet.
     pub fn missing(&self, process: Process, user: &Credentials) -> Result<Vec<PathBuf>, Error> {
         let mounts = MountTable::parse(&process.read("mountinfo")?);
-        let is_local =
-            |path: &PathBuf| mounts.at(path).is_some_and(|mount| !mount.is_borrowed && !mount.is_global);
-        let variables = ["HOME", "TMPDIR"].into_iter().filter_map(|name| process.variable(name));
-        let named: Vec<Vec<u8>> = variables.chain(SCRATCH.map(Vec::from)).collect();
-        let working = process.link("cwd")?;
-        let parents = written_directories(process)?;
-        let wanted: BTreeSet<PathBuf> = as_user(user, || {
-            let may =
-                |path: &PathBuf, access| rustix::fs::accessat(CWD, path, access, AtFlags::EACCESS).is_ok();
-            let named = named.iter().map(|path| as_path(path).to_owned()).filter(is_local);
-            let named =
-                named.filter_map(|path| path.canonicalize().ok()).filter(|path| may(path, Access::WRITE_OK));
-            // Relative paths may lead upwards.
-            let above = as_path(&working).ancestors().map(Path::to_owned);
-            let above = above.take_while(|path| is_local(path) && may(path, Access::WRITE_OK));
-            let all = named.chain(above).chain(parents).filter(|path| is_local(path) && !is_of_system(path));
-            all.filter(|path| path.is_dir() && may(path, Access::EXEC_OK)).collect()
-        });
+        self.uncovered(used_directories(process, &mounts, user)?, &mounts)
+    }
+
+    /// The directories that must be lent, in addition, for the process to see all of `wanted`.
+    fn uncovered(&self, wanted: BTreeSet<PathBuf>, mounts: &MountTable) -> Result<Vec<PathBuf>, Error> {
         let mut missing: Vec<PathBuf> = Vec::new();
         for path in wanted {
             let known =
@@ -166,7 +186,7 @@ impl Directories {
         }
         if self.lent.len() + missing.len() > DIRECTORIES_MAX {
             return Err(Error::refused(format!(
-                "it writes in more than {DIRECTORIES_MAX} node-local directories"
+                "it can write in more than {DIRECTORIES_MAX} node-local directories"
             )));
         }
         Ok(missing)
@@ -176,6 +196,66 @@ impl Directories {
     pub fn around(&self, path: &[u8]) -> Option<&LentDirectory> {
         innermost(&self.lent, as_path(path))
     }
+}
+
+fn is_local(mounts: &MountTable, path: &Path) -> bool {
+    mounts.at(path).is_some_and(|mount| !mount.is_borrowed && !mount.is_global)
+}
+
+fn may(path: &Path, access: Access) -> bool {
+    rustix::fs::accessat(CWD, path, access, AtFlags::EACCESS).is_ok()
+}
+
+/// The directories of this node in which the process writes, or is likely to.
+fn used_directories(
+    process: Process,
+    mounts: &MountTable,
+    user: &Credentials,
+) -> Result<BTreeSet<PathBuf>, Error> {
+    let is_local = |path: &PathBuf| is_local(mounts, path);
+    let variables = ["HOME", "TMPDIR"].into_iter().filter_map(|name| process.variable(name));
+    let named: Vec<Vec<u8>> = variables.chain(SCRATCH.map(Vec::from)).collect();
+    let working = process.link("cwd")?;
+    let parents = written_directories(process)?;
+    Ok(as_user(user, || {
+        let named = named.iter().map(|path| as_path(path).to_owned()).filter(is_local);
+        let named =
+            named.filter_map(|path| path.canonicalize().ok()).filter(|path| may(path, Access::WRITE_OK));
+        // Relative paths may lead upwards.
+        let above = as_path(&working).ancestors().map(Path::to_owned);
+        let above = above.take_while(|path| is_local(path) && may(path, Access::WRITE_OK));
+        let all = named.chain(above).chain(parents).filter(|path| is_local(path) && !is_of_system(path));
+        all.filter(|path| path.is_dir() && may(path, Access::EXEC_OK)).collect()
+    }))
+}
+
+/// The outermost directories of this node in which the user could keep data. Nothing shows which of them a process will
+/// open later, so it keeps them all. In a node view, each top-level directory is a mount.
+fn data_directories(mounts: &MountTable, user: &Credentials) -> BTreeSet<PathBuf> {
+    let is_on_disk = |path: &PathBuf| mounts.at(path).is_some_and(|top| top.is_storage && !top.is_read_only);
+    let is_installed =
+        |path: &PathBuf| is_of_system(path) || INSTALLED_TREES.iter().any(|tree| path.starts_with(tree));
+    let has_room = |path: &PathBuf| {
+        let is_empty = || path.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+        may(path, Access::WRITE_OK) || !is_empty()
+    };
+    // Root may write anywhere, so for root only a directory that is open to all counts as scratch space.
+    let is_scratch = |path: &PathBuf| match user.uid {
+        0 => path.metadata().is_ok_and(|found| found.mode() & libc::S_IWOTH != 0),
+        _ => may(path, Access::WRITE_OK),
+    };
+    let all: BTreeSet<PathBuf> = as_user(user, || {
+        let points = mounts.0.iter().map(|mount| mount.point.clone());
+        let disks = points.filter(|point| !is_installed(point)).filter(is_on_disk).filter(has_room);
+        let mixed = MIXED_DIRECTORIES.map(PathBuf::from).into_iter().filter(is_on_disk).flat_map(|parent| {
+            let entries = parent.read_dir().into_iter().flatten().flatten();
+            entries.map(|entry| entry.path()).chain([parent])
+        });
+        let scratch = mixed.filter(|path| !is_of_system(path)).filter(is_on_disk).filter(is_scratch);
+        disks.chain(scratch).filter(|path| may(path, Access::EXEC_OK)).collect()
+    });
+    let is_outermost = |path: &&PathBuf| !path.ancestors().skip(1).any(|above| all.contains(above));
+    all.iter().filter(is_outermost).filter(|path| open(path, user).is_ok()).cloned().collect()
 }
 
 /// The local filesystems that are mounted below `directories`, where the user can reach them.

@@ -33,6 +33,8 @@ pub struct Borrower {
     pub forwarder: Forwarder,
     /// The view's own, if nothing needed mounting.
     pub namespace: File,
+    /// One for each optional directory that this node has no place for.
+    pub warnings: Vec<String>,
     view: File,
     source_devices: DeviceMap,
     devices: RefCell<DeviceMap>,
@@ -56,6 +58,17 @@ fn attach(mount: OwnedFd, path: &Path) -> io::Result<()> {
     Ok(move_mount(mount, c"", open(path)?, c"", flags)?)
 }
 
+/// The parent of `path`, if a borrowed directory may hide this node's own.
+fn coverable_parent<'a>(path: &'a Path, mounts: &MountTable) -> Option<&'a Path> {
+    let is_local = |parent: &&Path| mounts.at(parent).is_some_and(|mount| !mount.is_global);
+    path.parent().filter(|parent| !directory::is_of_system(parent)).filter(is_local)
+}
+
+/// True if this node has a directory on which to mount `path`, or one of its parents.
+fn has_place(path: &Path, mounts: &MountTable) -> bool {
+    std::iter::successors(Some(path), |path| coverable_parent(path, mounts)).any(|path| open(path).is_ok())
+}
+
 fn is_locked(file: &OwnedFd) -> bool {
     Process::own()
         .text(&format!("fdinfo/{}", file.as_raw_fd()))
@@ -71,6 +84,7 @@ impl Borrower {
         let mut borrower = Borrower {
             forwarder: Forwarder::new(node),
             namespace: current()?,
+            warnings: Vec::new(),
             view: current()?,
             source_devices,
             devices: RefCell::default(),
@@ -84,16 +98,19 @@ impl Borrower {
         }
         objects::copy_mount_namespace().context("create a mount namespace")?;
         borrower.namespace = current()?;
-        borrower.inside(|| {
-            directories.iter().filter(|lent| !(borrower.use_own(lent) && has_same_mounts(lent))).try_for_each(
-                |lent| {
-                    borrower.mount(lent, &mounts).context(format!(
-                        "mount {} of node {}",
-                        shown(&lent.path),
-                        lent.loan.host
-                    ))
-                },
-            )
+        borrower.warnings = borrower.inside(|| {
+            let mut warnings = Vec::new();
+            for lent in directories.iter().filter(|lent| !(borrower.use_own(lent) && has_same_mounts(lent))) {
+                let (path, host) = (shown(&lent.path), lent.loan.host);
+                if lent.is_optional && !has_place(as_path(&lent.path), &mounts) {
+                    warnings.push(format!(
+                        "it cannot use {path} of node {host}; create that directory on the target"
+                    ));
+                } else {
+                    borrower.mount(lent, &mounts).context(format!("mount {path} of node {host}"))?;
+                }
+            }
+            Ok(warnings)
         })?;
         Ok(borrower)
     }
@@ -183,10 +200,7 @@ impl Borrower {
         while open(path).is_err() {
             let missing =
                 || io::Error::other(format!("create the directory {} on this node", path.display()));
-            let is_local = |parent: &&Path| {
-                !directory::is_of_system(parent) && mounts.at(parent).is_some_and(|mount| !mount.is_global)
-            };
-            path = path.parent().filter(is_local).ok_or_else(missing)?;
+            path = coverable_parent(path, mounts).ok_or_else(missing)?;
             loan = self.forwarder.make(&Order::about(&loan, Action::LendParent, 0), &[])?;
         }
         let below = mounts

@@ -136,13 +136,18 @@ impl<'a> TargetMover<'a> {
         let taken =
             offer.children.iter().filter(|pid| self.plan.hop() != MoveKind::Home && Process(**pid).exists());
         reasons.extend(taken.map(|pid| format!("its child {pid} runs there, or the pid is in use")));
+        let mut warnings = Vec::new();
         match Borrower::new(self.plan.target, &offer.directories, offer.devices.clone()) {
-            Ok(borrower) => self.files.borrower = Some(borrower.into()),
+            Ok(mut borrower) => {
+                warnings.append(&mut borrower.warnings);
+                self.files.borrower = Some(borrower.into());
+            }
             Err(error) => reasons.extend(error.reasons()),
         }
         self.offer = offer;
         Ok(StepReply {
             reasons,
+            warnings,
             missing,
             mover: Process::own().0,
             can_share_input: true,

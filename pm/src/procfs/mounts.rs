@@ -121,7 +121,8 @@ pub(crate) fn is_forwarded(device: u64) -> bool {
 }
 
 /// Filesystems that are the same on every node that has them.
-const NETWORK_TYPES: [&str; 12] = [
+const NETWORK_TYPES: [&str; 13] = [
+    "autofs",
     "nfs",
     "nfs4",
     "smb3",
@@ -150,8 +151,8 @@ pub(crate) struct Mount {
     pub is_global: bool,
     /// It stores files on this node.
     pub is_storage: bool,
+    pub is_read_only: bool,
     root: Vec<u8>,
-    is_read_only: bool,
 }
 
 #[derive(Debug)]
