@@ -11,10 +11,12 @@ mod locks;
 mod mappings;
 mod names;
 mod orphans;
+mod shared_offset;
 mod tree;
 
 pub use inodes::reopen;
 pub use lent::LentTree;
+pub use shared_offset::SharedOffset;
 
 use crate::peers::Peers;
 use crate::wire::{FileState, Invalidation, Outcome, Purpose, Reply, Request, RunId, TreeId};

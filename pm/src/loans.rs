@@ -85,7 +85,7 @@ pub struct Loan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub enum StreamRole {
     Independent = 0,
-    /// Another process writes to it too.
+    /// Another process writes to it too. The loan of a file with this role writes at the offset that they share.
     Shared = 1,
     /// A descendant reads it, so it must not overtake shared output.
     ToChild = 2,
@@ -122,9 +122,11 @@ impl ObjectId {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub enum Action {
-    /// Returns the loan for which `object` stands on this node, if any, and holds it.
+    /// Returns the loan for which `object` stands on this node, if any, and holds it. Returns the number 1 if
+    /// `object` is a file that this node has lent with a shared offset.
     Find = 0,
-    /// Makes a loan of the descriptor. A child has two: its pidfd and its `stat` file.
+    /// Makes a loan of the descriptor. A child has two: its pidfd and its `stat` file. For a file with a shared offset,
+    /// `number` is the process's offset, and the number 1 confirms that the forwarder knows this role.
     Lend = 1,
     /// Fails if the loan has ended.
     Probe = 2,
@@ -143,6 +145,7 @@ pub enum Action {
     /// Prepares to mirror a child. Takes the proxy's input, its pidfd and its parent's.
     Follow = 9,
     /// On the host: returns the lent descriptor, unless it has been read beyond the offset `number`. A child is only held.
+    /// For a file with a shared offset, `number` is the process's offset.
     TakeBack = 10,
     /// Starts what this connection has prepared. Without it, closing the connection undoes everything. Takes the socket for [`FLUSHED`].
     Start = 11,

@@ -5,7 +5,7 @@ use super::errno_of;
 use super::stream::LentStream;
 use super::wire::{Call, CallKind, CallResult, HoldId};
 use crate::peers::Peers;
-use crate::server::{LentTree, Server};
+use crate::server::{LentTree, Server, SharedOffset};
 use crate::wire::{Credentials, RunId, TreeId};
 use base::NodeId;
 use parking_lot::Mutex;
@@ -59,6 +59,11 @@ impl Host {
         self.entries.lock().get(&loan).map(|entry| entry.lent.clone()).ok_or(Errno::HOSTDOWN)
     }
 
+    pub fn has_lent_offset(&self, file: ObjectId) -> bool {
+        let entries = self.entries.lock();
+        entries.values().any(|entry| matches!(&entry.lent, Lent::Tree(tree) if tree.shares_offset_in(file)))
+    }
+
     pub fn insert(&self, loan: u64, lent: Lent, hold: HoldId, by: Borrower) -> Result<()> {
         let mut entries = self.entries.lock();
         if entries.len() >= LOANS_MAX {
@@ -73,8 +78,9 @@ impl Host {
         Ok(())
     }
 
-    pub async fn tree(root: OwnedFd, user: Credentials) -> Result<Lent> {
-        let tree = tokio::task::spawn_blocking(|| LentTree::new(root, user)).await.map_err(|_| Errno::IO)?;
+    pub async fn tree(root: OwnedFd, user: Credentials, offset: Option<Arc<SharedOffset>>) -> Result<Lent> {
+        let tree =
+            tokio::task::spawn_blocking(|| LentTree::new(root, user, offset)).await.map_err(|_| Errno::IO)?;
         Ok(Lent::Tree(Arc::new(tree.map_err(errno_of)?)))
     }
 
@@ -139,7 +145,8 @@ impl Host {
             _ => origin.open_file(from.run, call.number)?,
         };
         let object = ObjectId::of(&root)?;
-        self.insert(call.loan, Host::tree(root, origin.user()).await?, HoldId(call.hold), from)?;
+        let tree = Host::tree(root, origin.user(), origin.shared_offset().cloned()).await?;
+        self.insert(call.loan, tree, HoldId(call.hold), from)?;
         Ok(CallResult { object, ..CallResult::default() })
     }
 

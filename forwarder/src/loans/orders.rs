@@ -8,6 +8,7 @@ use super::wire::{Call, CallKind};
 use super::{Hold, Loans, Sequencer, errno_of};
 use crate::NodeView;
 use crate::mount::{Channel, Lender, Mount};
+use crate::server::SharedOffset;
 use crate::wire::{Credentials, TreeId};
 use base::NodeId;
 use futures_util::future::BoxFuture;
@@ -67,8 +68,14 @@ impl Session {
         let mut fd = || fds.next().ok_or(Errno::MFILE);
         let found = loans.borrowed.lock().get(&order.object).and_then(Weak::upgrade);
         match Action::try_from(order.action).map_err(|_| Errno::PROTO)? {
-            Action::Find => answer.loan = found.map(|hold| self.keep(hold)),
-            Action::Lend => answer.loan = Some(self.lend(order, fd()?, fd()).await?),
+            Action::Find => {
+                answer.loan = found.map(|hold| self.keep(hold));
+                answer.number = loans.host.has_lent_offset(order.object).into();
+            }
+            Action::Lend => {
+                answer.number = (order.loan.role() == StreamRole::Shared).into();
+                answer.loan = Some(self.lend(order, fd()?, fd()).await?);
+            }
             Action::Probe => drop(found.ok_or(Errno::HOSTDOWN)?.call(Call::of(CallKind::Probe, 0)).await?),
             Action::InspectLocks => {
                 let call = Call::of(CallKind::InspectLocks, order.number);
@@ -131,13 +138,16 @@ impl Session {
 
     async fn lend(
         &mut self,
-        Order { loan, user, .. }: Order,
+        Order { loan, user, number, .. }: Order,
         fd: OwnedFd,
         stat: Result<OwnedFd>,
     ) -> Result<Loan> {
         let lent = match loan.kind() {
             LoanKind::Directory | LoanKind::File => {
-                Host::tree(fd, Credentials { uid: user.uid, gid: user.gid, ..Credentials::default() }).await?
+                let shared = (loan.role() == StreamRole::Shared).then(|| fd.try_clone()).transpose();
+                let offset = shared.map_err(errno_of)?.map(|fd| Arc::new(SharedOffset::new(fd, number)));
+                let user = Credentials { uid: user.uid, gid: user.gid, ..Credentials::default() };
+                Host::tree(fd, user, offset).await?
             }
             LoanKind::Input | LoanKind::Output | LoanKind::Socket => {
                 Lent::Stream(Arc::new(LentStream::new(fd)?))
@@ -172,7 +182,7 @@ impl Session {
 
     fn take_back(&mut self, order: &Order) -> Result<Option<OwnedFd>> {
         let original = match self.loans.host.get(order.loan.id)? {
-            Lent::Tree(tree) => Some(tree.original().try_clone()),
+            Lent::Tree(tree) => return tree.take_back(order.number),
             Lent::Stream(stream) => stream.pause_at(order.number).map(|pause| {
                 self.pauses.push(pause);
                 stream.original.try_clone()

@@ -3,6 +3,7 @@
 use super::devices;
 use super::inodes::{Inode, reopen};
 use super::mappings::MountId;
+use super::shared_offset::SharedOffset;
 use super::tree::{Job, Tree, TreeKind};
 use crate::mount::IO_BYTES_MAX;
 use crate::wire::{Credentials, Reply, RunId};
@@ -35,6 +36,7 @@ pub struct OpenFile {
     flags: AtomicU32,
     /// For a disk that was opened with `O_TRUNC`: the end of what has been written since.
     overwritten: Mutex<Option<u64>>,
+    shared_offset: Option<Arc<SharedOffset>>,
 }
 
 /// The flags that are passed on. They have the same values on x86-64 and aarch64.
@@ -51,9 +53,18 @@ impl Tree {
     pub fn register(&self, id: FileId, mount: MountId, inode: Arc<Inode>, fd: OwnedFd, opener: Credentials) {
         inode.usage.lock().files.insert(id, false);
         let flags = AtomicU32::new(u32::MAX);
+        let shared_offset = self.loan.as_ref().and_then(|terms| terms.take_offset());
         self.files.lock().insert(
             id,
-            Arc::new(OpenFile { fd, inode, mount, opener, flags, overwritten: Mutex::default() }),
+            Arc::new(OpenFile {
+                fd,
+                inode,
+                mount,
+                opener,
+                flags,
+                overwritten: Mutex::default(),
+                shared_offset,
+            }),
         );
     }
 
@@ -165,9 +176,13 @@ impl OpenFile {
         let _alone = (!is_stream).then(|| self.inode.contents.write());
         self.follow_flags(flags)?;
         self.refuse_hole_before(offset)?;
-        // With `O_APPEND`, Linux ignores the offset.
-        let size = writer.apply(|| {
-            if is_stream { io::write(&self.fd, data) } else { io::pwrite(&self.fd, data, offset) }
+        let has_own_place = open_flags(flags).contains(OFlags::APPEND)
+            || matches!(job.operation, fuse::Operation::Write { cached: true, .. });
+        let size = writer.apply(|| match &self.shared_offset {
+            Some(shared) if !has_own_place => shared.write(offset, data),
+            _ if is_stream => io::write(&self.fd, data),
+            // With `O_APPEND`, Linux ignores the offset.
+            _ => io::pwrite(&self.fd, data, offset),
         })?;
         if let Some(end) = &mut *self.overwritten.lock() {
             *end = (offset + size as u64).max(*end);

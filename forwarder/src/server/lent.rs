@@ -3,11 +3,12 @@
 use super::Server;
 use super::files::OpenFile;
 use super::inodes::{Inode, path_of};
+use super::shared_offset::SharedOffset;
 use super::tree::{Job, Tree, TreeKind};
 use crate::wire::{Credentials, Handle, HeldLock, Reply, RunId, TreeId};
 use fuse::{Operation, abi};
 use parking_lot::Mutex;
-use pm::loans::LockUse;
+use pm::loans::{LockUse, ObjectId};
 use rustix::fs::{self, FileType, Mode, OFlags};
 use rustix::io::{Errno, Result, fcntl_dupfd_cloexec};
 use std::collections::HashSet;
@@ -16,6 +17,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use zerocopy::IntoBytes;
 
 /// Begins the handle of a mount point. A kernel's handle begins with its small length, and a serial number is shorter.
@@ -27,6 +29,8 @@ pub struct Terms {
     user: Credentials,
     /// Those that the borrower has made.
     fifos: Mutex<HashSet<Handle>>,
+    offset: Option<Arc<SharedOffset>>,
+    has_given_offset: AtomicBool,
 }
 
 pub struct LentTree {
@@ -68,14 +72,43 @@ impl Server {
 }
 
 impl LentTree {
-    pub fn new(original: OwnedFd, user: Credentials) -> io::Result<LentTree> {
+    pub fn new(
+        original: OwnedFd,
+        user: Credentials,
+        offset: Option<Arc<SharedOffset>>,
+    ) -> io::Result<LentTree> {
         let mut tree = Tree::new(original.try_clone()?, original.try_clone()?, TreeKind::Fixed)?;
-        let terms = tree.loan.insert(Arc::new(Terms { original, user, fifos: Mutex::default() })).clone();
+        let (fifos, has_given_offset) = Default::default();
+        let terms =
+            tree.loan.insert(Arc::new(Terms { original, user, fifos, offset, has_given_offset })).clone();
         Ok(LentTree { tree: Arc::new(tree), terms })
     }
 
     pub fn original(&self) -> &OwnedFd {
         &self.terms.original
+    }
+
+    /// For an output file that processes of this node write too.
+    pub fn shared_offset(&self) -> Option<&Arc<SharedOffset>> {
+        self.terms.offset.as_ref()
+    }
+
+    /// True if it is this file, lent with a shared offset.
+    pub fn shares_offset_in(&self, file: ObjectId) -> bool {
+        self.terms.offset.is_some() && self.tree.inodes.root.identity == (file.device, file.number)
+    }
+
+    /// The description for a process that returns with `offset`. `None` if it must go on using the loan.
+    pub fn take_back(&self, offset: u64) -> Result<Option<OwnedFd>> {
+        let description = match &self.terms.offset {
+            None => self.original(),
+            // A lock that the process has taken meanwhile is on another description.
+            Some(shared) if lock_use(self.original()) == LockUse::Unlocked && shared.catch_up(offset)? => {
+                &shared.description
+            }
+            Some(_) => return Ok(None),
+        };
+        fcntl_dupfd_cloexec(description, 0).map(Some)
     }
 
     pub fn user(&self) -> Credentials {
@@ -114,6 +147,11 @@ impl LentTree {
 }
 
 impl Terms {
+    /// The first open is the mover's, and stands for the original description. A later one has an offset of its own.
+    pub fn take_offset(&self) -> Option<Arc<SharedOffset>> {
+        self.offset.clone().filter(|_| !self.has_given_offset.swap(true, Relaxed))
+    }
+
     pub fn note_created(&self, inode: &Inode) {
         self.fifos.lock().extend((inode.kind == FileType::Fifo).then(|| inode.handle.clone()));
     }

@@ -274,6 +274,16 @@ impl DescriptorClassifier {
                 .map(|(kind, index)| of_kind(kind, index));
         }
         let is_appended = open.flags.contains(OFlags::APPEND) && open.access() == OFlags::WRONLY;
+        if segment.is_none()
+            && !is_appended
+            && let Some(file) = self.shared_output(open, files, channels.is_frozen)?
+        {
+            return Ok(FileDescription {
+                file: Some(file),
+                offset: open.offset,
+                ..of_kind(DescriptionKind::File, 0)
+            });
+        }
         Err(Error::refused(match (sharer.filter(|_| !is_appended), segment) {
             _ if kind.is_socket() => "a socket".into(),
             _ if kind.is_fifo() => "a named pipe".into(),
@@ -301,6 +311,38 @@ impl DescriptorClassifier {
                 });
             }
         }))
+    }
+
+    /// Leaves an output file on this node if others write at the same offset, as a shell does after `{ a & b; } > out`.
+    fn shared_output(
+        &self,
+        open: &OpenDescriptor,
+        files: &FileResolver,
+        is_frozen: bool,
+    ) -> Result<Option<FileId>, Error> {
+        let is_output =
+            open.access() == OFlags::WRONLY || open.access() == OFlags::RDWR && matches!(open.number, 1 | 2);
+        let Some(lender) = files.lender.as_ref().filter(|_| is_output && open.metadata.is_file()) else {
+            return Ok(None);
+        };
+        let object = ObjectId { device: open.metadata.dev(), number: open.metadata.ino() };
+        // The only other writer may have moved already.
+        let has_sharer =
+            self.sharers.of(open).holder.is_some() || lender.forwarder.has_lent_offset(object)?;
+        // The forwarder cannot serve a file of its own mounts.
+        if !has_sharer
+            || lender.borrowed(object.device)?.is_some()
+            || crate::procfs::is_forwarded(object.device)
+        {
+            return Ok(None);
+        }
+        let copy = self.process.descriptor(open.number)?;
+        if !open.info.field("lock").is_empty()
+            || files.is_shared(&open.path) && !locks::list(&copy)?.is_empty()
+        {
+            return Err(Error::refused("a locked file whose offset is shared with another process"));
+        }
+        lender.shared_output(&open.path, &open.metadata, open.offset, is_frozen.then_some(copy)).map(Some)
     }
 
     fn describe_file(

@@ -1,7 +1,7 @@
 //! A mover's connection to its node's `ssi-forward`, which hosts and borrows [loans](crate::loans).
 
 use super::{Error, ErrorContext, clock};
-use crate::loans::{self, Action, Answer, Loan, LoanKind, Locate, ObjectId, Order};
+use crate::loans::{self, Action, Answer, Loan, LoanKind, Locate, ObjectId, Order, StreamRole};
 use crate::wire::Credentials;
 use std::cell::OnceCell;
 use std::io;
@@ -89,7 +89,29 @@ impl Forwarder {
             .loan)
     }
 
+    /// True if a process that has left this node still writes to the file, at an offset that others may share.
+    pub fn has_lent_offset(&self, file: ObjectId) -> Result<bool, Error> {
+        if self.connect().is_err() {
+            return Ok(false);
+        }
+        let answer = self.call(&Order::for_object(file, Action::Find), &[]);
+        Ok(answer.context("find the other writers of a file")?.0.number == 1)
+    }
+
     pub fn lend(&self, kind: LoanKind, file: &OwnedFd, user: &Credentials) -> io::Result<Loan> {
+        self.make(&Self::order_to_lend(kind, file, user)?, &[file.as_fd()])
+    }
+
+    /// Lends an open file together with its offset, which was `offset` at the freeze.
+    pub fn lend_with_offset(&self, file: &OwnedFd, offset: u64, user: &Credentials) -> io::Result<Loan> {
+        let mut order = Order { number: offset, ..Self::order_to_lend(LoanKind::File, file, user)? };
+        order.loan.set_role(StreamRole::Shared);
+        let (answer, _) = self.call(&order, &[file.as_fd()])?;
+        let outdated = || io::Error::other("ssi-forward is of an older release; restart this node");
+        answer.loan.filter(|_| answer.number == 1).ok_or_else(outdated)
+    }
+
+    fn order_to_lend(kind: LoanKind, file: &OwnedFd, user: &Credentials) -> io::Result<Order> {
         let loan = Loan {
             kind: kind.into(),
             object: ObjectId::of(file)?,
@@ -98,7 +120,7 @@ impl Forwarder {
             ..Loan::default()
         };
         let user = Credentials { groups: Vec::new(), ..*user };
-        self.make(&Order { user, ..Order::about(&loan, Action::Lend, 0) }, &[file.as_fd()])
+        Ok(Order { user, ..Order::about(&loan, Action::Lend, 0) })
     }
 
     pub fn mount(&self, loan: &Loan) -> io::Result<OwnedFd> {

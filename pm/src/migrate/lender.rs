@@ -6,7 +6,7 @@ use super::forwarder::Forwarder;
 use super::image::FileId;
 use super::process::{Process, shown};
 use super::{Error, ErrorContext};
-use crate::loans::{Action, Loan, LoanKind, LockUse, ObjectId, Order};
+use crate::loans::{Action, Loan, LoanKind, LockUse, ObjectId, Order, StreamRole};
 use crate::wire::Credentials;
 use rustix::fs::{Access, AtFlags, Mode, OFlags, ResolveFlags};
 use std::fs::Metadata;
@@ -60,6 +60,30 @@ impl Lender {
             .ok()?;
         let file = FileId { path: path.to_vec(), inode, device, is_lent: true, ..FileId::default() };
         (found == ObjectId { device, number: inode }).then_some(file)
+    }
+
+    /// Lends an output file whose offset other processes share. `fd` is a copy of its descriptor once the process is frozen.
+    pub fn shared_output(
+        &self,
+        path: &[u8],
+        metadata: &Metadata,
+        offset: u64,
+        fd: Option<OwnedFd>,
+    ) -> Result<FileId, Error> {
+        let loan = match fd {
+            Some(fd) => self.forwarder.lend_with_offset(&fd, offset, &self.user),
+            None => {
+                Ok(Loan { host: self.forwarder.node, role: StreamRole::Shared.into(), ..Loan::default() })
+            }
+        };
+        let loan = Some(loan.context(format!("keep {} within its reach", shown(path)))?);
+        Ok(FileId {
+            path: path.to_vec(),
+            inode: metadata.ino(),
+            device: metadata.dev(),
+            loan,
+            ..FileId::default()
+        })
     }
 
     /// How the target gets an open regular file. `None` if its own copy with the same content will do. `info` is the descriptor's

@@ -8,7 +8,7 @@ use super::image::FileId;
 use super::process::{Process, shown};
 use super::tracee::Tracee;
 use super::{Error, ErrorContext, clock};
-use crate::loans::{Action, Loan, LockUse, ObjectId, Order};
+use crate::loans::{Action, Loan, LockUse, ObjectId, Order, StreamRole};
 use crate::procfs::MountTable;
 use crate::sys::objects;
 use crate::wire::Credentials;
@@ -151,8 +151,8 @@ impl Borrower {
     pub fn open(&self, wanted: &FileId, flags: OFlags, user: &Credentials) -> Result<OwnedFd, Error> {
         let what = || format!("open {}", shown(&wanted.path));
         if let Some(loan) = &wanted.loan {
-            let is_own = self.use_filesystem(loan, wanted.device);
-            let open = || match self.forwarder.take_back(loan, 0)?.filter(|_| is_own) {
+            let is_own = loan.role() != StreamRole::Shared && self.use_filesystem(loan, wanted.device);
+            let open = || match is_own.then(|| self.forwarder.take_back(loan, 0)).transpose()?.flatten() {
                 // Only the original has the lock. Any other may be the file behind several of the process's descriptions.
                 Some(original) if is_locked(&original) => {
                     Ok(rustix::fs::fcntl_setfl(&original, flags).map(|()| original)?)
@@ -179,6 +179,16 @@ impl Borrower {
                 }
             })
         })
+    }
+
+    /// The original description of an output file whose offset is shared, if the process returns to it with `offset`.
+    pub fn take_back_output(&self, wanted: &FileId, offset: u64) -> Result<Option<OwnedFd>, Error> {
+        match wanted.loan.as_ref().filter(|loan| loan.role() == StreamRole::Shared) {
+            Some(loan) if self.use_filesystem(loan, wanted.device) => {
+                self.forwarder.take_back(loan, offset).context(format!("open {}", shown(&wanted.path)))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Moves a stub that has one thread into the process's namespace.

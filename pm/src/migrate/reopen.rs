@@ -107,6 +107,12 @@ impl Objects {
             flags -= OFlags::TMPFILE;
         }
         let file = wanted.file.clone().unwrap_or_default();
+        // Its offset may have advanced since the freeze, and must not be set back.
+        if file.loan.is_some()
+            && let Some(original) = files.borrower()?.take_back_output(&file, wanted.offset)?
+        {
+            return Ok(Some(original));
+        }
         // A relayed pipe's packet mode is not the process's choice.
         let with_flags = |made: io::Result<OwnedFd>| {
             let made = made?;

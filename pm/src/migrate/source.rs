@@ -16,6 +16,7 @@ use super::{
     DEPENDENCY, Error, ErrorContext, SHADOW_FLAG, call_sites, capture, children, clock, device, hooks,
     refuse_if_any, shared_output,
 };
+use crate::loans::StreamRole;
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{inject, native};
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest};
@@ -235,6 +236,11 @@ impl SourceMover {
             image.relayed.iter().map(|stream| stream.loan.host).collect::<std::collections::BTreeSet<_>>()
         {
             needs.entry(host).or_default().push("its pipes and connections".into());
+        }
+        for file in image.descriptions.iter().filter_map(|open| open.file.as_ref()) {
+            if let Some(loan) = file.loan.as_ref().filter(|loan| loan.role() == StreamRole::Shared) {
+                needs.entry(loan.host).or_default().push(format!("its output to {}", shown(&file.path)));
+            }
         }
         if let Some(task) = self.plan.task.filter(|_| !image.children.is_empty()) {
             needs.entry(task.home).or_default().push("its children".into());
