@@ -13,6 +13,7 @@ mod disk;
 mod format;
 pub mod helper;
 mod input;
+mod local_copies;
 mod manifest;
 mod open_files;
 mod protocol;

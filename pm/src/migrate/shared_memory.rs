@@ -22,7 +22,7 @@ const DELETED: &[u8] = b" (deleted)";
 const MEMFD: &[u8] = b"/memfd:";
 /// Mappings that look like removed files, but belong to the kernel.
 const OF_KERNEL: [&[u8]; 4] = [b"/SYSV", b"/[", b"/dmabuf", b"/secretmem"];
-const UNMAPPED_BYTES_MAX: u64 = 1 << 20;
+pub const UNMAPPED_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Segment {
@@ -188,6 +188,10 @@ fn data_of(file: Option<&File>, size: u64) -> Vec<Range> {
 }
 
 impl Segment {
+    pub fn with_content(content: Vec<u8>) -> Segment {
+        Segment { size: content.len() as u64, unmapped: [(0, content)].into(), ..Segment::default() }
+    }
+
     fn capture(
         process: Process,
         descriptor: Option<u32>,

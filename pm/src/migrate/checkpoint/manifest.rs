@@ -30,6 +30,17 @@ pub struct Manifest {
     /// Known only under a supervisor.
     #[prost(message, optional, tag = "7")]
     pub positions: Option<Positions>,
+    #[prost(message, repeated, tag = "8")]
+    pub local_copies: Vec<LocalCopy>,
+}
+
+/// A node-local file that the process has open for reading.
+#[derive(Clone, PartialEq, Message)]
+pub struct LocalCopy {
+    #[prost(bytes = "vec", tag = "1")]
+    pub path: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub content: Vec<u8>,
 }
 
 /// How many bytes the process has read from, or written to, its relayed streams.

@@ -124,6 +124,7 @@ pub fn compare(
     policy: FilePolicy,
 ) -> Result<Repairs, Error> {
     let (mut reasons, mut repairs) = (BTreeSet::new(), Repairs::default());
+    super::local_copies::replace_missing(manifest);
     let Image { mappings, descriptions, directory, .. } = &mut manifest.image;
     let open = descriptions.iter_mut().filter(|open| open.kind() == DescriptionKind::File);
     let open = open.map(|open| &mut open.file).chain([directory]).flatten().map(|file| (file, false));
@@ -166,6 +167,13 @@ impl Repairs {
             && (written.checksum.is_none()
                 || written.checksum == checksum(&written, &file).context(format!("read {path}"))?);
         let is_log = written.is_appended && !written.is_read;
+        let is_rewritten =
+            !written.is_read && !written.is_at_end && now.modified_ns != written.file.modified_ns;
+        if is_intact && is_rewritten {
+            self.warnings.push(format!(
+                "{path} was written after the checkpoint, and the process may write over that"
+            ));
+        }
         match is_intact {
             true if now.size == size => {}
             true if policy.roll_back || written.is_at_end && !written.is_appended => {

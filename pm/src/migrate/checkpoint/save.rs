@@ -4,7 +4,7 @@ use super::format::{PAGE, RECORD_PAGES_MAX, Writer};
 use super::manifest::{self, Manifest, Positions};
 use super::store::Destination;
 use super::streams::{self, ReplacedStreams};
-use super::{CheckpointError, open_files};
+use super::{CheckpointError, local_copies, open_files};
 use crate::migrate::arch::Registers;
 use crate::migrate::descriptors::{DescriptorClassifier, StandardStreams};
 use crate::migrate::files::{Digests, FileResolver};
@@ -317,6 +317,7 @@ impl Saver {
         let buffered = copier.copy_frozen(rest.as_ref().unwrap_or(&pages.all))?;
         let (written, outputs) = open_files::record(tracee, &image, &self.exclusive)?.into_iter().unzip();
         let manifest = Manifest {
+            local_copies: local_copies::record(tracee, &image)?,
             image,
             clocks: clock::read(self.process.0),
             pages: pages.all,

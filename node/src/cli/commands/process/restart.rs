@@ -253,15 +253,7 @@ impl Continuation {
             if let Some(checkpoint) = from.as_ref().filter(|_| claim.is_none()) {
                 claim = Some(self.claim(checkpoint.pid())?);
             }
-            let point = if from.is_some() { "last checkpoint" } else { "start" };
-            let repeats = match from {
-                None => "; what it appended to files may repeat",
-                Some(_) if self.role == Some(Role::Subjob) => "; its output since then may repeat",
-                Some(_) => "",
-            };
-            let greeting = (!cause.is_empty() || from.is_some() && self.role.is_some()).then(|| {
-                format!("ssi: {cause}the command goes on from its {point}, on node {node}{repeats}")
-            });
+            let greeting = self.greeting(&cause, from.is_some(), node);
             tried.insert(node);
             match supervisor.attempt(node, from, greeting).map_err(|error| self.gave_up(error.to_string()))? {
                 Attempt::Ended(outcome) => return Ok((outcome, supervisor.interrupted_by().is_some())),
@@ -281,6 +273,28 @@ impl Continuation {
                 }
             }
         }
+    }
+
+    /// What the user must know when the command runs on `node`. `cause` is empty unless an earlier run was lost.
+    fn greeting(&self, cause: &str, has_checkpoint: bool, node: NodeId) -> Option<String> {
+        let (point, repeated) = match (has_checkpoint, self.role) {
+            (false, Some(Role::Service)) if cause.is_empty() => {
+                return Some(format!(
+                    "ssi: {} has no checkpoint; the service starts afresh",
+                    self.path.display()
+                ));
+            }
+            (false, _) | (true, None) if cause.is_empty() => return None,
+            (false, _) => ("start", "what it appended to files"),
+            (true, Some(Role::Subjob)) => {
+                ("last checkpoint", "its output and what it appended to files since then")
+            }
+            (true, _) => ("last checkpoint", "what it appended to files since then"),
+        };
+        Some(format!(
+            "ssi: {cause}the command goes on from its {point}, on node {node}; {repeated} may repeat, and its files in \
+             another node's /tmp are not there"
+        ))
     }
 
     fn gave_up(&self, reason: String) -> Error {
