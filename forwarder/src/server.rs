@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use rustix::process::Pid;
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::ops::ControlFlow;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -213,9 +214,10 @@ impl Server {
         if let Some(result) = tree.execute_cached(&job) {
             return result.unwrap_or_else(Reply::failed);
         }
-        if let Some(reply) = self.check_mappings(&tree, &job).await {
-            return reply;
-        }
+        let _turns = match self.check_mappings(&tree, &job).await {
+            ControlFlow::Continue(turns) => turns,
+            ControlFlow::Break(reply) => return reply,
+        };
         let may_wait = tree.kind == TreeKind::Devices && devices::may_wait(&job.operation);
         let Ok(_permit) = may_wait.then(|| self.device_waits.try_acquire()).transpose() else {
             return Reply::failed(Errno::BUSY);

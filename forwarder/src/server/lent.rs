@@ -2,10 +2,10 @@
 
 use super::Server;
 use super::files::OpenFile;
-use super::inodes::{Inode, path_of};
+use super::inodes::Inode;
 use super::shared_offset::SharedOffset;
 use super::tree::{Job, Tree, TreeKind};
-use crate::wire::{Credentials, Handle, HeldLock, Reply, RunId, TreeId};
+use crate::wire::{Credentials, Handle, Reply, RunId, TreeId};
 use fuse::{Operation, abi};
 use parking_lot::Mutex;
 use pm::loans::{LockUse, ObjectId};
@@ -175,14 +175,5 @@ impl Terms {
             _ => Credentials { capabilities: 0, ..caller.clone() },
         };
         Ok((if has_lock { fcntl_dupfd_cloexec(&self.original, 0)? } else { fd }, writer))
-    }
-
-    /// SQLite's users of a write-ahead log share its `-shm` file as memory, under read locks. Write locks keep the host's out.
-    pub fn strengthen(file: &OpenFile, lock: HeldLock) -> HeldLock {
-        let is_index = || {
-            std::fs::read_link(path_of(&file.fd))
-                .is_ok_and(|path| path.as_os_str().as_bytes().ends_with(b"-shm"))
-        };
-        if lock.kind == libc::F_RDLCK && is_index() { HeldLock { kind: libc::F_WRLCK, ..lock } } else { lock }
     }
 }

@@ -1,10 +1,14 @@
 //! Keeps shared mappings of lent files coherent with the files' other users.
 //!
-//! Invariant: a mount has a file's pages only while nobody else can write the file or, if the mount can, has it mapped. Another's
-//! open first recalls the pages, its read waits for the stores, and a page fault waits for the others. If an access comes to light too late, or a store cannot
-//! be written, the mapping processes get SIGBUS.
+//! Invariant: a mount has a file's pages only while nobody else can write the file. Another's open first recalls the
+//! pages, its read waits for the stores, and a page fault waits for the other writers. If an access comes to light too
+//! late, or a store cannot be written, the mapping processes get SIGBUS.
+//!
+//! No event reports a load from a mapping. So a read-only mapping on the host has all stores from before its open, and
+//! gets later ones with each sweep.
 
 mod lease;
+mod openers;
 #[cfg(test)]
 mod sim;
 mod watcher;
@@ -23,8 +27,9 @@ use lease::{Admission, Holder, Lease, Turn};
 use parking_lot::Mutex;
 use pm::loans::{FileUse, ObjectId};
 use rustix::io::{Errno, Result};
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Once, OnceLock, Weak};
 use tokio::task::spawn_blocking;
 use watcher::{Access, Event, Watcher};
 use zerocopy::FromBytes;
@@ -41,13 +46,28 @@ struct MappedFile {
     tree: Weak<Tree>,
     inode: Arc<Inode>,
     recall: Request,
+    /// The log has named a reader that gets the stores late.
+    reported: Once,
 }
 
 fn name_of(inode: &Inode) -> PathBuf {
     std::fs::read_link(inode.path()).unwrap_or_default()
 }
 
+/// How each process of this machine uses the file, if at all.
+async fn local_uses(file: ObjectId) -> Vec<FileUse> {
+    let search = move || {
+        let uses = crate::sys::other_processes().map(|(_, process)| FileUse::of(&process, file));
+        uses.filter(|found| *found != FileUse::None).collect()
+    };
+    spawn_blocking(search).await.unwrap_or(vec![FileUse::Writes])
+}
+
 impl MappedFile {
+    fn id(&self) -> ObjectId {
+        ObjectId { device: self.inode.identity.0, number: self.inode.identity.1 }
+    }
+
     /// A mapping keeps its file open.
     fn open_files(&self) -> Vec<Arc<OpenFile>> {
         let (tree, ids) = (self.tree.upgrade(), self.inode.usage.lock().files.clone());
@@ -98,12 +118,24 @@ impl Mappings {
     fn watcher(&self) -> Result<Arc<Watcher>> {
         let (leases, runtime) = (self.leases.clone(), tokio::runtime::Handle::current());
         let handle = move |mut event: Event| {
-            let meant =
+            let meant: Leases =
                 leases.lock().iter().filter(|lease| event.is_about(&lease.holder.inode)).cloned().collect();
+            let is_late_open = event.access() == Access::Opening && !event.waits();
+            let overtaken: Leases =
+                meant.iter().filter(|lease| is_late_open && lease.has_pages()).cloned().collect();
             let made = make_way(meant, event.access());
             runtime.spawn(async move {
-                event.is_denied = made.await.is_none() && event.may_write();
-                drop(event);
+                let turns = made.await;
+                event.is_denied = turns.is_none() && event.may_write();
+                if event.access() == Access::Opening && !event.is_denied {
+                    let _ = spawn_blocking(|| event.allow()).await;
+                }
+                for lease in overtaken {
+                    if local_uses(lease.holder.id()).await.contains(&FileUse::Writes) {
+                        lease.holder.fail("another process has opened it for writing").await;
+                    }
+                }
+                drop(turns);
             });
         };
         self.watcher.get_or_init(|| Watcher::start(handle)).clone()
@@ -150,23 +182,29 @@ impl Mappings {
 }
 
 impl Server {
-    /// Precedes each job. Returns the reply to one that may not run now.
-    pub(super) async fn check_mappings(&self, tree: &Arc<Tree>, job: &Job) -> Option<Reply> {
+    /// Precedes each job. Returns the turns to keep while it runs, or the reply to one that may not run now.
+    pub(super) async fn check_mappings(&self, tree: &Arc<Tree>, job: &Job) -> ControlFlow<Reply, Vec<Turn>> {
         let access = match job.operation {
-            _ if !job.request.is_mapped && self.mappings.leases.lock().is_empty() => return None,
+            _ if !job.request.is_mapped && self.mappings.leases.lock().is_empty() => {
+                return Continue(Vec::new());
+            }
             Operation::Open { .. } | Operation::SetAttr(SetAttr { size: Some(_), .. }) => Access::Opening,
             Operation::Read { lock_owner: Some(_), .. } => Access::Reading,
             Operation::Write { .. } | Operation::Fallocate { .. } => Access::HasWritten,
             Operation::Read { offset, size, .. } => match self.admit_pages(tree, job, offset, size).await {
                 Ok(true) => Access::Reading,
-                Ok(false) => return Some(Reply::of(Outcome::NotServed)),
-                Err(errno) => return Some(Reply::failed(errno)),
+                Ok(false) => return Break(Reply::of(Outcome::NotServed)),
+                Err(errno) => return Break(Reply::failed(errno)),
             },
-            _ => return None,
+            _ => return Continue(Vec::new()),
         };
-        let others = self.mappings.of(&*tree.inodes.cached(&job.request.inode)?, job.mount()).1;
+        let inode = tree.inodes.cached(&job.request.inode);
+        let others = inode.map(|inode| self.mappings.of(&inode, job.mount()).1).unwrap_or_default();
         let only_reads = matches!(job.operation, Operation::Open { flags } if watcher::only_reads(flags));
-        (make_way(others, access).await.is_none() && !only_reads).then(|| Reply::failed(Errno::PERM))
+        match make_way(others, access).await {
+            None if !only_reads => Break(Reply::failed(Errno::PERM)),
+            turns => Continue(turns.unwrap_or_default()),
+        }
     }
 
     /// False if the read must be repeated.
@@ -174,13 +212,13 @@ impl Server {
         let Some(lease) = self.lease_for(tree, job)? else { return Ok(true) };
         let writer = lease.holder.open_files().into_iter().find(|file| file.usage() == FileUse::Writes);
         let own = if writer.is_some() { FileUse::Writes } else { FileUse::Maps };
-        match (lease.admit(own, self.other_use(&lease.holder)).await, writer) {
+        match (lease.admit(own, self.other_use(&lease.holder, own)).await, writer) {
             (Admission::Now, Some(file)) => spawn_blocking(move || file.reserve(offset, size))
                 .await
                 .unwrap_or(Err(Errno::IO))
                 .map(|()| true),
             (Admission::Never, _) => {
-                let (name, time) = (name_of(&lease.holder.inode), lease::WAIT_MAX);
+                let (name, time) = (name_of(&lease.holder.inode), lease::wait_max());
                 tracing::warn!(
                     "a moved process that has mapped {name:?} gets SIGBUS: another has used it for {time:?}; put it on /ssi"
                 );
@@ -194,11 +232,7 @@ impl Server {
     fn lease_for(&self, tree: &Arc<Tree>, job: &Job) -> Result<Option<Arc<Lease<MappedFile>>>> {
         let Some(inode) = tree.inodes.cached(&job.request.inode) else { return Ok(None) };
         let known = self.mappings.of(&inode, job.mount()).0.pop();
-        // A monitor that maps a JVM's counters must not stop it.
-        if known.is_some()
-            || !job.request.is_mapped
-            || name_of(&inode).to_string_lossy().contains("/hsperfdata_")
-        {
+        if known.is_some() || !job.request.is_mapped {
             return Ok(known);
         }
         let node = self.clients.lock().get(&job.client()).ok_or(Errno::IO)?.node;
@@ -219,44 +253,63 @@ impl Server {
             },
         )?;
         let (peers, tree) = (self.peers.clone(), Arc::downgrade(tree));
-        let lease = Arc::new(Lease::new(MappedFile { peers, node, mount: job.mount(), tree, inode, recall }));
+        let lease = Arc::new(Lease::new(MappedFile {
+            peers,
+            node,
+            mount: job.mount(),
+            tree,
+            inode,
+            recall,
+            reported: Once::new(),
+        }));
         self.mappings.leases.lock().push(lease.clone());
         Ok(Some(lease))
     }
 
-    /// How this machine's processes and the other mounts use the file.
-    async fn other_use(&self, mapped: &MappedFile) -> FileUse {
-        let (identity, own, watcher) = (mapped.inode.identity, mapped.mount, self.mappings.watcher());
+    /// How this machine's processes and the other mounts use the file, for a mount whose own use is `own`. Read-only
+    /// mappings of this machine's processes are left out.
+    async fn other_use(&self, mapped: &MappedFile, own: FileUse) -> FileUse {
+        let (file, mount, watcher) = (mapped.id(), mapped.mount, self.mappings.watcher());
+        let identity = mapped.inode.identity;
         let trees: Vec<_> = self.trees.lock().values().flatten().cloned().collect();
-        let leased = self.mappings.of(&mapped.inode, own).1.first().map(|_| FileUse::Maps);
+        // Another mount's pages are no obstacle as long as neither writes.
+        let leased = self.mappings.of(&mapped.inode, mount).1.first().map(|_| own);
         let search = move || {
+            let opening = watcher.as_ref().is_ok_and(|watcher| watcher.openers.any_pending(file));
             let served = trees.iter().filter_map(|tree| {
                 let files = tree.files.lock();
                 files
                     .values()
-                    .filter(|file| file.inode.identity == identity && file.mount != own)
+                    .filter(|file| file.inode.identity == identity && file.mount != mount)
                     .map(|file| file.usage())
                     .max()
             });
-            let file = ObjectId { device: identity.0, number: identity.1 };
             let local = crate::sys::other_processes().map(|(_, process)| FileUse::of(&process, file));
+            let local = local.filter(|found| *found != FileUse::Maps);
             let found = served.chain(local).chain(leased).max().unwrap_or_default();
             watcher.iter().for_each(|watcher| watcher.catch_up());
-            found
+            if opening { FileUse::Writes } else { found }
         };
         spawn_blocking(search).await.unwrap_or(FileUse::Writes)
     }
 
-    /// Ends the leases of lost clients, and finds readers that have mapped a file since.
+    /// Ends the leases of lost clients, and brings the stores to the processes that have mapped a file for reading.
     pub(super) async fn sweep_mappings(self: Arc<Self>) {
         self.mappings.end_unused();
         let all = self.mappings.leases.lock().clone();
-        for lease in all {
-            if lease.has_readers()
-                && self.other_use(&lease.holder).await > FileUse::Reads
-                && lease.has_readers()
-            {
-                lease.yield_to(Access::HasRead).await;
+        for lease in all.into_iter().filter(|lease| lease.take_readers()) {
+            let uses = local_uses(lease.holder.id()).await;
+            if uses.contains(&FileUse::Maps) {
+                lease.holder.reported.call_once(|| {
+                    let name = name_of(&lease.holder.inode);
+                    tracing::warn!(
+                        "a read-only mapping of {name:?} gets a moved process's stores late; put it on /ssi"
+                    );
+                });
+                lease.yield_to(Access::Reading).await;
+            }
+            if !uses.is_empty() {
+                lease.note_readers();
             }
         }
     }

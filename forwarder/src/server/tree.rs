@@ -217,11 +217,7 @@ impl Tree {
                 self.commit(&file.inode)?;
             }
             Operation::SetLock { fh, owner, lock, flock, .. } => {
-                let (file, held) = (file(fh)?, HeldLock::new(fh, owner, lock, flock));
-                file.set_lock(
-                    job.client(),
-                    if self.loan.is_some() { Terms::strengthen(&file, held) } else { held },
-                )?;
+                file(fh)?.set_lock(job.client(), HeldLock::new(fh, owner, lock, flock))?;
                 if lock.kind.cast_signed() != libc::F_WRLCK {
                     self.unlocked.notify_waiters();
                 }

@@ -1,6 +1,7 @@
 //! One mount's right to keep the pages of a file that it has mapped as shared.
 
 use super::watcher::Access;
+use base::limits::shrinkable;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use pm::loans::FileUse;
@@ -9,15 +10,20 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a page fault waits for the file's other users.
-pub const WAIT_MAX: Duration = Duration::from_secs(30);
-/// The borrower's kernel cannot drop a page that it is reading. So a read waits only this long for a recall that makes no progress, which is then repeated.
-const HOLD_TIME: Duration = Duration::from_millis(100);
 /// Nothing reports that a process has closed or unmapped its share of an open file.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const RECALLS_MAX: usize = 4;
-/// The time for an open that may go on to show in /proc.
-const OPEN_TIME: Duration = Duration::from_millis(100);
+
+/// How long a page fault waits for the file's other users, before it fails.
+pub fn wait_max() -> Duration {
+    shrinkable(Duration::from_secs(30), Duration::from_secs(1))
+}
+
+/// The borrower's kernel cannot drop a page that it is reading. So a read waits only this long for a recall that makes
+/// no progress, which is then repeated.
+fn hold_time() -> Duration {
+    shrinkable(Duration::from_millis(100), Duration::from_millis(1))
+}
 
 /// The mount that has the lease. The simulation has its own.
 pub trait Holder: Send + Sync {
@@ -42,7 +48,7 @@ struct State {
     /// Each reader has opened the file since it is watched, so that its reads are reported.
     knows_readers: bool,
     /// One of them could map the file without notice.
-    has_readers: bool,
+    may_have_readers: bool,
     waiting_since: Option<Instant>,
     writebacks: u64,
 }
@@ -54,18 +60,9 @@ pub struct Lease<H> {
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Keeps the pages from going out again.
-pub struct Turn(Option<OwnedMutexGuard<()>>);
-
-impl Drop for Turn {
-    fn drop(&mut self) {
-        if let Some(turn) = self.0.take() {
-            tokio::spawn(async move {
-                sleep(OPEN_TIME).await;
-                drop(turn);
-            });
-        }
-    }
+/// Keeps the pages from going out again. It must last until the access shows among the file's other users.
+pub struct Turn {
+    _guard: Option<OwnedMutexGuard<()>>,
 }
 
 impl<H: Holder> Lease<H> {
@@ -78,9 +75,15 @@ impl<H: Holder> Lease<H> {
         state.pages != FileUse::None || state.is_recalling
     }
 
-    pub fn has_readers(&self) -> bool {
-        let state = self.state.lock();
-        state.has_readers && state.pages == FileUse::Writes
+    /// True if a process may have mapped the file for reading, while the holder stores into it. The caller checks that,
+    /// and calls [`Lease::note_readers`] if it is still possible.
+    pub fn take_readers(&self) -> bool {
+        let mut state = self.state.lock();
+        state.pages == FileUse::Writes && std::mem::take(&mut state.may_have_readers)
+    }
+
+    pub fn note_readers(&self) {
+        self.state.lock().may_have_readers = true;
     }
 
     pub fn note_writeback(&self) {
@@ -93,7 +96,7 @@ impl<H: Holder> Lease<H> {
             return Admission::Now;
         }
         let before = self.state.lock().writebacks;
-        let Ok(turn) = timeout(HOLD_TIME, self.turn.lock()).await else {
+        let Ok(turn) = timeout(hold_time(), self.turn.lock()).await else {
             let mut state = self.state.lock();
             if !state.is_recalling || state.writebacks != before {
                 return Admission::Later;
@@ -109,13 +112,13 @@ impl<H: Holder> Lease<H> {
             let mut state = self.state.lock();
             state.knows_readers |= others == FileUse::None;
             if !own.conflicts_with(others) || others == FileUse::Reads && state.knows_readers {
-                (state.pages, state.has_readers, state.waiting_since) = (own, others != FileUse::None, None);
+                (state.pages, state.may_have_readers, state.waiting_since) = (own, true, None);
                 return Admission::Now;
             }
             state.waiting_since.get_or_insert_with(Instant::now).elapsed()
         };
         drop(turn);
-        if waited > WAIT_MAX {
+        if waited > wait_max() {
             return Admission::Never;
         }
         sleep((waited / 8).min(POLL_INTERVAL_MAX)).await;
@@ -136,7 +139,7 @@ impl<H: Holder> Lease<H> {
             if access == Access::HasRead && self.state.lock().writebacks != before {
                 self.holder.fail("another process has read it without the latest stores").await;
             }
-            return Some(Turn(None));
+            return Some(Turn { _guard: None });
         }
         for _ in 0..RECALLS_MAX {
             let turn = self.turn.clone().lock_owned().await;
@@ -144,12 +147,12 @@ impl<H: Holder> Lease<H> {
                 self.recall().await;
             }
             if !self.has_pages() {
-                return Some(Turn(Some(turn)));
+                return Some(Turn { _guard: Some(turn) });
             }
             // Lets the holder finish its reads, which would block the next recall.
-            sleep(2 * HOLD_TIME).await;
+            sleep(2 * hold_time()).await;
         }
-        self.state.lock().has_readers = true;
+        self.note_readers();
         None
     }
 

@@ -1,5 +1,5 @@
 //! Runs a lease in virtual time, with a process that maps a counter and others that open, read and write its file. Nobody may miss
-//! an earlier increment.
+//! an earlier increment; a read-only mapping on the host only none from before its open.
 
 use super::lease::{Admission, Holder, Lease};
 use super::watcher::Access;
@@ -17,6 +17,7 @@ enum Canary {
     UnreportedOpens,
     UnreportedReads,
     InvisibleUsers,
+    ForgottenOpens,
 }
 
 struct World {
@@ -40,7 +41,7 @@ impl World {
     }
 
     async fn other_use(&self) -> FileUse {
-        let users = *self.users.lock();
+        let users = self.users.lock().map(|usage| if usage == FileUse::Maps { FileUse::None } else { usage });
         self.delay(150).await;
         users.into_iter().max().filter(|_| self.canary != Some(Canary::InvisibleUsers)).unwrap_or_default()
     }
@@ -85,10 +86,19 @@ async fn use_file(lease: &Lease<World>, index: usize) {
     for _ in 0..10 {
         world.delay(3_000).await;
         let mut usage = [FileUse::Reads, FileUse::Maps, FileUse::Writes][world.prng.lock().below(3) as usize];
-        if world.canary != Some(Canary::UnreportedOpens) && lease.yield_to(Access::Opening).await.is_none() {
-            usage = FileUse::Reads;
+        let before_open = world.increments.load(Relaxed);
+        if world.canary != Some(Canary::UnreportedOpens) {
+            let turn = lease.yield_to(Access::Opening).await;
+            if turn.is_none() {
+                usage = FileUse::Reads;
+            }
+            if world.canary != Some(Canary::ForgottenOpens) {
+                // As `Openers` reports it.
+                world.users.lock()[index] = FileUse::Writes;
+            }
         }
-        world.delay(90).await;
+        // The opener may not run for any time.
+        world.delay(2_000).await;
         world.users.lock()[index] = usage;
         for _ in 0..3 {
             world.delay(400).await;
@@ -96,7 +106,8 @@ async fn use_file(lease: &Lease<World>, index: usize) {
             if usage == FileUse::Reads && world.canary != Some(Canary::UnreportedReads) && lease.has_pages() {
                 lease.yield_to(Access::Reading).await;
             }
-            world.check(world.file.fetch_add(step, Relaxed), earlier);
+            let due = if usage == FileUse::Maps { before_open } else { earlier };
+            world.check(world.file.fetch_add(step, Relaxed), due);
             world.increments.fetch_add(step, Relaxed);
         }
         world.users.lock()[index] = FileUse::None;
@@ -131,7 +142,9 @@ fn nobody_misses_a_write() {
 
 #[test]
 fn each_canary_is_caught() {
-    for canary in [Canary::UnreportedOpens, Canary::UnreportedReads, Canary::InvisibleUsers] {
+    for canary in
+        [Canary::UnreportedOpens, Canary::UnreportedReads, Canary::InvisibleUsers, Canary::ForgottenOpens]
+    {
         assert!((0..60).any(|seed| count_stale_reads(seed, Some(canary)) > 0), "{canary:?}");
     }
 }

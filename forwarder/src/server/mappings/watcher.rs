@@ -1,8 +1,10 @@
 //! Learns through fanotify(7) when other processes of this machine use certain files.
 
+use super::openers::Openers;
 use crate::server::inodes::Inode;
 use crate::sys::{self, FanotifyEvent};
 use parking_lot::Mutex;
+use pm::loans::ObjectId;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Errno, Result};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -26,6 +28,7 @@ pub enum Access {
 pub struct Event {
     raw: FanotifyEvent,
     group: Arc<OwnedFd>,
+    openers: Arc<Openers>,
     pub is_denied: bool,
 }
 
@@ -44,6 +47,22 @@ impl Event {
         let threads =
             std::fs::read_dir(format!("/proc/{}/task", self.raw.pid)).into_iter().flatten().flatten();
         threads.filter_map(flags).map(|flags| !only_reads(flags as u32)).max().unwrap_or(true)
+    }
+
+    /// False if the access has happened already.
+    pub fn waits(&self) -> bool {
+        self.raw.mask & BEFORE != 0
+    }
+
+    fn file(&self) -> Option<ObjectId> {
+        ObjectId::of(self.raw.file.as_ref()?).ok()
+    }
+
+    /// Lets the process go on. An open counts as a writer from now until its result shows. It may block.
+    pub fn allow(self) {
+        if let Some(file) = self.file().filter(|_| self.raw.mask & libc::FAN_OPEN_PERM != 0) {
+            self.openers.add(self.raw.pid, file);
+        }
     }
 
     pub fn access(&self) -> Access {
@@ -69,7 +88,7 @@ impl Event {
 
 impl Drop for Event {
     fn drop(&mut self) {
-        if let Some(file) = self.raw.file.as_ref().filter(|_| self.raw.mask & BEFORE != 0) {
+        if let Some(file) = self.raw.file.as_ref().filter(|_| self.waits()) {
             let verdict = if self.is_denied { libc::FAN_DENY } else { libc::FAN_ALLOW };
             let _ = rustix::io::write(
                 &self.group,
@@ -81,6 +100,7 @@ impl Drop for Event {
 
 pub struct Watcher {
     group: Arc<OwnedFd>,
+    pub openers: Arc<Openers>,
     handle: Mutex<Box<dyn Fn(Event) + Send>>,
 }
 
@@ -89,7 +109,11 @@ impl Watcher {
     pub fn start(handle: impl Fn(Event) + Send + 'static) -> Result<Arc<Watcher>> {
         let group = sys::fanotify_init(libc::FAN_CLASS_CONTENT)
             .or_else(|_| sys::fanotify_init(libc::FAN_REPORT_FID))?;
-        let watcher = Arc::new(Watcher { group: Arc::new(group), handle: Mutex::new(Box::new(handle)) });
+        let watcher = Arc::new(Watcher {
+            group: Arc::new(group),
+            openers: Arc::default(),
+            handle: Mutex::new(Box::new(handle)),
+        });
         let own = watcher.clone();
         let run = move || {
             while matches!(
@@ -105,15 +129,22 @@ impl Watcher {
     pub fn set_watched(&self, inode: &Inode, is_watched: bool) -> Result<()> {
         let action = if is_watched { libc::FAN_MARK_ADD } else { libc::FAN_MARK_REMOVE };
         let mark = |events| sys::fanotify_mark(&self.group, action, events | libc::FAN_MODIFY, inode.path());
-        mark(BEFORE).or_else(|_| mark(AFTER))
+        if !is_watched {
+            self.openers.forget(ObjectId { device: inode.identity.0, number: inode.identity.1 });
+        }
+        mark(BEFORE | libc::FAN_CLOSE).or_else(|_| mark(AFTER))
     }
 
     /// Returns when all earlier events have been handled.
     pub fn catch_up(&self) {
         let handle = self.handle.lock();
         for raw in std::iter::from_fn(|| sys::fanotify_read(&self.group).ok()).flatten() {
-            let event = Event { raw, group: self.group.clone(), is_denied: false };
-            if event.raw.pid.cast_unsigned() != std::process::id() {
+            let event =
+                Event { raw, group: self.group.clone(), openers: self.openers.clone(), is_denied: false };
+            if let Some(file) = event.file().filter(|_| event.raw.mask & libc::FAN_CLOSE != 0) {
+                self.openers.note_close(event.raw.pid, file);
+            }
+            if event.raw.pid.cast_unsigned() != std::process::id() && event.raw.mask & !libc::FAN_CLOSE != 0 {
                 handle(event);
             }
         }
