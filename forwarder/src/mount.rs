@@ -33,8 +33,11 @@ use zerocopy::IntoBytes;
 pub const IO_BYTES_MAX: u32 = 1 << 20;
 /// How often a waiting caller's signals are checked. The kernel reports only the first one.
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
-const RECENT_AGE_MAX: Duration = Duration::from_millis(1);
 const RECENT_MAX: usize = 1024;
+
+fn recent_age_max() -> Duration {
+    base::limits::shrinkable(Duration::from_millis(1), Duration::ZERO)
+}
 
 /// What a thread's last request has found out. The kernel follows each lookup or create with requests for the same inode's attributes and
 /// ACL, in the same system call, and these need not travel.
@@ -141,7 +144,8 @@ impl Mount {
             self.lookups.lock().end(header.pid);
         }
         let recent = self.recent.lock().remove(&header.pid);
-        let recent = recent.filter(|last| last.inode == header.nodeid && last.at.elapsed() < RECENT_AGE_MAX);
+        let recent =
+            recent.filter(|last| last.inode == header.nodeid && last.at.elapsed() < recent_age_max());
         match (&request.operation, fixed, recent) {
             (Operation::Forget { forgotten }, ..) => {
                 forgotten.iter().for_each(|each| self.inodes.lock().forget(each.nodeid, each.nlookup));

@@ -48,8 +48,11 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(2);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
 /// After this silence, the server checks that a client with open files still runs.
-const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(3);
+fn client_silence_max() -> Duration {
+    base::limits::shrinkable(Duration::from_secs(3), Duration::ZERO)
+}
 
 /// A numbered request, from its arrival to its acknowledgement.
 #[derive(Default)]
@@ -264,7 +267,7 @@ impl Server {
             let mut clients = self.clients.lock();
             for (&run, client) in clients.iter_mut() {
                 let is_down = map.borrow().live(client.node).is_none();
-                if is_down || (users.contains(&run) && client.heard.elapsed() > CLIENT_SILENCE_MAX) {
+                if is_down || (users.contains(&run) && client.heard.elapsed() > client_silence_max()) {
                     client.heard = Instant::now();
                     tokio::spawn(self.clone().check_client(run, client.node, is_down));
                 }

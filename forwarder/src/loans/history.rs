@@ -9,7 +9,10 @@ use rustix::io::{Errno, Result};
 use std::collections::{HashMap, VecDeque};
 
 /// More than a relay and its kernel buffer, unless the process enlarges that.
-const KEPT_BYTES: u64 = 512 << 10;
+fn kept_bytes() -> u64 {
+    base::limits::shrinkable(512 << 10, 0)
+}
+
 pub const CHUNK_BYTES: usize = 64 << 10;
 
 #[derive(Default)]
@@ -40,7 +43,7 @@ impl History {
 
     pub fn push(&mut self, data: &[u8]) {
         self.bytes.extend(data);
-        let needed = self.readers.values().copied().fold(self.end().saturating_sub(KEPT_BYTES), u64::min);
+        let needed = self.readers.values().copied().fold(self.end().saturating_sub(kept_bytes()), u64::min);
         self.start += self.bytes.drain(..needed.saturating_sub(self.start) as usize).len() as u64;
     }
 
@@ -82,7 +85,7 @@ mod tests {
                 (0 | 1, None) => consumed += prng.below(delivered - consumed + 1),
                 (2, None) => {
                     next = history.attach(HoldId(step), consumed).ok().map(|()| HoldId(step));
-                    assert!(next.is_some() || history.end() - consumed > KEPT_BYTES);
+                    assert!(next.is_some() || history.end() - consumed > kept_bytes());
                 }
                 (0, Some(new)) => {
                     history.detach(hold);

@@ -115,6 +115,7 @@ impl Host {
     async fn run(&self, from: Borrower, call: &Call) -> Result<CallResult> {
         let (hold, mut result) = (HoldId(call.hold), CallResult::default());
         match (CallKind::try_from(call.kind).map_err(|_| Errno::PROTO)?, self.get(call.loan)?) {
+            (CallKind::Probe, Lent::Stream(stream)) => result.number = stream.has_room().into(),
             (CallKind::Probe, _) => {}
             (CallKind::Attach, lent) => {
                 if let Lent::Stream(stream) = lent {

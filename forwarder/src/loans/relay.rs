@@ -4,6 +4,7 @@ use super::history::CHUNK_BYTES;
 use super::stream::StreamEnd;
 use super::wire::{Call, CallKind, CallResult};
 use super::{Sequencer, errno_of};
+use base::limits::shrinkable;
 use futures_util::future::BoxFuture;
 use pm::loans::LoanKind;
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
@@ -81,6 +82,17 @@ impl Relay {
         let written = self.taken.load(Relaxed) + rustix::io::ioctl_fionread(&self.end.fd).unwrap_or(0);
         let mut sent = self.sent.subscribe();
         async move { _ = sent.wait_for(|sent| *sent >= written).await }
+    }
+
+    /// As [`Relay::flush`], but also ends if the stream is full, because its reader may wait for the process's end first.
+    /// Output to a child can be held back by another stream, and the child is not told of that end.
+    pub async fn flush_unless_full(self: Arc<Self>) {
+        let mut flush = std::pin::pin!(self.flush());
+        let patience = shrinkable(Duration::from_secs(1), Duration::from_millis(1));
+        while tokio::time::timeout(patience, &mut flush).await.is_err()
+            && self.behind.is_none()
+            && self.hold.call(Call::of(CallKind::Probe, 0)).await.is_ok_and(|room| room.number == 1)
+        {}
     }
 
     /// The offset after the last delivered byte. EAGAIN until the host has written all that the process has.

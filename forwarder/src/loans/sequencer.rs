@@ -13,14 +13,9 @@ use rustix::net::{RecvFlags, SendFlags, recv, send};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
-use tokio::time::timeout;
-
-/// A reader may wait for the end before it reads. So the end waits for longer only if another writer could get ahead.
-const END_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Counts the requests to `ssi-init`.
 #[derive(Default)]
@@ -61,7 +56,7 @@ impl Sequencer {
 
     /// Returns when the shared output so far has been written on the home node.
     pub async fn flush(&self) {
-        self.flush_relays(|role| role == StreamRole::Shared).await;
+        self.flush_shared_relays().await;
         let (streams, mut requests) = (self.shared_streams.load(Relaxed), self.requests.subscribe());
         let _ = requests.wait_for(|requests| requests.answered >= requests.sent).await;
         if streams != 0 && self.send(streams) {
@@ -71,14 +66,11 @@ impl Sequencer {
         }
     }
 
-    async fn flush_relays(&self, is_meant: fn(StreamRole) -> bool) {
+    async fn flush_shared_relays(&self) {
         let flushes: Vec<_> = {
             let relays = self.relays.lock();
-            relays
-                .iter()
-                .filter(|each| is_meant(each.1))
-                .filter_map(|each| Some(each.0.upgrade()?.flush()))
-                .collect()
+            let shared = relays.iter().filter(|each| each.1 == StreamRole::Shared);
+            shared.filter_map(|each| Some(each.0.upgrade()?.flush())).collect()
         };
         join_all(flushes).await;
     }
@@ -104,9 +96,10 @@ impl Sequencer {
 
     async fn finish(self: Arc<Self>, has_exited: bool) {
         if has_exited {
-            self.flush_relays(|role| role == StreamRole::Shared).await;
+            self.flush_shared_relays().await;
         }
-        let _ = timeout(END_DELAY_MAX, self.flush_relays(|_| true)).await;
+        let relays: Vec<_> = self.relays.lock().iter().filter_map(|each| each.0.upgrade()).collect();
+        join_all(relays.into_iter().map(Relay::flush_unless_full)).await;
         self.send(FLUSHED);
     }
 }

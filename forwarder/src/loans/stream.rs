@@ -5,6 +5,7 @@ use super::history::{CHUNK_BYTES, History};
 use super::wire::{Call, CallKind, HoldId};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{self, FileType, OFlags};
 use rustix::io::{Errno, Result};
 use rustix::net::{self, RecvFlags, ReturnFlags, SendFlags};
@@ -114,6 +115,10 @@ impl LentStream {
             return Err(Errno::STALE);
         }
         state.history.attach(hold, offset).map(|()| _ = state.written.entry(hold).or_default())
+    }
+
+    pub fn has_room(&self) -> bool {
+        poll(&mut [PollFd::new(&self.end.fd, PollFlags::OUT)], Some(&Timespec::default())) != Ok(0)
     }
 
     pub fn detach(&self, hold: HoldId) {

@@ -10,6 +10,7 @@ pub struct HoldId(pub u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub enum CallKind {
+    /// For a stream, returns the number 1 if it can take more output.
     Probe = 0,
     /// For a stream, `number` is the offset from which the holder will read.
     Attach = 1,

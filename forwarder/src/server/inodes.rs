@@ -6,6 +6,7 @@
 use super::locks::LockOwners;
 use crate::sys;
 use crate::wire::Handle;
+use base::limits::shrinkable;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rustix::fs::{FileType, Mode, OFlags, fstat};
@@ -17,9 +18,14 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 /// An inode that has been looked up stays usable this long, even if another node removes it, as it would within one system call.
-pub const GRACE: Duration = Duration::from_secs(2);
+pub fn grace() -> Duration {
+    shrinkable(Duration::from_secs(2), Duration::ZERO)
+}
+
 /// How many files, and how many directories, stay cached without being open.
-const KEPT_MAX: usize = 1024;
+fn kept_max() -> usize {
+    shrinkable(1024, 8)
+}
 
 pub struct Inode {
     /// Opened with `O_PATH`.
@@ -65,7 +71,7 @@ impl Inode {
         path_of(&self.fd)
     }
 
-    /// Its blocks are freed as soon as it is removed and closed, without the [`GRACE`].
+    /// Its blocks are freed as soon as it is removed and closed, without the [`grace`].
     pub fn is_large(&self) -> bool {
         const SMALL_BLOCKS_MAX: i64 = 1024;
         fstat(&self.fd).is_ok_and(|stat| stat.st_blocks > SMALL_BLOCKS_MAX)
@@ -148,7 +154,7 @@ impl Inodes {
     }
 
     pub fn needs_trimming(&self) -> bool {
-        self.cache.lock().added > KEPT_MAX
+        self.cache.lock().added > kept_max()
     }
 
     /// Keeps the most recently used inodes. Files do not displace directories: one may be a working directory, for which the
@@ -166,7 +172,7 @@ impl Inodes {
                 .map(|each| each.1)
                 .collect();
             times.sort_unstable();
-            let oldest_kept = times.into_iter().nth_back(KEPT_MAX);
+            let oldest_kept = times.into_iter().nth_back(kept_max());
             self.evict(|inode, used| is_meant(inode) && Some(used) < oldest_kept);
         }
     }
@@ -185,6 +191,6 @@ impl Inodes {
     }
 
     pub fn sweep(&self) {
-        self.evict(|inode, used| used.elapsed() > GRACE && (self.has_kernel_handles || !inode.is_linked()));
+        self.evict(|inode, used| used.elapsed() > grace() && (self.has_kernel_handles || !inode.is_linked()));
     }
 }

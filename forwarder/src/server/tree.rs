@@ -117,7 +117,7 @@ impl Tree {
         let Some(_alone) = self.sweeping.try_lock() else { return };
         let left: Vec<_> = self.files.lock().keys().filter(|id| ended.contains(&id.0)).copied().collect();
         left.into_iter().for_each(|id| self.close(id));
-        self.orphans.iter().for_each(|orphans| orphans.sweep(super::inodes::GRACE));
+        self.orphans.iter().for_each(|orphans| orphans.sweep(super::inodes::grace()));
         self.inodes.sweep();
     }
 
