@@ -11,6 +11,7 @@ use super::arch::SYSCALL;
 use super::image::CallSite;
 use super::memory::MemoryArea;
 use super::process::Process;
+use super::ranges::{self, Range};
 use super::{Error, ErrorContext};
 use crate::sys::{clock_hook, inject, stat_hook};
 use std::fs::File;
@@ -49,25 +50,25 @@ const SEARCHED_BYTES_MAX: u64 = 256 << 20;
 const SITES_MAX: usize = 64;
 const CHUNK_BYTES: u64 = 128 << 10;
 
-/// The sites in the vDSO, the C library and a Go program, patched or not.
+/// The sites in the vDSO, the C library and a Go program, patched or not. A search that is incomplete refuses the process.
 pub fn find(process: Process, areas: &[MemoryArea]) -> Result<Vec<CallSite>, Error> {
     let memory = File::open(process.path("mem")).context("open the process's memory")?;
-    let has_libc = areas.iter().any(MemoryArea::is_libc);
-    let go = go_program(process);
-    let searched = areas.iter().filter(|area| {
-        area.is_code()
-            && (!has_libc || area.is_libc() || area.is_special() || go.as_ref() == Some(&area.path))
-    });
-    let (mut sites, mut budget) = (Vec::new(), SEARCHED_BYTES_MAX);
-    let mut buffer = vec![0; CHUNK_BYTES as usize + PREFIX_BYTES_MAX + 1];
+    let searched = searched_code(process, areas);
+    if ranges::bytes(&searched) > SEARCHED_BYTES_MAX {
+        return Err(Error::refused(format!(
+            "it has over {} MiB of code in which to find its clock and stat calls; link it dynamically to the C library",
+            SEARCHED_BYTES_MAX >> 20
+        )));
+    }
+    let (mut sites, mut buffer) = (Vec::new(), vec![0; CHUNK_BYTES as usize + PREFIX_BYTES_MAX + 1]);
     for area in searched {
-        let Some(left) = budget.checked_sub(area.range.len()) else { continue };
-        budget = left;
-        for chunk in (area.range.start..area.range.end).step_by(CHUNK_BYTES as usize) {
+        for chunk in (area.start..area.end).step_by(CHUNK_BYTES as usize) {
             // Chunks overlap by the length of a site.
-            let length = buffer.len().min((area.range.end - chunk) as usize);
-            // The read may fail, because a running process can unmap the area.
-            let length = memory.read_at(&mut buffer[..length], chunk).unwrap_or(0);
+            let length = buffer.len().min((area.end - chunk) as usize);
+            // This fails if the running process has unmapped the area.
+            memory
+                .read_exact_at(&mut buffer[..length], chunk)
+                .context(format!("read its code at {chunk:#x}"))?;
             sites.extend(search(&buffer[..length], chunk, |hook| {
                 let mut head = [0; CODE_OFFSET];
                 memory.read_exact_at(&mut head, hook).ok().map(|()| head)
@@ -75,8 +76,22 @@ pub fn find(process: Process, areas: &[MemoryArea]) -> Result<Vec<CallSite>, Err
         }
     }
     sites.dedup();
-    sites.truncate(SITES_MAX);
+    if sites.len() > SITES_MAX {
+        return Err(Error::refused(format!(
+            "it reads CPU clocks or file attributes in more than {SITES_MAX} places, which cannot all be redirected"
+        )));
+    }
     Ok(sites)
+}
+
+/// The code that [`find`] searches. If it has changed at the freeze, the search must be repeated.
+pub fn searched_code(process: Process, areas: &[MemoryArea]) -> Vec<Range> {
+    let (has_libc, go) = (areas.iter().any(MemoryArea::is_libc), go_program(process));
+    let searched = areas.iter().filter(|area| {
+        area.is_code()
+            && (!has_libc || area.is_libc() || area.is_special() || go.as_ref() == Some(&area.path))
+    });
+    searched.map(|area| area.range).collect()
 }
 
 /// The program's path, if it is in Go, which bypasses the C library.

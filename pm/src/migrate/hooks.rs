@@ -32,11 +32,14 @@ pub fn capture(
     sites: &[CallSite],
     native: UncorrectedValues,
 ) -> Result<SyscallHooks, Error> {
-    let is_unchanged = |site: &&CallSite| {
+    let is_unchanged = |site: &CallSite| {
         let code = site.current_code();
         tracee.read(site.address, code.len()).is_ok_and(|found| found == code)
     };
-    let sites: Vec<CallSite> = sites.iter().filter(is_unchanged).cloned().collect();
+    if !sites.iter().all(is_unchanged) {
+        return Err(Error::refused("its code changed meanwhile; try again"));
+    }
+    let sites = sites.to_vec();
     let generation = sites.iter().find_map(CallSite::table).map_or(Ok(0), |table| tracee.read_word(table))?;
     let devices = DeviceMap::read(tracee.process, &sites)?;
     Ok(SyscallHooks {

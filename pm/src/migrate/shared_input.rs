@@ -4,13 +4,19 @@
 //! rest.
 
 use super::process::{Process, StatusFile};
+use crate::loans::ObjectId;
 use crate::procfs::stat::PARENT;
 use crate::sys::pipe;
-use rustix::fs::{FileType, OFlags, fstat};
+use rustix::fs::{CWD, FileType, OFlags, fstat};
 use std::os::fd::AsFd;
+use std::path::Path;
 
 /// The `migrate` command inherits its shell's input but never reads it, so it does not count as a reader.
-pub const MIGRATE: &str = "migrate";
+pub fn is_migrate_command(process: Process) -> bool {
+    let identity = |path: &Path| ObjectId::cached(CWD, path).ok();
+    process.text("comm").is_ok_and(|name| name.trim_end() == "migrate")
+        && identity(&process.path("exe")) == identity("/run/ssi/bin/ssi".as_ref())
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InputSharing {
@@ -41,8 +47,7 @@ pub fn find(process: Process) -> InputSharing {
         Process::all().into_iter().filter(|pid| ![1, Process::own().0, process.0].contains(pid)).map(Process);
     let readers: Vec<Process> = others.filter(|other| can_read(*other, &path)).collect();
     let is_rival = |other: &&Process| {
-        !(is_pipe && ancestors.contains(other))
-            && other.text("comm").is_ok_and(|name| name.trim_end() != MIGRATE)
+        !(is_pipe && ancestors.contains(other)) && other.exists() && !is_migrate_command(**other)
     };
     match readers.iter().find(is_rival) {
         Some(Process(pid)) => InputSharing::Refused(format!(

@@ -2,7 +2,7 @@
 
 use super::descriptors::OpenDescriptor;
 use super::process::Process;
-use super::shared_input::MIGRATE;
+use super::shared_input::is_migrate_command;
 use crate::sys::inject;
 use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -52,8 +52,7 @@ impl Sharers {
                     let same = || inject::same_description((process.0, open.number), (other.0, number));
                     if open.metadata.file_type().is_fifo() || same().unwrap_or(true) {
                         let mode = other.path(&name).symlink_metadata().map_or(0, |link| link.mode());
-                        let reads = mode & libc::S_IRUSR != 0
-                            && other.text("comm").is_ok_and(|name| name.trim_end() != MIGRATE);
+                        let reads = mode & libc::S_IRUSR != 0 && !is_migrate_command(other) && other.exists();
                         let sharing = self.known.entry(key(open)).or_default();
                         *sharing = Sharing {
                             holder: Some(other.0),

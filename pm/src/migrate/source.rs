@@ -51,6 +51,8 @@ pub struct SourceMover {
     input: InputSharing,
     areas: Vec<MemoryArea>,
     sites: Vec<CallSite>,
+    /// The code in which `sites` were found.
+    searched: Vec<Range>,
     tracker: Option<DirtyPageTracker>,
     /// Pages that no reply has named yet.
     unlisted: Vec<Range>,
@@ -77,6 +79,7 @@ impl SourceMover {
             input: InputSharing::None,
             areas: Vec::new(),
             sites: Vec::new(),
+            searched: Vec::new(),
             tracker: None,
             unlisted: Vec::new(),
             frozen: None,
@@ -127,8 +130,9 @@ impl SourceMover {
         let mut survey =
             survey::survey(self.process, &mut self.files, &mut self.classifier, missing, is_frozen)?;
         self.check_identity()?;
-        if !is_frozen {
-            self.sites = call_sites::find(self.process, &survey.areas)?;
+        let code = call_sites::searched_code(self.process, &survey.areas);
+        if !is_frozen || code != self.searched {
+            (self.sites, self.searched) = (call_sites::find(self.process, &survey.areas)?, code);
         }
         survey.reasons.extend(device::obstacle(&survey.image, &survey.areas, &self.sites));
         let uids = survey.status.credentials().uids;

@@ -16,6 +16,7 @@ use crate::sys::{native, signal};
 use crate::wire::init::InitReport;
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, StepReply, StepRequest, TaskState};
 use crate::wire::{Chunk, Credentials, StdioMode, TaskId, TaskSpec};
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
@@ -23,8 +24,6 @@ use std::time::{Duration, Instant};
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// How long an activated copy waits for the daemon to let it run.
 const RESUME_WITHIN: Duration = Duration::from_secs(1);
-/// Activations remembered for a source that retries.
-const ACTIVATED_MAX: usize = 16_384;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum IncomingMoveState {
@@ -58,10 +57,31 @@ pub(in crate::init) struct IncomingMove {
     output: Vec<Chunk>,
 }
 
+/// The moves whose copies were activated here. A source that asks again and is not told so would resume the original.
+#[derive(Debug, Default)]
+pub(in crate::init) struct Activations {
+    ids: BTreeSet<u64>,
+    /// By source and pid. A source begins a move of a pid only when the previous one is over.
+    latest: BTreeMap<(u32, u32), u64>,
+}
+
+impl Activations {
+    fn contains(&self, id: u64) -> bool {
+        self.ids.contains(&id)
+    }
+
+    fn insert(&mut self, id: u64, plan: &MovePlan) {
+        if let Some(settled) = self.latest.insert((plan.source, plan.pid), id) {
+            self.ids.remove(&settled);
+        }
+        self.ids.insert(id);
+    }
+}
+
 impl Server {
     pub(in crate::init) fn arrival_step(&mut self, request: u64, mut order: StepRequest) -> StepDisposition {
         let (id, step) = (order.id, order.step());
-        if self.moves.activated.contains(&id) {
+        if self.moves.activated.contains(id) {
             return self.step_after_activation(request, order);
         }
         if step == MoveStep::Offer && !self.moves.has_mover(id) {
@@ -236,7 +256,7 @@ impl Server {
         let lives = |stub: &StubProcess| self.procfs.stat(stub.pid).is_some_and(|stat| !stat.ended);
         let is_ready =
             arrival.state == IncomingMoveState::Restored && arrival.stub.as_ref().is_some_and(lives);
-        let is_home = arrival.plan.hop() == MoveKind::Home;
+        let (plan, is_home) = (arrival.plan, arrival.plan.hop() == MoveKind::Home);
         if !(is_ready && (is_home || self.make_task(id).is_some())) {
             self.take_step(0, StepRequest::new(id, MoveStep::Abort));
             return StepDisposition::refuse("the copy has died");
@@ -244,10 +264,7 @@ impl Server {
         if let Some(arrival) = self.moves.arrivals.get_mut(&id) {
             (arrival.state, arrival.due) = (IncomingMoveState::Activated, Instant::now() + RESUME_WITHIN);
         }
-        if self.moves.activated.len() == ACTIVATED_MAX {
-            self.moves.activated.pop_front();
-        }
-        self.moves.activated.push_back(id);
+        self.moves.activated.insert(id, &plan);
         StepDisposition::answer(StepReply { activated: true, ..StepReply::default() })
     }
 

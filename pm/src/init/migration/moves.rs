@@ -2,7 +2,7 @@
 //!
 //! Invariant: when the control daemon goes, every move is undone that is neither committed nor activated.
 
-use super::arrival::IncomingMove;
+use super::arrival::{Activations, IncomingMove};
 use super::departure::OutgoingMove;
 use crate::init::connection::Connection;
 use crate::init::poller::{EpollRegistration, Readiness};
@@ -40,8 +40,7 @@ pub(in crate::init) struct MoveTable {
     pub restarts: Vec<super::restart::PendingRestart>,
     /// By move.
     pub(super) flushes: BTreeMap<u64, super::flushes::FlushChannel>,
-    /// The latest moves whose copies were activated here.
-    pub activated: VecDeque<u64>,
+    pub activated: Activations,
     /// The proxies of children whose parents have moved here, each with the move that brought it.
     pub child_proxies: BTreeMap<u32, u64>,
     /// Outgoing moves that were undone when the daemon disconnected; the next daemon notifies their target nodes.

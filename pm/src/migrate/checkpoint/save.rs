@@ -130,6 +130,8 @@ struct Preparation {
     streams: ReplacedStreams,
     classifier: DescriptorClassifier,
     sites: Vec<CallSite>,
+    /// The code in which `sites` were found.
+    searched: Vec<Range>,
     vdso: Range,
     tracker: Option<DirtyPageTracker>,
 }
@@ -257,7 +259,8 @@ impl Saver {
         let survey = survey?;
         let (sites, vdso) =
             (call_sites::find(self.process, &survey.areas)?, memory::vdso(&survey.image.mappings)?);
-        Ok((Preparation { files, streams, classifier, sites, vdso, tracker: None }, survey))
+        let searched = call_sites::searched_code(self.process, &survey.areas);
+        Ok((Preparation { files, streams, classifier, sites, searched, vdso, tracker: None }, survey))
     }
 
     /// Stops the process, and returns the registers for its image. The process keeps its own, or else every checkpoint would start
@@ -295,6 +298,9 @@ impl Saver {
     ) -> Result<Snapshot, Error> {
         let ProcessSurvey { mut image, areas, .. } =
             self.survey(&mut preparation.files, &mut preparation.classifier, true)?;
+        if call_sites::searched_code(self.process, &areas) != preparation.searched {
+            preparation.sites = call_sites::find(self.process, &areas)?;
+        }
         let checks = [
             (tracee.is_stopped, "it is stopped; continue it first"),
             (!registers.values().all(Registers::is_native), "it is a 32-bit program"),
