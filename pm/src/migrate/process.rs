@@ -6,7 +6,7 @@ use crate::procfs::LOCAL_PROC;
 use crate::procfs::stat::StatFields;
 use std::fs::File;
 use std::io::Read;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
@@ -72,6 +72,13 @@ impl Process {
         let flags = rustix::process::PidfdGetfdFlags::empty();
         let pidfd = crate::sys::native::pidfd_open(self.0).context("open the process")?;
         rustix::process::pidfd_getfd(pidfd, number.cast_signed(), flags).context("copy a descriptor")
+    }
+
+    /// A warning if a process of this node has a pidfd of it. Such a pidfd ends with the local process or proxy.
+    pub fn pidfd_warning(self, node: u32) -> Option<String> {
+        let held = crate::procfs::held_pidfds(File::open(LOCAL_PROC).ok()?.as_fd())?;
+        held.contains(&self.0)
+            .then(|| format!("a pidfd of it on node {node} will report an exit, though it runs on"))
     }
 
     pub fn exists(self) -> bool {

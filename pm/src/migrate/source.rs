@@ -175,8 +175,10 @@ impl SourceMover {
         if let InputSharing::Refused(reason) = &self.input {
             survey.reasons.push(reason.clone());
         }
-        let warnings =
-            self.clock_warning(&survey.image).into_iter().chain(self.dependencies(&survey.image)).collect();
+        // At home, a pidfd stays with the shadow.
+        let pidfd = self.spec.as_ref().and_then(|_| self.process.pidfd_warning(self.plan.source));
+        let changes = [self.clock_warning(&survey.image), limit_warning(&survey.image), pidfd];
+        let warnings = changes.into_iter().flatten().chain(self.dependencies(&survey.image)).collect();
         let (required, mapped) = survey.files();
         let offer = ProcessRequirements {
             name: survey.name(),
@@ -540,6 +542,13 @@ impl SourceMover {
         tracee.call("execute the shadow", libc::SYS_execve, [words[0], arguments, zero, 0, 0, 0])?;
         inject::set_mask(leader, u64::MAX).context("block signals")
     }
+}
+
+/// The kernel checks the limit against its own count of CPU time, which cannot be set.
+fn limit_warning(image: &Image) -> Option<String> {
+    let limit = image.limits.iter().find(|limit| limit.resource == libc::RLIMIT_CPU)?;
+    (limit.soft != libc::RLIM_INFINITY)
+        .then(|| format!("its limit of {} s of CPU time (ulimit -t) counts from zero again", limit.soft))
 }
 
 fn kind_of(image: &Image, number: u32) -> Option<DescriptionKind> {

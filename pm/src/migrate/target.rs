@@ -136,7 +136,9 @@ impl<'a> TargetMover<'a> {
         let taken =
             offer.children.iter().filter(|pid| self.plan.hop() != MoveKind::Home && Process(**pid).exists());
         reasons.extend(taken.map(|pid| format!("its child {pid} runs there, or the pid is in use")));
-        let mut warnings = Vec::new();
+        let proxy =
+            Some(Process(self.plan.pid)).filter(|own| self.plan.hop() != MoveKind::Home && own.exists());
+        let mut warnings = Vec::from_iter(proxy.and_then(|proxy| proxy.pidfd_warning(self.plan.target)));
         match Borrower::new(self.plan.target, &offer.directories, offer.devices.clone()) {
             Ok(mut borrower) => {
                 warnings.append(&mut borrower.warnings);

@@ -178,7 +178,15 @@ impl MoveDriver {
         if accepted.mover == 0 {
             accepted.warnings.push("an older release cannot show it the files that it leaves behind".into());
         }
-        let warnings = self.of_target(accepted.warnings);
+        let mut warnings = self.of_target(accepted.warnings);
+        if plan.hop() != MoveKind::First {
+            let others =
+                self.service.shared.pidfd_nodes(plan.pid).into_iter().filter(|node| *node != self.target());
+            warnings.extend(
+                others
+                    .map(|node| format!("a pidfd of it on node {node}, if still open, will report an exit")),
+            );
+        }
         if self.request.levelled && !warnings.is_empty() {
             // An automatic move treats warnings as a refusal, because no user would read them.
             return Err(warnings);
@@ -399,12 +407,14 @@ impl MoveDriver {
             return (MoveState::Lost, went_down);
         }
         reasons.extend(finished.reasons.into_iter().chain(failures));
-        for signal in finished.late {
+        'signals: for signal in finished.late {
             for _ in 0..20 {
                 if self.service.shared.kill(signal.clone()).await != UNKNOWN.raw_os_error().cast_unsigned() {
-                    break;
+                    continue 'signals;
                 }
             }
+            let warning = format!("signal {}, which it got during the move, may be lost", signal.number);
+            self.progress.state.send_modify(|state| state.warnings.push(warning));
         }
         (if reasons.is_empty() { MoveState::Moved } else { MoveState::Lost }, reasons)
     }

@@ -101,6 +101,14 @@ impl RuntimeState {
         open_again(&process, flags)
     }
 
+    /// The nodes that have opened a pidfd of a local process. The pid's origin is left out: it watches to reserve the pid.
+    pub(in crate::daemon) fn pidfd_nodes(&self, pid: u32) -> Vec<NodeId> {
+        let origin = self.routes().origin(pid);
+        let there = self.watches.there.lock();
+        let watchers = there.range((pid, 0)..=(pid, u64::MAX)).flat_map(|(_, nodes)| nodes);
+        watchers.copied().filter(|node| Some(*node) != origin).collect()
+    }
+
     async fn begin_watch(self: &Arc<Self>, pid: u32) -> Result<Arc<OwnedFd>, Errno> {
         let reply = self.request_watch(pid, 0).await;
         self.make_watch(reply.map_err(|errno| if errno == SILENT { UNKNOWN } else { errno })?).await
