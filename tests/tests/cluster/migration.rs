@@ -1,6 +1,7 @@
 //! Migration of running processes, and load levelling.
 
 pub mod belongings;
+mod bounds;
 mod checkpoints;
 mod faults;
 mod files;

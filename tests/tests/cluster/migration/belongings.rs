@@ -30,9 +30,12 @@ fn tour(setup: &str, scenes: &str) {
     if !can_move() {
         return;
     }
-    let cluster = cluster!(3);
+    tour_on(&cluster!(3), setup, scenes);
+}
+
+pub(super) fn tour_on(cluster: &Cluster, setup: &str, scenes: &str) {
     cluster.ok(1, setup);
-    let (mut script, pid) = start(&cluster, scenes);
+    let (mut script, pid) = start(cluster, scenes);
     for node in ROUTE {
         cluster.ok(1, &format!("migrate {pid} {node}"));
         assert_eq!(script.node(), node);
@@ -286,9 +289,8 @@ fn a_detached_process_outlives_its_home_and_gets_errors_for_the_files_there() {
     for command in [format!("migrate --check {pid} 2"), "ssi node drain 3 --migrate".into()] {
         let ran = cluster.sh(1, &command);
         assert!(
-            ran.err.contains(&format!(
-                "process {pid}: it depends on node 3 for any files that it uses in /dev/shm"
-            )),
+            ran.err.contains(&format!("process {pid}: it depends on node 3 for any files that it uses in "))
+                && ran.err.contains("/dev/shm"),
             "{ran:?}"
         );
     }

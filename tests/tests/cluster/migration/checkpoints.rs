@@ -89,6 +89,20 @@ fn a_restart_notices_changed_files_and_undoes_only_what_it_may() {
 }
 
 #[test]
+fn a_restart_warns_before_it_writes_over_later_changes() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let (shell, pid) = start_shell(&cluster, "", "exec 4>table; truncate -s 9 table");
+    cluster.ok(1, &format!("ssi checkpoint --kill {pid} /ssi/image"));
+    assert_eq!(shell.line(), "ended");
+    assert_eq!(cluster.ok(1, "ssi restart /ssi/image 2>&1"), "");
+    let warning = cluster.ok(1, "echo other 1<>/ssi/table; ssi restart /ssi/image 2>&1");
+    assert!(warning.contains("/ssi/table was written after the checkpoint"), "{warning}");
+}
+
+#[test]
 fn a_failed_save_keeps_the_checkpoint_and_a_bad_restart_is_refused() {
     if !can_move() {
         return;

@@ -8,20 +8,17 @@ const ARCHIVER: &str = "/usr/bin/python3 -c 'import os; os.write(1, b\"count=? r
                         os.read(0, 1); os.lseek(1, 6, 0); os.write(1, b\"1\")'";
 
 #[test]
-fn a_seekable_standard_stream_still_seeks_or_the_move_is_refused() {
+fn a_seekable_standard_stream_still_seeks() {
     if !can_move() {
         return;
     }
     let cluster = cluster!(2);
-    for (parent, file, obstacle) in [
-        ("", "/ssi/own", ""),
-        ("", "/dev/shm/local", ""),
-        ("timeout --foreground 600", "/ssi/shared", "descriptor 1 is a file whose offset is shared"),
-    ] {
+    for (parent, file) in
+        [("", "/ssi/own"), ("", "/dev/shm/local"), ("timeout --foreground 600", "/ssi/shared")]
+    {
         let mut script =
             Script::start(&cluster, 1, &format!("cd /; {parent} {ARCHIVER} 2>&1 >{file}; cat {file}; echo"));
-        let moved = cluster.sh(1, &format!("migrate {} 2", script.line()));
-        assert!((moved.code == 0) == obstacle.is_empty() && moved.err.contains(obstacle), "{moved:?}");
+        cluster.ok(1, &format!("migrate {} 2", script.line()));
         assert_eq!(script.finish(), "count=1 record");
     }
 
@@ -125,4 +122,80 @@ os.close(0)
     let script = Script::start(&cluster, 1, &format!("cd /; sleep 1000 <&0 & {reader} 1 2>&1; true"));
     let refused = cluster.sh(1, &format!("migrate {} 2", script.line()));
     assert!(refused.code == 1 && refused.err.contains("can read too"), "{refused:?}");
+}
+
+/// Prints its pid to descriptor 3, and then runs each line of its input and confirms it there.
+const OBEDIENT: &str = r#"bash -c 'echo $$ >&3; while read -r line; do eval "$line"; echo $? >&3; done'"#;
+
+#[test]
+fn a_process_and_its_shell_write_their_common_output_in_turn() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    // The shell writes a line whenever it is signalled.
+    let shell =
+        format!("trap 'echo shell; echo $? >&3' USR1; {OBEDIENT} <&0 & until wait; do :; done; echo end");
+    for file in ["/ssi/out", "/dev/shm/out"] {
+        let command = format!("cd /; exec 3>&1; {{ {shell}; }} >{file} 2>&1; xargs <{file}");
+        let mut script = Script::start(&cluster, 1, &command);
+        let pid = script.line();
+        for node in [2, 3, 1, 2] {
+            cluster.ok(1, &format!("migrate {pid} {node}"));
+            script.send("uname -n; kill -USR1 $PPID");
+            assert_eq!([script.line(), script.line()], ["0", "0"]);
+            script.send("echo error >&2");
+            assert_eq!(script.line(), "0");
+        }
+        assert_eq!(
+            script.finish(),
+            "node2 shell error node3 shell error node1 shell error node2 shell error end"
+        );
+    }
+}
+
+#[test]
+fn two_writers_of_one_output_can_both_move_after_their_shell_has_closed_it() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let writer =
+        r#"perl -e '$SIG{USR1} = sub { syswrite STDOUT, "$$ "; exit }; syswrite STDERR, "$$\n"; sleep'"#;
+    let start = format!(
+        "cd /; exec 2>&1; {{ {writer} & {writer} & }} >/ssi/out; echo closed; wait; xargs -n1 </ssi/out | sort | xargs"
+    );
+    let script = Script::start(&cluster, 1, &start);
+    let mut lines = [(); 3].map(|()| script.line());
+    lines.sort();
+    let [one, other, _] = lines;
+    cluster.ok(1, &format!("migrate {one} 2 && migrate {other} 3 && kill -USR1 {one} {other}"));
+    assert_eq!(script.line(), format!("{one} {other}"));
+}
+
+#[test]
+fn a_file_that_is_opened_after_a_move_is_on_the_disk_of_the_home() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    // Each node has a disk of its own at /mnt, and another at /var/scratch.
+    let disks =
+        "mount -t tmpfs -o mode=755 none /mnt; mkdir -m 777 /mnt/all; mount -t tmpfs -o mode=755 none /var";
+    cluster.ok(1, &format!("onall sh -ec '{disks}; mkdir -m 1777 /var/tmp /var/scratch'"));
+    let mut script = Script::start(&cluster, 1, &format!("cd /; {OBEDIENT} 3>&1; true"));
+    let pid = script.line();
+    for node in [2, 3, 1] {
+        cluster.ok(1, &format!("migrate {pid} {node}"));
+        script.send("uname -n | tee -a /mnt/all/out >>/var/scratch/out");
+        assert_eq!(script.line(), "0");
+    }
+    assert_eq!(
+        cluster.ok(1, "cat /mnt/all/out /var/scratch/out | xargs"),
+        "node2 node3 node1 node2 node3 node1"
+    );
+    assert_eq!(cluster.ok(2, "find /mnt /var -type f; onnode 3 find /mnt /var -type f"), "");
+
+    let warned = cluster.sh(1, &format!("onnode 2 rmdir /var/scratch; migrate {pid} 2"));
+    assert!(warned.code == 0 && warned.err.contains("it cannot use /var/scratch of node 1"), "{warned:?}");
 }

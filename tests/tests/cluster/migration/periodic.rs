@@ -249,10 +249,57 @@ fn a_service_that_cannot_go_on_says_how_to_start_afresh() {
     cluster.ok(1, &format!("echo a >/ssi/in; {add}"));
     wait_until("it runs", WAIT_LIMIT, || !cluster.process(1, "sleep").is_empty());
     await_checkpoint(&cluster);
+    assert!(cluster.ok(1, "ssi service logs idle").contains("has no checkpoint; the service starts afresh"));
     cluster.ok(1, "ssi service stop idle; echo b >>/ssi/in; ssi service start idle --no-wait");
     wait_until("it names the remedy", WAIT_LIMIT, || {
         cluster.sh(1, "ssi service logs idle").out.contains("remove the checkpoint")
     });
     cluster.ok(1, "ssi service stop idle; rm /ssi/*.checkpoint; ssi service start idle --no-wait");
     wait_until("it runs", WAIT_LIMIT, || !cluster.process(1, "sleep").is_empty());
+}
+
+#[test]
+fn an_automatic_restart_says_that_appended_records_may_repeat() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let mut script =
+        Script::start(&cluster, 1, "cd /ssi; ssi checkpoint --every 200ms cat 2>&1; echo status $?");
+    await_checkpoint(&cluster);
+    cluster.ok(1, "pkill -9 -x ssi-checkpoint");
+    let greeting = script.line();
+    assert!(
+        greeting.contains("last checkpoint") && greeting.contains("appended to files since then may repeat"),
+        "{greeting}"
+    );
+    assert_eq!(script.finish(), "status 0");
+}
+
+#[test]
+fn a_second_job_continues_a_script_that_has_ended_with_the_first() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    // Perl keeps its script open for the DATA, and reads most of that only at the end.
+    let source = format!(
+        "#!/usr/bin/perl\nmkdir 'once' or die; select undef, undef, undef, .02 until -e 'end';\n\
+         $sum += $_ while <DATA>; mkdir \"sum$sum\";\n__DATA__\n{}",
+        "1\n".repeat(20_000)
+    );
+    let job = crate::launch::file(&cluster, "job.pl", &source);
+    let submit = "cd /ssi; ssi job submit -d . -j oe";
+    let id = cluster.ok(1, &format!("{submit} --every 200ms -l nodes=node1 -o first {job}"));
+    wait_until("it runs", WAIT_LIMIT, || cluster.sh(1, "test -d /ssi/once").code == 0);
+    await_checkpoint(&cluster);
+    cluster.ok(1, &format!("ssi job kill {id}"));
+    wait_until("its script is gone", WAIT_LIMIT, || {
+        cluster.sh(1, "ls /run/ssi/admin/spool/*/script").code != 0
+    });
+    let second = "-z -W block=true -l nodes=node2 -o second -- ssi restart job*.checkpoint";
+    assert_eq!(
+        cluster.ok(1, &format!("touch /ssi/end; {submit} {second} || cat second; echo sum*")),
+        "sum20000"
+    );
 }
