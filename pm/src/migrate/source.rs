@@ -25,7 +25,7 @@ use crate::wire::placeholder::Ancestry;
 use crate::wire::{Credentials, Signal, StdioMode, TaskSpec};
 use prost::Message;
 use rustix::fs::{FileType, OFlags, fstat};
-use rustix::termios::{isatty, tcgetattr, tcgetwinsize};
+use rustix::termios::{LocalModes, isatty, tcgetattr, tcgetwinsize};
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 
@@ -177,7 +177,8 @@ impl SourceMover {
         }
         // At home, a pidfd stays with the shadow.
         let pidfd = self.spec.as_ref().and_then(|_| self.process.pidfd_warning(self.plan.source));
-        let changes = [self.clock_warning(&survey.image), limit_warning(&survey.image), pidfd];
+        let changes =
+            [self.clock_warning(&survey.image), limit_warning(&survey.image), self.terminal_warning(), pidfd];
         let warnings = changes.into_iter().flatten().chain(self.dependencies(&survey.image)).collect();
         let (required, mapped) = survey.files();
         let offer = ProcessRequirements {
@@ -270,6 +271,14 @@ impl SourceMover {
         };
         (!self.sites.iter().any(is_in_vdso))
             .then(|| "its CPU clocks cannot continue with this kernel's vDSO".into())
+    }
+
+    /// The shadow takes the modes that it finds for the ones to restore.
+    fn terminal_warning(&self) -> Option<String> {
+        let is_in_front = self.spec.is_none() && self.ancestry().ok()?.foreground;
+        let modes = tcgetattr(is_in_front.then(|| self.process.descriptor(0))?.ok()?).ok()?;
+        (!modes.local_modes.contains(LocalModes::ICANON))
+            .then(|| "its terminal is in raw mode, and may stay so when it ends; run `stty sane` then".into())
     }
 
     fn ancestry(&self) -> Result<Ancestry, Error> {

@@ -8,8 +8,8 @@ use super::{MigrationService, MoveProgress};
 use crate::cgroup::{self, limits_in};
 use crate::daemon::UNKNOWN;
 use crate::migrate::api::{MigrationCall, MigrationCallKind, MoveRequest, MoveState, MoveStatus, Phase};
-use crate::migrate::clock;
 use crate::migrate::ranges::{self, Range};
+use crate::migrate::{DEPENDENCY, clock};
 use crate::rights::MovePolicy;
 use crate::sys::kernel_file::read_text;
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, StepReply, StepRequest};
@@ -187,11 +187,17 @@ impl MoveDriver {
                     .map(|node| format!("a pidfd of it on node {node}, if still open, will report an exit")),
             );
         }
-        if self.request.levelled && !warnings.is_empty() {
-            // An automatic move treats warnings as a refusal, because no user would read them.
-            return Err(warnings);
-        }
         self.progress.state.send_modify(|state| state.warnings.extend(warnings));
+        if self.request.levelled {
+            // An automatic move treats warnings as a refusal, because no user would read them.
+            let mut changes = Vec::new();
+            self.progress.state.send_modify(|state| {
+                changes.extend(state.warnings.extract_if(.., |warning| !warning.starts_with(DEPENDENCY)));
+            });
+            if !changes.is_empty() {
+                return Err(changes);
+            }
+        }
         if self.request.check {
             return Ok(());
         }

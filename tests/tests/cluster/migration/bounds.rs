@@ -132,7 +132,7 @@ fn a_program_with_too_many_call_sites_or_a_rival_named_migrate_is_refused() {
 }
 
 #[test]
-fn a_move_warns_of_pidfds_and_of_a_limit_of_cpu_time() {
+fn a_move_warns_of_pidfds_a_limit_of_cpu_time_and_a_raw_terminal() {
     if !can_move() {
         return;
     }
@@ -146,4 +146,12 @@ fn a_move_warns_of_pidfds_and_of_a_limit_of_cpu_time() {
     watchers.iter().for_each(|watcher| drop(watcher.line()));
     let second = cluster.ok(1, &format!("migrate {pid} 3 2>&1"));
     assert!((2..=4).all(|node| second.contains(&format!("a pidfd of it on node {node}"))), "{second}");
+    let raw = r#"import os, pty
+pid, terminal = pty.fork()
+if pid == 0:
+    os.execvp("sh", ["sh", "-c", "stty raw; echo; exec cat"])
+os.read(terminal, 9)
+os.system(f"migrate --check {pid} 2>&1")"#;
+    let checked = cluster.ok(1, &format!("cd /; /usr/bin/python3 {}", file(&cluster, "raw.py", raw)));
+    assert!(checked.contains("stty sane"), "{checked}");
 }
