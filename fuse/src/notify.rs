@@ -78,6 +78,36 @@ impl Notifier {
         self.send_from_child(&message(abi::NOTIFY_STORE, &[store.as_bytes(), &[last_byte]]))
     }
 
+    /// Raises the kernel's size of a regular file to `size`, and changes none of its pages. Blocks.
+    ///
+    /// The kernel has no notification for that. It raises the size before it copies the data of a store, so this sends the store
+    /// of a last byte that cannot be read. A real byte could overwrite a newer one in a mapping.
+    ///
+    /// # Errors
+    /// The kernel rejects the notification, or the child process cannot be created.
+    pub fn raise_size(&self, ino: u64, size: NonZeroU64) -> Result<(), Errno> {
+        let store = abi::StoreOut { nodeid: ino, offset: size.get() - 1, size: 1, padding: 0 };
+        let message = message(abi::NOTIFY_STORE, &[store.as_bytes(), &[0]]);
+        match self.run_in_child(Notifier::send_without_last_byte, &message) {
+            Err(Errno::FAULT) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Sends a message with a null pointer in the place of its last byte.
+    fn send_without_last_byte(&self, message: &[u8]) -> Result<(), Errno> {
+        let parts = [
+            libc::iovec { iov_base: message.as_ptr().cast_mut().cast(), iov_len: message.len() - 1 },
+            libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 },
+        ];
+        // SAFETY: the kernel only reads the parts, and checks their addresses. The first lies within `message`.
+        if unsafe { libc::writev(self.0.as_raw_fd(), parts.as_ptr(), 2) } < 0 {
+            Err(last_errno())
+        } else {
+            Ok(())
+        }
+    }
+
     fn send(&self, message: &[u8]) -> Result<(), Errno> {
         rustix::io::retry_on_intr(|| rustix::io::write(&*self.0, message)).map(drop)
     }
@@ -85,7 +115,11 @@ impl Notifier {
     /// Sends a notification from a child process, which shares our memory but keeps only the device's descriptor. Our wait for it
     /// is killable.
     fn send_from_child(&self, message: &[u8]) -> Result<(), Errno> {
-        let mut job = NotifyJob { notifier: self, message, result: Err(Errno::INTR) };
+        self.run_in_child(Notifier::send, message)
+    }
+
+    fn run_in_child(&self, send: SendFunction, message: &[u8]) -> Result<(), Errno> {
+        let mut job = NotifyJob { notifier: self, send, message, result: Err(Errno::INTR) };
         let mut stack = Vec::<u128>::with_capacity(CHILD_STACK_BYTES / size_of::<u128>());
         let top = stack.spare_capacity_mut().as_mut_ptr_range().end;
         let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES;
@@ -103,14 +137,17 @@ impl Notifier {
     }
 }
 
+type SendFunction = fn(&Notifier, &[u8]) -> Result<(), Errno>;
+
 struct NotifyJob<'a> {
     notifier: &'a Notifier,
+    send: SendFunction,
     message: &'a [u8],
     result: Result<(), Errno>,
 }
 
 extern "C" fn run_job(job: *mut c_void) -> c_int {
-    // SAFETY: `send_from_child` passes its job and does not touch it meanwhile.
+    // SAFETY: `run_in_child` passes its job and does not touch it meanwhile.
     let job = unsafe { &mut *job.cast::<NotifyJob<'_>>() };
     let _ = rustix::thread::set_name(c"fuse-notify");
     let device = job.notifier.0.as_raw_fd().cast_unsigned();
@@ -119,7 +156,7 @@ extern "C" fn run_job(job: *mut c_void) -> c_int {
         libc::syscall(libc::SYS_close_range, device + 1, u32::MAX, libc::CLOSE_RANGE_UNSHARE) == 0
             && (device == 0 || libc::syscall(libc::SYS_close_range, 0, device - 1, 0) == 0)
     };
-    job.result = if closed { job.notifier.send(job.message) } else { Err(last_errno()) };
+    job.result = if closed { (job.send)(job.notifier, job.message) } else { Err(last_errno()) };
     0
 }
 
