@@ -38,6 +38,7 @@ pub mod servers;
 mod sim;
 mod suspects;
 mod transport;
+mod unmappings;
 mod waits;
 pub mod wire;
 

@@ -21,6 +21,8 @@ mod polling;
 mod privileges;
 mod processes;
 mod races;
+mod reservations;
+mod sizes;
 mod submounts;
 
 pub use processes::ProcessAccess;
@@ -107,6 +109,9 @@ struct MountState {
     direct_writes: direct_writes::DirectWrites,
     idle_writers: open::IdleWriters,
     mappings: mapped_buffers::MappingActivity,
+    reservations: reservations::Reservations,
+    announcements: sizes::Announcements,
+    moves: moves::PendingMoves,
     listings: listings::ListingEndCookies,
     retries: races::SyscallRetries,
     fifos: ipc::FifoState,
@@ -138,6 +143,9 @@ impl Mount {
             direct_writes: Default::default(),
             idle_writers: Default::default(),
             mappings: Default::default(),
+            reservations: Default::default(),
+            announcements: Default::default(),
+            moves: Default::default(),
             listings: Default::default(),
             retries: Default::default(),
             fifos: Default::default(),
@@ -221,7 +229,7 @@ impl Filesystem for Mount {
         let cache =
             Arc::new(Cache::new((*client.peers).clone(), &client.options, notifier, state, &unanswered));
         if !cache.state().log.contents.page_locks.is_empty() {
-            self.shared.mappings.note_writable_pages();
+            self.shared.mappings.note_inherited_pages();
         }
         if client.cache.set(cache.clone()).is_ok() {
             ipc::serve_handovers(&self.shared);
@@ -245,6 +253,10 @@ impl Filesystem for Mount {
         let _ = self.in_use.set(());
         let clears_set_id = request.clears_set_id();
         let (Request { header, operation, reply }, mount) = (request, &self.shared);
+        if let Operation::Release { fh, .. } = operation {
+            let _inside = self.runtime.enter();
+            mount.forget_handle(header.nodeid, fh);
+        }
         mount.idle_writers.note(header.nodeid, &operation);
         match operation {
             Operation::Forget { forgotten } => {
@@ -254,7 +266,9 @@ impl Filesystem for Mount {
             }
             Operation::Interrupt { unique } => mount.requests.interrupt(unique),
             Operation::Flush { fh, .. }
-                if !mount.locks.may_hold(header.nodeid) && !mount.must_settle(header.nodeid, fh) =>
+                if !mount.locks.may_hold(header.nodeid)
+                    && !mount.must_settle(header.nodeid, fh)
+                    && !mount.must_announce(header.nodeid, fh) =>
             {
                 match mount.write_error(header.nodeid, fh) {
                     Ok(()) => reply.empty(),
@@ -324,6 +338,13 @@ struct RequestTask {
     opened: OnceLock<(u64, u64)>,
 }
 
+/// Which ends of its caller a request stops waiting for.
+#[derive(Clone, Copy, PartialEq)]
+enum Ending {
+    Killed,
+    KilledOrExiting,
+}
+
 /// The result of an operation: a function that sends the reply, or an error.
 type ReplyResult = Result<Box<dyn FnOnce(Reply) + Send>, Error>;
 
@@ -353,7 +374,7 @@ impl RequestTask {
             biased;
             answer = &mut work => Some(answer),
             () = self.caller_gone(), if !has_no_caller => None,
-            () = self.caller_exits(), if fills_pages => None,
+            () = self.caller_ends(Ending::KilledOrExiting), if fills_pages => None,
             never = self.client().peers.notice_wait(ino, || format!("the end of a program's {}", name.unwrap_or_default())), if name.is_some() => never,
         };
         if matches!(answer, Some(Err(Error::Stopped))) {
@@ -377,6 +398,7 @@ impl RequestTask {
                     && let Some(&(ino, handle)) = self.opened.get()
                 {
                     self.mount.idle_writers.release(ino, handle);
+                    self.mount.mappings.release(handle);
                     let _ = Box::pin(self.mount.locks.release(ino, handle)).await;
                 }
             }
@@ -405,14 +427,14 @@ impl RequestTask {
         }
     }
 
-    /// Ends when the caller is being killed or exits, for a request that can outlive it: a read-ahead, or the close at
-    /// its exit.
-    async fn caller_exits(&self) {
+    /// Ends with the caller, for a request that can outlive it: a read-ahead, or the close at its exit.
+    async fn caller_ends(&self, ending: Ending) {
         let (processes, pid, started) = (&*self.mount.processes, self.header.pid, Instant::now());
         loop {
             tokio::time::sleep(check_interval(started)).await;
-            let is_ending = processes::is_dying(processes, pid)
-                .map(|is_dying| is_dying || processes::is_exiting(processes, pid));
+            let is_ending = processes::is_dying(processes, pid).map(|is_dying| {
+                is_dying || (ending == Ending::KilledOrExiting && processes::is_exiting(processes, pid))
+            });
             if is_ending.unwrap_or(
                 started.elapsed() >= UNSEEN_CALLER_WAIT && (pid != 0 || self.pending.is_interrupted()),
             ) {

@@ -9,6 +9,7 @@ use crate::rpc::{
     CALLBACKS, CacheRequest, IoAccessMode, MetadataCall, ObjectCall, ObjectList, RequestNumber,
 };
 use base::NodeId;
+use base::limits::shrinkable;
 use fuse::RetainedWrite;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -24,7 +25,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 impl Cache {
     /// Takes over from the last daemon, then works until it is dropped.
     pub async fn run(self: Arc<Self>, client: Client, writes: Vec<RetainedWrite>) {
-        self.peers.endpoint().serve(CALLBACKS, Arc::new(CallbackService(client.clone(), self.clone())));
+        self.peers
+            .endpoint()
+            .serve(CALLBACKS, Arc::new(CallbackService(client.clone(), self.clone(), Default::default())));
         let unsynced = self.state().log.contents.unsynced.clone();
         client.resume_unsynced(unsynced);
         let started = now().steady.as_nanos() as RequestNumber;
@@ -88,7 +91,7 @@ impl Cache {
         let (mut next_sweep, mut next_writes) = (Duration::ZERO, Duration::ZERO);
         loop {
             self.work_due.notified().await;
-            let _ = timeout(GATHER, self.work_urgent.notified()).await;
+            let _ = timeout(shrinkable(GATHER, GATHER / 100), self.work_urgent.notified()).await;
             if now().steady >= next_writes {
                 next_writes = now().steady + GATHER;
                 self.start_all_writes(client);

@@ -17,6 +17,10 @@ struct KernelInode {
     size: u64,
     atime: i64,
     mtime: i64,
+    /// Of a directory: where it was last looked up; 0 if that is not known.
+    parent: u64,
+    /// The kernel's tree of names may still have the directory below another parent.
+    is_misplaced: bool,
 }
 
 #[derive(Default)]
@@ -30,8 +34,36 @@ impl KernelInodes {
 
     pub fn update(&mut self, &Attr { ino, mode, uid, gid, rdev, size, atime, mtime, .. }: &Attr) {
         if let Some(known) = self.0.get_mut(&ino) {
-            *known = KernelInode { lookups: known.lookups, mode, uid, gid, rdev, size, atime, mtime };
+            *known = KernelInode { mode, uid, gid, rdev, size, atime, mtime, ..*known };
         }
+    }
+
+    /// Records where a lookup that has just been counted found a directory. The kernel may fail to move it there.
+    pub fn found_in(&mut self, ino: u64, parent: u64) {
+        if let Some(known) = self.0.get_mut(&ino) {
+            known.is_misplaced |= known.lookups > 1 && known.parent != parent;
+            known.parent = parent;
+        }
+    }
+
+    /// Records a rename by this node's kernel.
+    pub fn renamed(&mut self, ino: u64, parent: u64) {
+        self.0.entry(ino).and_modify(|known| (known.parent, known.is_misplaced) = (parent, false));
+    }
+
+    /// Records that a path walk has reached the directory, so the kernel has it in the right place.
+    pub fn reached(&mut self, ino: u64) {
+        self.0.entry(ino).and_modify(|known| known.is_misplaced = false);
+    }
+
+    /// Whether the kernel may have the directory elsewhere than in `parent`; `None` if this daemon has not given it out.
+    pub fn may_be_outside(&self, ino: u64, parent: u64) -> Option<bool> {
+        self.0.get(&ino).map(|known| known.is_misplaced || known.parent != parent)
+    }
+
+    /// The size in the latest reply.
+    pub fn size(&self, ino: u64) -> Option<u64> {
+        self.0.get(&ino).map(|known| known.size)
     }
 
     pub fn forget(&mut self, ino: u64, lookups: u64) {

@@ -31,7 +31,7 @@ impl RetainedListings {
         names.keep_listing(directory.next_cookie - 1);
         let version = RetainedListing { removed: directory.names_version().removed, listed: names.listed };
         self.0.retain(|listing| listing.directory != directory.ino);
-        if self.0.len() == DIRECTORIES_MAX {
+        if self.0.len() == base::limits::shrinkable(DIRECTORIES_MAX, 1) {
             self.0.pop_front();
         }
         self.0.push_back(Listing { directory: directory.ino, version, names });

@@ -195,6 +195,13 @@ impl CachedInode {
         self.with_prefix(&prefix, &prefix).next().is_some()
     }
 
+    /// The node of each handle. Only an exclusive lock comes with those of other nodes.
+    pub fn opening_nodes(&self, ino: u64) -> impl Iterator<Item = u32> {
+        let prefix = record::opens_prefix(ino);
+        let rows = self.rows.range(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix));
+        rows.filter(|(_, value)| value.is_some()).filter_map(|(key, _)| Some(record::open_of_key(key)?.node))
+    }
+
     /// Adds what a grant has and this entry lacks. What is here already may have been changed since the server read it.
     pub fn merge(&mut self, grant: LockGrant, own_node: u32) {
         let (mode, had_records) = (rpc::mode_of(grant.mode), self.caches());

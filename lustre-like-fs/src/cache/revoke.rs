@@ -1,5 +1,7 @@
 //! The server's callbacks, and dropping what the kernel has cached.
 
+mod sizes;
+
 use super::names::KernelDentry;
 use super::state::RevocationStep;
 use super::{Cache, now};
@@ -10,10 +12,10 @@ use crate::rpc::{
     PROTOCOL, RemovedSince,
 };
 use crate::wire::{EntryName, NamespaceOp};
+use base::limits::shrinkable;
 use fabric::{Message, Peer, Reply, Service};
 use prost::Message as _;
 use rustix::io::Errno;
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,8 +25,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// How long a revocation that arrives before its lock's grant waits for that grant, so that the lock is used at least once.
 const REPLY_WAIT: Duration = Duration::from_millis(20);
-/// The longest that a revocation waits for a file's size, in case an object server hangs.
-const SIZE_WAIT: Duration = Duration::from_secs(1);
 /// How long a new leader's revocation waits for I/O under a lock. Locks still in use then are reported as kept, because the
 /// leader serves no request until all caches have answered.
 const IO_WAIT: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ const TURN_MAX: Duration = Duration::from_millis(50);
 const TURN_IDLE: Duration = Duration::from_millis(2);
 
 /// Handles the callbacks to a client's cache.
-pub struct CallbackService(pub Client, pub Arc<Cache>);
+pub struct CallbackService(pub Client, pub Arc<Cache>, pub sizes::SizeUpdates);
 
 impl Service for CallbackService {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
@@ -53,7 +53,7 @@ impl Service for CallbackService {
 
 impl CallbackService {
     async fn execute(&self, from: Peer, message: Message) -> Result<Vec<KeptLock>, Error> {
-        let CallbackService(client, cache) = self;
+        let CallbackService(client, cache, size_updates) = self;
         let request = CallbackRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
         cache.peers.admit(from.node, request.sender)?;
         // The kernel of an earlier incarnation may still have a mount, which this daemon cannot reach.
@@ -72,8 +72,11 @@ impl CallbackService {
                 cache.drain_all(client).await;
                 cache.flush().await?
             }
-            Callback::FlushFile(ino) => cache.drain(client, ino).await,
-            Callback::Grown(ino) => cache.push_size(client, ino).await,
+            Callback::FlushFile(ino) => {
+                cache.drain(client, ino).await;
+                client.forget_file(ino);
+            }
+            Callback::Grown(ino) => cache.follow_growth(client, size_updates, ino).await?,
             Callback::Moved(moved) => {
                 cache.moved.lock().extend(moved.directories);
                 cache.has_moved.notify_one();
@@ -92,7 +95,7 @@ impl CallbackService {
 
 impl Cache {
     async fn finish_turn(&self, directory: u64) {
-        let (deadline, mut was_in_use) = (Instant::now() + TURN_MAX, true);
+        let (deadline, mut was_in_use) = (Instant::now() + shrinkable(TURN_MAX, Duration::ZERO), true);
         while Instant::now() < deadline {
             let is_in_use = self.name_checks.try_write().is_err()
                 || self.state().is_in_use(directory, now().steady - TURN_IDLE);
@@ -110,7 +113,7 @@ impl Cache {
             let state = self.state();
             !locks.iter().any(|lock| state.is_under_way(lock.number))
         };
-        let _ = timeout(REPLY_WAIT, self.until(has_arrived)).await;
+        let _ = timeout(shrinkable(REPLY_WAIT, Duration::ZERO), self.until(has_arrived)).await;
         self.outlive_predecessor().await;
         locks.iter().for_each(|lock| self.state().begin_revocation(*lock));
         self.give_up(client, locks.iter().map(|lock| lock.ino).collect(), false).await
@@ -124,12 +127,18 @@ impl Cache {
     ) -> Result<Vec<KeptLock>, Error> {
         self.outlive_predecessor().await;
         let inos = self.state().begin_revoking_all(only_caching);
-        let kept = self.give_up_by(client, inos, false, may_keep.then(|| Instant::now() + IO_WAIT)).await?;
+        let deadline = may_keep.then(|| Instant::now() + shrinkable(IO_WAIT, Duration::ZERO));
+        let kept = self.give_up_by(client, inos, false, deadline).await?;
         for ino in kept.iter().map(|kept| kept.lock.ino) {
             let (cache, client) = (self.clone(), client.clone());
             tokio::spawn(async move { cache.give_up(&client, vec![ino], true).await });
         }
         self.flush().await.map(|()| kept)
+    }
+
+    /// Whether an earlier daemon has let the kernel cache something.
+    pub fn has_predecessor(&self) -> bool {
+        !self.inherited_until.is_zero()
     }
 
     /// Waits until everything that the previous daemon let the kernel cache has expired. It is not known what that was, so
@@ -199,9 +208,8 @@ impl Cache {
                     }
                     RevocationStep::InvalidatePages { range, read_only } => {
                         self.changed.notify_waiters();
-                        // Send the kernel the file's size first: the invalidation makes it ignore the size in replies that are in flight.
                         if read_only {
-                            self.push_size(client, ino).await;
+                            self.secure_size(client, ino).await;
                         }
                         self.invalidate_pages(ino, range).await;
                         self.state().pages_invalidated(ino);
@@ -237,19 +245,8 @@ impl Cache {
         }
     }
 
-    /// Tells the kernel the size of a file that is not mapped for writing here, without waiting to be asked.
-    async fn push_size(&self, client: &Client, ino: u64) {
-        let end = async {
-            let size = NonZeroU64::new(client.getattr(ino).await.ok()?.size)?;
-            Some((size, *client.read_pooled(ino, size.get() - 1, 1).await.ok()?.concat().first()?))
-        };
-        if let Ok(Some((size, last_byte))) = timeout(SIZE_WAIT, Box::pin(end)).await {
-            self.notify_blocking(move |notifier| notifier.extend(ino, size, last_byte)).await;
-            self.invalidate_pages(ino, size.get() - 1..size.get()).await;
-        }
-    }
-
     pub async fn invalidate_pages(&self, ino: u64, range: Range<u64>) {
+        let _unmapping = self.unmappings().begin().await;
         self.notify_blocking(move |notifier| notifier.invalidate_pages(ino, range.clone())).await;
     }
 

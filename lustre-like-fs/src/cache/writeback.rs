@@ -6,6 +6,7 @@ use crate::buffers::WritePayload;
 use crate::client::Client;
 use crate::error::Error;
 use crate::rpc::{GrantRequest, ObjectRequest, TRANSFER_BYTES_MAX};
+use crate::unmappings::Unmappings;
 use fuse::RetainedWrite;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -75,6 +76,7 @@ pub struct WriteBack {
     files: Mutex<BuffersByFile>,
     permits: Arc<Semaphore>,
     finished: Notify,
+    unmappings: Unmappings,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -102,6 +104,7 @@ impl WriteBack {
             files: Mutex::default(),
             permits: Arc::new(Semaphore::new(buffers)),
             finished: Notify::new(),
+            unmappings: Unmappings::default(),
         }
     }
 
@@ -121,6 +124,11 @@ impl WriteBack {
 }
 
 impl Cache {
+    /// The write-backs and invalidations of the kernel's pages.
+    pub fn unmappings(&self) -> &Unmappings {
+        &self.writeback.unmappings
+    }
+
     pub fn has_buffers(&self, ino: u64) -> bool {
         self.writeback.has(ino)
     }

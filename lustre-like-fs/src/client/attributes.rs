@@ -4,8 +4,10 @@ use super::file::File;
 use super::{CallerContext, Client, idempotent};
 use crate::cache::IoGuard;
 use crate::error::Error;
-use crate::rpc::{MetadataCall, MetadataResponse, ObjectCall, ObjectList, SetTimes};
+use crate::rpc::{Callback, ClientId, MetadataCall, MetadataResponse, ObjectCall, ObjectList, SetTimes};
 use crate::wire::{Attr, EntryName, NamespaceOp, Setattr};
+use base::NodeId;
+use futures_util::future::join_all;
 use rustix::io::Errno;
 
 impl Client {
@@ -69,6 +71,41 @@ impl Client {
                 Ok(attr)
             }
         }
+    }
+
+    /// For a mount: false if no other node has the file open.
+    pub(crate) fn may_be_shared(&self, ino: u64) -> bool {
+        self.cache().is_some_and(|cache| !cache.state().is_sole_user(ino))
+    }
+
+    /// Returns when the kernel of each node that can read the file has its size, or that node is DOWN.
+    pub(crate) async fn announce_to_readers(&self, ino: u64) -> Result<(), Error> {
+        let readers = match self.peers.metadata(idempotent(NamespaceOp::Getattr(ino))).await {
+            Err(Error::Errno(Errno::NOENT)) => return Ok(()),
+            response => response?.servers,
+        };
+        if !readers.is_empty() {
+            self.drain(ino).await;
+        }
+        self.call_back_nodes(&readers, Callback::Grown(ino)).await
+    }
+
+    /// After a file has got set-id bits or capabilities: returns when the next write on any node will clear them. No cache lock
+    /// covers what the writers of a shared file know of it, and they drop that with a flush.
+    pub(crate) async fn announce_privileges(&self, ino: u64) -> Result<(), Error> {
+        if !self.may_be_shared(ino) {
+            return Ok(());
+        }
+        let nodes: Vec<u32> = self.peers.view().lives().map(|(node, ..)| node.0).collect();
+        self.call_back_nodes(&nodes, Callback::FlushFile(ino)).await
+    }
+
+    /// Returns when each node's cache has answered, or the node is DOWN.
+    pub(super) async fn call_back_nodes(&self, nodes: &[u32], call: Callback) -> Result<(), Error> {
+        let clients = nodes.iter().map(|&node| ClientId { node: NodeId(node), incarnation: 0 });
+        let results = join_all(clients.map(|client| self.peers.callback(client, call.clone()))).await;
+        let mut errors = results.into_iter().filter_map(Result::err);
+        errors.find(|error| !matches!(error, Error::Down { .. })).map_or(Ok(()), Err)
     }
 
     /// The file with its current size and object lengths.

@@ -9,14 +9,19 @@ use crate::rpc::{
     CREDIT_VALID, MetadataResponse, QuotaCall, QuotaOwner, QuotaResponse, ReserveCredit, Round,
     SETTLED_VALID, SetQuota, Subjects,
 };
-use crate::wire::NamespaceOp;
+use crate::wire::{Attr, NamespaceOp};
+use base::NodeId;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 const BLOCK: u64 = 4_096;
+/// With this much free space, a store has room for what the kernel holds in dirty pages.
+const AMPLE_BYTES: u64 = 1 << 30;
 /// A uid that owns no file, and so has no quota.
 const NO_USER: u32 = u32::MAX;
 
@@ -44,6 +49,11 @@ struct HeldCredit {
 }
 
 impl Credits {
+    /// Changes with each settlement, which voids all credit.
+    pub fn round(&self) -> Round {
+        self.held.lock().round
+    }
+
     fn take(&self, owner: QuotaOwner, needed: Usage) -> Option<QuotaCharge> {
         let held = &mut *self.held.lock();
         let (credit, asked) = held.by_owner.get_mut(&owner)?;
@@ -192,6 +202,39 @@ impl Client {
         let bytes = (end.div_ceil(BLOCK) - start.max(filled) / BLOCK).saturating_mul(BLOCK);
         self.charge(QuotaOwner { uid: attr.uid, gid: attr.gid, tree: file.tree }, Usage { bytes, inodes: 0 })
             .await
+    }
+
+    /// The attributes and the owner of a file, if it has holes.
+    pub(crate) async fn sparse_file(&self, ino: u64) -> Result<Option<(Attr, QuotaOwner)>, Error> {
+        let file = self.file(ino).await?;
+        let attr = match self.cache().and_then(|cache| cache.state().attributes(ino)) {
+            Some(attr) => attr,
+            None => Box::pin(self.getattr(ino)).await?,
+        };
+        let owner = QuotaOwner { uid: attr.uid, gid: attr.gid, tree: file.tree };
+        Ok((attr.blocks * 512 < attr.size).then_some((attr, owner)))
+    }
+
+    /// Takes credit for bytes that may be written later.
+    pub(crate) async fn charge_bytes(&self, owner: QuotaOwner, bytes: u64) -> Result<(), Error> {
+        self.charge(owner, Usage { bytes, inodes: 0 }).await.map(drop)
+    }
+
+    /// Whether a store that would get a write to `range` is so full that the space has to be allocated beforehand.
+    pub(crate) async fn is_short_of_space(&self, ino: u64, range: &Range<u64>) -> Result<bool, Error> {
+        if self.has_room_for(ino, range).await? {
+            return Ok(false);
+        }
+        let (file, mut nodes) = (self.file(ino).await?, BTreeSet::new());
+        for piece in file.layout.pieces(range.start, range.end - range.start) {
+            match file.object(piece.stripe) {
+                Some(_) => nodes.extend(self.copies_of(&file, piece.stripe)),
+                // The further copies of a new object are not chosen yet.
+                None => nodes.extend(file.layout.osts.iter().map(|&node| NodeId(node))),
+            }
+        }
+        let spaces = nodes.into_iter().filter(|node| self.peers.is_alive(*node)).map(|node| self.space(node));
+        Ok(join_all(spaces).await.into_iter().flatten().any(|space| space.available < AMPLE_BYTES))
     }
 
     /// Charges an extended attribute of this size.

@@ -19,11 +19,12 @@ use super::record;
 use super::store::{Batch, Store};
 use crate::error::Error;
 use crate::rpc::{self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataResponse};
+use crate::wire::{Handle, NamespaceOp};
 use clients::Session;
 use dlm::Mode;
 use grants::GrantPlan;
 use prefetch::DirectoryScans;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The time of a request.
@@ -120,7 +121,9 @@ impl<S: Store> Coordinator<S> {
         };
         let Some(mut response) = response else { return Ok(None) };
         if matches!(call, MetadataCall::SyncFile(_) | MetadataCall::Close(_)) {
-            response.servers = self.other_readers(client, call.subject());
+            response.servers = self.other_readers(client, call.subject(), false);
+        } else if cache.is_none() && matches!(call.verb(), Some(NamespaceOp::Getattr(_))) {
+            response.servers = self.other_readers(client, call.subject(), true);
         }
         if let Some(attr) = response.objects.as_ref().and(response.reply.attr.as_ref()) {
             response.buffering = self.buffering_nodes(attr.ino);
@@ -207,14 +210,20 @@ impl<S: Store> Coordinator<S> {
         is_clear
     }
 
-    /// The other nodes whose mounts have `ino` open only for reading.
-    fn other_readers(&self, client: ClientId, ino: u64) -> Vec<u32> {
+    /// The other nodes whose mounts have `ino` open only for reading, and `with_writers` those that also write it.
+    fn other_readers(&self, client: ClientId, ino: u64, with_writers: bool) -> Vec<u32> {
         let handles = || self.namespace.index.handles_of(ino);
-        let writes = |node| handles().any(|(handle, writes)| writes && handle.node == node);
-        let caching = handles().filter(|(handle, _)| handle.handle & rpc::CACHING_HANDLE != 0);
-        let mut nodes: Vec<u32> = caching.map(|(handle, _)| handle.node).collect();
+        let writers: BTreeSet<u32> =
+            handles().filter(|(_, writes)| *writes).map(|(handle, _)| handle.node).collect();
+        let reads = |handle: &Handle| {
+            handle.handle & rpc::CACHING_HANDLE != 0
+                && handle.node != client.node.0
+                && (!writers.contains(&handle.node)
+                    || (with_writers && handle.handle & rpc::READING_HANDLE != 0))
+        };
+        let mut nodes: Vec<u32> =
+            handles().map(|(handle, _)| handle).filter(reads).map(|handle| handle.node).collect();
         nodes.dedup();
-        nodes.retain(|&node| node != client.node.0 && !writes(node));
         nodes
     }
 }

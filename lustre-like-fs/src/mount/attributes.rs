@@ -15,6 +15,9 @@ impl RequestTask {
     pub(super) async fn getattr(&self) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         self.mount.retries.entered(ino);
+        if let Some(moved) = self.mount.moves.take(self.header.pid, ino) {
+            Box::pin(self.complete_move(moved)).await;
+        }
         let may_cache = ino != fuse::ROOT_ID || self.mount.knows_root_mode.load(Relaxed);
         let given =
             || client.cache().filter(|_| may_cache)?.state_for_kernel()?.give_attributes(now().steady, ino);
@@ -36,11 +39,15 @@ impl RequestTask {
             return self.attributes(attr, Duration::ZERO);
         }
         let is_unstable = client.cache().is_some_and(|cache| cache.state().has_unstable_size(now(), ino));
-        self.attributes(attr, if is_unstable { Duration::ZERO } else { valid })
+        let awaits_move = attr.mode & KIND_MASK == DIRECTORY && self.mount.moves.concern(ino);
+        self.attributes(attr, if is_unstable || awaits_move { Duration::ZERO } else { valid })
     }
 
-    fn attributes(&self, attr: Attr, valid: Duration) -> ReplyResult {
-        self.client().cache().inspect(|cache| cache.state().inodes.update(&attr));
+    fn attributes(&self, mut attr: Attr, valid: Duration) -> ReplyResult {
+        if let Some(mut state) = self.client().cache().map(|cache| cache.state()) {
+            state.inodes.update(&attr);
+            attr = state.with_dirty_pages(attr);
+        }
         Ok(Box::new(move |reply| reply.attr(&fuse_attr(&attr), valid)))
     }
 
@@ -81,6 +88,19 @@ impl RequestTask {
                 changed => changed?,
             },
         };
+        if set.size.is_some() {
+            self.mount.announcements.outdate(attr.ino);
+            // No close follows truncate(2). It cannot wait for the readers: they may need the write-back of this node's
+            // pages, which the kernel suspends until the reply.
+            if set.fh.is_none() {
+                self.mount.announce_in_background(attr.ino);
+            }
+        } else if set.mode.is_some()
+            && attr.mode & KIND_MASK == REGULAR
+            && attr.mode & (libc::S_ISUID | libc::S_ISGID) != 0
+        {
+            Box::pin(self.client().announce_privileges(attr.ino)).await?;
+        }
         // Do not let the kernel cache these attributes: older kernels would accept them even after a later invalidation.
         self.attributes(attr, Duration::ZERO)
     }

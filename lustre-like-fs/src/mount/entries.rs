@@ -3,6 +3,7 @@
 use super::{ReplyResult, RequestTask, fuse_attr};
 use crate::cache::now;
 use crate::error::Error;
+use crate::mds::record::{DIRECTORY, KIND_MASK};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
 use crate::wire::{Attr, EntryName};
 use fuse::EntryOut;
@@ -13,13 +14,22 @@ use std::time::Duration;
 
 impl RequestTask {
     pub(super) fn uncached_entry(&self, attr: &Attr) -> EntryOut {
-        self.client().cache().inspect(|cache| cache.state().inodes.count_lookup(attr));
-        EntryOut { nodeid: attr.ino, attr: fuse_attr(attr), ..EntryOut::default() }
+        let mut attr = attr.clone();
+        if let Some(mut state) = self.client().cache().map(|cache| cache.state()) {
+            state.inodes.count_lookup(&attr);
+            attr = state.with_dirty_pages(attr);
+        }
+        EntryOut { nodeid: attr.ino, attr: fuse_attr(&attr), ..EntryOut::default() }
     }
 
     /// The reply for a name that was found to have `attr`. What the cache has by now takes precedence.
     pub(super) fn entry(&self, place: &EntryName, attr: &Attr) -> EntryOut {
         let mut entry = self.uncached_entry(attr);
+        let is_directory = attr.mode & KIND_MASK == DIRECTORY;
+        if is_directory {
+            self.client().cache().inspect(|cache| cache.state().inodes.found_in(attr.ino, place.parent));
+        }
+        let awaits_move = is_directory && self.mount.moves.concern(attr.ino);
         if let Some(mut state) = self.client().cache().and_then(|cache| cache.state_for_kernel()) {
             let now = now();
             entry.entry_valid = state.give_name(now, place, attr.ino);
@@ -29,6 +39,7 @@ impl RequestTask {
             }
             if let Some(attr) = state.give_attributes(now.steady, attr.ino)
                 && !state.has_unstable_size(now, attr.ino)
+                && !awaits_move
             {
                 (entry.attr, entry.attr_valid) = (fuse_attr(&attr), KERNEL_VALID);
             }

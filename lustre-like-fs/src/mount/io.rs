@@ -1,7 +1,8 @@
 //! Reads and writes, under the file's cache lock, and keeping the kernel's pages right.
 
 use super::open::opened_by;
-use super::{ReplyResult, RequestTask, mapped_buffers, processes};
+use super::reservations::Reserved;
+use super::{ReplyResult, RequestTask};
 use crate::buffers::WritePayload;
 use crate::cache::{Cache, IoGuard, LockDemand, Write, now};
 use crate::error::Error;
@@ -29,21 +30,65 @@ impl RequestTask {
         &self,
         handle: u64,
         offset: u64,
-        mut size: u32,
+        size: u32,
         flags: i32,
         paged: bool,
     ) -> ReplyResult {
+        let (ino, range) = (self.header.nodeid, offset..offset + u64::from(size));
+        let is_writable = paged && handle & WRITING_HANDLE != 0 && self.client().cache().is_some();
+        if is_writable {
+            self.mount.mappings.note_writable_pages(ino, handle);
+            self.mount.reservations.begin_fill(ino, handle, range.clone());
+        }
+        let (mut lock, pieces) = loop {
+            let (lock, pieces) = self.read_locked(handle, offset, size, paged).await?;
+            if !is_writable {
+                break (lock, pieces);
+            }
+            match Box::pin(self.reserve(range.clone(), &pieces)).await? {
+                Reserved::Done => break (lock, pieces),
+                Reserved::AfterRecall(owner) => {
+                    // A truncation would wait for the lock, and hold up the write-back meanwhile.
+                    drop((lock, pieces));
+                    Box::pin(self.recall_pages(owner)).await;
+                }
+            }
+        };
+        let mut mapped = None;
+        if !paged {
+            // The buffer may be a mapping of this very file, whose pages need another lock.
+            lock = None;
+            if self.mount.mappings.may_exist() {
+                mapped = Box::pin(self.protect_buffer(offset, &pieces, flags)).await?;
+            }
+        }
+        let send = move |reply: fuse::Reply| {
+            let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &piece[..]).collect();
+            reply.data_vectored(&pieces);
+            drop((lock, mapped));
+        };
+        // The reply to an asynchronous read locks the buffer's pages, and their holder may be waiting for this daemon.
+        if !paged && flags & libc::O_DIRECT != 0 && self.mount.mappings.may_exist() {
+            return Ok(Box::new(move |reply| drop(tokio::task::spawn_blocking(move || send(reply)))));
+        }
+        Ok(Box::new(send))
+    }
+
+    /// Returns the lock, and the data.
+    async fn read_locked(
+        &self,
+        handle: u64,
+        offset: u64,
+        mut size: u32,
+        paged: bool,
+    ) -> Result<(Option<IoGuard>, Vec<Bytes>), Error> {
         let (client, ino) = (self.client(), self.header.nodeid);
         let access = if paged { IoAccessMode::Pages } else { IoAccessMode::Read };
-        let need = LockDemand::new(now().steady, ino, access);
-        let mut lock = self.lock(&need).await?;
+        let lock = self.lock(&LockDemand::new(now().steady, ino, access)).await?;
         if let Some(lock) = lock.as_ref().filter(|_| paged) {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
             self.mount.write_error(ino, handle)?;
             lock.add_pages(offset..offset + u64::from(size));
-            if handle & WRITING_HANDLE != 0 {
-                self.mount.mappings.note_writable_pages();
-            }
         }
         client.drain(ino).await;
         if let Some(attr) = client.cache().and_then(|cache| cache.state().attributes(ino)) {
@@ -54,32 +99,7 @@ impl RequestTask {
             1..=TRANSFER_BYTES_MAX => client.read_pooled(ino, offset, size).await?,
             _ => Box::pin(client.read(ino, offset, size)).await?,
         };
-        if !paged {
-            // The buffer may be a mapping of this very file, whose pages need another lock.
-            lock = None;
-            if self.mount.mappings.may_have_unmapped(need.since) {
-                Box::pin(self.deliver_by_address(offset, pieces.concat())).await;
-            }
-        }
-        let send = move |reply: fuse::Reply| {
-            let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &piece[..]).collect();
-            reply.data_vectored(&pieces);
-            drop(lock);
-        };
-        // The reply to an asynchronous read locks the buffer's pages, and their holder may be waiting for this daemon.
-        if !paged && flags & libc::O_DIRECT != 0 && self.mount.mappings.may_exist() {
-            return Ok(Box::new(move |reply| drop(tokio::task::spawn_blocking(move || send(reply)))));
-        }
-        Ok(Box::new(send))
-    }
-
-    async fn deliver_by_address(&self, offset: u64, data: Vec<u8>) {
-        let (access, thread, ino) = (&*self.mount.processes, self.header.pid, self.header.nodeid);
-        let (task, call) =
-            (access.procfs().join(thread.to_string()), processes::system_call(access, thread).await);
-        let _ =
-            tokio::task::spawn_blocking(move || mapped_buffers::deliver(&task, &call, ino, offset, &data))
-                .await;
+        Ok((lock, pieces))
     }
 
     /// `flags` are those of the open file, with those of pwritev2(2); `None` for the write-back of a mapping.
@@ -95,7 +115,8 @@ impl RequestTask {
         let (client, ino) = (self.client(), self.header.nodeid);
         let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
         if is_write_back {
-            self.mount.mappings.note_write_back();
+            self.mount.mappings.note_writable_pages(ino, handle);
+            client.cache().inspect(|cache| drop(cache.unmappings().note()));
         }
         // The kernel writes nothing back beyond the size that it knows, so no write-back overlaps an append.
         let is_direct = !is_write_back && !is_paged && flags & libc::O_APPEND == 0;
@@ -129,6 +150,10 @@ impl RequestTask {
             };
         }
         drop(in_flight);
+        // A write-back stays within the file's size.
+        if !is_write_back {
+            self.mount.announcements.outdate(ino);
+        }
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
         if flags & libc::O_DSYNC != 0 {
             Box::pin(self.sync(handle)).await?;
@@ -165,7 +190,14 @@ impl RequestTask {
         let was_executed =
             client.cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence));
         let at = (flags & libc::O_APPEND == 0).then_some(offset);
-        let _charge = client.charge_write(ino, at, if was_executed { 0 } else { length }).await?;
+        let _charge = match client.charge_write(ino, at, if was_executed { 0 } else { length }).await {
+            Err(Error::Errno(Errno::DQUOT))
+                if urgent && self.mount.reservations.admit(ino, &(offset..offset + length)) =>
+            {
+                None
+            }
+            charge => charge?,
+        };
         let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.may_buffer()) {
             _ if was_executed => offset..offset + length,
             Some((cache, lock)) => {

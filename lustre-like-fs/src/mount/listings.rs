@@ -106,6 +106,9 @@ impl RequestTask {
             let entry_valid =
                 Some(state.give_name(now, &place, entry.ino)).filter(|valid| !valid.is_zero())?;
             state.inodes.count_lookup(&attr);
+            if attr.mode & libc::S_IFMT == libc::S_IFDIR {
+                state.inodes.found_in(entry.ino, place.parent);
+            }
             let attr = fuse_attr(&attr);
             Some(EntryOut { nodeid: entry.ino, generation: 0, entry_valid, attr_valid: KERNEL_VALID, attr })
         };

@@ -1,6 +1,6 @@
 //! flock, fcntl and OFD locks.
 
-use super::{ReplyResult, RequestTask, empty_answer};
+use super::{Ending, ReplyResult, RequestTask, empty_answer};
 use crate::error::Error;
 use crate::rpc::{FileLock, LockAction, LockHeir, LockOwner};
 use base::Pid;
@@ -90,9 +90,18 @@ impl RequestTask {
         );
         if self.mount.locks.may_hold(self.header.nodeid) {
             let locks = self.mount.locks.clone();
-            let unlock = tokio::spawn(async move { locks.unlock(LockAction::Close, all).await });
-            if let Ok(ended) = tokio::time::timeout(CLOSE_WAIT, unlock).await {
-                ended.map_err(|_| Error::Stopped)??;
+            // It is polled here first, so that it keeps its place before the process's later requests for locks.
+            let mut unlock = Box::pin(async move { locks.unlock(LockAction::Close, all).await });
+            match tokio::time::timeout(CLOSE_WAIT, &mut unlock).await {
+                Ok(ended) => ended?,
+                Err(_) => drop(tokio::spawn(unlock)),
+            }
+        }
+        if self.mount.must_announce(self.header.nodeid, handle) {
+            tokio::select! {
+                biased;
+                announced = Box::pin(self.mount.announce_size(self.header.nodeid)) => announced?,
+                () = self.caller_ends(Ending::Killed) => {}
             }
         }
         self.settle(handle).await?;

@@ -3,71 +3,153 @@
 //! The kernel pins the buffer's pages before it sends the request. If another node takes its turn with the mapping meanwhile, they are
 //! written back and unmapped, and the reply goes to pages that nobody sees. So such a reader first gets its data by address.
 
-use crate::clock::steady_now;
-use bytes::Buf;
+use super::{RequestTask, processes};
+use crate::error::Error;
+use crate::unmappings::{MappedGuard, UnmappingCount};
+use base::limits::shrinkable;
+use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use procfs_core::FromRead;
 use procfs_core::process::{MMPermissions, MemoryMaps};
+use rustix::io::Errno;
+use std::collections::HashMap;
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use tokio::task::spawn_blocking;
 
-/// Allows for the time from the pinning of a buffer until its request is read.
-const REQUEST_DELAY_MAX: Duration = Duration::from_secs(1);
 /// A turn can also come during the copy.
 const ATTEMPTS_MAX: usize = 8;
+/// A thread that has been forgotten has its mappings examined again.
+const THREADS_MAX: usize = 4_096;
 const VECTOR_BYTES: usize = size_of::<libc::iovec>();
 
 /// What a mount has seen of writable mappings.
 #[derive(Default)]
 pub struct MappingActivity {
     may_exist: AtomicBool,
-    last_write_back: Mutex<Option<Duration>>,
+    /// The inode of each open handle through which the kernel may have writable pages.
+    handles: Mutex<HashMap<u64, u64>>,
+    /// By thread, the count before the reply to its last read. It has pinned the buffer of its present read later.
+    last_reads: Mutex<HashMap<u32, UnmappingCount>>,
 }
 
 impl MappingActivity {
-    pub fn note_writable_pages(&self) {
+    /// The last daemon has left pages. Their handles show at the first write-back.
+    pub fn note_inherited_pages(&self) {
         self.may_exist.store(true, Relaxed);
     }
 
+    pub fn note_writable_pages(&self, ino: u64, handle: u64) {
+        self.handles.lock().insert(handle, ino);
+        self.may_exist.store(true, Relaxed);
+    }
+
+    pub fn release(&self, handle: u64) {
+        self.handles.lock().remove(&handle);
+    }
+
+    /// False if there has never been a writable page.
     pub fn may_exist(&self) -> bool {
         self.may_exist.load(Relaxed)
     }
 
-    pub fn note_write_back(&self) {
-        self.note_writable_pages();
-        *self.last_write_back.lock() = Some(steady_now());
+    /// Returns the count of the thread's previous read.
+    fn note_read(&self, thread: u32, count: UnmappingCount) -> Option<UnmappingCount> {
+        let mut last_reads = self.last_reads.lock();
+        if last_reads.len() >= shrinkable(THREADS_MAX, 0) {
+            last_reads.clear();
+        }
+        last_reads.insert(thread, count)
     }
+}
 
-    /// For a read that arrived `then`. Pinning has made its pages dirty, so they are not unmapped without a write-back.
-    pub fn may_have_unmapped(&self, then: Duration) -> bool {
-        self.last_write_back.lock().is_some_and(|last| then < last + REQUEST_DELAY_MAX)
+impl RequestTask {
+    /// Makes sure that the data of a direct read arrives also in a buffer that is a mapping. The result is to be held until the
+    /// reply has been sent.
+    pub(super) async fn protect_buffer(
+        &self,
+        offset: u64,
+        pieces: &[Bytes],
+        flags: i32,
+    ) -> Result<Option<MappedGuard>, Error> {
+        let (mappings, access, thread) = (&self.mount.mappings, &*self.mount.processes, self.header.pid);
+        let cache = self.client().cache().filter(|_| thread != 0 && !mappings.handles.lock().is_empty());
+        let Some(cache) = cache else { return Ok(None) };
+        let previous = mappings.note_read(thread, cache.unmappings().count());
+        // With O_DIRECT the kernel pins the buffers of several requests before the first is answered.
+        let guard = previous
+            .filter(|_| flags & libc::O_DIRECT == 0)
+            .and_then(|count| cache.unmappings().none_since(count));
+        if guard.is_some() {
+            return Ok(guard);
+        }
+        let inos: Vec<u64> = mappings.handles.lock().values().copied().collect();
+        let task = access.procfs().join(thread.to_string());
+        let examined = task.clone();
+        let ranges = spawn_blocking(move || writable_mappings(&examined, |ino| inos.contains(&ino)));
+        let ranges = ranges.await.map_err(|_| Errno::IO)?;
+        if !ranges.is_empty() {
+            let (call, ino, data) =
+                (processes::system_call(access, thread).await, self.header.nodeid, pieces.concat());
+            let copied =
+                spawn_blocking(move || copy_by_address(&task, &call, ino, offset, &data, &ranges)).await;
+            copied.map_err(|_| Errno::IO)?.map_err(|error| {
+                tracing::error!(ino, thread, %error, "a read into a shared mapping fails");
+                Errno::IO
+            })?;
+        }
+        Ok(None)
     }
+}
+
+/// The addresses of a thread's writable shared mappings of those inodes that are meant; none if it cannot be seen. Blocks.
+pub(super) fn writable_mappings(task: &Path, is_meant: impl Fn(u64) -> bool) -> Vec<Range<u64>> {
+    let maps = MemoryMaps::from_file(task.join("maps")).into_iter().flatten();
+    maps.filter(|map| map.perms.contains(MMPermissions::SHARED | MMPermissions::WRITE) && is_meant(map.inode))
+        .map(|map| map.address.0..map.address.1)
+        .collect()
+}
+
+/// Whether a thread's system call may be reading the file `ino`. `call` is the text of its `syscall` file.
+pub(super) fn may_be_reading(task: &Path, call: &str, ino: u64) -> bool {
+    const OTHERS: [libc::c_long; 5] = [
+        libc::SYS_sendfile,
+        libc::SYS_splice,
+        libc::SYS_copy_file_range,
+        libc::SYS_io_submit,
+        libc::SYS_io_uring_enter,
+    ];
+    call.split(' ')
+        .next()
+        .and_then(|number| number.parse().ok())
+        .is_some_and(|number| OTHERS.contains(&number))
+        || ReadCall::parse(task, call).is_some_and(|read| read.ino == ino)
 }
 
 /// A thread's read(2), or one of its variants.
 struct ReadCall {
     ino: u64,
     offset: u64,
-    /// Addresses and lengths.
-    buffers: Vec<(u64, u64)>,
+    is_vectored: bool,
+    /// Of the buffer, or of the vector of buffers.
+    address: u64,
+    count: u64,
 }
 
 impl ReadCall {
     /// `call` is the text of the thread's `syscall` file.
-    fn parse(task: &Path, memory: &File, call: &str) -> Option<ReadCall> {
+    fn parse(task: &Path, call: &str) -> Option<ReadCall> {
         let mut words = call.split_ascii_whitespace();
         let number: libc::c_long = words.next()?.parse().ok()?;
         let mut argument = || u64::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok();
         let (fd, address, count, offset) = (argument()?, argument()?, argument()?, argument()?);
-        let buffers = match number {
-            libc::SYS_read | libc::SYS_pread64 => vec![(address, count)],
+        let is_vectored = match number {
+            libc::SYS_read | libc::SYS_pread64 => false,
             libc::SYS_readv | libc::SYS_preadv | libc::SYS_preadv2 if count <= libc::UIO_MAXIOV as u64 => {
-                let mut vectors = vec![0; VECTOR_BYTES * count as usize];
-                memory.read_exact_at(&mut vectors, address).ok()?;
-                vectors.chunks(VECTOR_BYTES).map(|mut each| (each.get_u64_ne(), each.get_u64_ne())).collect()
+                true
             }
             _ => return None,
         };
@@ -75,44 +157,66 @@ impl ReadCall {
         let field =
             |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
         let has_offset = !matches!(number, libc::SYS_read | libc::SYS_readv) && offset != u64::MAX;
-        Some(ReadCall {
-            ino: field("ino:")?,
-            offset: if has_offset { offset } else { field("pos:")? },
-            buffers,
-        })
+        let offset = if has_offset { offset } else { field("pos:")? };
+        Some(ReadCall { ino: field("ino:")?, offset, is_vectored, address, count })
+    }
+
+    /// The address and length of each buffer.
+    fn buffers(&self, memory: &File) -> std::io::Result<Vec<(u64, u64)>> {
+        if !self.is_vectored {
+            return Ok(vec![(self.address, self.count)]);
+        }
+        let mut vectors = vec![0; VECTOR_BYTES * self.count as usize];
+        memory.read_exact_at(&mut vectors, self.address)?;
+        Ok(vectors.chunks(VECTOR_BYTES).map(|mut each| (each.get_u64_ne(), each.get_u64_ne())).collect())
     }
 }
 
-/// Copies the `data` at `offset` of a file to those buffers of a thread's read that are shared mappings. `None` if the thread is in
-/// no such call. Blocks, and faults pages in.
-pub fn deliver(task: &Path, call: &str, ino: u64, offset: u64, mut data: &[u8]) -> Option<()> {
-    let memory = File::options().read(true).write(true).open(task.join("mem")).ok()?;
-    let read = ReadCall::parse(task, &memory, call).filter(|read| read.ino == ino)?;
-    let (mut skip, maps) = (offset.checked_sub(read.offset)?, MemoryMaps::from_file(task.join("maps")).ok()?);
-    for (address, length) in read.buffers {
+/// Copies the `data` at `offset` of a file to those buffers of a thread's read that are shared mappings. `None` if that fails.
+/// Blocks, and faults pages in.
+pub fn deliver(task: &Path, call: &str, ino: u64, offset: u64, data: &[u8]) -> Option<()> {
+    copy_by_address(task, call, ino, offset, data, &writable_mappings(task, |_| true)).ok()
+}
+
+/// Like [`deliver`], for the mappings at these addresses. Does nothing if the thread is not in a read of this file.
+fn copy_by_address(
+    task: &Path,
+    call: &str,
+    ino: u64,
+    offset: u64,
+    mut data: &[u8],
+    mappings: &[Range<u64>],
+) -> std::io::Result<()> {
+    let Some(read) = ReadCall::parse(task, call).filter(|read| read.ino == ino && read.offset <= offset)
+    else {
+        return Ok(());
+    };
+    let memory = File::options().read(true).write(true).open(task.join("mem"))?;
+    let mut skip = offset - read.offset;
+    for (address, length) in read.buffers(&memory)? {
         let skipped = skip.min(length);
         let (part, rest) = data.split_at(data.len().min((length - skipped) as usize));
-        let first = address.checked_add(skipped)?;
-        for map in maps.iter().filter(|map| map.perms.contains(MMPermissions::SHARED | MMPermissions::WRITE))
-        {
+        let first = address.saturating_add(skipped);
+        for mapping in mappings {
             let (start, end) =
-                (first.max(map.address.0), first.checked_add(part.len() as u64)?.min(map.address.1));
+                (first.max(mapping.start), first.saturating_add(part.len() as u64).min(mapping.end));
             if start < end {
-                store(&memory, start, &part[(start - first) as usize..(end - first) as usize]);
+                store(&memory, start, &part[(start - first) as usize..(end - first) as usize])?;
             }
         }
         (skip, data) = (skip - skipped, rest);
     }
-    Some(())
+    Ok(())
 }
 
-fn store(memory: &File, address: u64, bytes: &[u8]) {
+fn store(memory: &File, address: u64, bytes: &[u8]) -> std::io::Result<()> {
     let mut found = vec![0; bytes.len()];
     for _ in 0..ATTEMPTS_MAX {
-        let copied =
-            memory.write_all_at(bytes, address).and_then(|()| memory.read_exact_at(&mut found, address));
-        if copied.is_err() || found == bytes {
-            return;
+        memory.write_all_at(bytes, address)?;
+        memory.read_exact_at(&mut found, address)?;
+        if found == bytes {
+            return Ok(());
         }
     }
+    Err(std::io::Error::other("other nodes keep taking the buffer's pages"))
 }

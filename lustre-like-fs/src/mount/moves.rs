@@ -1,18 +1,83 @@
-//! Makes `getcwd` and `..` follow a directory that another node has renamed.
+//! Moves a directory in the kernel's tree of names after another node has renamed it, for `getcwd`, `..` and rename(2).
 //!
-//! The kernel answers both from its own tree of names, and moves a directory there only when its new name is looked up. So
-//! that is done here, by a child process: a daemon that is killed in a call to its own mount would never exit.
+//! The kernel does that only when the new name is looked up, and fails with ESTALE while any rename between directories is
+//! under way, also the one that makes the lookup. So the name is looked up here, by a child process: a daemon that is killed in
+//! a call to its own mount would never exit.
 
-use super::ProcessAccess;
-use crate::cache::Cache;
+use super::races::RETRY_DELAY_MAX;
+use super::{ProcessAccess, RequestTask, processes};
+use crate::cache::{Cache, now};
 use crate::client::Client;
 use crate::rpc::{MetadataCall, MovedDirectory};
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 const PATHS_PER_CHILD: usize = 64;
+/// The pause after a failed lookup starts at the first value, and doubles until it exceeds the second.
+const PAUSE: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(256)];
+/// A rename whose directory has not been moved by then goes on, and may fail with ESTALE. It may hold a lock that the move needs.
+const MOVE_WAIT: Duration = Duration::from_secs(5);
+
+/// By thread, the directory that its rename has found in a new place.
+///
+/// The kernel fails that attempt, releases its locks and starts over, once. It then asks for the attributes of the new parent,
+/// which it may not cache meanwhile. That reply waits until the directory has been moved.
+#[derive(Default)]
+pub struct PendingMoves(Mutex<HashMap<u32, PendingMove>>);
+
+struct PendingMove {
+    ino: u64,
+    parent: u64,
+    until: Duration,
+}
+
+impl PendingMoves {
+    /// Whether a rename is about to ask for this directory's attributes.
+    pub fn concern(&self, parent: u64) -> bool {
+        let mut moves = self.0.lock();
+        moves.retain(|_, pending| now().steady < pending.until);
+        moves.values().any(|pending| pending.parent == parent)
+    }
+
+    /// The directory that has to be moved before the thread gets the attributes of `parent`.
+    pub fn take(&self, thread: u32, parent: u64) -> Option<u64> {
+        let mut moves = self.0.lock();
+        moves.get(&thread).filter(|pending| pending.parent == parent)?;
+        moves.remove(&thread).map(|pending| pending.ino)
+    }
+}
+
+impl RequestTask {
+    /// Whether the kernel may have this directory below another parent.
+    pub(super) fn may_have_to_move(&self, ino: u64, parent: u64) -> bool {
+        // Thread 0 stands for many, among them the child that does the moving.
+        let Some(cache) = self.client().cache().filter(|_| self.header.pid != 0) else { return false };
+        let is_outside = cache.state().inodes.may_be_outside(ino, parent);
+        is_outside
+            .unwrap_or_else(|| cache.has_predecessor() && cache.notifier().invalidate_attributes(ino).is_ok())
+    }
+
+    /// Prepares for the second attempt of a rename whose lookup has found such a directory.
+    pub(super) async fn expect_move(&self, ino: u64, parent: u64) {
+        if processes::may_be_renaming(&*self.mount.processes, self.header.pid).await {
+            let pending = PendingMove { ino, parent, until: now().steady + RETRY_DELAY_MAX };
+            self.mount.moves.0.lock().insert(self.header.pid, pending);
+            self.client().cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(parent));
+        }
+    }
+
+    pub(super) async fn complete_move(&self, ino: u64) {
+        if let Some((cache, root)) = self.client().cache().zip(self.mount.processes.mount_point()) {
+            let _ = tokio::time::timeout(MOVE_WAIT, walk_to(self.client(), cache, &root, vec![ino])).await;
+        }
+    }
+}
 
 /// Follows the renames of directories until it is dropped.
 pub async fn follow(client: Client, cache: Arc<Cache>, processes: Arc<dyn ProcessAccess>) {
@@ -20,29 +85,56 @@ pub async fn follow(client: Client, cache: Arc<Cache>, processes: Arc<dyn Proces
         let mut moved = cache.take_moved().await;
         let Some(root) = processes.mount_point() else { continue };
         moved.retain(|MovedDirectory { ino, place }| {
-            !cache.state().sightings.is_at(*ino, place)
-                && cache.notifier().invalidate_attributes(*ino).is_ok()
+            let is_in_place = {
+                let state = cache.state();
+                state.sightings.is_at(*ino, place)
+                    && state.inodes.may_be_outside(*ino, place.parent) == Some(false)
+            };
+            !is_in_place && cache.notifier().invalidate_attributes(*ino).is_ok()
         });
         for directories in moved.chunks(PATHS_PER_CHILD) {
-            let mut paths = Vec::new();
-            for directory in directories {
-                let found = client.peers.metadata(MetadataCall::Path(directory.ino)).await;
-                let below = found.map(|response| response.reply.data);
-                paths.extend(
-                    below.map(|below| {
-                        OsString::from_vec([root.as_os_str().as_encoded_bytes(), &below].concat())
-                    }),
-                );
-            }
-            let mut stat = Command::new("stat");
-            stat.args(["--format=%i", "--"])
-                .args(paths)
-                .stdin(Stdio::null())
-                .stdout(Stdio::null())
-                .stderr(Stdio::null());
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || stat.status()).await {
-                tracing::error!(%error, "cannot run stat(1), so getcwd(3) does not follow renamed directories");
-            }
+            walk_to(&client, &cache, &root, directories.iter().map(|directory| directory.ino).collect())
+                .await;
         }
     }
+}
+
+/// Has the kernel look up the present path of each directory that still exists.
+async fn walk_to(client: &Client, cache: &Cache, root: &Path, mut directories: Vec<u64>) {
+    let mut pause = PAUSE[0];
+    while pause <= PAUSE[1] {
+        let mut paths = Vec::new();
+        for ino in std::mem::take(&mut directories) {
+            if let Ok(response) = client.peers.metadata(MetadataCall::Path(ino)).await {
+                paths.push(OsString::from_vec(
+                    [root.as_os_str().as_encoded_bytes(), &response.reply.data].concat(),
+                ));
+                directories.push(ino);
+            }
+        }
+        let Some(reached) = inode_numbers(paths).await else { return };
+        reached.iter().for_each(|ino| cache.state().inodes.reached(*ino));
+        directories.retain(|ino| !reached.contains(ino));
+        if directories.is_empty() {
+            return;
+        }
+        // The server's paths lack the renames that this node holds back.
+        let _ = cache.flush().await;
+        tokio::time::sleep(pause).await;
+        pause *= 2;
+    }
+}
+
+/// The inode numbers of those paths that can be looked up; `None` if there are no paths, or no child can be run.
+async fn inode_numbers(paths: Vec<OsString>) -> Option<Vec<u64>> {
+    paths.first()?;
+    let mut stat = Command::new("stat");
+    stat.args(["--format=%i", "--"]).args(paths).stdin(Stdio::null()).stderr(Stdio::null());
+    let output = tokio::task::spawn_blocking(move || stat.output()).await.ok()?;
+    let output = output
+        .inspect_err(|error| {
+            tracing::error!(%error, "cannot run stat(1), so getcwd(3) does not follow renamed directories")
+        })
+        .ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).lines().filter_map(|line| line.parse().ok()).collect())
 }

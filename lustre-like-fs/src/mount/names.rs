@@ -196,6 +196,7 @@ impl RequestTask {
                     true => None,
                     false => self.client().charge_xattr(ino, (name.len() + value.len()) as u64).await?,
                 };
+                let grants_privileges = name == "security.capability";
                 let set = Setxattr { place: Some(self.place(name)), value: value.to_vec(), flags };
                 if self.clears_set_id {
                     Box::pin(self.clear_set_group_id()).await?;
@@ -207,6 +208,9 @@ impl RequestTask {
                     .change(CallerContext { uid, ..self.caller }, NamespaceOp::Setxattr(set))
                     .await?;
                 self.client().forget_file(ino);
+                if grants_privileges {
+                    Box::pin(self.client().announce_privileges(ino)).await?;
+                }
                 return empty_answer();
             }
             Operation::RemoveXattr { name } => {

@@ -1,10 +1,12 @@
 //! Open files: open, release, fsync, fallocate, lseek.
 
-use super::{MountState, ReplyResult, RequestTask, empty_answer, unknown};
+use super::{Ending, MountState, ReplyResult, RequestTask, empty_answer, unknown};
 use crate::cache::Cache;
 use crate::client::idempotent;
 use crate::error::Error;
-use crate::rpc::{CACHING_HANDLE, EXECUTING_HANDLE, IoAccessMode, MetadataCall, WRITING_HANDLE};
+use crate::rpc::{
+    CACHING_HANDLE, EXECUTING_HANDLE, IoAccessMode, MetadataCall, READING_HANDLE, WRITING_HANDLE,
+};
 use crate::wire::NamespaceOp;
 use fuse::{Operation, open_flags};
 use parking_lot::Mutex;
@@ -44,12 +46,24 @@ impl IdleWriters {
         }
     }
 
-    fn contains(&self, ino: u64, handle: u64) -> bool {
+    pub fn contains(&self, ino: u64, handle: u64) -> bool {
         self.0.lock().get(&ino) == Some(&handle)
     }
 }
 
 impl MountState {
+    /// Called when the kernel releases a handle, which it does only after the last mapping has gone.
+    pub(super) fn forget_handle(&self, ino: u64, handle: u64) {
+        if handle & WRITING_HANDLE != 0 {
+            if self.must_announce(ino, handle) {
+                self.announce_in_background(ino);
+            }
+            self.announcements.outdate(ino);
+            self.reservations.release(ino, handle);
+            self.mappings.release(handle);
+        }
+    }
+
     /// What close(2) reports: the loss of a write, if one is known.
     pub(super) fn write_error(&self, ino: u64, handle: u64) -> Result<(), Errno> {
         let cache = self.client.cache().filter(|_| handle & WRITING_HANDLE != 0);
@@ -66,7 +80,7 @@ impl MountState {
 
 /// The number of the request that has opened a handle.
 pub(super) fn opened_by(handle: u64) -> u64 {
-    handle & !(BUFFERED | WRITING_HANDLE | CACHING_HANDLE | EXECUTING_HANDLE)
+    handle & !(BUFFERED | READING_HANDLE | WRITING_HANDLE | CACHING_HANDLE | EXECUTING_HANDLE)
 }
 
 fn may_be_mapped(flags: i32) -> bool {
@@ -90,7 +104,9 @@ impl RequestTask {
                 let takes_space = mode & libc::FALLOC_FL_PUNCH_HOLE.cast_unsigned() == 0;
                 let _charge =
                     client.charge_write(ino, Some(offset), if takes_space { length } else { 0 }).await?;
-                Box::pin(client.allocate_open(ino, mode, offset, length)).await?
+                let allocated = Box::pin(client.allocate_open(ino, mode, offset, length)).await;
+                self.mount.announcements.outdate(ino);
+                allocated?
             }
             _ => return unknown(),
         }
@@ -113,7 +129,7 @@ impl RequestTask {
             tokio::select! {
                 biased;
                 settled = self.client().settle_writes(self.header.nodeid) => settled?,
-                () = self.caller_exits() => {}
+                () = self.caller_ends(Ending::KilledOrExiting) => {}
             }
         }
         Ok(self.mount.write_error(self.header.nodeid, handle)?)
@@ -125,7 +141,9 @@ impl RequestTask {
             && self.client().cache().is_some()
             && !self.mount.maps_direct_files.load(Relaxed);
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
+        let reads = flags & libc::O_ACCMODE != libc::O_WRONLY;
         self.client().handle_number(self.caller)
+            | if reads { READING_HANDLE } else { 0 }
             | if is_buffered { BUFFERED } else { 0 }
             | if writes { WRITING_HANDLE } else { 0 }
             | if flags & OPEN_FOR_EXEC != 0 { EXECUTING_HANDLE } else { 0 }
@@ -138,7 +156,7 @@ impl RequestTask {
         let cacheable = state.map(|mut state| state.open(ino)).unwrap_or_default();
         let is_paged = handle & BUFFERED != 0 || (cacheable.is_mapped && may_be_mapped(flags));
         if is_paged && handle & WRITING_HANDLE != 0 {
-            self.mount.mappings.note_writable_pages();
+            self.mount.mappings.note_writable_pages(ino, handle);
         }
         let is_direct = !is_paged && (handle & WRITING_HANDLE != 0 || !cacheable.now);
         (if is_direct { open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES } else { 0 })
@@ -183,7 +201,12 @@ impl RequestTask {
         if ![libc::SEEK_DATA, libc::SEEK_HOLE].contains(&whence) {
             return Err(Errno::INVAL.into());
         }
-        let found = self.client().seek(self.header.nodeid, offset, whence == libc::SEEK_HOLE).await?;
+        let ino = self.header.nodeid;
+        // The stores would report a hole where a mapping has data.
+        if let Some(cache) = self.client().cache().filter(|cache| cache.state().may_have_dirty_pages(ino)) {
+            cache.invalidate_pages(ino, 0..u64::MAX).await;
+        }
+        let found = self.client().seek(ino, offset, whence == libc::SEEK_HOLE).await?;
         Ok(Box::new(move |reply| reply.seeked(found)))
     }
 }

@@ -70,19 +70,34 @@ pub(super) async fn may_be_renaming(processes: &dyn ProcessAccess, thread: u32) 
 }
 
 /// The text of the thread's `syscall` file; empty if the thread cannot be seen.
+///
+/// The call shows only once the thread has gone to sleep for our reply, which can take any time on a busy machine. The text is
+/// "running" only if the thread goes on working, and so does not wait for the request.
 pub(super) async fn system_call(processes: &dyn ProcessAccess, thread: u32) -> String {
-    const ATTEMPTS: usize = 100;
-    let mut call = String::new();
-    for _ in 0..ATTEMPTS {
-        call =
-            std::fs::read_to_string(processes.procfs().join(format!("{thread}/syscall"))).unwrap_or_default();
-        // The call shows only once the thread has gone to sleep for our reply.
+    /// The thread usually only needs the processor back.
+    const YIELDS_MAX: usize = 8;
+    /// Far more processor time than the kernel needs between sending a request and sleeping, in ticks of 10 ms.
+    const TICKS_MAX: u64 = 10;
+    let (task, mut yields, mut first_ticks) = (processes.procfs().join(thread.to_string()), 0, None);
+    loop {
+        let call = std::fs::read_to_string(task.join("syscall")).unwrap_or_default();
         if !call.starts_with("running") {
-            break;
+            return call;
+        }
+        if yields < YIELDS_MAX {
+            yields += 1;
+            std::thread::yield_now();
+            continue;
+        }
+        let Ok(stat) = Stat::from_file(task.join(format!("task/{thread}/stat"))) else {
+            return String::new();
+        };
+        let ticks = stat.utime + stat.stime;
+        if ticks >= *first_ticks.get_or_insert(ticks) + TICKS_MAX {
+            return call;
         }
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
-    call
 }
 
 /// Whether the thread is known to have this supplementary group.

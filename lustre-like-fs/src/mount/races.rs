@@ -5,7 +5,7 @@ use super::{RequestTask, processes, submounts};
 use crate::cache::now;
 use crate::client::idempotent;
 use crate::error::Error;
-use crate::mds::record::{self, KIND_MASK, REGULAR};
+use crate::mds::record::{self, DIRECTORY, KIND_MASK, REGULAR};
 use crate::rpc::{KERNEL_VALID, MetadataCall};
 use crate::wire::{Attr, EntryName, NamespaceOp};
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// A call that starts over may wait out a failover before it reaches its file.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// The threads whose system calls start over. Thread 0 stands for all that are outside the mount's pid namespace.
 #[derive(Default)]
@@ -111,6 +111,9 @@ impl RequestTask {
             retries.begin(thread, RetryCause::Kept(place.clone()));
         }
         retries.entered(attr.ino);
+        if attr.mode & KIND_MASK == DIRECTORY && self.may_have_to_move(attr.ino, place.parent) {
+            Box::pin(self.expect_move(attr.ino, place.parent)).await;
+        }
         let other = cache.state().sightings.other_name(began, attr.ino, place, previous == Some(attr.ino));
         if (other.is_some() || is_unknown)
             && Box::pin(self.would_rename_in_vain(other, &attr)).await

@@ -15,6 +15,9 @@ pub const CACHING_HANDLE: u64 = 1 << 63;
 pub const WRITING_HANDLE: u64 = 1;
 /// Set in the number of a caching client's handle, open for reading, if the file runs as a program.
 pub const EXECUTING_HANDLE: u64 = 1 << 61;
+/// Set in the number of a caching client's handle that is open for reading, if its node takes [`Callback::Grown`] also while it
+/// writes the file. Older builds do not, since they would overwrite the last byte of a mapping.
+pub const READING_HANDLE: u64 = 1 << 58;
 /// How long the kernel may use a name or attributes without asking.
 pub const KERNEL_VALID: Duration = Duration::from_secs(2);
 /// The kernel starts [`KERNEL_VALID`] only when the calling thread next runs. This much is allowed for that delay.
@@ -266,7 +269,7 @@ pub enum Callback {
     /// Give up all quota credit from before this [`super::Round`], and then as `Flush`.
     #[prost(uint64, tag = "40")]
     Settle(super::Round),
-    /// Send this file's buffered writes to the servers.
+    /// Send this file's buffered writes to the servers, and fetch its mode again before the next write.
     #[prost(uint64, tag = "41")]
     FlushFile(u64),
 }

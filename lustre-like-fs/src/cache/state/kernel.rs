@@ -7,6 +7,7 @@ use crate::mds::coordinator::RequestTime;
 use crate::mds::record::{self, DentryRecord, Inode};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
 use crate::wire::{Attr, EntryName};
+use base::limits::shrinkable;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -65,7 +66,29 @@ impl CacheState {
         }
         (entry.valid_until, entry.last_used) = (now + KERNEL_VALID + KERNEL_DELAY, now);
         self.log.set_valid_until(entry.valid_until);
-        Some(attr)
+        Some(self.with_dirty_pages(attr))
+    }
+
+    /// Whether a mapping on this node may hold stores that the daemon has not seen.
+    pub fn may_have_dirty_pages(&self, ino: u64) -> bool {
+        self.records.entries.get(&ino).is_some_and(|entry| {
+            entry.mode == dlm::Mode::EX
+                && (entry.pages.is_some() || entry.invalidations.0 > 0)
+                && entry.inode(ino).is_some_and(|inode| inode.writers > 0)
+        })
+    }
+
+    /// Gives a block to a file whose only data may be in a mapping: programs take a file without blocks for one hole.
+    pub fn with_dirty_pages(&self, attr: Attr) -> Attr {
+        let may_hide_data = attr.blocks == 0 && attr.size > 0 && self.may_have_dirty_pages(attr.ino);
+        if may_hide_data { Attr { blocks: 1, ..attr } } else { attr }
+    }
+
+    /// Whether this node knows that no other has the file open.
+    pub fn is_sole_user(&self, ino: u64) -> bool {
+        let entry = self.records.entries.get(&ino).filter(|entry| entry.mode == dlm::Mode::EX);
+        // The handles of node 0 only keep a file for a while.
+        entry.is_some_and(|entry| entry.opening_nodes(ino).all(|node| node == self.node.0 || node == 0))
     }
 
     /// Records a directory entry for `ino` (0: a negative entry), and returns how long the kernel may cache it.
@@ -83,7 +106,7 @@ impl CacheState {
                 let is_quiet =
                     entry.inode(*parent).is_some_and(|inode| now.wall.saturating_sub(inode.ctime) > QUIET_NS);
                 let is_wanted = is_quiet && self.names.missed_again(*parent, name, now.steady + KERNEL_VALID);
-                if is_wanted { MISSING_VALID } else { Duration::ZERO }
+                if is_wanted { shrinkable(MISSING_VALID, Duration::ZERO) } else { Duration::ZERO }
             }
             _ => Duration::ZERO,
         };
@@ -116,6 +139,9 @@ impl CacheState {
 
     /// The kernel is about to move a name, or swap two. Returns the directories whose attributes must be dropped for that.
     pub fn move_names(&mut self, moves: &[(&EntryName, &EntryName)]) -> Vec<u64> {
+        for (from, to) in moves {
+            self.sightings.at(from).inspect(|ino| self.inodes.renamed(*ino, to.parent));
+        }
         self.sightings.moved(moves);
         let given: Vec<_> = moves.iter().map(|(from, _)| self.names.take(from.parent, &from.name)).collect();
         let mut doubtful = Vec::new();
@@ -177,7 +203,7 @@ impl CacheState {
             return;
         }
         let mut record = Record { page_locks: [(ino, mode)].into(), ..Record::default() };
-        if locks.len().is_multiple_of(PAGE_LOCKS_MAX) {
+        if locks.len().is_multiple_of(shrinkable(PAGE_LOCKS_MAX, 1)) {
             let is_closed =
                 |ino: &&u64| self.records.cached(**ino).is_some_and(|entry| !entry.is_open(**ino));
             record.page_locks.extend(locks.keys().filter(is_closed).map(|ino| (*ino, 0)));
@@ -232,7 +258,10 @@ impl CacheState {
     pub fn note_write(&mut self, ino: u64, range: &Range<u64>, time: i64) {
         let extent = self.attributes(ino).map(|attr| {
             let size = attr.size.max(range.end);
-            let blocks = attr.blocks + range.end.saturating_sub(attr.size.max(range.start)).div_ceil(512);
+            let added =
+                range.end.div_ceil(512).saturating_sub(attr.size.div_ceil(512).max(range.start / 512));
+            // Only the stores know how much of a hole a write has filled, so within the old size this is a lower bound.
+            let blocks = (attr.blocks + added).max((range.end - range.start).div_ceil(512));
             self.inodes.update(&Attr { size, mtime: time, ..attr });
             SizeAndMtime { size, blocks, mtime: time }
         });

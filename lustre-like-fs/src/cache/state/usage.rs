@@ -144,7 +144,7 @@ impl CacheState {
     }
 
     pub fn end_turn(&mut self, now: Duration, ino: u64, began: Duration) {
-        let hold = now.saturating_sub(began).clamp(HOLD[0], HOLD[1]);
+        let hold = now.saturating_sub(began).clamp(HOLD[0], base::limits::shrinkable(HOLD[1], HOLD[0]));
         self.records.entries.entry(ino).and_modify(|entry| entry.held_until = now + hold);
     }
 

@@ -1,13 +1,6 @@
 //! Which system call a request belongs to.
 
-use crate::mount::ProcessAccess;
-use std::time::Duration;
-
-/// A caller that has sent its request may not be asleep yet.
-const RETRY_DELAY: Duration = Duration::from_millis(1);
-const ATTEMPTS_MAX: usize = 5_000;
-/// It usually only needs the processor back.
-const YIELDS_MAX: usize = 8;
+use crate::mount::{ProcessAccess, processes};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SystemCall {
@@ -26,15 +19,7 @@ impl SystemCall {
         if thread == 0 {
             return SystemCall::Other;
         }
-        let path = processes.procfs().join(format!("{thread}/syscall"));
-        for attempt in 0..ATTEMPTS_MAX {
-            match std::fs::read_to_string(&path).unwrap_or_default() {
-                text if text.starts_with("running") && attempt < YIELDS_MAX => std::thread::yield_now(),
-                text if text.starts_with("running") => tokio::time::sleep(RETRY_DELAY).await,
-                text => return SystemCall::parse(&text).unwrap_or(SystemCall::Unknown),
-            }
-        }
-        SystemCall::Unknown
+        SystemCall::parse(&processes::system_call(processes, thread).await).unwrap_or(SystemCall::Unknown)
     }
 
     fn parse(text: &str) -> Option<SystemCall> {

@@ -4,7 +4,7 @@ use super::python::Python;
 use super::{PATIENCE, keep_one_copy};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open};
 use ssi_tests::faults::signal;
-use ssi_tests::{cluster, run, scaled, wait_until};
+use ssi_tests::{Cluster, cluster, run, scaled, wait_until};
 
 /// A script that writes every third kilobyte of a shared mapping, and keeps calling ftruncate, which makes the kernel suspend write-back.
 const STORES: &str = r#"
@@ -148,9 +148,12 @@ fn a_foreground_cluster_leaves_no_process_although_the_fuse_device_stays_open() 
 
 #[test]
 fn reads_into_a_mapping_arrive_while_another_node_stores_to_it() {
-    let cluster = cluster!(2, "--lease=2s", "--failure-timeout=15s");
+    check_reads_into_a_mapping(&cluster!(2, "--lease=2s", "--failure-timeout=15s"));
+}
+
+pub fn check_reads_into_a_mapping(cluster: &Cluster) {
     cluster.ok(1, "truncate -s 16K /ssi/f; yes | head -c 8192 > /ssi/source");
-    let [mut storer, mut reader] = [1, 2].map(|node| Python::on(&cluster, node, "f"));
+    let [mut storer, mut reader] = [1, 2].map(|node| Python::on(cluster, node, "f"));
     for python in [&mut storer, &mut reader] {
         python.eval("(m := memoryview(mmap.mmap(f, 16384))), (g := opened('source'))");
     }
@@ -168,4 +171,83 @@ fn reads_into_a_mapping_arrive_while_another_node_stores_to_it() {
     }
     reader.ok("m.__setitem__(9001, 1)");
     assert_eq!(storer.result(), "False");
+}
+
+#[test]
+fn sendfile_and_mappings_reach_what_another_node_has_appended_and_closed() {
+    check_appends_are_seen(&cluster!(2));
+}
+
+pub fn check_appends_are_seen(cluster: &Cluster) {
+    let [mut reader, mut writer] = [1, 2].map(|node| Python::on(cluster, node, "unused"));
+    reader.eval("(libc := __import__('ctypes').CDLL(None)), setattr(libc.mmap, 'restype', __import__('ctypes').c_void_p)");
+    reader.eval("(sink := os.open('/dev/null', os.O_WRONLY)), (peek := __import__('ctypes').string_at)");
+    for flags in ["O_RDONLY", "O_RDWR"] {
+        let path = format!("'/ssi/{flags}'");
+        // The descriptor that stays open keeps the kernel from releasing the file, so only the close can announce the size.
+        writer.eval(&format!("(w := os.open({path}, os.O_WRONLY | os.O_CREAT | os.O_APPEND))"));
+        reader.eval(&format!(
+            "(r := os.open({path}, os.{flags})), (at := libc.mmap(None, 1 << 20, 1, 1, r, 0))"
+        ));
+        for round in 1..=10 {
+            writer.eval(&format!("os.write(w, bytes([{round}]) * 5000), os.close(os.dup(w))"));
+            let end = 5000 * round;
+            let seen = reader.eval(&format!(
+                "os.sendfile(sink, r, 0, 1 << 20), peek(at + {end} - 5000, 5000).count({round})"
+            ));
+            assert_eq!(seen, format!("({end}, 5000)"), "{flags}");
+        }
+    }
+}
+
+#[test]
+fn the_announcement_of_a_size_overwrites_no_store_into_the_last_byte() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "head -c 4097 /dev/zero > /ssi/f");
+    let [mut counter, mut writer] = [1, 2].map(|node| Python::on(&cluster, node, "f"));
+    counter.eval("len(m := mmap.mmap(f, 0))");
+    counter.start("all(m.__setitem__(4096, i % 256) or __import__('time').sleep(0.0002) or m[4096] == i % 256 for i, _ in enumerate(iter(lambda: m[0], 20)))");
+    writer.eval("[(os.pwrite(f, bytes([i]), 0), os.close(os.dup(f))) for i in range(1, 21)]");
+    assert_eq!(counter.result(), "True");
+}
+
+#[test]
+fn programs_that_skip_holes_find_data_that_is_still_in_a_buffer_or_a_mapping() {
+    let cluster = cluster!(2);
+    for (name, store) in [
+        ("written", "os.pwrite(f, b'data', 2 << 20)"),
+        ("mapped", "(m := mmap.mmap(f, 0)).__setitem__(slice(2 << 20, (2 << 20) + 4), b'data')"),
+    ] {
+        let mut python = Python::on(&cluster, 1, name);
+        assert_eq!(python.eval("os.ftruncate(f, 3 << 20) or os.fstat(f).st_blocks"), "0");
+        python.eval(store);
+        assert_eq!(
+            python.eval("os.fstat(f).st_blocks > 0, os.lseek(f, 0, os.SEEK_DATA) <= 2 << 20"),
+            "(True, True)"
+        );
+        for node in [1, 2] {
+            assert_eq!(
+                cluster.ok(node, &format!("tar -C /ssi -Scf - {name} | tar -xOf - | tr -d '\\0'")),
+                "data"
+            );
+        }
+    }
+}
+
+/// Stores a byte every `argv[3]` bytes into a new mapped file, and ends without a call that could report an error.
+const FILL: &str = r#"
+import mmap, os, sys
+size, step = int(sys.argv[2]), int(sys.argv[3])
+file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
+os.ftruncate(file, size)
+mapping = mmap.mmap(file, size)
+for at in range(0, size, step):
+    mapping[at] = 120
+os._exit(0)
+"#;
+
+/// Runs that script on node 1. Returns its exit code, and how many of its stores node 2 finds.
+pub fn fill_mapping(cluster: &Cluster, path: &str, size: u64, step: u64) -> (i32, u64) {
+    let code = cluster.on(1, &["python3", "-c", FILL, path, &size.to_string(), &step.to_string()]).code;
+    (code, cluster.ok(2, &format!("tr -dc x < {path} | wc -c")).parse().unwrap())
 }

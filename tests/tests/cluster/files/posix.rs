@@ -252,3 +252,46 @@ fn a_truncation_waits_for_the_append_of_a_killed_daemon() {
     assert_eq!([truncator.result(), appender.result()], ["ok", "200000"]);
     assert_eq!(cluster.ok(1, "tr -d x < /ssi/log | wc -c"), "0");
 }
+
+#[test]
+fn a_directory_that_another_node_has_just_moved_can_be_renamed_from_there() {
+    check_renames_of_moved_directories(&cluster!(2));
+}
+
+pub fn check_renames_of_moved_directories(cluster: &ssi_tests::Cluster) {
+    cluster.ok(1, "cd /ssi; mkdir -p todo/job done results");
+    let [mut here, mut there] = [1, 2].map(|node| Python::on(cluster, node, "unused"));
+    // The open descriptor keeps the directory in this kernel's tree.
+    here.eval("os.open('/ssi/todo/job', 0), (done := os.open('/ssi/done', 0))");
+    for rename in ["'/ssi/done/job', '/ssi/results/job'", "'job', '/ssi/results/job', src_dir_fd=done"] {
+        for _ in 0..scaled(3, 50) {
+            there.ok("os.rename('/ssi/todo/job', '/ssi/done/job')");
+            here.ok(&format!("os.rename({rename})"));
+            here.ok("os.rename('/ssi/results/job', '/ssi/todo/job')");
+        }
+    }
+}
+
+#[test]
+fn a_write_clears_the_set_id_bit_that_another_node_has_just_set() {
+    if !is_root() {
+        return println!("skipped: it needs root, to act as other users");
+    }
+    let cluster = cluster!(2);
+    let [mut owner, mut writer] = [1, 2].map(|node| Python::on(&cluster, node, "f"));
+    writer.eval("os.setuid(4001), os.write(f, bytes(100000))");
+    for _ in 0..5 {
+        writer.eval("os.pwrite(f, b'x', 99000)");
+        owner.ok("os.fchmod(f, 0o4666)");
+        writer.eval("os.pwrite(f, b'x', 99000)");
+        assert_eq!(owner.eval("oct(os.fstat(f).st_mode)"), "0o100666");
+    }
+}
+
+#[test]
+fn tail_follows_the_output_of_another_node() {
+    let cluster = cluster!(2);
+    let script = "cd /ssi; echo 1 > log; coproc tail -s 0.05 -f log; read -u ${COPROC[0]} line
+        for n in 2 3; do onnode 2 sh -c \"echo $n >> log\"; read -u ${COPROC[0]} line; echo $line; done; kill $COPROC_PID";
+    assert_eq!(cluster.ok(1, script), "2\n3");
+}

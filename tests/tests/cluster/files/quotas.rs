@@ -1,5 +1,6 @@
 //! Quotas of users, groups and directory trees.
 
+use super::mappings::fill_mapping;
 use super::python::Python;
 use super::{is_root, leader, restart_daemon};
 use ssi_tests::{Cluster, cluster};
@@ -147,11 +148,37 @@ fn extended_attributes_count_and_replaced_files_do_not() {
 }
 
 #[test]
-fn mapped_stores_beyond_a_limit_fail_the_close_and_never_read_back_as_zeros() {
+fn a_mapped_store_beyond_a_limit_kills_its_program_and_holes_use_no_quota() {
+    check_mapped_stores(&cluster!(2));
+}
+
+pub fn check_mapped_stores(cluster: &Cluster) {
+    cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d --bytes 4M");
+    // The read-ahead around these stores covers far more than the limit.
+    assert_eq!(fill_mapping(cluster, "/ssi/d/sparse", 24 * MIB, 2 * MIB), (0, 12));
+    assert!(usage(cluster, 1, "du /ssi/d").0 < MIB);
+
+    let (code, stored) = fill_mapping(cluster, "/ssi/d/full", 32 * MIB, 4096);
+    assert_eq!(code, 128 + libc::SIGBUS);
+    assert!((3 * MIB..6 * MIB).contains(&(stored * 4096)), "{stored} pages");
+
+    // The second descriptor of a mapped file reads through the page cache.
+    let mut python = Python::on(cluster, 1, "d/sparse");
+    let before = usage(cluster, 1, "du /ssi/d");
+    assert_eq!(python.eval("(m := mmap.mmap(f, 0))[0]"), "120");
+    assert_eq!(python.eval("os.pread(opened('d/sparse'), 1 << 19, 9 << 20) == bytes(1 << 19)"), "True");
+    assert_eq!(python.eval("mmap.mmap(f, 0, prot=mmap.PROT_READ)[m.close() or 21 << 20]"), "0");
+    assert_eq!(usage(cluster, 1, "du /ssi/d"), before);
+}
+
+#[test]
+fn mapped_stores_without_a_reservation_fail_the_close_and_never_read_back_as_zeros() {
     let cluster = cluster!(2);
-    cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d --bytes 2M; truncate -s 2304K /ssi/d/f");
+    cluster.ok(1, "mkdir /ssi/d; truncate -s 2304K /ssi/d/f; ssi fs quota set --dir /ssi/d --bytes 3M");
     let mut python = Python::on(&cluster, 2, "d/f");
     python.eval("(m := mmap.mmap(f, 0)).write(b'x' * len(m))");
+    restart_daemon(&cluster, 2, "ssid-data");
+    cluster.ok(1, "head -c 1M /dev/zero > /ssi/d/other");
     cluster.ok(1, "cat /ssi/d/f > /dev/null");
     let reader = "os.waitstatus_to_exitcode(os.waitpid(os.fork() or os._exit(m[:].count(0) > 0), 0)[1])";
     assert_eq!(python.eval(reader), format!("-{}", libc::SIGBUS));

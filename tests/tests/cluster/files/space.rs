@@ -1,6 +1,7 @@
 //! Object stores that are full or unevenly filled, and the placement of copies in different racks.
 
 use super::PATIENCE;
+use super::mappings::fill_mapping;
 use super::python::Python;
 use super::stores::{on_host, reboot};
 use ssi_tests::{Cluster, cluster, wait_until};
@@ -143,4 +144,13 @@ fn writers_of_a_shared_file_all_wait_for_it_to_leave_a_full_store() {
         "999"
     );
     assert_eq!(cluster.ok(2, "cat /ssi/f /ssi/g | tr -cd x | wc -c"), "3996");
+}
+
+#[test]
+fn a_mapped_store_on_a_full_disk_kills_its_program() {
+    let cluster = cluster!(3);
+    use_small_disks(&cluster, [16, 16, 16]);
+    assert_eq!(fill_mapping(&cluster, "/ssi/fits", 4 << 20, 4096), (0, 1024));
+    assert_eq!(fill_mapping(&cluster, "/ssi/large", 64 << 20, 4096).0, 128 + libc::SIGBUS);
+    assert_eq!(cluster.ok(1, "cat /ssi/large | wc -c"), (64 << 20).to_string());
 }

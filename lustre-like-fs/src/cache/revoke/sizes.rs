@@ -1,0 +1,76 @@
+//! Gives the kernel a file's size without waiting to be asked: sendfile(2) and page faults never ask.
+
+use crate::cache::Cache;
+use crate::client::Client;
+use crate::error::Error;
+use crate::file_mutex::FileMutex;
+use base::limits::shrinkable;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+use std::collections::HashMap;
+use std::num::NonZeroU64;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// The longest that a revocation waits for a file's size, in case an object server hangs.
+const SIZE_WAIT: Duration = Duration::from_secs(1);
+
+/// Lets one update serve all announcements that came before it, as when many nodes close a file together.
+#[derive(Default)]
+pub struct SizeUpdates {
+    turns: FileMutex,
+    /// When the last successful update of a file began, while others wait for their turn.
+    began: Mutex<HashMap<u64, Instant>>,
+}
+
+impl Cache {
+    /// Returns when the kernel has the size of a file that another node may have extended.
+    pub(super) async fn follow_growth(
+        &self,
+        client: &Client,
+        updates: &SizeUpdates,
+        ino: u64,
+    ) -> Result<(), Error> {
+        let (SizeUpdates { turns, began }, arrived) = (updates, Instant::now());
+        let turn = turns.lock(ino).await;
+        let mut result = Ok(());
+        if began.lock().get(&ino).is_none_or(|began| *began <= arrived) {
+            let start = Instant::now();
+            result = self.update_size(client, ino).await.inspect(|()| _ = began.lock().insert(ino, start));
+        }
+        drop(turn);
+        if !turns.is_locked(ino) {
+            began.lock().remove(&ino);
+        }
+        result
+    }
+
+    async fn update_size(&self, client: &Client, ino: u64) -> Result<(), Error> {
+        let size = match client.getattr(ino).await {
+            Err(Error::Errno(Errno::NOENT)) => return Ok(()),
+            attr => attr?.size,
+        };
+        // A write-back fills the rest of the page at the old end with zeros.
+        if self.state().may_have_dirty_pages(ino) {
+            self.invalidate_pages(ino, 0..u64::MAX).await;
+        }
+        self.raise_size(ino, size).await;
+        Ok(())
+    }
+
+    /// Called before a revocation invalidates a reader's pages, which makes the kernel ignore the size in the replies that are in
+    /// flight. If the servers do not answer, the size of the latest reply replaces those.
+    pub(super) async fn secure_size(&self, client: &Client, ino: u64) {
+        let size = match timeout(shrinkable(SIZE_WAIT, Duration::ZERO), Box::pin(client.getattr(ino))).await {
+            Ok(Ok(attr)) => attr.size,
+            _ => self.state().inodes.size(ino).unwrap_or(0),
+        };
+        self.raise_size(ino, size).await;
+    }
+
+    async fn raise_size(&self, ino: u64, size: u64) {
+        if let Some(size) = NonZeroU64::new(size) {
+            self.notify_blocking(move |notifier| notifier.raise_size(ino, size)).await;
+        }
+    }
+}
