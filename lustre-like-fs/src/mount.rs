@@ -228,6 +228,8 @@ impl Filesystem for Mount {
         let client = &self.shared.client;
         let cache =
             Arc::new(Cache::new((*client.peers).clone(), &client.options, notifier, state, &unanswered));
+        let requests = self.shared.requests.clone();
+        cache.state().log.is_unanswered = Box::new(move |sequence| requests.contains(sequence));
         if !cache.state().log.contents.page_locks.is_empty() {
             self.shared.mappings.note_inherited_pages();
         }

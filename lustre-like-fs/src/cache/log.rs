@@ -17,7 +17,7 @@ use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
 const HEADER_BYTES: usize = 16;
-/// The number of stored replies to keep. It far exceeds the number of changes that can be executed but not yet answered.
+/// The number of stored replies to keep. The oldest is dropped once its request has been answered.
 const REPLIES_MAX: usize = 1_024;
 /// Beyond this many files with write errors, the table keeps only a [`MergedFailures`] of the others.
 const FAILURES_MAX: usize = 32_768;
@@ -208,11 +208,19 @@ pub struct Log {
     half: usize,
     length: usize,
     pub contents: ReplayedState,
+    /// Whether the FUSE request with this number has yet to be answered, so that the next daemon would get it again.
+    pub is_unanswered: Box<dyn Fn(u64) -> bool + Send>,
 }
 
 impl Log {
     pub fn open(area: LogMemory) -> Log {
-        let mut log = Log { area, half: 0, length: 0, contents: ReplayedState::default() };
+        let mut log = Log {
+            area,
+            half: 0,
+            length: 0,
+            contents: ReplayedState::default(),
+            is_unanswered: Box::new(|_| false),
+        };
         let word = log.word(0);
         (log.half, log.length) = ((word >> 63) as usize, (word & u64::from(u32::MAX)) as usize);
         let (length, mut contents) = (log.length, ReplayedState::default());
@@ -228,7 +236,11 @@ impl Log {
         self.word(0) == 0
     }
 
-    pub fn append(&mut self, record: Record) {
+    pub fn append(&mut self, mut record: Record) {
+        if !record.replies.is_empty() && self.contents.replies.len() >= REPLIES_MAX {
+            let oldest = self.contents.replies.iter();
+            record.replies.extend(oldest.take_while(|stored| (self.is_unanswered)(stored.sequence)).cloned());
+        }
         let start = self.length;
         let mut rest = &mut self.half_mut(self.half)[start..];
         let room = rest.len();
@@ -281,6 +293,20 @@ impl Log {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn the_reply_to_an_unanswered_request_outlasts_any_number_of_others() {
+        let mut log = Log::open(Box::new(vec![0; 100_000]));
+        log.is_unanswered = Box::new(|sequence| [3, 4, 9].contains(&sequence));
+        for sequence in 0..5_000 {
+            let replies = vec![StoredReply { sequence, reply: MetaReply::default() }];
+            log.append(Record { replies, ..Record::default() });
+        }
+        let replies = Log::open(log.copy_area()).contents.replies;
+        let is_kept =
+            [3, 4, 5, 9, 4_999].map(|sequence| replies.iter().any(|stored| stored.sequence == sequence));
+        assert_eq!((is_kept, replies.len()), ([true, true, false, true, true], REPLIES_MAX));
+    }
 
     proptest! {
         #[test]

@@ -4,10 +4,8 @@ use super::file::File;
 use super::{CallerContext, Client, idempotent};
 use crate::cache::IoGuard;
 use crate::error::Error;
-use crate::rpc::{Callback, ClientId, MetadataCall, MetadataResponse, ObjectCall, ObjectList, SetTimes};
+use crate::rpc::{MetadataCall, MetadataResponse, ObjectCall, ObjectList, SetTimes};
 use crate::wire::{Attr, EntryName, NamespaceOp, Setattr};
-use base::NodeId;
-use futures_util::future::join_all;
 use rustix::io::Errno;
 
 impl Client {
@@ -87,7 +85,7 @@ impl Client {
         if !readers.is_empty() {
             self.drain(ino).await;
         }
-        self.call_back_nodes(&readers, Callback::Grown(ino)).await
+        self.announce_size(ino, &readers).await
     }
 
     /// After a file has got set-id bits or capabilities: returns when the next write on any node will clear them. No cache lock
@@ -97,15 +95,7 @@ impl Client {
             return Ok(());
         }
         let nodes: Vec<u32> = self.peers.view().lives().map(|(node, ..)| node.0).collect();
-        self.call_back_nodes(&nodes, Callback::FlushFile(ino)).await
-    }
-
-    /// Returns when each node's cache has answered, or the node is DOWN.
-    pub(super) async fn call_back_nodes(&self, nodes: &[u32], call: Callback) -> Result<(), Error> {
-        let clients = nodes.iter().map(|&node| ClientId { node: NodeId(node), incarnation: 0 });
-        let results = join_all(clients.map(|client| self.peers.callback(client, call.clone()))).await;
-        let mut errors = results.into_iter().filter_map(Result::err);
-        errors.find(|error| !matches!(error, Error::Down { .. })).map_or(Ok(()), Err)
+        self.flush_writers(ino, &nodes).await
     }
 
     /// The file with its current size and object lengths.

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// What another node sets on an open file is noticed by writes after at most this time.
+/// A node announces what it sets on a shared file. An older build does not, so writes also check after this time.
 const MODE_VALID: Duration = Duration::from_secs(1);
 const CAPABILITIES: &[u8] = b"security.capability";
 const CHECKED_MAX: usize = 4_096;

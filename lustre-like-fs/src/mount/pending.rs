@@ -57,6 +57,14 @@ impl PendingRequests {
         }
     }
 
+    /// Whether the request with this number, or its copy that the kernel has resent, has yet to be answered.
+    pub fn contains(&self, sequence: u64) -> bool {
+        let table = self.table.lock();
+        [sequence, sequence | fuse::abi::UNIQUE_RESEND]
+            .iter()
+            .any(|unique| table.requests.contains_key(unique))
+    }
+
     pub fn is_full(&self) -> bool {
         let table = self.table.lock();
         table.large >= self.large_max || table.requests.len() >= REQUESTS_MAX

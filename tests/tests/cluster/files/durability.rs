@@ -25,7 +25,7 @@ fn lose_a_write(cluster: &Cluster) -> Python {
     writer
 }
 
-fn with_minimum_bounds() -> Cluster {
+pub fn with_minimum_bounds() -> Cluster {
     let dir = tempfile::tempdir().unwrap();
     let (wrapper, variable) = (dir.path().join("ssi"), base::limits::MINIMUM_BOUNDS_VARIABLE);
     std::fs::write(&wrapper, format!("#!/bin/sh\n{variable}=1 exec '{}' \"$@\"\n", ssi_binary().display()))

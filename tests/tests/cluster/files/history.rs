@@ -144,12 +144,7 @@ fn a_power_cut_of_all_nodes_keeps_what_was_synced_and_leaves_equal_copies() {
 
 #[test]
 fn caches_stay_coherent_with_minimum_bounds() {
-    let directory = tempfile::tempdir().unwrap();
-    let (wrapper, variable) = (directory.path().join("ssi"), base::limits::MINIMUM_BOUNDS_VARIABLE);
-    let script = format!("#!/bin/sh\n{variable}=1 exec '{}' \"$@\"\n", ssi_tests::ssi_binary().display());
-    std::fs::write(&wrapper, script).unwrap();
-    std::fs::set_permissions(&wrapper, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let (cluster, seed) = (Cluster::start_of(&wrapper, NODES, &[]), first_seed());
+    let (cluster, seed) = (super::durability::with_minimum_bounds(), first_seed());
     let (lines, ended_well) =
         record(&cluster, 1, "/ssi/history", seed, |progress| (0..scaled(1, 50)).for_each(|_| progress()));
     assert!(ended_well, "seed {seed}: a program failed");
