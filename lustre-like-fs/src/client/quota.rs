@@ -220,6 +220,11 @@ impl Client {
         self.charge(owner, Usage { bytes, inodes: 0 }).await.map(drop)
     }
 
+    /// Like [`Client::charge_bytes`], without asking the leader. False if the node's credit is too small.
+    pub(crate) fn charge_from_credit(&self, owner: QuotaOwner, bytes: u64) -> bool {
+        self.is_unlimited() || self.credits.take(owner, Usage { bytes, inodes: 0 }).is_some()
+    }
+
     /// Whether a store that would get a write to `range` is so full that the space has to be allocated beforehand.
     pub(crate) async fn is_short_of_space(&self, ino: u64, range: &Range<u64>) -> Result<bool, Error> {
         if self.has_room_for(ino, range).await? {

@@ -9,6 +9,7 @@ use super::{ProcessAccess, RequestTask, processes};
 use crate::cache::{Cache, now};
 use crate::client::Client;
 use crate::rpc::{MetadataCall, MovedDirectory};
+use crate::wire::EntryName;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -22,7 +23,9 @@ const PATHS_PER_CHILD: usize = 64;
 /// The pause after a failed lookup starts at the first value, and doubles until it exceeds the second.
 const PAUSE: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(256)];
 /// A rename whose directory has not been moved by then goes on, and may fail with ESTALE. It may hold a lock that the move needs.
-const MOVE_WAIT: Duration = Duration::from_secs(5);
+const MOVE_WAIT: Duration = Duration::from_millis(2_500);
+/// How often such a rename checks that its directory still has the name.
+const NAME_CHECK: Duration = Duration::from_millis(50);
 
 /// By thread, the directory that its rename has found in a new place.
 ///
@@ -31,9 +34,9 @@ const MOVE_WAIT: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub struct PendingMoves(Mutex<HashMap<u32, PendingMove>>);
 
-struct PendingMove {
+pub struct PendingMove {
     ino: u64,
-    parent: u64,
+    place: EntryName,
     until: Duration,
 }
 
@@ -42,14 +45,14 @@ impl PendingMoves {
     pub fn concern(&self, parent: u64) -> bool {
         let mut moves = self.0.lock();
         moves.retain(|_, pending| now().steady < pending.until);
-        moves.values().any(|pending| pending.parent == parent)
+        moves.values().any(|pending| pending.place.parent == parent)
     }
 
     /// The directory that has to be moved before the thread gets the attributes of `parent`.
-    pub fn take(&self, thread: u32, parent: u64) -> Option<u64> {
+    pub fn take(&self, thread: u32, parent: u64) -> Option<PendingMove> {
         let mut moves = self.0.lock();
-        moves.get(&thread).filter(|pending| pending.parent == parent)?;
-        moves.remove(&thread).map(|pending| pending.ino)
+        moves.get(&thread).filter(|pending| pending.place.parent == parent)?;
+        moves.remove(&thread)
     }
 }
 
@@ -64,17 +67,27 @@ impl RequestTask {
     }
 
     /// Prepares for the second attempt of a rename whose lookup has found such a directory.
-    pub(super) async fn expect_move(&self, ino: u64, parent: u64) {
+    pub(super) async fn expect_move(&self, ino: u64, place: &EntryName) {
         if processes::may_be_renaming(&*self.mount.processes, self.header.pid).await {
-            let pending = PendingMove { ino, parent, until: now().steady + RETRY_DELAY_MAX };
+            let pending = PendingMove { ino, place: place.clone(), until: now().steady + RETRY_DELAY_MAX };
             self.mount.moves.0.lock().insert(self.header.pid, pending);
-            self.client().cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(parent));
+            self.client().cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(place.parent));
         }
     }
 
-    pub(super) async fn complete_move(&self, ino: u64) {
-        if let Some((cache, root)) = self.client().cache().zip(self.mount.processes.mount_point()) {
-            let _ = tokio::time::timeout(MOVE_WAIT, walk_to(self.client(), cache, &root, vec![ino])).await;
+    /// Returns when the kernel has moved the directory, or it has lost that name again.
+    pub(super) async fn complete_move(&self, PendingMove { ino, place, .. }: PendingMove) {
+        let client = self.client();
+        let Some((cache, root)) = client.cache().zip(self.mount.processes.mount_point()) else { return };
+        let loses_name = async {
+            while client.lookup(place.clone()).await.is_ok_and(|attr| attr.ino == ino) {
+                tokio::time::sleep(NAME_CHECK).await;
+            }
+        };
+        tokio::select! {
+            () = walk_to(client, cache, &root, vec![ino]) => {}
+            () = loses_name => {}
+            () = tokio::time::sleep(MOVE_WAIT) => {}
         }
     }
 }

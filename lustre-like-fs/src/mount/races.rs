@@ -112,7 +112,7 @@ impl RequestTask {
         }
         retries.entered(attr.ino);
         if attr.mode & KIND_MASK == DIRECTORY && self.may_have_to_move(attr.ino, place.parent) {
-            Box::pin(self.expect_move(attr.ino, place.parent)).await;
+            Box::pin(self.expect_move(attr.ino, place)).await;
         }
         let other = cache.state().sightings.other_name(began, attr.ino, place, previous == Some(attr.ino));
         if (other.is_some() || is_unknown)

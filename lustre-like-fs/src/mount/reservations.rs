@@ -1,8 +1,9 @@
 //! Reserves quota and disk space when a hole is paged in for a mapping, so that a store that would not fit gets SIGBUS.
 //!
 //! FUSE sends no request for a store into a page, so the read that fills the page is the last chance to refuse it. Most such
-//! pages may never be stored into. So the read takes only quota credit, which adds nothing to the usage. Before a page is refused,
-//! the owner's other pages are recalled: the dirty ones become usage, and the clean ones are dropped. Space is allocated only
+//! pages may never be stored into. So the read takes only quota credit, which adds nothing to the usage. When a settlement
+//! has voided that credit and little is left, the owner's pages are recalled: the dirty ones become usage, and the clean ones
+//! are dropped. Space is allocated only
 //! on a store that is nearly full.
 
 use super::mapped_buffers::{may_be_reading, writable_mappings};
@@ -47,7 +48,7 @@ struct FilledHoles {
 pub(super) enum Reserved {
     /// The pages may be given to the kernel.
     Done,
-    /// The quota is used up unless this owner's pages are recalled. Try again after that.
+    /// The credit does not cover this owner's pages, so they have to be recalled. Try again after that.
     AfterRecall(QuotaOwner),
 }
 
@@ -126,22 +127,19 @@ impl RequestTask {
                 // From now on the file is shown with a block.
                 client.cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(ino));
             }
-            let round = client.credits.round();
-            let uncovered = reservations.uncovered(owner, round);
-            match client.charge_bytes(owner, uncovered + bytes).await {
-                // The charge itself may have needed a settlement.
-                Ok(()) => reservations.cover(
-                    ino,
-                    owner,
-                    bytes,
-                    if uncovered > 0 { client.credits.round() } else { round },
-                ),
-                Err(Error::Errno(Errno::DQUOT)) if uncovered > 0 => return Ok(Reserved::AfterRecall(owner)),
+            match client.charge_bytes(owner, bytes).await {
                 Err(Error::Errno(Errno::DQUOT)) if !self.may_be_page_fault().await => {
                     return Ok(Reserved::Done);
                 }
-                Err(error) => return Err(error),
+                charged => charged?,
             }
+            let round = client.credits.round();
+            let uncovered = reservations.uncovered(owner, round);
+            // Asking the leader for this much could start a settlement, which would void the credit of other nodes' pages.
+            if uncovered > 0 && !client.charge_from_credit(owner, uncovered) {
+                return Ok(Reserved::AfterRecall(owner));
+            }
+            reservations.cover(ino, owner, bytes, round);
             let filled =
                 range.start..range.start + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
             if client.is_short_of_space(ino, &filled).await? && self.may_be_page_fault().await {
