@@ -145,3 +145,58 @@ fn fill<'a>(
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Offer, create_service};
+    use crate::{Definition, Program, ServiceType};
+    use membership::{Node, NodeState};
+    use records::Records;
+
+    const HOURLY: Calendar = |_, after| Some((after / 3_600 + 1) * 3_600);
+
+    /// The service `s`, and two nodes of which the first has a release without types.
+    fn cluster(program: Program) -> (Records, View) {
+        let (mut records, mut transaction) = (Records::default(), Transaction::default());
+        let service = Service { definition: Definition::new(program), ..Service::default() };
+        create_service(&mut transaction, "s", &service);
+        let nodes = [1, 2].map(|id| {
+            let offer = Offer { incarnation: 1, knows_types: id == 2, ..Offer::default() };
+            State::decode(&records).put_offer(&mut transaction, NodeId(id), &offer);
+            Node { id, incarnation: 1, state: NodeState::Up.into(), ..Node::default() }
+        });
+        records.commit(&transaction).unwrap();
+        (records, View { nodes: nodes.into(), ..View::default() })
+    }
+
+    fn step(records: &mut Records, view: &View, now: u64) -> Entry {
+        let plan = plan(&State::decode(records), view, now, HOURLY);
+        plan.transactions.iter().for_each(|each| records.commit(each).unwrap());
+        State::decode(records).entries["s"].clone()
+    }
+
+    #[test]
+    fn a_service_with_a_type_avoids_nodes_that_would_ignore_it() {
+        for (service_type, node) in [(ServiceType::Automatic, 1), (ServiceType::Foreground, 2)] {
+            let mut program = Program::new(vec!["x".into()]);
+            program.set_service_type(service_type);
+            let (mut records, view) = cluster(program);
+            assert_eq!(step(&mut records, &view, 0).instances[0].node, node);
+        }
+    }
+
+    #[test]
+    fn only_a_run_that_is_too_late_counts_as_skipped() {
+        let program = Program { cron: Some("@hourly".into()), ..Program::new(vec!["x".into()]) };
+        let (mut records, view) = cluster(program.clone());
+        let entry = step(&mut records, &view, 3_659);
+        assert_eq!((entry.instances.len(), entry.service.skipped_at), (1, None));
+
+        let (mut records, view) = cluster(program);
+        let entry = step(&mut records, &view, 3_660);
+        assert_eq!((entry.instances.len(), missed(&entry.service, 3_660, HOURLY)), (0, Some(3_600)));
+        let entry = step(&mut records, &view, 7_200);
+        assert_eq!((entry.instances.len(), entry.service.skipped_at), (1, Some(3_600)));
+    }
+}
