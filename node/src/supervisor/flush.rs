@@ -1,7 +1,6 @@
 //! Makes the files of nodes durable before they stop.
 
 use crate::config::StateDir;
-use crate::note;
 use lustre_like_fs::local::{Call, CallError, Stats, call};
 use std::time::{Duration, Instant};
 
@@ -39,7 +38,7 @@ fn empty_cache(state: &StateDir) -> Result<(), Unsynced> {
     match call(&state.data_socket(), Call::Leave(()), Some(patience)) {
         Ok(_) => return Ok(()),
         Err(error) if is_absent(&error) => return Ok(()),
-        Err(error @ CallError::Failed { .. }) => note!("ssi: warning: leaving the filesystem: {error}"),
+        Err(error @ CallError::Failed { .. }) => return Err(Unsynced::Unknown(error)),
         Err(CallError::Unreachable { .. }) => {}
     }
     let (mut least, mut progressed) = (u64::MAX, Instant::now());
