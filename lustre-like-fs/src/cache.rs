@@ -313,7 +313,8 @@ impl Cache {
         }
         let request = CacheRequest { execute, plus, ..self.state().begin_request(now().steady, call) };
         let under_way = InFlightRequest { cache: self, number: request.number };
-        let mut response = self.peers.metadata_for_cache(call.clone(), request).await?;
+        let is_resent = call.operation().is_some_and(|operation| self.is_repeated(operation.sequence));
+        let mut response = self.peers.send_metadata(call.clone(), Some(request), is_resent).await?;
         let delegated = response.cache.as_ref().is_some_and(|cache| cache.delegated);
         let mut state = self.state();
         let ignored = state.end_request(now().steady, under_way.number, response.cache.take());

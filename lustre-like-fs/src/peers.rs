@@ -152,7 +152,7 @@ impl Peers {
 
     /// Calls the metadata server. An errno in the response is an error.
     pub async fn metadata(&self, call: MetadataCall) -> Result<MetadataResponse, Error> {
-        checked(self.send_metadata(call, None).await?)
+        checked(self.send_metadata(call, None, false).await?)
     }
 
     /// Calls the metadata server for a caching client, which checks the errno itself.
@@ -161,7 +161,7 @@ impl Peers {
         call: MetadataCall,
         cache: CacheRequest,
     ) -> Result<MetadataResponse, Error> {
-        self.send_metadata(call, Some(cache)).await
+        self.send_metadata(call, Some(cache), false).await
     }
 
     /// Calls a client's cache; with incarnation 0, whichever the node has.
@@ -189,10 +189,12 @@ impl Peers {
         }
     }
 
-    async fn send_metadata(
+    /// Calls the metadata server. `is_resent`: an earlier daemon may have sent this change. The caller checks the errno.
+    pub async fn send_metadata(
         &self,
         call: MetadataCall,
         cache: Option<CacheRequest>,
+        is_resent: bool,
     ) -> Result<MetadataResponse, Error> {
         let slow = matches!(
             call,
@@ -225,7 +227,7 @@ impl Peers {
             MetadataCall::Report(_) | MetadataCall::Health(()) | MetadataCall::Path(_) => Priority::Control,
             _ => Priority::Meta,
         };
-        let head = MetadataRequest { sender: self.sender, call: Some(call), cache, is_resent: false }
+        let head = MetadataRequest { sender: self.sender, call: Some(call), cache, is_resent }
             .encode_to_vec()
             .into();
         let call = Call {

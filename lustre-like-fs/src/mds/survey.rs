@@ -22,7 +22,8 @@ use tokio::time::Instant;
 /// A step of a survey ends after this time, or once it has found [`STEP_PROBLEMS`] problems.
 const STEP_TIME: Duration = Duration::from_secs(1);
 const STEP_PROBLEMS: usize = 256;
-/// How long a change of the settings waits for a client that hangs.
+/// How long a change of the settings waits for a client that hangs. What that client places by the old settings is
+/// moved or copied when its file is confirmed.
 const CLIENTS_WAIT: Duration = Duration::from_secs(2);
 
 impl MetadataServer {
@@ -42,7 +43,11 @@ impl MetadataServer {
             }
         }
         // Clients place objects themselves, by the settings of their last reply.
-        let _ = tokio::time::timeout(CLIENTS_WAIT, self.flush_clients()).await;
+        let _ = tokio::time::timeout(
+            base::limits::shrinkable(CLIENTS_WAIT, Duration::ZERO),
+            self.flush_clients(),
+        )
+        .await;
         self.backlog.add_all();
         Ok(Response { overview: self.overview()?, ..Response::default() })
     }
