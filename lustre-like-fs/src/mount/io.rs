@@ -190,12 +190,10 @@ impl RequestTask {
         let was_executed =
             client.cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence));
         let at = (flags & libc::O_APPEND == 0).then_some(offset);
-        let _charge = match client.charge_write(ino, at, if was_executed { 0 } else { length }).await {
-            Err(Error::Errno(Errno::DQUOT))
-                if urgent && self.mount.reservations.admit(ino, &(offset..offset + length)) =>
-            {
-                None
-            }
+        let (reservations, range) = (&self.mount.reservations, offset..offset + length);
+        let is_free = was_executed || (urgent && reservations.is_exempt(ino, &range));
+        let _charge = match client.charge_write(ino, at, if is_free { 0 } else { length }).await {
+            Err(Error::Errno(Errno::DQUOT)) if urgent && reservations.admit(ino, &range) => None,
             charge => charge?,
         };
         let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.may_buffer()) {

@@ -35,6 +35,14 @@ struct FilledFile {
     holes: Option<FilledHoles>,
     /// The recalls under way. Their ranges are no longer listed, and still admitted.
     recalls: u32,
+    /// A write-back has exceeded a quota since the last hole was paged in.
+    is_beyond_quota: bool,
+}
+
+impl FilledFile {
+    fn admits(&self, range: &Range<u64>) -> bool {
+        self.recalls > 0 || self.admitted.overlaps(range)
+    }
 }
 
 /// The holes that have been paged in since the file's last recall.
@@ -69,9 +77,17 @@ impl Reservations {
         }
     }
 
-    /// Whether a write-back of `range` may exceed a quota, because its program can no longer be told.
+    /// For a write-back that a quota has refused: true if it goes on, because its program can no longer be told.
     pub fn admit(&self, ino: u64, range: &Range<u64>) -> bool {
-        self.0.lock().get(&ino).is_some_and(|file| file.recalls > 0 || file.admitted.overlaps(range))
+        let mut files = self.0.lock();
+        let Some(file) = files.get_mut(&ino).filter(|file| file.admits(range)) else { return false };
+        file.is_beyond_quota = true;
+        true
+    }
+
+    /// Whether a write-back need not ask for credit after such a refusal. Each refusal costs a settlement.
+    pub fn is_exempt(&self, ino: u64, range: &Range<u64>) -> bool {
+        self.0.lock().get(&ino).is_some_and(|file| file.is_beyond_quota && file.admits(range))
     }
 
     pub fn release(&self, ino: u64, handle: u64) {
@@ -93,7 +109,7 @@ impl Reservations {
         let mut files = self.0.lock();
         if let Some(file) = files.get_mut(&ino) {
             let bytes = bytes + file.holes.as_ref().map_or(0, |holes| holes.bytes);
-            file.holes = Some(FilledHoles { owner, bytes, round });
+            (file.holes, file.is_beyond_quota) = (Some(FilledHoles { owner, bytes, round }), false);
         }
         let holes = files.values_mut().filter_map(|file| file.holes.as_mut());
         holes.filter(|holes| holes.owner == owner).for_each(|holes| holes.round = round);
