@@ -318,7 +318,7 @@ impl Cluster {
 /// Runs a command to completion, killing it after a timeout.
 pub fn run(mut command: Command) -> CommandOutput {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let child = command.spawn().expect("the command starts");
+    let mut child = command.spawn().expect("the command starts");
     let pid = child.id() as i32;
     let (done, ended) = std::sync::mpsc::channel::<()>();
     let watch = std::thread::spawn(move || {
@@ -326,10 +326,43 @@ pub fn run(mut command: Command) -> CommandOutput {
             kill(pid);
         }
     });
-    let output = child.wait_with_output().expect("the command ends");
+    let output = output_until_exit(&mut child).expect("the command ends");
     drop(done);
     let _ = watch.join();
     CommandOutput::of(&output)
+}
+
+/// What the child has written by the time that it exits. Processes that it leaves running may hold its pipes for ever.
+fn output_until_exit(child: &mut Child) -> std::io::Result<Output> {
+    use rustix::event::{PollFd, PollFlags, poll};
+    use rustix::process::{Pid, PidfdFlags, pidfd_open};
+    use std::os::fd::{AsFd, OwnedFd};
+    drop(child.stdin.take());
+    let exit = pidfd_open(Pid::from_child(child), PidfdFlags::empty())?;
+    let pipes = [child.stdout.take().map(OwnedFd::from), child.stderr.take().map(OwnedFd::from)];
+    let mut streams = pipes.map(|pipe| (pipe.map(std::fs::File::from), Vec::new()));
+    loop {
+        let open = streams.iter().filter_map(|(pipe, _)| pipe.as_ref().map(AsFd::as_fd));
+        let mut fds: Vec<_> = [exit.as_fd()]
+            .into_iter()
+            .chain(open)
+            .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
+            .collect();
+        rustix::io::retry_on_intr(|| poll(&mut fds, None))?;
+        let status = child.try_wait()?;
+        for (pipe, bytes) in &mut streams {
+            let Some(open) = pipe else { continue };
+            rustix::io::ioctl_fionbio(&*open, true)?;
+            // An error means that the pipe is empty but still open; the bytes before it have been appended.
+            if open.read_to_end(bytes).is_ok() {
+                *pipe = None;
+            }
+        }
+        if let Some(status) = status {
+            let [stdout, stderr] = streams.map(|(_, bytes)| bytes);
+            return Ok(Output { status, stdout, stderr });
+        }
+    }
 }
 
 impl CommandOutput {
