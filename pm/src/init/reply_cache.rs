@@ -1,7 +1,8 @@
 //! The reply cache for forwarded calls, which are retried when a daemon on their path restarts. Pure.
 //!
 //! A caller blocks until its call completes, and only then frees its slot. So only each slot's latest call can be retried, and
-//! only its result is kept.
+//! only its result is kept. Nodes use the lowest free slot, so each has as many as its peak of concurrent callers. A part
+//! is a local group that counts as the target group. The cache has no other bound: a call that it forgot would run twice.
 //!
 //! Invariant: this node executes each part of a call with a `CallId` once.
 
@@ -12,8 +13,6 @@ use std::collections::BTreeMap;
 
 /// Slots per node: those of its pending calls, and one for each pidfd proxy.
 const SLOTS_PER_NODE: usize = SLOTS + PROXIES_MAX;
-/// Most cached slots over all nodes. Nodes use the lowest free slot, so each has as many as its peak of concurrent callers.
-const SLOTS_MAX: usize = 64 << 10;
 /// Longer results come from read-only calls, which may safely be repeated.
 const OUTPUT_BYTES_MAX: usize = 16;
 /// A slot's ids increase, by one per call or by the nanoseconds between calls. An id at most this far below the latest is a
@@ -21,8 +20,6 @@ const OUTPUT_BYTES_MAX: usize = 16;
 const LATE_MAX: u64 = 1 << 36;
 /// The result for a delayed duplicate, which has no waiting caller.
 static LATE: CallResult = CallResult { errno: 0, value: 0, output: Vec::new() };
-/// Most cached parts per call; a part is a local group that counts as the target group.
-const PARTS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 struct CachedCall {
@@ -50,17 +47,14 @@ impl ReplyCache {
     /// Caches the result of an executed call.
     pub fn remember(&mut self, call: &CallId, called: &CallResult) {
         let place = (call.node, call.slot);
-        let full = self.slots.len() >= SLOTS_MAX && !self.slots.contains_key(&place);
-        if full || call.slot as usize >= SLOTS_PER_NODE || called.output.len() > OUTPUT_BYTES_MAX {
+        if call.slot as usize >= SLOTS_PER_NODE || called.output.len() > OUTPUT_BYTES_MAX {
             return;
         }
         let last = self.slots.entry(place).or_default();
         if last.id != call.id {
             *last = CachedCall { id: call.id, parts: BTreeMap::new() };
         }
-        if last.parts.len() < PARTS_MAX {
-            last.parts.insert(call.part, called.clone());
-        }
+        last.parts.insert(call.part, called.clone());
     }
 }
 
@@ -88,18 +82,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
+    fn no_call_that_may_be_retried_is_forgotten() {
         let mut answered = ReplyCache::default();
         for node in 0..100 {
             for slot in 0..SLOTS_PER_NODE as u32 + 10 {
                 answered.remember(&CallId { node, slot, ..CALL }, &CallResult::default());
             }
         }
-        for part in 0..10 * PARTS_MAX as u32 {
+        for part in 0..3_000 {
             answered.remember(&CallId { node: 0, part, ..CALL }, &CallResult::default());
         }
-        assert_eq!(answered.slots.len(), SLOTS_MAX);
-        assert!(answered.slots.values().all(|last| last.parts.len() <= PARTS_MAX));
+        assert_eq!(answered.slots.len(), 100 * SLOTS_PER_NODE);
+        for call in [CallId { node: 99, ..CALL }, CallId { node: 0, part: 2_999, ..CALL }] {
+            assert_eq!(answered.known(&call), Some(&CallResult::default()));
+        }
         let long = CallResult { output: vec![0; 128], ..CallResult::default() };
         answered.remember(&CallId { node: 0, id: 99, ..CALL }, &long);
         assert_eq!(answered.known(&CallId { node: 0, id: 99, ..CALL }), None);
