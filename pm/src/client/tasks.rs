@@ -34,9 +34,6 @@ enum LinkState {
     Down { grace_end: Instant, next_attempt: Instant, why: String },
 }
 
-/// Most signals and terminal sizes held for the next connection; the oldest are dropped first.
-const HELD_MAX: usize = 256;
-
 impl TaskClient {
     /// Connects to the `ssid` that listens at `socket`; waits for one that is just being restarted.
     ///
@@ -274,8 +271,12 @@ impl TaskClient {
         }
         match (message, &mut self.link) {
             (Some(message), LinkState::Up { connection, .. }) => connection.send(&message),
-            (Some(message), LinkState::Down { .. }) if self.held.len() < HELD_MAX => self.held.push(message),
-            _ => {}
+            (Some(message), LinkState::Down { .. }) => {
+                // Equal signals merge, as they do in the kernel. The grace period bounds the others.
+                self.held.retain(|held| *held != message);
+                self.held.push(message);
+            }
+            (None, _) => {}
         }
     }
 

@@ -18,6 +18,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 /// How long records are batched. Writing each singly would add a tenth to a short command, and those run in loops.
@@ -60,7 +61,11 @@ impl AccountingLog {
         let age = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let finished =
             UsageRecord { ended_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX), ..finished };
-        let _ = self.unwritten.try_send(finished.clone());
+        if let Err(TrySendError::Full(_)) = self.unwritten.try_send(finished.clone()) {
+            tracing::warn!(
+                "the disk is too slow for a usage record; a restart of ssid will lose that record"
+            );
+        }
         let mut records = self.records.lock();
         records.push_back(finished);
         let surplus = records.len().saturating_sub(RECORDS_MAX);
