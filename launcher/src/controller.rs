@@ -6,6 +6,7 @@ mod fences;
 mod input;
 mod output;
 mod requests;
+mod slots;
 mod spawn;
 mod tree;
 mod worlds;
@@ -63,6 +64,8 @@ pub(crate) struct Controller<'a> {
     start: Instant,
     wake: Option<Instant>,
     timeout: Option<Instant>,
+    /// When to look for other launches of the batch job on our slots.
+    slot_check: Option<Instant>,
     last_progress: Instant,
     /// The severity of the last abort order that was sent to the agents.
     aborted: Option<KillMode>,
@@ -72,6 +75,7 @@ pub(crate) struct Controller<'a> {
     /// Why the job failed. Printed last, behind the ranks' output.
     verdict: Option<String>,
     has_lost_output: bool,
+    has_lost_input: bool,
     bindings: BTreeMap<u32, String>,
     warnings: BTreeSet<String>,
     /// The number of reports received from agents, not counting rank exits.
@@ -135,12 +139,15 @@ impl<'a> Controller<'a> {
             registration: Registration::new(socket, reservation, info),
             wake: None,
             timeout: launch.timeout.and_then(|timeout| start.checked_add(timeout)),
+            slot_check: (launch.allocation.is_some() && launch.batch_script.is_none())
+                .then(|| start + slots::check_delay()),
             last_progress: start,
             aborted: None,
             was_interrupted: false,
             code: None,
             verdict: None,
             has_lost_output: false,
+            has_lost_input: false,
             bindings: BTreeMap::new(),
             warnings: BTreeSet::new(),
             messages: 0,
@@ -184,6 +191,9 @@ impl<'a> Controller<'a> {
                 "ssirun: {nodes} nodes, {fences} fences, {messages} wire-up messages received"
             ));
         }
+        if let Some(warning) = self.output.split_warning() {
+            self.output.outputs.say(&format!("ssirun: {warning}; -o out.%r keeps each rank's bytes exact"));
+        }
         if let Some(verdict) = self.verdict.take() {
             self.output.outputs.say(&verdict);
         }
@@ -191,7 +201,11 @@ impl<'a> Controller<'a> {
             self.step()?;
         }
         self.agents.tasks.flush(FLUSH_TIMEOUT);
-        Ok(if self.has_lost_output { 1 } else { self.code.unwrap_or(u8::MAX) })
+        Ok(if self.has_lost_output {
+            1
+        } else {
+            self.code.unwrap_or(u8::MAX).max(self.has_lost_input.into())
+        })
     }
 
     /// Waits for one round of events and handles them.
@@ -201,6 +215,7 @@ impl<'a> Controller<'a> {
         let deadlines = [
             self.wake,
             self.timeout,
+            self.slot_check,
             self.give_up_at(),
             self.output.deadline(),
             self.registration.deadline(),
@@ -238,6 +253,10 @@ impl<'a> Controller<'a> {
             }
         }
         self.input.feed(&ready, &mut self.agents.tasks);
+        if let Some(why) = self.input.take_failure() {
+            self.output.outputs.say(&format!("ssirun: cannot read the input: {why}"));
+            self.has_lost_input = true;
+        }
         if let Err((_, error)) = self.output.outputs.write(&ready, &mut self.agents.tasks) {
             self.has_lost_output |= self.output.outputs.tell_lost(&error, "ssirun: cannot write the output");
             self.on_signal(SIGPIPE);
@@ -268,6 +287,9 @@ impl<'a> Controller<'a> {
                 BatchNotice::Abort(why) => self.fail(128 + SIGTERM as u8, why),
                 BatchNotice::Signal(number) => self.forward(number),
             }
+        }
+        if self.slot_check.take_if(|at| *at <= now).is_some() && self.code.is_none() {
+            self.check_slots();
         }
         self.tick_requests(now);
         let written = self.output.tick(now);
@@ -384,8 +406,8 @@ impl<'a> Controller<'a> {
             }
             TaskEventKind::OutputEnd { .. } | TaskEventKind::InputRoom { .. } => {}
             TaskEventKind::Changed(change) => {
-                if let Some(taken) = change.taken {
-                    self.input.ended(node, taken);
+                if let Some(warning) = change.taken.and_then(|taken| self.input.ended(node, taken)) {
+                    self.output.outputs.say(&format!("ssirun: the job: {warning}"));
                 }
                 match TaskOutcome::of(&change) {
                     None => {}

@@ -120,7 +120,8 @@ pub struct WindowSize {
     /// Columns of characters.
     #[prost(uint32, tag = "2")]
     pub columns: u32,
-    /// The task is in the foreground on its home node, and so must be on its runner.
+    /// The task is in the foreground on its home node, and so must be on its runner. If it has not asked for the terminal
+    /// yet, this says that typed input waits at home.
     #[prost(bool, tag = "3")]
     pub foreground: bool,
 }

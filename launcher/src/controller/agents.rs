@@ -78,8 +78,12 @@ impl Agents {
         input: &mut StdinForwarder,
     ) -> Result<(), Error> {
         let here = self.here.clone();
-        let is_shared =
-            |pair: &&Bytes| SHARED_VARIABLES.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
+        let is_shared = |pair: &&Bytes| {
+            SHARED_VARIABLES
+                .iter()
+                .chain(&[base::limits::MINIMUM_BOUNDS_VARIABLE])
+                .any(|prefix| pair.starts_with(prefix.as_bytes()))
+        };
         let with_agent = |given: CgroupLimits| CgroupLimits {
             processes: given.processes.saturating_add(given.processes.min(1)),
             ..given
@@ -109,12 +113,12 @@ impl Agents {
         let mut relayed = Vec::new();
         let first = self.links.len() - plan.nodes.len();
         for (index, link) in (0..).zip(&self.links[first..]) {
-            let spec = TaskSpec {
+            let mut spec = TaskSpec {
                 argv: vec![agent::NAME.into(), plan.job.to_string().into(), format!("{index}").into()],
                 agent: Some(JobAgent { launcher: 0, ranks: link.ranks.len() as u32 }),
-                sips: plan.world == 0 && input.sips(index),
                 ..common.clone()
             };
+            input.describe(first as u32 + index, &mut spec);
             let (agent, spawn) = (first as u32 + index, Spawn { node: link.node.0, spec: Some(spec) });
             if is_direct || input.feeds(agent) {
                 input.spawned(agent, self.tree.start(&mut self.tasks, agent, spawn)?);

@@ -3,13 +3,14 @@
 use crate::protocol::LaunchPlan;
 use bytes::Bytes;
 use pm::client::{InputSource, PollEntry, TaskClient};
-use pm::wire::{STDIN, StartedTask};
+use pm::wire::{STDIN, StartedTask, TaskSpec};
 use std::time::Duration;
 
 pub struct StdinForwarder {
     input: InputSource,
     /// The agent that `input` feeds.
     first: Option<u32>,
+    is_for_one_rank: bool,
     /// The task of `first`.
     task: Option<u32>,
     /// The other agents that get a copy of the input, each with the bytes that it has not accepted yet. Agent n is task n then.
@@ -22,12 +23,20 @@ impl StdinForwarder {
             (1..plan.nodes.len() as u32).filter(|_| plan.stdin_to_all).map(|node| (node, Bytes::new()));
         let first =
             plan.stdin_rank.map(|rank| plan.placement[rank as usize]).or(plan.stdin_to_all.then_some(0));
-        StdinForwarder { input: InputSource::here(false), first, task: None, others: others.collect() }
+        StdinForwarder {
+            input: InputSource::here(false),
+            first,
+            is_for_one_rank: !plan.stdin_to_all,
+            task: None,
+            others: others.collect(),
+        }
     }
 
-    /// True if this agent's input is only peeked at until its rank has read it; see [`pm::wire::TaskSpec::sips`].
-    pub fn sips(&self, node: u32) -> bool {
-        self.first == Some(node) && self.others.is_empty() && self.input.sips()
+    /// Asks an agent's node to report what its rank has read, so that no more than that is consumed.
+    pub fn describe(&self, node: u32, spec: &mut TaskSpec) {
+        if self.first == Some(node) && self.others.is_empty() {
+            self.input.describe(spec);
+        }
     }
 
     pub fn feeds(&self, node: u32) -> bool {
@@ -46,11 +55,15 @@ impl StdinForwarder {
         }
     }
 
-    /// Leaves what the rank has not read for our stdin's next reader.
-    pub fn ended(&mut self, node: u32, taken: u64) {
-        if self.first == Some(node) {
-            self.input.give_back(taken);
-        }
+    /// Leaves what the rank has not read for our stdin's next reader. Returns a warning if that is impossible.
+    pub fn ended(&mut self, node: u32, taken: u64) -> Option<String> {
+        let lost = if self.first == Some(node) { self.input.give_back(taken) } else { 0 };
+        self.input.loss_warning(lost).filter(|_| self.is_for_one_rank)
+    }
+
+    /// Takes the error that ended the input early, if any.
+    pub fn take_failure(&mut self) -> Option<String> {
+        self.input.take_failure()
     }
 
     pub fn watch(&self, tasks: &TaskClient) -> Option<PollEntry<'static>> {

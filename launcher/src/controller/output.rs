@@ -2,16 +2,20 @@
 
 use crate::LaunchSpec;
 use crate::protocol::{LaunchPlan, OutputChunk};
+use base::limits::shrinkable;
 use pm::client::{LineMux, OutputQueues};
 use pm::wire::{STDERR, STDOUT};
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How long other ranks wait behind a partial line before it is broken.
-const PARTIAL_LINE_TIMEOUT: Duration = Duration::from_secs(1);
+fn partial_line_timeout() -> Duration {
+    shrinkable(Duration::from_secs(1), Duration::ZERO)
+}
+
 const OPEN_FILES_MAX: usize = 256;
 
 #[derive(Debug, thiserror::Error)]
@@ -121,10 +125,20 @@ impl OutputMerger {
         };
         match sink.lines.blocker() {
             None => drop(self.blocked.remove(&index)),
-            now if now != blocker => drop(self.blocked.insert(index, Instant::now() + PARTIAL_LINE_TIMEOUT)),
+            now if now != blocker => {
+                self.blocked.insert(index, Instant::now() + partial_line_timeout());
+            }
             _ => {}
         }
         self.write(index, ready)
+    }
+
+    /// A warning for the user, if a line was split in output that is kept. A terminal shows the split itself.
+    pub fn split_warning(&self) -> Option<&'static str> {
+        let on_terminal = [io::stdout().is_terminal(), io::stderr().is_terminal()];
+        let mut kept =
+            self.sinks.iter().enumerate().filter(|(index, _)| on_terminal.get(*index) != Some(&true));
+        kept.find_map(|(_, sink)| sink.lines.split_warning())
     }
 
     pub fn deadline(&self) -> Option<Instant> {
@@ -134,7 +148,7 @@ impl OutputMerger {
     pub fn tick(&mut self, now: Instant) -> Result<(), FileError> {
         if self.outputs.is_waiting() {
             // While our own output is blocked, the rest of a partial line may only be delayed, so restart the timeouts.
-            self.blocked.values_mut().for_each(|at| *at = now + PARTIAL_LINE_TIMEOUT);
+            self.blocked.values_mut().for_each(|at| *at = now + partial_line_timeout());
         }
         for (index, _) in self.blocked.extract_if(|_, at| *at <= now).collect::<Vec<_>>() {
             let ready = self.sinks[index].lines.break_line();
@@ -158,7 +172,7 @@ impl OutputMerger {
             .map_or_else(|| File::options().append(true).open(path), Ok)
             .map_err(failed)?;
         file.write_all(&data).map_err(failed)?;
-        if self.files.len() < OPEN_FILES_MAX {
+        if self.files.len() < shrinkable(OPEN_FILES_MAX, 0) {
             self.files.insert(index, file);
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 use super::inputs::TaskInputs;
 use super::io_setup::IoSetup;
+use super::leftovers::{self, ENDING_SIGNALS, RelayRole};
 use super::returning;
 use super::signals::FORWARDED;
 use super::suspension::suspend;
@@ -10,9 +11,7 @@ use super::{
     CaughtSignals, Error, ImageSender, OutputQueues, PendingAck, PollEntry, TaskClient, TaskEvent,
     TaskEventKind, TaskOutcome,
 };
-use crate::sys::clone::fork_whole;
 use crate::sys::memory::keep_for_streams;
-use crate::sys::null;
 use crate::sys::signal::{block_all, block_only};
 use crate::wire::stream::has;
 use crate::wire::{
@@ -21,15 +20,11 @@ use crate::wire::{
 use base::NodeId;
 use bytes::Bytes;
 use rustix::event::PollFlags;
-use rustix::stdio::dup2_stdin;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
 
-/// How long to wait for more output from the descendants of an exited task without a shadow. With a shadow, a background fork
-/// relays it to the end.
-const SILENCE: Duration = Duration::from_millis(500);
 /// The timeout for sending the final messages.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(2_000);
 
@@ -52,8 +47,9 @@ pub struct ForegroundOptions<'a> {
     pub parcel: Option<ImageSender>,
 }
 
-/// Runs one task until it ends, forwarding stdin, stdout, stderr, terminal and signals. Input is read ahead by at most one
-/// window; a file's unread part is left for the next reader. The caller prints `TaskOutcome::message` and calls
+/// Runs one task until it ends, forwarding stdin, stdout, stderr, terminal and signals. Input that the task does not read is
+/// left for the next reader. A fork of this process relays the output of processes that outlive the task.
+/// The caller prints `TaskOutcome::message` and calls
 /// `TaskOutcome::imitate`.
 ///
 /// # Errors
@@ -81,15 +77,23 @@ pub fn foreground_with_children(
         run.release_task();
         return Err(returning::become_stub());
     }
-    if run.shadow && run.leaves_writers() {
+    if run.leaves_writers() {
         // Restore the terminal before the next program configures it.
         run.inputs.restore_terminal();
-        match fork_whole() {
-            Ok(None) => run.relay_in_background(),
-            Ok(Some(_)) => return Ok(run.ended()),
-            // If the fork fails, the descendants' later output is lost.
-            Err(_) => {}
+        let role = leftovers::fork_relay();
+        if role == RelayRole::Returns {
+            return Ok(run.ended());
         }
+        let relayed = run.relay_leftovers(role);
+        if role == RelayRole::Background {
+            let lost = run.ending.as_ref().and_then(TaskOutcome::message).map(|message| message.to_string());
+            if let Some(why) = relayed.err().map(|error| error.to_string()).or(lost) {
+                eprintln!("output from {} may be missing: {why}", run.node_name);
+            }
+            run.release_task();
+            std::process::exit(0)
+        }
+        relayed?;
     }
     run.release_task();
     Ok(run.ended())
@@ -113,8 +117,8 @@ struct ForegroundRun<'a> {
     stopped: bool,
     /// Input or stdout data was lost, so the command fails whatever the task's status.
     has_lost: bool,
-    /// This is the background fork that relays the descendants' output after the task and its shadow have exited.
-    is_background_relay: bool,
+    /// Set while we relay the output of processes that have outlived the task.
+    relay: Option<RelayRole>,
     /// The last signal that a key on the task's terminal generated (`StatusChange::key`).
     key: i32,
     /// In the background relay: our terminal, polled for a hang-up.
@@ -160,7 +164,7 @@ impl<'a> ForegroundRun<'a> {
             started: false,
             stopped: false,
             has_lost: false,
-            is_background_relay: false,
+            relay: None,
             key: 0,
             window: None,
             ending: None,
@@ -181,6 +185,9 @@ impl<'a> ForegroundRun<'a> {
             watches.len() - 1
         });
         self.outputs.watch(&mut watches);
+        if self.relay.is_some() {
+            self.outputs.watch_readers(&mut watches);
+        }
         watches.extend(self.reaped.iter().map(|pipe| PollEntry::new(pipe.as_fd(), PollFlags::IN)));
         let events = self.tasks.wait(&mut watches, timeout)?;
         let (caught, hung_up) =
@@ -200,7 +207,12 @@ impl<'a> ForegroundRun<'a> {
             self.window = None;
             self.open.remove(if self.pty { &STDOUT } else { &TERMINAL });
         }
-        self.inputs.feed(&ready, &mut self.tasks, self.index);
+        if self.relay.is_some() {
+            self.outputs.close_unread().into_iter().for_each(|stream| self.refuse(stream));
+        }
+        if self.ending.is_none() {
+            self.inputs.feed(&ready, &mut self.tasks, self.index);
+        }
         if let Some(why) = self.inputs.take_failure() {
             self.outputs.say(&format!("cannot read the input of {}: {why}", self.node_name));
             self.has_lost = true;
@@ -219,26 +231,30 @@ impl<'a> ForegroundRun<'a> {
     }
 
     /// Relays output until no writer is left, as a local pipe stays open after the command's exit.
-    fn relay_in_background(&mut self) -> ! {
-        self.is_background_relay = true;
+    fn relay_leftovers(&mut self, role: RelayRole) -> Result<(), Error> {
+        self.relay = Some(role);
         self.window = of_session();
         if self.pty {
             self.outputs.share(STDOUT);
         }
-        let _ = null::open(STDIN).map(dup2_stdin);
         self.pass_on_ends();
-        while matches!(self.step(), Ok(false)) {}
-        self.release_task();
-        std::process::exit(0)
+        while !self.step()? {}
+        Ok(())
+    }
+
+    /// Ends a stream that has no reader here. Its remote writers get a broken pipe, as they would locally.
+    fn refuse(&mut self, stream: u32) {
+        self.tasks.refuse(self.index, stream);
+        self.open.remove(&stream);
     }
 
     /// Closes our outputs whose streams have ended. While the task runs only a shadow does so, and keeps stderr for its own
     /// errors.
     fn pass_on_ends(&mut self) {
-        let ours: &[u32] = match self.is_background_relay {
-            true => &[STDOUT, STDERR],
-            false if self.shadow && self.ending.is_none() => &[STDOUT],
-            false => &[],
+        let ours: &[u32] = match self.relay {
+            Some(RelayRole::Background) => &[STDOUT, STDERR],
+            None if self.shadow && self.ending.is_none() => &[STDOUT],
+            _ => &[],
         };
         if !self.outputs.is_waiting() {
             let ended = ours.iter().filter(|stream| !self.open.contains(stream));
@@ -253,10 +269,10 @@ impl<'a> ForegroundRun<'a> {
     }
 
     fn timeout(&self) -> Option<Duration> {
-        if self.is_background_relay {
+        if self.relay.is_some() {
             None
         } else if self.ending.is_some() {
-            (!self.shadow).then_some(SILENCE)
+            (!self.shadow && !self.outputs.is_waiting()).then(leftovers::silence)
         } else {
             self.inputs.timeout()
         }
@@ -269,8 +285,7 @@ impl<'a> ForegroundRun<'a> {
             Some(TaskOutcome::NotStarted { .. } | TaskOutcome::Lost { .. }) => true,
             // The terminal is gone.
             Some(_) if self.pty && self.outputs.broken().next().is_some() => true,
-            Some(_) if self.shadow => self.open.is_empty() || !self.is_background_relay,
-            Some(_) => self.open.is_empty() || (silent && self.tasks.is_connected()),
+            Some(_) => self.open.is_empty() || self.relay.is_none() && (self.shadow || silent),
         }
     }
 
@@ -322,6 +337,9 @@ impl<'a> ForegroundRun<'a> {
                 let sent = self.tasks.input_from(self.index, STDIN, change.taken() + unread.len() as u64);
                 unread.iter().copied().chain(sent).take(lost).collect()
             });
+            if let Some(warning) = self.inputs.loss_warning(lost).filter(|_| self.returned.is_none()) {
+                self.outputs.say(&format!("the command on {}: {warning}", self.node_name));
+            }
             self.ending = TaskOutcome::of(change);
             self.key = change.key.cast_signed();
         } else if change.stopped_by().is_some() {
@@ -368,6 +386,9 @@ impl<'a> ForegroundRun<'a> {
             }
             if number == libc::SIGWINCH {
                 self.send_window_size(false);
+            } else if self.ending.is_some() && ENDING_SIGNALS.contains(&number) {
+                // The task is gone, so the signal ends our wait for the processes that it has left.
+                self.open.clear();
             } else if !self.shadow {
                 // The task leads its session, so its process group is orphaned and the kernel would discard SIGTSTP.
                 let number = if number == libc::SIGTSTP { libc::SIGSTOP } else { number };
@@ -384,11 +405,7 @@ impl<'a> ForegroundRun<'a> {
             }
             let what = format!("cannot write the output of {}", self.node_name);
             self.has_lost |= self.outputs.tell_lost(&error, &what) && stream != STDERR;
-            // The remote writers get a broken pipe, as they would locally.
-            for stream in self.outputs.broken() {
-                self.tasks.refuse(self.index, stream);
-                self.open.remove(&stream);
-            }
+            self.outputs.broken().collect::<Vec<_>>().into_iter().for_each(|stream| self.refuse(stream));
         }
     }
 

@@ -1,15 +1,22 @@
 //! Where a task's input comes from: our stdin, and what is typed on our terminal.
+//!
+//! A task must consume only the input that it reads. So we peek at the source, and consume bytes when the runner
+//! reports that the task has read them. That costs a round trip for each batch. We read ahead instead once that is
+//! known to be harmless: when no other process can read the source, or when it is a file, which can be rewound.
 
+use super::peek::{InputError, Peeker, SourceKind};
+use super::sole_reader::is_sole_reader;
 use super::terminal::{has_foreground, of_session};
 use super::{PollEntry, TaskClient};
 use crate::sys::pipe;
 use crate::wire::stream::has;
-use crate::wire::{FlowWindow, STDIN, StartedTask, TERMINAL};
+use crate::wire::{FlowWindow, STDIN, StartedTask, TERMINAL, TaskSpec};
+use base::limits::shrinkable;
 use base::rope::take_read;
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
 use rustix::event::PollFlags;
-use rustix::fs::{FileType, SeekFrom, Stat, fstat};
+use rustix::fs::{FileType, SeekFrom, fstat};
 use rustix::io::Errno;
 use rustix::stdio::stdin;
 use rustix::termios::isatty;
@@ -29,6 +36,9 @@ pub(super) const FOREGROUND_CHECK: Duration = Duration::from_millis(500);
 const COALESCE_DELAY: Duration = Duration::from_micros(700);
 /// Shorter reads are forwarded without delay, because their writer may be waiting for a response.
 const BULK_BYTES_MIN: usize = 16 << 10;
+
+/// The search for other readers is repeated whenever the input has grown by this factor, since they may have exited.
+const SEARCH_GROWTH: u64 = 16;
 
 /// The state of an input source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,26 +65,23 @@ pub struct InputSource {
     state: InputState,
     /// Total bytes read from the descriptor.
     read: u64,
-    /// The source is a pipe whose bytes are only peeked at, not consumed, until the task has read them.
-    sips: bool,
-    /// Other processes hold the pipe too, so bytes are never consumed before the task has read them.
+    /// Set if the source can be peeked at, and the runner reports what the task has read.
+    peeker: Option<Peeker>,
+    /// Other processes may read the source, so bytes are never consumed before the task has read them.
     is_shared: bool,
-    /// Peeked bytes that were sent to the task and are still in the pipe.
-    ahead: Vec<u8>,
+    /// The value of `read` at which to search for those processes.
+    next_search: u64,
     /// Reading is paused until this time, so that short writes coalesce.
     gathers: Option<Instant>,
     buffer: Vec<u8>,
     /// The error that ended reading early.
-    failure: Option<String>,
+    failure: Option<InputError>,
 }
 
 impl InputSource {
     /// This process's stdin. `pty`: stdin is a terminal, relayed to the task's pty.
     pub fn here(pty: bool) -> InputSource {
-        let is_pipe = |stat: Stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo;
-        // Another node's FIFO has that type too, but cannot be peeked at.
-        let sips = fstat(stdin()).is_ok_and(is_pipe) && rustix::pipe::fcntl_getpipe_size(stdin()).is_ok();
-        InputSource { sips, ..InputSource::new(stdin(), STDIN, pty) }
+        InputSource { peeker: Peeker::of(stdin()), ..InputSource::new(stdin(), STDIN, pty) }
     }
 
     fn new(fd: BorrowedFd<'static>, stream: u32, pty: bool) -> InputSource {
@@ -89,9 +96,10 @@ impl InputSource {
             pty,
             state,
             read: 0,
-            sips: false,
+            peeker: None,
             is_shared: false,
-            ahead: Vec::new(),
+            // A short input is not worth the search.
+            next_search: shrinkable(pipe::SHARED_BYTES as u64, 1),
             gathers: None,
             buffer,
             failure: None,
@@ -100,13 +108,24 @@ impl InputSource {
 
     /// True if input is peeked at instead of consumed; see [`TaskSpec::sips`](crate::wire::TaskSpec::sips).
     pub fn sips(&self) -> bool {
-        self.sips
+        self.peeker.is_some()
+    }
+
+    /// Asks the task's runner for the acknowledgements that this source needs.
+    pub fn describe(&self, spec: &mut TaskSpec) {
+        (spec.sips, spec.shares_input) = (self.sips(), self.sips());
+    }
+
+    /// The number of peeked bytes that were sent to the task and are still in the source.
+    fn ahead(&self) -> usize {
+        self.peeker.as_ref().map_or(0, |peeker| peeker.seen().len())
     }
 
     /// Adopts the input mode that the started task's runner supports.
     pub fn begin(&mut self, started: &StartedTask) {
-        self.sips &= started.sips;
-        self.is_shared = started.shares_input;
+        self.peeker.take_if(|_| !started.sips);
+        self.is_shared = started.shares_input
+            && self.peeker.as_ref().is_some_and(|peeker| peeker.kind() != SourceKind::File);
         if self.stream == STDIN && !has(started.on_null, STDIN) {
             self.want();
         }
@@ -147,7 +166,7 @@ impl InputSource {
     /// The descriptor to poll, while the task's input window has room and a read would not stop this process with SIGTTIN.
     pub fn watch(&self, tasks: &TaskClient, index: u32) -> Option<PollEntry<'static>> {
         let is_open = self.state == InputState::Open
-            && self.ahead.is_empty()
+            && self.ahead() == 0
             && self.gathers.is_none()
             && !self.is_in_background();
         (is_open && tasks.input_room(index, self.stream) > 0).then(|| PollEntry::new(self.fd, PollFlags::IN))
@@ -172,8 +191,8 @@ impl InputSource {
     pub fn feed(&mut self, ready: &[i32], tasks: &mut TaskClient, index: u32) -> Bytes {
         let room = tasks.input_room(index, self.stream);
         if [FlowWindow::NARROW.bytes, FlowWindow::WIDE.bytes].contains(&room) {
-            self.read += self.ahead.len() as u64;
-            self.consume(self.ahead.len());
+            self.read += self.ahead() as u64;
+            self.consume(self.ahead());
         }
         self.gathers.take_if(|until| *until <= Instant::now());
         let is_ready = self.state == InputState::Open && ready.contains(&self.fd.as_raw_fd());
@@ -189,8 +208,12 @@ impl InputSource {
 
     /// Reads the available input, at most `room` bytes.
     fn read(&mut self, room: usize) -> Bytes {
-        if self.sips && (self.is_shared || self.read < pipe::PEEK_BYTES as u64) {
-            return self.peek(room).into();
+        if self.is_shared && self.read >= self.next_search {
+            self.next_search = self.read.saturating_mul(SEARCH_GROWTH);
+            self.is_shared = !is_sole_reader(self.fd);
+        }
+        if self.sips() && (self.is_shared || self.read < pipe::PEEK_BYTES as u64) {
+            return self.peek(room);
         }
         let window = if room > FlowWindow::NARROW.bytes { FlowWindow::WIDE } else { FlowWindow::NARROW };
         let room = room.min(window.batch);
@@ -203,7 +226,7 @@ impl InputSource {
             // End of file or an error: either ends the input.
             ended => {
                 // EIO from a terminal means a hang-up, which is not a failure.
-                self.failure = ended.err().filter(|_| !self.is_terminal).map(|errno| errno.to_string());
+                self.failure = ended.err().filter(|_| !self.is_terminal).map(InputError::from);
                 let due = Instant::now() + if self.pty { HANG_UP_FIRST } else { Duration::ZERO };
                 self.state = InputState::Gone(due);
                 0
@@ -219,39 +242,39 @@ impl InputSource {
     }
 
     /// Takes the error that ended reading early, if any.
-    pub(super) fn take_failure(&mut self) -> Option<String> {
-        self.failure.take()
+    pub fn take_failure(&mut self) -> Option<String> {
+        self.failure.take().map(|error| error.to_string())
     }
 
-    /// Peeks at the pipe; the bytes stay in it until the task has read them.
-    fn peek(&mut self, room: usize) -> Vec<u8> {
-        let seen = match pipe::peek(self.fd, room) {
-            Ok(seen) => seen,
-            // Another reader has emptied the pipe since it was polled.
-            Err(Errno::AGAIN) => return Vec::new(),
-            Err(_) => {
-                self.sips = false;
-                return Vec::new();
-            }
-        };
-        self.ahead.clone_from(&seen);
-        if pipe::ends_after(self.fd, seen.len()) {
-            self.state = InputState::Gone(Instant::now());
+    /// Peeks at the source; the bytes stay in it until the task has read them.
+    fn peek(&mut self, room: usize) -> Bytes {
+        let Some(peeker) = &mut self.peeker else { return Bytes::new() };
+        // The batches grow with the input, so that little is sent to a task that reads little.
+        let batch = self.read.clamp(pipe::PEEK_BYTES as u64, pipe::SHARED_BYTES as u64) as usize;
+        let peeked = peeker.peek(batch.min(room));
+        let seen = Bytes::copy_from_slice(peeker.seen());
+        match peeked {
+            // After `AGAIN`, another reader has emptied the source since it was polled.
+            Ok(false) | Err(Errno::AGAIN | Errno::INTR) => {}
+            Ok(true) => self.state = InputState::Gone(Instant::now()),
+            Err(errno) => self.fail(errno.into()),
         }
         seen
     }
 
-    /// Removes from the pipe the first `length` peeked bytes, which the task has now read.
+    /// Removes from the source the first `length` peeked bytes, which the task has now read.
     fn consume(&mut self, length: usize) {
-        let seen = std::mem::take(&mut self.ahead);
-        if self.is_shared && length > 0 && pipe::peek(self.fd, length).as_deref() != Ok(&seen[..length]) {
-            self.failure = Some("another process has read the same bytes of its pipe".into());
-            if self.state == InputState::Open {
-                self.state = InputState::Gone(Instant::now());
-            }
-            return;
+        if let Some(Err(error)) = self.peeker.as_mut().map(|peeker| peeker.consume(length)) {
+            self.fail(error);
         }
-        pipe::skip(self.fd, length);
+    }
+
+    /// Ends the input early.
+    fn fail(&mut self, error: InputError) {
+        self.failure = Some(error);
+        if self.state == InputState::Open {
+            self.state = InputState::Gone(Instant::now());
+        }
     }
 
     /// The task has read `taken` bytes and will read no more. Rewinds a file over the read-ahead for its next reader, such as the
@@ -260,11 +283,27 @@ impl InputSource {
     /// Returns how many bytes could not be put back.
     pub fn give_back(&mut self, taken: u64) -> usize {
         self.state = InputState::Ended;
-        self.consume((self.ahead.len() as u64).min(taken.saturating_sub(self.read)) as usize);
+        self.consume((self.ahead() as u64).min(taken.saturating_sub(self.read)) as usize);
         let ahead = i64::try_from(self.read.saturating_sub(taken)).unwrap_or(0);
+        if ahead == 0 {
+            return 0;
+        }
         // Only a seekable file can take the read-ahead back.
-        let is_back = ahead == 0 || rustix::fs::seek(self.fd, SeekFrom::Current(-ahead)).is_ok();
-        if is_back { 0 } else { ahead as usize }
+        let Ok(offset) = rustix::fs::seek(self.fd, SeekFrom::Current(-ahead)) else { return ahead as usize };
+        if self.peeker.as_ref().is_some_and(|peeker| !peeker.is_file_at(offset, taken)) {
+            self.fail(InputError::OtherReader);
+        }
+        0
+    }
+
+    /// A warning that `lost` bytes could not be put back, if another process may miss them.
+    pub fn loss_warning(&self, lost: usize) -> Option<String> {
+        // Another node's FIFO cannot be peeked at, and may look like a regular file that cannot seek.
+        let kind = || fstat(self.fd).map(|stat| FileType::from_raw_mode(stat.st_mode));
+        let is_fifo = || matches!(kind(), Ok(FileType::Fifo | FileType::RegularFile));
+        (lost > 0 && !self.sips() && is_fifo()).then(|| {
+            format!("{lost} bytes of its input were read ahead and are lost; pass this FIFO through `cat |`")
+        })
     }
 
     /// The time until end of file is sent.

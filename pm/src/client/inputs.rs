@@ -3,11 +3,12 @@
 use super::inherit::streams_that_are;
 use super::input::{FOREGROUND_CHECK, InputSource};
 use super::keys::SignalKeys;
+use super::pending_keys::PendingKeys;
 use super::terminal::{is_of_session, window_size};
 use super::{PollEntry, RawMode, TaskClient};
 use crate::wire::modes::TerminalModes;
 use crate::wire::stream::has;
-use crate::wire::{STDIN, STDOUT, StartedTask, StatusChange, WindowSize};
+use crate::wire::{STDIN, STDOUT, StartedTask, StatusChange, TaskSpec, WindowSize};
 use rustix::termios::{LocalModes, Termios, tcgetattr};
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
@@ -23,6 +24,8 @@ pub(super) struct TaskInputs {
     /// The terminal's modes before the task started.
     modes: Option<Termios>,
     raw: Option<RawMode<'static>>,
+    /// Set while the task waits in the background of its terminal.
+    pending_keys: Option<PendingKeys>,
 }
 
 impl TaskInputs {
@@ -32,7 +35,7 @@ impl TaskInputs {
         let list: Vec<InputSource> = [InputSource::here(pty)].into_iter().chain(terminal).collect();
         let modes = list.iter().find(|input| input.is_pty()).and_then(|input| tcgetattr(input.fd()).ok());
         let keys = modes.as_ref().map(SignalKeys::of).unwrap_or_default();
-        TaskInputs { list, on_terminal, keys, modes, raw: None }
+        TaskInputs { list, on_terminal, keys, modes, raw: None, pending_keys: None }
     }
 
     fn terminal(&self) -> Option<&InputSource> {
@@ -56,9 +59,9 @@ impl TaskInputs {
         self.on_terminal
     }
 
-    /// True if stdin is peeked at instead of consumed; see [`TaskSpec::sips`](crate::wire::TaskSpec::sips).
-    pub fn sips(&self) -> bool {
-        self.list.iter().any(InputSource::sips)
+    /// Asks the task's runner for the acknowledgements that stdin needs. Call it before `begin`.
+    pub fn describe(&self, spec: &mut TaskSpec) {
+        self.list[0].describe(spec);
     }
 
     /// Adapts to the started task. If it did not get the terminal, our stdin reaches it through a pipe.
@@ -70,6 +73,8 @@ impl TaskInputs {
         } else if self.has(STDIN) {
             self.list.remove(0);
         }
+        let unwanted = self.terminal().filter(|input| started.on_terminal && !input.is_wanted());
+        self.pending_keys = unwanted.map(|input| PendingKeys::new(input.fd()));
     }
 
     /// True if the task uses the terminal for only some streams, and `stream` is one of them.
@@ -80,13 +85,20 @@ impl TaskInputs {
     /// Adds poll entries for the sources from which task `index` can take input now.
     pub fn watch<'a>(&self, tasks: &TaskClient, index: u32, watches: &mut Vec<PollEntry<'a>>) {
         watches.extend(self.list.iter().filter_map(|input| input.watch(tasks, index)));
+        watches.extend(self.pending_keys.as_ref().and_then(PendingKeys::watch));
     }
 
     /// The longest poll timeout for these sources.
     pub fn timeout(&self) -> Option<Duration> {
         // Another process of the pipeline may change the terminal's modes, so check them periodically.
         let shares = self.raw.is_some() && self.on_terminal.is_some();
-        self.list.iter().filter_map(InputSource::timeout).chain(shares.then_some(FOREGROUND_CHECK)).min()
+        let keys = self.pending_keys.as_ref().and_then(PendingKeys::timeout);
+        self.list
+            .iter()
+            .filter_map(InputSource::timeout)
+            .chain(shares.then_some(FOREGROUND_CHECK))
+            .chain(keys)
+            .min()
     }
 
     /// Sends task `index` the input from the descriptors in `ready`, and any end of file that is due.
@@ -96,6 +108,11 @@ impl TaskInputs {
             if input.is_pty() {
                 self.keys.typed(&bytes);
             }
+        }
+        if let Some(waits) = self.pending_keys.as_mut().and_then(|keys| keys.update(ready))
+            && let Some(size) = self.window_size()
+        {
+            tasks.resize(index, WindowSize { foreground: waits, ..size });
         }
     }
 
@@ -144,12 +161,18 @@ impl TaskInputs {
 
     /// Starts reading all sources, because the task has the terminal or gets it when it continues.
     pub fn want(&mut self) {
+        self.pending_keys = None;
         self.list.iter_mut().for_each(InputSource::want);
     }
 
     /// Puts back the read-ahead after the task's exit; returns the bytes that could not be.
     pub fn give_back(&mut self, taken: u64) -> usize {
         self.list.iter_mut().filter(|input| !input.is_pty()).map(|input| input.give_back(taken)).sum()
+    }
+
+    /// A warning that `lost` bytes could not be put back, if another process may miss them.
+    pub fn loss_warning(&self, lost: usize) -> Option<String> {
+        self.list.iter().find_map(|input| input.loss_warning(lost))
     }
 
     pub fn keys(&mut self) -> &mut SignalKeys {

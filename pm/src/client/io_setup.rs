@@ -42,8 +42,8 @@ impl IoSetup {
         let terminal = if shadow && !pty { of_session() } else { None };
         // Open the terminal again: readiness is tracked per descriptor, so reading and writing need one each.
         let mut inputs = TaskInputs::new(pty, terminal.and_then(|_| InputSource::of_session()));
-        (spec.on_terminal, spec.sips, spec.on_null) =
-            (inputs.on_terminal(), inputs.sips(), streams_that_are(null::can_replace));
+        (spec.on_terminal, spec.on_null) = (inputs.on_terminal(), streams_that_are(null::can_replace));
+        inputs.describe(spec);
         spec.modes = inputs.modes();
         if !pty && null::is_directory(stdin()) {
             (spec.on_null, spec.from_directory) = (spec.on_null | 1 << STDIN, true);

@@ -19,6 +19,7 @@ pub struct LineMux {
     open: Option<u32>,
     /// The sources waiting for that line to end.
     waiting: BTreeSet<u32>,
+    has_split_line: bool,
 }
 
 /// The prefix and held-back output of one source.
@@ -29,6 +30,8 @@ struct LineSource {
     has_ended: bool,
     /// The held bytes are to be written even without a final newline.
     flushed: bool,
+    /// A newline was added behind the last bytes written.
+    is_cut: bool,
 }
 
 impl LineMux {
@@ -71,11 +74,25 @@ impl LineMux {
         let mut output = Vec::new();
         for source in std::mem::take(&mut self.waiting) {
             if !self.sources[&source].held.is_empty() {
-                output.extend(self.open.take().map(|_| b'\n'));
+                self.cut(&mut output);
                 output.extend(self.lines_of(source));
             }
         }
         output
+    }
+
+    /// A warning for the user, if a newline was added in the middle of a line.
+    pub fn split_warning(&self) -> Option<&'static str> {
+        self.has_split_line
+            .then_some("a newline was inserted into an unfinished line, because other output was waiting")
+    }
+
+    /// Ends the unfinished line at the end of the output, if there is one.
+    fn cut(&mut self, output: &mut Vec<u8>) {
+        if let Some(owner) = self.open.take() {
+            output.push(b'\n');
+            self.sources.entry(owner).or_default().is_cut = true;
+        }
     }
 
     /// Emits the sources that waited for a long line to end.
@@ -107,12 +124,14 @@ impl LineMux {
     }
 
     fn pass(&mut self, source: u32, lines: &[u8]) -> Vec<u8> {
-        let prefix = self.sources.get(&source).map_or(&[][..], |entry| &entry.prefix);
-        let mut output = Vec::with_capacity(lines.len() + prefix.len());
+        let entry = self.sources.entry(source).or_default();
+        self.has_split_line |= std::mem::take(&mut entry.is_cut);
+        let mut output = Vec::with_capacity(lines.len() + entry.prefix.len());
         let mut at_start = self.open != Some(source);
-        if at_start && self.open.is_some() {
-            output.push(b'\n');
+        if at_start {
+            self.cut(&mut output);
         }
+        let prefix = &self.sources[&source].prefix;
         for line in lines.split_inclusive(|&byte| byte == b'\n') {
             if at_start {
                 output.extend_from_slice(prefix);
@@ -173,6 +192,9 @@ mod tests {
         // A source that has `HELD_BYTES_MAX` held back stops waiting for the unfinished line.
         mux.push(2, &part);
         assert_eq!(mux.push(4, &vec![b'\n'; HELD_BYTES_MAX]).len(), HELD_BYTES_MAX + 1);
+        assert_eq!(mux.split_warning(), None, "no line has gone on behind an added newline");
+        mux.push(2, b"rest\n");
+        assert!(mux.split_warning().is_some());
     }
 
     proptest! {

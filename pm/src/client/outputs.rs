@@ -5,7 +5,7 @@ use super::{OutputQueue, PendingAck, PollEntry, TaskClient};
 use crate::sys::null;
 use crate::wire::{STDERR, STDOUT, TERMINAL};
 use bytes::Bytes;
-use rustix::event::PollFlags;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::stdio::{dup2_stderr, dup2_stdout, stderr, stdout};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
@@ -96,6 +96,26 @@ impl OutputQueues {
     pub fn watch<'a>(&'a self, watches: &mut Vec<PollEntry<'a>>) {
         let waiting = self.queues.iter().filter(|queue| queue.is_waiting());
         watches.extend(waiting.map(|queue| PollEntry::new(queue.fd(), PollFlags::OUT)));
+    }
+
+    /// Adds poll entries that are ready when stdout or stderr has lost its reader.
+    pub(super) fn watch_readers<'a>(&'a self, watches: &mut Vec<PollEntry<'a>>) {
+        watches.extend(self.unclosed().map(|(_, fd)| PollEntry::new(fd, PollFlags::empty())));
+    }
+
+    /// Closes stdout and stderr if they have lost their readers, and returns the streams that it closed.
+    pub(super) fn close_unread(&mut self) -> Vec<u32> {
+        let is_unread = |(_, fd): &(u32, BorrowedFd<'_>)| {
+            poll(&mut [PollFd::new(fd, PollFlags::empty())], Some(&Timespec::default())) == Ok(1)
+        };
+        let unread: Vec<u32> = self.unclosed().filter(is_unread).map(|(stream, _)| stream).collect();
+        unread.iter().for_each(|stream| self.close(*stream));
+        unread
+    }
+
+    fn unclosed(&self) -> impl Iterator<Item = (u32, BorrowedFd<'_>)> {
+        let streams = STREAMS.into_iter().zip(&self.queues).zip(self.closed);
+        streams.filter(|(_, is_closed)| !is_closed).map(|((stream, queue), _)| (stream, queue.fd()))
     }
 
     /// Writes to the descriptors in `ready`, and acknowledges what is written.

@@ -1,5 +1,6 @@
 //! One command on many nodes at once: what `onall COMMAND` does.
 
+use super::leftovers::{self, ENDING_SIGNALS, RelayRole};
 use super::{
     CaughtSignals, Error, LineMux, OutputQueues, PendingAck, PollEntry, TaskClient, TaskEvent, TaskEventKind,
     TaskOutcome,
@@ -12,8 +13,6 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
 use std::time::Duration;
 
-/// How long to wait for more output from processes that exited tasks left behind.
-const SILENCE: Duration = Duration::from_millis(500);
 /// The timeout for sending the final messages.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(2_000);
 
@@ -34,14 +33,26 @@ pub struct RunAllOptions<'a> {
 
 /// Runs the task on all nodes at once and waits for all. Lines of different nodes never mix. Returns the highest exit code: 128
 /// plus the signal for a killed task, 255 for one that could not start or was lost. ^C goes to all tasks, and a second one kills
-/// them. If they die of it, so does this process, which also ends an enclosing shell loop.
+/// them. If they die of it, so does this process, which also ends an enclosing shell loop. A fork of this process relays the
+/// output of processes that outlive their tasks.
 ///
 /// # Errors
 /// [`Error`]: too many nodes, or the local `ssid` is unreachable.
 pub fn run_on_all(options: &RunAllOptions<'_>) -> Result<u8, Error> {
     let mut all = RunAllState::start(options)?;
     while !all.step()? {}
-    all.tasks.flush(FLUSH_TIMEOUT);
+    let role = (!all.open.is_empty()).then(leftovers::fork_relay);
+    if role != Some(RelayRole::Returns) {
+        let relayed = role.map_or(Ok(()), |role| all.relay_leftovers(role));
+        all.tasks.flush(FLUSH_TIMEOUT);
+        if role == Some(RelayRole::Background) {
+            if let Err(error) = relayed {
+                eprintln!("{}: output may be missing: {error}", options.program);
+            }
+            std::process::exit(0)
+        }
+        relayed?;
+    }
     if let Some(signal) = all.caught.filter(|signal| all.highest == 128 + signal) {
         TaskOutcome::Killed { signal, core: false }.imitate();
     }
@@ -54,7 +65,6 @@ pub fn run_on_all(options: &RunAllOptions<'_>) -> Result<u8, Error> {
 
 /// The exit code of a process killed by SIGPIPE.
 const BROKEN_PIPE: u8 = 128 + libc::SIGPIPE as u8;
-const CAUGHT: [i32; 4] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT];
 
 /// The state of one call of [`run_on_all`].
 struct RunAllState<'a> {
@@ -71,6 +81,8 @@ struct RunAllState<'a> {
     highest: u8,
     /// Output was lost, and that was reported to the user.
     has_lost: bool,
+    /// Set while we relay the output of processes that have outlived their tasks.
+    relay: Option<RelayRole>,
 }
 
 impl<'a> RunAllState<'a> {
@@ -80,7 +92,7 @@ impl<'a> RunAllState<'a> {
             // Several tasks cannot share our terminal, so they get pipes.
             spec.set_stdio(StdioMode::Merged);
         }
-        let signals = CaughtSignals::catch(&CAUGHT)?;
+        let signals = CaughtSignals::catch(&ENDING_SIGNALS)?;
         let mut all = RunAllState {
             options,
             tasks: TaskClient::open(options.socket)?,
@@ -92,6 +104,7 @@ impl<'a> RunAllState<'a> {
             caught: None,
             highest: 0,
             has_lost: false,
+            relay: None,
         };
         for (node, name) in options.nodes {
             all.add(*node, name, spec.clone())?;
@@ -115,12 +128,16 @@ impl<'a> RunAllState<'a> {
     fn step(&mut self) -> Result<bool, Error> {
         let mut watches = vec![PollEntry::new(self.signals.as_fd(), PollFlags::IN)];
         self.outputs.watch(&mut watches);
-        let timeout = self.running.is_empty().then_some(SILENCE);
+        if self.relay.is_some() {
+            self.outputs.watch_readers(&mut watches);
+        }
+        let may_return = self.running.is_empty() && self.relay.is_none() && !self.outputs.is_waiting();
+        let timeout = may_return.then(leftovers::silence);
         let events = self.tasks.wait(&mut watches, timeout)?;
         let caught = watches[0].is_ready();
         let ready: Vec<i32> =
             watches.iter().filter(|watch| watch.is_ready()).map(|watch| watch.fd.as_raw_fd()).collect();
-        let silent = events.is_empty() && ready.is_empty() && self.tasks.is_connected();
+        let silent = may_return && events.is_empty() && ready.is_empty();
         for event in events {
             self.handle_event(event);
         }
@@ -132,10 +149,45 @@ impl<'a> RunAllState<'a> {
             self.has_lost |= self.outputs.tell_lost(&error, &what);
             self.signal_all(libc::SIGPIPE);
         }
-        if self.running.is_empty() && silent {
-            self.close_all();
+        if self.running.is_empty() {
+            let mut unread: Vec<u32> = self.outputs.broken().collect();
+            if self.relay.is_some() {
+                unread.extend(self.outputs.close_unread());
+            }
+            self.refuse(&unread);
         }
-        Ok(self.running.is_empty() && self.open.is_empty() && !self.outputs.is_waiting())
+        self.pass_on_ends();
+        Ok(self.running.is_empty() && (self.open.is_empty() || silent) && !self.outputs.is_waiting())
+    }
+
+    /// Relays output until no writer is left, as a local pipe stays open after the command's exit.
+    fn relay_leftovers(&mut self, role: RelayRole) -> Result<(), Error> {
+        self.relay = Some(role);
+        self.pass_on_ends();
+        while !self.step()? {}
+        Ok(())
+    }
+
+    /// In the background: closes our outputs whose streams have ended on all nodes.
+    fn pass_on_ends(&mut self) {
+        if self.relay != Some(RelayRole::Background) || self.outputs.is_waiting() {
+            return;
+        }
+        for stream in [STDOUT, STDERR] {
+            if self.open.iter().all(|(_, open)| *open != stream) {
+                self.outputs.close(stream);
+            }
+        }
+    }
+
+    /// Ends the streams that have no reader here. Their remote writers get a broken pipe, as they would locally.
+    fn refuse(&mut self, streams: &[u32]) {
+        let refused: Vec<_> =
+            self.open.iter().filter(|(_, stream)| streams.contains(stream)).copied().collect();
+        for (index, stream) in refused {
+            self.tasks.refuse(index, stream);
+            self.close(index, stream);
+        }
     }
 
     fn handle_event(&mut self, event: TaskEvent) {
@@ -170,7 +222,12 @@ impl<'a> RunAllState<'a> {
     fn close(&mut self, index: u32, stream: u32) {
         let rest = self.muxes[usize::from(stream == STDERR)].finish(index);
         self.outputs.push(stream, rest.into(), None);
-        self.open.remove(&(index, stream));
+        if self.open.remove(&(index, stream))
+            && self.open.is_empty()
+            && let Some(warning) = self.muxes.iter().find_map(LineMux::split_warning)
+        {
+            self.outputs.say(&format!("{}: {warning}", self.options.program));
+        }
         self.forget_if_done(index);
     }
 
@@ -206,8 +263,8 @@ impl<'a> RunAllState<'a> {
 
     fn take_signals(&mut self) {
         for number in self.signals.take() {
-            if self.caught.replace(number as u8).is_some() {
-                // On the second signal, forget the remaining tasks, which kills them.
+            if self.caught.replace(number as u8).is_some() || self.running.is_empty() {
+                // On the second signal, or if no task could get it, forget the remaining tasks, which kills them.
                 for index in std::mem::take(&mut self.running) {
                     self.tasks.forget(index);
                 }

@@ -237,16 +237,21 @@ impl Server {
 
     fn resize(&mut self, id: TaskId, size: &WindowSize) {
         let Some(task) = self.tasks.get(&id) else { return };
+        let waits = !task.has_keys && task.started.on_terminal;
+        let (target, start_time) = (task.started.pid as i32, task.started.start_time);
+        let (wanted, mut is_resized) = (window_size(size.rows, size.columns), false);
         for terminal in task.endpoints.iter().filter_map(|end| end.terminal()) {
-            let _ = rustix::termios::tcsetwinsize(terminal, window_size(size.rows, size.columns));
+            is_resized |= rustix::termios::tcgetwinsize(terminal).is_ok_and(|before| before != wanted);
+            let _ = rustix::termios::tcsetwinsize(terminal, wanted);
         }
-        if size.foreground {
+        if size.foreground && waits {
+            self.announce_keys(id);
+        } else if size.foreground {
             self.give_terminal(id);
-        } else if !task.has_keys && task.started.on_terminal {
+        } else if waits && (!self.withdraw_keys(id) || is_resized) {
             // The task is in the foreground at home but waits in the background here, where the kernel sends it no SIGWINCH.
             let number = libc::SIGWINCH as u32;
             let signal = Signal { number, privileged: true, kindred: true, ..Signal::default() };
-            let (target, start_time) = (task.started.pid as i32, task.started.start_time);
             let _ = self.signal_task(id, &Signal { target, start_time, ..signal });
         }
     }

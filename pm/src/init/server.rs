@@ -124,6 +124,8 @@ pub(super) struct Server {
     pub(super) closing: DeferredTasks,
     /// Tasks whose output is left in the pipe for a moment, so that short writes coalesce.
     pub(super) gathering: DeferredTasks,
+    /// Tasks that have left input in their pipe for a while, and are checked less often.
+    pub(super) slow_readers: DeferredTasks,
     pub(super) wide: WideWindowTasks,
     /// Tasks that could not take all signals of their shadows.
     pub(super) undelivered: BTreeSet<TaskId>,
@@ -186,6 +188,7 @@ impl Server {
             linger_check_due: Instant::now(),
             closing: DeferredTasks::default(),
             gathering: DeferredTasks::default(),
+            slow_readers: DeferredTasks::default(),
             wide: WideWindowTasks::default(),
             undelivered: BTreeSet::new(),
             limits,
@@ -215,7 +218,7 @@ impl Server {
             let due = self.maintenance_due + self.maintenance_slack();
             let due = self.heartbeats.due().map_or(due, |beat| beat.min(due));
             let due = self.leased_for().map_or(due, |left| due.min(now + left.min(LEASE_CHECK_INTERVAL)));
-            let due = self.closing.due_by(self.gathering.due_by(due));
+            let due = self.closing.due_by(self.gathering.due_by(self.slow_readers.due_by(due)));
             let due = if self.unreaped || self.can_send_output() { now } else { due };
             let events = self
                 .poller

@@ -14,10 +14,20 @@ pub(crate) const USUAL_BYTES: usize = 64 << 10;
 /// The capacity of a pipe shrunk by `narrow` (PIPE_BUF).
 pub(crate) const PEEK_BYTES: usize = 4 << 10;
 
+/// The most unacknowledged input that a client sends while it only peeks at a shared source. A runner that receives
+/// more knows that the client has begun to read ahead.
+pub(crate) const SHARED_BYTES: usize = 64 << 10;
+
 /// Shrinks the pipe to one chunk, so that it becomes writable only when fully read. False on failure.
 pub(crate) fn narrow(end: impl AsFd) -> bool {
     // The kernel rounds to one page, which holds one chunk of any length.
     fcntl_setpipe_size(end, PEEK_BYTES).is_ok()
+}
+
+/// Resizes an empty pipe so that `bytes` fill it, if they are a page or more. It then becomes writable at the next read.
+pub(crate) fn fit(end: impl AsFd, bytes: usize) {
+    // The kernel would round the size up to a power of two.
+    let _ = fcntl_setpipe_size(end, 1 << bytes.max(PEEK_BYTES).ilog2());
 }
 
 /// Peeks at up to `most` bytes of the pipe, at most `PEEK_BYTES`. Empty at end of file.

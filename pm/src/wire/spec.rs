@@ -162,7 +162,7 @@ pub struct TaskSpec {
     /// has no terminal or predates this field.
     #[prost(uint32, optional, tag = "22")]
     pub on_terminal: Option<u32>,
-    /// Stdin is a pipe that other processes may read later. The client only peeks at the first chunk, and wants an immediate
+    /// Stdin is a source that other processes may read later. The client only peeks at the first chunk, and wants an immediate
     /// acknowledgement when the task has read it.
     #[prost(bool, tag = "23")]
     pub sips: bool,
@@ -199,8 +199,8 @@ pub struct TaskSpec {
     /// Clocks that continue in the task.
     #[prost(message, optional, tag = "121")]
     pub clocks: Option<ProcessClocks>,
-    /// Only with `sips`: other processes on the home node hold the stdin pipe, so every chunk, not only the first, stays in it until the task has
-    /// read it.
+    /// Only with `sips`: other processes on the home node may read stdin, so every chunk, not only the first, stays in
+    /// it until the task has read it. That ends when the client leaves more than 64 KiB unacknowledged.
     #[prost(bool, tag = "122")]
     pub shares_input: bool,
 }

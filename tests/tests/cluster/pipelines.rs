@@ -46,6 +46,32 @@ fn the_keys_go_to_who_reads_them() {
     assert_eq!(bash.run("stty -g").0, modes);
 }
 
+/// `read -t` waits in select(2), and reads only when input is there.
+#[test]
+fn a_member_that_polls_the_terminal_gets_its_keys() {
+    let cluster = cluster!(2);
+    let mut bash = Terminal::bash(&cluster, 1);
+    bash.line("onnode 2 bash -c 'echo asks; read -t 1000 a; echo $?$a$a' | cat");
+    bash.shows("\nasks");
+    bash.line("yes");
+    bash.shows("0yesyes");
+    bash.prompt();
+    // Input that a member does not ask for is left for the next reader, and nothing of the announcement is.
+    bash.line(
+        "onnode 2 sh -c 'echo waits; until [ -e /ssi/go ]; do sleep 0.05; done' | cat; read a; echo $a$a",
+    );
+    bash.shows("\nwaits");
+    bash.line("ahead");
+    cluster.ok(1, "sleep 0.5; touch /ssi/go");
+    bash.shows("aheadahead");
+    bash.prompt();
+    bash.line("onnode 2 sh -c 'echo reads; read a; echo $?$a$a'");
+    bash.shows("\nreads");
+    bash.line("next");
+    bash.shows("0nextnext");
+    bash.prompt();
+}
+
 #[test]
 fn a_member_that_waits_for_the_terminal_can_be_suspended() {
     let cluster = cluster!(2);

@@ -72,6 +72,9 @@ impl Server {
         };
         let (mut place, group) =
             self.find_ancestry(spec, ancestry).map_err(refused("find its parent, group and session"))?;
+        if let Some(terminal) = self.terminals.get_mut(&place.session) {
+            terminal.withdraw_keys();
+        }
         let terminal = self.terminals.get(&place.session).map(|terminal| &terminal.master);
         let role = match group {
             Some(group) => SessionRole::Member { group, terminal: None },

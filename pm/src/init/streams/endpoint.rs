@@ -29,6 +29,9 @@ pub enum EndpointKind {
 /// What ends the input of a terminal in its usual mode (^D).
 const END_OF_TRANSMISSION: u8 = 4;
 
+/// After this many checks of a partly read batch of input, its reader counts as slow.
+const QUICK_CHECKS_MAX: u32 = 20;
+
 /// A descriptor and the streams that run through it.
 #[derive(Debug)]
 pub struct StreamEndpoint {
@@ -54,8 +57,10 @@ pub struct StreamEndpoint {
     drained: u64,
     /// Output bytes since the last input. A short response is latency-sensitive; bulk is not.
     output_since_input: usize,
-    /// Reading is paused briefly, to coalesce short writes.
+    /// The descriptor is not polled for a moment: to coalesce short writes, or until the task has read more input.
     gathers: bool,
+    /// How often the current batch of shared input was found partly read.
+    checks: u32,
     /// The task is migrating, so the descriptor is neither read nor written.
     paused: bool,
     /// Identifies the task's end of the pipe.
@@ -96,6 +101,7 @@ impl StreamEndpoint {
             drained: 0,
             output_since_input: 0,
             gathers: false,
+            checks: 0,
             input,
             output,
         };
@@ -107,7 +113,8 @@ impl StreamEndpoint {
     /// True if enabled.
     pub fn enable_ack_on_read(&mut self, is_shared: bool) -> bool {
         let takes_input = self.kind == EndpointKind::Pipe && self.input.is_some();
-        self.ack_on_read = self.fd.as_ref().is_some_and(|fd| takes_input && pipe::narrow(fd));
+        // The pipe of a migrated task may hold a batch of shared input, and then cannot shrink.
+        self.ack_on_read = self.fd.as_ref().is_some_and(|fd| takes_input && (pipe::narrow(fd) || is_shared));
         self.is_shared_input = self.ack_on_read && is_shared;
         self.ack_on_read
     }
@@ -120,16 +127,20 @@ impl StreamEndpoint {
         }
         let is_read = rustix::io::ioctl_fionread(fd) == Ok(0);
         if self.is_shared_input && !is_read {
-            // The pipe is writable but not empty, so the task has closed or enlarged it. If it is closed, the remaining input is left for the other
-            // readers on the home node.
+            // If the task has closed the pipe, the remaining input is left for the other readers on the home node.
             if pipe::has_no_reader(fd.as_fd()) {
                 input.discard();
+            } else if !pipe::narrow(fd) {
+                // No event tells when a pipe becomes empty, unless it holds a single page. So check again later.
+                (self.gathers, self.checks) = (true, self.checks.saturating_add(1));
             }
-            pipe::narrow(fd);
             return;
         }
+        self.checks = 0;
         self.drained = input.written();
-        if is_read {
+        // A task that has enlarged its pipe wants all input, and its client waits for the acknowledgement.
+        let is_taken = is_read || !pipe::has_no_reader(fd.as_fd());
+        if is_taken && (!self.is_shared_input || input.next_bytes().is_empty()) {
             input.request_ack();
         }
         if !is_read || self.drained >= pipe::PEEK_BYTES as u64 && !self.is_shared_input {
@@ -175,7 +186,8 @@ impl StreamEndpoint {
             !self.silent && !self.gathers && self.output.as_ref().is_some_and(|output| output.room() > 0);
         let sips =
             |input: &InputStream| self.ack_on_read && input.written() > self.drained && !input.is_broken();
-        let write = self.input.as_ref().is_some_and(|input| !input.next_bytes().is_empty() || sips(input));
+        let write = !self.gathers
+            && self.input.as_ref().is_some_and(|input| !input.next_bytes().is_empty() || sips(input));
         poller.watch(
             &mut self.registration,
             fd,
@@ -215,12 +227,17 @@ impl StreamEndpoint {
         !self.discards_output
     }
 
-    /// True while reading is paused to coalesce short writes of bulk output, until `stop_gathering`.
+    /// True if the task has left a batch of shared input partly read for a while.
+    pub fn has_slow_reader(&self) -> bool {
+        self.checks > QUICK_CHECKS_MAX
+    }
+
+    /// True while the descriptor is not polled, until `stop_gathering`.
     pub fn gathers(&self) -> bool {
         self.gathers
     }
 
-    /// Resumes reading.
+    /// Resumes polling.
     pub fn stop_gathering(&mut self, poller: &Poller) {
         if std::mem::take(&mut self.gathers) {
             let _ = self.watch(poller);
@@ -235,7 +252,18 @@ impl StreamEndpoint {
     /// Writes pending input, and closes the input after its last byte.
     pub fn write(&mut self, procfs: &Procfs) {
         let Some(input) = self.input.as_mut().filter(|_| !self.paused) else { return };
-        while let Some(fd) = &self.fd
+        if self.is_shared_input && input.received() > self.drained + pipe::SHARED_BYTES as u64 {
+            // The client has begun to read ahead.
+            (self.ack_on_read, self.is_shared_input) = (false, false);
+            self.fd.iter().for_each(pipe::widen);
+            input.request_ack();
+        }
+        // Shared input is written in batches that fill the pipe, so that the task's next read wakes us.
+        let is_due = !self.is_shared_input || input.written() == self.drained;
+        if self.is_shared_input && is_due && !input.next_bytes().is_empty() {
+            self.fd.iter().for_each(|fd| pipe::fit(fd, (input.received() - input.written()) as usize));
+        }
+        while let Some(fd) = self.fd.as_ref().filter(|_| is_due)
             && !input.next_bytes().is_empty()
         {
             match write_quietly(self.kind, fd, input.next_bytes()) {
@@ -420,6 +448,7 @@ impl StreamEndpoint {
         self.input = state.input.map(|_| InputStream::resumed(state));
         self.output = state.output.map(|_| OutputStream::resumed(state));
         (self.ack_on_read, self.drained) = (state.drained.is_some(), state.drained());
+        self.is_shared_input &= self.ack_on_read;
         if let Some(output) = &mut self.output {
             chunks
                 .iter()

@@ -6,6 +6,7 @@ use crate::init::poller::{PollKey, Readiness};
 use crate::init::server::{DaemonRole, Server};
 use crate::wire::TaskId;
 use crate::wire::init::{FromInit, InitReport};
+use base::limits::shrinkable;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,8 @@ const EOF_DELAY: Duration = Duration::from_millis(2);
 /// How long short writes of bulk output accumulate in the pipe. We preempt the writer, so each would otherwise cost a context
 /// switch and a message.
 const COALESCE_DELAY: Duration = Duration::from_millis(1);
+/// How often to check whether a slow reader has emptied its input pipe.
+const SLOW_READER_DELAY: Duration = Duration::from_millis(20);
 
 /// Tasks whose stream handling is deferred, and the deadline.
 #[derive(Debug, Default)]
@@ -49,17 +52,19 @@ impl Server {
         if ready.read && endpoint.read() {
             let only_ends = endpoint.output.as_ref().is_some_and(OutputStream::only_ends);
             if only_ends && !has_ended {
-                self.closing.add(id, EOF_DELAY);
+                self.closing.add(id, shrinkable(EOF_DELAY, Duration::ZERO));
             } else {
                 self.pending_output.insert(id);
             }
         }
-        if endpoint.gathers() {
-            self.gathering.add(id, COALESCE_DELAY);
-        }
         if ready.write {
             endpoint.on_writable();
             endpoint.write(&self.procfs);
+        }
+        if endpoint.gathers() && endpoint.has_slow_reader() {
+            self.slow_readers.add(id, SLOW_READER_DELAY);
+        } else if endpoint.gathers() {
+            self.gathering.add(id, COALESCE_DELAY);
         }
         let hung_up = endpoint.take_hang_up();
         let event = endpoint.take_ack();
@@ -89,7 +94,7 @@ impl Server {
     /// Resumes the deferred streams whose deadline has passed.
     pub(in crate::init) fn resume_streams(&mut self, now: Instant) {
         self.pending_output.append(&mut self.closing.take_due(now));
-        for id in self.gathering.take_due(now) {
+        for id in self.gathering.take_due(now).into_iter().chain(self.slow_readers.take_due(now)) {
             let endpoints = self.tasks.get_mut(&id).into_iter().flat_map(|task| &mut task.endpoints);
             endpoints.for_each(|endpoint| endpoint.stop_gathering(&self.poller));
         }

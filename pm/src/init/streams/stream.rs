@@ -189,7 +189,8 @@ impl InputStream {
         (state.closed, state.broken) = (self.closed, self.broken);
     }
 
-    fn received(&self) -> u64 {
+    /// The number of bytes received from the client.
+    pub fn received(&self) -> u64 {
         self.accepted + self.kept.len() as u64
     }
 

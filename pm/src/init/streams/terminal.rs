@@ -5,10 +5,13 @@ use super::endpoint::StreamEndpoint;
 use crate::init::placeholders::placeholder::{PlaceholderAction, PlaceholderCommand};
 use crate::init::placeholders::table::INIT;
 use crate::init::server::Server;
-use crate::init::tasks::launch::window_size;
+use crate::init::tasks::launch::{open_slave, window_size};
 use crate::init::tasks::task::Task;
 use crate::wire::{TaskId, TaskSpec};
-use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr, tcsetwinsize};
+use rustix::termios::{
+    LocalModes, OptionalActions, QueueSelector, SpecialCodeIndex, Termios, tcflush, tcgetattr, tcsetattr,
+    tcsetwinsize,
+};
 use std::io;
 use std::os::fd::OwnedFd;
 
@@ -28,6 +31,8 @@ pub struct Terminal {
     pub given: Option<u32>,
     /// The terminal's initial modes.
     modes: Termios,
+    /// The terminal is readable only because typed input waits at home.
+    announces_keys: bool,
 }
 
 impl Terminal {
@@ -37,11 +42,53 @@ impl Terminal {
     /// `master` is not a terminal.
     pub fn new(master: OwnedFd) -> io::Result<Terminal> {
         let modes = tcgetattr(&master)?;
-        Ok(Terminal { master, given: None, modes })
+        Ok(Terminal { master, given: None, modes, announces_keys: false })
+    }
+
+    /// Makes the terminal readable, with an end-of-file character, which is not echoed. No process can read it, because
+    /// all are in the background, and it is withdrawn before one gets the terminal.
+    fn announce_keys(&mut self) {
+        let modes =
+            tcgetattr(&self.master).ok().filter(|modes| modes.local_modes.contains(LocalModes::ICANON));
+        // A control character of 0 is disabled.
+        let end = modes.map(|modes| modes.special_codes[SpecialCodeIndex::VEOF]).filter(|end| *end != 0);
+        if let Some(end) = end.filter(|_| !self.announces_keys) {
+            self.announces_keys = rustix::io::write(&self.master, &[end]).is_ok();
+        }
+    }
+
+    /// Undoes `announce_keys`. True if there was anything to undo.
+    pub fn withdraw_keys(&mut self) -> bool {
+        let was_announced = self.announces_keys;
+        if was_announced {
+            let slave = open_slave(&self.master);
+            self.announces_keys = !slave.is_ok_and(|slave| tcflush(slave, QueueSelector::IFlush).is_ok());
+        }
+        was_announced
     }
 }
 
 impl Server {
+    /// Typed input waits at home for a task that has not asked for the terminal. Wakes the task if it polls the terminal;
+    /// its read then stops it, which is how it asks.
+    pub(in crate::init) fn announce_keys(&mut self, id: TaskId) {
+        let Some((_, session)) = self.pid_and_session(id) else { return };
+        let gets_keys = |task: &Task| {
+            task.has_keys
+                && !task.has_ended()
+                && task.ancestry.as_ref().is_some_and(|place| place.session() == session)
+        };
+        if !self.tasks.values().any(gets_keys) {
+            self.terminals.get_mut(&session).into_iter().for_each(Terminal::announce_keys);
+        }
+    }
+
+    /// Undoes `announce_keys` for the task's session. True if there was anything to undo.
+    pub(in crate::init) fn withdraw_keys(&mut self, id: TaskId) -> bool {
+        let session = self.pid_and_session(id).map(|(_, session)| session);
+        session.and_then(|session| self.terminals.get_mut(&session)).is_some_and(Terminal::withdraw_keys)
+    }
+
     /// Moves the task's group to the foreground, as the shell did at home. A task that has not needed the terminal stays in the
     /// background.
     pub(in crate::init) fn give_terminal(&mut self, id: TaskId) {

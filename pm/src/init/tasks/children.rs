@@ -228,6 +228,7 @@ impl Server {
             self.pending_output.insert(id);
         }
         if status != CONTINUED {
+            self.withdraw_keys(id);
             self.share_terminal(id, None);
             self.take_terminal(id);
         }

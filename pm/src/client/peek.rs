@@ -1,0 +1,186 @@
+//! Reads a pipe, a stream socket or a file without consuming it, so that bytes which a task never reads stay there for
+//! the next reader.
+
+use crate::sys::pipe;
+use rustix::buffer::spare_capacity;
+use rustix::fs::{FileType, SeekFrom, fstat, seek, tell};
+use rustix::io::{Errno, pread, read};
+use rustix::net::sockopt::socket_type;
+use rustix::net::{RecvFlags, SocketType, recv};
+use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, pipe_with, splice, tee};
+use std::os::fd::{BorrowedFd, OwnedFd};
+
+/// Why input could not be passed on exactly once.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum InputError {
+    #[error(
+        "another process has read the same bytes; let one process at a time read it, and give the others /dev/null"
+    )]
+    OtherReader,
+    #[error(transparent)]
+    System(#[from] Errno),
+}
+
+/// The kinds of descriptor that can be peeked at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SourceKind {
+    Pipe,
+    Socket,
+    File,
+}
+
+/// A source, and the bytes at its head that have been peeked at.
+#[derive(Debug)]
+pub(super) struct Peeker {
+    fd: BorrowedFd<'static>,
+    kind: SourceKind,
+    /// The read and write ends of the pipe through which a pipe's bytes are copied.
+    scratch: Option<(OwnedFd, OwnedFd)>,
+    /// A file's offset at the first peek.
+    start: Option<u64>,
+    consumed: u64,
+    seen: Vec<u8>,
+}
+
+impl Peeker {
+    /// `None` if the descriptor cannot be peeked at.
+    pub fn of(fd: BorrowedFd<'static>) -> Option<Peeker> {
+        let stat = fstat(fd).ok()?;
+        let kind = match FileType::from_raw_mode(stat.st_mode) {
+            // Another node's FIFO has this type too, but is no pipe of this kernel.
+            FileType::Fifo if fcntl_getpipe_size(fd).is_ok() => SourceKind::Pipe,
+            FileType::Socket if socket_type(fd) == Ok(SocketType::STREAM) => SourceKind::Socket,
+            // The files of /proc have no size, and may give other bytes at each read.
+            FileType::RegularFile if stat.st_size > 0 && tell(fd).is_ok() => SourceKind::File,
+            _ => return None,
+        };
+        Some(Peeker { fd, kind, scratch: None, start: None, consumed: 0, seen: Vec::new() })
+    }
+
+    pub fn kind(&self) -> SourceKind {
+        self.kind
+    }
+
+    /// The bytes that have been peeked at and not consumed.
+    pub fn seen(&self) -> &[u8] {
+        &self.seen
+    }
+
+    /// Peeks at the first bytes, at most `most`. Returns true if the source ends behind them.
+    ///
+    /// # Errors
+    /// `AGAIN`: there are no bytes yet. Otherwise as read(2).
+    pub fn peek(&mut self, most: usize) -> Result<bool, Errno> {
+        self.seen = self.copy(most, false)?;
+        Ok(match self.kind {
+            SourceKind::Pipe => pipe::ends_after(self.fd, self.seen.len()),
+            SourceKind::Socket => self.seen.is_empty(),
+            SourceKind::File => self.seen.len() < most,
+        })
+    }
+
+    /// Consumes the first `length` of the bytes seen, and forgets the others.
+    pub fn consume(&mut self, length: usize) -> Result<(), InputError> {
+        let seen = std::mem::take(&mut self.seen);
+        if length == 0 {
+            return Ok(());
+        }
+        let is_intact = if self.kind == SourceKind::File {
+            self.consumed += length as u64;
+            let is_intact = self.is_file_at(seek(self.fd, SeekFrom::Current(length as i64))?, self.consumed);
+            if !is_intact {
+                seek(self.fd, SeekFrom::Current(-(length as i64)))?;
+            }
+            is_intact
+        } else {
+            // The first comparison spares another reader's bytes. The second catches a reader that came in between.
+            [false, true]
+                .into_iter()
+                .all(|consumes| self.copy(length, consumes).as_deref() == Ok(&seen[..length]))
+        };
+        if is_intact { Ok(()) } else { Err(InputError::OtherReader) }
+    }
+
+    /// False if the source is a file, and `offset` is not `bytes` behind the place at which we began to read it.
+    pub fn is_file_at(&self, offset: u64, bytes: u64) -> bool {
+        self.start.is_none_or(|start| start + bytes == offset)
+    }
+
+    fn copy(&mut self, most: usize, consumes: bool) -> Result<Vec<u8>, Errno> {
+        let mut bytes = Vec::with_capacity(most);
+        match self.kind {
+            SourceKind::Pipe => {
+                let scratch = self.scratch.take().map_or_else(|| pipe_with(PipeFlags::CLOEXEC), Ok)?;
+                let (reader, writer) = &*self.scratch.insert(scratch);
+                let length = match consumes {
+                    true => splice(self.fd, None, writer, None, most, SpliceFlags::NONBLOCK)?,
+                    false => tee(self.fd, writer, most, SpliceFlags::NONBLOCK)?,
+                };
+                // A read returns at most one packet of a pipe in packet mode.
+                while bytes.len() < length {
+                    read(reader, spare_capacity(&mut bytes))?;
+                }
+            }
+            SourceKind::Socket => {
+                let flags = if consumes { RecvFlags::empty() } else { RecvFlags::PEEK };
+                recv(self.fd, spare_capacity(&mut bytes), flags | RecvFlags::DONTWAIT)?;
+            }
+            SourceKind::File => {
+                let start = self.start.map_or_else(|| tell(self.fd), Ok)?;
+                self.start = Some(start);
+                pread(self.fd, spare_capacity(&mut bytes), start + self.consumed)?;
+            }
+        }
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{Seek, Write};
+    use std::os::fd::AsFd;
+
+    /// A pipe, a socket and a file that hold `content`.
+    fn sources(content: &[u8]) -> [BorrowedFd<'static>; 3] {
+        let (pipe, mut pipe_writer) = std::io::pipe().unwrap();
+        let (socket, mut socket_writer) = std::os::unix::net::UnixStream::pair().unwrap();
+        let mut file = tempfile::tempfile().unwrap();
+        for writer in [&mut pipe_writer as &mut dyn Write, &mut socket_writer, &mut file] {
+            writer.write_all(content).unwrap();
+        }
+        file.rewind().unwrap();
+        [OwnedFd::from(pipe), socket.into(), file.into()].map(|fd| OwnedFd::as_fd(Box::leak(Box::new(fd))))
+    }
+
+    fn take(fd: BorrowedFd<'_>, most: usize) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(most);
+        read(fd, spare_capacity(&mut bytes)).unwrap();
+        bytes
+    }
+
+    #[test]
+    fn only_the_consumed_bytes_are_gone() {
+        for fd in sources(b"one two three") {
+            let mut peeker = Peeker::of(fd).unwrap();
+            assert_eq!((peeker.peek(4), peeker.seen()), (Ok(false), &b"one "[..]));
+            assert_eq!(peeker.consume(4), Ok(()));
+            assert_eq!((peeker.peek(6), peeker.seen()), (Ok(false), &b"two th"[..]));
+            assert_eq!(peeker.consume(4), Ok(()));
+            assert_eq!(take(fd, 99), b"three", "{:?}", peeker.kind());
+        }
+    }
+
+    #[test]
+    fn another_reader_is_an_error_only_if_the_task_has_read_too() {
+        for (consumed, result) in [(0, Ok(())), (4, Err(InputError::OtherReader))] {
+            for fd in sources(b"one two three") {
+                let mut peeker = Peeker::of(fd).unwrap();
+                peeker.peek(8).unwrap();
+                assert_eq!(take(fd, 4), b"one ");
+                assert_eq!(peeker.consume(consumed), result, "{:?}", peeker.kind());
+                assert_eq!(take(fd, 99), b"two three", "{:?}", peeker.kind());
+            }
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Finds out whether this process alone can read a pipe or a socket, so that reading ahead takes nothing from another.
+
+use crate::procfs::LOCAL_PROC;
+use rustix::process::getppid;
+use std::fs::{read_dir, read_link};
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+/// How a process has a pipe or a socket open.
+#[derive(Clone, Copy, Debug, Default)]
+struct Access {
+    reads: bool,
+    writes: bool,
+}
+
+/// True if no other process can read from `fd`, now or later. False if that is not known.
+///
+/// The processes of other users and of outer pid namespaces cannot be inspected. So a pipe's writer must be visible:
+/// whoever set up a pipe out of sight may still hold its read end. `ssi-init` does not count as a writer, because it
+/// feeds a task from a source that may have other readers.
+pub(super) fn is_sole_reader(fd: BorrowedFd<'_>) -> bool {
+    let own = |root: &str| read_link(format!("{root}/self")).ok();
+    let Some((root, own)) =
+        [LOCAL_PROC, "/proc"].into_iter().find_map(|root| Some((Path::new(root), own(root)?)))
+    else {
+        return false;
+    };
+    let Ok(target) = read_link(root.join(format!("self/fd/{}", fd.as_raw_fd()))) else { return false };
+    // Any process may open a named pipe later.
+    if target.is_absolute() {
+        return false;
+    }
+    // The parent is the usual other reader, and looking at it first saves the search.
+    let parent = getppid().map(|parent| access(&root.join(parent.as_raw_nonzero().to_string()), &target));
+    if !matches!(parent, Some(Ok(Access { reads: false, .. }))) {
+        return false;
+    }
+    let Ok(entries) = read_dir(root) else { return false };
+    let mut has_writer = target.to_string_lossy().starts_with("socket:");
+    for name in entries.flatten().map(|entry| entry.file_name()).filter(|name| name != own.as_os_str()) {
+        let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
+        let Access { reads, writes } = access(&root.join(name), &target).unwrap_or_default();
+        if reads {
+            return false;
+        }
+        has_writer |= writes && pid != 1;
+    }
+    has_writer
+}
+
+/// How the process with this directory of /proc has `target` open.
+fn access(process: &Path, target: &Path) -> io::Result<Access> {
+    let mut access = Access::default();
+    for entry in read_dir(process.join("fd"))?.flatten() {
+        // The permissions of a descriptor's link show its access mode, see proc_pid_fd(5).
+        if read_link(entry.path()).is_ok_and(|link| link == target)
+            && let Ok(link) = entry.metadata()
+        {
+            access.reads |= link.mode() & libc::S_IRUSR != 0;
+            access.writes |= link.mode() & libc::S_IWUSR != 0;
+        }
+    }
+    Ok(access)
+}
