@@ -22,6 +22,7 @@ use crate::protocol::{
     AgentCommand, AgentCommandFrame, AgentReport, Decoder, LaunchPlan, PmiMode, ReportFrame,
 };
 use affinity::Affinity;
+use base::limits::shrinkable;
 use io::FrameWriter;
 use pm::sys::signal;
 use pmix::PmixServer;
@@ -440,7 +441,7 @@ impl Agent {
 
     fn output_deadline(&self) -> Option<Instant> {
         (self.is_finishing && self.output.has_open_pipes())
-            .then(|| self.output.last_activity + OUTPUT_TIMEOUT)
+            .then(|| self.output.last_activity + shrinkable(OUTPUT_TIMEOUT, KILL_INTERVAL))
     }
 
     fn tick(&mut self, now: Instant) {

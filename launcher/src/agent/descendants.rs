@@ -58,14 +58,43 @@ pub fn mapped_file(is_wanted: impl Fn(&str) -> bool) -> Option<String> {
     })
 }
 
-/// True if the rank, or a program that it runs, has both MPICH and UCX loaded.
-pub fn uses_mpich_with_ucx(rank: u32) -> bool {
+/// True if the rank, or a program that it runs, has both UCX and an MPICH before 4.2 loaded.
+pub fn uses_old_mpich_with_ucx(rank: u32) -> bool {
     let variable = format!("PMI_RANK={rank}");
     list().into_iter().any(|(pid, _)| {
         let read = |name: &str| std::fs::read(format!("{PROC}/{pid}/{name}")).unwrap_or_default();
         read("environ").split(|byte| *byte == 0).any(|pair| pair == variable.as_bytes()) && {
             let maps = String::from_utf8_lossy(&read("maps")).into_owned();
-            maps.contains("/libucp") && (maps.contains("/libmpich") || maps.contains("/libmpi.so.12"))
+            maps.contains("/libucp") && maps.lines().any(is_old_mpich)
         }
     })
+}
+
+/// True if this line of /proc/PID/maps is the library of MPICH 3.2 to 4.1. These have the ABI versions 12.1 to 12.3,
+/// which libtool puts at the end of the library's name. MPICH 4.2 has 12.4, and Intel MPI 12.0.
+fn is_old_mpich(mapping: &str) -> bool {
+    let name = mapping.rsplit('/').next().unwrap_or_default();
+    let version = ["libmpich.so.12.", "libmpi.so.12."].iter().find_map(|prefix| name.strip_prefix(prefix));
+    matches!(version.and_then(|version| version.split('.').next()), Some("1" | "2" | "3"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_old_mpich;
+
+    #[test]
+    fn only_an_mpich_that_is_known_to_be_old_counts() {
+        for name in ["libmpich.so.12.2.2", "libmpi.so.12.1.8", "libmpi.so.12.3.0 (deleted)"] {
+            assert!(is_old_mpich(&format!("7f00-7f01 r-xp 0 fe:00 7 /usr/lib/{name}")), "{name}");
+        }
+        for name in [
+            "libmpi.so.12.4.0",
+            "libmpich.so.12.10.0",
+            "libmpi.so.12.0.0",
+            "libmpi.so.12",
+            "libmpi.so.40.3.1",
+        ] {
+            assert!(!is_old_mpich(&format!("7f00-7f01 r-xp 0 fe:00 7 /usr/lib/{name}")), "{name}");
+        }
+    }
 }

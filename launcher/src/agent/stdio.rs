@@ -2,6 +2,7 @@
 
 use super::io::{FrameWriter, ReadSet};
 use crate::protocol::OutputChunk;
+use base::limits::shrinkable;
 use bytes::Bytes;
 use rustix::io::{Errno, Result, read};
 use rustix::pipe::{PipeFlags, pipe_with};
@@ -126,7 +127,7 @@ impl OutputCollector {
             self.partial.remove(&key);
         }
         if !is_block && !data.ends_with(b"\n") {
-            self.partial.entry(key).or_insert(self.last_activity + PAUSE);
+            self.partial.entry(key).or_insert(self.last_activity + shrinkable(PAUSE, Duration::ZERO));
         }
         self.sender.send(&OutputChunk { data: Bytes::copy_from_slice(data), ..chunk(key) });
     }

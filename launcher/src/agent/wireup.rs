@@ -14,6 +14,10 @@ use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, recv, socke
 use std::os::fd::OwnedFd;
 use std::time::Instant;
 
+/// PMI-1 does not say which barrier is that of MPI_Finalize, so the user is told of the guess.
+const EARLY_RELEASE: &str = "ranks were let out of a PMI barrier before all had entered it, because MPICH before 4.2 \
+                             can deadlock there in MPI_Finalize over UCX; upgrade MPICH to keep every barrier strict";
+
 /// The PMI-1 and PMIx servers through which this node's ranks find the other ranks.
 pub struct PmiServers {
     pub sockets: ReadSet,
@@ -66,7 +70,10 @@ impl PmiServers {
 
     pub fn tick(&mut self, ranks: &mut RankProcesses) {
         let outputs =
-            self.server.tick(self.now(), |local| descendants::uses_mpich_with_ucx(ranks.numbers[local]));
+            self.server.tick(self.now(), |local| descendants::uses_old_mpich_with_ucx(ranks.numbers[local]));
+        if !outputs.is_empty() {
+            self.reports.push(AgentReport::Warning(EARLY_RELEASE.into()));
+        }
         self.apply(outputs, ranks);
     }
 

@@ -5,11 +5,12 @@ use super::line::{Line, LineSplitter, excerpt};
 use super::spawn::Parser;
 use super::{KEY_BYTES_MAX, KVSNAME_MAX, PAIRS_PER_RANK_MAX, VALUE_BYTES_MAX, process_mapping};
 use crate::protocol::{KeyValue, Spawn};
+use base::limits::shrinkable;
 use base::{JobId, NodeId, Time};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long a rank of MPICH over UCX waits in the barrier of MPI_Finalize.
+/// How long a rank of MPICH before 4.2 over UCX waits in the barrier of MPI_Finalize.
 pub const LINGER: Duration = Duration::from_millis(300);
 /// The prefixes of the keys under which MPICH exchanges network addresses: from version 3.4 on, and before it.
 const ADDRESS_KEYS: [&str; 2] = ["-allgather-shm-", "bc-"];
@@ -146,7 +147,7 @@ impl Server {
             self.pairs.insert(key.to_owned(), value.to_owned());
         }
         self.is_sending = false;
-        self.linger_until = Some(now + LINGER);
+        self.linger_until = Some(now + shrinkable(LINGER, Duration::ZERO));
         barrier_out(self.barrier.complete_fence()).chain(self.begin_fence()).collect()
     }
 
@@ -192,7 +193,7 @@ impl Server {
                 if !self.barrier.enter(rank as usize) {
                     return Err("barrier_in while it waits in the barrier".to_owned());
                 }
-                self.linger_until = Some(now + LINGER);
+                self.linger_until = Some(now + shrinkable(LINGER, Duration::ZERO));
                 outputs.extend(self.begin_fence());
             }
             "publish_name" | "unpublish_name" | "lookup_name" => {

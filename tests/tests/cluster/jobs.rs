@@ -42,6 +42,34 @@ fn an_mpi_program_runs_over_three_nodes() {
     }
 }
 
+/// Rank 1 stays outside MPI_Finalize until rank 0 has been let out of its barrier.
+#[test]
+fn leaving_the_final_barrier_early_is_reported() {
+    const SOURCE: &str = r#"
+#include <mpi.h>
+#include <unistd.h>
+int main(int argc, char **argv) {
+    int rank;
+    MPI_Init(&argc, &argv);
+    MPI_Comm_rank(MPI_COMM_WORLD, &rank);
+    MPI_Barrier(MPI_COMM_WORLD);
+    while (rank == 1 && access("/ssi/warned", F_OK) != 0) usleep(50000);
+    return MPI_Finalize();
+}
+"#;
+    let cluster = cluster!(1);
+    let library = cluster.ok(1, "mpichversion");
+    if !(library.contains("ch4:ucx") && ["\t4.0", "\t4.1"].iter().any(|version| library.contains(version))) {
+        println!("skipped: MPICH is not version 4.0 or 4.1 over UCX");
+        return;
+    }
+    std::fs::write(cluster.dir.join("early.c"), SOURCE).unwrap();
+    cluster.ok(1, &format!("mpicc.mpich -o /ssi/early {}", cluster.dir.join("early.c").display()));
+    let job =
+        "set -o pipefail; ssirun -n 2 /ssi/early 2>&1 | { grep -m 1 'PMI barrier'; touch /ssi/warned; cat; }";
+    assert_eq!(cluster.ok(1, job).matches("let out of a PMI barrier").count(), 1);
+}
+
 #[test]
 fn the_death_of_one_rank_ends_the_job_at_once() {
     let cluster = cluster!(3);

@@ -1,6 +1,7 @@
 //! Standard streams of remote commands: every byte arrives, and any loss is reported as a failure.
 
-use ssi_tests::{cluster, run, scaled};
+use ssi_tests::running::wait_count;
+use ssi_tests::{Cluster, cluster, run, scaled};
 use std::process::Stdio;
 
 #[test]
@@ -66,6 +67,128 @@ fn what_a_command_does_not_read_is_there_for_the_next() {
             assert_eq!(cluster.ok(1, &long), "2\n19998", "{long}");
         }
     }
+}
+
+/// Commands that run the rest of their line on node 2. `ssi shell` has no shadow.
+const REMOTE: [&str; 3] = ["onnode 2", "ssi shell --node 2 --", "ssirun -n 1 -hosts node2"];
+
+/// Checks that commands which each read a part of one input, or none of it, leave exactly the rest.
+fn check_input_is_consumed_as_read(cluster: &Cluster, prelude: &str) {
+    let whole = cluster.ok(1, "seq 200000 | tee /ssi/numbers | cksum");
+    let socket = "python3 -c 'import os, socket, sys
+ours, theirs = socket.socketpair()
+if os.fork() == 0:
+    theirs.close(); ours.sendall(sys.stdin.buffer.read()); os._exit(0)
+os.dup2(theirs.fileno(), 0); os.execvp(sys.argv[1], sys.argv[1:])'";
+    for command in REMOTE {
+        let parts = format!(
+            "{prelude} for n in 1 5000 100000 0 300001; do {command} head -c $n; done; onall true; \
+             {command} onnode 1 head -c 70000; cat"
+        );
+        for given in ["seq 200000 |".to_owned(), "< /ssi/numbers".into(), format!("seq 200000 | {socket}")] {
+            let script = format!("{given} bash -c '{parts}' | cksum");
+            assert_eq!(cluster.ok(1, &script), whole, "{script}");
+        }
+    }
+}
+
+#[test]
+fn a_command_consumes_only_the_input_that_it_reads() {
+    let cluster = cluster!(2);
+    check_input_is_consumed_as_read(&cluster, "");
+    // The commands run beside the loop that reads the list.
+    let beside = "seq 5 > /ssi/list; while read n; do onnode 2 sh -c \"touch /ssi/$n; sleep 1000\" <&0 &> /dev/null & \
+                  until [ -e /ssi/$n ]; do sleep 0.05; done; sleep 0.1; echo $n; done < /ssi/list | xargs; pkill -x sleep";
+    assert_eq!(cluster.ok(1, beside), "1 2 3 4 5");
+    // pv(1) enlarges its pipe like this.
+    let enlarges = "python3 -c 'import fcntl, os; fcntl.fcntl(0, fcntl.F_SETPIPE_SZ, 1 << 20); os.execlp(\"cat\", \"cat\")'";
+    for given in ["seq 200000 |", "< /ssi/numbers"] {
+        assert_eq!(cluster.ok(1, &format!("{given} onnode 2 {enlarges} | wc -l")), "200000");
+    }
+}
+
+/// Both workers have read the first task before either ends.
+#[test]
+fn two_readers_of_the_same_bytes_are_an_error() {
+    let cluster = cluster!(2);
+    let worker = "read task; touch $0; until [ -e a ] && [ -e b ]; do sleep 0.05; done";
+    cluster.ok(1, "seq 100 > /ssi/tasks");
+    for command in REMOTE {
+        for given in ["seq 100 |", "exec < /ssi/tasks;"] {
+            let workers =
+                format!("for w in a b; do {{ {command} sh -c '{worker}' $w; echo $?; }} <&0 & done; wait");
+            let ran = cluster.sh(1, &format!("cd /ssi; rm -f a b; {given} {{ {workers}; }} | sort | xargs"));
+            assert_eq!(ran.out, "0 1\n", "{command}, {given}: {ran:?}");
+            assert!(ran.err.contains("another process has read the same bytes"), "{command}: {ran:?}");
+        }
+    }
+}
+
+/// The writer of a pipe that only the command can read is not held to the pace of round trips.
+#[test]
+fn a_sole_reader_reads_ahead() {
+    let cluster = cluster!(2);
+    let reader = "head -c 2000000 > /dev/null; until [ -e /ssi/written ]; do sleep 0.05; done; wc -c";
+    let script = format!("{{ head -c 2300000 /dev/zero; touch /ssi/written; }} | onnode 2 sh -c '{reader}'");
+    assert_eq!(cluster.ok(1, &script), "300000");
+}
+
+#[test]
+fn input_that_cannot_be_put_back_is_reported() {
+    let cluster = cluster!(2);
+    let script = "mkfifo /ssi/p; onnode 2 sh -c 'exec 3<> /ssi/p; seq 9 >&3; touch /ssi/open; exec sleep 1000' & \
+                  until [ -e /ssi/open ]; do sleep 0.05; done; onnode 2 sh -c 'read a; echo $a' < /ssi/p; kill $!";
+    let ran = cluster.sh(1, script);
+    assert!(ran.out == "1\n" && ran.err.contains("16 bytes of its input were read ahead"), "{ran:?}");
+}
+
+/// Checks that output arrives from children that write only after their commands have returned.
+fn check_late_output_arrives(cluster: &Cluster, prelude: &str) {
+    let child = "(until [ -e /ssi/returned ]; do sleep 0.05; done; echo late) & echo early; exit 3";
+    for (command, lines) in [("onall", "2 early 2 late"), ("ssi shell --node 2 --", "1 early 1 late")] {
+        let run = format!("{command} sh -c '{child}'; echo code$?; touch /ssi/returned");
+        let script = format!("{prelude} rm -f /ssi/returned; {{ {run}; }} | sort | uniq -c | xargs");
+        assert_eq!(cluster.ok(1, &script), format!("1 code3 {lines}"), "{command}");
+    }
+}
+
+#[test]
+fn commands_without_a_shadow_deliver_late_output() {
+    let cluster = cluster!(2);
+    check_late_output_arrives(&cluster, "");
+    for command in ["onall", "ssi shell --node 2 --"] {
+        // A child that holds only stderr does not keep the reader of stdout waiting.
+        let quiet =
+            format!("x=$({command} sh -c 'sleep 1031 > /dev/null & echo $!'); kill $x && echo it lives");
+        assert_eq!(cluster.ok(1, &quiet), "it lives");
+        // The relay ends with its reader.
+        cluster.ok(1, &format!("{command} sh -c 'sleep 1032 &' 2>&1 | true"));
+        wait_count(&cluster, "(onall|ssi shell) .*", 0);
+    }
+}
+
+#[test]
+fn streams_and_jobs_are_right_with_minimum_bounds() {
+    let cluster = cluster!(2);
+    // The windows near these results are in the commands and the job agents, which inherit the variable.
+    let prelude = &format!("export {}=1;", base::limits::MINIMUM_BOUNDS_VARIABLE);
+    check_input_is_consumed_as_read(&cluster, prelude);
+    check_late_output_arrives(&cluster, prelude);
+    let sole = format!("{prelude} seq 200000 | onnode 2 cksum");
+    assert_eq!(cluster.ok(1, &sole), cluster.ok(1, "seq 200000 | cksum"));
+    let job = |ranks: &str| cluster.sh(1, &format!("{prelude} cd /ssi; ssirun -ppn 1 {ranks}"));
+    assert_eq!(job("-o out.%r sh -c 'printf a; sleep 0.1; seq 20000'").code, 0);
+    assert_eq!(
+        cluster.ok(1, "cat /ssi/out.[01] | cksum"),
+        cluster.ok(1, "for r in 0 1; do printf a; seq 20000; done | cksum")
+    );
+    // Output is whole, or the user is warned.
+    let late = job("sh -c '(sleep 1; echo late) &'");
+    assert!(late.out == "late\nlate\n" || late.err.contains("still holds the job's output"), "{late:?}");
+    let split = job("sh -c 'for n in 1 2; do printf $PMI_RANK; sleep 0.3; done; echo'");
+    let mut lines: Vec<_> = split.out.lines().collect();
+    lines.sort_unstable();
+    assert!(lines == ["00", "11"] || split.err.contains("a newline was inserted"), "{split:?}");
 }
 
 /// No data is forwarded for /dev/null, and its owner and mode stay unchanged.

@@ -6,6 +6,22 @@ use ssi_tests::slurm::Slurm;
 use ssi_tests::{cluster, wait_until};
 
 #[test]
+fn launches_that_share_a_slot_are_warned() {
+    let cluster = cluster!(2);
+    let nodes = file(&cluster, "nodes", "node1\nnode2\n");
+    // Each launch ends when one of them has warned.
+    let launch = "ssirun sh -c 'until [ -s /ssi/warnings ]; do sleep 0.1; done' 2>> /ssi/warnings";
+    let script = format!(
+        "export PBS_JOBID=7.server PBS_NODEFILE={nodes}; {launch} & {launch}; wait; cat /ssi/warnings"
+    );
+    assert!(cluster.ok(1, &script).contains("share cores with another ssirun"));
+    let apart = format!(
+        "export PBS_JOBID=7.server PBS_NODEFILE={nodes}; for n in 1 2; do ssirun -n 1 sleep 2 & done; wait"
+    );
+    assert_eq!(cluster.sh(1, &apart).err, "");
+}
+
+#[test]
 fn commands_keep_to_the_allocation() {
     let cluster = cluster!(3);
     let pbs = format!(

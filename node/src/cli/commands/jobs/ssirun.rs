@@ -10,6 +10,7 @@ pub use options::Ssirun;
 use crate::cli::commands::CommandResult;
 use crate::client::view;
 use crate::error::UsageError;
+use crate::note;
 use admin::SocketPaths;
 use admin::wire::{NodeState, View};
 use base::NodeId;
@@ -67,6 +68,14 @@ impl Ssirun {
             && rank as usize >= size
         {
             return Err(UsageError::StdinRank { last: size - 1, rank }.into());
+        }
+        let architectures: BTreeSet<_> =
+            placed.iter().flatten().filter_map(|node| table.node(*node)).map(|node| &node.arch).collect();
+        if architectures.len() > 1 && launch.mpi != launcher::PmiMode::None {
+            note!(
+                "ssirun: the job spans architectures, and MPI may not convert types such as long double between them; \
+                 --arch keeps it on one"
+            );
         }
         let inherited = crate::daemon::view::environment::inherited(&sockets).into_iter().collect();
         for (program, nodes) in programs.iter().zip(placed) {
