@@ -12,8 +12,11 @@ use base::NodeId;
 use futures_util::future::join_all;
 use launcher::registry::{JobControl, JobInfo, Query};
 use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags, openat};
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -25,8 +28,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a job waits for a node that is alive but does not reply, as during a restart of its daemon.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// When a node fails, its daemon may outlive its jobs by this long.
-const NODE_FAILS_WITHIN: Duration = Duration::from_secs(2);
 /// Added to a memory limit for the job agent and the shell.
 const MEMORY_OVERHEAD: u64 = 16 << 20;
 
@@ -36,6 +37,16 @@ static IS_NODE_STOPPING: AtomicBool = AtomicBool::new(false);
 /// are then not reported as ended, so the leader queues them again.
 pub fn announce_node_stop() {
     IS_NODE_STOPPING.store(true, Ordering::SeqCst);
+}
+
+/// True if this node kills its processes because it stops or fails. Both show before any of them dies: a stop is
+/// announced, and the kernel marks the view's init as exiting before it kills the rest of its pid namespace.
+fn is_node_ending(procfs: &OwnedFd) -> bool {
+    let stat = openat(procfs, "1/stat", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
+    let stat = stat.ok().and_then(|file| io::read_to_string(File::from(file)).ok());
+    // The flags are the seventh field behind the name, see proc_pid_stat(5).
+    let flags = stat.and_then(|stat| stat.rsplit(')').next()?.split_whitespace().nth(6)?.parse::<u32>().ok());
+    IS_NODE_STOPPING.load(Ordering::SeqCst) || flags.is_none_or(|flags| flags & libc::PF_EXITING as u32 != 0)
 }
 
 /// Starts, signals and cleans up after the batch jobs on this node.
@@ -159,12 +170,11 @@ impl Executor {
             _ if !is_running => {
                 self.kill_leftovers(job, entry.mark()).await;
                 let outcome = entry.outcome();
+                // If the node's end has killed it, the leader queues it again when it sees that the node has gone.
                 let was_killed = matches!(outcome.exit_code, None | Some(137 | 255));
-                if was_killed && job.checkpoint_ms.is_some() && job.state() != State::Cancelling {
-                    tokio::time::sleep(NODE_FAILS_WITHIN).await;
-                    if IS_NODE_STOPPING.load(Ordering::SeqCst) {
-                        return None;
-                    }
+                let can_continue = job.checkpoint_ms.is_some() && job.state() != State::Cancelling;
+                if was_killed && can_continue && is_node_ending(&self.config.procfs) {
+                    return None;
                 }
                 return Some(outcome);
             }

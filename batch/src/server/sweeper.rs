@@ -110,6 +110,7 @@ impl LeftoverProcessSweeper {
                 #[expect(clippy::disallowed_methods, reason = "on a blocking thread")]
                 std::thread::sleep(PASS_INTERVAL);
             }
+            tracing::warn!("processes of an ended batch job have been killed, but have not exited yet");
         };
         let _ = spawn_blocking(kill).await;
     }
