@@ -24,6 +24,8 @@ pub(crate) const REASON_FILE: &str = "reason";
 pub(crate) const TRUNCATED_FILE: &str = "truncated";
 /// The placeholder for the subjob's index in an output path.
 pub(crate) const INDEX_PATTERN: &str = "^array_index^";
+const UNLIMITED_MEMORY: &str =
+    "the job's memory was reserved but not limited; that needs the memory cgroup, and a size for every chunk";
 const TIMED_OUT: u8 = 124;
 const KILLED: u8 = 128 + libc::SIGKILL as u8;
 /// The timeout for writing a message to the job's error file, whose filesystem may hang.
@@ -98,9 +100,10 @@ pub fn main() -> u8 {
     };
     let reason = reason.or((code == KILLED && launch.allowance.is_some())
         .then(|| "SIGKILL; it may have exceeded its memory limit".into()));
-    if let Some(reason) = reason {
-        let [path, _] = stderr;
-        let note = format!("=>> PBS: job killed: {reason}").into();
+    let is_unlimited = assignment.memory_limit == 0 && job.chunk_memory.iter().any(|bytes| *bytes > 0);
+    let warning = is_unlimited.then(|| format!("=>> PBS: {UNLIMITED_MEMORY}"));
+    for note in warning.into_iter().chain(reason.map(|reason| format!("=>> PBS: job killed: {reason}"))) {
+        let (path, note) = (stderr[0].clone(), note.into());
         let mut launch = shell_launch(job, r#"printf '%s\n' "$2" >>"$1""#, vec![path, note], BTreeMap::new());
         launch.timeout = Some(NOTE_TIMEOUT);
         launch.run("admin.sock".as_ref(), None);

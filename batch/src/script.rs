@@ -283,7 +283,7 @@ mod tests {
         assert_eq!((payload.stdout, payload.stderr), ("/log".into(), Vec::new()));
         assert_eq!(
             warnings.iter().map(|warning| &warning[8..14]).collect::<Vec<_>>(),
-            ["line 4", "line 5", "line 8"]
+            ["line 4", "line 5", "line 6", "line 6", "line 6", "line 8"]
         );
         assert_eq!(read(&format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap(), read(text).unwrap());
         let job = read("#PBS -l select=2:ncpus=4:mpiprocs=2+ncpus=3").unwrap().1.job;

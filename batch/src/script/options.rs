@@ -126,8 +126,11 @@ impl Script<'_> {
             ('q', _) if value.split_once('@').is_some_and(|(_, server)| server != "ssi") => {
                 return Err(ScriptErrorKind::unsupported("server", value));
             }
-            // There is one queue, no accounting and no mail, and output is written in place.
-            ('q' | 'A' | 'P' | 'm' | 'M' | 'k' | 'z' | 'f', _) | ('r' | 'c', "n") | ('p', "0") => {}
+            // There is no accounting, and output is written in place.
+            ('A' | 'P' | 'k' | 'z' | 'f', _) | ('r' | 'c' | 'm', "n") | ('p', "0") => {}
+            ('q', "batch" | "batch@ssi" | "@ssi") => {}
+            ('q', _) => self.ignore(&format!("-q {value}: there is one queue, named batch")),
+            ('m' | 'M', _) => self.ignore(&format!("-{letter} {value}: no mail is sent")),
             ('r', "y") => self.ignore("-r y: a job is never started again"),
             ('c' | 'R', _) => self.ignore(&format!("the unsupported option -{letter}")),
             _ => return Err(ScriptErrorKind::unsupported("option", format!("-{letter} {value}").trim_end())),

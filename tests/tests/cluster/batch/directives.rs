@@ -11,6 +11,23 @@ fn reason(cluster: &Cluster, id: &str) -> String {
 }
 
 #[test]
+fn requests_without_effect_get_a_warning() {
+    let cluster = cluster!(2);
+    let warnings =
+        |options: &str| cluster.sh(1, &format!("cd /ssi; echo true | ssi job submit -h {options} -")).err;
+    assert_eq!(warnings("-q batch -m n"), "");
+    assert_contains(
+        &warnings("-q long -m abe -M me@example.org -o /dev/shm/out"),
+        &[
+            "-q long: there is one queue",
+            "-m abe: no mail",
+            "-M me@example.org",
+            "/dev/shm/out is not on a shared",
+        ],
+    );
+}
+
+#[test]
 fn an_array_runs_once_for_each_index() {
     let cluster = cluster!(3, "--cpus", "2");
     let id =

@@ -67,7 +67,7 @@ pub struct Submit {
     /// Save the job this often, such as 10m, and continue it elsewhere if its node fails. It must be one process.
     #[arg(long, value_name = "TIME", value_parser = crate::cli::commands::process::restart::interval)]
     every: Option<Duration>,
-    /// Accepted, as are -A, -P, -m, -M, -k and -r: there is one queue, no accounting and no mail.
+    /// Accepted, as are -A, -P, -k and -r; -m, -M and a queue other than batch get a warning.
     #[arg(short, long, value_name = "NAME")]
     queue: Option<String>,
     #[command(flatten)]
@@ -169,6 +169,8 @@ impl Submit {
             ('S', self.shell.as_slice()),
             ('d', self.chdir.as_slice()),
             ('q', self.queue.as_slice()),
+            ('m', self.others.mail_events.as_slice()),
+            ('M', self.others.mail_to.as_slice()),
             ('r', self.others.rerun.as_slice()),
             ('c', self.others.checkpoint.as_slice()),
             ('p', self.others.priority.as_slice()),
@@ -220,6 +222,17 @@ impl Submit {
             let reason = "it would be lost with the node; submit from a directory on /ssi".into();
             return Err(crate::error::ProcessError::BadDestination { path, reason }.into());
         }
+        let outputs = [&submission.payload.stdout, &submission.payload.stderr];
+        let outputs = outputs.map(|path| Path::new(std::ffi::OsStr::from_bytes(path)));
+        if sockets.in_view
+            && table.nodes.len() > 1
+            && let Some(path) = outputs.into_iter().find(|path| is_node_local(path))
+        {
+            note!(
+                "ssi: warning: {} is not on a shared filesystem, so the output will stay on the job's first node",
+                path.display()
+            );
+        }
         let subscript = if submission.job.array.is_some() { Subscript::All } else { Subscript::None };
         let id = Id { number: crate::client::jobs::connect(&sockets)?.submit(submission)?, subscript };
         if self.json {
@@ -229,6 +242,14 @@ impl Submit {
         }
         if blocks { wait(&sockets, id) } else { Ok(0) }
     }
+}
+
+/// True if this output path is on a disk or in the memory of this node.
+fn is_node_local(path: &Path) -> bool {
+    // The magic numbers of ext4, XFS, Btrfs, ZFS, tmpfs and overlayfs, from statfs(2).
+    const LOCAL: [u32; 6] = [0xef53, 0x5846_5342, 0x9123_683e, 0x2fc1_2fc1, 0x0102_1994, 0x794c_7630];
+    let nearest = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
+    !path.starts_with("/dev/null") && nearest.is_some_and(|found| LOCAL.contains(&(found.f_type as u32)))
 }
 
 /// Waits for a job's end, also across a restart of `ssid`, and returns its exit code.
