@@ -19,7 +19,7 @@ use super::process::Procfs;
 use base::regions::PID_LIMIT;
 use rustix::fs::{Mode, OFlags};
 use std::cell::Cell;
-use std::io;
+use std::io::{self, Write};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 
@@ -131,9 +131,11 @@ impl PidCursor {
         let margin = self.range.len() as u32 / 8;
         let Ok(last) = read_number(&self.last_pid) else { return false };
         if last >= self.range.end {
-            tracing::error!(
-                "forks were given the pids {} to {last}, beyond this node's range, so calls on those pids can reach \
-                 another node's processes. End them. Linux 6.14 prevents this; a larger pid_region makes it rarer",
+            // ssi-init has no log of its own; its standard error is the supervisor's.
+            let _ = writeln!(
+                io::stderr(),
+                "ssi-init: forks were given the pids {} to {last}, beyond this node's range, so calls on those pids \
+                 can reach another node's processes. End them. Linux 6.14 prevents this",
                 self.range.end
             );
         }

@@ -163,3 +163,14 @@ fn a_node_without_a_free_id_says_so_and_works_again_when_it_gets_some() {
     child.kill().unwrap();
     child.wait().unwrap();
 }
+
+#[test]
+fn pids_beyond_the_nodes_range_are_reported() {
+    let cluster = cluster!(1);
+    // This stands in for a burst of forks. The loop makes none, so only ssi-init moves the cursor back.
+    let script = "cd /run/ssi/localproc/sys/kernel; echo 32768 >ns_last_pid
+        while read last <ns_last_pid; [ $last = 32768 ]; do :; done";
+    cluster.ok(1, script);
+    let log = std::fs::read_to_string(cluster.node_dir(1).join("keeper.log")).unwrap();
+    assert!(log.contains("the pids 32768 to 32768, beyond this node's range"), "{log}");
+}
