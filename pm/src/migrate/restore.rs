@@ -288,6 +288,12 @@ pub fn set_credentials(
     calls.may(libc::SYS_setfsgid, &gids[3..]);
     calls.must("restore the user id", libc::SYS_setresuid, &uids[..3]);
     calls.may(libc::SYS_setfsuid, &uids[3..]);
+    if uids[0] != 0 && wanted.uids[0] != current.uids[0] {
+        // As for a remote command, the session keyring gets a link to the user's own.
+        let [user, session] = [libc::KEY_SPEC_USER_KEYRING, libc::KEY_SPEC_SESSION_KEYRING]
+            .map(|keyring| i64::from(keyring).cast_unsigned());
+        calls.may(libc::SYS_keyctl, &[libc::KEYCTL_LINK.into(), user, session]);
+    }
     let halves = [0, 32]
         .map(|shift| [effective, permitted, inheritable].map(|set| ((set >> shift) as u32).to_ne_bytes()));
     let arguments = [calls.words(&[CAPABILITY_VERSION_3]), calls.bytes(halves.as_flattened().as_flattened())];

@@ -38,7 +38,13 @@ pub fn new_session_keyring(user: u32) -> Result<(), Errno> {
 
 /// Links the user's own keyring into the session keyring, as a login does. Without that, the process could not read the
 /// keys in it. Call it after the change of user. Async-signal-safe.
+///
+/// Root's keyring is not linked, because a task of root may become another user and would keep the access. The stub of a
+/// moved process does that.
 pub(super) fn link_user_keyring() {
+    if rustix::process::getuid().is_root() {
+        return;
+    }
     // A failure gives no access to anything, and shows as an error when the user reads such a key.
     let _ = keyctl(libc::KEYCTL_LINK, libc::KEY_SPEC_USER_KEYRING, libc::KEY_SPEC_SESSION_KEYRING);
 }

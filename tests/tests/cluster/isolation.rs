@@ -73,6 +73,12 @@ fn tasks_jobs_and_services_inherit_nothing_from_the_starter_or_each_other() {
     let as_user =
         ["setpriv", "--reuid=61003", "--regid=61003", "--clear-groups", "onnode", "2", "sh", "-c", own];
     assert_eq!(cluster.on(1, &as_user).out, "70\n");
+    // A moved process begins as a stub of root, and must not keep root's keyring.
+    let moved = r#"bash -ec 'migrate $$ 2; hostname; keyctl show @s | grep -o "_uid.*"' </dev/null"#;
+    let switch = "cd /ssi; setpriv --reuid 61003 --regid 61003 --clear-groups";
+    if cfg!(target_arch = "x86_64") {
+        assert_eq!(cluster.ok(1, &format!("{switch} {moved}")), "node2\n_uid.61003");
+    }
 }
 
 #[test]
