@@ -54,6 +54,8 @@ pub struct Lender {
     /// The mount's device number.
     pub device: u64,
     pub sequencer: Arc<crate::loans::Sequencer>,
+    /// The loan is a file whose offset stays on the host.
+    pub has_shared_offset: bool,
 }
 
 pub struct Mount {

@@ -34,6 +34,9 @@ pub const FLUSHED: u8 = 0x80;
 /// The requests of `ssi-init`, before it reports the task's end.
 pub const EXITED: u8 = 0;
 pub const KILLED: u8 = 1;
+/// lseek(2) for a file that is lent with a shared offset. It reads and writes three words: the offset, `whence`, and the
+/// result, which is a negative error number if the seek has failed.
+pub const SEEK_IOCTL: u32 = 0xc018_b953;
 const DESCRIPTORS_MAX: usize = 3;
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
@@ -126,7 +129,7 @@ pub enum Action {
     /// `object` is a file that this node has lent with a shared offset.
     Find = 0,
     /// Makes a loan of the descriptor. A child has two: its pidfd and its `stat` file. For a file with a shared offset,
-    /// `number` is the process's offset, and the number 1 confirms that the forwarder knows this role.
+    /// `number` has the process's flags, and the number 1 confirms that the forwarder knows this role.
     Lend = 1,
     /// Fails if the loan has ended.
     Probe = 2,
@@ -145,7 +148,7 @@ pub enum Action {
     /// Prepares to mirror a child. Takes the proxy's input, its pidfd and its parent's.
     Follow = 9,
     /// On the host: returns the lent descriptor, unless it has been read beyond the offset `number`. A child is only held.
-    /// For a file with a shared offset, `number` is the process's offset.
+    /// For a file with a shared offset, `number` has the process's flags.
     TakeBack = 10,
     /// Starts what this connection has prepared. Without it, closing the connection undoes everything. Takes the socket for [`FLUSHED`].
     Start = 11,

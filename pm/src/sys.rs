@@ -27,6 +27,7 @@ pub mod receive_slot;
 pub mod restorer;
 pub mod schedule;
 pub mod seccomp;
+pub(crate) mod seek_hook;
 pub mod session;
 pub mod signal;
 pub mod socket;

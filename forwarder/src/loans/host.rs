@@ -146,7 +146,8 @@ impl Host {
             _ => origin.open_file(from.run, call.number)?,
         };
         let object = ObjectId::of(&root)?;
-        let tree = Host::tree(root, origin.user(), origin.shared_offset().cloned()).await?;
+        let offset = origin.shared_offset().filter(|_| call.has_shared_offset).map(SharedOffset::try_clone);
+        let tree = Host::tree(root, origin.user(), offset.transpose()?.map(Arc::new)).await?;
         self.insert(call.loan, tree, HoldId(call.hold), from)?;
         Ok(CallResult { object, ..CallResult::default() })
     }

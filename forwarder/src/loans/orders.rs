@@ -13,6 +13,7 @@ use crate::wire::{Credentials, TreeId};
 use base::NodeId;
 use futures_util::future::BoxFuture;
 use pm::loans::{self, Action, Answer, Loan, LoanKind, ObjectId, Order, StreamRole};
+use rustix::fs::OFlags;
 use rustix::io::{Errno, Result};
 use rustix::process::Pid;
 use std::io;
@@ -145,7 +146,8 @@ impl Session {
         let lent = match loan.kind() {
             LoanKind::Directory | LoanKind::File => {
                 let shared = (loan.role() == StreamRole::Shared).then(|| fd.try_clone()).transpose();
-                let offset = shared.map_err(errno_of)?.map(|fd| Arc::new(SharedOffset::new(fd, number)));
+                let offset =
+                    shared.map_err(errno_of)?.map(|fd| Arc::new(SharedOffset::new(fd, file_flags(number))));
                 let user = Credentials { uid: user.uid, gid: user.gid, ..Credentials::default() };
                 Host::tree(fd, user, offset).await?
             }
@@ -171,7 +173,8 @@ impl Session {
     }
 
     async fn derive(&mut self, order: Order, call: CallKind, kind: LoanKind) -> Result<Loan> {
-        let call = Call { origin: order.loan.id, ..Call::of(call, order.number) };
+        let has_shared_offset = order.loan.role() == StreamRole::Shared;
+        let call = Call { origin: order.loan.id, has_shared_offset, ..Call::of(call, order.number) };
         let mut hold = self
             .loans
             .new_hold(Loan { id: crate::peers::random()?, kind: kind.into(), ..order.loan })
@@ -182,7 +185,7 @@ impl Session {
 
     fn take_back(&mut self, order: &Order) -> Result<Option<OwnedFd>> {
         let original = match self.loans.host.get(order.loan.id)? {
-            Lent::Tree(tree) => return tree.take_back(order.number),
+            Lent::Tree(tree) => return tree.take_back(file_flags(order.number)),
             Lent::Stream(stream) => stream.pause_at(order.number).map(|pause| {
                 self.pauses.push(pause);
                 stream.original.try_clone()
@@ -193,6 +196,10 @@ impl Session {
     }
 }
 
+fn file_flags(number: u64) -> OFlags {
+    OFlags::from_bits_retain(number as u32)
+}
+
 /// The mount keeps `hold` until its last user has gone.
 async fn mount(hold: Arc<Hold>, view: NodeView, sequencer: Arc<Sequencer>) -> Result<OwnedFd> {
     let kind = if hold.loan.kind() == LoanKind::Directory { libc::S_IFDIR } else { libc::S_IFREG };
@@ -201,7 +208,8 @@ async fn mount(hold: Arc<Hold>, view: NodeView, sequencer: Arc<Sequencer>) -> Re
     let number = ObjectId::cached(&root, "".as_ref())?.device;
     hold.stands_for(ObjectId::mount(number));
     let channel = Channel::for_loan(device).map_err(errno_of)?;
-    let lender = Lender { host: NodeId(hold.loan.host), device: number, sequencer };
+    let has_shared_offset = hold.loan.role() == StreamRole::Shared;
+    let lender = Lender { host: NodeId(hold.loan.host), device: number, sequencer, has_shared_offset };
     let mount = Mount::new(TreeId(hold.loan.id), Some(lender), hold.loans.peers.clone(), &channel);
     hold.mount.get_or_init(|| mount.clone());
     tokio::spawn(async move {

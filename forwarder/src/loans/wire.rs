@@ -57,6 +57,9 @@ pub struct Call {
     /// Travels as the bulk part.
     #[prost(bytes = "bytes", tag = "8")]
     pub data: Bytes,
+    /// The new loan has the shared offset of `origin`.
+    #[prost(bool, tag = "9")]
+    pub has_shared_offset: bool,
 }
 
 impl Call {

@@ -76,6 +76,9 @@ impl Call {
             Operation::Open { flags } | Operation::OpenDir { flags } => self.open(flags, false).await,
             Operation::Create { flags, .. } => self.open(flags, true).await,
             Operation::Read { .. } if self.is_device() => self.plain(Effect::Once).await.map(payload),
+            Operation::Read { lock_owner: Some(_), .. } if self.has_shared_offset() => {
+                self.plain(Effect::Once).await.map(payload)
+            }
             // Only a read for the page cache has no lock owner.
             Operation::Read { lock_owner: None, .. } => {
                 let request = Request { is_mapped: self.is_mapped().await, ..Request::default() };
@@ -120,6 +123,10 @@ impl Call {
                 }
                 Ok(ready)
             }
+            Operation::Ioctl { command: pm::loans::SEEK_IOCTL, .. } if self.has_shared_offset() => {
+                let output = self.plain(Effect::Once).await?.payload;
+                Ok([encode(abi::IoctlOut::default()), output].concat().into())
+            }
             Operation::Ioctl { command, argument, ref input, out_size, flags, .. } => {
                 let ioctl = Ioctl::find(command).filter(|_| self.is_device() && flags & IOCTL_COMPAT == 0);
                 self.ioctl(ioctl.ok_or(Errno::NOTTY)?, argument, input.clone(), out_size > 0).await
@@ -131,6 +138,10 @@ impl Call {
     /// Sends a request that needs no credentials: it uses an open file, or reads what the kernel has just permitted.
     async fn plain(&self, effect: Effect) -> Result<Reply> {
         self.send(effect, Request::default()).await
+    }
+
+    fn has_shared_offset(&self) -> bool {
+        self.mount.lender.as_ref().is_some_and(|lender| lender.has_shared_offset)
     }
 
     fn as_caller(&self) -> Request {

@@ -1,6 +1,6 @@
 //! Finds the clients whose cached pages or file size a request outdates.
 
-use super::files::open_flags;
+use super::files::{FileId, open_flags};
 use super::inodes::{Inode, reopen};
 use super::tree::{Job, Tree};
 use crate::wire::{Invalidation, Reply, RunId};
@@ -57,6 +57,12 @@ impl Tree {
         let truncates = |flags| open_flags(flags).contains(OFlags::TRUNC);
         // The size that the caller's own kernel assumes afterwards. An append may end beyond it.
         let assumed = match job.operation {
+            // A stream's writes have no position, and its kernel asks for the size whenever it needs it.
+            Operation::Write { fh, .. }
+                if self.loan.is_some() && self.file(FileId(job.client(), fh))?.shared_offset.is_some() =>
+            {
+                u64::MAX
+            }
             Operation::Write { offset, ref data, .. } => offset + data.len() as u64,
             Operation::Fallocate { offset, length, .. } => offset + length,
             Operation::SetAttr(fuse::SetAttr { size: Some(size), .. }) => size,

@@ -36,7 +36,7 @@ pub struct OpenFile {
     flags: AtomicU32,
     /// For a disk that was opened with `O_TRUNC`: the end of what has been written since.
     overwritten: Mutex<Option<u64>>,
-    shared_offset: Option<Arc<SharedOffset>>,
+    pub shared_offset: Option<Arc<SharedOffset>>,
 }
 
 /// The flags that are passed on. They have the same values on x86-64 and aarch64.
@@ -85,7 +85,6 @@ impl Tree {
             FileType::RegularFile => open()?,
             _ => return Err(Errno::ACCESS),
         };
-        let is_stream = inode.kind == FileType::CharacterDevice;
         let id = FileId(job.client(), job.request.file);
         let (fd, opener) = match &self.loan {
             Some(terms) => terms.adapt(fd, caller, inode.handle.is_empty())?,
@@ -95,6 +94,7 @@ impl Tree {
         if inode.kind == FileType::BlockDevice && flags.contains(OFlags::TRUNC) {
             *self.file(id)?.overwritten.lock() = Some(0);
         }
+        let is_stream = inode.kind == FileType::CharacterDevice || self.file(id)?.shared_offset.is_some();
         Ok(Reply { is_stream, ..Reply::default() })
     }
 
@@ -154,14 +154,17 @@ impl OpenFile {
         self.inode.usage.lock().files.iter_mut().for_each(|(file, has_pages)| *has_pages |= file.0 == client);
     }
 
-    pub fn read(&self, offset: u64, size: u32, flags: u32) -> Result<Reply> {
+    pub fn read(&self, offset: u64, size: u32, flags: u32, is_for_cache: bool) -> Result<Reply> {
         let mut data = Vec::with_capacity(size.min(IO_BYTES_MAX) as usize);
         if self.inode.kind == FileType::CharacterDevice {
             self.follow_flags(flags)?;
             self.opener.apply(|| io::read(&self.fd, spare_capacity(&mut data)))?;
         } else {
             let _shared = self.inode.contents.read();
-            io::pread(&self.fd, spare_capacity(&mut data), offset)?;
+            match &self.shared_offset {
+                Some(shared) if !is_for_cache => io::read(&shared.description, spare_capacity(&mut data))?,
+                _ => io::pread(&self.fd, spare_capacity(&mut data), offset)?,
+            };
         }
         Ok(Reply { payload: data.into(), ..Reply::default() })
     }
@@ -176,10 +179,9 @@ impl OpenFile {
         let _alone = (!is_stream).then(|| self.inode.contents.write());
         self.follow_flags(flags)?;
         self.refuse_hole_before(offset)?;
-        let has_own_place = open_flags(flags).contains(OFlags::APPEND)
-            || matches!(job.operation, fuse::Operation::Write { cached: true, .. });
+        let is_from_cache = matches!(job.operation, fuse::Operation::Write { cached: true, .. });
         let size = writer.apply(|| match &self.shared_offset {
-            Some(shared) if !has_own_place => shared.write(offset, data),
+            Some(shared) if !is_from_cache => shared.write(data, open_flags(flags)),
             _ if is_stream => io::write(&self.fd, data),
             // With `O_APPEND`, Linux ignores the offset.
             _ => io::pwrite(&self.fd, data, offset),

@@ -89,8 +89,8 @@ impl LentTree {
     }
 
     /// For an output file that processes of this node write too.
-    pub fn shared_offset(&self) -> Option<&Arc<SharedOffset>> {
-        self.terms.offset.as_ref()
+    pub fn shared_offset(&self) -> Option<&SharedOffset> {
+        self.terms.offset.as_deref()
     }
 
     /// True if it is this file, lent with a shared offset.
@@ -98,12 +98,13 @@ impl LentTree {
         self.terms.offset.is_some() && self.tree.inodes.root.identity == (file.device, file.number)
     }
 
-    /// The description for a process that returns with `offset`. `None` if it must go on using the loan.
-    pub fn take_back(&self, offset: u64) -> Result<Option<OwnedFd>> {
+    /// The description for a process that returns with `flags`. `None` if it must go on using the loan.
+    pub fn take_back(&self, flags: OFlags) -> Result<Option<OwnedFd>> {
         let description = match &self.terms.offset {
             None => self.original(),
             // A lock that the process has taken meanwhile is on another description.
-            Some(shared) if lock_use(self.original()) == LockUse::Unlocked && shared.catch_up(offset)? => {
+            Some(shared) if lock_use(self.original()) == LockUse::Unlocked => {
+                shared.follow_flags(flags)?;
                 &shared.description
             }
             Some(_) => return Ok(None),

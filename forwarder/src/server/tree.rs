@@ -188,7 +188,7 @@ impl Tree {
                 if lock_owner.is_none() {
                     file(fh)?.note_page_read(job.client());
                 }
-                return file(fh)?.read(offset, size, flags);
+                return file(fh)?.read(offset, size, flags, lock_owner.is_none());
             }
             Operation::Write { fh, offset, ref data, flags, .. } => {
                 let file = file(fh)?;
@@ -205,6 +205,9 @@ impl Tree {
             }
             Operation::Poll { fh, events, .. } => {
                 return devices::poll(&*file(fh)?, events, job.request.waits);
+            }
+            Operation::Ioctl { fh, command: pm::loans::SEEK_IOCTL, ref input, .. } => {
+                return Ok(Reply::with(&file(fh)?.shared_offset.as_ref().ok_or(Errno::NOTTY)?.seek(input)?));
             }
             Operation::Ioctl { fh, command, argument, .. } => {
                 return devices::ioctl(&*file(fh)?, job, command, argument);

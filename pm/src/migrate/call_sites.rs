@@ -1,8 +1,8 @@
-//! Finds where a process makes the system calls that read CPU clocks or file attributes, and generates the x86-64 code that redirects them to a hook.
+//! Finds where a process makes the system calls that read CPU clocks or file attributes or that seek, and generates the x86-64 code that redirects them to a hook.
 //!
 //! ```text
 //!  site:  mov eax, NUMBER   [other moves]   syscall   ...      patched:  jmp hook, in place of the first mov
-//!  hook:  mov eax, NUMBER   [other moves]   call sys::clock_hook or stat_hook   jmp ...
+//!  hook:  mov eax, NUMBER   [other moves]   call sys::clock_hook, stat_hook or seek_hook   jmp ...
 //! ```
 //!
 //! In a *wrapper* for any system call, the last moves are replaced. Its hook jumps back to the `syscall` unless the call is a stat.
@@ -13,13 +13,14 @@ use super::memory::MemoryArea;
 use super::process::Process;
 use super::ranges::{self, Range};
 use super::{Error, ErrorContext};
-use crate::sys::{clock_hook, inject, stat_hook};
+use crate::sys::{clock_hook, inject, seek_hook, stat_hook};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 pub const GETRUSAGE: u32 = 98;
 pub const TIMES: u32 = 100;
 pub const CLOCK_GETTIME: u32 = 228;
+const LSEEK: u32 = 8;
 const CLOCK_CALLS: [u32; 3] = [GETRUSAGE, TIMES, CLOCK_GETTIME];
 /// The system call numbers of stat, fstat, lstat, newfstatat and statx.
 const STAT_CALLS: [u32; 5] = [4, 5, 6, 262, 332];
@@ -45,6 +46,8 @@ const MARK_OFFSET: usize = 112;
 const CODE_OFFSET: usize = 128;
 pub const TABLE_OFFSET: usize = CODE_OFFSET + clock_hook::TABLE_DISTANCE;
 const MARK: [u8; 8] = *b"ssi-cpu1";
+/// Hides a hook of lseek from older releases, which would replace it with one for a clock.
+const SEEK_MARK: [u8; 8] = *b"ssi-seek";
 /// Limits for a process without a shared C library, all of whose code is searched.
 const SEARCHED_BYTES_MAX: u64 = 256 << 20;
 const SITES_MAX: usize = 64;
@@ -78,7 +81,7 @@ pub fn find(process: Process, areas: &[MemoryArea]) -> Result<Vec<CallSite>, Err
     sites.dedup();
     if sites.len() > SITES_MAX {
         return Err(Error::refused(format!(
-            "it reads CPU clocks or file attributes in more than {SITES_MAX} places, which cannot all be redirected"
+            "it seeks or reads CPU clocks or file attributes in more than {SITES_MAX} places, which cannot all be redirected"
         )));
     }
     Ok(sites)
@@ -119,7 +122,8 @@ fn search(code: &[u8], base: u64, read_hook: impl Fn(u64) -> Option<[u8; CODE_OF
                     (address + PATCH_BYTES as u64).wrapping_add_signed(i32::from_le_bytes(distance).into());
                 let head = read_hook(hook)?;
                 let site = CallSite { address, code: head[..found.len()].to_vec(), hook };
-                (site.hook_code()[..CODE_OFFSET] == head).then_some(site)
+                // A hook of lseek is written once, and need not be found again.
+                (!site.is_seek() && site.hook_code()[..CODE_OFFSET] == head).then_some(site)
             }
             _ => None,
         }
@@ -134,7 +138,7 @@ fn search(code: &[u8], base: u64, read_hook: impl Fn(u64) -> Option<[u8; CODE_OF
 }
 
 fn is_hooked(number: u32) -> bool {
-    CLOCK_CALLS.contains(&number) || STAT_CALLS.contains(&number)
+    CLOCK_CALLS.contains(&number) || STAT_CALLS.contains(&number) || number == LSEEK
 }
 
 /// True if `code` consists of `mov`, `movsxd` and `xor` instructions that work at any address.
@@ -174,7 +178,11 @@ impl CallSite {
         WRAPPERS.iter().any(|(_, site)| *site == self.code)
     }
 
-    /// True if the call reads file attributes, and false if it reads a clock.
+    pub(super) fn is_seek(&self) -> bool {
+        self.number() == Some(LSEEK)
+    }
+
+    /// True if the call reads file attributes.
     pub fn is_stat(&self) -> bool {
         self.is_wrapper() || self.number().is_some_and(|number| STAT_CALLS.contains(&number))
     }
@@ -214,9 +222,13 @@ impl CallSite {
         bytes.extend(UNDO_SKIP);
         bytes.extend(branch(JMP, self.hook + bytes.len() as u64, behind_site));
         bytes.resize(MARK_OFFSET, 0);
-        bytes.extend(MARK);
+        bytes.extend(if self.is_seek() { SEEK_MARK } else { MARK });
         bytes.resize(CODE_OFFSET, 0);
-        bytes.extend(if self.is_stat() { stat_hook::code() } else { clock_hook::code() });
+        bytes.extend(match self {
+            site if site.is_seek() => seek_hook::code(),
+            site if site.is_stat() => stat_hook::code(),
+            _ => clock_hook::code(),
+        });
         bytes.resize(TABLE_OFFSET, 0);
         bytes
     }

@@ -2,7 +2,7 @@
 
 use super::cpu_clocks::ClockQuery;
 use super::hooks::{self, UncorrectedValues};
-use super::image::{CallSite, CpuTime, Image, Thread, Timer};
+use super::image::{CallSite, CpuTime, FileId, Image, Thread, Timer};
 use super::process::{Process, StatusFile};
 use super::tracee::Tracee;
 use super::{Error, ErrorContext, arch, memory, semaphores};
@@ -39,7 +39,10 @@ pub fn capture(
         let mut times = Vec::new();
         image.threads.iter_mut().try_for_each(|thread| query_thread(tracee, thread, &mut times))?;
         query_process(tracee, image, &mut times)?;
-        image.hooks = Some(hooks::capture(tracee, sites, UncorrectedValues { times, device })?);
+        let shares_offset =
+            image.descriptions.iter().any(|open| open.file.as_ref().is_some_and(FileId::has_shared_offset));
+        let sites: Vec<_> = sites.iter().filter(|site| shares_offset || !site.is_seek()).cloned().collect();
+        image.hooks = Some(hooks::capture(tracee, &sites, UncorrectedValues { times, device })?);
         read_signals_and_timers(tracee, image)
     });
     tracee.restore_threads()?;

@@ -278,11 +278,7 @@ impl DescriptorClassifier {
             && !is_appended
             && let Some(file) = self.shared_output(open, files, channels.is_frozen)?
         {
-            return Ok(FileDescription {
-                file: Some(file),
-                offset: open.offset,
-                ..of_kind(DescriptionKind::File, 0)
-            });
+            return Ok(FileDescription { file: Some(file), ..of_kind(DescriptionKind::File, 0) });
         }
         Err(Error::refused(match (sharer.filter(|_| !is_appended), segment) {
             _ if kind.is_socket() => "a socket".into(),
@@ -342,7 +338,7 @@ impl DescriptorClassifier {
         {
             return Err(Error::refused("a locked file whose offset is shared with another process"));
         }
-        lender.shared_output(&open.path, &open.metadata, open.offset, is_frozen.then_some(copy)).map(Some)
+        lender.shared_output(&open.path, &open.metadata, open.flags, is_frozen.then_some(copy)).map(Some)
     }
 
     fn describe_file(

@@ -3,6 +3,7 @@
 use super::{Error, ErrorContext, clock};
 use crate::loans::{self, Action, Answer, Loan, LoanKind, Locate, ObjectId, Order, StreamRole};
 use crate::wire::Credentials;
+use rustix::fs::OFlags;
 use std::cell::OnceCell;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -102,9 +103,10 @@ impl Forwarder {
         self.make(&Self::order_to_lend(kind, file, user)?, &[file.as_fd()])
     }
 
-    /// Lends an open file together with its offset, which was `offset` at the freeze.
-    pub fn lend_with_offset(&self, file: &OwnedFd, offset: u64, user: &Credentials) -> io::Result<Loan> {
-        let mut order = Order { number: offset, ..Self::order_to_lend(LoanKind::File, file, user)? };
+    /// Lends an open file together with its offset. It had `flags` at the freeze.
+    pub fn lend_with_offset(&self, file: &OwnedFd, flags: OFlags, user: &Credentials) -> io::Result<Loan> {
+        let mut order =
+            Order { number: flags.bits().into(), ..Self::order_to_lend(LoanKind::File, file, user)? };
         order.loan.set_role(StreamRole::Shared);
         let (answer, _) = self.call(&order, &[file.as_fd()])?;
         let outdated = || io::Error::other("ssi-forward is of an older release; restart this node");

@@ -1,4 +1,4 @@
-//! Hooks: code in a moved process that corrects the results of some system calls (`cpu_clocks`, `device`).
+//! Hooks: code in a moved process that corrects the results of some system calls (`cpu_clocks`, `device`, `sys::seek_hook`).
 //!
 //! Each hook is a mapping near its call site (`call_sites`), with its own copy of a table that every move rewrites.
 

@@ -32,6 +32,13 @@ pub fn access_of(flags: OFlags) -> Access {
     }
 }
 
+impl FileId {
+    /// True if it is a loan whose offset stays on the host.
+    pub(super) fn has_shared_offset(&self) -> bool {
+        self.loan.as_ref().is_some_and(|loan| loan.role() == StreamRole::Shared)
+    }
+}
+
 impl Lender {
     pub fn new(process: Process, node: u32, user: Credentials, leaves_shadow: bool) -> Result<Lender, Error> {
         let forwarder = Forwarder::new(node);
@@ -67,11 +74,11 @@ impl Lender {
         &self,
         path: &[u8],
         metadata: &Metadata,
-        offset: u64,
+        flags: OFlags,
         fd: Option<OwnedFd>,
     ) -> Result<FileId, Error> {
         let loan = match fd {
-            Some(fd) => self.forwarder.lend_with_offset(&fd, offset, &self.user),
+            Some(fd) => self.forwarder.lend_with_offset(&fd, flags, &self.user),
             None => {
                 Ok(Loan { host: self.forwarder.node, role: StreamRole::Shared.into(), ..Loan::default() })
             }
@@ -128,7 +135,11 @@ impl Lender {
         let loan = match (fd, borrowed) {
             (None, _) => Ok(Loan::default()),
             (Some(fd), None) => self.forwarder.lend(LoanKind::File, &fd, &self.user),
-            (Some(_), Some(tree)) => {
+            (Some(fd), Some(mut tree)) => {
+                // The process may have opened the file again, with an offset of its own.
+                if rustix::fs::tell(&fd).is_ok() {
+                    tree.set_role(StreamRole::Independent);
+                }
                 self.forwarder.make(&Order::about(&tree, Action::LendOpenFile, inode), &[])
             }
         };

@@ -181,12 +181,13 @@ impl Borrower {
         })
     }
 
-    /// The original description of an output file whose offset is shared, if the process returns to it with `offset`.
-    pub fn take_back_output(&self, wanted: &FileId, offset: u64) -> Result<Option<OwnedFd>, Error> {
+    /// The original description of an output file whose offset is shared, if the process returns to it with `flags`.
+    pub fn take_back_output(&self, wanted: &FileId, flags: OFlags) -> Result<Option<OwnedFd>, Error> {
         match wanted.loan.as_ref().filter(|loan| loan.role() == StreamRole::Shared) {
-            Some(loan) if self.use_filesystem(loan, wanted.device) => {
-                self.forwarder.take_back(loan, offset).context(format!("open {}", shown(&wanted.path)))
-            }
+            Some(loan) if self.use_filesystem(loan, wanted.device) => self
+                .forwarder
+                .take_back(loan, flags.bits().into())
+                .context(format!("open {}", shown(&wanted.path))),
             _ => Ok(None),
         }
     }

@@ -109,7 +109,7 @@ impl Objects {
         let file = wanted.file.clone().unwrap_or_default();
         // Its offset may have advanced since the freeze, and must not be set back.
         if file.loan.is_some()
-            && let Some(original) = files.borrower()?.take_back_output(&file, wanted.offset)?
+            && let Some(original) = files.borrower()?.take_back_output(&file, flags)?
         {
             return Ok(Some(original));
         }
@@ -148,7 +148,15 @@ impl Objects {
                     .context("restore an eventfd, timerfd, signalfd or epoll")?
             }
         };
-        if wanted.offset != 0 || file.loan.is_some() {
+        if file.has_shared_offset() {
+            // With an offset of its own, the process would write over the others' output.
+            if rustix::fs::tell(&opened).is_ok() {
+                return Err(Error::refused(format!(
+                    "an ssi-forward of an older release cannot share the offset in {}; restart its node",
+                    shown(&file.path)
+                )));
+            }
+        } else if wanted.offset != 0 || file.loan.is_some() {
             rustix::fs::seek(&opened, SeekFrom::Start(wanted.offset))
                 .context(format!("restore the offset in {}", shown(&file.path)))?;
         }

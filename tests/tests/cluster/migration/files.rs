@@ -1,7 +1,7 @@
 //! A move changes no file's contents.
 
 use super::{Script, can_move, compile_source, start_state};
-use ssi_tests::cluster;
+use ssi_tests::{Cluster, cluster};
 
 /// Writes a header, waits for input, and seeks back to complete the header.
 const ARCHIVER: &str = "/usr/bin/python3 -c 'import os; os.write(1, b\"count=? record\"); os.write(2, b\"%d\\n\" % os.getpid()); \
@@ -152,6 +152,96 @@ fn a_process_and_its_shell_write_their_common_output_in_turn() {
             "node2 shell error node3 shell error node1 shell error node2 shell error end"
         );
     }
+}
+
+/// Prints its pid to descriptor 3, and then the value or the error of each line of its input.
+const EVALUATOR: &str = r#"#!/usr/bin/python3
+import errno, fcntl, os, sys
+os.write(3, b'%d\n' % os.getpid())
+names = {**vars(os), **vars(fcntl)}
+for line in sys.stdin:
+    try: value = eval(line, names)
+    except OSError as error: value = errno.errorcode[error.errno]
+    os.write(3, b'%a\n' % (value,))
+"#;
+
+/// Starts the evaluator with `file` as its output. Its shell writes `S` there at SIGUSR1 and `end` last, and prints the file.
+fn start_evaluator(cluster: &Cluster, file: &str) -> (Script, String) {
+    let program = crate::launch::file(cluster, "evaluator", EVALUATOR);
+    let shell = format!(
+        "trap 'printf S; echo written >&3' USR1; printf head; {program} <&0 & until wait; do :; done; printf end"
+    );
+    let command = format!("cd /; exec 3>&1; : >{file}; {{ {shell}; }} 1<>{file}; tr '\\0' 0 <{file}; echo");
+    let script = Script::start(cluster, 1, &command);
+    let pid = script.line();
+    (script, pid)
+}
+
+#[track_caller]
+fn evaluate(script: &mut Script, line: &str) -> String {
+    script.send(line);
+    script.line()
+}
+
+#[track_caller]
+fn let_the_shell_write(script: &mut Script) {
+    script.send("kill(getppid(), 10)");
+    let mut lines = [script.line(), script.line()];
+    lines.sort();
+    assert_eq!(lines, ["None", "written"]);
+}
+
+#[test]
+fn a_process_and_its_shell_have_one_offset_in_their_common_output() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    for file in ["/ssi/out", "/dev/shm/out"] {
+        let (mut script, pid) = start_evaluator(&cluster, file);
+        for (node, start) in [2, 3, 1, 2].into_iter().zip((4..).step_by(5)) {
+            cluster.ok(1, &format!("migrate {pid} {node}"));
+            let_the_shell_write(&mut script);
+            assert_eq!(
+                evaluate(&mut script, "lseek(1, 0, SEEK_CUR), write(1, b'abc'), lseek(1, -3, SEEK_END)"),
+                format!("({}, 3, {})", start + 1, start + 1)
+            );
+            assert_eq!(evaluate(&mut script, "read(1, 1), write(1, b'B')"), "(b'a', 1)");
+            assert_eq!(evaluate(&mut script, "lseek(1, -99, SEEK_CUR)"), "'EINVAL'");
+            assert_eq!(evaluate(&mut script, "lseek(0, 0, SEEK_CUR)"), "'ESPIPE'");
+            // No write follows this seek.
+            assert_eq!(evaluate(&mut script, "lseek(1, 2, SEEK_CUR)"), (start + 5).to_string());
+        }
+        assert_eq!(evaluate(&mut script, "pwrite(1, b'x', 0)"), "'ESPIPE'");
+        // A program that it starts cannot seek, so dd writes the zeros.
+        let sparse = "system('dd if=/dev/zero bs=2 count=1 conv=sparse status=none')";
+        assert_eq!(evaluate(&mut script, sparse), "0");
+        assert_eq!(script.finish(), format!("head{}00end", "SaBc0".repeat(4)));
+    }
+}
+
+#[test]
+fn the_append_flag_of_a_common_output_holds_for_the_process_and_its_shell() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let (mut script, pid) = start_evaluator(&cluster, "/ssi/out");
+    cluster.ok(1, &format!("migrate {pid} 2"));
+    let append = "lseek(1, 0, SEEK_SET), fcntl(1, F_SETFL, O_APPEND), write(1, b'a'), lseek(1, 0, SEEK_CUR)";
+    assert_eq!(evaluate(&mut script, append), "(0, 0, 1, 5)");
+    assert_eq!(evaluate(&mut script, "lseek(1, 0, SEEK_SET)"), "0");
+    let_the_shell_write(&mut script);
+
+    // A second open has an offset and flags of its own, also after a further move.
+    assert_eq!(evaluate(&mut script, "lseek(own := open('/dev/stdout', O_RDWR), 1, SEEK_SET)"), "1");
+    cluster.ok(1, &format!("migrate {pid} 3"));
+    assert_eq!(evaluate(&mut script, "write(own, b'E'), close(own), write(1, b'b')"), "(1, None, 1)");
+
+    assert_eq!(evaluate(&mut script, "fcntl(1, F_SETFL, 0), lseek(1, 0, SEEK_SET)"), "(0, 0)");
+    cluster.ok(1, &format!("migrate {pid} 1"));
+    assert_eq!(evaluate(&mut script, "write(1, b'H'), lseek(1, 0, SEEK_END)"), "(1, 7)");
+    assert_eq!(script.finish(), "HEadaSbend");
 }
 
 #[test]
