@@ -33,7 +33,7 @@ const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens the output files inside the node view and runs the script, which is no rank of an MPI job. The arguments are
 /// stdout and stderr, each with its mode, the directory, a file to write to once they are open, the job's checkpoint, and the command. The files are opened for appending,
-/// because a program that shares a file offset with its parent cannot migrate.
+/// because a program that shares a file offset with its parent must write through its home after a move.
 const WRAPPER: &str = r#"cd 2>/dev/null
 unset PMI_RANK PMI_SIZE MPI_LOCALNRANKS MPI_LOCALRANKID OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE
 unset OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE
@@ -71,7 +71,9 @@ pub fn main() -> u8 {
         );
     }
     let mut env = environment(job, payload, &assignment.tmpdir);
-    let (stdout, stderr) = (output(job, &payload.stdout, 'o'), output(job, &payload.stderr, 'e'));
+    let continues = restarts_checkpoint(&payload.script);
+    let (stdout, stderr) =
+        (output(job, &payload.stdout, 'o', continues), output(job, &payload.stderr, 'e', continues));
     let [stdout, stderr] =
         [stdout.clone().or(stderr.clone()), stderr.or(stdout)].map(Option::unwrap_or_default);
     let mut arguments = [stdout, stderr.clone()].concat();
@@ -193,8 +195,19 @@ fn interpreter(payload: &JobPayload, env: &BTreeMap<OsString, OsString>) -> Vec<
     }
 }
 
-/// An output file's path and mode. Subjobs that share a file append to it, once the first has emptied it.
-fn output(job: &Job, given: &[u8], letter: char) -> Option<[OsString; 2]> {
+/// True if the script has the command `ssi restart`. The output files may then be those of the checkpointed process.
+fn restarts_checkpoint(script: &[u8]) -> bool {
+    let script = String::from_utf8_lossy(script);
+    let lines = script.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let is_separator = |letter: char| letter.is_whitespace() || "'\"\\;&|(`".contains(letter);
+    let words: Vec<&str> =
+        lines.flat_map(|line| line.split(is_separator)).filter(|word| !word.is_empty()).collect();
+    words.windows(2).any(|pair| pair[0].rsplit('/').next() == Some("ssi") && pair[1] == "restart")
+}
+
+/// An output file's path and mode. Subjobs that share a file append to it, once the first has emptied it. So does a job
+/// that `continues` a checkpoint.
+fn output(job: &Job, given: &[u8], letter: char, continues: bool) -> Option<[OsString; 2]> {
     let (name, id) = (job.name.replace('/', "_"), job.full_id());
     let index = id.index().map(|index| index.to_string());
     let expand = |path: String, (variable, value): (&str, &str)| {
@@ -211,7 +224,7 @@ fn output(job: &Job, given: &[u8], letter: char) -> Option<[OsString; 2]> {
         }
         path = expand(own, ("PBS_JOBNAME", &name)).into();
     }
-    let appends = index.is_some() && is_common_file(given) && !job.truncates;
+    let appends = continues || index.is_some() && is_common_file(given) && !job.truncates;
     if *given.last()? == b'/' {
         path.push(format!("{name}.{letter}{}", id.number.0));
         path.extend(index.map(|index| OsString::from(format!(".{index}"))));

@@ -303,3 +303,25 @@ fn a_second_job_continues_a_script_that_has_ended_with_the_first() {
         "sum20000"
     );
 }
+
+#[test]
+fn a_second_job_with_the_same_output_files_continues_them() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let source = "#!/usr/bin/perl\n$| = 1; print qq(first\\n); mkdir 'once' or die;\n\
+                  select undef, undef, undef, .02 until -e 'end'; print qq(second\\n);";
+    let job = crate::launch::file(&cluster, "job.pl", source);
+    let submit = "cd /ssi; ssi job submit -d . -o out -e err";
+    let id = cluster.ok(1, &format!("echo old >/ssi/out; {submit} --every 200ms {job}"));
+    wait_until("it runs", WAIT_LIMIT, || cluster.sh(1, "test -d /ssi/once").code == 0);
+    await_checkpoint(&cluster);
+    cluster.ok(1, &format!("ssi job kill {id}"));
+    let second = format!("-z -W block=true,depend=afterany:{id} -- ssi restart --every 1s job*.checkpoint");
+    wait_until("its script is gone", WAIT_LIMIT, || {
+        cluster.sh(1, "onall sh -c 'ls /run/ssi/admin/spool/*/script'").out.is_empty()
+    });
+    let continued = format!("touch /ssi/end; {submit} {second} || cat err; cat out");
+    assert_eq!(cluster.ok(1, &continued), "first\nsecond");
+}
