@@ -30,3 +30,7 @@ pub use daemon::{Config, Error, Forwarder};
 pub use pm::procfs::FORWARDED_TYPE as MOUNT_TYPE;
 pub use view::{MountEntry, NodeView};
 pub use wire::TreeId;
+
+/// Reading the length of this extended attribute syncs the filesystem behind a forwarded file, as syncfs(2) does on its
+/// node. The kernel does not pass that call to FUSE.
+pub const SYNC_ATTRIBUTE: &str = "system.ssi.sync";

@@ -155,6 +155,12 @@ impl Mount {
             (Operation::Interrupt { unique }, ..) => {
                 self.interrupts.lock().get(unique).inspect(|interrupt| interrupt.notify_one());
             }
+            // As in /dev, there is nothing to sync.
+            (Operation::GetXattr { name, size: 0 }, ..)
+                if self.tree == TreeId::DEVICES && name == crate::SYNC_ATTRIBUTE =>
+            {
+                request.reply.xattr_size(0);
+            }
             (_, Some(inode), _) => _ = inode.answer(request, &self.peers.map.borrow().view),
             (Operation::GetAttr { fh: None }, _, Some(last @ RecentReply { attributes: Some(attr), .. })) => {
                 self.note(header.pid, RecentReply { attributes: None, ..last });

@@ -12,6 +12,7 @@ mod mappings;
 mod names;
 mod orphans;
 mod shared_offset;
+mod syncs;
 mod tree;
 
 pub use inodes::reopen;

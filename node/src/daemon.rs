@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod control;
 pub mod data;
+mod forwarded_syncs;
 #[doc(hidden)]
 pub mod forwarder;
 mod keys;

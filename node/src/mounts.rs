@@ -18,17 +18,20 @@ pub(crate) fn mountinfo(process: &Path) -> String {
 
 /// The mounts that `process`, a directory in procfs, sees, in the kernel's order.
 pub(crate) fn ssi_mounts(process: &Path) -> Vec<SsiMount> {
-    // Line by line, because `MountInfos` fails as a whole if one line does not parse.
-    mountinfo(process)
-        .lines()
-        .filter_map(|line| MountInfo::from_line(line).ok())
-        .filter(|mount| mount.fs_type == "fuse" && mount.mount_source.as_deref() == Some("ssi"))
+    mounts_where(process, |mount| mount.fs_type == "fuse" && mount.mount_source.as_deref() == Some("ssi"))
+        .into_iter()
         .map(|mount| SsiMount { point: unescape(&mount.mount_point), device: mount.majmin })
         .collect()
 }
 
+/// The mounts of any filesystem that `process` sees and that `is_wanted` accepts.
+pub(crate) fn mounts_where(process: &Path, is_wanted: impl Fn(&MountInfo) -> bool) -> Vec<MountInfo> {
+    // Line by line, because `MountInfos` fails as a whole if one line does not parse.
+    mountinfo(process).lines().filter_map(|line| MountInfo::from_line(line).ok()).filter(is_wanted).collect()
+}
+
 /// Decodes the kernel's four octal escapes, which procfs-core leaves in. The backslash is last, so nothing is decoded twice.
-fn unescape(path: &Path) -> PathBuf {
+pub(crate) fn unescape(path: &Path) -> PathBuf {
     let path = path.to_string_lossy();
     path.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\012", "\n").replace(r"\134", r"\").into()
 }

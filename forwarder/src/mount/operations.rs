@@ -104,6 +104,10 @@ impl Call {
             Operation::Write { .. } | Operation::Fsync { .. } | Operation::FsyncDir { .. } => {
                 self.plain(Effect::Repeatable).await.map(payload)
             }
+            // The owner keeps the result, because the kernel reports an error only once.
+            Operation::GetXattr { ref name, .. } if name == crate::SYNC_ATTRIBUTE => {
+                self.plain(Effect::Repeatable).await.map(payload)
+            }
             Operation::Read { .. }
             | Operation::ReadDir { .. }
             | Operation::ReadLink

@@ -145,7 +145,7 @@ impl Tree {
                 let reply = self.describe(&*plain(inode.clone())?);
                 super::coherence::uncached_size(job, &inode).is_none().then_some(reply)
             }
-            Operation::GetXattr { ref name, size } => {
+            Operation::GetXattr { ref name, size } if name != crate::SYNC_ATTRIBUTE => {
                 Some(attributes::get_xattr(&*plain(inode)?, name, size))
             }
             Operation::Lookup { ref name } => match self.look_up_with(&inode, name, ResolveFlags::CACHED) {
@@ -179,6 +179,9 @@ impl Tree {
                 return Ok(Reply::with(rustix::fs::readlinkat(&inode()?.fd, c"", [])?.as_bytes()));
             }
             Operation::StatFs => return attributes::statfs(&self.inodes.root),
+            Operation::GetXattr { ref name, size: 0 } if name == crate::SYNC_ATTRIBUTE => {
+                return self.sync_filesystem(job.client(), &*inode()?);
+            }
             Operation::GetXattr { ref name, size } => return attributes::get_xattr(&*inode()?, name, size),
             Operation::ListXattr { size } => return attributes::list_xattrs(&*inode()?, job.caller()?, size),
             Operation::Open { flags } | Operation::OpenDir { flags } => {

@@ -1,8 +1,10 @@
 //! Serves sync(2) and syncfs(2) in the node view. The kernel does not pass them to FUSE, so the seccomp filter traps them:
-//! the data daemon syncs the cluster's filesystem, and then the kernel makes the call for the local filesystems.
+//! the forwarders sync other nodes' disks, the data daemon syncs the cluster's filesystem, and then the kernel makes the
+//! call for the local filesystems.
 //!
 //! The daemons run outside the filter, so their own calls are never trapped.
 
+use super::forwarded_syncs;
 use crate::mounts::ssi_mounts;
 use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
@@ -46,10 +48,28 @@ impl SyncCalls {
         // The kernel takes the lower half of the argument, as an int.
         let descriptor =
             is_syncfs.then(|| format!("/proc/{}/fd/{}", trapped.call.pid, trapped.call.args[0] as i32));
-        let calls = self.clone();
-        let is_concerned = tokio::task::spawn_blocking(move || calls.concerns_cluster(descriptor.as_deref()));
-        if !is_concerned.await.unwrap_or(true) {
-            trapped.respond(Verdict::Continue);
+        let (calls, caller) = (self.clone(), PathBuf::from(format!("/proc/{}", trapped.call.pid)));
+        let (sender, is_concerned) = tokio::sync::oneshot::channel();
+        // Not in the runtime's pool, for which the daemon waits at its end: another node's disk may hang.
+        let _ = std::thread::Builder::new().spawn(move || {
+            let is_lent = match &descriptor {
+                Some(link) => forwarded_syncs::sync_one(&caller, Path::new(link)),
+                None => {
+                    forwarded_syncs::sync_all(&caller);
+                    Ok(false)
+                }
+            };
+            sender.send(is_lent.map(|is_lent| is_lent || calls.concerns_cluster(descriptor.as_deref())))
+        });
+        let verdict = match is_concerned.await {
+            Ok(Ok(true)) => None,
+            Ok(Ok(false)) => Some(Verdict::Continue),
+            Ok(Err(errno @ (Errno::NOSPC | Errno::DQUOT))) => Some(Verdict::Errno(errno.raw_os_error())),
+            Err(_) if !is_syncfs => None,
+            Ok(Err(_)) | Err(_) => Some(Verdict::Errno(libc::EIO)),
+        };
+        if let Some(verdict) = verdict {
+            trapped.respond(verdict);
             return;
         }
         let request = SyncMount { reports_to: is_syncfs.then_some(trapped.call.id) };

@@ -245,6 +245,34 @@ fn the_append_flag_of_a_common_output_holds_for_the_process_and_its_shell() {
 }
 
 #[test]
+fn a_sync_reaches_the_disk_of_the_home_and_of_an_export() {
+    if !can_move()
+        || !std::path::Path::new("/dev/loop-control").exists()
+        || !rustix::process::geteuid().is_root()
+    {
+        return;
+    }
+    let cluster = cluster!(2);
+    let dir = cluster.dir.display();
+    let disk = "truncate -s 16M disk; /sbin/mkfs.ext4 -q disk; mount -o loop disk /mnt; ssi export add 1:/mnt /exported";
+    cluster.ok(1, &format!("set -e; cd {dir}; {disk}"));
+    // A copy of the image has what a power cut would leave.
+    let stored = |name: &str| {
+        let replay = "cp disk copy; /sbin/e2fsck -fy copy >/dev/null";
+        cluster.ok(1, &format!("cd {dir}; {replay}; /sbin/debugfs -R 'cat {name}' copy"))
+    };
+    let mut script = Script::start(&cluster, 1, &format!("cd /; {OBEDIENT} 3>&1; true"));
+    cluster.ok(1, &format!("migrate {} 2", script.line()));
+    for (name, sync) in [("one", "sync -f ."), ("all", "sync")] {
+        assert_eq!(evaluate(&mut script, &format!("cd /mnt; echo home >home-{name}; {sync}")), "0");
+        assert_eq!(stored(&format!("home-{name}")), "home");
+        cluster.ok(2, &format!("cd /exported; echo export >export-{name}; {sync}"));
+        assert_eq!(stored(&format!("export-{name}")), "export");
+    }
+    cluster.ok(2, "sync -f /cluster /cluster/node1/dev/null; echo | sync -f /dev/stdin");
+}
+
+#[test]
 fn two_writers_of_one_output_can_both_move_after_their_shell_has_closed_it() {
     if !can_move() {
         return;
