@@ -316,3 +316,13 @@ fn who_closes_his_output_and_goes_on_does_not_keep_its_reader_waiting() {
         kill $(cat $pid) && rm $pid && echo read to the end";
     assert_eq!(cluster.ok(1, script), "read to the end");
 }
+
+/// The extra writer stands for another task of that node, which holds a copy of the pipe while it starts.
+#[test]
+fn a_nested_command_does_not_read_ahead_whoever_else_holds_its_pipe() {
+    let cluster = cluster!(3);
+    let nested =
+        "exec 3>/run/ssi/localproc/$$/fd/0; sleep 600 <&- >&- 2>&- & exec onnode 3 head -c 200000 3>&-";
+    let script = format!("head -c 900000 /dev/zero | {{ onnode 2 bash -c '{nested}' | wc -c; wc -c; }}");
+    assert_eq!(cluster.ok(1, &script), "200000\n700000");
+}
