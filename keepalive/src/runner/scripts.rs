@@ -11,15 +11,27 @@ use std::fs;
 const SHELLS: [&str; 12] =
     ["sh", "ash", "bash", "busybox", "dash", "fish", "ksh", "ksh93", "mksh", "tcsh", "yash", "zsh"];
 
-fn is_shell(pid: Pid) -> bool {
+/// These block SIGINT and SIGQUIT, because they expect that a terminal has sent them to their command too.
+const USER_SWITCHERS: [&str; 2] = ["runuser", "su"];
+
+fn runs_one_of(pid: Pid, programs: &[&str]) -> bool {
     let program = fs::read_link(format!("{PROCFS}/{pid}/exe")).unwrap_or_default();
     let name = program.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    SHELLS.contains(&name.trim_end_matches(" (deleted)"))
+    programs.contains(&name.trim_end_matches(" (deleted)"))
 }
 
-fn catches(pid: Pid, signal: Signal) -> bool {
-    let mask = processes::status_field(pid, "SigCgt").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
+/// True if a signal is in one of the masks of a process's `status` file.
+fn is_in_mask(pid: Pid, mask: &str, signal: Signal) -> bool {
+    let mask = processes::status_field(pid, mask).and_then(|mask| u64::from_str_radix(&mask, 16).ok());
     mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
+}
+
+/// A shell that may outlive the stop signal without having a trap for it.
+struct Script {
+    shell: Pid,
+    signal: Signal,
+    /// The commands that have been asked to stop.
+    commands: Vec<Pid>,
 }
 
 /// One stop of a service: which processes have been asked, so that none is asked twice.
@@ -28,6 +40,7 @@ pub struct StopRequests {
     asked: Vec<Pid>,
     /// The commands of scripts that trap the signal, and that may therefore stop them in their own way.
     deferred: Vec<(Pid, Signal)>,
+    scripts: Vec<Script>,
 }
 
 impl StopRequests {
@@ -36,10 +49,14 @@ impl StopRequests {
         if self.asked.contains(&pid) {
             return;
         }
-        let commands = if is_shell(pid) { processes::children(pid) } else { Vec::new() };
-        let is_caught = catches(pid, signal);
+        let is_shell = runs_one_of(pid, &SHELLS);
+        let is_withheld = runs_one_of(pid, &USER_SWITCHERS)
+            && [Signal::INT, Signal::QUIT].contains(&signal)
+            && is_in_mask(pid, "SigBlk", signal);
+        let commands = if is_shell || is_withheld { processes::children(pid) } else { Vec::new() };
+        let is_caught = is_in_mask(pid, "SigCgt", signal);
         // A process that survives another signal without handling it still gets SIGTERM as an orphan.
-        if is_caught || signal == Signal::TERM {
+        if is_caught || is_withheld || signal == Signal::TERM {
             self.asked.push(pid);
         }
         processes::signal(pid, signal);
@@ -47,8 +64,34 @@ impl StopRequests {
         // Shells catch SIGINT without a trap, and expect that a terminal has sent it to their commands too.
         if is_caught && signal != Signal::INT {
             self.deferred.extend(commands.into_iter().map(|command| (command, signal)));
-        } else {
-            commands.into_iter().for_each(|command| self.ask(command, signal));
+            return;
+        }
+        if is_shell && signal != Signal::TERM {
+            if is_caught || is_in_mask(pid, "SigCgt", Signal::TERM) {
+                self.scripts.push(Script { shell: pid, signal, commands: commands.clone() });
+            } else {
+                // It has no trap. bash ignores SIGQUIT, and would go on to its next command.
+                processes::signal(pid, Signal::TERM);
+            }
+        }
+        commands.into_iter().for_each(|command| self.ask(command, signal));
+    }
+
+    /// Ends the scripts that have started new commands since the stop signal, and signals those commands. bash goes on
+    /// after a command has handled SIGINT. From outside that looks like a trap at work, so the caller allows time first.
+    pub fn end_continuing_scripts(&mut self) {
+        for mut script in std::mem::take(&mut self.scripts) {
+            if !processes::is_descendant(script.shell) {
+                continue;
+            }
+            let mut new = processes::children(script.shell);
+            new.retain(|command| !script.commands.contains(command));
+            if !new.is_empty() {
+                processes::signal(script.shell, Signal::TERM);
+            }
+            new.iter().for_each(|command| self.ask(*command, script.signal));
+            script.commands.extend(new);
+            self.scripts.push(script);
         }
     }
 

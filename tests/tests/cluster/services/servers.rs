@@ -48,6 +48,31 @@ fn the_stop_signal_reaches_a_server_behind_scripts_but_not_its_workers() {
 }
 
 #[test]
+fn a_script_that_outlives_the_stop_signal_leaves_no_server_to_be_killed() {
+    let cluster = cluster!(1);
+    write(&cluster, "server.pl", SERVER);
+    write(&cluster, "loop", "while :; do perl server.pl; done");
+    write(&cluster, "tidy", "trap 'sleep 0.3; echo tidied >> tidy.events; exit' INT; perl server.pl; true");
+    write(&cluster, "switch", "/sbin/runuser -u root -- perl server.pl; true");
+    let cases: [(_, _, &[&str]); 4] = [
+        ("quit", "QUIT -- bash loop", &["ready", "got QUIT"]),
+        // This cannot be told from a trap, so the script has half of the timeout.
+        ("int", "INT --stop-timeout 4s -- bash loop", &["ready", "got INT", "ready", "got INT"]),
+        ("tidy", "INT -- bash tidy", &["ready", "got INT", "tidied"]),
+        ("switch", "INT -- bash switch", &["ready", "got INT"]),
+    ];
+    let is_root = rustix::process::geteuid().is_root();
+    for (name, options, expected) in cases.into_iter().filter(|case| is_root || case.0 != "switch") {
+        let events = host_file(&cluster, &format!("{name}.events"));
+        add(&cluster, name, &format!("--stop-signal {options}"));
+        wait_until("the server is ready", LIMIT, || !lines(&events).is_empty());
+        let log = cluster.ok(1, &format!("ssi service stop {name}; ssi service logs {name}"));
+        assert_eq!(lines(&events), expected, "{name}: {log}");
+        assert!(!log.contains("killing it"), "{log}");
+    }
+}
+
+#[test]
 fn a_typed_service_is_restarted_when_its_server_has_gone_though_a_helper_lives() {
     let cluster = cluster!(1);
     write(&cluster, "server", "sleep 7101 & trap 'exit 0' TERM; echo $$ > $SSI_SERVICE.pid; wait");
