@@ -1,6 +1,7 @@
 //! `ssi volume`: mirrored block devices. A subcommand that needs another node, or is given on the host, runs again in that node's view.
 
 mod doctor;
+mod read_only;
 
 pub(super) use doctor::findings;
 
@@ -15,6 +16,7 @@ use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use keepalive::wire::ServiceStatus;
 use keepalive::{Definition, Phase};
+use read_only::MountTables;
 use serde_json::json;
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -119,11 +121,20 @@ fn filesystems() -> impl TypedValueParser<Value = Filesystem> {
         .map(|name| ALL.into_iter().find(|each| each.name() == name).expect("clap has checked the name"))
 }
 
-fn to_json(volume: &VolumeStatus) -> serde_json::Value {
+fn to_row(volume: &VolumeStatus, mounts: &MountTables) -> Vec<String> {
+    let mut row = cells(volume);
+    if !volume.is_unavailable && mounts.is_read_only(volume) == Some(true) {
+        row[1] = "read-only".into();
+    }
+    row
+}
+
+fn to_json(volume: &VolumeStatus, mounts: &MountTables) -> serde_json::Value {
     let is_known = !volume.is_unavailable;
     json!({
         "name": volume.name,
         "state": state(volume),
+        "read_only": mounts.is_read_only(volume),
         "size_bytes": is_known.then_some(volume.size),
         "allocated_bytes": is_known.then_some(volume.allocated),
         "filesystem": is_known.then_some(volume.label.filesystem().name()),
@@ -141,9 +152,14 @@ impl Volume {
         let list =
             || with_progress("waiting for the filesystem", || catalog::list(sockets, catalog::TIMEOUT));
         match self {
-            Volume::List { json: true } => print_json(&list()?.iter().map(to_json).collect()),
-            Volume::List { json: false } => {
-                print_table(&HEAD, &list()?.iter().map(cells).collect::<Vec<_>>()).map(|()| 0)
+            Volume::List { json } => {
+                let volumes = list()?;
+                let mounts = MountTables::fetch(sockets, &volumes);
+                if json {
+                    return print_json(&volumes.iter().map(|volume| to_json(volume, &mounts)).collect());
+                }
+                let rows: Vec<_> = volumes.iter().map(|volume| to_row(volume, &mounts)).collect();
+                print_table(&HEAD, &rows).map(|()| 0)
             }
             Volume::Change(change) => change.run(sockets),
         }

@@ -200,3 +200,21 @@ fn unmounting_finds_a_bound_socket_and_a_threads_directory() {
         cluster.ok(1, "ssi volume unmount v --force");
     }
 }
+
+#[test]
+fn the_list_shows_a_filesystem_that_has_turned_read_only() {
+    let (cluster, point) = with_volume!(2);
+    assert_eq!(listed(&cluster)["read_only"], json!(null));
+    on_host(&cluster, 1, &["volume", "mount", "v", &point, "--node", "2"]);
+    wait_until("node 2 answers", LIMIT, || listed(&cluster)["read_only"] == false);
+    // This aborts the journal, as an I/O error does.
+    cluster.sh(2, &format!("mount -o remount,abort,errors=remount-ro {point}"));
+    assert!(cluster.sh(2, &format!("touch {point}/file")).err.contains("Read-only file system"));
+    wait_until("it is shown", LIMIT, || listed(&cluster)["read_only"] == true);
+    assert_eq!(listed(&cluster)["state"], "in-use");
+    wait_until("a user sees it", LIMIT, || {
+        cluster.ok(1, &format!("{AS_USER} ssi volume list")).contains(" read-only ")
+    });
+    cluster.ok(1, &format!("ssi volume unmount v; ssi volume mount v {point} && touch {point}/file"));
+    wait_until("it is writable again", LIMIT, || listed(&cluster)["read_only"] == false);
+}
