@@ -34,6 +34,7 @@ const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Opens the output files inside the node view and runs the script, which is no rank of an MPI job. The arguments are
 /// stdout and stderr, each with its mode, the directory, a file to write to once they are open, the job's checkpoint, and the command. The files are opened for appending,
 /// because a program that shares a file offset with its parent must write through its home after a move.
+/// The test of the directory is that of `pm::cover::is_at`.
 const WRAPPER: &str = r#"cd 2>/dev/null
 unset PMI_RANK PMI_SIZE MPI_LOCALNRANKS MPI_LOCALRANKID OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE
 unset OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE
@@ -42,6 +43,9 @@ exec >>"$1"
 if [ "$1" = "$3" ]; then exec 2>&1; else [ "$4" = append ] || [ -s "$7" ] || : >"$3"; exec 2>>"$3"; fi
 [ -z "$6" ] || echo >"$6"
 [ -z "$5" ] || cd "$5" || exit
+if [ -u . ] && [ -k . ] && [ "$(command -p stat -f -c %T:%b .)" = tmpfs:1 ]; then
+    echo "ssi: the job cannot start in $PWD, where a cluster mount has failed (see \`ssi mounts\`)" >&2; exit 1
+fi
 shift 7
 exec "$@""#;
 

@@ -18,6 +18,7 @@
 pub mod cgroup;
 pub mod client;
 mod compat;
+pub mod cover;
 pub mod daemon;
 mod eager;
 pub mod filter;

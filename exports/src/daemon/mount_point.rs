@@ -118,7 +118,7 @@ impl MountNote {
         let path = view.edit(create).await.map_err(Error::at(&text))?;
         let path = path.ok_or_else(|| Error::PathInUse(text.clone(), "it leads through a symbolic link"))?;
         let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-        let mount = move || Ok(rustix::mount::mount(COVER, path, "tmpfs", flags, c"mode=0,size=4k")?);
+        let mount = move || Ok(rustix::mount::mount(COVER, path, "tmpfs", flags, pm::cover::OPTIONS)?);
         view.enter(mount).await.map_err(Error::at(&text))
     }
 }

@@ -230,6 +230,7 @@ impl Supervisor {
         let half = Duration::from_millis(self.assignment.program.stop_timeout_ms) / 2;
         if self.until.is_some_and(|until| until <= self.now + half) {
             self.stop_requests.ask_deferred();
+            self.stop_requests.end_continuing_scripts();
         }
     }
 
@@ -345,6 +346,10 @@ impl Supervisor {
         if let Some((_, name)) = mounts.find(|(directory, name)| !volume::is_mounted(name, directory)) {
             return self
                 .fail(format!("volume {name} has been unmounted; `ssi service restart` mounts it again"));
+        }
+        let mut directories = Path::new(&self.assignment.program.directory).ancestors();
+        if let Some(cover) = directories.find(|directory| pm::cover::is_at(*directory)) {
+            return self.fail(format!("it cannot start in {}, {}", cover.display(), pm::cover::EXPLANATION));
         }
         if let ServiceType::Forking { pid_file } = self.assignment.program.service_type() {
             let path = Path::new(&self.assignment.program.directory).join(pid_file);

@@ -123,6 +123,9 @@ pub fn explain(failure: StartFailure, plan: &LaunchPlan, rank: u32) -> (u32, Str
             format!("exec {}", String::from_utf8_lossy(&app.argv[0])),
             errno,
         ),
+        StartFailure::Chdir(errno) if errno == pm::cover::ERRNO => {
+            (255, format!("chdir {}, {}", String::from_utf8_lossy(&app.cwd), pm::cover::EXPLANATION), errno)
+        }
         StartFailure::Chdir(errno) => (255, format!("chdir {}", String::from_utf8_lossy(&app.cwd)), errno),
         StartFailure::Bind(errno) => (255, "bind to its CPUs".into(), errno),
         StartFailure::Fork(errno) => (255, "start a process".into(), errno),

@@ -163,6 +163,9 @@ impl ChildArguments<'_> {
         }
         if !self.program.cwd.is_empty() {
             process::chdir(self.program.cwd.as_c_str()).map_err(StartFailure::Chdir)?;
+            if pm::cover::is_at(c".") {
+                return Err(StartFailure::Chdir(pm::cover::ERRNO));
+            }
         }
         signal::ignore_only(self.inherited.ignored_signals);
         signal::block_only(self.inherited.blocked_signals);

@@ -354,6 +354,9 @@ fn enter_directory(params: &ExecParams) -> Result<(), LaunchFailure> {
         libc::umask(params.umask as libc::mode_t);
         if let Some(directory) = strings(&params.cwd).next().filter(|directory| !directory.is_empty()) {
             checked(LaunchStep::Chdir, libc::chdir(directory.as_ptr()).into())?;
+            if crate::cover::is_at(c".") {
+                return Err((LaunchStep::Chdir, crate::cover::ERRNO.raw_os_error()));
+            }
         }
     }
     Ok(())

@@ -319,11 +319,14 @@ fn give_to_user(streams: &[OwnedFd], spec: &TaskSpec) -> Result<(), LaunchError>
 }
 
 /// Describes a failed step for the user.
-pub fn describe(step: LaunchStep, spec: &TaskSpec) -> String {
+pub fn describe(step: LaunchStep, errno: i32, spec: &TaskSpec) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match step {
         LaunchStep::Exec if !spec.needs.is_empty() => format!("exec {}", text(&spec.needs)),
         LaunchStep::Exec => format!("exec {}", text(program(spec).map_or(b"", |program| program))),
+        LaunchStep::Chdir if errno == crate::cover::ERRNO.raw_os_error() => {
+            format!("chdir {}, {}", text(&spec.cwd), crate::cover::EXPLANATION)
+        }
         LaunchStep::Chdir => format!("chdir {}", text(&spec.cwd)),
         LaunchStep::User => {
             format!("become user {}", spec.credentials.as_ref().map_or(0, |credentials| credentials.uid))

@@ -151,7 +151,7 @@ impl Task {
             Ok(n) => match LaunchStep::decode(&told[..n]).unwrap_or((LaunchStep::Exec, libc::EIO)) {
                 (LaunchStep::Exec, 0) => LaunchOutcome::Runs,
                 (step, errno) => {
-                    let what = launch::describe(step, &launching.spec);
+                    let what = launch::describe(step, errno, &launching.spec);
                     LaunchOutcome::Failed(TaskFailure { errno: errno as u32, what, node: self.started.node })
                 }
             },

@@ -103,3 +103,43 @@ fn nothing_is_written_below_a_mount_that_has_failed() {
     let left = format!("ssi mounts remove {0}; onall grep -c {0} /proc/mounts", point.display());
     assert_eq!(cluster.sh(1, &left).out.lines().filter(|line| line.ends_with('0')).count(), 2);
 }
+
+#[test]
+fn nothing_starts_in_a_mount_that_has_failed() {
+    let cluster = root_cluster!(2);
+    let point = cluster.dir.join("point").display().to_string();
+    // Only node 1 has the source.
+    cluster.ok(1, "mkdir /dev/shm/source; echo input > /dev/shm/source/file");
+    cluster.ok(1, &format!("ssi mounts add /dev/shm/source {point} -t bind; true"));
+    let message = format!("{point}, where a cluster mount has failed");
+    for start in ["onnode 2", "ssirun -H node2 -n 1"] {
+        refused(&cluster, &format!("cd {point}; {start} true"), &message);
+    }
+    let add = |name: &str, nodes: &str| {
+        let command = "sh -c 'cat file; exec sleep 999'";
+        format!("ssi service add {name} --nodes {nodes} --directory {point} -- {command}")
+    };
+    refused(&cluster, &add("stays", "node2"), &message);
+    cluster.sh(1, &add("moves", "node2,node1"));
+    let has_read = |name: &str| {
+        cluster.sh(1, &format!("ssi service logs {name}")).out.lines().any(|line| line == "input")
+    };
+    wait_until("it runs on the node that has the mount", LIMIT, || has_read("moves"));
+    cluster.ok(2, "mkdir /dev/shm/new; echo input > /dev/shm/new/file; mv /dev/shm/new /dev/shm/source");
+    wait_until("it runs once the mount is back", LIMIT, || has_read("stays"));
+    assert_eq!(cluster.ok(1, &format!("cd {point}; onnode 2 cat file")), "input");
+}
+
+#[test]
+fn no_job_starts_in_a_mount_that_has_failed() {
+    let cluster = root_cluster!(2);
+    let point = cluster.dir.join("point").display().to_string();
+    cluster.ok(1, &format!("mkdir /dev/shm/source; ssi mounts add /dev/shm/source {point} -t bind; true"));
+    let options = format!("-l nodes=node2 -d {point} -o /ssi/log -e /ssi/log");
+    cluster.ok(1, &format!("cd /ssi; echo 'echo started' | ssi job submit {options} -"));
+    wait_until("the job has written", LIMIT, || cluster.sh(1, "cat /ssi/log").out.ends_with('\n'));
+    assert_eq!(
+        cluster.ok(1, "cat /ssi/log"),
+        format!("ssi: the job cannot start in {point}, where a cluster mount has failed (see `ssi mounts`)")
+    );
+}
