@@ -13,6 +13,7 @@ use base::NodeId;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rustix::io::Errno;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -190,6 +191,12 @@ impl Client {
             .zip(found)
             .filter_map(|(stripe, at)| Some(layout.file_end(stripe, at?.saturating_add(1)) - 1));
         Ok(in_file.min().ok_or(Errno::NXIO)?.min(size))
+    }
+
+    /// Whether a part of `range`, which is within the file, has no storage. Inline data has storage also for its zeros.
+    pub(crate) async fn has_hole(&self, ino: u64, range: &Range<u64>) -> Result<bool, Error> {
+        let start = range.start.max(self.current(ino).await?.map.inline.length);
+        Ok(start < range.end && self.seek(ino, start, true).await? < range.end)
     }
 }
 

@@ -190,10 +190,13 @@ impl RequestTask {
         let was_executed =
             client.cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence));
         let at = (flags & libc::O_APPEND == 0).then_some(offset);
-        let (reservations, range) = (&self.mount.reservations, offset..offset + length);
-        let is_free = was_executed || (urgent && reservations.is_exempt(ino, &range));
+        let reservations = &self.mount.reservations;
+        let is_free = was_executed || (urgent && reservations.is_exempt(ino));
         let _charge = match client.charge_write(ino, at, if is_free { 0 } else { length }).await {
-            Err(Error::Errno(Errno::DQUOT)) if urgent && reservations.admit(ino, &range) => None,
+            Err(Error::Errno(Errno::DQUOT)) if urgent => {
+                reservations.note_beyond_quota(ino, handle);
+                None
+            }
             charge => charge?,
         };
         let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.may_buffer()) {

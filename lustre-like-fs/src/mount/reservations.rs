@@ -5,6 +5,9 @@
 //! has voided that credit and little is left, the owner's pages are recalled: the dirty ones become usage, and the clean ones
 //! are dropped. Space is allocated only
 //! on a store that is nearly full.
+//!
+//! A page can also become writable without such a read, for example if a read-only descriptor has filled it. So no quota
+//! refuses a write-back: its program could no longer be told.
 
 use super::mapped_buffers::{may_be_reading, writable_mappings};
 use super::{RequestTask, processes};
@@ -30,19 +33,11 @@ pub struct Reservations(Mutex<HashMap<u64, FilledFile>>);
 #[derive(Default)]
 struct FilledFile {
     handles: HashSet<u64>,
-    /// No quota refuses the write-back of these bytes.
-    admitted: RangeSet<u64>,
+    /// What a recall has to write back and drop.
+    pages: RangeSet<u64>,
     holes: Option<FilledHoles>,
-    /// The recalls under way. Their ranges are no longer listed, and still admitted.
-    recalls: u32,
     /// A write-back has exceeded a quota since the last hole was paged in.
     is_beyond_quota: bool,
-}
-
-impl FilledFile {
-    fn admits(&self, range: &Range<u64>) -> bool {
-        self.recalls > 0 || self.admitted.overlaps(range)
-    }
 }
 
 /// The holes that have been paged in since the file's last recall.
@@ -67,27 +62,27 @@ impl Reservations {
         let file = files.entry(ino).or_default();
         file.handles.insert(handle);
         if !range.is_empty() {
-            file.admitted.remove(range);
+            file.pages.remove(range);
         }
     }
 
     fn end_fill(&self, ino: u64, range: Range<u64>) {
         if let Some(file) = self.0.lock().get_mut(&ino).filter(|_| !range.is_empty()) {
-            file.admitted.insert(range);
+            file.pages.insert(range);
         }
     }
 
-    /// For a write-back that a quota has refused: true if it goes on, because its program can no longer be told.
-    pub fn admit(&self, ino: u64, range: &Range<u64>) -> bool {
+    /// Records that a quota has no room for a write-back through `handle`, which goes on all the same.
+    pub fn note_beyond_quota(&self, ino: u64, handle: u64) {
         let mut files = self.0.lock();
-        let Some(file) = files.get_mut(&ino).filter(|file| file.admits(range)) else { return false };
+        let file = files.entry(ino).or_default();
+        file.handles.insert(handle);
         file.is_beyond_quota = true;
-        true
     }
 
     /// Whether a write-back need not ask for credit after such a refusal. Each refusal costs a settlement.
-    pub fn is_exempt(&self, ino: u64, range: &Range<u64>) -> bool {
-        self.0.lock().get(&ino).is_some_and(|file| file.is_beyond_quota && file.admits(range))
+    pub fn is_exempt(&self, ino: u64) -> bool {
+        self.0.lock().get(&ino).is_some_and(|file| file.is_beyond_quota)
     }
 
     pub fn release(&self, ino: u64, handle: u64) {
@@ -119,20 +114,33 @@ impl Reservations {
         let mut files = self.0.lock();
         let begin = |(ino, file): (&u64, &mut FilledFile)| {
             file.holes.take_if(|holes| holes.owner == owner)?;
-            file.recalls += 1;
-            Some((*ino, std::mem::take(&mut file.admitted)))
+            Some((*ino, std::mem::take(&mut file.pages)))
         };
         files.iter_mut().filter_map(begin).collect()
-    }
-
-    fn end_recall(&self, ino: u64) {
-        self.0.lock().entry(ino).and_modify(|file| file.recalls = file.recalls.saturating_sub(1));
     }
 }
 
 impl RequestTask {
-    /// For a read that fills the pages of `range` with `pieces`, under its lock. EDQUOT or ENOSPC only if a mapping asks for them.
+    /// For a read that fills the pages of `range` with `pieces`, under its lock. EDQUOT or ENOSPC only if a mapping asks for
+    /// a hole.
     pub(super) async fn reserve(&self, range: Range<u64>, pieces: &[Bytes]) -> Result<Reserved, Error> {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        let filled = range.start..range.start + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+        let reserved = match self.reserve_zeros(&filled, pieces).await {
+            // A program may have written these zeros, to be safe from SIGBUS.
+            Err(Error::Errno(Errno::DQUOT | Errno::NOSPC)) if !client.has_hole(ino, &filled).await? => {
+                Reserved::Done
+            }
+            reserved => reserved?,
+        };
+        if matches!(reserved, Reserved::Done) {
+            self.mount.reservations.end_fill(ino, range);
+        }
+        Ok(reserved)
+    }
+
+    /// Takes each block of zeros in a sparse file for a hole, which saves asking the stores.
+    async fn reserve_zeros(&self, filled: &Range<u64>, pieces: &[Bytes]) -> Result<Reserved, Error> {
         let (client, ino, reservations) = (self.client(), self.header.nodeid, &self.mount.reservations);
         let blocks = pieces.iter().flat_map(|piece| piece.chunks(BLOCK as usize));
         let bytes = blocks.filter(|block| ZEROS.starts_with(block)).count() as u64 * BLOCK;
@@ -156,14 +164,11 @@ impl RequestTask {
                 return Ok(Reserved::AfterRecall(owner));
             }
             reservations.cover(ino, owner, bytes, round);
-            let filled =
-                range.start..range.start + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
-            if client.is_short_of_space(ino, &filled).await? && self.may_be_page_fault().await {
+            if client.is_short_of_space(ino, filled).await? && self.may_be_page_fault().await {
                 let mode = i32::from(AllocateMode::KeepSize).cast_unsigned();
                 client.allocate_open(ino, mode, filled.start, filled.end - filled.start).await?;
             }
         }
-        reservations.end_fill(ino, range);
         Ok(Reserved::Done)
     }
 
@@ -177,7 +182,6 @@ impl RequestTask {
                 for range in ranges {
                     cache.invalidate_pages(ino, range).await;
                 }
-                mount.reservations.end_recall(ino);
             }
         });
         let _ = recall.await;

@@ -172,19 +172,54 @@ pub fn check_mapped_stores(cluster: &Cluster) {
 }
 
 #[test]
-fn mapped_stores_without_a_reservation_fail_the_close_and_never_read_back_as_zeros() {
+fn written_zeros_can_be_mapped_at_a_full_quota() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d --bytes 16M");
+    // SQLite allocates its shared memory like this. The first file is inline, and the second one ends in a hole.
+    let allocate = r#"import os
+for name, size in ("small", 32768), ("sparse", 1 << 20):
+    f = os.open("/ssi/d/" + name, os.O_RDWR | os.O_CREAT)
+    for offset in range(4095, min(size, 65536), 4096): os.pwrite(f, bytes(1), offset)
+    os.ftruncate(f, size)"#;
+    assert_eq!(cluster.on(1, &["python3", "-c", allocate]).code, 0);
+    cluster.ok(1, "head -c 3M /dev/zero > /ssi/d/fill; ssi fs quota set --dir /ssi/d --bytes 1M");
+    let store = |name: &str, length: u64| {
+        let program = format!(
+            "import mmap, os; mmap.mmap(os.open('/ssi/d/{name}', os.O_RDWR), 0).write(b'x' * {length})"
+        );
+        let code = cluster.on(1, &["python3", "-c", &program]).code;
+        (code, cluster.ok(2, &format!("tr -dc x < /ssi/d/{name} | wc -c")).parse::<u64>().unwrap())
+    };
+    assert_eq!(store("small", 32768), (0, 32768));
+    assert_eq!(store("sparse", 65536), (0, 65536));
+    assert_eq!(store("sparse", MIB).0, 128 + libc::SIGBUS);
+}
+
+#[test]
+fn stores_into_pages_that_a_reader_has_filled_are_kept_beyond_a_limit() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/d; truncate -s 4M /ssi/d/f; ssi fs quota set --dir /ssi/d --bytes 1M");
+    let mut python = Python::on(&cluster, 2, "d/f");
+    python.eval("(r := os.open('/ssi/d/f', os.O_RDONLY), m := mmap.mmap(f, 0))");
+    assert_eq!(python.eval("mmap.mmap(r, 0, prot=mmap.PROT_READ)[:].count(0)"), "4194304");
+    assert_eq!(python.eval("m.write(b'x' * len(m))"), "4194304");
+    // A direct read writes the pages back first, and would fail with them.
+    assert_eq!(python.eval("os.pread(r, 4 << 20, 0).count(b'x')"), "4194304");
+    assert_eq!(cluster.ok(1, "tr -dc x < /ssi/d/f | wc -c"), "4194304");
+    assert_eq!(python.eval("os.pwrite(f, bytes(1 << 20), 4 << 20)"), "EDQUOT");
+    python.ok("os.close(f)");
+}
+
+#[test]
+fn mapped_stores_are_kept_when_a_restart_has_lost_their_reservation() {
     let cluster = cluster!(2);
     cluster.ok(1, "mkdir /ssi/d; truncate -s 2304K /ssi/d/f; ssi fs quota set --dir /ssi/d --bytes 3M");
     let mut python = Python::on(&cluster, 2, "d/f");
     python.eval("(m := mmap.mmap(f, 0)).write(b'x' * len(m))");
     restart_daemon(&cluster, 2, "ssid-data");
     cluster.ok(1, "head -c 1M /dev/zero > /ssi/d/other");
-    cluster.ok(1, "cat /ssi/d/f > /dev/null");
-    let reader = "os.waitstatus_to_exitcode(os.waitpid(os.fork() or os._exit(m[:].count(0) > 0), 0)[1])";
-    assert_eq!(python.eval(reader), format!("-{}", libc::SIGBUS));
-    // The kernel may report the failed write first, with its own error code.
-    assert!(["EDQUOT", "EIO"].contains(&&*python.eval("os.close(os.dup(f))")));
-    assert_eq!(python.eval("os.close(f)"), "EDQUOT");
+    assert_eq!(cluster.ok(1, "tr -dc x < /ssi/d/f | wc -c"), (2304 << 10).to_string());
+    python.ok("os.close(f)");
 }
 
 #[test]

@@ -154,3 +154,20 @@ fn a_mapped_store_on_a_full_disk_kills_its_program() {
     assert_eq!(fill_mapping(&cluster, "/ssi/large", 64 << 20, 4096).0, 128 + libc::SIGBUS);
     assert_eq!(cluster.ok(1, "cat /ssi/large | wc -c"), (64 << 20).to_string());
 }
+
+#[test]
+fn mapped_stores_without_a_reservation_fail_the_close_and_never_read_back_as_zeros() {
+    let cluster = cluster!(3);
+    use_small_disks(&cluster, [16, 16, 16]);
+    cluster.ok(1, "truncate -s 50M /ssi/f");
+    let mut python = Python::on(&cluster, 2, "f");
+    python.eval("(r := os.open('/ssi/f', os.O_RDONLY), m := mmap.mmap(f, 0))");
+    python.eval("mmap.mmap(r, 0, prot=mmap.PROT_READ)[:].count(0)");
+    assert_eq!(python.eval("m.write(b'x' * len(m)) >> 20"), "50");
+    cluster.ok(1, "cat /ssi/f > /dev/null");
+    let reader = "os.waitstatus_to_exitcode(os.waitpid(os.fork() or os._exit(m[:].count(0) > 0), 0)[1])";
+    assert_eq!(python.eval(reader), format!("-{}", libc::SIGBUS));
+    // The kernel may report the failed write first, with its own error code.
+    assert!(["ENOSPC", "EIO"].contains(&&*python.eval("os.close(os.dup(f))")));
+    assert_eq!(python.eval("os.close(f)"), "ENOSPC");
+}
