@@ -32,6 +32,8 @@ pub struct OpenFile {
     pub fd: OwnedFd,
     pub inode: Arc<Inode>,
     pub mount: MountId,
+    /// The error of an earlier syncfs(2), which may have been reported to another caller than this file's.
+    pub sync_failure: Mutex<Option<Errno>>,
     opener: Credentials,
     flags: AtomicU32,
     /// For a disk that was opened with `O_TRUNC`: the end of what has been written since.
@@ -63,6 +65,7 @@ impl Tree {
                 opener,
                 flags,
                 overwritten: Mutex::default(),
+                sync_failure: Mutex::default(),
                 shared_offset,
             }),
         );

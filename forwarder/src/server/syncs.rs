@@ -13,7 +13,11 @@ impl Tree {
         // The kernel reports a failed writeback once to each open file, and the caller's is one of these.
         let ids: Vec<FileId> = inode.usage.lock().files.keys().filter(|id| id.0 == client).copied().collect();
         let files: Vec<_> = ids.into_iter().filter_map(|id| self.file(id).ok()).collect();
-        files.iter().try_for_each(|file| fs::syncfs(&file.fd))?;
+        for file in &files {
+            let mut failure = file.sync_failure.lock();
+            *failure = fs::syncfs(&file.fd).err().or(*failure);
+        }
+        files.iter().find_map(|file| *file.sync_failure.lock()).map_or(Ok(()), Err)?;
         if files.is_empty() && matches!(inode.kind, FileType::Directory | FileType::RegularFile) {
             fs::syncfs(reopen(&inode.fd, OFlags::RDONLY)?)?;
         }
