@@ -67,6 +67,23 @@ pub struct SyncMount {
     /// The id of a syncfs(2), which fails if a write was lost. The id stays the same when the request is repeated.
     #[prost(uint64, optional, tag = "1")]
     pub reports_to: Option<u64>,
+    /// Who has called syncfs(2). An unknown caller hears of a lost write every time.
+    #[prost(message, optional, tag = "2")]
+    pub caller: Option<SyncCaller>,
+}
+
+/// The caller of a syncfs(2). Its times are in clock ticks since the machine's boot, and serve only to order events.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct SyncCaller {
+    #[prost(uint32, tag = "1")]
+    pub uid: u32,
+    #[prost(int32, tag = "2")]
+    pub pid: i32,
+    #[prost(int32, tag = "3")]
+    pub descriptor: i32,
+    /// When the process started.
+    #[prost(uint64, tag = "4")]
+    pub started: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -83,6 +83,9 @@ pub struct FailureReports {
     /// The numbers of the requests that opened those descriptors, and of those that reported the error.
     #[prost(uint64, repeated, tag = "2")]
     pub handles: Vec<u64>,
+    /// For [`ANY_FILE`]: who has heard of the error. There, `first` is a time like theirs, and `handles` has the calls' ids.
+    #[prost(message, repeated, tag = "3")]
+    pub callers: Vec<crate::local::SyncCaller>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

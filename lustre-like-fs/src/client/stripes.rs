@@ -4,6 +4,7 @@ use super::{Client, idempotent};
 use crate::admin::{Call, Request};
 use crate::error::Error;
 use crate::layout::{FILE_BYTES_MAX, Layout, StripePattern};
+use crate::local::SyncMount;
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
 use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest};
 use crate::wire::{Attr, Create, DiskSpace, EntryName, MetaReply, NamespaceOp, SetPattern};
@@ -226,8 +227,8 @@ impl Client {
 
     /// sync(2) or syncfs(2) of the mount that has this client. Like [`Client::sync_all`], but it includes this node's
     /// mappings, and succeeds without a store that is out of service if other copies have this node's writes.
-    /// With the id of a call in `reports_to`, it also fails if this node has lost a write since the last such call.
-    pub(crate) async fn sync_mount(&self, reports_to: Option<u64>) -> Result<(), Error> {
+    /// With the id of a call in `reports_to`, it also fails if this node has lost a write of which the caller has not heard.
+    pub(crate) async fn sync_mount(&self, SyncMount { reports_to, caller }: SyncMount) -> Result<(), Error> {
         let cache = self.cache().ok_or(Errno::NOSYS)?;
         let failures = cache.state().failure_count();
         // A new daemon knows the kernel's pages once it has taken over the buffers.
@@ -240,7 +241,7 @@ impl Client {
         let is_out = |error: &Error| matches!(error, Error::Down { .. } | Error::Directory { .. });
         self.sync_stores().await?.into_iter().find(|error| !is_out(error)).map_or(Ok(()), Err)?;
         self.settle_all().await?;
-        let failure = reports_to.and_then(|call| cache.state().take_any_failure(call, failures));
+        let failure = reports_to.and_then(|call| cache.state().take_any_failure(call, caller, failures));
         Ok(failure.map_or(Ok(()), Err)?)
     }
 

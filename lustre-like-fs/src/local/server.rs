@@ -45,7 +45,7 @@ impl LocalFileService {
             Call::SyncCluster(()) => self.client.sync_all().await?,
             Call::SyncMount(sync) => {
                 if let Some(mount) = &self.mount {
-                    mount.client().sync_mount(sync.reports_to).await?;
+                    mount.client().sync_mount(sync).await?;
                 }
             }
             Call::SyncNode(()) => {

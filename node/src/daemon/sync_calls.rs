@@ -4,6 +4,8 @@
 //!
 //! The daemons run outside the filter, so their own calls are never trapped.
 
+mod caller;
+
 use super::forwarded_syncs;
 use crate::mounts::ssi_mounts;
 use base::codec::ServiceHello;
@@ -46,8 +48,8 @@ impl SyncCalls {
     async fn serve(self: Arc<Self>, trapped: TrappedCall) {
         let is_syncfs = libc::c_long::from(trapped.call.nr) == libc::SYS_syncfs;
         // The kernel takes the lower half of the argument, as an int.
-        let descriptor =
-            is_syncfs.then(|| format!("/proc/{}/fd/{}", trapped.call.pid, trapped.call.args[0] as i32));
+        let (thread, number) = (trapped.call.pid, trapped.call.args[0] as i32);
+        let descriptor = is_syncfs.then(|| format!("/proc/{thread}/fd/{number}"));
         let (calls, caller) = (self.clone(), PathBuf::from(format!("/proc/{}", trapped.call.pid)));
         let (sender, is_concerned) = tokio::sync::oneshot::channel();
         // Not in the runtime's pool, for which the daemon waits at its end: another node's disk may hang.
@@ -59,7 +61,11 @@ impl SyncCalls {
                     Ok(false)
                 }
             };
-            sender.send(is_lent.map(|is_lent| is_lent || calls.concerns_cluster(descriptor.as_deref())))
+            sender.send(is_lent.map(|is_lent| {
+                is_lent
+                    || calls.concerns_cluster(descriptor.as_deref())
+                    || caller::is_on_overlay(thread, number)
+            }))
         });
         let verdict = match is_concerned.await {
             Ok(Ok(true)) => None,
@@ -72,7 +78,8 @@ impl SyncCalls {
             trapped.respond(verdict);
             return;
         }
-        let request = SyncMount { reports_to: is_syncfs.then_some(trapped.call.id) };
+        let caller = is_syncfs.then(|| caller::identify(thread, number)).flatten();
+        let request = SyncMount { reports_to: is_syncfs.then_some(trapped.call.id), caller };
         let caller_gone = async {
             while trapped.is_waiting() {
                 sleep(CALLER_CHECK).await;

@@ -3,8 +3,20 @@
 
 use super::CacheState;
 use crate::cache::log::{ANY_FILE, FailureReports, Record, UnsyncedObject};
+use crate::local::SyncCaller;
 use crate::rpc::{self, ObjectId};
+use base::limits::shrinkable;
 use rustix::io::Errno;
+use rustix::time::{ClockId, clock_gettime};
+
+/// Further callers of syncfs(2) are not recorded, so they get the error every time.
+const SYNC_CALLERS_MAX: usize = 1_024;
+
+/// The clock by which procfs states when a process started.
+fn ticks_since_boot() -> u64 {
+    let (now, rate) = (clock_gettime(ClockId::Boottime), rustix::param::clock_ticks_per_second());
+    now.tv_sec.unsigned_abs() * rate + now.tv_nsec.unsigned_abs() * rate / 1_000_000_000
+}
 
 /// How many write errors there have been.
 #[derive(Clone, Copy, PartialEq)]
@@ -55,17 +67,30 @@ impl CacheState {
         FailureCount(self.log.contents.failure_count)
     }
 
-    /// The error for the syncfs(2) with the id `call`: one that no other such call has reported, or that has happened `since`
-    /// the call began. A repeated call gets its error again.
-    pub fn take_any_failure(&mut self, call: u64, since: FailureCount) -> Option<Errno> {
+    /// The error for the syncfs(2) with the id `call`. Each user gets it once, and so does each descriptor of a process that
+    /// started before the first report. A call also gets an error that has happened `since` it began, and a repeated call gets
+    /// its error again.
+    pub fn take_any_failure(
+        &mut self,
+        call: u64,
+        caller: Option<SyncCaller>,
+        since: FailureCount,
+    ) -> Option<Errno> {
         let errno = rpc::errno_of(*self.log.contents.failures.get(&ANY_FILE)?);
-        let mut handles = self.log.contents.reported.get(&ANY_FILE).cloned().unwrap_or_default().handles;
-        if !(handles.is_empty() || handles.contains(&call) || self.failure_count() != since) {
+        let Some(caller) = caller else { return Some(errno) };
+        let unreported = || FailureReports { first: ticks_since_boot(), ..FailureReports::default() };
+        let mut reported = self.log.contents.reported.get(&ANY_FILE).cloned().unwrap_or_else(unreported);
+        let is_new = caller.started > reported.first;
+        let has_heard =
+            reported.callers.iter().any(|told| *told == caller || is_new && told.uid == caller.uid);
+        if has_heard && !reported.handles.contains(&call) && self.failure_count() == since {
             return None;
         }
-        handles.push(call);
-        let reported = [(ANY_FILE, FailureReports { first: 0, handles })].into();
-        self.log.append(Record { reported, ..Record::default() });
+        if reported.callers.len() < shrinkable(SYNC_CALLERS_MAX, 1) {
+            reported.handles.push(call);
+            reported.callers.push(caller);
+            self.log.append(Record { reported: [(ANY_FILE, reported)].into(), ..Record::default() });
+        }
         Some(errno)
     }
 
@@ -115,15 +140,19 @@ mod tests {
         assert_eq!(state.take_failure(40_000, 20, 60), None);
     }
 
+    const OLD: SyncCaller = SyncCaller { uid: 1, pid: 10, descriptor: 3, started: 0 };
+    const NEW: SyncCaller = SyncCaller { pid: 11, started: u64::MAX, ..OLD };
+
     #[test]
     fn syncfs_reports_a_loss_once_and_to_all_calls_that_are_under_way() {
         let mut state = CacheState::new(NodeId(1), Box::new(vec![0; 4_096]));
         let before = state.failure_count();
-        assert_eq!(state.take_any_failure(1, before), None);
+        assert_eq!(state.take_any_failure(1, Some(NEW), before), None);
         state.set_failure(7, Some(Errno::NOSPC));
         let after = state.failure_count();
         let calls = [(2, after), (3, before), (2, after), (4, after)];
-        let failed = calls.map(|(call, since)| state.take_any_failure(call, since) == Some(Errno::NOSPC));
+        let failed =
+            calls.map(|(call, since)| state.take_any_failure(call, Some(NEW), since) == Some(Errno::NOSPC));
         assert_eq!(failed, [true, true, true, false]);
         assert_eq!(state.take_failure(7, 10, 30), Some(Errno::NOSPC));
     }

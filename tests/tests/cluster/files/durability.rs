@@ -97,14 +97,38 @@ fn what_sync_and_syncfs_have_confirmed_survives_the_writers_node() {
 }
 
 #[test]
-fn syncfs_fails_once_after_a_loss_and_leaves_the_error_for_fsync() {
+fn syncfs_fails_once_after_a_loss_and_leaves_the_error_for_others_and_for_fsync() {
     let cluster = cluster!(3);
     let mut writer = lose_a_write(&cluster);
+    writer.eval("(syncfs := __import__('ctypes').CDLL(None).syncfs), (top := os.open('/ssi', 0))");
     cluster.ok(2, "sync -f /dev");
     let failed = cluster.sh(2, "sync -f /ssi");
     assert!(failed.code == 1 && failed.err.contains("Input/output error"), "{failed:?}");
-    cluster.ok(2, "sync -f /ssi");
+    // Within one clock tick of the first report, a new process counts as an older one.
+    cluster.ok(2, "sleep 0.02; sync -f /ssi");
+    if rustix::process::geteuid().is_root() {
+        let twice = "setpriv --reuid 4002 sh -c 'for i in 1 2; do sync -f /ssi; echo $?; done'";
+        assert_eq!(cluster.ok(2, twice), "1\n0");
+    }
+    assert_eq!(writer.eval("syncfs(top), syncfs(top), syncfs(f), syncfs(f)"), "(-1, 0, -1, 0)");
     assert_eq!(["os.fsync(f)", "os.fsync(f)"].map(|call| writer.eval(call)), ["EIO", "ok"]);
+}
+
+#[test]
+fn syncfs_of_an_overlay_syncs_its_upper_layer() {
+    let cluster = cluster!(3);
+    if !rustix::process::geteuid().is_root() || cluster.sh(3, "grep -qw overlay /proc/filesystems").code != 0
+    {
+        return println!("skipped: it needs root and overlay mounts");
+    }
+    cluster.ok(1, "ssi fs status --wait; cd /ssi; mkdir low up work merged");
+    cluster.ok(3, "cd /ssi; mount -t overlay -o lowerdir=low,upperdir=up,workdir=work overlay merged");
+    let mut writer = Python::on(&cluster, 3, "merged/f");
+    writer.eval("os.write(f, bytes(50000)), os.fsync(f), (m := mmap.mmap(f, 0))");
+    assert_eq!(writer.eval("m.write(b'y' * 50000), __import__('ctypes').CDLL(None).syncfs(f)"), "(50000, 0)");
+    signal(&cluster.pids(3), Signal::STOP);
+    halt(&cluster, &[3]);
+    assert_eq!(cluster.ok(1, "tr -dc y < /ssi/up/f | wc -c"), "50000");
 }
 
 #[test]
