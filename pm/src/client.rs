@@ -42,6 +42,7 @@ mod sole_reader;
 mod suspension;
 mod tasks;
 mod terminal;
+mod typed_ends;
 mod watch;
 
 pub(crate) use crate::rfork::image::processor;

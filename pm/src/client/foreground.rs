@@ -178,7 +178,7 @@ impl<'a> ForegroundRun<'a> {
         let timeout = self.timeout();
         let mut watches = vec![PollEntry::new(self.signals.as_fd(), PollFlags::IN)];
         if self.started && self.ending.is_none() {
-            self.inputs.watch(&self.tasks, self.index, &mut watches);
+            self.inputs.watch(&self.tasks, self.index, self.stopped, &mut watches);
         }
         let window = self.window.map(|window| {
             watches.push(PollEntry::new(window, PollFlags::empty()));
@@ -210,15 +210,16 @@ impl<'a> ForegroundRun<'a> {
         if self.relay.is_some() {
             self.outputs.close_unread().into_iter().for_each(|stream| self.refuse(stream));
         }
+        // Raw mode comes first, so that the terminal is read as keys and not as lines.
+        self.adapt_terminal();
         if self.ending.is_none() {
-            self.inputs.feed(&ready, &mut self.tasks, self.index);
+            self.inputs.feed(&ready, &mut self.tasks, self.index, self.stopped);
         }
         if let Some(why) = self.inputs.take_failure() {
             self.outputs.say(&format!("cannot read the input of {}: {why}", self.node_name));
             self.has_lost = true;
         }
         self.send_image();
-        self.adapt_terminal();
         self.write(&ready);
         self.pass_on_ends();
         Ok(self.is_over(silent))

@@ -7,6 +7,7 @@
 use super::peek::{InputError, Peeker, SourceKind};
 use super::sole_reader::is_sole_reader;
 use super::terminal::{has_foreground, of_session};
+use super::typed_ends::{TypedEnds, end_key};
 use super::{PollEntry, TaskClient};
 use crate::sys::pipe;
 use crate::wire::stream::has;
@@ -62,6 +63,7 @@ pub struct InputSource {
     is_foreground: Cell<bool>,
     /// The source is the terminal behind the task's pty, in raw mode. Only a hang-up ends its input.
     pty: bool,
+    typed_ends: TypedEnds,
     state: InputState,
     /// Total bytes read from the descriptor.
     read: u64,
@@ -94,6 +96,7 @@ impl InputSource {
             is_terminal,
             is_foreground,
             pty,
+            typed_ends: TypedEnds::default(),
             state,
             read: 0,
             peeker: None,
@@ -163,6 +166,11 @@ impl InputSource {
         }
     }
 
+    /// The terminal has just left canonical mode, in which `key` meant end of file.
+    pub(super) fn left_canonical_mode(&mut self, key: u8) {
+        self.typed_ends = TypedEnds::queued(self.fd, key);
+    }
+
     /// The descriptor to poll, while the task's input window has room and a read would not stop this process with SIGTTIN.
     pub fn watch(&self, tasks: &TaskClient, index: u32) -> Option<PollEntry<'static>> {
         let is_open = self.state == InputState::Open
@@ -223,6 +231,8 @@ impl InputSource {
         let length = match rustix::io::read(self.fd, spare_capacity(&mut self.buffer)) {
             Ok(length) if length > 0 => length,
             Err(Errno::AGAIN | Errno::INTR) => 0,
+            // Another process has put the terminal into canonical mode, so this is a key and not a hang-up.
+            Ok(_) if self.pty && end_key(self.fd).is_some() => return end_key(self.fd).into_iter().collect(),
             // End of file or an error: either ends the input.
             ended => {
                 // EIO from a terminal means a hang-up, which is not a failure.
@@ -238,6 +248,7 @@ impl InputSource {
             self.gathers = Some(Instant::now() + COALESCE_DELAY);
         }
         self.read += length as u64;
+        self.typed_ends.restore(&mut self.buffer);
         take_read(&mut self.buffer)
     }
 

@@ -5,6 +5,7 @@ use super::input::{FOREGROUND_CHECK, InputSource};
 use super::keys::SignalKeys;
 use super::pending_keys::PendingKeys;
 use super::terminal::{is_of_session, window_size};
+use super::typed_ends::end_key;
 use super::{PollEntry, RawMode, TaskClient};
 use crate::wire::modes::TerminalModes;
 use crate::wire::stream::has;
@@ -82,9 +83,17 @@ impl TaskInputs {
         self.on_terminal.is_some_and(|parts| has(parts, stream))
     }
 
-    /// Adds poll entries for the sources from which task `index` can take input now.
-    pub fn watch<'a>(&self, tasks: &TaskClient, index: u32, watches: &mut Vec<PollEntry<'a>>) {
-        watches.extend(self.list.iter().filter_map(|input| input.watch(tasks, index)));
+    /// Adds poll entries for the sources from which task `index` can take input now. The terminal is not read for a
+    /// stopped task, because it is not in raw mode then.
+    pub fn watch<'a>(
+        &self,
+        tasks: &TaskClient,
+        index: u32,
+        is_stopped: bool,
+        watches: &mut Vec<PollEntry<'a>>,
+    ) {
+        let readable = self.list.iter().filter(|input| !(is_stopped && input.is_pty()));
+        watches.extend(readable.filter_map(|input| input.watch(tasks, index)));
         watches.extend(self.pending_keys.as_ref().and_then(PendingKeys::watch));
     }
 
@@ -102,8 +111,9 @@ impl TaskInputs {
     }
 
     /// Sends task `index` the input from the descriptors in `ready`, and any end of file that is due.
-    pub fn feed(&mut self, ready: &[i32], tasks: &mut TaskClient, index: u32) {
+    pub fn feed(&mut self, ready: &[i32], tasks: &mut TaskClient, index: u32, is_stopped: bool) {
         for input in &mut self.list {
+            let ready = if is_stopped && input.is_pty() { &[] } else { ready };
             let bytes = input.feed(ready, tasks, index);
             if input.is_pty() {
                 self.keys.typed(&bytes);
@@ -124,16 +134,24 @@ impl TaskInputs {
     /// Enters raw mode if the task has the terminal and we are in the foreground. True if newly entered. `has_children`: the task has left
     /// children here, which need the signal keys.
     pub fn enter_raw_mode(&mut self, has_children: bool) -> bool {
-        if let Some(raw) = &mut self.raw {
-            if self.on_terminal.is_some() {
-                raw.renew();
-            }
+        let was_raw = self.raw.is_some();
+        if was_raw && self.on_terminal.is_none() {
             return false;
         }
-        let wanted = self.terminal().filter(|input| input.is_wanted()).map(InputSource::fd);
         let shared = self.has_neighbours() || has_children;
-        self.raw = wanted.zip(self.modes.clone()).and_then(|(fd, modes)| RawMode::enter(fd, modes, shared));
-        self.raw.is_some()
+        let wanted = self.list.iter_mut().find(|input| input.is_pty() && input.is_wanted());
+        let Some(input) = wanted else { return false };
+        let key = end_key(input.fd());
+        let has_switched = if let Some(raw) = &mut self.raw {
+            raw.renew()
+        } else {
+            self.raw = self.modes.clone().and_then(|modes| RawMode::enter(input.fd(), modes, shared));
+            self.raw.is_some()
+        };
+        if let Some(key) = key.filter(|_| has_switched) {
+            input.left_canonical_mode(key);
+        }
+        has_switched && !was_raw
     }
 
     /// True if the task shares the terminal with other members of a pipeline.

@@ -49,7 +49,8 @@ impl PendingKeys {
         if poll(&mut fds, Some(&Timespec::default())) != Ok(0) {
             self.check = Some(now + CHECK_INTERVAL);
         }
-        let waits = fds[0].revents() == PollFlags::IN && has_foreground(self.terminal) == Some(true);
+        // The background counts too, as it does for a local select(2). We are there if we are a remote member ourselves.
+        let waits = fds[0].revents() == PollFlags::IN && has_foreground(self.terminal).is_some();
         let was_announced = std::mem::replace(&mut self.is_announced, waits);
         (waits || was_announced).then_some(waits)
     }

@@ -40,13 +40,12 @@ impl<'fd> RawMode<'fd> {
         Some(mode)
     }
 
-    /// Re-enters raw mode if another member of the pipeline has restored the terminal on exit.
-    pub fn renew(&mut self) {
+    /// Re-enters raw mode if another member of the pipeline has restored the terminal on exit. True if so.
+    pub fn renew(&mut self) -> bool {
         let modes = tcgetattr(self.fd).ok().filter(|modes| modes.local_modes.contains(LocalModes::ICANON));
-        if let Some(modes) = modes.filter(|_| in_foreground(self.fd)) {
-            self.before = modes;
-            let _ = tcsetattr(self.fd, OptionalActions::Now, &self.raw);
-        }
+        let Some(modes) = modes.filter(|_| in_foreground(self.fd)) else { return false };
+        self.before = modes;
+        tcsetattr(self.fd, OptionalActions::Now, &self.raw).is_ok()
     }
 }
 

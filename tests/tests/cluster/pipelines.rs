@@ -73,6 +73,43 @@ fn a_member_that_polls_the_terminal_gets_its_keys() {
 }
 
 #[test]
+fn a_member_that_polls_the_terminal_gets_its_keys_through_two_hops() {
+    let cluster = cluster!(3);
+    let mut bash = Terminal::bash(&cluster, 1);
+    bash.line("onnode 2 onnode 3 bash -c 'echo asks; read -t 1000 a; echo $?$a$a' | cat");
+    bash.shows("\nasks");
+    bash.line("yes");
+    bash.shows("0yesyes");
+    assert_eq!(bash.prompt().1, 0);
+}
+
+#[test]
+fn an_end_of_file_typed_before_the_first_read_ends_the_input() {
+    let cluster = cluster!(2);
+    let mut bash = Terminal::bash(&cluster, 1);
+    // Each case has the typed text, in which `$` stands for ^D, and the sizes of the two inputs that it makes.
+    let cases = [("$$", "0 0"), ("a\nb\n$c\n$", "4 2"), ("abc$$d$$", "3 1")];
+    for (round, (typed, sizes)) in cases.into_iter().enumerate() {
+        let waits = format!("echo waits; until [ -e /ssi/go{round} ]; do sleep 0.05; done");
+        bash.line(&format!("onnode 2 sh -c '{waits}; echo got $(wc -c) $(wc -c).' | cat"));
+        bash.shows("\nwaits");
+        // The echo of the last word shows that the terminal has queued all the keys.
+        bash.keys(&format!("{}queued", typed.replace('$', END)));
+        bash.shows("queued");
+        // ^U erases that word.
+        bash.keys("\x15");
+        cluster.ok(1, &format!("touch /ssi/go{round}"));
+        bash.shows(&format!("got {sizes}."));
+        assert_eq!(bash.prompt().1, 0);
+    }
+    bash.line("onnode 2 bash -c 'echo asks; read -t 1000 a; echo status $?.' | cat");
+    bash.shows("\nasks");
+    bash.keys(END);
+    bash.shows("status 1.");
+    bash.prompt();
+}
+
+#[test]
 fn a_member_that_waits_for_the_terminal_can_be_suspended() {
     let cluster = cluster!(2);
     let mut bash = Terminal::bash(&cluster, 1);
