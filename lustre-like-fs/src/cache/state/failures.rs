@@ -156,4 +156,27 @@ mod tests {
         assert_eq!(failed, [true, true, true, false]);
         assert_eq!(state.take_failure(7, 10, 30), Some(Errno::NOSPC));
     }
+
+    #[test]
+    fn no_syncfs_takes_the_error_from_another_user_or_an_older_process() {
+        let mut state = CacheState::new(NodeId(1), Box::new(vec![0; 200_000]));
+        state.set_failure(7, Some(Errno::IO));
+        let mut calls = 0..;
+        let mut fails_twice = |caller| {
+            state = CacheState::new(NodeId(1), state.log.copy_area());
+            let since = state.failure_count();
+            [(); 2].map(|()| state.take_any_failure(calls.next().unwrap(), caller, since).is_some())
+        };
+        for caller in [NEW, SyncCaller { uid: 2, ..NEW }, OLD, SyncCaller { descriptor: 4, ..OLD }] {
+            assert_eq!(fails_twice(Some(caller)), [true, false], "{caller:?}");
+        }
+        assert_eq!(fails_twice(Some(SyncCaller { pid: 12, ..NEW })), [false; 2]);
+        assert_eq!(fails_twice(None), [true; 2]);
+
+        let since = state.failure_count();
+        let mut fails =
+            |call, uid| state.take_any_failure(call, Some(SyncCaller { uid, ..NEW }), since).is_some();
+        assert!((100u32..1_200).all(|uid| fails(uid.into(), uid)));
+        assert_eq!([fails(2_000, 100), fails(2_001, 1_199)], [false, true]);
+    }
 }
