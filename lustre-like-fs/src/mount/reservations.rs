@@ -152,7 +152,9 @@ impl RequestTask {
                 client.cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(ino));
             }
             match client.charge_bytes(owner, bytes).await {
-                Err(Error::Errno(Errno::DQUOT)) if !self.may_be_page_fault().await => {
+                Err(Error::Errno(Errno::DQUOT))
+                    if self.is_populating().await || !self.may_be_page_fault().await =>
+                {
                     return Ok(Reserved::Done);
                 }
                 charged => charged?,
@@ -185,6 +187,15 @@ impl RequestTask {
             }
         });
         let _ = recall.await;
+    }
+
+    /// Whether the caller is in `mlock`, or maps with `MAP_POPULATE`. The kernel then repeats a refused read for ever.
+    async fn is_populating(&self) -> bool {
+        const CALLS: [libc::c_long; 5] =
+            [libc::SYS_mmap, libc::SYS_mremap, libc::SYS_mlock, libc::SYS_mlock2, libc::SYS_mlockall];
+        let call = processes::system_call(&*self.mount.processes, self.header.pid).await;
+        let number = call.split(' ').next().and_then(|number| number.parse().ok());
+        number.is_some_and(|number| CALLS.contains(&number))
     }
 
     /// False if the caller cannot store into the file through a mapping, is reading the file, or cannot be seen. A read-ahead may

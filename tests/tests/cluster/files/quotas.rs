@@ -211,6 +211,23 @@ fn stores_into_pages_that_a_reader_has_filled_are_kept_beyond_a_limit() {
 }
 
 #[test]
+fn populating_a_mapping_beyond_a_limit_ends_and_keeps_its_stores() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/d; truncate -s 2M /ssi/d/populated /ssi/d/locked");
+    cluster.ok(1, "head -c 2M /dev/zero > /ssi/d/fill; ssi fs quota set --dir /ssi/d --bytes 1M");
+    let program = r#"import ctypes, mmap, os, signal
+signal.alarm(60)
+populated = mmap.mmap(os.open("/ssi/d/populated", os.O_RDWR), 0, mmap.MAP_SHARED | mmap.MAP_POPULATE)
+populated.write(b"x" * len(populated))
+locked = mmap.mmap(os.open("/ssi/d/locked", os.O_RDWR), 0)
+assert ctypes.CDLL(None).mlock(ctypes.byref(ctypes.c_char.from_buffer(locked)), ctypes.c_size_t(len(locked))) == 0
+locked.write(b"x" * len(locked))"#;
+    let ran = cluster.on(1, &["python3", "-c", program]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_eq!(cluster.ok(2, "cat /ssi/d/populated /ssi/d/locked | tr -dc x | wc -c"), "4194304");
+}
+
+#[test]
 fn mapped_stores_are_kept_when_a_restart_has_lost_their_reservation() {
     let cluster = cluster!(2);
     cluster.ok(1, "mkdir /ssi/d; truncate -s 2304K /ssi/d/f; ssi fs quota set --dir /ssi/d --bytes 3M");
