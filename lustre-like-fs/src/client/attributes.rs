@@ -94,8 +94,10 @@ impl Client {
         if !self.may_be_shared(ino) {
             return Ok(());
         }
-        let nodes: Vec<u32> = self.peers.view().lives().map(|(node, ..)| node.0).collect();
-        self.flush_writers(ino, &nodes).await
+        match self.peers.metadata(idempotent(NamespaceOp::Getattr(ino))).await {
+            Err(Error::Errno(Errno::NOENT)) => Ok(()),
+            response => self.flush_writers(ino, &response?.writers).await,
+        }
     }
 
     /// The file with its current size and object lengths.

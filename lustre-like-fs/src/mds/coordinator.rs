@@ -124,6 +124,7 @@ impl<S: Store> Coordinator<S> {
             response.servers = self.other_readers(client, call.subject(), false);
         } else if cache.is_none() && matches!(call.verb(), Some(NamespaceOp::Getattr(_))) {
             response.servers = self.other_readers(client, call.subject(), true);
+            response.writers = self.writing_mounts(call.subject());
         }
         if let Some(attr) = response.objects.as_ref().and(response.reply.attr.as_ref()) {
             response.buffering = self.buffering_nodes(attr.ino);
@@ -208,6 +209,13 @@ impl<S: Store> Coordinator<S> {
             is_clear &= self.table.clear(now.steady, ino, caches);
         }
         is_clear
+    }
+
+    /// The nodes whose mounts have `ino` open for writing.
+    fn writing_mounts(&self, ino: u64) -> Vec<u32> {
+        let handles = self.namespace.index.handles_of(ino);
+        let writing = handles.filter(|(handle, writes)| *writes && handle.handle & rpc::CACHING_HANDLE != 0);
+        Vec::from_iter(BTreeSet::from_iter(writing.map(|(handle, _)| handle.node)))
     }
 
     /// The other nodes whose mounts have `ino` open only for reading, and `with_writers` those that also write it.

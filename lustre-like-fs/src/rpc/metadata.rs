@@ -426,6 +426,9 @@ pub struct MetadataResponse {
     /// After `WriteOutcomes`: one for each object, in order.
     #[prost(message, repeated, tag = "60")]
     pub outcomes: Vec<WriteOutcome>,
+    /// After a `Getattr` that bypasses the cache: the nodes whose mounts have the file open for writing.
+    #[prost(uint32, repeated, tag = "61")]
+    pub writers: Vec<u32>,
 }
 
 /// How many names a directory has gained and lost. Replacing one counts as both.
