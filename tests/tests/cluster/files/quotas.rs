@@ -234,7 +234,9 @@ fn mapped_stores_are_kept_when_a_restart_has_lost_their_reservation() {
     let mut python = Python::on(&cluster, 2, "d/f");
     python.eval("(m := mmap.mmap(f, 0)).write(b'x' * len(m))");
     restart_daemon(&cluster, 2, "ssid-data");
-    cluster.ok(1, "head -c 1M /dev/zero > /ssi/d/other");
+    // This uses up the quota, unless the kernel has written the pages back already.
+    let other = cluster.sh(1, "head -c 1M /dev/zero > /ssi/d/other");
+    assert!(other.code == 0 || other.err.contains("quota exceeded"), "{other:?}");
     assert_eq!(cluster.ok(1, "tr -dc x < /ssi/d/f | wc -c"), (2304 << 10).to_string());
     python.ok("os.close(f)");
 }

@@ -159,11 +159,12 @@ fn a_mapped_store_on_a_full_disk_kills_its_program() {
 fn mapped_stores_without_a_reservation_fail_the_close_and_never_read_back_as_zeros() {
     let cluster = cluster!(3);
     use_small_disks(&cluster, [16, 16, 16]);
-    cluster.ok(1, "truncate -s 50M /ssi/f");
+    // The file is small, because a page that the kernel reclaims before the store would get SIGBUS instead.
+    cluster.ok(1, "truncate -s 8M /ssi/f; ! head -c 50M /dev/zero > /ssi/filler");
     let mut python = Python::on(&cluster, 2, "f");
     python.eval("(r := os.open('/ssi/f', os.O_RDONLY), m := mmap.mmap(f, 0))");
     python.eval("mmap.mmap(r, 0, prot=mmap.PROT_READ)[:].count(0)");
-    assert_eq!(python.eval("m.write(b'x' * len(m)) >> 20"), "50");
+    assert_eq!(python.eval("m.write(b'x' * len(m)) >> 20"), "8");
     cluster.ok(1, "cat /ssi/f > /dev/null");
     let reader = "os.waitstatus_to_exitcode(os.waitpid(os.fork() or os._exit(m[:].count(0) > 0), 0)[1])";
     assert_eq!(python.eval(reader), format!("-{}", libc::SIGBUS));
