@@ -46,7 +46,10 @@ fn tasks_jobs_and_services_inherit_nothing_from_the_starter_or_each_other() {
     cluster.ok(1, &format!("cd /ssi; chmod 1777 .; cat >probe <<'END'\n{PROBE}END\nchmod 755 probe"));
     let mut keyrings = Vec::new();
     for user in [61003, 61004] {
-        let switch = format!("cd /ssi; HOME=/ssi setpriv --reuid {user} --regid {user} --clear-groups");
+        // A remote command does inherit the signals that its caller ignores, and the test may be started so.
+        let switch = format!(
+            "cd /ssi; env --default-signal HOME=/ssi setpriv --reuid {user} --regid {user} --clear-groups"
+        );
         for way in [
             format!("{switch} onnode 2 ./probe"),
             format!("{switch} ssirun -H node2 ./probe"),

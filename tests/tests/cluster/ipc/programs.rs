@@ -30,7 +30,8 @@ fn tmux_uses_passed_pipes_and_fails_with_a_file() {
     cluster.ok(2, &format!("{tmux} new -d -s work sh"));
     let commands = "echo ls; until grep -qs ^work: /ssi/out; do sleep 0.05; done";
     let output = cluster.ok(1, &format!("({commands}) | {tmux} -C attach | tee /ssi/out"));
-    assert!(output.ends_with("%exit"), "{output}");
+    // The server writes to the pipe itself, so a notification can follow the client's last line.
+    assert!(output.lines().any(|line| line == "%exit"), "{output}");
     assert_eq!(cluster.ok(1, &format!("echo unread | ({tmux} has; cat)")), "unread");
     assert_eq!(cluster.sh(1, &format!("echo ls | {tmux} -C attach > /ssi/out")).code, 1);
 }
