@@ -1,5 +1,6 @@
-//! The filesystem through its mount, beside its peers on the same nodes and network. The row `io500` measures it as shipped. The
-//! others isolate one cost each: on tmpfs, with one copy of data and metadata unless a row says otherwise.
+//! The filesystem through its mount, beside its peers on the same nodes and network. The rows `programs` and `io500`
+//! measure it as shipped. The others isolate one cost each: on tmpfs, with one copy of data and metadata unless a row
+//! says otherwise.
 
 mod ceph;
 mod client;
@@ -10,6 +11,7 @@ mod io500;
 mod mappings;
 mod moosefs;
 mod passthrough;
+mod programs;
 mod quotas;
 mod root;
 mod scaling;
@@ -90,7 +92,8 @@ const ROWS: [ComparedWorkload; 6] = [
 ];
 /// The benchmarks besides the compared workloads. `encrypted` repeats the chosen workloads on an encrypted cluster,
 /// and `passthrough` on a bare FUSE mount.
-const OTHER_ROWS: [&str; 16] = [
+const OTHER_ROWS: [&str; 18] = [
+    "programs",
     "io500",
     "ceph",
     "profile",
@@ -105,17 +108,20 @@ const OTHER_ROWS: [&str; 16] = [
     "mapped",
     "quota",
     "scaling",
+    "links",
     "memory",
     "million",
 ];
 
 /// Measures and prints the named rows, or all.
 pub fn run(names: &[&str]) -> Result<(), Error> {
-    let known: Vec<&str> = ROWS.iter().map(|row| row.name).chain(OTHER_ROWS).collect();
+    let known: Vec<&str> =
+        ROWS.iter().map(|row| row.name).chain(OTHER_ROWS).chain(programs::rows()).collect();
     if let Some(name) = names.iter().find(|name| !known.contains(name)) {
         return Err(format!("no row {name}; there are {}", known.join(", ")).into());
     }
     let chosen = |name| names.is_empty() || names.contains(&name);
+    programs::run(|group| chosen("programs") || names.contains(&group))?;
     if chosen("io500") || chosen("ceph") {
         io500::compare(names.contains(&"ceph"))?;
     }
@@ -128,7 +134,10 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     if chosen("import") {
         root::import()?;
     }
-    if matches!(names, ["io500" | "ceph" | "profile" | "root" | "import"]) {
+    let is_on_disk = |name: &&str| {
+        name.starts_with("programs") || ["io500", "ceph", "profile", "root", "import"].contains(name)
+    };
+    if !names.is_empty() && names.iter().all(is_on_disk) {
         return Ok(());
     }
     tempfile::env::override_temp_dir(Path::new("/dev/shm")).map_err(|_| "cannot put the stores on tmpfs")?;
@@ -163,10 +172,20 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     if chosen("scaling") {
         scaling::run()?;
     }
+    if chosen("links") {
+        scaling::delayed()?;
+    }
     if chosen("million") {
         small::million()?;
     }
     if chosen("memory") { memory() } else { Ok(()) }
+}
+
+/// The number of rounds of `programs`, `io500` and `links`.
+fn rounds() -> Result<usize, Error> {
+    let Ok(text) = std::env::var("SSI_BENCH_ROUNDS") else { return Ok(BLOCKS_MIN) };
+    let rounds = text.parse().ok().filter(|rounds| *rounds > 0);
+    Ok(rounds.ok_or_else(|| format!("SSI_BENCH_ROUNDS is {text:?}: set it to a number above 0"))?)
 }
 
 fn tcp_cluster(nodes: u32, security: &str) -> Result<Cluster, Error> {
@@ -256,17 +275,29 @@ fn random_read([writer, reader]: &[ClientMount; 2]) -> Result<Vec<f64>, Error> {
     Ok(run_workers(&[(reader, format!("random {dir}/file 2000"))])?.concat())
 }
 
-/// The largest peak resident size of a data daemon, code and metadata included, after streaming small and large files.
+/// The largest peak resident size of a data daemon, code and metadata included, after streaming small and large files,
+/// and a thousand files at once.
 fn memory() -> Result<(), Error> {
+    /// The defaults of `buffer_mib` and `cache_mib`, and 64 MiB for everything else.
+    const LIMIT: PerformanceGoal = PerformanceGoal::Limit((256.0 + 192.0 + 64.0) * 1024.0);
     let cluster = tcp_cluster(3, "authenticated")?;
-    for factor in [1, 10] {
-        stream(&clients(&cluster), factor * FILE_MIB)?;
-        let name = format!("fs.daemon_peak_rss.files_of_{}m", factor * FILE_MIB);
+    let print_peak = |name: &str| {
+        let name = format!("fs.daemon_peak_rss.{name}");
         let figure =
             BenchmarkResult::alone(&name, &[peak_rss_kib(&cluster)?], Unit::Kib).ok_or("no result")?;
-        println!("{}", figure.with_target(PerformanceGoal::Limit(256.0 * 1024.0)));
+        println!("{}", figure.with_target(LIMIT));
+        Ok::<(), Error>(())
+    };
+    let clients = clients(&cluster);
+    for factor in [1, 10] {
+        stream(&clients, factor * FILE_MIB)?;
+        print_peak(&format!("files_of_{}m", factor * FILE_MIB))?;
     }
-    Ok(())
+    let dir = clients[0].scratch()?;
+    for (client, verb) in clients.iter().zip(["write-open", "read-open"]) {
+        run_workers(&[(client, format!("{verb} {dir}/ 1000 {}", 2 * MIB))])?;
+    }
+    print_peak("1000_open_files")
 }
 
 /// The largest peak resident size among the data daemons of nodes 1 to 3.

@@ -32,7 +32,8 @@ impl ClientMount<'_> {
         ClientMount { enter: Box::new(enter), mount: "/ssi".into() }
     }
 
-    fn command(&self, program: &str) -> Command {
+    /// A command that runs `program` at the top of the mount.
+    pub fn command(&self, program: &str) -> Command {
         let mut command = (self.enter)();
         command.args(["env", "-C"]).arg(&self.mount).arg(program).stdin(Stdio::null());
         command

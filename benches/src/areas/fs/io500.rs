@@ -9,7 +9,7 @@ use crate::Error;
 use crate::areas::{cluster::cluster, print, print_alone};
 use ssi_benches::PerformanceGoal::{self, AtLeast};
 use ssi_benches::Unit::{self, MibPerSecond, PerSecond};
-use ssi_benches::{BLOCKS_MIN, BlockMeasurements, MedianAndRange};
+use ssi_benches::{BlockMeasurements, MedianAndRange};
 use ssi_tests::Cluster;
 use std::collections::HashMap;
 
@@ -34,7 +34,7 @@ const PHASES: [Row; 12] = [
     ("mdtest-hard.stat", PerSecond, AtLeast(1.0)),
     ("mdtest-hard.read", PerSecond, AtLeast(1.0)),
     ("mdtest-hard.delete", PerSecond, AtLeast(1.0)),
-    ("find", PerSecond, AtLeast(0.5)),
+    ("find", PerSecond, AtLeast(1.0 / 1.5)),
 ];
 const OTHER_RESULTS: [Row; 4] = [
     ("score", Unit::Count, AtLeast(1.8)),
@@ -46,7 +46,8 @@ const OTHER_RESULTS: [Row; 4] = [
 /// One round's value of each result.
 type Rates = HashMap<&'static str, f64>;
 
-fn start() -> Result<Cluster, Error> {
+/// Starts three nodes as shipped, with their stores on a disk.
+pub fn start() -> Result<Cluster, Error> {
     let stores = std::env::temp_dir();
     if rustix::fs::statfs(&stores)?.f_type == libc::TMPFS_MAGIC {
         return Err(format!("{} is in memory: set TMPDIR to a directory on a disk", stores.display()).into());
@@ -67,8 +68,9 @@ pub fn compare(with_ceph: bool) -> Result<(), Error> {
         ("glusterfs", glusterfs::start(&cluster)?),
     ];
     let mut rounds: HashMap<&str, Vec<Rates>> = HashMap::new();
-    for number in 1..=BLOCKS_MIN {
-        eprintln!("ssi-benches: round {number} of {BLOCKS_MIN}");
+    let count = super::rounds()?;
+    for number in 1..=count {
+        eprintln!("ssi-benches: round {number} of {count}");
         for (system, clients) in &systems {
             rounds.entry(system).or_default().push(round(&cluster, clients, u64::MAX)?);
         }

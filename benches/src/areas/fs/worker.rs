@@ -6,6 +6,7 @@
 //! | `read FILE SIZE COUNT RANK RANKS` | reads those records and checks their labels | the same |
 //! | `create`, `verify`, `stat` or `unlink PREFIX COUNT SIZE` | that, on numbered files | the same |
 //! | `fill PREFIX COUNT SIZE MILLIS` | as `create`, for at most that long | their count, start and end |
+//! | `write-open` or `read-open PREFIX COUNT SIZE` | opens all the files, and goes through them by turns | start and end |
 //! | `shell WORD..` | runs the script | start and end |
 //! | `commit FILE COUNT` | 4 KiB overwrites, each with fsync | the same |
 //! | `stall DIRECTORY ID SECONDS` | rounds of synced writes to a private and a shared file, and a create | the longest round, seconds |
@@ -57,6 +58,7 @@ pub fn run(words: &[&str]) -> Result<(), Error> {
                 }
             }
         }
+        ("write-open" | "read-open", &[count, size]) => by_turns(names(count), size, *verb == "write-open")?,
         ("stat", &[count, _]) => names(count).try_for_each(|name| fs::metadata(name).map(drop))?,
         ("unlink", &[count, _]) => {
             names(count).try_for_each(fs::remove_file)?;
@@ -109,6 +111,26 @@ fn read(path: &str, record: &mut [u8], offsets: impl Iterator<Item = u64>) -> Re
         file.read_exact_at(record, offset)?;
         if !record.starts_with(&label(offset)) || !record.ends_with(&label(offset)) {
             return Err(format!("{path}: wrong data at offset {offset}").into());
+        }
+    }
+    Ok(())
+}
+
+/// Keeps all the files open, and writes or reads 128 KiB of each in turn.
+fn by_turns(names: impl Iterator<Item = String>, size: u64, writes: bool) -> Result<(), Error> {
+    let open = |name| File::options().read(true).write(writes).create(writes).truncate(false).open(name);
+    let (files, mut record) = (names.map(open).collect::<Result<Vec<_>, _>>()?, vec![0xa5; 128 << 10]);
+    for offset in (0..size).step_by(record.len()) {
+        for (number, file) in (0..).zip(&files) {
+            if writes {
+                record[..8].copy_from_slice(&label(offset + number));
+                file.write_all_at(&record, offset)?;
+            } else {
+                file.read_exact_at(&mut record, offset)?;
+                if !record.starts_with(&label(offset + number)) {
+                    return Err(format!("file {number}: wrong data at offset {offset}").into());
+                }
+            }
         }
     }
     Ok(())
