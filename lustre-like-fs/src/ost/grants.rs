@@ -15,6 +15,8 @@ const HELD: Duration = Duration::from_secs(20);
 pub struct SpaceGrants {
     /// Bytes claimed by changes that are under way.
     pub claimed: u64,
+    /// The sum of all claims that have ended. It wraps around.
+    pub ended: u64,
     /// Bytes and expiry, by node.
     held: BTreeMap<u32, (u64, Duration)>,
 }
@@ -25,6 +27,11 @@ impl SpaceGrants {
         self.held.retain(|_, (_, until)| now < *until);
         let granted = if is_buffered { 0 } else { self.held.values().map(|(bytes, _)| bytes).sum() };
         usable.saturating_sub(self.claimed).saturating_sub(granted)
+    }
+
+    pub fn end_claim(&mut self, bytes: u64) {
+        self.claimed -= bytes;
+        self.ended = self.ended.wrapping_add(bytes);
     }
 
     /// Whether the client may go on buffering.

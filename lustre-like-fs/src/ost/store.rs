@@ -77,7 +77,7 @@ impl SpaceClaim<'_> {
 
 impl Drop for SpaceClaim<'_> {
     fn drop(&mut self) {
-        self.store.grants.lock().claimed -= self.bytes;
+        self.store.grants.lock().end_claim(self.bytes);
     }
 }
 
@@ -237,8 +237,11 @@ impl Store {
         is_buffered: bool,
     ) -> Result<SpaceClaim<'_>, ObjectError> {
         let claim = |bytes: u64| {
-            let mut grants = self.grants.lock();
+            // The disk is asked outside the mutex, so its answer may lack the changes that end meanwhile.
+            let ended = self.grants.lock().ended;
             let usable = self.usable_space()?.available;
+            let mut grants = self.grants.lock();
+            let usable = usable.saturating_sub(grants.ended.wrapping_sub(ended));
             (bytes <= grants.room(steady_now(), usable, is_buffered)).then_some(()).ok_or(Errno::NOSPC)?;
             grants.claimed += bytes;
             Ok(SpaceClaim { store: self, bytes, usable })
