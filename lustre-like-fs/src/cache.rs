@@ -11,6 +11,7 @@ mod listings;
 mod lock_ahead;
 mod log;
 mod names;
+mod read_ahead;
 mod records;
 mod revoke;
 mod sightings;
@@ -20,7 +21,8 @@ mod state;
 mod writeback;
 
 pub use io::IoGuard;
-pub use state::LockDemand;
+pub use read_ahead::{ReadAhead, StreamRead};
+pub use state::{LockDemand, OpenPurpose};
 pub use writeback::Write;
 
 use crate::clock::{now_ns, steady_now};

@@ -18,6 +18,7 @@ mod names;
 mod open;
 mod pending;
 mod polling;
+mod prefetch;
 mod privileges;
 mod processes;
 mod races;
@@ -106,6 +107,7 @@ struct MountState {
     client: Client,
     locks: Arc<Locks>,
     requests: Arc<PendingRequests>,
+    prefetcher: prefetch::Prefetcher,
     direct_writes: direct_writes::DirectWrites,
     idle_writers: open::IdleWriters,
     mappings: mapped_buffers::MappingActivity,
@@ -137,6 +139,7 @@ impl Mount {
             (Arc::new(Locks::new(client.clone())), PendingRequests::new(client.options.buffers_per_pool()));
         let tasks = vec![runtime.spawn(locks.clone().take_over())].into();
         let shared = MountState {
+            prefetcher: prefetch::Prefetcher::new(&client.options),
             client,
             locks,
             requests,

@@ -34,11 +34,6 @@ impl IoGuard {
     pub fn ino(&self) -> u64 {
         self.ino
     }
-
-    /// The kernel is about to get these pages.
-    pub fn add_pages(&self, range: Range<u64>) {
-        self.cache.state().add_pages(self.ino, range);
-    }
 }
 
 impl Clone for IoGuard {

@@ -1,6 +1,7 @@
 //! The metadata records that a client holds under locks. They are a [`Store`] that fails with [`Error::Uncached`] where it
 //! does not know, so the server's operations run on them unchanged.
 
+use super::state::RecentFills;
 use crate::client::UntrackedChanges;
 use crate::error::Error;
 use crate::mds::record::{self, DentryRecord, Inode, InodeCounters, ListingRecord};
@@ -53,8 +54,10 @@ pub struct CachedInode {
     pub written_back_at: Duration,
     /// One I/O request waits to use the lock alone, so no new request is admitted.
     pub is_reserved: bool,
-    /// The file is evidently memory-mapped: the kernel has asked for pages although read(2) would have bypassed the page cache.
-    pub is_mapped: bool,
+    /// A descriptor or a mapping has used the page cache while the file was open for writing. Later descriptors then use
+    /// it too: a direct one would drop its pages with each write, and when it is mapped.
+    pub has_paged_users: bool,
+    pub fills: Option<RecentFills>,
     /// Until when the kernel may use the attributes.
     pub valid_until: Duration,
     pub extent: Option<SizeAndMtime>,
@@ -88,7 +91,8 @@ impl CachedInode {
             held_until: Duration::ZERO,
             written_back_at: Duration::ZERO,
             is_reserved: false,
-            is_mapped: false,
+            has_paged_users: false,
+            fills: None,
             valid_until: Duration::ZERO,
             extent: None,
             extent_version,
@@ -101,6 +105,11 @@ impl CachedInode {
     /// Marks all of the inode's records as cached, for an inode that this client has created.
     pub fn complete(self) -> CachedInode {
         CachedInode { listed: END_OF_LISTING, all_xattrs: true, ..self }
+    }
+
+    /// Whether this node has not changed the file's data under the lock.
+    pub fn is_unwritten(&self) -> bool {
+        self.generation == LockGeneration(self.extent_version)
     }
 
     pub fn caches(&self) -> bool {

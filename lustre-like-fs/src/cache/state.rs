@@ -5,12 +5,14 @@
 
 mod failures;
 mod kernel;
+mod pages;
 mod resume;
 mod revocation;
 mod spares;
 mod syncs;
 mod usage;
 
+pub use pages::{DataVersion, OpenPurpose, RecentFills};
 pub use revocation::RevocationStep;
 pub use usage::{LockAdmission, LockDemand};
 
@@ -66,6 +68,7 @@ pub struct CacheState {
     node: NodeId,
     pub records: InodeCache,
     listings: RetainedListings,
+    retained_pages: pages::RetainedPages,
     pub log: Log,
     pub names: KernelDentries,
     pub inodes: KernelInodes,
@@ -101,6 +104,7 @@ impl CacheState {
             node,
             records: InodeCache::default(),
             listings: RetainedListings::default(),
+            retained_pages: Default::default(),
             racks: Racks::default(),
             copies: 1,
             log,
@@ -345,6 +349,7 @@ impl CacheState {
             self.listings.restore(ino, entry, update);
         }
         entry.merge(grant, self.node.0);
+        self.retained_pages.restore(ino, entry);
         entry.last_used = now;
         self.bytes += entry.bytes;
         // A range lock that is being resumed has no ranges yet.

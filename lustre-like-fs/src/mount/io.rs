@@ -41,7 +41,7 @@ impl RequestTask {
             self.mount.reservations.begin_fill(ino, handle, range.clone());
         }
         let (mut lock, pieces) = loop {
-            let (lock, pieces) = self.read_locked(handle, offset, size, paged).await?;
+            let (lock, pieces) = self.read_locked(handle, offset, size, flags, paged).await?;
             if !is_writable {
                 break (lock, pieces);
             }
@@ -79,27 +79,40 @@ impl RequestTask {
         &self,
         handle: u64,
         offset: u64,
-        mut size: u32,
+        size: u32,
+        flags: i32,
         paged: bool,
     ) -> Result<(Option<IoGuard>, Vec<Bytes>), Error> {
-        let (client, ino) = (self.client(), self.header.nodeid);
+        let (client, ino, mut rest) = (self.client(), self.header.nodeid, offset..offset + u64::from(size));
         let access = if paged { IoAccessMode::Pages } else { IoAccessMode::Read };
         let lock = self.lock(&LockDemand::new(now().steady, ino, access)).await?;
-        if let Some(lock) = lock.as_ref().filter(|_| paged) {
+        if let Some(cache) = client.cache().filter(|_| paged) {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
             self.mount.write_error(ino, handle)?;
-            lock.add_pages(offset..offset + u64::from(size));
+            cache.state().fill_pages(ino, rest.clone(), self.thread());
         }
+        // The version is taken first: it covers only those writes that the drain waits for.
+        let stream = client.cache().and_then(|cache| cache.state().stream_read(ino, handle, rest.clone()));
         client.drain(ino).await;
-        if let Some(attr) = client.cache().and_then(|cache| cache.state().attributes(ino)) {
-            size = attr.size.saturating_sub(offset).min(size.into()) as u32;
+        let mut pieces = Vec::new();
+        if let Some(stream) = stream {
+            if flags & libc::O_DIRECT == 0 && stream.file_bytes > TRANSFER_BYTES_MAX as u64 {
+                pieces = Box::pin(self.prefetched(&stream)).await;
+            }
+            rest = offset + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>()..stream.range.end;
         }
-        let pieces = match size as usize {
-            0 => Vec::new(),
-            1..=TRANSFER_BYTES_MAX => client.read_pooled(ino, offset, size).await?,
-            _ => Box::pin(client.read(ino, offset, size)).await?,
-        };
+        let size = (rest.end - rest.start) as u32;
+        match size as usize {
+            0 => {}
+            1..=TRANSFER_BYTES_MAX => pieces.extend(client.read_pooled(ino, rest.start, size).await?),
+            _ => pieces.extend(Box::pin(client.read(ino, rest.start, size)).await?),
+        }
         Ok((lock, pieces))
+    }
+
+    /// The calling thread, unless it is outside the mount's pid namespace.
+    fn thread(&self) -> Option<u32> {
+        Some(self.header.pid).filter(|thread| *thread != 0)
     }
 
     /// `flags` are those of the open file, with those of pwritev2(2); `None` for the write-back of a mapping.
@@ -119,8 +132,11 @@ impl RequestTask {
             client.cache().inspect(|cache| drop(cache.unmappings().note()));
         }
         // The kernel writes nothing back beyond the size that it knows, so no write-back overlaps an append.
-        let is_direct = !is_write_back && !is_paged && flags & libc::O_APPEND == 0;
-        let in_flight = is_direct.then(|| self.mount.direct_writes.begin(ino, offset, data.clone()));
+        let may_overlap = !is_write_back && flags & libc::O_APPEND == 0;
+        let is_direct = may_overlap && !is_paged;
+        // The data of a write that the last daemon has stored may be gone from the journal.
+        let in_flight = (may_overlap && !self.was_executed())
+            .then(|| self.mount.direct_writes.begin(ino, offset, data.clone()));
         let need = match client.cache().filter(|_| is_direct && flags & (libc::O_DIRECT | libc::O_DSYNC) == 0)
         {
             Some(cache) => cache.write_demand(ino, handle, offset..offset + data.len() as u64),
@@ -129,7 +145,9 @@ impl RequestTask {
                 ..LockDemand::new(now().steady, ino, IoAccessMode::Write)
             },
         };
-        let attempt = || self.write_locked(handle, offset, &data, flags, &need);
+        // The kernel does not tell whether the caller of a paged write may keep set-id bits.
+        let clears_set_id = self.clears_set_id || (is_paged && self.caller.uid != 0);
+        let attempt = || self.write_locked(handle, offset, &data, flags, clears_set_id, &need);
         let store = || async {
             // A revocation may be waiting for the write-back, and moving a copy would wait for that revocation.
             let (lock, written) = match is_write_back {
@@ -137,7 +155,10 @@ impl RequestTask {
                 false => client.making_room(ino, attempt).await?,
             };
             if let Some((cache, lock)) = client.cache().zip(lock).filter(|_| !is_write_back) {
-                update_pages(cache, lock, written.clone(), is_paged).await;
+                match is_paged {
+                    true => self.check_written_pages(cache, lock, offset, written.clone()).await,
+                    false => drop_pages(cache, lock, written.clone()).await,
+                }
             }
             Ok::<_, Error>((written.end - written.start) as usize)
         };
@@ -161,6 +182,36 @@ impl RequestTask {
         Ok(Box::new(move |reply| reply.written(length as u32)))
     }
 
+    fn was_executed(&self) -> bool {
+        self.client().cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence))
+    }
+
+    /// After a write that the kernel has copied into its pages at `offset`: records those pages, or drops them if they may
+    /// differ from the file.
+    async fn check_written_pages(&self, cache: &Arc<Cache>, lock: IoGuard, offset: u64, written: Range<u64>) {
+        let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
+        let copied = offset..offset + (written.end - written.start);
+        let has_pages = lock.is_exclusive();
+        if has_pages {
+            let mut state = cache.state();
+            state.add_pages(ino, copied.clone());
+            if !state.may_have_refilled(ino, &copied, self.thread()) && written == copied {
+                return;
+            }
+        }
+        // The invalidation may wait for a read that needs another lock.
+        drop(lock);
+        let whole = copied.start / page * page..copied.end / page * page;
+        if !whole.is_empty() {
+            Box::pin(cache.invalidate_pages(ino, whole.clone())).await;
+        }
+        // The kernel may keep a partly written last page locked until the reply, so the reply cannot wait for that one.
+        if has_pages && whole.end < copied.end {
+            let cache = cache.clone();
+            tokio::spawn(async move { cache.invalidate_pages(ino, whole.end..copied.end).await });
+        }
+    }
+
     /// The kernel drops the pages of a failed write-back, and no program may be waiting for the result.
     fn record_lost_pages(&self, error: &Error) {
         let (ino, errno) = (self.header.nodeid, error.errno());
@@ -179,16 +230,16 @@ impl RequestTask {
         offset: u64,
         data: &Bytes,
         flags: i32,
+        clears_set_id: bool,
         need: &LockDemand,
     ) -> Result<(Option<IoGuard>, Range<u64>), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
         let (lock, urgent) = (self.lock(need).await?, need.is_urgent);
         // Writing back a mapping does not clear set-id bits or capabilities.
         if !urgent {
-            self.drop_privileges(self.clears_set_id).await?;
+            self.drop_privileges(clears_set_id).await?;
         }
-        let was_executed =
-            client.cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence));
+        let was_executed = self.was_executed();
         let at = (flags & libc::O_APPEND == 0).then_some(offset);
         let reservations = &self.mount.reservations;
         let is_free = was_executed || (urgent && reservations.is_exempt(ino));
@@ -307,26 +358,13 @@ impl RequestTask {
     }
 }
 
-/// Records or invalidates the kernel's pages after a write.
-async fn update_pages(cache: &Cache, lock: IoGuard, written: Range<u64>, is_paged: bool) {
+/// Invalidates the kernel's pages after a direct write.
+async fn drop_pages(cache: &Cache, lock: IoGuard, written: Range<u64>) {
     let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
-    let stale = match is_paged {
-        true if lock.is_exclusive() => return lock.add_pages(written),
-        // No exclusive lock covers the written pages, so invalidate the fully written ones. The kernel does not keep partly
-        // written pages, and holds the last one locked.
-        true => written.start.next_multiple_of(page)..written.end / page * page,
-        false
-            if cache
-                .state()
-                .has_pages(ino, &(written.start / page * page..written.end.next_multiple_of(page))) =>
-        {
-            written
-        }
-        false => return,
-    };
-    // The invalidation may wait for a read that needs another lock.
-    drop(lock);
-    if !stale.is_empty() {
-        Box::pin(cache.invalidate_pages(ino, stale)).await;
+    let pages = written.start / page * page..written.end.next_multiple_of(page);
+    if !written.is_empty() && cache.state().has_pages(ino, &pages) {
+        // The invalidation may wait for a read that needs another lock.
+        drop(lock);
+        Box::pin(cache.invalidate_pages(ino, written)).await;
     }
 }

@@ -44,8 +44,8 @@ impl ListingEndCookies {
 impl MountState {
     pub(super) fn directory_flags(&self, ino: u64) -> u32 {
         let state = self.client.cache().and_then(|cache| cache.state_for_kernel());
-        let cacheable = state.map(|mut state| state.open(ino)).unwrap_or_default();
-        (if cacheable.now { open_flags::CACHE_DIR } else { 0 })
+        let cacheable = state.map(|mut state| state.open_directory(ino)).unwrap_or_default();
+        (if cacheable.is_paged { open_flags::CACHE_DIR } else { 0 })
             | (if cacheable.keep { open_flags::KEEP_CACHE } else { 0 })
     }
 }

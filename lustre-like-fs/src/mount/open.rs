@@ -1,7 +1,7 @@
 //! Open files: open, release, fsync, fallocate, lseek.
 
 use super::{Ending, MountState, ReplyResult, RequestTask, empty_answer, unknown};
-use crate::cache::Cache;
+use crate::cache::{Cache, OpenPurpose};
 use crate::client::idempotent;
 use crate::error::Error;
 use crate::rpc::{
@@ -54,6 +54,7 @@ impl IdleWriters {
 impl MountState {
     /// Called when the kernel releases a handle, which it does only after the last mapping has gone.
     pub(super) fn forget_handle(&self, ino: u64, handle: u64) {
+        self.prefetcher.release(handle);
         if handle & WRITING_HANDLE != 0 {
             if self.must_announce(ino, handle) {
                 self.announce_in_background(ino);
@@ -149,17 +150,22 @@ impl RequestTask {
             | if flags & OPEN_FOR_EXEC != 0 { EXECUTING_HANDLE } else { 0 }
     }
 
-    /// A file that is large or is being written is open for direct I/O, so that every read and write reaches the daemon,
-    /// unless it is mapped already.
+    /// A descriptor that does not use the page cache is direct: each of its reads and writes reaches the daemon.
     pub(super) fn open_flags(&self, ino: u64, handle: u64, flags: i32) -> u32 {
+        let purpose = match flags & libc::O_ACCMODE {
+            libc::O_RDONLY => OpenPurpose::Read,
+            // A direct write carries its sync, while a paged one is followed by another request.
+            _ if !may_be_mapped(flags) || flags & libc::O_DSYNC != 0 => OpenPurpose::Direct,
+            _ if flags & libc::O_TRUNC != 0 => OpenPurpose::Replace,
+            _ => OpenPurpose::Update,
+        };
         let state = self.client().cache().and_then(|cache| cache.state_for_kernel());
-        let cacheable = state.map(|mut state| state.open(ino)).unwrap_or_default();
-        let is_paged = handle & BUFFERED != 0 || (cacheable.is_mapped && may_be_mapped(flags));
+        let cacheable = state.map(|mut state| state.open_file(ino, purpose)).unwrap_or_default();
+        let is_paged = handle & BUFFERED != 0 || cacheable.is_paged;
         if is_paged && handle & WRITING_HANDLE != 0 {
             self.mount.mappings.note_writable_pages(ino, handle);
         }
-        let is_direct = !is_paged && (handle & WRITING_HANDLE != 0 || !cacheable.now);
-        (if is_direct { open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES } else { 0 })
+        (if is_paged { 0 } else { open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES })
             | (if cacheable.keep { open_flags::KEEP_CACHE } else { 0 })
     }
 

@@ -12,6 +12,7 @@ mod metadata_disks;
 mod posix;
 pub mod python;
 mod quotas;
+mod reading;
 mod space;
 pub mod stores;
 mod unfit_nodes;

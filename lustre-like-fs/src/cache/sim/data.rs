@@ -2,10 +2,12 @@
 //!
 //! As in Linux, a page stays locked while it is read or written back, an invalidation waits for every locked page and writes the
 //! dirty ones back, and nothing is written back during a truncation. Every load must see the latest store, and every operation
-//! must end soon. Some writes are buffered under range locks, which outlast a restart of their daemon.
+//! must end soon. Some writes are buffered under range locks, which outlast a restart of their daemon. Direct reads are
+//! served from the daemon's read-ahead where it has them.
 
 use super::{CLIENTS, start_server};
-use crate::cache::state::{CacheState, LockAdmission, LockDemand, RevocationStep};
+use crate::cache::read_ahead::{ReadAhead, StreamRead};
+use crate::cache::state::{CacheState, DataVersion, LockAdmission, LockDemand, RevocationStep};
 use crate::mds::coordinator::{Coordinator, RequestTime};
 use crate::mds::record::{REGULAR, ROOT};
 use crate::mds::store::MemoryStore;
@@ -19,6 +21,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 const PAGES: usize = 4;
+/// A direct read takes the next of this many parts of its page, so that each page has a sequential reader.
+const PARTS: u64 = 32;
 const STEPS: u64 = 150_000;
 const TICK: Duration = Duration::from_micros(10);
 /// The longest that an operation may wait. Page faults on the lock holder can repeat an invalidation by chance; most waits are far shorter.
@@ -31,6 +35,8 @@ enum CanaryBug {
     TruncatesUnderSharedLock,
     /// A client takes its range lock for one on the whole file.
     BuffersOutsideItsRange,
+    /// What was read ahead outlasts writes and revocations.
+    KeepsReadAhead,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -80,6 +86,9 @@ struct Node {
     /// The pages that the invalidation under way has yet to drop.
     invalidation: Option<Range<u64>>,
     revocations: Vec<Callback>,
+    /// Each chunk has the value of its page, and the number of the operation that fetched it.
+    read_ahead: ReadAhead<(u64, u64)>,
+    reads: [u64; PAGES],
 }
 
 enum Packet {
@@ -102,6 +111,8 @@ struct World {
     finished: u64,
     /// How often two nodes had buffers at once.
     shared_buffers: u64,
+    /// How many reads got what an earlier one had fetched.
+    reads_ahead: u64,
     canary: Option<CanaryBug>,
 }
 
@@ -152,6 +163,8 @@ impl World {
                 buffers: vec![],
                 invalidation: None,
                 revocations: vec![],
+                read_ahead: ReadAhead::new(4, 6),
+                reads: [0; PAGES],
             }
         };
         let nodes = ids.map(node).collect();
@@ -167,6 +180,7 @@ impl World {
             latest: [0; PAGES],
             finished: 0,
             shared_buffers: 0,
+            reads_ahead: 0,
             canary,
         }
     }
@@ -217,6 +231,9 @@ impl World {
                 3.. if self.finished / 64 % 4 == 3 => {
                     Operation::Write(if self.random.one_in(4) { page } else { at })
                 }
+                // In another, one node mostly reads.
+                _ if self.finished / 64 % 4 == 1 && at > 0 && !self.random.one_in(200) => return Ok(()),
+                9.. if self.finished / 64 % 4 == 1 => Operation::Read(page / 3),
                 0 | 1 => Operation::Truncate,
                 2 | 3 => Operation::Read(page),
                 4 | 5 => Operation::Write(page),
@@ -328,6 +345,9 @@ impl World {
             }
             KernelRequestKind::Direct(..) => {}
         }
+        if !matches!(kind, KernelRequestKind::Fill(_) | KernelRequestKind::Direct(Operation::Read(_), _)) {
+            state.set_extent(ino, None);
+        }
         if let Some((began, true)) = using {
             state.end_turn(now, ino, began);
         }
@@ -337,10 +357,25 @@ impl World {
             self.end(at, operation);
         }
         if let KernelRequestKind::Direct(Operation::Read(page), _) = kind {
-            self.check(page, self.objects[page])
+            let value = self.read(at, page);
+            self.check(page, value)
         } else {
             Ok(())
         }
+    }
+
+    /// What the mount does for a direct read under its lock.
+    fn read(&mut self, at: usize, page: usize) -> u64 {
+        let (stored, Node { state, read_ahead, reads, .. }) = (self.objects[page], &mut self.nodes[at]);
+        let Some(version) = state.extent_version(self.ino) else { return stored };
+        let version = DataVersion(if self.canary == Some(CanaryBug::KeepsReadAhead) { 0 } else { version });
+        let (handle, part) = (page as u64, reads[page] % PARTS);
+        reads[page] += 1;
+        let read = StreamRead { handle, version, range: part..part + 1, file_bytes: PARTS, window_bytes: 8 };
+        let chunks = read_ahead.read(self.now.steady, &read, |_| (stored, self.finished));
+        let Some(&((value, fetched), _)) = chunks.first() else { return stored };
+        self.reads_ahead += u64::from(fetched < self.finished);
+        value
     }
 
     /// Stores a buffer, of which a `stat` must have been told. Or restarts the daemon, as `Cache::resume` does.
@@ -500,10 +535,11 @@ fn simulate(seed: u64, canary: Option<CanaryBug>) -> Result<World, String> {
 #[test]
 fn no_page_is_stale_and_every_node_gets_its_turn() {
     for seed in super::seeds() {
-        let World { finished, shared_buffers, .. } =
+        let World { finished, shared_buffers, reads_ahead, .. } =
             simulate(seed, None).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
         assert!(finished > 400, "seed {seed}: only {finished} operations");
         assert!(shared_buffers > 0, "seed {seed}: no two nodes buffered at once");
+        assert!(reads_ahead > 0, "seed {seed}: nothing was read ahead");
     }
 }
 
@@ -513,6 +549,7 @@ fn the_canaries_are_caught() {
         (CanaryBug::WaitsForTheServer, "no progress"),
         (CanaryBug::TruncatesUnderSharedLock, "stale"),
         (CanaryBug::BuffersOutsideItsRange, "stale"),
+        (CanaryBug::KeepsReadAhead, "stale"),
     ] {
         let mut faults = (0..40).filter_map(|seed| simulate(seed, Some(canary)).err());
         assert!(faults.any(|fault| fault.contains(sign)), "{sign}");

@@ -14,23 +14,10 @@ use std::time::Duration;
 /// Negative directory entries are cached only in directories that have been unchanged for this long.
 const QUIET_NS: i64 = 10_000_000_000;
 const MISSING_VALID: Duration = Duration::from_millis(500);
-/// Larger files are mostly streamed, or read in strides by many nodes. The page cache and its read-ahead slow that down.
-const PAGED_BYTES_MAX: u64 = 16 << 20;
 /// Page locks of closed files are dropped from the log beyond this.
 const PAGE_LOCKS_MAX: usize = 65_536;
 
-/// How a file or directory that is being opened may use the page cache.
-#[derive(Clone, Copy, Default)]
-pub struct PageCachePolicy {
-    /// The page cache may be used now: the file is locked, has no writer and is not large.
-    pub now: bool,
-    /// The file is mapped on this node. Mapping a file that is open for direct I/O would drop its pages.
-    pub is_mapped: bool,
-    /// The pages from earlier opens are valid.
-    pub keep: bool,
-}
-
-fn attributes_of(entry: &CachedInode, inode: &Inode) -> Option<Attr> {
+pub(super) fn attributes_of(entry: &CachedInode, inode: &Inode) -> Option<Attr> {
     let attr = inode.attr();
     match entry.extent {
         Some(SizeAndMtime { size, blocks, mtime }) => {
@@ -40,12 +27,8 @@ fn attributes_of(entry: &CachedInode, inode: &Inode) -> Option<Attr> {
     }
 }
 
-fn is_read_through_pages(inode: &Inode) -> bool {
-    inode.writers == 0 && inode.attr().size <= PAGED_BYTES_MAX
-}
-
 impl CacheState {
-    fn lasting(&mut self, ino: u64) -> Option<&mut CachedInode> {
+    pub(super) fn lasting(&mut self, ino: u64) -> Option<&mut CachedInode> {
         self.records.entries.get_mut(&ino).filter(|entry| entry.caches() && !entry.is_being_revoked)
     }
 
@@ -163,33 +146,6 @@ impl CacheState {
         // A lookup that waits for the server needs the recent lookups as they were at its start.
         let oldest = self.requests.keys().next().map_or(now, |number| Duration::from_nanos(*number));
         self.names.sweep(now) | self.sightings.sweep(oldest.min(now))
-    }
-
-    pub fn open(&mut self, ino: u64) -> PageCachePolicy {
-        let Some(entry) = self.lasting(ino) else { return PageCachePolicy::default() };
-        let inode = entry.inode(ino).unwrap_or_default();
-        let cacheable = PageCachePolicy {
-            now: is_read_through_pages(&inode),
-            is_mapped: entry.is_mapped,
-            keep: entry.pages.is_some(),
-        };
-        if inode.is_directory() {
-            entry.pages = Some(0..0);
-        } else if cacheable.keep {
-            self.log_page_lock(ino);
-        }
-        cacheable
-    }
-
-    /// The kernel is about to get pages of a file whose lock is in use.
-    pub fn add_pages(&mut self, ino: u64, range: Range<u64>) {
-        if let Some(entry) = self.records.entries.get_mut(&ino) {
-            entry.is_mapped =
-                entry.is_mapped || entry.inode(ino).is_some_and(|inode| !is_read_through_pages(&inode));
-            let old = entry.pages.take().unwrap_or(range.clone());
-            entry.pages = Some(old.start.min(range.start)..old.end.max(range.end));
-            self.log_page_lock(ino);
-        }
     }
 
     pub(super) fn log_page_lock(&mut self, ino: u64) {

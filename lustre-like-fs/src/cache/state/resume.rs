@@ -1,6 +1,6 @@
 //! Taking over the locks under which the previous daemon left pages or buffered writes.
 
-use super::CacheState;
+use super::{CacheState, RecentFills};
 use crate::cache::log::RANGE_LOCK;
 use crate::rpc::{LockGrant, ResumeLocks};
 use dlm::Mode;
@@ -41,7 +41,7 @@ impl CacheState {
             let buffered = writes.iter().filter(|write| write.0 == ino).map(|write| write.1.clone().into());
             self.records.entries.entry(ino).and_modify(|entry| match mode {
                 RANGE_LOCK => entry.ranges = Some(buffered.collect()),
-                _ => entry.pages = Some(0..u64::MAX),
+                _ => (entry.pages, entry.fills) = (Some(0..u64::MAX), Some(RecentFills::UNKNOWN)),
             });
             self.log_page_lock(ino);
         }

@@ -107,10 +107,13 @@ impl CacheState {
         }
         let inode = entry.inode(ino);
         let listing = entry.pages.is_some() && inode.as_ref().is_some_and(|inode| inode.is_directory());
-        // The next open drops the pages of a closed file.
-        if let Some(pages) =
-            entry.pages.take_if(|_| !listing).filter(|_| !entry.caches() || entry.is_open(ino))
+        // Nobody can use the pages of a closed file, and the next open drops them unless they are restored.
+        if let Some(inode) = inode.as_ref().filter(|_| !listing && entry.caches() && !entry.is_open(ino))
+            && let Some(pages) = entry.pages.take()
         {
+            self.retained_pages.retain(entry, inode, pages);
+        }
+        if let Some(pages) = entry.pages.take_if(|_| !listing) {
             entry.invalidations = (1, entry.invalidations.1 + 1);
             return RevocationStep::InvalidatePages {
                 range: pages,

@@ -29,6 +29,11 @@ impl CacheState {
     pub(super) fn note_changes(&mut self, call: &MetadataCall, writes: &Batch) {
         if let MetadataCall::OpenForWriting(handle) = call {
             self.opened.dirty.insert(handle.ino);
+            // From now on the inode's size counts as stale, but nobody else can change it under this lock.
+            if let Some(attr) = self.attributes(handle.ino) {
+                let version = self.extent_version(handle.ino);
+                self.remember_extent(&attr, version);
+            }
         }
         let is_handle = matches!(call, MetadataCall::OpenForWriting(_) | MetadataCall::Close(_))
             || matches!(call.verb(), Some(NamespaceOp::Open(_)));

@@ -1,0 +1,242 @@
+//! Decides what to fetch ahead of a sequential reader, and keeps those chunks until they are read. Pure.
+//!
+//! The kernel's own read-ahead is too short to keep all of a file's servers busy, and direct descriptors have none.
+//!
+//! Invariant: a chunk is served only while the file has the [`DataVersion`] that it had before the chunk was fetched. So a
+//! chunk needs no lock of its own, and never holds up a revocation.
+
+use super::state::DataVersion;
+use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
+use std::time::Duration;
+
+/// A read continues a stream if it begins within this many chunks of the stream's end. The kernel sends several requests
+/// at once, which can overtake each other.
+const REORDERING_CHUNKS: u64 = 4;
+/// When chunks are scarce, a stream loses its own after being idle for this long.
+const IDLE: Duration = Duration::from_secs(1);
+
+/// A read through a handle, under a caching lock.
+pub struct StreamRead {
+    pub handle: u64,
+    pub version: DataVersion,
+    /// Lies within the file.
+    pub range: Range<u64>,
+    pub file_bytes: u64,
+    /// How far ahead it is useful to read in this file.
+    pub window_bytes: u64,
+}
+
+/// The streams of a mount, by handle. `Data` stands for a chunk's bytes, which may still be on their way.
+pub struct ReadAhead<Data> {
+    chunk_bytes: u64,
+    chunks_max: usize,
+    streams: HashMap<u64, Stream<Data>>,
+}
+
+struct Stream<Data> {
+    version: DataVersion,
+    /// From the first byte that the stream has read to the last.
+    span: Range<u64>,
+    read_bytes: u64,
+    last_read: Duration,
+    /// In the order of their offsets.
+    chunks: VecDeque<Chunk<Data>>,
+    /// Where the next chunk begins, unless the reader has passed that offset.
+    fetched_end: u64,
+}
+
+struct Chunk<Data> {
+    range: Range<u64>,
+    unread_bytes: u64,
+    data: Data,
+}
+
+impl<Data: Clone> Stream<Data> {
+    fn new(version: DataVersion, start: u64) -> Stream<Data> {
+        let (span, chunks) = (start..start, VecDeque::new());
+        Stream { version, span, read_bytes: 0, last_read: Duration::ZERO, chunks, fetched_end: 0 }
+    }
+
+    /// Whether the reader has read at least `bytes`, and has skipped little.
+    fn is_sequential(&self, bytes: u64) -> bool {
+        self.read_bytes >= bytes && self.read_bytes >= (self.span.end - self.span.start) / 8 * 7
+    }
+
+    /// The chunks that cover the beginning of `range`, each with the offsets of the wanted bytes within it.
+    fn take(&mut self, range: &Range<u64>) -> Vec<(Data, Range<u64>)> {
+        let (mut parts, mut at) = (Vec::new(), range.start);
+        for chunk in &mut self.chunks {
+            if at < range.end && chunk.range.contains(&at) {
+                let end = range.end.min(chunk.range.end);
+                parts.push((chunk.data.clone(), at - chunk.range.start..end - chunk.range.start));
+                chunk.unread_bytes = chunk.unread_bytes.saturating_sub(end - at);
+                at = end;
+            }
+        }
+        parts
+    }
+}
+
+impl<Data: Clone> ReadAhead<Data> {
+    /// Chunks end at multiples of `chunk_bytes`. All streams together keep at most `chunks_max`.
+    pub fn new(chunk_bytes: u64, chunks_max: usize) -> ReadAhead<Data> {
+        ReadAhead { chunk_bytes, chunks_max, streams: HashMap::new() }
+    }
+
+    /// Records a read, and has `fetch` start the chunks that are due. Returns the chunks that cover the beginning of the
+    /// read, each with the offsets of the wanted bytes within it. The caller reads the rest from the servers.
+    pub fn read(
+        &mut self,
+        now: Duration,
+        read: &StreamRead,
+        mut fetch: impl FnMut(Range<u64>) -> Data,
+    ) -> Vec<(Data, Range<u64>)> {
+        let (range, reordering) = (&read.range, REORDERING_CHUNKS * self.chunk_bytes);
+        let continues = |stream: &Stream<Data>| {
+            stream.version == read.version
+                && range.start >= stream.span.start
+                && range.start.abs_diff(stream.span.end) <= reordering
+        };
+        let stream = self.streams.remove(&read.handle).filter(continues);
+        let mut stream = stream.unwrap_or_else(|| Stream::new(read.version, range.start));
+        let mut next = stream.fetched_end.max(stream.span.end).max(range.start);
+        // Half of what has been read, so that a program that stops early has wasted little.
+        let window =
+            stream.is_sequential(self.chunk_bytes / 4).then_some((stream.span.end - stream.span.start) / 2);
+        stream.span.end = stream.span.end.max(range.end);
+        stream.read_bytes += range.end - range.start;
+        let end = window.map_or(0, |window| stream.span.end + window.min(read.window_bytes));
+        if next < end.min(read.file_bytes) {
+            let share = self.share(now);
+            while next < end.min(read.file_bytes) && stream.chunks.len() < share {
+                let range = next..(next + 1).next_multiple_of(self.chunk_bytes).min(read.file_bytes);
+                (next, stream.fetched_end) = (range.end, range.end);
+                let (unread_bytes, data) = (range.end - range.start, fetch(range.clone()));
+                stream.chunks.push_back(Chunk { range, unread_bytes, data });
+            }
+        }
+        let parts = stream.take(range);
+        let oldest = stream.span.end.saturating_sub(reordering);
+        stream.chunks.retain(|chunk| chunk.unread_bytes > 0 && chunk.range.end > oldest);
+        stream.last_read = now;
+        self.streams.insert(read.handle, stream);
+        parts
+    }
+
+    /// How many chunks a stream that is not in the table may have.
+    fn share(&mut self, now: Duration) -> usize {
+        let (mut others, mut chunks) = (0, 0);
+        for stream in self.streams.values_mut().filter(|stream| !stream.chunks.is_empty()) {
+            if now.saturating_sub(stream.last_read) > IDLE {
+                (stream.chunks, stream.fetched_end) = (VecDeque::new(), 0);
+            } else {
+                (others, chunks) = (others + 1, chunks + stream.chunks.len());
+            }
+        }
+        (self.chunks_max / (others + 1)).min(self.chunks_max.saturating_sub(chunks))
+    }
+
+    /// Called when a handle is released.
+    pub fn end(&mut self, handle: u64) {
+        self.streams.remove(&handle);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CHUNK: u64 = 100;
+    const FILE: u64 = 10_050;
+
+    /// Each chunk's data is its range in the file.
+    struct Readers {
+        streams: ReadAhead<Range<u64>>,
+        now: Duration,
+        version: DataVersion,
+        fetched_bytes: u64,
+    }
+
+    impl Readers {
+        fn new(chunks_max: usize) -> Readers {
+            let streams = ReadAhead::new(CHUNK, chunks_max);
+            Readers { streams, now: Duration::ZERO, version: DataVersion(1), fetched_bytes: 0 }
+        }
+
+        /// Returns how many of the bytes were served from chunks.
+        fn read(&mut self, handle: u64, start: u64, length: u64) -> u64 {
+            let range = start..FILE.min(start + length);
+            let read =
+                StreamRead { handle, version: self.version, range, file_bytes: FILE, window_bytes: 800 };
+            let parts = self.streams.read(self.now, &read, |range| {
+                self.fetched_bytes += range.end - range.start;
+                range
+            });
+            let mut at = start;
+            for (chunk, part) in parts {
+                assert!(chunk.start + part.start == at && chunk.start + part.end <= chunk.end);
+                at = chunk.start + part.end;
+            }
+            assert!(at <= read.range.end && self.chunks() <= self.streams.chunks_max);
+            at - start
+        }
+
+        fn chunks(&self) -> usize {
+            self.streams.streams.values().map(|stream| stream.chunks.len()).sum()
+        }
+    }
+
+    #[test]
+    fn a_sequential_reader_is_served_from_chunks_that_are_fetched_once() {
+        for length in [1, 7, 100, 130] {
+            let (mut readers, mut served, mut most) = (Readers::new(32), 0, 0);
+            for start in (0..FILE).step_by(length as usize) {
+                served += readers.read(1, start, length);
+                most = most.max(readers.chunks());
+            }
+            assert!(served >= FILE - 130, "{length}: {served}");
+            assert_eq!((readers.fetched_bytes, readers.chunks()), (served, 0), "{length}");
+            assert!((8..=10).contains(&most), "{length}: {most}");
+        }
+    }
+
+    #[test]
+    fn requests_that_overtake_each_other_stay_one_stream() {
+        let mut readers = Readers::new(32);
+        let order = (0..20).chain((20..100).map(|chunk| chunk ^ 1));
+        let served: u64 = order.map(|chunk| readers.read(1, chunk * CHUNK, CHUNK)).sum();
+        assert_eq!((served, readers.fetched_bytes), (9_900, FILE - CHUNK));
+    }
+
+    #[test]
+    fn strided_and_random_readers_fetch_next_to_nothing() {
+        for (length, stride) in [(5, 10), (5, 40), (100, 800), (1, 3_571)] {
+            let mut readers = Readers::new(32);
+            (0..1_000).for_each(|record| _ = readers.read(1, record * stride % 10_000, length));
+            assert_eq!(readers.fetched_bytes, 0, "{length} in {stride}");
+        }
+    }
+
+    #[test]
+    fn a_change_of_the_file_voids_its_chunks() {
+        let mut readers = Readers::new(32);
+        (0..10).for_each(|chunk| _ = readers.read(1, chunk * CHUNK, CHUNK));
+        readers.version = DataVersion(2);
+        assert_eq!((readers.read(1, 10 * CHUNK, CHUNK), readers.chunks()), (0, 0));
+    }
+
+    #[test]
+    fn streams_share_the_chunks_and_an_idle_one_loses_its_own() {
+        let mut readers = Readers::new(8);
+        for chunk in 0..40 {
+            let served = [1, 2].map(|handle| readers.read(handle, chunk * CHUNK, CHUNK));
+            assert!(chunk < 20 || served == [CHUNK; 2], "{chunk}: {served:?}");
+        }
+        readers.now = 2 * IDLE;
+        readers.read(1, 40 * CHUNK, CHUNK);
+        assert_eq!([1, 2].map(|handle| readers.streams.streams[&handle].chunks.len()), [7, 0]);
+        readers.streams.end(1);
+        assert_eq!(readers.chunks(), 0);
+    }
+}

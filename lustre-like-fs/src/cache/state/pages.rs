@@ -1,0 +1,181 @@
+//! Which descriptors use the page cache, and what the kernel's pages of a file may hold.
+
+use super::CacheState;
+use crate::cache::read_ahead::StreamRead;
+use crate::cache::records::CachedInode;
+use crate::mds::record::Inode;
+use crate::rpc::TRANSFER_BYTES_MAX;
+use base::limits::shrinkable;
+use dlm::Mode;
+use std::collections::HashMap;
+use std::ops::Range;
+
+/// The bounds on the read-ahead of one descriptor. Between them, it is two stripes for each of the file's servers.
+const WINDOW_BYTES: [u64; 2] = [4 << 20, 32 << 20];
+/// The next open drops the pages of a file that has been forgotten.
+const RETAINED_MAX: usize = 65_536;
+
+/// Changes whenever a file's data may have changed: with each write on this node, and with each new lock.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct DataVersion(pub u64);
+
+/// What a new descriptor of a regular file is for.
+#[derive(Clone, Copy, PartialEq)]
+pub enum OpenPurpose {
+    Read,
+    /// Reading and writing what the file has.
+    Update,
+    /// Reading and writing a file that the caller truncates.
+    Replace,
+    /// Nothing that the page cache would speed up, or appends, which it would split.
+    Direct,
+}
+
+/// How a file or directory that is being opened may use the page cache.
+#[derive(Clone, Copy, Default)]
+pub struct PageCachePolicy {
+    /// Reads and writes go through the page cache.
+    pub is_paged: bool,
+    /// The pages from earlier opens are valid.
+    pub keep: bool,
+}
+
+/// The pages that have been filled since the last write through the page cache.
+pub struct RecentFills {
+    /// `None` if several threads have asked for them, or an unknown one.
+    thread: Option<u32>,
+    range: Range<u64>,
+}
+
+impl RecentFills {
+    pub const UNKNOWN: RecentFills = RecentFills { thread: None, range: 0..u64::MAX };
+}
+
+/// The pages that the kernel still has of closed files whose locks have gone, each with the version of its object map.
+///
+/// The leader revokes a lock after every writer's close, and for any change of the inode. But only a writer changes the
+/// version, so the next lock can adopt the pages if that is the same.
+#[derive(Default)]
+pub struct RetainedPages(HashMap<u64, (u64, Range<u64>)>);
+
+/// `None` while the data can change without a new version.
+fn settled_version(inode: &Inode) -> Option<u64> {
+    inode.objects.as_ref().filter(|map| inode.writers == 0 && !map.inline.growable).map(|map| map.version)
+}
+
+impl RetainedPages {
+    /// Pages that were written under the lock are not retained, because such a write may have been lost.
+    pub fn retain(&mut self, entry: &CachedInode, inode: &Inode, pages: Range<u64>) {
+        if let Some(version) = settled_version(inode).filter(|_| entry.is_unwritten()) {
+            if self.0.len() >= shrinkable(RETAINED_MAX, 1) {
+                self.0.clear();
+            }
+            self.0.insert(inode.ino, (version, pages));
+        }
+    }
+
+    /// Called when a grant has been added to `entry`.
+    pub fn restore(&mut self, ino: u64, entry: &mut CachedInode) {
+        if let Some((version, pages)) = self.0.remove(&ino)
+            && entry.pages.is_none()
+            && entry.inode(ino).and_then(|inode| settled_version(&inode)) == Some(version)
+        {
+            entry.pages = Some(pages);
+        }
+    }
+}
+
+fn hull(one: Range<u64>, other: Range<u64>) -> Range<u64> {
+    one.start.min(other.start)..one.end.max(other.end)
+}
+
+impl CacheState {
+    pub fn open_directory(&mut self, ino: u64) -> PageCachePolicy {
+        let Some(entry) = self.lasting(ino) else { return PageCachePolicy::default() };
+        PageCachePolicy { is_paged: true, keep: entry.pages.replace(0..0).is_some() }
+    }
+
+    /// Chooses for a handle that has just been recorded. The kernel allows no later change.
+    pub fn open_file(&mut self, ino: u64, purpose: OpenPurpose) -> PageCachePolicy {
+        let node = self.node.0;
+        let Some(entry) = self.lasting(ino) else { return PageCachePolicy::default() };
+        let inode = entry.inode(ino).unwrap_or_default();
+        let is_first = entry.opening_nodes(ino).filter(|opener| *opener == node).count() == 1;
+        let size = entry.extent.map_or(inode.attr().size, |extent| extent.size);
+        let is_only_writer = entry.mode == Mode::EX && inode.writers == 1;
+        entry.has_paged_users &= !is_first;
+        let is_paged = match purpose {
+            OpenPurpose::Direct => false,
+            _ if entry.has_paged_users => true,
+            // Each write of a direct descriptor would have to drop the reader's pages.
+            OpenPurpose::Read => inode.writers == 0,
+            // The ranks of a parallel job open their new file like this, and direct writes can share it without turns.
+            OpenPurpose::Update if size == 0 => false,
+            OpenPurpose::Update | OpenPurpose::Replace => is_only_writer,
+        };
+        entry.has_paged_users |= is_paged && inode.writers > 0;
+        // One drop of all pages by the open is cheaper than one for each direct write.
+        if is_first && !is_paged && inode.writers > 0 {
+            entry.pages = None;
+        }
+        let keep = entry.pages.is_some();
+        if keep {
+            self.log_page_lock(ino);
+        }
+        PageCachePolicy { is_paged, keep }
+    }
+
+    /// The kernel is about to get pages of a file whose lock is in use.
+    pub fn add_pages(&mut self, ino: u64, range: Range<u64>) {
+        if let Some(entry) = self.records.entries.get_mut(&ino) {
+            entry.has_paged_users =
+                entry.has_paged_users || entry.inode(ino).is_some_and(|inode| inode.writers > 0);
+            entry.pages = Some(hull(entry.pages.take().unwrap_or(range.clone()), range));
+            self.log_page_lock(ino);
+        }
+    }
+
+    /// Like [`CacheState::add_pages`], for pages that `thread` has asked the daemon to fill.
+    pub fn fill_pages(&mut self, ino: u64, range: Range<u64>, thread: Option<u32>) {
+        self.add_pages(ino, range.clone());
+        if let Some(entry) = self.records.entries.get_mut(&ino) {
+            entry.fills = Some(match entry.fills.take() {
+                Some(old) => RecentFills {
+                    thread: thread.filter(|_| old.thread == thread),
+                    range: hull(old.range, range),
+                },
+                None => RecentFills { thread, range },
+            });
+        }
+    }
+
+    /// Called once for each write through the page cache, when reads return its data. True if its pages may lack that data.
+    ///
+    /// The kernel copies the data into the pages and unlocks them before it sends the write. They can be dropped and
+    /// filled again in between, though not by the writing thread, and not before the file's previous write has ended.
+    pub fn may_have_refilled(&mut self, ino: u64, written: &Range<u64>, thread: Option<u32>) -> bool {
+        let fills = self.records.entries.get_mut(&ino).and_then(|entry| entry.fills.take());
+        fills.is_some_and(|fills| {
+            (thread.is_none() || fills.thread != thread)
+                && fills.range.start < written.end
+                && written.start < fills.range.end
+        })
+    }
+
+    /// Cuts a read at the end of the file. `None` without a caching lock, or if the size is not cached.
+    pub fn stream_read(&self, ino: u64, handle: u64, range: Range<u64>) -> Option<StreamRead> {
+        let entry = self.records.cached(ino)?;
+        let inode = entry.inode(ino)?;
+        let file_bytes = super::kernel::attributes_of(entry, &inode)?.size;
+        let width = inode.layout.map_or(TRANSFER_BYTES_MAX as u64, |layout| {
+            layout.stripe_size.saturating_mul(layout.count().into())
+        });
+        Some(StreamRead {
+            handle,
+            version: DataVersion(entry.extent_version),
+            range: range.start..range.end.min(file_bytes).max(range.start),
+            file_bytes,
+            window_bytes: width.saturating_mul(2).clamp(WINDOW_BYTES[0], WINDOW_BYTES[1]),
+        })
+    }
+}

@@ -1,0 +1,121 @@
+//! The page cache and read-ahead: what a read costs, and that it stays coherent at any size and in any open mode.
+
+use super::python::Python;
+use super::{PATIENCE, counter, keep_one_copy, restart_daemon};
+use rustix::process::Signal;
+use ssi_tests::faults::signal;
+use ssi_tests::{Cluster, cluster, wait_until};
+
+const MIB: u64 = 1 << 20;
+
+/// The bytes that node 3's object server has moved.
+fn served_bytes(cluster: &Cluster) -> u64 {
+    ["local_bytes", "inline_bytes", "one_sided_bytes"].iter().map(|name| counter(cluster, 3, name)).sum()
+}
+
+/// A cluster whose new files are stored on node 3 alone.
+fn store_on_node_3(cluster: &Cluster) {
+    keep_one_copy(cluster);
+    cluster.ok(1, "ssi fs setstripe -c 1 -i 3 /ssi");
+}
+
+#[test]
+fn a_large_file_is_fetched_once_in_large_pieces_in_any_open_mode() {
+    let cluster = cluster!(3);
+    store_on_node_3(&cluster);
+    for (name, mode, passes) in [("read", "rb", 2), ("updated", "r+b", 2), ("appended", "a+b", 1)] {
+        let sum = cluster.ok(1, &format!("head -c 20M /dev/urandom | tee /ssi/{name} | md5sum | cut -c-32"));
+        let (bytes, requests) = (served_bytes(&cluster), counter(&cluster, 3, "requests"));
+        let pass = format!(
+            "import hashlib, os; f = open('/ssi/{name}', '{mode}'); pages = range(0, 20 << 20, 4096)
+print(hashlib.md5(b''.join(os.pread(f.fileno(), 4096, at) for at in pages)).hexdigest())"
+        );
+        (0..passes).for_each(|_| assert_eq!(cluster.ok(2, &format!("python3 -c \"{pass}\"")), sum, "{mode}"));
+        let (bytes, requests) = (served_bytes(&cluster) - bytes, counter(&cluster, 3, "requests") - requests);
+        // The kernel may reclaim some pages between the passes.
+        assert!(
+            (20 * MIB..30 * MIB).contains(&bytes) && requests < 200,
+            "{mode}: {bytes} bytes, {requests} requests"
+        );
+    }
+}
+
+#[test]
+fn what_was_read_ahead_gives_way_to_every_change() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "touch /ssi/other");
+    let [mut here, mut there] = [2, 3].map(|node| Python::on(&cluster, node, "other"));
+    let changes = [
+        "os.pwrite(g, b'new', at)",
+        "os.ftruncate(g, at), os.pwrite(g, b'new', at)",
+        "(m := mmap.mmap(g, 0)).__setitem__(slice(at, at + 3), b'new')",
+    ];
+    let modes = ["os.O_RDONLY", "os.O_RDWR", "os.O_RDWR | os.O_APPEND"];
+    for (number, (change, mode)) in
+        changes.iter().flat_map(|change| modes.map(|mode| (change, mode))).enumerate()
+    {
+        for is_remote in [false, true] {
+            let name = format!("{number}{is_remote}");
+            cluster.ok(1, &format!("head -c 6M /dev/zero | tr '\\0' x > /ssi/{name}"));
+            here.eval(&format!("(f := os.open('/ssi/{name}', {mode}))"));
+            assert_eq!(here.eval("sum(len(os.read(f, 65536)) for _ in range(48)) >> 20"), "3");
+            let writer = if is_remote { &mut there } else { &mut here };
+            writer.eval(&format!("(at := 3 << 20), (g := opened('{name}')), {change}"));
+            assert_eq!(here.eval("os.read(f, 3)"), "b'new'", "{change}, {mode}, {is_remote}");
+        }
+    }
+}
+
+#[test]
+fn a_buffer_that_cannot_be_pinned_is_written() {
+    let cluster = cluster!(1);
+    // The vDSO's data is mapped by page frame number, like the memory of a device.
+    let program = "import ctypes, os
+start = next(int(line.split('-')[0], 16) for line in open('/proc/self/maps') if line.endswith('[vvar]\\n'))
+libc = ctypes.CDLL(None)
+for name in ['/dev/shm/f', '/ssi/f']:
+    f = os.open(name, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
+    print(libc.write(f, ctypes.c_void_p(start), 64), len(os.pread(f, 100, 0)))
+    os.unlink(name)"
+        .replace("/dev/shm/f", &cluster.dir.join("local").to_string_lossy());
+    let ran = cluster.command(1, &["python3", "-c", &program]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&ran.stdout), "64 64\n64 64\n", "{ran:?}");
+}
+
+#[test]
+fn writes_through_the_page_cache_reach_mappings_whose_pages_come_and_go() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "head -c 64K /dev/zero > /ssi/f");
+    let program = "import mmap, os, subprocess, threading
+f = os.open('/ssi/f', os.O_RDWR); m = mmap.mmap(f, 0); done = False
+def disturb():
+    while not done: os.fstat(f); m[40960]
+other = subprocess.Popen(['onnode', '2', 'sh', '-c', 'until test -e /ssi/stop; do cat /ssi/f; done > /dev/null'])
+thread = threading.Thread(target=disturb); thread.start()
+stale = 0
+for value in range(1, 600):
+    os.pwrite(f, bytes([value % 256]) * 4096, 40960); stale += m[40960] != value % 256
+done = True; open('/ssi/stop', 'w'); other.wait(); print(stale)";
+    let ran = cluster.command(1, &["python3", "-c", program]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&ran.stdout), "0\n", "{ran:?}");
+}
+
+#[test]
+fn a_crowd_of_writers_whose_replies_are_held_back_survives_restarts() {
+    let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
+    store_on_node_3(&cluster);
+    let mut crowd = Python::on(&cluster, 2, "first");
+    crowd.eval("len(data := os.urandom(4 << 17)), len(files := [os.open(f'/ssi/{n}', os.O_WRONLY | os.O_CREAT) for n in range(64)])");
+    crowd.eval("(pool := __import__('concurrent.futures').futures.ThreadPoolExecutor(64))");
+    let server = cluster.process(3, "ssid-data");
+    signal(&server, Signal::STOP);
+    crowd.start("sum(pool.map(lambda g: sum(os.write(g, data[at << 17:][:1 << 17]) for at in [0, 1, 2, 3] * 4), files)) >> 20");
+    wait_until("the writes queue up", PATIENCE, || counter(&cluster, 2, "dirty_bytes") >= 32 << 17);
+    signal(&server, Signal::CONT);
+    for mib in [16, 48] {
+        wait_until("the writers go on", PATIENCE, || served_bytes(&cluster) >= mib * MIB);
+        restart_daemon(&cluster, 2, "ssid-data");
+    }
+    assert_eq!(crowd.result(), "128");
+    assert_eq!(crowd.eval("{open(f'/ssi/{n}', 'rb').read() == data * 4 for n in range(64)}"), "{True}");
+}
