@@ -253,6 +253,17 @@ impl Slot {
             self.lease.free_from(self.length as u64);
         }
     }
+
+    /// Frees the data of a WRITE that has been executed, but is not to be answered yet. The next session gets the request with
+    /// zeros in it. Returns false, and does nothing, if anything but this value and the request's reply refers to the slot.
+    #[doc(hidden)]
+    pub fn discard_payload(&self) -> bool {
+        let is_unused = Arc::strong_count(&self.lease) <= 2 && !self.lease.trailer().is_retained();
+        if is_unused {
+            self.lease.free_from(PAGE_BYTES as u64);
+        }
+        is_unused
+    }
 }
 
 impl AsRef<[u8]> for Slot {

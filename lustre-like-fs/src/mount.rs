@@ -22,6 +22,7 @@ mod prefetch;
 mod privileges;
 mod processes;
 mod races;
+mod readers;
 mod reservations;
 mod sizes;
 mod submounts;
@@ -34,17 +35,14 @@ use crate::client::locks::Locks;
 use crate::client::{CallerContext, Client};
 use crate::error::Error;
 use crate::wire::Attr;
-use fuse::{Filesystem, Header, Operation, ReceiveOutcome, Reply, Request, init_flags};
+use fuse::{Filesystem, Header, Operation, Reply, Request, init_flags};
 use futures_util::future::BoxFuture;
 use pending::{PendingRequest, PendingRequests};
 use rustix::io::Errno;
-use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
-use tokio::io::Interest;
-use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::task::JoinHandle;
@@ -100,6 +98,7 @@ pub struct Mount {
     shared: Arc<MountState>,
     runtime: Handle,
     in_use: SetOnce<()>,
+    standby: readers::Standby,
     tasks: parking_lot::Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -157,7 +156,13 @@ impl Mount {
             judges_acls: AtomicBool::new(false),
             knows_root_mode: AtomicBool::new(false),
         };
-        Mount { shared: Arc::new(shared), runtime, in_use: SetOnce::new(), tasks }
+        Mount {
+            shared: Arc::new(shared),
+            runtime,
+            in_use: SetOnce::new(),
+            standby: Default::default(),
+            tasks,
+        }
     }
 
     /// Returns once the mount is in use, and so the kernel has its parameters.
@@ -183,39 +188,6 @@ impl Mount {
         match self.shared.client.cache() {
             Some(cache) => cache.leave(&self.shared.client).await,
             None => Ok(()),
-        }
-    }
-
-    /// Reads the requests of a session of this mount until it is unmounted; `device` is a copy of its descriptor. Unlike
-    /// [`fuse::Session::run`], this hands no request from one thread to another, and keeps to the bound on buffers.
-    ///
-    /// # Errors
-    /// The device cannot be read.
-    pub async fn serve(&self, session: &fuse::Session, device: OwnedFd) -> std::io::Result<()> {
-        #[expect(
-            deprecated,
-            reason = "its replacement is unsafe for descriptors that may be closed, which an OwnedFd is not"
-        )]
-        let device = AsyncFd::with_interest(device, Interest::READABLE)?;
-        // The journal may hold requests of the last daemon.
-        let mut ready: Option<AsyncFdReadyGuard<'_, OwnedFd>> = None;
-        let mut polling = polling::AdaptivePolling::default();
-        loop {
-            self.shared.requests.room().await;
-            match session.receive().map_err(std::io::Error::other)? {
-                ReceiveOutcome::Request => {
-                    polling.note_request();
-                    tokio::task::coop::consume_budget().await
-                }
-                ReceiveOutcome::Nothing if polling.should_poll(Instant::now()) => {
-                    tokio::task::yield_now().await
-                }
-                ReceiveOutcome::Unmounted => return Ok(()),
-                ReceiveOutcome::Nothing => {
-                    ready.take().iter_mut().for_each(AsyncFdReadyGuard::clear_ready);
-                    ready = Some(device.ready(Interest::READABLE | Interest::ERROR).await?);
-                }
-            }
         }
     }
 }

@@ -179,11 +179,26 @@ impl RequestTask {
         if flags & libc::O_DSYNC != 0 {
             Box::pin(self.sync(handle)).await?;
         }
+        if !is_write_back && !is_paged && length == data.len() && self.pending.is_crowded() {
+            drop(data);
+            Box::pin(self.pace()).await;
+        }
         Ok(Box::new(move |reply| reply.written(length as u32)))
     }
 
     fn was_executed(&self) -> bool {
         self.client().cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence))
+    }
+
+    /// Holds back the reply to a large write that has succeeded, without keeping its buffer. Its program then sends no
+    /// further write, so the mount need not stop reading everybody's requests to stay within its memory.
+    async fn pace(&self) {
+        let Some(cache) = self.client().cache() else { return };
+        self.client().drain(self.header.nodeid).await;
+        cache.state().note_done(self.caller.operation.sequence);
+        if self.pending.is_crowded() && self.slot.discard_payload() {
+            self.pending.sit_out().await;
+        }
     }
 
     /// After a write that the kernel has copied into its pages at `offset`: records those pages, or drops them if they may

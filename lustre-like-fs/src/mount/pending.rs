@@ -3,11 +3,16 @@
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Notify, SetOnce};
+use tokio::time::{sleep, timeout};
 
 /// The most unanswered requests. Fewer than the journal has slots.
 const REQUESTS_MAX: usize = 16_000;
 const EARLY_MAX: usize = 64;
+/// How often a writer that sits out looks for room, and when it goes on in any case.
+const SIT_OUT_CHECK: Duration = Duration::from_millis(5);
+const SIT_OUT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct RequestTable {
@@ -65,6 +70,11 @@ impl PendingRequests {
             .any(|unique| table.requests.contains_key(unique))
     }
 
+    /// The requests that use a buffer now.
+    pub fn large(&self) -> usize {
+        self.table.lock().large
+    }
+
     pub fn is_full(&self) -> bool {
         let table = self.table.lock();
         table.large >= self.large_max || table.requests.len() >= REQUESTS_MAX
@@ -93,6 +103,22 @@ impl PendingRequest {
         self.requests.table.lock().large -= usize::from(self.is_large);
         self.requests.ended.notify_one();
         ParkGuard(self)
+    }
+
+    /// Whether the request uses a buffer, and so many others do that the bound is near.
+    pub fn is_crowded(&self) -> bool {
+        self.is_large && self.requests.large() > self.requests.large_max * 2 / 3
+    }
+
+    /// For a request that has freed its buffer: waits until there is room for its program's next one.
+    pub async fn sit_out(&self) {
+        let _parked = self.park();
+        let room = async {
+            while self.requests.large() >= self.requests.large_max / 2 {
+                sleep(SIT_OUT_CHECK).await;
+            }
+        };
+        let _ = timeout(SIT_OUT_MAX, room).await;
     }
 
     pub fn is_interrupted(&self) -> bool {

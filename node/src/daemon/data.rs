@@ -20,6 +20,10 @@ use std::time::{Duration, Instant};
 
 /// Worker threads at most. Half of the cores are used, to leave the rest to the programs that do the I/O.
 const WORKERS_MAX: u32 = 16;
+/// For this many workers, one more thread reads the mount's requests when they queue up.
+const WORKERS_PER_READER: usize = 4;
+/// The default of `buffer_mib` grows by this much for each worker, since more cores have more transfers under way.
+const BUFFER_MIB_PER_WORKER: usize = 32;
 const READ_AHEAD_KIB: &str = "4096";
 /// Time to let the reply to `ssi fs replace` go out before exiting.
 const REPLY_TIME: Duration = Duration::from_millis(300);
@@ -31,7 +35,11 @@ const REPLY_TIME: Duration = Duration::from_millis(300);
 pub fn run(state: StateDir) -> Result<(), Error> {
     // Before any thread starts. `ssi doctor` reports a lack of the capability.
     let _ = volume::become_io_flusher();
-    super::run(state, c"ssid-data", (crate::config::default_cpus() / 2).clamp(1, WORKERS_MAX) as usize, serve)
+    super::run(state, c"ssid-data", workers(), serve)
+}
+
+fn workers() -> usize {
+    (crate::config::default_cpus() / 2).clamp(1, WORKERS_MAX) as usize
 }
 
 async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
@@ -55,7 +63,8 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     let incarnation = Incarnation(welcome.incarnation);
     let mut options = lustre_like_fs::Options::default();
     options.storage = config.storage.unwrap_or(true);
-    options.buffer_mib = config.buffer_mib.unwrap_or(options.buffer_mib);
+    options.buffer_mib =
+        config.buffer_mib.unwrap_or(options.buffer_mib.max(workers() * BUFFER_MIB_PER_WORKER));
     options.cache_mib = config.cache_mib.unwrap_or(options.cache_mib);
     options.drop_behind = config.drop_behind.unwrap_or(options.drop_behind);
     options.io_timeout = Duration::ZERO;
@@ -133,7 +142,14 @@ fn serve_mount(
     let device = mount.device.try_clone().map_err(Error::step("duplicate the FUSE device"))?;
     let session = mount.adopt(agreed, filesystem.clone(), lustre_like_fs::fuse_config(), store)?;
     tokio::spawn(raise_read_ahead(filesystem.clone(), init, config.mount.clone()));
-    let served = filesystem.clone();
+    let (served, session) = (filesystem.clone(), Arc::new(session));
+    for _ in 0..workers().div_ceil(WORKERS_PER_READER) {
+        let (mount, session) = (filesystem.clone(), session.clone());
+        let device = device.try_clone().map_err(Error::step("duplicate the FUSE device"))?;
+        let assist = move || super::exit_with_mount(mount.assist(&session, device));
+        let thread = std::thread::Builder::new().name("fuse-reader".into());
+        thread.spawn(assist).map_err(Error::step("start a reader of the FUSE device"))?;
+    }
     tokio::spawn(async move { super::exit_with_mount(served.serve(&session, device).await) });
     Ok(filesystem)
 }
