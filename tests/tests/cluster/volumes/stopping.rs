@@ -5,6 +5,8 @@ use crate::services::{await_state, host_file, lines};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
 use ssi_tests::{Cluster, CommandOutput, run, wait_until};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 
 /// A restarted cluster is no longer tied to the test's pipe.
 struct DownOnDrop<'a>(&'a Cluster);
@@ -23,7 +25,7 @@ fn whole_cluster(cluster: &Cluster, action: &str, environment: &[(&str, &str)]) 
 
 fn stop_node(cluster: &Cluster, node: u32) -> CommandOutput {
     let mut ssi = cluster.ssi_on(node);
-    ssi.args(["node", "stop"]).stdin(std::process::Stdio::null());
+    ssi.args(["node", "stop"]).stdin(Stdio::null());
     run(ssi)
 }
 
@@ -97,6 +99,23 @@ fn a_stop_that_takes_the_quorum_says_so_and_syncs_the_other_nodes_volumes() {
     networks.iter().for_each(|network| cluster.start_node(network));
     wait_until("it is mounted again", LIMIT, || cluster.sh(3, &mount).code == 0);
     assert_eq!(cluster.ok(3, &format!("cat {point}/file")), "unsynced");
+}
+
+#[test]
+fn a_stop_warns_if_ssid_does_not_say_whether_the_quorum_stays() {
+    let cluster = ssi_tests::cluster!(2);
+    let daemon = cluster.process(2, "ssid");
+    signal(&daemon, Signal::STOP);
+    let mut ssi = cluster.ssi_on(2);
+    ssi.args(["node", "stop"]).env(base::limits::MINIMUM_BOUNDS_VARIABLE, "1");
+    let mut stop = ssi.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut said = BufReader::new(stop.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let first = said.next().unwrap();
+    signal(&daemon, Signal::CONT);
+    assert!(first.contains("cannot tell whether the other nodes keep their quorum"), "{first}");
+    let rest: Vec<String> = said.collect();
+    stop.wait().unwrap();
+    assert!(cluster.process(2, "ssi-init").is_empty(), "{rest:?}");
 }
 
 #[test]

@@ -9,7 +9,10 @@ use crate::{Error, note};
 use admin::SocketPaths;
 use admin::wire::{ErrorKind, NodeState, RequestKind, View};
 use base::NodeId;
+use base::limits::shrinkable;
+use std::fmt::Display;
 use std::io::IsTerminal;
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use volume::catalog::{self, VolumeStatus};
 
@@ -54,12 +57,25 @@ pub fn run(state: &StateDir, sockets: &SocketPaths, force: bool) -> Result<(), E
     Ok(DaemonError::unless_lossless(losses)?)
 }
 
-/// The cluster table and this node's number, if other nodes run that cannot write without this one.
+/// The cluster table and this node's number, if other nodes run that cannot write without this one. Warns if
+/// `ssid` does not say.
 fn stranded(sockets: &SocketPaths, dependence: &Dependence) -> Option<(View, u32)> {
-    // This does not wait for a daemon that is absent.
-    std::os::unix::net::UnixStream::connect(sockets.admin_socket()).ok()?;
+    let cannot_tell = |why: &dyn Display| {
+        note!(
+            "ssi: warning: cannot tell whether the other nodes keep their quorum, which they need to stop services \
+             cleanly and to write volumes: {why}"
+        );
+    };
+    // This does not wait for a daemon that is absent. Without a data daemon too, the node has stopped already.
+    if UnixStream::connect(sockets.admin_socket()).is_err() {
+        if UnixStream::connect(sockets.data_socket()).is_ok() {
+            cannot_tell(&"ssid is not running");
+        }
+        return None;
+    }
     let reply =
-        sockets.ask_within(RequestKind::Nodes(()), QUERY_TIMEOUT).ok().filter(|reply| reply.quorum)?;
+        sockets.ask_within(RequestKind::Nodes(()), shrinkable(QUERY_TIMEOUT, Duration::from_millis(1)));
+    let reply = reply.inspect_err(|error| cannot_tell(error)).ok().filter(|reply| reply.quorum)?;
     let (table, local) = (reply.view?, reply.local);
     let others = || table.nodes.iter().filter(|node| node.id != local);
     let voters = table.nodes.iter().filter(|node| node.voter).count();
