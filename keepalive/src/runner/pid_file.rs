@@ -6,7 +6,7 @@
 use super::processes::{self, PROCFS};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
@@ -22,15 +22,21 @@ struct Contents {
 }
 
 fn read(path: &Path) -> io::Result<Contents> {
+    let (bytes, found) = read_small_file(path, BYTES_MAX)?;
+    Ok(Contents { bytes, changed: (found.ctime(), found.ctime_nsec()) })
+}
+
+/// Reads a regular file of 1 to `bytes_max` bytes, and opens nothing else.
+pub(super) fn read_small_file(path: &Path, bytes_max: u64) -> io::Result<(Vec<u8>, Metadata)> {
     let handle = File::from(rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
     let (found, mut bytes) = (handle.metadata()?, Vec::new());
-    if !found.is_file() || !(1..=BYTES_MAX).contains(&found.len()) {
+    if !found.is_file() || !(1..=bytes_max).contains(&found.len()) {
         return Err(io::Error::other("it is empty, too large, or not a regular file"));
     }
     File::open(format!("{PROCFS}/self/fd/{}", handle.as_raw_fd()))?
-        .take(BYTES_MAX)
+        .take(bytes_max)
         .read_to_end(&mut bytes)?;
-    Ok(Contents { bytes, changed: (found.ctime(), found.ctime_nsec()) })
+    Ok((bytes, found))
 }
 
 /// The pid on the first line. PostgreSQL and others write further lines.

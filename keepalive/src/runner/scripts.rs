@@ -3,6 +3,7 @@
 //! A shell does not pass a signal on to its commands, so they get it from here. The children of any other program are
 //! left to it: a server such as PostgreSQL stops its workers in an order of its own.
 
+use super::pid_file::read_small_file;
 use super::processes::{self, PROCFS};
 use rustix::process::{Pid, Signal, getpid};
 use std::fs;
@@ -24,6 +25,36 @@ fn runs_one_of(pid: Pid, programs: &[&str]) -> bool {
 fn is_in_mask(pid: Pid, mask: &str, signal: Signal) -> bool {
     let mask = processes::status_field(pid, mask).and_then(|mask| u64::from_str_radix(&mask, 16).ok());
     mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
+}
+
+/// Whether a bash runs a loop and has no trap. It catches SIGINT with or without a trap, so only its script tells.
+fn is_loop_without_trap(shell: Pid) -> bool {
+    const SCRIPT_BYTES_MAX: u64 = 1 << 20;
+    let own = |name: &str| fs::read(format!("{PROCFS}/{shell}/{name}")).ok();
+    let script = || match own("cmdline")?.split(|byte| *byte == 0).collect::<Vec<_>>()[..] {
+        [_, b"-c", command, ..] => Some(command.to_vec()),
+        // bash keeps its script open as this descriptor.
+        _ => Some(read_small_file(format!("{PROCFS}/{shell}/fd/255").as_ref(), SCRIPT_BYTES_MAX).ok()?.0),
+    };
+    // These variables bring in further code.
+    let is_plain = |environment: Vec<u8>| {
+        !environment
+            .split(|byte| *byte == 0)
+            .any(|entry| entry.starts_with(b"BASH_ENV=") || entry.starts_with(b"BASH_FUNC_"))
+    };
+    runs_one_of(shell, &["bash"])
+        && own("environ").is_some_and(is_plain)
+        && script().is_some_and(|script| loops_without_trap(&String::from_utf8_lossy(&script)))
+}
+
+/// False also if the script may run code from elsewhere, which could set a trap.
+fn loops_without_trap(script: &str) -> bool {
+    let code = script.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let words = code.flat_map(|line| {
+        line.split(|letter: char| letter.is_whitespace() || ";&|(){}`'\"\\".contains(letter))
+    });
+    let has_one_of = |wanted: &[&str]| words.clone().any(|word| wanted.contains(&word));
+    has_one_of(&["while", "until", "for"]) && !has_one_of(&["trap", "source", ".", "eval"])
 }
 
 /// A shell that may outlive the stop signal without having a trap for it.
@@ -67,10 +98,10 @@ impl StopRequests {
             return;
         }
         if is_shell && signal != Signal::TERM {
-            if is_caught || is_in_mask(pid, "SigCgt", Signal::TERM) {
+            if (is_caught && !is_loop_without_trap(pid)) || is_in_mask(pid, "SigCgt", Signal::TERM) {
                 self.scripts.push(Script { shell: pid, signal, commands: commands.clone() });
             } else {
-                // It has no trap. bash ignores SIGQUIT, and would go on to its next command.
+                // It has no trap. bash would go on to its next command, after SIGQUIT or a SIGINT that was handled.
                 processes::signal(pid, Signal::TERM);
             }
         }

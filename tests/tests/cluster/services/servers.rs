@@ -54,10 +54,16 @@ fn a_script_that_outlives_the_stop_signal_leaves_no_server_to_be_killed() {
     write(&cluster, "loop", "while :; do perl server.pl; done");
     write(&cluster, "tidy", "trap 'sleep 0.3; echo tidied >> tidy.events; exit' INT; perl server.pl; true");
     write(&cluster, "switch", "/sbin/runuser -u root -- perl server.pl; true");
-    let cases: [(_, _, &[&str]); 4] = [
+    write(&cluster, "library", "trap 'sleep 0.3; echo tidied >> sourced.events; exit' INT");
+    write(&cluster, "sourced", ". ./library; while :; do perl server.pl; done");
+    write(&cluster, "opaque", ". /dev/null; while :; do perl server.pl; done");
+    let cases: [(_, _, &[&str]); 7] = [
         ("quit", "QUIT -- bash loop", &["ready", "got QUIT"]),
+        ("int", "INT -- bash loop", &["ready", "got INT"]),
+        ("inline", "INT -- bash -c 'until false; do perl server.pl; done'", &["ready", "got INT"]),
+        ("sourced", "INT -- bash sourced", &["ready", "got INT", "tidied"]),
         // This cannot be told from a trap, so the script has half of the timeout.
-        ("int", "INT --stop-timeout 4s -- bash loop", &["ready", "got INT", "ready", "got INT"]),
+        ("opaque", "INT --stop-timeout 4s -- bash opaque", &["ready", "got INT", "ready", "got INT"]),
         ("tidy", "INT -- bash tidy", &["ready", "got INT", "tidied"]),
         ("switch", "INT -- bash switch", &["ready", "got INT"]),
     ];
