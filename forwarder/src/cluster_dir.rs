@@ -88,6 +88,10 @@ impl FixedInode {
             (Operation::StatFs, _) => {
                 reply.statfs(&StatFs { bsize: 4096, namelen: 255, ..StatFs::default() })
             }
+            // There is nothing to sync.
+            (Operation::GetXattr { name, size: 0 }, _) if name == crate::SYNC_ATTRIBUTE => {
+                reply.xattr_size(0)
+            }
             (Operation::GetXattr { .. }, _) => reply.error(Errno::NODATA),
             (Operation::ListXattr { size: 0 }, _) => reply.xattr_size(0),
             (Operation::ListXattr { .. } | Operation::ReleaseDir { .. }, _) => reply.empty(),
