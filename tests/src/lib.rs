@@ -20,6 +20,7 @@ pub use crate::compat::root::*;
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Output, Stdio};
 use std::sync::Mutex;
@@ -101,6 +102,20 @@ impl Cluster {
     /// Unless the flags set a timeout, the default run gives it a lease and a failure timeout that a busy machine can keep.
     pub fn start(nodes: u32, flags: &[&str]) -> Cluster {
         Cluster::start_of(&ssi_binary(), nodes, flags)
+    }
+
+    /// As [`Cluster::start`], with all windows and bounds of the daemons at their minimum.
+    pub fn with_minimum_bounds(nodes: u32) -> Cluster {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (wrapper, variable) = (dir.path().join("ssi"), base::limits::MINIMUM_BOUNDS_VARIABLE);
+        let script = format!("#!/bin/sh\n{variable}=1 exec '{}' \"$@\"\n", ssi_binary().display());
+        std::fs::write(&wrapper, script).expect("the wrapper is written");
+        std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755))
+            .expect("it can be executed");
+        let cluster = Cluster::start_of(&wrapper, nodes, &[]);
+        let environment = std::fs::read(format!("/proc/{}/environ", cluster.process(1, "ssid-data")[0]));
+        assert!(String::from_utf8_lossy(&environment.expect("the daemon runs")).contains(variable));
+        cluster
     }
 
     /// As [`Cluster::start`], from a copy of the binary.

@@ -5,8 +5,7 @@ use super::stores::{halt, on_host, reboot};
 use super::{PATIENCE, counter, keep_one_copy, restart_daemon};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
-use ssi_tests::{Cluster, cluster, ssi_binary, wait_until};
-use std::os::unix::fs::PermissionsExt;
+use ssi_tests::{Cluster, cluster, wait_until};
 
 /// Writes once to the file `f` on node 2, and crashes node 3, which has its only copy. Node 2 hears nothing of that yet.
 fn lose_a_write(cluster: &Cluster) -> Python {
@@ -25,24 +24,12 @@ fn lose_a_write(cluster: &Cluster) -> Python {
     writer
 }
 
-pub fn with_minimum_bounds() -> Cluster {
-    let dir = tempfile::tempdir().unwrap();
-    let (wrapper, variable) = (dir.path().join("ssi"), base::limits::MINIMUM_BOUNDS_VARIABLE);
-    std::fs::write(&wrapper, format!("#!/bin/sh\n{variable}=1 exec '{}' \"$@\"\n", ssi_binary().display()))
-        .unwrap();
-    std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let cluster = Cluster::start_of(&wrapper, 3, &[]);
-    let environment = std::fs::read(format!("/proc/{}/environ", cluster.process(2, "ssid-data")[0])).unwrap();
-    assert!(String::from_utf8_lossy(&environment).contains(variable));
-    cluster
-}
-
 #[test]
 fn with_minimum_bounds_appends_happen_once_and_a_loss_is_reported_after_other_writes() {
     if let Some(why) = ssi_tests::cannot_run() {
         return println!("{why}");
     }
-    let cluster = with_minimum_bounds();
+    let cluster = Cluster::with_minimum_bounds(3);
     cluster.ok(1, "ssi fs status --wait");
     let append = |node| {
         let script = format!("for i in $(seq 40); do echo {node}.$i >> /ssi/log && echo {node}.$i; done");
@@ -101,7 +88,7 @@ fn syncfs_fails_once_after_a_loss_and_leaves_the_error_for_others_and_for_fsync(
     let cluster = cluster!(3);
     let mut writer = lose_a_write(&cluster);
     writer.eval("(syncfs := __import__('ctypes').CDLL(None).syncfs), (top := os.open('/ssi', 0))");
-    cluster.ok(2, "sync -f /dev");
+    cluster.ok(2, "sync -f /dev /cluster");
     let failed = cluster.sh(2, "sync -f /ssi");
     assert!(failed.code == 1 && failed.err.contains("Input/output error"), "{failed:?}");
     // Within one clock tick of the first report, a new process counts as an older one.

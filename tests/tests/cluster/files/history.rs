@@ -144,7 +144,10 @@ fn a_power_cut_of_all_nodes_keeps_what_was_synced_and_leaves_equal_copies() {
 
 #[test]
 fn caches_stay_coherent_with_minimum_bounds() {
-    let (cluster, seed) = (super::durability::with_minimum_bounds(), first_seed());
+    if let Some(why) = ssi_tests::cannot_run() {
+        return println!("{why}");
+    }
+    let (cluster, seed) = (Cluster::with_minimum_bounds(3), first_seed());
     let (lines, ended_well) =
         record(&cluster, 1, "/ssi/history", seed, |progress| (0..scaled(1, 50)).for_each(|_| progress()));
     assert!(ended_well, "seed {seed}: a program failed");

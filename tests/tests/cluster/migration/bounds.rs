@@ -4,7 +4,6 @@ use super::{Script, WAIT_LIMIT, can_move};
 use crate::launch::file;
 use rustix::process::{Pid, Signal, kill_process};
 use ssi_tests::{Cluster, cluster, wait_until};
-use std::os::unix::fs::PermissionsExt;
 
 /// Prints its pid, and then the value of each line of its input.
 const EVALUATOR: &str = r#"/usr/bin/python3 -uc 'import fcntl, mmap, os, sqlite3, sys
@@ -23,22 +22,15 @@ fn ask(script: &mut Script, expression: &str) -> String {
     script.line()
 }
 
-fn with_minimum_bounds(nodes: u32) -> Option<Cluster> {
-    if let Some(why) = ssi_tests::cannot_run() {
-        println!("{why}");
-        return None;
-    }
-    let dir = tempfile::tempdir().unwrap();
-    let (wrapper, ssi) = (dir.path().join("ssi"), ssi_tests::ssi_binary());
-    let variable = base::limits::MINIMUM_BOUNDS_VARIABLE;
-    std::fs::write(&wrapper, format!("#!/bin/sh\n{variable}=1 exec '{}' \"$@\"\n", ssi.display())).unwrap();
-    std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)).unwrap();
-    can_move().then(|| Cluster::start_of(&wrapper, nodes, &[]))
-}
-
 #[test]
 fn files_mappings_and_output_are_right_with_minimum_bounds() {
-    let Some(cluster) = with_minimum_bounds(3) else { return };
+    if let Some(why) = ssi_tests::cannot_run() {
+        return println!("{why}");
+    }
+    if !can_move() {
+        return;
+    }
+    let cluster = Cluster::with_minimum_bounds(3);
     // Only root gets fanotify's permission events, which a mapping needs to take turns.
     let scenes = if rustix::process::geteuid().is_root() { "memory turns" } else { "memory" };
     super::belongings::tour_on(&cluster, "true", scenes);
