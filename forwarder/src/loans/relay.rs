@@ -88,8 +88,8 @@ impl Relay {
     /// Output to a child can be held back by another stream, and the child is not told of that end.
     pub async fn flush_unless_full(self: Arc<Self>) {
         let mut flush = std::pin::pin!(self.flush());
-        let patience = shrinkable(Duration::from_secs(1), Duration::from_millis(1));
-        while tokio::time::timeout(patience, &mut flush).await.is_err()
+        let probe_interval = shrinkable(Duration::from_secs(1), Duration::from_millis(1));
+        while tokio::time::timeout(probe_interval, &mut flush).await.is_err()
             && self.behind.is_none()
             && self.hold.call(Call::of(CallKind::Probe, 0)).await.is_ok_and(|room| room.number == 1)
         {}

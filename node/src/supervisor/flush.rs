@@ -5,7 +5,7 @@ use lustre_like_fs::local::{Call, CallError, Stats, call};
 use std::time::{Duration, Instant};
 
 /// How long a request may take before the daemon is asked whether the wait is worthwhile.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node gives its buffered writes up after this time without progress. It covers the loss of a server.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,9 +33,9 @@ fn is_absent(error: &CallError) -> bool {
 
 /// Sends the node's buffered writes to the servers.
 fn empty_cache(state: &StateDir) -> Result<(), Unsynced> {
-    let patience = base::limits::shrinkable(PATIENCE, Duration::from_micros(1));
+    let timeout = base::limits::shrinkable(REQUEST_TIMEOUT, Duration::from_micros(1));
     // This also gives up the node's locks, which needs a quorum even if nothing is buffered. It goes on after a timeout.
-    match call(&state.data_socket(), Call::Leave(()), Some(patience)) {
+    match call(&state.data_socket(), Call::Leave(()), Some(timeout)) {
         Ok(_) => return Ok(()),
         Err(error) if is_absent(&error) => return Ok(()),
         Err(error @ CallError::Failed { .. }) => return Err(Unsynced::Unknown(error)),
@@ -58,8 +58,11 @@ fn empty_cache(state: &StateDir) -> Result<(), Unsynced> {
 
 fn sync_store(state: &StateDir) -> Result<(), Unsynced> {
     let is_hung = stats(state).is_ok_and(|stats| stats.is_disk_hung);
-    match call(&state.data_socket(), Call::SyncNode(()), Some(if is_hung { PATIENCE } else { STALL_TIMEOUT }))
-    {
+    match call(
+        &state.data_socket(),
+        Call::SyncNode(()),
+        Some(if is_hung { REQUEST_TIMEOUT } else { STALL_TIMEOUT }),
+    ) {
         Err(error) if !is_absent(&error) => Err(Unsynced::Store(error)),
         _ => Ok(()),
     }

@@ -19,8 +19,8 @@ struct Access {
 /// True if no other process can read from `fd`, now or later. False if that is not known.
 ///
 /// The processes of other users and of outer pid namespaces cannot be inspected. So a pipe's writer must be visible:
-/// whoever set up a pipe out of sight may still hold its read end. A pipe that `ssi-init` writes does not count, because
-/// it feeds a task from a source that may have other readers.
+/// a hidden process that has created the pipe may still hold its read end. A pipe that `ssi-init` writes does not
+/// count, because it feeds a task from a source that may have other readers.
 pub(super) fn is_sole_reader(fd: BorrowedFd<'_>) -> bool {
     let own = |root: &str| read_link(format!("{root}/self")).ok();
     let Some((root, own)) =

@@ -1,7 +1,7 @@
 //! Keeps the daemons' own state out of the processes that they start for users.
 //!
-//! A child inherits much that neither a change of user nor execve(2) resets. Whoever started the node, systemd or an
-//! administrator's login, would otherwise share that state with every user, and the users with each other.
+//! A child inherits much that neither a change of user nor execve(2) resets. The node's parent, such as systemd or an
+//! administrator's shell, would otherwise share that state with every user, and the users with each other.
 #![allow(unsafe_code)]
 
 use rustix::fs::{Mode, OFlags};
