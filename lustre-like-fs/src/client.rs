@@ -3,6 +3,7 @@
 //! By itself it caches only where a file's objects are, and checks that whenever a read comes back short. The client of a
 //! mount sends its metadata calls through a [`Cache`].
 
+mod access;
 mod admin;
 pub mod attributes;
 mod file;
@@ -76,6 +77,8 @@ pub struct Client {
     sequence: Arc<AtomicU64>,
     files: Arc<FileCache>,
     read_buffers: Arc<Pool>,
+    /// See [`Client::in_groups`].
+    groups: Option<Arc<[u32]>>,
 }
 
 impl Client {
@@ -111,6 +114,7 @@ impl Client {
             // Start from the clock, so that sequence numbers exceed those of an earlier daemon of the same incarnation.
             sequence: Arc::new(AtomicU64::new(now_ns().unsigned_abs())),
             files: Arc::default(),
+            groups: None,
         }
     }
 

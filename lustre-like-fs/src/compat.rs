@@ -51,3 +51,13 @@ pub mod wire {
     pub use crate::wire::NamespaceOp as MetaVerb;
     pub use crate::wire::OperationId as Operation;
 }
+
+impl crate::local::LocalFileService {
+    /// Like `serve_in_groups`, with the groups that the client's process has now.
+    #[doc(hidden)]
+    pub async fn serve(self: std::sync::Arc<Self>, connection: service::local::Connection) {
+        let status = connection.peer.pid().map(|pid| fuse::ThreadStatus::of(pid.cast_unsigned()));
+        let groups = status.iter().flat_map(fuse::ThreadStatus::groups).collect();
+        self.serve_in_groups(connection, groups).await
+    }
+}

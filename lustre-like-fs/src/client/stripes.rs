@@ -1,5 +1,6 @@
 //! Queries and settings for `ssi fs`: layouts and copies by path, and free space on the servers.
 
+use super::access::{SEARCH, WRITE};
 use super::{Client, idempotent};
 use crate::admin::{Call, Request};
 use crate::error::Error;
@@ -7,7 +8,7 @@ use crate::layout::{FILE_BYTES_MAX, Layout, StripePattern};
 use crate::local::SyncMount;
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
 use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest};
-use crate::wire::{Attr, Create, DiskSpace, EntryName, MetaReply, NamespaceOp, SetPattern};
+use crate::wire::{Create, DiskSpace, EntryName, MetaReply, NamespaceOp, SetPattern};
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -66,8 +67,8 @@ impl Client {
         let mut reply = self.ask(NamespaceOp::Getattr(ROOT)).await?;
         for name in path.split('/').filter(|name| !name.is_empty()) {
             let above = reply.attr.ok_or(Errno::IO)?;
-            if above.mode & KIND_MASK == DIRECTORY && !may(SEARCH, &above, uid, gid) {
-                return Err(Errno::ACCESS.into());
+            if above.mode & KIND_MASK == DIRECTORY {
+                self.check_access(SEARCH, &above, uid, gid).await?;
             }
             let place = EntryName { parent: above.ino, name: name.as_bytes().to_vec() };
             reply = self.ask(NamespaceOp::Lookup(place)).await?;
@@ -161,9 +162,7 @@ impl Client {
         let path = path.trim_end_matches('/');
         let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
         let parent = self.resolve(above, uid, gid).await?.attr.ok_or(Errno::IO)?;
-        if !may(WRITE | SEARCH, &parent, uid, gid) {
-            return Err(Errno::ACCESS.into());
-        }
+        self.check_access(WRITE | SEARCH, &parent, uid, gid).await?;
         let _charge = self.charge_create(parent.ino, self.caller(uid, gid)).await?;
         let place = Some(EntryName { parent: parent.ino, name: name.as_bytes().to_vec() });
         let create = Create { place, mode: REGULAR | 0o644, pattern: Some(pattern), ..Create::default() };
@@ -259,19 +258,4 @@ impl Client {
         }
         Ok(figures)
     }
-}
-
-/// Permission bits of a directory: names may be made in it, looked up in it.
-const WRITE: u32 = 0o2;
-const SEARCH: u32 = 0o1;
-
-/// Whether a user may do `what` in a directory, by its permission bits and the user's first group alone: further groups are
-/// not known here.
-fn may(what: u32, directory: &Attr, uid: u32, gid: u32) -> bool {
-    let shift = match (directory.uid == uid, directory.gid == gid) {
-        (true, _) => 6,
-        (false, true) => 3,
-        (false, false) => 0,
-    };
-    uid == 0 || directory.mode >> shift & what == what
 }

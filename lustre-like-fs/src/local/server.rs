@@ -27,10 +27,11 @@ pub struct LocalFileService {
 }
 
 impl LocalFileService {
-    pub async fn serve(self: Arc<Self>, mut connection: Connection) {
+    /// Answers the request of a client that has these supplementary groups.
+    pub async fn serve_in_groups(self: Arc<Self>, mut connection: Connection, groups: Vec<u32>) {
         let peer = connection.peer;
         if let Ok(Some(request)) = tokio::time::timeout(REQUEST_TIMEOUT, connection.receive()).await {
-            let response = self.execute(request, peer).await.unwrap_or_else(|error| Response {
+            let response = self.execute(request, peer, &groups).await.unwrap_or_else(|error| Response {
                 error: error.to_string(),
                 errno: error.errno().raw_os_error(),
                 ..Response::default()
@@ -39,7 +40,7 @@ impl LocalFileService {
         }
     }
 
-    async fn execute(&self, request: Request, peer: UCred) -> Result<Response, Error> {
+    async fn execute(&self, request: Request, peer: UCred, groups: &[u32]) -> Result<Response, Error> {
         let (mut response, is_owner) = (Response::default(), is_administrator(peer.uid()));
         match request.call.ok_or(Errno::NOSYS)? {
             Call::SyncCluster(()) => self.client.sync_all().await?,
@@ -61,14 +62,17 @@ impl LocalFileService {
                 response.admin.findings.problems.clear();
             }
             Call::Copies(path) => {
-                let copies = self.client.copies(&path, peer.uid(), peer.gid()).await?;
+                let copies = self.client.in_groups(groups).copies(&path, peer.uid(), peer.gid()).await?;
                 let nodes =
                     |nodes: &Vec<NodeId>| CopyNodes { nodes: nodes.iter().map(|node| node.0).collect() };
                 (response.copies, response.stripes) =
                     (copies.wanted, copies.current.iter().map(nodes).collect());
             }
             Call::SetCopies(set) => {
-                self.client.set_copies(&set.path, set.copies, peer.uid(), peer.gid()).await?
+                self.client
+                    .in_groups(groups)
+                    .set_copies(&set.path, set.copies, peer.uid(), peer.gid())
+                    .await?
             }
             Call::Migrate(migrate) if is_owner => self.migrate(migrate).await?,
             Call::ReplaceStores(node) if is_owner => {
@@ -88,9 +92,11 @@ impl LocalFileService {
             Call::SetScrubInterval(seconds) if is_owner => {
                 self.client.set_scrub_interval(Duration::from_secs(seconds)).await?
             }
-            Call::Quotas(of) => response.quotas = self.quotas(&of, peer).await?,
+            Call::Quotas(of) => response.quotas = self.quotas(&of, peer, groups).await?,
             Call::SetQuota(of) if is_owner => {
-                self.client.set_quota(self.subject(&of, peer).await?.ok_or(Errno::INVAL)?, of.change).await?
+                self.client
+                    .set_quota(self.subject(&of, peer, groups).await?.ok_or(Errno::INVAL)?, of.change)
+                    .await?
             }
             Call::Admin(_)
             | Call::SetQuota(_)
@@ -127,19 +133,29 @@ impl LocalFileService {
         Ok(response)
     }
 
-    async fn subject(&self, of: &QuotaRequest, peer: UCred) -> Result<Option<Subject>, Error> {
+    async fn subject(
+        &self,
+        of: &QuotaRequest,
+        peer: UCred,
+        groups: &[u32],
+    ) -> Result<Option<Subject>, Error> {
         let Some(path) = &of.path else { return Ok(of.subject) };
-        let attr = self.client.resolve(path, peer.uid(), peer.gid()).await?.attr.ok_or(Errno::IO)?;
+        let attr = self
+            .client
+            .in_groups(groups)
+            .resolve(path, peer.uid(), peer.gid())
+            .await?
+            .attr
+            .ok_or(Errno::IO)?;
         Ok(Some(Subject::new(SubjectKind::Directory, attr.ino)))
     }
 
     /// A user sees its own usage, that of its groups, and that of the directories that it can reach.
-    async fn quotas(&self, of: &QuotaRequest, peer: UCred) -> Result<Vec<Quota>, Error> {
-        let mut groups = peer.pid().map(supplementary_groups).unwrap_or_default();
-        groups.insert(peer.gid());
+    async fn quotas(&self, of: &QuotaRequest, peer: UCred, groups: &[u32]) -> Result<Vec<Quota>, Error> {
+        let gids: BTreeSet<u32> = groups.iter().copied().chain([peer.gid()]).collect();
         let mut own = vec![Subject::new(SubjectKind::User, peer.uid())];
-        own.extend(groups.into_iter().map(|gid| Subject::new(SubjectKind::Group, gid)));
-        let subjects = match self.subject(of, peer).await? {
+        own.extend(gids.into_iter().map(|gid| Subject::new(SubjectKind::Group, gid)));
+        let subjects = match self.subject(of, peer, groups).await? {
             Some(subject) if is_administrator(peer.uid()) || of.path.is_some() || own.contains(&subject) => {
                 vec![subject]
             }
@@ -167,12 +183,6 @@ impl LocalFileService {
                 .map(drop),
         }
     }
-}
-
-fn supplementary_groups(pid: i32) -> BTreeSet<u32> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
-    groups.split_whitespace().filter_map(|gid| gid.parse().ok()).collect()
 }
 
 /// Whether any user may send this request.

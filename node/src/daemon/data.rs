@@ -89,9 +89,17 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     let registry = Registry::new(super::admin::handlers::sees_cluster);
     server::register(&registry, Arc::new(DataHandler { files: files.clone(), keyed_endpoint, started }))?;
     volume::catalog::serve(&registry, files.client.clone(), views, &config.mount)?;
-    registry.register(local::SERVICE, Access::Anyone, move |connection| files.clone().serve(connection))?;
+    registry
+        .register(local::SERVICE, Access::Anyone, move |connection| serve_files(files.clone(), connection))?;
     registry.run(listener).await;
     Ok(())
+}
+
+async fn serve_files(files: Arc<LocalFileService>, connection: service::local::Connection) {
+    match pm::sys::socket::peer_groups(&connection.stream) {
+        Ok(groups) => files.serve_in_groups(connection, groups).await,
+        Err(error) => tracing::warn!(%error, "cannot read the groups of a client"),
+    }
 }
 
 /// Exits after `ssi fs replace`, so that the supervisor restarts this daemon: stores are created only at start-up. Buffered changes

@@ -11,19 +11,21 @@ pub const DEFAULT: &[u8] = b"system.posix_acl_default";
 
 const VERSION: [u8; 4] = 2u32.to_le_bytes();
 const OWNER: u16 = 0x01;
+const NAMED_USER: u16 = 0x02;
 const OWNING_GROUP: u16 = 0x04;
+const NAMED_GROUP: u16 = 0x08;
 const MASK: u16 = 0x10;
 const OTHERS: u16 = 0x20;
 
 /// An attribute's value: the version, then for each entry tag:2 permissions:2 id:4.
-struct Acl {
+pub(crate) struct Acl {
     value: Vec<u8>,
     /// The offsets of the entries that correspond to the mode's owner, group and other bits.
     places: [usize; 3],
 }
 
 impl Acl {
-    fn parse(value: Vec<u8>) -> Result<Acl, Errno> {
+    pub(crate) fn parse(value: Vec<u8>) -> Result<Acl, Errno> {
         let (entries, []) = value.strip_prefix(&VERSION).ok_or(Errno::INVAL)?.as_chunks::<8>() else {
             return Err(Errno::INVAL);
         };
@@ -43,6 +45,25 @@ impl Acl {
         for (at, shift) in self.places.into_iter().zip([6, 3, 0]) {
             self.value[at] = (mode >> shift & 7) as u8;
         }
+    }
+
+    /// The access check of acl(5), for a user other than the owner. `group` is the file's group.
+    pub(crate) fn allows(&self, wanted: u32, uid: u32, group: u32, is_member: impl Fn(u32) -> bool) -> bool {
+        let (mask, others) = (self.mode() >> 3, self.mode());
+        let covers = |permissions: u32| permissions & wanted == wanted;
+        let mut is_in_a_group = false;
+        // Named users come before the groups.
+        for &[tag0, tag1, permissions, _, ref id @ ..] in self.value[VERSION.len()..].as_chunks::<8>().0 {
+            let (tag, id) = (u16::from_le_bytes([tag0, tag1]), u32::from_le_bytes(*id));
+            let is_granted = covers(u32::from(permissions) & mask);
+            let is_own_group =
+                (tag == OWNING_GROUP && is_member(group)) || (tag == NAMED_GROUP && is_member(id));
+            if (tag == NAMED_USER && id == uid) || (is_own_group && is_granted) {
+                return is_granted;
+            }
+            is_in_a_group |= is_own_group;
+        }
+        !is_in_a_group && covers(others)
     }
 
     /// Whether the ACL says more than a mode can.

@@ -195,10 +195,14 @@ pub struct DataHandler {
 
 impl Handler for DataHandler {
     fn answer(&self, ask: RequestKind, peer: UCred) -> ReplyFuture<'_> {
+        self.answer_in_groups(ask, peer, &[])
+    }
+
+    fn answer_in_groups<'a>(&'a self, ask: RequestKind, peer: UCred, groups: &'a [u32]) -> ReplyFuture<'a> {
         Box::pin(async move {
             match ask {
-                RequestKind::Stripe(path) => self.stripe(&path, peer).await,
-                RequestKind::SetStripe(request) => self.set_stripe(&request, peer).await,
+                RequestKind::Stripe(path) => self.stripe(&path, peer, groups).await,
+                RequestKind::SetStripe(request) => self.set_stripe(&request, peer, groups).await,
                 RequestKind::Space(()) => self.space().await,
                 RequestKind::Fabric(()) => {
                     let fabric = report::fabric(self.keyed_endpoint.endpoint(), self.started);
@@ -215,9 +219,10 @@ impl Handler for DataHandler {
 }
 
 impl DataHandler {
-    async fn stripe(&self, path: &[u8], peer: UCred) -> Response {
+    async fn stripe(&self, path: &[u8], peer: UCred, groups: &[u32]) -> Response {
         let Ok(path) = std::str::from_utf8(path) else { return refuse("the path is not UTF-8") };
-        let striping = match self.files.client.getstripe(path, peer.uid(), peer.gid()).await {
+        let striping = match self.files.client.in_groups(groups).getstripe(path, peer.uid(), peer.gid()).await
+        {
             Ok(striping) => striping,
             Err(error) => return refuse(format!("/ssi/{path}: {error}")),
         };
@@ -243,7 +248,7 @@ impl DataHandler {
         Response { layout: Some(layout), ..Response::default() }
     }
 
-    async fn set_stripe(&self, request: &SetStripe, peer: UCred) -> Response {
+    async fn set_stripe(&self, request: &SetStripe, peer: UCred, groups: &[u32]) -> Response {
         let Ok(path) = std::str::from_utf8(&request.path) else { return refuse("the path is not UTF-8") };
         let start = match self.index_of(request.first).await {
             Ok(start) => start,
@@ -257,7 +262,7 @@ impl DataHandler {
                 request.size
             ));
         }
-        match self.files.client.setstripe(path, pattern, peer.uid(), peer.gid()).await {
+        match self.files.client.in_groups(groups).setstripe(path, pattern, peer.uid(), peer.gid()).await {
             Ok(()) => Response::default(),
             Err(error) => refuse(format!("/ssi/{path}: {error}")),
         }

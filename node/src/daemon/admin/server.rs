@@ -21,6 +21,11 @@ pub type ReplyFuture<'a> = Pin<Box<dyn Future<Output = Response> + Send + 'a>>;
 pub trait Handler: Send + Sync + 'static {
     /// Handles one request.
     fn answer(&self, ask: RequestKind, peer: UCred) -> ReplyFuture<'_>;
+
+    /// Like [`Handler::answer`], for a handler that checks the peer's supplementary groups.
+    fn answer_in_groups<'a>(&'a self, ask: RequestKind, peer: UCred, _groups: &'a [u32]) -> ReplyFuture<'a> {
+        self.answer(ask, peer)
+    }
 }
 
 /// An error reply of the generic kind `Failed`.
@@ -66,6 +71,7 @@ async fn serve(mut connection: service::local::Connection, handler: &dyn Handler
             refuse_because(ErrorKind::Unknown, "the command's protocol version is no longer supported");
         return connection.send(&reply).await;
     }
+    let groups = pm::sys::socket::peer_groups(&connection.stream)?;
     while let Some(Request { ask }) = connection.receive().await {
         let reply = match ask {
             // A client may disconnect while it waits for a transition, which cancels the wait.
@@ -73,7 +79,7 @@ async fn serve(mut connection: service::local::Connection, handler: &dyn Handler
                 reply = handler.answer(ask, connection.peer) => reply,
                 () = connection.closed() => return Ok(()),
             },
-            Some(ask) => handler.answer(ask, connection.peer).await,
+            Some(ask) => handler.answer_in_groups(ask, connection.peer, &groups).await,
             None => {
                 refuse_because(ErrorKind::Unknown, "unsupported request: this ssid is older than the command")
             }
