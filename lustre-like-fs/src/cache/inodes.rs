@@ -21,6 +21,8 @@ struct KernelInode {
     parent: u64,
     /// The kernel's tree of names may still have the directory below another parent.
     is_misplaced: bool,
+    /// How many invalidations have run without the file's size, since the kernel was last given it.
+    missed_sizes: u32,
 }
 
 #[derive(Default)]
@@ -61,9 +63,22 @@ impl KernelInodes {
         self.0.get(&ino).map(|known| known.is_misplaced || known.parent != parent)
     }
 
-    /// The size in the latest reply.
-    pub fn size(&self, ino: u64) -> Option<u64> {
-        self.0.get(&ino).map(|known| known.size)
+    /// Records that an invalidation has to run without the file's size. Returns the size in the latest reply.
+    pub fn miss_size(&mut self, ino: u64) -> Option<u64> {
+        let known = self.0.get_mut(&ino)?;
+        known.missed_sizes = known.missed_sizes.saturating_add(1);
+        Some(known.size)
+    }
+
+    pub fn missed_sizes(&self, ino: u64) -> u32 {
+        self.0.get(&ino).map_or(0, |known| known.missed_sizes)
+    }
+
+    /// Records that the kernel has a size that was fetched after `missed` such invalidations.
+    pub fn size_given(&mut self, ino: u64, missed: u32) {
+        if let Some(known) = self.0.get_mut(&ino).filter(|known| known.missed_sizes == missed) {
+            known.missed_sizes = 0;
+        }
     }
 
     pub fn forget(&mut self, ino: u64, lookups: u64) {

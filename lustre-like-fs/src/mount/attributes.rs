@@ -38,6 +38,9 @@ impl RequestTask {
             Box::pin(self.before_use(&attr)).await?;
             return self.attributes(attr, Duration::ZERO);
         }
+        if let Some(cache) = client.cache().filter(|_| attr.mode & KIND_MASK == REGULAR) {
+            cache.make_up_size(client, &attr).await?;
+        }
         let is_unstable = client.cache().is_some_and(|cache| cache.state().has_unstable_size(now(), ino));
         let awaits_move = attr.mode & KIND_MASK == DIRECTORY && self.mount.moves.concern(ino);
         self.attributes(attr, if is_unstable || awaits_move { Duration::ZERO } else { valid })

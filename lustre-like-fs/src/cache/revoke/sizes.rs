@@ -4,6 +4,7 @@ use crate::cache::Cache;
 use crate::client::Client;
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
+use crate::wire::Attr;
 use base::limits::shrinkable;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -12,7 +13,8 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The longest that a revocation waits for a file's size, in case an object server hangs.
+/// The longest that a revocation waits for a file's size, in case an object server hangs. After that, the file's own
+/// callers wait for it instead.
 const SIZE_WAIT: Duration = Duration::from_secs(1);
 
 /// Lets one update serve all announcements that came before it, as when many nodes close a file together.
@@ -59,13 +61,29 @@ impl Cache {
     }
 
     /// Called before a revocation invalidates a reader's pages, which makes the kernel ignore the size in the replies that are in
-    /// flight. If the servers do not answer, the size of the latest reply replaces those.
+    /// flight. If the servers do not answer, the size of the latest reply replaces those that have been sent, and the others
+    /// wait for [`Cache::make_up_size`].
     pub(super) async fn secure_size(&self, client: &Client, ino: u64) {
         let size = match timeout(shrinkable(SIZE_WAIT, Duration::ZERO), Box::pin(client.getattr(ino))).await {
             Ok(Ok(attr)) => attr.size,
-            _ => self.state().inodes.size(ino).unwrap_or(0),
+            _ => self.state().inodes.miss_size(ino).unwrap_or(0),
         };
         self.raise_size(ino, size).await;
+    }
+
+    /// Called before a reply with `attr`. Gives the kernel the size that [`Cache::secure_size`] could not get, if any.
+    pub async fn make_up_size(&self, client: &Client, attr: &Attr) -> Result<(), Error> {
+        let missed = {
+            // An invalidation that comes after this finds the reply's size.
+            let inodes = &mut self.state().inodes;
+            inodes.update(attr);
+            inodes.missed_sizes(attr.ino)
+        };
+        if missed > 0 {
+            Box::pin(self.update_size(client, attr.ino)).await?;
+            self.state().inodes.size_given(attr.ino, missed);
+        }
+        Ok(())
     }
 
     async fn raise_size(&self, ino: u64, size: u64) {
