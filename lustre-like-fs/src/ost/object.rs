@@ -18,6 +18,7 @@ use crate::checksum::{self, BLOCK, ZEROS};
 use crate::clock::now_ns;
 use crate::rpc::{AllocateMode, ObjectStat, ObjectState, VersionStamp};
 use parking_lot::Mutex;
+use rangemap::RangeSet;
 use rustix::fs::{FallocateFlags, SeekFrom};
 use std::ops::Range;
 use std::sync::Arc;
@@ -33,6 +34,8 @@ pub struct Object {
     stamp_writer: Arc<sync::StampWriter>,
     /// The writes that wait for the lock of the `state`, oldest first.
     queued: Mutex<Vec<write::QueuedWrite>>,
+    /// What fallocate(2) has allocated since the object was opened. It looks like a hole until it is written.
+    allocated: Mutex<RangeSet<u64>>,
 }
 
 /// The time and sequence number that the primary gives a change.
@@ -143,6 +146,7 @@ impl Object {
             stamp,
             stamp_writer: Arc::default(),
             queued: Mutex::default(),
+            allocated: Mutex::default(),
         })
     }
 
@@ -217,6 +221,7 @@ impl Object {
         state.changed_from(length);
         // The size is set afterwards: a failed call may have allocated a part.
         self.fallocate(&self.data, FallocateFlags::KEEP_SIZE, range.clone()).await?;
+        self.allocated.lock().insert(range.clone());
         if mode == AllocateMode::Extend && range.end > length {
             self.set_lengths(range.end).await?;
             state.length = range.end;
@@ -231,6 +236,7 @@ impl Object {
             let (blocks, punch) =
                 (checksum::blocks(&whole), FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE);
             self.begin_change(state, &whole).await?;
+            self.allocated.lock().remove(whole.clone());
             state.unverified.push(blocks.clone());
             self.fallocate(&self.data, punch, whole.clone()).await?;
             self.fallocate(
@@ -326,10 +332,13 @@ impl Object {
     /// The space that filling `range` takes, at most.
     pub async fn space_for(&self, range: Range<u64>) -> Result<u64, ObjectError> {
         let hole = self.seek_in(&self.data, SeekFrom::Hole(range.start)).await?.unwrap_or(range.start);
-        // Space from fallocate(2) looks like a hole until it is written.
+        // Earlier allocations show only in the number of blocks.
         let stat = self.data.stat()?;
         let is_allocated = stat.blocks * 512 >= stat.length.max(range.end);
-        Ok(if is_allocated { 0 } else { range.end.saturating_sub(hole) })
+        if is_allocated || hole >= range.end {
+            return Ok(0);
+        }
+        Ok(self.allocated.lock().gaps(&(hole..range.end)).map(|gap| gap.end - gap.start).sum())
     }
 
     /// A block's contents, padded with zeros.
@@ -370,6 +379,9 @@ impl Object {
     }
 
     async fn set_lengths(&self, length: u64) -> Result<(), ObjectError> {
+        if length < u64::MAX {
+            self.allocated.lock().remove(length..u64::MAX);
+        }
         let (data, checksums) = (self.data.clone(), self.checksums.clone());
         let end = header::position(length.div_ceil(BLOCK));
         self.disk
