@@ -173,7 +173,7 @@ impl CacheState {
         let extent = self
             .records
             .cached(ino)
-            .filter(|entry| entry.mode == dlm::Mode::EX && entry.pages.is_some())
+            .filter(|entry| entry.mode == dlm::Mode::EX && entry.pages.is_some() && !entry.is_unwritten())
             .and_then(|entry| entry.extent);
         extent.is_some_and(|extent| Duration::from_nanos(extent.mtime.abs_diff(now.wall)) < KERNEL_VALID)
     }
