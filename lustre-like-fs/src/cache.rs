@@ -2,9 +2,11 @@
 //! sends the changed records back in batches.
 //!
 //! `state` is the protocol's pure core, over `records`, `names` and `log`. This file runs it against the server. `io` holds
-//! locks for reads and writes, `writeback` buffers writes, `revoke` gives locks up, and `background` does the rest.
+//! locks for reads and writes, `writeback` buffers writes, `file_locks` executes flock and fcntl, `revoke` gives locks up,
+//! and `background` does the rest.
 
 mod background;
+mod file_locks;
 mod inodes;
 mod io;
 mod listings;
@@ -348,11 +350,12 @@ impl Cache {
 
     async fn send_changes(&self, even_if_none: bool) -> Result<(), Error> {
         let _turn = self.flush_turn.lock().await;
-        let flush = self.state().begin_flush();
+        let mut flush = self.state().begin_flush();
         if flush.rows.is_empty() && !even_if_none {
             return Ok(());
         }
         self.counters.flushes.fetch_add(1, Relaxed);
+        flush.closing.extend(self.state().closing.at(now().steady));
         let finish = |state: &mut CacheState, InstalledReply { response, .. }| {
             checked(response).map(|_| state.end_flush())
         };

@@ -136,7 +136,6 @@ impl Mount {
         let client = client.for_mount();
         let (locks, requests) =
             (Arc::new(Locks::new(client.clone())), PendingRequests::new(client.options.buffers_per_pool()));
-        let tasks = vec![runtime.spawn(locks.clone().take_over())].into();
         let shared = MountState {
             prefetcher: prefetch::Prefetcher::new(&client.options),
             client,
@@ -161,7 +160,7 @@ impl Mount {
             runtime,
             in_use: SetOnce::new(),
             standby: Default::default(),
-            tasks,
+            tasks: Default::default(),
         }
     }
 
@@ -218,6 +217,7 @@ impl Filesystem for Mount {
     }
 
     fn agreed(&self, agreed: &fuse::NegotiatedParams) {
+        self.tasks.lock().push(self.runtime.spawn(self.shared.locks.clone().take_over()));
         self.shared.maps_direct_files.store(agreed.flags & init_flags::DIRECT_IO_ALLOW_MMAP != 0, Relaxed);
         self.shared.judges_acls.store(agreed.flags & init_flags::SETXATTR_EXT != 0, Relaxed);
     }

@@ -171,7 +171,7 @@ impl Peers {
         call: Callback,
     ) -> Result<CallbackResponse, Error> {
         let ino = if let Callback::Revoke(revoke) = &call {
-            revoke.locks.first().map_or(0, |lock| lock.ino)
+            revoke.locks.first().map_or(0, |lock| crate::rpc::delegated_file(lock.ino).unwrap_or(lock.ino))
         } else {
             0
         };

@@ -103,6 +103,7 @@ impl Servers {
             has_failed: store.is_err(),
             incarnation: peers.incarnation(),
             format: FORMAT,
+            knows_delegations: true,
             ..Registration::default()
         };
         let (registry, replaced) = (Arc::new(Mutex::new(registry)), Arc::new(Notify::new()));

@@ -1,5 +1,5 @@
 //! The cache's recovery log, in memory that survives a daemon restart. It holds unflushed changes, recent replies, the locks under
-//! which the kernel has pages, unsynced writes, and write errors with the descriptors that they were reported to.
+//! which the kernel has pages, delegated file locks, unsynced writes, and write errors with the descriptors that they were reported to.
 //!
 //! ```text
 //!  | half and length:8 | valid until:8 | first half: records ... | second half |
@@ -7,8 +7,9 @@
 //!
 //! A record is committed once the length in the first word includes it. When one half is full, the state is compacted into the other.
 
+use crate::mds::record::FileLocksRecord;
 use crate::mds::store::Batch;
-use crate::rpc::{MetadataRow, ObjectId};
+use crate::rpc::{FileLock, MetadataRow, ObjectId};
 use crate::wire::MetaReply;
 use base::limits::shrinkable;
 use prost::Message;
@@ -54,6 +55,18 @@ pub struct Record {
     pub unsynced: Vec<UnsyncedObject>,
     #[prost(message, optional, tag = "10")]
     pub merged_failures: Option<MergedFailures>,
+    #[prost(message, repeated, tag = "11")]
+    pub file_locks: Vec<DelegatedLocks>,
+}
+
+/// This node's locks on a file, where the server may have others.
+#[derive(Clone, PartialEq, Message)]
+pub struct DelegatedLocks {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    /// `None` removes the file from the table.
+    #[prost(message, optional, tag = "2")]
+    pub locks: Option<FileLocksRecord>,
 }
 
 /// Covers all write errors for which the table had no room, and may cover files and descriptors that had none.
@@ -122,6 +135,7 @@ pub struct ReplayedState {
     /// Grows with every write error. Only its changes under one daemon have a meaning.
     pub failure_count: u64,
     pub unsynced: BTreeMap<ObjectId, u64>,
+    pub file_locks: BTreeMap<u64, Vec<FileLock>>,
 }
 
 impl ReplayedState {
@@ -144,6 +158,12 @@ impl ReplayedState {
             match losses {
                 Some(losses) => self.unsynced.insert(ObjectId { ino, stripe }, losses),
                 None => self.unsynced.remove(&ObjectId { ino, stripe }),
+            };
+        }
+        for DelegatedLocks { ino, locks } in record.file_locks {
+            match locks {
+                Some(locks) => self.file_locks.insert(ino, locks.granted),
+                None => self.file_locks.remove(&ino),
             };
         }
         for (table, changes) in
@@ -194,6 +214,14 @@ impl ReplayedState {
                         ino,
                         stripe,
                         losses: Some(losses),
+                    })
+                    .collect(),
+                file_locks: self
+                    .file_locks
+                    .iter()
+                    .map(|(&ino, own)| DelegatedLocks {
+                        ino,
+                        locks: Some(FileLocksRecord { granted: own.clone() }),
                     })
                     .collect(),
                 ..Record::default()
@@ -321,6 +349,8 @@ mod tests {
                 record.page_locks.extend((kind == 2).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));
                 record.failures.extend((kind == 3).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));
                 record.unsynced.extend((kind == 2).then_some(UnsyncedObject { ino: key.into(), stripe: 0, losses: value.map(u64::from) }));
+                let locks = value.map(|count| FileLocksRecord { granted: vec![FileLock::default(); usize::from(count % 3)] });
+                record.file_locks.extend((kind == 3).then_some(DelegatedLocks { ino: key.into(), locks }));
                 log.append(record);
                 prop_assert_eq!(Log::open(log.copy_area()).contents.summary(), log.contents.summary());
             }

@@ -114,7 +114,10 @@ impl Cache {
             !locks.iter().any(|lock| state.is_under_way(lock.number))
         };
         let _ = timeout(shrinkable(REPLY_WAIT, Duration::ZERO), self.until(has_arrived)).await;
-        self.outlive_predecessor().await;
+        // The kernel caches nothing under a delegation of file locks.
+        if locks.iter().any(|lock| rpc::delegated_file(lock.ino).is_none()) {
+            self.outlive_predecessor().await;
+        }
         locks.iter().for_each(|lock| self.state().begin_revocation(*lock));
         self.give_up(client, locks.iter().map(|lock| lock.ino).collect(), false).await
     }

@@ -2,9 +2,11 @@
 //! reorders and partitions, while daemons restart and nodes die.
 //!
 //! A model applies every change at the moment when a client or the server executes it. Every result, also one that a kernel
-//! has cached, must be what the model had at some moment of its operation. `data` does the same for a file's contents.
+//! has cached, must be what the model had at some moment of its operation. `data` does the same for a file's contents,
+//! and `file_locks` for its locks.
 
 mod data;
+mod file_locks;
 
 use super::InstalledReply;
 use super::state::{CacheAttempt, CacheState, RevocationStep};

@@ -4,6 +4,7 @@
 //! uses it and the kernel has nothing that depends on it; a grant that a revocation has overtaken is ignored.
 
 mod failures;
+mod file_locks;
 mod kernel;
 mod pages;
 mod resume;
@@ -73,6 +74,7 @@ pub struct CacheState {
     pub names: KernelDentries,
     pub inodes: KernelInodes,
     pub sightings: RecentLookups,
+    pub closing: file_locks::ClosingHandles,
     /// The sum of the entries' sizes.
     bytes: usize,
     /// Bytes logged since the last flush began, and bytes in the flush under way. Repeated changes of a record count once.
@@ -100,7 +102,7 @@ pub struct CacheState {
 impl CacheState {
     pub fn new(node: NodeId, area: LogMemory) -> CacheState {
         let log = Log::open(area);
-        CacheState {
+        let mut state = CacheState {
             node,
             records: InodeCache::default(),
             listings: RetainedListings::default(),
@@ -111,6 +113,7 @@ impl CacheState {
             names: KernelDentries::default(),
             inodes: KernelInodes::default(),
             sightings: RecentLookups::default(),
+            closing: Default::default(),
             bytes: 0,
             dirty_bytes: 0,
             flushing_bytes: 0,
@@ -125,7 +128,11 @@ impl CacheState {
             spare_inos: None,
             spares: Default::default(),
             extent_versions: 0,
-        }
+        };
+        // A daemon takes over no delegation, so its first flush has the file locks that its predecessor had cached.
+        let inherited = Vec::from_iter(state.log.contents.file_locks.keys().copied());
+        inherited.into_iter().for_each(|ino| state.return_file_locks(ino));
+        state
     }
 
     /// The estimated memory of all cached records.
@@ -262,11 +269,13 @@ impl CacheState {
         !self.released.is_empty()
     }
 
-    /// Whether the server lacks changes of this inode. Every change writes the inode or a handle.
+    /// Whether the server lacks changes of this inode. Every change writes the inode or a handle, or under a
+    /// delegation the file's locks.
     fn is_dirty(&self, ino: u64) -> bool {
-        let (inode, opens) = (record::inode_key(ino), record::opens_prefix(ino));
+        let key = rpc::delegated_file(ino).map_or_else(|| record::inode_key(ino), record::locks_key);
+        let opens = record::opens_prefix(ino);
         [&self.log.contents.dirty, &self.log.contents.flushing].into_iter().any(|changes| {
-            changes.contains_key(&inode)
+            changes.contains_key(&key)
                 || changes.range(opens.clone()..).next().is_some_and(|(key, _)| key.starts_with(&opens))
         })
     }
@@ -370,7 +379,7 @@ impl CacheState {
         self.changed.flushing.extend(self.changed.dirty.drain());
         self.opened.flushing.extend(self.opened.dirty.drain());
         self.flushing_bytes += std::mem::take(&mut self.dirty_bytes);
-        Flush { rows: rows_of(&self.log.contents.flushing) }
+        Flush { rows: rows_of(&self.log.contents.flushing), ..Flush::default() }
     }
 
     /// Ends a flush that the server has confirmed.

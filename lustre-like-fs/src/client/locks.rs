@@ -1,5 +1,5 @@
-//! The file locks of one node. The metadata server decides. The copy kept here saves an RPC when an unlocked file is
-//! closed.
+//! The file locks of one node. The metadata server decides, or the cache under a delegation. The copy kept here saves a
+//! request when an unlocked file is closed.
 
 use super::{Client, must_retry};
 use crate::error::Error;
@@ -14,7 +14,6 @@ use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::RwLock;
 use tokio::time::sleep;
 
 /// The pause between attempts while a holder is closing its file.
@@ -40,24 +39,34 @@ pub struct Locks {
     held: Mutex<Option<HashMap<u64, Vec<FileLock>>>>,
     /// Keeps the changes on one file in order.
     files: FileMutex,
-    /// Keeps lock changes out while this node's locks are fetched from the server.
-    fetching: RwLock<()>,
+    /// Held while this node's locks are fetched from the server.
+    fetching: tokio::sync::Mutex<()>,
 }
 
 impl Locks {
     pub fn new(client: Client) -> Locks {
-        Locks { client, held: Mutex::default(), files: FileMutex::default(), fetching: RwLock::default() }
+        Locks { client, held: Mutex::default(), files: FileMutex::default(), fetching: Default::default() }
     }
 
-    /// Learns which locks an earlier daemon has taken.
+    /// Learns which locks an earlier daemon has taken. The client must have its cache by now, if it gets one.
     pub async fn take_over(self: Arc<Self>) {
         while must_retry(&self.fetch().await).await {}
     }
 
+    /// Fetches the locks once, before the first change: later the server lacks those that are cached.
     async fn fetch(&self) -> Result<(), Error> {
-        let _alone = self.fetching.write().await;
+        if self.held.lock().is_some() {
+            return Ok(());
+        }
+        let _alone = self.fetching.lock().await;
+        if self.held.lock().is_some() {
+            return Ok(());
+        }
+        if let Some(cache) = self.client.cache() {
+            cache.until_resumed().await;
+        }
         let mut held: HashMap<u64, Vec<FileLock>> = HashMap::new();
-        for lock in self.client.call(MetadataCall::HeldLocks(())).await?.held {
+        for lock in Box::pin(self.client.call(MetadataCall::HeldLocks(()))).await?.held {
             held.entry(lock.ino).or_default().push(lock);
         }
         *self.held.lock() = Some(held);
@@ -72,9 +81,7 @@ impl Locks {
     /// The locks that were taken through a handle.
     pub async fn of_handle(&self, ino: u64, handle: u64) -> Result<Vec<FileLock>, Error> {
         let _turn = self.files.lock(ino).await;
-        if self.held.lock().is_none() {
-            self.fetch().await?;
-        }
+        self.fetch().await?;
         let held = self.held.lock();
         Ok(held
             .iter()
@@ -156,8 +163,11 @@ impl Locks {
     }
 
     async fn change(&self, action: LockAction, lock: FileLock) -> Result<MetadataResponse, Error> {
-        let _no_fetch = self.fetching.read().await;
-        let mut response = self.send(action, lock).await?;
+        self.fetch().await?;
+        let mut response = match self.client.cache() {
+            Some(cache) => cache.lock_file(LockRequest { action: action.into(), lock }).await?,
+            None => self.send(action, lock).await?,
+        };
         self.update(lock.ino, |held| *held = std::mem::take(&mut response.held));
         Ok(response)
     }

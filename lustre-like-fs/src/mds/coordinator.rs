@@ -7,6 +7,7 @@
 //! Invariant: the server changes no record of an inode while a client holds it in PR or EX, except by that client's flush.
 
 mod clients;
+mod file_locks;
 mod grants;
 mod prefetch;
 mod ranges;

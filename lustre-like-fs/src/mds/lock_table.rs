@@ -7,6 +7,8 @@
 //! | CW with ranges | only write those bytes, and buffer the writes |
 //! | PR | cache the inode's records and pages |
 //! | EX | also change them, and buffer writes |
+//!
+//! The table also has the delegations of file locks, under numbers that no inode has.
 
 use super::contention::{Contention, InodeAccess};
 use crate::rpc::{ClientId, LockRef, RequestNumber, Revoke, StridedRange};
@@ -55,6 +57,11 @@ impl LockTable {
 
     fn holder_mut(&mut self, ino: u64, client: ClientId) -> Option<&mut Holder> {
         self.holders.get_mut(&ino)?.iter_mut().find(|holder| holder.client == client)
+    }
+
+    /// Everything that some client has a lock on.
+    pub fn locked(&self) -> impl Iterator<Item = u64> {
+        self.holders.keys().copied()
     }
 
     pub fn is_being_revoked(&self, ino: u64) -> bool {

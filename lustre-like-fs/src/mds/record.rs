@@ -211,6 +211,9 @@ pub(crate) struct NodeRecord {
     pub rolled_back_from: u64,
     #[prost(uint64, tag = "17")]
     pub rolled_back_at: u64,
+    /// As in its [`crate::rpc::Registration`]. An older leader drops this field, and the next report restores it.
+    #[prost(bool, tag = "18")]
+    pub knows_delegations: bool,
 }
 
 /// What is known of an object besides its inode. No cache lock covers it, so it can change while the file is written.
@@ -458,6 +461,11 @@ pub(crate) fn subject_key(prefix: &[u8], subject: Subject) -> Vec<u8> {
 
 pub(crate) fn locks_key(ino: u64) -> Vec<u8> {
     key(LOCKS[0], ino, &[])
+}
+
+/// The value at a [`locks_key`]. A file without locks has no record.
+pub(crate) fn locks_value(granted: Vec<FileLock>) -> Option<Vec<u8>> {
+    (!granted.is_empty()).then(|| prost::Message::encode_to_vec(&FileLocksRecord { granted }))
 }
 
 pub(crate) fn node_key(node: NodeId) -> Vec<u8> {

@@ -75,6 +75,9 @@ impl MetadataServer {
             namespace.put_node(from.node, registered(old, &new, from, is_rolled_back))
         })?;
         drop(turn);
+        if !new.knows_delegations {
+            self.recall_file_locks()?;
+        }
         if !is_repeated {
             self.adopt_format()?;
             self.servers_changed.notify_one();
@@ -308,6 +311,7 @@ fn registered(old: NodeRecord, new: &Registration, from: ClientId, is_rolled_bac
         store: if new.store == 0 { old.store } else { new.store },
         registered: from.incarnation,
         format: new.format,
+        knows_delegations: new.knows_delegations,
         run: new.run,
         generation: if is_replaced { new.generation } else { old.generation.max(new.generation) },
         is_unverified: old.is_unverified || is_rolled_back,

@@ -83,6 +83,11 @@ impl MetadataServer {
         self.require_alive(from)?;
         let (run, was_full) = (report.run, self.reports.is_full(from.node));
         self.note_generation(from.node, run, report.generation)?;
+        self.namespace(|namespace| match namespace.node(from.node) {
+            old if old.run == run => namespace
+                .put_node(from.node, NodeRecord { knows_delegations: report.knows_delegations, ..old }),
+            _ => Ok(()),
+        })?;
         self.reports.0.lock().entry(from.node).or_default().report = Some((Instant::now(), report));
         if was_full != self.reports.is_full(from.node) {
             self.choose_servers()?;

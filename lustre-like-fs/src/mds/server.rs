@@ -1,6 +1,8 @@
 //! The leader's RPC handler: it runs one request at a time on the namespace, and replies once the Raft log has committed
 //! all that the request saw. It lasts for one term at most.
 
+mod file_locks;
+
 use super::change::MetadataTransaction;
 use super::coordinator::{Coordinator, RequestTime};
 use super::copies::PlacementTracker;
@@ -24,8 +26,8 @@ use crate::file_mutex::FileMutex;
 use crate::peers::Peers;
 use crate::racks::Racks;
 use crate::rpc::{
-    self, CacheRequest, CacheResponse, Callback, ClientId, LockAction, LockRequest, MetadataCall,
-    MetadataRequest, MetadataResponse, MetadataRow,
+    self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataRequest, MetadataResponse,
+    MetadataRow,
 };
 use crate::wire::NamespaceOp;
 use base::NodeId;
@@ -36,13 +38,10 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
-/// After this time a request that waits for a file lock returns, and its client asks again.
-const LOCK_WAIT: Duration = Duration::from_secs(2);
-/// The longest delay between the return of close(2) and the kernel's background release of the file.
-const CLOSING: Duration = Duration::from_millis(200);
 /// The most bytes of changes that a client holds back before it has to flush.
 const CREDIT_MAX: u64 = 1 << 20;
 const CALLBACK_RETRY: Duration = Duration::from_millis(100);
@@ -77,6 +76,8 @@ pub struct MetadataServer {
     pub(super) backlog: RebuildBacklog,
     /// Held while a file is moved off full stores. Half of a move would look as if no other store were left.
     pub(super) making_room: FileMutex,
+    /// Keeps the lock requests for each file in the order of their arrival.
+    lock_requests: FileMutex,
     pub(super) reports: StoreReports,
     pub(super) scrubs: ScrubberState,
     pub(super) quotas: Quotas,
@@ -88,15 +89,6 @@ pub(super) struct LeaderState {
     waiters: LockWaiters,
     /// When a descriptor of a handle (node, number) that may hold locks was closed.
     closing: HashMap<(u32, u64), Instant>,
-}
-
-impl LeaderState {
-    fn wake_waiters(&mut self, ino: u64) -> Result<(), Error> {
-        if self.waiters.any_on(ino) {
-            self.waiters.wake(ino, &self.coordinator.namespace.change(0, |change| change.locks(ino))?);
-        }
-        Ok(())
-    }
 }
 
 /// A request's place in the wait queue, which it leaves on drop.
@@ -151,6 +143,7 @@ impl MetadataServer {
             placements: PlacementTracker::default(),
             backlog: RebuildBacklog::default(),
             making_room: FileMutex::default(),
+            lock_requests: FileMutex::default(),
             reports: StoreReports::default(),
             scrubs: ScrubberState::default(),
             quotas: Quotas::default(),
@@ -267,7 +260,7 @@ impl MetadataServer {
     /// Repeats `work` until no cache lock stands in its way, and sends the revocations that it asks for.
     async fn when_clear<T>(
         &self,
-        mut work: impl FnMut(&mut Coordinator<LeaderStore>, RequestTime) -> Result<Option<T>, Error>,
+        mut work: impl FnMut(&mut LeaderState, RequestTime) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
         let (mut queued, waker) = (WaitQueueGuard { server: self, ticket: None }, Arc::new(Notify::new()));
         loop {
@@ -275,7 +268,7 @@ impl MetadataServer {
                 let has_turn = core.queue.is_turn_of(queued.ticket);
                 let mut result = Ok(None);
                 if has_turn {
-                    result = work(&mut core.coordinator, self.now());
+                    result = work(core, self.now());
                     self.send_callbacks(core);
                     core.queue.pass();
                 }
@@ -304,7 +297,7 @@ impl MetadataServer {
         &self,
         work: impl Fn(&mut MetadataTransaction<'_, LeaderStore>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.when_clear(|coordinator, now| coordinator.run(now, &work)).await
+        self.when_clear(|core, now| core.coordinator.run(now, &work)).await
     }
 
     /// A client keeps its locks until it has confirmed, however long that takes, or its node is DOWN.
@@ -399,7 +392,7 @@ impl MetadataServer {
                 response.cache = Some(self.manage_cache(client, sender, cache.ok_or(Errno::PROTO)?, call)?)
             }
             MetadataCall::FlushClients(()) => self.flush_clients().await?,
-            MetadataCall::Lock(lock) => return self.lock(from, sender, lock).await,
+            MetadataCall::Lock(lock) => return self.lock(client, sender, cache, lock).await,
             MetadataCall::HeldLocks(()) => {
                 response.held = self.namespace(|namespace| namespace.locks_of(from))?
             }
@@ -451,7 +444,7 @@ impl MetadataServer {
         if call.grows() && self.spare_bytes() == 0 {
             return Err(Errno::NOSPC.into());
         }
-        let served = self.when_clear(|coordinator, now| {
+        let served = self.when_clear(|LeaderState { coordinator, .. }, now| {
             // Checked again at the commit: a handle recorded after its node was cleaned up would stay.
             self.peers.admit(client.node, sender)?;
             cache.iter().try_for_each(|_| coordinator.admit(client))?;
@@ -482,8 +475,12 @@ impl MetadataServer {
         request: CacheRequest,
         call: MetadataCall,
     ) -> Result<CacheResponse, Error> {
-        self.with(|LeaderState { coordinator, queue, .. }| {
+        self.with(|core| {
             self.peers.admit(client.node, sender)?;
+            if let MetadataCall::Flush(flush) = &call {
+                core.note_closing(client.node, &flush.closing);
+            }
+            let LeaderState { coordinator, queue, .. } = core;
             queue.retry_all();
             let mut response = CacheResponse::default();
             match call {
@@ -504,38 +501,6 @@ impl MetadataServer {
     fn add_credit(&self, coordinator: &Coordinator<LeaderStore>, response: &mut CacheResponse) {
         response.credit =
             self.spare_bytes().div_ceil(8 * coordinator.clients().count().max(1) as u64).min(CREDIT_MAX);
-    }
-
-    async fn lock(
-        &self,
-        from: NodeId,
-        sender: rpc::SenderInfo,
-        request: LockRequest,
-    ) -> Result<MetadataResponse, Error> {
-        let (wanted, action) = (request.lock, request.action());
-        let (response, woken) = self.with(|core| {
-            self.peers.admit(from, sender)?;
-            let mut response = core.coordinator.namespace.change(now_ns(), |change| change.lock(&request))?;
-            core.closing.retain(|_, closed| closed.elapsed() < CLOSING);
-            let mut woken = None;
-            match (action, response.conflict) {
-                (LockAction::Wait, Some(held)) => woken = Some(core.waiters.add(wanted, held.owner)?),
-                (LockAction::CancelWait, _) => core.waiters.cancel(&wanted),
-                (LockAction::Close, _) if !response.held.is_empty() => {
-                    core.closing.insert((from.0, wanted.handle), Instant::now());
-                }
-                (_, Some(held)) => {
-                    response.closing = core.closing.contains_key(&(held.owner.node, held.handle))
-                }
-                _ => {}
-            }
-            core.wake_waiters(wanted.ino)?;
-            Ok((response, woken))
-        })?;
-        if let Some(woken) = woken {
-            let _ = tokio::time::timeout(LOCK_WAIT, woken).await;
-        }
-        Ok(response)
     }
 
     /// What the fullest member's store may still grow by.

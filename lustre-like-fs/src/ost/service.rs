@@ -205,6 +205,7 @@ impl ObjectServer {
             .filter(|_| self.registration.lock().has_failed)
             .map(ObjectError::to_string);
         let report = StoreReport {
+            knows_delegations: true,
             run: self.registration.lock().run,
             generation: store.map_or(0, |store| store.superblock.contents().generation),
             space: store.and_then(|store| store.room().ok()),

@@ -24,6 +24,22 @@ pub const KERNEL_VALID: Duration = Duration::from_secs(2);
 pub const KERNEL_DELAY: Duration = Duration::from_millis(500);
 /// A listing's last cookie when nothing follows.
 pub const END_OF_LISTING: u64 = u64::MAX;
+/// The longest delay between the return of close(2) and the kernel's background release of the file.
+pub const CLOSING: Duration = Duration::from_millis(200);
+/// The server executes the requests of a node that has this many locks on the file, because a client logs all of them at
+/// each change.
+pub const DELEGATED_LOCKS_MAX: usize = 32;
+const DELEGATION: u64 = 1 << 63;
+
+/// Takes the place of the inode number in the cache lock that delegates the file's flock, fcntl and OFD locks.
+pub fn delegation_of(ino: u64) -> u64 {
+    ino | DELEGATION
+}
+
+/// The inverse of [`delegation_of`]; `None` for the lock on an inode.
+pub fn delegated_file(lock: u64) -> Option<u64> {
+    (lock & DELEGATION != 0).then_some(lock & !DELEGATION)
+}
 
 /// One incarnation of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -164,6 +180,9 @@ pub struct MetadataRow {
 pub struct Flush {
     #[prost(message, repeated, tag = "1")]
     pub rows: Vec<MetadataRow>,
+    /// The handles with file locks of which a descriptor has been closed within [`CLOSING`].
+    #[prost(uint64, repeated, tag = "2")]
+    pub closing: Vec<u64>,
 }
 
 /// A lock for I/O on a regular file.

@@ -625,6 +625,13 @@ pub struct LockRequest {
     pub lock: FileLock,
 }
 
+impl LockRequest {
+    /// Whether the result depends on the locks of other owners.
+    pub fn may_conflict(&self) -> bool {
+        matches!(self.action(), LockAction::Test | LockAction::Try | LockAction::Wait)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub enum LockAction {
     Test = 0,

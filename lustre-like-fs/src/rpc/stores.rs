@@ -37,6 +37,9 @@ pub struct Registration {
     /// The store `has_failed` because it hangs or cannot be reached, so it is worth waiting for.
     #[prost(bool, tag = "10")]
     pub is_stalled: bool,
+    /// As the leader, this daemon would recall delegated file locks before it grants any.
+    #[prost(bool, tag = "11")]
+    pub knows_delegations: bool,
 }
 
 /// A store's status, sent by every node every few seconds.
@@ -54,6 +57,9 @@ pub struct StoreReport {
     pub trouble: String,
     #[prost(message, repeated, tag = "5")]
     pub slow: Vec<SlowRequest>,
+    /// As in the [`Registration`], which an older leader may have taken.
+    #[prost(bool, tag = "6")]
+    pub knows_delegations: bool,
 }
 
 /// A request that has waited for too long.

@@ -3,7 +3,7 @@
 use super::CacheState;
 use crate::cache::log::Record;
 use crate::cache::records::CachedInode;
-use crate::rpc::{KeptLock, LockRef, RequestNumber};
+use crate::rpc::{KeptLock, LockRef, RequestNumber, delegated_file};
 use dlm::Mode;
 use std::ops::Range;
 use std::time::Duration;
@@ -90,6 +90,11 @@ impl CacheState {
 
     /// Advances the revocation of `ino`. With `tell`, the next request tells the server that the lock is gone.
     pub fn revocation_step(&mut self, now: Duration, ino: u64, tell: bool) -> RevocationStep {
+        if let Some(file) = delegated_file(ino)
+            && self.records.entries.get(&ino).is_some_and(|entry| entry.is_being_revoked)
+        {
+            self.return_file_locks(file);
+        }
         let is_dirty = self.is_dirty(ino);
         let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| entry.is_being_revoked) else {
             // A destroyed inode has no entry.

@@ -151,7 +151,8 @@ impl<S: Store> Coordinator<S> {
     ) -> Result<CacheResponse, Error> {
         let record = self.namespace.node(client.node);
         if record.flushed < request.number && !flush.rows.is_empty() {
-            let rows = flush.rows.into_iter().map(|row| (row.key, row.value)).collect();
+            let mut rows = flush.rows.into_iter().map(|row| (row.key, row.value)).collect();
+            self.merge_file_locks(client, &mut rows)?;
             changed_directories(&rows).for_each(|directory| self.table.count_change(client, directory));
             let record = NodeRecord { flushed: request.number, ..record };
             for (ino, exists) in self.namespace.commit_flush(rows, client.node, record)? {

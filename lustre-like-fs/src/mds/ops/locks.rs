@@ -9,7 +9,6 @@ use crate::mds::record::{self, FileLocksRecord};
 use crate::mds::store::Store;
 use crate::rpc::{FileLock, LockAction, LockOwner, LockRequest, MetadataResponse};
 use dlm::posix::{RangeLock, RangeLockKind, RangeLocks};
-use prost::Message;
 use rustix::io::Errno;
 
 /// Locked ranges of one file. Beyond it: ENOLCK.
@@ -36,10 +35,10 @@ impl<S: Store> MetadataTransaction<'_, S> {
         Ok(self.record::<FileLocksRecord>(&record::locks_key(ino))?.unwrap_or_default().granted)
     }
 
-    fn put_locks(&mut self, ino: u64, granted: Vec<FileLock>) {
-        match granted.is_empty() {
-            true => self.erase(record::locks_key(ino)),
-            false => self.write(record::locks_key(ino), FileLocksRecord { granted }.encode_to_vec()),
+    pub(crate) fn put_locks(&mut self, ino: u64, granted: Vec<FileLock>) {
+        match record::locks_value(granted) {
+            None => self.erase(record::locks_key(ino)),
+            Some(value) => self.write(record::locks_key(ino), value),
         }
     }
 

@@ -1,6 +1,7 @@
 """One node's part in the history test: random operations on shared files, one line of output for each.
 
 Every register has one writer, which stores growing numbers. A line is `write|read|sync|found REGISTER VALUE BEGIN END`.
+A line `hold KIND IS_EXCLUSIVE BEGIN END` tells of a file lock.
 All nodes also race on the same names and files, and fail at any result or errno that a local disk would not give.
 
     run DIRECTORY INDEX NODES SEED   operates until the file `stop` appears in the directory
@@ -11,6 +12,7 @@ All nodes also race on the same names and files, and fail at any result or errno
 import bisect
 import collections
 import contextlib
+import fcntl
 import itertools
 import mmap
 import os
@@ -131,6 +133,7 @@ class Registers:
 class Races:
     def __init__(self, own: int, chance: random.Random) -> None:
         self.own, self.chance, self.tasks = own, chance, 0
+        self.locked = os.open("locked", os.O_RDWR | os.O_CREAT)
         if own == 0:
             for name in ["todo", "taken", "listed"]:
                 os.mkdir(name)
@@ -180,6 +183,18 @@ class Races:
             with contextlib.suppress(FileNotFoundError):
                 use("passing")
 
+    def lock(self) -> None:
+        """Prints when a lock was certainly held. Repeats let a node take locks in its cache."""
+        name = self.chance.choice(["flock", "lockf"])
+        mode = self.chance.choice([fcntl.LOCK_SH, fcntl.LOCK_SH, fcntl.LOCK_EX])
+        for _ in range(self.chance.choice([1, 4])):
+            with contextlib.suppress(BlockingIOError):
+                getattr(fcntl, name)(self.locked, mode | self.chance.choice([0, fcntl.LOCK_NB]))
+                begin = time.monotonic_ns()
+                time.sleep(self.chance.choice([0, 0.001, 0.02]))
+                print("hold", name, int(mode == fcntl.LOCK_EX), begin, time.monotonic_ns())
+                getattr(fcntl, name)(self.locked, fcntl.LOCK_UN)
+
     def any(self) -> None:
         # Nodes are likelier to meet if they do the same at the same time.
         kinds = [[self.claim], [self.replace, self.list], [self.journal], [self.churn]]
@@ -211,6 +226,8 @@ def run(directory: str, own: int, nodes: int, seed: int) -> None:
                 print("read", f"{kind}{node}", registers.read(kind, node), begin, time.monotonic_ns())
         if chance.random() < 0.4:
             races.any()
+        if chance.random() < 0.2:
+            races.lock()
         time.sleep(chance.choice([0] * 30 + [0.01] * 9 + [0.4]))
         print(end="", flush=True)
     with open(f"log{own}", "rb") as log:
@@ -252,6 +269,11 @@ def check() -> None:
         for value, begin, end in history["read"]:
             least, most = bisect.bisect(ends, begin), bisect.bisect(begins, end)
             assert least <= value <= most, f"{register}: read {value} at {begin}, not {least} to {most}"
+        # The end of the latest lock of any mode, and of the latest exclusive one.
+        any_end = exclusive_end = 0
+        for is_exclusive, begin, end in sorted(history["hold"], key=lambda hold: hold[1]):
+            assert begin >= (any_end if is_exclusive else exclusive_end), f"{register}: conflicting locks at {begin}"
+            any_end, exclusive_end = max(any_end, end), end if is_exclusive else exclusive_end
         found = {value for value, _, _ in history["found"]}
         assert len(found) <= 1, f"{register}: the nodes found {found}"
         least, most = bisect.bisect(ends, synced), len(begins)
