@@ -19,6 +19,7 @@ mod revoke;
 mod sightings;
 #[cfg(test)]
 mod sim;
+mod sole_writer;
 mod state;
 mod writeback;
 

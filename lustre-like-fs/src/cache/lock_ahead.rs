@@ -1,5 +1,6 @@
 //! Predicts a descriptor's next writes to a shared file, and decides when to ask for a range lock on them. Pure.
 
+use super::sole_writer::ExclusiveAttempts;
 use crate::rpc::StridedRange;
 use std::ops::Range;
 
@@ -8,7 +9,7 @@ const RUN_MIN: u64 = 4;
 /// How many writes are locked ahead: at least, and at most.
 const WINDOW: [u64; 2] = [256, 4_096];
 /// A lock has paid for itself after this many writes.
-const USEFUL_WRITES: u64 = 32;
+pub const USEFUL_WRITES: u64 = 32;
 /// How many locks may be wasted each time that the descriptor's number of writes doubles.
 const ATTEMPTS: u32 = 4;
 
@@ -30,6 +31,7 @@ pub struct WritePattern {
     /// Writes that were buffered since the last request.
     buffered: u64,
     attempts: u32,
+    pub exclusive: ExclusiveAttempts,
 }
 
 impl WritePattern {

@@ -118,6 +118,13 @@ impl Cache {
         if locks.iter().any(|lock| rpc::delegated_file(lock.ino).is_none()) {
             self.outlive_predecessor().await;
         }
+        let rest_of_turn = || {
+            let (state, now) = (self.state(), now().steady);
+            locks.iter().find_map(|lock| state.rest_of_writers_turn(now, lock.ino))
+        };
+        while let Some(rest) = rest_of_turn() {
+            sleep(rest).await;
+        }
         locks.iter().for_each(|lock| self.state().begin_revocation(*lock));
         self.give_up(client, locks.iter().map(|lock| lock.ino).collect(), false).await
     }

@@ -3,8 +3,9 @@
 //!
 //! A model applies every change at the moment when a client or the server executes it. Every result, also one that a kernel
 //! has cached, must be what the model had at some moment of its operation. `data` does the same for a file's contents,
-//! and `file_locks` for its locks.
+//! `appends` for a log that other nodes follow, and `file_locks` for locks.
 
+mod appends;
 mod data;
 mod file_locks;
 

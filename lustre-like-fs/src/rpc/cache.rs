@@ -195,6 +195,9 @@ pub struct Acquire {
     /// With `Write`: a range lock on these bytes is preferred to CW on the whole file.
     #[prost(message, optional, tag = "3")]
     pub range: Option<StridedRange>,
+    /// With `Write`: EX is wanted if no other node has the file open for writing. An older leader grants CW.
+    #[prost(bool, tag = "4")]
+    pub prefers_exclusive: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]

@@ -19,6 +19,10 @@ const GRACE_DOUBLINGS_MAX: u32 = 4;
 const GRACES_MAX: u32 = 500;
 /// A revocation leaves newly filled pages in the page cache for as long as it took to fill them, within these bounds.
 const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(20)];
+/// A sole writer keeps a new exclusive lock for this long, or until it has been idle for the second time. A follower such as
+/// `tail -f` looks again at once while the file grows, and would leave it one write for each lock.
+const WRITERS_TURN: Duration = Duration::from_millis(20);
+const WRITER_IDLE: Duration = Duration::from_millis(4);
 
 /// A request that needs a file's lock.
 #[derive(Clone)]
@@ -32,15 +36,30 @@ pub struct LockDemand {
     pub bytes: Option<Range<u64>>,
     /// The range lock to ask for, even if the client has CW on the whole file.
     pub ahead: Option<StridedRange>,
+    /// Ask for EX, even if the client has CW. See [`Acquire::prefers_exclusive`].
+    pub prefers_exclusive: bool,
 }
 
 impl LockDemand {
     pub fn new(since: Duration, ino: u64, access: IoAccessMode) -> LockDemand {
-        LockDemand { ino, access, is_urgent: false, since, bytes: None, ahead: None }
+        LockDemand {
+            ino,
+            access,
+            is_urgent: false,
+            since,
+            bytes: None,
+            ahead: None,
+            prefers_exclusive: false,
+        }
     }
 
     pub fn call(&self) -> MetadataCall {
-        MetadataCall::Acquire(Acquire { ino: self.ino, access: self.access.into(), range: self.ahead })
+        MetadataCall::Acquire(Acquire {
+            ino: self.ino,
+            access: self.access.into(),
+            range: self.ahead,
+            prefers_exclusive: self.prefers_exclusive,
+        })
     }
 }
 
@@ -57,7 +76,10 @@ pub enum LockAdmission {
 
 impl CacheState {
     /// Whether the lock on `ino` allows this access without the server.
-    fn allows(&self, &LockDemand { ino, access, ref bytes, ahead, .. }: &LockDemand) -> bool {
+    fn allows(
+        &self,
+        &LockDemand { ino, access, ref bytes, ahead, prefers_exclusive, .. }: &LockDemand,
+    ) -> bool {
         let Some(entry) = self.records.entries.get(&ino) else { return false };
         if let Some(ranges) = &entry.ranges {
             return bytes
@@ -66,7 +88,7 @@ impl CacheState {
         }
         let least = match access {
             IoAccessMode::Read => Mode::CR,
-            IoAccessMode::Write if ahead.is_some() => Mode::EX,
+            IoAccessMode::Write if ahead.is_some() || prefers_exclusive => Mode::EX,
             IoAccessMode::Write => Mode::CW,
             // The kernel has pages under CR or CW only if some writer of the file takes no cache locks.
             IoAccessMode::Pages if entry.invalidations.0 > 0 => Mode::CR,
@@ -118,7 +140,19 @@ impl CacheState {
         if let Some(entry) = self.records.entries.get_mut(&need.ino).filter(|_| need.is_urgent) {
             entry.written_back_at = now;
         }
+        if let Some(entry) = self.records.entries.get_mut(&need.ino)
+            && need.prefers_exclusive
+            && entry.mode == Mode::EX
+        {
+            entry.writers_turn_until = now + base::limits::shrinkable(WRITERS_TURN, Duration::ZERO);
+        }
         self.begin_use(now, need.ino)
+    }
+
+    /// How long a revocation has to wait at least before it begins; `None` if it need not.
+    pub fn rest_of_writers_turn(&self, now: Duration, ino: u64) -> Option<Duration> {
+        let entry = self.records.entries.get(&ino)?;
+        entry.writers_turn_until.min(entry.last_used + WRITER_IDLE).checked_sub(now)
     }
 
     /// Keeps the lock on `ino`, which is held, until [`CacheState::end_use`].

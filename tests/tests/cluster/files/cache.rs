@@ -453,3 +453,28 @@ fn a_node_with_a_cached_directory_uses_a_new_number_of_copies_at_once() {
     writer.eval("os.write(f, bytes(99999)), os.fsync(f)");
     assert_eq!(cluster.ok(2, "ssi fs getstripe /ssi/d/f | grep 'copies of' | cut -d: -f2 | wc -w"), "3");
 }
+
+#[test]
+fn a_sole_appender_buffers_until_a_follower_looks() {
+    let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
+    if !buffers_writes(&cluster) {
+        return;
+    }
+    let [mut writer, mut follower] = two_nodes(&cluster, "other");
+    writer.eval("(g := os.open('/ssi/log', os.O_WRONLY | os.O_CREAT | os.O_APPEND))");
+    follower.eval("(g := os.open('/ssi/log', os.O_RDONLY))");
+    for round in 0..4 {
+        let lines = format!("[b'%99d\\n' % n for n in range({round} * 500, {round} * 500 + 500)]");
+        let hits = counter(&cluster, 2, "cache_hits");
+        assert_eq!(writer.eval(&format!("sum(os.write(g, line) for line in {lines})")), "50000");
+        // An append that is buffered finds the end of the file in the cache.
+        assert!(counter(&cluster, 2, "cache_hits") > hits + 400, "round {round}");
+        if round == 2 {
+            restart_daemon(&cluster, 2, "ssid-data");
+        }
+        if round % 2 == 1 {
+            assert_eq!(follower.eval("os.fstat(g).st_size"), (50_000 * (round + 1)).to_string());
+        }
+        assert_eq!(follower.eval(&format!("os.read(g, 99999) == b''.join({lines})")), "True");
+    }
+}

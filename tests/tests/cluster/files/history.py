@@ -22,13 +22,15 @@ import subprocess
 import sys
 import time
 
-KINDS = ["small", "large", "replaced", "mode", "name", "log", "mapped", "link", "strided"]
+KINDS = ["small", "large", "replaced", "mode", "name", "log", "mapped", "link", "strided", "followed"]
 LARGE_OFFSET = (1 << 20) - 4096
 SLOT = 512
 LISTED = [f"{number:0200}" for number in range(30)]
 RECORD = 10_000
 # A value of a strided register is written to this many slots, after the inline data, which takes a range lock.
 BURST, STRIDED_OFFSET = 8, 1 << 16
+# A value of a followed register is appended this many times, through a descriptor that stays open.
+LINES, LINE = 40, 200
 
 
 def is_export() -> bool:
@@ -51,6 +53,8 @@ class Registers:
         self.kept_open: dict[str, int] = {}
         self.strided = os.open("strided", os.O_RDWR | os.O_CREAT)
         self.stride = nodes * SLOT
+        # The descriptor of each followed file, and how much of it has been read.
+        self.followers: dict[str, tuple[int, int]] = {}
 
     def create(self) -> None:
         own = self.own
@@ -58,6 +62,7 @@ class Registers:
         for kind, value in [("mode", b""), ("log", b""), ("small", bytes(8)), ("large", b"")]:
             with open(f"{kind}{own}", "wb") as file:
                 file.write(value)
+        self.appender = os.open(f"followed{own}", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
         for kind in ["large", "replaced", "mode", "name", "link", "strided"]:
             self.write(kind, 0)
 
@@ -80,6 +85,9 @@ class Registers:
             self.strided = os.open("strided", os.O_RDWR)
             for slot in range(BURST):
                 os.pwrite(self.strided, data, STRIDED_OFFSET + slot * self.stride + self.own * SLOT)
+        elif kind == "followed":
+            for _ in range(LINES):
+                os.write(self.appender, data * (LINE // 8))
         elif kind == "link":
             os.symlink(str(value), f"{path}.new")
             os.rename(f"{path}.new", path)
@@ -108,6 +116,8 @@ class Registers:
             return value
         if kind == "log":
             return os.stat(path).st_size // 800
+        if kind == "followed":
+            return self.follow(path)
         if kind == "strided":
             return number(os.pread(self.strided, 8, STRIDED_OFFSET + (BURST - 1) * self.stride + node * SLOT))
         if kind == "mapped":
@@ -128,6 +138,21 @@ class Registers:
         else:
             os.close(file)
         return value
+
+    def follow(self, path: str) -> int:
+        """Does what `tail -f` does, and checks the new lines."""
+        file, seen = self.followers.get(path) or (os.open(path, os.O_RDONLY), 0)
+        if self.chance.random() < 0.3:
+            size = os.fstat(file).st_size
+        else:
+            while data := os.pread(file, 300 * LINE, seen):
+                lines = range(seen // LINE, (seen + len(data)) // LINE + 1)
+                expected = b"".join(struct.pack("<Q", line // LINES + 1) * (LINE // 8) for line in lines)
+                assert expected[seen % LINE :].startswith(data), f"{path}: a line after {seen} is lost, repeated or zero"
+                seen += len(data)
+            size = seen
+        self.followers[path] = file, seen
+        return size // (LINES * LINE)
 
 
 class Races:
@@ -248,7 +273,12 @@ def find(directory: str, nodes: int) -> None:
         for node in range(nodes):
             # The data of a file that was renamed without an fsync may be lost, as on a local disk.
             is_empty = kind == "replaced" and os.stat(f"replaced{node}").st_size == 0
-            print("found", f"{kind}{node}", 0 if is_empty else registers.read(kind, node), 0, 0)
+            if kind == "followed":
+                # Lines that were not synced may read as zeros.
+                value = os.stat(f"followed{node}").st_size // (LINES * LINE)
+            else:
+                value = 0 if is_empty else registers.read(kind, node)
+            print("found", f"{kind}{node}", value, 0, 0)
 
 
 def check() -> None:
