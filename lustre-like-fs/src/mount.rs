@@ -111,6 +111,7 @@ struct MountState {
     idle_writers: open::IdleWriters,
     mappings: mapped_buffers::MappingActivity,
     reservations: reservations::Reservations,
+    refusals: reservations::Refusals,
     announcements: sizes::Announcements,
     moves: moves::PendingMoves,
     listings: listings::ListingEndCookies,
@@ -145,6 +146,7 @@ impl Mount {
             idle_writers: Default::default(),
             mappings: Default::default(),
             reservations: Default::default(),
+            refusals: Default::default(),
             announcements: Default::default(),
             moves: Default::default(),
             listings: Default::default(),
@@ -376,6 +378,7 @@ impl RequestTask {
                 {
                     self.mount.idle_writers.release(ino, handle);
                     self.mount.mappings.release(handle);
+                    self.mount.reservations.release(ino, handle);
                     let _ = Box::pin(self.mount.locks.release(ino, handle)).await;
                 }
             }
@@ -424,8 +427,11 @@ impl RequestTask {
         match operation {
             operation if self.is_synthetic(&operation) => Box::pin(self.synthetic(operation)),
             // Only direct reads and writes name their process.
-            Operation::Read { fh, offset, size, flags, lock_owner } => {
-                Box::pin(self.read(fh, offset, size, flags.cast_signed(), lock_owner.is_none()))
+            Operation::Read { fh, offset, size, flags, lock_owner: None } => {
+                Box::pin(self.fill_pages(fh, offset, size, flags.cast_signed()))
+            }
+            Operation::Read { fh, offset, size, flags, .. } => {
+                Box::pin(self.read(fh, offset, size, flags.cast_signed(), false))
             }
             Operation::Write { fh, offset, data, flags, cached, lock_owner } => {
                 let flags = (!cached).then_some(flags.cast_signed());

@@ -113,7 +113,7 @@ impl Client {
 
     /// Whether there are no quotas at all. A callback may have been missed, so the answer is refreshed now and then; but in
     /// the background, since work under a delegation waits for no server.
-    fn is_unlimited(&self) -> bool {
+    pub(crate) fn is_unlimited(&self) -> bool {
         let mut held = self.credits.held.lock();
         let Some(asked) = &mut held.unlimited_at else { return false };
         if asked.elapsed() >= CREDIT_VALID {

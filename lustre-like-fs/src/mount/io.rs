@@ -35,17 +35,18 @@ impl RequestTask {
         paged: bool,
     ) -> ReplyResult {
         let (ino, range) = (self.header.nodeid, offset..offset + u64::from(size));
-        let is_writable = paged && handle & WRITING_HANDLE != 0 && self.client().cache().is_some();
-        if is_writable {
+        let is_writable = paged
+            && self.client().cache().is_some()
+            && self.mount.reservations.begin_fill(ino, handle, range.clone());
+        if is_writable && handle & WRITING_HANDLE != 0 {
             self.mount.mappings.note_writable_pages(ino, handle);
-            self.mount.reservations.begin_fill(ino, handle, range.clone());
         }
         let (mut lock, pieces) = loop {
             let (lock, pieces) = self.read_locked(handle, offset, size, flags, paged).await?;
             if !is_writable {
                 break (lock, pieces);
             }
-            match Box::pin(self.reserve(range.clone(), &pieces)).await? {
+            match Box::pin(self.reserve(handle, range.clone(), &pieces)).await? {
                 Reserved::Done => break (lock, pieces),
                 Reserved::AfterRecall(owner) => {
                     // A truncation would wait for the lock, and hold up the write-back meanwhile.
@@ -260,10 +261,13 @@ impl RequestTask {
         let was_executed = self.was_executed();
         let at = (flags & libc::O_APPEND == 0).then_some(offset);
         let reservations = &self.mount.reservations;
-        let is_free = was_executed || (urgent && reservations.is_exempt(ino));
-        let _charge = match client.charge_write(ino, at, if is_free { 0 } else { length }).await {
+        let charged = match urgent && reservations.is_exempt(ino) {
+            true => Err(Errno::DQUOT.into()),
+            false => client.charge_write(ino, at, if was_executed { 0 } else { length }).await,
+        };
+        let _charge = match charged {
             Err(Error::Errno(Errno::DQUOT)) if urgent => {
-                reservations.note_beyond_quota(ino, handle);
+                reservations.note_beyond_quota(ino, handle, offset..offset + length);
                 None
             }
             charge => charge?,

@@ -165,8 +165,9 @@ impl RequestTask {
         if is_paged && handle & WRITING_HANDLE != 0 {
             self.mount.mappings.note_writable_pages(ino, handle);
         }
+        let may_keep = self.may_keep_pages(ino, handle);
         (if is_paged { 0 } else { open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES })
-            | (if cacheable.keep { open_flags::KEEP_CACHE } else { 0 })
+            | (if cacheable.keep && may_keep { open_flags::KEEP_CACHE } else { 0 })
     }
 
     /// Repeats an attempt to write to a program that runs on another node, or to run one that is being written there.

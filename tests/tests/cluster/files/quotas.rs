@@ -103,6 +103,38 @@ fn users_and_groups_are_limited_and_see_only_their_own_usage() {
 }
 
 #[test]
+fn commands_that_take_paths_follow_all_groups_and_acls() {
+    if !is_root() {
+        return println!("skipped: it needs root, to act as other users");
+    }
+    let cluster = cluster!(1);
+    // Each directory belongs to root and group 5. The entries are a tag, permissions and an id.
+    let make = r#"import os, struct
+def make(name, mode, *entries):
+    os.mkdir(name); os.mkdir(name + "/in"); os.chown(name, 0, 5); os.chmod(name, mode)
+    acl = b"".join(struct.pack("<HHi", *entry) for entry in entries)
+    if acl: os.setxattr(name, "system.posix_acl_access", struct.pack("<I", 2) + acl)
+os.chdir("/ssi")
+make("members", 0o770)
+make("others", 0o707)
+make("user", 0o700, (1, 7, -1), (2, 7, 4001), (4, 0, -1), (16, 7, -1), (32, 0, -1))
+make("barred", 0o700, (1, 7, -1), (2, 0, 4001), (4, 7, -1), (16, 7, -1), (32, 7, -1))
+make("group", 0o700, (1, 7, -1), (4, 0, -1), (8, 7, 6), (16, 7, -1), (32, 0, -1))
+make("masked", 0o700, (1, 7, -1), (4, 0, -1), (8, 7, 6), (16, 4, -1), (32, 7, -1))"#;
+    assert_eq!(cluster.on(1, &["python3", "-c", make]).code, 0);
+    let directories = "members others user barred group masked";
+    cluster.ok(1, &format!("for d in {directories}; do ssi fs quota set --dir /ssi/$d/in; done"));
+    for command in ["stat $d/in", "ssi fs getstripe $d/in", "ssi fs du $d/in", "ssi fs setstripe -c 1 $d/new"]
+    {
+        let script =
+            format!("for n in {directories}; do d=/ssi/$n; if {command} >&2; then echo $n; fi; done | xargs");
+        let allowed =
+            cluster.ok(1, &format!("setpriv --reuid 4001 --regid 4001 --groups 5,6 sh -c '{script}'"));
+        assert_eq!(allowed, "members user group", "{command}");
+    }
+}
+
+#[test]
 fn what_one_node_frees_right_after_a_refusal_is_available_to_another() {
     let cluster = cluster!(3);
     cluster.ok(1, "mkdir -p /ssi/d/2 /ssi/d/3; ssi fs quota set --dir /ssi/d --inodes 4");
@@ -211,6 +243,17 @@ fn stores_into_pages_that_a_reader_has_filled_are_kept_beyond_a_limit() {
 }
 
 #[test]
+fn an_access_that_spans_two_pages_ends_although_the_credit_covers_only_one_read() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/d; truncate -s 4M /ssi/d/f; ssi fs quota set --dir /ssi/d --bytes 1M");
+    let program = r#"import mmap, os, signal
+signal.alarm(60)
+m = mmap.mmap(os.open("/ssi/d/f", os.O_RDWR), 0)
+print([memoryview(m)[(n << 20) - 4:][:8].cast("Q")[0] for n in (1, 2, 3)])"#;
+    assert_eq!(cluster.on(1, &["python3", "-c", program]).out, "[0, 0, 0]\n");
+}
+
+#[test]
 fn populating_a_mapping_beyond_a_limit_ends_and_keeps_its_stores() {
     let cluster = cluster!(2);
     cluster.ok(1, "mkdir /ssi/d; truncate -s 2M /ssi/d/populated /ssi/d/locked");
@@ -225,6 +268,37 @@ locked.write(b"x" * len(locked))"#;
     let ran = cluster.on(1, &["python3", "-c", program]);
     assert_eq!(ran.code, 0, "{ran:?}");
     assert_eq!(cluster.ok(2, "cat /ssi/d/populated /ssi/d/locked | tr -dc x | wc -c"), "4194304");
+}
+
+#[test]
+fn a_populated_mapping_cannot_go_far_beyond_a_limit() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/d; truncate -s 64M /ssi/d/f; head -c 2M /dev/zero > /ssi/d/fill");
+    cluster.ok(1, "ssi fs quota set --dir /ssi/d --bytes 1M");
+    let program = r#"import mmap, os
+m = mmap.mmap(os.open("/ssi/d/f", os.O_RDWR), 0, mmap.MAP_SHARED | mmap.MAP_POPULATE)
+for offset in range(len(m) - 4096, -1, -4096): m[offset] = 120; os.write(1, b"x")"#;
+    let ran = cluster.on(1, &["python3", "-c", program]);
+    assert_eq!(ran.code, 128 + libc::SIGBUS, "{}", ran.err);
+    assert!(ran.out.len() as u64 * 4096 <= 20 * MIB, "{} pages", ran.out.len());
+    assert_eq!(cluster.ok(2, "tr -dc x < /ssi/d/f | wc -c"), ran.out.len().to_string());
+}
+
+#[test]
+fn reading_each_page_before_a_store_does_not_lift_a_limit() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/d; truncate -s 128M /ssi/d/f; head -c 2M /dev/zero > /ssi/d/fill");
+    cluster.ok(1, "ssi fs quota set --dir /ssi/d --bytes 1M");
+    let program = r#"import mmap, os
+m = mmap.mmap(os.open("/ssi/d/f", os.O_RDWR), 0)
+r = mmap.mmap(os.open("/ssi/d/f", os.O_RDONLY), 0, prot=mmap.PROT_READ)
+for offset in range(0, len(m), 4096): m[offset] = 120 + r[offset]; os.write(1, b"x")"#;
+    let ran = cluster.on(1, &["python3", "-c", program]);
+    assert_eq!(ran.code, 128 + libc::SIGBUS, "{}", ran.err);
+    assert!(ran.out.len() as u64 * 4096 <= 48 * MIB, "{} pages", ran.out.len());
+    // Once the file is closed, its holes can be read on that node too.
+    assert_eq!(cluster.ok(2, "tr -dc x < /ssi/d/f | wc -c"), ran.out.len().to_string());
+    assert_eq!(cluster.ok(1, "tail -c 1M /ssi/d/f | tr -d '\\0' | wc -c"), "0");
 }
 
 #[test]

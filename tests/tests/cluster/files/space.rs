@@ -151,8 +151,30 @@ fn a_mapped_store_on_a_full_disk_kills_its_program() {
     let cluster = cluster!(3);
     use_small_disks(&cluster, [16, 16, 16]);
     assert_eq!(fill_mapping(&cluster, "/ssi/fits", 4 << 20, 4096), (0, 1024));
-    assert_eq!(fill_mapping(&cluster, "/ssi/large", 64 << 20, 4096).0, 128 + libc::SIGBUS);
+    let fill = r#"import mmap, os
+f = os.open("/ssi/large", os.O_RDWR | os.O_CREAT)
+os.ftruncate(f, 64 << 20)
+m = mmap.mmap(f, 0)
+for offset in range(0, len(m), 4096): m[offset] = 120; os.write(1, b"x")"#;
+    let ran = cluster.on(1, &["python3", "-c", fill]);
+    assert_eq!(ran.code, 128 + libc::SIGBUS);
+    assert_eq!(cluster.ok(2, "tr -dc x < /ssi/large | wc -c"), ran.out.len().to_string());
     assert_eq!(cluster.ok(1, "cat /ssi/large | wc -c"), (64 << 20).to_string());
+
+    let populate = |statement: &str| {
+        let program = format!(
+            "import ctypes, mmap, os, signal; signal.alarm(60); f = os.open('/ssi/large', os.O_RDWR); \
+             POPULATED = mmap.MAP_SHARED | mmap.MAP_POPULATE; {statement}"
+        );
+        cluster.on(1, &["python3", "-c", &program]).code
+    };
+    assert_eq!(populate("mmap.mmap(f, 0, POPULATED)"), 128 + libc::SIGKILL);
+    let lock = "m = mmap.mmap(f, 0); ctypes.CDLL(None).mlock(ctypes.byref(ctypes.c_char.from_buffer(m, 60 << 20)), 4096)";
+    assert_eq!(populate(lock), 128 + libc::SIGKILL);
+    assert_eq!(populate("mmap.mmap(f, 0, POPULATED, mmap.PROT_READ)"), 0);
+    // Only the read-ahead of this mapping reaches the holes.
+    let data = "os.lseek(f, 0, os.SEEK_HOLE)";
+    assert_eq!(populate(&format!("mmap.mmap(f, {data}, POPULATED)")), 0);
 }
 
 #[test]

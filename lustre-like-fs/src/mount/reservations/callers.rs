@@ -1,0 +1,47 @@
+//! Finds out from procfs why a thread asks for pages. FUSE sends the same request for a read and for a page fault.
+
+use crate::mount::mapped_buffers::{may_be_reading, writable_mappings};
+use crate::mount::{RequestTask, processes};
+use crate::rpc::WRITING_HANDLE;
+use base::limits::shrinkable;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+/// How long to wait for a thread's mappings. When the kernel repeats a page fault, the thread holds the lock that
+/// reading them needs.
+const MAPS_WAIT: Duration = Duration::from_secs(1);
+
+impl RequestTask {
+    /// Whether the caller is in `mlock`, or maps with `MAP_POPULATE`. The kernel then repeats a refused read for ever.
+    pub(super) async fn is_populating(&self) -> bool {
+        const CALLS: [libc::c_long; 5] =
+            [libc::SYS_mmap, libc::SYS_mremap, libc::SYS_mlock, libc::SYS_mlock2, libc::SYS_mlockall];
+        let call = processes::system_call(&*self.mount.processes, self.header.pid).await;
+        let number = call.split(' ').next().and_then(|number| number.parse().ok());
+        number.is_some_and(|number| CALLS.contains(&number))
+    }
+
+    /// False if the caller cannot store into the file through a mapping, is reading the file, or cannot be seen.
+    /// A read-ahead may count as a fault: when it is refused, the kernel asks again for the page that it needs.
+    pub(super) async fn may_be_page_fault(&self, handle: u64) -> bool {
+        let (access, thread, ino) = (&*self.mount.processes, self.header.pid, self.header.nodeid);
+        if handle & WRITING_HANDLE == 0 {
+            return false;
+        }
+        let task = access.procfs().join(thread.to_string());
+        let examined = task.clone();
+        let mappings = spawn_blocking(move || writable_mappings(&examined, |mapped| mapped == ino));
+        let may_store = match timeout(shrinkable(MAPS_WAIT, Duration::from_millis(100)), mappings).await {
+            Ok(Ok(mappings)) => !mappings.is_empty(),
+            // The first attempt of a fault does not hold the lock, so a repeated one has been judged already. Any other
+            // caller is served like a reader.
+            _ => self.mount.refusals.contains(thread, ino),
+        };
+        if !may_store {
+            return false;
+        }
+        let call = processes::system_call(access, thread).await;
+        !call.is_empty() && !may_be_reading(&task, &call, ino)
+    }
+}
