@@ -6,8 +6,8 @@
 //! and the clean ones are dropped. Space is allocated only on a store that is nearly full.
 //!
 //! A reader gets its holes even without credit, and a mapping can then store into those pages. No quota refuses their
-//! write-back, because the program could no longer be told. Instead the kernel keeps only a few such pages, and gets no
-//! more once too many of them have been stored into.
+//! write-back, because the program could no longer be told. Instead the kernel keeps only a few such pages, and
+//! mappings get no more once too many of them have been stored into.
 
 mod callers;
 mod pages;
@@ -88,10 +88,7 @@ impl RequestTask {
             false => Reserved::AfterRecall(owner),
         };
         match client.charge_bytes(owner, bytes).await {
-            Err(Error::Errno(Errno::DQUOT))
-                if !reservations.is_overdrawn(owner)
-                    && (self.is_populating().await || !self.may_be_page_fault(handle).await) =>
-            {
+            Err(Error::Errno(Errno::DQUOT)) if self.may_go_without_credit(owner, handle).await => {
                 return Ok(without_credit());
             }
             charged => charged?,
@@ -114,6 +111,14 @@ impl RequestTask {
             client.allocate_open(ino, mode, filled.start, filled.end - filled.start).await?;
         }
         Ok(Reserved::Done)
+    }
+
+    /// read(2) never fails for a hole. Other callers that do not store are served until the owner is overdrawn.
+    async fn may_go_without_credit(&self, owner: QuotaOwner, handle: u64) -> bool {
+        match self.mount.reservations.is_overdrawn(owner) {
+            true => self.may_be_in_read().await,
+            false => self.is_populating().await || !self.may_be_page_fault(handle).await,
+        }
     }
 
     /// Writes back and drops the pages of those files of `owner` that have holes paged in.

@@ -22,6 +22,14 @@ impl RequestTask {
         number.is_some_and(|number| CALLS.contains(&number))
     }
 
+    /// Whether the caller is in a system call that reads the file, or is outside the mount's pid namespace.
+    pub(super) async fn may_be_in_read(&self) -> bool {
+        let (access, thread) = (&*self.mount.processes, self.header.pid);
+        let task = access.procfs().join(thread.to_string());
+        thread == 0
+            || may_be_reading(&task, &processes::system_call(access, thread).await, self.header.nodeid)
+    }
+
     /// False if the caller cannot store into the file through a mapping, is reading the file, or cannot be seen.
     /// A read-ahead may count as a fault: when it is refused, the kernel asks again for the page that it needs.
     pub(super) async fn may_be_page_fault(&self, handle: u64) -> bool {

@@ -285,7 +285,7 @@ for offset in range(len(m) - 4096, -1, -4096): m[offset] = 120; os.write(1, b"x"
 }
 
 #[test]
-fn reading_each_page_before_a_store_does_not_lift_a_limit() {
+fn loading_each_page_before_a_store_does_not_lift_a_limit_and_read_still_works() {
     let cluster = cluster!(2);
     cluster.ok(1, "mkdir /ssi/d; truncate -s 128M /ssi/d/f; head -c 2M /dev/zero > /ssi/d/fill");
     cluster.ok(1, "ssi fs quota set --dir /ssi/d --bytes 1M");
@@ -293,10 +293,12 @@ fn reading_each_page_before_a_store_does_not_lift_a_limit() {
 m = mmap.mmap(os.open("/ssi/d/f", os.O_RDWR), 0)
 r = mmap.mmap(os.open("/ssi/d/f", os.O_RDONLY), 0, prot=mmap.PROT_READ)
 for offset in range(0, len(m), 4096): m[offset] = 120 + r[offset]; os.write(1, b"x")"#;
+    // This keeps the file open for writing, so that the node remembers the overdraft.
+    let mut holder = Python::on(&cluster, 1, "d/f");
     let ran = cluster.on(1, &["python3", "-c", program]);
     assert_eq!(ran.code, 128 + libc::SIGBUS, "{}", ran.err);
     assert!(ran.out.len() as u64 * 4096 <= 48 * MIB, "{} pages", ran.out.len());
-    // Once the file is closed, its holes can be read on that node too.
+    assert_eq!(holder.eval("os.pread(f, 1 << 20, 100 << 20) == bytes(1 << 20)"), "True");
     assert_eq!(cluster.ok(2, "tr -dc x < /ssi/d/f | wc -c"), ran.out.len().to_string());
     assert_eq!(cluster.ok(1, "tail -c 1M /ssi/d/f | tr -d '\\0' | wc -c"), "0");
 }
