@@ -220,14 +220,18 @@ impl RequestTask {
         }
         // The invalidation may wait for a read that needs another lock.
         drop(lock);
-        let whole = copied.start / page * page..copied.end / page * page;
-        if !whole.is_empty() {
-            Box::pin(cache.invalidate_pages(ino, whole.clone())).await;
-        }
         // The kernel may keep a partly written last page locked until the reply, so the reply cannot wait for that one.
-        if has_pages && whole.end < copied.end {
+        let whole_end = copied.end / page * page;
+        let last_start = match whole_end.checked_sub(page) {
+            Some(before) if whole_end == copied.end && before < copied.start => before,
+            _ => whole_end,
+        };
+        if copied.start < last_start {
+            Box::pin(cache.invalidate_pages(ino, copied.start..last_start)).await;
+        }
+        if has_pages && last_start < copied.end {
             let cache = cache.clone();
-            tokio::spawn(async move { cache.invalidate_pages(ino, whole.end..copied.end).await });
+            tokio::spawn(async move { cache.invalidate_pages(ino, last_start..copied.end).await });
         }
     }
 

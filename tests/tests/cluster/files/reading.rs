@@ -101,6 +101,22 @@ done = True; open('/ssi/stop', 'w'); other.wait(); print(stale)";
 }
 
 #[test]
+fn a_paged_descriptor_writes_parts_of_pages_after_another_node_has_come() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "head -c 64K /dev/zero > /ssi/f");
+    let [mut paged, mut other] = [1, 2].map(|node| Python::on(&cluster, node, "f"));
+    paged.eval("(model := bytearray(65536))[0]");
+    for (at, length) in [(100, 3_996), (4_096, 100), (9_000, 10), (13_000, 9_000), (32_768, 4_096)] {
+        other.eval("os.pread(f, 1, 0)");
+        let write = format!("os.pwrite(f, data := b'x' * {length}, {at})");
+        assert_eq!(paged.eval(&write), length.to_string());
+        paged.ok(&format!("model.__setitem__(slice({at}, {at} + {length}), data)"));
+    }
+    assert_eq!(paged.eval("os.pread(f, 65536, 0) == model"), "True");
+    assert_eq!(other.eval("os.pread(f, 65536, 0).count(b'x')"), "17202");
+}
+
+#[test]
 fn a_crowd_of_writers_whose_replies_are_held_back_survives_restarts() {
     let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
     store_on_node_3(&cluster);
