@@ -21,6 +21,7 @@ mod sightings;
 mod sim;
 mod sole_writer;
 mod state;
+mod times;
 mod writeback;
 
 pub use io::IoGuard;
@@ -248,9 +249,18 @@ impl Cache {
                 return Ok(response);
             }
             self.counters.misses.fetch_add((delegations == 0).into(), Relaxed);
+            let for_locks = (delegations == 0).then(|| self.state().call_for_locks(call)).flatten();
+            if let Some(for_locks) = for_locks {
+                let wishes = CacheRequest { removes: !call.is_read_only(), ..CacheRequest::default() };
+                Box::pin(self.exchange_with(&for_locks, wishes, |_, _| ())).await?;
+                delegations += 1;
+                continue;
+            }
             let execute = delegations >= DELEGATIONS_MAX;
             let finish = |state: &mut CacheState, exchanged| state.conclude(now(), call, exchanged);
-            match Box::pin(self.exchange(call, execute, plus, finish)).await? {
+            let removes = plus && self.state().removes_tree(now().steady);
+            let wishes = CacheRequest { execute, plus, removes, ..CacheRequest::default() };
+            match Box::pin(self.exchange_with(call, wishes, finish)).await? {
                 Some(result) => return result,
                 None => delegations += 1,
             }
@@ -306,8 +316,16 @@ impl Cache {
     async fn exchange<T>(
         &self,
         call: &MetadataCall,
-        execute: bool,
-        plus: bool,
+        finish: impl FnOnce(&mut CacheState, InstalledReply) -> T,
+    ) -> Result<T, Error> {
+        self.exchange_with(call, CacheRequest::default(), finish).await
+    }
+
+    /// Like `exchange`, with the client's wishes in the request.
+    async fn exchange_with<T>(
+        &self,
+        call: &MetadataCall,
+        CacheRequest { execute, plus, removes, .. }: CacheRequest,
         finish: impl FnOnce(&mut CacheState, InstalledReply) -> T,
     ) -> Result<T, Error> {
         if call.is_cacheable() && self.is_leaving.load(Relaxed) {
@@ -316,7 +334,8 @@ impl Cache {
         if call.is_cacheable() && self.state().must_flush_before(call) {
             Box::pin(self.flush()).await?;
         }
-        let request = CacheRequest { execute, plus, ..self.state().begin_request(now().steady, call) };
+        let request =
+            CacheRequest { execute, plus, removes, ..self.state().begin_request(now().steady, call) };
         let under_way = InFlightRequest { cache: self, number: request.number };
         let is_resent = call.operation().is_some_and(|operation| self.is_repeated(operation.sequence));
         let mut response = self.peers.send_metadata(call.clone(), Some(request), is_resent).await?;
@@ -360,7 +379,7 @@ impl Cache {
         let finish = |state: &mut CacheState, InstalledReply { response, .. }| {
             checked(response).map(|_| state.end_flush())
         };
-        self.exchange(&MetadataCall::Flush(flush), false, false, finish).await?
+        self.exchange(&MetadataCall::Flush(flush), finish).await?
     }
 }
 

@@ -57,9 +57,7 @@ impl Cache {
         };
         loop {
             let result = match (self.flush().await, &call) {
-                (Ok(()), Some(call)) => {
-                    self.exchange(call, false, false, take_over).await.and_then(|result| result)
-                }
+                (Ok(()), Some(call)) => self.exchange(call, take_over).await.and_then(|result| result),
                 (flushed, _) => flushed,
             };
             if !must_retry(&result).await {
@@ -84,6 +82,8 @@ impl Cache {
                 }
             }
         }
+        let times = self.state().resume_times(now());
+        times.into_iter().for_each(|ino| self.start_recording_time(client, ino));
         Ok(())
     }
 
@@ -150,7 +150,6 @@ impl Cache {
         self.resumed.wait().await;
         self.drain_all(client).await;
         self.revoke_all(client, false, false).await?;
-        self.exchange(&MetadataCall::Leave(()), false, false, |_, reply| checked(reply.response).map(drop))
-            .await?
+        self.exchange(&MetadataCall::Leave(()), |_, reply| checked(reply.response).map(drop)).await?
     }
 }

@@ -3,7 +3,7 @@
 use super::state::{CacheAttempt, CacheState};
 use super::{Cache, DELEGATIONS_MAX, InstalledReply, checked, now};
 use crate::error::Error;
-use crate::rpc::{LockAction, LockRequest, MetadataCall, MetadataResponse};
+use crate::rpc::{CacheRequest, LockAction, LockRequest, MetadataCall, MetadataResponse};
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -51,7 +51,8 @@ impl Cache {
                 true => state.lock_file(now(), &request).result(),
                 false => Some(checked(response)),
             };
-            match Box::pin(self.exchange(&call, execute, false, finish)).await? {
+            let wishes = CacheRequest { execute, ..CacheRequest::default() };
+            match Box::pin(self.exchange_with(&call, wishes, finish)).await? {
                 Some(result) => return result,
                 None => delegations += 1,
             }

@@ -91,7 +91,7 @@ impl Cache {
         {
             let mut state = self.state();
             let size = state.attributes(ino).map(|attr| attr.size);
-            if state.note_written(now().steady, size) {
+            if state.note_written(now().steady, ino, size) {
                 self.spares_due.notify_one();
             }
             if !state.has_range_lock(ino) {
@@ -161,7 +161,7 @@ impl Cache {
             }
             Ok(Some(io))
         };
-        self.exchange(&call, false, false, finish).await?
+        self.exchange(&call, finish).await?
     }
 
     /// Waits until no other read or write of the file is under way on any node, and keeps it so. `None` if the leader runs

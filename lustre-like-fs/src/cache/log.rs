@@ -1,5 +1,6 @@
 //! The cache's recovery log, in memory that survives a daemon restart. It holds unflushed changes, recent replies, the locks under
-//! which the kernel has pages, delegated file locks, unsynced writes, and write errors with the descriptors that they were reported to.
+//! which the kernel has pages, delegated file locks, unsynced writes, pending times, and write errors with the
+//! descriptors that they were reported to.
 //!
 //! ```text
 //!  | half and length:8 | valid until:8 | first half: records ... | second half |
@@ -10,7 +11,7 @@
 use crate::mds::record::FileLocksRecord;
 use crate::mds::store::Batch;
 use crate::rpc::{FileLock, MetadataRow, ObjectId};
-use crate::wire::MetaReply;
+use crate::wire::{Handle, MetaReply};
 use base::limits::shrinkable;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
@@ -57,6 +58,9 @@ pub struct Record {
     pub merged_failures: Option<MergedFailures>,
     #[prost(message, repeated, tag = "11")]
     pub file_locks: Vec<DelegatedLocks>,
+    /// By inode number.
+    #[prost(btree_map = "uint64, message", tag = "12")]
+    pub times: BTreeMap<u64, PendingTime>,
 }
 
 /// This node's locks on a file, where the server may have others.
@@ -67,6 +71,16 @@ pub struct DelegatedLocks {
     /// `None` removes the file from the table.
     #[prost(message, optional, tag = "2")]
     pub locks: Option<FileLocksRecord>,
+}
+
+/// An mtime that was set, while the inode still lacks the times of the file's objects.
+#[derive(Clone, PartialEq, Message)]
+pub struct PendingTime {
+    #[prost(sint64, tag = "1")]
+    pub mtime: i64,
+    /// Keeps the file open meanwhile; `None` removes the entry.
+    #[prost(message, optional, tag = "2")]
+    pub handle: Option<Handle>,
 }
 
 /// Covers all write errors for which the table had no room, and may cover files and descriptors that had none.
@@ -136,6 +150,7 @@ pub struct ReplayedState {
     pub failure_count: u64,
     pub unsynced: BTreeMap<ObjectId, u64>,
     pub file_locks: BTreeMap<u64, Vec<FileLock>>,
+    pub times: BTreeMap<u64, PendingTime>,
 }
 
 impl ReplayedState {
@@ -164,6 +179,12 @@ impl ReplayedState {
             match locks {
                 Some(locks) => self.file_locks.insert(ino, locks.granted),
                 None => self.file_locks.remove(&ino),
+            };
+        }
+        for (ino, pending) in record.times {
+            match pending.handle {
+                Some(_) => self.times.insert(ino, pending),
+                None => self.times.remove(&ino),
             };
         }
         for (table, changes) in
@@ -207,6 +228,7 @@ impl ReplayedState {
                 failures: self.failures.clone(),
                 reported: self.reported.clone(),
                 merged_failures: self.merged_failures,
+                times: self.times.clone(),
                 unsynced: self
                     .unsynced
                     .iter()

@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::mds::record::{self, DentryRecord, Inode, InodeCounters, ListingRecord};
 use crate::mds::store::{Batch, Row, Store};
 use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, LockGrant, StridedRange};
+use crate::wire::Attr;
 use dlm::Mode;
 use prost::Message;
 use std::collections::{BTreeMap, HashMap};
@@ -23,6 +24,14 @@ pub struct SizeAndMtime {
     pub size: u64,
     pub blocks: u64,
     pub mtime: i64,
+    /// Differs from `mtime` if that was set.
+    pub ctime: i64,
+}
+
+impl SizeAndMtime {
+    pub fn of(&Attr { size, blocks, mtime, ctime, .. }: &Attr) -> SizeAndMtime {
+        SizeAndMtime { size, blocks, mtime, ctime }
+    }
 }
 
 /// Differs each time that a lock is granted anew.

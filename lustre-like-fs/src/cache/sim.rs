@@ -3,11 +3,12 @@
 //!
 //! A model applies every change at the moment when a client or the server executes it. Every result, also one that a kernel
 //! has cached, must be what the model had at some moment of its operation. `data` does the same for a file's contents,
-//! `appends` for a log that other nodes follow, and `file_locks` for locks.
+//! `appends` for a log that other nodes follow, `times` for its mtime, and `file_locks` for locks.
 
 mod appends;
 mod data;
 mod file_locks;
+mod times;
 
 use super::InstalledReply;
 use super::state::{CacheAttempt, CacheState, RevocationStep};
@@ -19,7 +20,7 @@ use crate::mds::store::{Batch, MemoryStore, Store};
 use crate::rpc::{
     self, CacheRequest, Callback, ClientId, KERNEL_VALID, MetadataCall, MetadataResponse, MountCreate,
 };
-use crate::wire::{Create, EntryName, MetaRequest, NamespaceOp, OperationId, Rename, Setattr};
+use crate::wire::{Create, EntryName, MetaRequest, NamespaceOp, OperationId, Readdir, Rename, Setattr};
 use base::{NodeId, Prng};
 use prost::Message;
 use std::collections::{BTreeMap, HashMap};
@@ -53,6 +54,8 @@ struct Call {
     since: usize,
     began: Duration,
     request: Option<CacheRequest>,
+    /// The call that the request carries instead, to get the locks without a flush.
+    lookup: Option<MetadataCall>,
     delegations: u32,
     is_repeated: bool,
 }
@@ -83,6 +86,8 @@ struct Coverage {
     /// Updates of a retained listing that had lost names.
     updates: u64,
     spares_taken: u64,
+    /// Requests that got the locks for a removal without a flush.
+    removal_lookups: u64,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -238,6 +243,9 @@ impl World {
                 let set = Setattr { ino, uid: Some(self.serial), ..Setattr::default() };
                 MetadataCall::Namespace(request(NamespaceOp::Setattr(set)))
             }
+            (5, None) => {
+                idempotent(NamespaceOp::Readdir(Readdir { ino: ROOT, after: 0, limit: NAMES as u32 }))
+            }
             _ => idempotent(NamespaceOp::Lookup(place(name))),
         };
         Call {
@@ -245,6 +253,7 @@ impl World {
             began: self.now.steady,
             since: self.history.len() - 1,
             request: None,
+            lookup: None,
             delegations: 0,
             is_repeated: false,
         }
@@ -286,6 +295,10 @@ impl World {
             state.add_spares(&spares);
         }
         let runs_here = call.request.is_none() && !call.is_repeated;
+        if call.request.is_none() {
+            call.lookup = state.call_for_locks(&call.call).filter(|_| runs_here && call.delegations == 0);
+        }
+        let sent = call.lookup.as_ref().unwrap_or(&call.call);
         match if runs_here { state.execute(self.now, &call.call) } else { CacheAttempt::Miss } {
             CacheAttempt::Done(result) => {
                 self.coverage.hits += 1;
@@ -294,12 +307,16 @@ impl World {
             }
             CacheAttempt::Blocked => {}
             CacheAttempt::Miss if call.request.is_some() && !self.random.one_in(4) => {}
-            CacheAttempt::Miss if call.request.is_some() || !state.must_flush_before(&call.call) => {
+            CacheAttempt::Miss if call.request.is_some() || !state.must_flush_before(sent) => {
                 let execute = call.delegations >= 2 || call.is_repeated;
-                let begin = || CacheRequest { execute, ..state.begin_request(self.now.steady, &call.call) };
+                let plus = matches!(sent.verb(), Some(NamespaceOp::Readdir(_)));
+                let removes =
+                    (call.lookup.is_some() && !call.call.is_read_only()) || (plus && self.random.one_in(2));
+                let begin =
+                    || CacheRequest { execute, plus, removes, ..state.begin_request(self.now.steady, sent) };
                 self.network.push((
                     *id,
-                    Packet::Request(call.request.get_or_insert_with(begin).clone(), call.call.clone()),
+                    Packet::Request(call.request.get_or_insert_with(begin).clone(), sent.clone()),
                 ));
             }
             CacheAttempt::Miss | CacheAttempt::NoCredit => self.flush(at),
@@ -424,6 +441,8 @@ impl World {
         let Some(mut call) = calls.iter().position(is_answered).map(|index| calls.remove(index)) else {
             return Ok(());
         };
+        let delegated = delegated || call.lookup.is_some();
+        self.coverage.removal_lookups += u64::from(call.lookup.is_some());
         match state.conclude(self.now, &call.call, InstalledReply { response, delegated, ignored }) {
             Some(result) => return self.answer(at, &call, result.as_ref().map_err(rpc::code)),
             None => (call.request, call.delegations) = (None, call.delegations + 1),
@@ -517,7 +536,11 @@ impl World {
             110..190 => self.advance_call((self.now.steady.as_secs() / 3) as usize % CLIENTS)?,
             _ => self.deliver()?,
         }
-        self.clients[at].state.note_written(self.now.steady, (!self.random.one_in(20)).then_some(u64::MAX));
+        self.clients[at].state.note_written(
+            self.now.steady,
+            0,
+            (!self.random.one_in(20)).then_some(u64::MAX),
+        );
         if self.random.one_in(200) {
             self.expire_spares();
         }
@@ -621,6 +644,7 @@ fn no_result_is_stale_and_no_change_is_lost() {
     let runs: Vec<Coverage> = seeds().map(run).collect();
     assert!(runs.iter().any(|run| run.turns > 0) && runs.iter().any(|run| run.updates > 0), "{runs:?}");
     assert!(runs.iter().any(|run| run.spares_taken > 0), "{runs:?}");
+    assert!(runs.iter().any(|run| run.removal_lookups > 0), "{runs:?}");
     let hits: u64 = runs.iter().map(|run| run.hits).sum();
     assert!(hits > 20 * seeds().count() as u64, "only {hits} operations ran on a cache");
 }

@@ -11,6 +11,7 @@ mod resume;
 mod revocation;
 mod spares;
 mod syncs;
+mod times;
 mod usage;
 
 pub use pages::{DataVersion, OpenPurpose, RecentFills};
@@ -23,10 +24,11 @@ use super::log::{Log, LogMemory, RANGE_LOCK, Record, StoredReply, rows_of};
 use super::names::KernelDentries;
 use super::records::{CachedInode, InodeCache};
 use super::sightings::RecentLookups;
+use crate::client::idempotent;
 use crate::error::Error;
 use crate::mds::change::MetadataTransaction;
 use crate::mds::coordinator::RequestTime;
-use crate::mds::record::{self, InodeCounters};
+use crate::mds::record::{self, DentryRecord, InodeCounters};
 use crate::mds::store::Batch;
 use crate::racks::Racks;
 use crate::rpc::{
@@ -45,6 +47,7 @@ use std::time::Duration;
 const INOS_LOW: u64 = 2_048;
 /// The bytes of changes that may stay unflushed without credit from the server, so that files can be removed when the disk is full.
 const CREDIT_MIN: usize = 4_096;
+const RMDIR_GAP_MAX: Duration = Duration::from_millis(50);
 const RELEASES_PER_REQUEST: usize = 32_768;
 
 /// The result of trying an operation on the cache.
@@ -97,6 +100,8 @@ pub struct CacheState {
     spare_inos: Option<rpc::Extent>,
     spares: spares::SpareFiles,
     extent_versions: u64,
+    /// Until this time a listing is taken for a part of a recursive removal.
+    removes_tree_until: Duration,
 }
 
 impl CacheState {
@@ -128,6 +133,7 @@ impl CacheState {
             spare_inos: None,
             spares: Default::default(),
             extent_versions: 0,
+            removes_tree_until: Duration::ZERO,
         };
         // A daemon takes over no delegation, so its first flush has the file locks that its predecessor had cached.
         let inherited = Vec::from_iter(state.log.contents.file_locks.keys().copied());
@@ -141,6 +147,10 @@ impl CacheState {
     }
 
     pub fn execute(&mut self, now: RequestTime, call: &MetadataCall) -> CacheAttempt {
+        self.execute_with_credit(now, call, self.credit)
+    }
+
+    fn execute_with_credit(&mut self, now: RequestTime, call: &MetadataCall, credit: u64) -> CacheAttempt {
         if self.records.inos.is_empty()
             && let Some(spare) = self.spare_inos.take()
         {
@@ -187,7 +197,7 @@ impl CacheState {
             }
         }
         let held_back = self.dirty_bytes + self.flushing_bytes;
-        if held_back > (self.credit as usize).max(CREDIT_MIN) || (self.credit == 0 && call.grows()) {
+        if held_back > (credit as usize).max(CREDIT_MIN) || (credit == 0 && call.grows()) {
             return CacheAttempt::NoCredit;
         }
         for ino in created {
@@ -195,6 +205,9 @@ impl CacheState {
             self.insert(ino, Mode::EX, now.steady, CachedInode::complete);
         }
         self.note_changes(call, &writes);
+        if matches!(call.verb(), Some(NamespaceOp::Rmdir(_))) {
+            self.removes_tree_until = now.steady + RMDIR_GAP_MAX;
+        }
         let stored = |operation: &crate::wire::OperationId| StoredReply {
             sequence: operation.sequence,
             reply: response.reply.clone(),
@@ -292,6 +305,27 @@ impl CacheState {
             )
         );
         if involves_others { self.has_changes() } else { self.is_dirty(call.subject()) }
+    }
+
+    /// For a removal, or the lookup of a directory, that has missed and would have to wait for a flush: a read-only call
+    /// that gets its locks without one. For a removal it is sent with [`CacheRequest::removes`].
+    pub fn call_for_locks(&self, call: &MetadataCall) -> Option<MetadataCall> {
+        use NamespaceOp::{Getattr, Lookup, Rmdir, Unlink};
+        let (Lookup(place) | Unlink(place) | Rmdir(place)) = call.verb()? else { return None };
+        // A directory that is not cached is probably contended, and so no lock would be granted.
+        let directory = self.records.cached(place.parent).filter(|_| self.must_flush_before(call))?;
+        if !self.is_dirty(place.parent) {
+            return Some(idempotent(Lookup(place.clone())));
+        }
+        // The lookup of a file also brings its inline data.
+        let link: DentryRecord = directory.decoded(&record::name_key(place.parent, &place.name))?;
+        let is_enough = !call.is_read_only() || link.kind == record::DIRECTORY;
+        (is_enough && !self.is_dirty(link.ino)).then(|| idempotent(Getattr(link.ino)))
+    }
+
+    /// Whether a program is probably removing a tree, and so will change what it lists.
+    pub fn removes_tree(&self, now: Duration) -> bool {
+        now < self.removes_tree_until
     }
 
     /// Starts a request, which must be ended by [`CacheState::end_request`].

@@ -320,8 +320,16 @@ impl Cache {
         inos
     }
 
-    /// Returns when the writes that the file has now have ended.
+    /// Returns when the writes that the file has now have ended, and its inode has an mtime that was set after them.
     pub async fn drain(self: &Arc<Self>, client: &Client, ino: u64) {
+        self.drain_buffers(client, ino).await;
+        if self.state().has_pending_time(ino) {
+            Box::pin(self.until(|| !self.state().has_pending_time(ino))).await;
+        }
+    }
+
+    /// Returns when the writes that the file has now have ended.
+    pub async fn drain_buffers(self: &Arc<Self>, client: &Client, ino: u64) {
         self.resumed.wait().await;
         if !self.has_buffers(ino) {
             return;
@@ -340,7 +348,8 @@ impl Cache {
     }
 
     pub(super) async fn drain_all(self: &Arc<Self>, client: &Client) {
-        for ino in self.start_all_writes(client) {
+        let times = self.state().files_with_pending_times();
+        for ino in self.start_all_writes(client).into_iter().chain(times) {
             self.drain(client, ino).await;
         }
     }

@@ -2,11 +2,12 @@
 
 use super::file::File;
 use super::{CallerContext, Client, idempotent};
-use crate::cache::IoGuard;
+use crate::cache::{Cache, IoGuard};
 use crate::error::Error;
-use crate::rpc::{MetadataCall, MetadataResponse, ObjectCall, ObjectList, SetTimes};
+use crate::rpc::{MetadataCall, MetadataResponse, ObjectCall, ObjectList, ObjectStat, SetTimes};
 use crate::wire::{Attr, EntryName, NamespaceOp, Setattr};
 use rustix::io::Errno;
+use std::sync::Arc;
 
 impl Client {
     /// All attributes of `ino`.
@@ -107,6 +108,13 @@ impl Client {
         if file.map.stale { self.stat_objects(file).await } else { Ok(file) }
     }
 
+    /// The current state of the file's objects. Buffered writes are left out.
+    pub(crate) async fn object_stats(&self, ino: u64) -> Result<Vec<ObjectStat>, Error> {
+        let file = self.fetch_flushed(ino).await?;
+        let file = if file.map.stale { self.stat_objects(file).await? } else { file };
+        Ok(file.map.objects.iter().map(|object| object.stat).collect())
+    }
+
     /// The size, without relying on what the metadata server has recorded.
     pub(crate) async fn size_on_servers(&self, ino: u64) -> Result<u64, Error> {
         Ok(self.stat_objects(self.fetch(ino).await?).await?.attr.size)
@@ -133,6 +141,16 @@ impl Client {
         set: Setattr,
         size: Option<u64>,
     ) -> Result<Attr, Error> {
+        let deferred = |cache: &Arc<Cache>| {
+            cache.defer_time(self, &set, self.handle(set.ino, self.handle_number(caller)))
+        };
+        if size.is_none()
+            && set.mtime.is_some()
+            && !set.resized
+            && let Some(attr) = self.cache().and_then(deferred)
+        {
+            return Ok(attr);
+        }
         match size {
             None => self.set_attributes(Setattr { resized: false, ..set }).await,
             Some(size) => self.resize(caller, self.io_alone(set.ino).await?.as_ref(), set, size).await,
@@ -166,9 +184,10 @@ impl Client {
         if set.mtime.is_none() && !set.resized {
             return self.attributes(&self.call(idempotent(NamespaceOp::Setattr(set))).await?).await;
         }
-        let stats = match self.current(set.ino).await {
+        self.drain(set.ino).await;
+        let stats = match self.object_stats(set.ino).await {
             Err(Error::Errno(Errno::INVAL)) => Vec::new(),
-            file => file?.map.objects.iter().map(|object| object.stat).collect(),
+            stats => stats?,
         };
         let ino = set.ino;
         let response = self.call(MetadataCall::SetTimes(SetTimes { set, stats })).await;

@@ -98,7 +98,7 @@ impl Client {
 
     /// Tells the leader of a cached change that may lower the usage. Just after a settlement (its recall of all credit), the
     /// leader would otherwise keep refusing other nodes by the old usage.
-    pub(super) async fn report_freed(&self) {
+    pub(crate) async fn report_freed(&self) {
         let (round, settled_at) = {
             let held = self.credits.held.lock();
             (held.round, held.settled_at)

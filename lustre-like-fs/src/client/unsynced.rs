@@ -127,7 +127,9 @@ impl Client {
 
     /// Returns when the servers have the file's writes, and any loss of them is known.
     pub(crate) async fn settle_writes(&self, ino: u64) -> Result<(), Error> {
-        self.drain(ino).await;
+        if let Some(cache) = self.cache() {
+            cache.drain_buffers(self, ino).await;
+        }
         let stripes = self.unheard_of(ino);
         if stripes.is_empty() {
             return Ok(());

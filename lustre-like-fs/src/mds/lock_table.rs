@@ -64,6 +64,10 @@ impl LockTable {
         self.holders.keys().copied()
     }
 
+    pub fn other_holders(&self, ino: u64, client: ClientId) -> impl Iterator<Item = &Holder> {
+        self.holders.get(&ino).into_iter().flatten().filter(move |holder| holder.client != client)
+    }
+
     pub fn is_being_revoked(&self, ino: u64) -> bool {
         self.holders.get(&ino).is_some_and(|holders| holders.iter().any(|holder| holder.is_being_revoked))
     }

@@ -72,6 +72,10 @@ pub struct CacheRequest {
     /// The client has more of that directory's names from an earlier lock.
     #[prost(message, optional, tag = "7")]
     pub retained: Option<RetainedListing>,
+    /// The client is about to remove what it looks up or asks the attributes of, or probably what it lists, and wants
+    /// the locks for that. An older leader ignores this.
+    #[prost(bool, tag = "8")]
+    pub removes: bool,
 }
 
 /// A directory's names up to the cookie `listed`, as they were after `removed` removals.

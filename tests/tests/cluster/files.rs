@@ -15,6 +15,7 @@ mod quotas;
 mod reading;
 mod space;
 pub mod stores;
+mod trees;
 mod unfit_nodes;
 
 use ssi_tests::{Cluster, cluster, kill, wait_until};

@@ -20,8 +20,8 @@ const PAGE_LOCKS_MAX: usize = 65_536;
 pub(super) fn attributes_of(entry: &CachedInode, inode: &Inode) -> Option<Attr> {
     let attr = inode.attr();
     match entry.extent {
-        Some(SizeAndMtime { size, blocks, mtime }) => {
-            Some(Attr { size, blocks, mtime, ctime: attr.ctime.max(mtime), ..attr })
+        Some(SizeAndMtime { size, blocks, mtime, ctime }) => {
+            Some(Attr { size, blocks, mtime, ctime: attr.ctime.max(ctime), ..attr })
         }
         None => inode.objects.as_ref().is_none_or(|map| !map.stale).then_some(attr),
     }
@@ -175,7 +175,7 @@ impl CacheState {
             .cached(ino)
             .filter(|entry| entry.mode == dlm::Mode::EX && entry.pages.is_some() && !entry.is_unwritten())
             .and_then(|entry| entry.extent);
-        extent.is_some_and(|extent| Duration::from_nanos(extent.mtime.abs_diff(now.wall)) < KERNEL_VALID)
+        extent.is_some_and(|extent| Duration::from_nanos(extent.ctime.abs_diff(now.wall)) < KERNEL_VALID)
     }
 
     /// Whether the kernel may have pages in `range`.
@@ -206,7 +206,7 @@ impl CacheState {
         if let Some(entry) =
             self.records.entries.get_mut(&attr.ino).filter(|entry| Some(entry.extent_version) == version)
         {
-            entry.extent = Some(SizeAndMtime { size: attr.size, blocks: attr.blocks, mtime: attr.mtime });
+            entry.extent = Some(SizeAndMtime::of(attr));
         }
     }
 
@@ -219,7 +219,7 @@ impl CacheState {
             // Only the stores know how much of a hole a write has filled, so within the old size this is a lower bound.
             let blocks = (attr.blocks + added).max((range.end - range.start).div_ceil(512));
             self.inodes.update(&Attr { size, mtime: time, ..attr });
-            SizeAndMtime { size, blocks, mtime: time }
+            SizeAndMtime { size, blocks, mtime: time, ctime: time }
         });
         self.set_extent(ino, extent);
         // As on ext4, the fsync of a write also commits the earlier changes of other files.

@@ -32,6 +32,7 @@ impl CacheState {
                 modes.insert(*ino, Mode::EX as u32);
             }
         }
+        modes.extend(self.log.contents.times.keys().map(|ino| (*ino, Mode::EX as u32)));
         InheritedLocks(modes)
     }
 

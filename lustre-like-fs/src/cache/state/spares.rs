@@ -14,6 +14,7 @@ use std::time::Duration;
 const RUN_MIN: usize = 8;
 const GAP_MAX: Duration = Duration::from_millis(500);
 const BATCH_MAX: usize = 64;
+const SUFFIXES_MAX: usize = 8;
 
 #[derive(Default)]
 pub struct SpareFiles {
@@ -21,14 +22,38 @@ pub struct SpareFiles {
     ready: VecDeque<u64>,
     run: usize,
     last_close: Duration,
+    /// The suffixes whose latest file was small, such as that of the labels between a data set's images. Oldest first.
+    small_suffixes: VecDeque<Vec<u8>>,
+}
+
+impl SpareFiles {
+    fn note_written(&mut self, now: Duration, is_large: bool, suffix: Option<&[u8]>) {
+        let known = self.small_suffixes.iter().position(|small| Some(&small[..]) == suffix);
+        match known {
+            Some(_) if !is_large => return,
+            Some(at) => drop(self.small_suffixes.remove(at)),
+            None => self.small_suffixes.extend(suffix.filter(|_| !is_large).map(<[u8]>::to_vec)),
+        }
+        self.small_suffixes.drain(..self.small_suffixes.len().saturating_sub(SUFFIXES_MAX));
+        let continues = is_large && now < self.last_close + GAP_MAX;
+        (self.run, self.last_close) = (if continues { BATCH_MAX.min(self.run + 1) } else { 0 }, now);
+    }
+
+    fn expects_large(&self, name: &[u8]) -> bool {
+        self.run >= RUN_MIN && !self.small_suffixes.iter().any(|small| Some(&small[..]) == suffix_of(name))
+    }
+}
+
+fn suffix_of(name: &[u8]) -> Option<&[u8]> {
+    name.iter().rposition(|byte| *byte == b'.').map(|dot| &name[dot..])
 }
 
 impl CacheState {
     /// Records the size of a file that was written, if it is known. True if more spares are wanted.
-    pub fn note_written(&mut self, now: Duration, size: Option<u64>) -> bool {
-        let spares = &mut self.spares;
-        let continues = size > Some(INLINE_BYTES_MAX) && now < spares.last_close + GAP_MAX;
-        (spares.run, spares.last_close) = (if continues { BATCH_MAX.min(spares.run + 1) } else { 0 }, now);
+    pub fn note_written(&mut self, now: Duration, ino: u64, size: Option<u64>) -> bool {
+        let place = self.records.cached(ino).and_then(|entry| entry.inode(ino)?.last_name);
+        let suffix = place.as_ref().and_then(|place| suffix_of(&place.name));
+        self.spares.note_written(now, size > Some(INLINE_BYTES_MAX), suffix);
         self.spares_wanted() > 0
     }
 
@@ -68,7 +93,10 @@ impl CacheState {
 
     /// The spare that this call may take.
     pub(super) fn next_spare(&mut self, call: &MetadataCall) -> Option<Inode> {
-        (matches!(call, MetadataCall::Make(_)) && self.spares.run >= RUN_MIN).then_some(())?;
+        let (MetadataCall::Make(_), Some(NamespaceOp::Create(create))) = (call, call.verb()) else {
+            return None;
+        };
+        create.place.as_ref().filter(|place| self.spares.expects_large(&place.name))?;
         loop {
             match self.usable_spare(*self.spares.ready.front()?) {
                 None => self.spares.ready.pop_front(),
@@ -79,7 +107,26 @@ impl CacheState {
 
     pub(super) fn spare_taken(&mut self, now: RequestTime) {
         if let Some(ino) = self.spares.ready.pop_front() {
-            self.set_extent(ino, Some(SizeAndMtime { size: 0, blocks: 0, mtime: now.wall }));
+            self.set_extent(ino, Some(SizeAndMtime { size: 0, blocks: 0, mtime: now.wall, ctime: now.wall }));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_files_with_a_suffix_of_their_own_do_not_end_a_run() {
+        let mut spares = SpareFiles::default();
+        let mut write = |files: &[(&str, bool)]| {
+            for (name, is_large) in files {
+                spares.note_written(Duration::ZERO, *is_large, suffix_of(name.as_bytes()));
+            }
+            ["a.jpg", "a.json", "a"].map(|name| spares.expects_large(name.as_bytes()))
+        };
+        assert_eq!(write(&[("1.jpg", true), ("1.json", false)].repeat(RUN_MIN + 1)), [true, false, true]);
+        assert_eq!(write(&[("2.json", true)]), [true; 3]);
+        assert_eq!(write(&[("2.jpg", false)]), [false; 3]);
     }
 }

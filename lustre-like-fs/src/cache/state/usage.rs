@@ -124,9 +124,12 @@ impl CacheState {
         let due = entry.written_back_at.clamp(since, since + GRACES_MAX * grace) + grace;
         // Admit further page faults during the hold time, because one machine instruction may touch several pages.
         let is_in_turn = access == IoAccessMode::Pages && now < entry.held_until;
+        let changes = matches!(access, IoAccessMode::Write | IoAccessMode::Exclusive);
         match (is_allowed, entry.is_being_revoked) {
             (true, _) if is_urgent => LockAdmission::Now,
-            _ if entry.is_reserved => LockAdmission::Wait(Duration::MAX),
+            _ if entry.is_reserved || (changes && self.has_pending_time(ino)) => {
+                LockAdmission::Wait(Duration::MAX)
+            }
             (true, false) => LockAdmission::Now,
             (false, false) => LockAdmission::Acquire,
             (true, true) if is_in_turn || (running > 0 && now >= due) => LockAdmission::Now,

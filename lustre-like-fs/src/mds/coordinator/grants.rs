@@ -106,7 +106,9 @@ impl<S: Store> Coordinator<S> {
         let mut plan = GrantPlan::new();
         for &ino in &reads.inos {
             let Some(inode) = self.namespace.inode(ino)? else { continue };
-            match self.caching_mode(now, client, &inode, writes.contains_key(&record::inode_key(ino))) {
+            let is_written =
+                (request.removes && !request.plus) || writes.contains_key(&record::inode_key(ino));
+            match self.caching_mode(now, client, &inode, is_written) {
                 Some(mode) => drop(plan.insert(ino, mode)),
                 None if changes => return Ok(None),
                 None => {}
@@ -195,7 +197,7 @@ impl<S: Store> Coordinator<S> {
         for (&ino, &mode) in &plan {
             is_clear &= self.clear_for_grant(now, client, ino, mode);
         }
-        let prefetch = self.prefetch(now, client, request.plus, call, reads)?;
+        let prefetch = self.prefetch(now, Requester { client, request }, call, reads)?;
         for (&ino, &mode) in prefetch.plan.iter().filter(|(ino, _)| !plan.contains_key(ino)) {
             is_clear &= self.clear_for_grant(now, client, ino, mode);
         }
@@ -211,7 +213,8 @@ impl<S: Store> Coordinator<S> {
             let mut keys: Vec<_> =
                 reads.keys.iter().filter(|key| record::lock_of(key) == Some(ino)).cloned().collect();
             // A read that began under CR must not have to ask for the inline data while the new lock is being revoked.
-            let with_data = matches!(call.verb(), Some(NamespaceOp::Lookup(_) | NamespaceOp::Open(_)))
+            let with_data = (!request.removes
+                && matches!(call.verb(), Some(NamespaceOp::Lookup(_) | NamespaceOp::Open(_))))
                 || self.table.holder(ino, client).is_some_and(|held| held.mode == Mode::CR);
             keys.extend(with_data.then(|| record::inline_key(ino)));
             // Each failed lookup sends more of the directory's names, until the client can answer such lookups itself.
@@ -242,9 +245,11 @@ impl<S: Store> Coordinator<S> {
             let keys = Vec::from_iter(
                 (prefetch.with_data && bytes < PREFETCH_BYTES_MAX).then(|| record::inline_key(ino)),
             );
+            // A directory's names have come with the lock that this one converts.
+            let after = self.table.holder(ino, client).map(|_| END_OF_LISTING);
             if bytes < 2 * PREFETCH_BYTES_MAX {
                 grants.extend(
-                    self.records(client, ino, mode, &keys, None)?
+                    self.records(client, ino, mode, &keys, after)?
                         .inspect(|grant| bytes += grant.encoded_len()),
                 );
             }
@@ -299,13 +304,12 @@ impl<S: Store> Coordinator<S> {
         }
         let after = after.or((inode.entries <= SMALL_DIRECTORY).then_some(0));
         if let Some(after) = after.filter(|&after| inode.is_directory() && after != END_OF_LISTING) {
-            let names = self.names_after(ino, after, NAMES_PER_GRANT)?;
+            let from = record::listing_key(ino, after + 1);
+            let names = store.scan(&record::listing_prefix(ino), &from, NAMES_PER_GRANT)?;
             let last = names.last().filter(|_| names.len() == NAMES_PER_GRANT);
-            (grant.listed_after, grant.listed) = (after, last.map_or(END_OF_LISTING, |(cookie, _)| *cookie));
-            let rows = names
-                .into_iter()
-                .map(|(cookie, name)| (record::listing_key(ino, cookie), name.encode_to_vec()));
-            grant.rows.extend(rows.map(present));
+            (grant.listed_after, grant.listed) =
+                (after, last.map_or(END_OF_LISTING, |(key, _)| record::cookie_of(key)));
+            grant.rows.extend(names.into_iter().map(present));
         }
         Ok(Some(grant))
     }

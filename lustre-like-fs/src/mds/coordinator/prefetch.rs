@@ -1,11 +1,11 @@
-//! Predicts the files that a client will use next: those of a listing, those that follow in their directory, or those with the
-//! next numbers in their names.
+//! Predicts the files that a client will use next: those of a listing, those that follow in their directory, those with the
+//! next numbers in their names, those further on in a tree that it walks, or the rest of a small directory that it empties.
 
 use super::grants::{GrantPlan, SMALL_DIRECTORY};
-use super::{Coordinator, RequestTime};
+use super::{Coordinator, RequestTime, Requester};
 use crate::error::Error;
 use crate::mds::change::ReadSet;
-use crate::mds::record::{self, DentryRecord};
+use crate::mds::record::{self, DentryRecord, Inode, ListingRecord};
 use crate::mds::store::Store;
 use crate::rpc::{ClientId, MetadataCall};
 use crate::wire::{EntryName, NamespaceOp};
@@ -13,6 +13,7 @@ use dlm::Mode;
 use prost::Message;
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 /// How many files are prefetched for a scan: at first, and at most.
 const PREFETCH: [usize; 2] = [8, 128];
@@ -23,6 +24,13 @@ const GAP_SMALL: usize = 8;
 const GAP_MAX: u64 = 64;
 /// Inodes that go with a listing.
 const LISTED_INODES_MAX: usize = 256;
+/// A client that removes two names of a small directory within this time is taken to empty it.
+const REMOVAL_GAP_MAX: Duration = Duration::from_millis(100);
+/// A client that lists this many small directories, each within the time after the last, is taken to walk a tree.
+const WALK_MIN: usize = 3;
+const WALK_GAP_MAX: Duration = Duration::from_secs(1);
+/// In the place of a directory, the key under which a client's listings are counted.
+const ANY_DIRECTORY: u64 = 0;
 
 /// A client, a directory, and whether the client removes files there.
 type DirectoryScanner = (ClientId, u64, bool);
@@ -34,6 +42,7 @@ pub struct ScanPosition {
     /// The last name that it has asked for, and how many files were prefetched then.
     name: Option<NumberedName>,
     count: usize,
+    time: Duration,
 }
 
 /// A name, split at its last number. The ranks of a job that number their files in one directory have them interleaved.
@@ -72,40 +81,65 @@ impl<S: Store> Coordinator<S> {
     pub(super) fn prefetch(
         &self,
         now: RequestTime,
-        client: ClientId,
-        plus: bool,
+        Requester { client, request }: Requester<'_>,
         call: &MetadataCall,
         reads: &ReadSet,
     ) -> Result<Prefetch, Error> {
-        let mut prefetch = Prefetch::default();
-        let writes = matches!(call.verb(), Some(NamespaceOp::Unlink(_)));
+        let (mut prefetch, plus) = (Prefetch::default(), request.plus);
+        let removed = match call.verb() {
+            Some(NamespaceOp::Unlink(place) | NamespaceOp::Rmdir(place)) => Some(place),
+            Some(NamespaceOp::Lookup(place)) if request.removes => Some(place),
+            _ => None,
+        };
+        if let Some(plan) = removed.map(|place| self.plan_emptying(now, client, place)).transpose()?.flatten()
+        {
+            return Ok(Prefetch { plan, ..prefetch });
+        }
+        let writes = removed.is_some() || (request.removes && !plus);
         let inos = match (call, call.verb()) {
             (_, Some(NamespaceOp::Readdir(readdir))) if plus => {
                 // The kernel starts every listing with attributes, and goes on so only if the program uses them.
-                let is_trial = readdir.after == 0
-                    && self
-                        .namespace
-                        .inode(readdir.ino)?
-                        .is_some_and(|inode| inode.entries > SMALL_DIRECTORY);
+                let directory = self.namespace.inode(readdir.ino)?.unwrap_or_default();
+                let is_trial = readdir.after == 0 && directory.entries > SMALL_DIRECTORY;
+                let mut is_walk = false;
+                if readdir.after == 0 && !is_trial {
+                    let scanner = (client, ANY_DIRECTORY, false);
+                    let last =
+                        self.sequences.get(&scanner).filter(|last| now.steady <= last.time + WALK_GAP_MAX);
+                    let count = last.map_or(1, |last| last.count + 1);
+                    prefetch.sequence =
+                        Some((scanner, ScanPosition { cookies: 0..=0, name: None, count, time: now.steady }));
+                    is_walk = count >= WALK_MIN;
+                }
                 let limit = if is_trial { PREFETCH[0] } else { LISTED_INODES_MAX };
-                self.names_after(readdir.ino, readdir.after, limit)?
-                    .iter()
-                    .map(|(_, name)| name.ino)
-                    .collect()
+                match is_walk {
+                    true => self.continue_walk(client, &directory)?,
+                    false => Vec::from_iter(
+                        self.names_after(readdir.ino, readdir.after, limit)?.iter().map(|(_, name)| name.ino),
+                    ),
+                }
             }
             (MetadataCall::Acquire(_), _)
-            | (_, Some(NamespaceOp::Lookup(_) | NamespaceOp::Getattr(_) | NamespaceOp::Unlink(_))) => {
+            | (
+                _,
+                Some(
+                    NamespaceOp::Lookup(_)
+                    | NamespaceOp::Getattr(_)
+                    | NamespaceOp::Unlink(_)
+                    | NamespaceOp::Rmdir(_),
+                ),
+            ) => {
                 // In a contended directory every lookup comes here, also those of cached files.
                 let target = reads.inos.last().copied();
                 let is_held = target.is_some_and(|ino| self.table.holder(ino, client).is_some());
-                if is_held && matches!(call.verb(), Some(NamespaceOp::Lookup(_))) {
+                if is_held && !writes && matches!(call.verb(), Some(NamespaceOp::Lookup(_))) {
                     return Ok(prefetch);
                 }
-                let Some((place, cookie)) = self.position(target)? else {
+                let Some((place, cookie)) = self.position(target, writes)? else {
                     return Ok(prefetch);
                 };
                 let scanner = (client, place.parent, writes);
-                let (inos, position) = self.continue_scan(scanner, &place.name, cookie)?;
+                let (inos, position) = self.continue_scan(now, scanner, &place.name, cookie)?;
                 prefetch.sequence = Some((scanner, position));
                 prefetch.with_data = !writes;
                 inos
@@ -114,6 +148,10 @@ impl<S: Store> Coordinator<S> {
         };
         for ino in inos {
             let held = self.table.holder(ino, client).map(|held| held.mode);
+            // The listing may be that of another program, so it takes no lock from other readers.
+            let writes = writes
+                || (request.removes
+                    && self.table.other_holders(ino, client).all(|other| other.mode == Mode::EX));
             // A file's inline data may be missing although the client holds its lock.
             let is_wanted = match held {
                 Some(Mode::PR) => writes || matches!(call, MetadataCall::Acquire(_)),
@@ -122,16 +160,79 @@ impl<S: Store> Coordinator<S> {
             };
             let inode = if is_wanted { self.namespace.inode(ino)? } else { None };
             // A directory may be delegated to a client that is busy in it.
-            if let Some(inode) = inode.filter(|inode| inode.writers == 0 && (plus || !inode.is_directory())) {
+            let is_idle = |inode: &Inode| plus || !inode.is_directory() || (writes && inode.entries == 0);
+            if let Some(inode) = inode.filter(|inode| inode.writers == 0 && is_idle(inode)) {
                 prefetch.plan.extend(self.caching_mode(now, client, &inode, writes).map(|mode| (ino, mode)));
             }
         }
         Ok(prefetch)
     }
 
+    /// The entries of a small directory and of those that follow it in depth-first order, up to the end of its parent.
+    fn continue_walk(&self, client: ClientId, directory: &Inode) -> Result<Vec<u64>, Error> {
+        let subdirectories = |names: Vec<(u64, ListingRecord)>| {
+            names
+                .into_iter()
+                .rev()
+                .filter(|(_, name)| name.kind == record::DIRECTORY)
+                .map(|(_, name)| name.ino)
+        };
+        let (mut inos, mut stack) = (Vec::new(), Vec::new());
+        if let Some(place) = &directory.last_name
+            && let Some(link) = self.link(place.parent, &place.name)?
+        {
+            // A walk that has begun above this directory has locks on its siblings.
+            let siblings = subdirectories(self.names_after(place.parent, link.cookie, LISTED_INODES_MAX)?);
+            stack.extend(siblings.filter(|ino| self.table.holder(*ino, client).is_some()));
+        }
+        stack.push(directory.ino);
+        while let Some(ino) = stack.pop().filter(|_| inos.len() < LISTED_INODES_MAX) {
+            if self.namespace.inode(ino)?.is_some_and(|inode| inode.entries <= SMALL_DIRECTORY) {
+                let names = self.names_after(ino, 0, SMALL_DIRECTORY as usize)?;
+                inos.extend(names.iter().map(|(_, name)| name.ino));
+                stack.extend(subdirectories(names));
+            }
+        }
+        Ok(inos)
+    }
+
+    /// Exclusive locks on the entries of a small directory, if the removal of `place` looks like the start of emptying it.
+    /// A recursive removal begins with the first name. In any other order, the second removal tells.
+    fn plan_emptying(
+        &self,
+        now: RequestTime,
+        client: ClientId,
+        place: &EntryName,
+    ) -> Result<Option<GrantPlan>, Error> {
+        let is_small =
+            self.namespace.inode(place.parent)?.is_some_and(|inode| inode.entries <= SMALL_DIRECTORY);
+        if !is_small || self.table.takes_turns(now.steady, place.parent, client) {
+            return Ok(None);
+        }
+        let is_first =
+            self.names_after(place.parent, 0, 1)?.iter().any(|(_, first)| first.name == place.name);
+        let last = self.sequences.get(&(client, place.parent, true));
+        if !is_first && last.is_none_or(|last| now.steady > last.time + REMOVAL_GAP_MAX) {
+            return Ok(None);
+        }
+        let mut plan = GrantPlan::new();
+        for (_, ListingRecord { ino, .. }) in self.names_after(place.parent, 0, SMALL_DIRECTORY as usize)? {
+            let is_wanted = self.table.holder(ino, client).is_none_or(|held| held.mode == Mode::PR);
+            let inode = if is_wanted { self.namespace.inode(ino)? } else { None };
+            // Another client may be busy in a subdirectory that has names, and that has its own first removal.
+            let is_idle =
+                |inode: &Inode| inode.entries == 0 || self.table.other_holders(ino, client).next().is_none();
+            if let Some(inode) = inode.filter(|inode| inode.writers == 0 && is_idle(inode)) {
+                plan.extend(self.caching_mode(now, client, &inode, true).map(|mode| (ino, mode)));
+            }
+        }
+        Ok(Some(plan))
+    }
+
     /// The files that follow this one in a scan, if it continues one.
     fn continue_scan(
         &self,
+        now: RequestTime,
         scanner: DirectoryScanner,
         name: &[u8],
         cookie: u64,
@@ -157,7 +258,10 @@ impl<S: Store> Coordinator<S> {
             );
         }
         let cookies = cookie + 1..=files.last().map_or(cookie, |(last, _)| cookie.max(*last)) + GAP_MAX;
-        Ok((files.into_iter().map(|(_, ino)| ino).collect(), ScanPosition { cookies, name, count }))
+        Ok((
+            files.into_iter().map(|(_, ino)| ino).collect(),
+            ScanPosition { cookies, name, count, time: now.steady },
+        ))
     }
 
     fn link(&self, directory: u64, name: &[u8]) -> Result<Option<DentryRecord>, Error> {
@@ -165,10 +269,11 @@ impl<S: Store> Coordinator<S> {
         Ok(link.and_then(|link| DentryRecord::decode(&link[..]).ok()))
     }
 
-    /// The last name of a file, and its cookie.
-    fn position(&self, ino: Option<u64>) -> Result<Option<(EntryName, u64)>, Error> {
+    /// The last name of a file, and its cookie. A directory has one only for a scan that `removes`.
+    fn position(&self, ino: Option<u64>, removes: bool) -> Result<Option<(EntryName, u64)>, Error> {
         let inode = ino.map(|ino| self.namespace.inode(ino)).transpose()?.flatten();
-        let Some(place) = inode.filter(|inode| !inode.is_directory()).and_then(|inode| inode.last_name)
+        let Some(place) =
+            inode.filter(|inode| removes || !inode.is_directory()).and_then(|inode| inode.last_name)
         else {
             return Ok(None);
         };

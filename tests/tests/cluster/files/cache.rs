@@ -11,7 +11,7 @@ fn two_nodes(cluster: &Cluster, name: &str) -> [Python; 2] {
 }
 
 /// True if the test's disk has enough free space for clients to buffer their writes.
-fn buffers_writes(cluster: &Cluster) -> bool {
+pub fn buffers_writes(cluster: &Cluster) -> bool {
     let free = rustix::fs::statvfs(&cluster.dir).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
     if free < 2 << 30 {
         println!("skipped: less than 2 GiB of free disk space");
@@ -21,7 +21,7 @@ fn buffers_writes(cluster: &Cluster) -> bool {
 
 /// Pauses node 3's object server, after the writer has learnt by writing `name` that the server has free space. The test must then use
 /// another file: as soon as an object is on disk, the metadata server may revoke its file's lock to record that.
-fn pause_with_room(cluster: &Cluster, writer: &mut Python, name: &str) -> Vec<i32> {
+pub fn pause_with_room(cluster: &Cluster, writer: &mut Python, name: &str) -> Vec<i32> {
     let server = cluster.process(3, "ssid-data");
     writer.eval(&format!("os.write(first := opened('{name}'), bytes(50000)), os.fsync(first)"));
     signal(&server, Signal::STOP);

@@ -22,7 +22,7 @@ import subprocess
 import sys
 import time
 
-KINDS = ["small", "large", "replaced", "mode", "name", "log", "mapped", "link", "strided", "followed"]
+KINDS = ["small", "large", "replaced", "mode", "name", "log", "mapped", "link", "strided", "followed", "dated"]
 LARGE_OFFSET = (1 << 20) - 4096
 SLOT = 512
 LISTED = [f"{number:0200}" for number in range(30)]
@@ -63,7 +63,7 @@ class Registers:
             with open(f"{kind}{own}", "wb") as file:
                 file.write(value)
         self.appender = os.open(f"followed{own}", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-        for kind in ["large", "replaced", "mode", "name", "link", "strided"]:
+        for kind in ["large", "replaced", "mode", "name", "link", "strided", "dated"]:
             self.write(kind, 0)
 
     def write(self, kind: str, value: int) -> None:
@@ -93,6 +93,8 @@ class Registers:
             os.rename(f"{path}.new", path)
         elif kind == "mode":
             os.utime(path, (value, value))
+        elif kind == "dated":
+            self.write_dated(path, value)
         elif kind == "name":
             os.mkdir(f"{path}/{value}")
             if value > 3:
@@ -102,9 +104,19 @@ class Registers:
         else:
             self.mapping[self.own * SLOT : self.own * SLOT + 8] = data
 
+    def write_dated(self, path: str, value: int) -> None:
+        """Sets the time of a file whose data is still buffered, as tar does, or of one that has just been closed, as rsync does."""
+        with open(f"{path}.new", "wb", buffering=0) as new:
+            new.write(bytes(40_000))
+            if is_set := self.chance.random() < 0.6:
+                os.utime(new.fileno(), (value, value))
+        if not is_set:
+            os.utime(f"{path}.new", (value, value))
+        os.rename(f"{path}.new", path)
+
     def read(self, kind: str, node: int) -> int:
         path = f"{kind}{node}"
-        if kind == "mode":
+        if kind in ("mode", "dated"):
             return int(os.stat(path).st_mtime)
         if kind == "link":
             return int(os.readlink(path))
@@ -269,6 +281,8 @@ def sync() -> None:
 def find(directory: str, nodes: int) -> None:
     os.chdir(directory)
     registers = Registers(nodes, 0, random.Random(0))
+    # Without an fsync, a power cut can leave a new file with the time of its last write.
+    KINDS.remove("dated")
     for kind in KINDS:
         for node in range(nodes):
             # The data of a file that was renamed without an fsync may be lost, as on a local disk.
