@@ -146,7 +146,7 @@ impl RequestTask {
                     ..LockDemand::new(now().steady, ino, IoAccessMode::Write)
                 },
             };
-        if !is_write_back && !is_paged && flags & (libc::O_DIRECT | libc::O_DSYNC) == 0 {
+        if !is_write_back && flags & (libc::O_DIRECT | libc::O_DSYNC) == 0 {
             client.cache().inspect(|cache| cache.consider_exclusive(handle, &mut need));
         }
         // The kernel does not tell whether the caller of a paged write may keep set-id bits.
