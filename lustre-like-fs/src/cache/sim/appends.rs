@@ -64,7 +64,7 @@ struct Node {
 }
 
 enum Packet {
-    Request(CacheRequest, MetadataCall),
+    Request(CacheRequest, Box<MetadataCall>),
     Reply(RequestNumber, Box<MetadataResponse>),
     Revoke(Callback),
     Confirm(Callback),
@@ -156,7 +156,7 @@ impl World {
         };
         let cache = CacheRequest { execute: true, ..state.begin_request(now, &request) };
         call.sent = Some(cache.number);
-        self.network.push((at, Packet::Request(cache, request)));
+        self.network.push((at, Packet::Request(cache, Box::new(request))));
         Ok(())
     }
 
@@ -267,7 +267,7 @@ impl World {
         let (at, packet) = self.network.swap_remove(self.random.below(self.network.len() as u64) as usize);
         let Node { id, state, revocations, .. } = &mut self.nodes[at];
         match packet {
-            Packet::Request(cache, call) => self.serve(at, cache, call),
+            Packet::Request(cache, call) => self.serve(at, cache, *call),
             Packet::Reply(number, response) => return self.receive_reply(at, number, *response),
             Packet::Revoke(callback) => {
                 let Callback::Revoke(revoke) = &callback else { panic!("no leader has changed") };
