@@ -153,7 +153,7 @@ impl RequestTask {
     /// A descriptor that does not use the page cache is direct: each of its reads and writes reaches the daemon.
     pub(super) fn open_flags(&self, ino: u64, handle: u64, flags: i32) -> u32 {
         let purpose = match flags & libc::O_ACCMODE {
-            libc::O_RDONLY => OpenPurpose::Read,
+            libc::O_RDONLY if flags & libc::O_DIRECT == 0 => OpenPurpose::Read,
             // A direct write carries its sync, while a paged one is followed by another request.
             _ if !may_be_mapped(flags) || flags & libc::O_DSYNC != 0 => OpenPurpose::Direct,
             _ if flags & libc::O_TRUNC != 0 => OpenPurpose::Replace,
