@@ -10,15 +10,17 @@ use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-/// A read continues a stream if it begins within this many chunks of the stream's end. The kernel sends several requests
-/// at once, which can overtake each other.
-const REORDERING_CHUNKS: u64 = 4;
+/// A read continues a stream if it begins within this many chunks of the stream's end, because requests can overtake each
+/// other. The second is for the page cache, which the kernel fills for several readers at once.
+const REORDERING_CHUNKS: [u64; 2] = [4, 16];
 /// When chunks are scarce, a stream loses its own after being idle for this long.
 const IDLE: Duration = Duration::from_secs(1);
 
 /// A read through a handle, under a caching lock.
 pub struct StreamRead {
     pub handle: u64,
+    /// The read fills the page cache, which all such readers of the file share. So they can share a stream too.
+    pub is_paged: bool,
     pub version: DataVersion,
     /// Lies within the file.
     pub range: Range<u64>,
@@ -27,7 +29,7 @@ pub struct StreamRead {
     pub window_bytes: u64,
 }
 
-/// The streams of a mount, by handle. `Data` stands for a chunk's bytes, which may still be on their way.
+/// The streams of a mount, by the handle that began each. `Data` stands for a chunk's bytes, which may still be on their way.
 pub struct ReadAhead<Data> {
     chunk_bytes: u64,
     chunks_max: usize,
@@ -35,6 +37,7 @@ pub struct ReadAhead<Data> {
 }
 
 struct Stream<Data> {
+    is_paged: bool,
     version: DataVersion,
     /// From the first byte that the stream has read to the last.
     span: Range<u64>,
@@ -53,14 +56,14 @@ struct Chunk<Data> {
 }
 
 impl<Data: Clone> Stream<Data> {
-    fn new(version: DataVersion, start: u64) -> Stream<Data> {
-        let (span, chunks) = (start..start, VecDeque::new());
-        Stream { version, span, read_bytes: 0, last_read: Duration::ZERO, chunks, fetched_end: 0 }
+    fn new(&StreamRead { is_paged, version, ref range, .. }: &StreamRead) -> Stream<Data> {
+        let (span, chunks) = (range.start..range.start, VecDeque::new());
+        Stream { is_paged, version, span, read_bytes: 0, last_read: Duration::ZERO, chunks, fetched_end: 0 }
     }
 
-    /// Whether the reader has read at least `bytes`, and has skipped little.
-    fn is_sequential(&self, bytes: u64) -> bool {
-        self.read_bytes >= bytes && self.read_bytes >= (self.span.end - self.span.start) / 8 * 7
+    /// Whether clearly more than every other record has been read.
+    fn is_dense(&self) -> bool {
+        self.read_bytes >= (self.span.end - self.span.start) / 4 * 3
     }
 
     /// The chunks that cover the beginning of `range`, each with the offsets of the wanted bytes within it.
@@ -92,21 +95,27 @@ impl<Data: Clone> ReadAhead<Data> {
         read: &StreamRead,
         mut fetch: impl FnMut(Range<u64>) -> Data,
     ) -> Vec<(Data, Range<u64>)> {
-        let (range, reordering) = (&read.range, REORDERING_CHUNKS * self.chunk_bytes);
+        let (range, reordering) =
+            (&read.range, REORDERING_CHUNKS[usize::from(read.is_paged)] * self.chunk_bytes);
         let continues = |stream: &Stream<Data>| {
-            stream.version == read.version
+            (stream.is_paged, stream.version) == (read.is_paged, read.version)
                 && range.start >= stream.span.start
                 && range.start.abs_diff(stream.span.end) <= reordering
         };
-        let stream = self.streams.remove(&read.handle).filter(continues);
-        let mut stream = stream.unwrap_or_else(|| Stream::new(read.version, range.start));
+        let shared = read.is_paged.then(|| {
+            let streams = self.streams.iter().filter(|(_, stream)| continues(stream));
+            streams.max_by_key(|(handle, stream)| (stream.read_bytes, **handle)).map(|(handle, _)| *handle)
+        });
+        let handle = shared.flatten().unwrap_or(read.handle);
+        let mut stream = self.streams.remove(&handle).filter(continues).unwrap_or_else(|| Stream::new(read));
         let mut next = stream.fetched_end.max(stream.span.end).max(range.start);
         // Half of what has been read, so that a program that stops early has wasted little.
-        let window =
-            stream.is_sequential(self.chunk_bytes / 4).then_some((stream.span.end - stream.span.start) / 2);
+        let window = (stream.span.end - stream.span.start) / 2;
+        let has_begun = stream.read_bytes >= self.chunk_bytes / 4;
         stream.span.end = stream.span.end.max(range.end);
         stream.read_bytes += range.end - range.start;
-        let end = window.map_or(0, |window| stream.span.end + window.min(read.window_bytes));
+        let is_sequential = has_begun && stream.is_dense();
+        let end = if is_sequential { stream.span.end + window.min(read.window_bytes) } else { 0 };
         if next < end.min(read.file_bytes) {
             let share = self.share(now);
             while next < end.min(read.file_bytes) && stream.chunks.len() < share {
@@ -120,7 +129,7 @@ impl<Data: Clone> ReadAhead<Data> {
         let oldest = stream.span.end.saturating_sub(reordering);
         stream.chunks.retain(|chunk| chunk.unread_bytes > 0 && chunk.range.end > oldest);
         stream.last_read = now;
-        self.streams.insert(read.handle, stream);
+        self.streams.insert(handle, stream);
         parts
     }
 
@@ -155,20 +164,33 @@ mod tests {
         streams: ReadAhead<Range<u64>>,
         now: Duration,
         version: DataVersion,
+        is_paged: bool,
         fetched_bytes: u64,
     }
 
     impl Readers {
         fn new(chunks_max: usize) -> Readers {
             let streams = ReadAhead::new(CHUNK, chunks_max);
-            Readers { streams, now: Duration::ZERO, version: DataVersion(1), fetched_bytes: 0 }
+            Readers {
+                streams,
+                now: Duration::ZERO,
+                version: DataVersion(1),
+                is_paged: false,
+                fetched_bytes: 0,
+            }
         }
 
         /// Returns how many of the bytes were served from chunks.
         fn read(&mut self, handle: u64, start: u64, length: u64) -> u64 {
             let range = start..FILE.min(start + length);
-            let read =
-                StreamRead { handle, version: self.version, range, file_bytes: FILE, window_bytes: 800 };
+            let read = StreamRead {
+                handle,
+                is_paged: self.is_paged,
+                version: self.version,
+                range,
+                file_bytes: FILE,
+                window_bytes: 800,
+            };
             let parts = self.streams.read(self.now, &read, |range| {
                 self.fetched_bytes += range.end - range.start;
                 range
@@ -207,6 +229,15 @@ mod tests {
         let order = (0..20).chain((20..100).map(|chunk| chunk ^ 1));
         let served: u64 = order.map(|chunk| readers.read(1, chunk * CHUNK, CHUNK)).sum();
         assert_eq!((served, readers.fetched_bytes), (9_900, FILE - CHUNK));
+    }
+
+    #[test]
+    fn readers_that_fill_the_page_cache_by_turns_share_a_stream() {
+        for (is_paged, expected) in [(true, 9_900), (false, 0)] {
+            let mut readers = Readers { is_paged, ..Readers::new(32) };
+            let served: u64 = (0..100).map(|chunk| readers.read(chunk % 8, chunk * CHUNK, CHUNK)).sum();
+            assert_eq!(served, expected);
+        }
     }
 
     #[test]

@@ -93,7 +93,8 @@ impl RequestTask {
             cache.state().fill_pages(ino, rest.clone(), self.thread());
         }
         // The version is taken first: it covers only those writes that the drain waits for.
-        let stream = client.cache().and_then(|cache| cache.state().stream_read(ino, handle, rest.clone()));
+        let stream =
+            client.cache().and_then(|cache| cache.state().stream_read(ino, handle, rest.clone(), paged));
         client.drain(ino).await;
         let mut pieces = Vec::new();
         if let Some(stream) = stream {

@@ -371,7 +371,14 @@ impl World {
         let version = DataVersion(if self.canary == Some(CanaryBug::KeepsReadAhead) { 0 } else { version });
         let (handle, part) = (page as u64, reads[page] % PARTS);
         reads[page] += 1;
-        let read = StreamRead { handle, version, range: part..part + 1, file_bytes: PARTS, window_bytes: 8 };
+        let read = StreamRead {
+            handle,
+            is_paged: false,
+            version,
+            range: part..part + 1,
+            file_bytes: PARTS,
+            window_bytes: 8,
+        };
         let chunks = read_ahead.read(self.now.steady, &read, |_| (stored, self.finished));
         let Some(&((value, fetched), _)) = chunks.first() else { return stored };
         self.reads_ahead += u64::from(fetched < self.finished);

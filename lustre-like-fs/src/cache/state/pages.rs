@@ -163,7 +163,13 @@ impl CacheState {
     }
 
     /// Cuts a read at the end of the file. `None` without a caching lock, or if the size is not cached.
-    pub fn stream_read(&self, ino: u64, handle: u64, range: Range<u64>) -> Option<StreamRead> {
+    pub fn stream_read(
+        &self,
+        ino: u64,
+        handle: u64,
+        range: Range<u64>,
+        is_paged: bool,
+    ) -> Option<StreamRead> {
         let entry = self.records.cached(ino)?;
         let inode = entry.inode(ino)?;
         let file_bytes = super::kernel::attributes_of(entry, &inode)?.size;
@@ -172,6 +178,7 @@ impl CacheState {
         });
         Some(StreamRead {
             handle,
+            is_paged,
             version: DataVersion(entry.extent_version),
             range: range.start..range.end.min(file_bytes).max(range.start),
             file_bytes,
