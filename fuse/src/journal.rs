@@ -254,8 +254,9 @@ impl Slot {
         }
     }
 
-    /// Frees the data of a WRITE that has been executed, but is not to be answered yet. The next session gets the request with
-    /// zeros in it. Returns false, and does nothing, if anything but this value and the request's reply refers to the slot.
+    /// Frees the data of a WRITE that has been executed, but is not to be answered yet. The next session gets the
+    /// request with zeros in it. Returns false, and does nothing, if anything but this value and the request's reply
+    /// refers to the slot.
     #[doc(hidden)]
     pub fn discard_payload(&self) -> bool {
         let is_unused = Arc::strong_count(&self.lease) <= 2 && !self.lease.trailer().is_retained();

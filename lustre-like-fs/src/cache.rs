@@ -2,8 +2,8 @@
 //! sends the changed records back in batches.
 //!
 //! `state` is the protocol's pure core, over `records`, `names` and `log`. This file runs it against the server. `io` holds
-//! locks for reads and writes, `writeback` buffers writes, `file_locks` executes flock and fcntl, `revoke` gives locks up,
-//! and `background` does the rest.
+//! locks for reads and writes, `writeback` buffers writes, `file_locks` executes flock and fcntl, `revoke` gives locks
+//! up, and `background` does the rest.
 
 mod background;
 mod file_locks;

@@ -2,16 +2,16 @@
 //!
 //! The kernel's own read-ahead is too short to keep all of a file's servers busy, and direct descriptors have none.
 //!
-//! Invariant: a chunk is served only while the file has the [`DataVersion`] that it had before the chunk was fetched. So a
-//! chunk needs no lock of its own, and never holds up a revocation.
+//! Invariant: a chunk is served only while the file has the [`DataVersion`] that it had before the chunk was fetched.
+//! So a chunk needs no lock of its own, and never holds up a revocation.
 
 use super::state::DataVersion;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-/// A read continues a stream if it begins within this many chunks of the stream's end, because requests can overtake each
-/// other. The second is for the page cache, which the kernel fills for several readers at once.
+/// A read continues a stream if it begins within this many chunks of the stream's end, because requests can overtake
+/// each other. The second is for the page cache, which the kernel fills for several readers at once.
 const REORDERING_CHUNKS: [u64; 2] = [4, 16];
 /// When chunks are scarce, a stream loses its own after being idle for this long.
 const IDLE: Duration = Duration::from_secs(1);
@@ -29,7 +29,8 @@ pub struct StreamRead {
     pub window_bytes: u64,
 }
 
-/// The streams of a mount, by the handle that began each. `Data` stands for a chunk's bytes, which may still be on their way.
+/// The streams of a mount, by the handle that began each. `Data` stands for a chunk's bytes, which may still be on
+/// their way.
 pub struct ReadAhead<Data> {
     chunk_bytes: u64,
     chunks_max: usize,
@@ -87,8 +88,8 @@ impl<Data: Clone> ReadAhead<Data> {
         ReadAhead { chunk_bytes, chunks_max, streams: HashMap::new() }
     }
 
-    /// Records a read, and has `fetch` start the chunks that are due. Returns the chunks that cover the beginning of the
-    /// read, each with the offsets of the wanted bytes within it. The caller reads the rest from the servers.
+    /// Records a read, and has `fetch` start the chunks that are due. Returns the chunks that cover the beginning of
+    /// the read, each with the offsets of the wanted bytes within it. The caller reads the rest from the servers.
     pub fn read(
         &mut self,
         now: Duration,

@@ -65,8 +65,8 @@ pub struct CachedInode {
     pub written_back_at: Duration,
     /// One I/O request waits to use the lock alone, so no new request is admitted.
     pub is_reserved: bool,
-    /// A descriptor or a mapping has used the page cache while the file was open for writing. Later descriptors then use
-    /// it too: a direct one would drop its pages with each write, and when it is mapped.
+    /// A descriptor or a mapping has used the page cache while the file was open for writing. Later descriptors then
+    /// use it too: a direct one would drop its pages with each write, and when it is mapped.
     pub has_paged_users: bool,
     pub fills: Option<RecentFills>,
     /// Until when the kernel may use the attributes.

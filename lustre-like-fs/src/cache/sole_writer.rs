@@ -1,5 +1,5 @@
-//! Decides when a descriptor that writes through asks for the exclusive lock, which a file's only writer gets even while
-//! other nodes have the file open. It then buffers until one of them looks.
+//! Decides when a descriptor that writes through asks for the exclusive lock, which a file's only writer gets even
+//! while other nodes have the file open. It then buffers until one of them looks.
 
 use super::lock_ahead::{USEFUL_WRITES, WritePermission};
 use super::{Cache, LockDemand};

@@ -307,8 +307,8 @@ impl CacheState {
         if involves_others { self.has_changes() } else { self.is_dirty(call.subject()) }
     }
 
-    /// For a removal, or the lookup of a directory, that has missed and would have to wait for a flush: a read-only call
-    /// that gets its locks without one. For a removal it is sent with [`CacheRequest::removes`].
+    /// For a removal, or the lookup of a directory, that has missed and would have to wait for a flush: a read-only
+    /// call that gets its locks without one. For a removal it is sent with [`CacheRequest::removes`].
     pub fn call_for_locks(&self, call: &MetadataCall) -> Option<MetadataCall> {
         use NamespaceOp::{Getattr, Lookup, Rmdir, Unlink};
         let (Lookup(place) | Unlink(place) | Rmdir(place)) = call.verb()? else { return None };

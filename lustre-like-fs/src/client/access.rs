@@ -12,7 +12,8 @@ pub(super) const WRITE: u32 = 0o2;
 pub(super) const SEARCH: u32 = 0o1;
 
 impl Client {
-    /// A copy for a user with these supplementary groups. They count in the calls that take a path, a `uid` and a `gid`.
+    /// A copy for a user with these supplementary groups. They count in the calls that take a path, a `uid` and a
+    /// `gid`.
     #[must_use]
     pub fn in_groups(&self, groups: &[u32]) -> Client {
         Client { groups: Some(groups.into()), ..self.clone() }

@@ -206,8 +206,8 @@ impl RequestTask {
         }
     }
 
-    /// After a write that the kernel has copied into its pages at `offset`: records those pages, or drops them if they may
-    /// differ from the file.
+    /// After a write that the kernel has copied into its pages at `offset`: records those pages, or drops them if they
+    /// may differ from the file.
     async fn check_written_pages(&self, cache: &Arc<Cache>, lock: IoGuard, offset: u64, written: Range<u64>) {
         let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
         let copied = offset..offset + (written.end - written.start);

@@ -62,8 +62,8 @@ impl Prefetcher {
 }
 
 impl RequestTask {
-    /// The beginning of the read's data, as far as it has been fetched ahead. The writes that the file had buffered when
-    /// its version was taken must have ended.
+    /// The beginning of the read's data, as far as it has been fetched ahead. The writes that the file had buffered
+    /// when its version was taken must have ended.
     pub(super) async fn prefetched(&self, read: &StreamRead) -> Vec<Bytes> {
         let fetch = |range| Fetch::start(self.client(), self.header.nodeid, range);
         let (parts, mut pieces) =

@@ -40,8 +40,9 @@ impl Standby {
 }
 
 impl Mount {
-    /// Reads the requests of a session of this mount until it is unmounted; `device` is a copy of its descriptor. Unlike
-    /// [`fuse::Session::run`], this hands no request from one thread to another, and keeps to the bound on buffers.
+    /// Reads the requests of a session of this mount until it is unmounted; `device` is a copy of its descriptor.
+    /// Unlike [`fuse::Session::run`], this hands no request from one thread to another, and keeps to the bound on
+    /// buffers.
     ///
     /// # Errors
     /// The device cannot be read.
@@ -80,8 +81,8 @@ impl Mount {
         }
     }
 
-    /// Reads requests beside [`Mount::serve`] whenever that cannot keep up. Any number of threads may call it. Blocks, and
-    /// returns only if the mount ends while this thread is reading.
+    /// Reads requests beside [`Mount::serve`] whenever that cannot keep up. Any number of threads may call it. Blocks,
+    /// and returns only if the mount ends while this thread is reading.
     ///
     /// # Errors
     /// The device cannot be read.

@@ -28,7 +28,8 @@ use std::ops::Range;
 pub(super) enum Reserved {
     /// The pages may be given to the kernel.
     Done,
-    /// The kernel holds too many of this owner's pages without credit, so they have to be recalled. Try again after that.
+    /// The kernel holds too many of this owner's pages without credit, so they have to be recalled. Try again after
+    /// that.
     AfterRecall(QuotaOwner),
 }
 

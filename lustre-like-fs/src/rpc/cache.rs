@@ -26,8 +26,8 @@ pub const KERNEL_DELAY: Duration = Duration::from_millis(500);
 pub const END_OF_LISTING: u64 = u64::MAX;
 /// The longest delay between the return of close(2) and the kernel's background release of the file.
 pub const CLOSING: Duration = Duration::from_millis(200);
-/// The server executes the requests of a node that has this many locks on the file, because a client logs all of them at
-/// each change.
+/// The server executes the requests of a node that has this many locks on the file, because a client logs all of them
+/// at each change.
 pub const DELEGATED_LOCKS_MAX: usize = 32;
 const DELEGATION: u64 = 1 << 63;
 

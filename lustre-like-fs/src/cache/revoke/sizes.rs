@@ -61,8 +61,8 @@ impl Cache {
     }
 
     /// Called before a revocation invalidates a reader's pages, which makes the kernel ignore the size in the replies that are in
-    /// flight. If the servers do not answer, the size of the latest reply replaces those that have been sent, and the others
-    /// wait for [`Cache::make_up_size`].
+    /// flight. If the servers do not answer, the size of the latest reply replaces those that have been sent, and the
+    /// others wait for [`Cache::make_up_size`].
     pub(super) async fn secure_size(&self, client: &Client, ino: u64) {
         let size = match timeout(shrinkable(SIZE_WAIT, Duration::ZERO), Box::pin(client.getattr(ino))).await {
             Ok(Ok(attr)) => attr.size,

@@ -1,5 +1,5 @@
-//! Three nodes open one file to append to it or to follow it. A sole appender buffers under the exclusive lock, its buffers
-//! are stored in any order, and its daemon restarts.
+//! Three nodes open one file to append to it or to follow it. A sole appender buffers under the exclusive lock, its
+//! buffers are stored in any order, and its daemon restarts.
 //!
 //! A read or `stat` must see every append that has ended, and a read must find neither a gap nor a record out of place.
 

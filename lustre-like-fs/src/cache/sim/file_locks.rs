@@ -1,8 +1,8 @@
-//! Three nodes take file locks under delegations, on a network that loses, repeats and reorders, while daemons restart, the
-//! leader changes and nodes die.
+//! Three nodes take file locks under delegations, on a network that loses, repeats and reorders, while daemons restart,
+//! the leader changes and nodes die.
 //!
-//! A model executes each request at the moment when a client or the server does, on one table that has all locks. Both must
-//! find the same conflict, and leave the node with the same locks.
+//! A model executes each request at the moment when a client or the server does, on one table that has all locks. Both
+//! must find the same conflict, and leave the node with the same locks.
 
 use super::{CLIENTS, CallbackId, Packet, seeds, sorted, start_server};
 use crate::cache::state::{CacheAttempt, CacheState, RevocationStep};

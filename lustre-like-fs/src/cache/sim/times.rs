@@ -1,5 +1,5 @@
-//! Three nodes write one file through buffers and set its mtime, while daemons restart and the leader records the object's
-//! time. Every `stat` must find the time of the latest write or the latest that was set, whichever came last.
+//! Three nodes write one file through buffers and set its mtime, while daemons restart and the leader records the
+//! object's time. Every `stat` must find the time of the latest write or the latest that was set, whichever came last.
 
 use super::{CLIENTS, start_server};
 use crate::cache::InstalledReply;

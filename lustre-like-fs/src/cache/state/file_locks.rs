@@ -1,7 +1,7 @@
 //! File locks under a delegation (see `mds::coordinator::file_locks`).
 //!
-//! The delegation's entry keeps the node's locks as the server has them. While they differ, the log has the present ones,
-//! outside the changes that are flushed: the server gets them only when the delegation ends.
+//! The delegation's entry keeps the node's locks as the server has them. While they differ, the log has the present
+//! ones, outside the changes that are flushed: the server gets them only when the delegation ends.
 
 use super::{CacheAttempt, CacheState};
 use crate::cache::log::{DelegatedLocks, Record};

@@ -149,7 +149,8 @@ impl CacheState {
         }
     }
 
-    /// Called once for each write through the page cache, when reads return its data. True if its pages may lack that data.
+    /// Called once for each write through the page cache, when reads return its data. True if its pages may lack that
+    /// data.
     ///
     /// The kernel copies the data into the pages and unlocks them before it sends the write. They can be dropped and
     /// filled again in between, though not by the writing thread, and not before the file's previous write has ended.

@@ -1,8 +1,8 @@
 //! Setting a file's mtime without waiting for its object servers.
 //!
-//! An object counts as written if its mtime differs from the one in the inode. So a time that is set holds only once the inode
-//! has the objects' times after all earlier writes. Under an exclusive lock they are recorded afterwards. Until then the time is
-//! *pending*: it is in the log, it uses the lock, and new writes wait.
+//! An object counts as written if its mtime differs from the one in the inode. So a time that is set holds only once
+//! the inode has the objects' times after all earlier writes. Under an exclusive lock they are recorded afterwards.
+//! Until then the time is *pending*: it is in the log, it uses the lock, and new writes wait.
 
 use super::{CacheAttempt, CacheState};
 use crate::cache::log::{PendingTime, Record};
@@ -26,8 +26,9 @@ impl CacheState {
         self.log.contents.times.keys().copied().collect()
     }
 
-    /// Executes a `set` of mtime, if that is possible here and would otherwise wait. If no time was pending before, the caller
-    /// must then call [`CacheState::record_time`]. `handle` is a new one: a restarted daemon resumes only locks of open files.
+    /// Executes a `set` of mtime, if that is possible here and would otherwise wait. If no time was pending before, the
+    /// caller must then call [`CacheState::record_time`]. `handle` is a new one: a restarted daemon resumes only locks
+    /// of open files.
     pub fn defer_time(
         &mut self,
         now: RequestTime,
@@ -62,8 +63,9 @@ impl CacheState {
         else {
             return;
         };
-        // The time is set again, because a buffer with inline data has replaced it. The cached one is later than the pending
-        // one only after a write that does not wait: one that had its lock already, or the write-back of a mapping.
+        // The time is set again, because a buffer with inline data has replaced it. The cached one is later than the
+        // pending one only after a write that does not wait: one that had its lock already, or the write-back of a
+        // mapping.
         let extent = self.records.cached(ino).and_then(|entry| entry.extent);
         let mtime = Some(SetTime { now: false, at: extent.map_or(mtime, |extent| extent.mtime) });
         let ctime =

@@ -19,8 +19,8 @@ const GRACE_DOUBLINGS_MAX: u32 = 4;
 const GRACES_MAX: u32 = 500;
 /// A revocation leaves newly filled pages in the page cache for as long as it took to fill them, within these bounds.
 const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(20)];
-/// A sole writer keeps a new exclusive lock for this long, or until it has been idle for the second time. A follower such as
-/// `tail -f` looks again at once while the file grows, and would leave it one write for each lock.
+/// A sole writer keeps a new exclusive lock for this long, or until it has been idle for the second time. A follower
+/// such as `tail -f` looks again at once while the file grows, and would leave it one write for each lock.
 const WRITERS_TURN: Duration = Duration::from_millis(20);
 const WRITER_IDLE: Duration = Duration::from_millis(4);
 

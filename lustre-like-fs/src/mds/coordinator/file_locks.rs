@@ -1,7 +1,7 @@
 //! File lock requests, and the delegations under which a client executes them itself.
 //!
-//! A delegation is a cache lock on [`delegation_of`] a file, apart from the lock on its inode. Its holder knows only its own
-//! file locks. That is enough because of what the two modes promise:
+//! A delegation is a cache lock on [`delegation_of`] a file, apart from the lock on its inode. Its holder knows only
+//! its own file locks. That is enough because of what the two modes promise:
 //!
 //! | mode | promise | the holder executes |
 //! |---|---|---|
@@ -73,7 +73,8 @@ impl<S: Store> Coordinator<S> {
         Ok(Some(response))
     }
 
-    /// The delegation that `client` can have beside the `granted` file locks. No other delegation conflicts with the request.
+    /// The delegation that `client` can have beside the `granted` file locks. No other delegation conflicts with the
+    /// request.
     fn delegation_mode(
         &self,
         now: RequestTime,

@@ -127,7 +127,8 @@ impl<S: Store> Coordinator<S> {
         let inode = self.namespace.inode(ino)?.ok_or(Errno::STALE)?;
         let users = self.users(client, ino);
         let least = match acquire.access() {
-            // Another writer, even an idle one, may have an interrupted append whose place only the object server knows.
+            // Another writer, even an idle one, may have an interrupted append whose place only the object server
+            // knows.
             IoAccessMode::Write if acquire.prefers_exclusive && !users.other_writer => Mode::EX,
             IoAccessMode::Write => Mode::CW,
             IoAccessMode::Read => Mode::CR,

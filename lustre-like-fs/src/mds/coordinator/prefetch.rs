@@ -1,5 +1,6 @@
-//! Predicts the files that a client will use next: those of a listing, those that follow in their directory, those with the
-//! next numbers in their names, those further on in a tree that it walks, or the rest of a small directory that it empties.
+//! Predicts the files that a client will use next: those of a listing, those that follow in their directory, those with
+//! the next numbers in their names, those further on in a tree that it walks, or the rest of a small directory that it
+//! empties.
 
 use super::grants::{GrantPlan, SMALL_DIRECTORY};
 use super::{Coordinator, RequestTime, Requester};
@@ -196,8 +197,8 @@ impl<S: Store> Coordinator<S> {
         Ok(inos)
     }
 
-    /// Exclusive locks on the entries of a small directory, if the removal of `place` looks like the start of emptying it.
-    /// A recursive removal begins with the first name. In any other order, the second removal tells.
+    /// Exclusive locks on the entries of a small directory, if the removal of `place` looks like the start of emptying
+    /// it. A recursive removal begins with the first name. In any other order, the second removal tells.
     fn plan_emptying(
         &self,
         now: RequestTime,

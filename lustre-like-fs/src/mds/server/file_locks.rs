@@ -89,7 +89,8 @@ impl MetadataServer {
             self.peers.admit(client.node, sender)?;
             cache.iter().try_for_each(|_| core.coordinator.admit(client))?;
             core.wake_waiters(request.lock.ino)?;
-            // Only the leader wakes waiters and detects their deadlocks, so it has to see every change of their file's locks.
+            // Only the leader wakes waiters and detects their deadlocks, so it has to see every change of their file's
+            // locks.
             let may_delegate = !core.waiters.any_on(request.lock.ino) && self.all_know_delegations(core);
             let Some(mut response) =
                 core.coordinator.lock(now, client, cache.as_ref(), &request, may_delegate)?
