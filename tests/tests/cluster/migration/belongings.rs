@@ -74,10 +74,11 @@ fn a_mapping_and_the_processes_of_its_home_see_each_others_writes() {
 }
 
 /// Maps 1 MiB of /mnt/f, on a disk of 256 KiB. For each number that it reads, it fills that many bytes.
+/// It turns read-ahead off, which could take the last space for later pages.
 fn start_mapper(cluster: &Cluster) -> (Script, String) {
     let program = "import mmap, os, sys
 file = open('f', 'w+b'); file.truncate(1 << 20); memory = mmap.mmap(file.fileno(), 0); print(os.getpid())
-for count in map(int, sys.stdin): memory[:count] = b'x' * count; print('stored')";
+for count in map(int, sys.stdin): memory.madvise(mmap.MADV_RANDOM); memory[:count] = b'x' * count; print('stored')";
     let setup = "ulimit -c 0; mount -t tmpfs -o size=256k none /mnt; cd /mnt";
     let script =
         Script::start(cluster, 1, &format!("{setup}; /usr/bin/python3 -uc \"{program}\"; kill -l $?"));
