@@ -2,6 +2,7 @@
 
 pub mod commands;
 mod examples;
+mod groups;
 mod man;
 pub mod manual;
 mod names;
@@ -239,6 +240,9 @@ impl Cli {
         let matches = definition.clone().try_get_matches_from(&arguments);
         let read = matches.and_then(|matches| Cli::from_arg_matches(&matches));
         read.unwrap_or_else(|error| {
+            // Grouping the help takes time, so a command line that runs something does not wait for it.
+            let error =
+                groups::add(definition.clone()).try_get_matches_from(&arguments).err().unwrap_or(error);
             let command = definition.ignore_errors(true).try_get_matches_from(arguments);
             let is_lock = command.is_ok_and(|matches| matches.subcommand_name() == Some("lock"));
             if error.use_stderr() && is_lock {

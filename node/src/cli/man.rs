@@ -17,13 +17,35 @@ pub fn write(command: Command, directory: &Path) -> io::Result<()> {
 fn write_built(command: &Command, directory: &Path) -> io::Result<()> {
     let man = Man::new(command.clone().after_help(None).after_long_help(None));
     let mut page = Vec::new();
-    man.render(&mut page)?;
+    if command.get_name() == "ssi" {
+        man.render_title(&mut page)?;
+        man.render_name_section(&mut page)?;
+        man.render_synopsis_section(&mut page)?;
+        man.render_description_section(&mut page)?;
+        grouped_commands(command).to_writer(&mut page)?;
+        man.render_options_section(&mut page)?;
+        man.render_version_section(&mut page)?;
+    } else {
+        man.render(&mut page)?;
+    }
     if let Some(text) = command.get_after_long_help().or(command.get_after_help()) {
         sections(&text.to_string()).to_writer(&mut page)?;
     }
     std::fs::write(directory.join(man.get_filename()), page)?;
     let mut visible = command.get_subcommands().filter(|command| !command.is_hide_set());
     visible.try_for_each(|command| write_built(command, directory))
+}
+
+fn grouped_commands(ssi: &Command) -> Roff {
+    let mut roff = Roff::new();
+    roff.control("SH", ["COMMANDS"]);
+    for (title, commands) in super::groups::of(ssi) {
+        roff.control("SS", [title]);
+        for (name, summary) in commands {
+            roff.control("TP", []).text([roman(format!("ssi-{name}(1)"))]).text([roman(summary)]);
+        }
+    }
+    roff
 }
 
 fn sections(text: &str) -> Roff {
@@ -60,5 +82,7 @@ mod tests {
             }
         }
         assert!(directory.path().join("ssi-cluster-up.1").exists());
+        let page = std::fs::read_to_string(directory.path().join("ssi.1")).unwrap();
+        assert!(page.contains(".SH COMMANDS\n.SS \"Running jobs\"\n.TP\nssi\\-shell(1)\n"), "{page}");
     }
 }
