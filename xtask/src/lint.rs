@@ -1,9 +1,9 @@
-//! `cargo xtask lint`: the layer check, rustfmt and clippy, with warnings as errors.
+//! `cargo xtask lint`: the checks of the layers and the Rust version, rustfmt and clippy, with warnings as errors.
 
 use crate::error::Error;
-use crate::layers;
 use crate::paths::cargo;
 use crate::run::Cmd;
+use crate::{layers, rust_version};
 
 /// The rustup component, its cargo subcommand and the arguments.
 const CHECKS: [(&str, &str, &str); 2] =
@@ -12,6 +12,7 @@ const CHECKS: [(&str, &str, &str); 2] =
 /// Runs all checks, installing a missing tool through rustup.
 pub fn command() -> Result<(), Error> {
     layers::check()?;
+    rust_version::check()?;
     for (component, subcommand, arguments) in CHECKS {
         if cargo(subcommand).args(["--version"]).checked().is_err() {
             install(component)?;

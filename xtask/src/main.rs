@@ -24,6 +24,7 @@ mod peers;
 mod picture;
 mod provision;
 mod run;
+mod rust_version;
 mod setup;
 mod shared_disk;
 mod sim;
