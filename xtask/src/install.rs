@@ -23,6 +23,8 @@ use crate::error::Error;
 use crate::paths;
 use crate::run::Cmd;
 
+/// Each program's name in the build directory, and its path under the prefix.
+pub const PROGRAMS: [(&str, &str); 2] = [("ssi", "bin/ssi"), ("ssi-quick", "bin/ssi-quick")];
 /// Each library's name in the build directory, and its path under the prefix.
 pub const LIBRARIES: [(&str, &str); 3] = [
     ("libssi.so", "lib/libssi.so.1"),
@@ -100,10 +102,11 @@ pub fn units(tree: &Path, prefix: &str) -> Result<(), Error> {
 
 /// Installs programs, libraries, headers, man pages and completion.
 pub fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
-    put(&built.join("ssi"), &prefix.join("bin/ssi"), 0o755)?;
-    put(&built.join("ssi-quick"), &prefix.join("bin/ssi-quick"), 0o755)?;
+    for (from, to) in PROGRAMS {
+        put_stripped(&built.join(from), &prefix.join(to), 0o755)?;
+    }
     for (from, to) in LIBRARIES {
-        put(&built.join(from), &prefix.join(to), 0o644)?;
+        put_stripped(&built.join(from), &prefix.join(to), 0o644)?;
     }
     link("libssi.so.1", &prefix.join("lib/libssi.so"))?;
     for header in HEADERS {
@@ -153,6 +156,15 @@ pub fn put(from: &Path, to: &Path, mode: u32) -> Result<(), Error> {
         .map_err(Error::io(format!("give {} its mode", to.display())))
 }
 
+/// Copies a program or a library without its debug sections. Its symbols stay, so that backtraces name the functions.
+pub fn put_stripped(from: &Path, to: &Path, mode: u32) -> Result<(), Error> {
+    let fresh = temporary_path(to)?;
+    Cmd::line("strip --strip-debug -o").args([fresh.as_path(), from]).checked()?;
+    fs::set_permissions(&fresh, fs::Permissions::from_mode(mode))
+        .and_then(|()| fs::rename(&fresh, to))
+        .map_err(Error::io(format!("write {}", to.display())))
+}
+
 /// Replaces a file atomically, by writing a temporary file and renaming it.
 pub fn write(to: &Path, content: &[u8]) -> Result<(), Error> {
     let fresh = temporary_path(to)?;
@@ -179,25 +191,40 @@ fn create(directory: &Path) -> Result<(), Error> {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
 
     /// A stand-in for `ssi`, which prints a shell completion script or writes two man pages.
-    const SSI: &str = "#!/bin/sh\ncase $1 in\nman) echo one > $2/ssi.1; echo seven > $2/libssi.7;;\ncompletion) echo complete;;\nesac\n";
+    const SSI: &str = r#"#include <unistd.h>
+        const char *name = "built as " NAME;
+        int main(int count, char **words) {
+            return execl("/bin/sh", "sh", "-c", "case $0 in man) echo one > $1/ssi.1; echo seven > $1/libssi.7;;"
+                " completion) echo complete;; esac", words[1], words[2], NULL);
+        }"#;
+
+    /// Makes a build directory below `dir` in which each program and library is a stand-in with debug sections.
+    pub fn stand_in_build(dir: &Path) -> PathBuf {
+        let built = dir.join("built");
+        write(&built.join("ssi.c"), SSI.as_bytes()).unwrap();
+        for (name, _) in PROGRAMS.into_iter().chain(LIBRARIES) {
+            let compile =
+                Cmd::line("cc -g -Wl,--build-id ssi.c -o").args([name, &format!("-DNAME=\"{name}\"")]);
+            compile.directory(&built).checked().unwrap();
+        }
+        built
+    }
 
     #[test]
     fn everything_stands_where_the_tools_look_also_the_second_time() {
         let dir = tempfile::tempdir().unwrap();
-        let (built, prefix) = (dir.path().join("built"), dir.path().join("prefix"));
-        write(&built.join("ssi"), SSI.as_bytes()).unwrap();
-        write(&built.join("ssi-quick"), b"quick").unwrap();
-        LIBRARIES.iter().for_each(|(from, _)| write(&built.join(from), from.as_bytes()).unwrap());
+        let (built, prefix) = (stand_in_build(dir.path()), dir.path().join("prefix"));
         for _ in 0..2 {
             install(&built, &prefix).unwrap();
-            let read = |path: &str| fs::read_to_string(prefix.join(path)).unwrap();
-            assert_eq!(read("lib/libssi.so"), "libssi.so", "the link names the library");
-            assert_eq!(read("lib/ssi/libdlm_lt.so.3"), "liblibdlm_lt.so");
-            assert_eq!((read("lib/ssi/pbs/qsub").as_str(), prefix.join("bin/qsub").exists()), (SSI, false));
+            let read =
+                |path: &str| String::from_utf8_lossy(&fs::read(prefix.join(path)).unwrap()).into_owned();
+            assert!(read("lib/libssi.so").contains("built as libssi.so\0"), "the link names the library");
+            assert!(read("lib/ssi/libdlm_lt.so.3").contains("built as liblibdlm_lt.so\0"));
+            assert!(read("lib/ssi/pbs/qsub").contains("built as ssi\0") && !prefix.join("bin/qsub").exists());
             assert_eq!(read("share/man/man1/ssi.1"), "one\n");
             assert_eq!(read("share/man/man7/libssi.7"), "seven\n");
             assert_eq!(read("share/bash-completion/completions/ssi"), "complete\n");
