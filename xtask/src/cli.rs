@@ -26,7 +26,7 @@ pub enum Task {
     /// Set up, build, run an MPI job on a local cluster, and clean up
     ///
     /// Every step is checked. The last line is `demo ok: 6 ranks on 3 nodes, T s`. ^C stops the demo and its cluster. The
-    /// resulting picture stays in demo-out/heat.png.
+    /// resulting picture stays in demo-out/heat.png, and the programs in target/demo. That build optimises only the data path.
     Demo(demo::Options),
     /// Set up, lint, build and run the tests
     ///
@@ -61,7 +61,7 @@ pub enum Task {
     ///
     /// Part of `test --long`; needs root. The last line is `N passed, N failed, N skipped`.
     TestNetboot,
-    /// Run the layer check, rustfmt and clippy, with warnings as errors
+    /// Check the layers and the minimum Rust version, and run rustfmt and clippy, with warnings as errors
     Lint,
     /// Benchmark against peers: launch, pm, migrate, fs, membership, dlm, scale, services, volumes, exports, fabric
     ///
@@ -72,7 +72,7 @@ pub enum Task {
     ///
     /// libdlm.so.3 and libdlm_lt.so.3 go to PREFIX/lib/ssi, so that they do not replace the distribution's.
     Install(install::Options),
-    /// Build a Debian package and a tarball in target/package
+    /// Build a Debian package and a tarball in target/package, and the same for the debug information
     Package(dist::Options),
     /// Check the licences and advisories of all dependencies (deny.toml)
     ///

@@ -2,6 +2,7 @@
 //!
 //! Invariant: every printed claim was checked. The cluster is stopped however the demo ends, unless it succeeds with `--keep`.
 
+mod build;
 mod checkpoint;
 mod failover;
 mod job;
@@ -59,7 +60,9 @@ pub fn command(options: &Options) -> Result<(), Error> {
         None => std::env::temp_dir().join(format!("ssi-demo-{}", std::process::id())),
     };
     setup::ready_for(Prerequisites::Mpi)?;
-    let built = paths::build("build --release --package node")?;
+    // The emulated machine is too slow for anything but a fully optimised build.
+    let built =
+        if options.rdma { paths::build("build --release --package node")? } else { build::programs()? };
     run::stop_if_interrupted()?;
     let out = paths::root().join("demo-out");
     fs::create_dir_all(&out).map_err(Error::io(format!("create {}", out.display())))?;
@@ -81,7 +84,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
 /// Runs all steps in order.
 fn run_steps(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Error> {
     let begin = Instant::now();
-    let cluster = step(1, "a cluster", || Cluster::up(paths::target()?.join("release/ssi"), dir, nodes))?;
+    let cluster = step(1, "a cluster", || Cluster::up(build::directory()?.join("ssi"), dir, nodes))?;
     let table = step(1, "a cluster", || up(&cluster))?;
     let title =
         format!("a local cluster of {nodes} nodes, up in {:.1} s: ssi nodes", begin.elapsed().as_secs_f32());
