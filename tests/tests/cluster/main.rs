@@ -22,6 +22,7 @@ mod lifecycle;
 mod limits;
 mod locks;
 mod machines;
+mod manual;
 mod membership;
 mod midway;
 mod migration;

@@ -10,8 +10,10 @@ use crate::workspace::Package;
 
 /// Files that a package's tests read or include without a Cargo dependency: path prefix and package.
 const READERS: &[(&str, &str)] = &[
+    ("README.md", "ssi-tests"),
     ("capi", "ssi-tests"),
     ("capi/libssi/man", "node"),
+    ("docs/getting-started.md", "ssi-tests"),
     ("docs/install.md", "ssi-tests"),
     ("examples", "ssi-tests"),
     ("packaging", "xtask"),
