@@ -9,6 +9,9 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+/// Part of the warning of a drain that leaves only the leader able to serve the metadata.
+const NO_SUCCESSOR: &str = "no node can take over the metadata";
+
 const WORKLOADS: &str = include_str!("failover.py");
 
 /// Runs an MPI-IO job, a build and a database on two nodes. `faults` gets a function that waits until all three have made
@@ -149,7 +152,7 @@ fn files_are_restriped_and_the_first_node_is_drained_while_one_is_open() {
         let _stop = super::StopOnDrop(&cluster, 2, "/ssi");
         wait_until("it writes", PATIENCE, || cluster.sh(2, "test -s /ssi/log").code == 0);
         assert!(cluster.sh(2, "ssi rmnode --force 1").err.contains("only copy of data of 1 file"));
-        cluster.ok(2, "ssi fs drain 1");
+        assert!(!cluster.ok(2, "ssi fs drain 1 2>&1").contains(NO_SUCCESSOR));
         assert_eq!(on_host(&cluster, "find node1/ost/objects -type f"), "");
         cluster.ok(2, "ssi rmnode --force 1; ssi fs status --wait");
     });
@@ -270,4 +273,10 @@ fn a_recovery_that_is_known_to_lose_nothing_holds_no_job() {
         cluster.sh(1, "ssi jobs").out.contains("waiting until")
     });
     assert_eq!(cluster.ok(1, submit), "2");
+}
+
+#[test]
+fn a_drain_warns_if_it_leaves_the_metadata_without_a_successor() {
+    let cluster = cluster!(3);
+    assert!(cluster.ok(1, "ssi fs status --wait; ssi fs drain 2 2>&1").contains(NO_SUCCESSOR));
 }

@@ -99,7 +99,14 @@ impl Drain {
         let moved = if self.cancel {
             administer(sockets, Call::Undrain(node)).map(|_| 0)?
         } else {
-            drain(sockets, node)?
+            let files = drain(sockets, node)?;
+            if overview(sockets)?.nodes.iter().all(|status| status.metadata() != MetadataRole::Follower) {
+                note!(
+                    "warning: no node can take over the metadata now, so the filesystem stops if its leader fails; \
+                     add a node, or run `ssi fs drain --cancel {node}`"
+                );
+            }
+            files
         };
         match (self.json, self.cancel) {
             (true, _) => {
