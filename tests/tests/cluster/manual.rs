@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// Printed after each command, with its exit code.
 const DONE: &str = "@done ";
+/// Part of the warning that, as Getting started says, `ssirun` may print on a busy machine.
+const OCCASIONAL_WARNING: &str = "ranks were let out of a PMI barrier";
 
 #[derive(Debug, Default)]
 struct Step {
@@ -98,6 +100,7 @@ impl Reader {
             match line.strip_prefix(DONE) {
                 Some("0") => return printed,
                 Some(code) => panic!("{command}: exit code {code}, after:\n{printed}"),
+                None if line.contains(OCCASIONAL_WARNING) => {}
                 None => printed += &format!("{line}\n"),
             }
         }

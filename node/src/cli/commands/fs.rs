@@ -44,13 +44,13 @@ pub enum Fs {
     },
     /// Set the striping of new files in a directory, or make a new file with a striping.
     Setstripe {
-        /// Stripe size, a multiple of 64 KiB; suffixes K, M, G.
+        /// Stripe size, a multiple of 64 KiB; suffixes K, M, G; 0: 1M.
         #[arg(long, short = 'S', value_name = "SIZE", default_value = "0", value_parser = size)]
         stripe_size: u64,
-        /// Object servers to stripe over; -1: all.
+        /// Object servers to stripe over; 0 or -1: all.
         #[arg(long, short = 'c', value_name = "COUNT", default_value_t = 0, allow_negative_numbers = true)]
         stripe_count: i32,
-        /// Number of the node that holds the first stripe.
+        /// Number of the node that holds the first stripe; 0: a different one for each file.
         #[arg(long, short = 'i', value_name = "NODE", default_value_t = 0)]
         stripe_index: u32,
         /// Copies of the data, on different nodes; 0: the default of `ssi fs config`. An existing file gains or loses
