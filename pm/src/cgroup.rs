@@ -9,12 +9,16 @@
 //! with other processes; then groups with limits are at the root instead.
 //!
 //! `<uid>` limits a user on this node, and `<command>` all tasks of one command. Only the latter holds processes, as version 2
-//! requires. `OTHERS` holds a limited user's processes whose commands have no limits of their own.
+//! requires. `OTHERS` holds a limited user's processes whose commands have no limits of their own. A batch job has a level
+//! between the two; see [`JobCgroup`].
 //!
 //! Invariant: a group is created when a limit needs it, and removed when empty, by its creator or by `sweep`.
 
+mod job;
 mod origin;
 
+#[doc(hidden)]
+pub use job::{Containment, DeviceNumber, JobCgroup, JobCounters, JobLimits};
 pub use origin::{claim_origin, record_origin};
 
 #[doc(hidden)]
@@ -33,6 +37,8 @@ pub const ROOT: &str = "/sys/fs/cgroup";
 pub const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
 /// The name of the `<command>` cgroup that holds processes whose command has no cgroup of its own.
 pub const OTHERS: &str = "others";
+/// How often [`CgroupTree::make`] starts again because another process has removed an empty ancestor.
+const MAKE_ATTEMPTS: usize = 10;
 
 /// The cgroups of one node.
 #[derive(Clone, Debug)]
@@ -102,10 +108,14 @@ impl CgroupTree {
         is_detached.then_some(group)
     }
 
+    /// The cgroup v2 directory that holds the users' groups, if there is such a hierarchy.
+    fn unified(&self) -> Option<PathBuf> {
+        self.detached().or_else(|| self.freezable())
+    }
+
     /// The directory of this node in each hierarchy that it may have groups in.
     fn tops(&self) -> Vec<PathBuf> {
-        let limited =
-            CONTROLLERS.iter().filter_map(|name| self.hierarchy(name)).map(|top| top.join(&self.node));
+        let limited = CONTROLLERS.iter().chain(&job::CONTROLLERS).filter_map(|name| self.users(name).ok());
         limited.chain(self.freezable()).chain(self.detached()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -115,17 +125,29 @@ impl CgroupTree {
     /// # Errors
     /// A cgroup file operation failed.
     pub fn make(&self, controller: &str, group: &Path) -> io::Result<()> {
-        let above: Vec<&Path> =
-            group.ancestors().skip(1).take_while(|path| path.starts_with(&self.root)).collect();
-        for directory in above.into_iter().rev() {
+        for _ in 1..MAKE_ATTEMPTS {
+            match self.try_make(controller, group) {
+                Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => {}
+                result => return result,
+            }
+        }
+        self.try_make(controller, group)
+    }
+
+    fn try_make(&self, controller: &str, group: &Path) -> io::Result<()> {
+        let path: Vec<&Path> = group.ancestors().take_while(|path| path.starts_with(&self.root)).collect();
+        for directory in path.into_iter().rev() {
             make_directory(directory)?;
+            if controller == "cpuset" && directory.join("tasks").exists() {
+                inherit_cpuset(directory)?;
+            }
             let control = directory.join("cgroup.subtree_control");
-            let handed = fs::read_to_string(&control);
-            if handed.is_ok_and(|list| list.split_ascii_whitespace().all(|name| name != controller)) {
+            let lacks = |list: String| list.split_ascii_whitespace().all(|name| name != controller);
+            if directory != group && !controller.is_empty() && fs::read_to_string(&control).is_ok_and(lacks) {
                 fs::write(control, format!("+{controller}"))?;
             }
         }
-        make_directory(group)
+        Ok(())
     }
 
     /// Removes a command's cgroups, and any parents that become empty. False if one of them still has a process.
@@ -184,28 +206,46 @@ pub fn limits_in(root: &Path, text: &str) -> Option<CgroupLimits> {
     found
 }
 
-/// The command id in a cgroup path that ends in `ssi/<node>/<uid>/<command>`.
+/// The command id in a cgroup path that ends in `ssi/<node>/<uid>/[<job>/]<command>`.
 fn command_in(path: &str) -> Option<u64> {
-    let mut parts = path.rsplit('/');
+    let mut parts = path.rsplit('/').peekable();
     let command = parts.next().filter(|name| name.len() == 16)?;
+    parts.next_if(|name| name.starts_with(job::PREFIX));
     (parts.nth(2) == Some("ssi")).then(|| u64::from_str_radix(command, 16).ok())?
 }
 
 /// Removes the leftover cgroups of a stopped node, whose processes have all exited.
 pub fn sweep(state_dir: &Path) {
     for top in CgroupTree::of(state_dir).tops() {
-        for user in directories(&top) {
-            let commands = directories(&user);
-            remove_empty(&commands.iter().map(PathBuf::as_path).collect::<Vec<_>>());
-            remove_empty(&[&user]);
-        }
+        remove_tree(&top);
         remove_empty(&[&top]);
     }
 }
 
+/// Removes a cgroup and those below it. False if one of them still has a process.
+fn remove_tree(group: &Path) -> bool {
+    for child in directories(group) {
+        remove_tree(&child);
+    }
+    fs::remove_dir(group).map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |()| true)
+}
+
+/// A new version 1 cpuset has neither processors nor memory nodes, and admits no process. Gives it those of its parent.
+fn inherit_cpuset(group: &Path) -> io::Result<()> {
+    for file in ["cpuset.cpus", "cpuset.mems"] {
+        if fs::read(group.join(file))?.trim_ascii().is_empty() {
+            fs::write(group.join(file), fs::read(group.join("..").join(file))?)?;
+        }
+    }
+    Ok(())
+}
+
 fn directories(path: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
+    entries
+        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+        .map(|entry| entry.path())
+        .collect()
 }
 
 /// Removes these cgroups, then the `ssi` directory above the last. Non-empty ones stay: other nodes on this machine may use them.
@@ -246,6 +286,8 @@ mod bounds_tests {
         write(&format!("{group}/pids.max"), "9\n");
         let wanted = CgroupLimits { processes: 9, command: 0xab, ..CgroupLimits::default() };
         assert_eq!(bounds(&format!("0::/{group}\n")), Some(wanted));
+        assert_eq!(bounds("0::/ssi/tmp_node1/7/job-9/main\n"), None);
+        assert_eq!(bounds("0::/ssi/tmp_node1/7/job-9/00000000000000ab\n").unwrap().command, 0xab);
     }
 }
 

@@ -15,6 +15,8 @@
 //! `ssid`), [`procfs::ProcFs`] (served at /proc), [`link::Link`] (a daemon's connection to `ssi-init`). For commands:
 //! [`client::foreground()`], `client::run_on_all`, [`client::TaskClient`].
 
+#[doc(hidden)]
+pub mod batch_job;
 pub mod cgroup;
 pub mod client;
 mod compat;

@@ -6,6 +6,7 @@
 pub(crate) mod clock_hook;
 pub mod clone;
 pub mod credential_helper;
+pub(crate) mod device_filter;
 pub(crate) mod inject;
 #[doc(hidden)]
 pub mod isolation;

@@ -4,6 +4,7 @@ use super::outbox::Outbox;
 use super::runtime::{Error, RuntimeState, machine};
 use super::syscalls::caller::{CallerStatus, credentials};
 use super::{ClientId, Event};
+use crate::batch_job::JobMark;
 use crate::cgroup::{self, limits_in};
 use crate::init::Stat;
 use crate::rights::{Right, Rights, is_of_service};
@@ -11,9 +12,9 @@ use crate::sys::kernel_file::read_text;
 use crate::sys::limits;
 use crate::sys::socket::peer_groups;
 use crate::sys::stream::LocalStream;
-use crate::wire::client::{Hello, Request, ToDaemon};
+use crate::wire::client::{Hello, Request, Spawn, ToDaemon};
 use crate::wire::placeholder::Ancestry;
-use crate::wire::{CgroupLimits, Credentials, InheritedAttributes, SchedulingAttributes};
+use crate::wire::{CgroupLimits, Credentials, InheritedAttributes, SchedulingAttributes, TaskFailure};
 use base::FrameReader;
 use rustix::io::Errno;
 use rustix::process::{Pid, getpriority_process};
@@ -62,7 +63,11 @@ fn identify(shared: &Arc<RuntimeState>, stream: UnixStream, read: FrameReader) -
         client: ClientId(CLIENTS.fetch_add(1, Ordering::Relaxed)),
         stream: Arc::new(stream),
         reader: read,
-        credentials: credentials(peer.uid(), peer.gid(), groups),
+        credentials: credentials(
+            peer.uid(),
+            peer.gid(),
+            shared.job_rules.groups_of(host_pid, peer.uid(), groups),
+        ),
         pid: pid.unwrap_or(0),
         host_pid,
         attributes,
@@ -174,6 +179,7 @@ impl ClientConnection {
                     .inspect_err(|error| tracing::warn!("client rejected: {error}"))
                     .ok()?;
                 self.shared.check_restored_ids(&mut batch).await;
+                self.check_job_nodes(&mut batch);
                 return Some(batch);
             }
             if !matches!(self.stream.read(&mut self.reader).await, Ok(1..)) {
@@ -210,6 +216,20 @@ impl ClientConnection {
             }
         }
         Ok(())
+    }
+
+    /// Fails the spawns on nodes that the client's batch job may not use.
+    fn check_job_nodes(&self, batch: &mut [ToDaemon]) {
+        let job = JobMark::among(&self.credentials.groups);
+        for ToDaemon { request, .. } in batch {
+            if let Some(Request::Spawn(spawn)) = request
+                && let Spawn { node, spec: Some(spec) } = &mut **spawn
+                && !self.shared.job_rules.allows(job, base::NodeId(*node))
+            {
+                let what = "start a command outside the nodes of its batch job".into();
+                spec.id_conflict = Some(TaskFailure { errno: libc::EPERM as u32, what, node: *node });
+            }
+        }
     }
 
     fn ancestry(&self) -> Option<Ancestry> {

@@ -51,6 +51,12 @@ impl Handle {
         self.shared.spawn(crate::daemon::user_limits::run(self.shared.clone(), membership, tree));
     }
 
+    /// The rules for the tasks of batch jobs, which the queue sets.
+    #[doc(hidden)]
+    pub fn job_rules(&self) -> std::sync::Arc<crate::batch_job::JobRules> {
+        self.shared.job_rules.clone()
+    }
+
     /// Has `ssi-init` sign its heartbeats with this cluster key.
     pub fn sign_heartbeats(&self, key: &[u8; 32]) {
         self.shared.notify_init(Request::Key(key.to_vec()));

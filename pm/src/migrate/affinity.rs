@@ -32,7 +32,8 @@ impl CoreMap {
             .flatten()
             .flat_map(|tid| allowed(Process(tid)))
             .for_each(|cpu| *users.entry(cpu).or_default() += 1);
-        CoreMap::new(&used, allowed(Process::own()), &users)
+        // The cpuset of a batch job may leave the process fewer cores than we have.
+        CoreMap::new(&used, allowed(process), &users)
     }
 
     /// Prefers the cores that the fewest threads may use, and then the same numbers.

@@ -21,13 +21,15 @@ pub use crate::compat::wire_init::*;
 
 /// The protocol version. Both ends send theirs, because a filter and its listener may outlive an upgrade. Since version 3,
 /// `ssi-init` ignores unknown requests and supports `Request::Lease`.
-pub const VERSION: u32 = 4;
+pub const VERSION: u32 = 5;
 /// The oldest `ssi-init` that a daemon can work with. Any newer one works.
 pub const VERSION_OLDEST: u32 = 2;
 /// From this version on `ssi-init` understands [`Request::Lease`].
 pub const LEASE_VERSION: u32 = 3;
 /// From this version on a mount comes with its journal ([`fuse::Config::journal`]).
 pub const JOURNAL_VERSION: u32 = 4;
+/// From this version on `ssi-init` puts the tasks of a batch job into that job's cgroups.
+pub const JOB_CGROUP_VERSION: u32 = 5;
 
 /// A daemon's first message.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -124,7 +124,7 @@ pub struct TaskSpec {
     /// If not empty, the task continues a checkpoint, with this pid and these further thread ids.
     #[prost(uint32, repeated, tag = "200")]
     pub restored_ids: Vec<u32>,
-    /// Why it may not have those ids. Filled in by `ssid`.
+    /// Why it may not start, for example with those ids. Filled in by `ssid`.
     #[prost(message, optional, tag = "201")]
     pub id_conflict: Option<super::TaskFailure>,
     /// The task will be checkpointed, so it should not get the ids that its node hands out first after a reboot.

@@ -5,6 +5,7 @@
 
 use super::pages::ProcessMemory;
 use super::{MigrationService, MoveProgress};
+use crate::batch_job::JobMark;
 use crate::cgroup::{self, limits_in};
 use crate::daemon::UNKNOWN;
 use crate::migrate::api::{MigrationCall, MigrationCallKind, MoveRequest, MoveState, MoveStatus, Phase};
@@ -13,6 +14,7 @@ use crate::migrate::{DEPENDENCY, clock};
 use crate::rights::MovePolicy;
 use crate::sys::kernel_file::read_text;
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, StepReply, StepRequest};
+use crate::wire::{Credentials, TaskSpec};
 use base::NodeId;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -229,15 +231,26 @@ impl MoveDriver {
         let (service, process) = (self.service.clone(), format!("/proc/{}", memory.pid));
         let allocation =
             tokio::task::spawn_blocking(move || service.config.allocation(process.as_ref())).await;
-        if allocation.ok().flatten().is_some_and(|nodes| !nodes.contains(&self.target())) {
+        let status = read_text(format!("/proc/{}/status", memory.pid)).unwrap_or_default();
+        let job = JobMark::among(&crate::procfs::groups_in(status.as_bytes()));
+        if allocation.ok().flatten().is_some_and(|nodes| !nodes.contains(&self.target()))
+            || !self.service.shared.job_rules.allows(job, self.target())
+        {
             return Err(self.of_target(vec!["it is outside the batch job's allocation".into()]));
         }
         let cgroups = read_text(format!("/proc/{}/cgroup", memory.pid)).unwrap_or_default();
         let cgroup_limits = limits_in(cgroup::ROOT.as_ref(), &cgroups);
+        // The target chooses the cgroups by these. It takes the process's real credentials from its image.
+        let credentials =
+            job.map(|JobMark(mark)| Credentials { groups: vec![mark], ..Credentials::default() });
         let order = |found: StepReply| StepRequest {
             plan: Some(self.plan),
             offer: found.offer,
-            spec: found.spec.map(|spec| crate::wire::TaskSpec { allowance: cgroup_limits, ..spec }),
+            spec: Some(TaskSpec {
+                allowance: cgroup_limits,
+                credentials: credentials.clone(),
+                ..found.spec.unwrap_or_default()
+            }),
             ..StepRequest::new(self.id, MoveStep::Offer)
         };
         self.is_offered = true;

@@ -177,7 +177,7 @@ impl Server {
 
     fn start_stub(&mut self, id: u64) -> Result<u32, LaunchError> {
         let arrival = &self.moves.arrivals[&id];
-        let (task, cgroup_limits) = (arrival.plan.task.unwrap_or_default(), arrival.spec.allowance);
+        let cgroup_files = self.groups.prepare(arrival.plan.task.unwrap_or_default(), &arrival.spec)?;
         let ancestry = match arrival.plan.hop() {
             MoveKind::Home => TaskSpec { on_null: 0b111, ..TaskSpec::default() },
             MoveKind::First | MoveKind::Onward => arrival.spec.clone(),
@@ -189,7 +189,6 @@ impl Server {
             blocked_signals: u64::MAX,
             ..ancestry
         };
-        let cgroup_files = self.groups.prepare(task, cgroup_limits.as_ref())?;
         self.maintain_pid_cursor();
         self.evict_proxy(spec.keep_pid);
         let (pid, launch, ancestry) = self.fork_task(&spec, cgroup_files)?;

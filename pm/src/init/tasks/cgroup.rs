@@ -1,14 +1,15 @@
 //! The cgroups of tasks, which enforce a command's limits on this node and its user's process limit.
 //!
 //! A command with limits gets a cgroup, as does every process of a limited user (`user_limits`). The task joins it before
-//! executing anything, so nothing escapes.
+//! executing anything, so nothing escapes. A task of a batch job also joins that job's cgroups.
 //!
 //! Invariant: a cgroup is removed once its command has no local task and it is empty. `cgroup::sweep` removes those that a killed
 //! `ssi-init` left.
 
 use super::launch::LaunchError;
-use crate::cgroup::{CONTROLLERS, CgroupTree, OTHERS};
-use crate::wire::{CgroupLimits, TaskId};
+use crate::batch_job::{GPU_NUMBERS_FILE, JobMark};
+use crate::cgroup::{CONTROLLERS, CgroupTree, JobCgroup, OTHERS};
+use crate::wire::{CgroupLimits, TaskId, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -24,7 +25,7 @@ pub struct TaskCgroups {
     tree: CgroupTree,
     /// The parent of the users' cgroups, cached because every spawn checks for its user's.
     users: Option<PathBuf>,
-    /// The existing cgroups, as uid and last path component.
+    /// The existing cgroups, as uid and path below the user's group.
     made: BTreeSet<(u32, String)>,
     /// Each task's cgroup.
     of: BTreeMap<TaskId, (u32, String)>,
@@ -45,13 +46,20 @@ impl TaskCgroups {
     ///
     /// # Errors
     /// A controller is unavailable (the error names it), or the user has reached the process limit.
-    pub fn prepare(
-        &mut self,
-        task: TaskId,
-        cgroup_limits: Option<&CgroupLimits>,
-    ) -> Result<Vec<OwnedFd>, LaunchError> {
-        let cgroup_limits = cgroup_limits.copied().unwrap_or_default();
-        let mut cgroup_files: Vec<(PathBuf, OwnedFd)> = Vec::new();
+    pub fn prepare(&mut self, task: TaskId, spec: &TaskSpec) -> Result<Vec<OwnedFd>, LaunchError> {
+        let cgroup_limits = spec.allowance.unwrap_or_default();
+        let job = spec.credentials.as_ref().and_then(|who| JobMark::among(&who.groups)).and_then(|mark| {
+            let gpus = fs::read_to_string(Path::new("/run/ssi/admin").join(GPU_NUMBERS_FILE));
+            JobCgroup::for_task(&self.tree, task.uid, mark, &gpus.unwrap_or_default())
+        });
+        let entrances =
+            job.as_ref().map_or(Ok(Vec::new()), JobCgroup::entrances).map_err(|error| LaunchError {
+                errno: error.raw_os_error().unwrap_or(libc::EIO),
+                what: "enter the control groups of its batch job".into(),
+            })?;
+        // The task joins the groups in this order, so a command's own group below the job's comes later.
+        let mut cgroup_files: Vec<(PathBuf, OwnedFd)> =
+            entrances.into_iter().map(|(group, file)| (group, file.into())).collect();
         for (controller, wanted) in CONTROLLERS.iter().zip([
             cgroup_limits.memory != 0,
             cgroup_limits.cpu_permille != 0,
@@ -65,6 +73,8 @@ impl TaskCgroups {
                 what: format!("limit {controller} by a control group"),
             };
             let (uid, name) = cgroup_name(task, &cgroup_limits);
+            let (uid, name) =
+                job.as_ref().map_or((uid, name.clone()), |job| (job.uid, format!("{}/{name}", job.name)));
             let group = self.tree.user(controller, uid).map_err(failed)?.join(&name);
             self.made.insert((uid, name.clone()));
             self.of.insert(task, (uid, name));
@@ -149,6 +159,10 @@ mod tests {
         (root, groups)
     }
 
+    fn limited(limits: CgroupLimits) -> TaskSpec {
+        TaskSpec { allowance: Some(limits), ..TaskSpec::default() }
+    }
+
     const TASK: TaskId = TaskId { home: 1, session: 0xab, index: 0, uid: 7 };
 
     #[test]
@@ -158,11 +172,11 @@ mod tests {
         fs::create_dir_all(group("memory")).unwrap();
         fs::write(group("memory").join("cgroup.procs"), "").unwrap();
         let cgroup_limits = CgroupLimits { memory: 1 << 30, ..CgroupLimits::default() };
-        assert_eq!(groups.prepare(TASK, Some(&cgroup_limits)).unwrap().len(), 1);
+        assert_eq!(groups.prepare(TASK, &limited(cgroup_limits)).unwrap().len(), 1);
         assert_eq!(fs::read_to_string(group("memory").join("memory.limit_in_bytes")).unwrap(), "1073741824");
         // This machine has no cpu controller.
         let wanted = CgroupLimits { cpu_permille: 500, ..CgroupLimits::default() };
-        assert_eq!(groups.prepare(TASK, Some(&wanted)).unwrap_err().errno, libc::EOPNOTSUPP);
+        assert_eq!(groups.prepare(TASK, &limited(wanted)).unwrap_err().errno, libc::EOPNOTSUPP);
     }
 
     #[test]
@@ -174,7 +188,7 @@ mod tests {
             fs::write(group.join(file), "").unwrap();
         }
         let cgroup_limits = CgroupLimits { memory: 4_096, cpu_permille: 1_500, processes: 9, command: 0 };
-        assert_eq!(groups.prepare(TASK, Some(&cgroup_limits)).unwrap().len(), 1);
+        assert_eq!(groups.prepare(TASK, &limited(cgroup_limits)).unwrap().len(), 1);
         let read = |file: &str| fs::read_to_string(group.join(file)).unwrap();
         assert_eq!(
             (read("memory.max"), read("cpu.max"), read("pids.max")),
@@ -185,7 +199,7 @@ mod tests {
     #[test]
     fn a_limit_of_the_user_binds_every_command_of_his() {
         let (root, mut groups) = groups(&["memory/tasks", "pids/tasks"]);
-        assert_eq!(groups.prepare(TASK, None).unwrap().len(), 0, "he has none");
+        assert_eq!(groups.prepare(TASK, &TaskSpec::default()).unwrap().len(), 0, "he has none");
         let user = root.path().join("pids/ssi/a_b/7");
         let memory = root.path().join("memory/ssi/a_b/7/00000000000000ab");
         for group in [&user.join(OTHERS), &memory] {
@@ -195,11 +209,11 @@ mod tests {
         let state = |current: &str| fs::write(user.join("pids.current"), current).unwrap();
         fs::write(user.join("pids.max"), "3\n").unwrap();
         state("2\n");
-        assert_eq!(groups.prepare(TASK, None).unwrap().len(), 1);
+        assert_eq!(groups.prepare(TASK, &TaskSpec::default()).unwrap().len(), 1);
         let cgroup_limits = CgroupLimits { memory: 4_096, ..CgroupLimits::default() };
-        assert_eq!(groups.prepare(TASK, Some(&cgroup_limits)).unwrap().len(), 2, "its memory's, and his");
+        assert_eq!(groups.prepare(TASK, &limited(cgroup_limits)).unwrap().len(), 2, "its memory's, and his");
         state("3\n");
-        assert_eq!(groups.prepare(TASK, None).unwrap_err().errno, libc::EAGAIN);
+        assert_eq!(groups.prepare(TASK, &TaskSpec::default()).unwrap_err().errno, libc::EAGAIN);
     }
 
     #[test]

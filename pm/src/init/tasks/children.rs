@@ -47,7 +47,7 @@ impl Server {
         if self.tasks.len() >= TASKS_MAX {
             return Err(refused(libc::EAGAIN, format!("start a task: this node has {TASKS_MAX} already")));
         }
-        let cgroup_files = self.groups.prepare(id, spec.allowance.as_ref())?;
+        let cgroup_files = self.groups.prepare(id, &spec)?;
         self.maintain_pid_cursor();
         let spec = self.prepare_ids(spec);
         self.evict_proxy(spec.keep_pid);

@@ -1,0 +1,69 @@
+//! What process management knows of the batch queue's jobs.
+//!
+//! A job's processes have a supplementary group of their own, its *mark*. Credentials travel with every remote start and
+//! every move, also through nodes of an older release, so the mark tells a node which job's cgroups a process must join.
+
+use base::NodeId;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// The group ids that are marks. They are above the default ranges of SSSD and FreeIPA, and below 2^31.
+pub const MARKS: Range<u32> = 0x7800_0000..0x7c00_0000;
+
+/// A file beside the admin socket with `MAJOR:MINOR` of each of the node's GPUs, one on each line.
+pub const GPU_NUMBERS_FILE: &str = "gpu-numbers";
+
+/// The supplementary group that identifies the processes of one job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct JobMark(pub u32);
+
+impl JobMark {
+    /// The mark among a process's supplementary groups, if it belongs to a job.
+    pub fn among(groups: &[u32]) -> Option<JobMark> {
+        groups.iter().copied().find(|group| MARKS.contains(group)).map(JobMark)
+    }
+}
+
+/// The rules that the queue sets for the tasks that this node's processes start.
+#[derive(Debug, Default)]
+pub struct JobRules {
+    /// The nodes of each job that is confined to them.
+    confined: Mutex<BTreeMap<JobMark, BTreeSet<NodeId>>>,
+    /// The job that a client's tasks join, by the client's pid and uid.
+    admitted: Mutex<BTreeMap<(u32, u32), JobMark>>,
+}
+
+impl JobRules {
+    /// Lets the job's processes start tasks on, and move to, these nodes only. `None` removes the rule.
+    pub fn confine(&self, job: JobMark, nodes: Option<BTreeSet<NodeId>>) {
+        let mut confined = self.confined.lock();
+        match nodes {
+            Some(nodes) => confined.insert(job, nodes),
+            None => confined.remove(&job),
+        };
+    }
+
+    /// Makes the tasks of a process's later connections a part of `job`. `None` ends that.
+    pub fn admit(&self, pid: u32, uid: u32, job: Option<JobMark>) {
+        let mut admitted = self.admitted.lock();
+        match job {
+            Some(job) => admitted.insert((pid, uid), job),
+            None => admitted.remove(&(pid, uid)),
+        };
+    }
+
+    /// The groups of the tasks of a client that has `groups` itself.
+    pub(crate) fn groups_of(&self, pid: u32, uid: u32, mut groups: Vec<u32>) -> Vec<u32> {
+        if let Some(JobMark(mark)) = self.admitted.lock().get(&(pid, uid)) {
+            groups.retain(|group| !MARKS.contains(group));
+            groups.push(*mark);
+        }
+        groups
+    }
+
+    /// False if `job` is confined to other nodes.
+    pub(crate) fn allows(&self, job: Option<JobMark>, node: NodeId) -> bool {
+        job.is_none_or(|job| self.confined.lock().get(&job).is_none_or(|nodes| nodes.contains(&node)))
+    }
+}
