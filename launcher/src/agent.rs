@@ -6,6 +6,7 @@
 mod affinity;
 mod descendants;
 mod environment;
+mod gpus;
 mod hwloc;
 mod io;
 mod moved;
@@ -40,6 +41,10 @@ use wireup::PmiServers;
 
 /// The name under which the `ssi` binary acts as a job agent.
 pub const NAME: &str = "ssi-job-agent";
+/// Put in front of the node index if the plan has options that an older agent would ignore. That agent then exits with
+/// [`USAGE_ERROR`].
+pub(crate) const NEW_AGENT_PREFIX: &str = "node-";
+pub(crate) const USAGE_ERROR: u8 = 2;
 
 /// Ranks started between two rounds of the event loop.
 const START_BATCH: usize = 24;
@@ -62,6 +67,8 @@ enum Error {
     Topology,
     #[error(transparent)]
     TooWide(#[from] crate::binding::NotEnoughCpus),
+    #[error(transparent)]
+    Gpus(#[from] crate::gpus::NotEnoughGpus),
     #[error(transparent)]
     Attach(#[from] crate::allocation::CommandError),
     #[error(transparent)]
@@ -87,9 +94,11 @@ pub fn main(arguments: &[OsString]) -> u8 {
     if arguments.get(2).is_some_and(|word| word == crate::protocol::relay::ARGUMENT) {
         return relay::main();
     }
-    let Some(node) = arguments.get(2).and_then(|word| word.to_str()?.parse().ok()) else {
+    let Some(node) =
+        arguments.get(2).and_then(|word| word.to_str()?.trim_start_matches(NEW_AGENT_PREFIX).parse().ok())
+    else {
         eprintln!("{NAME}: only ssirun starts this program");
-        return 2;
+        return USAGE_ERROR;
     };
     match Agent::new(node).and_then(Agent::run) {
         Ok(status) => match (status & 0x7f) as u8 {
@@ -208,6 +217,7 @@ impl Agent {
                 self.report(AgentReport::Bound(self.ranks.event(local, 0, affinity.describe(local))));
             }
         }
+        let gpus = gpus::RankGpus::choose(&mut self.plan, self.node, &self.ranks.numbers)?;
         let has_pmix = matches!(self.plan.mpi(), PmiMode::Auto | PmiMode::Pmix);
         let mut added = Vec::new();
         if has_pmix {
@@ -227,6 +237,7 @@ impl Agent {
         }
         Ok(RankStarter {
             affinity,
+            gpus,
             programs,
             inherited,
             has_pmix,

@@ -159,6 +159,9 @@ impl<'a> Controller<'a> {
             attachment,
             start,
         };
+        if launch.kill_on_bad_exit {
+            controller.job.kill_on_bad_exit();
+        }
         controller.start_world(plan, &nodes)?;
         Ok(controller)
     }
@@ -275,6 +278,12 @@ impl<'a> Controller<'a> {
     fn tick(&mut self, now: Instant) {
         if self.wake.take_if(|wake| *wake <= now).is_some() {
             self.handle(Event::Tick);
+        }
+        if self.timeout.is_some_and(|timeout| timeout <= now)
+            && let Some(path) = &self.launch.raised_timeout
+            && let Some(seconds) = std::fs::read_to_string(path).ok().and_then(|text| text.parse().ok())
+        {
+            self.timeout = self.timeout.max(self.start.checked_add(Duration::from_secs(seconds)));
         }
         if let Some(timeout) = self.timeout.take_if(|timeout| *timeout <= now) {
             self.fail(
@@ -416,6 +425,12 @@ impl<'a> Controller<'a> {
                             || self.worlds.get(self.agents.links[node as usize].world).is_none() =>
                     {
                         self.agents.forget(node)
+                    }
+                    Some(TaskOutcome::Exited(crate::agent::USAGE_ERROR)) if self.plan.needs_new_agent() => {
+                        let message = format!(
+                            "{name} is too old for --gpus-per-task and --torch; upgrade and restart it"
+                        );
+                        self.lose_agent(node, &TaskOutcome::NotStarted { code: 255, message });
                     }
                     Some(ending) => {
                         let message = format!("the job agent on {name} ended with status {}", ending.code());

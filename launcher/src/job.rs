@@ -11,6 +11,7 @@
 //! |----------------------------------------------------------|----------------------|----------------------|
 //! | every rank exits with 0                                  | done                 | 0                    |
 //! | a rank exits with c (not MPI, or after MPI_Finalize)     | others run on        | the first such c     |
+//! | the same, after `kill_on_bad_exit`                       | SIGTERM, SIGKILL     | c                    |
 //! | a rank exits with c in an MPI job, not finalized         | SIGTERM, SIGKILL     | c, or 1 if c is 0    |
 //! | a rank is killed by signal s                             | SIGKILL at once      | 128 + s              |
 //! | a rank calls MPI_Abort(c)                                | SIGTERM, SIGKILL     | c, or 1 if c is 0    |
@@ -108,6 +109,7 @@ pub struct Job {
     ranks: Vec<RankState>,
     state: TerminationState,
     is_mpi: bool,
+    kills_on_bad_exit: bool,
     /// All ranks below this number have ended.
     first_alive: usize,
     severity: Option<KillMode>,
@@ -126,6 +128,7 @@ impl Job {
             ranks,
             state: TerminationState::Running,
             is_mpi: false,
+            kills_on_bad_exit: false,
             first_alive: 0,
             severity: None,
             code: None,
@@ -154,6 +157,11 @@ impl Job {
             effects.push(Effect::Done(self.code.unwrap_or(0)));
         }
         effects
+    }
+
+    /// From now on, any exit code other than 0 aborts the job.
+    pub(crate) fn kill_on_bad_exit(&mut self) {
+        self.kills_on_bad_exit = true;
     }
 
     /// Adds spawned ranks, which are numbered on from the last.
@@ -224,6 +232,10 @@ impl Job {
         if self.is_mpi && phase != RankPhase::Finalized {
             let text = format!("{} exited with code {code} without MPI_Finalize", self.who(rank));
             return self.end(now, KillMode::Terminate, code.max(1), Some(text));
+        }
+        if code != 0 && self.kills_on_bad_exit {
+            let text = format!("{} exited with code {code}", self.who(rank));
+            return self.end(now, KillMode::Terminate, code, Some(text));
         }
         if code != 0 {
             self.code.get_or_insert(code);

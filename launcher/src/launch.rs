@@ -72,6 +72,14 @@ pub struct LaunchSpec {
     pub output_files: [Option<String>; 2],
     /// Abort the job after this time.
     pub timeout: Option<Duration>,
+    /// A file that is read when the timeout is reached. If it holds a greater number of seconds, that is the new timeout.
+    pub raised_timeout: Option<PathBuf>,
+    /// Abort the job when any rank exits with a code other than 0, also outside MPI.
+    pub kill_on_bad_exit: bool,
+    /// Give each rank this many of the GPUs on its node, instead of all.
+    pub gpus_per_rank: Option<u32>,
+    /// Set `MASTER_ADDR`, `MASTER_PORT`, `RANK`, `LOCAL_RANK`, `WORLD_SIZE` and `LOCAL_WORLD_SIZE`.
+    pub for_torch: bool,
     /// Give the ranks the node's own /proc.
     pub local_view: bool,
     /// Print message counts at the end.
@@ -123,6 +131,8 @@ impl LaunchSpec {
             report_bindings: self.report_bindings || self.dry_run,
             dry_run: self.dry_run,
             unbuffered: self.unbuffered,
+            gpus_per_rank: self.gpus_per_rank.unwrap_or(0),
+            for_torch: self.for_torch,
             merged: match &self.output_files {
                 [None, None] => here.stdio() != StdioMode::Pipes,
                 [out, err] => out == err,

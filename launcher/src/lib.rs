@@ -18,6 +18,8 @@ mod binding;
 mod compat;
 mod controller;
 mod error;
+#[doc(hidden)]
+pub mod gpus;
 pub mod hosts;
 mod job;
 mod launch;

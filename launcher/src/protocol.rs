@@ -88,6 +88,15 @@ pub struct LaunchPlan {
     /// The first contents of a spawned world's PMI-1 key-value space, from [`Spawn::pairs`].
     #[prost(message, repeated, tag = "20")]
     pub pairs: Vec<KeyValue>,
+    /// In a job of the cluster's own queue: the file on each node with the job's GPUs there; see [`crate::gpus::FILE`].
+    #[prost(string, tag = "21")]
+    pub gpu_file: String,
+    /// The number of GPUs for each rank; 0 if each gets all.
+    #[prost(uint32, tag = "22")]
+    pub gpus_per_rank: u32,
+    /// The ranks get the variables that torch.distributed reads.
+    #[prost(bool, tag = "23")]
+    pub for_torch: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -122,6 +131,11 @@ impl WorldRank {
 }
 
 impl LaunchPlan {
+    /// True if an agent of release 0.2 would start the ranks without what they were promised.
+    pub fn needs_new_agent(&self) -> bool {
+        self.gpus_per_rank > 0 || self.for_torch
+    }
+
     pub fn kill_grace(&self) -> std::time::Duration {
         self.kill_delay.map_or(crate::KILL_GRACE, std::time::Duration::from_secs)
     }

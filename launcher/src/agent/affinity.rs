@@ -18,10 +18,10 @@ pub struct Affinity {
     _claims: Vec<UnixDatagram>,
 }
 
-/// Reserves a CPU by binding a name in the abstract socket namespace. That is atomic, open to every user, and released
+/// Reserves a CPU or a GPU by binding a name in the abstract socket namespace. That is atomic, open to every user, and released
 /// however the agent ends.
-fn claim(cpu: u32) -> Option<UnixDatagram> {
-    UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("ssi/cpu/{cpu}")).ok()?).ok()
+pub fn claim(name: &str) -> Option<UnixDatagram> {
+    UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("ssi/{name}")).ok()?).ok()
 }
 
 impl Affinity {
@@ -39,7 +39,7 @@ impl Affinity {
         }
         let mut claims = Vec::new();
         let claim_all = |cpus: &Cpus| {
-            let new: Option<Vec<_>> = cpus.iter().copied().map(claim).collect();
+            let new: Option<Vec<_>> = cpus.iter().map(|cpu| claim(&format!("cpu/{cpu}"))).collect();
             new.map(|new| claims.extend(new)).is_some()
         };
         let cpus = match binding {

@@ -6,7 +6,7 @@ use std::ffi::CString;
 use std::path::Path;
 
 /// Prefixes of the variables that an enclosing job may have set for its own ranks.
-const STALE: [&str; 19] = [
+const STALE: [&str; 20] = [
     "PMI_FD=",
     "PMI_PORT=",
     "PMI_ID=",
@@ -14,6 +14,7 @@ const STALE: [&str; 19] = [
     "PMI_SIZE=",
     "MPI_LOCAL",
     "SSI_JOB_ID=",
+    "SSI_RANK0_HOST=",
     "OMPI_COMM_WORLD_",
     "PMIX_NAMESPACE=",
     "PMIX_RANK=",
@@ -32,6 +33,12 @@ const STALE: [&str; 19] = [
 const OF_SPAWNED: [&str; 2] = ["PMI_SPAWNED=", "OMPI_PARENT_PORT="];
 
 const THREADS: &str = "OMP_NUM_THREADS=";
+/// The ports from which torch's `MASTER_PORT` is chosen. They are below those that Linux gives to outgoing connections.
+const TORCH_PORTS: std::ops::Range<u64> = 20_000..32_000;
+
+fn host_of_rank_0(plan: &LaunchPlan) -> &str {
+    &plan.nodes[plan.placement[0] as usize].name
+}
 
 pub fn has_pmi1(plan: &LaunchPlan) -> bool {
     matches!(plan.mpi(), PmiMode::Auto | PmiMode::Pmi1)
@@ -51,6 +58,7 @@ pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added
     let size = plan.placement.len();
     let ours = [
         format!("SSI_JOB_ID={}", plan.job),
+        format!("SSI_RANK0_HOST={}", host_of_rank_0(plan)),
         format!("MPI_LOCALNRANKS={local_size}"),
         format!("OMPI_COMM_WORLD_SIZE={size}"),
         format!("OMPI_COMM_WORLD_LOCAL_SIZE={local_size}"),
@@ -60,9 +68,11 @@ pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added
     // MPICH 5 refuses to start if it finds both PMI_SIZE and PMIx, unless it is told which to use.
     env.extend((plan.mpi() != PmiMode::Pmix).then(|| c_string(format!("PMI_SIZE={size}"))));
     let version = (plan.mpi() == PmiMode::Auto).then_some("MPIR_CVAR_PMI_VERSION=1");
-    for pair in
-        added.iter().map(String::as_str).chain(version).chain((plan.world != 0).then_some("PMI_SPAWNED=1"))
-    {
+    // The job's id ends with the pid of its ssirun, so jobs that start together get different ports.
+    let port = TORCH_PORTS.start + plan.job % (TORCH_PORTS.end - TORCH_PORTS.start);
+    let torch = [format!("MASTER_ADDR={}", host_of_rank_0(plan)), format!("MASTER_PORT={port}")];
+    let added = added.iter().chain(torch.iter().filter(|_| plan.for_torch));
+    for pair in added.map(String::as_str).chain(version).chain((plan.world != 0).then_some("PMI_SPAWNED=1")) {
         let name = pair.split_inclusive('=').next().unwrap_or_default();
         if !env.iter().any(|set| set.as_bytes().starts_with(name.as_bytes())) {
             env.push(c_string(pair));
@@ -80,8 +90,15 @@ pub fn of_rank(plan: &LaunchPlan, rank: u32, local: usize, has_pmix: bool) -> Ve
         format!("OMPI_COMM_WORLD_RANK={rank}"),
         format!("OMPI_COMM_WORLD_LOCAL_RANK={local}"),
     ];
+    let torch = plan.for_torch.then(|| {
+        let local_size = plan.ranks_of(plan.placement[rank as usize]).len();
+        let sizes =
+            [format!("WORLD_SIZE={}", plan.placement.len()), format!("LOCAL_WORLD_SIZE={local_size}")];
+        [format!("RANK={rank}"), format!("LOCAL_RANK={local}")].into_iter().chain(sizes)
+    });
     pairs
         .into_iter()
+        .chain(torch.into_iter().flatten())
         .chain(threads)
         .chain(has_pmix.then(|| format!("PMIX_RANK={rank}")))
         .map(c_string)

@@ -2,7 +2,8 @@
 
 use super::affinity::Affinity;
 use super::environment;
-use super::spawn::{InheritedAttributes, Program, StartFailure};
+use super::gpus::RankGpus;
+use super::spawn::{InheritedAttributes, Program, StartFailure, c_string};
 use super::stdio::OutputCollector;
 use crate::pmi::RankPhase;
 use crate::protocol::{LaunchPlan, RankEvent};
@@ -70,6 +71,7 @@ impl RankProcesses {
 /// The state needed to start this node's ranks.
 pub struct RankStarter {
     pub affinity: Affinity,
+    pub gpus: RankGpus,
     pub programs: HashMap<usize, Program>,
     pub inherited: InheritedAttributes,
     pub has_pmix: bool,
@@ -99,7 +101,8 @@ impl RankStarter {
             stderr.as_ref().unwrap_or(&stdout).as_fd(),
         ];
         let pmi = pmi.as_ref().map(AsFd::as_fd);
-        let env = environment::of_rank(plan, rank, local, self.has_pmix);
+        let mut env = environment::of_rank(plan, rank, local, self.has_pmix);
+        env.extend(self.gpus.of_rank(local).iter().map(c_string));
         program.spawn(&env, streams, pmi, self.affinity.mask(local), self.inherited)
     }
 

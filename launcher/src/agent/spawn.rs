@@ -98,7 +98,7 @@ impl Program {
     }
 
     /// Starts the program in a process group of its own. `streams` become its descriptors 0 to 2, and must all be above
-    /// those.
+    /// those. `more_env` replaces the program's variables of the same names.
     pub fn spawn(
         &self,
         more_env: &[CString],
@@ -113,7 +113,12 @@ impl Program {
             .chain(self.argv.iter().map(|word| word.as_ptr()))
             .chain(end)
             .collect();
-        let env = self.env.iter().chain(more_env).map(|pair| pair.as_ptr()).chain(end).collect();
+        let names: Vec<&[u8]> = more_env
+            .iter()
+            .filter_map(|pair| pair.as_bytes().split_inclusive(|byte| *byte == b'=').next())
+            .collect();
+        let kept = self.env.iter().filter(|pair| !names.iter().any(|name| pair.as_bytes().starts_with(name)));
+        let env = kept.chain(more_env).map(|pair| pair.as_ptr()).chain(end).collect();
         let mut child =
             ChildArguments { program: self, argv, env, streams, pmi, cpus, inherited, failure: None };
         let mut stack = Vec::<u128>::with_capacity(STACK_BYTES / size_of::<u128>());

@@ -101,6 +101,11 @@ impl<'a> BatchAttachment<'a> {
     pub fn extend(&self, plan: &mut LaunchPlan, nodes: &[NodeId]) {
         plan.attach.clone_from(&self.attach);
         plan.report_host_pid = self.torque.is_some();
+        if self.allocation.system == BatchSystem::Ssi
+            && let Some(nodes) = variable("PBS_NODEFILE")
+        {
+            plan.gpu_file = Path::new(&nodes).with_file_name(crate::gpus::FILE).display().to_string();
+        }
         let has_gpus = self.resources.values().any(|resources| !resources.gpus.is_empty());
         let mut threads = if self.allocation.system == BatchSystem::Ssi {
             threads::by_node(&plan.apps)

@@ -111,10 +111,15 @@ impl Agents {
         let is_direct =
             plan.nodes.len() <= self.direct_max || plan.stdin_to_all || launch.allowance.is_some();
         let mut relayed = Vec::new();
+        let prefix = if plan.needs_new_agent() { agent::NEW_AGENT_PREFIX } else { "" };
         let first = self.links.len() - plan.nodes.len();
         for (index, link) in (0..).zip(&self.links[first..]) {
             let mut spec = TaskSpec {
-                argv: vec![agent::NAME.into(), plan.job.to_string().into(), format!("{index}").into()],
+                argv: vec![
+                    agent::NAME.into(),
+                    plan.job.to_string().into(),
+                    format!("{prefix}{index}").into(),
+                ],
                 agent: Some(JobAgent { launcher: 0, ranks: link.ranks.len() as u32 }),
                 ..common.clone()
             };

@@ -119,3 +119,17 @@ fn a_program_is_chosen_by_architecture() {
     fails(&cluster, &format!("ssirun --arch {other} true"), 1, &["no node has the architecture"]);
     fails(&cluster, &format!("fast --arch {other} true"), 255, &["no node has the architecture"]);
 }
+
+#[test]
+fn ranks_find_rank_0_and_end_with_a_failed_rank() {
+    let cluster = cluster!(3);
+    let show = "echo $RANK $WORLD_SIZE $LOCAL_RANK $LOCAL_WORLD_SIZE $MASTER_ADDR $SSI_RANK0_HOST";
+    assert_eq!(
+        cluster.ok(1, &format!("ssirun --torch -H node3:1,node2:2 sh -c '{show}' | sort")),
+        "0 3 0 1 node3 node3\n1 3 0 2 node3 node3\n2 3 1 2 node3 node3"
+    );
+    assert_eq!(cluster.ok(1, "ssirun --torch -n 3 printenv MASTER_PORT | sort -u | wc -l"), "1");
+    assert_eq!(cluster.ok(1, "ssirun -n 1 sh -c 'echo $RANK$MASTER_ADDR'"), "");
+    fails(&cluster, "ssirun -K -n 3 sh -c '[ $PMI_RANK = 1 ] && exit 9; exec sleep 1261'", 9, &["rank 1"]);
+    wait_count(&cluster, "sleep 1261", 0);
+}

@@ -109,6 +109,9 @@ impl Ssirun {
             .map(|(own, stream)| own.clone().or(self.output.clone()).or(in_directory(stream)));
         launch.timeout = self.timeout.or_else(from_environment).filter(|timeout| !timeout.is_zero());
         launch.local_view = self.localview;
+        launch.kill_on_bad_exit = self.kill_on_bad_exit == Some(true);
+        launch.gpus_per_rank = self.gpus_per_task;
+        launch.for_torch = self.torch;
         launch.verbose = self.verbose;
         launch.allowance = self.allowance.given();
         launch

@@ -33,6 +33,10 @@ pub struct Ssirun {
     /// Abort the job after this time: 90, 15m, 2h or 1:30:00 [default: $MPIEXEC_TIMEOUT].
     #[arg(long, value_name = "SECONDS", value_parser = values::duration)]
     pub(super) timeout: Option<Duration>,
+    /// Abort the job when a rank exits with a code other than 0. An MPI job is aborted in any case.
+    #[arg(short = 'K', long, value_name = "0|1", num_args = 0..=1, require_equals = true, default_missing_value = "1",
+        value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    pub(super) kill_on_bad_exit: Option<bool>,
     /// Give the ranks their node's real /proc, as container runtimes need.
     #[arg(long)]
     pub(super) localview: bool,
@@ -62,6 +66,9 @@ pub struct Ssirun {
     /// Give each rank this many cores, and bind it to them.
     #[arg(long, aliases = ["cpus-per-proc", "cpus-per-rank"], value_name = "N", value_parser = values::count, help_heading = PLACEMENT)]
     pub(super) cpus_per_task: Option<u32>,
+    /// Give each rank this many of the job's GPUs on its node [default: each rank sees all].
+    #[arg(long, value_name = "N", value_parser = values::count, help_heading = PLACEMENT)]
+    pub(super) gpus_per_task: Option<u32>,
     /// Count --cpus-per-task in hardware threads.
     #[arg(long, help_heading = PLACEMENT)]
     pub(super) use_hwthread_cpus: bool,
@@ -90,6 +97,9 @@ pub struct Ssirun {
     /// As in srun: ALL or NONE, names and NAME=VALUE.
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = ENVIRONMENT)]
     pub(super) export: Vec<OsString>,
+    /// Set MASTER_ADDR, MASTER_PORT, RANK, LOCAL_RANK, WORLD_SIZE and LOCAL_WORLD_SIZE, for torch.distributed.
+    #[arg(long, help_heading = ENVIRONMENT)]
+    pub(super) torch: bool,
     /// Set a parameter of Open MPI.
     #[arg(long, alias = "gmca", num_args = 2, allow_hyphen_values = true, value_names = ["NAME", "VALUE"], help_heading = ENVIRONMENT)]
     pub(super) mca: Vec<OsString>,
