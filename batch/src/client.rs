@@ -1,9 +1,11 @@
 //! The client through which commands call the batch queue.
 
+use crate::accounting::{DailyUsage, EndCause, RunRecord, UsageFilter, UsageQuery};
 use crate::array::Array;
+use crate::interactive::Session;
 use crate::job::{Id, Job, JobNumber, Submission};
 use crate::settings::{Settings, SettingsChange};
-use crate::wire::{NodeUsage, NotUpgraded, Operation, Reply, Request};
+use crate::wire::{NodeUsage, NotUpgraded, Operation, Reply, Request, Rerun};
 use launcher::rpc::Error;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,23 +19,42 @@ pub struct ListingFilter {
     pub subjobs: bool,
 }
 
+/// How far an interactive job has got.
+#[derive(Debug)]
+pub enum InteractiveState {
+    /// The job has not started, or has ended.
+    Absent(Box<Job>),
+    /// The job runs. The tasks of this process's later connections are a part of it, while the client lives.
+    Ready(Session),
+}
+
 /// A connection to the queue. Users see and change their own jobs, root everyone's.
 #[derive(Debug)]
-pub struct Client(base::Client);
+pub struct Client {
+    connection: base::Client,
+    with_details: bool,
+}
 
 impl Client {
     /// Connects through the `ssid` at `socket`.
     pub fn connect(socket: &Path) -> Result<Client, Error> {
-        Ok(Client(base::Client::open(socket, crate::SERVICE)?))
+        Ok(Client { connection: base::Client::open(socket, crate::SERVICE)?, with_details: false })
+    }
+
+    /// From now on, listed jobs have their start estimate, and running jobs what they have used so far. That costs a
+    /// request to each of their nodes.
+    pub fn request_details(&mut self) {
+        self.with_details = true;
     }
 
     pub(crate) fn call(&mut self, job: u64, operation: Operation) -> Result<Reply, Error> {
-        self.request(&Request::new(job, operation))
+        self.request(Request::new(job, operation))
     }
 
-    fn request(&mut self, request: &Request) -> Result<Reply, Error> {
-        let reply: Reply = self.0.call(request)?;
-        if reply.version == 0 && request.operation.as_ref().is_some_and(Operation::is_extended) {
+    fn request(&mut self, request: Request) -> Result<Reply, Error> {
+        let request = Request { with_details: self.with_details, ..request };
+        let reply: Reply = self.connection.call(&request)?;
+        if reply.version < request.operation.as_ref().map_or(0, Operation::required_version) {
             return Err(Error::Refused(NotUpgraded("this node's ssid".into()).to_string()));
         }
         if reply.error.is_empty() { Ok(reply) } else { Err(Error::Refused(reply.error)) }
@@ -41,7 +62,11 @@ impl Client {
 
     /// Returns once the job is on the disks of a majority of the voters.
     pub fn submit(&mut self, submission: Submission) -> Result<JobNumber, Error> {
-        let operation = if submission.is_extended() { Operation::SubmitExtended } else { Operation::Submit };
+        let operation = match submission.required_version() {
+            0 => Operation::Submit,
+            1 => Operation::SubmitExtended,
+            _ => Operation::SubmitVersion2,
+        };
         Ok(JobNumber(self.call(0, operation(Box::new(submission)))?.job))
     }
 
@@ -69,7 +94,7 @@ impl Client {
                 without_subjobs: !filter.subjobs,
                 ..Request::new(numbers.start, Operation::List(most))
             };
-            let page = self.request(&request)?.jobs;
+            let page = self.request(request)?.jobs;
             numbers.start = page.last().map_or(numbers.end, |job| job.number + 1);
             // A leader with protocol version 0 ignores the filter, so apply it here too.
             jobs.extend(
@@ -123,6 +148,52 @@ impl Client {
         self.call(id.0, Operation::SetHeld(held)).map(drop)
     }
 
+    /// Has a running job that is rerunnable killed, and queued again.
+    pub fn requeue(&mut self, id: JobNumber, reason: &str) -> Result<(), Error> {
+        let rerun = Rerun { reason: reason.into(), cause: EndCause::Requeued.into(), run: None };
+        self.call(id.0, Operation::Rerun(rerun)).map(drop)
+    }
+
+    /// Changes a job to what [`crate::script::Script::altered`] has made of it.
+    pub fn alter(&mut self, job: Job) -> Result<(), Error> {
+        self.call(job.number, Operation::Alter(Box::new(job))).map(drop)
+    }
+
+    /// Looks at an interactive job of the caller. Until it is ready, the job is cancelled when this client is dropped.
+    pub fn enter(&mut self, id: JobNumber) -> Result<InteractiveState, Error> {
+        let mut reply = self.call(id.0, Operation::Enter(()))?;
+        Ok(match reply.assignment {
+            Some(run) => InteractiveState::Ready(Session::new(
+                &run.submission.job,
+                &run.submission.payload,
+                run.limit_mark(),
+            )),
+            None => InteractiveState::Absent(reply.jobs.pop().unwrap_or_default().into()),
+        })
+    }
+
+    /// The newest `most` accounting records that `filter` selects, the oldest first.
+    pub fn records(&mut self, filter: UsageFilter, most: usize) -> Result<Vec<RunRecord>, Error> {
+        let (mut records, mut next) = (Vec::new(), Some(UsageQuery { filter, ..UsageQuery::default() }));
+        while let Some(query) = next.filter(|_| records.len() < most) {
+            let reply = self.call(0, Operation::Records(query))?;
+            records.extend(reply.records);
+            next = reply.next_query;
+        }
+        Ok(records.into_iter().take(most).rev().collect())
+    }
+
+    /// What each user and account has used on each day, as far as `filter` selects it.
+    pub fn daily_usage(&mut self, filter: UsageFilter) -> Result<Vec<DailyUsage>, Error> {
+        let (mut sums, mut next) = (Vec::new(), Some(UsageQuery { filter, ..UsageQuery::default() }));
+        while let Some(query) = next {
+            let reply = self.call(0, Operation::Sums(query))?;
+            sums.extend(reply.sums);
+            next = reply.next_query;
+        }
+        Ok(sums)
+    }
+
     /// The operator's settings.
     pub fn settings(&mut self) -> Result<Settings, Error> {
         Ok(self.call(0, Operation::Settings(()))?.settings.unwrap_or_default())
@@ -130,7 +201,9 @@ impl Client {
 
     /// Changes the queue's settings.
     pub fn configure(&mut self, setting: SettingsChange) -> Result<(), Error> {
-        self.call(0, Operation::Configure(setting)).map(drop)
+        let operation =
+            if setting.required_version() > 1 { Operation::ConfigureVersion2 } else { Operation::Configure };
+        self.call(0, operation(setting)).map(drop)
     }
 
     /// What the jobs of all users occupy, by node.

@@ -1,5 +1,6 @@
 //! A batch job. These messages are stored in the queue's log, so their tags never change.
 
+use crate::accounting::{EndCause, ResourcesUsed};
 use crate::array::Array;
 use prost::{Enumeration, Message};
 use std::fmt;
@@ -10,6 +11,10 @@ pub const SUBMISSION_BYTES_MAX: usize = 512 << 10;
 pub const NAME_BYTES_MAX: usize = 230;
 pub const CHUNKS_MAX: usize = 64;
 pub const DEPENDENCIES_MAX: usize = 1_000;
+/// The maximum length of an account, and of a chunk's list of classes.
+pub const LABEL_BYTES_MAX: usize = 64;
+/// The reason with which an external scheduler cancels a job at its time limit.
+pub const TIME_LIMIT_MESSAGE: &str = "the job exceeded its time limit";
 
 /// A job's number in the queue. It is shown as `7.ssi`, and read with or without the suffix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,6 +75,7 @@ impl std::str::FromStr for Id {
     type Err = std::num::ParseIntError;
 
     fn from_str(text: &str) -> Result<Id, Self::Err> {
+        let text = text.strip_suffix("@ssi").unwrap_or(text);
         let bare = text.strip_suffix(".ssi").unwrap_or(text);
         let (number, subscript) = match bare.strip_suffix(']').and_then(|rest| rest.split_once('[')) {
             None => (bare, Subscript::None),
@@ -255,6 +261,32 @@ pub struct NodeAllocation {
     /// The OpenMP thread count of each rank on the node; empty unless the job has [`Job::chunk_threads`].
     #[prost(uint32, repeated, tag = "5")]
     pub threads: Vec<u32>,
+    /// The number of GPUs allocated on the node.
+    #[prost(uint32, tag = "6")]
+    pub gpus: u32,
+    /// Which of the node's cores the job has, counted from 0. The queue chooses them at the start.
+    #[prost(uint32, repeated, tag = "7")]
+    pub core_indices: Vec<u32>,
+    /// Which of the node's GPUs the job has, counted from 0.
+    #[prost(uint32, repeated, tag = "8")]
+    pub gpu_indices: Vec<u32>,
+    /// The node's incarnation at the start; 0 if unknown.
+    #[prost(uint64, tag = "9")]
+    pub incarnation: u64,
+}
+
+/// A signal that a job gets before its time limit.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct TimeWarning {
+    /// The signal's number.
+    #[prost(int32, tag = "1")]
+    pub signal: i32,
+    /// How long before the limit it is sent.
+    #[prost(uint64, tag = "2")]
+    pub seconds: u64,
+    /// It goes to the script even while the job has ranks.
+    #[prost(bool, tag = "3")]
+    pub to_script: bool,
 }
 
 /// What listings and schedulers see of a job. Times are seconds since 1970.
@@ -347,6 +379,45 @@ pub struct Job {
     /// The time between two checkpoints, in milliseconds. Such a job is queued again if its node is lost.
     #[prost(uint64, optional, tag = "29")]
     pub checkpoint_ms: Option<u64>,
+    /// The GPUs per set of cores, indexed like `chunks`; empty if the job asks for none.
+    #[prost(uint32, repeated, tag = "30")]
+    pub chunk_gpus: Vec<u32>,
+    /// The classes that each chunk's nodes must have, separated by commas; empty if the job names none.
+    #[prost(string, repeated, tag = "31")]
+    pub chunk_classes: Vec<String>,
+    /// The account of `qsub -A`.
+    #[prost(string, tag = "32")]
+    pub account: String,
+    /// `qsub -r y`: the script may be run again from its beginning.
+    #[prost(bool, tag = "33")]
+    pub rerunnable: bool,
+    /// How often the job has been given nodes. It stays 0 until all nodes have been upgraded to protocol version 2.
+    #[prost(uint32, tag = "34")]
+    pub runs: u32,
+    /// How many of the earlier runs may have started the script.
+    #[prost(uint32, tag = "35")]
+    pub restarts: u32,
+    /// The job is being killed in order to be queued again.
+    #[prost(bool, tag = "36")]
+    pub requeues: bool,
+    /// When the job was last queued again.
+    #[prost(uint64, optional, tag = "37")]
+    pub requeued: Option<u64>,
+    /// The signal before the time limit.
+    #[prost(message, optional, tag = "38")]
+    pub warning: Option<TimeWarning>,
+    /// `qsub -I`: the job runs its submitter's shell.
+    #[prost(bool, tag = "39")]
+    pub interactive: bool,
+    /// What the last run has used. For a job that is running, it is set only in detailed listings.
+    #[prost(message, optional, tag = "40")]
+    pub used: Option<ResourcesUsed>,
+    /// Why the job has ended or is being killed; an [`EndCause`].
+    #[prost(enumeration = "EndCause", optional, tag = "41")]
+    pub cause: Option<i32>,
+    /// When a queued job is expected to start. Set only in detailed listings.
+    #[prost(uint64, optional, tag = "42")]
+    pub estimated_start: Option<u64>,
 }
 
 impl Job {
@@ -385,6 +456,7 @@ impl Job {
     /// Why the job has not started, as a message for the user.
     pub fn reason_text(&self) -> Option<String> {
         Some(match self.reason.map(|_| self.reason())? {
+            WaitReason::Resources if self.gpus() > 0 => "waiting for free cores, memory or GPUs".into(),
             WaitReason::Resources => "waiting for free cores or memory".into(),
             WaitReason::Order => "waiting behind earlier jobs".into(),
             WaitReason::Scheduler => "waiting for Maui".into(),
@@ -409,6 +481,28 @@ impl Job {
     pub fn memory(&self) -> u64 {
         let sizes = self.chunks.iter().zip(&self.chunk_memory);
         sizes.map(|(chunk, bytes)| bytes.saturating_mul(chunk.count.into())).fold(0, u64::saturating_add)
+    }
+
+    /// True if the job requests memory for every chunk, so that it can be limited.
+    pub(crate) fn states_all_memory(&self) -> bool {
+        self.chunk_memory.len() == self.chunks.len() && !self.chunk_memory.contains(&0)
+    }
+
+    /// The total number of GPUs that the job requests.
+    pub fn gpus(&self) -> u32 {
+        let counts = self.chunks.iter().zip(&self.chunk_gpus);
+        counts.map(|(chunk, gpus)| gpus.saturating_mul(chunk.count)).fold(0, u32::saturating_add)
+    }
+
+    /// Takes over all of `other` that decides where it may run, and from when.
+    pub(crate) fn copy_placement(&mut self, other: &Job) {
+        self.chunks.clone_from(&other.chunks);
+        self.chunk_memory.clone_from(&other.chunk_memory);
+        self.chunk_threads.clone_from(&other.chunk_threads);
+        self.chunk_gpus.clone_from(&other.chunk_gpus);
+        self.chunk_classes.clone_from(&other.chunk_classes);
+        (self.scatter, self.pack, self.exclusive) = (other.scatter, other.pack, other.exclusive);
+        self.begin = other.begin;
     }
 
     fn total(&self, each: fn(&ResourceChunk) -> u32) -> u32 {
@@ -470,8 +564,18 @@ pub struct Submission {
 }
 
 impl Submission {
+    /// The lowest version of the protocol that does not misread this submission. An older one only drops the account.
+    pub(crate) fn required_version(&self) -> u32 {
+        let job = &self.job;
+        let has_chunk_options = !job.chunk_gpus.is_empty() || !job.chunk_classes.is_empty();
+        if has_chunk_options || job.rerunnable || job.warning.is_some() || job.interactive {
+            return 2;
+        }
+        self.is_extended().into()
+    }
+
     /// True if a node with version 0 of the protocol would misread this submission.
-    pub(crate) fn is_extended(&self) -> bool {
+    fn is_extended(&self) -> bool {
         let Submission { job, payload } = self;
         job.array.is_some()
             || job.subjob.is_some()

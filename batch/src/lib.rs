@@ -2,38 +2,48 @@
 //!
 //! ```text
 //!   ssi job submit --+                      Raft group on the cluster's voters
-//!   Maui -- wikid ---+-- Client -- ssid --> leader: the queue; first in, first out unless Maui schedules
+//!   Maui -- wikid ---+-- Client -- ssid --> leader: the queue; in order, with backfill, unless Maui schedules
 //!                                              ^
 //!                    executor in each ssid ----+  starts a runner, as the submitter, on the job's first node
 //! ```
 //!
-//! Invariant: a job starts at most once. It leaves the queued state by one committed entry that names a node and its
-//! incarnation, and that node starts it only if it has no spool directory for it.
+//! Invariant: each run of a job starts at most once. The job leaves the queued state by one committed entry that names a
+//! node and its incarnation, and that node starts the script only if the job's spool directory shows no start.
 
+pub mod accounting;
+mod allocation;
 mod array;
 mod client;
 pub mod clock;
 mod compat;
-mod fifo;
+mod gpus;
+mod interactive;
 mod job;
 mod listing;
 mod mark;
 mod queue;
 pub mod runner;
+mod scheduler;
 pub mod script;
 mod server;
 mod settings;
+#[doc(hidden)]
+pub mod simulation;
 pub mod wiki;
 mod wire;
 
 use clock::now;
 
+pub use allocation::{GPUS_PROPERTY, gpus_of};
 pub use array::Array;
-pub use client::{Client, ListingFilter};
+pub use client::{Client, InteractiveState, ListingFilter};
+pub use gpus::Gpu;
+pub use interactive::Session;
 pub use job::{
     Dependency, DependencyCondition, Id, Job, JobNumber, JobPayload, NodeAllocation, ResourceChunk, State,
-    SubjobPosition, Submission, Subscript, WaitReason,
+    SubjobPosition, Submission, Subscript, TimeWarning, WaitReason,
 };
+pub use mark::can_mark_jobs;
 pub use server::{Config, Server, announce_node_stop, remove_spool};
 pub use settings::{Settings, SettingsChange, UserLimits};
 pub use wire::{NodeUsage, recovery_command};

@@ -1,8 +1,9 @@
 //! Builds the pages of a job listing, with the reason why each queued job waits. Does no I/O.
 
-use crate::fifo;
+use crate::allocation::Room;
 use crate::job::{Job, State, WaitReason};
 use crate::queue::Queue;
+use crate::scheduler;
 use crate::wire::Request;
 use membership::View;
 use prost::Message;
@@ -12,19 +13,22 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// At most `most` of the jobs that the request selects.
 pub fn page(queue: &Queue, view: &View, request: &Request, most: u32) -> Vec<Job> {
-    let usable = LazyCell::new(|| fifo::usable(view));
-    let next = LazyCell::new(|| fifo::plan(queue, view, request.time, usize::MAX).next);
+    let usable = LazyCell::new(|| Room::usable(view));
+    let next = LazyCell::new(|| scheduler::plan(queue, view, request.time, usize::MAX).next);
+    let estimates = LazyCell::new(|| scheduler::estimates(queue, view, request.time));
+    // An array waits for what its first queued subjob waits for.
+    let waiting = |job: &Job| match job.array {
+        Some(_) => queue.next_queued(job.number).filter(|subjob| job.subjobs().contains(&subjob.number)),
+        None => queue.job(job.number).filter(|job| job.state() == State::Queued),
+    };
+    let estimate = |job: &Job| {
+        waiting(job).filter(|_| request.with_details).and_then(|job| estimates.get(&job.number).copied())
+    };
     let reason = |job: &Job| {
-        // An array waits for what its first queued subjob waits for.
-        let job = match job.array {
-            Some(_) => {
-                queue.next_queued(job.number).filter(|subjob| job.subjobs().contains(&subjob.number))?
-            }
-            None => Some(job).filter(|job| job.state() == State::Queued)?,
-        };
+        let job = waiting(job)?;
         Some(queue.obstacle(job, request.time, &Default::default()).unwrap_or_else(|| match job {
             _ if queue.is_external() => WaitReason::Scheduler,
-            _ if fifo::allocate(job, &usable).is_none() => WaitReason::Nodes,
+            _ if usable.allocate(job).is_none() => WaitReason::Nodes,
             _ if next.is_some_and(|next| next < job.number) => WaitReason::Order,
             _ => WaitReason::Resources,
         }))
@@ -40,5 +44,6 @@ pub fn page(queue: &Queue, view: &View, request: &Request, most: u32) -> Vec<Job
         bytes <= PAGE_BYTES
     };
     let jobs = queue.jobs_from(request.job).filter(is_wanted).take(most as usize).take_while(fits);
-    jobs.map(|job| Job { reason: reason(job).map(i32::from), ..job.clone() }).collect()
+    jobs.map(|job| Job { reason: reason(job).map(i32::from), estimated_start: estimate(job), ..job.clone() })
+        .collect()
 }

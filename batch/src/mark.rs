@@ -4,12 +4,12 @@
 //! namespace that cannot give processes such a group keeps the same number in the hard limit RLIMIT_RTTIME instead, at a
 //! value that is no limit in effect.
 
+use pm::batch_job::MARKS;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use std::sync::LazyLock;
 
-/// The lowest mark. Marks are group ids above the default ranges of SSSD and FreeIPA, and below 2^31.
-const FIRST: u64 = 0x7800_0000;
-const COUNT: u64 = 1 << 26;
+const FIRST: u64 = MARKS.start as u64;
+const COUNT: u64 = (MARKS.end - MARKS.start) as u64;
 /// Added to a mark that is stored in RLIMIT_RTTIME, so that the limit is over 100,000 years.
 const LIMIT_TAG: u64 = 1 << 62;
 
@@ -38,6 +38,16 @@ pub fn jobs(queue: u64, mark: u64, last: u64) -> impl Iterator<Item = u64> {
 /// Marks this process and all that it will start, for [`MarkStorage::Limit`].
 pub fn set_limit(mark: u64) -> rustix::io::Result<()> {
     setrlimit(Resource::Rttime, Rlimit { current: Some(LIMIT_TAG | mark), maximum: Some(LIMIT_TAG | mark) })
+}
+
+/// True if this process could give jobs the supplementary group by which they are put into their cgroups.
+pub fn can_mark_jobs() -> bool {
+    MarkStorage::here() == MarkStorage::Group
+}
+
+/// The start of a command line that does what [`set_limit`] does.
+pub fn limit_command(mark: u64) -> [String; 2] {
+    ["prlimit".into(), format!("--rttime={}", LIMIT_TAG | mark)]
 }
 
 impl MarkStorage {

@@ -5,11 +5,14 @@
 
 mod history;
 mod load;
+mod runs;
+mod shapes;
 #[cfg(test)]
 mod tests;
 
 pub use load::RunningTotals;
 
+use crate::accounting::Ledger;
 use crate::job::{
     Dependency, DependencyCondition, Id, Job, JobNumber, JobPayload, State, SubjobPosition, Submission,
     WaitReason,
@@ -20,6 +23,7 @@ use crate::wire::{JobStart, NodeUsage, Operation, Reply, Request};
 use bytes::Bytes;
 use history::JobOutcome;
 use prost::Message;
+use shapes::QueuedJobs;
 use std::collections::{BTreeMap, BTreeSet};
 
 const JOBS_MAX: usize = 100_000;
@@ -40,6 +44,10 @@ enum Refusal {
     Full,
     #[error("another scheduler is in charge of the queue")]
     OtherScheduler,
+    #[error("job {0} is not rerunnable; submit it with -r y, or set that with qalter")]
+    NotRerunnable(Id),
+    #[error("job {0} is running, so only -N, -A and -r can be changed; root can also raise its time limit")]
+    AlteredWhileRunning(Id),
 }
 
 /// The queue's state as it is stored in a Raft snapshot.
@@ -62,6 +70,9 @@ struct PersistentState {
     /// The outcomes of old jobs that were dropped from `finished`, for later dependencies on them.
     #[prost(btree_map = "uint64, message", tag = "7")]
     outcomes: BTreeMap<u64, JobOutcome>,
+    /// The accounting records, from version 2 on.
+    #[prost(message, optional, tag = "8")]
+    ledger: Option<Ledger>,
 }
 
 /// The queue's state machine. The fields other than `stored` are indexes that are derived from it.
@@ -70,7 +81,7 @@ pub struct Queue {
     stored: PersistentState,
     /// The jobs and subjobs that occupy nodes; never an array itself.
     active: BTreeSet<u64>,
-    queued: BTreeSet<u64>,
+    queued: QueuedJobs,
     load: RunningTotals,
     /// Pairs of a job or array, and a job that depends on it or on one of its subjobs.
     dependents: BTreeSet<(u64, u64)>,
@@ -91,7 +102,11 @@ impl Queue {
         &self.stored.settings
     }
 
-    fn job(&self, number: u64) -> Option<&Job> {
+    pub fn ledger(&self) -> Option<&Ledger> {
+        self.stored.ledger.as_ref()
+    }
+
+    pub fn job(&self, number: u64) -> Option<&Job> {
         self.stored.jobs.get(&number).map(|entry| &entry.job)
     }
 
@@ -109,7 +124,17 @@ impl Queue {
 
     /// The first queued job or subjob with at least this number.
     pub fn next_queued(&self, from: u64) -> Option<&Job> {
-        self.job(*self.queued.range(from..).next()?)
+        self.job(self.queued.next(from)?)
+    }
+
+    /// The first of each set of queued jobs that are alike to the scheduler, in order.
+    pub fn first_of_each_shape(&self) -> impl Iterator<Item = u64> {
+        self.queued.firsts()
+    }
+
+    /// The next queued job that is like this one to the scheduler.
+    pub fn next_of_shape(&self, job: &Job) -> Option<u64> {
+        self.queued.next_of_shape(job.number)
     }
 
     pub fn array_of(&self, job: &Job) -> Option<&Job> {
@@ -137,6 +162,7 @@ impl Queue {
             let node = nodes.entry(slot.node).or_default();
             node.jobs += 1;
             node.cores += slot.cores;
+            node.gpus += slot.gpus;
             node.memory = node.memory.saturating_add(slot.memory);
             node.exclusive |= job.exclusive;
         }
@@ -167,11 +193,17 @@ impl Queue {
 
     fn change(&mut self, Request { operation, job: number, uid, time, .. }: Request) -> Result<u64, Refusal> {
         match operation {
-            Some(Operation::Submit(submission) | Operation::SubmitExtended(submission)) => {
+            Some(
+                Operation::Submit(submission)
+                | Operation::SubmitExtended(submission)
+                | Operation::SubmitVersion2(submission),
+            ) => {
                 return self.submit(*submission, uid, time);
             }
             Some(Operation::SetExternal(external)) => self.stored.external = external,
-            Some(Operation::Configure(setting)) => self.stored.settings.apply(setting),
+            Some(Operation::Configure(setting) | Operation::ConfigureVersion2(setting)) => {
+                self.stored.settings.apply(setting)
+            }
             Some(Operation::Upgrade(version)) => self.stored.version = self.stored.version.max(version),
             Some(Operation::Recovered(())) => self.hold_after_recovery(time),
             Some(Operation::Start(start)) if start.external != self.stored.external => {
@@ -192,10 +224,12 @@ impl Queue {
         self.stored.last_number += NUMBERS_SKIPPED_AT_RECOVERY;
         for Submission { job, .. } in self.stored.jobs.values_mut() {
             let may_start = job.state() == State::Queued
-                || !job.state().is_final() && (job.array.is_some() || job.checkpoint_ms.is_some());
+                || !job.state().is_final()
+                    && (job.array.is_some() || job.checkpoint_ms.is_some() || job.rerunnable);
             // The operator's release would also end the owner's hold.
             if may_start && job.subjob.is_none() && !job.user_hold {
                 (job.operator_hold, job.updated) = (true, time);
+                self.queued.update(job);
             }
         }
     }
@@ -217,16 +251,13 @@ impl Queue {
             {
                 return self.set_held(number, held, uid.is_none(), time);
             }
+            (Some(Operation::Alter(wanted)), _) if !state.is_final() => {
+                return self.alter(number, &wanted, uid.is_none(), time);
+            }
             (_, _) if is_array && !state.is_final() => return Err(Refusal::WrongState(id, "an array")),
             (Some(Operation::Start(start)), State::Queued) if !start.slots.is_empty() => {
                 self.check_start(job, &start, time)?;
-                let array = self.array_of(job).and_then(|whole| whole.array.as_ref());
-                let truncates = array.is_some_and(|array| array.has_stale_output);
-                let job = self.job_mut(number);
-                job.truncates = truncates;
-                (job.slots, job.incarnation, job.external, job.started) =
-                    (start.slots, start.incarnation, start.external, Some(time));
-                self.set_state(number, State::Running, time);
+                self.start(number, start, time);
             }
             (Some(Operation::Truncated(())), _) if state.is_active() => {
                 let job = self.job_mut(number);
@@ -246,20 +277,13 @@ impl Queue {
             {
                 self.set_state(number, State::Queued, time);
                 self.job_mut(number).slots.clear();
-                self.queued.insert(number);
             }
-            (Some(Operation::Finish(finish)), State::Cancelling) => {
-                self.job_mut(number).exit_code = finish.exit_code;
-                self.set_state(number, State::Cancelled, time);
+            (Some(Operation::Rerun(rerun)), State::Running | State::Suspended) => {
+                return self.rerun(number, rerun, time);
             }
-            (Some(Operation::Finish(finish)), State::Running | State::Suspended) => {
-                let job = self.job_mut(number);
-                (job.exit_code, job.message) = (finish.exit_code, finish.message);
-                self.set_state(
-                    number,
-                    if finish.exit_code.is_some() { State::Completed } else { State::Failed },
-                    time,
-                );
+            (Some(Operation::Rerun(_)), State::Cancelling) if job.requeues => {}
+            (Some(Operation::Finish(exit)), _) if state.is_active() => {
+                return self.finish(number, exit, time);
             }
             _ => return Err(Refusal::WrongState(id, state.name())),
         }
@@ -285,6 +309,7 @@ impl Queue {
         let (subjobs, is_active) = (job.subjobs(), job.state().is_active());
         self.job_mut(number).message = reason.into();
         if subjobs.is_empty() {
+            self.note_cancellation(number);
             return self.set_state(
                 number,
                 if is_active { State::Cancelling } else { State::Cancelled },
@@ -321,6 +346,7 @@ impl Queue {
                 _ => job.user_hold = held,
             }
             job.updated = time;
+            self.queued.update(job);
         }
         Ok(())
     }
@@ -332,7 +358,7 @@ impl Queue {
         let was_active = job.state().is_active();
         job.set_state(state);
         job.updated = time;
-        self.queued.remove(&number);
+        self.queued.update(job);
         if job.array.is_none() && state.is_active() && self.active.insert(number) {
             self.load.add(job);
         } else if !state.is_active() && self.active.remove(&number) {
@@ -413,6 +439,7 @@ impl Queue {
             self.dependents.remove(&(target, number));
         }
         self.job_mut(number).dependencies = open;
+        self.queued.update(&self.stored.jobs[&number].job);
         false
     }
 
@@ -454,38 +481,21 @@ impl Queue {
             return Err(Refusal::Full);
         }
         *own += size;
-        let Job {
-            name,
-            uid,
-            gid,
-            chunks,
-            scatter,
-            walltime,
-            begin,
-            chunk_memory,
-            chunk_threads,
-            exclusive,
-            pack,
-            checkpoint_ms,
-            ..
-        } = job;
-        let common = Job {
-            name,
-            uid,
-            gid,
-            chunks,
-            scatter,
-            walltime,
-            begin,
-            chunk_memory,
-            chunk_threads,
-            exclusive,
-            pack,
-            checkpoint_ms,
+        let mut common = Job {
+            name: job.name.clone(),
+            uid: job.uid,
+            gid: job.gid,
+            walltime: job.walltime,
+            checkpoint_ms: job.checkpoint_ms,
+            account: if self.has_version_2() { job.account.clone() } else { String::new() },
+            rerunnable: job.rerunnable,
+            warning: job.warning,
+            interactive: job.interactive,
             submitted: time,
             updated: time,
             ..Job::default()
         };
+        common.copy_placement(&job);
         let number = self.stored.last_number + 1;
         let mut array = job.array;
         if let Some(array) = &mut array {
@@ -518,7 +528,7 @@ impl Queue {
             self.active.insert(job.number);
             self.load.add(job);
         }
-        self.queued.extend((job.array.is_none() && job.state() == State::Queued).then_some(job.number));
+        self.queued.update(job);
         self.dependents.extend(job.dependencies.iter().map(|dependency| (dependency.job, job.number)));
         self.stored.last_number = self.stored.last_number.max(job.number);
         self.stored.jobs.insert(job.number, entry);

@@ -3,10 +3,14 @@
 //! It runs on the host as the submitter, in the directory of the admin socket, and outlives a restart of `ssid`. It reads the
 //! job from stdin and writes the exit code to stdout.
 
+pub(crate) mod environment;
+pub(crate) mod time_limit;
+
 use crate::job::{Job, JobNumber, JobPayload, Submission};
 use crate::wire::JobAssignment;
 use base::NodeId;
-use launcher::allocation::{Allocation, BatchSystem, KILL_DELAY_VARIABLE};
+use environment::carry_past_shell;
+use launcher::allocation::{Allocation, BatchSystem};
 use launcher::{App, LaunchSpec, PmiMode, StdinTarget};
 use pm::wire::CgroupLimits;
 use prost::Message;
@@ -22,6 +26,8 @@ pub const NAME: &str = "ssi-job-runner";
 pub(crate) const REASON_FILE: &str = "reason";
 /// A file in the spool directory of a subjob that [`Job::truncates`]. It is not empty once the output is truncated.
 pub(crate) const TRUNCATED_FILE: &str = "truncated";
+/// The line that follows the exit code in the runner's output if the job has reached its time limit.
+pub(crate) const TIME_LIMIT_LINE: &str = "time limit";
 /// The placeholder for the subjob's index in an output path.
 pub(crate) const INDEX_PATTERN: &str = "^array_index^";
 const UNLIMITED_MEMORY: &str =
@@ -53,7 +59,7 @@ pub(crate) fn spool_path(number: JobNumber) -> String {
     format!("spool/{}", number.0)
 }
 
-fn path_in_view(job: &Job, file: &str) -> String {
+pub(crate) fn path_in_view(job: &Job, file: &str) -> String {
     format!("/run/ssi/admin/{}/{file}", spool_path(job.id()))
 }
 
@@ -74,8 +80,9 @@ pub fn main() -> u8 {
             "what it leaves running cannot be found, because ssid has a limit of real-time CPU use: {error}"
         );
     }
-    let mut env = environment(job, payload, &assignment.tmpdir);
-    let continues = restarts_checkpoint(&payload.script);
+    let mut env = environment::of_script(&assignment);
+    let continues =
+        restarts_checkpoint(&payload.script) || job.rerunnable && job.restarts > 0 && !job.truncates;
     let (stdout, stderr) =
         (output(job, &payload.stdout, 'o', continues), output(job, &payload.stderr, 'e', continues));
     let [stdout, stderr] =
@@ -87,26 +94,36 @@ pub fn main() -> u8 {
     arguments.push(image);
     arguments.extend(carry_past_shell(&mut env));
     arguments.extend(saver);
-    arguments.extend(interpreter(payload, &env));
-    arguments.push(path_in_view(job, "script").into());
+    if job.interactive {
+        arguments.extend(
+            ["/bin/sh", "-c", crate::interactive::HOLDER, &path_in_view(job, "")].map(OsString::from),
+        );
+    } else {
+        arguments.extend(interpreter(payload, &env));
+        arguments.push(path_in_view(job, "script").into());
+    }
     let mut launch = shell_launch(job, WRAPPER, arguments, env);
     launch.timeout = job.walltime.filter(|_| !job.external).map(Duration::from_secs);
+    launch.raised_timeout = Some(time_limit::path(job));
     launch.allowance = (assignment.memory_limit > 0)
         .then(|| CgroupLimits { memory: assignment.memory_limit, ..CgroupLimits::default() });
     launch.allocation =
         Some(Allocation { system: BatchSystem::Ssi, job: job.full_id().to_string(), hosts: Vec::new() });
     let start = Instant::now();
+    time_limit::warn_in_time(job, start);
     let code = launch.run("admin.sock".as_ref(), None);
     println!("{code}");
-    let reason = match (code, launch.timeout) {
+    let reason = match (code, launch.timeout.and(time_limit::current(job))) {
         (TIMED_OUT, Some(limit)) if start.elapsed() >= limit => {
+            println!("{TIME_LIMIT_LINE}");
             Some(format!("the job exceeded its time limit of {} s", limit.as_secs()))
         }
         _ => std::fs::read_to_string(format!("{}/{REASON_FILE}", spool_path(job.id()))).ok(),
     };
-    let reason = reason.or((code == KILLED && launch.allowance.is_some())
-        .then(|| "SIGKILL; it may have exceeded its memory limit".into()));
-    let is_unlimited = assignment.memory_limit == 0 && job.chunk_memory.iter().any(|bytes| *bytes > 0);
+    let is_limited = assignment.is_memory_limited || assignment.memory_limit > 0;
+    let reason = reason
+        .or((code == KILLED && is_limited).then(|| "SIGKILL; it may have exceeded its memory limit".into()));
+    let is_unlimited = !is_limited && job.chunk_memory.iter().any(|bytes| *bytes > 0);
     let warning = is_unlimited.then(|| format!("=>> PBS: {UNLIMITED_MEMORY}"));
     for note in warning.into_iter().chain(reason.map(|reason| format!("=>> PBS: job killed: {reason}"))) {
         let (path, note) = (stderr[0].clone(), note.into());
@@ -137,30 +154,6 @@ fn checkpoints(
     let role = if shares_output { "--for=subjob" } else { "--for=job" };
     let words = ["/run/ssi/bin/ssi", "checkpoint", &every, role, "--file"].map(OsString::from);
     Some((image.clone(), [&words[..], &[image, "--".into()]].concat()))
-}
-
-/// dash drops variables whose names are not identifiers, such as the functions that bash exports. Renames those in `env`, and returns
-/// the env(1) command that restores them, if there are any. Its arguments contain no values, because all users can read them.
-fn carry_past_shell(env: &mut BTreeMap<OsString, OsString>) -> Vec<OsString> {
-    let is_identifier = |name: &[u8]| {
-        name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
-            && !name.first().is_some_and(u8::is_ascii_digit)
-    };
-    let others: BTreeMap<_, _>;
-    (*env, others) = std::mem::take(env).into_iter().partition(|(name, _)| is_identifier(name.as_bytes()));
-    if others.is_empty() {
-        return Vec::new();
-    }
-    let (mut unset, mut set) = (Vec::new(), Vec::new());
-    for (index, (name, value)) in others.into_iter().enumerate() {
-        let carrier = format!("SSI_VARIABLE_{index}");
-        let escape = |byte: &u8| b"\\'".contains(byte).then_some(b'\\').into_iter().chain([*byte]);
-        unset.extend(format!("-u {carrier} ").bytes());
-        set.extend(b" '".iter().copied().chain(name.as_bytes().iter().flat_map(escape)));
-        set.extend(format!("='${{{carrier}}}").bytes());
-        env.insert(carrier.into(), value);
-    }
-    vec!["/usr/bin/env".into(), "-S".into(), OsStr::from_bytes(&[&unset[..], b"--", &set].concat()).into()]
 }
 
 /// Builds a launch that runs a shell script in the node view of the job's first node.
@@ -210,7 +203,7 @@ fn restarts_checkpoint(script: &[u8]) -> bool {
 }
 
 /// An output file's path and mode. Subjobs that share a file append to it, once the first has emptied it. So does a job
-/// that `continues` a checkpoint.
+/// that `continues` a checkpoint or an earlier run.
 fn output(job: &Job, given: &[u8], letter: char, continues: bool) -> Option<[OsString; 2]> {
     let (name, id) = (job.name.replace('/', "_"), job.full_id());
     let index = id.index().map(|index| index.to_string());
@@ -246,35 +239,4 @@ pub(crate) fn is_common_file(path: &[u8]) -> bool {
     });
     let is_device = path.starts_with(b"/dev/") && !path.starts_with(b"/dev/shm/");
     !(is_own || is_device || path.is_empty() || path.ends_with(b"/"))
-}
-
-fn environment(job: &Job, payload: &JobPayload, tmpdir: &str) -> BTreeMap<OsString, OsString> {
-    let split = |pair: &Vec<u8>| {
-        let mut parts = pair.splitn(2, |byte| *byte == b'=').map(|part| OsStr::from_bytes(part).to_owned());
-        parts.next().zip(parts.next())
-    };
-    let chunk = job.chunks.first().map_or(1, |chunk| chunk.cores);
-    let pbs = [
-        ("PBS_JOBID", job.full_id().to_string()),
-        ("TMPDIR", tmpdir.into()),
-        ("PBS_JOBNAME", job.name.clone()),
-        ("PBS_NODEFILE", path_in_view(job, "nodes")),
-        ("PBS_ENVIRONMENT", "PBS_BATCH".into()),
-        ("PBS_QUEUE", "batch".into()),
-        ("PBS_O_QUEUE", "batch".into()),
-        ("PBS_NP", job.ranks().to_string()),
-        ("PBS_NUM_NODES", job.slots.len().to_string()),
-        ("PBS_NUM_PPN", chunk.to_string()),
-        ("NCPUS", chunk.to_string()),
-    ];
-    let mut pbs = Vec::from(pbs);
-    pbs.extend(job.walltime.map(|seconds| ("PBS_WALLTIME", seconds.to_string())));
-    pbs.extend(std::env::var(KILL_DELAY_VARIABLE).ok().map(|delay| (KILL_DELAY_VARIABLE, delay)));
-    if let Some(subjob) = job.subjob {
-        pbs.extend(["PBS_ARRAY_INDEX", "PBS_ARRAYID"].map(|name| (name, subjob.index.to_string())));
-        pbs.push(("PBS_ARRAY_ID", format!("{}[].ssi", subjob.array)));
-    }
-    let threads = [("OMP_NUM_THREADS".into(), chunk.to_string().into())];
-    let pbs = pbs.into_iter().map(|(name, value)| (name.into(), value.into()));
-    threads.into_iter().chain(payload.env.iter().filter_map(split)).chain(pbs).collect()
 }

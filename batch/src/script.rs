@@ -7,7 +7,7 @@ use crate::job::{Dependency, Job, JobPayload, ResourceChunk, SUBMISSION_BYTES_MA
 use crate::runner::{INDEX_PATTERN, is_common_file};
 use launcher::hosts::{self, Resolver};
 use prost::Message;
-use resources::MemoryRequest;
+use resources::ResourceRequests;
 use std::ffi::OsString;
 use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -35,6 +35,10 @@ enum ScriptErrorKind {
     TooLarge,
     #[error("this is not a script: it is empty or binary")]
     NoScript,
+    #[error(
+        "{0} GPUs cannot be divided evenly among {1} chunks; give ngpus for each, as in select=2:ngpus=1"
+    )]
+    UnevenGpus(u32, u32),
     #[error("a quote is not closed")]
     Quote,
     #[error("-{0} needs a value")]
@@ -90,9 +94,7 @@ pub struct Script<'a> {
     job: Job,
     /// The dependencies from `#PBS` directives, which apply unless the command line has its own.
     dependencies: Vec<Dependency>,
-    memory: MemoryRequest,
-    /// `ompthreads` of each chunk.
-    threads: Vec<Option<u32>>,
+    requests: ResourceRequests,
     /// Whether `-l place` asks for a separate node for each chunk.
     scatter: Option<bool>,
     is_torque_array: bool,
@@ -110,8 +112,25 @@ pub struct Script<'a> {
 impl<'a> Script<'a> {
     /// Reads the script called `file`. As in PBS, directives end at its first command.
     pub fn read(file: &str, source: impl Read, resolver: Resolver<'a>) -> Result<Script<'a>, Error> {
-        let name = file.rsplit('/').next().unwrap_or(file).into();
-        let mut script = Script {
+        let job = Job {
+            name: file.rsplit('/').next().unwrap_or(file).into(),
+            chunks: vec![ResourceChunk { count: 1, cores: 1, ranks: 1, node: None }],
+            ..Job::default()
+        };
+        let mut script = Script::new(file, job, resolver);
+        match script.parse(source) {
+            Ok(()) => Ok(script),
+            Err(problem) => Err(Error { place: script.place, problem }),
+        }
+    }
+
+    /// Starts from a job in the queue, for the options of `qalter`.
+    pub fn of_job(job: Job, resolver: Resolver<'a>) -> Script<'a> {
+        Script::new(&job.full_id().to_string(), job, resolver)
+    }
+
+    fn new(file: &str, job: Job, resolver: Resolver<'a>) -> Script<'a> {
+        Script {
             warnings: Vec::new(),
             blocks: false,
             group: None,
@@ -119,14 +138,9 @@ impl<'a> Script<'a> {
             file: file.into(),
             place: file.into(),
             text: Vec::new(),
-            job: Job {
-                name,
-                chunks: vec![ResourceChunk { count: 1, cores: 1, ranks: 1, node: None }],
-                ..Job::default()
-            },
+            job,
             dependencies: Vec::new(),
-            memory: MemoryRequest::default(),
-            threads: Vec::new(),
+            requests: ResourceRequests::default(),
             scatter: None,
             is_torque_array: false,
             subjob_limit: None,
@@ -137,10 +151,6 @@ impl<'a> Script<'a> {
             shell: String::new(),
             directory: None,
             umask: None,
-        };
-        match script.parse(source) {
-            Ok(()) => Ok(script),
-            Err(problem) => Err(Error { place: script.place, problem }),
         }
     }
 
@@ -180,6 +190,18 @@ impl<'a> Script<'a> {
         self.apply(letter, value).map_err(|problem| Error { place: self.place.clone(), problem })
     }
 
+    /// The job with all options applied, for [`crate::Client::alter`].
+    pub fn altered(&self) -> Result<Job, Error> {
+        let mut job = self.job.clone();
+        job.scatter = self.scatter.unwrap_or(job.scatter);
+        self.requests.apply(&mut job).map_err(|problem| Error { place: self.file.clone(), problem })?;
+        let threads = self.chunk_threads();
+        if threads.iter().any(|each| *each != threads[0]) {
+            job.chunk_threads = threads;
+        }
+        Ok(job)
+    }
+
     /// The job, submitted from `directory` with this environment and umask.
     pub fn finish(
         self,
@@ -190,7 +212,7 @@ impl<'a> Script<'a> {
         let start =
             self.directory.as_ref().map(|path| directory.join(path).components().collect::<PathBuf>());
         let [stdout, stderr] = [0, 1].map(|index| self.output(index, directory));
-        let threads = self.chunk_threads();
+        let mut job = self.altered()?;
         let payload = JobPayload {
             env: self.environment(start.as_deref().unwrap_or(directory), env),
             script: self.text,
@@ -202,12 +224,6 @@ impl<'a> Script<'a> {
             shell: self.shell.into(),
             directory: start.unwrap_or_default().into_os_string().into_vec(),
         };
-        let mut job = self.job;
-        job.scatter = self.scatter.unwrap_or(job.scatter);
-        job.chunk_memory = self.memory.by_chunk(&job.chunks, job.cores());
-        if threads.iter().any(|each| *each != threads[0]) {
-            job.chunk_threads = threads;
-        }
         job.array.iter_mut().for_each(|array| array.limit = self.subjob_limit.or(array.limit));
         if job.dependencies.is_empty() {
             job.dependencies = self.dependencies;
@@ -302,9 +318,12 @@ mod tests {
             "-N 'a",
             "-j x",
             "–l nodes=1",
-            "-l mem=1.5gb",
-            "-l select=1:ngpus=1",
-            "-l nodes=1:bigmem",
+            "-l mem=1.5.gb",
+            "-l select=1:ngpus=many",
+            "-l select=1:bigmem",
+            "-l ncpus=2:colour=red",
+            "-r maybe",
+            "-W signal=KILL@5",
             "-l place=scatter:group=rack",
             "-W depend=beforeok:1",
             "-W depend=afterok:",
@@ -333,9 +352,49 @@ mod tests {
             ("mem=6kb,nodes=1:ppn=4+2", vec![4_096, 1_024]),
             ("nodes=2:ppn=3,pmem=1m", vec![3 << 20]),
             ("mem=0", vec![]),
+            ("mem=1.5kb", vec![1_536]),
+            ("walltime=1:00:00:ncpus=2:mem=0.25mb", vec![1 << 18]),
         ] {
             assert_eq!(read(&format!("#PBS -l {resources}")).unwrap().1.job.chunk_memory, wanted);
         }
+    }
+
+    #[test]
+    fn gpus_and_classes_are_requested_for_a_chunk_or_the_job() {
+        for (resources, gpus, classes) in [
+            ("ngpus=2", vec![2], vec![]),
+            ("select=2:ngpus=1:class=a+ncpus=2,class=b", vec![1, 0], vec!["a,b", "b"]),
+            ("nodes=2:ppn=2:gpus=3:big:ib", vec![3], vec!["big,ib"]),
+            ("ngpus=4,nodes=2", vec![2], vec![]),
+            ("select=1:ngpus=0", vec![], vec![]),
+        ] {
+            let job = read(&format!("#PBS -l {resources}")).unwrap().1.job;
+            assert_eq!(
+                (job.chunk_gpus, Vec::from_iter(job.chunk_classes.iter().map(|own| &own[..]))),
+                (gpus, classes)
+            );
+        }
+        assert!(read("#PBS -l nodes=2,ngpus=3").unwrap_err().to_string().contains("evenly"));
+    }
+
+    #[test]
+    fn an_alteration_keeps_what_it_does_not_name() {
+        let job = read("#PBS -l select=2:ngpus=1:mem=1kb -A lab -r y -W signal=B:usr1@5").unwrap().1.job;
+        assert_eq!(
+            job.warning,
+            Some(crate::TimeWarning { signal: libc::SIGUSR1, seconds: 5, to_script: true })
+        );
+        let view = admin::wire::View::default();
+        let alter = |resources| {
+            let mut script = Script::of_job(job.clone(), Resolver::new(&view, base::NodeId(1)));
+            script.option('l', resources).and_then(|()| script.altered()).unwrap()
+        };
+        assert_eq!(alter("walltime=9"), Job { walltime: Some(9), ..job.clone() });
+        assert_eq!(
+            alter("mem=4kb,ngpus=0"),
+            Job { chunk_memory: vec![2_048], chunk_gpus: vec![], ..job.clone() }
+        );
+        assert_eq!((alter("select=3").gpus(), alter("select=3").memory()), (0, 0));
     }
 
     #[test]
@@ -352,7 +411,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
         #[test]
-        fn any_directive_is_a_job_or_an_error(text in "#PBS (-l |-[NJavW]|nodes=|select=|ppn=|mem=|depend=after|walltime=|[029:+,'=k é-]){0,10}") {
+        fn any_directive_is_a_job_or_an_error(text in "#PBS (-l |-[NJavW]|nodes=|select=|ppn=|mem=|ngpus=|signal=|@|[.]|depend=after|walltime=|[029:+,'=k é-]){0,10}") {
             prop_assert!(read(&text).iter().all(|(_, submission)| submission.job.cores() > 0));
         }
     }

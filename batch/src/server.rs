@@ -2,32 +2,42 @@
 
 mod executor;
 mod full_disks;
+mod hooks;
+mod interactive;
 mod leader;
 mod replica;
 mod router;
+mod shares;
 mod spool;
 mod sweeper;
 
 pub use executor::announce_node_stop;
 pub use spool::remove_spool;
 
-use crate::job::{CHUNKS_MAX, DEPENDENCIES_MAX, NAME_BYTES_MAX};
-use crate::job::{SUBMISSION_BYTES_MAX, Submission};
+use crate::accounting::EndCause;
+use crate::allocation::{GPUS_PROPERTY, NeverRuns, Room};
+use crate::job::{CHUNKS_MAX, DEPENDENCIES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX};
+use crate::job::{Job, JobNumber, SUBMISSION_BYTES_MAX, Submission};
 use crate::wire::{Operation, Reply, Request, VERSION};
-use crate::{fifo, mark};
+use crate::{Gpu, mark};
 use executor::Executor;
 use futures_util::FutureExt;
+use interactive::InteractiveClient;
 use launcher::registry::Registry;
 use pm::rights::{Right, Rights};
 use prost::Message;
 use router::Router;
 use service::local::{Access, Connection, is_administrator};
 use service::{Context, Duplicate, Group};
+use shares::{Shares, reply_in_time};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use sweeper::LeftoverProcessSweeper;
 use tokio::net::UnixStream;
+
+/// The interval between attempts to enter this node's GPUs into the cluster table.
+const RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The configuration of the batch queue's server on one node.
 pub struct Config {
@@ -39,6 +49,14 @@ pub struct Config {
     pub procfs: Arc<OwnedFd>,
     /// The node's control groups.
     pub cgroups: pm::cgroup::CgroupTree,
+    /// The node's `ssi-init` puts a job's tasks into its cgroups. One that an older release has started does not.
+    pub has_job_cgroups: bool,
+    /// The rules for the tasks that the node's processes start.
+    pub job_rules: Arc<pm::batch_job::JobRules>,
+    /// The node's GPUs.
+    pub gpus: Vec<Gpu>,
+    /// The cluster table, in which the node enters its GPUs and may drain itself.
+    pub membership: membership::Handle,
 }
 
 /// Why a node refuses a request before it reaches the leader.
@@ -52,10 +70,12 @@ enum Refusal {
     NotInGroup(u32),
     #[error("the request exceeds the queue's limits")]
     Malformed,
-    #[error(
-        "the job can never run: the cluster has {nodes} nodes with {cores} cores in all, at most {largest} cores and {mib} MiB of memory on one"
-    )]
-    TooLarge { nodes: usize, cores: u32, largest: u32, mib: u64 },
+    #[error(transparent)]
+    TooLarge(#[from] NeverRuns),
+    #[error("the warning signal needs a time limit (-l walltime) that is longer than its {0} s")]
+    EarlyWarning(u64),
+    #[error("an interactive job cannot be an array, be rerunnable or have checkpoints")]
+    Interactive,
     #[error("cannot identify the caller: {0}")]
     Credentials(#[from] std::io::Error),
 }
@@ -65,7 +85,24 @@ pub struct Server {
     router: Arc<Router>,
     executor: Arc<Executor>,
     sweeper: Arc<LeftoverProcessSweeper>,
-    run_dir: PathBuf,
+    shares: Arc<Shares>,
+}
+
+/// Keeps the number of this node's GPUs in its row of the cluster table.
+async fn announce_gpus(membership: membership::Handle, count: usize) {
+    let (mut views, node) = (membership.watch(), membership.local().node_id());
+    let wanted = if count == 0 { String::new() } else { count.to_string() };
+    let is_wrong = |view: &Arc<membership::View>| {
+        view.node(node).is_some_and(|row| {
+            row.info.iter().find(|own| own.key == GPUS_PROPERTY).map_or("", |own| &own.value) != wanted
+        })
+    };
+    while views.wait_for(is_wrong).await.map(drop).is_ok() {
+        if let Err(error) = membership.set_info(node, GPUS_PROPERTY, &wanted).await {
+            tracing::debug!("cannot enter this node's GPUs into the cluster table: {error}");
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
 }
 
 impl Server {
@@ -74,12 +111,15 @@ impl Server {
         let group = Group::start(context)?;
         let router = Arc::new(Router(group.clone()));
         let sweeper = LeftoverProcessSweeper::start(config.procfs.clone(), router.clone());
-        let run_dir = config.run_dir.clone();
-        let executor = Executor::start(config, router.clone(), sweeper.clone());
-        let server = Arc::new(Server { router: router.clone(), executor, sweeper, run_dir });
+        tokio::spawn(announce_gpus(config.membership.clone(), config.gpus.len()));
+        let shares = Shares::new(config, router.clone(), sweeper.clone());
+        let executor = Executor::start(shares.clone(), router.clone());
+        let server = Arc::new(Server { router: router.clone(), executor, sweeper, shares });
         let for_peers = server.clone();
         group.intercept(move |request: Request| match request.operation {
-            Some(operation) if operation.is_for_node() => Ok(for_peers.clone().serve_peer(operation).boxed()),
+            Some(operation) if operation.is_for_node() => {
+                Ok(for_peers.clone().serve_peer(JobNumber(request.job), operation).boxed())
+            }
             _ => Err(request),
         });
         group.while_leading(move |leader| leader::run(leader, router.clone()));
@@ -91,30 +131,53 @@ impl Server {
     async fn serve(self: Arc<Self>, mut connection: Connection) {
         let rights = Rights::of(connection.peer.pid().unwrap_or(0).cast_unsigned());
         let may_submit = rights.is_none_or(|rights| rights.include(Right::Migrate));
+        let mut client = InteractiveClient::new(&self, connection.peer);
         while let Some(mut request) = connection.receive().await {
             let reply = match self.authorize(&mut request, &connection.stream, may_submit) {
-                Ok(()) => self.router.to_leader(request).await,
+                Ok(()) => self.execute(request, &mut client).await,
                 Err(refusal) => Reply::refusal(refusal),
             };
             if connection.send(&Reply { version: VERSION, ..reply }).await.is_err() {
-                return;
+                break;
             }
         }
+        client.close().await;
     }
 
-    async fn serve_peer(self: Arc<Self>, operation: Operation) -> Reply {
+    async fn execute(&self, mut request: Request, client: &mut InteractiveClient<'_>) -> Reply {
+        if request.operation == Some(Operation::Enter(())) {
+            return client.enter(JobNumber(request.job)).await;
+        }
+        let submission = request.operation.as_mut().and_then(Operation::submission_mut);
+        let (is_interactive, with_details) =
+            (submission.is_some_and(|own| own.job.interactive), request.with_details);
+        let mut reply = self.router.to_leader(request).await;
+        if is_interactive && reply.error.is_empty() {
+            client.waits_for(JobNumber(reply.job));
+        }
+        if with_details {
+            self.router.measure(&mut reply.jobs).await;
+        }
+        reply
+    }
+
+    async fn serve_peer(self: Arc<Self>, number: JobNumber, operation: Operation) -> Reply {
+        let shares = self.shares.clone();
         match operation {
             Operation::Wake(()) => self.executor.wake(),
             Operation::Sweep(()) => self.sweeper.wake(),
             Operation::Kill(marks) => self.sweeper.kill(marks.marks).await,
             Operation::CheckRoom(tmpdir) => {
-                return full_disks::check([self.run_dir.clone(), tmpdir.into()]).await;
+                return full_disks::check([shares.config.run_dir.clone(), tmpdir.into()]).await;
             }
             Operation::Prepare(assignment) => {
-                if let Err(error) = self.executor.prepare(*assignment).await {
-                    return Reply::refusal(error);
-                }
+                // The executor removes the share when the job has ended, so it must learn of the directory.
+                return reply_in_time(shares.prepare(*assignment).inspect(move |_| self.executor.wake()))
+                    .await;
             }
+            Operation::Release(run) => return reply_in_time(shares.release(number, run)).await,
+            Operation::Measure(()) => return Reply { used: shares.measure().await, ..Reply::default() },
+            Operation::Environment(run) => return interactive::environment(&shares.entry(number), run),
             _ => {}
         }
         Reply::default()
@@ -124,11 +187,18 @@ impl Server {
         let peer = stream.peer_cred()?;
         request.uid = Some(peer.uid()).filter(|uid| !is_administrator(*uid));
         match &mut request.operation {
-            Some(Operation::Submit(_) | Operation::SubmitExtended(_)) if !may_submit => {
-                Err(Refusal::Confined)
-            }
-            Some(Operation::Submit(submission) | Operation::SubmitExtended(submission)) => {
-                self.check(submission)?;
+            Some(
+                Operation::Submit(_)
+                | Operation::SubmitExtended(_)
+                | Operation::SubmitVersion2(_)
+                | Operation::Enter(()),
+            ) if !may_submit => Err(Refusal::Confined),
+            Some(
+                Operation::Submit(submission)
+                | Operation::SubmitExtended(submission)
+                | Operation::SubmitVersion2(submission),
+            ) => {
+                self.check(&submission.job, Submission::encoded_len(submission))?;
                 (submission.job.uid, submission.job.gid) = (peer.uid(), peer.gid());
                 submission.payload.groups = pm::sys::socket::peer_groups(stream)?;
                 if let Some(gid) = submission.payload.group.filter(|gid| *gid != peer.gid()) {
@@ -141,41 +211,57 @@ impl Server {
                 Ok(())
             }
             Some(Operation::Cancel(reason)) if reason.len() > NAME_BYTES_MAX => Err(Refusal::Malformed),
-            Some(Operation::Configure(setting)) if !setting.is_valid() => Err(Refusal::Malformed),
+            Some(Operation::Rerun(rerun)) if rerun.reason.len() > NAME_BYTES_MAX => Err(Refusal::Malformed),
+            Some(Operation::Rerun(rerun)) => {
+                rerun.set_cause(EndCause::Requeued);
+                Ok(())
+            }
+            Some(Operation::Alter(job)) => self.check(job, job.encoded_len()),
+            Some(Operation::Records(query) | Operation::Sums(query)) => {
+                query.filter.uid = request.uid.or(query.filter.uid);
+                Ok(())
+            }
+            Some(Operation::Configure(setting) | Operation::ConfigureVersion2(setting))
+                if !setting.is_valid() =>
+            {
+                Err(Refusal::Malformed)
+            }
             Some(
                 Operation::List(_) | Operation::Cancel(_) | Operation::Settings(()) | Operation::Usage(()),
             ) => Ok(()),
-            Some(Operation::SetHeld(_)) => Ok(()),
+            Some(Operation::SetHeld(_) | Operation::Enter(())) => Ok(()),
             Some(
                 Operation::Start(_)
                 | Operation::SetSuspended(_)
                 | Operation::SetExternal(_)
-                | Operation::Configure(_),
+                | Operation::Configure(_)
+                | Operation::ConfigureVersion2(_),
             ) if request.uid.is_none() => Ok(()),
             _ => Err(Refusal::NotPermitted),
         }
     }
 
-    fn check(&self, submission: &Submission) -> Result<(), Refusal> {
-        let job = &submission.job;
-        if submission.encoded_len() > SUBMISSION_BYTES_MAX
+    /// Checks a job whose request has this many bytes.
+    fn check(&self, job: &Job, bytes: usize) -> Result<(), Refusal> {
+        let lengths =
+            [job.chunk_memory.len(), job.chunk_threads.len(), job.chunk_gpus.len(), job.chunk_classes.len()];
+        if bytes > SUBMISSION_BYTES_MAX
             || job.name.len() > NAME_BYTES_MAX
             || job.chunks.len() > CHUNKS_MAX
-            || job.chunk_memory.len().max(job.chunk_threads.len()) > job.chunks.len()
+            || lengths.iter().any(|length| *length > job.chunks.len())
+            || job.chunk_classes.iter().chain([&job.account]).any(|label| label.len() > LABEL_BYTES_MAX)
             || job.dependencies.len() > DEPENDENCIES_MAX
             || job.array.as_ref().is_some_and(|array| !array.is_valid())
             || !(1..=launcher::RANKS_MAX).contains(&job.ranks())
         {
             return Err(Refusal::Malformed);
         }
-        let view = self.router.view();
-        let sizes = view.nodes.iter().map(|node| node.cpus);
-        let too_large = Refusal::TooLarge {
-            nodes: sizes.len(),
-            cores: sizes.clone().sum(),
-            largest: sizes.max().unwrap_or(0),
-            mib: view.nodes.iter().map(|node| node.memory_bytes >> 20).max().unwrap_or(0),
-        };
-        fifo::allocate(job, &fifo::capacity(view.nodes.iter())).map(drop).ok_or(too_large)
+        if let Some(warning) = job.warning.filter(|warning| Some(warning.seconds) >= job.walltime) {
+            return Err(Refusal::EarlyWarning(warning.seconds));
+        }
+        if job.interactive && (job.array.is_some() || job.rerunnable || job.checkpoint_ms.is_some()) {
+            return Err(Refusal::Interactive);
+        }
+        Ok(Room::check_size(&self.router.view(), job)?)
     }
 }

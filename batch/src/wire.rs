@@ -3,18 +3,20 @@
 //! The [`service::Group`] has its own fields in the same messages: 10, 11, 13, 23 and 100 of a request, and 100, 113, 114 and those
 //! from 200 of a reply.
 
+use crate::accounting::{DailyUsage, EndCause, ResourcesUsed, RunRecord, UsageQuery};
 use crate::job::{Job, NodeAllocation, Submission};
 use crate::settings::{Settings, SettingsChange};
 use prost::{Message, Oneof};
 
 /// This node's protocol version. Version 0 has the operations up to `Wake`, and drops the fields that it does not know.
-pub const VERSION: u32 = 1;
+/// Version 1 has those with tags below 40.
+pub const VERSION: u32 = 2;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
     #[prost(
         oneof = "Operation",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35, 36, 37, 38"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35, 36, 37, 38, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49"
     )]
     pub operation: Option<Operation>,
     /// The number of the job concerned; for a listing, the number to start from.
@@ -34,6 +36,9 @@ pub struct Request {
     /// A listing leaves out subjobs.
     #[prost(bool, tag = "26")]
     pub without_subjobs: bool,
+    /// A listing has start estimates, and what the running jobs have used.
+    #[prost(bool, tag = "27")]
+    pub with_details: bool,
 }
 
 impl Request {
@@ -85,6 +90,7 @@ pub enum Operation {
     #[prost(message, tag = "16")]
     Configure(SettingsChange),
     /// Puts a checkpointed job back in the queue, because the incarnation of its first node with this number was lost.
+    /// Version 2 has [`JobExit::requeues`] instead.
     #[prost(uint64, tag = "36")]
     Requeue(u64),
     /// See [`recovery_command`].
@@ -116,6 +122,35 @@ pub enum Operation {
     /// To any node: refused if its spool, or this directory for TMPDIRs, has no room for a job.
     #[prost(string, tag = "37")]
     CheckRoom(String),
+    /// A `Submit` that a node with protocol version 1 must refuse.
+    #[prost(message, tag = "40")]
+    SubmitVersion2(Box<Submission>),
+    /// A `Configure` that a node with protocol version 1 must refuse.
+    #[prost(message, tag = "41")]
+    ConfigureVersion2(SettingsChange),
+    #[prost(message, tag = "42")]
+    Rerun(Rerun),
+    /// Gives the job the name, account, limits and resource requests of this one.
+    #[prost(message, tag = "43")]
+    Alter(Box<Job>),
+    /// Asks for accounting records.
+    #[prost(message, tag = "44")]
+    Records(UsageQuery),
+    /// Asks for the daily sums of the accounting records.
+    #[prost(message, tag = "45")]
+    Sums(UsageQuery),
+    /// To a job's nodes, once its script has ended: kill what this run has left, run the epilogue, and report its usage.
+    #[prost(message, tag = "46")]
+    Release(RunId),
+    /// To any node: report what its jobs have used so far.
+    #[prost(message, tag = "47")]
+    Measure(()),
+    /// To the submitter's own node: once the interactive job runs, make the caller's tasks a part of it.
+    #[prost(message, tag = "48")]
+    Enter(()),
+    /// To an interactive job's first node: reply with the environment of this run, if it has started.
+    #[prost(message, tag = "49")]
+    Environment(RunId),
 }
 
 impl Operation {
@@ -128,6 +163,8 @@ impl Operation {
                 | Operation::Settings(())
                 | Operation::Usage(())
                 | Operation::Ended(_)
+                | Operation::Records(_)
+                | Operation::Sums(_)
         )
     }
 
@@ -140,26 +177,73 @@ impl Operation {
                 | Operation::Kill(_)
                 | Operation::Prepare(_)
                 | Operation::CheckRoom(_)
+                | Operation::Release(_)
+                | Operation::Measure(())
+                | Operation::Environment(_)
         )
     }
 
-    /// True if protocol version 0 does not support this operation.
-    pub fn is_extended(&self) -> bool {
+    /// The submission, in any of its forms.
+    pub fn submission_mut(&mut self) -> Option<&mut Submission> {
         match self {
-            Operation::Submit(submission) => submission.is_extended(),
-            Operation::SubmitExtended(_)
-            | Operation::SetHeld(_)
+            Operation::Submit(submission)
+            | Operation::SubmitExtended(submission)
+            | Operation::SubmitVersion2(submission) => Some(submission),
+            _ => None,
+        }
+    }
+
+    /// The lowest protocol version that supports this operation.
+    pub fn required_version(&self) -> u32 {
+        match self {
+            Operation::Submit(submission) => submission.required_version(),
+            Operation::SubmitExtended(submission) => submission.required_version().max(1),
+            Operation::Configure(change) => change.required_version(),
+            Operation::SubmitVersion2(_)
+            | Operation::ConfigureVersion2(_)
+            | Operation::Rerun(_)
+            | Operation::Alter(_)
+            | Operation::Records(_)
+            | Operation::Sums(_)
+            | Operation::Enter(()) => 2,
+            Operation::SetHeld(_)
             | Operation::Requeue(_)
             | Operation::Recovered(())
-            | Operation::Configure(_)
             | Operation::Upgrade(_)
             | Operation::Truncated(())
             | Operation::Settings(())
             | Operation::Usage(())
-            | Operation::Ended(_) => true,
-            _ => false,
+            | Operation::Ended(_) => 1,
+            _ => 0,
         }
     }
+}
+
+/// Tells the runs of one job apart. Before protocol version 2, only the incarnation of the first node does.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct RunId {
+    #[prost(uint32, tag = "1")]
+    pub run: u32,
+    #[prost(uint64, tag = "2")]
+    pub incarnation: u64,
+}
+
+impl RunId {
+    pub fn of(job: &Job) -> RunId {
+        RunId { run: job.runs, incarnation: job.incarnation }
+    }
+}
+
+/// Has a running job killed and queued again.
+#[derive(Clone, PartialEq, Message)]
+pub struct Rerun {
+    #[prost(string, tag = "1")]
+    pub reason: String,
+    #[prost(enumeration = "EndCause", tag = "2")]
+    pub cause: i32,
+    /// The request is for this run only.
+    #[prost(uint32, optional, tag = "3")]
+    pub run: Option<u32>,
 }
 
 /// A list of job marks, the ids by which a job's processes are found; see [`crate::mark`].
@@ -179,12 +263,21 @@ pub struct JobAssignment {
     pub mark: Option<u64>,
     #[prost(string, tag = "3")]
     pub tmpdir: String,
-    /// The job's memory limit in bytes on each node; 0 for no limit.
+    /// The memory limit in bytes of the script's launch on each node, for a job whose own cgroups do not limit it; 0 for none.
     #[prost(uint64, tag = "4")]
     pub memory_limit: u64,
     /// True if the job's mark is one of the runner's supplementary groups.
     #[prost(bool, tag = "5")]
     pub has_mark_group: bool,
+    /// The queue's settings when the job started.
+    #[prost(message, optional, tag = "6")]
+    pub settings: Option<Settings>,
+    /// The job's cgroups limit its memory on all its nodes.
+    #[prost(bool, tag = "7")]
+    pub is_memory_limited: bool,
+    /// The `NAME=VALUE` pairs that show the script its GPUs.
+    #[prost(string, repeated, tag = "8")]
+    pub gpu_variables: Vec<String>,
 }
 
 impl JobAssignment {
@@ -209,6 +302,9 @@ pub struct NodeUsage {
     /// True if a job has the node exclusively.
     #[prost(bool, tag = "4")]
     pub exclusive: bool,
+    /// The number of GPUs allocated to the node's jobs.
+    #[prost(uint32, tag = "5")]
+    pub gpus: u32,
 }
 
 /// The resources with which a scheduler starts a job.
@@ -228,6 +324,16 @@ pub struct JobExit {
     pub exit_code: Option<u32>,
     #[prost(string, tag = "2")]
     pub message: String,
+    /// The run that has ended.
+    #[prost(uint32, optional, tag = "3")]
+    pub run: Option<u32>,
+    #[prost(message, optional, tag = "4")]
+    pub used: Option<ResourcesUsed>,
+    #[prost(enumeration = "EndCause", tag = "5")]
+    pub cause: i32,
+    /// The job goes back into the queue, unless it is being cancelled.
+    #[prost(bool, tag = "6")]
+    pub requeues: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -251,6 +357,31 @@ pub struct Reply {
     /// For `Fetch`, the job's mark; for `Ended`, the marks of the jobs that have ended.
     #[prost(fixed64, repeated, tag = "118")]
     pub marks: Vec<u64>,
+    #[prost(message, repeated, tag = "119")]
+    pub records: Vec<RunRecord>,
+    #[prost(message, repeated, tag = "120")]
+    pub sums: Vec<DailyUsage>,
+    /// The query for the next part of the records or sums, if there is one.
+    #[prost(message, optional, tag = "121")]
+    pub next_query: Option<UsageQuery>,
+    /// What jobs have used on the replying node, by job number.
+    #[prost(btree_map = "uint64, message", tag = "122")]
+    pub used: std::collections::BTreeMap<u64, ResourcesUsed>,
+    /// The `Prepare` or `Release` goes on, so the caller must ask again.
+    #[prost(bool, tag = "123")]
+    pub is_pending: bool,
+    /// For `Prepare`: the job's cgroups on that node can limit its memory.
+    #[prost(bool, tag = "124")]
+    pub limits_memory: bool,
+    /// For `Prepare`: the error is that of the prologue.
+    #[prost(bool, tag = "125")]
+    pub has_prologue_failed: bool,
+    /// For `Release`: that node kills its processes because it stops or fails.
+    #[prost(bool, tag = "126")]
+    pub is_node_ending: bool,
+    /// For `Enter` and `Environment`: the running job, with the environment of its shell in the payload.
+    #[prost(message, optional, boxed, tag = "127")]
+    pub assignment: Option<Box<JobAssignment>>,
 }
 
 impl Reply {
@@ -262,6 +393,6 @@ impl Reply {
 /// The refusal of an extended operation.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{0} runs an older release or does not reply; arrays, dependencies, holds, limits and the like work once all nodes are upgraded"
+    "{0} runs an older release or does not reply; this command or option of the queue works once all nodes are upgraded"
 )]
 pub struct NotUpgraded(pub String);

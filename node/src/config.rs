@@ -1,11 +1,13 @@
 //! A node's configuration: `node.toml` in its state directory, every key with its unit and default.
 
 mod fences;
+mod gpus;
 mod keys;
 mod links;
 mod rdma;
 
 pub use fences::{FenceAction, FenceDeviceConfig, WatchdogConfig, plan as fence_plan, unfencing};
+pub use gpus::GpuConfig;
 pub use keys::{KeyRing, RekeyStep};
 pub use links::{Provider, RAILS_MAX, Security, all_providers};
 pub use rdma::RdmaConfig;
@@ -52,6 +54,10 @@ pub struct NodeConfig {
     /// Memory that this node gives to the cluster, MiB. Default: all it has.
     #[serde(default = "default_memory")]
     pub memory_mib: u64,
+    /// The GPUs that this node gives to the batch queue: `"auto"` for all of NVIDIA and AMD, or a list of device files.
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<GpuConfig>,
     /// Relative speed of one core; 100 is the reference. Default 100.
     #[serde(default = "default_speed")]
     pub speed: u32,
@@ -147,6 +153,11 @@ impl NodeConfig {
         PidRegions::new(self.pid_region).expect("checked when the file was read")
     }
 
+    /// The GPUs that the node can use, and a message for each that it cannot.
+    pub(crate) fn find_gpus(&self) -> (Vec<batch::Gpu>, Vec<String>) {
+        self.gpus.as_ref().map(GpuConfig::find).unwrap_or_default()
+    }
+
     /// The node's number.
     pub fn node_id(&self) -> NodeId {
         NodeId(self.id)
@@ -214,6 +225,7 @@ impl NodeConfig {
         if self.ost_dir.is_some() && self.ost_dir == self.mdt_dir {
             return wrong("ost_dir and mdt_dir are the same: each store needs a directory of its own".into());
         }
+        self.gpus.iter().try_for_each(GpuConfig::check)?;
         fences::check(&self.fence, self.watchdog.as_ref())?;
         self.check_links()
     }

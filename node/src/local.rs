@@ -41,6 +41,9 @@ pub struct LocalConfig {
     pub pid_region: u32,
     /// Cores of each node.
     pub cpus: u32,
+    /// Made-up GPUs of each node.
+    #[serde(default)]
+    pub gpus: u32,
     /// Size limit of each node's object store, bytes; 0: none.
     pub ost_bytes: u64,
     /// Whether the nodes share memory.
@@ -91,6 +94,9 @@ impl LocalConfig {
                 "--pid-region {}: a power of two from 512 is needed",
                 self.pid_region
             )));
+        }
+        if self.gpus > 0 && !rustix::process::geteuid().is_root() {
+            return Err(Error::Config("--gpus makes device files, which needs root".into()));
         }
         // A Unix socket's path has at most 107 bytes; our longest adds this much to `dir`.
         if self.dir.as_os_str().len() + format!("/node{:02}/run/admin.sock", self.nodes).len() > 107 {
@@ -314,6 +320,7 @@ mod tests {
             nodes: 3,
             pid_region: 16_384,
             cpus: 2,
+            gpus: 0,
             ost_bytes: 0,
             shm: true,
             timeouts: TimeoutFlags::default(),

@@ -55,5 +55,7 @@ fn run() -> u8 {
     if let Some(outcome) = node::cli::commands::jobs::pbs::run_real_command(&name, &arguments) {
         return quick::exit_code(&name, outcome);
     }
-    quick::exit_code(&name, node::cli::Cli::read(node::cli::normalize(arguments)).run())
+    let line = node::cli::normalize(arguments);
+    let version = node::cli::commands::jobs::pbs::print_version(&line);
+    quick::exit_code(&name, version.unwrap_or_else(|| node::cli::Cli::read(line).run()))
 }

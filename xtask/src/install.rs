@@ -47,7 +47,8 @@ const COMMANDS: [&str; 13] = [
     "loadlevel",
     "spawndaemon",
 ];
-const PBS_COMMANDS: [&str; 6] = ["qsub", "qstat", "qdel", "qhold", "qrls", "pbsnodes"];
+const PBS_COMMANDS: [&str; 10] =
+    ["qsub", "qstat", "qdel", "qhold", "qrls", "qalter", "qsig", "qrerun", "qselect", "pbsnodes"];
 const HEADERS: [&str; 3] = ["ssi/cluster.h", "ssi/process.h", "sys/cluster.h"];
 
 #[derive(Debug, clap::Args)]

@@ -1,6 +1,7 @@
 use super::*;
-use crate::wire::{JobExit, VERSION};
-use crate::{Array, ResourceChunk, SettingsChange, UserLimits, fifo, listing};
+use crate::accounting::{EndCause, UsageQuery};
+use crate::wire::{JobExit, Rerun, VERSION};
+use crate::{Array, ResourceChunk, SettingsChange, UserLimits, listing, scheduler};
 use membership::{Node, NodeState, View};
 use proptest::prelude::*;
 use replog::StateMachine;
@@ -43,7 +44,7 @@ fn start() -> Operation {
 }
 
 fn finish(code: u32) -> Operation {
-    Operation::Finish(JobExit { exit_code: Some(code), message: String::new() })
+    Operation::Finish(JobExit { exit_code: Some(code), ..JobExit::default() })
 }
 
 fn complete(queue: &mut Queue, job: u64, code: u32) {
@@ -60,7 +61,11 @@ fn view() -> View {
 
 /// Starts the jobs that can start, and returns their numbers.
 fn schedule(queue: &mut Queue) -> Vec<u64> {
-    fifo::plan(queue, &view(), 0, usize::MAX).starts.iter().map(|request| apply(queue, request).job).collect()
+    scheduler::plan(queue, &view(), 0, usize::MAX)
+        .starts
+        .iter()
+        .map(|request| apply(queue, request).job)
+        .collect()
 }
 
 #[test]
@@ -159,10 +164,104 @@ fn jobs_that_may_not_or_cannot_run_are_passed_over_with_a_reason() {
     assert_eq!(listed.iter().map(|job| (job.number, job.reason)).collect::<Vec<_>>(), wanted);
 }
 
+fn limited(count: u32, seconds: u64) -> Job {
+    Job { walltime: Some(seconds), ..cores(count) }
+}
+
+#[test]
+fn a_later_job_starts_early_only_if_it_cannot_delay_the_first() {
+    let mut queue = upgraded();
+    let jobs = [limited(1, 100), limited(1, 500), limited(3, 50), limited(1, 101), cores(1), limited(1, 100)];
+    jobs.into_iter().for_each(|job| _ = submit(&mut queue, job));
+    assert_eq!(schedule(&mut queue), [1, 2, 6]);
+    // Each limit is followed by the kill delay. Job 5 has no limit, but nothing waits behind it.
+    assert_eq!(scheduler::estimates(&queue, &view(), 0), [(3, 110), (4, 170), (5, 170)].into());
+
+    let mut queue = upgraded();
+    [limited(3, 100), limited(2, 50), cores(1), cores(1)]
+        .into_iter()
+        .for_each(|job| _ = submit(&mut queue, job));
+    assert_eq!(schedule(&mut queue), [1, 3], "the first waiting job leaves two cores over");
+
+    let mut queue = upgraded();
+    [cores(1), cores(4), limited(1, 1)].into_iter().for_each(|job| _ = submit(&mut queue, job));
+    assert_eq!(schedule(&mut queue), [1], "a job without a limit may end at any time");
+    assert_eq!(scheduler::estimates(&queue, &view(), 0), [].into());
+
+    let mut queue = upgraded();
+    let limits = UserLimits { jobs: None, cores: Some(2) };
+    run(
+        &mut queue,
+        0,
+        Operation::Configure(SettingsChange { uid: Some(1), limits, ..SettingsChange::default() }),
+    );
+    [limited(3, 100), Job { uid: 1, ..cores(2) }, Job { uid: 1, ..cores(1) }]
+        .into_iter()
+        .for_each(|job| _ = submit(&mut queue, job));
+    assert_eq!(schedule(&mut queue), [1], "job 3 would use up the limit that job 2 needs");
+}
+
+#[test]
+fn a_job_that_waits_for_a_gpu_keeps_only_its_own_cores_idle() {
+    let mut view = view();
+    view.nodes[0].info.push(membership::Property { key: "gpus".into(), value: "1".into() });
+    let (mut queue, gpu) = (upgraded(), Job { chunk_gpus: vec![1], ..cores(1) });
+    [gpu.clone(), gpu, cores(1), cores(1), cores(1)].into_iter().for_each(|job| _ = submit(&mut queue, job));
+    let starts = scheduler::plan(&queue, &view, 0, usize::MAX).starts;
+    assert_eq!(Vec::from_iter(starts.iter().map(|start| apply(&mut queue, start).job)), [1, 3, 4]);
+    run(&mut queue, 3, finish(0));
+    run(&mut queue, 1, finish(0));
+    scheduler::plan(&queue, &view, 0, usize::MAX)
+        .starts
+        .iter()
+        .for_each(|start| _ = apply(&mut queue, start));
+    let indices =
+        |job| queue.job(job).map(|job| (&job.slots[0].core_indices[..], &job.slots[0].gpu_indices[..]));
+    assert_eq!([2, 4, 5].map(indices), [(&[0][..], &[0][..]), (&[2], &[]), (&[1], &[])].map(Some));
+}
+
+#[test]
+fn each_run_leaves_one_record_and_a_late_report_ends_no_later_run() {
+    let mut queue = upgraded();
+    let (job, once) =
+        (submit(&mut queue, Job { rerunnable: true, ..cores(1) }), submit(&mut queue, cores(1)));
+    let dependent = submit(&mut queue, after(DependencyCondition::Ended, job));
+    let rerun = || Operation::Rerun(Rerun { cause: EndCause::Requeued.into(), ..Rerun::default() });
+    let end = |run| Operation::Finish(JobExit { exit_code: Some(143), run: Some(run), ..JobExit::default() });
+    assert_eq!(schedule(&mut queue), [job, once]);
+    assert!(run(&mut queue, once, rerun()).error.contains("not rerunnable"));
+    run(&mut queue, job, rerun());
+    run(&mut queue, job, end(1));
+    assert_eq!(schedule(&mut queue), [job]);
+    assert!(run(&mut queue, job, end(1)).error.contains("another run"));
+    run(&mut queue, job, rerun());
+    run(&mut queue, job, Operation::Cancel(String::new()));
+    run(&mut queue, job, end(2));
+    assert_eq!(schedule(&mut queue), [dependent]);
+    let records = queue.ledger().unwrap().records(UsageQuery::default()).0;
+    let found = Vec::from_iter(records.iter().map(|record| (record.run, record.cause())));
+    assert_eq!(found, [(2, EndCause::Cancelled), (1, EndCause::Requeued)]);
+}
+
+#[test]
+fn version_1_stores_nothing_that_an_older_voter_would_drop() {
+    let mut queue = Queue::default();
+    run(&mut queue, 0, Operation::Upgrade(1));
+    let job = submit(&mut queue, Job { account: "lab".into(), ..cores(1) });
+    schedule(&mut queue);
+    let exit =
+        JobExit { exit_code: Some(0), requeues: true, used: Some(Default::default()), ..JobExit::default() };
+    run(&mut queue, job, Operation::Finish(exit));
+    let slots = vec![crate::NodeAllocation { node: 1, cores: 1, ranks: 1, ..Default::default() }];
+    let state = State::Completed.into();
+    let wanted = Job { number: job, state, slots, started: Some(0), exit_code: Some(0), ..cores(1) };
+    assert_eq!((queue.job(job), queue.ledger()), (Some(&wanted), None));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
     #[test]
-    fn no_job_starts_twice_or_early_and_snapshots_lose_nothing(steps in prop::collection::vec((0..12usize, 1..9u64), 0..80)) {
+    fn no_job_starts_twice_or_early_and_snapshots_lose_nothing(steps in prop::collection::vec((0..14usize, 1..9u64), 0..80)) {
         let (mut queue, mut started, mut needs) = (upgraded(), BTreeSet::new(), BTreeMap::new());
         for (kind, job) in steps {
             let operation = [
@@ -178,6 +277,8 @@ proptest! {
                 Operation::SetHeld(false),
                 finish(0),
                 Operation::Finish(JobExit::default()),
+                Operation::Alter(Box::new(cores(2))),
+                Operation::Alter(Box::new(limited(1, 5))),
             ][kind].clone();
             let reply = run(&mut queue, job, operation);
             if reply.error.is_empty() && kind == 0 {

@@ -5,7 +5,9 @@
 use super::resources::count;
 use super::{Script, ScriptErrorKind, expected};
 use crate::array::Array;
-use crate::job::{DEPENDENCIES_MAX, Dependency, DependencyCondition, Id, NAME_BYTES_MAX};
+use crate::job::{
+    DEPENDENCIES_MAX, Dependency, DependencyCondition, Id, LABEL_BYTES_MAX, NAME_BYTES_MAX, TimeWarning,
+};
 
 /// Options that take no value.
 const FLAGS: &str = "VhIXzfnx";
@@ -62,6 +64,20 @@ fn dependencies(text: &str) -> Result<Vec<Dependency>, ScriptErrorKind> {
     ids.split(':').map(dependency).collect()
 }
 
+/// Parses `[B:]SIGNAL[@SECONDS]`, as Slurm's `sbatch --signal` takes it.
+fn time_warning(text: &str) -> Option<TimeWarning> {
+    use libc::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGURG, SIGUSR1, SIGUSR2, SIGXCPU};
+    const NAMES: [&str; 9] = ["HUP", "INT", "QUIT", "USR1", "USR2", "ALRM", "TERM", "URG", "XCPU"];
+    const NUMBERS: [i32; 9] = [SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGTERM, SIGURG, SIGXCPU];
+    let text = text.to_ascii_uppercase();
+    let (to_script, rest) = text.strip_prefix("B:").map_or((false, &text[..]), |rest| (true, rest));
+    let (word, seconds) = rest.split_once('@').unwrap_or((rest, "60"));
+    let is_meant =
+        |(name, number): &(&str, i32)| word.trim_start_matches("SIG") == *name || word.parse() == Ok(*number);
+    let (_, signal) = NAMES.into_iter().zip(NUMBERS).find(is_meant)?;
+    Some(TimeWarning { signal, seconds: seconds.parse::<u32>().ok()?.into(), to_script })
+}
+
 impl Script<'_> {
     pub(super) fn directive(&mut self, options: &str) -> Result<(), ScriptErrorKind> {
         let mut words = shlex::split(&protect_commas(options)).ok_or(ScriptErrorKind::Quote)?.into_iter();
@@ -92,7 +108,7 @@ impl Script<'_> {
                 return Err(expected(value, "a printable name of at most 230 bytes"));
             }
             ('N', _) => self.job.name = value.into(),
-            ('l', _) => value.split(',').try_for_each(|resource| self.resource(resource.trim()))?,
+            ('l', _) => value.split(',').try_for_each(|resource| self.resources(resource.trim()))?,
             ('o' | 'e', _) => {
                 let on_host =
                     value.split_once(':').filter(|(host, path)| !host.contains('/') && path.starts_with('/'));
@@ -126,12 +142,23 @@ impl Script<'_> {
             ('q', _) if value.split_once('@').is_some_and(|(_, server)| server != "ssi") => {
                 return Err(ScriptErrorKind::unsupported("server", value));
             }
-            // There is no accounting, and output is written in place.
-            ('A' | 'P' | 'k' | 'z' | 'f', _) | ('r' | 'c' | 'm', "n") | ('p', "0") => {}
+            ('A', _) if value.len() > LABEL_BYTES_MAX || value.contains(char::is_control) => {
+                return Err(expected(value, "a printable account of at most 64 bytes"));
+            }
+            ('A', _) => self.job.account = value.into(),
+            ('r', "y" | "n") => self.job.rerunnable = value == "y",
+            ('r', _) => return Err(expected(value, "y or n")),
+            // These ask for what happens anyway.
+            ('f', _) | ('c' | 'm' | 'k', "n") | ('p', "0") => {}
+            ('k', _) if value.contains('d') => {}
+            ('k', _) => {
+                self.ignore(&format!("-k {value}: output is written directly to the paths of -o and -e"))
+            }
+            ('P', _) => self.ignore(&format!("-P {value}: there are no projects; -A names an account")),
+            ('z', _) => self.ignore("-z, which works only on the command line"),
             ('q', "batch" | "batch@ssi" | "@ssi") => {}
             ('q', _) => self.ignore(&format!("-q {value}: there is one queue, named batch")),
             ('m' | 'M', _) => self.ignore(&format!("-{letter} {value}: no mail is sent")),
-            ('r', "y") => self.ignore("-r y: a job is never started again"),
             ('c' | 'R', _) => self.ignore(&format!("the unsupported option -{letter}")),
             _ => return Err(ScriptErrorKind::unsupported("option", format!("-{letter} {value}").trim_end())),
         }
@@ -147,6 +174,12 @@ impl Script<'_> {
             let value = value.trim_matches(['"', '\'']);
             match name {
                 "depend" => self.job.dependencies.extend(dependencies(value)?),
+                "signal" => {
+                    let warning = time_warning(value);
+                    self.job.warning = Some(
+                        warning.ok_or_else(|| expected(value, "a signal such as USR1@60 or B:TERM@300"))?,
+                    );
+                }
                 "max_run_subjobs" => self.subjob_limit = Some(count(value)?),
                 "group_list" if value.contains('@') || !entry.contains('=') => {
                     return Err(expected(list, "one group for all hosts"));

@@ -1,13 +1,13 @@
 //! Starts, signals and cleans up this node's batch jobs. Each round compares the queue's active jobs with the spool directory, so a
 //! restarted daemon resumes where the previous one stopped.
 
-use super::Config;
-use super::router::Router;
-use super::spool::{self, HostFiles, SpoolDirectory};
-use super::sweeper::LeftoverProcessSweeper;
-use crate::job::{Job, JobNumber, State};
+use super::router::{Router, is_lost};
+use super::shares::{MEMORY_OVERHEAD, Shares};
+use super::spool::{self, SpoolDirectory};
+use crate::accounting::{EndCause, ResourcesUsed};
+use crate::job::{Job, JobNumber, JobPayload, NodeAllocation, State, Submission};
 use crate::mark::MarkStorage;
-use crate::wire::{JobAssignment, JobExit, JobMarks, Operation, Request};
+use crate::wire::{JobAssignment, JobExit, JobMarks, Operation, Reply, Request, RunId};
 use base::NodeId;
 use futures_util::future::join_all;
 use launcher::registry::{JobControl, JobInfo, Query};
@@ -26,14 +26,12 @@ use tokio::task::spawn_blocking;
 /// The interval between the executor's rounds while the node has jobs.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a job waits for a node that is alive but does not reply, as during a restart of its daemon.
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
+const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Added to a memory limit for the job agent and the shell.
-const MEMORY_OVERHEAD: u64 = 16 << 20;
 
 static IS_NODE_STOPPING: AtomicBool = AtomicBool::new(false);
 
-/// Tells this daemon's queue server that the node is about to kill its processes and leave. The jobs with checkpoints among them
+/// Tells this daemon's queue server that the node is about to kill its processes and leave. The jobs that can run again
 /// are then not reported as ended, so the leader queues them again.
 pub fn announce_node_stop() {
     IS_NODE_STOPPING.store(true, Ordering::SeqCst);
@@ -41,7 +39,7 @@ pub fn announce_node_stop() {
 
 /// True if this node kills its processes because it stops or fails. Both show before any of them dies: a stop is
 /// announced, and the kernel marks the view's init as exiting before it kills the rest of its pid namespace.
-fn is_node_ending(procfs: &OwnedFd) -> bool {
+pub fn is_node_ending(procfs: &OwnedFd) -> bool {
     let stat = openat(procfs, "1/stat", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
     let stat = stat.ok().and_then(|file| io::read_to_string(File::from(file)).ok());
     // The flags are the seventh field behind the name, see proc_pid_stat(5).
@@ -51,18 +49,16 @@ fn is_node_ending(procfs: &OwnedFd) -> bool {
 
 /// Starts, signals and cleans up after the batch jobs on this node.
 pub struct Executor {
-    config: Config,
+    shares: Arc<Shares>,
     router: Arc<Router>,
-    sweeper: Arc<LeftoverProcessSweeper>,
     wake: Notify,
     /// The jobs with a step in progress, and whether a round has skipped the job since that step began.
     busy: Mutex<BTreeMap<JobNumber, bool>>,
 }
 
 impl Executor {
-    pub fn start(config: Config, router: Arc<Router>, sweeper: Arc<LeftoverProcessSweeper>) -> Arc<Executor> {
-        let executor =
-            Arc::new(Executor { config, router, sweeper, wake: Notify::new(), busy: Mutex::default() });
+    pub fn start(shares: Arc<Shares>, router: Arc<Router>) -> Arc<Executor> {
+        let executor = Arc::new(Executor { shares, router, wake: Notify::new(), busy: Mutex::default() });
         tokio::spawn(executor.clone().run());
         executor
     }
@@ -73,7 +69,7 @@ impl Executor {
 
     async fn run(self: Arc<Self>) {
         loop {
-            if self.busy.lock().is_empty() && spool::numbers(&self.config.run_dir).is_empty() {
+            if self.busy.lock().is_empty() && spool::numbers(&self.shares.config.run_dir).is_empty() {
                 self.wake.notified().await;
             } else {
                 let _ = tokio::time::timeout(INTERVAL, self.wake.notified()).await;
@@ -83,34 +79,47 @@ impl Executor {
     }
 
     async fn round(self: &Arc<Self>) {
-        let (context, run_dir) = (self.router.0.context(), &self.config.run_dir);
+        let (context, run_dir) = (self.router.0.context(), &self.shares.config.run_dir);
         let (node, incarnation) = (context.node, context.incarnation.0);
         // List the spool before asking the leader: a directory that appears later may belong to a job that the reply
         // lacks.
-        let spooled = spool::numbers(run_dir);
+        let run_of = |number| self.shares.entry(number).run().map(|run| RunId::of(&run.submission.job));
+        let spooled: Vec<_> =
+            spool::numbers(run_dir).into_iter().map(|number| (number, run_of(number))).collect();
         let active = self.router.to_leader(Request::new(0, Operation::ActiveOn(node.0))).await;
         if !active.error.is_empty() {
             return;
         }
-        for number in spooled.into_iter().filter(|number| active.jobs.iter().all(|job| job.id() != *number)) {
-            let entry = SpoolDirectory::of(run_dir, number);
-            self.step(number, async move { drop(spawn_blocking(move || entry.remove()).await) });
+        let mut jobs: BTreeMap<JobNumber, Job> = active.jobs.into_iter().map(|job| (job.id(), job)).collect();
+        for (number, run) in spooled {
+            if jobs.get(&number).is_none_or(|job| run.is_some_and(|run| run != RunId::of(job))) {
+                // A job that has been started again is looked after once its earlier run is gone.
+                let (this, is_rerun) = (self.clone(), jobs.remove(&number).is_some());
+                self.step(number, async move {
+                    this.shares.clone().remove(number, run).await;
+                    if is_rerun {
+                        this.wake();
+                    }
+                });
+            }
         }
-        for job in active.jobs {
-            let entry = SpoolDirectory::of(run_dir, job.id());
+        for job in jobs.into_values() {
+            let entry = self.shares.entry(job.id());
             if job.slots[0].node != node.0 {
                 // A job's first node sends no `Prepare` if it has protocol version 0.
-                if !entry.exists()
-                    && let Err(error) =
-                        entry.create(&job, &self.host_files(&job)).or_else(spool::allow_existing)
+                if job.runs == 0
+                    && !entry.exists()
+                    && let Err(error) = entry.create(&job, &self.shares.host_files(&job))
                 {
                     tracing::warn!("cannot write the node file of job {}: {error}", job.full_id());
                 }
             } else if job.incarnation == incarnation {
                 let this = self.clone();
                 self.step(job.id(), async move {
-                    if let Some(finish) = this.supervise(&job, entry).await {
-                        this.router.to_leader(Request::new(job.number, Operation::Finish(finish))).await;
+                    if let Some(exit) = this.supervise(&job, entry).await
+                        && let Some(exit) = this.conclude(&job, exit).await
+                    {
+                        this.router.to_leader(Request::new(job.number, Operation::Finish(exit))).await;
                         this.wake();
                     }
                 });
@@ -132,52 +141,26 @@ impl Executor {
         });
     }
 
-    fn host_files(&self, job: &Job) -> HostFiles {
-        let view = self.router.view();
-        let mut files = HostFiles::default();
-        for slot in &job.slots {
-            let Some(node) = view.node(NodeId(slot.node)) else { continue };
-            files.nodes += &format!("{}\n", node.name).repeat(slot.ranks as usize);
-            let cores = if job.exclusive { node.cpus.max(slot.cores) } else { slot.cores };
-            files.cores += &format!("{}:{cores}\n", node.name);
-            files.threads.extend(slot.threads.iter().map(|threads| format!("{} {threads}\n", node.name)));
-        }
-        files
-    }
-
     /// Advances a job whose script runs on this node by one step. Returns the job's result once it has ended.
     async fn supervise(self: &Arc<Self>, job: &Job, entry: SpoolDirectory) -> Option<JobExit> {
         let (id, is_running) = (job.full_id(), entry.is_running());
         match job.state() {
-            _ if entry.is_of_earlier_run(job) => drop(spawn_blocking(move || entry.remove()).await),
-            State::Running if !entry.exists() => {
+            // The reply that listed this run may be older than the spool directory.
+            _ if entry.run().is_some_and(|run| RunId::of(&run.submission.job) != RunId::of(job)) => {}
+            State::Running if !entry.has_started() => {
                 let launched = self.launch(job, entry).await;
                 if job.truncates {
                     self.wake();
                 }
-                let error = launched.err()?;
-                return Some(JobExit {
-                    exit_code: None,
-                    message: format!("node {} cannot start it: {error}", self.router.0.context().node),
-                });
+                return launched.err();
             }
-            State::Suspended if !entry.exists() => {}
+            State::Suspended if !entry.has_started() => {}
             // Report the truncation before the job's end, or the next subjob would truncate the file again.
             _ if job.truncates && entry.has_truncated() => {
                 self.router.to_leader(Request::new(job.number, Operation::Truncated(()))).await;
                 self.wake();
             }
-            _ if !is_running => {
-                self.kill_leftovers(job, entry.mark()).await;
-                let outcome = entry.outcome();
-                // If the node's end has killed it, the leader queues it again when it sees that the node has gone.
-                let was_killed = matches!(outcome.exit_code, None | Some(137 | 255));
-                let can_continue = job.checkpoint_ms.is_some() && job.state() != State::Cancelling;
-                if was_killed && can_continue && is_node_ending(&self.config.procfs) {
-                    return None;
-                }
-                return Some(outcome);
-            }
+            _ if !is_running => return Some(entry.outcome()),
             State::Cancelling => {
                 entry.set_reason(job);
                 self.control(job, id, Some(JobControl::Kill(()))).await;
@@ -194,108 +177,156 @@ impl Executor {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 self.wake();
             }
-            _ => {}
+            _ => entry.update_time_limit(job),
         }
         None
     }
 
-    /// Starts the job's runner process, unless the queue no longer lists the job as running or does not reply.
-    async fn launch(self: &Arc<Self>, job: &Job, entry: SpoolDirectory) -> io::Result<()> {
-        let fetched = self.router.to_leader(Request::new(job.number, Operation::Fetch(()))).await;
-        let Some(submission) =
-            fetched.submission.filter(|submission| submission.job.state() == State::Running)
-        else {
-            return Ok(());
+    /// The job's script and the queue's settings, if the queue replies and still lists this run as running.
+    async fn fetch(&self, job: &Job) -> Option<(Submission, Reply)> {
+        let mut reply = self.router.to_leader(Request::new(job.number, Operation::Fetch(()))).await;
+        let is_current =
+            |own: &Submission| own.job.state() == State::Running && RunId::of(&own.job) == RunId::of(job);
+        Some((reply.submission.take().filter(is_current)?, reply))
+    }
+
+    /// Prepares the job's nodes and starts its runner process, unless the job has been cancelled meanwhile.
+    async fn launch(self: &Arc<Self>, job: &Job, entry: SpoolDirectory) -> Result<(), JobExit> {
+        let Some((Submission { job, payload }, fetched)) = self.fetch(job).await else { return Ok(()) };
+        let (settings, here) = (fetched.settings.unwrap_or_default(), self.router.0.context().node);
+        let has_prologue = settings.prologue_path().is_some();
+        // The name is random, so that no other user can create the directory first.
+        let new_tmpdir = || {
+            let random = getrandom::u32().expect("the kernel has randomness");
+            format!("{}/pbs.{}.{random:08x}", settings.tmpdir_root().trim_end_matches('/'), job.number)
         };
-        let settings = fetched.settings.unwrap_or_default();
-        let assignment = JobAssignment {
-            submission,
+        let mut assignment = JobAssignment {
+            submission: Submission { job: job.clone(), payload: JobPayload::default() },
             mark: fetched.marks.first().copied(),
-            // The name is random, so that no other user can create the directory first.
-            tmpdir: format!(
-                "{}/pbs.{}.{:08x}",
-                settings.tmpdir_root().trim_end_matches('/'),
-                job.number,
-                getrandom::u32().expect("the kernel has randomness")
-            ),
+            tmpdir: entry.run().map_or_else(new_tmpdir, |run| run.tmpdir),
             has_mark_group: MarkStorage::here() == MarkStorage::Group,
-            memory_limit: self.memory_limit(job),
+            settings: Some(settings.clone()),
+            ..JobAssignment::default()
         };
-        let hosts = self.host_files(job);
-        let prepared = join_all(
-            job.slots[1..].iter().map(|slot| self.prepare_on(NodeId(slot.node), job, &assignment.tmpdir)),
-        )
-        .await;
-        let spawn = move || {
-            let job = &assignment.submission.job;
-            entry.create(job, &hosts)?;
-            prepared.into_iter().collect::<io::Result<()>>()?;
-            entry.create_tmpdir(job, &assignment.tmpdir)?;
-            entry.spawn_runner(&assignment, settings.kill_delay_seconds())
+        let failure = |why: String| JobExit {
+            message: format!("node {here} cannot start it: {why}"),
+            ..JobExit::default()
         };
-        let (mut runner, this) = (spawn_blocking(spawn).await??, self.clone());
+        let request = Request::new(job.number, Operation::Prepare(Box::new(assignment.clone())));
+        let prepare = async |slot: &NodeAllocation| match slot.node == here.0 {
+            true => self.shares.clone().prepare(assignment.clone()).await,
+            false => self
+                .ask(slot, &request)
+                .await
+                .unwrap_or_else(|| Reply::refusal("it is down or does not reply")),
+        };
+        let replies = join_all(job.slots.iter().map(prepare)).await;
+        if let Some(reply) = replies.iter().find(|reply| reply.has_prologue_failed) {
+            let (message, cause) = (reply.error.clone(), EndCause::Prologue.into());
+            return Err(JobExit { message, cause, requeues: true, ..JobExit::default() });
+        }
+        if let Some((slot, reply)) = job.slots.iter().zip(&replies).find(|(_, reply)| !reply.error.is_empty())
+        {
+            let place = if slot.node == here.0 { String::new() } else { format!("node {}: ", slot.node) };
+            return Err(failure(place + &reply.error));
+        }
+        if has_prologue && self.fetch(&job).await.is_none() {
+            return Ok(());
+        }
+        assignment.is_memory_limited =
+            job.states_all_memory() && replies.iter().all(|reply| reply.limits_memory);
+        assignment.memory_limit =
+            if assignment.is_memory_limited { 0 } else { self.launch_memory_limit(&job) };
+        (assignment.submission.payload, assignment.gpu_variables) = (payload, entry.gpu_variables());
+        let spawned = spawn_blocking(move || entry.spawn_runner(&assignment)).await;
+        let spawned = spawned.unwrap_or_else(|error| Err(error.into()));
+        let (mut runner, this) = (spawned.map_err(|error| failure(error.to_string()))?, self.clone());
         tokio::spawn(async move { runner.wait().await.map(|_| this.wake()) });
         Ok(())
     }
 
-    /// The job's memory limit per node; 0 without control groups. A launch has one limit for all its nodes, so this is
-    /// the largest amount allocated on any node.
-    fn memory_limit(&self, job: &Job) -> u64 {
+    /// The memory limit for a job that lacks cgroups of its own on a node, as during an upgrade; 0 without control
+    /// groups. A launch has one limit for all its nodes, so this is the largest amount allocated on any node.
+    fn launch_memory_limit(&self, job: &Job) -> u64 {
         let can_limit = || {
-            let Ok(groups) = self.config.cgroups.users("memory") else { return false };
+            let Ok(groups) = self.shares.config.cgroups.users("memory") else { return false };
             let nearest = groups.ancestors().find(|path| path.exists());
             nearest.is_some_and(|path| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok())
         };
-        let is_stated = job.chunk_memory.len() == job.chunks.len() && !job.chunk_memory.contains(&0);
         let largest = job.slots.iter().map(|slot| slot.memory).max();
-        largest.filter(|_| is_stated && can_limit()).map_or(0, |bytes| bytes.saturating_add(MEMORY_OVERHEAD))
+        largest
+            .filter(|_| job.states_all_memory() && can_limit())
+            .map_or(0, |bytes| bytes.saturating_add(MEMORY_OVERHEAD))
     }
 
-    async fn prepare_on(&self, node: NodeId, job: &Job, tmpdir: &str) -> io::Result<()> {
-        let mut assignment = JobAssignment { tmpdir: tmpdir.into(), ..JobAssignment::default() };
-        assignment.submission.job = job.clone();
-        let (request, start) =
-            (Request::new(job.number, Operation::Prepare(Box::new(assignment))), Instant::now());
-        loop {
-            let problem = match self.router.to_node(node, &request).await {
-                Some(reply) if reply.error.is_empty() => return Ok(()),
-                Some(reply) => reply.error,
-                None if start.elapsed() > PREPARE_TIMEOUT => "no reply".into(),
-                None if self.router.view().node(node).is_none_or(|node| !node.is_alive()) => {
-                    "it is down".into()
-                }
-                None => {
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                    continue;
-                }
-            };
-            return Err(io::Error::other(format!("node {node}: {problem}")));
+    /// Sends a request to another of the job's nodes until it is done; `None` if the node is lost or stays silent.
+    async fn ask(&self, slot: &NodeAllocation, request: &Request) -> Option<Reply> {
+        let mut last_reply = Instant::now();
+        while last_reply.elapsed() < NODE_TIMEOUT
+            && !is_lost(&self.router.view(), slot.node, slot.incarnation)
+        {
+            match self.router.to_node(NodeId(slot.node), request).await {
+                Some(reply) if reply.is_pending => last_reply = Instant::now(),
+                Some(reply) => return Some(reply),
+                None => tokio::time::sleep(RETRY_INTERVAL).await,
+            }
         }
+        None
     }
 
-    /// Creates the files of a job whose script runs on another node.
-    pub async fn prepare(&self, JobAssignment { submission, tmpdir, .. }: JobAssignment) -> io::Result<()> {
-        let job = submission.job;
-        let (entry, hosts) = (SpoolDirectory::of(&self.config.run_dir, job.id()), self.host_files(&job));
-        let create = move || {
-            entry.create(&job, &hosts).or_else(spool::allow_existing)?;
-            entry.create_tmpdir(&job, &tmpdir)
-        };
-        let created = spawn_blocking(create).await?;
-        self.wake();
-        created
+    /// Releases the job's share of a node. The reply has no usage if that node has an older release.
+    async fn release(&self, job: &Job, slot: &NodeAllocation, kill: &Request) -> Option<Reply> {
+        if slot.node == self.router.0.context().node.0 {
+            return Some(self.shares.clone().release(job.id(), RunId::of(job)).await);
+        }
+        if job.runs > 0 {
+            let reply = self.ask(slot, &Request::new(job.number, Operation::Release(RunId::of(job)))).await?;
+            if !reply.used.is_empty() {
+                return Some(reply);
+            }
+        }
+        self.router.to_node(NodeId(slot.node), kill).await
     }
 
-    /// Kills leftover processes on the job's nodes, before its cores are freed and its dependents start. The sweepers
-    /// cover all other nodes.
-    async fn kill_leftovers(&self, job: &Job, mark: Option<u64>) {
-        let Some(mark) = mark else {
+    /// Ends a run on all its nodes, before its cores are freed and its dependents start, and completes its result. The
+    /// sweepers cover all other nodes. `None` if a node that may be failing must decide the result first.
+    async fn conclude(&self, job: &Job, mut exit: JobExit) -> Option<JobExit> {
+        let mark = self.shares.entry(job.id()).run().and_then(|run| run.mark);
+        if mark.is_none() {
             self.control(job, job.full_id(), Some(JobControl::Kill(()))).await;
-            return;
-        };
-        self.sweeper.kill(vec![mark]).await;
-        let request = Request::new(job.number, Operation::Kill(JobMarks { marks: vec![mark] }));
-        join_all(job.slots[1..].iter().map(|slot| self.router.to_node(NodeId(slot.node), &request))).await;
+        }
+        let kill = Request::new(job.number, Operation::Kill(JobMarks { marks: Vec::from_iter(mark) }));
+        let replies = join_all(job.slots.iter().map(|slot| self.release(job, slot, &kill))).await;
+        let (view, is_cancelled) = (self.router.view(), job.state() == State::Cancelling);
+        let has_failed = exit.exit_code != Some(0) && exit.cause() == EndCause::Exit && !is_cancelled;
+        // If this node's end has killed the job, the leader queues it again when it sees that the node has gone.
+        let was_killed = matches!(exit.exit_code, None | Some(137 | 255)) && !is_cancelled;
+        if was_killed && job.checkpoint_ms.is_some() && is_node_ending(&self.shares.config.procfs) {
+            return None;
+        }
+        let used =
+            ResourcesUsed::sum(replies.iter().map(|reply| reply.as_ref()?.used.get(&job.number).copied()));
+        let lost = job.slots[1..].iter().find(|slot| is_lost(&view, slot.node, slot.incarnation));
+        let is_in_doubt = replies.iter().any(|reply| reply.as_ref().is_none_or(|reply| reply.is_node_ending));
+        if let Some(slot) = lost.filter(|_| has_failed) {
+            (exit.message, exit.requeues) = (format!("node {} went down", slot.node), job.rerunnable);
+            exit.set_cause(EndCause::NodeLost);
+        } else if has_failed && job.rerunnable && is_in_doubt {
+            return None;
+        } else if has_failed && used.memory_kills > 0 {
+            let cause = if job.states_all_memory() {
+                "the job exceeded its memory limit"
+            } else {
+                "a node ran out of memory"
+            };
+            exit.message = format!("{cause}, and the kernel killed {} of its processes", used.memory_kills);
+            exit.set_cause(EndCause::MemoryLimit);
+        }
+        if exit.requeues || job.requeues {
+            // The sweepers would take what this run has left on other nodes for a part of the next run.
+            self.router.to_live_nodes(&kill).await;
+        }
+        Some(JobExit { run: Some(job.runs), used: Some(used), ..exit })
     }
 
     /// The script is stopped last, because its `ssirun` must still be running to stop the ranks.
@@ -309,6 +340,11 @@ impl Executor {
     }
 
     async fn control(&self, job: &Job, id: impl ToString, control: Option<JobControl>) -> Vec<JobInfo> {
-        self.config.registry.query(Query { uid: Some(job.uid), id: Some(id.to_string()), control }).await.jobs
+        self.shares
+            .config
+            .registry
+            .query(Query { uid: Some(job.uid), id: Some(id.to_string()), control })
+            .await
+            .jobs
     }
 }

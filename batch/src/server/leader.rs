@@ -3,11 +3,12 @@
 
 use super::full_disks::FullNodes;
 use super::replica;
-use super::router::{Router, stamp};
-use crate::fifo;
+use super::router::{Router, is_lost, stamp};
+use crate::accounting::EndCause;
 use crate::job::{Job, State};
 use crate::queue::Queue;
-use crate::wire::{JobExit, Operation, Request};
+use crate::wire::{JobExit, JobMarks, Operation, Request, Rerun, VERSION};
+use crate::{mark, scheduler};
 use base::NodeId;
 use futures_util::future::join_all;
 use membership::View;
@@ -20,6 +21,7 @@ use tokio::sync::Notify;
 
 /// How often the leader schedules, and resends notifications that may have been lost.
 const INTERVAL: Duration = Duration::from_secs(2);
+const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The shortest time between two requests to sweep.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of changes that are proposed at once.
@@ -28,26 +30,61 @@ const REQUESTS_MAX: usize = 64;
 /// Runs for as long as this node leads.
 pub async fn run(leader: Leader<Queue>, router: Arc<Router>) {
     let ended = Notify::new();
+    let is_upgraded = async || loop {
+        match replica::upgrade(&leader, VERSION).await {
+            Ok(upgraded) => break upgraded.is_ok(),
+            // A new queue decides nothing until it has its replicas.
+            Err(_) => tokio::time::sleep(REPLICA_POLL_INTERVAL).await,
+        }
+    };
+    // The first attempt comes before any start, so that the first job of a new queue is contained and accounted too.
+    let mut is_done = is_upgraded().await;
     let upgrade = async {
-        while !matches!(replica::upgrade(&leader).await, Ok(Ok(()))) {
+        while !is_done {
             tokio::time::sleep(INTERVAL).await;
+            is_done = is_upgraded().await;
         }
     };
     tokio::join!(upgrade, schedule(&leader, &router, &ended), request_sweeps(&router, &ended));
 }
 
-fn fail_if_lost(job: &Job, view: &View) -> Option<Request> {
-    let first = job.slots.first()?.node;
-    // Our membership view may be older than that of the node that started the job, so an older incarnation in it is not a loss.
-    let is_lost = view.node(NodeId(first)).is_none_or(|node| {
-        node.incarnation > job.incarnation || node.incarnation == job.incarnation && !node.is_alive()
-    });
-    if job.checkpoint_ms.is_some() && job.state() != State::Cancelling {
-        return is_lost.then(|| Request::new(job.number, Operation::Requeue(job.incarnation)));
+/// What must happen to an active job because it has lost a node, in a queue of this protocol version.
+fn handle_loss(job: &Job, view: &View, version: u32) -> Option<Operation> {
+    let (first, others) = job.slots.split_first()?;
+    let (cause, run, is_cancelled) =
+        (EndCause::NodeLost.into(), Some(job.runs), job.state() == State::Cancelling);
+    if !is_lost(view, first.node, job.incarnation) {
+        let lost = others.iter().find(|slot| job.rerunnable && is_lost(view, slot.node, slot.incarnation));
+        let reason = format!("node {} went down", lost.filter(|_| !is_cancelled)?.node);
+        return Some(Operation::Rerun(Rerun { reason, cause, run }));
     }
-    let finish =
-        JobExit { exit_code: None, message: format!("node {first}, which ran the script, went down") };
-    is_lost.then(|| Request::new(job.number, Operation::Finish(finish)))
+    let requeues = (job.checkpoint_ms.is_some() || job.rerunnable) && !is_cancelled;
+    if requeues && version < 2 {
+        return Some(Operation::Requeue(job.incarnation));
+    }
+    let message = format!("node {}, which ran the script, went down", first.node);
+    Some(Operation::Finish(JobExit { exit_code: None, message, run, used: None, cause, requeues }))
+}
+
+/// Does for the jobs whose first node is lost what that node would have done: it collects their usage, and kills what a
+/// run has left before the next one starts.
+async fn conclude_lost(
+    leader: &Leader<Queue>,
+    router: &Router,
+    mut jobs: Vec<Job>,
+    requests: &mut [Request],
+) {
+    router.measure(&mut jobs).await;
+    let mut marks = Vec::new();
+    for (job, request) in jobs.iter().zip(requests) {
+        if let Some(Operation::Finish(exit)) = &mut request.operation {
+            exit.used = job.used;
+            marks.extend((exit.requeues || job.requeues).then(|| mark::of(leader.group_id(), job.number)));
+        }
+    }
+    if !marks.is_empty() {
+        router.to_live_nodes(&Request::new(0, Operation::Kill(JobMarks { marks }))).await;
+    }
 }
 
 fn notify(router: &Arc<Router>, node: NodeId, operation: Operation) {
@@ -78,8 +115,8 @@ fn starting_nodes(requests: &[Request]) -> BTreeSet<NodeId> {
     slots.map(|slot| NodeId(slot.node)).collect()
 }
 
-/// The state and the nodes of an active job, as last announced to the executors.
-type ActiveJobState = (State, Vec<NodeId>);
+/// The state, the run and the nodes of an active job, as last announced to the executors.
+type ActiveJobState = (State, u32, Vec<NodeId>);
 
 async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) {
     let (mut announced, mut since) = (None::<BTreeMap<u64, ActiveJobState>>, Instant::now());
@@ -91,18 +128,21 @@ async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) 
         }
         let view = full.exclude_from(router.view());
         let plan = move |queue: &Queue| {
-            let mut requests: Vec<Request> =
-                queue.active().filter_map(|job| fail_if_lost(job, &view)).collect();
-            requests.extend(fifo::plan(queue, &view, crate::now(), REQUESTS_MAX).starts);
-            requests.truncate(REQUESTS_MAX);
+            let loss = |job: &Job| {
+                handle_loss(job, &view, queue.version())
+                    .map(|operation| (job.clone(), Request::new(job.number, operation)))
+            };
+            let (lost, mut requests): (Vec<Job>, Vec<Request>) =
+                queue.active().filter_map(loss).take(REQUESTS_MAX).unzip();
+            requests.extend(scheduler::plan(queue, &view, crate::now(), REQUESTS_MAX - lost.len()).starts);
             let nodes = |job: &Job| job.slots.iter().map(|slot| NodeId(slot.node)).collect();
             let active: BTreeMap<u64, ActiveJobState> =
-                queue.active().map(|job| (job.number, (job.state(), nodes(job)))).collect();
+                queue.active().map(|job| (job.number, (job.state(), job.runs, nodes(job)))).collect();
             // Protocol version 0 cannot be asked for room.
             let tmpdir = (queue.version() > 0).then(|| queue.settings().tmpdir_root().to_owned());
-            (requests, active, tmpdir)
+            (lost, requests, active, tmpdir)
         };
-        let Ok((requests, active, tmpdir)) = leader.read(plan).await else {
+        let Ok((lost, mut requests, active, tmpdir)) = leader.read(plan).await else {
             announced = None;
             continue;
         };
@@ -119,7 +159,7 @@ async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) 
         let changed = active
             .iter()
             .filter(|&(number, job)| announced.as_ref().and_then(|before| before.get(number)) != Some(job));
-        for node in changed.flat_map(|(_, (_, nodes))| nodes).collect::<BTreeSet<_>>() {
+        for node in changed.flat_map(|(_, (_, _, nodes))| nodes).collect::<BTreeSet<_>>() {
             notify(router, *node, Operation::Wake(()));
         }
         announced = Some(active);
@@ -129,6 +169,7 @@ async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) 
             must_replan = true;
             continue;
         }
+        conclude_lost(leader, router, lost, &mut requests).await;
         join_all(
             requests.into_iter().map(|request| Queue::execute(leader, RequestId::random(), stamp(request))),
         )

@@ -1,9 +1,11 @@
 //! The queue as a replicated service: what its leader does with a request.
 //!
-//! Replicas must apply the log alike. So extended operations are refused until the log holds an `Upgrade`, which the leader
+//! Replicas must apply the log alike. So newer operations are refused until the log holds an `Upgrade` to their version, which the leader
 //! proposes once all voters understand them. From then on no older node becomes a voter.
 
 use super::router::stamp;
+use crate::allocation::{NeverRuns, Room};
+use crate::job::Job;
 use crate::queue::Queue;
 use crate::wire::{JobExit, JobMarks, NotUpgraded, Operation, Reply, Request, VERSION};
 use crate::{listing, mark};
@@ -20,14 +22,23 @@ impl Replicated for Queue {
     type Request = Request;
     type Reply = Reply;
 
-    async fn execute(leader: &Leader<Queue>, id: RequestId, request: Request) -> Result<Reply, NotLeader> {
+    async fn execute(
+        leader: &Leader<Queue>,
+        id: RequestId,
+        mut request: Request,
+    ) -> Result<Reply, NotLeader> {
         let operation =
-            request.operation.as_ref().filter(|operation| !operation.is_for_node()).ok_or(NotLeader)?;
+            request.operation.as_mut().filter(|operation| !operation.is_for_node()).ok_or(NotLeader)?;
         if operation.is_read() {
             return read(leader, request).await;
         }
-        if operation.is_extended()
-            && let Err(refusal) = upgrade(leader).await?
+        if operation.required_version() > 0
+            && let Err(refusal) = upgrade(leader, operation.required_version()).await?
+        {
+            return Ok(Reply::refusal(refusal));
+        }
+        if let Some(submission) = operation.submission_mut()
+            && let Err(refusal) = complete(leader, &mut submission.job).await?
         {
             return Ok(Reply::refusal(refusal));
         }
@@ -44,7 +55,7 @@ impl Replicated for Queue {
     }
 
     fn required_version(request: &Request) -> u32 {
-        request.operation.as_ref().is_some_and(Operation::is_extended).into()
+        request.operation.as_ref().map_or(0, Operation::required_version)
     }
 
     fn voter_version(&self) -> u32 {
@@ -57,9 +68,28 @@ pub async fn propose(leader: &Leader<Queue>, request: Request) -> Result<Reply, 
     leader.propose(RequestId::random(), &stamp(request)).await
 }
 
-/// Enables the extended operations if the group's voters and all live nodes understand them.
-pub async fn upgrade(leader: &Leader<Queue>) -> Result<Result<(), NotUpgraded>, NotLeader> {
-    if leader.read(Queue::version).await? >= VERSION {
+/// Gives a new job the default memory, and sees to it that the queue keeps its account if it can.
+async fn complete(leader: &Leader<Queue>, job: &mut Job) -> Result<Result<(), NeverRuns>, NotLeader> {
+    let (version, default) =
+        leader.read(|queue| (queue.version(), queue.settings().default_memory())).await?;
+    if version < 2 && !job.account.is_empty() {
+        // During an upgrade there is no accounting, and the job runs without an account.
+        let _ = upgrade(leader, 2).await?;
+    }
+    let Some(per_core) = default.filter(|_| !job.exclusive && !job.states_all_memory()) else {
+        return Ok(Ok(()));
+    };
+    job.chunk_memory.resize(job.chunks.len(), 0);
+    for (bytes, chunk) in job.chunk_memory.iter_mut().zip(&job.chunks).filter(|(bytes, _)| **bytes == 0) {
+        *bytes = per_core.saturating_mul(chunk.cores.into());
+    }
+    Ok(Room::check_size(&leader.context().view(), job))
+}
+
+/// Raises the queue's version, if it is below `wanted`, to the highest that its voters and all live nodes understand.
+pub async fn upgrade(leader: &Leader<Queue>, wanted: u32) -> Result<Result<(), NotUpgraded>, NotLeader> {
+    let present = leader.read(Queue::version).await?;
+    if present >= wanted {
         return Ok(Ok(()));
     }
     let (_guard, mut nodes) = leader.lock_voters().await;
@@ -67,10 +97,14 @@ pub async fn upgrade(leader: &Leader<Queue>) -> Result<Result<(), NotUpgraded>, 
         leader.context().view().nodes.iter().filter(|node| node.is_alive()).map(|node| node.node_id()),
     );
     let versions = join_all(nodes.iter().map(|node| leader.version_of(*node))).await;
-    if let Some((node, _)) = nodes.iter().zip(versions).find(|(_, version)| *version < Some(VERSION)) {
-        return Ok(Err(NotUpgraded(format!("node {node}"))));
+    let Some((version, node)) = versions.into_iter().map(|version| version.unwrap_or(0)).zip(&nodes).min()
+    else {
+        return Err(NotLeader);
+    };
+    if version > present {
+        propose(leader, Request::new(0, Operation::Upgrade(version.min(VERSION)))).await?;
     }
-    propose(leader, Request::new(0, Operation::Upgrade(VERSION))).await.map(|_| Ok(()))
+    Ok(if version < wanted { Err(NotUpgraded(format!("node {node}"))) } else { Ok(()) })
 }
 
 async fn read(leader: &Leader<Queue>, request: Request) -> Result<Reply, NotLeader> {
@@ -94,6 +128,14 @@ async fn read(leader: &Leader<Queue>, request: Request) -> Result<Reply, NotLead
             }
             Some(Operation::Settings(())) => reply.settings = Some(queue.settings().clone()),
             Some(Operation::Usage(())) => reply.usage = queue.usage(),
+            Some(Operation::Records(query)) => {
+                (reply.records, reply.next_query) =
+                    queue.ledger().map(|all| all.records(query)).unwrap_or_default();
+            }
+            Some(Operation::Sums(query)) => {
+                (reply.sums, reply.next_query) =
+                    queue.ledger().map(|all| all.sums(query)).unwrap_or_default();
+            }
             Some(Operation::Ended(JobMarks { marks })) => {
                 let has_ended = |mark: &u64| {
                     let mut numbers = mark::jobs(group, *mark, queue.last_number()).peekable();
@@ -107,10 +149,10 @@ async fn read(leader: &Leader<Queue>, request: Request) -> Result<Reply, NotLead
     };
     let reply = leader.read(read).await?;
     // A node that was down during the upgrade would run the script without its options.
-    if version == 0 && reply.submission.as_ref().is_some_and(|submission| submission.is_extended()) {
+    if reply.submission.as_ref().is_some_and(|submission| version < submission.required_version()) {
         let finish = JobExit {
-            exit_code: None,
             message: "its first node runs an older release; upgrade that node".into(),
+            ..JobExit::default()
         };
         return propose(leader, Request::new(number, Operation::Finish(finish))).await;
     }

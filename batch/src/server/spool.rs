@@ -1,16 +1,18 @@
 //! A started job's files on a node: `spool/NUMBER/` beside the admin socket.
 //!
-//! The directory belongs to the daemon. `nodes`, `cores`, `threads`, `script` and `reason` belong to the submitter, and so does the job's
-//! TMPDIR, to which `tmpdir` links. The runner gets `job`, `status` and
-//! `log` as its standard streams, and with `status` a lock that lasts as long as it lives.
+//! The directory belongs to the daemon, and `run` in it says which run of the job it is for. The host files, `script` and
+//! `reason` belong to the submitter, and so does the job's TMPDIR, to which `tmpdir` links. The runner gets `job`, `status`
+//! and `log` as its standard streams, and with `status` a lock that lasts as long as it lives.
 #![allow(unsafe_code)]
 
+use crate::accounting::EndCause;
 use crate::job::{Job, JobNumber, Submission};
+use crate::runner::environment::{GPU_LIST_FILE, SLOTS_FILE};
 use crate::wire::{JobAssignment, JobExit};
 use crate::{mark, runner};
 use launcher::allocation::{CORES_FILE, KILL_DELAY_VARIABLE, THREADS_FILE};
 use prost::Message;
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{CWD, FlockOperation, Mode, flock, mkfifoat};
 use rustix::process::{Gid, Uid};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};
@@ -33,8 +35,22 @@ pub fn remove_spool(run_dir: &Path) {
     numbers(run_dir).into_iter().for_each(|number| SpoolDirectory::of(run_dir, number).remove());
 }
 
-pub fn allow_existing(error: io::Error) -> io::Result<()> {
+fn allow_existing(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) }
+}
+
+/// Keeps a child from inheriting the daemon's session, priority, blocked or ignored signals, and descriptors.
+pub fn apart_from_daemon(command: &mut Command) -> &mut Command {
+    let reset = || {
+        rustix::process::setsid()?;
+        rustix::process::setpriority_process(None, rustix::process::getpriority_process(None)?.max(0))?;
+        pm::sys::isolation::reset_signals();
+        // SAFETY: only sets a flag on descriptors.
+        unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
+        Ok(())
+    };
+    // SAFETY: between fork and exec the closure only makes system calls.
+    unsafe { command.pre_exec(reset) }
 }
 
 /// The contents of a job's host files.
@@ -44,6 +60,8 @@ pub struct HostFiles {
     pub cores: String,
     /// The OpenMP thread count of each rank; empty if all ranks have the same.
     pub threads: String,
+    pub slots: String,
+    pub gpus: String,
 }
 
 /// The spool directory of one job.
@@ -79,18 +97,83 @@ impl SpoolDirectory {
         Ok(file)
     }
 
-    /// Creates the job's directory and host files. Fails if the job has a node file here already.
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+
+    /// Writes a file of the daemon in one step, so that a reader sees all of it or nothing.
+    pub fn replace(&self, name: &str, content: &[u8], mode: u32) -> io::Result<File> {
+        let new = self.path.join(format!("{name}.new"));
+        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+        file.write_all(content)?;
+        file.set_permissions(Permissions::from_mode(mode))?;
+        fs::rename(new, self.path.join(name)).map(|()| file)
+    }
+
+    /// The beginning of a file as text; empty if it is missing.
+    pub fn read_message(&self, name: &str) -> String {
+        let mut bytes = Vec::new();
+        let _ = File::open(self.path.join(name))
+            .and_then(|file| file.take(MESSAGE_BYTES_MAX).read_to_end(&mut bytes));
+        String::from_utf8_lossy(&bytes).trim().into()
+    }
+
+    /// Creates the job's directory, and those of its host files that are missing.
     pub fn create(&self, job: &Job, hosts: &HostFiles) -> io::Result<()> {
         fs::create_dir_all(&self.path)?;
         self.path
             .ancestors()
             .take(2)
             .try_for_each(|directory| fs::set_permissions(directory, Permissions::from_mode(0o711)))?;
-        self.write("nodes", hosts.nodes.as_bytes(), Some(job.uid))?;
-        if !hosts.threads.is_empty() {
-            self.write(THREADS_FILE, hosts.threads.as_bytes(), Some(job.uid))?;
+        let HostFiles { nodes, cores, threads, slots, gpus } = hosts;
+        let files = [
+            ("nodes", nodes),
+            (CORES_FILE, cores),
+            (THREADS_FILE, threads),
+            (SLOTS_FILE, slots),
+            (GPU_LIST_FILE, gpus),
+        ];
+        for (name, text) in files.into_iter().filter(|(_, text)| !text.is_empty()) {
+            self.write(name, text.as_bytes(), Some(job.uid)).map(drop).or_else(allow_existing)?;
         }
-        self.write(CORES_FILE, hosts.cores.as_bytes(), Some(job.uid)).map(drop)
+        Ok(())
+    }
+
+    /// Records which run the directory is for. `run` has no payload.
+    pub fn set_run(&self, run: &JobAssignment) -> io::Result<()> {
+        self.replace("run", &run.encode_to_vec(), 0o600).map(drop)
+    }
+
+    /// The run that the directory is for. A daemon of protocol version 1 has recorded it only on the job's first node.
+    pub fn run(&self) -> Option<JobAssignment> {
+        self.decode("run").or_else(|| self.assignment())
+    }
+
+    pub fn set_gpu_variables(&self, job: &Job, pairs: &[String]) -> io::Result<()> {
+        if pairs.is_empty() {
+            return Ok(());
+        }
+        fchown(self.replace(launcher::gpus::FILE, pairs.join("\n").as_bytes(), 0o600)?, Some(job.uid), None)
+    }
+
+    pub fn gpu_variables(&self) -> Vec<String> {
+        fs::read_to_string(self.path.join(launcher::gpus::FILE))
+            .unwrap_or_default()
+            .lines()
+            .map(String::from)
+            .collect()
+    }
+
+    /// Tells the runner of a time limit that the operator has raised.
+    pub fn update_time_limit(&self, job: &Job) {
+        let started_with = self.run().and_then(|run| run.submission.job.walltime);
+        if let Some(seconds) =
+            job.walltime.filter(|_| job.walltime > started_with).map(|limit| limit.to_string())
+            && self.read_message(runner::time_limit::FILE) != seconds
+            && let Err(error) = self.replace(runner::time_limit::FILE, seconds.as_bytes(), 0o644)
+        {
+            tracing::warn!("cannot tell job {} its new time limit: {error}", job.full_id());
+        }
     }
 
     pub fn create_tmpdir(&self, job: &Job, path: &str) -> io::Result<()> {
@@ -118,21 +201,23 @@ impl SpoolDirectory {
         }
     }
 
-    pub fn spawn_runner(&self, assignment: &JobAssignment, kill_delay: u32) -> io::Result<Child> {
+    pub fn spawn_runner(&self, assignment: &JobAssignment) -> io::Result<Child> {
         let Submission { job, payload } = &assignment.submission;
         self.write("script", &payload.script, Some(job.uid))?;
         if job.truncates {
             self.write(runner::TRUNCATED_FILE, b"", Some(job.uid))?;
         }
+        for name in crate::interactive::FIFOS.iter().filter(|_| job.interactive) {
+            mkfifoat(CWD, self.path.join(name), Mode::RUSR | Mode::WUSR)?;
+            lchown(self.path.join(name), Some(job.uid), None)?;
+        }
         self.write("job", &assignment.encode_to_vec(), None)?;
         let status = self.write("status", b"", None)?;
         flock(&status, FlockOperation::LockExclusive)?;
         let mut command = Command::new("/proc/self/exe");
-        command
-            .arg0(runner::NAME)
-            .env_clear()
-            .env(KILL_DELAY_VARIABLE, kill_delay.to_string())
-            .current_dir(&self.run_dir);
+        command.arg0(runner::NAME).env_clear().current_dir(&self.run_dir);
+        let kill_delay = assignment.settings.clone().unwrap_or_default().kill_delay_seconds();
+        command.env(KILL_DELAY_VARIABLE, kill_delay.to_string());
         command
             .stdin(File::open(self.path.join("job"))?)
             .stdout(status)
@@ -144,13 +229,7 @@ impl SpoolDirectory {
         let own = assignment.mark.filter(|_| assignment.has_mark_group).and_then(|mark| mark.try_into().ok());
         let groups: Vec<Gid> = groups.chain(own).map(Gid::from_raw).collect();
         let become_submitter = move || {
-            rustix::process::setsid()?;
             pm::sys::isolation::new_session_keyring(uid.as_raw())?;
-            // The job must not inherit the daemon's priority, blocked or ignored signals, or descriptors.
-            rustix::process::setpriority_process(None, rustix::process::getpriority_process(None)?.max(0))?;
-            pm::sys::isolation::reset_signals();
-            // SAFETY: only sets a flag on descriptors.
-            unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
             // A user namespace with a single user forbids setgroups, and has nothing to drop.
             if let Err(errno) = rustix::thread::set_thread_groups(&groups)
                 && uid != rustix::process::geteuid()
@@ -160,8 +239,14 @@ impl SpoolDirectory {
             rustix::thread::set_thread_res_gid(gid, gid, gid)?;
             Ok(rustix::thread::set_thread_res_uid(uid, uid, uid)?)
         };
+        let command = apart_from_daemon(&mut command);
         // SAFETY: between fork and exec the closure only makes system calls.
         unsafe { command.pre_exec(become_submitter) }.spawn()
+    }
+
+    /// True once this node has tried to start the runner. It never tries twice for one run.
+    pub fn has_started(&self) -> bool {
+        self.path.join("script").exists()
     }
 
     pub fn is_running(&self) -> bool {
@@ -173,33 +258,22 @@ impl SpoolDirectory {
 
     /// The exit code and the message that the runner has left in the spool directory.
     pub fn outcome(&self) -> JobExit {
-        let read = |name: &str| {
-            let mut bytes = Vec::new();
-            let _ = File::open(self.path.join(name))
-                .and_then(|file| file.take(MESSAGE_BYTES_MAX).read_to_end(&mut bytes));
-            String::from_utf8_lossy(&bytes).trim().replace("ssirun: ", "")
-        };
-        match (read("status").parse().ok(), read("log")) {
-            (None, log) if log.is_empty() => {
-                JobExit { exit_code: None, message: "its runner was killed".into() }
-            }
-            (exit_code, message) => JobExit { exit_code, message },
-        }
+        let (status, log) = (self.read_message("status"), self.read_message("log").replace("ssirun: ", ""));
+        let exit_code = status.lines().next().and_then(|code| code.parse().ok());
+        let cause =
+            if status.ends_with(runner::TIME_LIMIT_LINE) { EndCause::TimeLimit } else { EndCause::Exit };
+        let message =
+            if exit_code.is_none() && log.is_empty() { "its runner was killed".into() } else { log };
+        JobExit { exit_code, message, cause: cause.into(), ..JobExit::default() }
     }
 
-    /// The mark of the job's processes.
-    pub fn mark(&self) -> Option<u64> {
-        self.assignment()?.mark
+    /// What the runner was started with.
+    pub fn assignment(&self) -> Option<JobAssignment> {
+        self.decode("job")
     }
 
-    fn assignment(&self) -> Option<JobAssignment> {
-        JobAssignment::decode(&fs::read(self.path.join("job")).ok()?[..]).ok()
-    }
-
-    /// True if an earlier incarnation of this node has left the directory, before the job was queued again.
-    pub fn is_of_earlier_run(&self, job: &Job) -> bool {
-        job.checkpoint_ms.is_some()
-            && self.assignment().is_some_and(|own| own.submission.job.incarnation != job.incarnation)
+    fn decode(&self, name: &str) -> Option<JobAssignment> {
+        JobAssignment::decode(&fs::read(self.path.join(name)).ok()?[..]).ok()
     }
 
     pub fn has_truncated(&self) -> bool {

@@ -1,11 +1,12 @@
 //! Carries out WIKI commands on the queue.
 
 use super::{Server, frame, records};
-use crate::job::{Job, JobNumber, NodeAllocation, State};
-use crate::wire::{JobStart, Operation};
+use crate::allocation::{gpus_of, has_classes};
+use crate::job::{Job, JobNumber, NodeAllocation, State, TIME_LIMIT_MESSAGE};
+use crate::wire::{JobStart, NodeUsage, Operation};
 use crate::{Client, now};
 use admin::wire::{NodeState, RequestKind, View};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// A finished job is reported for this many seconds, so that Maui sees how it ended.
 const FINISHED_SECONDS: u64 = 600;
@@ -28,6 +29,10 @@ pub enum Error {
     Node(String),
     #[error("the job needs {needed} tasks, but TASKLIST has {given}")]
     TaskCount { needed: u32, given: usize },
+    #[error("{0} lacks a class that the job names")]
+    Class(String),
+    #[error("the tasks on {0} stand for a fraction of a GPU, or for more GPUs than are free there")]
+    Gpus(String),
 }
 
 pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
@@ -48,14 +53,17 @@ pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
         }
         "STARTJOB" => {
             let job = queue.job(id()?)?.ok_or(Error::NoSuchJob(id()?))?;
-            (Operation::Start(start(&job, field("TASKLIST")?, &view)?), "started")
+            let mut start = start(&job, field("TASKLIST")?, &view)?;
+            if job.gpus() > 0 {
+                share_gpus(&job, &mut start, &queue.usage()?, &view)?;
+            }
+            (Operation::Start(start), "started")
         }
         "CANCELJOB" => {
             let is_late = matches!(field("TYPE"), Ok("WALLCLOCK"));
             (
                 Operation::Cancel(
-                    if is_late { "the job exceeded its time limit" } else { "cancelled by the scheduler" }
-                        .into(),
+                    if is_late { TIME_LIMIT_MESSAGE } else { "cancelled by the scheduler" }.into(),
                 ),
                 "cancelled",
             )
@@ -98,8 +106,13 @@ fn nodes(selection: &RecordFilter<'_>, jobs: &[Job], view: &View) -> Vec<String>
             *used.entry(slot.node).or_default() += whole.map_or(slot.cores, |node| node.cpus);
         }
     }
+    let mut gpus: HashMap<u32, u32> = HashMap::new();
+    for slot in jobs.iter().filter(|job| job.state().is_active()).flat_map(|job| &job.slots) {
+        *gpus.entry(slot.node).or_default() += slot.gpus;
+    }
     let nodes = view.nodes.iter().filter(|node| selection.includes(&node.name));
-    nodes.map(|node| records::node(node, used.get(&node.id).copied().unwrap_or(0), now())).collect()
+    let count = |counts: &HashMap<u32, u32>, node: u32| counts.get(&node).copied().unwrap_or(0);
+    nodes.map(|node| records::node(node, count(&used, node.id), count(&gpus, node.id), now())).collect()
 }
 
 fn jobs(server: &Server, selection: &RecordFilter<'_>, jobs: &[Job], view: &View) -> Vec<String> {
@@ -132,12 +145,20 @@ fn start(job: &Job, tasks: &str, view: &View) -> Result<JobStart, Error> {
             .iter()
             .find(|node| node.name == name && node.state() == NodeState::Up && !node.draining);
         let node = node.ok_or_else(|| Error::Node(records::escape(name).chars().take(64).collect()))?;
+        if !has_classes(records::classes_of(node), &job.chunk_classes.join(",")) {
+            return Err(Error::Class(node.name.clone()));
+        }
         if start.slots.is_empty() {
             start.incarnation = node.incarnation;
         }
         match start.slots.iter_mut().rfind(|slot| slot.node == node.id) {
             Some(slot) => slot.cores += 1,
-            None => start.slots.push(NodeAllocation { node: node.id, cores: 1, ..NodeAllocation::default() }),
+            None => start.slots.push(NodeAllocation {
+                node: node.id,
+                cores: 1,
+                incarnation: node.incarnation,
+                ..NodeAllocation::default()
+            }),
         }
     }
     // The ranks and the memory are shared out in proportion to the cores.
@@ -148,4 +169,23 @@ fn start(job: &Job, tasks: &str, view: &View) -> Result<JobStart, Error> {
         (slot.ranks, ranks, cores) = (share as u32, ranks - share, cores - u64::from(slot.cores));
     }
     Ok(start)
+}
+
+/// Shares the job's GPUs out in proportion to its cores.
+fn share_gpus(
+    job: &Job,
+    start: &mut JobStart,
+    usage: &BTreeMap<u32, NodeUsage>,
+    view: &View,
+) -> Result<(), Error> {
+    for slot in &mut start.slots {
+        let (share, cores) = (u64::from(job.gpus()) * u64::from(slot.cores), u64::from(job.cores()));
+        let all = view.node(base::NodeId(slot.node)).map_or(0, gpus_of);
+        let free = all.saturating_sub(usage.get(&slot.node).map_or(0, |used| used.gpus));
+        if !share.is_multiple_of(cores) || share / cores > free.into() {
+            return Err(Error::Gpus(view.name_of(slot.node)));
+        }
+        slot.gpus = (share / cores) as u32;
+    }
+    Ok(())
 }

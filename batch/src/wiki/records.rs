@@ -1,5 +1,6 @@
 //! Nodes and jobs as WIKI records: `#id:KEY=value;KEY=value;`. STATE comes first, because Maui searches the record for that word.
 
+use crate::allocation::{CLASS_PROPERTY, classes_in, gpus_of};
 use crate::job::{Job, State};
 use admin::wire::{Node, NodeState, View};
 
@@ -19,7 +20,19 @@ pub fn escape(text: &str) -> String {
     escaped
 }
 
-pub fn node(node: &Node, used: u32, now: u64) -> String {
+/// The value of the node's class property.
+pub fn classes_of(node: &Node) -> &str {
+    node.info.iter().find(|property| property.key == CLASS_PROPERTY).map_or("", |property| &property.value)
+}
+
+/// Classes as a list of Maui's node features.
+fn features(classes: &str) -> Option<String> {
+    let names: Vec<String> = classes_in(classes).map(|class| escape(&class.to_ascii_lowercase())).collect();
+    (!names.is_empty()).then(|| names.join(":"))
+}
+
+/// The record of a node on which jobs occupy `used` cores and `used_gpus` GPUs.
+pub fn node(node: &Node, used: u32, used_gpus: u32, now: u64) -> String {
     let state = match used {
         _ if node.state() == NodeState::Down => "Down",
         // A stalled node keeps its jobs, but must get no new one.
@@ -31,10 +44,15 @@ pub fn node(node: &Node, used: u32, now: u64) -> String {
     };
     let (name, arch, cpus, mib) =
         (escape(&node.name), escape(&node.arch), node.cpus, node.memory_bytes >> 20);
-    format!(
+    let mut record = format!(
         "#{name}:STATE={state};UPDATETIME={now};CPROC={cpus};APROC={};CMEMORY={mib};ARCH={arch};",
         cpus.saturating_sub(used)
-    )
+    );
+    if let gpus @ 1.. = gpus_of(node) {
+        record += &format!("CRES=gpu:{gpus};ARES=gpu:{};", gpus.saturating_sub(used_gpus));
+    }
+    record.extend(features(classes_of(node)).map(|features| format!("FEATURE={features};")));
+    record
 }
 
 /// A job's record, in which a Maui task is one core. The name is sent as EXEC, because Maui takes NAME for the job id.
@@ -54,6 +72,8 @@ pub fn job(job: &Job, user: &str, group: &str, view: &View) -> String {
     );
     let mib_per_task = job.memory().div_ceil(u64::from(tasks.max(1)) << 20);
     record.extend((mib_per_task > 0).then(|| format!("DMEM={mib_per_task};")));
+    record.extend(features(&job.chunk_classes.join(",")).map(|features| format!("RFEATURES={features};")));
+    record.extend((!job.account.is_empty()).then(|| format!("ACCOUNT={};", escape(&job.account))));
     if let [chunk] = &job.chunks[..] {
         record.extend(job.scatter.then(|| format!("NODES={};", chunk.count)));
         record.extend((job.scatter || chunk.cores > 1).then(|| format!("TASKPERNODE={};", chunk.cores)));

@@ -12,7 +12,7 @@ pub fn called_as(arguments: &[OsString]) -> String {
     let name = called.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     if ["ssid", mount::HELPER, jobs::rsh::NAME].contains(&name)
         || COMMANDS.contains(&name)
-        || jobs::pbs::COMMANDS.contains(&name)
+        || jobs::pbs::is_command(name)
     {
         name.to_owned()
     } else {
@@ -30,7 +30,7 @@ pub fn normalize(arguments: Vec<OsString>) -> Vec<OsString> {
         "ssid" => line.push("daemon".into()),
         jobs::rsh::NAME => line.push("rsh".into()),
         command if COMMANDS.contains(&command) => line.push(command.into()),
-        command if jobs::pbs::COMMANDS.contains(&command) => line.extend(["pbs".into(), command.into()]),
+        command if jobs::pbs::is_command(command) => line.extend(["pbs".into(), command.into()]),
         _ => {}
     }
     line.extend(arguments.into_iter().skip(1));

@@ -59,6 +59,9 @@ impl JobSources {
                 return Ok(launches.into_iter().map(|job| JobRow::of_launch(job, &self.table)).collect());
             }
         }
+        if control.is_none() {
+            self.queue.request_details();
+        }
         let jobs = if control.is_some() { targets(&mut self.queue, id) } else { self.queue.select(id) }?;
         let rows: Vec<_> = jobs.into_iter().map(|job| self.act_on_batch_job(job, control)).collect();
         rows.into_iter().rev().collect()
@@ -81,7 +84,11 @@ impl JobSources {
     }
 
     /// Sends the signal to the job's ranks, or to its script while it has no ranks.
-    fn signal_batch_job(&mut self, job: &batch::Job, signal: Option<JobControl>) -> Result<(), rpc::Error> {
+    pub fn signal_batch_job(
+        &mut self,
+        job: &batch::Job,
+        signal: Option<JobControl>,
+    ) -> Result<(), rpc::Error> {
         if job.array.as_ref().is_some_and(|array| array.running > 0) {
             let subjobs = self.queue.subjobs(job)?;
             let results: Vec<_> = subjobs

@@ -125,10 +125,19 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     );
     let registry = launcher::registry::Registry::start(&context, load.clone())?;
     let cgroups = pm::cgroup::CgroupTree::of(&state.0);
-    batch::Server::start(
-        &context,
-        batch::Config { run_dir: state.run_dir(), registry, procfs: for_queue.into(), cgroups },
-    )?;
+    let (gpus, missing) = config.find_gpus();
+    missing.iter().for_each(|problem| tracing::warn!("{problem}"));
+    let queue = batch::Config {
+        run_dir: state.run_dir(),
+        registry,
+        procfs: for_queue.into(),
+        cgroups,
+        has_job_cgroups: welcome.version >= pm::wire::init::JOB_CGROUP_VERSION,
+        job_rules: pm.job_rules(),
+        gpus,
+        membership: membership.clone(),
+    };
+    batch::Server::start(&context, queue)?;
     service::group::health::serve(&context)?;
     let table = records::Table::start(&context)?;
     system_v.join(&context, locks, table.clone())?;

@@ -7,6 +7,7 @@
 pub enum JobError {
     #[error("you have no job {id:?} (ssi jobs lists yours)")]
     NotFound { id: String },
+    #[doc(hidden)]
     #[error("-I: interactive jobs are not supported; use ssirun or onnode")]
     Interactive,
     #[error("give a script or a command after --, not both")]

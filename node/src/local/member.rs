@@ -1,11 +1,13 @@
 //! One node of a local cluster: configures its network, joins the cluster and becomes its supervisor.
 
 use super::{LocalConfig, network, node_name};
-use crate::config::{NodeConfig, Provider, all_providers};
+use crate::config::{GpuConfig, NodeConfig, Provider, all_providers};
 use crate::error::Error;
 use crate::supervisor::Supervisor;
 use rustix::event::{Timespec, poll};
+use rustix::fs::{CWD, FileType, Mode};
 use std::io::Read;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Up to this many nodes join one by one, as machines do. Each join is a transition that all earlier nodes apply.
@@ -19,6 +21,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const JOIN_TIMEOUT_PER_NODE: Duration = Duration::from_secs(2);
 /// A join takes at least this long.
 const JOIN_TIME_MIN: Duration = Duration::from_millis(5);
+/// The major number of made-up GPUs. It is reserved for local use, so no driver has it and an open fails with ENXIO.
+const GPU_MAJOR: u32 = 60;
 
 /// Implements `ssi local-node`: waits for the network interface, joins, and runs the supervisor.
 ///
@@ -40,6 +44,7 @@ pub fn run(plan: &LocalConfig, k: u32) -> Result<(), Error> {
     if state.config_file().exists() {
         return Supervisor::new(state)?.run();
     }
+    make_gpus(plan, k).map_err(Error::step("make the device files of the GPUs"))?;
     let config = node_config(plan, k);
     if plan.nodes > JOINED_NODES_MAX {
         let first = plan.state(1);
@@ -60,9 +65,31 @@ pub(super) fn found(plan: &LocalConfig) -> Result<(), Error> {
     if plan.nodes <= JOINED_NODES_MAX || first.config_file().exists() {
         return Ok(());
     }
+    (1..=plan.nodes)
+        .try_for_each(|k| make_gpus(plan, k))
+        .map_err(Error::step("make the device files of the GPUs"))?;
     crate::setup::create(&first, &node_config(plan, 1), plan.timeouts.over(membership::Timeouts::FAST)?)?;
     let row = |k| crate::setup::bootstrap::row(&node_config(plan, k), base::Incarnation(0));
     membership::add_founders(&first.0, &(2..=plan.nodes).map(row).collect::<Vec<_>>())?;
+    Ok(())
+}
+
+fn gpu_paths(plan: &LocalConfig, k: u32) -> Vec<PathBuf> {
+    (0..plan.gpus).map(|index| plan.state(k).0.join(format!("gpu{index}"))).collect()
+}
+
+fn make_gpus(plan: &LocalConfig, k: u32) -> std::io::Result<()> {
+    for (minor, path) in (0..).zip(gpu_paths(plan, k)).filter(|(_, path)| !path.exists()) {
+        std::fs::create_dir_all(plan.state(k).0)?;
+        rustix::fs::mknodat(
+            CWD,
+            &path,
+            FileType::CharacterDevice,
+            Mode::empty(),
+            rustix::fs::makedev(GPU_MAJOR, minor),
+        )?;
+        rustix::fs::chmod(&path, Mode::from_raw_mode(0o666))?;
+    }
     Ok(())
 }
 
@@ -76,6 +103,7 @@ fn node_config(plan: &LocalConfig, k: u32) -> NodeConfig {
         pid_region: plan.pid_region,
         cpus: plan.cpus,
         memory_mib: crate::config::default_memory() / u64::from(plan.nodes),
+        gpus: (plan.gpus > 0).then(|| GpuConfig::Devices(gpu_paths(plan, k))),
         speed: 100,
         mount: "/ssi".into(),
         ost_dir: None,

@@ -14,7 +14,11 @@ pub use crate::compat::daemon_membership::*;
 
 /// The node's row in the cluster table, from its configuration.
 pub fn row(config: &NodeConfig, incarnation: Incarnation) -> Node {
+    let gpus = Some(config.find_gpus().0.len()).filter(|count| *count > 0);
+    let gpus =
+        gpus.map(|count| membership::Property { key: batch::GPUS_PROPERTY.into(), value: count.to_string() });
     Node {
+        info: Vec::from_iter(gpus),
         id: config.id,
         name: config.name.clone(),
         control_address: config.control_address().to_string(),
@@ -95,7 +99,9 @@ pub(super) async fn join_with_properties(
     token: &Token,
     limit: Duration,
 ) -> Result<(NodeConfig, ClusterKey), Error> {
-    let wanted = Node { info, ..row(&config, Incarnation(0)) };
+    let mut wanted = row(&config, Incarnation(0));
+    wanted.info.extend(info);
+    wanted.info.sort_by(|one, other| one.key.cmp(&other.key));
     let endpoint = Endpoint::bind(config.newcomer_endpoint(&token.key)).await?;
     let entered = membership::join_with_token(&endpoint, token, &wanted, limit).await;
     endpoint.close().await;

@@ -1,11 +1,15 @@
 //! Jobs under PBS and Slurm, and in the cluster's own queue.
 
 mod allocations;
+mod backfill;
 mod commands;
+mod containment;
 mod directives;
 mod ending;
 mod format;
 mod full_disks;
+mod hooks;
+mod interactive;
 mod queue;
 
 use crate::launch::TIMEOUT;
@@ -25,6 +29,18 @@ fn show(cluster: &Cluster, id: &str) -> Value {
 fn wait_for(cluster: &Cluster, id: &str, state: &str) -> Value {
     wait_until(&format!("job {id} is {state}"), TIMEOUT, || show(cluster, id)["state"] == state);
     show(cluster, id)
+}
+
+/// Runs a job to its end, and returns what it wrote to its output and error streams.
+fn output_of(cluster: &Cluster, options: &str, script: &str) -> String {
+    let id = submit(cluster, &format!("-j oe -N run {options}"), script);
+    wait_for(cluster, &id, "completed");
+    read(cluster, &format!("run.o{}", id.trim_end_matches(".ssi"))).trim().into()
+}
+
+/// True if the queue can put jobs into cgroups of their own.
+fn contains_jobs() -> bool {
+    rustix::process::geteuid().is_root() && ssi_tests::has_cgroups(&["cpuset", "memory"])
 }
 
 /// The contents of a file in the cluster's directory; empty if it is missing.

@@ -132,6 +132,9 @@ pub struct Up {
     /// Cores that each node advertises [default: all of this machine's].
     #[arg(long)]
     cpus: Option<u32>,
+    /// Make up this many GPUs on each node, for trying the batch queue. They are device files without a driver.
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=64))]
+    gpus: u32,
     /// Keep each node's object store in memory, limited to this many MiB [default: on disk].
     #[arg(long)]
     ost_mib: Option<u64>,
@@ -175,6 +178,7 @@ impl NodeOptions {
             pid_region,
             cpus: self.cpus.unwrap_or_else(config::default_cpus),
             memory_mib: self.memory_mib.unwrap_or_else(config::default_memory),
+            gpus: None,
             speed: self.speed,
             mount: "/ssi".into(),
             ost_dir: None,
@@ -288,6 +292,7 @@ impl Up {
             nodes: self.nodes,
             pid_region: self.pid_region,
             cpus: self.cpus.unwrap_or_else(config::default_cpus),
+            gpus: self.gpus,
             ost_bytes: self.ost_mib.unwrap_or(0) << 20,
             shm: !self.no_shm,
             timeouts: self.timeouts,

@@ -1,6 +1,7 @@
 //! `ssi jobs` and `ssi job`: the jobs of the whole cluster.
 //! The submodules also hold the other job commands: `ssirun`, `ssi-rsh`, `ssi pbs` and `ssi wikid`.
 
+mod interactive;
 pub mod pbs;
 pub mod resource_limits;
 pub mod rsh;
@@ -50,6 +51,8 @@ pub enum Job {
     Hold(BatchJobIds),
     /// Let held jobs start.
     Release(BatchJobIds),
+    /// End running jobs that are rerunnable (-r y), and queue them again.
+    Requeue(BatchJobIds),
     /// Show or set how many jobs and cores a user may have running in the queue.
     Limit(settings::Limit),
     /// Show or change the queue's settings.
@@ -106,14 +109,30 @@ fn for_each(ids: &[String], mut action: impl FnMut(&str) -> Result<(), Error>) -
 
 impl BatchJobIds {
     fn set_held(&self, dir: Option<&Path>, held: bool) -> CommandResult {
+        self.apply(dir, |queue, job| queue.set_held(job.id(), held))
+    }
+
+    fn apply(
+        &self,
+        dir: Option<&Path>,
+        action: impl Fn(&mut batch::Client, &batch::Job) -> Result<(), launcher::rpc::Error>,
+    ) -> CommandResult {
         let mut queue = connect(&SocketPaths::find(dir)?)?;
         Ok(for_each(&self.jobs, |id| {
             let jobs = targets(&mut queue, id)?;
             let results: Vec<_> =
-                jobs.iter().map(|job| queue.set_held(job.id(), held).map_err(Error::from)).collect();
+                jobs.iter().map(|job| action(&mut queue, job).map_err(Error::from)).collect();
             if jobs.is_empty() { Err(no_such_job(id)) } else { results.into_iter().collect() }
         }))
     }
+}
+
+/// Requeues a job, or the running subjobs of an array.
+fn requeue(queue: &mut batch::Client, job: &batch::Job) -> Result<(), launcher::rpc::Error> {
+    let mut running = queue.subjobs(job)?;
+    running.retain(|subjob| subjob.state().is_active());
+    let jobs = if running.is_empty() { std::slice::from_ref(job) } else { &running };
+    jobs.iter().try_for_each(|job| queue.requeue(job.id(), "requeued on request"))
 }
 
 fn signal(text: &str) -> Result<i32, &'static str> {
@@ -145,6 +164,7 @@ impl Job {
             Job::Submit(submit) => return submit.run_with_script(dir),
             Job::Hold(ids) => return ids.set_held(dir, true),
             Job::Release(ids) => return ids.set_held(dir, false),
+            Job::Requeue(ids) => return ids.apply(dir, requeue),
             Job::Limit(limit) => return limit.run(dir),
             Job::Config(config) => return config.run(dir),
             Job::Show(JobArg { job, json }) => (vec![job], json, None),

@@ -5,7 +5,7 @@ use batch::clock::now;
 use launcher::registry::JobInfo;
 use serde::Serialize;
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub struct JobRow {
     id: String,
     batch_job: Option<String>,
@@ -26,6 +26,15 @@ pub struct JobRow {
     /// Why a queued job has not started.
     reason: Option<String>,
     array: Option<ArrayRow>,
+    account: Option<String>,
+    /// When a queued job is expected to start, in seconds since 1970.
+    estimated_start: Option<u64>,
+    /// How often the script has been run again.
+    restarts: u32,
+    /// Why a batch job has ended.
+    cause: Option<&'static str>,
+    cpu_us: Option<u64>,
+    peak_memory_bytes: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -44,6 +53,8 @@ struct NodeRow {
     name: String,
     cores: u32,
     ranks: String,
+    /// The indices of the job's GPUs among those of the node.
+    gpus: Vec<u32>,
 }
 
 pub fn user(uid: u32) -> String {
@@ -64,6 +75,7 @@ impl JobRow {
             name: table.name_of(share.node),
             cores: share.cores,
             ranks: share.ranks,
+            gpus: Vec::new(),
         });
         JobRow {
             id: job.id.to_string(),
@@ -77,10 +89,7 @@ impl JobRow {
             started: Some(job.started),
             elapsed_s: now().saturating_sub(job.started),
             command: job.command,
-            exit_code: None,
-            message: None,
-            reason: None,
-            array: None,
+            ..JobRow::default()
         }
     }
 
@@ -93,7 +102,13 @@ impl JobRow {
                 count => format!("{next}-{}", next + count - 1),
             };
             next += slot.ranks;
-            NodeRow { node: slot.node, name: table.name_of(slot.node), cores: slot.cores, ranks }
+            NodeRow {
+                node: slot.node,
+                name: table.name_of(slot.node),
+                cores: slot.cores,
+                ranks,
+                gpus: slot.gpu_indices.clone(),
+            }
         };
         let end = if job.state().is_final() { job.updated } else { now() };
         JobRow {
@@ -108,6 +123,12 @@ impl JobRow {
             started: job.started,
             elapsed_s: job.started.map_or(0, |started| end.saturating_sub(started)),
             reason: job.reason_text(),
+            account: Some(job.account.clone()).filter(|account| !account.is_empty()),
+            estimated_start: job.estimated_start,
+            restarts: job.restarts,
+            cause: job.cause.map(|_| job.cause().name()),
+            cpu_us: job.used.and_then(|used| used.cpu_us),
+            peak_memory_bytes: job.used.and_then(|used| used.peak_memory),
             array: job.array.map(|array| ArrayRow {
                 indices: array.to_string(),
                 queued: array.queued(),
@@ -119,6 +140,10 @@ impl JobRow {
             exit_code: job.exit_code,
             message: Some(job.message).filter(|message| !message.is_empty()),
         }
+    }
+
+    pub fn gpus_on(&self, node: u32) -> u32 {
+        self.nodes.iter().filter(|row| row.node == node).map(|row| row.gpus.len() as u32).sum()
     }
 
     pub fn cells(&self) -> Vec<String> {
@@ -151,8 +176,17 @@ impl JobRow {
                 "{indices}: {queued} queued, {running} running, {ended} ended, {unsuccessful} of them unsuccessfully"
             )
         };
+        let gpus =
+            self.nodes.iter().flat_map(|row| row.gpus.iter().map(|index| format!("{}/{index}", row.name)));
         let more = [
             ("REASON", self.reason.clone()),
+            ("START", self.estimated_start.map(|time| format!("{} (estimated)", batch::clock::format(time)))),
+            ("ACCOUNT", self.account.clone()),
+            ("GPUS", Some(gpus.collect::<Vec<_>>().join(" ")).filter(|list| !list.is_empty())),
+            ("RERUNS", (self.restarts > 0).then(|| self.restarts.to_string())),
+            ("CPU", self.cpu_us.map(|us| format!("{:.2} s", us as f64 / 1e6))),
+            ("MEMORY", self.peak_memory_bytes.map(crate::units::format_bytes)),
+            ("CAUSE", self.cause.filter(|cause| *cause != "exit").map(String::from)),
             ("ARRAY", self.array.as_ref().map(progress)),
             ("HOME", self.home.clone()),
             ("EXIT", self.exit_code.map(|code| code.to_string())),

@@ -4,9 +4,11 @@ mod attributes;
 mod change;
 mod links;
 mod pbsnodes;
+mod qalter;
+mod qselect;
 mod qstat;
 
-pub use links::{COMMANDS, run_real_command};
+pub use links::{COMMANDS, NEWER_COMMANDS, is_command, print_version, run_real_command};
 
 use crate::cli::commands::CommandResult;
 use crate::client::view;
@@ -34,6 +36,14 @@ pub enum Pbs {
     Qhold(change::HoldArgs),
     /// Let held jobs start.
     Qrls(change::HoldArgs),
+    /// Change the name, account, time limit or resources of jobs.
+    Qalter(qalter::Qalter),
+    /// Send a signal to running jobs.
+    Qsig(change::Qsig),
+    /// End running jobs that are rerunnable, and queue them again.
+    Qrerun(super::BatchJobIds),
+    /// Print the ids of the jobs that meet some conditions.
+    Qselect(qselect::Qselect),
     /// Show the nodes and what the queue's jobs occupy.
     Pbsnodes(pbsnodes::Pbsnodes),
 }
@@ -48,6 +58,12 @@ impl Pbs {
             Pbs::Qdel(qdel) => qdel.run(dir),
             Pbs::Qhold(hold) => hold.run(dir, true),
             Pbs::Qrls(hold) => hold.run(dir, false),
+            Pbs::Qalter(qalter) => qalter.run(dir),
+            Pbs::Qsig(qsig) => qsig.run(dir),
+            Pbs::Qrerun(ids) => {
+                change::for_each("qrerun", dir, &ids, false, |queue, job| Ok(super::requeue(queue, &job)?))
+            }
+            Pbs::Qselect(qselect) => qselect.run(dir),
             Pbs::Pbsnodes(pbsnodes) => pbsnodes.run(dir),
         }
     }

@@ -6,6 +6,7 @@ use crate::{Error, say};
 use admin::SocketPaths;
 use batch::{Settings, SettingsChange, UserLimits};
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use serde_json::json;
 use std::path::Path;
 
@@ -45,9 +46,31 @@ pub struct Config {
     /// The directory on each node in which a job's TMPDIR is created [initially /tmp].
     #[arg(long, value_name = "DIR", value_parser = |path: &str| path.starts_with('/').then(|| path.to_owned()).ok_or("expected an absolute path"))]
     tmpdir: Option<String>,
+    /// The memory for each core of a job that requests none, such as 2G, or `none` [initially none].
+    #[arg(long, value_name = "BYTES", value_parser = |text: &str| if text == "none" { Ok(0) } else { super::resource_limits::bytes(text) })]
+    memory_per_core: Option<u64>,
+    /// A program that root runs on each node before a job, or `none`. A node on which it fails is drained.
+    #[arg(long, value_name = "PATH", value_parser = hook)]
+    prologue: Option<String>,
+    /// The same, after a job.
+    #[arg(long, value_name = "PATH", value_parser = hook)]
+    epilogue: Option<String>,
+    /// Refuse a job's remote commands on other nodes than its own [initially off].
+    #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    confine: Option<bool>,
+    /// Start later jobs early if that does not delay the first waiting job [initially on].
+    #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    backfill: Option<bool>,
     /// Print JSON.
     #[arg(long)]
     json: bool,
+}
+
+fn hook(text: &str) -> Result<String, &'static str> {
+    match text {
+        "none" => Ok(String::new()),
+        path => path.starts_with('/').then(|| path.to_owned()).ok_or("expected an absolute path, or none"),
+    }
 }
 
 /// The settings after a change, if there is one.
@@ -82,14 +105,35 @@ impl Limit {
 
 impl Config {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let Config { kill_delay, tmpdir, memory_per_core, prologue, epilogue, confine, backfill, json } =
+            self;
+        let unchanged = SettingsChange::default();
         let settings = apply(
             dir,
-            SettingsChange { kill_delay: self.kill_delay, tmpdir: self.tmpdir, ..SettingsChange::default() },
+            SettingsChange {
+                kill_delay,
+                tmpdir,
+                memory_per_core,
+                prologue,
+                epilogue,
+                confine,
+                backfill,
+                ..unchanged
+            },
         )?;
         let (delay, tmpdir) = (settings.kill_delay_seconds(), settings.tmpdir_root());
-        if self.json {
-            return print_json(&json!({ "kill_delay_s": delay, "tmpdir": tmpdir }));
+        let (memory, prologue, epilogue) =
+            (settings.default_memory(), settings.prologue_path(), settings.epilogue_path());
+        if json {
+            return print_json(&json!({
+                "kill_delay_s": delay, "tmpdir": tmpdir, "memory_per_core_bytes": memory, "prologue": prologue,
+                "epilogue": epilogue, "confine": settings.confines(), "backfill": settings.backfills(),
+            }));
         }
-        say!("kill-delay: {delay} s\ntmpdir:     {tmpdir}").map(|()| 0)
+        let switch = |is_on| if is_on { "on" } else { "off" };
+        say!("kill-delay: {delay} s\ntmpdir:     {tmpdir}")?;
+        say!("prologue:   {}\nepilogue:   {}", prologue.unwrap_or("none"), epilogue.unwrap_or("none"))?;
+        say!("confine:    {}\nbackfill:   {}", switch(settings.confines()), switch(settings.backfills()))?;
+        say!("memory-per-core: {}", memory.map_or("none".into(), crate::units::format_bytes)).map(|()| 0)
     }
 }

@@ -25,7 +25,7 @@ pub struct Submit {
     /// The job's name [default: the script's].
     #[arg(short = 'N', long)]
     name: Option<String>,
-    /// nodes=N:ppn=P, select=N:ncpus=C:mpiprocs=P:mem=SIZE, mem=SIZE, place=scatter:excl, walltime=H:MM:SS [default: one core].
+    /// nodes=N:ppn=P, select=N:ncpus=C:mpiprocs=P:mem=SIZE:ngpus=G:class=NAME, mem=SIZE, ngpus=G, place=scatter:excl, walltime=H:MM:SS [default: one core].
     #[arg(short = 'l', long, value_name = "LIST")]
     resources: Vec<String>,
     /// File or directory for stdout [default: NAME.oNUMBER here].
@@ -67,7 +67,19 @@ pub struct Submit {
     /// Save the job this often, such as 10m, and continue it elsewhere if its node fails. It must be one process.
     #[arg(long, value_name = "TIME", value_parser = crate::cli::commands::process::restart::interval)]
     every: Option<Duration>,
-    /// Accepted, as are -A, -P, -k and -r; -m, -M and a queue other than batch get a warning.
+    /// The account that the job's usage is recorded under.
+    #[arg(short = 'A', long, value_name = "NAME")]
+    account: Option<String>,
+    /// With y, the job is queued again if it loses a node, and can be requeued [default: n].
+    #[arg(short, long, value_name = "y|n")]
+    rerunnable: Option<String>,
+    /// Send this signal so many seconds before the time limit: to the ranks if there are any, with B: to the script.
+    #[arg(long, value_name = "[B:]SIGNAL@SECONDS")]
+    signal: Option<String>,
+    /// Wait for the job, and run a shell or the command in it. Of a script, only the #PBS lines are used.
+    #[arg(short = 'I', long)]
+    interactive: bool,
+    /// There is one queue, named batch. Another name gets a warning, as do -m, -M, -P and -k.
     #[arg(short, long, value_name = "NAME")]
     queue: Option<String>,
     #[command(flatten)]
@@ -91,8 +103,6 @@ pub struct Submit {
 /// Options of qsub that have no effect, or are refused.
 #[derive(Debug, Args)]
 struct UnsupportedOptions {
-    #[arg(short = 'A', hide = true)]
-    account: Option<String>,
     #[arg(short = 'P', hide = true)]
     project: Option<String>,
     #[arg(short = 'm', hide = true)]
@@ -101,14 +111,10 @@ struct UnsupportedOptions {
     mail_to: Option<String>,
     #[arg(short = 'k', hide = true)]
     keep: Option<String>,
-    #[arg(short = 'r', hide = true)]
-    rerun: Option<String>,
     #[arg(short = 'c', hide = true)]
     checkpoint: Option<String>,
     #[arg(short = 'p', hide = true, allow_hyphen_values = true)]
     priority: Option<String>,
-    #[arg(short = 'I', hide = true)]
-    interactive: bool,
 }
 
 /// A script that runs one command.
@@ -124,10 +130,10 @@ impl Submit {
     /// The entry point of `ssi job submit`. Unlike qsub it requires a script, treats a single word after `--` as the script, and
     /// prints help for a lone `-h`.
     pub fn run_with_script(mut self, dir: Option<&Path>) -> CommandResult {
-        if self.script.is_none() && self.command.len() == 1 {
+        if self.script.is_none() && self.command.len() == 1 && !self.interactive {
             self.script = self.command.pop().map(PathBuf::from);
         }
-        if self.script.is_some() || !self.command.is_empty() {
+        if self.script.is_some() || !self.command.is_empty() || self.interactive {
             return self.run(dir);
         }
         if self.hold {
@@ -138,11 +144,9 @@ impl Submit {
     }
 
     fn read<'a>(&self, resolver: Resolver<'a>) -> Result<Script<'a>, Error> {
-        if self.others.interactive {
-            return Err(JobError::Interactive.into());
-        }
         let script = match (&self.script, &self.command[..]) {
             (Some(_), [_, ..]) => return Err(JobError::ScriptAndCommand.into()),
+            (None, _) if self.interactive => Script::read("STDIN", &b"#!/bin/sh"[..], resolver),
             (None, [_, ..]) => Script::read("STDIN", &script_of(&self.command)[..], resolver),
             (Some(path), []) if path != Path::new("-") => {
                 let file =
@@ -153,6 +157,7 @@ impl Submit {
         };
         let mut script = script?;
         let (export_all, hold) = (self.export_all.then(String::new), self.hold.then(String::new));
+        let signal = self.signal.as_ref().map(|signal| format!("signal={signal}"));
         for (letter, values) in [
             ('N', self.name.as_slice()),
             ('l', &self.resources),
@@ -171,7 +176,11 @@ impl Submit {
             ('q', self.queue.as_slice()),
             ('m', self.others.mail_events.as_slice()),
             ('M', self.others.mail_to.as_slice()),
-            ('r', self.others.rerun.as_slice()),
+            ('r', self.rerunnable.as_slice()),
+            ('A', self.account.as_slice()),
+            ('W', signal.as_slice()),
+            ('P', self.others.project.as_slice()),
+            ('k', self.others.keep.as_slice()),
             ('c', self.others.checkpoint.as_slice()),
             ('p', self.others.priority.as_slice()),
         ] {
@@ -222,6 +231,16 @@ impl Submit {
             let reason = "it would be lost with the node; submit from a directory on /ssi".into();
             return Err(crate::error::ProcessError::BadDestination { path, reason }.into());
         }
+        if self.interactive {
+            if self.output.is_some() || self.error.is_some() {
+                note!("ssi: warning: ignoring -o and -e: an interactive job writes to this terminal");
+            }
+            submission.job.interactive = true;
+            (submission.payload.stdout, submission.payload.stderr) = ("/dev/null".into(), Vec::new());
+            let mut queue = crate::client::jobs::connect(&sockets)?;
+            let id = queue.submit(submission)?;
+            return super::interactive::run(&sockets, &table, queue, id, &self.command);
+        }
         let outputs = [&submission.payload.stdout, &submission.payload.stderr];
         let outputs = outputs.map(|path| Path::new(std::ffi::OsStr::from_bytes(path)));
         if sockets.in_view
@@ -253,7 +272,7 @@ fn is_node_local(path: &Path) -> bool {
 }
 
 /// Waits for a job's end, also across a restart of `ssid`, and returns its exit code.
-fn wait(sockets: &SocketPaths, id: Id) -> CommandResult {
+pub(super) fn wait(sockets: &SocketPaths, id: Id) -> CommandResult {
     let mut has_warned = false;
     loop {
         match crate::client::jobs::connect(sockets)

@@ -10,6 +10,11 @@ use serde_json::{Map, Value, json};
 pub const SERVER: &str = "ssi";
 pub const QUEUE: &str = "batch";
 
+/// True if `word` names our queue or our server.
+pub fn is_destination(word: &str) -> bool {
+    matches!(word.split_once('@').unwrap_or((word, SERVER)), (QUEUE | "", SERVER)) && !word.is_empty()
+}
+
 /// An ordered attribute list. A dot in a name nests it in JSON, and a null is left out.
 pub type Attributes = Vec<(&'static str, Value)>;
 
@@ -108,6 +113,9 @@ fn select(job: &Job, view: &View) -> Option<String> {
                 .filter(|bytes| **bytes > 0)
                 .map(|bytes| format!(":mem={}", size(*bytes))),
         );
+        text.extend(job.chunk_gpus.get(index).filter(|gpus| **gpus > 0).map(|gpus| format!(":ngpus={gpus}")));
+        let classes = job.chunk_classes.get(index).into_iter().flat_map(|list| list.split_terminator(','));
+        text.extend(classes.map(|class| format!(":class={class}")));
         text.extend(chunk.node.map(|node| format!(":host={}", view.name_of(node))));
         text
     };
@@ -124,17 +132,27 @@ pub fn of_job(job: &Job, view: &View) -> Attributes {
     } else {
         "free"
     };
-    let vnodes = job.slots.iter().map(|slot| format!("({}:ncpus={})", view.name_of(slot.node), slot.cores));
+    let vnodes = job.slots.iter().map(|slot| {
+        let gpus = if slot.gpus > 0 { format!(":ngpus={}", slot.gpus) } else { String::new() };
+        format!("({}:ncpus={}{gpus})", view.name_of(slot.node), slot.cores)
+    });
+    let used = job.used.unwrap_or_default();
+    let percent = used.cpu_us.zip(elapsed(job)).map(|(us, seconds)| us / 10_000 / seconds.max(1));
     let progress = |array: &batch::Array| {
         format!("Queued:{} Running:{} Exiting:0 Expired:{}", array.queued(), array.running, array.ended)
     };
     vec![
         ("Job_Name", json!(job.name)),
         ("Job_Owner", json!(format!("{}@{SERVER}", user(job.uid)))),
+        ("resources_used.cpupercent", json!(percent)),
+        ("resources_used.cput", json!(used.cpu_us.map(|us| duration((us + 500_000) / 1_000_000)))),
+        ("resources_used.mem", json!(used.peak_memory.map(|bytes| format!("{}kb", bytes >> 10)))),
+        ("resources_used.ncpus", json!(job.started.map(|_| job.cores()))),
         ("resources_used.walltime", json!(elapsed(job).map(duration))),
         ("job_state", json!(state_letter(job))),
         ("queue", json!(QUEUE)),
         ("server", json!(SERVER)),
+        ("Account_Name", json!(Some(&job.account).filter(|account| !account.is_empty()))),
         ("ctime", json!(clock::format(job.submitted))),
         ("depend", json!(joined(job.dependencies.iter().map(ToString::to_string), ","))),
         ("exec_host", json!(exec_host(job, view))),
@@ -143,14 +161,18 @@ pub fn of_job(job: &Job, view: &View) -> Attributes {
         ("Hold_Types", json!(holds.as_deref().unwrap_or("n"))),
         ("mtime", json!(clock::format(job.updated))),
         ("qtime", json!(clock::format(job.submitted))),
-        ("Rerunable", json!("False")),
+        ("interactive", json!(job.interactive.then_some("True"))),
+        ("Rerunable", json!(if job.rerunnable { "True" } else { "False" })),
         ("Resource_List.mem", json!((job.memory() > 0).then(|| size(job.memory())))),
         ("Resource_List.ncpus", json!(job.cores())),
+        ("Resource_List.ngpus", json!(Some(job.gpus()).filter(|gpus| *gpus > 0))),
         ("Resource_List.nodect", json!(chunk_count(job))),
         ("Resource_List.place", json!(format!("{arrangement}{}", if job.exclusive { ":excl" } else { "" }))),
         ("Resource_List.select", json!(select(job, view))),
         ("Resource_List.walltime", json!(job.walltime.map(duration))),
         ("stime", json!(job.started.map(clock::format))),
+        ("estimated.start_time", json!(job.estimated_start.map(clock::format))),
+        ("run_count", json!(Some(job.runs).filter(|runs| *runs > 0))),
         ("comment", json!(comment(job))),
         ("Exit_status", json!(job.exit_code)),
         ("array", json!(job.array.as_ref().map(|_| "True"))),

@@ -73,6 +73,8 @@ impl NodeRow<'_> {
         } else {
             json!(joined(self.cores().into_iter(), ", "))
         };
+        let (has_gpus, class) =
+            (batch::gpus_of(self.node) > 0, self.node.info.iter().find(|own| own.key == "class"));
         vec![
             ("Mom", json!(name)),
             ("ntype", json!("PBS")),
@@ -80,12 +82,15 @@ impl NodeRow<'_> {
             ("pcpus", json!(cpus)),
             ("jobs", jobs),
             ("resources_available.arch", json!("linux")),
+            ("resources_available.class", json!(class.map(|class| &class.value))),
             ("resources_available.host", json!(name)),
             ("resources_available.mem", json!(format!("{}kb", memory_bytes >> 10))),
             ("resources_available.ncpus", json!(cpus)),
+            ("resources_available.ngpus", json!(has_gpus.then(|| batch::gpus_of(self.node)))),
             ("resources_available.vnode", json!(name)),
             ("resources_assigned.mem", json!(format!("{}kb", self.usage.memory >> 10))),
             ("resources_assigned.ncpus", json!(self.usage.cores)),
+            ("resources_assigned.ngpus", json!(has_gpus.then_some(self.usage.gpus))),
             ("sharing", json!("default_shared")),
         ]
     }
@@ -97,7 +102,7 @@ impl NodeRow<'_> {
             if bytes >> 30 > 0 { format!("{}gb", bytes >> 30) } else { format!("{}mb", bytes >> 20) }
         };
         format!(
-            "{:15} {:15} {:6} {:5} {suspended:6} {:>12} {:>7}     0/0     0/0 {}",
+            "{:15} {:15} {:6} {:5} {suspended:6} {:>12} {:>7}     0/0 {:>7} {}",
             node.name,
             self.state(),
             usage.jobs,
@@ -108,6 +113,7 @@ impl NodeRow<'_> {
                 rounded(node.memory_bytes)
             ),
             format!("{}/{}", node.cpus.saturating_sub(usage.cores), node.cpus),
+            format!("{}/{}", batch::gpus_of(node).saturating_sub(usage.gpus), batch::gpus_of(node)),
             joined(jobs.iter().map(|(job, _)| job.full_id().to_string()), ",").as_deref().unwrap_or("--"),
         )
     }

@@ -1,6 +1,8 @@
 //! `qstat`, with the output of OpenPBS.
 
-use super::attributes::{self, QUEUE, SERVER, cut, duration, elapsed, state_letter};
+use super::attributes::{
+    self, Attributes, QUEUE, SERVER, cut, duration, elapsed, is_destination, state_letter,
+};
 use super::change::{FINISHED_JOB, UNKNOWN_JOB};
 use crate::cli::commands::CommandResult;
 use crate::client::jobs::{connect, printable, targets, user};
@@ -10,6 +12,7 @@ use admin::SocketPaths;
 use admin::wire::View;
 use batch::{Job, ListingFilter};
 use clap::Args;
+use serde_json::json;
 use std::path::Path;
 
 /// Arguments of `qstat`.
@@ -62,16 +65,19 @@ pub struct Qstat {
     /// Only arrays; with -t, only subjobs.
     #[arg(short = 'J')]
     arrays: bool,
+    /// List the named jobs in ascending order.
+    #[arg(short = 'E')]
+    sorted: bool,
     /// Use wide columns.
     #[arg(short)]
     wide: bool,
     /// Show how many jobs are in each state.
-    #[arg(short = 'Q', short_alias = 'q', conflicts_with_all = ["full", "format", "json"])]
+    #[arg(short = 'Q', short_alias = 'q')]
     queue: bool,
     /// Show how many jobs are in each state, as the server's status.
-    #[arg(short = 'B', conflicts_with_all = ["full", "format", "json", "queue"])]
+    #[arg(short = 'B', conflicts_with = "queue")]
     server: bool,
-    /// Jobs, arrays or subjobs: 7, 8[], 8[3], 8[3-5] [default: all].
+    /// Jobs, arrays or subjobs: 7, 8[], 8[3], 8[3-5]; batch or @ssi for all [default: all].
     #[arg(value_name = "JOB")]
     jobs: Vec<String>,
 }
@@ -79,7 +85,14 @@ pub struct Qstat {
 impl Qstat {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let sockets = SocketPaths::find(dir)?;
-        let (mut jobs, code) = self.fetch(&mut connect(&sockets)?)?;
+        let (mut queue, as_json) = (connect(&sockets)?, self.json || self.format.is_some());
+        if (self.full || as_json) && !self.queue && !self.server {
+            queue.request_details();
+        }
+        let (mut jobs, code) = self.fetch(&mut queue)?;
+        if self.sorted {
+            jobs.sort_by_key(|job| job.number);
+        }
         jobs.retain(|job| self.is_wanted(job));
         let view = view(&sockets)?.0;
         let is_alternative = self.alternative
@@ -89,11 +102,18 @@ impl Qstat {
             || self.idle
             || self.history
             || !self.users.is_empty();
-        if self.queue {
+        if (self.queue || self.server) && (self.full || as_json) {
+            let (kind, name) = if self.queue { ("Queue", QUEUE) } else { ("Server", SERVER) };
+            let all = status(&jobs, self.queue);
+            match as_json {
+                true => attributes::print_objects(kind, [(name.to_owned(), all)].into_iter()),
+                false => attributes::print_list(&format!("{kind}: {name}"), "    ", &all),
+            }?;
+        } else if self.queue {
             print_queue(&jobs)?;
         } else if self.server {
             print_server(&jobs)?;
-        } else if self.json || self.format.is_some() {
+        } else if as_json {
             attributes::print_objects(
                 "Jobs",
                 jobs.iter().map(|job| (job.full_id().to_string(), attributes::of_job(job, &view))),
@@ -115,7 +135,7 @@ impl Qstat {
     /// Fetches the requested jobs. Also returns qstat's exit code.
     fn fetch(&self, queue: &mut batch::Client) -> Result<(Vec<Job>, u8), launcher::rpc::Error> {
         let ended = self.ended || self.history;
-        if self.jobs.iter().all(|operand| operand == if self.server { SERVER } else { QUEUE }) {
+        if self.jobs.iter().all(|operand| is_destination(operand) || self.server && operand == SERVER) {
             return Ok((queue.list(ListingFilter { ended, subjobs: self.subjobs })?, 0));
         }
         let (mut jobs, mut code) = (Vec::new(), 0);
@@ -221,6 +241,31 @@ impl Qstat {
 fn counts(jobs: &[Job]) -> String {
     let count = |letters: &str| jobs.iter().filter(|job| letters.contains(state_letter(job))).count();
     ["Q", "RBS", "H", "W", "T", "E"].map(|letters| format!("{:5}", count(letters))).join(" ")
+}
+
+/// The attributes of the queue, or of the server.
+fn status(jobs: &[Job], of_queue: bool) -> Attributes {
+    let states = [
+        ("Transit", "T"),
+        ("Queued", "Q"),
+        ("Held", "H"),
+        ("Waiting", "W"),
+        ("Running", "RS"),
+        ("Exiting", "E"),
+        ("Begun", "B"),
+    ];
+    let count = |letters: &str| jobs.iter().filter(|job| letters.contains(state_letter(job))).count();
+    let counts = states.map(|(name, letters)| format!("{name}:{}", count(letters))).join(" ");
+    let totals = [("total_jobs", json!(jobs.len())), ("state_count", json!(counts))];
+    let (first, rest) = match of_queue {
+        true => (("queue_type", "Execution"), vec![("enabled", "True"), ("started", "True")]),
+        false => (
+            ("server_state", "Active"),
+            vec![("scheduling", "True"), ("default_queue", QUEUE), ("job_history_enable", "True")],
+        ),
+    };
+    let text = |(name, value): (&'static str, &str)| (name, json!(value));
+    [text(first)].into_iter().chain(totals).chain(rest.into_iter().map(text)).collect()
 }
 
 fn print_server(jobs: &[Job]) -> Result<(), Error> {

@@ -1,0 +1,64 @@
+//! Interactive jobs. The queue runs a script that only holds the job, and `qsub -I` starts the user's shell as a task with
+//! the job's mark. So the shell has a terminal like any remote command, and is contained and ended like the job.
+//!
+//! The two meet at FIFOs in the job's spool directory. The job ends with the shell's exit code, or with 129 if the shell's
+//! task is killed or does not come within a minute.
+
+use crate::job::Job;
+use crate::runner::environment::{Environment, carry_past_shell, parse};
+use crate::runner::path_in_view;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+
+pub(crate) const FIFOS: [&str; 2] = ["attached", "exit-code"];
+
+/// The job's script. Its `$0` is the spool directory.
+pub(crate) const HOLDER: &str = r#"exec 8<>"$0/exit-code" 7<"$0/exit-code" 8>&-
+timeout 60 sh -c ': <"$0"' "$0/attached" || exit 129
+read -r code <&7
+exit "${code:-129}""#;
+
+/// Runs the user's command. The arguments are the spool directory, the directory to start in, and the command.
+const WRAPPER: &str = r#"exec 9<>"$0/exit-code"
+: >"$0/attached"
+cd 2>/dev/null
+[ -z "$1" ] || cd "$1" || { echo 2 >&9; exit 2; }
+shift
+trap : INT QUIT
+"$@" 9>&-
+code=$?
+echo $code >&9
+exit $code"#;
+
+/// How to start the shell of an interactive job that is running.
+#[derive(Clone, Debug)]
+pub struct Session {
+    /// The job's first node.
+    pub node: u32,
+    /// The whole environment of [`Session::command`].
+    pub env: Environment,
+    prefix: Vec<OsString>,
+    shell: OsString,
+}
+
+impl Session {
+    /// `job` has the script's environment, directory and shell in its payload.
+    pub(crate) fn new(job: &Job, payload: &crate::JobPayload, limit_mark: Option<u64>) -> Session {
+        let mut env = parse(&payload.env);
+        let shell = Some(OsStr::from_bytes(&payload.shell).into()).filter(|_| !payload.shell.is_empty());
+        let shell =
+            shell.or_else(|| env.get(OsStr::new("SHELL")).cloned()).unwrap_or_else(|| "/bin/sh".into());
+        let marker = limit_mark.into_iter().flat_map(crate::mark::limit_command);
+        let wrapper = ["/bin/sh", "-c", WRAPPER, &path_in_view(job, "")].map(OsString::from);
+        let mut prefix: Vec<OsString> = marker.map(OsString::from).chain(wrapper).collect();
+        prefix.push(OsStr::from_bytes(&payload.directory).into());
+        prefix.extend(carry_past_shell(&mut env));
+        Session { node: job.slots.first().map_or(0, |first| first.node), env, prefix, shell }
+    }
+
+    /// The command line of the task that runs `command`, or the user's shell if that is empty.
+    pub fn command(&self, command: &[OsString]) -> Vec<OsString> {
+        let shell = command.is_empty().then_some(&self.shell);
+        self.prefix.iter().chain(command).chain(shell).cloned().collect()
+    }
+}

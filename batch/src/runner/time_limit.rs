@@ -1,0 +1,52 @@
+//! A running job's time limit, and the warning signal before it.
+
+use crate::job::{Job, TimeWarning};
+use launcher::registry::{Client, JobControl, Query};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// A file in the job's spool directory with the limit in seconds, once the operator has raised it.
+pub(crate) const FILE: &str = "time-limit";
+/// The interval between attempts to send the warning while `ssid` restarts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+pub fn path(job: &Job) -> PathBuf {
+    Path::new(&super::spool_path(job.id())).join(FILE)
+}
+
+/// The limit that is in force now.
+pub fn current(job: &Job) -> Option<Duration> {
+    let raised = std::fs::read_to_string(path(job)).ok().and_then(|text| text.parse().ok());
+    job.walltime.map(|seconds| Duration::from_secs(raised.unwrap_or(0).max(seconds)))
+}
+
+/// Sends the warning to the job's ranks, or to its script. False if the script's launch is not registered.
+fn send(job: &Job, warning: TimeWarning) -> Result<bool, launcher::rpc::Error> {
+    let mut registry = Client::connect("admin.sock".as_ref())?;
+    let mut query = |id: String, control| registry.query(Query { uid: Some(job.uid), id: Some(id), control });
+    let launches = query(job.full_id().to_string(), None)?.jobs;
+    if launches.iter().all(|launch| !launch.is_batch_script) {
+        return Ok(false);
+    }
+    let to_script = warning.to_script || launches.iter().all(|launch| launch.is_batch_script);
+    for launch in launches.iter().filter(|launch| launch.is_batch_script == to_script) {
+        query(launch.id.to_string(), Some(JobControl::Signal(warning.signal)))?;
+    }
+    Ok(true)
+}
+
+/// Starts a thread that sends the job's warning when it is due, if the job has one.
+pub fn warn_in_time(job: &Job, start: Instant) {
+    let (job, Some(warning)) = (job.clone(), job.warning) else { return };
+    std::thread::spawn(move || {
+        // The runner's own signals are for its main thread.
+        pm::sys::signal::block_all();
+        while let Some(limit) = current(&job) {
+            let left = limit.saturating_sub(Duration::from_secs(warning.seconds) + start.elapsed());
+            if left.is_zero() && send(&job, warning).unwrap_or(false) {
+                return;
+            }
+            std::thread::park_timeout(if left.is_zero() { RETRY_INTERVAL } else { left });
+        }
+    });
+}

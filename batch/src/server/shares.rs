@@ -1,0 +1,273 @@
+//! This node's share of each job that runs on it: its files, its cgroups, and the operator's hooks.
+//!
+//! A share is prepared before the script starts, released when the script has ended, and removed when the queue no longer
+//! lists that run. Each step may be asked for again, and keeps its result in the spool directory.
+
+use super::Config;
+use super::hooks::Hook;
+use super::router::Router;
+use super::spool::{self, HostFiles, SpoolDirectory};
+use super::sweeper::LeftoverProcessSweeper;
+use crate::accounting::ResourcesUsed;
+use crate::gpus;
+use crate::job::{Job, JobNumber, NodeAllocation};
+use crate::mark::MarkStorage;
+use crate::wire::{JobAssignment, Reply, RunId};
+use base::NodeId;
+use parking_lot::Mutex;
+use pm::batch_job::JobMark;
+use pm::cgroup::{JobCgroup, JobCounters, JobLimits};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::OwnedMutexGuard;
+use tokio::task::spawn_blocking;
+
+/// Added to a memory limit for the job agent and the shell.
+pub const MEMORY_OVERHEAD: u64 = 16 << 20;
+/// After this time a step replies that it goes on, so that the call does not time out.
+const REPLY_DELAY_MAX: Duration = Duration::from_secs(2);
+/// Kills repeat because a process may fork meanwhile. The limit is for a process that hangs in the kernel.
+const KILL_PASSES_MAX: usize = 100;
+const KILL_INTERVAL: Duration = Duration::from_millis(10);
+
+pub struct Shares {
+    pub config: Config,
+    router: Arc<Router>,
+    sweeper: Arc<LeftoverProcessSweeper>,
+    /// The processors that jobs may use, with the threads of one core next to each other.
+    cpus: Vec<u32>,
+    locks: Mutex<BTreeMap<JobNumber, Weak<tokio::sync::Mutex<()>>>>,
+}
+
+fn own_cpus() -> Vec<u32> {
+    let Ok(allowed) = rustix::thread::sched_getaffinity(None) else { return Vec::new() };
+    let mut cpus: Vec<u32> = (0..rustix::thread::CpuSet::MAX_CPU)
+        .filter(|cpu| allowed.is_set(*cpu))
+        .map(|cpu| cpu as u32)
+        .collect();
+    cpus.sort_by_cached_key(|cpu| {
+        let read =
+            |name| std::fs::read_to_string(format!("/sys/devices/system/cpu/cpu{cpu}/topology/{name}"));
+        ["physical_package_id", "core_id"].map(|name| read(name).ok()?.trim().parse::<i64>().ok())
+    });
+    cpus
+}
+
+fn mark_of(run: &JobAssignment) -> Option<JobMark> {
+    run.mark?.try_into().ok().map(JobMark)
+}
+
+/// Waits briefly for a step, which goes on if it takes longer.
+pub async fn reply_in_time(step: impl Future<Output = Reply> + Send + 'static) -> Reply {
+    match tokio::time::timeout(REPLY_DELAY_MAX, tokio::spawn(step)).await {
+        Ok(reply) => reply.unwrap_or_else(Reply::refusal),
+        Err(_) => Reply { is_pending: true, ..Reply::default() },
+    }
+}
+
+impl Shares {
+    /// Takes over the shares of an earlier daemon. After a restart of the node their cgroups are gone.
+    pub fn new(config: Config, router: Arc<Router>, sweeper: Arc<LeftoverProcessSweeper>) -> Arc<Shares> {
+        if let Err(error) = gpus::publish(&config.gpus, &config.run_dir) {
+            tracing::warn!("cannot write the list of GPUs: {error}");
+        }
+        let shares = Shares { config, router, sweeper, cpus: own_cpus(), locks: Mutex::default() };
+        for (number, run) in shares.stored() {
+            if let Err(error) = shares.contain(&run) {
+                tracing::warn!("cannot contain job {number}: {error}");
+            }
+        }
+        Arc::new(shares)
+    }
+
+    pub fn entry(&self, number: JobNumber) -> SpoolDirectory {
+        SpoolDirectory::of(&self.config.run_dir, number)
+    }
+
+    fn stored(&self) -> impl Iterator<Item = (JobNumber, JobAssignment)> {
+        let numbers = spool::numbers(&self.config.run_dir).into_iter();
+        numbers.filter_map(|number| Some((number, self.entry(number).run()?)))
+    }
+
+    fn node(&self) -> NodeId {
+        self.router.0.context().node
+    }
+
+    async fn lock(&self, number: JobNumber) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.locks.lock();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(&number).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(number, Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
+    }
+
+    pub fn host_files(&self, job: &Job) -> HostFiles {
+        let view = self.router.view();
+        let mut files = HostFiles::default();
+        for slot in &job.slots {
+            let Some(node) = view.node(NodeId(slot.node)) else { continue };
+            files.nodes += &format!("{}\n", node.name).repeat(slot.ranks as usize);
+            files.slots.extend((slot.ranks > 0).then(|| format!("{} slots={}\n", node.name, slot.ranks)));
+            let cores = if job.exclusive { node.cpus.max(slot.cores) } else { slot.cores };
+            files.cores += &format!("{}:{cores}\n", node.name);
+            files.threads.extend(slot.threads.iter().map(|threads| format!("{} {threads}\n", node.name)));
+            files.gpus.extend(slot.gpu_indices.iter().map(|index| format!("{}-gpu{index}\n", node.name)));
+        }
+        files
+    }
+
+    /// The run's cgroups, if its tasks can be put into them here. A run of protocol version 1 has no cores of its own.
+    fn cgroup(&self, run: &JobAssignment) -> Option<JobCgroup> {
+        let job = &run.submission.job;
+        let is_possible =
+            self.config.has_job_cgroups && MarkStorage::here() == MarkStorage::Group && job.runs > 0;
+        mark_of(run).filter(|_| is_possible).map(|mark| JobCgroup::new(&self.config.cgroups, job.uid, mark))
+    }
+
+    fn limits(&self, job: &Job, slot: &NodeAllocation) -> JobLimits {
+        // The nodes of a local cluster share one machine, so each starts at another of its processors.
+        let offered = self.router.view().node(self.node()).map_or(0, |node| node.cpus as usize);
+        let first = (self.node().0 as usize - 1) * offered;
+        let cpu = |index: &u32| Some(self.cpus[(first + *index as usize).checked_rem(self.cpus.len())?]);
+        let others = (0..).zip(&self.config.gpus).filter(|(index, _)| !slot.gpu_indices.contains(index));
+        JobLimits {
+            cpus: slot.core_indices.iter().filter(|_| !job.exclusive).filter_map(cpu).collect(),
+            memory: if job.states_all_memory() { slot.memory.saturating_add(MEMORY_OVERHEAD) } else { 0 },
+            denied: others.map(|(_, gpu)| gpu.number).collect(),
+        }
+    }
+
+    /// Holds the run to its resources, as far as this node can. True if that includes its memory.
+    fn contain(&self, run: &JobAssignment) -> io::Result<bool> {
+        let (job, all) = (&run.submission.job, &self.config.gpus);
+        let Some(slot) = job.slots.iter().find(|slot| slot.node == self.node().0) else { return Ok(false) };
+        if let Some(index) = slot.gpu_indices.iter().find(|index| **index as usize >= all.len()) {
+            return Err(io::Error::other(format!("it has no GPU {index}")));
+        }
+        if let Some(mark) = mark_of(run).filter(|_| run.settings.as_ref().is_some_and(|all| all.confines())) {
+            self.config
+                .job_rules
+                .confine(mark, Some(job.slots.iter().map(|slot| NodeId(slot.node)).collect()));
+        }
+        let made = self.cgroup(run).map(|cgroup| cgroup.create(&self.limits(job, slot)));
+        let variables =
+            gpus::variables(all, &slot.gpu_indices, made.as_ref().is_some_and(|made| made.devices.is_ok()));
+        self.entry(job.id()).set_gpu_variables(job, &variables)?;
+        Ok(made.is_some_and(|made| made.memory.is_ok()))
+    }
+
+    /// Runs a hook unless it has run for this share, and drains the node if it fails. Returns why it has failed.
+    async fn run_hook(&self, hook: Hook, run: &JobAssignment) -> Option<String> {
+        let (program, entry) = (hook.program(run)?, self.entry(run.submission.job.id()));
+        if entry.file(hook.name()).exists() {
+            return Some(entry.read_message(hook.name())).filter(|failure| !failure.is_empty());
+        }
+        let name = self.router.view().node(self.node()).map_or_else(String::new, |node| node.name.clone());
+        let failure = hook.run(program, run, &entry, &name).await.err();
+        let failure = failure.map(|error| format!("the {} {program} failed on {name}: {error}", hook.name()));
+        if let Some(failure) = &failure {
+            tracing::warn!("job {}: {failure}; draining this node", run.submission.job.full_id());
+            if let Err(error) = self.config.membership.drain(self.node(), true).await {
+                tracing::warn!("cannot drain this node: {error}");
+            }
+        }
+        if let Err(error) = entry.replace(hook.name(), failure.as_deref().unwrap_or("").as_bytes(), 0o600) {
+            tracing::warn!("cannot record that the {} has run: {error}", hook.name());
+        }
+        failure
+    }
+
+    /// Creates the run's files and cgroups, and runs the prologue.
+    pub async fn prepare(self: Arc<Self>, run: JobAssignment) -> Reply {
+        let (job, number) = (&run.submission.job, run.submission.job.id());
+        let _lock = self.lock(number).await;
+        match self.entry(number).run().map(|stored| stored.submission.job) {
+            Some(stored) if stored.runs > job.runs => return Reply::refusal("it has a later run of the job"),
+            Some(stored) if RunId::of(&stored) != RunId::of(job) => self.remove_locked(number).await,
+            _ => {}
+        }
+        let (this, own) = (self.clone(), run.clone());
+        let create = move || {
+            let (job, entry) = (&own.submission.job, this.entry(number));
+            entry.create(job, &this.host_files(job))?;
+            entry.set_run(&own)?;
+            entry.create_tmpdir(job, &own.tmpdir)?;
+            this.contain(&own)
+        };
+        let limits_memory = match spawn_blocking(create).await.unwrap_or_else(|error| Err(error.into())) {
+            Ok(limits_memory) => limits_memory,
+            Err(error) => return Reply::refusal(error),
+        };
+        match self.run_hook(Hook::Prologue, &run).await {
+            Some(failure) => Reply { has_prologue_failed: true, ..Reply::refusal(failure) },
+            None => Reply { limits_memory, ..Reply::default() },
+        }
+    }
+
+    fn used(cgroup: Option<JobCgroup>) -> ResourcesUsed {
+        let JobCounters { cpu_us, peak_memory, memory_kills } =
+            cgroup.map(|own| own.counters()).unwrap_or_default();
+        ResourcesUsed { cpu_us, peak_memory, memory_kills, is_partial: false }
+    }
+
+    /// What each job has used on this node so far.
+    pub async fn measure(self: Arc<Self>) -> BTreeMap<u64, ResourcesUsed> {
+        let read =
+            move || self.stored().map(|(number, run)| (number.0, Shares::used(self.cgroup(&run)))).collect();
+        spawn_blocking(read).await.unwrap_or_default()
+    }
+
+    /// Kills the processes in the run's cgroups, until `is_done` says so of the cgroups and of whether any was found.
+    async fn empty_cgroup(&self, run: &JobAssignment, is_done: fn(&JobCgroup, bool) -> bool) {
+        let Some(cgroup) = self.cgroup(run) else { return };
+        for _ in 0..KILL_PASSES_MAX {
+            let cgroup = cgroup.clone();
+            if spawn_blocking(move || is_done(&cgroup, cgroup.kill())).await.unwrap_or(true) {
+                return;
+            }
+            tokio::time::sleep(KILL_INTERVAL).await;
+        }
+        tracing::warn!(
+            "processes of job {} have been killed, but have not exited",
+            run.submission.job.full_id()
+        );
+    }
+
+    /// Kills what the run has left, runs the epilogue, and replies with what the run has used.
+    pub async fn release(self: Arc<Self>, number: JobNumber, id: RunId) -> Reply {
+        let _lock = self.lock(number).await;
+        let mut reply = Reply::default();
+        let mut used = ResourcesUsed::default();
+        if let Some(run) = self.entry(number).run().filter(|run| RunId::of(&run.submission.job) == id) {
+            self.sweeper.kill(Vec::from_iter(run.mark)).await;
+            self.empty_cgroup(&run, |_, has_found| !has_found).await;
+            used = Shares::used(self.cgroup(&run));
+            self.run_hook(Hook::Epilogue, &run).await;
+        }
+        reply.used.insert(number.0, used);
+        Reply { is_node_ending: super::executor::is_node_ending(&self.config.procfs), ..reply }
+    }
+
+    /// Removes the share of an ended run, unless a later run has taken its place.
+    pub async fn remove(self: Arc<Self>, number: JobNumber, id: Option<RunId>) {
+        let _lock = self.lock(number).await;
+        if self.entry(number).run().map(|run| RunId::of(&run.submission.job)) == id {
+            self.remove_locked(number).await;
+        }
+    }
+
+    async fn remove_locked(&self, number: JobNumber) {
+        let entry = self.entry(number);
+        if let Some(run) = entry.run() {
+            self.empty_cgroup(&run, |cgroup, _| cgroup.remove()).await;
+            self.run_hook(Hook::Epilogue, &run).await;
+            mark_of(&run).into_iter().for_each(|mark| self.config.job_rules.confine(mark, None));
+        }
+        let _ = spawn_blocking(move || entry.remove()).await;
+    }
+}

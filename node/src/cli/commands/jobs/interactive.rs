@@ -1,0 +1,85 @@
+//! `qsub -I`: waits for an interactive job, and runs the user's shell in it.
+
+use crate::cli::commands::CommandResult;
+use crate::cli::commands::process::onnode;
+use crate::client::jobs::connect;
+use crate::{Error, note};
+use admin::SocketPaths;
+use admin::wire::View;
+use batch::{InteractiveState, JobNumber, Session};
+use pm::client::{ForegroundOptions, foreground};
+use pm::wire::TaskSpec;
+use std::ffi::OsString;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits until the job runs; `None` if it has ended instead. The queue cancels it if this process ends meanwhile.
+fn wait_for_start(
+    sockets: &SocketPaths,
+    queue: &mut batch::Client,
+    id: JobNumber,
+) -> Result<Option<Session>, Error> {
+    let mut told = None;
+    loop {
+        match queue.enter(id) {
+            Ok(InteractiveState::Ready(session)) => return Ok(Some(session)),
+            Ok(InteractiveState::Absent(job)) if job.state().is_final() => return Ok(None),
+            Ok(InteractiveState::Absent(job)) => {
+                // A job that starts at once is still queued when it is first looked at.
+                let reason = job.reason_text().filter(|_| batch::clock::now() > job.submitted + 1);
+                if let Some(reason) = reason.filter(|reason| told.as_ref() != Some(reason)) {
+                    note!("qsub: job {id}: {}", told.insert(reason));
+                }
+            }
+            Err(launcher::rpc::Error::Connection(_)) => *queue = connect(sockets)?,
+            Err(error) => return Err(error.into()),
+        }
+        #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Runs `command`, or a shell, in the job that was submitted through `queue`. Returns the job's exit code.
+pub fn run(
+    sockets: &SocketPaths,
+    table: &View,
+    mut queue: batch::Client,
+    id: JobNumber,
+    command: &[OsString],
+) -> CommandResult {
+    note!("qsub: waiting for job {id} to start");
+    if let Some(mut session) = wait_for_start(sockets, &mut queue, id)? {
+        note!("qsub: job {id} ready");
+        session.env.extend(std::env::var_os("TERM").map(|terminal| ("TERM".into(), terminal)));
+        let pair =
+            |(name, value): (&OsString, &OsString)| [name.as_bytes(), b"=", value.as_bytes()].concat().into();
+        let spec = TaskSpec {
+            env: session.env.iter().map(pair).collect(),
+            cwd: "/".into(),
+            ..TaskSpec::from_here(session.command(command).into_iter().map(OsString::into_vec).collect())?
+        };
+        let (tasks, node, node_name) =
+            (onnode::tasks(sockets)?, base::NodeId(session.node), table.name_of(session.node));
+        let ending = foreground(ForegroundOptions {
+            tasks,
+            node,
+            node_name: &node_name,
+            spec,
+            shadow: false,
+            parcel: None,
+        });
+        if let Some(message) = ending
+            .as_ref()
+            .map_or_else(|error| Some(error.to_string()), |own| own.message().map(|text| text.to_string()))
+        {
+            note!("qsub: {message}");
+            // This fails if the job has ended already.
+            let _ = queue.cancel(id, "its shell was lost");
+        }
+    }
+    let code = super::submit::wait(sockets, batch::Id { number: id, subscript: batch::Subscript::None })?;
+    note!("qsub: job {id} completed");
+    Ok(code)
+}

@@ -1,0 +1,56 @@
+//! A job keeps to the cores, the memory and the nodes that it was given.
+
+use super::{assert_contains, contains_jobs, output_of, read, show, submit, wait_for};
+use crate::launch::TIMEOUT;
+use ssi_tests::{cluster, wait_until};
+
+const CPUS: &str = "sed -n 's/^Cpus_allowed_list:.//p' /proc/self/status";
+/// Holds 200 MB.
+const HOG: &str = "dd if=/dev/zero of=/dev/null bs=200M count=1 status=none";
+
+#[test]
+fn a_job_keeps_to_its_cores_and_its_memory_on_every_node() {
+    if !contains_jobs() || std::thread::available_parallelism().unwrap().get() < 2 {
+        return println!("skipped: needs root, two cores, and the cpuset and memory cgroups");
+    }
+    let cluster = cluster!(2, "--cpus", "2");
+    let script = format!("taskset -pc 0-1023 $$ >/dev/null; {CPUS}; onnode 2 {CPUS}; echo; sleep 1000");
+    let ids = ["a", "b"].map(|name| submit(&cluster, &format!("-l nodes=node1+node2 -o {name}"), &script));
+    wait_until("both jobs have written", TIMEOUT, || {
+        ["a", "b"].iter().all(|name| read(&cluster, name).ends_with("\n\n"))
+    });
+    let [a, b] = ["a", "b"].map(|name| {
+        read(&cluster, name).split_whitespace().map(|list| list.parse().unwrap()).collect::<Vec<u32>>()
+    });
+    assert!(a.len() == 2 && a[0] != b[0] && a[1] != b[1], "{a:?} {b:?}");
+    cluster.ok(1, &format!("ssi job kill {}", ids.join(" ")));
+
+    let moved =
+        format!("sh -c 'migrate $$ 2; localview hostname; grep -c /job- /proc/self/cgroup; {HOG}'; echo $?");
+    let seen = output_of(
+        &cluster,
+        "-l select=host=node1:mem=300mb+host=node2:mem=50mb",
+        &format!("{HOG}; echo $?; {moved}"),
+    );
+    assert!(seen.starts_with("0\nnode2\n") && seen.ends_with("137"), "{seen}");
+
+    assert_eq!(output_of(&cluster, "", &format!("{HOG}; echo $?")), "0");
+    cluster.ok(1, "ssi job config --memory-per-core 40M");
+    let id = submit(&cluster, "-l nodes=1:ppn=2", HOG);
+    assert_eq!(wait_for(&cluster, &id, "completed")["exit_code"], 137);
+    assert_eq!(show(&cluster, &id)["cause"], "memory-limit");
+}
+
+#[test]
+fn the_operator_confines_jobs_to_their_nodes() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: needs root");
+    }
+    let cluster = cluster!(3);
+    let script = "onnode 2 hostname; onnode 3 hostname || echo refused; migrate $$ 3 || echo stays";
+    cluster.ok(1, "ssi job config --confine on");
+    assert_contains(&output_of(&cluster, "-l nodes=node1+node2", script), &["node2\n", "refused\n", "stays"]);
+    assert_eq!(cluster.ok(1, "onnode 3 hostname"), "node3");
+    cluster.ok(1, "ssi job config --confine off");
+    assert_eq!(output_of(&cluster, "-l nodes=node1", "onnode 3 hostname"), "node3");
+}

@@ -1,0 +1,34 @@
+//! The operator's prologue and epilogue.
+
+use super::{assert_contains, output_of, read, show, submit, wait_for};
+use crate::launch::{TIMEOUT, file};
+use ssi_tests::{cluster, wait_until};
+
+#[test]
+fn hooks_run_on_every_node_and_a_failure_drains_it() {
+    let cluster = cluster!(3);
+    let directory = cluster.dir.display();
+    let [prologue, epilogue] = ["prologue", "epilogue"].map(|name| {
+        let text = format!(
+            "#!/bin/sh\ncd {directory}\necho {name} $PBS_JOBID $SSI_JOB_ACCOUNT >> $SSI_NODE_NAME.hooks\n\
+             if [ -e {name}.$SSI_NODE_NAME.fails ]; then echo no scratch disk; exit 4; fi"
+        );
+        file(&cluster, name, &text)
+    });
+    cluster.ok(1, &format!("ssi job config --prologue {prologue} --epilogue {epilogue}"));
+    let before = output_of(&cluster, "-A a -l nodes=2", &format!("cat {directory}/node?.hooks"));
+    assert_eq!(before, "prologue 1.ssi a\nprologue 1.ssi a");
+    assert_eq!(read(&cluster, "node2.hooks"), "prologue 1.ssi a\nepilogue 1.ssi a\n");
+    assert_eq!(read(&cluster, "node3.hooks"), "");
+
+    file(&cluster, "prologue.node2.fails", "");
+    assert_eq!(output_of(&cluster, "-l nodes=2", "xargs < $PBS_NODEFILE"), "node1 node3");
+    file(&cluster, "epilogue.node3.fails", "");
+    let id = submit(&cluster, "-l nodes=node3", "true");
+    wait_for(&cluster, &id, "completed");
+    assert_eq!(show(&cluster, &id)["exit_code"], 0);
+    wait_until("two nodes are drained", TIMEOUT, || {
+        cluster.ok(1, "ssi pbs pbsnodes -l").lines().count() == 2
+    });
+    assert_contains(&cluster.ok(1, "ssi usage --jobs"), &[" prologue "]);
+}
