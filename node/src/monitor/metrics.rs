@@ -61,7 +61,11 @@ fn nodes(metrics: &Metrics, sample: &Sample) {
     let drained = metrics.gauge("ssi_node_drained", "Whether the node takes no new work.", &["node"]);
     let cpus = metrics.gauge("ssi_node_cpus", "Cores that the node offers.", &["node"]);
     let memory = metrics.gauge("ssi_node_memory_bytes", "Memory that the node offers.", &["node"]);
+    let gpus = metrics.gauge("ssi_node_gpus", "GPUs that the node offers.", &["node"]);
+    let allocated = metrics.gauge("ssi_node_gpus_allocated", "GPUs that batch jobs have.", &["node"]);
     for node in &sample.view.nodes {
+        add(&gpus, &[&node.name], batch::gpus_of(node));
+        add(&allocated, &[&node.name], sample.jobs.iter().map(|job| job.gpus_on(node.id)).sum::<u32>());
         for name in NODE_STATES {
             add(&state, &[&node.name, name], sample.state(node) == name);
         }

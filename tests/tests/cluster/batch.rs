@@ -8,6 +8,7 @@ mod directives;
 mod ending;
 mod format;
 mod full_disks;
+mod gpus;
 mod hooks;
 mod interactive;
 mod queue;

@@ -47,8 +47,17 @@ impl Nodes {
             view.master,
             lease_text(&reply)
         )?;
-        let rows: Vec<Vec<String>> = view.nodes.iter().map(|node| row(node, &view, reply.local)).collect();
-        print_table(&["ID", "NAME", "STATE", "ROLE", "ADDRESS", "ARCH", "CPUS", "MEMORY", "PIDS"], &rows)?;
+        let mut rows: Vec<Vec<String>> =
+            view.nodes.iter().map(|node| row(node, &view, reply.local)).collect();
+        let mut head = vec!["ID", "NAME", "STATE", "ROLE", "ADDRESS", "ARCH", "CPUS", "MEMORY", "PIDS"];
+        if view.nodes.iter().any(|node| batch::gpus_of(node) > 0) {
+            let place = head.len() - 1;
+            head.insert(place, "GPUS");
+            rows.iter_mut()
+                .zip(&view.nodes)
+                .for_each(|(row, node)| row.insert(place, batch::gpus_of(node).to_string()));
+        }
+        print_table(&head, &rows)?;
         let fenced = view.nodes.iter().filter(|node| node.state() >= NodeState::Down);
         for (node, result) in fenced.filter_map(|node| Some((node, node.fencing.as_ref()?))) {
             say!("fencing of {}: {}", node.name, in_words(result))?;
@@ -133,6 +142,7 @@ fn as_json(view: &View, reply: &Response) -> serde_json::Value {
         serde_json::json!({
             "id": node.id, "name": node.name, "state": state, "address": node.control_address,
             "data_address": node.data_address, "arch": node.arch, "cpus": node.cpus, "speed": node.speed,
+            "gpus": batch::gpus_of(node),
             "memory_bytes": node.memory_bytes, "pid_first": home.start, "pid_last": home.end - 1,
             "incarnation": node.incarnation, "drained": node.draining, "voter": node.voter,
             "master": view.master == node.id, "info": info, "fencing": node.fencing.as_ref().map(fencing),

@@ -1,0 +1,55 @@
+//! GPUs, for which device files without a driver stand in.
+
+use super::{assert_contains, contains_jobs, output_of, read, show, submit, wait_for};
+use crate::launch::{TIMEOUT, fails, file};
+use ssi_tests::wiki::Wikid;
+use ssi_tests::{cluster, wait_until};
+
+#[test]
+fn a_job_can_open_only_the_gpus_that_it_was_given() {
+    if !contains_jobs() {
+        return println!("skipped: needs root and cgroups");
+    }
+    let cluster = cluster!(2, "--cpus", "4", "--gpus", "2");
+    // Opening a device without a driver fails too, but with another error.
+    let probe = format!(
+        "#!/bin/sh\nfor gpu in {}/$(hostname)/gpu?; do\n\
+         LC_ALL=C cat $gpu 2>&1 | grep -q 'not permitted' && printf 'denied ' || printf 'open '; done\n\
+         echo \"[$SSI_JOB_GPUS] [$CUDA_VISIBLE_DEVICES] [$ROCR_VISIBLE_DEVICES]\"",
+        cluster.dir.display()
+    );
+    let probe = file(&cluster, "probe", &probe);
+    assert_eq!(cluster.ok(1, &probe), "open open [] [] []");
+    assert_eq!(output_of(&cluster, "", &probe), "denied denied [] [] []");
+
+    let holder = submit(&cluster, "-l select=host=node1:ngpus=1 -o holder", &format!("{probe}; sleep 1000"));
+    wait_until("the job has written", TIMEOUT, || read(&cluster, "holder").ends_with('\n'));
+    assert_eq!(read(&cluster, "holder"), "open denied [0] [0] [0]\n");
+    assert_eq!(show(&cluster, &holder)["nodes"][0]["gpus"][0], 0);
+    let seen =
+        output_of(&cluster, "-l nodes=node1:gpus=1", &format!("{probe}; cat $PBS_GPUFILE; onnode 2 {probe}"));
+    assert!(seen.starts_with("denied open [1] [0] [0]\nnode1-gpu1\ndenied denied "), "{seen}");
+    let ranks = format!("ssirun --gpus-per-task 1 -l {probe} | sort | cut -d' ' -f2-");
+    assert_eq!(
+        output_of(&cluster, "-l select=host=node1:ngpus=1+host=node2:ncpus=2:mpiprocs=2:ngpus=2", &ranks),
+        "denied open [1] [0] [0]\nopen open [0] [0] [0]\nopen open [1] [1] [1]"
+    );
+    fails(&cluster, "ssirun -H node2 -n 3 --gpus-per-task 1 true", 255, &["GPU"]);
+    fails(&cluster, "echo true | ssi job submit -l select=ngpus=3 -", 1, &["GPU"]);
+
+    assert_eq!(cluster.ok(1, "ssi nodes | tail -n +2 | awk '{ print $9 }' | xargs"), "GPUS 2 2");
+    assert_contains(
+        &cluster.ok(1, "ssi pbs pbsnodes -a"),
+        &["resources_available.ngpus = 2", "resources_assigned.ngpus = 1"],
+    );
+    let waiting = submit(&cluster, "-l select=host=node1:ngpus=2", "true");
+    assert_eq!(output_of(&cluster, "-l nodes=node2:gpus=2", "echo $SSI_JOB_GPUS"), "0,1");
+    assert_eq!(show(&cluster, &waiting)["state"], "queued");
+    assert_contains(
+        &Wikid::start(&cluster, &[]).call("CMD=GETNODES ARG=0:node1"),
+        &["CRES=gpu:2;ARES=gpu:1;"],
+    );
+    cluster.ok(1, &format!("ssi job kill {holder}"));
+    wait_until("the queue schedules again", TIMEOUT, || cluster.sh(1, "ssi wikid --release").code == 0);
+    wait_for(&cluster, &waiting, "completed");
+}
