@@ -25,6 +25,8 @@ pub fn essentials() -> Vec<Finding> {
 pub fn all(config: Option<&NodeConfig>) -> Vec<Finding> {
     let (mut findings, devices) = (essentials(), fabric::rdma_devices());
     findings.push(cgroups());
+    findings.push(job_containment());
+    findings.extend(config.filter(|config| config.gpus.is_some()).map(gpus));
     let is_active = |device: &str| {
         let ports = std::fs::read_dir(format!("/sys/class/infiniband/{device}/ports"));
         let mut states =
@@ -88,6 +90,56 @@ fn cgroups() -> Finding {
         false => "for resource limits, run the node as root",
     };
     Finding::warning("cgroups", format!("not available: {}", missing.join(", ")), remedy)
+}
+
+/// Creates the cgroups of a job that does not exist, to see which of them work.
+fn job_containment() -> Finding {
+    use pm::cgroup::{CgroupTree, Containment, DeviceNumber, JobCgroup, JobLimits};
+    let remedy = "run the node as root outside a user namespace, with /sys/fs/cgroup writable and these controllers enabled";
+    if !batch::can_mark_jobs() {
+        return Finding::warning(
+            "jobs",
+            "batch jobs are not held to their cores, memory and GPUs, nor measured",
+            remedy,
+        );
+    }
+    let name = std::path::PathBuf::from(format!("doctor-{}", std::process::id()));
+    let allowed = rustix::thread::sched_getaffinity(None).ok();
+    let cpu = allowed.and_then(|cpus| (0..rustix::thread::CpuSet::MAX_CPU).find(|cpu| cpus.is_set(*cpu)));
+    let limits = JobLimits {
+        cpus: vec![cpu.unwrap_or(0) as u32],
+        memory: 1 << 30,
+        denied: vec![DeviceNumber { major: 60, minor: 0 }],
+    };
+    let Containment { cores, memory, devices, time } =
+        JobCgroup::new(&CgroupTree::of(&name), 0, pm::batch_job::JobMark(0)).create(&limits);
+    pm::cgroup::sweep(&name);
+    let parts = [
+        ("cores (cpuset)", cores),
+        ("memory", memory),
+        ("GPUs (devices)", devices),
+        ("processor time", time),
+    ];
+    let missing: Vec<String> =
+        parts.into_iter().filter_map(|(part, made)| Some(format!("{part}: {}", made.err()?))).collect();
+    if missing.is_empty() {
+        return Finding::ok("jobs", "batch jobs are held to their cores, memory and GPUs");
+    }
+    Finding::warning(
+        "jobs",
+        format!("cgroups cannot limit or measure a batch job's {}", missing.join(", ")),
+        remedy,
+    )
+}
+
+fn gpus(config: &NodeConfig) -> Finding {
+    let remedy =
+        "load the driver and create its device files (nvidia-persistenced does) before the node starts";
+    match config.find_gpus() {
+        (_, problems) if !problems.is_empty() => Finding::warning("gpus", problems.join("; "), remedy),
+        (gpus, _) if gpus.is_empty() => Finding::warning("gpus", "none was found", remedy),
+        (gpus, _) => Finding::ok("gpus", format!("{} found", gpus.len())),
+    }
 }
 
 fn rdma(devices: &[String], is_active: &dyn Fn(&str) -> bool, security: Option<Security>) -> Finding {
