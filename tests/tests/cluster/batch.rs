@@ -1,5 +1,6 @@
 //! Jobs under PBS and Slurm, and in the cluster's own queue.
 
+mod accounting;
 mod allocations;
 mod backfill;
 mod commands;

@@ -8,6 +8,7 @@ pub mod rsh;
 mod settings;
 pub mod ssirun;
 mod submit;
+pub(super) mod usage;
 pub mod wikid;
 
 use super::{CommandResult, print_json, print_table};

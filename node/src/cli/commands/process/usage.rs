@@ -24,7 +24,7 @@ const COMMAND_SHOWN: usize = 40;
     after_help = "Lists commands started with onnode, onall, fast or ssirun, one line each. ELAPSED is that of the \
         longest task. USERCPU and SYSCPU are totals, including reaped children. MEMORY is the largest \
         resident set of one process. EXIT is 0, or the status of the first failed task. Each node keeps its \
-        last 10,000 commands. Users see their own commands; root sees all."
+        last 10,000 commands. Users see their own commands; root sees all. With --jobs it shows the batch queue's records instead."
 )]
 pub struct Usage {
     /// Only this user's commands (name or uid).
@@ -39,6 +39,8 @@ pub struct Usage {
     /// Print JSON.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    batch: crate::cli::commands::jobs::usage::JobUsage,
 }
 
 impl Usage {
@@ -48,6 +50,9 @@ impl Usage {
             user_id(name).ok_or_else(|| Error::from(UsageError::UnknownUser { name: name.clone() }))
         };
         let uid = self.user.as_ref().map(known).transpose()?;
+        if self.batch.is_wanted() {
+            return self.batch.run(&SocketPaths::find(dir)?, uid, self.last, self.summary, self.json);
+        }
         let max = if self.summary { ALL } else { self.last };
         let finished = SocketPaths::find(dir)?.ask(RequestKind::Usage(UsageRequest { uid, max }))?.finished;
         match (self.summary, self.json) {
