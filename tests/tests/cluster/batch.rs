@@ -13,6 +13,7 @@ mod gpus;
 mod hooks;
 mod interactive;
 mod queue;
+mod reruns;
 
 use crate::launch::TIMEOUT;
 use serde_json::Value;

@@ -15,6 +15,7 @@ use std::path::Path;
 
 /// Nodes that are tried for one process.
 const TARGETS_MAX: usize = 8;
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// Arguments of `ssi node drain`.
 #[derive(Debug, Args)]
@@ -24,6 +25,9 @@ pub struct Drain {
     /// Also move every process that can move, and list the rest. Exits 1 if any stays.
     #[arg(long)]
     migrate: bool,
+    /// Also end the node's rerunnable batch jobs (qsub -r y), and queue them again.
+    #[arg(long)]
+    requeue: bool,
     /// Print the list as JSON.
     #[arg(long, requires = "migrate")]
     json: bool,
@@ -41,13 +45,21 @@ impl Drain {
     /// Drains the node and, with `--migrate`, moves its processes away.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         if !self.migrate {
-            return drain(&self.named, true, dir);
+            drain(&self.named, true, dir)?;
+            return if self.requeue {
+                requeue_jobs(&SocketPaths::find(dir)?, &self.named.node)
+            } else {
+                Ok(0)
+            };
         }
         let sockets = SocketPaths::find(dir)?;
         let (table, _) = view(&sockets)?;
         let node = find_node(&table, &self.named.node)?.id;
         crate::cli::commands::change(&sockets, TableChange::Drain(DrainRequest { node, drain: true }))?;
         crate::cli::commands::services::await_drain(&sockets, node);
+        if self.requeue {
+            requeue_jobs(&sockets, &self.named.node)?;
+        }
         let list = crate::cli::commands::process::ps::process_list::fetch(&sockets, false)?;
         if list.silent.contains(&node) {
             return Err(ClusterError::DrainedNodeSilent { node }.into());
@@ -105,6 +117,33 @@ impl Drain {
             vec![process.pid.to_string(), process.command.chars().take(30).collect(), result]
         };
         print_table(&["PID", "COMMAND", "RESULT"], &results.iter().map(row).collect::<Vec<_>>())
+    }
+}
+
+/// Requeues the rerunnable jobs of a drained node, and waits until they have left it. A job that the queue has started
+/// there before it learnt of the drain is requeued too.
+fn requeue_jobs(sockets: &SocketPaths, name: &str) -> CommandResult {
+    let (table, _) = view(sockets)?;
+    let (node, mut queue) = (find_node(&table, name)?, crate::client::jobs::connect(sockets)?);
+    loop {
+        let mut jobs = queue.list(batch::ListingFilter { ended: false, subjobs: true })?;
+        jobs.retain(|job| job.slots.iter().any(|slot| slot.node == node.id));
+        if jobs.iter().all(|job| !job.rerunnable) {
+            for job in jobs {
+                note!("job {} is not rerunnable, and goes on", job.full_id());
+            }
+            return Ok(0);
+        }
+        for job in jobs.iter().filter(|job| job.rerunnable && job.state() != batch::State::Cancelling) {
+            match queue.requeue(job.id(), &format!("requeued because {} was drained", node.name)) {
+                Ok(()) => note!("requeueing job {}", job.full_id()),
+                Err(error) if queue.job(job.id())?.is_some_and(|now| now == *job) => return Err(error.into()),
+                // The job has changed meanwhile.
+                Err(_) => {}
+            }
+        }
+        #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
