@@ -234,16 +234,21 @@ pub fn postgresql() -> Result<(), Error> {
     apt::unpacked_with_dependencies(&packages, &directory)
 }
 
-/// Installs dask-jobqueue from PyPI into a virtual environment below cargo's target.
-pub fn dask() -> Result<(), Error> {
-    let environment = paths::target()?.join("dask");
-    if environment.join("bin/dask").exists() {
-        return Ok(());
+/// Installs clients of the batch queue from PyPI, each into a virtual environment below cargo's target.
+pub fn queue_clients() -> Result<(), Error> {
+    for (name, package) in [("dask", "dask-jobqueue==0.9.0"), ("psij", "psij-python==0.9.11")] {
+        let environment = paths::target()?.join(name);
+        let installed = environment.join(package);
+        if installed.exists() {
+            continue;
+        }
+        println!("setup: installing {package} in {}", environment.display());
+        Cmd::line("/usr/bin/python3 -m venv").args([&environment]).checked()?;
+        let pip = Cmd::new([environment.join("bin/pip")]).args(["install", "--quiet", package]);
+        pip.timeout(APT_TIMEOUT).checked()?;
+        Cmd::line("touch").args([installed]).checked()?;
     }
-    println!("setup: installing dask-jobqueue in {}", environment.display());
-    Cmd::line("/usr/bin/python3 -m venv").args([&environment]).checked()?;
-    let pip = Cmd::new([environment.join("bin/pip")]).args(["install", "--quiet", "dask-jobqueue==0.9.0"]);
-    pip.timeout(APT_TIMEOUT).checked().map(drop)
+    Ok(())
 }
 
 /// Unpacks Prometheus below cargo's target, for `promtool`. Installing it would start its server.

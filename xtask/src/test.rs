@@ -63,7 +63,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
     if options.long {
         setup::packages_for(Prerequisites::LongTests)?;
         setup::slurm()?;
-        setup::dask()?;
+        setup::queue_clients()?;
         setup::promtool()?;
         setup::postgresql()?;
         crate::provision::set_up()?;

@@ -1,15 +1,16 @@
-//! The PBS commands: qsub, qstat, qdel, qhold, qrls and pbsnodes.
+//! The PBS commands, and programs that use them.
 
-use super::{assert_contains, read, wait_for};
-use crate::launch::{fails, file};
+use super::{assert_contains, output_of, read, wait_for};
+use crate::launch::{TIMEOUT, fails, file};
 use serde_json::Value;
-use ssi_tests::{Cluster, cluster, ssi_binary};
+use ssi_tests::{Cluster, cluster, ssi_binary, wait_until};
 
 /// Creates symbolic links named after the PBS commands. Returns shell commands that put them first in PATH and enter the cluster's directory.
 fn with_links(cluster: &Cluster) -> String {
     let links = cluster.dir.join("pbs");
     std::fs::create_dir(&links).unwrap();
-    for name in ["qsub", "qstat", "qdel", "qhold", "qrls", "pbsnodes"] {
+    for name in ["qsub", "qstat", "qdel", "qhold", "qrls", "qalter", "qsig", "qselect", "qrerun", "pbsnodes"]
+    {
         std::os::unix::fs::symlink("/run/ssi/bin/ssi", links.join(name)).unwrap();
     }
     format!("cd {}; PATH={}:/run/ssi/bin:/usr/bin:/bin;", cluster.dir.display(), links.display())
@@ -67,9 +68,9 @@ fn pbs_commands_print_what_openpbs_prints() {
     assert_eq!(read(&cluster, "out"), "a  b\n");
     fails(
         &cluster,
-        &format!("{prelude} echo '#PBS -l ngpus=1' | qsub"),
+        &format!("{prelude} echo '#PBS -l colour=red' | qsub"),
         1,
-        &["qsub: STDIN, line 1", "ngpus=1"],
+        &["qsub: STDIN, line 1", "colour=red"],
     );
     let array = ok("echo true | qsub -h -J 1-6");
     let [third, some, all] = ["[3]", "[2-4]", "[1-9]"].map(|indices| array.replace("[]", indices));
@@ -80,6 +81,81 @@ fn pbs_commands_print_what_openpbs_prints() {
 
     file(&cluster, "qsub", "#!/bin/sh\necho real \"$@\"");
     assert_eq!(ok("PATH=$PATH:$PWD qsub -I -X"), "real -I -X");
+}
+
+#[test]
+fn jobs_are_selected_altered_and_signalled() {
+    let cluster = cluster!(2, "--cpus", "2");
+    let prelude = with_links(&cluster);
+    let ok = |line: &str| cluster.ok(1, &format!("{prelude} {line}"));
+    let script =
+        "trap 'echo $PBS_JOBID > caught' USR1; cd $PBS_O_WORKDIR; : > caught; while :; do sleep 0.05; done";
+    ok(&format!("qsub -N first -l walltime=10:00 {}", file(&cluster, "first.sh", script)));
+    ok("echo 'echo $PBS_NP $PBS_JOBNAME' | qsub -h -N second -A old -o out");
+    wait_until("the script has set its trap", TIMEOUT, || cluster.dir.join("caught").exists());
+    assert_eq!(ok("qselect -s R; qselect -s QH -A old; qselect -N third"), "1.ssi\n2.ssi");
+
+    ok("qalter -N third -A new -l nodes=2:ppn=1 2; qalter -l walltime=20:00 1");
+    fails(&cluster, &format!("{prelude} qalter -l nodes=2 1"), 1, &["qalter: "]);
+    assert_contains(&ok("qstat -f 1@ssi 2"), &["walltime = 00:20:00\n", "Account_Name = new\n"]);
+    ok("qrls 2; qsig -s USR1 1");
+    wait_for(&cluster, "2", "completed");
+    assert_eq!(read(&cluster, "out"), "2 third\n");
+    wait_until("the script has the signal", TIMEOUT, || read(&cluster, "caught") == "1.ssi\n");
+
+    assert_contains(&ok("qstat --version"), &["pbs_version = "]);
+    assert_contains(
+        &ok("qstat -Bf; qstat -Qf; qstat @ssi"),
+        &["Server: ssi\n", "Queue: batch\n", "\n1.ssi "],
+    );
+    let ignored = cluster.sh(1, &format!("{prelude} echo true | qsub -h -P project -k oe"));
+    assert_contains(&ignored.err, &["ignoring -P", "ignoring -k"]);
+}
+
+#[test]
+fn the_mpirun_of_each_mpi_uses_the_jobs_slots() {
+    let cluster = cluster!(3, "--cpus", "2");
+    for mpirun in ["mpirun.openmpi --allow-run-as-root --bind-to none", "mpirun.mpich"] {
+        if cluster.sh(1, &format!("command -v {}", mpirun.split(' ').next().unwrap())).code != 0 {
+            println!("skipped: {mpirun}");
+            continue;
+        }
+        let hosts =
+            output_of(&cluster, "-l nodes=node3:ppn=2+node2", &format!("{mpirun} hostname | sort | xargs"));
+        assert_eq!(hosts, "node2 node3 node3", "{mpirun}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn psij_runs_fails_and_cancels_jobs() {
+    let python = ssi_binary().ancestors().nth(2).unwrap().join("psij/bin/python");
+    if !python.exists() {
+        return println!("skipped: PSI/J, which `cargo xtask test --long` installs");
+    }
+    let cluster = cluster!(3, "--cpus", "1");
+    let program = r#"
+from pathlib import Path
+from psij import Job, JobExecutor, JobSpec, JobState, ResourceSpecV1
+from psij.executors.batch.pbs import PBSExecutorConfig
+
+config = PBSExecutorConfig(work_directory=Path.cwd(), queue_polling_interval=1, initial_queue_polling_delay=1)
+executor = JobExecutor.get_instance("pbs", config=config)
+
+def submit(script, **more):
+    job = Job(JobSpec(executable="/bin/sh", arguments=["-c", script], directory=Path.cwd(), **more))
+    executor.submit(job)
+    return job
+
+wide = submit("ssirun hostname | sort", resources=ResourceSpecV1(node_count=3), stdout_path=Path.cwd() / "hosts")
+failing, endless = submit("exit 3"), submit("sleep 1000")
+endless.wait(target_states=[JobState.ACTIVE])
+endless.cancel()
+print(wide.wait().state, *Path("hosts").read_text().split(), failing.wait().exit_code, endless.wait().state)
+"#;
+    let program = file(&cluster, "program.py", program);
+    let line = format!("{} HOME=$PWD {} {program}", with_links(&cluster), python.display());
+    assert_eq!(cluster.ok(1, &line), "COMPLETED node1 node2 node3 3 CANCELED");
 }
 
 #[test]
@@ -104,7 +180,5 @@ with PBSCluster(cores=1, memory="500MB", queue="work", account="project", wallti
     let line =
         format!("{} {} {}", with_links(&cluster), python.display(), file(&cluster, "program.py", program));
     assert_eq!(cluster.ok(1, &line), "node1 node2 node3 5050");
-    ssi_tests::wait_until("the workers have ended", crate::launch::TIMEOUT, || {
-        cluster.ok(1, "ssi pbs qstat").is_empty()
-    });
+    wait_until("the workers have ended", TIMEOUT, || cluster.ok(1, "ssi pbs qstat").is_empty());
 }
