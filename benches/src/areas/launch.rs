@@ -3,6 +3,7 @@
 mod arrays;
 mod jobs;
 mod queue;
+mod scheduler;
 pub(super) mod ssh;
 
 use super::cluster::{cluster, in_view};
@@ -15,11 +16,13 @@ const BLOCKS: usize = 7;
 
 type NamedBenchmark = (&'static str, fn() -> Result<(), Error>);
 
-const ROWS: [NamedBenchmark; 4] = [
+const ROWS: [NamedBenchmark; 6] = [
     ("starts", starts),
     ("getjobs", queue::run),
     ("array1000", arrays::against_slurm),
     ("array10000", arrays::scaling),
+    ("utilisation", scheduler::utilisation),
+    ("pass", scheduler::pass),
 ];
 
 /// Measures and prints these rows, or all.

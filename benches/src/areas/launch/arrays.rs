@@ -44,7 +44,7 @@ pub fn against_slurm() -> Result<(), Error> {
         return Ok(());
     };
     let blocks = alternate(BLOCKS, || ours(&cluster, 1_000), || Ok(theirs(&slurm)))?;
-    print("launch.array1000", &blocks, "slurm", Unit::Micros, PerformanceGoal::AtMost(0.5));
+    print("launch.array1000", &blocks, "slurm", Unit::Micros, PerformanceGoal::AtMost(0.15));
     Ok(())
 }
 
