@@ -133,6 +133,15 @@ impl Handle {
         fastest(&self.table(), &self.shared.view())
     }
 
+    /// Like [`Handle::fastnode`] among the wanted nodes, followed by [`Handle::placed`] in the same step. So callers that
+    /// come together see each other's choice.
+    pub fn claim_fastest(&self, is_wanted: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        let (now, view, mut table) = (self.shared.now(), self.shared.view(), self.shared.table.lock());
+        let mut rows = table.rows(now, &view);
+        rows.retain(|row| is_wanted(row.sample.node_id()));
+        fastest(&rows, &view).inspect(|node| table.placed(now, &[*node]))
+    }
+
     /// Records that processes are about to start on these nodes, one for each entry. They count as load at once, until samples
     /// reflect them.
     pub fn placed(&self, nodes: &[NodeId]) {

@@ -172,8 +172,15 @@ impl ControlHandler {
         let view = self.membership.view();
         match loadlevel::placement(request.ranks, request.per_node, &request.hosts, &view, &self.load.table())
         {
-            Ok(nodes) => {
-                self.load.placed(&nodes);
+            Ok(mut nodes) => {
+                let named: Vec<_> =
+                    request.hosts.iter().filter_map(|host| view.find(host)).map(|row| row.id).collect();
+                let is_wanted = |node: base::NodeId| named.is_empty() || named.contains(&node.0);
+                let is_single = (request.ranks, request.per_node) == (1, 0);
+                match is_single.then(|| self.load.claim_fastest(is_wanted)).flatten() {
+                    Some(node) => nodes = vec![node],
+                    None => self.load.placed(&nodes),
+                }
                 Response {
                     nodes: nodes.iter().map(|node| node.0).collect(),
                     view: Some(table::view(&view)),

@@ -133,3 +133,12 @@ fn ranks_find_rank_0_and_end_with_a_failed_rank() {
     fails(&cluster, "ssirun -K -n 3 sh -c '[ $PMI_RANK = 1 ] && exit 9; exec sleep 1261'", 9, &["rank 1"]);
     wait_count(&cluster, "sleep 1261", 0);
 }
+
+#[test]
+fn commands_that_start_together_go_to_different_nodes() {
+    let cluster = cluster!(3, "--cpus", "2");
+    for (prefix, nodes) in [("", "1 2 3"), ("SLURM_JOB_NODELIST=node[2-3]", "2 3")] {
+        let burst = format!("for _ in $(seq 24); do {prefix} fastnode & done | sort -u | xargs");
+        ssi_tests::wait_until("a burst uses all nodes", super::TIMEOUT, || cluster.ok(1, &burst) == nodes);
+    }
+}

@@ -5,7 +5,7 @@ use crate::error::{ClusterError, JobError};
 use crate::say;
 use crate::units::format_bytes;
 use admin::SocketPaths;
-use admin::wire::{Load, NodeState, RequestKind};
+use admin::wire::{Load, NodeState, PlacementRequest, RequestKind};
 use base::NodeId;
 use clap::Args;
 use launcher::allocation::Allocation;
@@ -87,7 +87,8 @@ pub fn allocation(sockets: &SocketPaths) -> Result<Option<Allocation>, crate::Er
     Allocation::from_environment(&mut Resolver::new(&table, NodeId(local))).map_err(crate::Error::from)
 }
 
-/// The least loaded node; inside a batch job, of its allocation; inside a service, its own.
+/// The least loaded node; inside a batch job, of its allocation; inside a service, its own. The node counts as
+/// busier for a moment, so that commands that start together go to different nodes.
 ///
 /// # Errors
 /// No daemon, or no node is UP.
@@ -103,23 +104,37 @@ pub(in crate::cli::commands) fn fastest_of(
     if pm::rights::is_of_service(std::process::id()) {
         return Ok(crate::client::view(sockets)?.1);
     }
-    let mut reply = sockets.ask(RequestKind::Loads(()))?;
+    let allocation = allocation(sockets)?;
+    if nodes.is_none() && allocation.is_none() {
+        return claim(sockets, &[]).map_or_else(|| least_loaded(sockets), Ok);
+    }
+    let (mut loads, table) = (sockets.ask(RequestKind::Loads(()))?.loads, crate::client::view(sockets)?.0);
+    let takes_work =
+        |id| table.node(NodeId(id)).is_some_and(|node| node.state() == NodeState::Up && !node.draining);
     if let Some(nodes) = nodes {
-        let table = crate::client::view(sockets)?.0;
-        let takes_work =
-            |id| table.node(id).is_some_and(|node| node.state() == NodeState::Up && !node.draining);
-        reply.loads.retain(|load| nodes.contains(&NodeId(load.node)) && takes_work(NodeId(load.node)));
-        let best = reply.loads.iter().min_by_key(|load| load.cost);
-        reply.fastest = best.ok_or(launcher::arch::Error::NoneAvailable)?.node;
+        loads.retain(|load| nodes.contains(&NodeId(load.node)) && takes_work(load.node));
     }
-    if let Some(allocation) = allocation(sockets)? {
-        let allocated = reply.loads.iter().filter(|load| allocation.contains(NodeId(load.node)));
-        let best = allocated.min_by_key(|load| load.cost).map(|load| load.node);
-        return best
-            .ok_or_else(|| crate::Error::from(JobError::NoNodeUp { job: allocation.job.to_string() }));
+    let mut none = crate::Error::from(launcher::arch::Error::NoneAvailable);
+    if let Some(allocation) = allocation.filter(|_| !loads.is_empty()) {
+        loads.retain(|load| allocation.contains(NodeId(load.node)));
+        none = JobError::NoNodeUp { job: allocation.job }.into();
     }
-    if reply.fastest == 0 {
-        return Err(ClusterError::NoNodeUp.into());
+    let usable: Vec<u32> = loads.iter().map(|load| load.node).filter(|node| takes_work(*node)).collect();
+    let claimed = if usable.is_empty() { None } else { claim(sockets, &usable) };
+    // A batch job keeps its nodes when they are drained.
+    claimed.or_else(|| loads.iter().min_by_key(|load| load.cost).map(|load| load.node)).ok_or(none)
+}
+
+/// Has the daemon choose one of `nodes`, or of all, and count a new process there at once. `None` if it cannot.
+fn claim(sockets: &SocketPaths, nodes: &[u32]) -> Option<u32> {
+    let request =
+        PlacementRequest { ranks: 1, per_node: 0, hosts: nodes.iter().map(u32::to_string).collect() };
+    sockets.ask(RequestKind::Placement(request)).ok()?.nodes.first().copied()
+}
+
+fn least_loaded(sockets: &SocketPaths) -> Result<u32, crate::Error> {
+    match sockets.ask(RequestKind::Loads(()))?.fastest {
+        0 => Err(ClusterError::NoNodeUp.into()),
+        node => Ok(node),
     }
-    Ok(reply.fastest)
 }
