@@ -87,12 +87,17 @@ impl Allocation {
                 host.slots.unwrap_or(1) as usize,
             )
         });
-        let mut taken = used.clone();
+        let (mut taken, mut slot_cores) = (used.clone(), BTreeMap::<NodeId, u64>::new());
+        for host in &self.hosts {
+            *slot_cores.entry(host.node).or_default() +=
+                u64::from(host.slots.unwrap_or(1)) * u64::from(width.max(1));
+        }
         let rank = |host: Host| {
             let cores = taken.entry(host.node.0).or_default();
             *cores += u64::from(width.max(1));
             let sharers = (*cores - 1) / u64::from(host.max_slots.unwrap_or(1).max(1));
-            ((sharers, used.contains_key(&host.node.0)), host)
+            let on_slot = (*cores - 1) / slot_cores[&host.node].max(1);
+            ((sharers, on_slot, used.contains_key(&host.node.0)), host)
         };
         let mut ranked: Vec<_> = slots.take(crate::RANKS_MAX as usize).map(rank).collect();
         ranked.sort_by_key(|(rank, _)| *rank);
@@ -147,5 +152,12 @@ mod tests {
         assert_eq!(order(&[(1, 1), (2, 1)], 1), [1, 2, 1, 2]);
         assert_eq!(order(&[(1, 3), (2, 2)], 1), [1, 2, 2, 1]);
         assert_eq!(order(&[(1, 1)], 2)[0], 2);
+
+        let host =
+            |node| Host { node: NodeId(node), spelling: String::new(), slots: Some(2), max_slots: Some(8) };
+        let mut wide =
+            Allocation { system: BatchSystem::Ssi, job: String::new(), hosts: [1, 2].map(host).into() };
+        wide.prefer_free(&[(1, 2), (2, 1)].into(), 1);
+        assert_eq!(wide.hosts[0].node, NodeId(2), "a free slot comes before a free core");
     }
 }

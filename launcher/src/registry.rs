@@ -6,7 +6,8 @@
 //! Placement goes through one coordinator, the lowest node that is UP, so that jobs started at the same moment on different
 //! nodes see each other. If it does not reply, a node places by its own knowledge: the worst outcome is a shared core.
 //!
-//! The launches of one batch job take turns instead: on a node, one at a time asks what the others occupy, and registers.
+//! The launches of one batch job take turns instead: one at a time asks what the others occupy, and registers. The
+//! job's lowest node that is UP hands out the turn.
 
 mod client;
 mod server;

@@ -2,6 +2,7 @@
 
 use super::wire::{
     CoreReservation, JobControl, JobInfo, JobListing, LaunchLockRequest, Operation, Query, Reply, Request,
+    TurnClaim,
 };
 use base::NodeId;
 use base::limits::NODES_MAX;
@@ -15,6 +16,7 @@ use service::local::{Access, Connection, is_administrator};
 use service::{Context, Duplicate, numbers};
 use slab::Slab;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::net::unix::UCred;
@@ -26,6 +28,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a launch waits for an earlier launch of the same batch job to register. That launch may have been stopped.
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
+const TURN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const REQUEST_BYTES_MAX: usize = 512 << 10;
 const LISTING_BYTES_MAX: usize = 3 << 20;
 const CONNECTIONS_PER_USER_MAX: usize = 1_024;
@@ -48,8 +51,29 @@ struct ClientState {
     job: Option<JobInfo>,
     cores: CoresByNode,
     controls: mpsc::Sender<JobControl>,
-    turn: Option<OwnedMutexGuard<()>>,
+    turn: Option<Turn>,
 }
+
+/// A launch's right to choose slots of its batch job. Dropping it lets the next launch choose.
+struct Turn {
+    _on_this_node: OwnedMutexGuard<()>,
+    registry: Arc<Registry>,
+    /// The node that orders the job's launches, and our claim there.
+    keeper: NodeId,
+    claim: TurnClaim,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let (registry, keeper) = (self.registry.clone(), self.keeper);
+        let returned = Operation::Claim(TurnClaim { returns: true, ..self.claim.clone() });
+        // If this is lost, the claim expires.
+        tokio::spawn(async move { registry.call(keeper, returned, PLACE_TIMEOUT).await });
+    }
+}
+
+/// The node and serial number of the claim that holds each batch job's turn, and since when; by user and batch job id.
+type TurnHolders = BTreeMap<(u32, String), ((NodeId, u64), Instant)>;
 
 /// The locks that serialize the launches of each batch job, by user and batch job id.
 type LaunchLocks = BTreeMap<(u32, String), Weak<tokio::sync::Mutex<()>>>;
@@ -65,12 +89,14 @@ pub struct Registry {
     /// On the coordinator: the cores that each node's jobs occupy, and when that node reported them.
     reservations: Mutex<BTreeMap<NodeId, (CoresByNode, Instant)>>,
     turns: Mutex<LaunchLocks>,
+    holders: Mutex<TurnHolders>,
+    serials: AtomicU64,
 }
 
 impl Registry {
     /// Starts the registry, which runs as long as the daemon. Needs a tokio runtime.
     pub fn start(context: &Context, load: loadlevel::Handle) -> Result<Arc<Registry>, Duplicate> {
-        let (entries, changed, reporting, reservations, turns) = Default::default();
+        let (entries, changed, reporting, reservations, turns, holders, serials) = Default::default();
         let registry = Arc::new(Registry {
             context: context.clone(),
             load,
@@ -79,6 +105,8 @@ impl Registry {
             reporting,
             reservations,
             turns,
+            holders,
+            serials,
         });
         let (for_peers, for_commands) = (registry.clone(), registry.clone());
         context.serve(numbers::JOBS, move |from, request: Request| {
@@ -147,7 +175,7 @@ impl Registry {
         }
     }
 
-    async fn execute(&self, key: usize, peer: UCred, operation: Operation) -> Option<Reply> {
+    async fn execute(self: &Arc<Self>, key: usize, peer: UCred, operation: Operation) -> Option<Reply> {
         match operation {
             Operation::Place(demand) => Some(self.report(Some((key, demand))).await),
             Operation::Register(job) => {
@@ -172,12 +200,12 @@ impl Registry {
             Operation::HostPid(()) => {
                 Some(Reply { pid: peer.pid().unwrap_or(0).cast_unsigned(), ..Reply::default() })
             }
-            Operation::Reserve(_) => None,
+            Operation::Reserve(_) | Operation::Claim(_) => None,
         }
     }
 
     async fn take_turn(
-        &self,
+        self: &Arc<Self>,
         key: usize,
         uid: u32,
         LaunchLockRequest { batch_job, nodes, launch: own }: LaunchLockRequest,
@@ -189,7 +217,21 @@ impl Registry {
             turns.insert(name, Arc::downgrade(&lock));
             lock
         };
-        let turn = tokio::time::timeout(TURN_TIMEOUT, lock.lock_owned()).await.ok();
+        let view = self.context.view();
+        let is_up = |node: &NodeId| view.node(*node).is_some_and(|node| node.state() == NodeState::Up);
+        let keeper = nodes.iter().copied().map(NodeId).filter(is_up).min().unwrap_or(self.context.node);
+        let serial = self.serials.fetch_add(1, Ordering::Relaxed);
+        let claim = TurnClaim { uid, batch_job: batch_job.clone(), serial, returns: false };
+        let take = async {
+            let turn = Turn { _on_this_node: lock.lock_owned().await, registry: self.clone(), keeper, claim };
+            // A keeper that is silent, or of an older release, holds nobody up.
+            let claim = || self.call(keeper, Operation::Claim(turn.claim.clone()), QUERY_TIMEOUT);
+            while claim().await.is_some_and(|reply| reply.is_taken) {
+                tokio::time::sleep(TURN_POLL_INTERVAL).await;
+            }
+            turn
+        };
+        let turn = tokio::time::timeout(TURN_TIMEOUT, take).await.ok();
         self.entries.lock()[key].turn = turn;
         let query = Query { uid: Some(uid), id: Some(batch_job), control: None };
         let launches =
@@ -201,6 +243,15 @@ impl Registry {
         let mut cores = CoresByNode::new();
         add(&mut cores, shares.map(|share| (share.node, share.cores.into())));
         cores
+    }
+
+    fn decide_claim(&self, from: NodeId, TurnClaim { uid, batch_job, serial, returns }: TurnClaim) -> Reply {
+        let (mut holders, name, own) = (self.holders.lock(), (uid, batch_job), (from, serial));
+        holders.retain(|held, (holder, since)| {
+            since.elapsed() < TURN_TIMEOUT && (held, *holder) != (&name, own)
+        });
+        let is_taken = !returns && holders.entry(name).or_insert((own, Instant::now())).0 != own;
+        Reply { is_taken, ..Reply::default() }
     }
 
     async fn call(&self, node: NodeId, operation: Operation, timeout: Duration) -> Option<Reply> {
@@ -310,6 +361,7 @@ impl Registry {
     fn serve_peer(&self, from: NodeId, operation: Option<Operation>) -> Reply {
         match operation {
             Some(Operation::Reserve(request)) => self.coordinate(from, request),
+            Some(Operation::Claim(claim)) => self.decide_claim(from, claim),
             Some(Operation::Query(query)) => {
                 Reply { listing: Some(self.query_here(&query)), ..Reply::default() }
             }

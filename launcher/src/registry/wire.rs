@@ -108,11 +108,14 @@ pub enum Operation {
     /// Asks which cores a batch job's launches occupy. Its next launch on this node waits until this one is registered.
     #[prost(message, tag = "20")]
     TakeTurn(LaunchLockRequest),
+    /// Takes or returns a batch job's turn among its nodes. Sent only between daemons, to the job's lowest node.
+    #[prost(message, tag = "21")]
+    Claim(TurnClaim),
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
-    #[prost(oneof = "Operation", tags = "1, 2, 3, 4, 5, 20")]
+    #[prost(oneof = "Operation", tags = "1, 2, 3, 4, 5, 20, 21")]
     pub operation: Option<Operation>,
 }
 
@@ -127,6 +130,20 @@ pub struct LaunchLockRequest {
     /// The launch that asks, if it runs already. Its own cores are left out.
     #[prost(uint64, optional, tag = "3")]
     pub launch: Option<u64>,
+}
+
+/// One attempt of a node to take a batch job's turn, or to return it.
+#[derive(Clone, PartialEq, Message)]
+pub struct TurnClaim {
+    #[prost(uint32, tag = "1")]
+    pub uid: u32,
+    #[prost(string, tag = "2")]
+    pub batch_job: String,
+    /// Tells the sender's claims apart.
+    #[prost(uint64, tag = "3")]
+    pub serial: u64,
+    #[prost(bool, tag = "4")]
+    pub returns: bool,
 }
 
 /// To the coordinator: all that the sender's jobs occupy, and perhaps more ranks to place.
@@ -153,4 +170,7 @@ pub struct Reply {
     /// The cores that the batch job's other launches occupy, by node.
     #[prost(btree_map = "uint32, uint64", tag = "130")]
     pub cores: std::collections::BTreeMap<u32, u64>,
+    /// Another launch has the turn.
+    #[prost(bool, tag = "131")]
+    pub is_taken: bool,
 }

@@ -123,3 +123,16 @@ fn slurm_runs_and_cancels_jobs() {
     }
     assert!(!interactive.wait().unwrap().success());
 }
+
+#[test]
+fn launches_that_start_together_on_several_nodes_take_different_slots() {
+    let cluster = cluster!(3, "--cpus", "4");
+    let rank = "hostname >> $PBS_O_WORKDIR/$PBS_JOBID.$0; until [ $(wc -l < $PBS_O_WORKDIR/$PBS_JOBID.$0) = 6 ]; do sleep 0.05; done";
+    let script = format!(
+        "for round in a b c; do\n\
+         for node in 1 2 3 1 2 3; do onnode $node ssirun -n 1 sh -c '{rank}' $round & done; wait\n\
+         sort $PBS_O_WORKDIR/$PBS_JOBID.$round | cut -c5 | tr -d '\\n'; echo\ndone"
+    );
+    let seen = super::output_of(&cluster, "-l select=3:ncpus=4:mpiprocs=2,place=scatter", &script);
+    assert_eq!(seen, "112233\n112233\n112233");
+}
