@@ -132,3 +132,18 @@ fn failures_name_rank_node_and_cause() {
         "{lost:?}"
     );
 }
+
+#[test]
+fn a_signal_for_rsh_ends_only_the_parent_of_its_command() {
+    let cluster = cluster!(2);
+    assert_eq!(cluster.ok(1, "echo in | ssi rsh node2 'hostname; cat; exit 3'; echo $?"), "node2\nin\n3");
+    let watcher = "trap 'echo signalled >> seen' TERM HUP; : > seen; while kill -0 $PPID; do sleep 0.05; done; echo orphaned >> seen";
+    let script = format!(
+        "cd {}; ssi rsh node2 \"$(cat {})\" >/dev/null 2>&1 &\n\
+         until [ -e seen ]; do sleep 0.05; done; kill $!; wait $!; echo $?\n\
+         until [ -s seen ]; do sleep 0.05; done; cat seen",
+        cluster.dir.display(),
+        file(&cluster, "watcher", watcher)
+    );
+    assert_eq!(cluster.ok(1, &script), "143\norphaned");
+}

@@ -12,6 +12,10 @@ use std::path::Path;
 /// The command's own name.
 pub const NAME: &str = crate::programs::RSH;
 
+/// Stands in for sshd: a signal for us ends only this parent, and the command notices that or its closed streams. GNU
+/// parallel's remote wrapper relies on it, and would die of the signal without ending its task.
+const PARENT: &str = r#"setsid /bin/sh -c "$0"; exit $?"#;
+
 /// Run a shell command line on a node, as rsh does.
 #[derive(Debug, Args)]
 pub struct Rsh {
@@ -33,8 +37,8 @@ impl Rsh {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let (table, local) = view(&SocketPaths::find(dir)?)?;
         let node = Resolver::new(&table, base::NodeId(local)).list("host", &self.host)?[0].node;
-        let line =
-            vec![node.to_string().into(), "/bin/sh".into(), "-c".into(), self.command.join(" ".as_ref())];
+        let line = [&node.to_string(), "/bin/sh", "-c", PARENT].map(OsString::from);
+        let line = line.into_iter().chain([self.command.join(" ".as_ref())]).collect();
         Onnode { pin: false, no_input: self.no_input, pid: None, line }.run(dir)
     }
 }
