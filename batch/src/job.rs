@@ -75,6 +75,8 @@ impl std::str::FromStr for Id {
     type Err = std::num::ParseIntError;
 
     fn from_str(text: &str) -> Result<Id, Self::Err> {
+        // Toil passes an id on as qsub has printed it, with the newline.
+        let text = text.trim_end();
         let text = text.strip_suffix("@ssi").unwrap_or(text);
         let bare = text.strip_suffix(".ssi").unwrap_or(text);
         let (number, subscript) = match bare.strip_suffix(']').and_then(|rest| rest.split_once('[')) {

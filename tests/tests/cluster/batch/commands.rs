@@ -109,6 +109,7 @@ fn jobs_are_selected_altered_and_signalled() {
         &["Server: ssi\n", "Queue: batch\n", "\n1.ssi "],
     );
     let ignored = cluster.sh(1, &format!("{prelude} echo true | qsub -h -P project -k oe"));
+    ok("qdel '3.ssi\n'");
     assert_contains(&ignored.err, &["ignoring -P", "ignoring -k"]);
 }
 
