@@ -9,6 +9,8 @@ use serde_json::{Map, Value, json};
 
 pub const SERVER: &str = "ssi";
 pub const QUEUE: &str = "batch";
+/// OpenPBS's `Exit_status` after SIGKILL. PSI/J knows a cancelled job by it.
+const KILLED: u32 = 256 + 9;
 
 /// True if `word` names our queue or our server.
 pub fn is_destination(word: &str) -> bool {
@@ -174,7 +176,7 @@ pub fn of_job(job: &Job, view: &View) -> Attributes {
         ("estimated.start_time", json!(job.estimated_start.map(clock::format))),
         ("run_count", json!(Some(job.runs).filter(|runs| *runs > 0))),
         ("comment", json!(comment(job))),
-        ("Exit_status", json!(job.exit_code)),
+        ("Exit_status", json!(if job.state() == State::Cancelled { Some(KILLED) } else { job.exit_code })),
         ("array", json!(job.array.as_ref().map(|_| "True"))),
         ("array_state_count", json!(job.array.as_ref().map(progress))),
         ("array_indices_submitted", json!(job.array.as_ref().map(ToString::to_string))),
