@@ -10,6 +10,7 @@
 mod append;
 mod copies;
 pub(crate) mod disk;
+mod extents;
 mod grants;
 pub(crate) mod header;
 mod object;

@@ -3,7 +3,7 @@
 
 use super::object::ChangeOrder;
 use super::placement::{CachedPlacement, PlacementCache, PlacementEntry};
-use super::store::Store;
+use super::store::{SpaceClaim, Store};
 use super::streams::{Direction, StreamTable};
 use super::{ObjectError, append};
 use crate::buffers::{Pool, WritePayload};
@@ -87,15 +87,19 @@ impl ObjectReplicator {
             payload = self.buffers.share(payload.bytes);
         }
         let (request, payload) = (&request, &payload);
-        let on = |node| async move {
+        let on = |(node, claim)| async move {
             // The target of a rebuild may have nothing yet.
             let object = ObjectRef {
                 must_exist: object.must_exist && placement.has(node),
                 ..placement.reference(object)
             };
-            (node, self.apply_on(node, ObjectRequest { object, ..request.clone() }, payload).await)
+            let request = ObjectRequest { object, ..request.clone() };
+            match claim {
+                None => (node, self.apply_on(node, request, payload).await),
+                claim => (node, Box::pin(self.apply(request, payload.bytes.clone(), claim)).await),
+            }
         };
-        let mut outcomes: Vec<CopyReply> = Vec::new();
+        let (mut outcomes, mut own_claim) = (Vec::<CopyReply>::new(), None);
         // A full disk should refuse a write, and not cost a copy. So this copy changes only after the others, unless
         // the space is granted, as for a write that was buffered or comes with a sync: then all disks work at once.
         let is_granted = request.syncs || request.grant.is_some_and(|grant| grant.is_buffered);
@@ -107,13 +111,14 @@ impl ObjectReplicator {
             if let Err(ObjectError::System(Errno::NOSPC)) = claim {
                 return Err(Errno::NOSPC.into());
             }
-            outcomes = join_all(others.iter().copied().map(on)).await;
+            own_claim = claim.ok();
+            outcomes = join_all(others.iter().map(|node| on((*node, None)))).await;
             if outcomes.iter().all(|(_, result)| *result == Err(Errno::NOSPC.into())) {
                 return Err(Errno::NOSPC.into());
             }
         }
         let rest = others.iter().copied().skip(outcomes.len()).chain([local]).chain(known.placement.target());
-        outcomes.extend(join_all(rest.map(on)).await);
+        outcomes.extend(join_all(rest.map(|node| on((node, own_claim.take_if(|_| node == local))))).await);
         let response = Box::pin(self.conclude(object, &known.placement, outcomes)).await?;
         // Fail if the placement has changed: a new copy may have missed the change, or another primary may have ordered it
         // differently.
@@ -141,7 +146,7 @@ impl ObjectReplicator {
             ObjectId::from(object).into()
         };
         let _lock = entry.lock_under(&known, affected(&request, &payload)?.0).await?;
-        self.apply(request, payload.bytes).await
+        self.apply(request, payload.bytes, None).await
     }
 
     /// If only some copies have the change, the others become stale, and the client has to send it again.
@@ -192,7 +197,7 @@ impl ObjectReplicator {
         payload: &WritePayload,
     ) -> Result<ObjectResponse, ObjectError> {
         if node == self.peers.local() {
-            return self.apply(request, payload.bytes.clone()).await;
+            return self.apply(request, payload.bytes.clone(), None).await;
         }
         let exposure = payload.expose();
         let mut buffer = exposure.grant(node, 0..payload.bytes.len());
@@ -206,8 +211,13 @@ impl ObjectReplicator {
         }
     }
 
-    /// Applies a change to this server's copy alone.
-    async fn apply(&self, request: ObjectRequest, bytes: Bytes) -> Result<ObjectResponse, ObjectError> {
+    /// Applies a change to this server's copy alone. Without a `claim` on its space, it makes one.
+    async fn apply(
+        &self,
+        request: ObjectRequest,
+        bytes: Bytes,
+        claim: Option<SpaceClaim<'_>>,
+    ) -> Result<ObjectResponse, ObjectError> {
         let ObjectRequest { object, checksums, time, sequence, grant, is_repair, syncs, call, .. } = request;
         let (store, grant, mut response) =
             (&*self.store, grant.unwrap_or_default(), ObjectResponse::default());
@@ -218,7 +228,10 @@ impl ObjectReplicator {
                 let range = range_of(Extent { offset, length: response.length })?;
                 let _changing = store.superblock.begin_change().await?;
                 let open = store.get_or_create(object).await?;
-                let claim = store.claim(&open, range.clone(), grant.is_buffered).await?;
+                let claim = match claim {
+                    Some(claim) => claim,
+                    None => store.claim(&open, range.clone(), grant.is_buffered).await?,
+                };
                 match is_repair {
                     true => Box::pin(open.restore(offset, bytes, checksums, time)).await?,
                     false => open.write(offset, bytes, checksums, ChangeOrder { time, sequence }).await?,
@@ -235,7 +248,10 @@ impl ObjectReplicator {
             ObjectCall::Truncate(0) if matches!(store.get(object).await, Ok(None)) => {
                 response.is_synced = true
             }
-            call => Box::pin(self.apply_rare(object, call, ChangeOrder { time, sequence })).await?,
+            call => {
+                Box::pin(self.apply_rare(object, call, ChangeOrder { time, sequence }, claim.is_some()))
+                    .await?
+            }
         }
         Ok(response)
     }
@@ -245,6 +261,7 @@ impl ObjectReplicator {
         object: ObjectRef,
         call: ObjectCall,
         mark: ChangeOrder,
+        is_claimed: bool,
     ) -> Result<(), ObjectError> {
         let store = &*self.store;
         let _changing = store.superblock.begin_change().await?;
@@ -259,7 +276,7 @@ impl ObjectReplicator {
             ObjectCall::Allocate(allocate) => {
                 let mode = AllocateMode::try_from(allocate.mode).map_err(|_| Errno::OPNOTSUPP)?;
                 let (open, range) = (store.get_or_create(object).await?, range_of(allocate.extent)?);
-                let needed = if mode == AllocateMode::PunchHole { 0..0 } else { range.clone() };
+                let needed = if is_claimed || mode == AllocateMode::PunchHole { 0..0 } else { range.clone() };
                 let _claim = store.claim(&open, needed, false).await?;
                 open.allocate(mode, range).await.map(|()| open)?
             }

@@ -34,8 +34,8 @@ pub struct Object {
     stamp_writer: Arc<sync::StampWriter>,
     /// The writes that wait for the lock of the `state`, oldest first.
     queued: Mutex<Vec<write::QueuedWrite>>,
-    /// What fallocate(2) has allocated since the object was opened. It looks like a hole until it is written.
-    allocated: Mutex<RangeSet<u64>>,
+    /// What fallocate(2) has allocated, on a filesystem that does not tell. It looks like a hole until it is written.
+    pub allocated: Mutex<RangeSet<u64>>,
 }
 
 /// The time and sequence number that the primary gives a change.
@@ -221,7 +221,9 @@ impl Object {
         state.changed_from(length);
         // The size is set afterwards: a failed call may have allocated a part.
         self.fallocate(&self.data, FallocateFlags::KEEP_SIZE, range.clone()).await?;
-        self.allocated.lock().insert(range.clone());
+        if self.extents(range.start..range.start + 1).await?.is_none() {
+            self.allocated.lock().insert(range.clone());
+        }
         if mode == AllocateMode::Extend && range.end > length {
             self.set_lengths(range.end).await?;
             state.length = range.end;
@@ -331,6 +333,9 @@ impl Object {
 
     /// The space that filling `range` takes, at most.
     pub async fn space_for(&self, range: Range<u64>) -> Result<u64, ObjectError> {
+        if let Some(extents) = self.extents(range.clone()).await? {
+            return Ok(extents.gaps(&range).map(|gap| gap.end - gap.start).sum());
+        }
         let hole = self.seek_in(&self.data, SeekFrom::Hole(range.start)).await?.unwrap_or(range.start);
         // Earlier allocations show only in the number of blocks.
         let stat = self.data.stat()?;
@@ -339,6 +344,11 @@ impl Object {
             return Ok(0);
         }
         Ok(self.allocated.lock().gaps(&(hole..range.end)).map(|gap| gap.end - gap.start).sum())
+    }
+
+    async fn extents(&self, range: Range<u64>) -> Result<Option<RangeSet<u64>>, ObjectError> {
+        let data = self.data.clone();
+        self.disk.run(move || Ok(data.extents(range)?)).await
     }
 
     /// A block's contents, padded with zeros.

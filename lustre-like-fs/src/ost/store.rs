@@ -17,6 +17,7 @@ use crate::identity::{SetupStage, failed};
 use crate::rpc::{GrantRequest, ObjectId, ObjectRef};
 use crate::wire::DiskSpace;
 use parking_lot::Mutex;
+use rangemap::RangeSet;
 use rustix::io::Errno;
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -53,6 +54,8 @@ pub struct Store {
     grants: Mutex<SpaceGrants>,
     open: Mutex<HashMap<ObjectId, Arc<OpenObject>>>,
     open_max: usize,
+    /// [`Object::allocated`] of the objects that have been closed.
+    allocated: Mutex<HashMap<ObjectId, RangeSet<u64>>>,
     /// Held while an object is opened or destroyed, by the low bits of its inode number.
     name_locks: [tokio::sync::Mutex<()>; 64],
     checkpointing: tokio::sync::Mutex<()>,
@@ -112,6 +115,7 @@ impl Store {
             has_inherited_failure,
             grants: Mutex::default(),
             open: Mutex::default(),
+            allocated: Mutex::default(),
             open_max: descriptors.current.map_or(OPEN_MAX, |limit| OPEN_MAX.min(limit / 8)) as usize,
             name_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
             checkpointing: tokio::sync::Mutex::new(()),
@@ -154,6 +158,7 @@ impl Store {
         else {
             return Ok(None);
         };
+        *object.allocated.lock() = self.allocated.lock().remove(&name).unwrap_or_default();
         let open = Arc::new(OpenObject { name, object, used: AtomicBool::new(true) });
         self.open.lock().insert(name, open.clone());
         Ok(Some(open))
@@ -203,6 +208,7 @@ impl Store {
     ) -> Result<(), ObjectError> {
         let _name = self.lock_name(name).await;
         let (open, volume) = (self.open.lock().remove(&name), self.volume.clone());
+        self.allocated.lock().remove(&name);
         self.disk
             .run_as(SyscallKind::Long, move || {
                 drop(open);
@@ -277,4 +283,30 @@ fn load(
     };
     let (data, checksums) = data.zip(checksums).ok_or(ObjectError::Missing)?;
     Object::load(data, checksums, disk).map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::AllocateMode;
+
+    #[tokio::test]
+    async fn allocated_space_is_known_after_its_object_has_been_closed() {
+        for parent in [std::env::temp_dir(), "/dev/shm".into()] {
+            let directory = tempfile::tempdir_in(parent).unwrap();
+            let store = Store::open(directory.path(), SetupStage::Create).unwrap();
+            let name = ObjectId { ino: 7, stripe: 0 };
+            let open = store.get_or_create(name.into()).await.unwrap();
+            for block in (100..200).step_by(2) {
+                open.allocate(AllocateMode::KeepSize, block << 12..(block + 1) << 12).await.unwrap();
+            }
+            drop(open);
+            while !store.open.lock().is_empty() {
+                store.checkpoint(false).await;
+            }
+            let open = store.get_or_create(name.into()).await.unwrap();
+            assert_eq!(open.space_for(100 << 12..200 << 12).await.unwrap(), 50 << 12);
+            assert_eq!(open.space_for(198 << 12..199 << 12).await.unwrap(), 0);
+        }
+    }
 }

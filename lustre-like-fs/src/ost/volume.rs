@@ -2,6 +2,7 @@
 
 use super::space;
 use crate::wire::DiskSpace;
+use rangemap::RangeSet;
 use rustix::fs::{Advice, FallocateFlags, SeekFrom, Timespec, Timestamps, XattrFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::fs::{self, File};
@@ -62,6 +63,10 @@ pub trait StoredFile: Send + Sync {
     fn stat(&self) -> Result<FileStat, Errno>;
     fn resize(&self, length: u64) -> Result<(), Errno>;
     fn allocate(&self, flags: FallocateFlags, range: Range<u64>) -> Result<(), Errno>;
+    /// The parts of `range` that have blocks, written or not; `None` if the filesystem does not tell.
+    fn extents(&self, _range: Range<u64>) -> Result<Option<RangeSet<u64>>, Errno> {
+        Ok(None)
+    }
     /// SEEK_DATA or SEEK_HOLE; `None` if there is none before the end.
     fn find(&self, from: SeekFrom) -> Result<Option<u64>, Errno>;
     fn set_mtime(&self, nanos: i64) -> Result<(), Errno>;
@@ -189,6 +194,10 @@ impl StoredFile for File {
 
     fn allocate(&self, flags: FallocateFlags, range: Range<u64>) -> Result<(), Errno> {
         rustix::io::retry_on_intr(|| rustix::fs::fallocate(self, flags, range.start, range.end - range.start))
+    }
+
+    fn extents(&self, range: Range<u64>) -> Result<Option<RangeSet<u64>>, Errno> {
+        super::extents::overlapping(self, range)
     }
 
     fn find(&self, from: SeekFrom) -> Result<Option<u64>, Errno> {

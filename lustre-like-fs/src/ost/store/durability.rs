@@ -148,8 +148,15 @@ impl Store {
             tracing::error!(%fault, "cannot sync objects");
         }
         drop(objects);
-        self.open.lock().retain(|_, open| {
-            (open.used.swap(false, Relaxed) && !make_room) || Arc::strong_count(open) > 1 || !open.can_close()
+        self.open.lock().retain(|name, open| {
+            let stays = (open.used.swap(false, Relaxed) && !make_room)
+                || Arc::strong_count(open) > 1
+                || !open.can_close();
+            if !stays && !open.allocated.lock().is_empty() {
+                let allocated = open.allocated.lock().clone();
+                self.allocated.lock().insert(*name, allocated);
+            }
+            stays
         });
     }
 
