@@ -24,10 +24,15 @@ impl RequestTask {
 
     /// Whether the caller is in a system call that reads the file, or is outside the mount's pid namespace.
     pub(super) async fn may_be_in_read(&self) -> bool {
+        self.header.pid == 0 || self.is_in_read().await == Some(true)
+    }
+
+    /// `None` if the caller cannot be seen.
+    async fn is_in_read(&self) -> Option<bool> {
         let (access, thread) = (&*self.mount.processes, self.header.pid);
-        let task = access.procfs().join(thread.to_string());
-        thread == 0
-            || may_be_reading(&task, &processes::system_call(access, thread).await, self.header.nodeid)
+        let (task, call) =
+            (access.procfs().join(thread.to_string()), processes::system_call(access, thread).await);
+        (!call.is_empty()).then(|| may_be_reading(&task, &call, self.header.nodeid))
     }
 
     /// False if the caller cannot store into the file through a mapping, is reading the file, or cannot be seen.
@@ -38,18 +43,13 @@ impl RequestTask {
             return false;
         }
         let task = access.procfs().join(thread.to_string());
-        let examined = task.clone();
-        let mappings = spawn_blocking(move || writable_mappings(&examined, |mapped| mapped == ino));
+        let mappings = spawn_blocking(move || writable_mappings(&task, |mapped| mapped == ino));
         let may_store = match timeout(shrinkable(MAPS_WAIT, Duration::from_millis(100)), mappings).await {
             Ok(Ok(mappings)) => !mappings.is_empty(),
             // The first attempt of a fault does not hold the lock, so a repeated one has been judged already. Any other
             // caller is served like a reader.
             _ => self.mount.refusals.contains(thread, ino),
         };
-        if !may_store {
-            return false;
-        }
-        let call = processes::system_call(access, thread).await;
-        !call.is_empty() && !may_be_reading(&task, &call, ino)
+        may_store && self.is_in_read().await == Some(false)
     }
 }

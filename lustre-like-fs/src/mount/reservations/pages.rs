@@ -9,7 +9,7 @@ use std::ops::Range;
 /// The most holes of one owner that the kernel may hold without credit. It is twice what the read-ahead has in flight,
 /// so that a reader gets to use its pages before they are recalled.
 const UNRESERVED_BYTES_MAX: u64 = 16 << 20;
-/// When an owner has stored this much into such holes, readers get no more of them.
+/// When an owner has stored this much into such holes, only read(2) gets more of them.
 const OVERDRAFT_BYTES_MAX: u64 = 16 << 20;
 /// After this many recalls with no new page in between, a file's program is making no progress.
 const IDLE_RECALLS_MAX: u32 = 2;
@@ -138,7 +138,7 @@ impl Reservations {
         self.0.lock().files.get(&ino).is_some_and(|file| file.is_beyond_quota)
     }
 
-    /// Whether even readers get no more of this owner's holes without credit.
+    /// Whether only read(2) gets more of this owner's holes without credit.
     pub(super) fn is_overdrawn(&self, owner: QuotaOwner) -> bool {
         self.0.lock().overdrafts.get(&owner).is_some_and(|bytes| *bytes > OVERDRAFT_BYTES_MAX)
     }
