@@ -23,9 +23,12 @@ mod privileges;
 mod processes;
 mod races;
 mod readers;
+mod reads;
 mod reservations;
 mod sizes;
 mod submounts;
+mod writes;
+mod written_pages;
 
 pub use processes::ProcessAccess;
 

@@ -1,0 +1,97 @@
+//! Reads, direct or for the page cache, under the file's cache lock.
+
+use super::reservations::Reserved;
+use super::{ReplyResult, RequestTask};
+use crate::cache::{IoGuard, LockDemand, now};
+use crate::error::Error;
+use crate::rpc::{IoAccessMode, TRANSFER_BYTES_MAX, WRITING_HANDLE};
+use bytes::Bytes;
+
+impl RequestTask {
+    /// Handles a FUSE read. `paged`: the read fills the page cache.
+    pub(super) async fn read(
+        &self,
+        handle: u64,
+        offset: u64,
+        size: u32,
+        flags: i32,
+        paged: bool,
+    ) -> ReplyResult {
+        let (ino, range) = (self.header.nodeid, offset..offset + u64::from(size));
+        let is_writable = paged
+            && self.client().cache().is_some()
+            && self.mount.reservations.begin_fill(ino, handle, range.clone());
+        if is_writable && handle & WRITING_HANDLE != 0 {
+            self.mount.mappings.note_writable_pages(ino, handle);
+        }
+        let (mut lock, pieces) = loop {
+            let (lock, pieces) = self.read_locked(handle, offset, size, flags, paged).await?;
+            if !is_writable {
+                break (lock, pieces);
+            }
+            match Box::pin(self.reserve(handle, range.clone(), &pieces)).await? {
+                Reserved::Done => break (lock, pieces),
+                Reserved::AfterRecall(owner) => {
+                    // A truncation would wait for the lock, and hold up the write-back meanwhile.
+                    drop((lock, pieces));
+                    Box::pin(self.recall_pages(owner)).await;
+                }
+            }
+        };
+        let mut mapped = None;
+        if !paged {
+            // The buffer may be a mapping of this very file, whose pages need another lock.
+            lock = None;
+            if self.mount.mappings.may_exist() {
+                mapped = Box::pin(self.protect_buffer(offset, &pieces, flags)).await?;
+            }
+        }
+        let send = move |reply: fuse::Reply| {
+            let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &piece[..]).collect();
+            reply.data_vectored(&pieces);
+            drop((lock, mapped));
+        };
+        // The reply to an asynchronous read locks the buffer's pages, and their holder may be waiting for this daemon.
+        if !paged && flags & libc::O_DIRECT != 0 && self.mount.mappings.may_exist() {
+            return Ok(Box::new(move |reply| drop(tokio::task::spawn_blocking(move || send(reply)))));
+        }
+        Ok(Box::new(send))
+    }
+
+    /// Returns the lock, and the data.
+    async fn read_locked(
+        &self,
+        handle: u64,
+        offset: u64,
+        size: u32,
+        flags: i32,
+        paged: bool,
+    ) -> Result<(Option<IoGuard>, Vec<Bytes>), Error> {
+        let (client, ino, mut rest) = (self.client(), self.header.nodeid, offset..offset + u64::from(size));
+        let access = if paged { IoAccessMode::Pages } else { IoAccessMode::Read };
+        let lock = self.lock(&LockDemand::new(now().steady, ino, access)).await?;
+        if let Some(cache) = client.cache().filter(|_| paged) {
+            // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
+            self.mount.write_error(ino, handle)?;
+            cache.state().fill_pages(ino, rest.clone(), self.thread());
+        }
+        // The version is taken first: it covers only those writes that the drain waits for.
+        let stream =
+            client.cache().and_then(|cache| cache.state().stream_read(ino, handle, rest.clone(), paged));
+        client.drain(ino).await;
+        let mut pieces = Vec::new();
+        if let Some(stream) = stream {
+            if flags & libc::O_DIRECT == 0 && stream.file_bytes > TRANSFER_BYTES_MAX as u64 {
+                pieces = Box::pin(self.prefetched(&stream)).await;
+            }
+            rest = offset + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>()..stream.range.end;
+        }
+        let size = (rest.end - rest.start) as u32;
+        match size as usize {
+            0 => {}
+            1..=TRANSFER_BYTES_MAX => pieces.extend(client.read_pooled(ino, rest.start, size).await?),
+            _ => pieces.extend(Box::pin(client.read(ino, rest.start, size)).await?),
+        }
+        Ok((lock, pieces))
+    }
+}

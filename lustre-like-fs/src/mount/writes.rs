@@ -1,0 +1,242 @@
+//! Writes and write-backs, buffered or sent through, under the file's cache lock.
+
+use super::open::opened_by;
+use super::written_pages::drop_pages;
+use super::{ReplyResult, RequestTask};
+use crate::buffers::WritePayload;
+use crate::cache::{Cache, IoGuard, LockDemand, Write, now};
+use crate::error::Error;
+use crate::layout::FILE_BYTES_MAX;
+use crate::rpc::{InlineIo, IoAccessMode, MetadataCall};
+use bytes::Bytes;
+use rustix::io::Errno;
+use std::ops::Range;
+use std::sync::Arc;
+
+impl RequestTask {
+    /// `flags` are those of the open file, with those of pwritev2(2); `None` for the write-back of a mapping.
+    /// `is_paged`: the kernel has put the data into its pages.
+    pub(super) async fn write(
+        &self,
+        handle: u64,
+        offset: u64,
+        data: Bytes,
+        flags: Option<i32>,
+        is_paged: bool,
+    ) -> ReplyResult {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
+        if is_write_back {
+            self.mount.mappings.note_writable_pages(ino, handle);
+            client.cache().inspect(|cache| drop(cache.unmappings().note()));
+        }
+        // The kernel writes nothing back beyond the size that it knows, so no write-back overlaps an append.
+        let may_overlap = !is_write_back && flags & libc::O_APPEND == 0;
+        let is_direct = may_overlap && !is_paged;
+        // The data of a write that the last daemon has stored may be gone from the journal.
+        let in_flight = (may_overlap && !self.was_executed())
+            .then(|| self.mount.direct_writes.begin(ino, offset, data.clone()));
+        let mut need =
+            match client.cache().filter(|_| is_direct && flags & (libc::O_DIRECT | libc::O_DSYNC) == 0) {
+                Some(cache) => cache.write_demand(ino, handle, offset..offset + data.len() as u64),
+                None => LockDemand {
+                    is_urgent: is_write_back,
+                    ..LockDemand::new(now().steady, ino, IoAccessMode::Write)
+                },
+            };
+        if !is_write_back && flags & (libc::O_DIRECT | libc::O_DSYNC) == 0 {
+            client.cache().inspect(|cache| cache.consider_exclusive(handle, &mut need));
+        }
+        // The kernel does not tell whether the caller of a paged write may keep set-id bits.
+        let clears_set_id = self.clears_set_id || (is_paged && self.caller.uid != 0);
+        let attempt = || self.write_locked(handle, offset, &data, flags, clears_set_id, &need);
+        let store = || async {
+            // A revocation may be waiting for the write-back, and moving a copy would wait for that revocation.
+            let (lock, written) = match is_write_back {
+                true => attempt().await.inspect_err(|error| self.record_lost_pages(error))?,
+                false => client.making_room(ino, attempt).await?,
+            };
+            if let Some((cache, lock)) = client.cache().zip(lock).filter(|_| !is_write_back) {
+                match is_paged {
+                    true => self.check_written_pages(cache, lock, offset, written.clone()).await,
+                    false => drop_pages(cache, lock, written.clone()).await,
+                }
+            }
+            Ok::<_, Error>((written.end - written.start) as usize)
+        };
+        let mut length = store().await?;
+        // The store of a later stripe may be full, and many programs take a short write for a full disk.
+        if length < data.len() && flags & libc::O_APPEND == 0 && client.make_room(ino).await {
+            length = match Box::pin(store()).await {
+                Err(Error::Stopped) => return Err(Error::Stopped),
+                again => length.max(again.unwrap_or(0)),
+            };
+        }
+        drop(in_flight);
+        // A write-back stays within the file's size.
+        if !is_write_back {
+            self.mount.announcements.outdate(ino);
+        }
+        // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
+        if flags & libc::O_DSYNC != 0 {
+            Box::pin(self.sync(handle)).await?;
+        }
+        if !is_write_back && !is_paged && length == data.len() && self.pending.is_crowded() {
+            drop(data);
+            Box::pin(self.pace()).await;
+        }
+        Ok(Box::new(move |reply| reply.written(length as u32)))
+    }
+
+    fn was_executed(&self) -> bool {
+        self.client().cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence))
+    }
+
+    /// Holds back the reply to a large write that has succeeded, without keeping its buffer. Its program then sends no
+    /// further write, so the mount need not stop reading everybody's requests to stay within its memory.
+    async fn pace(&self) {
+        let Some(cache) = self.client().cache() else { return };
+        self.client().drain(self.header.nodeid).await;
+        cache.state().note_done(self.caller.operation.sequence);
+        if self.pending.is_crowded() && self.slot.discard_payload() {
+            self.pending.sit_out().await;
+        }
+    }
+
+    /// Returns the lock, and where the data went.
+    async fn write_locked(
+        &self,
+        handle: u64,
+        offset: u64,
+        data: &Bytes,
+        flags: i32,
+        clears_set_id: bool,
+        need: &LockDemand,
+    ) -> Result<(Option<IoGuard>, Range<u64>), Error> {
+        let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
+        let (lock, urgent) = (self.lock(need).await?, need.is_urgent);
+        // Writing back a mapping does not clear set-id bits or capabilities.
+        if !urgent {
+            self.drop_privileges(clears_set_id).await?;
+        }
+        let was_executed = self.was_executed();
+        let at = (flags & libc::O_APPEND == 0).then_some(offset);
+        let reservations = &self.mount.reservations;
+        let charged = match urgent && reservations.is_exempt(ino) {
+            true => Err(Errno::DQUOT.into()),
+            false => client.charge_write(ino, at, if was_executed { 0 } else { length }).await,
+        };
+        let _charge = match charged {
+            Err(Error::Errno(Errno::DQUOT)) if urgent => {
+                reservations.note_beyond_quota(ino, handle, offset..offset + length);
+                None
+            }
+            charge => charge?,
+        };
+        let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.may_buffer()) {
+            _ if was_executed => offset..offset + length,
+            Some((cache, lock)) => {
+                let has_failed = cache.state().failure(ino, opened_by(handle)).is_some();
+                self.write_buffered(
+                    cache,
+                    lock,
+                    offset,
+                    data,
+                    flags | if has_failed { libc::O_DIRECT } else { 0 },
+                )
+                .await?
+            }
+            None => offset..offset + Box::pin(self.write_shared(offset, data.clone(), flags)).await?,
+        };
+        // A loop device, like the write-back of a mapping, may take a short write for a whole one.
+        let must_be_whole = urgent || flags & (libc::O_DIRECT | libc::O_APPEND) == libc::O_DIRECT;
+        if must_be_whole && written.end - written.start < length {
+            return Err(Errno::NOSPC.into());
+        }
+        if urgent {
+            Box::pin(self.repeat_direct_writes(&written)).await?;
+        }
+        Ok((lock, written))
+    }
+
+    /// After a write-back of `range`, under its lock: see [`super::direct_writes`].
+    async fn repeat_direct_writes(&self, range: &Range<u64>) -> Result<(), Error> {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        for (offset, bytes) in self.mount.direct_writes.within(ino, range) {
+            client.drain(ino).await;
+            let length = bytes.len() as u64;
+            let written = client.write_open(ino, offset, &bytes.into()).await;
+            client.cache().inspect(|cache| cache.state().set_extent(ino, None));
+            (written? == length).then_some(()).ok_or(Errno::NOSPC)?;
+        }
+        Ok(())
+    }
+
+    async fn write_shared(&self, offset: u64, data: Bytes, flags: i32) -> Result<u64, Error> {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        let payload = WritePayload::in_slot(client.peers.endpoint(), &self.slot, data);
+        match flags & libc::O_APPEND {
+            0 => client.write_in_order(ino, offset, &payload).await,
+            _ => Box::pin(client.append_open(self.caller, ino, &payload)).await,
+        }
+    }
+
+    /// Writes under the exclusive lock or a range lock. Returns where the data went.
+    async fn write_buffered(
+        &self,
+        cache: &Arc<Cache>,
+        lock: &IoGuard,
+        mut offset: u64,
+        data: &Bytes,
+        flags: i32,
+    ) -> Result<Range<u64>, Error> {
+        let (client, ino, is_append) = (self.client(), self.header.nodeid, flags & libc::O_APPEND != 0);
+        let operation = self.caller.operation;
+        if is_append {
+            // The previous daemon may have sent this append already. Only the server that orders appends can tell.
+            if cache.is_repeated(operation.sequence)
+                && let Some(offset) = Box::pin(client.recorded_append(self.caller, ino)).await?
+            {
+                return Ok(
+                    offset..offset + self.buffer(cache, lock, offset, data, flags | libc::O_DIRECT).await?
+                );
+            }
+            // The kernel sends nothing else that changes the size meanwhile.
+            offset = Box::pin(client.getattr(ino)).await?.size;
+        }
+        let range = offset
+            ..offset
+                .checked_add(data.len() as u64)
+                .filter(|end| *end <= FILE_BYTES_MAX)
+                .ok_or(Errno::FBIG)?;
+        let fits = !cache.has_buffers(ino) && cache.state().fits_inline(ino, range.end);
+        if fits {
+            let (time, operation) = (now().wall, is_append.then_some(operation));
+            let write = InlineIo { ino, offset, data: data.to_vec(), time, operation, ..InlineIo::default() };
+            if client.call(MetadataCall::WriteInline(write)).await?.length == data.len() as u64 {
+                cache.state().note_write(ino, &range, time);
+                return Ok(range);
+            }
+        }
+        Ok(offset..offset + Box::pin(self.buffer(cache, lock, offset, data, flags)).await?)
+    }
+
+    async fn buffer(
+        &self,
+        cache: &Arc<Cache>,
+        lock: &IoGuard,
+        offset: u64,
+        data: &[u8],
+        flags: i32,
+    ) -> Result<u64, Error> {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        let has_room = client.has_room_for(ino, &(offset..offset + data.len() as u64)).await?;
+        let is_direct = flags & (libc::O_DIRECT | libc::O_DSYNC) != 0;
+        let (through, syncs) =
+            (is_direct || !has_room, is_direct && cache.state().note_direct_write(ino) && has_room);
+        let (unique, is_append) = (self.caller.operation.sequence, flags & libc::O_APPEND != 0);
+        cache
+            .write(client, lock, Write { unique, slot: &self.slot, offset, data, is_append, through, syncs })
+            .await
+    }
+}

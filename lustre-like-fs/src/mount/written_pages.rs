@@ -1,0 +1,67 @@
+//! Keeps the kernel's pages right after a write.
+
+use super::RequestTask;
+use crate::cache::{Cache, IoGuard};
+use crate::error::Error;
+use std::ops::Range;
+use std::sync::Arc;
+
+impl RequestTask {
+    /// After a write that the kernel has copied into its pages at `offset`: records those pages, or drops them if they
+    /// may differ from the file.
+    pub(super) async fn check_written_pages(
+        &self,
+        cache: &Arc<Cache>,
+        lock: IoGuard,
+        offset: u64,
+        written: Range<u64>,
+    ) {
+        let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
+        let copied = offset..offset + (written.end - written.start);
+        let has_pages = lock.is_exclusive();
+        if has_pages {
+            let mut state = cache.state();
+            state.add_pages(ino, copied.clone());
+            if !state.may_have_refilled(ino, &copied, self.thread()) && written == copied {
+                return;
+            }
+        }
+        // The invalidation may wait for a read that needs another lock.
+        drop(lock);
+        // The kernel may keep a partly written last page locked until the reply, so the reply cannot wait for that one.
+        let whole_end = copied.end / page * page;
+        let last_start = match whole_end.checked_sub(page) {
+            Some(before) if whole_end == copied.end && before < copied.start => before,
+            _ => whole_end,
+        };
+        if copied.start < last_start {
+            Box::pin(cache.invalidate_pages(ino, copied.start..last_start)).await;
+        }
+        if has_pages && last_start < copied.end {
+            let cache = cache.clone();
+            tokio::spawn(async move { cache.invalidate_pages(ino, last_start..copied.end).await });
+        }
+    }
+
+    /// The kernel drops the pages of a failed write-back, and no program may be waiting for the result.
+    pub(super) fn record_lost_pages(&self, error: &Error) {
+        let (ino, errno) = (self.header.nodeid, error.errno());
+        let Some(cache) = self.client().cache().filter(|_| !matches!(error, Error::Stopped)) else { return };
+        let mut state = cache.state();
+        if state.failure(ino, u64::MAX).is_none() {
+            tracing::error!(ino, %errno, "stores into a mapping are lost; the next msync, fsync or close of the file reports it");
+        }
+        state.set_failure(ino, Some(errno));
+    }
+}
+
+/// Invalidates the kernel's pages after a direct write.
+pub(super) async fn drop_pages(cache: &Cache, lock: IoGuard, written: Range<u64>) {
+    let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
+    let pages = written.start / page * page..written.end.next_multiple_of(page);
+    if !written.is_empty() && cache.state().has_pages(ino, &pages) {
+        // The invalidation may wait for a read that needs another lock.
+        drop(lock);
+        Box::pin(cache.invalidate_pages(ino, written)).await;
+    }
+}
