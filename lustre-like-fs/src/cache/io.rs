@@ -72,15 +72,18 @@ impl Cache {
         }
     }
 
-    /// The demand of a write that bypasses the page cache, with a range lock on the descriptor's next writes if that may pay.
-    pub fn write_demand(&self, ino: u64, handle: u64, bytes: Range<u64>) -> LockDemand {
-        let need = LockDemand {
-            bytes: Some(bytes.clone()),
-            ..LockDemand::new(now().steady, ino, IoAccessMode::Write)
-        };
+    /// The demand of a write that could be buffered, with a lock for that if one may pay. `bytes` are those of a write
+    /// that bypasses the page cache. It prefers a range lock, because `stat` does not revoke that.
+    pub fn write_demand(&self, ino: u64, handle: u64, bytes: Option<Range<u64>>) -> LockDemand {
+        let need =
+            LockDemand { bytes: bytes.clone(), ..LockDemand::new(now().steady, ino, IoAccessMode::Write) };
         let permission = self.state().write_permission(&need);
+        let mut patterns = self.patterns.lock();
+        let pattern = patterns.entry(handle).or_default();
+        let ahead = bytes.and_then(|bytes| pattern.advance(bytes, permission));
         LockDemand {
-            ahead: self.patterns.lock().entry(handle).or_default().advance(bytes, permission),
+            ahead,
+            prefers_exclusive: ahead.is_none() && pattern.exclusive.advance(permission),
             ..need
         }
     }

@@ -2,7 +2,6 @@
 //! while other nodes have the file open. It then buffers until one of them looks.
 
 use super::lock_ahead::{USEFUL_WRITES, WritePermission};
-use super::{Cache, LockDemand};
 
 /// How many writes go through before an attempt: at least, and at most. They give a reader time to finish.
 const PAUSE: [u64; 2] = [4, 4_096];
@@ -40,17 +39,6 @@ impl ExclusiveAttempts {
             *self = ExclusiveAttempts { pause: 2 * pause, through: 0, buffered: 0 };
         }
         is_due
-    }
-}
-
-impl Cache {
-    /// For a write that could be buffered. A range lock comes first, because `stat` does not revoke it.
-    pub fn consider_exclusive(&self, handle: u64, need: &mut LockDemand) {
-        if need.ahead.is_none() {
-            let permission = self.state().write_permission(need);
-            need.prefers_exclusive =
-                self.patterns.lock().entry(handle).or_default().exclusive.advance(permission);
-        }
     }
 }
 

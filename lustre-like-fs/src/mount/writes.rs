@@ -36,17 +36,18 @@ impl RequestTask {
         // The data of a write that the last daemon has stored may be gone from the journal.
         let in_flight = (may_overlap && !self.was_executed())
             .then(|| self.mount.direct_writes.begin(ino, offset, data.clone()));
-        let mut need =
-            match client.cache().filter(|_| is_direct && flags & (libc::O_DIRECT | libc::O_DSYNC) == 0) {
-                Some(cache) => cache.write_demand(ino, handle, offset..offset + data.len() as u64),
-                None => LockDemand {
-                    is_urgent: is_write_back,
-                    ..LockDemand::new(now().steady, ino, IoAccessMode::Write)
-                },
-            };
-        if !is_write_back && flags & (libc::O_DIRECT | libc::O_DSYNC) == 0 {
-            client.cache().inspect(|cache| cache.consider_exclusive(handle, &mut need));
-        }
+        let need = match client
+            .cache()
+            .filter(|_| !is_write_back && flags & (libc::O_DIRECT | libc::O_DSYNC) == 0)
+        {
+            Some(cache) => {
+                cache.write_demand(ino, handle, is_direct.then_some(offset..offset + data.len() as u64))
+            }
+            None => LockDemand {
+                is_urgent: is_write_back,
+                ..LockDemand::new(now().steady, ino, IoAccessMode::Write)
+            },
+        };
         // The kernel does not tell whether the caller of a paged write may keep set-id bits.
         let clears_set_id = self.clears_set_id || (is_paged && self.caller.uid != 0);
         let attempt = || self.write_locked(handle, offset, &data, flags, clears_set_id, &need);
