@@ -93,6 +93,7 @@ impl Cache {
         self.patterns.lock().remove(&handle);
         {
             let mut state = self.state();
+            state.end_read_turns(ino);
             let size = state.attributes(ino).map(|attr| attr.size);
             if state.note_written(now().steady, ino, size) {
                 self.spares_due.notify_one();

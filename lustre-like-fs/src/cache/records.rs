@@ -59,8 +59,8 @@ pub struct CachedInode {
     pub invalidations: (u32, u32),
     /// Until this time a revocation leaves the pages alone, so that the program that has waited for them can use them.
     pub held_until: Duration,
-    /// Until this time a revocation waits for a writer that has just taken the lock from its readers, unless it pauses.
-    pub writers_turn_until: Duration,
+    /// Until this time a revocation waits for a program that has just taken the lock from other nodes, unless it pauses.
+    pub busy_turn_until: Duration,
     /// When the latest write-back of a page began.
     pub written_back_at: Duration,
     /// One I/O request waits to use the lock alone, so no new request is admitted.
@@ -100,7 +100,7 @@ impl CachedInode {
             pages: None,
             invalidations: (0, 0),
             held_until: Duration::ZERO,
-            writers_turn_until: Duration::ZERO,
+            busy_turn_until: Duration::ZERO,
             written_back_at: Duration::ZERO,
             is_reserved: false,
             has_paged_users: false,

@@ -120,7 +120,7 @@ impl Cache {
         }
         let rest_of_turn = || {
             let (state, now) = (self.state(), now().steady);
-            locks.iter().find_map(|lock| state.rest_of_writers_turn(now, lock.ino))
+            locks.iter().find_map(|lock| state.rest_of_busy_turn(now, lock.ino))
         };
         while let Some(rest) = rest_of_turn() {
             sleep(rest).await;

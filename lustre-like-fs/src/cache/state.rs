@@ -7,6 +7,7 @@ mod failures;
 mod file_locks;
 mod kernel;
 mod pages;
+mod read_turns;
 mod resume;
 mod revocation;
 mod spares;
@@ -40,7 +41,7 @@ use base::NodeId;
 use dlm::Mode;
 use prost::Message;
 use rustix::io::Errno;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 /// With fewer inode numbers left, more are requested.
@@ -73,6 +74,8 @@ pub struct CacheState {
     pub records: InodeCache,
     listings: RetainedListings,
     retained_pages: pages::RetainedPages,
+    /// By inode, for the files that this node has open for writing.
+    read_turns: HashMap<u64, read_turns::ReadTurns>,
     pub log: Log,
     pub names: KernelDentries,
     pub inodes: KernelInodes,
@@ -112,6 +115,7 @@ impl CacheState {
             records: InodeCache::default(),
             listings: RetainedListings::default(),
             retained_pages: Default::default(),
+            read_turns: HashMap::new(),
             racks: Racks::default(),
             copies: 1,
             log,

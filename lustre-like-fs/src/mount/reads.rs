@@ -69,7 +69,11 @@ impl RequestTask {
     ) -> Result<(Option<IoGuard>, Vec<Bytes>), Error> {
         let (client, ino, mut rest) = (self.client(), self.header.nodeid, offset..offset + u64::from(size));
         let access = if paged { IoAccessMode::Pages } else { IoAccessMode::Read };
-        let lock = self.lock(&LockDemand::new(now().steady, ino, access)).await?;
+        let need = LockDemand {
+            may_take_turn: handle & WRITING_HANDLE != 0,
+            ..LockDemand::new(now().steady, ino, access)
+        };
+        let lock = self.lock(&need).await?;
         if let Some(cache) = client.cache().filter(|_| paged) {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
             self.mount.write_error(ino, handle)?;

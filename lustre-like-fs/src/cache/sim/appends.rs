@@ -272,7 +272,7 @@ impl World {
             Packet::Revoke(callback) => {
                 let Callback::Revoke(revoke) = &callback else { panic!("no leader has changed") };
                 // A revocation that arrives before its lock's grant usually waits for that grant.
-                let is_in_turn = state.rest_of_writers_turn(self.now.steady, self.ino).is_some();
+                let is_in_turn = state.rest_of_busy_turn(self.now.steady, self.ino).is_some();
                 if is_in_turn || (state.is_under_way(revoke.locks[0].number) && !self.random.one_in(20)) {
                     self.network.push((at, Packet::Revoke(callback)));
                 } else {

@@ -19,10 +19,10 @@ const GRACE_DOUBLINGS_MAX: u32 = 4;
 const GRACES_MAX: u32 = 500;
 /// A revocation leaves newly filled pages in the page cache for as long as it took to fill them, within these bounds.
 const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(20)];
-/// A sole writer keeps a new exclusive lock for this long, or until it has been idle for the second time. A follower
-/// such as `tail -f` looks again at once while the file grows, and would leave it one write for each lock.
-const WRITERS_TURN: Duration = Duration::from_millis(20);
-const WRITER_IDLE: Duration = Duration::from_millis(4);
+/// A sole writer, or a reader with a turn, keeps a new lock for this long, or until it has been idle for the second
+/// time. A follower such as `tail -f` looks again at once while the file grows, and would leave one write for each lock.
+const BUSY_TURN: Duration = Duration::from_millis(20);
+const BUSY_IDLE: Duration = Duration::from_millis(4);
 
 /// A request that needs a file's lock.
 #[derive(Clone)]
@@ -38,6 +38,8 @@ pub struct LockDemand {
     pub ahead: Option<StridedRange>,
     /// Ask for EX, even if the client has CW. See [`Acquire::prefers_exclusive`].
     pub prefers_exclusive: bool,
+    /// A read through a handle that is open for writing.
+    pub may_take_turn: bool,
 }
 
 impl LockDemand {
@@ -50,6 +52,7 @@ impl LockDemand {
             bytes: None,
             ahead: None,
             prefers_exclusive: false,
+            may_take_turn: false,
         }
     }
 
@@ -144,18 +147,24 @@ impl CacheState {
             entry.written_back_at = now;
         }
         if let Some(entry) = self.records.entries.get_mut(&need.ino)
-            && need.prefers_exclusive
-            && entry.mode == Mode::EX
+            && ((need.prefers_exclusive && entry.mode == Mode::EX)
+                || (need.may_take_turn
+                    && self.read_turns.entry(need.ino).or_default().advance(entry.generation)))
         {
-            entry.writers_turn_until = now + base::limits::shrinkable(WRITERS_TURN, Duration::ZERO);
+            entry.busy_turn_until = now + base::limits::shrinkable(BUSY_TURN, Duration::ZERO);
         }
         self.begin_use(now, need.ino)
     }
 
+    /// Called when a handle that was open for writing is released.
+    pub fn end_read_turns(&mut self, ino: u64) {
+        self.read_turns.remove(&ino);
+    }
+
     /// How long a revocation has to wait at least before it begins; `None` if it need not.
-    pub fn rest_of_writers_turn(&self, now: Duration, ino: u64) -> Option<Duration> {
+    pub fn rest_of_busy_turn(&self, now: Duration, ino: u64) -> Option<Duration> {
         let entry = self.records.entries.get(&ino)?;
-        entry.writers_turn_until.min(entry.last_used + WRITER_IDLE).checked_sub(now)
+        entry.busy_turn_until.min(entry.last_used + BUSY_IDLE).checked_sub(now)
     }
 
     /// Keeps the lock on `ino`, which is held, until [`CacheState::end_use`].
