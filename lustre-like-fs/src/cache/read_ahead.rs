@@ -6,6 +6,7 @@
 //! So a chunk needs no lock of its own, and never holds up a revocation.
 
 use super::state::DataVersion;
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
@@ -29,15 +30,23 @@ pub struct StreamRead {
     pub window_bytes: u64,
 }
 
-/// The streams of a mount, by the handle that began each. `Data` stands for a chunk's bytes, which may still be on
-/// their way.
+/// The streams of a mount. `Data` stands for a chunk's bytes, which may still be on their way.
 pub struct ReadAhead<Data> {
     chunk_bytes: u64,
     chunks_max: usize,
-    streams: HashMap<u64, Stream<Data>>,
+    streams: HashMap<StreamId, Stream<Data>>,
+    /// By handle, the stream of its latest read.
+    readers: HashMap<u64, StreamId>,
+    last_id: StreamId,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct StreamId(u64);
+
 struct Stream<Data> {
+    /// It ends when no handle is left.
+    handles: usize,
+    is_shared: bool,
     is_paged: bool,
     version: DataVersion,
     /// From the first byte that the stream has read to the last.
@@ -53,13 +62,36 @@ struct Stream<Data> {
 struct Chunk<Data> {
     range: Range<u64>,
     unread_bytes: u64,
+    fetched: Duration,
     data: Data,
 }
 
 impl<Data: Clone> Stream<Data> {
     fn new(&StreamRead { is_paged, version, ref range, .. }: &StreamRead) -> Stream<Data> {
         let (span, chunks) = (range.start..range.start, VecDeque::new());
-        Stream { is_paged, version, span, read_bytes: 0, last_read: Duration::ZERO, chunks, fetched_end: 0 }
+        Stream {
+            handles: 0,
+            is_shared: false,
+            is_paged,
+            version,
+            span,
+            read_bytes: 0,
+            last_read: Duration::ZERO,
+            chunks,
+            fetched_end: 0,
+        }
+    }
+
+    /// A reader that lags behind the others continues the stream as long as that has its chunks.
+    fn is_continued_by(
+        &self,
+        &StreamRead { is_paged, version, ref range, .. }: &StreamRead,
+        reordering: u64,
+    ) -> bool {
+        (self.is_paged, self.version) == (is_paged, version)
+            && range.start >= self.span.start
+            && (range.start.abs_diff(self.span.end) <= reordering
+                || self.chunks.iter().any(|chunk| chunk.range.contains(&range.start)))
     }
 
     /// Whether clearly more than every other record has been read.
@@ -85,7 +117,13 @@ impl<Data: Clone> Stream<Data> {
 impl<Data: Clone> ReadAhead<Data> {
     /// Chunks end at multiples of `chunk_bytes`. All streams together keep at most `chunks_max`.
     pub fn new(chunk_bytes: u64, chunks_max: usize) -> ReadAhead<Data> {
-        ReadAhead { chunk_bytes, chunks_max, streams: HashMap::new() }
+        ReadAhead {
+            chunk_bytes,
+            chunks_max,
+            streams: HashMap::new(),
+            readers: HashMap::new(),
+            last_id: StreamId(0),
+        }
     }
 
     /// Records a read, and has `fetch` start the chunks that are due. Returns the chunks that cover the beginning of
@@ -98,17 +136,7 @@ impl<Data: Clone> ReadAhead<Data> {
     ) -> Vec<(Data, Range<u64>)> {
         let (range, reordering) =
             (&read.range, REORDERING_CHUNKS[usize::from(read.is_paged)] * self.chunk_bytes);
-        let continues = |stream: &Stream<Data>| {
-            (stream.is_paged, stream.version) == (read.is_paged, read.version)
-                && range.start >= stream.span.start
-                && range.start.abs_diff(stream.span.end) <= reordering
-        };
-        let shared = read.is_paged.then(|| {
-            let streams = self.streams.iter().filter(|(_, stream)| continues(stream));
-            streams.max_by_key(|(handle, stream)| (stream.read_bytes, **handle)).map(|(handle, _)| *handle)
-        });
-        let handle = shared.flatten().unwrap_or(read.handle);
-        let mut stream = self.streams.remove(&handle).filter(continues).unwrap_or_else(|| Stream::new(read));
+        let (id, mut stream) = self.take_stream(read, reordering);
         let mut next = stream.fetched_end.max(stream.span.end).max(range.start);
         // Half of what has been read, so that a program that stops early has wasted little.
         let window = (stream.span.end - stream.span.start) / 2;
@@ -123,15 +151,45 @@ impl<Data: Clone> ReadAhead<Data> {
                 let range = next..(next + 1).next_multiple_of(self.chunk_bytes).min(read.file_bytes);
                 (next, stream.fetched_end) = (range.end, range.end);
                 let (unread_bytes, data) = (range.end - range.start, fetch(range.clone()));
-                stream.chunks.push_back(Chunk { range, unread_bytes, data });
+                stream.chunks.push_back(Chunk { range, unread_bytes, fetched: now, data });
             }
         }
         let parts = stream.take(range);
         let oldest = stream.span.end.saturating_sub(reordering);
-        stream.chunks.retain(|chunk| chunk.unread_bytes > 0 && chunk.range.end > oldest);
+        // Ranks drift apart. The chunks that wait for the last one leave the first less to read ahead.
+        let may_be_awaited = |chunk: &Chunk<Data>| stream.is_shared && now <= chunk.fetched + IDLE;
+        stream
+            .chunks
+            .retain(|chunk| chunk.unread_bytes > 0 && (chunk.range.end > oldest || may_be_awaited(chunk)));
         stream.last_read = now;
-        self.streams.insert(handle, stream);
+        self.streams.insert(id, stream);
         parts
+    }
+
+    /// Takes the stream that `read` continues out of the table, or begins one, and moves the handle to it.
+    fn take_stream(&mut self, read: &StreamRead, reordering: u64) -> (StreamId, Stream<Data>) {
+        let own = self.readers.get(&read.handle).copied();
+        let continued = match read.is_paged {
+            true => {
+                let streams =
+                    self.streams.iter().filter(|(_, stream)| stream.is_continued_by(read, reordering));
+                streams.max_by_key(|(id, stream)| (stream.read_bytes, **id)).map(|(id, _)| *id)
+            }
+            false => own.filter(|id| {
+                self.streams.get(id).is_some_and(|stream| stream.is_continued_by(read, reordering))
+            }),
+        };
+        let (id, mut stream) = continued.and_then(|id| self.streams.remove_entry(&id)).unwrap_or_else(|| {
+            self.last_id.0 += 1;
+            (self.last_id, Stream::new(read))
+        });
+        if own != Some(id) {
+            self.end(read.handle);
+            self.readers.insert(read.handle, id);
+            stream.handles += 1;
+            stream.is_shared |= stream.handles > 1;
+        }
+        (id, stream)
     }
 
     /// How many chunks a stream that is not in the table may have.
@@ -149,7 +207,14 @@ impl<Data: Clone> ReadAhead<Data> {
 
     /// Called when a handle is released.
     pub fn end(&mut self, handle: u64) {
-        self.streams.remove(&handle);
+        if let Some(Entry::Occupied(mut stream)) =
+            self.readers.remove(&handle).map(|id| self.streams.entry(id))
+        {
+            stream.get_mut().handles -= 1;
+            if stream.get().handles == 0 {
+                stream.remove();
+            }
+        }
     }
 }
 
@@ -242,6 +307,15 @@ mod tests {
     }
 
     #[test]
+    fn a_rank_that_lags_gets_what_was_fetched_for_it_after_the_others_have_ended() {
+        let mut readers = Readers { is_paged: true, ..Readers::new(32) };
+        let (late, timely): (Vec<u64>, Vec<u64>) = (0..100).partition(|chunk| *chunk > 20 && chunk % 8 == 0);
+        timely.into_iter().for_each(|chunk| _ = readers.read(chunk % 8, chunk * CHUNK, CHUNK));
+        (1..8).for_each(|handle| readers.streams.end(handle));
+        assert!(late.into_iter().all(|chunk| readers.read(0, chunk * CHUNK, CHUNK) == CHUNK));
+    }
+
+    #[test]
     fn strided_and_random_readers_fetch_next_to_nothing() {
         for (length, stride) in [(5, 10), (5, 40), (100, 800), (1, 3_571)] {
             let mut readers = Readers::new(32);
@@ -267,7 +341,10 @@ mod tests {
         }
         readers.now = 2 * IDLE;
         readers.read(1, 40 * CHUNK, CHUNK);
-        assert_eq!([1, 2].map(|handle| readers.streams.streams[&handle].chunks.len()), [7, 0]);
+        assert_eq!(
+            [1, 2].map(|handle| readers.streams.streams[&readers.streams.readers[&handle]].chunks.len()),
+            [7, 0]
+        );
         readers.streams.end(1);
         assert_eq!(readers.chunks(), 0);
     }
