@@ -8,6 +8,7 @@
 mod appends;
 mod data;
 mod file_locks;
+mod one_file;
 mod times;
 
 use super::InstalledReply;

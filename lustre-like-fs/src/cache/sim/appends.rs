@@ -3,19 +3,18 @@
 //!
 //! A read or `stat` must see every append that has ended, and a read must find neither a gap nor a record out of place.
 
-use super::{CLIENTS, seeds, start_server};
+use super::one_file::{self, Delivery, Leader, START};
+use super::{CLIENTS, seeds};
 use crate::cache::sole_writer::ExclusiveAttempts;
 use crate::cache::state::{CacheState, LockAdmission, LockDemand, RevocationStep};
 use crate::client::idempotent;
-use crate::mds::coordinator::{Coordinator, RequestTime};
-use crate::mds::record::{REGULAR, ROOT};
-use crate::mds::store::MemoryStore;
+use crate::mds::coordinator::RequestTime;
 use crate::rpc::{
     CACHING_HANDLE, CacheRequest, Callback, ClientId, IoAccessMode, MetadataCall, MetadataResponse,
     RequestNumber,
 };
-use crate::wire::{Create, EntryName, Handle, NamespaceOp};
-use base::{NodeId, Prng};
+use crate::wire::{Handle, NamespaceOp};
+use base::Prng;
 use dlm::Mode;
 use std::time::Duration;
 
@@ -63,21 +62,12 @@ struct Node {
     revocations: Vec<Callback>,
 }
 
-enum Packet {
-    Request(CacheRequest, Box<MetadataCall>),
-    Reply(RequestNumber, Box<MetadataResponse>),
-    Revoke(Callback),
-    Confirm(Callback),
-}
-
 struct World {
     random: Prng,
     now: RequestTime,
     ino: u64,
-    server: Coordinator<MemoryStore>,
-    waiting: Vec<(usize, CacheRequest, MetadataCall)>,
+    leader: Leader,
     nodes: Vec<Node>,
-    network: Vec<(usize, Packet)>,
     /// The stored records; `None` reads as zeros. Each record is its number in the order of all appends.
     objects: Vec<Option<usize>>,
     appended: usize,
@@ -88,24 +78,28 @@ struct World {
 
 impl World {
     fn new(seed: u64, canary: Option<CanaryBug>) -> World {
-        let (mut server, now) =
-            (start_server(MemoryStore::default()), RequestTime { wall: 1, steady: Duration::from_secs(1) });
-        let node = |node| Node {
-            id: ClientId { node: NodeId(node), incarnation: 1 },
-            state: CacheState::new(NodeId(node), Box::new(vec![0; 64 << 10])),
+        let node = |(id, state)| Node {
+            id,
+            state,
             attempts: ExclusiveAttempts::default(),
             appends: None,
             call: None,
             buffers: Vec::new(),
             revocations: Vec::new(),
         };
-        let nodes: Vec<Node> = (1..=CLIENTS as u32).map(node).collect();
-        let place = Some(EntryName { parent: ROOT, name: b"log".into() });
-        let create = idempotent(NamespaceOp::Create(Create { place, mode: REGULAR, ..Create::default() }));
-        let ino = server.serve(now, nodes[0].id, None, &create).unwrap().unwrap().reply.attr.unwrap().ino;
-        let (waiting, network, objects) = Default::default();
-        let random = Prng::new(seed);
-        World { random, now, ino, server, waiting, nodes, network, objects, appended: 0, followed: 0, canary }
+        let (random, leader, nodes) =
+            (Prng::new(seed), Leader::new(), one_file::clients().map(node).collect());
+        World {
+            random,
+            now: START,
+            ino: leader.ino,
+            leader,
+            nodes,
+            objects: Vec::new(),
+            appended: 0,
+            followed: 0,
+            canary,
+        }
     }
 
     fn new_call(&mut self, at: usize) -> Option<Call> {
@@ -156,7 +150,7 @@ impl World {
         };
         let cache = CacheRequest { execute: true, ..state.begin_request(now, &request) };
         call.sent = Some(cache.number);
-        self.network.push((at, Packet::Request(cache, Box::new(request))));
+        self.leader.send(at, cache, request);
         Ok(())
     }
 
@@ -201,14 +195,13 @@ impl World {
         }
         if self.canary.is_none() && call.is_none() && revocations.is_empty() && self.random.one_in(20) {
             *state = CacheState::new(id.node, state.log.copy_area());
-            let writes: Vec<_> =
-                buffers.iter().map(|&(offset, _)| (ino, offset as u64..offset as u64 + 1)).collect();
-            let locks = state.inherited_locks(&writes);
-            let resume = locks.request().unwrap();
-            let number = state.begin_request(now, &MetadataCall::Resume(resume.clone())).number;
-            state.end_request(now, number, self.server.resume(*id, number, &resume).ok());
-            state.resume_locks(&locks, &writes);
-            return writes.iter().for_each(|_| assert_eq!(state.begin_use(now, ino), Mode::EX));
+            self.leader.resume(
+                now,
+                *id,
+                state,
+                buffers.iter().map(|&(offset, _)| offset as u64..offset as u64 + 1),
+            );
+            return assert!(state.exclusive_lock(ino).is_some());
         }
         let (offset, record) = buffers.swap_remove(self.random.below(buffers.len() as u64) as usize);
         if self.canary != Some(CanaryBug::KeepsBuffers) {
@@ -221,21 +214,9 @@ impl World {
         let Node { state, revocations, .. } = &mut self.nodes[at];
         match state.revocation_step(self.now.steady, self.ino, false) {
             RevocationStep::InvalidatePages { .. } => state.pages_invalidated(self.ino),
-            RevocationStep::Done => {
-                self.network.extend(revocations.drain(..).map(|callback| (at, Packet::Confirm(callback))))
-            }
+            RevocationStep::Done => self.leader.confirm(at, revocations),
             step => assert_eq!(step, RevocationStep::Wait),
         }
-    }
-
-    fn serve(&mut self, at: usize, cache: CacheRequest, call: MetadataCall) {
-        match self.server.serve(self.now, self.nodes[at].id, Some(&cache), &call).unwrap() {
-            Some(response) => self.network.push((at, Packet::Reply(cache.number, response.into()))),
-            None => self.waiting.push((at, cache, call)),
-        }
-        let callbacks = self.server.take_callbacks().into_iter();
-        self.network
-            .extend(callbacks.map(|(client, call)| (client.node.0 as usize - 1, Packet::Revoke(call))));
     }
 
     fn receive_reply(
@@ -261,30 +242,18 @@ impl World {
     }
 
     fn deliver(&mut self) -> Result<(), String> {
-        if self.network.is_empty() {
-            return Ok(());
-        }
-        let (at, packet) = self.network.swap_remove(self.random.below(self.network.len() as u64) as usize);
-        let Node { id, state, revocations, .. } = &mut self.nodes[at];
-        match packet {
-            Packet::Request(cache, call) => self.serve(at, cache, *call),
-            Packet::Reply(number, response) => return self.receive_reply(at, number, *response),
-            Packet::Revoke(callback) => {
-                let Callback::Revoke(revoke) = &callback else { panic!("no leader has changed") };
-                // A revocation that arrives before its lock's grant usually waits for that grant.
-                let is_in_turn = state.rest_of_busy_turn(self.now.steady, self.ino).is_some();
-                if is_in_turn || (state.is_under_way(revoke.locks[0].number) && !self.random.one_in(20)) {
-                    self.network.push((at, Packet::Revoke(callback)));
-                } else {
-                    state.begin_revocation(revoke.locks[0]);
-                    revocations.push(callback);
-                }
+        match self.leader.deliver(self.now, &mut self.random) {
+            Some((at, Delivery::Reply(number, response))) => self.receive_reply(at, number, *response)?,
+            Some((at, Delivery::Revoke(callback))) => {
+                let Node { state, revocations, .. } = &mut self.nodes[at];
+                revocations.extend(self.leader.begin_revocation(
+                    self.now.steady,
+                    &mut self.random,
+                    (at, state),
+                    callback,
+                ));
             }
-            Packet::Confirm(callback) => {
-                self.server.confirmed(*id, &callback);
-                let waiting = std::mem::take(&mut self.waiting);
-                waiting.into_iter().for_each(|(at, cache, call)| self.serve(at, cache, call));
-            }
+            None => {}
         }
         Ok(())
     }

@@ -5,18 +5,16 @@
 //! must end soon. Some writes are buffered under range locks, which outlast a restart of their daemon. Direct reads are
 //! served from the daemon's read-ahead where it has them.
 
-use super::{CLIENTS, start_server};
+use super::CLIENTS;
+use super::one_file::{self, Delivery, Leader, START};
 use crate::cache::read_ahead::{ReadAhead, StreamRead};
 use crate::cache::state::{CacheState, DataVersion, LockAdmission, LockDemand, RevocationStep};
-use crate::mds::coordinator::{Coordinator, RequestTime};
-use crate::mds::record::{REGULAR, ROOT};
-use crate::mds::store::MemoryStore;
+use crate::mds::coordinator::RequestTime;
 use crate::rpc::{
-    CACHING_HANDLE, CacheRequest, CacheResponse, Callback, ClientId, FORMAT, IoAccessMode, MetadataCall,
-    RequestNumber, StridedRange,
+    CACHING_HANDLE, Callback, ClientId, FORMAT, IoAccessMode, MetadataCall, RequestNumber, StridedRange,
 };
-use crate::wire::{Create, EntryName, Handle, NamespaceOp};
-use base::{NodeId, Prng};
+use crate::wire::{Handle, NamespaceOp};
+use base::Prng;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -91,21 +89,12 @@ struct Node {
     reads: [u64; PAGES],
 }
 
-enum Packet {
-    Acquire(CacheRequest, MetadataCall),
-    Grant(RequestNumber, Option<CacheResponse>),
-    Revoke(Callback),
-    Confirm(Callback),
-}
-
 struct World {
     random: Prng,
     now: RequestTime,
     ino: u64,
-    server: Coordinator<MemoryStore>,
-    waiting: Vec<(usize, CacheRequest, MetadataCall)>,
+    leader: Leader,
     nodes: Vec<Node>,
-    network: Vec<(usize, Packet)>,
     objects: [u64; PAGES],
     latest: [u64; PAGES],
     finished: u64,
@@ -131,29 +120,12 @@ impl Operation {
 
 impl World {
     fn new(seed: u64, canary: Option<CanaryBug>) -> World {
-        let (mut server, now) =
-            (start_server(MemoryStore::default()), RequestTime { wall: 1, steady: Duration::from_secs(1) });
-        server.namespace.index.format = FORMAT;
-        let ids = (1..=CLIENTS as u32).map(|node| ClientId { node: NodeId(node), incarnation: 1 });
-        let mut serve =
-            |id, call| server.serve(now, id, None, &call).unwrap().unwrap().reply.attr.unwrap().ino;
-        let create = Create {
-            place: Some(EntryName { parent: ROOT, name: b"f".into() }),
-            mode: REGULAR,
-            ..Create::default()
-        };
-        let ino = serve(ids.clone().next().unwrap(), crate::client::idempotent(NamespaceOp::Create(create)));
-        let node = |id: ClientId| {
-            serve(
-                id,
-                MetadataCall::OpenForWriting(Handle {
-                    ino,
-                    node: id.node.0,
-                    incarnation: 1,
-                    handle: CACHING_HANDLE | 1,
-                }),
-            );
-            let state = CacheState::new(id.node, Box::new(vec![0; 256 << 10]));
+        let mut leader = Leader::new();
+        leader.server.namespace.index.format = FORMAT;
+        let ino = leader.ino;
+        let node = |(id, state): (ClientId, CacheState)| {
+            let handle = Handle { ino, node: id.node.0, incarnation: 1, handle: CACHING_HANDLE | 1 };
+            leader.prepare(id, &MetadataCall::OpenForWriting(handle));
             Node {
                 id,
                 state,
@@ -167,15 +139,13 @@ impl World {
                 reads: [0; PAGES],
             }
         };
-        let nodes = ids.map(node).collect();
+        let nodes = one_file::clients().map(node).collect();
         World {
             random: Prng::new(seed),
-            now,
+            now: START,
             ino,
-            server,
-            waiting: vec![],
+            leader,
             nodes,
-            network: vec![],
             objects: [0; PAGES],
             latest: [0; PAGES],
             finished: 0,
@@ -201,6 +171,8 @@ impl World {
         }
         let mut need = LockDemand::new(self.now.steady, self.ino, access);
         need.is_urgent = matches!(kind, KernelRequestKind::WriteBack(..));
+        need.may_take_turn =
+            matches!(access, IoAccessMode::Pages | IoAccessMode::Read) && self.random.one_in(4);
         if let KernelRequestKind::Direct(Operation::Write(page), _) = kind {
             let (start, stride) = (page as u64, [0, 2, 3, 3][self.random.below(4) as usize]);
             let end = start + 1 + self.random.below(PAGES as u64);
@@ -299,7 +271,7 @@ impl World {
                 let call = request.need.call();
                 let sent = state.begin_request(now, &call);
                 request.acquiring = Some(sent.number);
-                self.network.push((at, Packet::Acquire(sent, call)));
+                self.leader.send(at, sent, call);
             }
             _ => {}
         }
@@ -393,22 +365,23 @@ impl World {
         let Some(&(page, value)) = buffers.first() else { return Ok(()) };
         if requests.is_empty() && revocations.is_empty() && self.random.one_in(2) {
             *state = CacheState::new(id.node, state.log.copy_area());
-            let writes: Vec<_> =
-                buffers.iter().map(|&(page, _)| (ino, page as u64..page as u64 + 1)).collect();
-            let locks = state.inherited_locks(&writes);
-            let resume = locks.request().unwrap();
-            let number = state.begin_request(now.steady, &MetadataCall::Resume(resume.clone())).number;
-            state.end_request(now.steady, number, self.server.resume(*id, number, &resume).ok());
-            state.resume_locks(&locks, &writes);
-            writes.iter().for_each(|_| _ = state.begin_use(now.steady, ino));
+            self.leader.resume(
+                now.steady,
+                *id,
+                state,
+                buffers.iter().map(|&(page, _)| page as u64..page as u64 + 1),
+            );
             return Ok(());
         }
         self.shared_buffers += u64::from(others_buffer);
         self.objects[page] = value;
         buffers.remove(0);
         state.end_use(ino);
-        let stat =
-            self.server.serve(now, *id, None, &crate::client::idempotent(NamespaceOp::Getattr(ino))).unwrap();
+        let stat = self
+            .leader
+            .server
+            .serve(now, *id, None, &crate::client::idempotent(NamespaceOp::Getattr(ino)))
+            .unwrap();
         let is_named = stat.is_some_and(|response| response.buffering.contains(&id.node.0));
         if is_named { Ok(()) } else { Err("a stat would have found a stale size".into()) }
     }
@@ -440,34 +413,18 @@ impl World {
             match state.revocation_step(self.now.steady, self.ino, false) {
                 RevocationStep::Wait | RevocationStep::Hold(_) => {}
                 RevocationStep::InvalidatePages { range, .. } => *invalidation = Some(range),
-                RevocationStep::Done => {
-                    self.network.extend(revocations.drain(..).map(|callback| (at, Packet::Confirm(callback))))
-                }
+                RevocationStep::Done => self.leader.confirm(at, revocations),
                 step => panic!("{step:?} without attributes or changes"),
             }
         }
     }
 
-    fn serve(&mut self, at: usize, request: CacheRequest, call: MetadataCall) {
-        match self.server.serve(self.now, self.nodes[at].id, Some(&request), &call).unwrap() {
-            Some(response) => self.network.push((at, Packet::Grant(request.number, response.cache))),
-            None => self.waiting.push((at, request, call)),
-        }
-        let callbacks = self.server.take_callbacks().into_iter();
-        self.network.extend(
-            callbacks.map(|(client, callback)| (client.node.0 as usize - 1, Packet::Revoke(callback))),
-        );
-    }
-
     fn deliver(&mut self) {
-        if self.network.is_empty() {
-            return;
-        }
-        let (at, packet) = self.network.swap_remove(self.random.below(self.network.len() as u64) as usize);
-        let (now, Node { id, state, requests, revocations, .. }) = (self.now.steady, &mut self.nodes[at]);
-        match packet {
-            Packet::Acquire(request, call) => self.serve(at, request, call),
-            Packet::Grant(number, mut response) => {
+        let Some((at, delivery)) = self.leader.deliver(self.now, &mut self.random) else { return };
+        let (now, Node { state, requests, revocations, .. }) = (self.now.steady, &mut self.nodes[at]);
+        match delivery {
+            Delivery::Reply(number, response) => {
+                let mut response = response.cache;
                 if self.canary == Some(CanaryBug::BuffersOutsideItsRange) {
                     let grants = response.iter_mut().flat_map(|response| &mut response.grants);
                     grants.flat_map(|grant| &mut grant.range).for_each(|range| *range = (0..u64::MAX).into());
@@ -487,20 +444,8 @@ impl World {
                     }
                 }
             }
-            Packet::Revoke(callback) => {
-                let Callback::Revoke(revoke) = &callback else { panic!("no leader has changed") };
-                // A revocation that arrives before its lock's grant usually waits for that grant.
-                if state.is_under_way(revoke.locks[0].number) && !self.random.one_in(20) {
-                    return self.network.push((at, Packet::Revoke(callback)));
-                }
-                state.begin_revocation(revoke.locks[0]);
-                revocations.push(callback);
-            }
-            Packet::Confirm(callback) => {
-                self.server.confirmed(*id, &callback);
-                std::mem::take(&mut self.waiting)
-                    .into_iter()
-                    .for_each(|(at, request, call)| self.serve(at, request, call));
+            Delivery::Revoke(callback) => {
+                revocations.extend(self.leader.begin_revocation(now, &mut self.random, (at, state), callback))
             }
         }
     }

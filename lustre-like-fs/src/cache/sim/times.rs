@@ -1,19 +1,18 @@
 //! Three nodes write one file through buffers and set its mtime, while daemons restart and the leader records the
 //! object's time. Every `stat` must find the time of the latest write or the latest that was set, whichever came last.
 
-use super::{CLIENTS, start_server};
+use super::CLIENTS;
+use super::one_file::{self, Leader, START};
 use crate::cache::InstalledReply;
 use crate::cache::state::{CacheAttempt, CacheState, LockAdmission, LockDemand, RevocationStep};
 use crate::client::idempotent;
-use crate::mds::coordinator::{Coordinator, RequestTime};
-use crate::mds::record::{REGULAR, ROOT};
-use crate::mds::store::MemoryStore;
+use crate::mds::coordinator::RequestTime;
 use crate::rpc::{
     CACHING_HANDLE, Callback, ClientId, IoAccessMode, MetadataCall, MetadataResponse, ObjectRef, ObjectStat,
     ObjectState,
 };
-use crate::wire::{Attr, Create, EntryName, Handle, NamespaceOp, SetTime, Setattr};
-use base::{NodeId, Prng};
+use crate::wire::{Attr, Handle, NamespaceOp, SetTime, Setattr};
+use base::Prng;
 use std::time::Duration;
 
 const STEPS: u64 = 10_000;
@@ -42,7 +41,7 @@ struct World {
     random: Prng,
     now: RequestTime,
     ino: u64,
-    server: Coordinator<MemoryStore>,
+    leader: Leader,
     nodes: Vec<Node>,
     object: ObjectStat,
     mtime: i64,
@@ -54,27 +53,21 @@ struct World {
 
 impl World {
     fn new(seed: u64, canary: Option<CanaryBug>) -> World {
-        let (mut server, now) =
-            (start_server(MemoryStore::default()), RequestTime { wall: 1, steady: Duration::from_secs(1) });
-        let node = |node| Node {
-            id: ClientId { node: NodeId(node), incarnation: 1 },
-            state: CacheState::new(NodeId(node), Box::new(vec![0; 64 << 10])),
+        let node = |(id, state)| Node {
+            id,
+            state,
             is_open: false,
             buffers: Vec::new(),
             stats: None,
             revocations: Vec::new(),
         };
-        let nodes: Vec<Node> = (1..=CLIENTS as u32).map(node).collect();
-        let mut serve =
-            |call| server.serve(now, nodes[0].id, None, &call).unwrap().unwrap().reply.attr.unwrap().ino;
-        let place = Some(EntryName { parent: ROOT, name: b"f".into() });
-        let ino =
-            serve(idempotent(NamespaceOp::Create(Create { place, mode: REGULAR, ..Create::default() })));
-        serve(MetadataCall::Assign(ObjectRef { ino, ..ObjectRef::default() }));
+        let (mut leader, now, nodes) = (Leader::new(), START, one_file::clients().map(node).collect());
+        let ino = leader.ino;
+        leader.prepare(one_file::client(0), &MetadataCall::Assign(ObjectRef { ino, ..ObjectRef::default() }));
         let object =
             ObjectStat { state: ObjectState::Present.into(), mtime: now.wall, ..ObjectStat::default() };
         let random = Prng::new(seed);
-        World { random, now, ino, server, nodes, object, mtime: now.wall, deferred: 0, inherited: 0, canary }
+        World { random, now, ino, leader, nodes, object, mtime: now.wall, deferred: 0, inherited: 0, canary }
     }
 
     fn handle(&self, at: usize, number: u64) -> Handle {
@@ -90,7 +83,7 @@ impl World {
         let Node { id, state, .. } = &mut self.nodes[at];
         let flush = state.begin_flush();
         let request = state.begin_request(self.now.steady, &MetadataCall::Flush(flush.clone()));
-        let response = self.server.flush(*id, &request, flush).unwrap();
+        let response = self.leader.server.flush(*id, &request, flush).unwrap();
         state.end_request(self.now.steady, request.number, Some(response));
         state.end_flush();
     }
@@ -107,8 +100,8 @@ impl World {
         self.flush(at);
         let Node { id, state, .. } = &mut self.nodes[at];
         let request = state.begin_request(self.now.steady, call);
-        self.server.admit(*id).unwrap();
-        let mut response = self.server.serve(self.now, *id, Some(&request), call).unwrap();
+        self.leader.server.admit(*id).unwrap();
+        let mut response = self.leader.server.serve(self.now, *id, Some(&request), call).unwrap();
         let cache = response.as_mut().and_then(|response| response.cache.take());
         let delegated = cache.as_ref().is_some_and(|cache| cache.delegated);
         let ignored = state.end_request(self.now.steady, request.number, cache);
@@ -197,7 +190,7 @@ impl World {
     /// What the leader does for a file that has been closed.
     fn record_stats(&mut self) {
         let (ino, stats) = (self.ino, [self.object]);
-        let record = self.server.run(self.now, |change| {
+        let record = self.leader.server.run(self.now, |change| {
             let version = change.inode(ino)?.objects.map_or(0, |map| map.version);
             change.record_stats(ino, version, &stats, false)
         });
@@ -211,7 +204,7 @@ impl World {
         }
         match state.revocation_step(self.now.steady, self.ino, false) {
             RevocationStep::Done => {
-                revocations.drain(..).for_each(|callback| self.server.confirmed(*id, &callback))
+                revocations.drain(..).for_each(|callback| self.leader.server.confirmed(*id, &callback))
             }
             RevocationStep::Flush => self.flush(at),
             RevocationStep::InvalidatePages { .. } => state.pages_invalidated(self.ino),
@@ -226,14 +219,7 @@ impl World {
         (node.state, node.stats) = (CacheState::new(node.id.node, node.state.log.copy_area()), None);
         self.flush(at);
         let (now, Node { id, state, buffers, revocations, .. }) = (self.now, &mut self.nodes[at]);
-        let writes = vec![(self.ino, 0..1); buffers.len()];
-        let locks = state.inherited_locks(&writes);
-        if let Some(resume) = locks.request() {
-            let number = state.begin_request(now.steady, &MetadataCall::Resume(resume.clone())).number;
-            state.end_request(now.steady, number, self.server.resume(*id, number, &resume).ok());
-            state.resume_locks(&locks, &writes);
-        }
-        buffers.iter().for_each(|_| _ = state.begin_use(now.steady, self.ino));
+        self.leader.resume(now.steady, *id, state, buffers.iter().map(|_| 0..1));
         self.inherited += state.resume_times(now).len() as u64;
         if self.canary == Some(CanaryBug::DropsPendingTime) {
             state.record_time(now, self.ino, Vec::new());
@@ -260,7 +246,7 @@ impl World {
             }
             _ => self.advance_revocation(at),
         }
-        for (client, callback) in self.server.take_callbacks() {
+        for (client, callback) in self.leader.server.take_callbacks() {
             let node = &mut self.nodes[client.node.0 as usize - 1];
             begin_revocation(&mut node.state, &callback);
             node.revocations.push(callback);
