@@ -22,7 +22,7 @@ import subprocess
 import sys
 import time
 
-KINDS = ["small", "large", "replaced", "mode", "name", "log", "mapped", "link", "strided", "followed", "dated"]
+KINDS = "small large replaced mode name log mapped link strided followed dated scanned".split()
 LARGE_OFFSET = (1 << 20) - 4096
 SLOT = 512
 LISTED = [f"{number:0200}" for number in range(30)]
@@ -31,6 +31,8 @@ RECORD = 10_000
 BURST, STRIDED_OFFSET = 8, 1 << 16
 # A value of a followed register is appended this many times, through a descriptor that stays open.
 LINES, LINE = 40, 200
+# A value of a scanned register begins each of these blocks. A read takes the next block, which may have been read ahead.
+BLOCKS, BLOCK = 12, 1 << 18
 
 
 def is_export() -> bool:
@@ -55,6 +57,7 @@ class Registers:
         self.stride = nodes * SLOT
         # The descriptor of each followed file, and how much of it has been read.
         self.followers: dict[str, tuple[int, int]] = {}
+        self.scanners: dict[str, int] = {}
 
     def create(self) -> None:
         own = self.own
@@ -63,7 +66,7 @@ class Registers:
             with open(f"{kind}{own}", "wb") as file:
                 file.write(value)
         self.appender = os.open(f"followed{own}", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-        for kind in ["large", "replaced", "mode", "name", "link", "strided", "dated"]:
+        for kind in ["large", "replaced", "mode", "name", "link", "strided", "dated", "scanned"]:
             self.write(kind, 0)
 
     def write(self, kind: str, value: int) -> None:
@@ -88,6 +91,11 @@ class Registers:
         elif kind == "followed":
             for _ in range(LINES):
                 os.write(self.appender, data * (LINE // 8))
+        elif kind == "scanned":
+            file = os.open(path, os.O_WRONLY | os.O_CREAT)
+            for block in range(BLOCKS):
+                os.pwrite(file, data, block * BLOCK)
+            os.close(file)
         elif kind == "link":
             os.symlink(str(value), f"{path}.new")
             os.rename(f"{path}.new", path)
@@ -130,6 +138,8 @@ class Registers:
             return os.stat(path).st_size // 800
         if kind == "followed":
             return self.follow(path)
+        if kind == "scanned":
+            return self.scan(path)
         if kind == "strided":
             return number(os.pread(self.strided, 8, STRIDED_OFFSET + (BURST - 1) * self.stride + node * SLOT))
         if kind == "mapped":
@@ -150,6 +160,15 @@ class Registers:
         else:
             os.close(file)
         return value
+
+    def scan(self, path: str) -> int:
+        file = self.scanners.pop(path, None) or os.open(path, os.O_RDONLY)
+        data = os.read(file, BLOCK)
+        if len(data) == BLOCK:
+            self.scanners[path] = file
+        else:
+            os.close(file)
+        return number(data)
 
     def follow(self, path: str) -> int:
         """Does what `tail -f` does, and checks the new lines."""
