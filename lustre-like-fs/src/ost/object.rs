@@ -337,13 +337,14 @@ impl Object {
             return Ok(extents.gaps(&range).map(|gap| gap.end - gap.start).sum());
         }
         let hole = self.seek_in(&self.data, SeekFrom::Hole(range.start)).await?.unwrap_or(range.start);
-        // Earlier allocations show only in the number of blocks.
-        let stat = self.data.stat()?;
-        let is_allocated = stat.blocks * 512 >= stat.length.max(range.end);
+        // An earlier daemon's allocations show only in the number of blocks, which also counts those beyond the end.
+        let (stat, allocated) = (self.data.stat()?, self.allocated.lock());
+        let is_allocated =
+            allocated.is_empty() && range.end <= stat.length && stat.blocks * 512 >= stat.length;
         if is_allocated || hole >= range.end {
             return Ok(0);
         }
-        Ok(self.allocated.lock().gaps(&(hole..range.end)).map(|gap| gap.end - gap.start).sum())
+        Ok(allocated.gaps(&(hole..range.end)).map(|gap| gap.end - gap.start).sum())
     }
 
     async fn extents(&self, range: Range<u64>) -> Result<Option<RangeSet<u64>>, ObjectError> {

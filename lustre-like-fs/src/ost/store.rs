@@ -307,6 +307,7 @@ mod tests {
             let open = store.get_or_create(name.into()).await.unwrap();
             assert_eq!(open.space_for(100 << 12..200 << 12).await.unwrap(), 50 << 12);
             assert_eq!(open.space_for(198 << 12..199 << 12).await.unwrap(), 0);
+            assert_eq!(open.space_for(0..1 << 12).await.unwrap(), 1 << 12);
         }
     }
 }
