@@ -6,6 +6,7 @@
 //! So a chunk needs no lock of its own, and never holds up a revocation.
 
 use super::state::DataVersion;
+use rangemap::RangeSet;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
@@ -14,6 +15,8 @@ use std::time::Duration;
 /// A read continues a stream if it begins within this many chunks of the stream's end, because requests can overtake
 /// each other. The second is for the page cache, which the kernel fills for several readers at once.
 const REORDERING_CHUNKS: [u64; 2] = [4, 16];
+/// A file's record of filled pages starts over with more ranges than this, which only random reads leave.
+const FILLED_RANGES_MAX: usize = 256;
 /// When chunks are scarce, a stream loses its own after being idle for this long.
 const IDLE: Duration = Duration::from_secs(1);
 
@@ -38,6 +41,8 @@ pub struct ReadAhead<Data> {
     /// By handle, the stream of its latest read.
     readers: HashMap<u64, StreamId>,
     last_id: StreamId,
+    /// What has been read into the page cache of each file that has a stream. The kernel will not ask for it again.
+    filled: HashMap<DataVersion, RangeSet<u64>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,8 +95,11 @@ impl<Data: Clone> Stream<Data> {
     ) -> bool {
         (self.is_paged, self.version) == (is_paged, version)
             && range.start >= self.span.start
-            && (range.start.abs_diff(self.span.end) <= reordering
-                || self.chunks.iter().any(|chunk| chunk.range.contains(&range.start)))
+            && (range.start.abs_diff(self.span.end) <= reordering || self.has_chunk_at(range.start))
+    }
+
+    fn has_chunk_at(&self, offset: u64) -> bool {
+        self.chunks.iter().any(|chunk| chunk.range.contains(&offset))
     }
 
     /// Whether clearly more than every other record has been read.
@@ -123,6 +131,7 @@ impl<Data: Clone> ReadAhead<Data> {
             streams: HashMap::new(),
             readers: HashMap::new(),
             last_id: StreamId(0),
+            filled: HashMap::new(),
         }
     }
 
@@ -146,14 +155,19 @@ impl<Data: Clone> ReadAhead<Data> {
         let is_sequential = has_begun && stream.is_dense();
         let end = if is_sequential { stream.span.end + window.min(read.window_bytes) } else { 0 };
         if next < end.min(read.file_bytes) {
-            let share = self.share(now);
+            let (share, needless) = (self.share(now), self.needless(read));
             while next < end.min(read.file_bytes) && stream.chunks.len() < share {
-                let range = next..(next + 1).next_multiple_of(self.chunk_bytes).min(read.file_bytes);
-                (next, stream.fetched_end) = (range.end, range.end);
-                let (unread_bytes, data) = (range.end - range.start, fetch(range.clone()));
-                stream.chunks.push_back(Chunk { range, unread_bytes, fetched: now, data });
+                let whole = next..(next + 1).next_multiple_of(self.chunk_bytes).min(read.file_bytes);
+                let gap = needless.gaps(&whole).next();
+                next = gap.as_ref().map_or(whole.end, |gap| gap.end);
+                stream.fetched_end = next;
+                if let Some(range) = gap {
+                    let (unread_bytes, data) = (range.end - range.start, fetch(range.clone()));
+                    stream.chunks.push_back(Chunk { range, unread_bytes, fetched: now, data });
+                }
             }
         }
+        self.note_filled(read);
         let parts = stream.take(range);
         let oldest = stream.span.end.saturating_sub(reordering);
         // Ranks drift apart. The chunks that wait for the last one leave the first less to read ahead.
@@ -166,6 +180,30 @@ impl<Data: Clone> ReadAhead<Data> {
         parts
     }
 
+    /// What a stream that is not in the table need not fetch: the file's pages, and the chunks that will become pages.
+    fn needless(&self, read: &StreamRead) -> RangeSet<u64> {
+        let Some(filled) = self.filled.get(&read.version).filter(|_| read.is_paged) else {
+            return RangeSet::new();
+        };
+        let others = self.streams.values().filter(|stream| stream.is_paged && stream.version == read.version);
+        filled
+            .iter()
+            .chain(others.flat_map(|stream| &stream.chunks).map(|chunk| &chunk.range))
+            .cloned()
+            .collect()
+    }
+
+    fn note_filled(&mut self, read: &StreamRead) {
+        if read.is_paged && !read.range.is_empty() {
+            let filled = self.filled.entry(read.version).or_default();
+            // A second read of a page shows that the kernel has dropped some.
+            if filled.overlaps(&read.range) || filled.len() > FILLED_RANGES_MAX {
+                filled.clear();
+            }
+            filled.insert(read.range.clone());
+        }
+    }
+
     /// Takes the stream that `read` continues out of the table, or begins one, and moves the handle to it.
     fn take_stream(&mut self, read: &StreamRead, reordering: u64) -> (StreamId, Stream<Data>) {
         let own = self.readers.get(&read.handle).copied();
@@ -173,7 +211,11 @@ impl<Data: Clone> ReadAhead<Data> {
             true => {
                 let streams =
                     self.streams.iter().filter(|(_, stream)| stream.is_continued_by(read, reordering));
-                streams.max_by_key(|(id, stream)| (stream.read_bytes, **id)).map(|(id, _)| *id)
+                streams
+                    .max_by_key(|(id, stream)| {
+                        (stream.has_chunk_at(read.range.start), stream.read_bytes, **id)
+                    })
+                    .map(|(id, _)| *id)
             }
             false => own.filter(|id| {
                 self.streams.get(id).is_some_and(|stream| stream.is_continued_by(read, reordering))
@@ -184,7 +226,7 @@ impl<Data: Clone> ReadAhead<Data> {
             (self.last_id, Stream::new(read))
         });
         if own != Some(id) {
-            self.end(read.handle);
+            self.leave(read.handle, Some(read.version));
             self.readers.insert(read.handle, id);
             stream.handles += 1;
             stream.is_shared |= stream.handles > 1;
@@ -207,12 +249,23 @@ impl<Data: Clone> ReadAhead<Data> {
 
     /// Called when a handle is released.
     pub fn end(&mut self, handle: u64) {
-        if let Some(Entry::Occupied(mut stream)) =
-            self.readers.remove(&handle).map(|id| self.streams.entry(id))
-        {
-            stream.get_mut().handles -= 1;
-            if stream.get().handles == 0 {
-                stream.remove();
+        self.leave(handle, None);
+    }
+
+    /// Takes a handle off its stream. `next` is the version of the stream that it goes on to.
+    fn leave(&mut self, handle: u64, next: Option<DataVersion>) {
+        let Some(Entry::Occupied(mut stream)) = self.readers.remove(&handle).map(|id| self.streams.entry(id))
+        else {
+            return;
+        };
+        stream.get_mut().handles -= 1;
+        if stream.get().handles == 0 {
+            let version = stream.remove().version;
+            if next != Some(version)
+                && self.filled.contains_key(&version)
+                && self.streams.values().all(|other| other.version != version)
+            {
+                self.filled.remove(&version);
             }
         }
     }
@@ -313,6 +366,19 @@ mod tests {
         timely.into_iter().for_each(|chunk| _ = readers.read(chunk % 8, chunk * CHUNK, CHUNK));
         (1..8).for_each(|handle| readers.streams.end(handle));
         assert!(late.into_iter().all(|chunk| readers.read(0, chunk * CHUNK, CHUNK) == CHUNK));
+    }
+
+    #[test]
+    fn what_a_rank_has_read_far_ahead_is_not_fetched_again_until_its_pages_are_gone() {
+        let mut readers = Readers { is_paged: true, ..Readers::new(32) };
+        let (early, rest): (Vec<u64>, Vec<u64>) = (0..100).partition(|chunk| chunk % 20 == 19);
+        early.into_iter().for_each(|chunk| _ = readers.read(1, chunk * CHUNK, CHUNK));
+        let served: u64 = rest.into_iter().map(|chunk| readers.read(2, chunk * CHUNK, CHUNK)).sum();
+        assert_eq!((served, readers.fetched_bytes), (9_400, 9_450));
+        readers.streams.end(2);
+        assert_eq!((0..100).map(|chunk| readers.read(3, chunk * CHUNK, CHUNK)).sum::<u64>(), 9_900);
+        [1, 3].into_iter().for_each(|handle| readers.streams.end(handle));
+        assert!(readers.streams.filled.is_empty());
     }
 
     #[test]

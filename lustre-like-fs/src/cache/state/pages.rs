@@ -16,7 +16,7 @@ const WINDOW_BYTES: [u64; 2] = [4 << 20, 32 << 20];
 const RETAINED_MAX: usize = 65_536;
 
 /// Changes whenever a file's data may have changed: with each write on this node, and with each new lock.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct DataVersion(pub u64);
 
 /// What a new descriptor of a regular file is for.
