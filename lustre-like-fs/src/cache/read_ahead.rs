@@ -7,7 +7,6 @@
 
 use super::state::DataVersion;
 use rangemap::RangeSet;
-use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
@@ -41,17 +40,23 @@ pub struct ReadAhead<Data> {
     /// By handle, the stream of its latest read.
     readers: HashMap<u64, StreamId>,
     last_id: StreamId,
-    /// What has been read into the page cache of each file that has a stream. The kernel will not ask for it again.
-    filled: HashMap<DataVersion, RangeSet<u64>>,
+    files: HashMap<DataVersion, PagedFile>,
+}
+
+/// What the streams have in common that fill the pages of one file. It lasts while one of them has a handle.
+struct PagedFile {
+    /// `None` once a second handle has read. Ranks drift apart, so the chunks that one has passed wait for the others.
+    only_handle: Option<u64>,
+    /// What has been read into the page cache. The kernel will not ask for it again.
+    filled: RangeSet<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct StreamId(u64);
 
 struct Stream<Data> {
-    /// It ends when no handle is left.
+    /// It ends when no handle is left, unless its chunks wait for a rank.
     handles: usize,
-    is_shared: bool,
     is_paged: bool,
     version: DataVersion,
     /// From the first byte that the stream has read to the last.
@@ -76,7 +81,7 @@ impl<Data: Clone> Stream<Data> {
         let (span, chunks) = (range.start..range.start, VecDeque::new());
         Stream {
             handles: 0,
-            is_shared: false,
+
             is_paged,
             version,
             span,
@@ -131,7 +136,7 @@ impl<Data: Clone> ReadAhead<Data> {
             streams: HashMap::new(),
             readers: HashMap::new(),
             last_id: StreamId(0),
-            filled: HashMap::new(),
+            files: HashMap::new(),
         }
     }
 
@@ -169,12 +174,10 @@ impl<Data: Clone> ReadAhead<Data> {
         }
         self.note_filled(read);
         let parts = stream.take(range);
-        let oldest = stream.span.end.saturating_sub(reordering);
-        // Ranks drift apart. The chunks that wait for the last one leave the first less to read ahead.
-        let may_be_awaited = |chunk: &Chunk<Data>| stream.is_shared && now <= chunk.fetched + IDLE;
-        stream
-            .chunks
-            .retain(|chunk| chunk.unread_bytes > 0 && (chunk.range.end > oldest || may_be_awaited(chunk)));
+        let (oldest, is_shared) = (stream.span.end.saturating_sub(reordering), self.is_shared(&stream));
+        stream.chunks.retain(|chunk| {
+            chunk.unread_bytes > 0 && (chunk.range.end > oldest || (is_shared && now <= chunk.fetched + IDLE))
+        });
         stream.last_read = now;
         self.streams.insert(id, stream);
         parts
@@ -182,7 +185,7 @@ impl<Data: Clone> ReadAhead<Data> {
 
     /// What a stream that is not in the table need not fetch: the file's pages, and the chunks that will become pages.
     fn needless(&self, read: &StreamRead) -> RangeSet<u64> {
-        let Some(filled) = self.filled.get(&read.version).filter(|_| read.is_paged) else {
+        let Some(PagedFile { filled, .. }) = self.files.get(&read.version).filter(|_| read.is_paged) else {
             return RangeSet::new();
         };
         let others = self.streams.values().filter(|stream| stream.is_paged && stream.version == read.version);
@@ -193,9 +196,15 @@ impl<Data: Clone> ReadAhead<Data> {
             .collect()
     }
 
+    fn is_shared(&self, stream: &Stream<Data>) -> bool {
+        stream.is_paged && self.files.get(&stream.version).is_some_and(|file| file.only_handle.is_none())
+    }
+
     fn note_filled(&mut self, read: &StreamRead) {
         if read.is_paged && !read.range.is_empty() {
-            let filled = self.filled.entry(read.version).or_default();
+            let new = PagedFile { only_handle: Some(read.handle), filled: RangeSet::new() };
+            let PagedFile { only_handle, filled } = self.files.entry(read.version).or_insert(new);
+            only_handle.take_if(|handle| *handle != read.handle);
             // A second read of a page shows that the kernel has dropped some.
             if filled.overlaps(&read.range) || filled.len() > FILLED_RANGES_MAX {
                 filled.clear();
@@ -229,7 +238,6 @@ impl<Data: Clone> ReadAhead<Data> {
             self.leave(read.handle, Some(read.version));
             self.readers.insert(read.handle, id);
             stream.handles += 1;
-            stream.is_shared |= stream.handles > 1;
         }
         (id, stream)
     }
@@ -244,6 +252,7 @@ impl<Data: Clone> ReadAhead<Data> {
                 (others, chunks) = (others + 1, chunks + stream.chunks.len());
             }
         }
+        self.streams.retain(|_, stream| stream.handles > 0 || !stream.chunks.is_empty());
         (self.chunks_max / (others + 1)).min(self.chunks_max.saturating_sub(chunks))
     }
 
@@ -254,19 +263,20 @@ impl<Data: Clone> ReadAhead<Data> {
 
     /// Takes a handle off its stream. `next` is the version of the stream that it goes on to.
     fn leave(&mut self, handle: u64, next: Option<DataVersion>) {
-        let Some(Entry::Occupied(mut stream)) = self.readers.remove(&handle).map(|id| self.streams.entry(id))
+        let Some((id, mut stream)) =
+            self.readers.remove(&handle).and_then(|id| self.streams.remove_entry(&id))
         else {
             return;
         };
-        stream.get_mut().handles -= 1;
-        if stream.get().handles == 0 {
-            let version = stream.remove().version;
-            if next != Some(version)
-                && self.filled.contains_key(&version)
-                && self.streams.values().all(|other| other.version != version)
-            {
-                self.filled.remove(&version);
-            }
+        let version = stream.version;
+        stream.handles -= 1;
+        if stream.handles > 0 || (self.is_shared(&stream) && !stream.chunks.is_empty()) {
+            self.streams.insert(id, stream);
+        }
+        let is_used = |stream: &Stream<Data>| stream.version == version && stream.handles > 0;
+        if next != Some(version) && self.files.contains_key(&version) && !self.streams.values().any(is_used) {
+            self.files.remove(&version);
+            self.streams.retain(|_, stream| stream.version != version);
         }
     }
 }
@@ -378,7 +388,15 @@ mod tests {
         readers.streams.end(2);
         assert_eq!((0..100).map(|chunk| readers.read(3, chunk * CHUNK, CHUNK)).sum::<u64>(), 9_900);
         [1, 3].into_iter().for_each(|handle| readers.streams.end(handle));
-        assert!(readers.streams.filled.is_empty());
+        assert!(readers.streams.files.is_empty() && readers.streams.streams.is_empty());
+    }
+
+    #[test]
+    fn chunks_wait_for_the_other_ranks_when_the_one_that_fetched_them_jumps_ahead() {
+        let mut readers = Readers { is_paged: true, ..Readers::new(32) };
+        readers.read(2, 99 * CHUNK, CHUNK);
+        (0..20).chain([60]).for_each(|chunk| _ = readers.read(1, chunk * CHUNK, CHUNK));
+        assert_eq!(readers.read(2, 20 * CHUNK, CHUNK), CHUNK);
     }
 
     #[test]
