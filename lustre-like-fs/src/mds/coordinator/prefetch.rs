@@ -1,6 +1,6 @@
 //! Predicts the files that a client will use next: those of a listing, those that follow in their directory, those with
-//! the next numbers in their names, those further on in a tree that it walks, or the rest of a small directory that it
-//! empties.
+//! the next numbers in their names, also at a stride, those further on in a tree that it walks, or the rest of a small
+//! directory that it empties.
 
 use super::grants::{GrantPlan, SMALL_DIRECTORY};
 use super::{Coordinator, RequestTime, Requester};
@@ -43,6 +43,8 @@ pub struct ScanPosition {
     /// The last name that it has asked for, and how many files were prefetched then.
     name: Option<NumberedName>,
     count: usize,
+    /// The distance between the numbers in its names.
+    stride: usize,
     time: Duration,
 }
 
@@ -68,12 +70,22 @@ impl NumberedName {
         [&self.prefix, digits.as_bytes(), &self.suffix].concat()
     }
 
+    /// How far the number is beyond that of the scan's last name; `None` if the names differ otherwise.
+    fn distance(&self, scan: &ScanPosition) -> Option<usize> {
+        let last =
+            scan.name.as_ref().filter(|last| (&last.prefix, &last.suffix) == (&self.prefix, &self.suffix))?;
+        self.number.checked_sub(last.number)?.try_into().ok()
+    }
+
     fn follows(&self, scan: &ScanPosition) -> bool {
-        scan.name.as_ref().is_some_and(|last| {
-            (&last.prefix, &last.suffix) == (&self.prefix, &self.suffix)
-                && (last.number + 1..=last.number + 1 + (scan.count + scan.count.min(GAP_SMALL)) as u64)
-                    .contains(&self.number)
-        })
+        self.distance(scan)
+            .is_some_and(|distance| (1..=1 + scan.count + scan.count.min(GAP_SMALL)).contains(&distance))
+    }
+
+    /// Whether this is the first name at the scan's stride that was not prefetched, as for a rank that takes every
+    /// hundredth file.
+    fn keeps_stride(&self, scan: &ScanPosition) -> bool {
+        scan.stride > 1 && self.distance(scan) == scan.stride.checked_mul(scan.count + 1)
     }
 }
 
@@ -108,8 +120,10 @@ impl<S: Store> Coordinator<S> {
                     let last =
                         self.sequences.get(&scanner).filter(|last| now.steady <= last.time + WALK_GAP_MAX);
                     let count = last.map_or(1, |last| last.count + 1);
-                    prefetch.sequence =
-                        Some((scanner, ScanPosition { cookies: 0..=0, name: None, count, time: now.steady }));
+                    prefetch.sequence = Some((
+                        scanner,
+                        ScanPosition { cookies: 0..=0, name: None, count, stride: 0, time: now.steady },
+                    ));
                     is_walk = count >= WALK_MIN;
                 }
                 let limit = if is_trial { PREFETCH[0] } else { LISTED_INODES_MAX };
@@ -240,7 +254,11 @@ impl<S: Store> Coordinator<S> {
     ) -> Result<(Vec<u64>, ScanPosition), Error> {
         let ((_, directory, removes), name) = (scanner, NumberedName::parse(name));
         let last = self.sequences.get(&scanner);
-        let numbered = name.as_ref().filter(|name| last.is_some_and(|last| name.follows(last)));
+        let (numbered, stride) = match name.as_ref().zip(last) {
+            Some((name, last)) if name.follows(last) => (Some(name), 1),
+            Some((name, last)) if name.keeps_stride(last) => (Some(name), last.stride),
+            other => (None, other.and_then(|(name, last)| name.distance(last)).unwrap_or(0)),
+        };
         let count =
             last.filter(|last| numbered.is_some() || last.cookies.contains(&cookie)).map_or(0, |last| {
                 let is_dense =
@@ -248,7 +266,7 @@ impl<S: Store> Coordinator<S> {
                 let count = if is_dense { last.count * 4 } else { last.count / 4 };
                 count.clamp(PREFETCH[0], if removes { REMOVALS_MAX } else { PREFETCH[1] })
             });
-        let next = |steps| self.link(directory, &numbered?.after(steps)).transpose();
+        let next = |steps| self.link(directory, &numbered?.after(steps * stride)).transpose();
         let mut files: Vec<(u64, u64)> = (1..=count)
             .map_while(next)
             .map(|link| link.map(|link| (link.cookie, link.ino)))
@@ -261,7 +279,7 @@ impl<S: Store> Coordinator<S> {
         let cookies = cookie + 1..=files.last().map_or(cookie, |(last, _)| cookie.max(*last)) + GAP_MAX;
         Ok((
             files.into_iter().map(|(_, ino)| ino).collect(),
-            ScanPosition { cookies, name, count, time: now.steady },
+            ScanPosition { cookies, name, count, stride, time: now.steady },
         ))
     }
 
@@ -301,6 +319,17 @@ mod tests {
             assert_eq!(next(name), Some(expected.into()));
         }
         assert_eq!([next("none"), next("99999999999")], [None, None]);
+    }
+
+    #[test]
+    fn a_stride_goes_on_after_the_files_that_were_prefetched() {
+        let name = NumberedName::parse(b"f.100");
+        let scan = ScanPosition { cookies: 0..=0, name, count: 8, stride: 100, time: Duration::ZERO };
+        let keeps = |name: &str| NumberedName::parse(name.as_bytes()).unwrap().keeps_stride(&scan);
+        assert_eq!(
+            ["f.1000", "f.1001", "f.200", "g.1000", "f.0"].map(keeps),
+            [true, false, false, false, false]
+        );
     }
 
     proptest::proptest! {
