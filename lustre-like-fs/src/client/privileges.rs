@@ -2,6 +2,7 @@
 
 use super::Client;
 use crate::error::Error;
+use crate::mds::ops::acl::CAPABILITIES;
 use crate::wire::{Attr, EntryName, NamespaceOp, Setattr};
 use base::limits::shrinkable;
 use parking_lot::Mutex;
@@ -11,7 +12,6 @@ use std::time::Duration;
 
 /// A node announces what it sets on a shared file. An older build does not, so writes also check after this time.
 const MODE_VALID: Duration = Duration::from_secs(1);
-const CAPABILITIES: &[u8] = b"security.capability";
 const CHECKED_MAX: usize = 4_096;
 
 /// The files with extended attributes that were found to have no capabilities, each with its ctime at that check.

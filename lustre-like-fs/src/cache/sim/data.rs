@@ -8,12 +8,14 @@
 use super::CLIENTS;
 use super::one_file::{self, Delivery, Leader, START};
 use crate::cache::read_ahead::{ReadAhead, StreamRead};
-use crate::cache::state::{CacheState, DataVersion, LockAdmission, LockDemand, RevocationStep};
+use crate::cache::state::{CacheAttempt, CacheState, DataVersion, LockAdmission, LockDemand, RevocationStep};
+use crate::client::idempotent;
 use crate::mds::coordinator::RequestTime;
+use crate::mds::ops::acl::CAPABILITIES;
 use crate::rpc::{
     CACHING_HANDLE, Callback, ClientId, FORMAT, IoAccessMode, MetadataCall, RequestNumber, StridedRange,
 };
-use crate::wire::{Handle, NamespaceOp};
+use crate::wire::{EntryName, Handle, NamespaceOp, Setxattr};
 use base::Prng;
 use std::ops::Range;
 use std::time::Duration;
@@ -377,11 +379,7 @@ impl World {
         self.objects[page] = value;
         buffers.remove(0);
         state.end_use(ino);
-        let stat = self
-            .leader
-            .server
-            .serve(now, *id, None, &crate::client::idempotent(NamespaceOp::Getattr(ino)))
-            .unwrap();
+        let stat = self.leader.server.serve(now, *id, None, &idempotent(NamespaceOp::Getattr(ino))).unwrap();
         let is_named = stat.is_some_and(|response| response.buffering.contains(&id.node.0));
         if is_named { Ok(()) } else { Err("a stat would have found a stale size".into()) }
     }
@@ -505,5 +503,25 @@ fn the_canaries_are_caught() {
     ] {
         let mut faults = (0..40).filter_map(|seed| simulate(seed, Some(canary)).err());
         assert!(faults.any(|fault| fault.contains(sign)), "{sign}");
+    }
+}
+
+/// The server would wait for the revocation of the write's lock.
+#[test]
+fn a_write_needs_no_server_to_remove_the_capabilities_of_a_file_with_large_attributes() {
+    for names in [&[&b"user.large"[..]][..], &[b"user.large", CAPABILITIES]] {
+        let (mut leader, (id, mut state)) = (Leader::new(), one_file::clients().next().unwrap());
+        let ino = leader.ino;
+        let place = |name: &[u8]| EntryName { parent: ino, name: name.into() };
+        for name in names {
+            let set = Setxattr { place: Some(place(name)), value: vec![1; 5_000], flags: 0 };
+            leader.prepare(id, &idempotent(NamespaceOp::Setxattr(set)));
+        }
+        let call = LockDemand::new(START.steady, ino, IoAccessMode::Exclusive).call();
+        let request = state.begin_request(START.steady, &call);
+        let response = leader.server.serve(START, id, Some(&request), &call).unwrap().unwrap();
+        state.end_request(START.steady, request.number, response.cache);
+        let attempt = state.execute(START, &idempotent(NamespaceOp::Removexattr(place(CAPABILITIES))));
+        assert!(matches!(attempt, CacheAttempt::Done(result) if result.is_ok() == (names.len() == 2)));
     }
 }

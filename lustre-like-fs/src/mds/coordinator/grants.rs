@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 /// A directory with at most this many names is sent whole with any lock.
 pub(super) const SMALL_DIRECTORY: u64 = 256;
 const NAMES_PER_GRANT: usize = 2_048;
-/// With more bytes of extended attributes only the ACLs are cached.
+/// With more bytes of extended attributes only the ACLs are cached, unless the file has capabilities.
 const XATTR_BYTES_MAX: usize = 4_096;
 const PREFETCH_BYTES_MAX: usize = 512 << 10;
 const SEQUENCES_MAX: usize = 4_096;
@@ -289,11 +289,17 @@ impl<S: Store> Coordinator<S> {
         if !inode.never_had_xattrs {
             let prefix = record::xattr_key(ino, &[]);
             let xattrs = store.scan(&prefix, &prefix, usize::MAX)?;
-            grant.all_xattrs =
-                xattrs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() <= XATTR_BYTES_MAX;
+            // A write removes the capabilities under its lock. Asking for records then could wait for a revocation that
+            // waits for the write.
+            let capabilities = record::xattr_key(ino, acl::CAPABILITIES);
+            grant.all_xattrs = xattrs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
+                <= XATTR_BYTES_MAX
+                || xattrs.iter().any(|(key, _)| *key == capabilities);
             match grant.all_xattrs {
                 true => grant.rows.extend(xattrs.into_iter().map(present)),
-                false => keys.extend([acl::ACCESS, acl::DEFAULT].map(|name| record::xattr_key(ino, name))),
+                false => keys.extend(
+                    [acl::ACCESS, acl::DEFAULT, acl::CAPABILITIES].map(|name| record::xattr_key(ino, name)),
+                ),
             }
         }
         for key in keys {

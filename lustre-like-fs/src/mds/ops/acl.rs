@@ -8,6 +8,8 @@ use rustix::io::Errno;
 
 pub const ACCESS: &[u8] = b"system.posix_acl_access";
 pub const DEFAULT: &[u8] = b"system.posix_acl_default";
+/// The attribute that gives a program capabilities. Like the ACLs, it is always cached with its inode.
+pub const CAPABILITIES: &[u8] = b"security.capability";
 
 const VERSION: [u8; 4] = 2u32.to_le_bytes();
 const OWNER: u16 = 0x01;
