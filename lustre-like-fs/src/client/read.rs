@@ -165,7 +165,13 @@ impl Client {
 
     /// lseek(2) with SEEK_HOLE, or else SEEK_DATA.
     pub(crate) async fn seek(&self, ino: u64, offset: u64, hole: bool) -> Result<u64, Error> {
-        let file = self.current(ino).await?;
+        let mut file = self.current(ino).await?;
+        // As for a read, an object with a recorded length is no hole when it is missing.
+        let is_recorded = !file.map.stale;
+        file.map
+            .objects
+            .iter_mut()
+            .for_each(|object| object.durable |= is_recorded && object.stat.length > 0);
         let (layout, size) = (&file.layout, file.attr.size);
         if offset >= size {
             return Err(Errno::NXIO.into());

@@ -4,9 +4,11 @@
 //! on all of them it gets those, and executes the request itself. Otherwise conflicting locks are revoked and the attempt is
 //! committed. A method that returns `None` has to be called again after a revocation has ended.
 //!
-//! Invariant: the server changes no record of an inode while a client holds it in PR or EX, except by that client's flush.
+//! Invariant: the server changes no record of an inode while a client holds it in PR or EX, except by that client's flush,
+//! and as [`confirmations`] describes.
 
 mod clients;
+mod confirmations;
 mod file_locks;
 mod grants;
 mod prefetch;
@@ -95,9 +97,12 @@ impl<S: Store> Coordinator<S> {
             return Ok(None);
         }
         let (result, reads, writes) = self.namespace.attempt(now.wall, work);
-        if !self.clear_for_commit(now, &reads, &writes) {
+        let (confirmed, mut visible) = (self.merely_confirmed(&writes)?, writes.clone());
+        confirmed.iter().for_each(|ino| _ = visible.remove(&record::inode_key(*ino)));
+        if !self.clear_for_commit(now, &reads, &visible) {
             return Ok(None);
         }
+        confirmed.iter().for_each(|ino| self.table.outdate(*ino));
         self.namespace.commit(writes)?;
         result.map(Some)
     }

@@ -27,6 +27,8 @@ pub struct Holder {
     /// The latest request that relies on the lock.
     number: RequestNumber,
     pub is_being_revoked: bool,
+    /// The client's copy of the inode is good for reading, but not for changing.
+    pub is_outdated: bool,
     turn: Option<Turn>,
     /// The names that the client has changed under the lock, as far as they are flushed.
     changes: u32,
@@ -92,6 +94,14 @@ impl LockTable {
             self.count_revocation(now, ino);
         }
         is_clear
+    }
+
+    pub fn outdate(&mut self, ino: u64) {
+        self.holders
+            .get_mut(&ino)
+            .into_iter()
+            .flatten()
+            .for_each(|holder| holder.is_outdated = holder.mode == Mode::PR);
     }
 
     fn count_revocation(&mut self, now: Duration, ino: u64) {
@@ -163,6 +173,7 @@ impl LockTable {
                 ranges: Vec::new(),
                 number,
                 is_being_revoked: false,
+                is_outdated: false,
                 turn: None,
                 changes: 0,
             }),

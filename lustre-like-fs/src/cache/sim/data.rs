@@ -13,7 +13,8 @@ use crate::client::idempotent;
 use crate::mds::coordinator::RequestTime;
 use crate::mds::ops::acl::CAPABILITIES;
 use crate::rpc::{
-    CACHING_HANDLE, Callback, ClientId, FORMAT, IoAccessMode, MetadataCall, RequestNumber, StridedRange,
+    CACHING_HANDLE, Callback, ClientId, FORMAT, IoAccessMode, MetadataCall, ObjectRef, ObjectStat,
+    ObjectState, RequestNumber, StridedRange,
 };
 use crate::wire::{EntryName, Handle, NamespaceOp, Setxattr};
 use base::Prng;
@@ -523,5 +524,33 @@ fn a_write_needs_no_server_to_remove_the_capabilities_of_a_file_with_large_attri
         state.end_request(START.steady, request.number, response.cache);
         let attempt = state.execute(START, &idempotent(NamespaceOp::Removexattr(place(CAPABILITIES))));
         assert!(matches!(attempt, CacheAttempt::Done(result) if result.is_ok() == (names.len() == 2)));
+    }
+}
+
+#[test]
+fn confirming_objects_with_versions_leaves_a_reader_its_lock_until_it_wants_to_write() {
+    for version in [0, 7] {
+        let (mut leader, (id, mut state)) = (Leader::new(), one_file::clients().next().unwrap());
+        let ino = leader.ino;
+        let object = ObjectRef { ino, ..ObjectRef::default() };
+        let stats = [ObjectStat { state: ObjectState::Present.into(), length: 1, ..ObjectStat::default() }];
+        leader.prepare(id, &MetadataCall::Assign(object));
+        let record = |leader: &mut Leader, is_synced| {
+            let recorded = leader.server.run(START, |change| {
+                let version = change.inode(ino)?.objects.map_or(0, |map| map.version);
+                change.record_stats(ino, version, &stats, is_synced)
+            });
+            recorded.unwrap().is_some()
+        };
+        let mut acquire = |leader: &mut Leader, access| {
+            let call = LockDemand::new(START.steady, ino, access).call();
+            let request = state.begin_request(START.steady, &call);
+            leader.server.serve(START, id, Some(&request), &call).unwrap().is_some()
+        };
+        assert!(record(&mut leader, false) && acquire(&mut leader, IoAccessMode::Pages));
+        leader.server.namespace.update_history(object.into(), |history| history.version = version).unwrap();
+        assert_eq!(record(&mut leader, true), version > 0);
+        assert_eq!(leader.server.take_callbacks().is_empty(), version > 0);
+        assert!(!acquire(&mut leader, IoAccessMode::Exclusive));
     }
 }

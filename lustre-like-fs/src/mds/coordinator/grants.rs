@@ -169,7 +169,8 @@ impl<S: Store> Coordinator<S> {
             _ if !held.ranges.is_empty() => true,
             true => {
                 held.is_being_revoked
-                    || (held.mode != mode && (held.mode == Mode::CW || !mode.covers(held.mode)))
+                    || (held.mode != mode
+                        && (held.mode == Mode::CW || held.is_outdated || !mode.covers(held.mode)))
             }
             false => !held.mode.goes_with(mode),
         };

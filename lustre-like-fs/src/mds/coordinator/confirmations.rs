@@ -1,0 +1,40 @@
+//! Records that a closed file's objects are durable without taking the file from its readers, who would lose its pages.
+//!
+//! A reader can do without that record: it notices a missing object by its recorded length, and the stores by its
+//! version. But it must not write its old copy of the inode back, so its lock is revoked instead of being converted.
+
+use super::Coordinator;
+use crate::error::Error;
+use crate::mds::record::{self, Inode};
+use crate::mds::store::{Batch, Store};
+use prost::Message;
+
+/// The inode without what a sync of its objects changes.
+fn unconfirmed(mut inode: Inode) -> Inode {
+    for object in inode.objects.iter_mut().flat_map(|map| &mut map.objects) {
+        (object.durable, object.stat.blocks) = (false, 0);
+    }
+    inode
+}
+
+impl<S: Store> Coordinator<S> {
+    /// The inodes in which `writes` change nothing that a reader needs.
+    pub(super) fn merely_confirmed(&self, writes: &Batch) -> Result<Vec<u64>, Error> {
+        let mut inos = Vec::new();
+        for value in writes
+            .iter()
+            .filter(|(key, _)| key.starts_with(record::INODES))
+            .filter_map(|(_, value)| value.as_deref())
+        {
+            let Ok(new) = Inode::decode(value) else { continue };
+            let (ino, mut has_versions) = (new.ino, new.writers == 0);
+            for (object, _) in new.placed_objects() {
+                has_versions &= self.namespace.history(object.into())?.version > 0;
+            }
+            if has_versions && self.namespace.inode(ino)?.map(unconfirmed) == Some(unconfirmed(new)) {
+                inos.push(ino);
+            }
+        }
+        Ok(inos)
+    }
+}
