@@ -6,10 +6,9 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::{install, paths};
 
-/// The tests can reuse a dependency only if it has the same features here. So this selects the whole workspace, and an
-/// example, which makes cargo add the features of the dev-dependencies.
-const BUILD: &str =
-    "build --config xtask/demo.toml --workspace --bin ssi --bin ssi-quick --example throughput";
+/// The tests can reuse a dependency only if it has the same features here. So this selects the whole workspace, and one
+/// small test, which makes cargo add the features of the dev-dependencies.
+const BUILD: &str = "build --config xtask/demo.toml --workspace --bin ssi --bin ssi-quick --test group";
 
 /// The directory of the demo's programs, which docs/getting-started.md goes on with.
 pub fn directory() -> Result<PathBuf, Error> {
