@@ -9,7 +9,9 @@ fn compare(name: &str, source: &str, build: &str, command: &str) {
     if !can_move() {
         return;
     }
-    let cluster = cluster!(3);
+    // No node fails here. With the usual timeouts, a node that a busy machine holds up for 3 s is DOWN, and the script
+    // dies with it.
+    let cluster = cluster!(3, "--lease=3s", "--failure-timeout=60s");
     let source = file(&cluster, name, source);
     cluster.ok(
         1,
