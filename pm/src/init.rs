@@ -147,8 +147,8 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     let limits = raise_own_limits();
     crate::sys::signal::set_realtime_priority();
     if config.cluster_proc {
-        let [from, to] = crate::procfs::BOUND;
-        crate::sys::mount::bind_once_served(from, to).map_err(starting("bind /proc/sys"))?;
+        crate::sys::mount::bind_once_served(&crate::procfs::BOUND)
+            .map_err(starting("bind parts of /proc"))?;
     }
     let pending_calls = PendingCalls::create().map_err(starting("make the in-flight ledger"))?;
     let program = crate::filter::program(config.regions, config.node);

@@ -1,9 +1,10 @@
 //! /proc of the node view: one FUSE filesystem that shows the processes of every node.
 //!
 //! ```text
-//!   /proc/meminfo, self, ...        symlink -> /run/ssi/localproc/meminfo, ...   (the view's real procfs)
+//!   /proc/meminfo, self, ...        symlink -> .local/meminfo, ...
+//!   /proc/.local                    not listed: the view's real procfs, bound over a directory of links to /run/ssi/localproc
 //!   /proc/sys                       the real one, bound over a directory (sysctl(8) takes no link)
-//!   /proc/<local pid>/              directory: stat, maps, fd, ... symlinks -> /run/ssi/localproc/<pid>/stat, ...
+//!   /proc/<local pid>/              directory: stat, maps, fd, ... symlinks -> ../.local/<pid>/stat, ...
 //!                                              exe, cwd, root as the process has them; task/<tid>/ likewise
 //!   /proc/<foreign pid>/            directory: stat, statm, status, cmdline, comm, environ, ..., fd/, fdinfo/, task/<tid>/...
 //!   /proc/.cluster/                 not listed: stat, meminfo, loadavg, cpuinfo, uptime of all nodes together
@@ -69,7 +70,8 @@ pub const FILE_BYTES_MAX: usize = 2 << 20;
 pub const LOCAL_PROC: &str = "/run/ssi/localproc";
 
 /// The source and target of the /proc/sys bind mount.
-pub(crate) const BOUND: [&std::ffi::CStr; 2] = [c"/run/ssi/localproc/sys", c"/proc/sys"];
+pub(crate) const BOUND: [[&std::ffi::CStr; 2]; 2] =
+    [[c"/run/ssi/localproc", c"/proc/.local"], [c"/run/ssi/localproc/sys", c"/proc/sys"]];
 
 /// How long a FUSE thread spins after a reply. ps(1) sends about 17 requests per process, each 5 to 20 µs after the last reply.
 const LINGER: Duration = Duration::from_micros(50);

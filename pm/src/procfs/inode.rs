@@ -34,6 +34,12 @@ pub(crate) enum ProcInode {
     /// `sys`, a directory of links like /proc itself. The view binds the real one over it, unless an older release created the
     /// view.
     Sys,
+    /// `.local`, through which the links into the real procfs lead. The view binds the real one over it, as over `sys`.
+    Real,
+    /// A link in `.local` to an entry of the real procfs root, known by the hash of its name.
+    RealEntry { hash: u64 },
+    /// A link in `.local` to the directory of a process or thread.
+    RealProcess { pid: u32 },
     /// The directory of a foreign process.
     Process { pid: u32 },
     /// A file of a foreign process; `file` is an index into [`FILES`].
@@ -157,6 +163,9 @@ impl ProcInode {
             ProcInode::ClusterFile { file } => pack(19, 0, 0, file),
             ProcInode::Sys => pack(20, 0, 0, 0),
             ProcInode::Goto { pid } => pack(28, pid, 0, 0),
+            ProcInode::Real => pack(29, 0, 0, 0),
+            ProcInode::RealEntry { hash } => 30 << 56 | hash & HASH_MASK,
+            ProcInode::RealProcess { pid } => pack(31, pid, 0, 0),
         }
     }
 
@@ -188,6 +197,9 @@ impl ProcInode {
             19 => ProcInode::ClusterFile { file },
             20 => ProcInode::Sys,
             28 => ProcInode::Goto { pid },
+            29 => ProcInode::Real,
+            30 => ProcInode::RealEntry { hash: id & HASH_MASK },
+            31 => ProcInode::RealProcess { pid },
             _ => return None,
         };
         let is = |wanted: fn(&ProcFile) -> bool| FILES.get(usize::from(file)).is_some_and(wanted);
@@ -228,6 +240,7 @@ mod tests {
                 ProcInode::Tasks { pid }, ProcInode::Task { pid, tid }, ProcInode::LocalTask { pid, tid }, ProcInode::LocalTaskFile { pid, tid, place: file },
                 ProcInode::Fds { pid }, ProcInode::FdInfos { pid }, ProcInode::of_fd(pid, Fd { number, access }, tid), ProcInode::FdInfo { pid, fd: number },
                 ProcInode::Cluster, ProcInode::Sys, ProcInode::ClusterFile { file: file % 3 },
+                ProcInode::Real, ProcInode::RealEntry { hash: hash(&name) }, ProcInode::RealProcess { pid },
             ];
             if FILES[usize::from(file)].is_in(false) {
                 nodes.push(ProcInode::of_process(pid, file, tid));

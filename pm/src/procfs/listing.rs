@@ -202,11 +202,14 @@ pub(crate) fn mode(node: ProcInode) -> u32 {
         | ProcInode::Tasks { .. }
         | ProcInode::Task { .. }
         | ProcInode::Cluster
+        | ProcInode::Real
         | ProcInode::Sys => 0o040_555,
         ProcInode::Fds { .. } | ProcInode::FdInfos { .. } => 0o040_500,
         ProcInode::LocalEntry { .. }
         | ProcInode::LocalFile { .. }
         | ProcInode::LocalLink { .. }
+        | ProcInode::RealEntry { .. }
+        | ProcInode::RealProcess { .. }
         | ProcInode::LocalTaskFile { .. } => 0o120_777,
         ProcInode::ProcessFile { file, .. }
         | ProcInode::ProcessLink { file, .. }
@@ -257,6 +260,9 @@ pub(crate) fn attr_valid(node: ProcInode) -> Duration {
         | ProcInode::LocalEntry { .. }
         | ProcInode::LocalFile { .. }
         | ProcInode::LocalLink { .. }
+        | ProcInode::Real
+        | ProcInode::RealEntry { .. }
+        | ProcInode::RealProcess { .. }
         | ProcInode::LocalTaskFile { .. } => NAME_VALID,
         ProcInode::ProcessFile { file, .. } | ProcInode::TaskFile { file, .. }
             if FILES[usize::from(file)].is_open() =>
@@ -276,6 +282,7 @@ pub(crate) fn entry(node: ProcInode, uid: u32, gid: u32) -> EntryOut {
         ProcInode::Local { .. }
         | ProcInode::LocalTask { .. }
         | ProcInode::Process { .. }
+        | ProcInode::RealProcess { .. }
         | ProcInode::Task { .. } => PID_VALID,
         ProcInode::ProcessLink { .. }
         | ProcInode::LocalLink { .. }

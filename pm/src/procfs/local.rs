@@ -33,6 +33,9 @@ pub(crate) struct LocalProc {
 /// The prefix that distinguishes entries of /proc/sys from entries of /proc.
 pub(crate) const SYS: &[u8] = b"sys/";
 
+/// The name of [`ProcInode::Real`].
+pub(crate) const REAL: &str = ".local";
+
 impl LocalProc {
     /// Wraps the real procfs whose root is `procfs`.
     pub(crate) fn new(procfs: OwnedFd) -> LocalProc {
@@ -57,6 +60,14 @@ impl LocalProc {
         if let ProcInode::LocalEntry { hash } = node {
             self.names.lock().entry(hash).or_insert_with(|| name.to_vec());
         }
+        Ok(listing::entry(node, 0, 0))
+    }
+
+    /// Looks up a name in `.local`, where the real procfs has not been bound over it.
+    pub(crate) fn real_entry(&self, name: &[u8]) -> Result<EntryOut, Errno> {
+        self.exists(name)?;
+        let node = parse_pid(name)
+            .map_or(ProcInode::RealEntry { hash: hash(name) }, |pid| ProcInode::RealProcess { pid });
         Ok(listing::entry(node, 0, 0))
     }
 
@@ -156,9 +167,13 @@ impl LocalProc {
         rustix::fs::statat(&self.procfs, path, AtFlags::SYMLINK_NOFOLLOW).map(|_| ())
     }
 
-    /// Where a symlink into the real procfs leads.
+    /// Where a symlink into the real procfs leads. The target stays within /proc, so that it also holds in a container
+    /// that has bound only /proc.
     pub(crate) fn target(&self, node: ProcInode, header: &Header) -> Result<Vec<u8>, Errno> {
+        let outside = |name: &[u8]| Ok([LOCAL_PROC.as_bytes(), b"/", name].concat());
         let path = match node {
+            ProcInode::RealEntry { hash } => return outside(&self.entry_name(hash)?),
+            ProcInode::RealProcess { pid } => return outside(pid.to_string().as_bytes()),
             ProcInode::LocalEntry { hash } => self.entry_name(hash)?,
             ProcInode::LocalFile { pid, hash } => {
                 [pid.to_string().as_bytes(), b"/", &self.file_name(pid, hash)?].concat()
@@ -177,7 +192,8 @@ impl LocalProc {
             }
             _ => return Err(Errno::INVAL),
         };
-        Ok([LOCAL_PROC.as_bytes(), b"/", &path].concat())
+        let up = "../".repeat(path.split(|byte| *byte == b'/').count() - 1);
+        Ok([up.as_bytes(), REAL.as_bytes(), b"/", &path].concat())
     }
 
     fn entry_name(&self, wanted: u64) -> Result<Vec<u8>, Errno> {

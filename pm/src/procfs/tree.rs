@@ -5,7 +5,7 @@ use super::foreign::RemoteCache;
 use super::handles::{HandleState, HandleTable};
 use super::inode::{Fd, ProcInode};
 use super::listing::{self, Listing, attr_valid};
-use super::local::{LocalProc, SYS, absent};
+use super::local::{LocalProc, REAL, SYS, absent};
 use super::mounts::HidePid;
 use super::parent;
 use super::resources::{NAMES, merge_file, source};
@@ -143,6 +143,8 @@ impl ProcTree {
         let number = || parse_pid(bytes).ok_or(Errno::NOENT);
         let found = match parent {
             ProcInode::Root if text == CLUSTER => ProcInode::Cluster,
+            ProcInode::Root if text == REAL => return Ok(listing::entry(ProcInode::Real, 0, 0)),
+            ProcInode::Real => return self.local.real_entry(bytes),
             // Without these tables, ipcs(1) uses system calls, which cover the cluster.
             ProcInode::Root if bytes == listing::SYSVIPC && self.local.has_cluster_keys(header.pid) => {
                 return Err(Errno::NOENT);
@@ -255,6 +257,9 @@ impl ProcTree {
             | ProcInode::LocalTaskFile { .. }
             | ProcInode::Cluster
             | ProcInode::Sys
+            | ProcInode::Real
+            | ProcInode::RealEntry { .. }
+            | ProcInode::RealProcess { .. }
             | ProcInode::ClusterFile { .. } => Ok((0, 0)),
             ProcInode::Goto { pid } if self.owner_here(pid).is_some() => {
                 self.local.owner(pid).ok_or(Errno::SRCH)
@@ -322,6 +327,8 @@ impl ProcTree {
             ProcInode::LocalEntry { .. }
             | ProcInode::LocalFile { .. }
             | ProcInode::LocalLink { .. }
+            | ProcInode::RealEntry { .. }
+            | ProcInode::RealProcess { .. }
             | ProcInode::LocalTaskFile { .. } => self.local.target(node, header).map(Bytes::from),
             _ => self.content(node, header).await,
         }
@@ -393,6 +400,7 @@ impl ProcTree {
         self.must_trace(node, header)?;
         Ok(match node {
             ProcInode::Cluster => Listing::cluster(),
+            ProcInode::Real => Listing::default(),
             ProcInode::Sys => Listing::links(&self.local.names_in_sys()?, SYS.len()),
             ProcInode::Local { pid } => Listing::local(pid, &self.local.names(&pid.to_string())?, uid, gid),
             ProcInode::LocalTasks { pid } => {
@@ -423,7 +431,7 @@ impl ProcTree {
 fn concerns_processes(node: ProcInode, operation: &Operation) -> bool {
     match (node, operation) {
         (ProcInode::Root, Operation::Lookup { name }) => parse_pid(name.as_bytes()).is_some(),
-        (ProcInode::Root, Operation::GetAttr { .. }) | (ProcInode::Sys, _) => false,
+        (ProcInode::Root, Operation::GetAttr { .. }) | (ProcInode::Sys | ProcInode::Real, _) => false,
         _ => true,
     }
 }

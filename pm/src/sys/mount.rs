@@ -23,13 +23,14 @@ pub(super) fn copy_namespace() -> libc::c_int {
     }
 }
 
-/// Forks a child that binds `from` over `to`. The child blocks until a daemon serves the filesystem that holds `to`.
+/// Forks a child that binds the first path of each pair over the second. It blocks until a daemon serves the filesystem that
+/// holds those.
 ///
 /// Must be called from a single-threaded process.
 ///
 /// # Errors
 /// clone3(2): EAGAIN if there are too many processes.
-pub fn bind_once_served(from: &CStr, to: &CStr) -> io::Result<()> {
+pub fn bind_once_served(pairs: &[[&CStr; 2]]) -> io::Result<()> {
     if super::clone::fork(0, None)? > 0 {
         return Ok(());
     }
@@ -37,7 +38,9 @@ pub fn bind_once_served(from: &CStr, to: &CStr) -> io::Result<()> {
     unsafe {
         // The blocked child must not keep the filesystem alive by holding its FUSE device.
         libc::syscall(libc::SYS_close_range, 0, libc::c_uint::MAX, 0);
-        bind(from, to);
+        for [from, to] in pairs {
+            bind(from, to);
+        }
         libc::_exit(0)
     }
 }

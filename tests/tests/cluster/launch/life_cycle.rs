@@ -147,3 +147,17 @@ fn a_signal_for_rsh_ends_only_the_parent_of_its_command() {
     );
     assert_eq!(cluster.ok(1, &script), "143\norphaned");
 }
+
+#[test]
+fn a_container_that_binds_proc_can_read_it() {
+    let cluster = cluster!(2);
+    let enter = "mkdir -p root/usr root/proc; for top in bin lib lib64; do ln -sfn usr/$top root/$top; done
+        mount --rbind /usr root/usr; mount --rbind /proc root/proc
+        chroot root /bin/sh -c 'head -qc 8 /proc/self/comm /proc/meminfo; cat /proc/$$/comm /proc/$$/task/$$/comm; :'";
+    let line = format!(
+        "cd {}; ssirun -H node2 unshare -rm sh -e {}",
+        cluster.dir.display(),
+        file(&cluster, "enter", enter)
+    );
+    assert_eq!(cluster.ok(1, &line), "head\nMemTotalsh\nsh");
+}
