@@ -46,6 +46,7 @@ pub const NAME: &str = "ssi-job-agent";
 pub(crate) const NEW_AGENT_PREFIX: &str = "node-";
 pub(crate) const USAGE_ERROR: u8 = 2;
 
+const ADMIN_SOCKET: &str = "/run/ssi/admin.sock";
 /// Ranks started between two rounds of the event loop.
 const START_BATCH: usize = 24;
 /// The interval between rounds of SIGKILL, which repeat because a process may fork while the process list is read.
@@ -204,6 +205,22 @@ impl Agent {
         served.map(|()| self.first_failure)
     }
 
+    fn join_slurm_step(&mut self) {
+        let own = &mut self.plan.nodes[self.node as usize];
+        let Some(task) = own.step_task else { return };
+        let client = crate::registry::Client::connect(ADMIN_SOCKET.as_ref());
+        if let Err(error) = client.and_then(|mut client| client.join_step(task)) {
+            return self
+                .report(AgentReport::Warning(format!("the ranks are outside Slurm's cgroups: {error}")));
+        }
+        for pair in &mut own.env {
+            let name = pair.split_inclusive('=').next().unwrap_or_default();
+            if let Some(in_step) = own.step_env.iter().find(|other| other.starts_with(name)) {
+                pair.clone_from(in_step);
+            }
+        }
+    }
+
     fn prepare(&mut self) -> Result<RankStarter, Error> {
         raise(Resource::Memlock);
         let LaunchPlan { ignored_signals, blocked_signals, .. } = self.plan;
@@ -217,6 +234,8 @@ impl Agent {
                 self.report(AgentReport::Bound(self.ranks.event(local, 0, affinity.describe(local))));
             }
         }
+        // This follows the choice of processors, because hwloc would number only those of the step's cpuset.
+        self.join_slurm_step();
         let gpus = gpus::RankGpus::choose(&mut self.plan, self.node, &self.ranks.numbers)?;
         let has_pmix = matches!(self.plan.mpi(), PmiMode::Auto | PmiMode::Pmix);
         let mut added = Vec::new();
@@ -251,7 +270,7 @@ impl Agent {
         if self.plan.attach.is_empty() && !self.plan.report_host_pid {
             return Ok(());
         }
-        let pid = crate::registry::Client::connect("/run/ssi/admin.sock".as_ref())?.host_pid()?;
+        let pid = crate::registry::Client::connect(ADMIN_SOCKET.as_ref())?.host_pid()?;
         match self.plan.attach.split_first() {
             Some((program, arguments)) => {
                 crate::allocation::output_of(

@@ -106,7 +106,10 @@ impl<'a> Controller<'a> {
     ) -> Result<Self, Error> {
         let here = TaskSpec::from_here(Vec::new())?;
         let (plan, nodes) = launch.plan(&here)?;
-        let attachment = launch.allocation.as_ref().map(BatchAttachment::new);
+        let attachment = launch
+            .allocation
+            .as_ref()
+            .map(|allocation| BatchAttachment::new(allocation, launch.allowance.is_some()));
         // Catch signals before the first rank starts, so that ^C always shuts the job down cleanly.
         let signals =
             CaughtSignals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;

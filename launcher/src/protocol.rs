@@ -169,6 +169,12 @@ pub struct PlanNode {
     /// `OMP_NUM_THREADS` of the local ranks, repeated as needed; empty: the programs' own.
     #[prost(uint32, repeated, tag = "4")]
     pub threads: Vec<u32>,
+    /// The host's pid of a task of a Slurm step, whose cgroups the agent joins.
+    #[prost(uint32, optional, tag = "5")]
+    pub step_task: Option<u32>,
+    /// The pairs that replace those of the same names in `env` once the agent has joined.
+    #[prost(string, repeated, tag = "6")]
+    pub step_env: Vec<String>,
 }
 
 /// One program of a [`LaunchPlan`], and the ranks that run it.

@@ -16,10 +16,14 @@
 
 mod job;
 mod origin;
+mod step;
 
 #[doc(hidden)]
 pub use job::{Containment, DeviceNumber, JobCgroup, JobCounters, JobLimits};
 pub use origin::{claim_origin, record_origin};
+pub(crate) use step::step_of;
+#[doc(hidden)]
+pub use step::{is_in_step, join_step};
 
 #[doc(hidden)]
 pub use crate::compat::cgroup::*;
@@ -94,9 +98,14 @@ impl CgroupTree {
 
     /// The node's cgroup v2 directory, unless v2 is disabled. Its freezer works even where cgroup v1 has all the controllers.
     pub fn freezable(&self) -> Option<PathBuf> {
-        let tops = [self.root.clone(), self.root.join("unified")];
-        let top = tops.into_iter().find(|top| top.join("cgroup.controllers").exists())?;
+        let top = self.version_2_mount()?;
         Some(self.origin.exclusive(&top).unwrap_or_else(|| self.origin.group(&top, "")).join(&self.node))
+    }
+
+    /// The mount point of cgroup v2.
+    pub(crate) fn version_2_mount(&self) -> Option<PathBuf> {
+        let tops = [self.root.clone(), self.root.join("unified")];
+        tops.into_iter().find(|top| top.join("cgroup.controllers").exists())
     }
 
     /// The cgroup v2 directory of the processes with limits, if it is not below [`CgroupTree::freezable`] and so must be frozen separately.

@@ -1,8 +1,9 @@
 //! Ties a running job to its batch job, with the site's own commands.
 //!
 //! OpenPBS: each agent runs `pbs_attach` on itself. Torque: `pbs_track` looks the pid up, so it must run outside the node
-//! view (the node's namespaces), through `pbsdsh`. Slurm has no command to adopt a process: the ranks are bound to the allocated CPUs and
-//! shown the allocated GPUs, and an idle job step tells us of signals and of the allocation's end.
+//! view (the node's namespaces), through `pbsdsh`. Slurm has no command to adopt a process: an idle job step tells us of
+//! signals and of the allocation's end, and `ssid` moves the agents into its cgroups. The ranks are also bound to the
+//! allocated CPUs and shown the allocated GPUs, which is all that holds them where Slurm has no cgroups.
 
 use super::{Allocation, BatchSystem, gpus, output_of, slurm, step, threads, variable};
 use crate::protocol::LaunchPlan;
@@ -33,6 +34,8 @@ pub(crate) struct BatchAttachment<'a> {
     /// The paths of Torque's `pbsdsh` and `pbs_track`.
     torque: Option<(PathBuf, PathBuf)>,
     needs_step: bool,
+    /// The Slurm step whose cgroups the agents join.
+    step: Option<step::StepOnAllNodes>,
     next_check: Option<Instant>,
     notices: (Sender<BatchNotice>, Receiver<BatchNotice>),
 }
@@ -55,8 +58,9 @@ pub(super) fn find_pbs_command(name: &str) -> Option<PathBuf> {
 }
 
 impl<'a> BatchAttachment<'a> {
-    /// Finds the batch system's commands, and warns if they are missing.
-    pub fn new(allocation: &'a Allocation) -> BatchAttachment<'a> {
+    /// Finds the batch system's commands, and warns if they are missing. `has_limits` is true if the launch has cgroups of its
+    /// own.
+    pub fn new(allocation: &'a Allocation, has_limits: bool) -> BatchAttachment<'a> {
         let (job, mut torque, mut needs_step) = (&allocation.job, None, false);
         let (mut attach, mut resources) = Default::default();
         match allocation.system {
@@ -89,7 +93,19 @@ impl<'a> BatchAttachment<'a> {
             },
         }
         let next_check = (needs_step || torque.is_some()).then(|| Instant::now() + CHECK_INTERVAL);
-        BatchAttachment { allocation, attach, resources, torque, needs_step, next_check, notices: channel() }
+        let (notices, mut step) = (channel(), None);
+        if needs_step && step::has_cgroups() {
+            let started = match has_limits {
+                true => Err(std::io::Error::other("they have limits of their own")),
+                false => step::StepOnAllNodes::start(job, allocation.hosts.len(), &notices.0),
+            };
+            let warn = |error: &std::io::Error| {
+                eprintln!("ssirun: warning: the ranks are outside Slurm's cgroups: {error}")
+            };
+            step = started.inspect_err(warn).ok();
+            needs_step = step.is_none();
+        }
+        BatchAttachment { allocation, attach, resources, torque, needs_step, step, next_check, notices }
     }
 
     /// The batch system's name for a node.
@@ -114,6 +130,9 @@ impl<'a> BatchAttachment<'a> {
         };
         for (entry, node) in plan.nodes.iter_mut().zip(nodes) {
             entry.threads = threads.remove(self.name(*node)).unwrap_or_default();
+            if let Some(task) = self.step.as_ref().and_then(|step| step.tasks.get(self.name(*node))) {
+                (entry.step_task, entry.step_env) = (Some(task.pid), task.env.clone());
+            }
             let Some(resources) = self.resources.get(self.name(*node)) else { continue };
             entry.cpus.clone_from(&resources.cpus);
             if has_gpus {

@@ -1,13 +1,13 @@
 //! The variables that show the ranks of a Slurm job the GPUs of their own node.
 //!
-//! Those of the batch script describe its node only, and with device cgroups they count from 0 within the job. The ranks
-//! are outside those cgroups, so they need the node's own indices.
+//! Those of the batch script describe its node only, and with device cgroups they count from 0 within the job. These are
+//! the node's own indices, for ranks outside those cgroups. Ranks inside get the values of the step's task instead.
 
 use super::variable;
 use crate::protocol::PlanApp;
 
 /// The variables that Slurm sets for the GPU runtimes, unless gres.conf selects only some.
-const RUNTIMES: [&str; 4] =
+pub const RUNTIMES: [&str; 4] =
     ["CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "ZE_AFFINITY_MASK", "GPU_DEVICE_ORDINAL"];
 
 fn value_in<'a>(app: &'a PlanApp, name: &str) -> Option<&'a [u8]> {

@@ -75,6 +75,11 @@ impl Client {
         Ok(self.call(Operation::Query(query))?.listing.unwrap_or_default())
     }
 
+    /// Moves this process into the cgroups of the Slurm step that has the host's process `member`.
+    pub(crate) fn join_step(&mut self, member: u32) -> Result<(), Error> {
+        self.call(Operation::JoinStep(member)).map(drop)
+    }
+
     pub(crate) fn host_pid(&mut self) -> Result<u32, Error> {
         Ok(self.call(Operation::HostPid(()))?.pid)
     }

@@ -200,6 +200,16 @@ impl Registry {
             Operation::HostPid(()) => {
                 Some(Reply { pid: peer.pid().unwrap_or(0).cast_unsigned(), ..Reply::default() })
             }
+            Operation::JoinStep(member) => {
+                let join = move || match peer.pid() {
+                    Some(pid @ 1..) => pm::cgroup::join_step(pid.cast_unsigned(), peer.uid(), member),
+                    _ => Err(std::io::ErrorKind::NotFound.into()),
+                };
+                let joined =
+                    tokio::task::spawn_blocking(join).await.unwrap_or_else(|error| Err(error.into()));
+                let error = joined.err().map(|error| error.to_string()).unwrap_or_default();
+                Some(Reply { error, ..Reply::default() })
+            }
             Operation::Reserve(_) | Operation::Claim(_) => None,
         }
     }

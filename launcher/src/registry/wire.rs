@@ -111,11 +111,14 @@ pub enum Operation {
     /// Takes or returns a batch job's turn among its nodes. Sent only between daemons, to the job's lowest node.
     #[prost(message, tag = "21")]
     Claim(TurnClaim),
+    /// Moves the caller into the cgroups of the Slurm step that has the process with this pid on the host.
+    #[prost(uint32, tag = "22")]
+    JoinStep(u32),
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
-    #[prost(oneof = "Operation", tags = "1, 2, 3, 4, 5, 20, 21")]
+    #[prost(oneof = "Operation", tags = "1, 2, 3, 4, 5, 20, 21, 22")]
     pub operation: Option<Operation>,
 }
 

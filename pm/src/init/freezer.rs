@@ -10,10 +10,12 @@
 //! created on first use, and processes stay in it. Where it cannot be created, as in an unprivileged cluster, SIGSTOP is used,
 //! which a shell may report as a stopped job.
 //!
+//! A process in a cgroup of a Slurm step must stay there, so that group is frozen in place.
+//!
 //! Invariant: a process that something else stopped is not continued.
 
 use super::process::Procfs;
-use crate::cgroup::CgroupTree;
+use crate::cgroup::{CgroupTree, step_of};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,6 +29,10 @@ pub(super) struct Freezer {
     group: Option<PathBuf>,
     /// The cgroup of the processes with limits, if it must be frozen separately; see [`CgroupTree::detached`].
     detached: Option<PathBuf>,
+    /// The mount point of cgroup v2.
+    mount: PathBuf,
+    /// The cgroups of Slurm's steps that are frozen.
+    steps: BTreeSet<PathBuf>,
     on: bool,
     /// The processes stopped by SIGSTOP.
     stopped: BTreeSet<u32>,
@@ -34,7 +40,14 @@ pub(super) struct Freezer {
 
 impl Freezer {
     pub(super) fn new(tree: &CgroupTree) -> Freezer {
-        Freezer { group: tree.freezable(), detached: tree.detached(), on: false, stopped: BTreeSet::new() }
+        Freezer {
+            group: tree.freezable(),
+            detached: tree.detached(),
+            mount: tree.version_2_mount().unwrap_or_default(),
+            steps: BTreeSet::new(),
+            on: false,
+            stopped: BTreeSet::new(),
+        }
     }
 
     /// True from the first [`Freezer::freeze`] to [`Freezer::thaw`].
@@ -65,8 +78,13 @@ impl Freezer {
                 break;
             }
             for pid in outside {
-                // The write fails if the process has exited meanwhile.
-                let _ = fs::write(&view, pid.to_string());
+                let step = procfs.group(pid).filter(|group| step_of(group.as_ref()).is_some());
+                let step = step.map(|group| self.mount.join(group.trim_start_matches('/')));
+                match step.filter(|step| fs::write(step.join("cgroup.freeze"), "1").is_ok()) {
+                    Some(step) => self.steps.extend([step]),
+                    // The write fails if the process has exited meanwhile.
+                    None => drop(fs::write(&view, pid.to_string())),
+                }
                 tried.insert(pid);
             }
         }
@@ -76,7 +94,7 @@ impl Freezer {
     /// Thaws all processes. Returns those that need SIGCONT.
     pub(super) fn thaw(&mut self) -> BTreeSet<u32> {
         self.on = false;
-        for group in self.group.iter().chain(&self.detached) {
+        for group in self.group.iter().chain(&self.detached).chain(&std::mem::take(&mut self.steps)) {
             let _ = fs::write(group.join("cgroup.freeze"), "0");
         }
         std::mem::take(&mut self.stopped)

@@ -83,7 +83,11 @@ pub fn gather(procfs: BorrowedFd<'_>, groups: &[UserCgroup]) {
         }
         let uid = user_of(&read("status"));
         let Some(group) = groups.iter().find(|group| Some(group.uid) == uid) else { continue };
-        if !group.has(&read("cgroup")) {
+        let cgroups = read("cgroup");
+        // In version 2, the move would take a rank out of Slurm's limits.
+        let is_slurms =
+            cgroups.lines().any(|line| line.starts_with("0::") && crate::cgroup::is_in_step(line));
+        if !group.has(&cgroups) && !is_slurms {
             // The write fails if the process has exited meanwhile.
             let _ = fs::write(group.path.join(OTHERS).join("cgroup.procs"), pid.to_string());
         }

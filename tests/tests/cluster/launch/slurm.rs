@@ -47,3 +47,87 @@ fn signals_for_job_steps_reach_the_ranks() {
     slurm.ok("touch stop");
     wait_until("the job ends by itself", TIMEOUT, || slurm.ok("tail -n 1 out") == "ended 0");
 }
+
+#[test]
+#[ignore = "long"]
+fn slurms_cgroups_count_limit_suspend_and_end_the_ranks() {
+    let cluster = cluster!(3);
+    let slurm = match Slurm::with_cgroups(&cluster) {
+        Ok(slurm) => slurm,
+        Err(missing) => return println!("{missing}"),
+    };
+    // Each rank spins until the kernel ends that after 10 s of processor time.
+    let rank =
+        "#!/bin/sh\n(ulimit -t 10; while :; do :; done); echo spun; while echo >> ticks; do sleep 0.1; done";
+    let job = slurm.ok(&format!(
+        "sbatch --parsable -N 2 -o out -e err --wrap 'ssirun {}'",
+        file(&cluster, "rank", rank)
+    ));
+    wait_until("the ranks have spun", 4 * TIMEOUT, || slurm.ok("cat out 2>/dev/null | xargs") == "spun spun");
+    let counted = slurm.ok(&format!("sstat --noheader --parsable2 --format NTasks,AveCPU --jobs {job}.0"));
+    assert!(
+        ["2|00:09", "2|00:10", "2|00:00:09", "2|00:00:10"].iter().any(|start| counted.starts_with(start)),
+        "{counted}"
+    );
+
+    let ticks = "a=$(wc -l < ticks); sleep 1; [ $a = $(wc -l < ticks) ] && echo still || echo moving";
+    for (command, state) in [("suspend", "still"), ("resume", "moving")] {
+        slurm.ok(&format!("scontrol {command} {job}"));
+        wait_until(command, TIMEOUT, || slurm.ok(ticks) == state);
+    }
+    slurm.ok(&format!("scancel {job}"));
+    wait_until("the ranks have ended", TIMEOUT, || cluster.sh(1, "pgrep -x rank").code == 1);
+    // Slurm itself would kill the step only after 30 s.
+    wait_until("the job has left the queue", TIMEOUT * 2 / 3, || slurm.ok("squeue --noheader").is_empty());
+
+    let hog = "ssirun -H node2 dd if=/dev/zero of=/dev/null count=1 status=none";
+    let script = file(
+        &cluster,
+        "hog",
+        &format!("#!/bin/sh\nfor size in 20M 300M; do {hog} bs=$size 2>/dev/null; echo $?; done"),
+    );
+    assert_eq!(slurm.ok(&format!("salloc --quiet -w node1,node2 --mem 100M {script} | xargs")), "0 137");
+}
+
+#[test]
+#[ignore = "long"]
+fn ranks_stay_in_a_step_of_cgroup_v2_while_their_node_is_stalled() {
+    let tops = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(std::path::Path::new);
+    let top = tops.into_iter().find(|top| top.join("cgroup.controllers").exists());
+    let Some(top) = top.filter(|_| rustix::process::geteuid().is_root()) else {
+        return println!("skipped: needs root and cgroup v2");
+    };
+    let cluster = cluster!(3);
+    let job = top.join(format!("ssi-test-job-{}", cluster.local_pid()));
+    let step = job.join("step_0");
+    // The stand-in for srun runs its task on the host, in a cgroup like Slurm's.
+    let srun = format!(
+        "#!/bin/sh\nmkdir -p {0}; echo $$ > {0}/cgroup.procs; while [ $1 != /bin/sh ]; do shift; done\n\
+         SLURMD_NODENAME=node3 SLURM_PROCID=0 CUDA_VISIBLE_DEVICES=0 exec \"$@\"",
+        step.display()
+    );
+    file(&cluster, "srun", &srun);
+    let shown = "JobId=7 proctrack/cgroup\nJobState=RUNNING\nNodes=node3 CPU_IDs=0 Mem=0 GRES=gpu:1(IDX:2)";
+    file(&cluster, "scontrol", &format!("#!/bin/sh\necho '{shown}'"));
+    let rank = "#!/bin/sh\n: > started; until [ -e stop ]; do sleep 0.1; done; echo $CUDA_VISIBLE_DEVICES $(grep -c step_0 /proc/self/cgroup)";
+    let mut ssirun = cluster.inside(None);
+    let path = format!("{}:{}", cluster.dir.display(), std::env::var("PATH").unwrap());
+    ssirun.envs([("PATH", &path[..]), ("SLURM_JOB_ID", "7"), ("SLURM_JOB_NODELIST", "node3")]);
+    let line = format!(
+        "cd {}; {} --dir . ssirun {}",
+        cluster.dir.display(),
+        ssi_tests::ssi_binary().display(),
+        file(&cluster, "rank", rank)
+    );
+    let ssirun = ssirun.args(["sh", "-c", &line]).stdout(std::process::Stdio::piped()).spawn().unwrap();
+    wait_until("the rank runs", TIMEOUT, || cluster.dir.join("started").exists());
+    cluster.lose_packets_while(3, || {
+        let is_frozen =
+            || std::fs::read_to_string(step.join("cgroup.freeze")).is_ok_and(|text| text == "1\n");
+        wait_until("the step is frozen", TIMEOUT, is_frozen);
+    });
+    file(&cluster, "stop", "");
+    let ran = super::finish(ssirun);
+    let removed = [step, job].map(std::fs::remove_dir);
+    assert_eq!((ran.code, ran.out.trim()), (0, "0 1"), "{removed:?}");
+}
