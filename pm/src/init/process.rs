@@ -104,6 +104,12 @@ impl Procfs {
         self.read(pid, "status").is_ok_and(|text| mask(&text, name, signal) == Some(true))
     }
 
+    /// Opens the process's mount namespace.
+    pub fn mount_namespace(&self, pid: u32) -> Option<OwnedFd> {
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+        rustix::fs::openat(self.root(), format!("{pid}/ns/mnt"), flags, rustix::fs::Mode::empty()).ok()
+    }
+
     /// The process's version 2 cgroup; `None` if there is no such process.
     pub fn group(&self, pid: u32) -> Option<String> {
         let text = String::from_utf8(self.read(pid, "cgroup").ok()?).ok()?;

@@ -108,6 +108,9 @@ impl Server {
                 self.report(id, InitReport::Failed(failed));
             }
             LaunchOutcome::Runs => {
+                if task.launching.as_ref().is_some_and(|launching| launching.spec.local_view) {
+                    task.mount_namespace = self.procfs.mount_namespace(task.started.pid);
+                }
                 if let Some(key) = task.finish_launch(&self.poller) {
                     self.sources.remove(&key);
                 }

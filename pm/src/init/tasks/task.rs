@@ -73,6 +73,9 @@ pub struct Task {
     pub paused: bool,
     /// The number of status changes that the task had on earlier nodes.
     pub earlier_changes: u64,
+    /// Keeps the mounts of a task with a local view. They would be detached if its only process left them for a
+    /// namespace of its own, as apptainer does, and `/proc/self/exe` would then name a wrong path.
+    pub mount_namespace: Option<OwnedFd>,
 }
 
 impl Task {
@@ -93,6 +96,7 @@ impl Task {
             spec: (launching.spec.keep_pid != 0).then(|| Box::new(streams_and_family(&launching.spec))),
             paused: false,
             earlier_changes: 0,
+            mount_namespace: None,
             started,
             launching: Some(launching),
             change: None,

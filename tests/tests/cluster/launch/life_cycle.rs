@@ -160,4 +160,11 @@ fn a_container_that_binds_proc_can_read_it() {
         file(&cluster, "enter", enter)
     );
     assert_eq!(cluster.ok(1, &line), "head\nMemTotalsh\nsh");
+
+    let program = cluster.dir.join("python").display().to_string();
+    let leave = "import ctypes, os, time; time.sleep(0.5); ctypes.CDLL(None).unshare(0x20000); print(os.readlink('/proc/self/exe'))";
+    assert_eq!(
+        cluster.ok(1, &format!("cp /usr/bin/python3 {program}; localview {program} -c \"{leave}\"")),
+        program
+    );
 }
