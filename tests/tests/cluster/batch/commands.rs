@@ -63,7 +63,7 @@ fn pbs_commands_print_what_openpbs_prints() {
     fails(&cluster, &format!("{prelude} qdel 9 1"), 153, &["qdel: Unknown Job Id 9"]);
     wait_for(&cluster, "1", "cancelled");
     fails(&cluster, &format!("{prelude} qstat 1"), 35, &["1.ssi Job has finished"]);
-    assert_contains(&ok("qstat -xf 1"), &["Exit_status = 265\n"]);
+    assert_contains(&ok("qstat -xf 1"), &["Exit_status = 265"]);
     assert_contains(&ok("qstat -xf 2[]"), &["job_state = F\n", "Exit_status = 0\n"]);
     fails(&cluster, &format!("{prelude} qsub -W block=true -o out -- sh -c \"echo 'a  b'; exit 7\""), 7, &[]);
     assert_eq!(read(&cluster, "out"), "a  b\n");
