@@ -23,6 +23,8 @@ struct KernelInode {
     is_misplaced: bool,
     /// How many invalidations have run without the file's size, since the kernel was last given it.
     missed_sizes: u32,
+    /// This daemon has seen pages of the file being filled or written.
+    has_had_pages: bool,
 }
 
 #[derive(Default)]
@@ -79,6 +81,14 @@ impl KernelInodes {
         if let Some(known) = self.0.get_mut(&ino).filter(|known| known.missed_sizes == missed) {
             known.missed_sizes = 0;
         }
+    }
+
+    pub fn note_pages(&mut self, ino: u64) {
+        self.0.entry(ino).and_modify(|known| known.has_had_pages = true);
+    }
+
+    pub fn has_had_pages(&self, ino: u64) -> bool {
+        self.0.get(&ino).is_none_or(|known| known.has_had_pages)
     }
 
     pub fn forget(&mut self, ino: u64, lookups: u64) {

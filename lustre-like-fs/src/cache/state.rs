@@ -71,6 +71,8 @@ struct VoidedGrants {
 
 pub struct CacheState {
     node: NodeId,
+    /// No earlier daemon has let the kernel cache anything.
+    is_first_daemon: bool,
     pub records: InodeCache,
     listings: RetainedListings,
     retained_pages: pages::RetainedPages,
@@ -109,9 +111,10 @@ pub struct CacheState {
 
 impl CacheState {
     pub fn new(node: NodeId, area: LogMemory) -> CacheState {
-        let log = Log::open(area);
+        let mut log = Log::open(area);
         let mut state = CacheState {
             node,
+            is_first_daemon: log.is_unused() && log.valid_until().is_zero(),
             records: InodeCache::default(),
             listings: RetainedListings::default(),
             retained_pages: Default::default(),

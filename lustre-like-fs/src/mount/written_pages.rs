@@ -25,6 +25,8 @@ impl RequestTask {
             if !state.may_have_refilled(ino, &copied, self.thread()) && written == copied {
                 return;
             }
+        } else {
+            cache.state().inodes.note_pages(ino);
         }
         // The invalidation may wait for a read that needs another lock.
         drop(lock);

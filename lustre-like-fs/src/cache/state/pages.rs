@@ -122,11 +122,14 @@ impl CacheState {
         if keep {
             self.log_page_lock(ino);
         }
-        PageCachePolicy { is_paged, keep }
+        // Ranks open their input at once. The last one's drop would follow the others' reads, and take each new page.
+        let is_empty = self.is_first_daemon && !self.inodes.has_had_pages(ino);
+        PageCachePolicy { is_paged, keep: keep || is_empty }
     }
 
     /// The kernel is about to get pages of a file whose lock is in use.
     pub fn add_pages(&mut self, ino: u64, range: Range<u64>) {
+        self.inodes.note_pages(ino);
         if let Some(entry) = self.records.entries.get_mut(&ino) {
             entry.has_paged_users =
                 entry.has_paged_users || entry.inode(ino).is_some_and(|inode| inode.writers > 0);
