@@ -81,8 +81,9 @@ pub fn main() -> u8 {
         );
     }
     let mut env = environment::of_script(&assignment);
-    let continues =
-        restarts_checkpoint(&payload.script) || job.rerunnable && job.restarts > 0 && !job.truncates;
+    // qalter may have changed `rerunnable` since the last run.
+    let is_rerun = job.restarts > 0 && (job.rerunnable || job.checkpoint_ms.is_none());
+    let continues = restarts_checkpoint(&payload.script) || is_rerun && !job.truncates;
     let (stdout, stderr) =
         (output(job, &payload.stdout, 'o', continues), output(job, &payload.stderr, 'e', continues));
     let [stdout, stderr] =

@@ -13,6 +13,14 @@ fn a_job_runs_again_after_a_warning_a_drain_and_the_loss_of_a_node() {
     assert_eq!(wait_for(&cluster, &warned, "completed")["restarts"], 1);
     assert_eq!(read(&cluster, "warned"), "run 0\nwarned\nrun 1\n");
 
+    let script = "trap 'ssi pbs qalter -r n $PBS_JOBID; exit' TERM; echo $SSI_RESTART_COUNT\n\
+                  [ $SSI_RESTART_COUNT = 1 ] || while :; do sleep 0.1 & wait; done";
+    let altered = submit(&cluster, "-r y -o altered", script);
+    wait_until("the job has written", TIMEOUT, || read(&cluster, "altered") == "0\n");
+    cluster.ok(1, &format!("ssi job requeue {altered}"));
+    wait_for(&cluster, &altered, "completed");
+    assert_eq!(read(&cluster, "altered"), "0\n1\n");
+
     let fixed = submit(&cluster, "-r n -l nodes=node1", "sleep 1000");
     wait_for(&cluster, &fixed, "running");
     fails(&cluster, &format!("ssi job requeue {fixed}"), 1, &["rerunnable"]);
@@ -28,6 +36,6 @@ fn a_job_runs_again_after_a_warning_a_drain_and_the_loss_of_a_node() {
     assert_eq!(show(&cluster, &id)["restarts"], 2);
     assert_eq!(
         cluster.ok(1, "ssi usage --jobs | grep -Eo 'requeued|node-lost' | xargs"),
-        "requeued requeued node-lost"
+        "requeued requeued requeued node-lost"
     );
 }
