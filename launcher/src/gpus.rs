@@ -34,7 +34,7 @@ fn items(list: &str) -> Vec<&str> {
 
 /// The pairs of `on_node` that replace those in the program's environment `own`, which describe the node of the job's
 /// script. A runtime's variable stays if the user has given it a value that the queue would not have.
-pub(crate) fn for_node(own: &[String], mut on_node: Vec<String>) -> Vec<String> {
+pub fn for_node(own: &[String], mut on_node: Vec<String>) -> Vec<String> {
     let indices = value_in(own, INDICES_VARIABLE).unwrap_or_default();
     let from_zero = (0..items(indices).len()).map(|place| place.to_string()).collect::<Vec<_>>().join(",");
     for name in RUNTIME_VARIABLES {

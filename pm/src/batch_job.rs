@@ -25,6 +25,9 @@ impl JobMark {
     }
 }
 
+/// Chooses which of a job's `NAME=VALUE` pairs on this node (the second argument) replace those of a task (the first).
+pub type ChooseVariables = fn(&[String], Vec<String>) -> Vec<String>;
+
 /// The rules that the queue sets for the tasks that this node's processes start.
 #[derive(Debug, Default)]
 pub struct JobRules {
@@ -32,6 +35,8 @@ pub struct JobRules {
     confined: Mutex<BTreeMap<JobMark, BTreeSet<NodeId>>>,
     /// The job that a client's tasks join, by the client's pid and uid.
     admitted: Mutex<BTreeMap<(u32, u32), JobMark>>,
+    /// The variables that describe each job's share of this node.
+    variables: Mutex<BTreeMap<JobMark, (Vec<String>, ChooseVariables)>>,
 }
 
 impl JobRules {
@@ -42,6 +47,34 @@ impl JobRules {
             Some(nodes) => confined.insert(job, nodes),
             None => confined.remove(&job),
         };
+    }
+
+    /// Gives these variables to the job's tasks that come from other nodes. No pairs remove the rule.
+    pub fn set_variables(&self, job: JobMark, pairs: Vec<String>, choose: ChooseVariables) {
+        let mut variables = self.variables.lock();
+        if pairs.is_empty() {
+            variables.remove(&job)
+        } else {
+            variables.insert(job, (pairs, choose))
+        };
+    }
+
+    /// Replaces the variables that a task has brought from another node of its job. An emptied environment stays so.
+    pub(crate) fn adapt_environment(&self, spec: &mut crate::wire::TaskSpec) {
+        let job = spec.credentials.as_ref().and_then(|own| JobMark::among(&own.groups));
+        let Some((pairs, choose)) = job.and_then(|job| self.variables.lock().get(&job).cloned()) else {
+            return;
+        };
+        let own: Vec<String> =
+            spec.env.iter().map(|pair| String::from_utf8_lossy(pair).into_owned()).collect();
+        if !own.iter().any(|pair| pair.starts_with("PBS_JOBID=")) {
+            return;
+        }
+        for pair in choose(&own, pairs) {
+            let name = pair.split_inclusive('=').next().unwrap_or_default();
+            spec.env.retain(|old| !old.starts_with(name.as_bytes()));
+            spec.env.push(pair.into());
+        }
     }
 
     /// Makes the tasks of a process's later connections a part of `job`. `None` ends that.

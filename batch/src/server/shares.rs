@@ -158,6 +158,9 @@ impl Shares {
         let variables =
             gpus::variables(all, &slot.gpu_indices, made.as_ref().is_some_and(|made| made.devices.is_ok()));
         self.entry(job.id()).set_gpu_variables(job, &variables)?;
+        if let Some(mark) = mark_of(run) {
+            self.config.job_rules.set_variables(mark, variables, launcher::gpus::for_node);
+        }
         Ok(made.is_some_and(|made| made.memory.is_ok()))
     }
 
@@ -266,7 +269,10 @@ impl Shares {
         if let Some(run) = entry.run() {
             self.empty_cgroup(&run, |cgroup, _| cgroup.remove()).await;
             self.run_hook(Hook::Epilogue, &run).await;
-            mark_of(&run).into_iter().for_each(|mark| self.config.job_rules.confine(mark, None));
+            if let Some(mark) = mark_of(&run) {
+                self.config.job_rules.confine(mark, None);
+                self.config.job_rules.set_variables(mark, Vec::new(), launcher::gpus::for_node);
+            }
         }
         let _ = spawn_blocking(move || entry.remove()).await;
     }

@@ -241,7 +241,14 @@ impl RuntimeState {
             match effect {
                 Effect::Client { client, message } => self.frames.lock().for_client(client, &message),
                 Effect::CloseClient { client, why } => self.close_client(client, &why),
-                Effect::Init(message) => self.frames.lock().for_init(&message),
+                Effect::Init(mut message) => {
+                    if let Some(crate::wire::init::Request::Spawn(spec)) = &mut message.request
+                        && message.task.as_ref().is_some_and(|task| task.home != self.node.0)
+                    {
+                        self.job_rules.adapt_environment(spec);
+                    }
+                    self.frames.lock().for_init(&message);
+                }
                 Effect::Call { to, track: class, ticket, request } => {
                     self.senders.post(self, to, class, OutgoingRequest { ticket, request });
                 }

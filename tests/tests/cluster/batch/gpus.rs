@@ -29,6 +29,12 @@ fn a_job_can_open_only_the_gpus_that_it_was_given() {
     let seen =
         output_of(&cluster, "-l nodes=node1:gpus=1", &format!("{probe}; cat $PBS_GPUFILE; onnode 2 {probe}"));
     assert!(seen.starts_with("denied open [1] [0] [0]\nnode1-gpu1\ndenied denied "), "{seen}");
+    let unequal = "-l select=host=node1:ngpus=1+host=node2:ngpus=2";
+    let remote = format!("onnode 2 {probe}; CUDA_VISIBLE_DEVICES=-1 onnode 2 {probe}");
+    assert_eq!(
+        output_of(&cluster, unequal, &remote),
+        "open open [0,1] [0,1] [0,1]\nopen open [0,1] [-1] [0,1]"
+    );
     let ranks = format!("ssirun --gpus-per-task 1 -l {probe} | sort | cut -d' ' -f2-");
     assert_eq!(
         output_of(&cluster, "-l select=host=node1:ngpus=1+host=node2:ncpus=2:mpiprocs=2:ngpus=2", &ranks),
