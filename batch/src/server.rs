@@ -116,6 +116,7 @@ impl Server {
         let executor = Executor::start(shares.clone(), router.clone());
         let server = Arc::new(Server { router: router.clone(), executor, sweeper, shares });
         let for_peers = server.clone();
+        #[expect(clippy::result_large_err, reason = "the interceptor gives a request back as it is")]
         group.intercept(move |request: Request| match request.operation {
             Some(operation) if operation.is_for_node() => {
                 Ok(for_peers.clone().serve_peer(JobNumber(request.job), operation).boxed())
