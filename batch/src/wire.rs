@@ -334,6 +334,9 @@ pub struct JobExit {
     /// The job goes back into the queue, unless it is being cancelled.
     #[prost(bool, tag = "6")]
     pub requeues: bool,
+    /// The script had ended before any request to run the job again.
+    #[prost(bool, tag = "7")]
+    pub is_settled: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -79,7 +79,7 @@ impl Queue {
             return Err(Refusal::WrongState(job.full_id(), "in another run"));
         }
         let (state, requeues) = match (job.state(), exit.exit_code) {
-            (State::Cancelling, _) => (State::Cancelled, job.requeues),
+            (State::Cancelling, _) if !(job.requeues && exit.is_settled) => (State::Cancelled, job.requeues),
             (_, Some(_)) => (State::Completed, exit.requeues),
             (_, None) => (State::Failed, exit.requeues),
         };
@@ -88,7 +88,7 @@ impl Queue {
             (State::Failed, EndCause::Exit) => EndCause::Failure,
             (_, cause) => cause,
         };
-        job.exit_code = exit.exit_code;
+        (job.exit_code, job.requeues) = (exit.exit_code, false);
         if state != State::Cancelled {
             job.message = exit.message;
         }

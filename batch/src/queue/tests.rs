@@ -244,6 +244,18 @@ fn each_run_leaves_one_record_and_a_late_report_ends_no_later_run() {
 }
 
 #[test]
+fn a_script_that_has_ended_is_not_requeued_during_its_epilogue() {
+    let mut queue = upgraded();
+    let job = submit(&mut queue, Job { rerunnable: true, ..cores(1) });
+    let dependent = submit(&mut queue, after(DependencyCondition::Succeeded, job));
+    assert_eq!(schedule(&mut queue), [job]);
+    run(&mut queue, job, Operation::Rerun(Rerun { cause: EndCause::Requeued.into(), ..Rerun::default() }));
+    let exit = JobExit { exit_code: Some(0), is_settled: true, ..JobExit::default() };
+    run(&mut queue, job, Operation::Finish(exit));
+    assert_eq!(schedule(&mut queue), [dependent]);
+}
+
+#[test]
 fn version_1_stores_nothing_that_an_older_voter_would_drop() {
     let mut queue = Queue::default();
     run(&mut queue, 0, Operation::Upgrade(1));

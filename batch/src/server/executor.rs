@@ -291,6 +291,8 @@ impl Executor {
     /// Ends a run on all its nodes, before its cores are freed and its dependents start, and completes its result. The
     /// sweepers cover all other nodes. `None` if a node that may be failing must decide the result first.
     async fn conclude(&self, job: &Job, mut exit: JobExit) -> Option<JobExit> {
+        // The queue is asked again, because the script may have requeued its job since `job` was read.
+        exit.is_settled = job.rerunnable && exit.exit_code.is_some() && self.fetch(job).await.is_some();
         let mark = self.shares.entry(job.id()).run().and_then(|run| run.mark);
         if mark.is_none() {
             self.control(job, job.full_id(), Some(JobControl::Kill(()))).await;

@@ -63,7 +63,7 @@ fn handle_loss(job: &Job, view: &View, version: u32) -> Option<Operation> {
         return Some(Operation::Requeue(job.incarnation));
     }
     let message = format!("node {}, which ran the script, went down", first.node);
-    Some(Operation::Finish(JobExit { exit_code: None, message, run, used: None, cause, requeues }))
+    Some(Operation::Finish(JobExit { exit_code: None, message, run, cause, requeues, ..JobExit::default() }))
 }
 
 /// Does for the jobs whose first node is lost what that node would have done: it collects their usage, and kills what a
