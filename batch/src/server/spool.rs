@@ -12,7 +12,7 @@ use crate::wire::{JobAssignment, JobExit};
 use crate::{mark, runner};
 use launcher::allocation::{CORES_FILE, KILL_DELAY_VARIABLE, THREADS_FILE};
 use prost::Message;
-use rustix::fs::{CWD, FlockOperation, Mode, flock, mkfifoat};
+use rustix::fs::{CWD, FallocateFlags, FlockOperation, Mode, fallocate, flock, mkfifoat};
 use rustix::process::{Gid, Uid};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};
@@ -213,6 +213,11 @@ impl SpoolDirectory {
         }
         self.write("job", &assignment.encode_to_vec(), None)?;
         let status = self.write("status", b"", None)?;
+        // The disk may be full by the time that the runner writes the exit code.
+        match fallocate(&status, FallocateFlags::KEEP_SIZE, 0, MESSAGE_BYTES_MAX) {
+            Err(rustix::io::Errno::OPNOTSUPP) => {}
+            allocated => allocated?,
+        }
         flock(&status, FlockOperation::LockExclusive)?;
         let mut command = Command::new("/proc/self/exe");
         command.arg0(runner::NAME).env_clear().current_dir(&self.run_dir);
