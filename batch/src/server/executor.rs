@@ -315,14 +315,18 @@ impl Executor {
             exit.set_cause(EndCause::NodeLost);
         } else if has_failed && job.rerunnable && is_in_doubt {
             return None;
-        } else if has_failed && used.memory_kills > 0 {
+        } else if let Some(slot) = lost.filter(|_| exit.exit_code == Some(0)) {
+            exit.message = format!("node {} went down, but the script exited with 0", slot.node);
+        } else if used.memory_kills > 0 && (has_failed || exit.exit_code == Some(0)) {
             let cause = if job.states_all_memory() {
                 "the job exceeded its memory limit"
             } else {
                 "a node ran out of memory"
             };
             exit.message = format!("{cause}, and the kernel killed {} of its processes", used.memory_kills);
-            exit.set_cause(EndCause::MemoryLimit);
+            if has_failed {
+                exit.set_cause(EndCause::MemoryLimit);
+            }
         }
         if exit.requeues || job.requeues {
             // The sweepers would take what this run has left on other nodes for a part of the next run.
