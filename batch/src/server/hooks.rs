@@ -29,6 +29,21 @@ pub enum HookError {
     Failed(ExitStatus, String),
 }
 
+/// A process's number and start time, which no later process shares.
+fn identity(pid: Pid) -> Option<String> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The start time is the twentieth field behind the name, see proc_pid_stat(5).
+    Some(format!("{pid} {}", stat.rsplit(')').next()?.split_whitespace().nth(19)?))
+}
+
+/// Kills the process group whose leader has this [`identity`], if that still runs.
+fn kill_group(recorded: &str) {
+    let pid = recorded.split(' ').next().and_then(|pid| Pid::from_raw(pid.parse().ok()?));
+    if let Some(pid) = pid.filter(|pid| identity(*pid).as_deref() == Some(recorded)) {
+        let _ = kill_process_group(pid, Signal::KILL);
+    }
+}
+
 impl Hook {
     pub fn name(self) -> &'static str {
         match self {
@@ -46,13 +61,26 @@ impl Hook {
         }
     }
 
-    /// Runs `program` for a job on the node called `node`.
+    fn process_file(self) -> String {
+        format!("{}.process", self.name())
+    }
+
+    /// Kills the hooks that an earlier daemon has left running for this job. Nobody would end them, and they could
+    /// clean up under the next job.
+    pub fn kill_orphans(entry: &SpoolDirectory) {
+        [Hook::Prologue, Hook::Epilogue]
+            .iter()
+            .for_each(|hook| kill_group(&entry.read_message(&hook.process_file())));
+    }
+
+    /// Runs `program` for a job on the node called `node`. It is killed, without an error, when `needless` ends.
     pub async fn run(
         self,
         program: &str,
         run: &JobAssignment,
         entry: &SpoolDirectory,
         node: &str,
+        needless: impl Future<Output = ()>,
     ) -> Result<(), HookError> {
         let (job, file) = (&run.submission.job, std::fs::metadata(program)?);
         if ![0, geteuid().as_raw()].contains(&file.uid()) || file.mode() & 0o022 != 0 {
@@ -74,11 +102,22 @@ impl Hook {
             ("SSI_NODE_NAME", node),
         ]);
         let mut child = spool::apart_from_daemon(&mut command).spawn()?;
-        let Ok(status) = tokio::time::timeout(TIMEOUT, child.wait()).await else {
-            // The child has not been reaped, so the number of its group is still its own.
-            let group = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
-            let _ = group.map(|group| kill_process_group(group, Signal::KILL));
-            return Err(HookError::TimedOut);
+        let process =
+            child.id().and_then(|pid| identity(Pid::from_raw(pid.cast_signed())?)).unwrap_or_default();
+        if let Err(error) = entry.replace(&self.process_file(), process.as_bytes(), 0o600) {
+            tracing::warn!("cannot record the process of the {}: {error}", self.name());
+        }
+        let status = tokio::select! {
+            biased;
+            status = child.wait() => status,
+            () = tokio::time::sleep(TIMEOUT) => {
+                kill_group(&process);
+                return Err(HookError::TimedOut);
+            }
+            () = needless => {
+                kill_group(&process);
+                return Ok(());
+            }
         };
         match (status?, entry.read_message(&log)) {
             (status, _) if status.success() => Ok(()),

@@ -10,9 +10,9 @@ use super::spool::{self, HostFiles, SpoolDirectory};
 use super::sweeper::LeftoverProcessSweeper;
 use crate::accounting::ResourcesUsed;
 use crate::gpus;
-use crate::job::{Job, JobNumber, NodeAllocation};
+use crate::job::{Job, JobNumber, NodeAllocation, State};
 use crate::mark::MarkStorage;
-use crate::wire::{JobAssignment, Reply, RunId};
+use crate::wire::{JobAssignment, Operation, Reply, Request, RunId};
 use base::NodeId;
 use parking_lot::Mutex;
 use pm::batch_job::JobMark;
@@ -31,6 +31,8 @@ const REPLY_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Kills repeat because a process may fork meanwhile. The limit is for a process that hangs in the kernel.
 const KILL_PASSES_MAX: usize = 100;
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a node asks, during a prologue, whether its job is still wanted.
+const CANCELLATION_CHECK: Duration = Duration::from_secs(1);
 
 pub struct Shares {
     pub config: Config,
@@ -75,6 +77,7 @@ impl Shares {
         }
         let shares = Shares { config, router, sweeper, cpus: own_cpus(), locks: Mutex::default() };
         for (number, run) in shares.stored() {
+            Hook::kill_orphans(&shares.entry(number));
             if let Err(error) = shares.contain(&run) {
                 tracing::warn!("cannot contain job {number}: {error}");
             }
@@ -164,6 +167,20 @@ impl Shares {
         Ok(made.is_some_and(|made| made.memory.is_ok()))
     }
 
+    /// Ends when the queue says that this run of the job will not start.
+    async fn cancellation(&self, job: &Job) {
+        loop {
+            tokio::time::sleep(CANCELLATION_CHECK).await;
+            let reply = self.router.to_leader(Request::new(job.number, Operation::Fetch(()))).await;
+            let is_over = |own: &Job| {
+                RunId::of(own) != RunId::of(job) || !matches!(own.state(), State::Running | State::Suspended)
+            };
+            if reply.submission.is_some_and(|submission| is_over(&submission.job)) {
+                return;
+            }
+        }
+    }
+
     /// Runs a hook unless it has run for this share, and drains the node if it fails. Returns why it has failed.
     async fn run_hook(&self, hook: Hook, run: &JobAssignment) -> Option<String> {
         let (program, entry) = (hook.program(run)?, self.entry(run.submission.job.id()));
@@ -171,7 +188,13 @@ impl Shares {
             return Some(entry.read_message(hook.name())).filter(|failure| !failure.is_empty());
         }
         let name = self.router.view().node(self.node()).map_or_else(String::new, |node| node.name.clone());
-        let failure = hook.run(program, run, &entry, &name).await.err();
+        let needless = async {
+            match hook {
+                Hook::Prologue => self.cancellation(&run.submission.job).await,
+                Hook::Epilogue => std::future::pending().await,
+            }
+        };
+        let failure = hook.run(program, run, &entry, &name, needless).await.err();
         let failure = failure.map(|error| format!("the {} {program} failed on {name}: {error}", hook.name()));
         if let Some(failure) = &failure {
             tracing::warn!("job {}: {failure}; draining this node", run.submission.job.full_id());

@@ -32,3 +32,23 @@ fn hooks_run_on_every_node_and_a_failure_drains_it() {
     });
     assert_contains(&cluster.ok(1, "ssi usage --jobs"), &[" prologue "]);
 }
+
+#[test]
+fn a_prologue_that_hangs_ends_with_its_daemon_and_with_its_job() {
+    let cluster = cluster!(2);
+    // The lock shows whether an earlier copy still runs.
+    let text = format!(
+        "#!/bin/sh\ncd {}\nexec 9> $SSI_NODE_NAME.lock\nflock 9\necho >> $SSI_NODE_NAME.starts\nsleep 290",
+        cluster.dir.display()
+    );
+    cluster.ok(1, &format!("ssi job config --prologue {}", file(&cluster, "prologue", &text)));
+    let id = submit(&cluster, "-l nodes=2", "true");
+    let starts =
+        |count| wait_until("the prologue starts", TIMEOUT, || read(&cluster, "node2.starts").len() == count);
+    starts(1);
+    crate::files::restart_daemon(&cluster, 2, "ssid");
+    starts(2);
+    cluster.ok(1, &format!("qdel {id}"));
+    wait_for(&cluster, &id, "cancelled");
+    cluster.ok(1, &format!("cd {}; flock node1.lock flock node2.lock true", cluster.dir.display()));
+}
