@@ -14,7 +14,6 @@ use crate::migrate::{DEPENDENCY, clock};
 use crate::rights::MovePolicy;
 use crate::sys::kernel_file::read_text;
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, StepReply, StepRequest};
-use crate::wire::{Credentials, TaskSpec};
 use base::NodeId;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -240,17 +239,10 @@ impl MoveDriver {
         }
         let cgroups = read_text(format!("/proc/{}/cgroup", memory.pid)).unwrap_or_default();
         let cgroup_limits = limits_in(cgroup::ROOT.as_ref(), &cgroups);
-        // The target chooses the cgroups by these. It takes the process's real credentials from its image.
-        let credentials =
-            job.map(|JobMark(mark)| Credentials { groups: vec![mark], ..Credentials::default() });
         let order = |found: StepReply| StepRequest {
             plan: Some(self.plan),
             offer: found.offer,
-            spec: Some(TaskSpec {
-                allowance: cgroup_limits,
-                credentials: credentials.clone(),
-                ..found.spec.unwrap_or_default()
-            }),
+            spec: found.spec.map(|spec| crate::wire::TaskSpec { allowance: cgroup_limits, ..spec }),
             ..StepRequest::new(self.id, MoveStep::Offer)
         };
         self.is_offered = true;
