@@ -48,7 +48,7 @@ fn a_prologue_that_hangs_ends_with_its_daemon_and_with_its_job() {
     starts(1);
     crate::files::restart_daemon(&cluster, 2, "ssid");
     starts(2);
-    cluster.ok(1, &format!("qdel {id}"));
+    cluster.ok(1, &format!("ssi pbs qdel {id}"));
     wait_for(&cluster, &id, "cancelled");
     cluster.ok(1, &format!("cd {}; flock node1.lock flock node2.lock true", cluster.dir.display()));
 }

@@ -23,8 +23,12 @@ fn store_on_node_3(cluster: &Cluster) {
 fn a_large_file_is_fetched_once_in_large_pieces_in_any_open_mode() {
     let cluster = cluster!(3);
     store_on_node_3(&cluster);
+    let sum =
+        cluster.ok(1, "cd /ssi; head -c 20M /dev/urandom | tee read updated appended | md5sum | cut -c-32");
+    // The kernel releases the writer's handles after its exit, and until then a second writer gets no caching lock.
+    cluster.ok(1, "ssi fs sync");
+    wait_until("the files are closed and confirmed", PATIENCE, || super::stores::is_confirmed(&cluster, 3));
     for (name, mode, passes) in [("read", "rb", 2), ("updated", "r+b", 2), ("appended", "a+b", 1)] {
-        let sum = cluster.ok(1, &format!("head -c 20M /dev/urandom | tee /ssi/{name} | md5sum | cut -c-32"));
         let (bytes, requests) = (served_bytes(&cluster), counter(&cluster, 3, "requests"));
         let pass = format!(
             "import hashlib, os; f = open('/ssi/{name}', '{mode}'); pages = range(0, 20 << 20, 4096)
