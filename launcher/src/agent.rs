@@ -9,6 +9,7 @@ mod environment;
 mod gpus;
 mod hwloc;
 mod io;
+mod master_port;
 mod moved;
 mod pmix;
 mod python;
@@ -25,6 +26,7 @@ use crate::protocol::{
 use affinity::Affinity;
 use base::limits::shrinkable;
 use io::FrameWriter;
+use master_port::MasterPort;
 use pm::sys::signal;
 use pmix::PmixServer;
 use ranks::{RankProcesses, RankStarter};
@@ -70,6 +72,10 @@ enum Error {
     TooWide(#[from] crate::binding::NotEnoughCpus),
     #[error(transparent)]
     Gpus(#[from] crate::gpus::NotEnoughGpus),
+    #[error(transparent)]
+    MasterPort(#[from] master_port::NoFreePort),
+    #[error(transparent)]
+    Slurm(#[from] crate::allocation::OutsideSlurm),
     #[error(transparent)]
     Attach(#[from] crate::allocation::CommandError),
     #[error(transparent)]
@@ -205,20 +211,32 @@ impl Agent {
         served.map(|()| self.first_failure)
     }
 
-    fn join_slurm_step(&mut self) {
+    fn join_slurm_step(&mut self) -> Result<(), Error> {
         let own = &mut self.plan.nodes[self.node as usize];
-        let Some(task) = own.step_task else { return };
+        let Some(task) = own.step_task else { return Ok(()) };
         let client = crate::registry::Client::connect(ADMIN_SOCKET.as_ref());
-        if let Err(error) = client.and_then(|mut client| client.join_step(task)) {
-            return self
-                .report(AgentReport::Warning(format!("the ranks are outside Slurm's cgroups: {error}")));
+        client
+            .and_then(|mut client| client.join_step(task))
+            .map_err(crate::allocation::OutsideSlurm::because)?;
+        // A variable that `env` lacks is one that the user has set.
+        own.step_env.retain(|pair| pm::environment::has(&own.env, pair));
+        pm::environment::replace(&mut own.env, std::mem::take(&mut own.step_env));
+        self.report(AgentReport::InStep(()));
+        Ok(())
+    }
+
+    fn choose_master_port(&mut self) -> Result<Option<MasterPort>, Error> {
+        let is_ours = self.plan.for_torch && self.ranks.local(0).is_some();
+        let port = is_ours.then(|| MasterPort::choose(self.plan.job)).transpose()?;
+        if let Some(port) = &port {
+            self.report(AgentReport::MasterPort(port.number.into()));
         }
-        for pair in &mut own.env {
-            let name = pair.split_inclusive('=').next().unwrap_or_default();
-            if let Some(in_step) = own.step_env.iter().find(|other| other.starts_with(name)) {
-                pair.clone_from(in_step);
-            }
-        }
+        Ok(port)
+    }
+
+    /// True if there are ranks to start, and all is known that they need.
+    fn can_start(&self) -> bool {
+        !self.unstarted.is_empty() && (!self.plan.for_torch || self.plan.master_port.is_some())
     }
 
     fn prepare(&mut self) -> Result<RankStarter, Error> {
@@ -235,7 +253,7 @@ impl Agent {
             }
         }
         // This follows the choice of processors, because hwloc would number only those of the step's cpuset.
-        self.join_slurm_step();
+        self.join_slurm_step()?;
         let gpus = gpus::RankGpus::choose(&mut self.plan, self.node, &self.ranks.numbers)?;
         let has_pmix = matches!(self.plan.mpi(), PmiMode::Auto | PmiMode::Pmix);
         let mut added = Vec::new();
@@ -257,6 +275,7 @@ impl Agent {
         Ok(RankStarter {
             affinity,
             gpus,
+            _master_port: self.choose_master_port()?,
             programs,
             inherited,
             has_pmix,
@@ -305,7 +324,7 @@ impl Agent {
     /// Waits for one round of events and handles them.
     fn wait(&mut self, now: Instant) -> Result<(), Error> {
         let deadlines = [
-            (!self.unstarted.is_empty()).then_some(now),
+            self.can_start().then_some(now),
             self.abort.as_ref().filter(|_| self.has_children).map(|abort| abort.next_kill),
             self.output_deadline(),
             self.report_due,
@@ -377,7 +396,8 @@ impl Agent {
     }
 
     fn start_some(&mut self, starter: &mut RankStarter) -> Result<(), Error> {
-        for local in self.unstarted.clone().take(START_BATCH) {
+        let count = if self.can_start() { START_BATCH } else { 0 };
+        for local in self.unstarted.clone().take(count) {
             if self.plan.dry_run {
                 self.unstarted.next();
                 self.report(AgentReport::Exited(self.ranks.event(local, 0, String::new())));
@@ -451,6 +471,7 @@ impl Agent {
                 self.is_finishing = true;
                 self.output.last_activity = Instant::now();
             }
+            AgentCommand::MasterPort(port) => self.plan.master_port = Some(port),
             AgentCommand::Fence(fence) => self.wireup.complete(fence, &mut self.ranks),
             AgentCommand::ModexRequest(request) => self.with_pmix(|pmix, _| pmix.serve_fetch(request)),
             AgentCommand::ModexReply(reply) => {

@@ -8,6 +8,7 @@ mod step;
 mod threads;
 
 pub(crate) use attachment::{BatchAttachment, BatchNotice};
+pub(crate) use step::OutsideSlurm;
 
 use crate::hosts::{Error, Host, Resolver};
 use base::NodeId;

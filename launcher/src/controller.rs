@@ -102,14 +102,11 @@ impl<'a> Controller<'a> {
         launch: &'a LaunchSpec,
         socket: &'a Path,
         reservation: Option<registry::Client>,
+        attachment: Option<BatchAttachment<'a>>,
         direct_max: usize,
     ) -> Result<Self, Error> {
         let here = TaskSpec::from_here(Vec::new())?;
         let (plan, nodes) = launch.plan(&here)?;
-        let attachment = launch
-            .allocation
-            .as_ref()
-            .map(|allocation| BatchAttachment::new(allocation, launch.allowance.is_some()));
         // Catch signals before the first rank starts, so that ^C always shuts the job down cleanly.
         let signals =
             CaughtSignals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;
@@ -207,11 +204,23 @@ impl<'a> Controller<'a> {
             self.step()?;
         }
         self.agents.tasks.flush(FLUSH_TIMEOUT);
+        self.end_slurm_step();
         Ok(if self.has_lost_output {
             1
         } else {
             self.code.unwrap_or(u8::MAX).max(self.has_lost_input.into())
         })
+    }
+
+    /// Waits until Slurm has recorded what the ranks have used, unless the job has been aborted or a signal comes.
+    fn end_slurm_step(&mut self) {
+        let Some(step) = self.attachment.as_mut().and_then(BatchAttachment::take_step) else { return };
+        step.end(|is_overdue| {
+            let signal =
+                self.signals.take().into_iter().find(|own| [SIGINT, SIGTERM, SIGHUP, SIGQUIT].contains(own));
+            self.code = signal.map(|number| 128 + number as u8).or(self.code);
+            signal.is_none() && !(is_overdue && self.aborted.is_some())
+        });
     }
 
     /// Waits for one round of events and handles them.
@@ -527,8 +536,17 @@ impl<'a> Controller<'a> {
         {
             self.handle(Event::Started(event.rank, event.pid));
         }
+        if matches!(report, AgentReport::Exited(_)) && self.agents.links[node as usize].is_outside_step {
+            self.warn(node, "its ranks were outside Slurm's cgroups; upgrade and restart this node".into());
+        }
         let name = &self.agents.links[node as usize].name;
         match report {
+            AgentReport::InStep(()) => self.agents.links[node as usize].is_outside_step = false,
+            AgentReport::MasterPort(port) => {
+                let is_of_world = |agent: &u32| self.agents.links[*agent as usize].world == world;
+                let agents: Vec<u32> = self.agents.alive.iter().copied().filter(is_of_world).collect();
+                self.agents.send(agents, AgentCommand::MasterPort(port));
+            }
             AgentReport::Exited(event) => {
                 if let Some(ending) = TaskOutcome::of(&StatusChange {
                     wait_status: event.code,

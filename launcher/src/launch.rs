@@ -1,6 +1,6 @@
 //! A job as the user describes it, and the plan that the agents get from that.
 
-use crate::allocation::Allocation;
+use crate::allocation::{Allocation, BatchAttachment};
 use crate::controller::Controller;
 use crate::protocol::{LaunchPlan, PlanApp, PlanNode};
 use crate::{Binding, Error, PmiMode, RANKS_MAX, Universe, registry};
@@ -101,12 +101,16 @@ impl LaunchSpec {
             eprintln!("ssirun: SSIRUN_DIRECT_MAX is {given:?}; set it to a number of nodes, or unset it");
             return 2;
         };
-        Controller::start(self, socket, reservation, direct_max).and_then(Controller::run).unwrap_or_else(
-            |error| {
-                eprintln!("ssirun: {error}");
-                255
-            },
-        )
+        let fail = |error: &dyn std::error::Error| {
+            eprintln!("ssirun: {error}");
+            255
+        };
+        match self.allocation.as_ref().map(BatchAttachment::new).transpose() {
+            Ok(attachment) => Controller::start(self, socket, reservation, attachment, direct_max)
+                .and_then(Controller::run)
+                .unwrap_or_else(|error| fail(&error)),
+            Err(error) => fail(&error),
+        }
     }
 
     pub(crate) fn placement(&self) -> impl Iterator<Item = &(NodeId, String)> {

@@ -97,6 +97,9 @@ pub struct LaunchPlan {
     /// The ranks get the variables that torch.distributed reads.
     #[prost(bool, tag = "23")]
     pub for_torch: bool,
+    /// Not sent: the agent fills it in from [`AgentCommand::MasterPort`].
+    #[prost(uint32, optional, tag = "24")]
+    pub master_port: Option<u32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -221,11 +224,14 @@ pub enum AgentCommand {
     WorldStarted(WorldSize),
     #[prost(uint32, tag = "10")]
     WorldEnded(u32),
+    /// The port of [`AgentReport::MasterPort`]. With [`LaunchPlan::for_torch`], no rank starts before it is known.
+    #[prost(uint32, tag = "11")]
+    MasterPort(u32),
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct AgentCommandFrame {
-    #[prost(oneof = "AgentCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "AgentCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub order: Option<AgentCommand>,
 }
 
@@ -269,11 +275,17 @@ pub enum AgentReport {
     HostPid(u32),
     #[prost(message, tag = "14")]
     Request(Request),
+    /// The free port that the agent of rank 0 has chosen for torch.
+    #[prost(uint32, tag = "15")]
+    MasterPort(u32),
+    /// The agent has joined the cgroups of [`PlanNode::step_task`], which one of release 0.2 does not do.
+    #[prost(message, tag = "16")]
+    InStep(()),
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportFrame {
-    #[prost(oneof = "AgentReport", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "AgentReport", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
     pub report: Option<AgentReport>,
 }
 

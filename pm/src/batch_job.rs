@@ -70,11 +70,7 @@ impl JobRules {
         if !own.iter().any(|pair| pair.starts_with("PBS_JOBID=")) {
             return;
         }
-        for pair in choose(&own, pairs) {
-            let name = pair.split_inclusive('=').next().unwrap_or_default();
-            spec.env.retain(|old| !old.starts_with(name.as_bytes()));
-            spec.env.push(pair.into());
-        }
+        crate::environment::replace(&mut spec.env, choose(&own, pairs).into_iter().map(Into::into));
     }
 
     /// Makes the tasks of a process's later connections a part of `job`. `None` ends that.

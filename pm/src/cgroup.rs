@@ -43,6 +43,8 @@ pub const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
 pub const OTHERS: &str = "others";
 /// How often [`CgroupTree::make`] starts again because another process has removed an empty ancestor.
 const MAKE_ATTEMPTS: usize = 10;
+/// The CPU bandwidth period in microseconds; the kernel's default.
+const PERIOD_US: u64 = 100_000;
 
 /// The cgroups of one node.
 #[derive(Clone, Debug)]
@@ -213,6 +215,22 @@ pub fn limits_in(root: &Path, text: &str) -> Option<CgroupLimits> {
         }
     }
     found
+}
+
+/// Writes one controller's limit in the format of the mounted cgroup version.
+pub(crate) fn set_limit(group: &Path, cgroup_limits: &CgroupLimits, controller: &str) -> io::Result<()> {
+    let unified = group.join("cgroup.controllers").exists();
+    let quota = (u64::from(cgroup_limits.cpu_permille) * PERIOD_US / 1_000).max(1_000);
+    let settings = match (controller, unified) {
+        ("memory", true) => vec![("memory.max", cgroup_limits.memory.to_string())],
+        ("memory", false) => vec![("memory.limit_in_bytes", cgroup_limits.memory.to_string())],
+        ("cpu", true) => vec![("cpu.max", format!("{quota} {PERIOD_US}"))],
+        ("cpu", false) => {
+            vec![("cpu.cfs_period_us", PERIOD_US.to_string()), ("cpu.cfs_quota_us", quota.to_string())]
+        }
+        _ => vec![("pids.max", cgroup_limits.processes.to_string())],
+    };
+    settings.into_iter().try_for_each(|(file, value)| fs::write(group.join(file), value))
 }
 
 /// The command id in a cgroup path that ends in `ssi/<node>/<uid>/[<job>/]<command>`.

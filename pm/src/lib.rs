@@ -23,6 +23,8 @@ mod compat;
 pub mod cover;
 pub mod daemon;
 mod eager;
+#[doc(hidden)]
+pub mod environment;
 pub mod filter;
 pub mod init;
 pub mod link;

@@ -2,6 +2,8 @@
 
 use super::spawn::{PMI_FD, c_string};
 use crate::protocol::{LaunchPlan, PlanNode, PmiMode};
+use bytes::Bytes;
+use pm::environment::{has, replace};
 use std::ffi::CString;
 use std::path::Path;
 
@@ -33,8 +35,6 @@ const STALE: [&str; 20] = [
 const OF_SPAWNED: [&str; 2] = ["PMI_SPAWNED=", "OMPI_PARENT_PORT="];
 
 const THREADS: &str = "OMP_NUM_THREADS=";
-/// The ports from which torch's `MASTER_PORT` is chosen. They are below those that Linux gives to outgoing connections.
-const TORCH_PORTS: std::ops::Range<u64> = 20_000..32_000;
 
 fn host_of_rank_0(plan: &LaunchPlan) -> &str {
     &plan.nodes[plan.placement[0] as usize].name
@@ -47,14 +47,14 @@ pub fn has_pmi1(plan: &LaunchPlan) -> bool {
 /// The environment that the local ranks of one program share. `added` does not override the user's settings.
 pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added: &[String]) -> Vec<CString> {
     let PlanNode { env: of_node, threads, .. } = &plan.nodes[node as usize];
-    let replaced = of_node.iter().filter_map(|pair| pair.split_inclusive('=').next());
-    let replaced = replaced.chain((!threads.is_empty()).then_some(THREADS));
-    let dropped: Vec<&str> =
-        STALE.into_iter().chain(replaced).chain(OF_SPAWNED.into_iter().filter(|_| plan.world == 0)).collect();
-    let is_dropped = |pair: &[u8]| dropped.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
-    let mut env: Vec<CString> =
-        plan.apps[app].env.iter().filter(|pair| !is_dropped(pair)).map(c_string).collect();
-    env.extend(of_node.iter().map(c_string));
+    let dropped: Vec<&str> = STALE
+        .into_iter()
+        .chain((!threads.is_empty()).then_some(THREADS))
+        .chain(OF_SPAWNED.into_iter().filter(|_| plan.world == 0))
+        .collect();
+    let mut env = plan.apps[app].env.clone();
+    env.retain(|pair| !dropped.iter().any(|prefix| pair.starts_with(prefix.as_bytes())));
+    replace(&mut env, of_node.iter().cloned().map(Bytes::from));
     let size = plan.placement.len();
     let ours = [
         format!("SSI_JOB_ID={}", plan.job),
@@ -63,22 +63,19 @@ pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added
         format!("OMPI_COMM_WORLD_SIZE={size}"),
         format!("OMPI_COMM_WORLD_LOCAL_SIZE={local_size}"),
     ];
-    env.extend(ours.map(c_string));
-    env.extend(has_pmi1(plan).then(|| c_string(format!("PMI_FD={PMI_FD}"))));
+    env.extend(ours.map(Bytes::from));
+    env.extend(has_pmi1(plan).then(|| format!("PMI_FD={PMI_FD}").into()));
     // MPICH 5 refuses to start if it finds both PMI_SIZE and PMIx, unless it is told which to use.
-    env.extend((plan.mpi() != PmiMode::Pmix).then(|| c_string(format!("PMI_SIZE={size}"))));
+    env.extend((plan.mpi() != PmiMode::Pmix).then(|| format!("PMI_SIZE={size}").into()));
     let version = (plan.mpi() == PmiMode::Auto).then_some("MPIR_CVAR_PMI_VERSION=1");
-    // The job's id ends with the pid of its ssirun, so jobs that start together get different ports.
-    let port = TORCH_PORTS.start + plan.job % (TORCH_PORTS.end - TORCH_PORTS.start);
-    let torch = [format!("MASTER_ADDR={}", host_of_rank_0(plan)), format!("MASTER_PORT={port}")];
-    let added = added.iter().chain(torch.iter().filter(|_| plan.for_torch));
+    let torch = plan.for_torch.then(|| format!("MASTER_ADDR={}", host_of_rank_0(plan)));
+    let added = added.iter().chain(&torch);
     for pair in added.map(String::as_str).chain(version).chain((plan.world != 0).then_some("PMI_SPAWNED=1")) {
-        let name = pair.split_inclusive('=').next().unwrap_or_default();
-        if !env.iter().any(|set| set.as_bytes().starts_with(name.as_bytes())) {
-            env.push(c_string(pair));
+        if !has(&env, pair) {
+            env.push(pair.to_owned().into());
         }
     }
-    env
+    env.iter().map(c_string).collect()
 }
 
 pub fn of_rank(plan: &LaunchPlan, rank: u32, local: usize, has_pmix: bool) -> Vec<CString> {

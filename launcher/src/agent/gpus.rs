@@ -4,6 +4,7 @@ use super::Error;
 use super::affinity::claim;
 use crate::gpus;
 use crate::protocol::LaunchPlan;
+use pm::environment::read;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
@@ -14,14 +15,10 @@ pub struct RankGpus {
     _claims: Vec<UnixDatagram>,
 }
 
-fn read(path: impl AsRef<Path>) -> Vec<String> {
-    std::fs::read_to_string(path).unwrap_or_default().lines().map(String::from).collect()
-}
-
 impl RankGpus {
     /// Adds the batch job's GPUs on this node to its entry in the plan, and divides them among `ranks` if asked.
     pub fn choose(plan: &mut LaunchPlan, node: u32, ranks: &[u32]) -> Result<RankGpus, Error> {
-        let of_job = if plan.gpu_file.is_empty() { Vec::new() } else { read(&plan.gpu_file) };
+        let of_job = if plan.gpu_file.is_empty() { Vec::new() } else { read(plan.gpu_file.as_ref())? };
         let Some(first) = ranks.first().filter(|_| !of_job.is_empty() || plan.gpus_per_rank > 0) else {
             return Ok(RankGpus::default());
         };
@@ -42,7 +39,7 @@ impl RankGpus {
         if !is_in_queue
             && !own.iter().any(|pair| gpus::RUNTIME_VARIABLES.iter().any(|name| pair.starts_with(name)))
         {
-            own.extend(read(Path::new("/run/ssi/admin").join(gpus::FILE)));
+            own.extend(read(&Path::new("/run/ssi/admin").join(gpus::FILE))?);
         }
         let mut claims = Vec::new();
         let reserve = |gpu: &str| claim(&format!("gpu/{gpu}")).map(|claim| claims.push(claim)).is_some();

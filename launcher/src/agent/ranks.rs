@@ -3,6 +3,7 @@
 use super::affinity::Affinity;
 use super::environment;
 use super::gpus::RankGpus;
+use super::master_port::{self, MasterPort};
 use super::spawn::{InheritedAttributes, Program, StartFailure, c_string};
 use super::stdio::OutputCollector;
 use crate::pmi::RankPhase;
@@ -72,6 +73,8 @@ impl RankProcesses {
 pub struct RankStarter {
     pub affinity: Affinity,
     pub gpus: RankGpus,
+    /// Held if this agent has chosen the port.
+    pub _master_port: Option<MasterPort>,
     pub programs: HashMap<usize, Program>,
     pub inherited: InheritedAttributes,
     pub has_pmix: bool,
@@ -103,6 +106,11 @@ impl RankStarter {
         let pmi = pmi.as_ref().map(AsFd::as_fd);
         let mut env = environment::of_rank(plan, rank, local, self.has_pmix);
         env.extend(self.gpus.of_rank(local).iter().map(c_string));
+        if let Some(port) = plan.master_port
+            && !pm::environment::has(&plan.apps[plan.app_of(rank)].env, master_port::VARIABLE)
+        {
+            env.push(c_string(format!("{}={port}", master_port::VARIABLE)));
+        }
         program.spawn(&env, streams, pmi, self.affinity.mask(local), self.inherited)
     }
 

@@ -113,12 +113,9 @@ impl Program {
             .chain(self.argv.iter().map(|word| word.as_ptr()))
             .chain(end)
             .collect();
-        let names: Vec<&[u8]> = more_env
-            .iter()
-            .filter_map(|pair| pair.as_bytes().split_inclusive(|byte| *byte == b'=').next())
-            .collect();
-        let kept = self.env.iter().filter(|pair| !names.iter().any(|name| pair.as_bytes().starts_with(name)));
-        let env = kept.chain(more_env).map(|pair| pair.as_ptr()).chain(end).collect();
+        let mut env: Vec<&[u8]> = self.env.iter().map(CString::as_bytes_with_nul).collect();
+        pm::environment::replace(&mut env, more_env.iter().map(CString::as_bytes_with_nul));
+        let env = env.into_iter().map(|pair| pair.as_ptr().cast()).chain(end).collect();
         let mut child =
             ChildArguments { program: self, argv, env, streams, pmi, cpus, inherited, failure: None };
         let mut stack = Vec::<u128>::with_capacity(STACK_BYTES / size_of::<u128>());

@@ -58,11 +58,11 @@ pub(super) fn find_pbs_command(name: &str) -> Option<PathBuf> {
 }
 
 impl<'a> BatchAttachment<'a> {
-    /// Finds the batch system's commands, and warns if they are missing. `has_limits` is true if the launch has cgroups of its
-    /// own.
-    pub fn new(allocation: &'a Allocation, has_limits: bool) -> BatchAttachment<'a> {
+    /// Finds the batch system's commands, and warns if they are missing. Fails if the ranks would escape Slurm's cgroups.
+    pub fn new(allocation: &'a Allocation) -> Result<BatchAttachment<'a>, step::OutsideSlurm> {
         let (job, mut torque, mut needs_step) = (&allocation.job, None, false);
         let (mut attach, mut resources) = Default::default();
+        let (notices, mut step) = (channel(), None);
         match allocation.system {
             _ if job.is_empty() => {}
             BatchSystem::Ssi => {}
@@ -80,32 +80,38 @@ impl<'a> BatchAttachment<'a> {
                     }
                 }
             },
-            BatchSystem::Slurm => match slurm::show_job(job) {
-                Ok(shown) => {
-                    resources = slurm::resources(&shown, job);
-                    needs_step = true;
-                }
-                Err(error) => {
+            BatchSystem::Slurm => {
+                let shown = slurm::show_job(job).and_then(|shown| Ok((shown, slurm::show_config()?)));
+                let config = shown.as_ref().map_or("", |(_, config)| config);
+                if config.contains("jobacct_gather/linux") && !step::is_declined() {
                     eprintln!(
-                        "ssirun: warning: {error}; the ranks are not kept to the allocated CPUs and GPUs"
-                    )
+                        "ssirun: warning: sstat and sacct miss the ranks under jobacct_gather/linux; use jobacct_gather/cgroup, or `ssi usage`"
+                    );
                 }
-            },
+                let joins_cgroups = step::has_cgroups(config) && !step::is_declined();
+                match shown {
+                    Ok((shown, _)) => {
+                        (resources, needs_step) = (slurm::resources(&shown, job), !joins_cgroups)
+                    }
+                    Err(error) if joins_cgroups => return Err(step::OutsideSlurm::because(error)),
+                    Err(error) => eprintln!(
+                        "ssirun: warning: {error}; the ranks are not kept to the allocated CPUs and GPUs"
+                    ),
+                }
+                if joins_cgroups {
+                    let started = step::StepOnAllNodes::start(job, &allocation.hosts, &notices.0);
+                    step = Some(started.map_err(step::OutsideSlurm::because)?);
+                }
+            }
         }
-        let next_check = (needs_step || torque.is_some()).then(|| Instant::now() + CHECK_INTERVAL);
-        let (notices, mut step) = (channel(), None);
-        if needs_step && step::has_cgroups() {
-            let started = match has_limits {
-                true => Err(std::io::Error::other("they have limits of their own")),
-                false => step::StepOnAllNodes::start(job, allocation.hosts.len(), &notices.0),
-            };
-            let warn = |error: &std::io::Error| {
-                eprintln!("ssirun: warning: the ranks are outside Slurm's cgroups: {error}")
-            };
-            step = started.inspect_err(warn).ok();
-            needs_step = step.is_none();
-        }
-        BatchAttachment { allocation, attach, resources, torque, needs_step, step, next_check, notices }
+        let polls = needs_step || step.is_some() || torque.is_some();
+        let next_check = polls.then(|| Instant::now() + CHECK_INTERVAL);
+        Ok(BatchAttachment { allocation, attach, resources, torque, needs_step, step, next_check, notices })
+    }
+
+    /// The Slurm step whose cgroups the agents have joined, for the caller to end.
+    pub fn take_step(&mut self) -> Option<step::StepOnAllNodes> {
+        self.step.take()
     }
 
     /// The batch system's name for a node.

@@ -39,6 +39,10 @@ pub fn show_job(job: &str) -> Result<String, CommandError> {
     output_of(Command::new("scontrol").args(["--details", "show", "job", job]))
 }
 
+pub fn show_config() -> Result<String, CommandError> {
+    output_of(Command::new("scontrol").args(["show", "config"]))
+}
+
 /// The lines about `job` in the output of `scontrol`. If an array task's id equals the array's id, that output has the other tasks too.
 fn record<'a>(shown: &'a str, job: &str) -> impl Iterator<Item = &'a str> {
     let head = format!("JobId={job} ");

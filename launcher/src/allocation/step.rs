@@ -3,21 +3,26 @@
 //!
 //! Where Slurm uses cgroups, the step has a task on every node, and each agent joins the cgroups of that task.
 
-use super::{BatchNotice, gpus, output_of, slurm, variable};
+use super::{BatchNotice, gpus, slurm, variable};
+use crate::hosts::Host;
 use libc::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGURG, SIGUSR1, SIGUSR2, SIGXCPU};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::collections::HashMap;
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The delay before restarting a Slurm step that has ended while the allocation lives.
 const RETRY: Duration = Duration::from_secs(30);
 /// How long to wait for the next task of a step to report.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for Slurm to end a step, and so to record what it has used.
-const END_TIMEOUT: Duration = Duration::from_secs(10);
+/// A step that Slurm has not ended after this time is overdue.
+const END_DELAY: Duration = Duration::from_secs(10);
+const END_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Set to `off`, this variable lets the ranks run outside Slurm's cgroups.
+const SWITCH: &str = "SSIRUN_SLURM_CGROUPS";
 const SIGNALS: [i32; 9] = [SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGTERM, SIGURG, SIGXCPU];
 /// These would make srun label or redirect the step's streams, or give it only a part of a node's allocation.
 const UNWANTED_VARIABLES: [&str; 12] = [
@@ -129,16 +134,29 @@ pub fn watch(job: &str, notices: &Sender<BatchNotice>) {
     }
 }
 
-/// True if Slurm puts the tasks of its steps into cgroups.
-pub fn has_cgroups() -> bool {
-    if std::fs::read_to_string("/proc/self/cgroup").is_ok_and(|own| pm::cgroup::is_in_step(&own)) {
-        return true;
+/// The reason why the ranks would escape Slurm's limits and accounting.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot put the ranks into Slurm's cgroups: {0}; {SWITCH}=off runs them outside its limits and accounting"
+)]
+pub struct OutsideSlurm(String);
+
+impl OutsideSlurm {
+    pub fn because(error: impl ToString) -> OutsideSlurm {
+        OutsideSlurm(error.to_string())
     }
+}
+
+/// True if the user accepts that Slurm neither limits nor counts the ranks.
+pub fn is_declined() -> bool {
+    variable(SWITCH).is_some_and(|value| value == "off")
+}
+
+/// True if Slurm, which has the configuration `config`, puts the tasks of its steps into cgroups.
+pub fn has_cgroups(config: &str) -> bool {
     // Under salloc, this process is in no step.
-    let shown = || output_of(Command::new("scontrol").args(["show", "config"])).unwrap_or_default();
-    let names_plugin =
-        |config: String| ["proctrack/cgroup", "task/cgroup"].iter().any(|name| config.contains(name));
-    variable("SLURMD_NODENAME").is_none() && names_plugin(shown())
+    ["proctrack/cgroup", "task/cgroup", "jobacct_gather/cgroup"].iter().any(|name| config.contains(name))
+        || std::fs::read_to_string("/proc/self/cgroup").is_ok_and(|own| pm::cgroup::is_in_step(&own))
 }
 
 /// A step with a task on every node of the job. Dropping it ends the step.
@@ -151,9 +169,10 @@ pub struct StepOnAllNodes {
 }
 
 impl StepOnAllNodes {
-    /// Starts the step, and waits for its tasks.
-    pub fn start(job: &str, nodes: usize, notices: &Sender<BatchNotice>) -> io::Result<StepOnAllNodes> {
-        let (mut srun, (sender, reports)) = (srun(job, nodes, Stdio::inherit())?, channel());
+    /// Starts the step, and waits for its task on each of the job's `hosts`.
+    pub fn start(job: &str, hosts: &[Host], notices: &Sender<BatchNotice>) -> io::Result<StepOnAllNodes> {
+        let (mut srun, (sender, reports)) = (srun(job, hosts.len(), Stdio::inherit())?, channel());
+        let process = pidfd_open(Pid::from_child(&srun), PidfdFlags::empty())?;
         let mut step = StepOnAllNodes { tasks: HashMap::new(), input: srun.stdin.take(), reports };
         let (job, notices) = (job.to_owned(), notices.clone());
         std::thread::spawn(move || {
@@ -161,20 +180,50 @@ impl StepOnAllNodes {
             pm::sys::signal::block_all();
             follow(&job, srun, &notices, |task| drop(sender.send(task)));
         });
-        while step.tasks.len() < nodes {
-            let (node, task) = step.reports.recv_timeout(START_TIMEOUT).map_err(|error| match error {
-                RecvTimeoutError::Timeout => io::ErrorKind::TimedOut.into(),
-                RecvTimeoutError::Disconnected => io::Error::other("srun has failed"),
-            })?;
-            step.tasks.insert(node, task);
+        if let Err(error) = step.await_tasks(hosts) {
+            // Otherwise srun would go on waiting for its step. This fails if it has ended already.
+            let _ = pidfd_send_signal(process, Signal::TERM);
+            return Err(error);
         }
         Ok(step)
     }
-}
 
-impl Drop for StepOnAllNodes {
-    fn drop(&mut self) {
+    fn await_tasks(&mut self, hosts: &[Host]) -> io::Result<()> {
+        for Host { spelling: name, .. } in hosts {
+            while !self.tasks.contains_key(name) {
+                let why = match (self.tasks.len() < hosts.len())
+                    .then(|| self.reports.recv_timeout(START_TIMEOUT))
+                {
+                    Some(Ok((node, task))) => {
+                        self.tasks.insert(node, task);
+                        continue;
+                    }
+                    Some(Err(RecvTimeoutError::Timeout)) => {
+                        format!("srun has started no task on {name} in {} s", START_TIMEOUT.as_secs())
+                    }
+                    Some(Err(RecvTimeoutError::Disconnected)) => "srun has failed".into(),
+                    None => format!("srun has started its tasks on other nodes than {name}"),
+                };
+                return Err(io::Error::other(why));
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the step, and waits until Slurm has recorded what it has used, for as long as `goes_on` agrees. Its argument
+    /// says whether the end is overdue.
+    pub fn end(mut self, mut goes_on: impl FnMut(bool) -> bool) {
         self.input = None;
-        while self.reports.recv_timeout(END_TIMEOUT).is_ok() {}
+        let (start, mut is_overdue) = (Instant::now(), false);
+        while !matches!(self.reports.recv_timeout(END_POLL_INTERVAL), Err(RecvTimeoutError::Disconnected)) {
+            if !goes_on(is_overdue) {
+                return eprintln!(
+                    "ssirun: Slurm has not ended the ranks' job step, so sacct may lack their usage"
+                );
+            }
+            if start.elapsed() >= END_DELAY && !std::mem::replace(&mut is_overdue, true) {
+                eprintln!("ssirun: waiting for Slurm to end the ranks' job step, and to record their usage");
+            }
+        }
     }
 }

@@ -28,6 +28,8 @@ pub struct AgentLink {
     pub first_rank: u32,
     /// The agent's ranks, by their job-wide numbers.
     pub ranks: Vec<u32>,
+    /// The agent has yet to confirm that it is in the cgroups of Slurm's step.
+    pub is_outside_step: bool,
     pub reports: Decoder,
     pub chunks: Decoder,
 }
@@ -113,7 +115,8 @@ impl Agents {
         let mut relayed = Vec::new();
         let prefix = if plan.needs_new_agent() { agent::NEW_AGENT_PREFIX } else { "" };
         let first = self.links.len() - plan.nodes.len();
-        for (index, link) in (0..).zip(&self.links[first..]) {
+        for (index, link) in (0..).zip(&mut self.links[first..]) {
+            link.is_outside_step = plan.nodes[index as usize].step_task.is_some();
             let mut spec = TaskSpec {
                 argv: vec![
                     agent::NAME.into(),

@@ -1,9 +1,13 @@
 //! The cgroups that Slurm makes for a job step, and the move of a process into them.
 
-use super::ROOT;
+use super::{ROOT, limits_in, set_limit};
+use crate::wire::CgroupLimits;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
+
+/// The processes of the idle task that holds a step open.
+const IDLE_PROCESSES: u32 = 2;
 
 /// The cgroup of the whole step, if `group` is that or one below it.
 pub(crate) fn step_of(group: &Path) -> Option<&Path> {
@@ -30,13 +34,40 @@ pub fn is_in_step(text: &str) -> bool {
     text.lines().any(|line| step_of(line.as_ref()).is_some())
 }
 
-/// Moves the process `pid` of user `uid` into the step's cgroups that hold `member`, another process of that user.
+/// Gives a step's cgroup the limits that a process would lose by moving there. A lower memory limit stays.
+fn carry_limits(root: &Path, group: &Path, limits: CgroupLimits) -> io::Result<()> {
+    let read = |file| fs::read_to_string(group.join(file)).ok()?.trim().parse::<u64>().ok();
+    let allowed = read("memory.max").or_else(|| read("memory.limit_in_bytes")).unwrap_or(u64::MAX);
+    let wanted = [
+        ("memory", "memory.limit_in_bytes", (1..allowed).contains(&limits.memory)),
+        ("cpu", "cpu.cfs_quota_us", limits.cpu_permille != 0),
+        ("pids", "pids.max", limits.processes != 0),
+    ];
+    let limits = CgroupLimits { processes: limits.processes.saturating_add(IDLE_PROCESSES), ..limits };
+    // Under version 1, the process keeps its own group in each hierarchy that Slurm does not use.
+    let has_all = root.join("cgroup.controllers").exists();
+    for (controller, file, is_wanted) in wanted {
+        if is_wanted && (has_all || group.join(file).exists()) {
+            set_limit(group, &limits, controller).map_err(|error| {
+                io::Error::new(error.kind(), format!("the step's cgroup cannot limit {controller}: {error}"))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Moves the process `pid` of user `uid` into the step's cgroups that hold `member`, another process of that user. The
+/// limits of its command then apply to those cgroups.
 ///
 /// # Errors
 /// `member` is another user's, or is in no step that a daemon has made; or a cgroup cannot be written.
 pub fn join_step(pid: u32, uid: u32, member: u32) -> io::Result<()> {
     let process = PathBuf::from(format!("/proc/{member}"));
-    let groups = step_groups(ROOT.as_ref(), &fs::read_to_string(process.join("cgroup"))?);
+    let unseen = |error| {
+        format!("the step's process {member} is not on the node's host, where slurmd must run: {error}")
+    };
+    let text = fs::read_to_string(process.join("cgroup")).map_err(|error| io::Error::other(unseen(error)))?;
+    let groups = step_groups(ROOT.as_ref(), &text);
     // A user may have a delegated subtree, and must not escape a limit into a group there.
     let is_of_daemon = |group: &PathBuf| {
         let job = step_of(group).and_then(Path::parent).and_then(|job| job.metadata().ok());
@@ -45,12 +76,27 @@ pub fn join_step(pid: u32, uid: u32, member: u32) -> io::Result<()> {
     if process.metadata()?.uid() != uid || groups.is_empty() || !groups.iter().all(is_of_daemon) {
         return Err(io::Error::other(format!("process {member} is in no job step of this user")));
     }
+    if let Some(limits) = limits_in(ROOT.as_ref(), &fs::read_to_string(format!("/proc/{pid}/cgroup"))?) {
+        groups.iter().try_for_each(|group| carry_limits(ROOT.as_ref(), group, limits))?;
+    }
     groups.iter().try_for_each(|group| fs::write(group.join("cgroup.procs"), pid.to_string()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_command_lowers_the_limit_of_a_step_and_never_raises_it() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        fs::write(root.join("cgroup.controllers"), "").unwrap();
+        fs::write(root.join("memory.max"), "max\n").unwrap();
+        for (memory, expected) in [(8_192, "8192"), (16_384, "8192"), (0, "8192"), (4_096, "4096")] {
+            carry_limits(root, root, CgroupLimits { memory, ..CgroupLimits::default() }).unwrap();
+            assert_eq!(fs::read_to_string(root.join("memory.max")).unwrap(), expected);
+        }
+    }
 
     #[test]
     fn a_step_is_found_in_both_versions() {

@@ -8,16 +8,13 @@
 
 use super::launch::LaunchError;
 use crate::batch_job::{GPU_NUMBERS_FILE, JobMark};
-use crate::cgroup::{CONTROLLERS, CgroupTree, JobCgroup, OTHERS};
+use crate::cgroup::{CONTROLLERS, CgroupTree, JobCgroup, OTHERS, set_limit};
 use crate::wire::{CgroupLimits, TaskId, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-
-/// The CPU bandwidth period in microseconds; the kernel's default.
-const PERIOD_US: u64 = 100_000;
 
 /// The groups of this node's commands.
 #[derive(Debug)]
@@ -48,10 +45,8 @@ impl TaskCgroups {
     /// A controller is unavailable (the error names it), or the user has reached the process limit.
     pub fn prepare(&mut self, task: TaskId, spec: &TaskSpec) -> Result<Vec<OwnedFd>, LaunchError> {
         let cgroup_limits = spec.allowance.unwrap_or_default();
-        let job = spec.credentials.as_ref().and_then(|who| JobMark::among(&who.groups)).and_then(|mark| {
-            let gpus = fs::read_to_string(Path::new("/run/ssi/admin").join(GPU_NUMBERS_FILE));
-            JobCgroup::for_task(&self.tree, task.uid, mark, &gpus.unwrap_or_default())
-        });
+        let job = spec.credentials.as_ref().and_then(|who| JobMark::among(&who.groups));
+        let job = job.map(|mark| self.of_job(task.uid, mark)).transpose()?.flatten();
         let entrances =
             job.as_ref().map_or(Ok(Vec::new()), JobCgroup::entrances).map_err(|error| LaunchError {
                 errno: error.raw_os_error().unwrap_or(libc::EIO),
@@ -79,7 +74,7 @@ impl TaskCgroups {
             self.made.insert((uid, name.clone()));
             self.of.insert(task, (uid, name));
             self.tree.make(controller, &group).map_err(failed)?;
-            set(&group, &cgroup_limits, controller).map_err(failed)?;
+            set_limit(&group, &cgroup_limits, controller).map_err(failed)?;
             if cgroup_files.iter().all(|(known, _)| *known != group) {
                 let cgroup_file = open_procs_file(&group).map_err(failed)?;
                 cgroup_files.push((group, cgroup_file));
@@ -95,6 +90,18 @@ impl TaskCgroups {
             }
         }
         Ok(cgroup_files.into_iter().map(|(_, cgroup_file)| cgroup_file).collect())
+    }
+
+    /// The cgroups that a task of a batch job must join, if any.
+    fn of_job(&self, uid: u32, mark: JobMark) -> Result<Option<JobCgroup>, LaunchError> {
+        let gpus = match fs::read_to_string(Path::new("/run/ssi/admin").join(GPU_NUMBERS_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            read => read.map_err(|error| LaunchError {
+                errno: error.raw_os_error().unwrap_or(libc::EIO),
+                what: "read the list of the node's GPUs".into(),
+            })?,
+        };
+        Ok(JobCgroup::for_task(&self.tree, uid, mark, &gpus))
     }
 
     /// Removes the groups of commands that have no task here any more, as far as they are empty.
@@ -125,22 +132,6 @@ fn has_room(user: &Path, uid: u32) -> Result<(), LaunchError> {
         }),
         _ => Ok(()),
     }
-}
-
-/// Writes one controller's limit in the format of the mounted cgroup version.
-fn set(group: &Path, cgroup_limits: &CgroupLimits, controller: &str) -> io::Result<()> {
-    let unified = group.join("cgroup.controllers").exists();
-    let quota = (u64::from(cgroup_limits.cpu_permille) * PERIOD_US / 1_000).max(1_000);
-    let settings = match (controller, unified) {
-        ("memory", true) => vec![("memory.max", cgroup_limits.memory.to_string())],
-        ("memory", false) => vec![("memory.limit_in_bytes", cgroup_limits.memory.to_string())],
-        ("cpu", true) => vec![("cpu.max", format!("{quota} {PERIOD_US}"))],
-        ("cpu", false) => {
-            vec![("cpu.cfs_period_us", PERIOD_US.to_string()), ("cpu.cfs_quota_us", quota.to_string())]
-        }
-        _ => vec![("pids.max", cgroup_limits.processes.to_string())],
-    };
-    settings.into_iter().try_for_each(|(file, value)| fs::write(group.join(file), value))
 }
 
 #[cfg(test)]

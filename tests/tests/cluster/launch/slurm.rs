@@ -1,6 +1,6 @@
 //! What the ranks of a Slurm job get from Slurm: their node's GPUs, and signals.
 
-use super::{TIMEOUT, file};
+use super::{TIMEOUT, fails, file};
 use ssi_tests::slurm::Slurm;
 use ssi_tests::{cluster, wait_until};
 
@@ -25,6 +25,25 @@ fn ranks_see_the_gpus_of_their_own_node() {
     ] {
         assert_eq!(cluster.ok(1, &format!("{job} {command} {show}")), expected, "{command}");
     }
+}
+
+#[test]
+fn ranks_do_not_escape_slurm_unnoticed() {
+    let cluster = cluster!(2);
+    let job = format!("export PATH={}:$PATH SLURM_JOB_ID=7 SLURM_JOB_NODELIST=node2;", cluster.dir.display());
+    let configure = |plugin: &str| file(&cluster, "scontrol", &format!("#!/bin/sh\necho JobId=7 {plugin}"));
+    configure("proctrack/cgroup");
+    for (srun, reason) in [
+        ("exit 1", "srun has failed"),
+        ("echo task node1 $$; exec cat", "other nodes than node2"),
+        ("echo task node2 1; exec cat", "in no job step"),
+    ] {
+        file(&cluster, "srun", &format!("#!/bin/sh\n{srun}"));
+        fails(&cluster, &format!("{job} ssirun true"), 255, &[reason, "SSIRUN_SLURM_CGROUPS=off"]);
+    }
+    assert_eq!(cluster.ok(1, &format!("{job} SSIRUN_SLURM_CGROUPS=off ssirun hostname 2>&1")), "node2");
+    configure("jobacct_gather/linux");
+    assert!(cluster.ok(1, &format!("{job} ssirun true 2>&1")).contains("sacct miss the ranks"));
 }
 
 #[test]
@@ -87,6 +106,11 @@ fn slurms_cgroups_count_limit_suspend_and_end_the_ranks() {
         &format!("#!/bin/sh\nfor size in 20M 300M; do {hog} bs=$size 2>/dev/null; echo $?; done"),
     );
     assert_eq!(slurm.ok(&format!("salloc --quiet -w node1,node2 --mem 100M {script} | xargs")), "0 137");
+    // The limit of `ssirun --memory` holds too, and does not replace Slurm's.
+    let script = "#!/bin/sh\nfor both in '50M 20M' '50M 70M' '900M 300M'; do set -- $both\n\
+                  ssirun --memory $1 -H node2 dd if=/dev/zero of=/dev/null count=1 bs=$2 2>/dev/null; echo $?; done";
+    let script = file(&cluster, "limited", script);
+    assert_eq!(slurm.ok(&format!("salloc --quiet -w node1,node2 --mem 100M {script} | xargs")), "0 137 137");
 }
 
 #[test]
@@ -103,7 +127,7 @@ fn ranks_stay_in_a_step_of_cgroup_v2_while_their_node_is_stalled() {
     // The stand-in for srun runs its task on the host, in a cgroup like Slurm's.
     let srun = format!(
         "#!/bin/sh\nmkdir -p {0}; echo $$ > {0}/cgroup.procs; while [ $1 != /bin/sh ]; do shift; done\n\
-         SLURMD_NODENAME=node3 SLURM_PROCID=0 CUDA_VISIBLE_DEVICES=0 exec \"$@\"",
+         SLURMD_NODENAME=node3 SLURM_PROCID=0 CUDA_VISIBLE_DEVICES=0 \"$@\"\nsleep 11; : > recorded",
         step.display()
     );
     file(&cluster, "srun", &srun);
@@ -128,6 +152,8 @@ fn ranks_stay_in_a_step_of_cgroup_v2_while_their_node_is_stalled() {
     });
     file(&cluster, "stop", "");
     let ran = super::finish(ssirun);
+    // This Slurm is slow to end the step, and `ssirun` has waited for it.
+    let is_recorded = cluster.dir.join("recorded").exists();
     let removed = [step, job].map(std::fs::remove_dir);
-    assert_eq!((ran.code, ran.out.trim()), (0, "0 1"), "{removed:?}");
+    assert_eq!((ran.code, ran.out.trim(), is_recorded), (0, "0 1", true), "{removed:?}");
 }
