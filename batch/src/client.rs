@@ -148,9 +148,9 @@ impl Client {
         self.call(id.0, Operation::SetHeld(held)).map(drop)
     }
 
-    /// Has a running job that is rerunnable killed, and queued again.
-    pub fn requeue(&mut self, id: JobNumber, reason: &str) -> Result<(), Error> {
-        let rerun = Rerun { reason: reason.into(), cause: EndCause::Requeued.into(), run: None };
+    /// Has a running job that is rerunnable killed, and queued again. With `holds`, it then waits for its release.
+    pub fn requeue(&mut self, id: JobNumber, reason: &str, holds: bool) -> Result<(), Error> {
+        let rerun = Rerun { reason: reason.into(), cause: EndCause::Requeued.into(), run: None, holds };
         self.call(id.0, Operation::Rerun(rerun)).map(drop)
     }
 

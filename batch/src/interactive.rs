@@ -11,6 +11,8 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 pub(crate) const FIFOS: [&str; 2] = ["attached", "exit-code"];
+/// The exit code of [`HOLDER`] if the shell has gone without one. The job then counts as cancelled.
+pub(crate) const HUNG_UP: u32 = 129;
 
 /// The job's script. Its `$0` is the spool directory.
 pub(crate) const HOLDER: &str = r#"exec 8<>"$0/exit-code" 7<"$0/exit-code" 8>&-

@@ -44,7 +44,7 @@ pub use job::{
     SubjobPosition, Submission, Subscript, TimeWarning, WaitReason,
 };
 pub use mark::can_mark_jobs;
-pub use server::{Config, Server, announce_node_stop, remove_spool};
+pub use server::{Config, DRAIN_REASON_PROPERTY, Server, announce_node_stop, contains_jobs, remove_spool};
 pub use settings::{Settings, SettingsChange, UserLimits};
 pub use wire::{NodeUsage, recovery_command};
 

@@ -279,9 +279,17 @@ impl Queue {
                 self.job_mut(number).slots.clear();
             }
             (Some(Operation::Rerun(rerun)), State::Running | State::Suspended) => {
-                return self.rerun(number, rerun, time);
+                let holds = rerun.holds;
+                self.rerun(number, rerun, time)?;
+                if holds {
+                    return self.set_held(number, true, uid.is_none(), time);
+                }
             }
-            (Some(Operation::Rerun(_)), State::Cancelling) if job.requeues => {}
+            (Some(Operation::Rerun(rerun)), State::Cancelling) if job.requeues => {
+                if rerun.holds {
+                    return self.set_held(number, true, uid.is_none(), time);
+                }
+            }
             (Some(Operation::Finish(exit)), _) if state.is_active() => {
                 return self.finish(number, exit, time);
             }

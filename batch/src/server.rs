@@ -12,6 +12,7 @@ mod spool;
 mod sweeper;
 
 pub use executor::announce_node_stop;
+pub use shares::{DRAIN_REASON_PROPERTY, contains_jobs};
 pub use spool::remove_spool;
 
 use crate::accounting::EndCause;
@@ -76,6 +77,8 @@ enum Refusal {
     EarlyWarning(u64),
     #[error("an interactive job cannot be an array, be rerunnable or have checkpoints")]
     Interactive,
+    #[error("{0} cannot be a prologue or an epilogue on this node's host: {1}")]
+    Hook(String, hooks::HookError),
     #[error("cannot identify the caller: {0}")]
     Credentials(#[from] std::io::Error),
 }
@@ -177,7 +180,7 @@ impl Server {
                     .await;
             }
             Operation::Release(run) => return reply_in_time(shares.release(number, run)).await,
-            Operation::Measure(()) => return Reply { used: shares.measure().await, ..Reply::default() },
+            Operation::Measure(()) => return shares.measure().await,
             Operation::Environment(run) => return interactive::environment(&shares.entry(number), run),
             _ => {}
         }
@@ -227,17 +230,24 @@ impl Server {
             {
                 Err(Refusal::Malformed)
             }
+            Some(Operation::Configure(setting) | Operation::ConfigureVersion2(setting))
+                if request.uid.is_none() =>
+            {
+                let mut programs =
+                    setting.prologue.iter().chain(&setting.epilogue).filter(|path| !path.is_empty());
+                programs.try_for_each(|path| {
+                    hooks::check_program(path).map_err(|why| Refusal::Hook(path.clone(), why))
+                })
+            }
             Some(
                 Operation::List(_) | Operation::Cancel(_) | Operation::Settings(()) | Operation::Usage(()),
             ) => Ok(()),
             Some(Operation::SetHeld(_) | Operation::Enter(())) => Ok(()),
-            Some(
-                Operation::Start(_)
-                | Operation::SetSuspended(_)
-                | Operation::SetExternal(_)
-                | Operation::Configure(_)
-                | Operation::ConfigureVersion2(_),
-            ) if request.uid.is_none() => Ok(()),
+            Some(Operation::Start(_) | Operation::SetSuspended(_) | Operation::SetExternal(_))
+                if request.uid.is_none() =>
+            {
+                Ok(())
+            }
             _ => Err(Refusal::NotPermitted),
         }
     }

@@ -244,6 +244,9 @@ pub struct Rerun {
     /// The request is for this run only.
     #[prost(uint32, optional, tag = "3")]
     pub run: Option<u32>,
+    /// The job is then held, as by [`Operation::SetHeld`].
+    #[prost(bool, tag = "4")]
+    pub holds: bool,
 }
 
 /// A list of job marks, the ids by which a job's processes are found; see [`crate::mark`].
@@ -385,6 +388,9 @@ pub struct Reply {
     /// For `Enter` and `Environment`: the running job, with the environment of its shell in the payload.
     #[prost(message, optional, boxed, tag = "127")]
     pub assignment: Option<Box<JobAssignment>>,
+    /// For `Measure`: the jobs whose killed processes on that node have not exited.
+    #[prost(uint64, repeated, tag = "128")]
+    pub lingering: Vec<u64>,
 }
 
 impl Reply {

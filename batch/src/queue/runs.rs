@@ -8,6 +8,9 @@ use crate::job::{Job, NodeAllocation, State, TIME_LIMIT_MESSAGE};
 use crate::wire::{JobExit, JobStart, Rerun};
 use std::collections::BTreeSet;
 
+/// A job is held after every so many reruns, because one that requeues itself at once would keep its cores for ever.
+const RERUNS_MAX: u32 = 100;
+
 impl Queue {
     pub(super) fn has_version_2(&self) -> bool {
         self.stored.version >= 2
@@ -108,7 +111,13 @@ impl Queue {
     /// Puts a job whose run has ended back at its old place in the queue.
     fn requeue(&mut self, number: u64, time: u64) {
         let job = self.job_mut(number);
-        job.restarts += u32::from(job.cause() != EndCause::Prologue);
+        if job.cause() != EndCause::Prologue {
+            job.restarts += 1;
+            if job.restarts.is_multiple_of(RERUNS_MAX) {
+                job.user_hold = true;
+                job.message = format!("held after {} reruns; `ssi job release` lets it go on", job.restarts);
+            }
+        }
         (job.requeues, job.requeued, job.slots) = (false, Some(time), Vec::new());
         (job.started, job.exit_code, job.used, job.cause) = (None, None, None, None);
         self.set_state(number, State::Queued, time);

@@ -256,6 +256,23 @@ fn a_script_that_has_ended_is_not_requeued_during_its_epilogue() {
 }
 
 #[test]
+fn a_requeued_job_is_held_on_request_and_after_a_hundred_reruns() {
+    let mut queue = upgraded();
+    let job = submit(&mut queue, Job { rerunnable: true, ..cores(1) });
+    let mut held_after = Vec::new();
+    for round in 1..=201 {
+        if schedule(&mut queue).is_empty() {
+            held_after.push(queue.job(job).unwrap().restarts);
+            run(&mut queue, job, Operation::SetHeld(false));
+            assert_eq!(schedule(&mut queue), [job]);
+        }
+        run(&mut queue, job, Operation::Rerun(Rerun { holds: round == 7, ..Rerun::default() }));
+        run(&mut queue, job, finish(143));
+    }
+    assert_eq!(held_after, [7, 100, 200]);
+}
+
+#[test]
 fn version_1_stores_nothing_that_an_older_voter_would_drop() {
     let mut queue = Queue::default();
     run(&mut queue, 0, Operation::Upgrade(1));

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 pub(crate) const FILE: &str = "time-limit";
 /// The interval between attempts to send the warning while `ssid` restarts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval between checks for a raised limit, once the warning has been sent.
+const RAISE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub fn path(job: &Job) -> PathBuf {
     Path::new(&super::spool_path(job.id())).join(FILE)
@@ -35,7 +37,7 @@ fn send(job: &Job, warning: TimeWarning) -> Result<bool, launcher::rpc::Error> {
     Ok(true)
 }
 
-/// Starts a thread that sends the job's warning when it is due, if the job has one.
+/// Starts a thread that sends the job's warning when it is due, if the job has one, and again for a raised limit.
 pub fn warn_in_time(job: &Job, start: Instant) {
     let (job, Some(warning)) = (job.clone(), job.warning) else { return };
     std::thread::spawn(move || {
@@ -44,7 +46,10 @@ pub fn warn_in_time(job: &Job, start: Instant) {
         while let Some(limit) = current(&job) {
             let left = limit.saturating_sub(Duration::from_secs(warning.seconds) + start.elapsed());
             if left.is_zero() && send(&job, warning).unwrap_or(false) {
-                return;
+                while current(&job) <= Some(limit) {
+                    std::thread::park_timeout(RAISE_INTERVAL);
+                }
+                continue;
             }
             std::thread::park_timeout(if left.is_zero() { RETRY_INTERVAL } else { left });
         }

@@ -12,10 +12,11 @@ use base::NodeId;
 use futures_util::future::join_all;
 use launcher::registry::{JobControl, JobInfo, Query};
 use parking_lot::Mutex;
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::fs::{Mode, OFlags, openat};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,9 +26,12 @@ use tokio::task::spawn_blocking;
 
 /// The interval between the executor's rounds while the node has jobs.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long a job waits for a node that is alive but does not reply, as during a restart of its daemon.
+/// How long a job's start waits for a node that is alive but does not reply, as during a restart of its daemon.
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The exit code of a launch that has lost its job agent.
+const AGENT_LOST: u32 = 255;
+const KILLED: u32 = 128 + libc::SIGKILL as u32;
 
 static IS_NODE_STOPPING: AtomicBool = AtomicBool::new(false);
 
@@ -41,9 +45,7 @@ pub fn announce_node_stop() {
 /// announced, and the kernel marks the view's init as exiting before it kills the rest of its pid namespace.
 pub fn is_node_ending(procfs: &OwnedFd) -> bool {
     let stat = openat(procfs, "1/stat", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
-    let stat = stat.ok().and_then(|file| io::read_to_string(File::from(file)).ok());
-    // The flags are the seventh field behind the name, see proc_pid_stat(5).
-    let flags = stat.and_then(|stat| stat.rsplit(')').next()?.split_whitespace().nth(6)?.parse::<u32>().ok());
+    let flags = stat.ok().and_then(|file| Some(Stat::from_read(File::from(file)).ok()?.flags));
     IS_NODE_STOPPING.load(Ordering::SeqCst) || flags.is_none_or(|flags| flags & libc::PF_EXITING as u32 != 0)
 }
 
@@ -216,7 +218,7 @@ impl Executor {
         let prepare = async |slot: &NodeAllocation| match slot.node == here.0 {
             true => self.shares.clone().prepare(assignment.clone()).await,
             false => self
-                .ask(slot, &request)
+                .ask(slot, &request, NODE_TIMEOUT)
                 .await
                 .unwrap_or_else(|| Reply::refusal("it is down or does not reply")),
         };
@@ -237,7 +239,8 @@ impl Executor {
             job.states_all_memory() && replies.iter().all(|reply| reply.limits_memory);
         assignment.memory_limit =
             if assignment.is_memory_limited { 0 } else { self.launch_memory_limit(&job) };
-        (assignment.submission.payload, assignment.gpu_variables) = (payload, entry.gpu_variables());
+        assignment.gpu_variables = entry.gpu_variables().map_err(|error| failure(error.to_string()))?;
+        assignment.submission.payload = payload;
         let spawned = spawn_blocking(move || entry.spawn_runner(&assignment)).await;
         let spawned = spawned.unwrap_or_else(|error| Err(error.into()));
         let (mut runner, this) = (spawned.map_err(|error| failure(error.to_string()))?, self.clone());
@@ -259,28 +262,33 @@ impl Executor {
             .map_or(0, |bytes| bytes.saturating_add(MEMORY_OVERHEAD))
     }
 
-    /// Sends a request to another of the job's nodes until it is done; `None` if the node is lost or stays silent.
-    async fn ask(&self, slot: &NodeAllocation, request: &Request) -> Option<Reply> {
+    /// Sends a request to another of the job's nodes until it is done; `None` if the node is lost, or is silent for
+    /// `patience`.
+    async fn ask(&self, slot: &NodeAllocation, request: &Request, patience: Duration) -> Option<Reply> {
         let mut last_reply = Instant::now();
-        while last_reply.elapsed() < NODE_TIMEOUT
-            && !is_lost(&self.router.view(), slot.node, slot.incarnation)
-        {
+        while last_reply.elapsed() < patience && !is_lost(&self.router.view(), slot.node, slot.incarnation) {
             match self.router.to_node(NodeId(slot.node), request).await {
                 Some(reply) if reply.is_pending => last_reply = Instant::now(),
                 Some(reply) => return Some(reply),
-                None => tokio::time::sleep(RETRY_INTERVAL).await,
+                None => {}
             }
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         None
     }
 
-    /// Releases the job's share of a node. The reply has no usage if that node has an older release.
+    /// Releases the job's share of a node. This has no time limit, because the job's processes may use the node's cores
+    /// and GPUs until it has replied or is lost. The reply has no usage if that node has an older release.
     async fn release(&self, job: &Job, slot: &NodeAllocation, kill: &Request) -> Option<Reply> {
-        if slot.node == self.router.0.context().node.0 {
-            return Some(self.shares.clone().release(job.id(), RunId::of(job)).await);
+        while slot.node == self.router.0.context().node.0 {
+            match self.shares.clone().release(job.id(), RunId::of(job)).await {
+                reply if reply.is_pending => tokio::time::sleep(RETRY_INTERVAL).await,
+                reply => return Some(reply),
+            }
         }
         if job.runs > 0 {
-            let reply = self.ask(slot, &Request::new(job.number, Operation::Release(RunId::of(job)))).await?;
+            let request = Request::new(job.number, Operation::Release(RunId::of(job)));
+            let reply = self.ask(slot, &request, Duration::MAX).await?;
             if !reply.used.is_empty() {
                 return Some(reply);
             }
@@ -293,6 +301,13 @@ impl Executor {
     async fn conclude(&self, job: &Job, mut exit: JobExit) -> Option<JobExit> {
         // The queue is asked again, because the script may have requeued its job since `job` was read.
         exit.is_settled = job.rerunnable && exit.exit_code.is_some() && self.fetch(job).await.is_some();
+        if job.interactive
+            && job.state() == State::Running
+            && exit.exit_code == Some(crate::interactive::HUNG_UP)
+        {
+            let cancel = Operation::Cancel("qsub -I or its terminal has gone away".into());
+            self.router.to_leader(Request::new(job.number, cancel)).await;
+        }
         let mark = self.shares.entry(job.id()).run().and_then(|run| run.mark);
         if mark.is_none() {
             self.control(job, job.full_id(), Some(JobControl::Kill(()))).await;
@@ -300,9 +315,12 @@ impl Executor {
         let kill = Request::new(job.number, Operation::Kill(JobMarks { marks: Vec::from_iter(mark) }));
         let replies = join_all(job.slots.iter().map(|slot| self.release(job, slot, &kill))).await;
         let (view, is_cancelled) = (self.router.view(), job.state() == State::Cancelling);
-        let has_failed = exit.exit_code != Some(0) && exit.cause() == EndCause::Exit && !is_cancelled;
+        let has_exited = exit.cause() == EndCause::Exit && !is_cancelled;
+        let has_failed = has_exited && exit.exit_code != Some(0);
+        // A script may ignore the failure of its ranks, so its exit code does not show that it has survived a loss.
+        let needs_all_nodes = has_failed || has_exited && job.rerunnable;
         // If this node's end has killed the job, the leader queues it again when it sees that the node has gone.
-        let was_killed = matches!(exit.exit_code, None | Some(137 | 255)) && !is_cancelled;
+        let was_killed = matches!(exit.exit_code, None | Some(KILLED | AGENT_LOST)) && !is_cancelled;
         if was_killed && job.checkpoint_ms.is_some() && is_node_ending(&self.shares.config.procfs) {
             return None;
         }
@@ -310,10 +328,10 @@ impl Executor {
             ResourcesUsed::sum(replies.iter().map(|reply| reply.as_ref()?.used.get(&job.number).copied()));
         let lost = job.slots[1..].iter().find(|slot| is_lost(&view, slot.node, slot.incarnation));
         let is_in_doubt = replies.iter().any(|reply| reply.as_ref().is_none_or(|reply| reply.is_node_ending));
-        if let Some(slot) = lost.filter(|_| has_failed) {
+        if let Some(slot) = lost.filter(|_| needs_all_nodes) {
             (exit.message, exit.requeues) = (format!("node {} went down", slot.node), job.rerunnable);
             exit.set_cause(EndCause::NodeLost);
-        } else if has_failed && job.rerunnable && is_in_doubt {
+        } else if has_exited && job.rerunnable && is_in_doubt {
             return None;
         } else if let Some(slot) = lost.filter(|_| exit.exit_code == Some(0)) {
             exit.message = format!("node {} went down, but the script exited with 0", slot.node);
@@ -323,6 +341,10 @@ impl Executor {
             } else {
                 "a node ran out of memory"
             };
+            // If the memory is held by files, as in /dev/shm, the kernel may choose the script's agent.
+            if exit.exit_code == Some(AGENT_LOST) && !exit.message.is_empty() {
+                exit.exit_code = Some(KILLED);
+            }
             exit.message = format!("{cause}, and the kernel killed {} of its processes", used.memory_kills);
             if has_failed {
                 exit.set_cause(EndCause::MemoryLimit);

@@ -2,6 +2,8 @@
 
 use super::spool::{self, SpoolDirectory};
 use crate::wire::JobAssignment;
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -23,6 +25,8 @@ pub enum HookError {
     Io(#[from] io::Error),
     #[error("it must belong to root, and nobody else may have permission to write it")]
     Unsafe,
+    #[error("it is not an executable file")]
+    NotExecutable,
     #[error("it did not end within {} s", TIMEOUT.as_secs())]
     TimedOut,
     #[error("{0}{1}")]
@@ -31,9 +35,7 @@ pub enum HookError {
 
 /// A process's number and start time, which no later process shares.
 fn identity(pid: Pid) -> Option<String> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The start time is the twentieth field behind the name, see proc_pid_stat(5).
-    Some(format!("{pid} {}", stat.rsplit(')').next()?.split_whitespace().nth(19)?))
+    Some(format!("{pid} {}", Stat::from_file(format!("/proc/{pid}/stat")).ok()?.starttime))
 }
 
 /// Kills the process group whose leader has this [`identity`], if that still runs.
@@ -42,6 +44,16 @@ fn kill_group(recorded: &str) {
     if let Some(pid) = pid.filter(|pid| identity(*pid).as_deref() == Some(recorded)) {
         let _ = kill_process_group(pid, Signal::KILL);
     }
+}
+
+/// Checks that this node may run `program` as a hook.
+pub fn check_program(program: &str) -> Result<(), HookError> {
+    let file = std::fs::metadata(program)?;
+    if !file.is_file() || file.mode() & 0o111 == 0 {
+        return Err(HookError::NotExecutable);
+    }
+    let is_safe = [0, geteuid().as_raw()].contains(&file.uid()) && file.mode() & 0o022 == 0;
+    if is_safe { Ok(()) } else { Err(HookError::Unsafe) }
 }
 
 impl Hook {
@@ -82,15 +94,13 @@ impl Hook {
         node: &str,
         needless: impl Future<Output = ()>,
     ) -> Result<(), HookError> {
-        let (job, file) = (&run.submission.job, std::fs::metadata(program)?);
-        if ![0, geteuid().as_raw()].contains(&file.uid()) || file.mode() & 0o022 != 0 {
-            return Err(HookError::Unsafe);
-        }
+        let job = &run.submission.job;
+        check_program(program)?;
         let log = format!("{}.log", self.name());
         let output = entry.replace(&log, b"", 0o600)?;
         let mut command = Command::new(program);
         command.env_clear().current_dir("/").stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        command.envs(entry.gpu_variables().iter().filter_map(|pair| pair.split_once('=')));
+        command.envs(entry.gpu_variables()?.iter().filter_map(|pair| pair.split_once('=')));
         command.env("PBS_NODEFILE", entry.file("nodes")).envs([
             ("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"),
             ("PBS_JOBID", &job.full_id().to_string()),

@@ -4,10 +4,10 @@
 use super::full_disks::FullNodes;
 use super::replica;
 use super::router::{Router, is_lost, stamp};
-use crate::accounting::EndCause;
-use crate::job::{Job, State};
+use crate::accounting::{EndCause, ResourcesUsed};
+use crate::job::{Job, NodeAllocation, State};
 use crate::queue::Queue;
-use crate::wire::{JobExit, JobMarks, Operation, Request, Rerun, VERSION};
+use crate::wire::{JobExit, JobMarks, Operation, Request, Rerun, RunId, VERSION};
 use crate::{mark, scheduler};
 use base::NodeId;
 use futures_util::future::join_all;
@@ -24,6 +24,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The shortest time between two requests to sweep.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+/// A node that is slow to release a job delays a pass of the scheduler by this long.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of changes that are proposed at once.
 const REQUESTS_MAX: usize = 64;
 
@@ -56,7 +58,7 @@ fn handle_loss(job: &Job, view: &View, version: u32) -> Option<Operation> {
     if !is_lost(view, first.node, job.incarnation) {
         let lost = others.iter().find(|slot| job.rerunnable && is_lost(view, slot.node, slot.incarnation));
         let reason = format!("node {} went down", lost.filter(|_| !is_cancelled)?.node);
-        return Some(Operation::Rerun(Rerun { reason, cause, run }));
+        return Some(Operation::Rerun(Rerun { reason, cause, run, holds: false }));
     }
     let requeues = (job.checkpoint_ms.is_some() || job.rerunnable) && !is_cancelled;
     if requeues && version < 2 {
@@ -66,22 +68,39 @@ fn handle_loss(job: &Job, view: &View, version: u32) -> Option<Operation> {
     Some(Operation::Finish(JobExit { exit_code: None, message, run, cause, requeues, ..JobExit::default() }))
 }
 
-/// Does for the jobs whose first node is lost what that node would have done: it collects their usage, and kills what a
-/// run has left before the next one starts.
-async fn conclude_lost(
-    leader: &Leader<Queue>,
-    router: &Router,
-    mut jobs: Vec<Job>,
-    requests: &mut [Request],
-) {
-    router.measure(&mut jobs).await;
-    let mut marks = Vec::new();
-    for (job, request) in jobs.iter().zip(requests) {
-        if let Some(Operation::Finish(exit)) = &mut request.operation {
-            exit.used = job.used;
-            marks.extend((exit.requeues || job.requeues).then(|| mark::of(leader.group_id(), job.number)));
+/// Releases a job's shares of the nodes that it still has, and returns what it has used. `None` while one is not done.
+async fn release(router: &Router, job: &Job) -> Option<ResourcesUsed> {
+    let (view, request) = (router.view(), Request::new(job.number, Operation::Release(RunId::of(job))));
+    let share = async |slot: &NodeAllocation| {
+        if slot.node == job.slots[0].node || is_lost(&view, slot.node, slot.incarnation) {
+            return Some(None);
         }
-    }
+        let reply = tokio::time::timeout(RELEASE_TIMEOUT, router.to_node(NodeId(slot.node), &request)).await;
+        reply.ok()?.filter(|reply| !reply.is_pending).map(|reply| reply.used.get(&job.number).copied())
+    };
+    let shares: Option<Vec<_>> = join_all(job.slots.iter().map(share)).await.into_iter().collect();
+    shares.map(ResourcesUsed::sum)
+}
+
+/// Does for the jobs whose first node is lost what that node would have done: it releases their other nodes, and kills
+/// what a run has left before the next one starts. `requests` begin with one for each job. The end of a job that still
+/// occupies a node is taken out, and comes again in a later pass.
+async fn conclude_lost(leader: &Leader<Queue>, router: &Router, jobs: Vec<Job>, requests: &mut Vec<Request>) {
+    let conclude = async |job: &Job, mut request: Request| {
+        let mut leftovers = None;
+        if let Some(Operation::Finish(exit)) = &mut request.operation {
+            if job.runs > 0 {
+                exit.used = Some(release(router, job).await?);
+            }
+            leftovers = (exit.requeues || job.requeues).then(|| mark::of(leader.group_id(), job.number));
+        }
+        Some((request, leftovers))
+    };
+    let steps: Vec<_> =
+        jobs.iter().zip(requests.drain(..jobs.len())).map(|(job, own)| conclude(job, own)).collect();
+    let (done, marks): (Vec<Request>, Vec<Option<u64>>) = join_all(steps).await.into_iter().flatten().unzip();
+    requests.splice(..0, done);
+    let marks: Vec<u64> = marks.into_iter().flatten().collect();
     if !marks.is_empty() {
         router.to_live_nodes(&Request::new(0, Operation::Kill(JobMarks { marks }))).await;
     }

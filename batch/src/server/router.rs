@@ -67,6 +67,11 @@ impl Router {
             let shares =
                 job.slots.iter().map(|slot| replies[&slot.node].as_ref()?.used.get(&job.number).copied());
             job.used = Some(ResourcesUsed::sum(shares));
+            let lingers =
+                |node: &u32| replies[node].as_ref().is_some_and(|own| own.lingering.contains(&job.number));
+            if let Some(node) = job.slots.iter().map(|slot| slot.node).find(lingers) {
+                job.message = format!("waiting for killed processes on node {node} to exit");
+            }
         }
     }
 

@@ -17,8 +17,9 @@ use base::NodeId;
 use parking_lot::Mutex;
 use pm::batch_job::JobMark;
 use pm::cgroup::{JobCgroup, JobCounters, JobLimits};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
@@ -28,11 +29,23 @@ use tokio::task::spawn_blocking;
 pub const MEMORY_OVERHEAD: u64 = 16 << 20;
 /// After this time a step replies that it goes on, so that the call does not time out.
 const REPLY_DELAY_MAX: Duration = Duration::from_secs(2);
-/// Kills repeat because a process may fork meanwhile. The limit is for a process that hangs in the kernel.
+/// Kills repeat because a process may fork meanwhile. After this many, the caller is told to ask again.
 const KILL_PASSES_MAX: usize = 100;
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a node asks, during a prologue, whether its job is still wanted.
 const CANCELLATION_CHECK: Duration = Duration::from_secs(1);
+
+/// The node property that says why the queue has drained the node.
+pub const DRAIN_REASON_PROPERTY: &str = "drain-reason";
+/// A property has at most this many bytes.
+const REASON_BYTES_MAX: usize = 256;
+/// A file beside the admin socket, which exists if the running node puts jobs into cgroups.
+const CONTAINMENT_FILE: &str = "job-cgroups";
+
+/// True if the node whose admin socket is in `run_dir` puts jobs into cgroups. After an upgrade, that takes a restart.
+pub fn contains_jobs(run_dir: &Path) -> bool {
+    run_dir.join(CONTAINMENT_FILE).exists()
+}
 
 pub struct Shares {
     pub config: Config,
@@ -41,6 +54,8 @@ pub struct Shares {
     /// The processors that jobs may use, with the threads of one core next to each other.
     cpus: Vec<u32>,
     locks: Mutex<BTreeMap<JobNumber, Weak<tokio::sync::Mutex<()>>>>,
+    /// The jobs whose killed processes have not exited, for example because they hang in a driver.
+    lingering: Mutex<BTreeSet<JobNumber>>,
 }
 
 fn own_cpus() -> Vec<u32> {
@@ -75,7 +90,17 @@ impl Shares {
         if let Err(error) = gpus::publish(&config.gpus, &config.run_dir) {
             tracing::warn!("cannot write the list of GPUs: {error}");
         }
-        let shares = Shares { config, router, sweeper, cpus: own_cpus(), locks: Mutex::default() };
+        let file = config.run_dir.join(CONTAINMENT_FILE);
+        let noted = match (config.has_job_cgroups, file.exists()) {
+            (true, false) => std::fs::write(&file, ""),
+            (false, true) => std::fs::remove_file(&file),
+            _ => Ok(()),
+        };
+        if let Err(error) = noted {
+            tracing::warn!("cannot update {}: {error}", file.display());
+        }
+        let (locks, lingering) = Default::default();
+        let shares = Shares { config, router, sweeper, cpus: own_cpus(), locks, lingering };
         for (number, run) in shares.stored() {
             Hook::kill_orphans(&shares.entry(number));
             if let Err(error) = shares.contain(&run) {
@@ -181,6 +206,23 @@ impl Shares {
         }
     }
 
+    async fn drain(&self, reason: &str) {
+        let mut line = String::new();
+        for letter in reason.chars().map(|letter| if letter.is_control() { ' ' } else { letter }) {
+            if line.len() + letter.len_utf8() > REASON_BYTES_MAX {
+                break;
+            }
+            line.push(letter);
+        }
+        let membership = &self.config.membership;
+        if let Err(error) = membership.set_info(self.node(), DRAIN_REASON_PROPERTY, &line).await {
+            tracing::warn!("cannot record why this node is drained: {error}");
+        }
+        if let Err(error) = membership.drain(self.node(), true).await {
+            tracing::warn!("cannot drain this node: {error}");
+        }
+    }
+
     /// Runs a hook unless it has run for this share, and drains the node if it fails. Returns why it has failed.
     async fn run_hook(&self, hook: Hook, run: &JobAssignment) -> Option<String> {
         let (program, entry) = (hook.program(run)?, self.entry(run.submission.job.id()));
@@ -198,9 +240,7 @@ impl Shares {
         let failure = failure.map(|error| format!("the {} {program} failed on {name}: {error}", hook.name()));
         if let Some(failure) = &failure {
             tracing::warn!("job {}: {failure}; draining this node", run.submission.job.full_id());
-            if let Err(error) = self.config.membership.drain(self.node(), true).await {
-                tracing::warn!("cannot drain this node: {error}");
-            }
+            self.drain(failure).await;
         }
         if let Err(error) = entry.replace(hook.name(), failure.as_deref().unwrap_or("").as_bytes(), 0o600) {
             tracing::warn!("cannot record that the {} has run: {error}", hook.name());
@@ -214,7 +254,9 @@ impl Shares {
         let _lock = self.lock(number).await;
         match self.entry(number).run().map(|stored| stored.submission.job) {
             Some(stored) if stored.runs > job.runs => return Reply::refusal("it has a later run of the job"),
-            Some(stored) if RunId::of(&stored) != RunId::of(job) => self.remove_locked(number).await,
+            Some(stored) if RunId::of(&stored) != RunId::of(job) && !self.remove_locked(number).await => {
+                return Reply::refusal("processes of the job's earlier run have not exited");
+            }
             _ => {}
         }
         let (this, own) = (self.clone(), run.clone());
@@ -241,37 +283,45 @@ impl Shares {
         ResourcesUsed { cpu_us, peak_memory, memory_kills, is_partial: false }
     }
 
-    /// What each job has used on this node so far.
-    pub async fn measure(self: Arc<Self>) -> BTreeMap<u64, ResourcesUsed> {
+    /// The reply to [`Operation::Measure`]: what each job has used on this node so far.
+    pub async fn measure(self: Arc<Self>) -> Reply {
+        let lingering = self.lingering.lock().iter().map(|number| number.0).collect();
         let read =
             move || self.stored().map(|(number, run)| (number.0, Shares::used(self.cgroup(&run)))).collect();
-        spawn_blocking(read).await.unwrap_or_default()
+        Reply { used: spawn_blocking(read).await.unwrap_or_default(), lingering, ..Reply::default() }
     }
 
-    /// Kills the processes in the run's cgroups, until `is_done` says so of the cgroups and of whether any was found.
-    async fn empty_cgroup(&self, run: &JobAssignment, is_done: fn(&JobCgroup, bool) -> bool) {
-        let Some(cgroup) = self.cgroup(run) else { return };
-        for _ in 0..KILL_PASSES_MAX {
+    /// Kills the run's processes, by their mark and by their cgroups. False if some have not exited yet.
+    async fn kill(&self, run: &JobAssignment) -> bool {
+        let (job, cgroup) = (&run.submission.job, self.cgroup(run));
+        let passes = if self.lingering.lock().contains(&job.id()) { 1 } else { KILL_PASSES_MAX };
+        for _ in 0..passes {
             let cgroup = cgroup.clone();
-            if spawn_blocking(move || is_done(&cgroup, cgroup.kill())).await.unwrap_or(true) {
-                return;
+            let has_marked = self.sweeper.kill_once(Vec::from_iter(run.mark)).await;
+            let has_members =
+                spawn_blocking(move || cgroup.is_some_and(|own| own.kill())).await.unwrap_or(true);
+            if !has_marked && !has_members {
+                self.lingering.lock().remove(&job.id());
+                return true;
             }
             tokio::time::sleep(KILL_INTERVAL).await;
         }
-        tracing::warn!(
-            "processes of job {} have been killed, but have not exited",
-            run.submission.job.full_id()
-        );
+        if self.lingering.lock().insert(job.id()) {
+            tracing::warn!("job {} keeps its cores and GPUs until its killed processes exit", job.full_id());
+        }
+        false
     }
 
-    /// Kills what the run has left, runs the epilogue, and replies with what the run has used.
+    /// Kills what the run has left, runs the epilogue, and replies with what the run has used. The reply is pending for
+    /// as long as a process remains.
     pub async fn release(self: Arc<Self>, number: JobNumber, id: RunId) -> Reply {
         let _lock = self.lock(number).await;
         let mut reply = Reply::default();
         let mut used = ResourcesUsed::default();
         if let Some(run) = self.entry(number).run().filter(|run| RunId::of(&run.submission.job) == id) {
-            self.sweeper.kill(Vec::from_iter(run.mark)).await;
-            self.empty_cgroup(&run, |_, has_found| !has_found).await;
+            if !self.kill(&run).await {
+                return Reply { is_pending: true, ..reply };
+            }
             used = Shares::used(self.cgroup(&run));
             self.run_hook(Hook::Epilogue, &run).await;
         }
@@ -287,16 +337,37 @@ impl Shares {
         }
     }
 
-    async fn remove_locked(&self, number: JobNumber) {
+    /// Removes the run's cgroups, and kills what is in them. False if a process remains there.
+    async fn remove_cgroup(&self, run: &JobAssignment) -> bool {
+        let Some(cgroup) = self.cgroup(run) else { return true };
+        let mut has_members = false;
+        for _ in 0..KILL_PASSES_MAX {
+            let cgroup = cgroup.clone();
+            let pass = move || (cgroup.kill(), cgroup.remove() || !cgroup.exists());
+            match spawn_blocking(pass).await.unwrap_or((true, false)) {
+                (_, true) => return true,
+                (has_found, false) => has_members = has_found,
+            }
+            tokio::time::sleep(KILL_INTERVAL).await;
+        }
+        !has_members
+    }
+
+    /// False if the share stays because it still has processes. The executor's next round tries again.
+    async fn remove_locked(&self, number: JobNumber) -> bool {
         let entry = self.entry(number);
         if let Some(run) = entry.run() {
-            self.empty_cgroup(&run, |cgroup, _| cgroup.remove()).await;
+            if !self.remove_cgroup(&run).await {
+                return false;
+            }
             self.run_hook(Hook::Epilogue, &run).await;
             if let Some(mark) = mark_of(&run) {
                 self.config.job_rules.confine(mark, None);
                 self.config.job_rules.set_variables(mark, Vec::new(), launcher::gpus::for_node);
             }
         }
+        self.lingering.lock().remove(&number);
         let _ = spawn_blocking(move || entry.remove()).await;
+        true
     }
 }

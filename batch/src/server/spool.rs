@@ -156,12 +156,8 @@ impl SpoolDirectory {
         fchown(self.replace(launcher::gpus::FILE, pairs.join("\n").as_bytes(), 0o600)?, Some(job.uid), None)
     }
 
-    pub fn gpu_variables(&self) -> Vec<String> {
-        fs::read_to_string(self.path.join(launcher::gpus::FILE))
-            .unwrap_or_default()
-            .lines()
-            .map(String::from)
-            .collect()
+    pub fn gpu_variables(&self) -> io::Result<Vec<String>> {
+        pm::environment::read(&self.path.join(launcher::gpus::FILE))
     }
 
     /// Tells the runner of a time limit that the operator has raised.

@@ -96,22 +96,26 @@ impl LeftoverProcessSweeper {
 
     /// Kills the processes with these marks, and waits briefly for them to exit.
     pub async fn kill(&self, marks: Vec<u64>) {
+        for _ in 0..PASSES_MAX {
+            if !self.kill_once(marks.clone()).await {
+                return;
+            }
+            tokio::time::sleep(PASS_INTERVAL).await;
+        }
+        tracing::warn!("processes of an ended batch job have been killed, but have not exited yet");
+    }
+
+    /// Sends SIGKILL to the processes with these marks. False if there were none.
+    pub async fn kill_once(&self, marks: Vec<u64>) -> bool {
         let procfs = self.procfs.clone();
         let kill = move || {
-            for _ in 0..PASSES_MAX {
-                let mut has_found = false;
-                // The signal is sent through the open /proc/PID directory, so a reused pid is never hit.
-                scan(&procfs, |process, mark| {
-                    has_found |= marks.contains(&mark) && pidfd_send_signal(process, Signal::KILL).is_ok()
-                });
-                if !has_found {
-                    return;
-                }
-                #[expect(clippy::disallowed_methods, reason = "on a blocking thread")]
-                std::thread::sleep(PASS_INTERVAL);
-            }
-            tracing::warn!("processes of an ended batch job have been killed, but have not exited yet");
+            let mut has_found = false;
+            // The signal is sent through the open /proc/PID directory, so a reused pid is never hit.
+            scan(&procfs, |process, mark| {
+                has_found |= marks.contains(&mark) && pidfd_send_signal(process, Signal::KILL).is_ok()
+            });
+            has_found
         };
-        let _ = spawn_blocking(kill).await;
+        spawn_blocking(kill).await.unwrap_or(true)
     }
 }

@@ -6,6 +6,9 @@ use admin::wire::{Node, NodeState, View};
 
 /// The limit reported for a job without one: Maui needs a number to plan with.
 const NO_LIMIT_SECONDS: u64 = 99 * 86_400;
+/// WIKI has no attribute for a job's generic resources, so GPUs are reported as disk space, which Maui allocates to tasks
+/// in the same way. A GPU has more units than a node has cores, so rounding a task's share down never frees a whole GPU.
+const DISK_PER_GPU: u64 = 10_000;
 
 /// Percent-encodes every character that could be WIKI syntax. Maui splits at `;` even behind a backslash.
 pub fn escape(text: &str) -> String {
@@ -49,7 +52,10 @@ pub fn node(node: &Node, used: u32, used_gpus: u32, now: u64) -> String {
         cpus.saturating_sub(used)
     );
     if let gpus @ 1.. = gpus_of(node) {
-        record += &format!("CRES=gpu:{gpus};ARES=gpu:{};", gpus.saturating_sub(used_gpus));
+        let free = gpus.saturating_sub(used_gpus);
+        // Maui forgets the size of a disk that has no space left.
+        let [size, space] = [gpus, free].map(|count| u64::from(count) * DISK_PER_GPU + 1);
+        record += &format!("CRES=gpu:{gpus};ARES=gpu:{free};CDISK={size};ADISK={space};");
     }
     record.extend(features(classes_of(node)).map(|features| format!("FEATURE={features};")));
     record
@@ -72,6 +78,8 @@ pub fn job(job: &Job, user: &str, group: &str, view: &View) -> String {
     );
     let mib_per_task = job.memory().div_ceil(u64::from(tasks.max(1)) << 20);
     record.extend((mib_per_task > 0).then(|| format!("DMEM={mib_per_task};")));
+    let disk_per_task = u64::from(job.gpus()) * DISK_PER_GPU / u64::from(tasks.max(1));
+    record.extend((job.gpus() > 0).then(|| format!("DDISK={};", disk_per_task.max(2))));
     record.extend(features(&job.chunk_classes.join(",")).map(|features| format!("RFEATURES={features};")));
     record.extend((!job.account.is_empty()).then(|| format!("ACCOUNT={};", escape(&job.account))));
     if let [chunk] = &job.chunks[..] {

@@ -84,6 +84,14 @@ fn of_node(sockets: &SocketPaths) -> Result<Vec<Finding>, Error> {
         findings.push(Finding::failed("node", error.to_string(), "correct node.toml"));
     }
     let reply = sockets.ask(RequestKind::Nodes(()));
+    if reply.is_ok() && !batch::contains_jobs(&sockets.run_dir) {
+        let is_claim = |finding: &&mut Finding| finding.check == "jobs" && finding.status == CheckStatus::Ok;
+        if let Some(finding) = findings.iter_mut().find(is_claim) {
+            let detail =
+                "batch jobs are not held to their cores, memory and GPUs: an older release started this node";
+            *finding = Finding::warning("jobs", detail, "drain and restart the node; a reload is not enough");
+        }
+    }
     findings.extend(daemons(sockets, &reply));
     let found = reply.ok().and_then(live_peers).or_else(|| Some(saved_peers(state.as_ref()?, config?)));
     let Some((address, peers)) = found else { return Ok(findings) };

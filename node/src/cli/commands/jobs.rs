@@ -3,6 +3,7 @@
 
 mod interactive;
 pub mod pbs;
+pub(super) mod requeue;
 pub mod resource_limits;
 pub mod rsh;
 mod settings;
@@ -53,7 +54,7 @@ pub enum Job {
     /// Let held jobs start.
     Release(BatchJobIds),
     /// End running jobs that are rerunnable (-r y), and queue them again.
-    Requeue(BatchJobIds),
+    Requeue(requeue::Requeue),
     /// Show or set how many jobs and cores a user may have running in the queue.
     Limit(settings::Limit),
     /// Show or change the queue's settings.
@@ -128,14 +129,6 @@ impl BatchJobIds {
     }
 }
 
-/// Requeues a job, or the running subjobs of an array.
-fn requeue(queue: &mut batch::Client, job: &batch::Job) -> Result<(), launcher::rpc::Error> {
-    let mut running = queue.subjobs(job)?;
-    running.retain(|subjob| subjob.state().is_active());
-    let jobs = if running.is_empty() { std::slice::from_ref(job) } else { &running };
-    jobs.iter().try_for_each(|job| queue.requeue(job.id(), "requeued on request"))
-}
-
 fn signal(text: &str) -> Result<i32, &'static str> {
     let name = format!("SIG{}", text.to_ascii_uppercase().trim_start_matches("SIG"));
     let is_meant = |number: &i32| {
@@ -165,7 +158,7 @@ impl Job {
             Job::Submit(submit) => return submit.run_with_script(dir),
             Job::Hold(ids) => return ids.set_held(dir, true),
             Job::Release(ids) => return ids.set_held(dir, false),
-            Job::Requeue(ids) => return ids.apply(dir, requeue),
+            Job::Requeue(requeue) => return requeue.run(dir),
             Job::Limit(limit) => return limit.run(dir),
             Job::Config(config) => return config.run(dir),
             Job::Show(JobArg { job, json }) => (vec![job], json, None),

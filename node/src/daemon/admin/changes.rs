@@ -71,7 +71,18 @@ async fn propose(membership: &Handle, change: TableChange) -> Result<bool, Error
     match change {
         TableChange::Remove(node) => membership.remove(NodeId(node)).await?,
         TableChange::Rename(change) => membership.rename(NodeId(change.node), &change.name).await?,
-        TableChange::Drain(change) => membership.drain(NodeId(change.node), change.drain).await?,
+        TableChange::Drain(change) => {
+            let (node, key) = (NodeId(change.node), batch::DRAIN_REASON_PROPERTY);
+            let has_reason = membership
+                .watch()
+                .borrow()
+                .node(node)
+                .is_some_and(|row| row.info.iter().any(|own| own.key == key));
+            if has_reason && !change.drain {
+                membership.set_info(node, key, "").await?;
+            }
+            membership.drain(node, change.drain).await?
+        }
         TableChange::Voters(count) => membership.set_voters(count).await?,
         TableChange::DirectMax(most) => membership.set_direct_max(most).await?,
         TableChange::ReplaceVoter(change) => {

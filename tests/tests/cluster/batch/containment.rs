@@ -39,6 +39,22 @@ fn a_job_keeps_to_its_cores_and_its_memory_on_every_node() {
     let id = submit(&cluster, "-l nodes=1:ppn=2", HOG);
     assert_eq!(wait_for(&cluster, &id, "completed")["exit_code"], 137);
     assert_eq!(show(&cluster, &id)["cause"], "memory-limit");
+    let ignored = wait_for(&cluster, &submit(&cluster, "", &format!("{HOG}; true")), "completed");
+    assert_eq!(ignored["exit_code"], 0);
+    assert_eq!(
+        ignored["message"],
+        "the job exceeded its memory limit, and the kernel killed 1 of its processes"
+    );
+    // The file has no name, so its memory is freed with the job.
+    let fill = "exec 3> /dev/shm/$PBS_JOBID.$$; rm /dev/shm/$PBS_JOBID.$$; head -c 200M /dev/zero >&3";
+    let filled = wait_for(&cluster, &submit(&cluster, "", fill), "completed");
+    assert_eq!((&filled["exit_code"], &filled["cause"]), (&137.into(), &"memory-limit".into()));
+
+    let doctor = "ssi doctor | grep -w jobs";
+    assert_contains(&cluster.ok(1, doctor), &["batch jobs are held"]);
+    // A daemon removes this file if an older release has started its node.
+    std::fs::remove_file(cluster.node_dir(1).join("run/job-cgroups")).unwrap();
+    assert_contains(&cluster.ok(1, doctor), &["WARNING", "an older release started this node"]);
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! How a job of the queue ends.
 
-use super::{assert_contains, read, submit, wait_for};
+use super::{assert_contains, read, show, submit, wait_for};
 use crate::launch::{OTHER_USER, TIMEOUT};
 use ssi_tests::running::wait_count;
 use ssi_tests::{cluster, is_long, wait_until};
+use std::path::PathBuf;
+use std::process::Command;
 
 #[test]
 fn nothing_that_a_job_started_stays_on_any_node() {
@@ -88,4 +90,54 @@ fn a_user_can_neither_leave_a_job_nor_draw_others_into_it() {
     wait_for(&cluster, &id, "completed");
     wait_count(&cluster, "sleep 1243", 0);
     wait_count(&cluster, "sleep 1244", 2);
+}
+
+/// A cgroup of the version 1 freezer. Its frozen processes outlive SIGKILL, like those that hang in a driver.
+struct Freezer(PathBuf);
+
+impl Freezer {
+    fn set(&self, state: &str) {
+        std::fs::write(self.0.join("freezer.state"), state).unwrap();
+    }
+}
+
+impl Drop for Freezer {
+    fn drop(&mut self) {
+        self.set("THAWED");
+        let empty =
+            "while ! rmdir $0; do xargs -r kill -KILL < $0/cgroup.procs; sleep 0.05; done 2>/dev/null";
+        let _ = Command::new("timeout").args(["10", "sh", "-c", empty]).arg(&self.0).status();
+    }
+}
+
+#[test]
+fn a_job_keeps_its_cores_until_its_last_process_has_exited() {
+    let cluster = cluster!(3, "--cpus", "1");
+    let group = PathBuf::from(format!("/sys/fs/cgroup/freezer/ssi-test-{}", cluster.local_pid()));
+    if std::fs::create_dir(&group).is_err() {
+        return println!("skipped: needs root and the freezer of cgroup v1");
+    }
+    let freezer = Freezer(group);
+    let script = format!(
+        "onnode 2 setsid -f sh -c 'echo $$ > {}/cgroup.procs; exec sleep 1245' </dev/null >/dev/null 2>&1\n\
+         until [ -e $PBS_O_WORKDIR/end.$PBS_JOBID ]; do sleep 0.05; done",
+        freezer.0.display()
+    );
+    for state in ["completed", "failed"] {
+        let id = submit(&cluster, "-l nodes=node3+node2", &script);
+        wait_count(&cluster, "sleep 1245", 1);
+        freezer.set("FROZEN");
+        let next = submit(&cluster, "-l nodes=node2", "true");
+        match state {
+            "completed" => std::fs::write(cluster.dir.join(format!("end.{id}")), "").unwrap(),
+            _ => cluster.kill_node(3),
+        }
+        wait_until("the job says why it stays", TIMEOUT, || {
+            show(&cluster, &id)["message"] == "waiting for killed processes on node 2 to exit"
+        });
+        assert_eq!([&id, &next].map(|id| show(&cluster, id)["state"].clone()), ["running", "queued"]);
+        freezer.set("THAWED");
+        wait_for(&cluster, &id, state);
+        wait_for(&cluster, &next, "completed");
+    }
 }

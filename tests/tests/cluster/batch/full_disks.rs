@@ -43,3 +43,20 @@ fn a_full_node_gets_no_job_until_there_is_room() {
     cluster.make_room(3);
     assert_eq!(wait_for(&cluster, &pinned, "completed")["exit_code"], 0);
 }
+
+#[test]
+fn a_job_whose_node_fills_up_keeps_its_exit_code_and_its_record() {
+    let cluster = cluster!(3);
+    give_node_3_a_small_disk(&cluster);
+    let id = submit(
+        &cluster,
+        "-l nodes=node3",
+        "cd $PBS_O_WORKDIR; : > runs; until [ -e end ]; do sleep 0.05; done; exit 7",
+    );
+    wait_until("the job runs", TIMEOUT, || cluster.dir.join("runs").exists());
+    cluster.fill_disk(3);
+    std::fs::write(cluster.dir.join("end"), "").unwrap();
+    assert_eq!(wait_for(&cluster, &id, "completed")["exit_code"], 7);
+    let records: serde_json::Value = serde_json::from_str(&cluster.ok(3, "ssi usage --jobs --json")).unwrap();
+    assert_eq!((&records[0]["id"], &records[0]["exit_code"]), (&id.into(), &7.into()));
+}

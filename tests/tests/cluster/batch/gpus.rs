@@ -40,6 +40,8 @@ fn a_job_can_open_only_the_gpus_that_it_was_given() {
         output_of(&cluster, "-l select=host=node1:ngpus=1+host=node2:ncpus=2:mpiprocs=2:ngpus=2", &ranks),
         "denied open [1] [0] [0]\nopen open [0] [0] [0]\nopen open [1] [1] [1]"
     );
+    let spoil = "printf '\\377' > ${PBS_NODEFILE%/*}/gpus; ssirun true; echo $?";
+    assert_contains(&output_of(&cluster, "-l nodes=node2:gpus=1", spoil), &["cannot read", "\n255"]);
     fails(&cluster, "ssirun -H node2 -n 3 --gpus-per-task 1 true", 255, &["GPU"]);
     fails(&cluster, "echo true | ssi job submit -l select=ngpus=3 -", 1, &["GPU"]);
 
@@ -51,10 +53,14 @@ fn a_job_can_open_only_the_gpus_that_it_was_given() {
     let waiting = submit(&cluster, "-l select=host=node1:ngpus=2", "true");
     assert_eq!(output_of(&cluster, "-l nodes=node2:gpus=2", "echo $SSI_JOB_GPUS"), "0,1");
     assert_eq!(show(&cluster, &waiting)["state"], "queued");
+    let wikid = Wikid::start(&cluster, &[]);
     assert_contains(
-        &Wikid::start(&cluster, &[]).call("CMD=GETNODES ARG=0:node1"),
-        &["CRES=gpu:2;ARES=gpu:1;"],
+        &wikid.call("CMD=GETNODES ARG=0:node1"),
+        &["CRES=gpu:2;ARES=gpu:1;CDISK=20001;ADISK=10001;"],
     );
+    let asked = format!("CMD=GETJOBS ARG=0:{}", waiting.trim_end_matches(".ssi"));
+    assert_contains(&wikid.call(&asked), &["TASKS=1;", "DDISK=20000;"]);
+    drop(wikid);
     cluster.ok(1, &format!("ssi job kill {holder}"));
     wait_until("the queue schedules again", TIMEOUT, || cluster.sh(1, "ssi wikid --release").code == 0);
     wait_for(&cluster, &waiting, "completed");

@@ -1,7 +1,7 @@
 //! The operator's prologue and epilogue.
 
 use super::{assert_contains, output_of, read, show, submit, wait_for};
-use crate::launch::{TIMEOUT, file};
+use crate::launch::{TIMEOUT, fails, file};
 use ssi_tests::{cluster, wait_until};
 
 #[test]
@@ -15,6 +15,7 @@ fn hooks_run_on_every_node_and_a_failure_drains_it() {
         );
         file(&cluster, name, &text)
     });
+    fails(&cluster, &format!("ssi job config --prologue {directory}/absent"), 1, &["absent", "No such file"]);
     cluster.ok(1, &format!("ssi job config --prologue {prologue} --epilogue {epilogue}"));
     let before = output_of(&cluster, "-A a -l nodes=2", &format!("cat {directory}/node?.hooks"));
     assert_eq!(before, "prologue 1.ssi a\nprologue 1.ssi a");
@@ -31,6 +32,13 @@ fn hooks_run_on_every_node_and_a_failure_drains_it() {
         cluster.ok(1, "ssi pbs pbsnodes -l").lines().count() == 2
     });
     assert_contains(&cluster.ok(1, "ssi usage --jobs"), &[" prologue "]);
+    assert_contains(
+        &cluster.ok(1, "ssi nodes"),
+        &["node2 is drained because the prologue", "no scratch disk"],
+    );
+    assert_contains(&cluster.ok(1, "ssi pbs pbsnodes node3"), &["comment = the epilogue"]);
+    let again = cluster.ok(1, "ssi node undrain 2; ssi node drain 2; ssi nodes");
+    assert!(!again.contains("node2 is drained because"), "{again}");
 }
 
 #[test]

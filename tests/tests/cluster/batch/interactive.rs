@@ -1,9 +1,9 @@
 //! `qsub -I`.
 
 use super::{show, submit, wait_for};
-use ssi_tests::cluster;
 use ssi_tests::running::wait_count;
 use ssi_tests::terminal::{INTERRUPT, Terminal};
+use ssi_tests::{cluster, wait_until};
 
 #[test]
 fn an_interactive_job_is_a_shell_that_ends_with_its_terminal() {
@@ -31,7 +31,9 @@ fn an_interactive_job_is_a_shell_that_ends_with_its_terminal() {
     terminal.line("ssi pbs qsub -I -S /bin/sh -l nodes=node2");
     terminal.shows("job 4.ssi ready");
     terminal.hang_up();
-    ssi_tests::wait_until("the job has ended", crate::launch::TIMEOUT, || {
-        show(&cluster, "4")["cause"].is_string()
-    });
+    wait_until("the job has ended", crate::launch::TIMEOUT, || show(&cluster, "4")["cause"].is_string());
+
+    let qsub = "ssi pbs qsub -I -- sh -c ': > /ssi/ready; exec sleep 1262' </dev/null >/dev/null 2>&1";
+    cluster.ok(1, &format!("{qsub} & until [ -e /ssi/ready ]; do sleep 0.05; done; kill -KILL $!"));
+    assert_eq!(wait_for(&cluster, "5", "cancelled")["cause"], "cancelled");
 }

@@ -1,6 +1,7 @@
 //! `ssi node drain`: keeps new work off a node, and may move its processes away.
 
 use super::members::{NodeArg, drain};
+use crate::cli::commands::jobs::requeue;
 use crate::cli::commands::process::migrate::{run_move, warn};
 use crate::cli::commands::{CommandResult, find_node, print_json, print_table};
 use crate::client::view;
@@ -15,7 +16,6 @@ use std::path::Path;
 
 /// Nodes that are tried for one process.
 const TARGETS_MAX: usize = 8;
-const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// Arguments of `ssi node drain`.
 #[derive(Debug, Args)]
@@ -47,7 +47,7 @@ impl Drain {
         if !self.migrate {
             drain(&self.named, true, dir)?;
             return if self.requeue {
-                requeue_jobs(&SocketPaths::find(dir)?, &self.named.node)
+                requeue::off_node(&SocketPaths::find(dir)?, &self.named.node)
             } else {
                 Ok(0)
             };
@@ -58,7 +58,7 @@ impl Drain {
         crate::cli::commands::change(&sockets, TableChange::Drain(DrainRequest { node, drain: true }))?;
         crate::cli::commands::services::await_drain(&sockets, node);
         if self.requeue {
-            requeue_jobs(&sockets, &self.named.node)?;
+            requeue::off_node(&sockets, &self.named.node)?;
         }
         let list = crate::cli::commands::process::ps::process_list::fetch(&sockets, false)?;
         if list.silent.contains(&node) {
@@ -117,33 +117,6 @@ impl Drain {
             vec![process.pid.to_string(), process.command.chars().take(30).collect(), result]
         };
         print_table(&["PID", "COMMAND", "RESULT"], &results.iter().map(row).collect::<Vec<_>>())
-    }
-}
-
-/// Requeues the rerunnable jobs of a drained node, and waits until they have left it. A job that the queue has started
-/// there before it learnt of the drain is requeued too.
-fn requeue_jobs(sockets: &SocketPaths, name: &str) -> CommandResult {
-    let (table, _) = view(sockets)?;
-    let (node, mut queue) = (find_node(&table, name)?, crate::client::jobs::connect(sockets)?);
-    loop {
-        let mut jobs = queue.list(batch::ListingFilter { ended: false, subjobs: true })?;
-        jobs.retain(|job| job.slots.iter().any(|slot| slot.node == node.id));
-        if jobs.iter().all(|job| !job.rerunnable) {
-            for job in jobs {
-                note!("job {} is not rerunnable, and goes on", job.full_id());
-            }
-            return Ok(0);
-        }
-        for job in jobs.iter().filter(|job| job.rerunnable && job.state() != batch::State::Cancelling) {
-            match queue.requeue(job.id(), &format!("requeued because {} was drained", node.name)) {
-                Ok(()) => note!("requeueing job {}", job.full_id()),
-                Err(error) if queue.job(job.id())?.is_some_and(|now| now == *job) => return Err(error.into()),
-                // The job has changed meanwhile.
-                Err(_) => {}
-            }
-        }
-        #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
-        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -58,6 +58,9 @@ impl Nodes {
                 .for_each(|(row, node)| row.insert(place, batch::gpus_of(node).to_string()));
         }
         print_table(&head, &rows)?;
+        for (node, reason) in view.nodes.iter().filter_map(|node| Some((node, drain_reason(node)?))) {
+            say!("{} is drained because {reason}", node.name)?;
+        }
         let fenced = view.nodes.iter().filter(|node| node.state() >= NodeState::Down);
         for (node, result) in fenced.filter_map(|node| Some((node, node.fencing.as_ref()?))) {
             say!("fencing of {}: {}", node.name, in_words(result))?;
@@ -78,6 +81,12 @@ pub fn lease_text(reply: &Response) -> String {
 /// A node's state for display.
 pub fn state(node: &Node) -> String {
     format!("{}{}", node.state_name(), if node.draining { " drained" } else { "" })
+}
+
+/// Why the queue has drained a node, if it has.
+pub(crate) fn drain_reason(node: &Node) -> Option<&str> {
+    let reason = node.info.iter().find(|property| property.key == batch::DRAIN_REASON_PROPERTY);
+    reason.filter(|_| node.draining).map(|property| &property.value[..])
 }
 
 fn role(node: &Node, view: &View, local: u32) -> String {

@@ -60,9 +60,9 @@ impl Pbs {
             Pbs::Qrls(hold) => hold.run(dir, false),
             Pbs::Qalter(qalter) => qalter.run(dir),
             Pbs::Qsig(qsig) => qsig.run(dir),
-            Pbs::Qrerun(ids) => {
-                change::for_each("qrerun", dir, &ids, false, |queue, job| Ok(super::requeue(queue, &job)?))
-            }
+            Pbs::Qrerun(ids) => change::for_each("qrerun", dir, &ids, false, |queue, job| {
+                Ok(super::requeue::on_request(queue, &job, false)?)
+            }),
             Pbs::Qselect(qselect) => qselect.run(dir),
             Pbs::Pbsnodes(pbsnodes) => pbsnodes.run(dir),
         }

@@ -55,6 +55,9 @@ pub struct Submit {
     /// Hold the job until it is released.
     #[arg(short, long)]
     hold: bool,
+    /// Share the job's nodes with no other job, like -l place=excl.
+    #[arg(short = 'n')]
+    exclusive: bool,
     /// Do not start before [[[[CC]YY]MM]DD]hhmm[.SS].
     #[arg(short = 'a', long, value_name = "TIME")]
     begin: Option<String>,
@@ -170,6 +173,7 @@ impl Submit {
             ('t', self.torque_array.as_slice()),
             ('W', &self.attributes),
             ('h', hold.as_slice()),
+            ('n', self.exclusive.then(String::new).as_slice()),
             ('a', self.begin.as_slice()),
             ('S', self.shell.as_slice()),
             ('d', self.chdir.as_slice()),

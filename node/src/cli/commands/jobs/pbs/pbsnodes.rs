@@ -91,6 +91,7 @@ impl NodeRow<'_> {
             ("resources_assigned.mem", json!(format!("{}kb", self.usage.memory >> 10))),
             ("resources_assigned.ncpus", json!(self.usage.cores)),
             ("resources_assigned.ngpus", json!(has_gpus.then_some(self.usage.gpus))),
+            ("comment", json!(crate::cli::commands::cluster::nodes::drain_reason(self.node))),
             ("sharing", json!("default_shared")),
         ]
     }
