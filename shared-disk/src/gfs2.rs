@@ -4,6 +4,7 @@ pub mod controller;
 mod kernel;
 mod plock_device;
 pub mod posix;
+mod probe;
 mod uevents;
 
 use crate::daemon::{Daemon, Health, RETRY_DELAY};
@@ -43,12 +44,13 @@ pub async fn serve(daemon: &Daemon) -> Result<(), Error> {
 }
 
 async fn control(daemon: &Daemon, uevents: &Uevents) -> Result<(), Error> {
+    let (mut probe, mut is_probed) = (std::pin::pin!(probe::check()), false);
     loop {
         let (records, state) = daemon.read().await?;
         // In this order, no event of an earlier mount is taken for one of a new lockspace with the same name.
         let (spaces, mut progress) = (kernel::lockspaces()?, store::load::<Progress>(PROGRESS)?);
-        let has_events = uevents.drain(|name| {
-            progress.on_offline(name);
+        let has_events = uevents.drain(|name, is_withdrawn| {
+            progress.on_offline(name, is_withdrawn);
             store::save(PROGRESS, &progress)
         })?;
         let holder = (!spaces.is_empty()).then(|| uevents.hold()).transpose()?;
@@ -59,8 +61,11 @@ async fn control(daemon: &Daemon, uevents: &Uevents) -> Result<(), Error> {
         let effects =
             Controller { host, fencing, state: &state, progress: &progress, kernel: &spaces }.plan();
         if effects.is_empty() && !has_events {
-            daemon.worker(Feature::Gfs2).health.send_replace(Health::Ready);
+            if is_probed {
+                daemon.worker(Feature::Gfs2).health.send_replace(Health::Ready);
+            }
             tokio::select! {
+                probed = &mut probe, if !is_probed => is_probed = probed.map(|()| true)?,
                 () = daemon.changed(&records) => {}
                 arrived = uevents.arrived() => arrived?,
                 Some(()) = async { holder?.exited().await; Some(()) } => {}
@@ -122,11 +127,43 @@ pub async fn shut_down() -> Result<(), Error> {
     Ok(())
 }
 
-pub fn problems() -> Result<Vec<Problem>, Error> {
+pub fn problems(own: base::NodeId) -> Result<Vec<Problem>, Error> {
     let spaces = store::load::<Progress>(PROGRESS)?.spaces;
     let expelled = spaces.iter().filter(|(_, space)| space.phase() == Phase::Expelled);
     let remedy = "reset this machine, check the filesystem, and repair the fencing";
-    Ok(expelled
-        .map(|(name, _)| Problem::new(format!("{name} was recovered without this node"), remedy))
-        .collect())
+    let mut problems = Vec::from_iter(
+        expelled.map(|(name, _)| Problem::new(format!("{name} was recovered without this node"), remedy)),
+    );
+    if kernel::can_withdraw(own)? {
+        let mounts = String::from_utf8_lossy(&std::fs::read("/proc/self/mounts")?).into_owned();
+        problems.extend(mounts_that_withdraw(&mounts).map(|path| {
+            let what = format!(
+                "{path} would withdraw after a disk error, and recovery from that is untested on this kernel"
+            );
+            Problem::new(what, "mount it with -o errors=panic")
+        }));
+    }
+    Ok(problems)
+}
+
+/// The mount points of the shared GFS2 filesystems that lack `errors=panic`, from the text of /proc/mounts.
+fn mounts_that_withdraw(mounts: &str) -> impl Iterator<Item = &str> {
+    mounts.lines().filter_map(|line| {
+        let [_, path, "gfs2", options, ..] = Vec::from_iter(line.split(' '))[..] else { return None };
+        let is_safe =
+            options.split(',').any(|option| ["errors=panic", "lockproto=lock_nolock"].contains(&option));
+        (!is_safe).then_some(path)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_mount_without_errors_panic_is_named() {
+        let mounts = "/dev/a /a gfs2 rw,relatime 0 0\n/dev/b /b gfs2 rw,errors=panic 0 0\n\
+                      /dev/c /c gfs2 rw,lockproto=lock_nolock 0 0\n/dev/d /d ext4 rw 0 0\n";
+        assert_eq!(Vec::from_iter(mounts_that_withdraw(mounts)), ["/a"]);
+    }
 }

@@ -170,7 +170,7 @@ async fn status(daemon: &Daemon, number: i32) -> Result<Reply, Error> {
             }
         }
         if feature == Feature::Gfs2 {
-            reply.problems.extend(gfs2::problems()?);
+            reply.problems.extend(gfs2::problems(daemon.context.node)?);
         }
     }
     Ok(reply)

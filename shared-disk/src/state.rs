@@ -40,6 +40,9 @@ pub struct Member {
     /// The last generation for which its kernel has stopped.
     #[prost(uint64, tag = "2")]
     pub stopped: u64,
+    /// A generation that its kernel has started. It is kept up to date only while [`Space::withdrawn`] has entries.
+    #[prost(uint64, tag = "3")]
+    pub started: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -51,6 +54,10 @@ pub struct Space {
     pub members: BTreeMap<u32, Member>,
     #[prost(message, repeated, tag = "3")]
     pub claims: Vec<Claim>,
+    /// The nodes that have left after a disk error, each with the first generation without it. Their journals must be
+    /// replayed. An entry ends when all members have started that generation, or a later one.
+    #[prost(btree_map = "uint32, uint64", tag = "4")]
+    pub withdrawn: BTreeMap<u32, u64>,
 }
 
 impl Space {
@@ -113,7 +120,11 @@ impl State {
         }
         let serial = self.counter + 1;
         self.hosts.entry(host.node).or_insert_with(|| Host { serial, ..host.clone() });
-        self.spaces.entry(name.into()).or_default().members.insert(host.node, Member { serial, stopped: 0 });
+        self.spaces
+            .entry(name.into())
+            .or_default()
+            .members
+            .insert(host.node, Member { serial, ..Member::default() });
         self.renew(name);
         Ok(())
     }
@@ -123,6 +134,21 @@ impl State {
             self.renew(name);
         }
         self.drop_unused();
+    }
+
+    /// As [`State::leave`], for a member whose journal must be replayed although its machine still runs.
+    pub fn withdraw(&mut self, name: &str, node: NodeId) {
+        self.leave(name, node);
+        if let Some(space) = self.spaces.get_mut(name) {
+            space.withdrawn.insert(node.0, space.generation);
+        }
+    }
+
+    /// Notes that a member's kernel has started a generation, and forgets the withdrawals that all kernels now know.
+    pub fn note_start(&mut self, name: &str, node: NodeId, generation: u64) {
+        let Some(Space { members, withdrawn, .. }) = self.spaces.get_mut(name) else { return };
+        members.entry(node.0).and_modify(|member| member.started = generation);
+        withdrawn.retain(|_, since| members.values().any(|member| member.started < *since));
     }
 
     /// Begins a new generation.
@@ -140,6 +166,10 @@ impl State {
         self.hosts.remove(&node.0);
         self.spaces.values_mut().for_each(|space| space.claims.retain(|claim| claim.node != node.0));
         for name in Vec::from_iter(self.spaces.keys().cloned()) {
+            // The next generation removes its connection, which replays its journal on every kernel.
+            if self.spaces.get_mut(&name).and_then(|space| space.withdrawn.remove(&node.0)).is_some() {
+                self.renew(&name);
+            }
             self.leave(&name, node);
         }
     }

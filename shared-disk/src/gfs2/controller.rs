@@ -49,6 +49,9 @@ pub struct LocalSpace {
     /// The configured members' serial numbers.
     #[prost(btree_map = "uint32, uint64", tag = "4")]
     members: BTreeMap<u32, u64>,
+    /// The kernel leaves because of a disk error, without having flushed its journal.
+    #[prost(bool, tag = "5")]
+    is_withdrawn: bool,
 }
 
 /// What the kernel has been told. It lasts until the machine reboots.
@@ -63,8 +66,11 @@ pub struct Progress {
 
 impl Progress {
     /// Notes the kernel's request to leave.
-    pub fn on_offline(&mut self, name: &str) {
-        self.spaces.entry(name.into()).and_modify(|space| space.set_phase(Phase::Leaving));
+    pub fn on_offline(&mut self, name: &str, is_withdrawn: bool) {
+        if let Some(space) = self.spaces.get_mut(name) {
+            space.set_phase(Phase::Leaving);
+            space.is_withdrawn = is_withdrawn;
+        }
     }
 
     fn saving(&self, name: &str, space: LocalSpace) -> Effect {
@@ -91,9 +97,11 @@ pub enum Effect {
         space: String,
         kept: BTreeSet<u32>,
         all: BTreeSet<u32>,
+        /// The kernel is told to replay the journals of these, if it has them as members.
+        withdrawn: BTreeSet<u32>,
     },
     RemoveSpace(String),
-    /// The same for connections. GFS2 replays a former member's journal only if its connection was removed.
+    /// The same for connections. GFS2 replays the journal of a former member whose connection was removed.
     SetPeers {
         kept: BTreeSet<u32>,
         all: Vec<Host>,
@@ -121,6 +129,7 @@ impl Controller<'_> {
         (self.kernel.keys().chain(known).find_map(|name| self.join_or_leave(name)))
             .or_else(|| self.acknowledge())
             .or_else(|| self.joined().find_map(|name| self.start(name)))
+            .or_else(|| self.joined().find_map(|name| self.report_start(name)))
             .unwrap_or_default()
     }
 
@@ -140,7 +149,12 @@ impl Controller<'_> {
 
     fn join_or_leave(&self, name: &str) -> Option<Vec<Effect>> {
         let (is_member, space) = (self.is_member(name), || name.to_owned());
-        let leave = || self.commit(|state| state.leave(name, NodeId(self.host.node)));
+        let is_withdrawn = self.progress.spaces.get(name).is_some_and(|local| local.is_withdrawn);
+        let depart = if is_withdrawn { State::withdraw } else { State::leave };
+        let leave = || self.commit(|state| depart(state, name, NodeId(self.host.node)));
+        // A kernel ignores the mark of a member that is removed and added again between two starts.
+        let awaits_replay =
+            self.state.spaces.get(name).is_some_and(|space| space.withdrawn.contains_key(&self.host.node));
         let local = match self.kernel.get(name).copied() {
             None | Some(SpaceId::UNSET) if is_member => return Some(vec![leave()]),
             None => {
@@ -158,6 +172,7 @@ impl Controller<'_> {
         Some(match (local.phase(), is_member) {
             (Phase::Leaving | Phase::Released, true) => vec![Effect::Stop(space()), leave()],
             (Phase::Leaving, false) => vec![Effect::Finish(space()), enter(Phase::Released)],
+            (Phase::Joining, false) if local.attempted == 0 && awaits_replay => return None,
             (Phase::Joining, false) if local.attempted == 0 => match self.join(name) {
                 Ok(state) => vec![Effect::Commit(state)],
                 Err(why) => vec![Effect::Refuse(space(), why), enter(Phase::Released)],
@@ -207,16 +222,25 @@ impl Controller<'_> {
         }
         let members = space.members.iter().map(|(node, member)| (*node, member.serial)).collect();
         let kept = unchanged(&local.members, &members);
+        let withdrawn = space.withdrawn.keys().copied().collect();
         let attempt = LocalSpace { attempted: space.generation, members, ..*local };
         let done = LocalSpace { started: space.generation, phase: Phase::Joined.into(), ..attempt.clone() };
         let mut effects = vec![
-            Effect::SetMembers { space: name.into(), kept, all: space.users() },
+            Effect::SetMembers { space: name.into(), kept, all: space.users(), withdrawn },
             self.progress.saving(name, attempt),
             Effect::Start(name.into()),
         ];
         effects.extend((local.phase() == Phase::Joining).then(|| Effect::Finish(name.into())));
         effects.push(self.progress.saving(name, done));
         Some(effects)
+    }
+
+    /// While a withdrawn node waits for that, says which generation this kernel has started.
+    fn report_start(&self, name: &str) -> Option<Vec<Effect>> {
+        let (node, started) = (NodeId(self.host.node), self.progress.spaces[name].started);
+        let is_news =
+            !self.state.spaces[name].withdrawn.is_empty() && self.state.member(name, node)?.started < started;
+        is_news.then(|| vec![self.commit(|state| state.note_start(name, node, started))])
     }
 }
 

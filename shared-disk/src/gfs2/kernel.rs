@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 const CONFIGFS: &str = "/sys/kernel/config";
 const CLUSTER: &str = "/sys/kernel/config/dlm/cluster";
 const LOCKSPACES: &str = "/sys/kernel/dlm";
+/// A member's attribute, from Linux 6.18 on: its journal is replayed when it is removed.
+const RELEASE_RECOVER: &str = "release_recover";
 /// The size of `struct sockaddr_storage`.
 const ADDRESS_BYTES: usize = 128;
 
@@ -97,6 +99,30 @@ fn retain(parent: &Path, kept: &BTreeSet<u32>) -> Result<(), Error> {
     others.try_for_each(|name| remove(&parent.join(name)))
 }
 
+/// Has the kernel replay the journals of these members of a lockspace, once they are removed.
+fn mark_withdrawn(space: &Path, withdrawn: &BTreeSet<u32>) -> Result<(), Error> {
+    for node in withdrawn {
+        let member = space.join("nodes").join(node.to_string());
+        if member.join(RELEASE_RECOVER).exists() {
+            write(member.join(RELEASE_RECOVER), "1")?;
+        } else if member.exists() {
+            // The lockspace stays stopped: removing the member would free its locks over half-written metadata.
+            let name = space.file_name().unwrap_or_default().display();
+            return Err(Error::Refused(format!(
+                "node {node} has withdrawn from {name} after a disk error, and this kernel is too old to replay the \
+                 journal of a machine that still runs; reset that machine"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// True if this kernel's members can withdraw without being fenced. It shows only while there is a lockspace.
+pub fn can_withdraw(own: base::NodeId) -> Result<bool, Error> {
+    let mark = |space: &String| configuration(&format!("spaces/{space}/nodes/{}/{RELEASE_RECOVER}", own.0));
+    Ok(names(configuration("spaces"))?.iter().any(|space| mark(space).exists()))
+}
+
 fn remove_space(space: &str) -> Result<(), Error> {
     let directory = configuration("spaces").join(space);
     retain(&directory.join("nodes"), &BTreeSet::new()).and_then(|()| remove(&directory))
@@ -111,13 +137,16 @@ pub fn apply(own: base::NodeId, effect: Effect) -> Result<(), Error> {
         Effect::Start(space) => write(attribute(&space, "control"), "1"),
         Effect::Finish(space) => write(attribute(&space, "event_done"), "0"),
         Effect::Refuse(space, why) => {
-            tracing::warn!("gfs2: refusing to mount {space}: {why}");
+            if space != super::probe::LOCKSPACE {
+                tracing::warn!("gfs2: refusing to mount {space}: {why}");
+            }
             write(attribute(&space, "event_done"), (-libc::EPERM).to_string())
         }
-        Effect::SetMembers { space, kept, all } => {
+        Effect::SetMembers { space, kept, all, withdrawn } => {
             tracing::info!("gfs2: the nodes of {space} are {all:?}");
             let directory = configuration("spaces").join(space);
             fs::create_dir_all(&directory).map_err(Error::file(&directory))?;
+            mark_withdrawn(&directory, &withdrawn)?;
             retain(&directory.join("nodes"), &kept)?;
             all.difference(&kept).try_for_each(|node| add_node(&directory.join("nodes"), *node).map(drop))
         }
@@ -127,5 +156,26 @@ pub fn apply(own: base::NodeId, effect: Effect) -> Result<(), Error> {
             retain(&configuration("comms"), &kept)?;
             all.iter().filter(|host| !kept.contains(&host.node)).try_for_each(add_host)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn withdrawn_members_are_marked_in_a_mock_configfs() {
+        let space = tempfile::tempdir().unwrap();
+        let mark = |node: u32| space.path().join(format!("nodes/{node}/{RELEASE_RECOVER}"));
+        for node in [1, 2] {
+            fs::create_dir_all(mark(node).with_file_name("")).unwrap();
+            fs::write(mark(node), "0").unwrap();
+        }
+        // Node 3 has been removed already.
+        mark_withdrawn(space.path(), &[2, 3].into()).unwrap();
+        assert_eq!([1, 2].map(|node| fs::read_to_string(mark(node)).unwrap()), ["0", "1"]);
+        fs::remove_file(mark(2)).unwrap();
+        let refusal = mark_withdrawn(space.path(), &[2].into()).unwrap_err().to_string();
+        assert!(refusal.contains("reset that machine"), "{refusal}");
     }
 }

@@ -5,6 +5,12 @@ MOUNT='mount -t gfs2 /dev/san/gfs /tmp/gfs'
 LOCKED='locked by other host'
 
 cluster $ALL
+# dlm_controld opens this device.
+must 1 'modprobe dlm; : < /dev/dlm-monitor; timeout 10 ssi gfs2 enable || :'
+eventually 1 '{ ssi doctor || :; } | grep "dlm_controld has run"'
+must 1 'ssi gfs2 disable; modprobe -r gfs2 dlm'
+passed "a kernel on which dlm_controld has run is not reported as ready"
+
 must "$ALL" 'ssi lvm enable; ssi gfs2 enable'
 must 1 'vgcreate --shared san /dev/vda'
 must '2 3' 'vgchange --lockstart'

@@ -18,6 +18,7 @@ enum Canary {
     TrustsWatchdog,
     KeepsConnection,
     RepeatsStart,
+    IgnoresWithdrawal,
 }
 
 /// A lockspace in a kernel.
@@ -33,6 +34,8 @@ struct Mount {
     serial: u64,
     /// The configured members, and whether each is new.
     configured: BTreeMap<u32, bool>,
+    /// The removed members whose `release_recover` was set, until the next start.
+    marked: BTreeSet<u32>,
     /// The members at the last start: their serial numbers and connections.
     members: BTreeMap<u32, (u64, Option<u64>)>,
 }
@@ -43,7 +46,7 @@ struct Machine {
     is_off: bool,
     mounts: BTreeMap<String, Mount>,
     connections: BTreeMap<u32, u64>,
-    uevents: Vec<String>,
+    uevents: Vec<(String, bool)>,
     progress: Progress,
     effects: VecDeque<Effect>,
     /// What the effects were planned from.
@@ -58,7 +61,7 @@ struct World {
     view: View,
     table: (u64, State),
     late_commits: Vec<(u64, State)>,
-    /// The members that lost power while mounted.
+    /// The members that lost power while mounted, or withdrew.
     crashed: BTreeSet<u64>,
     replays: u32,
 }
@@ -101,10 +104,14 @@ impl World {
         match random.below(1_000) {
             0..30 if machine.is_off => self.boot(at),
             0..30 => drop(machine.mounts.entry(name.into()).or_default()),
-            30..40 => {
+            roll @ 30..40 => {
                 if let Some(mount) = machine.mounts.get_mut(name).filter(|mount| mount.is_mounted) {
                     (mount.is_mounted, mount.is_leaving) = (false, true);
-                    machine.uevents.push(name.into());
+                    let is_withdrawn = roll < 33;
+                    self.crashed.extend(is_withdrawn.then_some(mount.serial));
+                    machine
+                        .uevents
+                        .push((name.into(), is_withdrawn && self.canary != Some(Canary::IgnoresWithdrawal)));
                 }
             }
             40..90 => {
@@ -132,7 +139,10 @@ impl World {
         if state != self.table.1 {
             return machine.effects.push_back(Effect::Commit(state));
         }
-        machine.uevents.drain(..).for_each(|name| machine.progress.on_offline(&name));
+        machine
+            .uevents
+            .drain(..)
+            .for_each(|(name, is_withdrawn)| machine.progress.on_offline(&name, is_withdrawn));
         if self.canary == Some(Canary::RepeatsStart) {
             machine.progress.spaces.values_mut().for_each(|space| space.attempted = space.started);
         }
@@ -161,12 +171,14 @@ impl World {
             let is_connected = machine.connections.get(node) == connection.as_ref();
             require(stays == (mount.configured.get(node) == Some(&false)), "the wrong locks are dropped")?;
             if !stays && self.crashed.contains(serial) {
-                require(!is_connected, "a journal is not replayed")?;
+                let is_marked = mount.marked.contains(node) && !mount.configured.contains_key(node);
+                require(!is_connected || is_marked, "a journal is not replayed")?;
                 self.replays += 1;
             }
         }
         let Machine { mounts, connections, host, .. } = &mut self.machines[at];
         let mount = mounts.get_mut(name).unwrap();
+        mount.marked.clear();
         mount.members.retain(|node, _| mount.configured.get(node) == Some(&false));
         for (node, is_new) in &mut mount.configured {
             require(*node == host.node || connections.contains_key(node), "a member has no address")?;
@@ -204,8 +216,11 @@ impl World {
             Some(Effect::Finish(name)) => mounts.get_mut(&name).unwrap().is_finished = true,
             Some(Effect::Refuse(..)) => return Err("a mount is refused"),
             Some(Effect::RemoveSpace(_)) => {}
-            Some(Effect::SetMembers { space, kept, all }) => {
-                let configured = &mut mounts.get_mut(&space).unwrap().configured;
+            Some(Effect::SetMembers { space, kept, all, withdrawn }) => {
+                let Mount { configured, marked, .. } = mounts.get_mut(&space).unwrap();
+                marked.extend(
+                    withdrawn.iter().filter(|node| configured.contains_key(node) && !kept.contains(node)),
+                );
                 configured.retain(|node, _| kept.contains(node));
                 configured.extend(all.difference(&kept).map(|node| (*node, true)));
             }
@@ -264,6 +279,7 @@ fn each_canary_is_caught() {
         (Canary::SkipsBarrier, "a member has not stopped"),
         (Canary::TrustsWatchdog, "a mounted member is dropped"),
         (Canary::KeepsConnection, "a journal is not replayed"),
+        (Canary::IgnoresWithdrawal, "a journal is not replayed"),
         (Canary::RepeatsStart, "started twice"),
     ] {
         assert!((0..50).any(|seed| run(seed, Some(canary)) == Err(fault)), "{canary:?}");
