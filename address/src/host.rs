@@ -3,6 +3,7 @@
 //! Invariant: no interface has the address without the rules that guard it. A file in the node's run directory names each address
 //! that has rules, so that they are found after a crash.
 
+mod bonds;
 mod neighbours;
 mod netlink;
 mod nft;
@@ -101,10 +102,28 @@ fn find_link(cidr: Cidr) -> Result<(Link, PacketSocket), Problem> {
 }
 
 /// This node's link to an address's network, if the kernel would accept its rules. It changes nothing.
-pub fn check(cidr: Cidr) -> Result<Link, Problem> {
+pub fn check(cidr: Cidr, is_levelled: bool) -> Result<Link, Problem> {
     let (link, _) = find_link(cidr)?;
-    nft::check(&rules::script(cidr.ip(), &[1], &link, &Routes::default()))?;
+    check_rules(cidr.ip(), is_levelled, &link, nft::check)?;
+    if is_levelled {
+        bonds::check(&link)?;
+    }
     Ok(link)
+}
+
+fn check_rules(
+    ip: IpAddr,
+    is_levelled: bool,
+    link: &Link,
+    nft: impl Fn(&str) -> Result<(), Problem>,
+) -> Result<(), Problem> {
+    let with_ports = |ports| nft(&rules::script(ip, ports, link, &Routes::default()));
+    match with_ports(if is_levelled { &[1] } else { &[] }) {
+        Err(Problem::Nft(why)) if is_levelled && ip.is_ipv6() && with_ports(&[]).is_ok() => {
+            Err(Problem::Nft(format!("{why}; ports of an IPv6 address need nftables 1.0.3 or newer")))
+        }
+        checked => checked,
+    }
 }
 
 /// What this node is for an address.
@@ -132,6 +151,9 @@ impl Installed {
     /// Installs the rules. An earlier daemon's lease goes on.
     pub fn new(run_dir: &Path, cidr: Cidr, ports: &[u16], rules: LoadedRules) -> Result<Installed, Problem> {
         let (ip, (link, socket)) = (cidr.ip(), find_link(cidr)?);
+        if !ports.is_empty() {
+            bonds::check(&link)?;
+        }
         let (directory, file) = (run_dir.join(INSTALLED), marker(run_dir, ip));
         disk::within(DISK_TIMEOUT, move || match file.exists() {
             true => Ok(()),
@@ -242,4 +264,25 @@ pub fn withdraw(run_dir: &Path, ip: IpAddr) {
 /// Removes all of a node's addresses and their rules. Its `ssid` must not be running.
 pub fn withdraw_all(run_dir: &Path) {
     installed(run_dir).into_iter().for_each(|ip| withdraw(run_dir, ip));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_nft_refuses_only_the_ports_of_an_ipv6_address() {
+        // Before 1.0.3, a map's key cannot have raw fields.
+        let old = |script: &str| match script.contains("typeof @") {
+            true => Err(Problem::Nft("syntax error".into())),
+            false => Ok(()),
+        };
+        let check = |ip: &str, is_levelled| {
+            let ip = ip.parse().unwrap();
+            let link = Link { name: "eth0".into(), index: 2, mac: Mac([2; 6]), own_ip: ip };
+            check_rules(ip, is_levelled, &link, old).map_err(|problem| problem.to_string())
+        };
+        assert_eq!([check("10.0.0.100", true), check("fd00::100", false)], [Ok(()), Ok(())]);
+        assert!(check("fd00::100", true).unwrap_err().contains("need nftables 1.0.3"));
+    }
 }

@@ -97,10 +97,15 @@ pub fn script(ip: IpAddr, ports: &[u16], link: &Link, routes: &Routes) -> String
     );
     if ip.is_ipv4() {
         // A backend that replies to a client would otherwise ask for it in the address's name, and so attract the address.
+        // And Linux answers ARP for any of its addresses on every interface, of which only one has the guard above.
         script += &format!(
             "add table arp {table}
              flush table arp {table}
              table arp {table} {{
+               chain input {{
+                 type filter hook input priority 0;
+                 arp operation request arp daddr ip {ip} iifname != \"{name}\" drop
+               }}
                chain output {{
                  type filter hook output priority 0;
                  arp operation request arp saddr ip {ip} arp saddr ip set {own_ip}

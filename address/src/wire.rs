@@ -139,6 +139,9 @@ pub(crate) struct Inspect {
     /// Addresses to look for on the link.
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub neighbours: Vec<Vec<u8>>,
+    /// The address levels no ports. Older nodes neither send nor read this, and check as if it had some.
+    #[prost(bool, tag = "3")]
+    pub has_no_ports: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

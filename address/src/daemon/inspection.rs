@@ -39,8 +39,10 @@ async fn inspect(request: Inspect) -> Inspection {
     let failed = |problem: String| Inspection { problem, ..Inspection::default() };
     let Ok(cidr) = request.cidr.parse::<Cidr>() else { return failed("the request is malformed".into()) };
     let work = move || -> Result<Inspection, Problem> {
-        let (link, neighbours) =
-            (host::check(cidr)?, request.neighbours.iter().filter_map(|ip| from_octets(ip)));
+        let (link, neighbours) = (
+            host::check(cidr, !request.has_no_ports)?,
+            request.neighbours.iter().filter_map(|ip| from_octets(ip)),
+        );
         let found = host::probe(&link, neighbours.collect())?.into_iter().map(octets).collect();
         let has_address = host::has_address(cidr.ip());
         Ok(Inspection { problem: String::new(), own_ip: octets(link.own_ip), has_address, found })
@@ -48,13 +50,7 @@ async fn inspect(request: Inspect) -> Inspection {
     blocking(work).await.unwrap_or_else(|problem| failed(problem.to_string()))
 }
 
-async fn ask(
-    context: &Context,
-    node: &Node,
-    cidr: Cidr,
-    neighbours: Vec<Vec<u8>>,
-) -> Result<Inspection, String> {
-    let request = Inspect { cidr: cidr.to_string(), neighbours };
+async fn ask(context: &Context, node: &Node, request: Inspect) -> Result<Inspection, String> {
     let reply = match node.node_id() == context.node {
         true => Ok(inspect(request).await),
         false => context.call(node.node_id(), ADDRESS_INSPECTIONS, &request, TIMEOUT).await,
@@ -66,10 +62,11 @@ async fn ask(
 }
 
 /// Asks all nodes that are UP, and then has one of them probe the link.
-pub async fn survey(context: &Context, cidr: Cidr) -> Result<Findings, Error> {
+pub async fn survey(context: &Context, cidr: Cidr, is_levelled: bool) -> Result<Findings, Error> {
+    let request = |neighbours| Inspect { cidr: cidr.to_string(), neighbours, has_no_ports: !is_levelled };
     let view = context.view();
     let nodes: Vec<&Node> = view.nodes.iter().filter(|node| node.state() == NodeState::Up).collect();
-    let replies = join_all(nodes.iter().map(|node| ask(context, node, cidr, Vec::new()))).await;
+    let replies = join_all(nodes.iter().map(|node| ask(context, node, request(Vec::new())))).await;
     let warnings: Vec<String> = replies.iter().filter_map(|reply| reply.clone().err()).collect();
     let usable: Vec<_> =
         nodes.into_iter().zip(replies).filter_map(|(node, reply)| Some((node, reply.ok()?))).collect();
@@ -77,7 +74,7 @@ pub async fn survey(context: &Context, cidr: Cidr) -> Result<Findings, Error> {
         return Err(Error::NoNode(cidr, warnings[..warnings.len().min(SHOWN_MAX)].join("; ")));
     };
     let sought = others.iter().map(|(_, other)| other.own_ip.clone()).chain([octets(cidr.ip())]).collect();
-    let found = ask(context, first, cidr, sought).await.map_err(|why| Error::NoNode(cidr, why))?.found;
+    let found = ask(context, first, request(sought)).await.map_err(|why| Error::NoNode(cidr, why))?.found;
     if let Some((apart, _)) = others.iter().find(|(_, other)| !found.contains(&other.own_ip)) {
         return Err(Error::Apart(first.name.clone(), apart.name.clone()));
     }

@@ -71,7 +71,7 @@ async fn current(daemon: &Daemon) -> Result<Reservations, Error> {
 }
 
 /// Fails if the nodes cannot have the address, or if it must be free and is not.
-async fn check(daemon: &Daemon, cidr: Cidr, must_be_free: bool) -> Result<Reply, Error> {
+async fn check(daemon: &Daemon, cidr: Cidr, is_levelled: bool, must_be_free: bool) -> Result<Reply, Error> {
     let view = daemon.context.view();
     let has_it = |node: &&Node| {
         [node.control_addr(), node.data_addr()]
@@ -82,7 +82,7 @@ async fn check(daemon: &Daemon, cidr: Cidr, must_be_free: bool) -> Result<Reply,
     if let Some(node) = view.nodes.iter().find(has_it) {
         return Err(Error::OfNode(cidr.ip(), node.name.clone()));
     }
-    let mut findings = inspection::survey(&daemon.context, cidr).await?;
+    let mut findings = inspection::survey(&daemon.context, cidr, is_levelled).await?;
     if must_be_free && findings.is_taken {
         return Err(Error::Taken(cidr.ip()));
     }
@@ -107,11 +107,16 @@ async fn handle(daemon: &Daemon, may_change: bool, operation: Option<Operation>)
         _ if !may_change => Err(Error::NotAdministrator),
         Operation::Add(request) => add(daemon, request).await,
         Operation::Remove(text) => remove(daemon, text).await,
-        Operation::Check(text) => check(daemon, parse(&text)?, false).await,
+        Operation::Check(text) => {
+            let (cidr, copy) = (parse(&text)?, Reservations::decode(&daemon.table.watch().borrow()));
+            let is_levelled =
+                copy.0.values().any(|each| each.cidr.ip() == cidr.ip() && !each.ports.is_empty());
+            check(daemon, cidr, is_levelled, false).await
+        }
         Operation::CheckForService(text) => {
             let cidr = parse(&text)?;
             // The table itself refuses an address of another owner.
-            check(daemon, cidr, current(daemon).await?.check_free(cidr.ip()).is_ok()).await
+            check(daemon, cidr, false, current(daemon).await?.check_free(cidr.ip()).is_ok()).await
         }
     }
 }
@@ -125,7 +130,8 @@ async fn add(daemon: &Daemon, request: Add) -> Result<Reply, Error> {
     if reservations.0.values().filter(|each| each.service.is_none()).count() >= ADDRESSES_MAX {
         return Err(Error::TooMany);
     }
-    let (reply, mut transaction) = (check(daemon, cidr, true).await?, Transaction::default());
+    let (reply, mut transaction) =
+        (check(daemon, cidr, !ports.is_empty(), true).await?, Transaction::default());
     reservations.add(&mut transaction, cidr, ports.into_iter().collect(), request.users);
     daemon.table.commit(transaction).await?;
     Ok(reply)

@@ -115,6 +115,25 @@ fn open_many(client: &NetworkNamespace, ip: &str, count: usize) -> Vec<(u32, Con
 }
 
 #[test]
+fn a_second_interface_does_not_answer_for_an_address() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = cluster!(1);
+    cluster.ok(1, &format!("ssi address add {V4}/24"));
+    await_backends(&cluster, 1, V4, &[]);
+    // A client on a cable of its own asks for the cluster's address, and then for that of the second interface.
+    let client = format!(
+        "ip link add c type veth peer name eth1 netns $0; ip address add 10.78.0.2/24 dev c; ip link set c up
+        nsenter -t $0 -n sh -ec 'ip address add 10.78.0.1/24 dev eth1; ip link set eth1 up; ip address | grep -q {V4}'
+        ip route add {V4} dev c; echo > /dev/udp/{V4}/9; (: < /dev/tcp/10.78.0.1/9) 2> /dev/null || :
+        ip neighbour | grep lladdr | cut -d' ' -f1"
+    );
+    let script = format!("unshare -n bash -ec '{}' $$", client.replace('\'', r"'\''"));
+    assert_eq!(cluster.inside_ok(Some(&cluster.network(1)), &format!("{script}; :")).trim(), "10.78.0.1");
+}
+
+#[test]
 fn nginx_is_levelled_evenly_and_300_connections_outlive_the_director_and_a_new_backend() {
     if !is_possible() {
         return;
