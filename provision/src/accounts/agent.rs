@@ -92,6 +92,10 @@ pub async fn report(daemon: &Arc<Daemon>, has_cluster: bool) -> NodeReport {
     if accounts.is_enabled && !own.knows_cluster {
         report.problem =
             Some("/etc/nsswitch.conf lacks systemd for passwd and group; install libnss-systemd".into());
+    } else if accounts.is_enabled && !own.knows_shadow {
+        let problem = "they cannot log in, because /etc/nsswitch.conf lacks systemd for shadow; make that line \
+                       \"shadow: files systemd\"";
+        report.problem = Some(problem.into());
     }
     NodeReport { accounts: own, ..report }
 }

@@ -26,6 +26,9 @@ pub struct LocalAccounts {
     /// It adds the cluster's members to the entry of a local group.
     #[prost(bool, tag = "5")]
     pub(super) merges_groups: bool,
+    /// It asks for the cluster's shadow entries, without which pam_unix refuses every login.
+    #[prost(bool, tag = "6")]
+    pub(super) knows_shadow: bool,
 }
 
 pub(super) fn text(path: &Path) -> String {
@@ -50,6 +53,7 @@ impl LocalAccounts {
         LocalAccounts {
             members: accounts.members.clone(),
             knows_cluster: lists("passwd:", "systemd") && lists("group:", "systemd"),
+            knows_shadow: lists("shadow:", "systemd"),
             merges_groups: lists("group:", "[SUCCESS=merge]"),
             ..LocalAccounts::of(&accounts)
         }

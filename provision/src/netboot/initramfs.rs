@@ -16,6 +16,9 @@ const DIRECTORIES: [&str; 10] =
 const ETHERNET: [&str; 4] = ["/drivers/net/ethernet/", "/drivers/net/phy/", "/virtio_net.", "/virtio_pci."];
 /// Some drivers ask for it without declaring that.
 const CHECKSUM: &str = "crc32c_generic";
+/// The endings of compressed modules, and the programs that unpack them. Busybox's modprobe cannot load zstd, and the
+/// others only in some builds.
+const COMPRESSIONS: [(&str, &str); 3] = [(".zst", "zstd"), (".xz", "xz"), (".gz", "gzip")];
 
 /// The directory in which the system is assembled.
 struct Stage {
@@ -81,8 +84,8 @@ impl Stage {
         self.copy(path, path)
     }
 
-    fn modules(&self, image: &Image) -> Result<(), Error> {
-        let kernel = image.kernel.canonicalize().map_err(at(&image.kernel))?;
+    fn modules(&self, kernel: &Path, named: &[String]) -> Result<(), Error> {
+        let kernel = kernel.canonicalize().map_err(at(kernel))?;
         let name = kernel.file_name().unwrap_or_default().to_string_lossy();
         let place = Path::new("lib/modules").join(name.split_once('-').unwrap_or_default().1);
         let source = kernel.ancestors().nth(2).unwrap_or("/".as_ref()).join(&place);
@@ -93,7 +96,7 @@ impl Stage {
         let name_of = |line: &str| {
             line.split(".ko").next().and_then(|path| path.rsplit('/').next()).unwrap_or("").replace('-', "_")
         };
-        let wanted: Vec<_> = image.modules.iter().map(|name| name_of(name)).chain(["fuse".into()]).collect();
+        let wanted: Vec<_> = named.iter().map(|name| name_of(name)).chain(["fuse".into()]).collect();
         let known: BTreeSet<_> = dependencies.lines().chain(built_in.lines()).map(name_of).collect();
         if let Some(name) = wanted.iter().find(|name| !known.contains(*name)) {
             return Err(Refusal::NoModule(name.clone()).into());
@@ -104,14 +107,32 @@ impl Stage {
         let is_needed = |line: &&str| {
             wanted.contains(&name_of(line))
                 || name_of(line) == CHECKSUM
-                || image.modules.is_empty() && is_ethernet(line)
+                || named.is_empty() && is_ethernet(line)
         };
         let files = dependencies
             .lines()
             .filter(is_needed)
             .flat_map(|line| line.split([':', ' ']).filter(|word| !word.is_empty()));
-        let files: BTreeSet<_> = files.chain(["modules.dep", "modules.alias", "modules.builtin"]).collect();
-        files.into_iter().try_for_each(|file| self.copy(&source.join(file), &place.join(file)))
+        for file in files.chain(["modules.alias", "modules.builtin"]).collect::<BTreeSet<_>>() {
+            self.copy_unpacked(&source, &place, file)?;
+        }
+        let plain = COMPRESSIONS
+            .iter()
+            .fold(dependencies.clone(), |text, (ending, _)| text.replace(&format!(".ko{ending}"), ".ko"));
+        let list = self.target(&place.join("modules.dep"))?;
+        fs::write(&list, plain).map_err(at(&list))
+    }
+
+    /// Copies `file` from the directory `source` to `place`. A compressed file is unpacked, and loses its ending.
+    fn copy_unpacked(&self, source: &Path, place: &Path, file: &str) -> Result<(), Error> {
+        let packed =
+            COMPRESSIONS.iter().find_map(|(ending, program)| Some((file.strip_suffix(ending)?, program)));
+        let source = source.join(file);
+        let Some((plain, program)) = packed else { return self.copy(&source, &place.join(file)) };
+        let target = self.target(&place.join(plain))?;
+        let input = File::open(&source).map_err(at(&source))?;
+        let output = File::create(&target).map_err(at(&target))?;
+        system::run(Command::new(system::program(program)?).arg("-dc").stdin(input).stdout(output))
     }
 
     /// All paths, each directory before its entries.
@@ -152,7 +173,7 @@ pub fn build(
     let keys = keys.split_whitespace().filter(|word| word.len() >= 32).map(String::from).collect();
     let (stage, busybox) = (Stage { top: scratch.join("stage"), keys }, system::program("busybox")?);
     DIRECTORIES.iter().try_for_each(|name| fs::create_dir_all(stage.top.join(name))).map_err(at(scratch))?;
-    stage.modules(image)?;
+    stage.modules(&image.kernel, &image.modules)?;
     let put = |path: &str, text: &str, mode| system::write(&stage.top.join(path), text.as_bytes(), mode);
     put("etc/passwd", "root:x:0:0::/:/bin/sh\n", 0o644)?;
     put("etc/hosts", "127.0.0.1 localhost\n::1 localhost\n", 0o644)?;
@@ -179,4 +200,29 @@ pub fn build(
     cpio.args(["cpio", "-o", "-H", "newc"]).current_dir(&stage.top).stdin(names);
     system::run(cpio.stdout(Stdio::from(File::create(output).map_err(at(output))?)))?;
     File::open(output).and_then(|archive| archive.sync_all()).map_err(at(output)).map(|()| id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compressed_modules_are_staged_unpacked() {
+        if COMPRESSIONS.iter().any(|(_, program)| system::program(program).is_err()) {
+            return println!("skipped: needs zstd, xz and gzip");
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let prepare =
+            "mkdir -p boot lib/modules/6.8/kernel/drivers/net/ethernet; touch boot/vmlinuz-6.8; cd lib/modules/6.8
+            touch modules.alias modules.builtin; nic=kernel/drivers/net/ethernet/e1000e.ko
+            echo nic | zstd > $nic.zst; echo ptp | xz > ptp.ko.xz; echo fuse | gzip > fuse.ko.gz
+            printf '%s\\n' \"$nic.zst: ptp.ko.xz\" ptp.ko.xz: fuse.ko.gz: > modules.dep";
+        system::run(Command::new("sh").args(["-ec", prepare]).current_dir(&directory)).unwrap();
+        let stage = Stage { top: directory.path().join("stage"), keys: Vec::new() };
+        stage.modules(&directory.path().join("boot/vmlinuz-6.8"), &[]).unwrap();
+        let read = |name| fs::read_to_string(stage.top.join("lib/modules/6.8").join(name)).unwrap();
+        let nic = "kernel/drivers/net/ethernet/e1000e.ko";
+        assert_eq!([nic, "ptp.ko", "fuse.ko"].map(read), ["nic\n", "ptp\n", "fuse\n"]);
+        assert_eq!(read("modules.dep"), format!("{nic}: ptp.ko\nptp.ko:\nfuse.ko:\n"));
+    }
 }

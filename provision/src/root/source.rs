@@ -168,6 +168,9 @@ impl Survey {
             "--numeric-ids",
             "--no-devices",
         ]);
+        // SELinux gives a FUSE filesystem one fixed label, and refuses to set another. Any filter of attributes replaces
+        // rsync's own, which leaves out `system.*`; ACLs are copied apart from that.
+        rsync.args(["--filter=-xsr security.selinux", "--filter=-xsr system.*"]);
         rsync.args(["--delete-excluded", "--from0", "--exclude-from=-", "--info=nonreg0"]);
         // After a power cut, a file can have its size and time but not its data.
         rsync.arg(if target.exists() { "--checksum" } else { "--inplace" });
@@ -179,5 +182,30 @@ impl Survey {
             Err(Error::Program(_, status)) if status.code() == Some(VANISHED) => Ok(()),
             result => result,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::fs::{XattrFlags, getxattr, setxattr};
+
+    #[test]
+    fn a_copy_keeps_extended_attributes_but_no_selinux_label() {
+        let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (file, label) = (source.path().join("file"), b"system_u:object_r:shadow_t:s0");
+        std::fs::write(&file, "").unwrap();
+        let names = ["user.kept", "security.selinux"];
+        let is_set = names.iter().all(|name| setxattr(&file, *name, label, XattrFlags::empty()).is_ok());
+        if !is_set || system::program("rsync").is_err() {
+            return println!("skipped: needs root, extended attributes and rsync");
+        }
+        Survey::default().copy(source.path(), target.path()).unwrap();
+        let is_copied = |name| {
+            let mut value = [0; 64];
+            getxattr(target.path().join("file"), name, &mut value[..])
+                .is_ok_and(|length| value[..length] == *label)
+        };
+        assert_eq!(names.map(is_copied), [true, false]);
     }
 }

@@ -58,6 +58,14 @@ fn the_standard_tools_change_the_accounts_of_all_nodes() {
 }
 
 #[test]
+fn the_doctor_names_a_shadow_line_that_keeps_the_accounts_from_logging_in() {
+    let script = r"printf 'passwd: files systemd\ngroup: files systemd\ngshadow: systemd\nshadow: files\n' > /etc/nsswitch.conf
+        warnings() { ssi doctor | grep -c 'lacks systemd for shadow' || :; }
+        warnings; sed -i '/^shadow/s/$/ systemd/' /etc/nsswitch.conf; warnings";
+    assert_eq!(with_own_etc(&as_root!(1), script), "1 0");
+}
+
+#[test]
 fn the_machines_own_accounts_are_respected_and_compared() {
     let cluster = &as_root!(2);
     add_local(cluster, 1, "bob", 1234);
