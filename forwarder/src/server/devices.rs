@@ -9,13 +9,17 @@ use fuse::{Operation, abi};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::{self, FileType, OFlags};
 use rustix::io::{Errno, Result};
+use std::path::Path;
 use zerocopy::IntoBytes;
 
 /// Directories that hold no devices, and links that would lead to the caller's own node.
 pub const HIDDEN: [&str; 8] = ["shm", "mqueue", "hugepages", "fd", "stdin", "stdout", "stderr", "core"];
 /// The classes of character devices whose reads and writes are plain data. Others, such as sg and infiniband, take addresses in
 /// the calling process, which would be the forwarder.
-const CLASSES: [&str; 6] = ["tty", "printer", "usbmisc", "scsi_tape", "input", "hidraw"];
+const CLASSES: [&str; 5] = ["tty", "printer", "usbmisc", "input", "hidraw"];
+/// Tapes can only be read. Their driver writes the last data and the filemark in close(2), and FUSE reports the last
+/// close only after it has returned, so a writer would never learn of a failure.
+const TAPE_CLASS: &str = "scsi_tape";
 const POLL_TIME: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000_000 };
 const SECTOR_BYTES: u64 = 512;
 
@@ -69,10 +73,15 @@ pub fn check_open(inode: &Inode, flags: OFlags) -> Result<()> {
         (FileType::CharacterDevice, major, minor) => {
             let class =
                 std::fs::read_link(format!("/sys/dev/char/{major}:{minor}/subsystem")).unwrap_or_default();
-            if CLASSES.iter().any(|known| class.ends_with(known)) { Ok(()) } else { Err(Errno::OPNOTSUPP) }
+            if is_supported(&class, flags) { Ok(()) } else { Err(Errno::OPNOTSUPP) }
         }
         _ => Err(Errno::NOENT),
     }
+}
+
+fn is_supported(class: &Path, flags: OFlags) -> bool {
+    CLASSES.iter().any(|known| class.ends_with(known))
+        || class.ends_with(TAPE_CLASS) && !flags.intersects(OFlags::WRONLY | OFlags::RDWR)
 }
 
 pub fn poll(file: &OpenFile, events: u32, waits: bool) -> Result<Reply> {
@@ -97,4 +106,20 @@ pub fn ioctl(file: &OpenFile, job: &Job, command: u32, value: u64) -> Result<Rep
     } else {
         Reply::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tape_can_only_be_read() {
+        let modes = [OFlags::RDONLY, OFlags::WRONLY, OFlags::RDWR];
+        let allowed = |class: &str| modes.map(|flags| is_supported(class.as_ref(), flags));
+        assert_eq!(allowed("../../class/scsi_tape"), [true, false, false]);
+        assert_eq!(
+            [allowed("../../class/tty"), allowed("../../class/scsi_generic")],
+            [[true; 3], [false; 3]]
+        );
+    }
 }
