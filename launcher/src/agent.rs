@@ -60,11 +60,17 @@ const EXIT_DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    #[error("the program needs PMIx, but OpenPMIx 4.1 or later cannot be loaded ({}); install libpmix2 on this node", detail(.0))]
+    #[error("the program needs PMIx, but OpenPMIx 4.1 or later cannot be loaded ({}); install libpmix2 (dnf: pmix) on this node", detail(.0))]
     NoPmix(libloading::Error),
+    #[error(
+        "{} is older than OpenPMIx 4.1; install a newer one, such as OpenHPC's pmix-ohpc, and name its libpmix.so.2 in \
+         SSI_PMIX_LIBRARY, or use an MPI library that speaks PMI-1, such as MPICH",
+        .0.display()
+    )]
+    OldPmix(std::path::PathBuf),
     #[error("the PMIx server failed in {0} with status {1}")]
     Pmix(&'static str, i32),
-    #[error("binding needs hwloc 2, which cannot be loaded ({}); install libhwloc15 on this node", detail(.0))]
+    #[error("binding needs hwloc 2, which cannot be loaded ({}); install libhwloc15 (dnf: hwloc-libs) on this node", detail(.0))]
     NoHwloc(libloading::Error),
     #[error("hwloc cannot read the topology; check the HWLOC_* variables")]
     Topology,

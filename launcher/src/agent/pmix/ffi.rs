@@ -44,7 +44,8 @@ impl Library {
             inbox: UpcallReceiver::open()?,
         };
         // SAFETY: the symbol is only looked for. Version 3 has the same soname, but lacks it.
-        unsafe { this.library.get::<Opaque>("PMIx_Group_construct") }.map_err(Error::NoPmix)?;
+        unsafe { this.library.get::<Opaque>("PMIx_Group_construct") }
+            .map_err(|_| Error::OldPmix(name.into()))?;
         let module = Box::leak(Box::new(upcalls::module()));
         let infos = Box::leak(Box::<Arena>::default()).infos(settings);
         // SAFETY: the signature of pmix_server.h; both arguments live for ever.

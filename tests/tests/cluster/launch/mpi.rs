@@ -82,6 +82,9 @@ fn mpi4py_on_open_mpi_forms_one_world() {
         255,
         &["node3", "install libpmix2"],
     );
+    // Like PMIx 3, the C library loads but lacks the functions of version 4.
+    let too_old = format!("SSI_PMIX_LIBRARY=libc.so.6 ssirun -H node3 {program}");
+    fails(&cluster, &too_old, 255, &["older than OpenPMIx 4.1", "SSI_PMIX_LIBRARY"]);
     assert_eq!(cluster.ok(1, "onall ls /dev/shm"), "");
 }
 
