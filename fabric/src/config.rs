@@ -22,8 +22,8 @@ pub struct Config {
     pub shm: Option<PathBuf>,
     /// The transports that the endpoint dials and accepts.
     pub providers: Vec<Provider>,
-    /// How links are protected. The stricter setting of the two ends applies. RDMA carries plaintext, so it needs
-    /// [`Security::Authenticated`].
+    /// How links are protected. The stricter setting of the two ends applies. Encrypted links use RDMA only with
+    /// [`RdmaSettings::encrypted`](crate::RdmaSettings::encrypted).
     pub security: Security,
     /// The cluster key.
     pub key: ClusterKey,

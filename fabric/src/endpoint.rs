@@ -5,6 +5,7 @@ mod bulk;
 mod call;
 mod driver_slot;
 mod driver_task;
+mod path_probe;
 mod relay_forward;
 mod shared;
 mod simulated;
@@ -15,6 +16,7 @@ use crate::{
 };
 pub use bulk::Region;
 use call::CallFuture;
+pub use path_probe::PathProbe;
 use shared::{DriverKind, EndpointState};
 pub(crate) use simulated::SimEndpoint;
 use std::future::Future;

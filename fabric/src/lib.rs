@@ -58,6 +58,8 @@ pub mod transfer;
 pub mod verbs;
 
 pub use config::{Config, Limits};
+#[doc(hidden)]
+pub use endpoint::PathProbe;
 pub use endpoint::{Endpoint, Region, WaitMode};
 pub use error::{CallTarget, Error, Refusal, TimeoutStage};
 pub use key::{ClusterKey, KeyError};

@@ -17,6 +17,8 @@ pub struct RdmaSettings {
     pub service_level: u8,
     /// Traffic class; on RoCEv2 the IP header's DSCP and ECN byte.
     pub traffic_class: u8,
+    /// Whether links that must be encrypted use RDMA too. Both ends must allow it; otherwise such links use TCP.
+    pub encrypted: bool,
 }
 
 /// A device and optionally one of its ports, written `mlx5_0` or `mlx5_0:1`.
@@ -72,6 +74,10 @@ pub struct RdmaStatus {
     pub read_bytes: u64,
     /// Bytes of the RDMA WRITEs that this end posted and its devices completed.
     pub write_bytes: u64,
+    /// How often this end has registered the memory of a region with a device.
+    pub registrations: u64,
+    /// True if this end encrypts all its links, so that it exposes no memory and posts no one-sided operation.
+    pub encrypted: bool,
 }
 
 /// The names of this machine's RDMA devices, whether or not libibverbs is installed.

@@ -7,7 +7,7 @@
 //! Owns a connected stream socket and its buffers. Invariant: the other end receives the pushed frames whole, in order and once,
 //! or the link fails at both ends.
 
-mod cipher;
+pub(crate) mod cipher;
 mod inbox;
 mod outbox;
 pub mod record;

@@ -19,6 +19,7 @@ mod completion;
 mod connection;
 mod device;
 mod discovery;
+mod encryption;
 mod error;
 mod event;
 mod ffi;
@@ -52,6 +53,8 @@ pub use pending::PendingConnection;
 pub use port::{AddressKind, Mtu, PortAddress, PortStatus};
 pub use probe::{Capabilities, probe};
 pub use queue_pair::{QueuePair, QueuePairConfig};
+#[cfg(fuzzing)]
+pub use receive::VerbsReceiver;
 pub use request::{DataSource, Operation, WorkRequest};
 pub use srq::{REPOST_BATCH, ReceivedMessage, SharedReceiveQueue};
 

@@ -5,7 +5,7 @@ use crate::engine::verdict_to_result;
 use crate::engine::{Engine, Request};
 use crate::services::StartedRequest;
 use crate::session::CallId;
-use crate::{CallTarget, Error, Message, Peer, Priority, ServiceId};
+use crate::{CallTarget, Error, Message, Peer, Priority, Provider, ServiceId};
 use base::limits::{BULK_BYTES_MAX, HEAD_BYTES_MAX};
 use base::time::Time;
 use std::future::Future;
@@ -82,6 +82,17 @@ impl<'a> AnonymousPeer<'a> {
     pub fn new(shared: &'a Arc<EndpointState>, address: SocketAddr) -> AnonymousPeer<'a> {
         let index = shared.with(|engine, _| engine.add_anonymous(address));
         AnonymousPeer { shared, index }
+    }
+
+    /// A temporary peer that uses only this path; `None` if the path goes through a relay.
+    pub fn on_path(
+        shared: &'a Arc<EndpointState>,
+        provider: Provider,
+        place: &str,
+    ) -> Option<AnonymousPeer<'a>> {
+        shared
+            .with(|engine, _| engine.add_probe(provider, place))
+            .map(|index| AnonymousPeer { shared, index })
     }
 
     /// The peer's index among the engine's outbound peers.

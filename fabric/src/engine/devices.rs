@@ -13,7 +13,7 @@ use crate::provider::Provider;
 use crate::reactor::{Reactor, Token};
 use crate::region::{Memory, RailMemoryKey, RemoteKey};
 use crate::session::{Lane, LinkId};
-use crate::setup::{OpenRequest, QueuePairParams};
+use crate::setup::{AcceptResult, OpenRequest, QueuePairParams, Security};
 use crate::verbs::{Adapter, PendingConnection, VerbsLink};
 use base::time::Time;
 use std::collections::BTreeMap;
@@ -29,8 +29,8 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(1500);
 #[derive(Default)]
 pub struct Devices {
     pub rails: Vec<RdmaRail>,
-    /// Bytes read and written by the rails that were removed.
-    removed_bytes: (u64, u64),
+    /// The counters of the rails that were removed.
+    removed: RdmaStatus,
     /// Queue pairs being connected, by setup number.
     pending: BTreeMap<u64, PendingConnection>,
     /// True while the timer that detects stuck RDMA operations is set.
@@ -50,8 +50,7 @@ pub struct RdmaRail {
 impl Devices {
     /// The RDMA status of the local adapters, without the per-peer fallbacks.
     pub fn status(&self) -> RdmaStatus {
-        let (problems, (read_bytes, write_bytes)) = (self.problems.clone(), self.removed_bytes);
-        let mut status = RdmaStatus { problems, read_bytes, write_bytes, ..RdmaStatus::default() };
+        let mut status = RdmaStatus { problems: self.problems.clone(), ..self.removed.clone() };
         self.rails.iter().for_each(|rail| rail.adapter.report(&mut status));
         status
     }
@@ -64,10 +63,9 @@ impl Devices {
     /// Removes a rail, and keeps its byte counters.
     pub fn remove(&mut self, number: u8) -> Option<RdmaRail> {
         let rail = self.rails.remove(self.rails.iter().position(|rail| rail.number == number)?);
-        let mut status = RdmaStatus::default();
-        rail.adapter.report(&mut status);
-        self.removed_bytes.0 += status.read_bytes;
-        self.removed_bytes.1 += status.write_bytes;
+        rail.adapter.report(&mut self.removed);
+        self.removed.ports.clear();
+        self.removed.problems.clear();
         Some(rail)
     }
 
@@ -225,14 +223,15 @@ impl Engine {
     pub(super) fn accept_queue_pair(
         &mut self,
         setup: &ConnectionSetup,
-        open: &OpenRequest,
+        opened: &AcceptResult,
     ) -> Result<QueuePairParams, io::Error> {
-        if open.encrypted {
-            return Err(io::Error::other("RDMA cannot be encrypted"));
-        }
+        let open = &opened.open;
         let theirs =
             open.queue_pair.as_ref().ok_or(io::Error::other("there is no queue pair to connect to"))?;
         let mut pending = self.create_queue_pair(setup, open)?;
+        if open.encrypted || self.security == Security::Encrypted {
+            pending.encrypt(theirs, &opened.keys).map_err(io::Error::other)?;
+        }
         pending.connect(theirs).map_err(io::Error::other)?;
         let terms = pending.terms();
         self.devices.pending.insert(setup.number, pending);
@@ -274,7 +273,10 @@ impl Engine {
             let why = "the other end has no queue pair for it".to_owned();
             return self.setup_failed(setup, SetupError::Unsupported(why), now);
         };
-        let trying = pending.connect(theirs).and_then(|()| pending.try_path()).map_err(io::Error::other);
+        let protected =
+            if dialled.welcome.encrypted { pending.encrypt(theirs, &dialled.keys) } else { Ok(()) };
+        let connected = protected.and_then(|()| pending.connect(theirs));
+        let trying = connected.and_then(|()| pending.try_path()).map_err(io::Error::other);
         let trying = trying.and_then(|()| self.reactor.watch_level(&*pending, setup.token));
         match trying {
             Ok(()) => {

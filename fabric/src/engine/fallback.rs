@@ -3,8 +3,8 @@
 use super::Engine;
 use super::outbound::{LaneState, OutboundPeer};
 use super::setups::SetupError;
-use crate::RdmaStatus;
 use crate::provider::Provider;
+use crate::{RdmaStatus, Security};
 use base::time::Time;
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -73,6 +73,7 @@ impl Engine {
     /// Where RDMA is used, and why not elsewhere.
     pub fn rdma_status(&self) -> RdmaStatus {
         let mut status = self.devices.status();
+        status.encrypted = self.security == Security::Encrypted;
         for (_, remote) in self.outbound.iter().filter(|_| !status.ports.is_empty()) {
             let Some(peer) = remote.peer else { continue };
             status.fallbacks.extend(remote.fallback_reasons().into_iter().map(|reason| (peer, reason)));

@@ -178,7 +178,7 @@ impl Engine {
             if carries { String::new() } else { format!("{provider} is not accepted at this address") };
         let mut queue_pair = None;
         if carries && verbs {
-            match self.accept_queue_pair(setup, open) {
+            match self.accept_queue_pair(setup, opened) {
                 Ok(ours) => queue_pair = Some(ours),
                 Err(error) => refused = error.to_string(),
             }

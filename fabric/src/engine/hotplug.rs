@@ -101,9 +101,9 @@ impl Engine {
         }
         let (ips, mut problems, mut has_added) = (self.listening_ips(), Vec::new(), false);
         let found = match self.security {
-            Security::Encrypted => Err(format!(
-                "RDMA ({}) is not used because it cannot be encrypted; on a trusted network, set security = \
-                 \"authenticated\" on every node (--security authenticated)",
+            Security::Encrypted if !settings.encrypted => Err(format!(
+                "RDMA ({}) is not used, because links are encrypted and encrypted RDMA is off; set \
+                 encrypted_rdma = true in node.toml",
                 present.join(", ")
             )),
             _ => discover(&ips, settings).map_err(|error| error.to_string()),

@@ -189,8 +189,7 @@ impl Engine {
         }
         for rail in rails {
             let Ok(address) = rail.address.parse::<SocketAddr>() else { continue };
-            if rail.verbs && !dialled.welcome.encrypted && self.devices.source_ip_for(address.ip()).is_some()
-            {
+            if rail.verbs && self.devices.source_ip_for(address.ip()).is_some() {
                 paths.push(PeerPath::new(Provider::Verbs, PathAddress::Inet(address), &self.limits));
             }
             paths.push(PeerPath::new(Provider::Tcp, PathAddress::Inet(address), &self.limits));

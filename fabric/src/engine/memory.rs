@@ -4,7 +4,7 @@ use super::Engine;
 use super::submit::verdict_to_result;
 use crate::frame::RegionAccessHeader;
 use crate::region::{Memory, RegionId, RemoteKey, Rights, Span};
-use crate::{CallTarget, Error, Message, Peer};
+use crate::{CallTarget, Error, Message, Peer, Security};
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -49,7 +49,8 @@ impl Engine {
     pub fn grant(&mut self, id: RegionId, peer: Peer, rights: Rights) -> io::Result<RemoteKey> {
         let token = self.random();
         let mut key = self.regions.grant(id, peer, rights, token).map_err(io::Error::other)?;
-        if let Some(memory) = self.regions.memory(id) {
+        // A device would serve the region's plaintext to whoever has the key, so an encrypting end exposes nothing.
+        if let Some(memory) = self.regions.memory(id).filter(|_| self.security == Security::Authenticated) {
             self.devices.expose(&mut key, memory);
         }
         Ok(key.turned(peer))

@@ -9,7 +9,7 @@
 //! Invariant: a lane's calls use one link at a time, its primary link, which is of the best rank that is up. Transfers use all
 //! links of that rank (the active links).
 
-use crate::provider::{Provider, TrafficCounters};
+use crate::provider::{LinkError, Provider, TrafficCounters};
 use crate::session::{CallId, Caller, Lane, LinkId, OutgoingRequest};
 use crate::transfer::Initiator;
 use crate::{Limits, Peer};
@@ -145,6 +145,8 @@ pub struct OutboundPeer {
     pub version: u16,
     /// When the redial timer is due.
     pub redial: Option<Time>,
+    /// Why the first link was lost. Kept only for a peer that is known by its address.
+    pub first_loss: Option<LinkError>,
 }
 
 impl OutboundPeer {
@@ -167,6 +169,7 @@ impl OutboundPeer {
             incarnation: 0,
             version: 0,
             redial: None,
+            first_loss: None,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::outbound::{LaneState, OutboundPeer, PathAddress, PeerPath};
 use super::{Engine, TimerEvent};
-use crate::provider::LinkError;
+use crate::provider::{LinkError, Provider};
 use crate::session::{Lane, LinkId};
 use crate::{Error, LinkEvent, Peer};
 use base::time::Time;
@@ -29,10 +29,28 @@ impl Engine {
 
     /// Creates a temporary outbound peer that is known only by its address. Remove it with `remove_anonymous`.
     pub fn add_anonymous(&mut self, address: SocketAddr) -> usize {
+        self.add_anonymous_path(self.inet_provider(), PathAddress::Inet(address))
+    }
+
+    /// As `add_anonymous`, for a path that the status report names. `None` if the path goes through a relay.
+    pub fn add_probe(&mut self, provider: Provider, place: &str) -> Option<usize> {
+        let address = match provider {
+            Provider::Shm => PathAddress::Unix(place.into()),
+            _ => PathAddress::Inet(place.parse().ok()?),
+        };
+        Some(self.add_anonymous_path(provider, address))
+    }
+
+    fn add_anonymous_path(&mut self, provider: Provider, address: PathAddress) -> usize {
         let session = self.random();
         let mut remote = OutboundPeer::new(None, session, &self.limits);
-        remote.paths.push(PeerPath::new(self.inet_provider(), PathAddress::Inet(address), &self.limits));
+        remote.paths.push(PeerPath::new(provider, address, &self.limits));
         self.outbound.insert(remote)
+    }
+
+    /// Why a temporary peer first lost a link, if it has.
+    pub fn first_loss(&self, at: usize) -> Option<LinkError> {
+        self.outbound.get(at)?.first_loss.clone()
     }
 
     /// Closes and removes a temporary peer.
@@ -45,6 +63,9 @@ impl Engine {
     pub(super) fn outbound_link_lost(&mut self, at: usize, id: LinkId, error: &LinkError, now: Time) {
         let remote = &mut self.outbound[at];
         tracing::debug!(peer = ?remote.peer, %error, "link lost");
+        if remote.peer.is_none() {
+            remote.first_loss.get_or_insert_with(|| error.clone());
+        }
         remote.caller.link_lost(id);
         remote.initiator.link_lost(id);
         remote.links.retain(|link| *link != id);

@@ -109,9 +109,17 @@ impl Engine {
     /// # Errors
     /// It was rejected before anything was sent.
     pub fn transfer(&mut self, transfer: Transfer, now: Time) -> Result<CallId, Error> {
+        let at = self.outbound_index(transfer.key.owner);
+        self.transfer_remote(at, transfer, now)
+    }
+
+    /// Submits a transfer to the outbound peer with this index.
+    ///
+    /// # Errors
+    /// It was rejected before anything was sent.
+    pub fn transfer_remote(&mut self, at: usize, transfer: Transfer, now: Time) -> Result<CallId, Error> {
         let Transfer { write, key, offset, pieces, notify, timeout } = transfer;
         let key = key.turned(self.identity.local);
-        let at = self.outbound_index(key.owner);
         self.ensure_connected(at, Lane::Bulk, now)?;
         let info = CallInfo {
             remote: at,

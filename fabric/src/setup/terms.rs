@@ -3,7 +3,7 @@
 
 use prost::Message;
 
-/// How a TCP connection's data is protected after the handshake.
+/// How a TCP or RDMA link's data is protected after the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Security {
     /// The ends are authenticated, but frames are neither encrypted nor carry a MAC. For trusted networks.
@@ -20,6 +20,7 @@ pub struct QueuePairParams {
     #[prost(uint32, tag = "1")]
     pub number: u32,
     /// The initial packet sequence number (PSN), in the low 24 bits. Bit 24: this end discards the bytes of the path test.
+    /// Bit 25: this end can encrypt the link.
     #[prost(uint32, tag = "2")]
     pub first_packet: u32,
     /// The port's global identifier (GID), 16 bytes.

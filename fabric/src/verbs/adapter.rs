@@ -40,6 +40,8 @@ pub struct Adapter {
     /// The status of the adapter's connections, by queue pair number.
     connections: Mutex<Vec<(u32, Weak<QueuePairStatus>)>>,
     pub(super) counters: Arc<RdmaByteCounters>,
+    /// How often the memory of a region was registered.
+    registrations: AtomicU64,
     /// The first failure to register a region.
     registration_failure: OnceLock<String>,
 }
@@ -79,6 +81,7 @@ impl Adapter {
             draining: Mutex::default(),
             connections: Mutex::default(),
             counters: Arc::default(),
+            registrations: AtomicU64::new(0),
             registration_failure: OnceLock::new(),
         }))
     }
@@ -94,6 +97,12 @@ impl Adapter {
         status.problems.extend(self.registration_failure.get().cloned());
         status.read_bytes += self.counters.read.load(Relaxed);
         status.write_bytes += self.counters.written.load(Relaxed);
+        status.registrations += self.registrations.load(Relaxed);
+    }
+
+    /// True if the settings allow encrypted links.
+    pub(super) fn may_encrypt(&self) -> bool {
+        self.settings.encrypted
     }
 
     /// Partition and quality of service for a new connection. The pkey table is read each time, because the subnet
@@ -279,6 +288,7 @@ impl Adapter {
                     problem
                 });
             })?;
+        self.registrations.fetch_add(1, Relaxed);
         if !memory.attach(which, attached.clone()) {
             if !attached.end() {
                 // The memory may still be registered, so it must never be unmapped.

@@ -104,9 +104,14 @@ impl QueuePair {
 
     pub(super) fn initialise(&self) -> Result<(), Error> {
         let atomic = self.device().limits().atomics != AtomicScope::None;
+        self.set_remote_access(RemoteAccess { atomic, ..RemoteAccess::READ_WRITE })
+    }
+
+    /// Chooses the one-sided operations that the queue pair will serve. It must not be connected yet.
+    pub(super) fn set_remote_access(&self, access: RemoteAccess) -> Result<(), Error> {
         let attr = QpAttr {
             qp_state: ffi::QPS_INIT,
-            qp_access_flags: RemoteAccess { atomic, ..RemoteAccess::READ_WRITE }.flags(),
+            qp_access_flags: access.flags(),
             port_num: self.own.port,
             pkey_index: self.config.pkey_index,
             ..empty_attr()

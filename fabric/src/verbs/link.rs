@@ -1,8 +1,9 @@
 //! A link through an RDMA device.
 //!
-//! Frames are sent as messages over a reliable connection (RC); reads and writes of regions are RDMA operations. The TCP
-//! connection that set the link up stays open, and closing it ends the link. So does any failed request, since a queue pair does
-//! not recover: the engine makes a new link and retransmits.
+//! Frames are sent as messages over a reliable connection (RC). Reads and writes of regions are RDMA operations, unless
+//! the link is encrypted: then they are frames too. The TCP connection that set the link up stays open, and closing it
+//! ends the link. So does any failed request, since a queue pair does not recover: the engine makes a new link and
+//! retransmits.
 //!
 //! Invariant: memory given to the device is kept until its request completes, or until the queue pair is destroyed.
 
@@ -13,12 +14,13 @@ use super::pending::PendingConnection;
 use super::receive::VerbsReceiver;
 use super::receive_share::ReceivePoolShare;
 use super::send::VerbsSender;
-use super::{COMPLETIONS_MAX, Error};
+use super::{COMPLETIONS_MAX, Error, encryption};
 use crate::provider::{
     Frame, FrameSink, Link, LinkError, OneSidedOps, Provider, RemoteMemoryAddress, TrafficCounters,
 };
 use crate::reactor::{Reactor, Token};
 use crate::region::Span;
+use crate::tcp::cipher::{Decryptor, Encryptor};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -46,6 +48,8 @@ pub struct VerbsLink {
 struct LinkState {
     send: VerbsSender,
     receive: VerbsReceiver,
+    /// `None` if the link is not encrypted.
+    decryptor: Option<Decryptor>,
     receive_share: ReceivePoolShare,
     operations: OperationCounters,
     counters: Arc<RdmaByteCounters>,
@@ -85,12 +89,15 @@ impl VerbsLink {
             allowed,
             their_rail,
             path_tested,
+            ciphers,
             ..
         } = pending;
         reactor.watch_level(&completions, token)?;
         reactor.watch_stream(&incarnation, token)?;
+        let (encryptor, decryptor): (Option<Encryptor>, Option<Decryptor>) = ciphers.unzip();
         let state = LinkState {
-            send: VerbsSender::new(pair, slots, allowed),
+            send: VerbsSender::new(pair, slots, allowed, encryptor),
+            decryptor,
             receive: VerbsReceiver::new(window),
             receive_share,
             operations: OperationCounters::default(),
@@ -182,7 +189,7 @@ impl VerbsLink {
 impl LinkState {
     fn completed(&mut self, completion: Completion, sink: &mut dyn FrameSink) -> Result<(), LinkError> {
         let WorkId::Send { sequence } = completion.work() else {
-            let received =
+            let mut received =
                 self.receive_share.queue().take(completion).map_err(|failure| lost_by(&failure))?;
             let Some(taken) = received.immediate().filter(|_| received.written().is_none()) else {
                 return Err(crate::frame::WireError("a message without a credit update").into());
@@ -191,8 +198,12 @@ impl LinkState {
                 // The first message is the dialling end's test packet, which carries no frames.
                 return Ok(());
             }
+            let message = match &mut self.decryptor {
+                Some(decryptor) => encryption::open(decryptor, taken, received.bytes_mut())?,
+                None => &received[..],
+            };
             self.send.taken(taken);
-            return Ok(self.receive.take(&received, sink)?);
+            return Ok(self.receive.take(message, sink)?);
         };
         completion.outcome().map_err(|failure| lost_by(&failure))?;
         let works = &mut self.operations;
@@ -289,7 +300,7 @@ impl Link for VerbsLink {
     }
 
     fn one_sided(&mut self) -> Option<&mut dyn OneSidedOps> {
-        Some(self)
+        if self.state.decryptor.is_some() { None } else { Some(self) }
     }
 
     fn traffic(&self) -> TrafficCounters {

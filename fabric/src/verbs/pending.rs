@@ -8,8 +8,7 @@
 //!  its acknowledgement: the path works, the link starts
 //! ```
 //!
-//! The TCP connection of the handshake stays open: when either end closes it or dies, the link ends. RDMA traffic has neither
-//! encryption nor a MAC, so both ends must be `Security::Authenticated`.
+//! The TCP connection of the handshake stays open: when either end closes it or dies, the link ends.
 //!
 //! Invariant: the peer's parameters are validated before they are passed to the device.
 
@@ -25,6 +24,7 @@ use super::send::OPERATIONS_MAX;
 use super::{Error, SLOT_BYTES};
 use crate::session::Lane;
 use crate::setup;
+use crate::tcp::cipher::{Decryptor, Encryptor};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
@@ -39,6 +39,8 @@ const WINDOW_MAX: u32 = 4096;
 /// A flag above the 24 bits of `first_packet`: this end discards the payload of the packet that tests the RDMA path. A peer of release 0.1.0 does not
 /// know the flag, and is sent an empty test packet.
 const DISCARDS_PATH_TEST: u32 = 1 << 24;
+/// Another such flag: this end encrypts the link if the `OpenReply` says so. Releases up to 0.2.0 would send plaintext.
+const CAN_ENCRYPT: u32 = 1 << 25;
 
 /// The buffer counts of a link.
 struct BufferCounts {
@@ -48,7 +50,8 @@ struct BufferCounts {
     slots: usize,
 }
 
-/// A link's buffer counts. Bulk data moves by one-sided operations, which need no buffers, so a small window costs little.
+/// A link's buffer counts. Small windows cost little: one-sided operations need no buffers, and the bulk lane's 512 KiB
+/// hold more than one core encrypts during a round trip.
 fn sizes(lane: Lane, is_crowded: bool) -> BufferCounts {
     match lane {
         _ if is_crowded => BufferCounts { window: 8, slots: 4 },
@@ -71,6 +74,8 @@ pub struct PendingConnection {
     pub(super) their_rail: u8,
     /// The path test has succeeded.
     pub(super) path_tested: bool,
+    /// `None` if the link is not encrypted.
+    pub(super) ciphers: Option<(Encryptor, Decryptor)>,
     path_test_bytes: usize,
     rail: u8,
 }
@@ -118,6 +123,7 @@ impl PendingConnection {
             allowed: 0,
             their_rail: 0,
             path_tested: false,
+            ciphers: None,
             path_test_bytes: 0,
             rail,
         })
@@ -126,9 +132,10 @@ impl PendingConnection {
     /// The parameters to send to the peer.
     pub fn terms(&self) -> setup::QueuePairParams {
         let own = self.pair.coordinates();
+        let can_encrypt = if self.adapter.may_encrypt() { CAN_ENCRYPT } else { 0 };
         setup::QueuePairParams {
             number: own.number,
-            first_packet: own.first_packet | DISCARDS_PATH_TEST,
+            first_packet: own.first_packet | DISCARDS_PATH_TEST | can_encrypt,
             gid: own.gid.to_vec(),
             lid: u32::from(own.lid),
             mtu: u32::from(own.mtu.code()),
@@ -136,6 +143,24 @@ impl PendingConnection {
             rail: u32::from(self.rail),
             reads: u32::from(own.reads_served),
         }
+    }
+
+    /// Makes the link an encrypted one, whose queue pair serves no one-sided operation. Call it before `connect`.
+    ///
+    /// # Errors
+    /// One of the ends does not allow encrypted RDMA, or the device is gone.
+    pub(crate) fn encrypt(
+        &mut self,
+        theirs: &setup::QueuePairParams,
+        keys: &setup::RecordKeys,
+    ) -> Result<(), Error> {
+        if !self.adapter.may_encrypt() || theirs.first_packet & CAN_ENCRYPT == 0 {
+            let why = "the link must be encrypted, which needs encrypted_rdma = true on both nodes";
+            return Err(Error::Unavailable { why: why.into() });
+        }
+        self.pair.set_remote_access(RemoteAccess::LOCAL)?;
+        self.ciphers = Some((Encryptor::new(&keys.send), Decryptor::new(&keys.receive)));
+        Ok(())
     }
 
     /// Connects to the peer's queue pair.
@@ -239,7 +264,12 @@ mod tests {
         }
         let addresses = Device::open("rxe1a").unwrap().addresses().unwrap();
         let ip = addresses.iter().filter_map(|address| address.ip()).find(|ip| ip.is_ipv4()).unwrap();
-        Some(discover(&[ip], &RdmaSettings::default()).unwrap().remove(0).unwrap())
+        Some(
+            discover(&[ip], &RdmaSettings { encrypted: true, ..RdmaSettings::default() })
+                .unwrap()
+                .remove(0)
+                .unwrap(),
+        )
     }
 
     #[test]
@@ -277,6 +307,31 @@ mod tests {
             wait();
             adapter.news().unwrap();
         }
+    }
+
+    #[test]
+    fn an_encrypted_verbs_connection_serves_no_read_even_with_a_valid_key() {
+        let Some(adapter) = adapter() else { return };
+        let exposed = MemoryRegion::allocate(adapter.domain(), 8, RemoteAccess::READ_WRITE).unwrap();
+        let is_served = |is_encrypted: bool| {
+            let [mut near, mut far] =
+                [(); 2].map(|()| PendingConnection::new(&adapter, 0, Lane::Urgent).unwrap());
+            if is_encrypted {
+                far.encrypt(&near.terms(), &setup::RecordKeys { send: [1; 32], receive: [2; 32] }).unwrap();
+            }
+            near.connect(&far.terms()).unwrap();
+            far.connect(&near.terms()).unwrap();
+            let into = [near.slots.segment(0, 8).unwrap()];
+            let read = Operation::Read { into: &into, from: exposed.place() };
+            near.pair.post(&[WorkRequest::signalled(read)]).unwrap();
+            loop {
+                match near.is_through() {
+                    Ok(false) => std::thread::yield_now(),
+                    outcome => return outcome.is_ok(),
+                }
+            }
+        };
+        assert_eq!([false, true].map(is_served), [true, false]);
     }
 
     proptest! {

@@ -9,6 +9,7 @@
 //! request has completed.
 
 use super::attached::AttachedRegistration;
+use super::encryption;
 use super::memory::{MemoryRegion, RemoteAddress};
 use super::queue_pair::QueuePair;
 use super::request::{DataSource, Operation, WorkRequest};
@@ -16,6 +17,7 @@ use super::{Error, SLOT_BYTES};
 use crate::frame::{ACCESS_BYTES, HEADER_BYTES};
 use crate::provider::{Frame, FrameBody};
 use crate::region::Span;
+use crate::tcp::cipher::{Encryptor, TAG_BYTES};
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
@@ -52,6 +54,7 @@ pub struct VerbsSender {
     pair: QueuePair,
     slots: MemoryRegion,
     free: Vec<u16>,
+    encryptor: Option<Encryptor>,
     queue: VecDeque<Frame>,
     /// How many bytes of the first queued frame's body have been sent; `None` if its header has not been sent yet.
     begun: Option<usize>,
@@ -73,12 +76,18 @@ pub struct VerbsSender {
 
 impl VerbsSender {
     /// A sender on this queue pair, with these send slots, to a peer with a window of `allowed` messages.
-    pub fn new(pair: QueuePair, slots: MemoryRegion, allowed: u32) -> VerbsSender {
+    pub fn new(
+        pair: QueuePair,
+        slots: MemoryRegion,
+        allowed: u32,
+        encryptor: Option<Encryptor>,
+    ) -> VerbsSender {
         let count = u16::try_from(slots.length() / SLOT_BYTES).unwrap_or(u16::MAX);
         VerbsSender {
             pair,
             slots,
             free: (0..count).collect(),
+            encryptor,
             queue: VecDeque::new(),
             begun: None,
             waiting: 0,
@@ -155,7 +164,7 @@ impl VerbsSender {
     pub fn pump(&mut self, told: u32) -> Result<bool, Error> {
         let mut some = false;
         while self.can_send() {
-            if self.waiting <= self.pair.inline_max() {
+            if self.waiting + self.tag_bytes() <= self.pair.inline_max() {
                 self.send_short(told)?;
             } else if !self.send_slots(told)? {
                 break;
@@ -174,10 +183,18 @@ impl VerbsSender {
         self.pair.post(&[WorkRequest::quiet(send)]).map(drop)
     }
 
+    fn tag_bytes(&self) -> usize {
+        if self.encryptor.is_some() { TAG_BYTES } else { 0 }
+    }
+
     fn send_short(&mut self, told: u32) -> Result<(), Error> {
         let mut short = std::mem::take(&mut self.short);
         short.clear();
         self.fill(&mut MessageBuffer::Inline(&mut short, SLOT_BYTES));
+        if let Some(encryptor) = &mut self.encryptor {
+            short.extend([0; TAG_BYTES]);
+            encryption::seal(encryptor, told, &mut short);
+        }
         let parts = [IoSlice::new(&short)];
         let send = Operation::Send { from: DataSource::Inline(&parts), immediate: Some(told) };
         let posted = self.pair.post(&[WorkRequest::quiet(send)]);
@@ -196,9 +213,14 @@ impl VerbsSender {
             let Some(slot) = self.free.pop() else { break };
             let start = usize::from(slot) * SLOT_BYTES;
             let Some(span) = Span::of(self.slots.memory(), start, SLOT_BYTES) else { break };
-            let mut message = MessageBuffer::Slot(&span, 0);
+            let Some(body) = span.part(0, SLOT_BYTES - self.tag_bytes()) else { break };
+            let mut message = MessageBuffer::Slot(&body, 0);
             self.fill(&mut message);
-            filled[count] = (slot, SLOT_BYTES - message.left());
+            let length = SLOT_BYTES - message.left();
+            if let Some(encryptor) = &mut self.encryptor {
+                encryption::seal_slot(encryptor, told, &span, length);
+            }
+            filled[count] = (slot, length);
             count += 1;
         }
         if count == 0 {

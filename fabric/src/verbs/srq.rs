@@ -228,6 +228,14 @@ impl ReceivedMessage {
     pub fn written(&self) -> Option<u32> {
         self.written
     }
+
+    /// The message's bytes, for decrypting them in place.
+    pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
+        let offset = self.slot as usize * self.queue.slot_length as usize;
+        let start = self.queue.region.memory().address();
+        // SAFETY: as in `deref`, and `self` is borrowed mutably.
+        unsafe { std::slice::from_raw_parts_mut(start.add(offset), self.length as usize) }
+    }
 }
 
 impl Deref for ReceivedMessage {

@@ -16,6 +16,8 @@ pub enum TransportVariant {
     Shm,
     /// RDMA devices.
     Verbs,
+    /// RDMA devices, encrypted.
+    EncryptedVerbs,
     /// RDMA devices; a thread of its own drives each endpoint.
     DrivenVerbs,
     /// TCP; a thread of its own drives each endpoint.
@@ -33,6 +35,7 @@ impl TransportVariant {
             "tcp_uring" => TransportVariant::TcpUring,
             "shm" => TransportVariant::Shm,
             "verbs" => TransportVariant::Verbs,
+            "verbs_encrypted" => TransportVariant::EncryptedVerbs,
             "driven_verbs" => TransportVariant::DrivenVerbs,
             "driven" => TransportVariant::Driven,
             "driven_shm" => TransportVariant::DrivenShm,
@@ -48,6 +51,7 @@ impl TransportVariant {
             TransportVariant::TcpUring => "tcp_uring",
             TransportVariant::Shm => "shm",
             TransportVariant::Verbs => "verbs",
+            TransportVariant::EncryptedVerbs => "verbs_encrypted",
             TransportVariant::DrivenVerbs => "driven_verbs",
             TransportVariant::Driven => "driven",
             TransportVariant::DrivenShm => "driven_shm",
@@ -63,13 +67,16 @@ impl TransportVariant {
     }
 
     pub fn is_verbs(self) -> bool {
-        matches!(self, TransportVariant::Verbs | TransportVariant::DrivenVerbs)
+        matches!(
+            self,
+            TransportVariant::Verbs | TransportVariant::EncryptedVerbs | TransportVariant::DrivenVerbs
+        )
     }
 
     /// Where the endpoint of a node listens.
     pub fn listen(self, node: u32) -> SocketAddr {
         match self {
-            TransportVariant::Verbs | TransportVariant::DrivenVerbs => {
+            TransportVariant::Verbs | TransportVariant::EncryptedVerbs | TransportVariant::DrivenVerbs => {
                 let all = rdma_addresses();
                 let ip = all[(node as usize).saturating_sub(1) % all.len()];
                 SocketAddr::new(ip, 0)

@@ -134,7 +134,10 @@ impl Fixture {
         if self.variant.is_verbs() {
             config.providers = vec![Provider::Verbs, Provider::Tcp];
         }
-        if self.variant == TransportVariant::TcpAuthenticated || self.variant.is_verbs() {
+        if matches!(
+            self.variant,
+            TransportVariant::TcpAuthenticated | TransportVariant::Verbs | TransportVariant::DrivenVerbs
+        ) {
             config.security = Security::Authenticated;
         }
         if self.variant == TransportVariant::TcpUring {
@@ -150,7 +153,9 @@ impl Fixture {
     /// An endpoint with this configuration, driven as the variant requires.
     pub async fn bind(&self, config: Config) -> Endpoint {
         if !self.variant.is_driven() {
-            return Endpoint::bind(config).await.expect("loopback has a free port");
+            let mut rdma = fabric::RdmaSettings::default();
+            rdma.encrypted = true;
+            return Endpoint::bind_with_rdma(config, &rdma).await.expect("loopback has a free port");
         }
         let endpoint = Endpoint::driven(config).expect("loopback has a free port");
         let (end, ended) = oneshot::channel();
@@ -305,7 +310,8 @@ macro_rules! on_every_provider {
     ($($name:ident),* $(,)?) => {
         // A new provider needs one more name here, and one more `TransportVariant`.
         $crate::world::on_grounds!(
-            [tcp, tcp_authenticated, tcp_ipv6, tcp_uring, shm, verbs, driven, driven_shm, driven_verbs] [$($name),*]
+            [tcp, tcp_authenticated, tcp_ipv6, tcp_uring, shm, verbs, verbs_encrypted, driven, driven_shm, driven_verbs]
+            [$($name),*]
         );
     };
 }

@@ -32,12 +32,49 @@ async fn assert_tcp(from: &Endpoint, to: &Endpoint, reason: &str) {
 }
 
 #[test]
-fn encryption_at_either_end_means_tcp() {
+fn encryption_means_tcp_unless_both_ends_allow_encrypted_rdma() {
     run(1, async |EndpointPair { near, far, rails }: EndpointPair| {
         let encrypted =
             async |node| bind(node, rails[0][0], Security::Encrypted, &RdmaSettings::default()).await;
-        assert_tcp(&encrypted(3).await, &far, "--security authenticated").await;
+        assert_tcp(&encrypted(3).await, &far, "encrypted RDMA is off").await;
         assert_tcp(&near, &encrypted(2).await, "the peer offers no RDMA").await;
+        let willing = async |node| bind(node, rails[0][0], Security::Encrypted, &encrypting()).await;
+        assert_tcp(&willing(4).await, &far, "on both nodes").await;
+        assert_tcp(&near, &willing(2).await, "on both nodes").await;
+    });
+}
+
+fn encrypting() -> RdmaSettings {
+    let mut rdma = RdmaSettings::default();
+    rdma.encrypted = true;
+    rdma
+}
+
+#[test]
+fn encryption_at_either_end_moves_regions_over_rdma_without_one_sided_operations() {
+    use Security::{Authenticated, Encrypted};
+    run(1, async |EndpointPair { rails, .. }: EndpointPair| {
+        for (ours, theirs) in [(Encrypted, Encrypted), (Encrypted, Authenticated), (Authenticated, Encrypted)]
+        {
+            let near = bind(1, rails[0][0], ours, &encrypting()).await;
+            let far = bind(2, rails[0][1], theirs, &encrypting()).await;
+            near.set_address(peer(2), far.address());
+            wait_for_rdma(&near).await;
+            let bytes: Vec<u8> = (0..700_001).map(|at| (at % 251) as u8).collect();
+            let [from, into, there] = [&near, &near, &far].map(|end| end.register(bytes.len()).unwrap());
+            from.span().fill(&bytes);
+            let key = there.grant(peer(1), fabric::Rights::ALL).unwrap();
+            let (over_tcp, timeout) = (frames(&near, Provider::Tcp), std::time::Duration::from_secs(60));
+            near.write(&key, 0, &[from.span()], timeout).await.unwrap();
+            near.read(&key, 0, &[into.span()], timeout).await.unwrap();
+            let mut back = vec![0; bytes.len()];
+            into.span().copy_to(&mut back);
+            assert!(back == bytes);
+            assert!(frames(&near, Provider::Tcp).0 <= over_tcp.0);
+            let status = near.rdma_status();
+            assert_eq!((status.read_bytes, status.write_bytes, status.registrations), (0, 0, 0));
+            assert_eq!(far.rdma_status().registrations, u64::from(theirs == Authenticated));
+        }
     });
 }
 

@@ -10,8 +10,8 @@ use base::NodeId;
 use bytes::Bytes;
 use fabric::session::Lane;
 use fabric::{
-    ClusterKey, Config, Endpoint, Message, Peer, Priority, Provider, RailState, Region, RemoteKey, Reply,
-    Rights, Role, Security, Service, ServiceId, WaitMode,
+    ClusterKey, Config, Endpoint, Message, Peer, Priority, Provider, RailState, RdmaSettings, Region,
+    RemoteKey, Reply, Rights, Role, Security, Service, ServiceId, WaitMode,
 };
 use futures_util::future::try_join_all;
 use ssi_benches::MedianAndRange;
@@ -111,7 +111,9 @@ impl WorkerSettings {
         if self.provider == Provider::Shm {
             config.shm = Some(std::env::current_dir()?);
         }
-        Ok(Endpoint::driven(config)?)
+        let mut rdma = RdmaSettings::default();
+        rdma.encrypted = true;
+        Ok(Endpoint::driven_with_rdma(config, &rdma)?)
     }
 }
 
