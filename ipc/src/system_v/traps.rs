@@ -13,6 +13,7 @@ use crate::relays::RelayConfig;
 use base::NodeId;
 use parking_lot::Mutex;
 use pm::sys::notify::Response;
+use pm::sys::seccomp::has_killable_wait;
 use pm::system_v::{
     CLUSTER_KEYS_FILE, Handler, SEGMENT_MARK, TrappedCall, has_cluster_keys, has_own_cluster_keys, host_of,
 };
@@ -22,7 +23,7 @@ use service::{Context, Duplicate};
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -61,6 +62,18 @@ pub(super) fn response(result: Result<u64>) -> Response {
         |errno| Response::Errno(errno.raw_os_error()),
         |value| Response::Value(value.cast_signed()),
     )
+}
+
+/// Refuses a call that we would execute for its caller, if a signal could make the kernel repeat it.
+fn require_single_execution() -> Result<()> {
+    static WARNING: Once = Once::new();
+    if has_killable_wait() {
+        return Ok(());
+    }
+    WARNING.call_once(|| {
+        tracing::warn!("System V calls across nodes fail with ENOSYS on this kernel; see `ssi doctor`")
+    });
+    Err(Errno::NOSYS)
 }
 
 /// What became of a call that did not fail.
@@ -202,6 +215,7 @@ impl SystemV {
         if !is_remote || call.kind() == Kind::Memory {
             return Ok(Outcome::Native);
         }
+        require_single_execution()?;
         let _waiting = self.waits.try_acquire().map_err(|_| Errno::NOMEM)?;
         let interval = SIGNAL_POLL_INTERVAL
             + SIGNAL_POLL_INCREMENT * (WAITS_MAX - self.waits.available_permits()) as u32;
@@ -215,6 +229,7 @@ impl SystemV {
         caller: &Caller,
         work: impl FnOnce(SegmentCalls) -> Result<Response>,
     ) -> Result<Outcome> {
+        require_single_execution()?;
         let _waiting = self.waits.try_acquire().map_err(|_| Errno::NOMEM)?;
         let (directory, relays, runtime) = (self.directory.wait(), &self.relays, &self.runtime);
         trap.respond(work(SegmentCalls { directory, relays, runtime, trap, caller })?);
@@ -243,10 +258,14 @@ impl SystemV {
             is_file_key: self.file_keys.is_file_key(caller.thread, key),
         };
         let is_shared = (key != libc::IPC_PRIVATE || kind == Kind::Memory) && self.has_cluster_keys(caller);
+        if is_shared {
+            require_single_execution()?;
+        }
         let id = match trap.is_waiting() {
             true if is_shared => Some(self.wait_for(self.directory.wait().clone().get(get))?),
             true => self.file_keys.get(inside, &get, || {
-                (get.may_create() && kind != Kind::Memory)
+                // An object that the caller creates itself gets an id without a node, and so stays local.
+                (get.may_create() && kind != Kind::Memory && has_killable_wait())
                     .then(|| self.namespace.get(inside, &get))
                     .transpose()
             })?,

@@ -4,6 +4,7 @@
 use crate::filter::Instruction;
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
+use std::sync::LazyLock;
 
 /// The filter is no sandbox. Without this flag, kernels before 5.16 turn on speculation mitigations that slow every job.
 const FLAG_SPEC_ALLOW: libc::c_ulong = 1 << 2;
@@ -17,11 +18,22 @@ const FLAG_WAIT_KILLABLE_RECV: libc::c_ulong = 1 << 5;
 /// seccomp(2) refused: EACCES without the capability, EBUSY if a listener is there already, EINVAL for a program
 /// the kernel does not accept.
 pub fn install(program: &[Instruction]) -> io::Result<OwnedFd> {
-    match set_filter(program, FLAG_NEW_LISTENER | FLAG_WAIT_KILLABLE_RECV) {
-        // Before Linux 5.19 there is no killable-wait flag, so a signal makes the kernel repeat the notification.
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => set_filter(program, FLAG_NEW_LISTENER),
-        result => result,
-    }
+    let killable = if has_killable_wait() { FLAG_WAIT_KILLABLE_RECV } else { 0 };
+    set_filter(program, FLAG_NEW_LISTENER | killable)
+}
+
+/// True if only a fatal signal ends the wait for a trapped call that we have received (Linux 5.19). Otherwise any signal
+/// does, and the kernel then repeats the call as a new one. So a call that must not run twice has to be refused.
+#[doc(hidden)]
+pub fn has_killable_wait() -> bool {
+    static PROBED: LazyLock<bool> = LazyLock::new(|| {
+        let (mode, flags) =
+            (libc::SECCOMP_SET_MODE_FILTER as libc::c_ulong, FLAG_NEW_LISTENER | FLAG_WAIT_KILLABLE_RECV);
+        // SAFETY: the call installs nothing. It fails with EINVAL for an unknown flag, or else at the null pointer.
+        unsafe { libc::syscall(libc::SYS_seccomp, mode, flags, std::ptr::null::<libc::sock_fprog>()) };
+        io::Error::last_os_error().raw_os_error() == Some(libc::EFAULT)
+    });
+    *PROBED
 }
 
 fn set_filter(program: &[Instruction], flags: libc::c_ulong) -> io::Result<OwnedFd> {

@@ -25,6 +25,9 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+/// The kernel's first real-time signal. The C library keeps a few for itself, and has a higher `SIGRTMIN`.
+const REAL_TIME_SIGNAL_MIN: i32 = 32;
+
 /// How a call is completed.
 pub(super) enum TrapOutcome {
     /// Complete the trapped call at once.
@@ -279,6 +282,10 @@ impl TrapHandler {
             return TrapOutcome::Gone;
         }
         let exists = sending.names_a_signal();
+        // Real-time signals are queued and counted, so a repeated call would be one too many.
+        if exists && sending.signal >= REAL_TIME_SIGNAL_MIN && !crate::sys::seccomp::has_killable_wait() {
+            return Errno::NOSYS.into();
+        }
         let signal = Signal {
             target: sending.target,
             number: if exists { sending.signal.unsigned_abs() } else { 0 },
