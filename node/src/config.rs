@@ -86,10 +86,14 @@ pub struct NodeConfig {
     /// uses all rails, and a failed rail loses no data. At most 7. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rails: Vec<IpAddr>,
-    /// Link protection: `"encrypted"` (TCP only, no RDMA), or `"authenticated"` (both ends prove the cluster key, then send
+    /// Link protection: `"encrypted"`, or `"authenticated"` (both ends prove the cluster key, then send
     /// plaintext) for trusted networks. The stricter setting of two nodes applies. Default `"encrypted"`.
     #[serde(default)]
     pub security: Security,
+    /// Whether encrypted links use RDMA where both ends allow it. `ssi cluster init` and `ssi node join` write `true`.
+    /// Default `false`, so that an upgrade does not change a node's transport.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted_rdma: bool,
     /// The allowed transports; a link uses the best one that both ends have. Must include `"tcp"`. Default: `["shm", "verbs",
     /// "tcp"]`.
     #[serde(default = "all_providers")]

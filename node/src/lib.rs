@@ -14,6 +14,7 @@ pub mod error;
 pub mod local;
 mod monitor;
 mod mounts;
+mod path_test;
 mod programs;
 pub mod setup;
 pub mod shadow;

@@ -99,6 +99,24 @@ pub fn try_unshare(flags: i32) -> io::Result<()> {
     child.status().map(drop)
 }
 
+/// As [`try_unshare`], in a new user namespace. The child also maps its id and changes a mount, because AppArmor's
+/// restriction of user namespaces permits unshare(2) and denies only what follows.
+pub(crate) fn try_user_namespace(flags: i32) -> io::Result<()> {
+    use rustix::fs::{Mode, OFlags};
+    use rustix::mount::MountPropagationFlags;
+    let map = format!("0 {} 1", rustix::process::geteuid().as_raw());
+    let prepare = move || {
+        unshare(flags | libc::CLONE_NEWUSER | libc::CLONE_NEWNS)?;
+        let file = rustix::fs::open(c"/proc/self/uid_map", OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
+        rustix::io::write(file, map.as_bytes())?;
+        Ok(rustix::mount::mount_change(c"/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?)
+    };
+    let mut child = Command::new("/bin/true");
+    // SAFETY: between fork and exec only async-signal-safe system calls are made, and nothing is allocated.
+    unsafe { child.pre_exec(prepare) };
+    child.status().map(drop)
+}
+
 /// Has the command leave its parent's network namespace (and session) just before it runs.
 pub fn in_new_network(command: &mut Command) -> &mut Command {
     // SAFETY: between fork and exec only two async-signal-safe system calls are made.

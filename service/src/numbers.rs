@@ -31,6 +31,8 @@ pub const SYSTEM_V_OBJECTS: ServiceId = ServiceId(47);
 pub const FENCING_CHECKS: ServiceId = ServiceId(50);
 /// Asks a node for its accounts or its time.
 pub const PROVISION: ServiceId = ServiceId(60);
+/// The measurements of `ssi fabric test`.
+pub const PATH_TESTS: ServiceId = ServiceId(70);
 /// Callbacks to the filesystem's caches.
 pub const FILE_CALLBACKS: ServiceId = ServiceId(0x100);
 /// The members of the filesystem's metadata group.

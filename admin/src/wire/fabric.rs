@@ -53,6 +53,12 @@ pub struct RdmaReport {
     /// Bytes of completed RDMA WRITEs that this daemon posted.
     #[prost(uint64, tag = "5")]
     pub write_bytes: u64,
+    /// How often this daemon has registered a buffer with a device.
+    #[prost(uint64, tag = "6")]
+    pub registrations: u64,
+    /// True if this daemon encrypts its links, so that it posts no one-sided operation.
+    #[prost(bool, tag = "7")]
+    pub encrypted: bool,
 }
 
 /// One peer of the fabric.

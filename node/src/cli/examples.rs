@@ -51,7 +51,11 @@ const PAGES: &[(&str, &str, &[&str])] = &[
             "ssi export move /projects node3",
         ],
     ),
-    ("fabric", DEFAULT_EXIT_CODES, &["ssi fabric status --interval 5", "ssi fabric dump capture.pcap"]),
+    (
+        "fabric",
+        DEFAULT_EXIT_CODES,
+        &["ssi fabric status --interval 5", "ssi fabric test node1 node2", "ssi fabric dump capture.pcap"],
+    ),
     ("fast", REMOTE_EXIT_CODES, &["fast make -j4"]),
     (
         "fs",

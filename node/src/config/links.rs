@@ -22,10 +22,10 @@ const SOCKET_NAME: &str = "fabric-0123456789abcdef.sock";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Security {
-    /// Nodes prove the cluster key and encrypt their traffic. Uses TCP, never RDMA.
+    /// Nodes prove the cluster key and encrypt their traffic.
     #[default]
     Encrypted,
-    /// Nodes prove the cluster key and send plaintext. For trusted networks; required for RDMA.
+    /// Nodes prove the cluster key and send plaintext. For trusted networks; RDMA then copies no data.
     Authenticated,
 }
 
@@ -76,6 +76,13 @@ impl NodeConfig {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The RDMA settings of the daemons' endpoints.
+    pub(crate) fn rdma_settings(&self) -> fabric::RdmaSettings {
+        let mut settings = self.rdma.settings();
+        settings.encrypted = self.encrypted_rdma;
+        settings
     }
 
     /// Port of one of the two daemons.
@@ -223,6 +230,8 @@ mod tests {
         let rdma = sample(table).unwrap().rdma.settings();
         assert_eq!(rdma.devices, [fabric::DevicePort { device: "mlx5_0".into(), port: Some(2) }]);
         assert_eq!((rdma.pkey, rdma.service_level, rdma.traffic_class), (Some(0x8001), 3, 106));
+        let allows = |text| sample(text).unwrap().rdma_settings().encrypted;
+        assert_eq!(["", "encrypted_rdma = true"].map(allows), [false, true]);
     }
 
     #[test]

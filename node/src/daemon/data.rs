@@ -87,6 +87,7 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     let files = Arc::new(LocalFileService { node: config.node_id(), started, client, servers, mount });
     tokio::spawn(restart_when_replaced(files.clone()));
     let registry = Registry::new(super::admin::handlers::sees_cluster);
+    crate::path_test::serve(&registry, keyed_endpoint.endpoint(), &config)?;
     server::register(&registry, Arc::new(DataHandler { files: files.clone(), keyed_endpoint, started }))?;
     volume::catalog::serve(&registry, files.client.clone(), views, &config.mount)?;
     registry

@@ -82,7 +82,7 @@ async fn serve(state: &StateDir, config: NodeConfig) -> Result<(), Error> {
 async fn bind(state: &StateDir, mut config: NodeConfig, keys: &Keys) -> Result<Endpoint, Error> {
     config.cluster.push_str("/forward");
     config.shm_dir = Some(config.shm_dir.map_or_else(|| state.0.join("fwd"), |dir| dir.join("f")));
-    let (links, rdma) = (config.daemon_endpoint(state, Role::Data, keys), config.rdma.settings());
+    let (links, rdma) = (config.daemon_endpoint(state, Role::Data, keys), config.rdma_settings());
     let bind = |port| {
         let mut links = links.clone();
         links.rails.iter_mut().chain([&mut links.listen]).for_each(|address| address.set_port(port));

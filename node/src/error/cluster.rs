@@ -39,6 +39,8 @@ pub enum ClusterError {
     NoNodeList,
     #[error("ssid has no view yet; ask again")]
     NoView,
+    #[error("a test needs two different nodes; name them, or start another node")]
+    NoPair,
     #[error("no node is UP")]
     NoNodeUp,
     #[error(

@@ -114,6 +114,7 @@ fn node_config(plan: &LocalConfig, k: u32) -> NodeConfig {
         drop_behind: None,
         rails: Vec::new(),
         security: plan.security,
+        encrypted_rdma: false,
         providers: all_providers()
             .into_iter()
             .filter(|provider| plan.shm || *provider != Provider::Shm)

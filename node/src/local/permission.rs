@@ -35,9 +35,9 @@ pub fn try_fuse() -> Result<(), (io::Error, String)> {
 /// Has a child create the namespaces of a node; on failure gives the cause and the remedy.
 pub fn try_namespaces() -> Result<(), (io::Error, String)> {
     let root = rustix::process::geteuid().is_root();
-    let user = if root { 0 } else { libc::CLONE_NEWUSER };
-    let flags = user | libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS;
-    sys::try_unshare(flags).map_err(|error| {
+    let flags = libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS;
+    let tried = if root { sys::try_unshare(flags) } else { sys::try_user_namespace(flags) };
+    tried.map_err(|error| {
         let remedy = advice(root, &error, &read);
         (error, remedy)
     })

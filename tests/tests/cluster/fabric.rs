@@ -47,6 +47,45 @@ fn a_machine_with_another_key_is_told_so_and_does_not_get_in() {
     assert!(!cluster.ok(1, "ssi nodes").contains("intruder"));
 }
 
+#[test]
+fn a_test_measures_each_path_and_names_the_one_that_a_firewall_blocks() {
+    let cluster = cluster!(2);
+    let test = |code| {
+        let ran = ssi(&cluster, 1, &["fabric", "test", "--json", "--duration", "10ms"]);
+        assert_eq!(ran.code, code, "{ran:?}");
+        serde_json::from_str::<Value>(&ran.out).unwrap()
+    };
+    let report = test(0);
+    let paths = report["paths"].as_array().unwrap();
+    let over_tcp = paths.iter().filter(|path| path["provider"] == "tcp");
+    assert_eq!(Vec::from_iter(over_tcp.map(|path| &path["place"])), ["10.77.0.2:7101", "10.77.0.1:7101"]);
+    for path in paths.iter().filter(|path| path["result"] != "unused") {
+        let figures =
+            ["round_trip_ns", "write_bytes_per_s", "read_bytes_per_s"].map(|name| path[name].as_u64());
+        assert!(path["result"] == "ok" && figures.iter().all(|figure| *figure > Some(0)), "{path}");
+    }
+    assert_eq!(report["nodes"]["node2"]["ports"][0]["name"], "eth0");
+    assert!(ssi(&cluster, 1, &["fabric", "test", "node1"]).err.contains("two different nodes"));
+
+    // A restarted daemon has another socket for shared memory. Its old one is no failed path.
+    crate::files::restart_daemon(&cluster, 2, "ssid-data");
+    wait_until("all paths work again", WAIT_LIMIT, || {
+        ssi(&cluster, 1, &["fabric", "test", "--duration", "0s"]).code == 0
+    });
+
+    // Established links stay, so the cluster itself notices nothing.
+    let rule = "add table ip t; add chain ip t c { type filter hook input priority 0; }; \
+                add rule ip t c tcp dport 7101 tcp flags syn reject with tcp reset";
+    if cluster.on(2, &["/usr/sbin/nft", rule]).code != 0 {
+        return println!("skipped: the rest needs nft");
+    }
+    let report = test(1);
+    let failed =
+        Vec::from_iter(report["paths"].as_array().unwrap().iter().filter(|path| path["result"] == "failed"));
+    assert!(failed.len() == 1 && failed[0]["place"] == "10.77.0.2:7101", "{report}");
+    assert!(failed[0]["cause"].as_str().unwrap().contains("firewall"), "{report}");
+}
+
 /// What `ssi` prints as JSON on node `k`.
 fn ssi_json(cluster: &Cluster, k: u32, words: &[&str]) -> Value {
     let ran = ssi(cluster, k, words);

@@ -27,6 +27,7 @@ mod membership;
 mod midway;
 mod migration;
 mod monitor;
+mod old_kernels;
 mod ordinary;
 mod origins;
 mod outages;

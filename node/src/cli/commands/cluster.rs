@@ -96,9 +96,12 @@ pub struct NodeOptions {
     /// RDMA port for --address; repeat it for each --rail [default: found from the addresses].
     #[arg(long = "rdma-device", value_name = "DEVICE[:PORT]")]
     pub rdma_devices: Vec<String>,
-    /// How links to other nodes are protected. RDMA needs "authenticated" on every node.
+    /// How links to other nodes are protected.
     #[arg(long, value_enum, default_value_t)]
     pub security: config::Security,
+    /// Send encrypted traffic over TCP, even where both nodes have an RDMA port.
+    #[arg(long)]
+    pub no_encrypted_rdma: bool,
     /// Self-fence with this watchdog device, which resets the machine if it hangs after losing its lease. No other
     /// program may use the device.
     #[arg(long, value_name = "DEVICE", value_hint = clap::ValueHint::FilePath)]
@@ -189,6 +192,7 @@ impl NodeOptions {
             drop_behind: None,
             rails: self.rails.clone(),
             security: self.security,
+            encrypted_rdma: !self.no_encrypted_rdma,
             providers: config::all_providers(),
             shm_dir: None,
             rdma: config::RdmaConfig { devices: self.rdma_devices.clone(), ..Default::default() },
@@ -214,19 +218,6 @@ pub fn note_unused_watchdog(machine: &NodeOptions) -> Result<(), Error> {
     Ok(())
 }
 
-/// Points out RDMA devices that encryption leaves unused.
-pub(super) fn note_unused_rdma(machine: &NodeOptions) -> Result<(), Error> {
-    let devices = fabric::rdma_devices();
-    if devices.is_empty() || machine.security == config::Security::Authenticated {
-        return Ok(());
-    }
-    say!(
-        "note: this node will use TCP, because RDMA ({}) cannot be encrypted. On a trusted network, pass \
-         `--security authenticated` or set security = \"authenticated\" in node.toml, on every node",
-        devices.join(", ")
-    )
-}
-
 impl Cluster {
     /// Runs the subcommand.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
@@ -243,7 +234,6 @@ impl Cluster {
                 create(&state, &init.machine.config(&init.cluster, 1, init.pid_region), timeouts)?;
                 say!("cluster {} is made; its key is {}", init.cluster, state.key_file().display())?;
                 note_unused_watchdog(&init.machine)?;
-                note_unused_rdma(&init.machine)?;
                 say!("start node 1:      ssi node start --dir {}", state.0.display())?;
                 say!(
                     "join a machine:    ssi addnode --dir {}   prints the command for it, once node 1 runs",

@@ -152,7 +152,7 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
             let fallbacks = rdma.fallbacks.iter().map(|(peer, why)| format!("TCP is used for {peer}: {why}"));
             let problems = rdma.problems.iter().cloned().chain(fallbacks);
             let problems = problems.filter(|_| !fabric::rdma_devices().is_empty());
-            findings.extend(problems.map(|why| Finding::warning("rdma", why, "see `ssi fabric status`")));
+            findings.extend(problems.map(|why| Finding::warning("rdma", why, "see `ssi fabric test`")));
             findings.extend(filesystem(sockets));
             findings.extend(super::volumes::findings(sockets));
         }

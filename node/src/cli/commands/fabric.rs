@@ -1,7 +1,8 @@
-//! `ssi fabric`: shows the links between nodes, and decodes captures.
+//! `ssi fabric`: shows and tests the links between nodes, and decodes captures.
 
 mod dump;
 mod status;
+mod test;
 
 use super::CommandResult;
 use clap::Subcommand;
@@ -12,6 +13,8 @@ use std::path::Path;
 pub enum Fabric {
     /// Show this node's links: rails, rates, credits and refused connections.
     Status(status::Status),
+    /// Check and measure each path between nodes, and name the cause of a failure.
+    Test(test::Test),
     /// Show the fabric's frames in a capture of network traffic (pcap or pcapng).
     Dump(dump::Dump),
 }
@@ -21,6 +24,7 @@ impl Fabric {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         match self {
             Fabric::Status(status) => status.run(dir),
+            Fabric::Test(test) => test.run(dir),
             Fabric::Dump(dump) => dump.run(),
         }
     }

@@ -117,15 +117,17 @@ impl Init {
         let running =
             || format!("/boot/vmlinuz-{}", rustix::system::uname().release().to_string_lossy()).into();
         let security = config.security.to_possible_value().expect("no value is skipped");
+        let mut join_options = vec![
+            format!("--port={}", config.port),
+            format!("--security={}", security.get_name()),
+            format!("--mount={}", config.mount.display()),
+        ];
+        join_options.extend((!config.encrypted_rdma).then(|| "--no-encrypted-rdma".to_owned()));
         let image = Image {
             kernel: kernel.unwrap_or_else(running),
             append: append.unwrap_or_default(),
             programs: crate::programs::beside(&ssi).into_iter().chain([ssi]).collect(),
-            join_options: vec![
-                format!("--port={}", config.port),
-                format!("--security={}", security.get_name()),
-                format!("--mount={}", config.mount.display()),
-            ],
+            join_options,
             modules,
             included,
             gateway,

@@ -53,6 +53,7 @@ fn rdma(status: fabric::RdmaStatus) -> RdmaReport {
     rdma.problems = status.problems;
     rdma.fallbacks = status.fallbacks.into_iter().map(|(peer, why)| (peer.to_string(), why)).collect();
     (rdma.read_bytes, rdma.write_bytes) = (status.read_bytes, status.write_bytes);
+    (rdma.registrations, rdma.encrypted) = (status.registrations, status.encrypted);
     rdma
 }
 

@@ -37,7 +37,7 @@ impl KeyedEndpoint {
     /// No key, or the endpoint cannot listen.
     pub async fn start(state: &StateDir, config: &NodeConfig, role: Role) -> Result<KeyedEndpoint, Error> {
         let ring = state.key_ring()?;
-        let (mut links, rdma) = (config.daemon_endpoint(state, role, &ring.keys()), config.rdma.settings());
+        let (mut links, rdma) = (config.daemon_endpoint(state, role, &ring.keys()), config.rdma_settings());
         // All nodes may dial the servers of one file at once, and a handshake that times out has to be repeated.
         if role == Role::Data && membership::saved_table(&state.0)?.view().is_large() {
             links.limits.handshake *= LARGE_HANDSHAKE_FACTOR;

@@ -1,13 +1,12 @@
 //! Checks of the local machine.
 
 use super::Finding;
-use crate::config::{NodeConfig, Security};
+use crate::config::{NodeConfig, Provider, Security};
 use crate::local::permission;
 use rustix::process::{Resource, geteuid, getrlimit};
 use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 
-const KERNEL_MIN: (u32, u32) = (5, 19);
 /// The memory that the receive pools of one RDMA port and the filesystem's default buffers can pin.
 const MEMLOCK_MIN_BYTES: u64 = 1 << 30;
 
@@ -18,7 +17,7 @@ fn read(path: impl AsRef<Path>) -> Option<String> {
 /// The checks that must pass for a node to start.
 pub fn essentials() -> Vec<Finding> {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    vec![kernel(&release, &|path| read(path)), namespaces(), fuse()]
+    vec![kernel(&release, &|path| read(path), pm::sys::seccomp::has_killable_wait()), namespaces(), fuse()]
 }
 
 /// All checks that need no running node.
@@ -33,22 +32,24 @@ pub fn all(config: Option<&NodeConfig>) -> Vec<Finding> {
             ports.into_iter().flatten().flatten().filter_map(|port| read(port.path().join("state")));
         states.any(|state| state.ends_with("ACTIVE"))
     };
-    findings.push(rdma(&devices, &is_active, config.map(|config| config.security)));
+    findings.push(rdma(&devices, &is_active, config.and_then(rdma_switch)));
     findings.push(memlock(getrlimit(Resource::Memlock).maximum, !devices.is_empty()));
     findings
 }
 
-fn kernel(release: &str, read: &dyn Fn(&str) -> Option<String>) -> Finding {
-    let mut numbers = release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
-    let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    let remedy = format!("run Linux {}.{} or newer, as distributions build it", KERNEL_MIN.0, KERNEL_MIN.1);
+fn kernel(release: &str, read: &dyn Fn(&str) -> Option<String>, has_killable_wait: bool) -> Finding {
+    let remedy = "run Linux 5.19 or newer, as distributions build it";
     let actions = read("/proc/sys/kernel/seccomp/actions_avail").unwrap_or_default();
     if !actions.contains("user_notif") {
         Finding::failed("kernel", format!("Linux {release} lacks seccomp user notification"), remedy)
     } else if read("/proc/sys/kernel/ns_last_pid").is_none() {
         Finding::failed("kernel", format!("Linux {release} lacks CONFIG_CHECKPOINT_RESTORE"), remedy)
-    } else if version < KERNEL_MIN {
-        Finding::warning("kernel", format!("Linux {release} works only if it has backports"), remedy)
+    } else if !has_killable_wait {
+        let detail = format!(
+            "Linux {release} lacks SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV, so System V IPC across nodes and real-time \
+             signals to other nodes fail with ENOSYS"
+        );
+        Finding::warning("kernel", detail, format!("if you need them, {remedy}"))
     } else {
         Finding::ok("kernel", format!("Linux {release}"))
     }
@@ -142,16 +143,31 @@ fn gpus(config: &NodeConfig) -> Finding {
     }
 }
 
-fn rdma(devices: &[String], is_active: &dyn Fn(&str) -> bool, security: Option<Security>) -> Finding {
+/// The setting that would let this node use RDMA, if node.toml keeps it from doing so.
+fn rdma_switch(config: &NodeConfig) -> Option<&'static str> {
+    if !config.providers.contains(&Provider::Verbs) {
+        Some("add \"verbs\" to providers")
+    } else if config.security == Security::Encrypted && !config.encrypted_rdma {
+        Some("set encrypted_rdma = true")
+    } else {
+        None
+    }
+}
+
+fn rdma(devices: &[String], is_active: &dyn Fn(&str) -> bool, switch: Option<&str>) -> Finding {
     let names = devices.join(", ");
     if devices.is_empty() {
         Finding::ok("rdma", "no device; nodes use TCP")
     } else if !devices.iter().any(|device| is_active(device)) {
         let remedy = "check the cable and, on InfiniBand, the subnet manager (`rdma link`)";
         Finding::warning("rdma", format!("no port of {names} is active"), remedy)
-    } else if security == Some(Security::Encrypted) {
-        let remedy = "on a trusted network, set security = \"authenticated\" in node.toml on every node";
-        Finding::warning("rdma", format!("RDMA ({names}) is unused because it cannot be encrypted"), remedy)
+    } else if let Some(switch) = switch {
+        let remedy = format!("{switch} in node.toml on every node, reload them, and run `ssi fabric test`");
+        Finding::warning(
+            "rdma",
+            format!("RDMA ({names}) is unused, because node.toml does not allow it"),
+            remedy,
+        )
     } else {
         Finding::ok("rdma", names)
     }
@@ -196,21 +212,25 @@ mod tests {
     use crate::setup::doctor::CheckStatus;
 
     #[test]
-    fn a_kernel_is_judged_by_its_features_and_version() {
+    fn a_kernel_is_judged_by_its_features_alone() {
         let full = |_: &str| Some("kill_process user_notif allow".to_owned());
-        assert_eq!(kernel("6.1.0-59-amd64", &full).status, CheckStatus::Ok);
-        assert_eq!(kernel("5.14.0-427.el9", &full).status, CheckStatus::Warning);
-        assert!(kernel("4.18.0", &|_| Some("allow".into())).detail.contains("seccomp"));
+        assert_eq!(kernel("5.14.0-with-backports", &full, true).status, CheckStatus::Ok);
+        assert_eq!(kernel("5.14.0-427.el9", &full, false).status, CheckStatus::Warning);
+        assert!(kernel("4.18.0", &|_| Some("allow".into()), false).detail.contains("user notification"));
         let without = |path: &str| full(path).filter(|_| !path.ends_with("ns_last_pid"));
-        assert!(kernel("6.8.0", &without).detail.contains("CHECKPOINT_RESTORE"));
+        assert!(kernel("6.8.0", &without, true).detail.contains("CHECKPOINT_RESTORE"));
     }
 
     #[test]
-    fn rdma_needs_an_active_port_no_encryption_and_locked_memory() {
+    fn rdma_needs_an_active_port_its_setting_and_locked_memory() {
         let devices = ["mlx5_0".to_owned()];
         assert!(rdma(&devices, &|_| false, None).line().contains("subnet manager"));
-        assert!(rdma(&devices, &|_| true, Some(Security::Encrypted)).line().contains("authenticated"));
-        assert_eq!(rdma(&devices, &|_| true, Some(Security::Authenticated)).status, CheckStatus::Ok);
+        let line = |more: &str| {
+            let text = format!("cluster = 'c'\nid = 1\nname = 'n'\naddress = '10.0.0.1'\n{more}");
+            rdma(&devices, &|_| true, rdma_switch(&toml::from_str(&text).unwrap())).line()
+        };
+        assert!(line("").contains("encrypted_rdma = true") && line("providers = ['tcp']").contains("verbs"));
+        assert_eq!([line("encrypted_rdma = true"), line("security = 'authenticated'")], ["mlx5_0"; 2]);
         let limits = [(Some(8 << 20), true), (Some(8 << 20), false), (None, true)];
         let statuses = limits.map(|(limit, has_rdma)| memlock(limit, has_rdma).status);
         assert_eq!(statuses, [CheckStatus::Warning, CheckStatus::Ok, CheckStatus::Ok]);

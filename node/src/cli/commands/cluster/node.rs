@@ -142,7 +142,6 @@ impl Node {
             Node::Join(join) => {
                 join.machine.check(true)?;
                 super::note_unused_watchdog(&join.machine)?;
-                super::note_unused_rdma(&join.machine)?;
                 let id = join.run(&state)?;
                 crate::cli::commands::doctor::warn_of_network(&state, id);
                 say!("this machine is node {id}; start it: ssi node start --dir {}", state.0.display())?;

@@ -220,7 +220,9 @@ impl RateSample {
 
 fn print_rdma(rdma: &RdmaReport) -> Result<(), Error> {
     let ports: Vec<String> = rdma.ports.iter().map(|(ip, port)| format!("{port} for {ip}")).collect();
-    if !ports.is_empty() {
+    if !ports.is_empty() && rdma.encrypted {
+        say!("RDMA: {}; encrypted", ports.join(", "))?;
+    } else if !ports.is_empty() {
         let (read, written) = (format_bytes(rdma.read_bytes), format_bytes(rdma.write_bytes));
         say!("RDMA: {}; one-sided: {read} read, {written} written", ports.join(", "))?;
     }
@@ -233,6 +235,7 @@ fn rdma_json(rdma: &RdmaReport) -> Value {
     json!({
         "ports": rdma.ports, "problems": rdma.problems, "fallbacks": rdma.fallbacks,
         "read_bytes": rdma.read_bytes, "write_bytes": rdma.write_bytes,
+        "registrations": rdma.registrations, "encrypted": rdma.encrypted,
     })
 }
 

@@ -1,0 +1,81 @@
+//! Describes this machine's network interfaces and RDMA ports. Every function here blocks.
+
+use super::wire::{NodeReport, Port};
+use fabric::{DevicePort, Provider, RdmaStatus};
+use rustix::process::{Resource, getrlimit};
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+/// The node that listens at these addresses.
+pub fn describe(listens: &[SocketAddr], rdma: RdmaStatus) -> NodeReport {
+    let interfaces = listens.iter().map(|address| address.ip().to_canonical()).map(|ip| Port {
+        provider: Provider::Tcp.to_string(),
+        address: ip.to_string(),
+        ..interface(ip).unwrap_or_default()
+    });
+    NodeReport {
+        version: env!("CARGO_PKG_VERSION").into(),
+        kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
+        encrypted: rdma.encrypted,
+        memlock_bytes: getrlimit(Resource::Memlock).current,
+        ports: rdma.ports.iter().map(|(ip, port)| rdma_port(*ip, port)).chain(interfaces).collect(),
+        rdma_devices: fabric::rdma_devices(),
+        rdma_problems: rdma.problems,
+    }
+}
+
+fn read(path: &Path) -> Option<String> {
+    std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+fn interface(ip: IpAddr) -> Option<Port> {
+    let found = if_addrs::get_if_addrs().ok()?.into_iter().find(|interface| interface.ip() == ip)?;
+    // What follows a colon is the label of an address.
+    let name = found.name.split(':').next()?.to_owned();
+    let directory = Path::new("/sys/class/net").join(&name);
+    // In a local cluster, sysfs shows the host's interfaces instead of the node's.
+    let is_ours = read(&directory.join("ifindex")) == found.index.map(|index| index.to_string());
+    let attribute = |name: &str| read(&directory.join(name)).filter(|_| is_ours);
+    let details = ["mtu", "operstate", "duplex"].map(|name| Some((name.to_owned(), attribute(name)?)));
+    Some(Port {
+        name: Some(name),
+        // In Mb/s; an unknown speed is -1.
+        bytes_per_s: attribute("speed")
+            .and_then(|speed| speed.parse::<u64>().ok())
+            .map(|speed| speed * 125_000),
+        details: details.into_iter().flatten().collect(),
+        ..Port::default()
+    })
+}
+
+fn rdma_port(ip: IpAddr, port: &DevicePort) -> Port {
+    let device = Path::new("/sys/class/infiniband").join(&port.device);
+    let directory = device.join(format!("ports/{}", port.port.unwrap_or(1)));
+    let of_port = ["state", "phys_state", "link_layer", "rate"].map(|name| (name, &directory));
+    let of_device = ["hca_type", "board_id", "fw_ver"].map(|name| (name, &device));
+    let details = of_port.into_iter().chain(of_device);
+    Port {
+        provider: Provider::Verbs.to_string(),
+        address: ip.to_string(),
+        name: Some(port.to_string()),
+        bytes_per_s: read(&directory.join("rate")).as_deref().and_then(parse_rate),
+        details: details.filter_map(|(name, of)| Some((name.to_owned(), read(&of.join(name))?))).collect(),
+    }
+}
+
+/// Bytes a second, from a text such as `100 Gb/sec (4X EDR)`.
+fn parse_rate(text: &str) -> Option<u64> {
+    let gigabits: f64 = text.split_once(" Gb/sec")?.0.parse().ok()?;
+    Some((gigabits * 125e6) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_of_an_rdma_port_is_read_in_bytes() {
+        let rates = ["100 Gb/sec (4X EDR)", "2.5 Gb/sec (1X SDR)", ""].map(parse_rate);
+        assert_eq!(rates, [Some(12_500_000_000), Some(312_500_000), None]);
+    }
+}
