@@ -4,6 +4,9 @@ mod commands;
 mod frame;
 mod records;
 
+#[cfg(fuzzing)]
+pub use commands::fuzz;
+
 use launcher::peer::tcp_peer_uid;
 use service::local::is_administrator;
 use std::io::{Read, Write};

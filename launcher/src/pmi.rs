@@ -15,6 +15,8 @@
 //! Invariant: whatever a rank sends, the table stays within its limits, and only that rank's job suffers.
 
 mod barrier;
+#[cfg(fuzzing)]
+pub mod fuzz;
 mod line;
 mod mapping;
 mod names;

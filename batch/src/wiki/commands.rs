@@ -1,5 +1,8 @@
 //! Carries out WIKI commands on the queue.
 
+#[cfg(fuzzing)]
+pub mod fuzz;
+
 use super::{Server, frame, records};
 use crate::allocation::{gpus_of, has_classes};
 use crate::job::{Job, JobNumber, NodeAllocation, State, TIME_LIMIT_MESSAGE};
@@ -35,13 +38,16 @@ pub enum Error {
     Gpus(String),
 }
 
+/// The value of the word `NAME=value` in a request.
+fn field<'a>(request: &'a str, name: &'static str) -> Result<&'a str, Error> {
+    request
+        .split_whitespace()
+        .find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
+        .ok_or(Error::Field(name))
+}
+
 pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
-    let field = |name: &'static str| {
-        request
-            .split_whitespace()
-            .find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
-            .ok_or(Error::Field(name))
-    };
+    let field = |name| field(request, name);
     let (command, argument) = (field("CMD")?, field("ARG")?);
     let mut queue = Client::connect(&server.place.admin_socket())?;
     let view = server.place.ask(RequestKind::Nodes(()))?.view.unwrap_or_default();

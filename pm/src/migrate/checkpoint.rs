@@ -25,6 +25,8 @@ mod store;
 mod streams;
 mod supervisor;
 
+#[cfg(fuzzing)]
+pub use format::fuzz;
 pub use open_files::FilePolicy;
 pub use save::{Progress, SaveReport, save};
 pub use store::{Checkpoint, is_shared};

@@ -9,6 +9,9 @@
 //!
 //! Invariant: nothing before the header's end changes, except the header's first sector, and that only after a sync.
 
+#[cfg(fuzzing)]
+pub mod fuzz;
+
 use super::disk;
 use crate::migrate::ranges::{self, Range};
 use std::collections::HashMap;

@@ -165,7 +165,7 @@ impl Manifest {
     }
 }
 
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
 pub(super) mod tests {
     use super::*;
     use crate::migrate::image::{Credentials, Descriptor, FileDescription, Thread};
