@@ -13,5 +13,7 @@ pub fn command() -> Result<(), Error> {
         cargo("install cargo-deny --locked").on_terminal()?;
     }
     println!("audit: $ cargo deny --all-features check");
-    cargo("deny --all-features check").on_terminal()
+    cargo("deny --all-features check").on_terminal()?;
+    println!("audit: the same for the program that packs the RPM");
+    cargo("deny --manifest-path packaging/rpm/Cargo.toml check").on_terminal()
 }

@@ -4,7 +4,7 @@ use clap::{Parser, Subcommand};
 
 use crate::error::Error;
 use crate::{
-    audit, bench, demo, dist, install, lint, low_memory, mixed, setup, shared_disk, sim, test, verbs,
+    audit, bench, demo, dist, fuzz, install, lint, low_memory, mixed, setup, shared_disk, sim, test, verbs,
 };
 
 /// Development tasks.
@@ -72,15 +72,23 @@ pub enum Task {
     ///
     /// libdlm.so.3 and libdlm_lt.so.3 go to PREFIX/lib/ssi, so that they do not replace the distribution's.
     Install(install::Options),
-    /// Build a Debian package and a tarball in target/package, and the same for the debug information
+    /// Build a Debian package, an RPM and a tarball in target/package, and packages of the debug information
+    ///
+    /// Without dpkg-deb, the Debian packages are left out.
     Package(dist::Options),
+    /// Fuzz the parsers that face users and peers, all at the same time
+    ///
+    /// Installs cargo-fuzz if it is missing. The corpus grows in target/fuzz/corpus, and an input that fails is kept in
+    /// target/fuzz/findings. Not part of `test`.
+    Fuzz(fuzz::Options),
     /// Check the licences and advisories of all dependencies (deny.toml)
     ///
     /// Needs the network. Installs cargo-deny if it is missing.
     Audit,
     /// Install what the demo and the tests need
     ///
-    /// Uses apt-get, with sudo if needed, and never removes a package. On other distributions it lists what is missing.
+    /// Uses apt-get, with sudo if needed, and never removes a package. On other distributions it lists what is missing,
+    /// and where there is dnf, the command that installs it.
     Setup,
 }
 
@@ -100,6 +108,7 @@ impl Task {
             Self::Bench(options) => bench::command(options),
             Self::Install(options) => install::command(options),
             Self::Package(options) => dist::command(options),
+            Self::Fuzz(options) => fuzz::command(options),
             Self::Audit => audit::command(),
             Self::Setup => setup::command(),
         }
@@ -130,7 +139,8 @@ mod tests {
             "lint",
             "bench fs launch --only stream,rdma",
             "install --prefix p --from f",
-            "package --from f --test",
+            "package --from f --test --max-glibc 2.39",
+            "fuzz token wiki --seconds 5",
             "audit",
             "setup",
         ] {

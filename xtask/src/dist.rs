@@ -1,9 +1,12 @@
-//! `cargo xtask package`: a Debian package and a tarball, from the files of `install` and of `packaging/`.
-//! A second package and tarball have the debug information.
+//! `cargo xtask package`: a Debian package, an RPM and a tarball, from the files of `install` and of `packaging/`.
+//! A second Debian package and tarball have the debug information.
 
 mod debug_info;
+mod glibc;
 mod install_test;
+mod rpm;
 
+pub use glibc::{Glibc, SUPPORTED};
 pub use install_test::test;
 
 use std::fs;
@@ -21,9 +24,10 @@ const COMPRESS_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The files that `package` writes.
 pub struct Packages {
-    deb: PathBuf,
+    /// The Debian package and that of its debug information; `None` without dpkg-deb.
+    debs: Option<[PathBuf; 2]>,
+    rpm: PathBuf,
     tarball: PathBuf,
-    debug_deb: PathBuf,
     debug_tarball: PathBuf,
 }
 
@@ -32,15 +36,21 @@ pub struct Options {
     /// Pack the build in DIR instead of building
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
-    /// Then install both under systemd, in a virtual machine (as root)
+    /// Then install them in a Debian root: the RPM here, and the others under systemd in a virtual machine (as root)
     #[arg(long)]
     test: bool,
+    /// Fail if the programs need a newer glibc than this
+    #[arg(long, value_name = "VERSION", default_value_t = SUPPORTED)]
+    max_glibc: Glibc,
 }
 
 /// Runs `cargo xtask package`.
 pub fn command(options: &Options) -> Result<(), Error> {
-    let packages = build(&install::built(options.from.as_deref())?, &paths::target()?.join("package"))?;
-    for file in [&packages.deb, &packages.tarball, &packages.debug_deb, &packages.debug_tarball] {
+    let (built, out) = (install::built(options.from.as_deref())?, paths::target()?.join("package"));
+    let packages = build(&built, &out, options.max_glibc)?;
+    for file in
+        packages.debs.iter().flatten().chain([&packages.rpm, &packages.tarball, &packages.debug_tarball])
+    {
         println!("{}", file.display());
     }
     if options.test {
@@ -55,18 +65,26 @@ pub fn command(options: &Options) -> Result<(), Error> {
 }
 
 /// Packs the programs and libraries in `built` into the directory `out`.
-pub fn build(built: &Path, out: &Path) -> Result<Packages, Error> {
+pub fn build(built: &Path, out: &Path, max_glibc: Glibc) -> Result<Packages, Error> {
     setup::packages_for(Prerequisites::Package)?;
+    let glibc = glibc::needed(built, max_glibc)?;
     let stage = out.join("stage");
     // An interrupted run may have left the staging directory.
     let _ = fs::remove_dir_all(&stage);
     let debug = stage.join("debug");
     debug_info::extract(built, &debug.join("usr"))?;
+    let system = stage.join("system");
+    fill(built, &system.join("usr"), "/usr")?;
+    install::put(&root().join("packaging/logrotate"), &system.join("etc/logrotate.d/ssi"), 0o644)?;
+    let debs = || {
+        Ok::<_, Error>([deb(&system, glibc, out)?, pack_deb(&debug, "ssi-dbg", "control-dbg", glibc, out)?])
+    };
     let packages = Packages {
-        deb: deb(built, &stage.join("deb"), out)?,
+        // The RPM comes first, because the Debian packages add files of their own to the trees.
+        rpm: rpm::pack(&system, VERSION, glibc, out)?,
         tarball: tarball(built, &stage, out)?,
         debug_tarball: tar(&debug, "usr", "ssi-dbg", out)?,
-        debug_deb: pack_deb(&debug, "ssi-dbg", "control-dbg", out)?,
+        debs: setup::program("dpkg-deb").map(|_| debs()).transpose()?,
     };
     fs::remove_dir_all(&stage).map_err(Error::io(format!("remove {}", stage.display())))?;
     Ok(packages)
@@ -76,7 +94,9 @@ pub fn build(built: &Path, out: &Path) -> Result<Packages, Error> {
 fn fill(built: &Path, tree: &Path, prefix: &str) -> Result<(), Error> {
     install::install(built, tree)?;
     install::units(tree, prefix)?;
-    for name in ["README.md", "CHANGELOG.md", "LICENSE-MIT", "LICENSE-APACHE", "packaging/logrotate"] {
+    for name in
+        ["README.md", "CHANGELOG.md", "SECURITY.md", "LICENSE-MIT", "LICENSE-APACHE", "packaging/logrotate"]
+    {
         let to = tree.join("share/doc/ssi").join(name.trim_start_matches("packaging/"));
         install::put(&root().join(name), &to, 0o644)?;
     }
@@ -111,22 +131,20 @@ fn maintainer_address() -> String {
     words.find(|word| word.contains('@')).unwrap_or("root@localhost").to_owned()
 }
 
-fn deb(built: &Path, tree: &Path, out: &Path) -> Result<PathBuf, Error> {
-    fill(built, &tree.join("usr"), "/usr")?;
+fn deb(tree: &Path, glibc: Glibc, out: &Path) -> Result<PathBuf, Error> {
     let source = root().join("packaging");
-    install::put(&source.join("logrotate"), &tree.join("etc/logrotate.d/ssi"), 0o644)?;
     install::put(&source.join("debian/copyright"), &tree.join("usr/share/doc/ssi/copyright"), 0o644)?;
     let debian = tree.join("DEBIAN");
     install::write(&debian.join("conffiles"), b"/etc/logrotate.d/ssi\n")?;
     install::write(&debian.join("triggers"), b"activate-noawait ldconfig\n")?;
     for script in ["postinst", "prerm", "postrm"] {
-        install::put(&source.join("debian").join(script), &debian.join(script), 0o755)?;
+        install::put(&source.join("scripts").join(script), &debian.join(script), 0o755)?;
     }
-    pack_deb(tree, "ssi", "control", out)
+    pack_deb(tree, "ssi", "control", glibc, out)
 }
 
 /// Packs `tree` as the Debian package `package`. `template` names its control file in packaging/debian.
-fn pack_deb(tree: &Path, package: &str, template: &str, out: &Path) -> Result<PathBuf, Error> {
+fn pack_deb(tree: &Path, package: &str, template: &str, glibc: Glibc, out: &Path) -> Result<PathBuf, Error> {
     let word = |run: Cmd, at: usize| {
         run.checked().map(|output| output.text().split_whitespace().nth(at).unwrap_or_default().to_owned())
     };
@@ -137,7 +155,7 @@ fn pack_deb(tree: &Path, package: &str, template: &str, out: &Path) -> Result<Pa
         .replace("@VERSION@", VERSION)
         .replace("@EMAIL@", &maintainer_address())
         .replace("@ARCH@", &arch)
-        .replace("@GLIBC@", &word(Cmd::line("getconf GNU_LIBC_VERSION"), 1)?)
+        .replace("@GLIBC@", &glibc.to_string())
         .replace("@KIB@", &word(Cmd::line("du -sk").args([tree]), 0)?);
     install::write(&tree.join("DEBIAN/control"), control.as_bytes())?;
     normalise(tree)?;

@@ -13,6 +13,7 @@ mod cluster;
 mod demo;
 mod dist;
 mod error;
+mod fuzz;
 mod install;
 mod layers;
 mod leftovers;

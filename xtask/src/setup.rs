@@ -3,6 +3,8 @@
 //! Set-up prints what it installs, never removes a package and installs no recommended ones. Where it cannot install,
 //! the error names each missing program and its package.
 
+mod dnf;
+
 use std::fs;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
@@ -54,6 +56,8 @@ pub enum Prerequisites {
     BenchFs,
     /// Soft-RoCE in a virtual machine.
     Verbs,
+    /// Capturing packets and counting instructions in that machine.
+    VerbsObservers,
     /// Volumes in a virtual machine.
     LowMemory,
     /// Building the packages.
@@ -71,6 +75,7 @@ impl Prerequisites {
             Self::Cluster | Self::Package => &[],
             Self::Mpi | Self::Python | Self::Addresses | Self::Volumes | Self::Verbs => &[Self::Cluster],
             Self::BenchLaunch | Self::SharedRoot | Self::PackageTest | Self::Mixed => &[Self::Mpi],
+            Self::VerbsObservers => &[Self::Verbs],
             Self::BenchFs => &[Self::Python],
             Self::Tests => &[Self::Mpi, Self::Python, Self::Addresses, Self::Volumes],
             Self::LowMemory => &[Self::Verbs, Self::Volumes],
@@ -122,6 +127,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("/usr/share/doc/libpmix-dev", "libpmix-dev", Prerequisites::Tests),
     ("pkg-config", "pkg-config", Prerequisites::Tests),
     ("xz", "xz-utils", Prerequisites::Tests),
+    ("zstd", "zstd", Prerequisites::Tests),
     ("/sbin/mkfs.xfs", "xfsprogs", Prerequisites::LongTests),
     ("hpcc", "hpcc", Prerequisites::LongTests),
     ("/usr/share/doc/python3-h5py-mpi", "python3-h5py-mpi", Prerequisites::LongTests),
@@ -138,7 +144,6 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("mmdebstrap", "mmdebstrap", Prerequisites::SharedRoot),
     ("rsync", "rsync", Prerequisites::SharedRoot),
     ("strip", "binutils", Prerequisites::Package),
-    ("dpkg-deb", "dpkg", Prerequisites::Package),
     ("mmdebstrap", "mmdebstrap", Prerequisites::PackageTest),
     ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu", Prerequisites::Mixed),
     ("/usr/aarch64-linux-gnu/include/stdio.h", "libc6-dev-arm64-cross", Prerequisites::Mixed),
@@ -165,6 +170,9 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("ibv_rc_pingpong", "ibverbs-utils", Prerequisites::Verbs),
     ("/etc/libibverbs.d/rxe.driver", "ibverbs-providers", Prerequisites::Verbs),
     ("ib_send_lat", "perftest", Prerequisites::Verbs),
+    ("tcpdump", "tcpdump", Prerequisites::VerbsObservers),
+    ("perl", "perl-base", Prerequisites::VerbsObservers),
+    ("perf", "linux-perf", Prerequisites::VerbsObservers),
 ];
 
 /// Runs `cargo xtask setup`.
@@ -271,6 +279,9 @@ pub fn packages_for(wanted: Prerequisites) -> Result<(), Error> {
     let missing = missing_packages(wanted, &found);
     if !missing.is_empty() {
         let os_release = fs::read_to_string("/etc/os-release").unwrap_or_default();
+        if !uses_apt(&os_release) && program("dnf").is_some() {
+            return Err(Error::Missing(dnf::advice(&missing)));
+        }
         install(&missing, uses_apt(&os_release))?;
         let still = missing_packages(wanted, &found);
         if !still.is_empty() {

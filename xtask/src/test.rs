@@ -132,7 +132,8 @@ fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<Tes
     }
     if long && filters.is_empty() {
         let target = paths::target()?;
-        all += dist::test(&dist::build(&target.join("debug"), &target.join("package/debug"))?)?;
+        all +=
+            dist::test(&dist::build(&target.join("debug"), &target.join("package/debug"), dist::SUPPORTED)?)?;
         all += low_memory::test()?;
         all += mixed::test()?;
         all += shared_disk::test(&shared_disk::Options::default())?;

@@ -166,14 +166,17 @@ fn run_command(machine: &MachineConfig, words: &[String]) -> Result<(), Error> {
     run_printing(machine, script)
 }
 
-/// Runs the demo's checkpoint job on a cluster in the machine.
+/// Runs the demo's checkpoint job on a cluster in the machine: with the default security, and then without encryption.
 pub fn checkpoint_demo(nodes: u32) -> Result<(), Error> {
     let machine = machine(nodes)?.map_err(Error::Missing)?;
-    println!("booting a virtual machine with Soft-RoCE ({})", machine.accelerator());
-    run_printing(
-        &machine,
-        cluster_test::with_heat("the checkpoint job", include_str!("verbs/checkpoint.sh"))?,
-    )
+    setup::packages_for(Prerequisites::VerbsObservers)?;
+    for security in ["default", "authenticated"] {
+        println!("booting a virtual machine with Soft-RoCE ({})", machine.accelerator());
+        let mut script = cluster_test::with_heat("the checkpoint job", include_str!("verbs/checkpoint.sh"))?;
+        script.line.insert_str(0, &format!("SECURITY={security}\n"));
+        run_printing(&machine, script)?;
+    }
+    Ok(())
 }
 
 /// Prints the filesystem's write bandwidth on Soft-RoCE beside `ib_write_bw`, and its instructions beside those over TCP.

@@ -1,16 +1,10 @@
 # Follows cluster.sh: heat ($HEAT) writes a checkpoint to /ssi and resumes from it with another rank count. Plate and images stay
 # in /tmp, so that the counters see the checkpoint alone.
-echo "[1] $nodes nodes on Soft-RoCE, security = authenticated"
+echo "[1] $nodes nodes on Soft-RoCE, security: $SECURITY"
 for node in $(seq "$nodes"); do
     echo "    node$node $("$SSI" --dir "/tmp/n$node" fabric status | grep '^RDMA' | tail -n 1 | cut -d';' -f1)"
 done
 
-# `total KEYS COMMAND..`: the sum over all nodes of the JSON fields whose names match KEYS.
-total() {
-    keys=$1; shift
-    for node in $(seq "$nodes"); do "$SSI" --dir "/tmp/n$node" "$@" --json; done |
-        awk -v keys="^\"($keys)\":" '$1 ~ keys { sum += $2 } END { printf "%.0f", sum }'
-}
 between_nodes() { total 'inline_bytes|one_sided_bytes' fs stats; }
 by_devices() { total 'read_bytes|write_bytes' fabric status; }
 # MPI's own messages use TCP: UCX does not run reliably on Soft-RoCE.
@@ -27,6 +21,14 @@ pixels=$((2048 * 2048))
 on 1 sh -c 'mkdir /ssi/checkpoints && ssi fs setstripe -c -1 /ssi/checkpoints'
 moved=$(between_nodes)
 one_sided=$(by_devices)
+# RDMA packets cross the two switches. TCP between the nodes stays on the loopback interface.
+captures=
+for interface in swa swb lo; do
+    tcpdump -Z root -B 65536 -i $interface -w /tmp/$interface.pcap 'udp port 4791 or tcp portrange 7100-7102' \
+        2> /tmp/$interface.err &
+    captures="$captures $!"
+    within 60 "the capture of $interface starts" grep -q listening /tmp/$interface.err
+done
 echo "[2] MPI-IO to one shared file, and a restart from it with another rank count"
 heat "$nodes" -c /ssi/checkpoints/heat -a 2
 expected=$checksum
@@ -38,5 +40,35 @@ moved=$(($(between_nodes) - moved))
 one_sided=$(($(by_devices) - one_sided))
 # The file is written once and read once, and with three nodes or more, most of it is remote each time.
 [ "$moved" -ge $((pixels * 8)) ] || fail "only $moved bytes of the checkpoint crossed between nodes"
-echo "[3] transport: RDMA READ and WRITE moved $one_sided of the $moved bytes between nodes ($((one_sided * 100 / moved))%)"
-[ $((one_sided * 100)) -ge $((moved * 95)) ] || fail "less than 95% moved one-sided"
+# shellcheck disable=SC2086 # these are several pids
+{ kill -TERM $captures; wait $captures; }
+! grep '^[1-9][0-9]* packets\? dropped' /tmp/*.err || fail "the capture is incomplete"
+over_rdma=$(($(stat -c %s /tmp/swa.pcap) + $(stat -c %s /tmp/swb.pcap)))
+over_tcp=$(stat -c %s /tmp/lo.pcap)
+if [ "$SECURITY" = authenticated ]; then
+    echo "[3] transport: RDMA READ and WRITE moved $one_sided of the $moved bytes between nodes ($((one_sided * 100 / moved))%)"
+    [ $((one_sided * 100)) -ge $((moved * 95)) ] || fail "less than 95% moved one-sided"
+else
+    echo "[3] transport: $over_rdma bytes of RDMA packets and $over_tcp of TCP carried the $moved bytes between nodes"
+    [ "$over_rdma" -ge "$moved" ] && [ $((over_tcp * 20)) -le "$moved" ] || fail "less than 95% moved over RDMA"
+    [ "$one_sided" = 0 ] && [ "$(total registrations fabric status)" = 0 ] || fail "a node has exposed its memory"
+fi
+
+# One sample of 32 bytes from each page of the file, unless it has a newline or is too plain to prove anything.
+on 1 cat /ssi/checkpoints/heat | perl -e '$/ = \4096;
+    while (<STDIN>) { $_ = substr $_, 1000, 32; my %seen; @seen{split //} = (); print "$_\n" if keys %seen > 8 && !/\n/ }' \
+    > /tmp/samples
+samples=$(wc -l < /tmp/samples)
+found=$(LC_ALL=C grep -ahoF -f /tmp/samples /tmp/*.pcap | LC_ALL=C sort -u | wc -l)
+echo "[4] a capture of all packets contains $found of $samples samples of the file"
+[ "$samples" -ge 1000 ] || fail "the file has too few samples"
+if [ "$SECURITY" = authenticated ]; then
+    # This shows that the search would find plaintext.
+    [ $((found * 2)) -ge "$samples" ] || fail "the capture lacks the file, although it is not encrypted"
+else
+    [ "$found" = 0 ] || fail "the file's bytes were on the wire"
+    echo "[5] ssi fabric test node1 node2"
+    "$SSI" --dir /tmp/n1 fabric test node1 node2 > /tmp/printed || fail "$(cat /tmp/printed)"
+    sed 's/^/    /' /tmp/printed
+    [ "$(grep -c ' verbs  *ok ' /tmp/printed)" = 4 ] || fail "not both rails work in both directions"
+fi

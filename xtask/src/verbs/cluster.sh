@@ -21,6 +21,12 @@ within() {
 }
 on() { node=$1; shift; "$SSI" --dir "/tmp/n$node" shell -- "$@"; }
 up() { [ "$("$SSI" --dir "/tmp/n$1" nodes 2> /dev/null | grep -c ' UP ')" = "$2" ]; }
+# `total KEYS COMMAND..`: the sum over all nodes of the JSON fields whose names match KEYS.
+total() {
+    keys=$1; shift
+    for node in $(seq "$nodes"); do "$SSI" --dir "/tmp/n$node" "$@" --json; done |
+        awk -v keys="^\"($keys)\":" '$1 ~ keys { sum += $2 } END { printf "%.0f", sum }'
+}
 
 # --- the cluster
 start() {
@@ -32,7 +38,10 @@ start() {
     "$SSI" --dir "/tmp/n$1" node start > "/tmp/keeper$1" 2>&1 &
     echo $! > "/tmp/pid$1"
 }
-place() { echo "--address 10.77.0.$1 --rail 10.78.0.$1 --name node$1 --cpus 1 --security authenticated"; }
+# With SECURITY=default, the nodes are set up as a site would get them.
+security="--security ${SECURITY:=authenticated}"
+[ "$SECURITY" != default ] || security=
+place() { echo "--address 10.77.0.$1 --rail 10.78.0.$1 --name node$1 --cpus 1 $security"; }
 # Emulated processors are slow, hence the long timeouts.
 # shellcheck disable=SC2046 # these are several words
 "$SSI" --dir /tmp/n1 cluster init $(place 1) --lease 10s --failure-timeout 60s > /dev/null

@@ -89,6 +89,14 @@ if grep ' calls ' /tmp/rails | grep -v ' verbs '; then fail "calls between nodes
 awk '{ bytes[$2] += $4 } END { exit !(bytes["verbs"] > 8388608 && bytes["tcp"] < bytes["verbs"] / 20) }' /tmp/rails ||
     fail "verbs did not carry nearly all bytes"
 
+# --- `ssi fabric test` names a switch port that drops full packets; it comes last, because links break
+ip link set p2b mtu 1500
+if "$SSI" --dir /tmp/n1 fabric test node1 node2 > /tmp/paths; then fail "no path failed: $(cat /tmp/paths)"; fi
+ip link set p2b mtu 4200
+[ "$(grep -c ' verbs  *ok .*10.77.0' /tmp/paths)" = 2 ] && [ "$(grep -c 'verbs 10.78.0.*MTU of 4096' /tmp/paths)" = 2 ] ||
+    fail "the wrong paths or causes: $(cat /tmp/paths)"
+progress "ssi fabric test found the rail with the small MTU"
+
 # --- shutdown
 for node in $(seq "$nodes"); do "$SSI" --dir "/tmp/n$node" node stop; done
 wait

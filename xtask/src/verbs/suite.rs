@@ -17,9 +17,9 @@ use crate::vm::{GuestScript, ScriptResult, quoted};
 /// The package, and its test binary that is entirely about verbs.
 const PACKAGE: &str = "fabric";
 const PROGRAM: &str = "verbs";
-/// The only suite of the fabric's provider tests that runs over verbs without `--long`. The test binary `verbs` covers the rest more
+/// The fabric's only other tests that run over verbs without `--long`. The test binary `verbs` covers the rest more
 /// briefly.
-const QUICK_SUITE: &str = "calls::verbs::";
+const QUICK_SUITES: [&str; 2] = ["calls::verbs::", "verbs::pending::tests::an_encrypted"];
 /// Cargo only lists finished artifacts here, but may have to wait for another build's lock.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -175,7 +175,7 @@ fn is_all_about_verbs(path: &std::path::Path) -> bool {
 
 /// Selects the tests that run in the machine.
 fn chosen(names: &[impl AsRef<str>], all: bool, long: bool, filters: &[String]) -> Vec<String> {
-    let is_short = |name: &str| name.starts_with(QUICK_SUITE);
+    let is_short = |name: &str| QUICK_SUITES.iter().any(|suite| name.starts_with(suite));
     names
         .iter()
         .map(AsRef::as_ref)
