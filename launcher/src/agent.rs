@@ -221,13 +221,17 @@ impl Agent {
         let own = &mut self.plan.nodes[self.node as usize];
         let Some(task) = own.step_task else { return Ok(()) };
         let client = crate::registry::Client::connect(ADMIN_SOCKET.as_ref());
-        client
-            .and_then(|mut client| client.join_step(task))
-            .map_err(crate::allocation::OutsideSlurm::because)?;
-        // A variable that `env` lacks is one that the user has set.
-        own.step_env.retain(|pair| pm::environment::has(&own.env, pair));
-        pm::environment::replace(&mut own.env, std::mem::take(&mut own.step_env));
-        self.report(AgentReport::InStep(()));
+        let joined = client.and_then(|mut client| client.join_step(task));
+        match joined.map_err(crate::allocation::OutsideSlurm::because) {
+            Ok(()) => {
+                // A variable that `env` lacks is one that the user has set.
+                own.step_env.retain(|pair| pm::environment::has(&own.env, pair));
+                pm::environment::replace(&mut own.env, std::mem::take(&mut own.step_env));
+            }
+            Err(outside) if self.plan.requires_step => return Err(outside.into()),
+            Err(outside) => self.report(AgentReport::Warning(outside.warning())),
+        }
+        self.report(AgentReport::StepHandled(()));
         Ok(())
     }
 

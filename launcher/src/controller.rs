@@ -440,7 +440,7 @@ impl<'a> Controller<'a> {
                     }
                     Some(TaskOutcome::Exited(crate::agent::USAGE_ERROR)) if self.plan.needs_new_agent() => {
                         let message = format!(
-                            "{name} is too old for --gpus-per-task and --torch; upgrade and restart it"
+                            "{name} is too old for --gpus-per-task, --torch and SSIRUN_SLURM_CGROUPS=require; upgrade and restart it"
                         );
                         self.lose_agent(node, &TaskOutcome::NotStarted { code: 255, message });
                     }
@@ -541,7 +541,7 @@ impl<'a> Controller<'a> {
         }
         let name = &self.agents.links[node as usize].name;
         match report {
-            AgentReport::InStep(()) => self.agents.links[node as usize].is_outside_step = false,
+            AgentReport::StepHandled(()) => self.agents.links[node as usize].is_outside_step = false,
             AgentReport::MasterPort(port) => {
                 let is_of_world = |agent: &u32| self.agents.links[*agent as usize].world == world;
                 let agents: Vec<u32> = self.agents.alive.iter().copied().filter(is_of_world).collect();

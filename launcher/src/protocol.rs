@@ -100,6 +100,9 @@ pub struct LaunchPlan {
     /// Not sent: the agent fills it in from [`AgentCommand::MasterPort`].
     #[prost(uint32, optional, tag = "24")]
     pub master_port: Option<u32>,
+    /// An agent that cannot join the cgroups of [`PlanNode::step_task`] fails, instead of warning.
+    #[prost(bool, tag = "25")]
+    pub requires_step: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -136,7 +139,7 @@ impl WorldRank {
 impl LaunchPlan {
     /// True if an agent of release 0.2 would start the ranks without what they were promised.
     pub fn needs_new_agent(&self) -> bool {
-        self.gpus_per_rank > 0 || self.for_torch
+        self.gpus_per_rank > 0 || self.for_torch || self.requires_step
     }
 
     pub fn kill_grace(&self) -> std::time::Duration {
@@ -278,9 +281,9 @@ pub enum AgentReport {
     /// The free port that the agent of rank 0 has chosen for torch.
     #[prost(uint32, tag = "15")]
     MasterPort(u32),
-    /// The agent has joined the cgroups of [`PlanNode::step_task`], which one of release 0.2 does not do.
+    /// The agent has joined the cgroups of [`PlanNode::step_task`], or has warned. One of release 0.2 does neither.
     #[prost(message, tag = "16")]
-    InStep(()),
+    StepHandled(()),
 }
 
 #[derive(Clone, PartialEq, Message)]

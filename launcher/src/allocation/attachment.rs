@@ -5,6 +5,7 @@
 //! signals and of the allocation's end, and `ssid` moves the agents into its cgroups. The ranks are also bound to the
 //! allocated CPUs and shown the allocated GPUs, which is all that holds them where Slurm has no cgroups.
 
+use super::step::CgroupPolicy;
 use super::{Allocation, BatchSystem, gpus, output_of, slurm, step, threads, variable};
 use crate::protocol::LaunchPlan;
 use base::NodeId;
@@ -34,6 +35,8 @@ pub(crate) struct BatchAttachment<'a> {
     /// The paths of Torque's `pbsdsh` and `pbs_track`.
     torque: Option<(PathBuf, PathBuf)>,
     needs_step: bool,
+    /// It becomes [`LaunchPlan::requires_step`].
+    requires_step: bool,
     /// The Slurm step whose cgroups the agents join.
     step: Option<step::StepOnAllNodes>,
     next_check: Option<Instant>,
@@ -58,11 +61,11 @@ pub(super) fn find_pbs_command(name: &str) -> Option<PathBuf> {
 }
 
 impl<'a> BatchAttachment<'a> {
-    /// Finds the batch system's commands, and warns if they are missing. Fails if the ranks would escape Slurm's cgroups.
+    /// Finds the batch system's commands, and warns if they are missing. Fails only as the [`CgroupPolicy`] demands.
     pub fn new(allocation: &'a Allocation) -> Result<BatchAttachment<'a>, step::OutsideSlurm> {
         let (job, mut torque, mut needs_step) = (&allocation.job, None, false);
         let (mut attach, mut resources) = Default::default();
-        let (notices, mut step) = (channel(), None);
+        let (notices, mut step, mut requires_step) = (channel(), None, false);
         match allocation.system {
             _ if job.is_empty() => {}
             BatchSystem::Ssi => {}
@@ -81,32 +84,53 @@ impl<'a> BatchAttachment<'a> {
                 }
             },
             BatchSystem::Slurm => {
+                let policy = CgroupPolicy::from_environment()?;
                 let shown = slurm::show_job(job).and_then(|shown| Ok((shown, slurm::show_config()?)));
                 let config = shown.as_ref().map_or("", |(_, config)| config);
-                if config.contains("jobacct_gather/linux") && !step::is_declined() {
+                if config.contains("jobacct_gather/linux") && policy != CgroupPolicy::Off {
                     eprintln!(
                         "ssirun: warning: sstat and sacct miss the ranks under jobacct_gather/linux; use jobacct_gather/cgroup, or `ssi usage`"
                     );
                 }
-                let joins_cgroups = step::has_cgroups(config) && !step::is_declined();
+                requires_step = policy == CgroupPolicy::Require;
+                let joins_cgroups = step::has_cgroups(config) && policy != CgroupPolicy::Off;
                 match shown {
                     Ok((shown, _)) => {
-                        (resources, needs_step) = (slurm::resources(&shown, job), !joins_cgroups)
+                        resources = slurm::resources(&shown, job);
+                        if joins_cgroups {
+                            match step::StepOnAllNodes::start(job, &allocation.hosts, &notices.0) {
+                                Ok(started) => step = Some(started),
+                                Err(error) => policy.on_failure(error)?,
+                            }
+                        } else if requires_step {
+                            policy.on_failure("Slurm uses none of its cgroup plugins")?;
+                        }
+                        needs_step = step.is_none();
                     }
-                    Err(error) if joins_cgroups => return Err(step::OutsideSlurm::because(error)),
-                    Err(error) => eprintln!(
-                        "ssirun: warning: {error}; the ranks are not kept to the allocated CPUs and GPUs"
-                    ),
-                }
-                if joins_cgroups {
-                    let started = step::StepOnAllNodes::start(job, &allocation.hosts, &notices.0);
-                    step = Some(started.map_err(step::OutsideSlurm::because)?);
+                    Err(error) => {
+                        if joins_cgroups || requires_step {
+                            policy.on_failure(&error)?;
+                        }
+                        eprintln!(
+                            "ssirun: warning: {error}; the ranks are not kept to the allocated CPUs and GPUs"
+                        );
+                    }
                 }
             }
         }
         let polls = needs_step || step.is_some() || torque.is_some();
         let next_check = polls.then(|| Instant::now() + CHECK_INTERVAL);
-        Ok(BatchAttachment { allocation, attach, resources, torque, needs_step, step, next_check, notices })
+        Ok(BatchAttachment {
+            allocation,
+            attach,
+            resources,
+            torque,
+            needs_step,
+            requires_step,
+            step,
+            next_check,
+            notices,
+        })
     }
 
     /// The Slurm step whose cgroups the agents have joined, for the caller to end.
@@ -122,6 +146,7 @@ impl<'a> BatchAttachment<'a> {
     /// Adds to the plan what its agents, which run on `nodes`, must do.
     pub fn extend(&self, plan: &mut LaunchPlan, nodes: &[NodeId]) {
         plan.attach.clone_from(&self.attach);
+        plan.requires_step = self.requires_step;
         plan.report_host_pid = self.torque.is_some();
         if self.allocation.system == BatchSystem::Ssi
             && let Some(nodes) = variable("PBS_NODEFILE")

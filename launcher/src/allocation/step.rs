@@ -21,7 +21,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// A step that Slurm has not ended after this time is overdue.
 const END_DELAY: Duration = Duration::from_secs(10);
 const END_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Set to `off`, this variable lets the ranks run outside Slurm's cgroups.
+/// The variable that selects the [`CgroupPolicy`].
 const SWITCH: &str = "SSIRUN_SLURM_CGROUPS";
 const SIGNALS: [i32; 9] = [SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGTERM, SIGURG, SIGXCPU];
 /// These would make srun label or redirect the step's streams, or give it only a part of a node's allocation.
@@ -136,20 +136,50 @@ pub fn watch(job: &str, notices: &Sender<BatchNotice>) {
 
 /// The reason why the ranks would escape Slurm's limits and accounting.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "cannot put the ranks into Slurm's cgroups: {0}; {SWITCH}=off runs them outside its limits and accounting"
-)]
+#[error("cannot put the ranks into Slurm's cgroups: {0}")]
 pub struct OutsideSlurm(String);
 
 impl OutsideSlurm {
     pub fn because(error: impl ToString) -> OutsideSlurm {
         OutsideSlurm(error.to_string())
     }
+
+    /// The warning for a job that runs all the same.
+    pub fn warning(&self) -> String {
+        format!("warning: {self}; they run outside its limits and accounting, which {SWITCH}=require forbids")
+    }
 }
 
-/// True if the user accepts that Slurm neither limits nor counts the ranks.
-pub fn is_declined() -> bool {
-    variable(SWITCH).is_some_and(|value| value == "off")
+/// What becomes of ranks that cannot join Slurm's cgroups.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum CgroupPolicy {
+    /// They run, with a warning. This is the default, because they ran under release 0.2, which joined no cgroups.
+    Warn,
+    /// The job fails.
+    Require,
+    /// No rank tries to join.
+    Off,
+}
+
+impl CgroupPolicy {
+    pub fn from_environment() -> Result<CgroupPolicy, OutsideSlurm> {
+        match variable(SWITCH).as_deref() {
+            None | Some("" | "warn") => Ok(CgroupPolicy::Warn),
+            Some("require") => Ok(CgroupPolicy::Require),
+            Some("off") => Ok(CgroupPolicy::Off),
+            Some(other) => Err(OutsideSlurm(format!("{SWITCH} is {other:?}; expected warn, require or off"))),
+        }
+    }
+
+    /// Fails or warns, because `error` keeps the ranks out of the cgroups.
+    pub fn on_failure(self, error: impl ToString) -> Result<(), OutsideSlurm> {
+        let outside = OutsideSlurm::because(error);
+        if self == CgroupPolicy::Require {
+            return Err(outside);
+        }
+        eprintln!("ssirun: {}", outside.warning());
+        Ok(())
+    }
 }
 
 /// True if Slurm, which has the configuration `config`, puts the tasks of its steps into cgroups.

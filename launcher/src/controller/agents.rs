@@ -28,7 +28,7 @@ pub struct AgentLink {
     pub first_rank: u32,
     /// The agent's ranks, by their job-wide numbers.
     pub ranks: Vec<u32>,
-    /// The agent has yet to confirm that it is in the cgroups of Slurm's step.
+    /// The agent has yet to confirm that it has joined the cgroups of Slurm's step, or has said why not.
     pub is_outside_step: bool,
     pub reports: Decoder,
     pub chunks: Decoder,

@@ -39,11 +39,22 @@ fn ranks_do_not_escape_slurm_unnoticed() {
         ("echo task node2 1; exec cat", "in no job step"),
     ] {
         file(&cluster, "srun", &format!("#!/bin/sh\n{srun}"));
-        fails(&cluster, &format!("{job} ssirun true"), 255, &[reason, "SSIRUN_SLURM_CGROUPS=off"]);
+        let warned = cluster.ok(1, &format!("{job} ssirun hostname 2>&1"));
+        assert!(warned.contains(reason) && warned.contains("SSIRUN_SLURM_CGROUPS=require"), "{warned}");
+        assert_eq!(Vec::from_iter(warned.lines().skip(1)), ["node2"], "{warned}");
+        fails(&cluster, &format!("{job} SSIRUN_SLURM_CGROUPS=require ssirun true"), 255, &[reason]);
     }
+    fails(&cluster, &format!("{job} SSIRUN_SLURM_CGROUPS=yes ssirun true"), 255, &["warn, require or off"]);
     assert_eq!(cluster.ok(1, &format!("{job} SSIRUN_SLURM_CGROUPS=off ssirun hostname 2>&1")), "node2");
     configure("jobacct_gather/linux");
     assert!(cluster.ok(1, &format!("{job} ssirun true 2>&1")).contains("sacct miss the ranks"));
+    configure("proctrack/pgid");
+    fails(
+        &cluster,
+        &format!("{job} SSIRUN_SLURM_CGROUPS=require ssirun true"),
+        255,
+        &["none of its cgroup plugins"],
+    );
 }
 
 #[test]
