@@ -7,6 +7,7 @@ use procfs_core::process::Stat;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use std::io;
 use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::process::Command;
@@ -23,8 +24,8 @@ pub enum Hook {
 pub enum HookError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("it must belong to root, and nobody else may have permission to write it")]
-    Unsafe,
+    #[error("{} must belong to root, and nobody else may have permission to write it", .0.display())]
+    Unsafe(PathBuf),
     #[error("it is not an executable file")]
     NotExecutable,
     #[error("it did not end within {} s", TIMEOUT.as_secs())]
@@ -52,8 +53,30 @@ pub fn check_program(program: &str) -> Result<(), HookError> {
     if !file.is_file() || file.mode() & 0o111 == 0 {
         return Err(HookError::NotExecutable);
     }
-    let is_safe = [0, geteuid().as_raw()].contains(&file.uid()) && file.mode() & 0o022 == 0;
-    if is_safe { Ok(()) } else { Err(HookError::Unsafe) }
+    if ![0, geteuid().as_raw()].contains(&file.uid()) {
+        return Err(HookError::Unsafe(program.into()));
+    }
+    // In a user namespace, the host's root has no number but that of the owner of `/`.
+    check_path(program.as_ref(), &[0, geteuid().as_raw(), std::fs::metadata("/")?.uid()])
+}
+
+/// Checks that only the `trusted` users can change the file at `path`, or put another in its place. So it also checks
+/// each directory and symbolic link on the way, from the top down.
+fn check_path(path: &Path, trusted: &[u32]) -> Result<(), HookError> {
+    // With a slash at its end, a path would stand for the target of a link.
+    let path = PathBuf::from_iter(path.components());
+    for part in Vec::from_iter(path.ancestors()).into_iter().rev() {
+        let found = part.symlink_metadata()?;
+        // In a sticky directory, others cannot replace the next part, whose owner is checked too.
+        let ignores_mode = found.is_symlink() || found.is_dir() && found.mode() & libc::S_ISVTX != 0;
+        if !trusted.contains(&found.uid()) || !ignores_mode && found.mode() & 0o022 != 0 {
+            return Err(HookError::Unsafe(part.into()));
+        }
+        if found.is_symlink() {
+            check_path(&part.with_file_name("").join(part.read_link()?), trusted)?;
+        }
+    }
+    Ok(())
 }
 
 impl Hook {

@@ -42,6 +42,25 @@ fn hooks_run_on_every_node_and_a_failure_drains_it() {
 }
 
 #[test]
+fn a_hook_that_another_user_could_replace_is_refused() {
+    let cluster = cluster!(2);
+    let (directory, program) = (cluster.dir.display(), file(&cluster, "prologue", "#!/bin/sh"));
+    let links = format!("cp {program} open/copy; ln -s {program} open/link; ln -s open/link chain");
+    cluster.ok(1, &format!("cd {directory}; mkdir -m 777 open; {links}"));
+    let configure = |name: &str| format!("ssi job config --prologue {directory}/{name}");
+    for name in ["open/copy", "open/link", "chain"] {
+        fails(&cluster, &configure(name), 1, &["/open must belong to root"]);
+    }
+    cluster.ok(1, &format!("chmod +t {directory}/open; {}", configure("chain")));
+    assert_eq!(output_of(&cluster, "", "echo ran"), "ran");
+    cluster.ok(1, &format!("chmod -t {directory}/open"));
+    submit(&cluster, "", "true");
+    wait_until("a node is drained", TIMEOUT, || {
+        cluster.ok(1, "ssi nodes").contains("/open must belong to root")
+    });
+}
+
+#[test]
 fn a_prologue_that_hangs_ends_with_its_daemon_and_with_its_job() {
     let cluster = cluster!(2);
     // The lock shows whether an earlier copy still runs.
