@@ -11,14 +11,15 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 pub(crate) const FIFOS: [&str; 2] = ["attached", "exit-code"];
-/// The exit code of [`HOLDER`] if the shell has gone without one. The job then counts as cancelled.
-pub(crate) const HUNG_UP: u32 = 129;
+/// A file that [`HOLDER`] empties if the shell has gone without an exit code. The job then counts as cancelled. Emptying
+/// a file works on a full disk too.
+pub(crate) const CONNECTED_FILE: &str = "connected";
 
 /// The job's script. Its `$0` is the spool directory.
 pub(crate) const HOLDER: &str = r#"exec 8<>"$0/exit-code" 7<"$0/exit-code" 8>&-
-timeout 60 sh -c ': <"$0"' "$0/attached" || exit 129
-read -r code <&7
-exit "${code:-129}""#;
+timeout 60 sh -c ': <"$0"' "$0/attached" && read -r code <&7 && exit "$code"
+: >"$0/connected"
+exit 129"#;
 
 /// Runs the user's command. The arguments are the spool directory, the directory to start in, and the command.
 const WRAPPER: &str = r#"exec 9<>"$0/exit-code"

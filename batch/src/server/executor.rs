@@ -301,10 +301,7 @@ impl Executor {
     async fn conclude(&self, job: &Job, mut exit: JobExit) -> Option<JobExit> {
         // The queue is asked again, because the script may have requeued its job since `job` was read.
         exit.is_settled = job.rerunnable && exit.exit_code.is_some() && self.fetch(job).await.is_some();
-        if job.interactive
-            && job.state() == State::Running
-            && exit.exit_code == Some(crate::interactive::HUNG_UP)
-        {
+        if job.interactive && job.state() == State::Running && self.shares.entry(job.id()).has_hung_up() {
             let cancel = Operation::Cancel("qsub -I or its terminal has gone away".into());
             self.router.to_leader(Request::new(job.number, cancel)).await;
         }

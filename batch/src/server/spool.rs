@@ -207,6 +207,9 @@ impl SpoolDirectory {
             mkfifoat(CWD, self.path.join(name), Mode::RUSR | Mode::WUSR)?;
             lchown(self.path.join(name), Some(job.uid), None)?;
         }
+        if job.interactive {
+            self.write(crate::interactive::CONNECTED_FILE, b"\n", Some(job.uid))?;
+        }
         self.write("job", &assignment.encode_to_vec(), None)?;
         let status = self.write("status", b"", None)?;
         // The disk may be full by the time that the runner writes the exit code.
@@ -279,6 +282,11 @@ impl SpoolDirectory {
 
     pub fn has_truncated(&self) -> bool {
         self.path.join(runner::TRUNCATED_FILE).metadata().is_ok_and(|file| file.len() > 0)
+    }
+
+    /// True if this is an interactive job whose shell has gone without an exit code.
+    pub fn has_hung_up(&self) -> bool {
+        self.path.join(crate::interactive::CONNECTED_FILE).metadata().is_ok_and(|file| file.len() == 0)
     }
 
     pub fn is_suspended(&self) -> bool {

@@ -36,4 +36,7 @@ fn an_interactive_job_is_a_shell_that_ends_with_its_terminal() {
     let qsub = "ssi pbs qsub -I -- sh -c ': > /ssi/ready; exec sleep 1262' </dev/null >/dev/null 2>&1";
     cluster.ok(1, &format!("{qsub} & until [ -e /ssi/ready ]; do sleep 0.05; done; kill -KILL $!"));
     assert_eq!(wait_for(&cluster, "5", "cancelled")["cause"], "cancelled");
+
+    assert_eq!(cluster.sh(1, "ssi pbs qsub -I -- sh -c 'exit 129' </dev/null").code, 129);
+    assert_eq!(wait_for(&cluster, "6", "completed")["exit_code"], 129);
 }
