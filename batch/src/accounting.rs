@@ -178,6 +178,9 @@ pub struct UsageSum {
     /// The largest peak memory of one run, in bytes.
     #[prost(uint64, tag = "6")]
     pub peak_memory: u64,
+    /// The processor time and memory of a run are missing, in whole or in part.
+    #[prost(bool, tag = "7")]
+    pub is_partial: bool,
 }
 
 impl UsageSum {
@@ -189,6 +192,7 @@ impl UsageSum {
         self.gpu_seconds = self.gpu_seconds.saturating_add(other.gpu_seconds);
         self.cpu_us = self.cpu_us.saturating_add(other.cpu_us);
         self.peak_memory = self.peak_memory.max(other.peak_memory);
+        self.is_partial |= other.is_partial;
     }
 }
 
@@ -288,6 +292,7 @@ impl Ledger {
             gpu_seconds: record.elapsed.saturating_mul(record.gpus.into()),
             cpu_us: record.used.cpu_us.unwrap_or(0),
             peak_memory: record.used.peak_memory.unwrap_or(0),
+            is_partial: record.used.is_partial,
         });
     }
 

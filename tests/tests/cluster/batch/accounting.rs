@@ -40,6 +40,7 @@ fn records_count_all_nodes_and_outlive_the_cluster() {
     assert_eq!(sums[1]["core_s"], 2 * seconds(&busy) + seconds(&late));
     assert_eq!(usage("--account physics").len(), 2);
     assert!(usage("--until 2020-01-01").is_empty());
+    assert_eq!(sums[1]["partial"], !contains_jobs());
     if contains_jobs() {
         assert!((1_900_000..4_000_000).contains(&of_busy["cpu_us"].as_u64().unwrap()), "{of_busy}");
         assert!(of_busy["peak_memory_bytes"].as_u64().unwrap() >= 100 << 20, "{of_busy}");

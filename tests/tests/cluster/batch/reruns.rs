@@ -39,6 +39,7 @@ fn a_job_runs_again_after_a_warning_a_drain_and_the_loss_of_a_node() {
         cluster.ok(1, "ssi usage --jobs | grep -Eo 'requeued|node-lost' | xargs"),
         "requeued requeued requeued node-lost"
     );
+    assert_eq!(cluster.ok(1, "ssi usage --by user").matches('+').count(), 2);
 }
 
 #[test]

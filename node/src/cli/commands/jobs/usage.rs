@@ -158,7 +158,7 @@ fn print_sums(days: &[DailyUsage], keys: &[Key], json: bool) -> CommandResult {
         let object = |(values, sum): (Vec<String>, UsageSum)| {
             let mut object = json!({
                 "runs": sum.runs, "waited_s": sum.waited, "core_s": sum.core_seconds, "gpu_s": sum.gpu_seconds,
-                "cpu_us": sum.cpu_us, "peak_memory_bytes": sum.peak_memory,
+                "cpu_us": sum.cpu_us, "peak_memory_bytes": sum.peak_memory, "partial": sum.is_partial,
             });
             keys.iter().zip(values).for_each(|(key, value)| object[key.name()] = Value::from(value));
             object
@@ -166,9 +166,11 @@ fn print_sums(days: &[DailyUsage], keys: &[Key], json: bool) -> CommandResult {
         return print_json(&sums.into_iter().map(object).collect());
     }
     let row = |(values, sum): (&Vec<String>, &UsageSum)| {
-        let times = [sum.waited, sum.core_seconds, sum.gpu_seconds, sum.cpu_us / 1_000_000].map(duration);
+        let times = [sum.waited, sum.core_seconds, sum.gpu_seconds].map(duration);
+        let more = if sum.is_partial { "+" } else { "" };
+        let measured = [duration(sum.cpu_us / 1_000_000) + more, format_bytes(sum.peak_memory) + more];
         let values = values.iter().map(|value| or_dash(value));
-        values.chain([sum.runs.to_string()]).chain(times).chain([format_bytes(sum.peak_memory)]).collect()
+        values.chain([sum.runs.to_string()]).chain(times).chain(measured).collect()
     };
     let names: Vec<String> = keys.iter().map(|key| key.name().to_uppercase()).collect();
     let head =
