@@ -42,6 +42,11 @@ impl Replicated for Queue {
         {
             return Ok(Reply::refusal(refusal));
         }
+        if let Operation::Alter(wanted) = operation
+            && let Err(refusal) = complete_altered(leader, request.job, wanted).await?
+        {
+            return Ok(Reply::refusal(refusal));
+        }
         leader.propose(id, &request).await
     }
 
@@ -84,6 +89,17 @@ async fn complete(leader: &Leader<Queue>, job: &mut Job) -> Result<Result<(), Ne
         *bytes = per_core.saturating_mul(chunk.cores.into());
     }
     Ok(Room::check_size(&leader.context().view(), job))
+}
+
+/// Gives the default memory to job `number` if `wanted` changes its size, so that `qalter` cannot lift the limit.
+async fn complete_altered(
+    leader: &Leader<Queue>,
+    number: u64,
+    wanted: &mut Job,
+) -> Result<Result<(), NeverRuns>, NotLeader> {
+    let size = |job: &Job| (job.chunks.clone(), job.chunk_memory.clone(), job.exclusive);
+    let present = leader.read(move |queue| queue.job(number).map(size)).await?;
+    if present == Some(size(wanted)) { Ok(Ok(())) } else { complete(leader, wanted).await }
 }
 
 /// Raises the queue's version, if it is below `wanted`, to the highest that its voters and all live nodes understand.

@@ -39,6 +39,9 @@ fn a_job_keeps_to_its_cores_and_its_memory_on_every_node() {
     let id = submit(&cluster, "-l nodes=1:ppn=2", HOG);
     assert_eq!(wait_for(&cluster, &id, "completed")["exit_code"], 137);
     assert_eq!(show(&cluster, &id)["cause"], "memory-limit");
+    let resized = submit(&cluster, "-h", HOG);
+    cluster.ok(1, &format!("ssi pbs qalter -l nodes=1:ppn=2 {resized} && ssi pbs qrls {resized}"));
+    assert_eq!(wait_for(&cluster, &resized, "completed")["cause"], "memory-limit");
     let ignored = wait_for(&cluster, &submit(&cluster, "", &format!("{HOG}; true")), "completed");
     assert_eq!(ignored["exit_code"], 0);
     assert_eq!(
