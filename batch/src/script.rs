@@ -202,6 +202,16 @@ impl<'a> Script<'a> {
         Ok(job)
     }
 
+    /// [`Script::warnings`], and those that only all options together can show.
+    pub fn all_warnings(&self) -> Vec<String> {
+        let unmet = self.altered().map(|job| self.requests.unmet(&self.job, &job)).unwrap_or_default();
+        self.warnings
+            .iter()
+            .cloned()
+            .chain(unmet.iter().map(|what| format!("{}: {what}", self.file)))
+            .collect()
+    }
+
     /// The job, submitted from `directory` with this environment and umask.
     pub fn finish(
         self,
@@ -285,7 +295,7 @@ mod tests {
     fn read(text: &str) -> Result<(Vec<String>, Submission), Error> {
         let view = admin::wire::View::default();
         let script = Script::read("job.sh", text.as_bytes(), Resolver::new(&view, base::NodeId(1)))?;
-        Ok((script.warnings.clone(), script.finish("/nowhere".as_ref(), &[], 0)?))
+        Ok((script.all_warnings(), script.finish("/nowhere".as_ref(), &[], 0)?))
     }
 
     #[test]
@@ -395,6 +405,29 @@ mod tests {
             Job { chunk_memory: vec![2_048], chunk_gpus: vec![], ..job.clone() }
         );
         assert_eq!((alter("select=3").gpus(), alter("select=3").memory()), (0, 0));
+    }
+
+    #[test]
+    fn a_request_that_the_chunks_override_or_replace_gets_a_warning() {
+        let view = admin::wire::View::default();
+        for (resources, altered, wanted) in [
+            ("select=1:ngpus=1,ngpus=2", None, vec!["-l ngpus"]),
+            ("select=1:mem=1kb,mem=1gb,pmem=2kb", None, vec!["-l mem", "-l pmem"]),
+            ("select=2:mem=1kb:ngpus=1,mem=2kb,pmem=1kb,ngpus=2", None, vec![]),
+            ("nodes=3,mem=1kb,ngpus=3", None, vec![]),
+            ("mem=1kb,ngpus=1,class=a", Some("nodes=2"), vec!["memory", "GPUs", "a class"]),
+            ("mem=1kb,ngpus=1,class=a", Some("nodes=2:a,mem=0,ngpus=0"), vec![]),
+            ("mem=1kb,ngpus=1,class=a", Some("ncpus=2"), vec![]),
+        ] {
+            let (mut warnings, submission) = read(&format!("#PBS -l {resources}")).unwrap();
+            if let Some(altered) = altered {
+                let mut script = Script::of_job(submission.job, Resolver::new(&view, base::NodeId(1)));
+                script.option('l', altered).unwrap();
+                warnings = script.all_warnings();
+            }
+            assert_eq!(warnings.len(), wanted.len(), "{resources}: {warnings:?}");
+            assert!(warnings.iter().zip(wanted).all(|(text, part)| text.contains(part)), "{warnings:?}");
+        }
     }
 
     #[test]

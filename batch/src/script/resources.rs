@@ -69,6 +69,35 @@ impl ResourceRequests {
         }
         Ok(())
     }
+
+    /// Describes each request that is not in `job`, which [`Self::apply`] has made from `before`.
+    pub fn unmet(&self, before: &Job, job: &Job) -> Vec<String> {
+        let own = self.chunks.as_deref().unwrap_or_default();
+        let sized = || own.iter().zip(&job.chunks).filter(|(own, _)| own.memory > 0);
+        let overridden = [
+            ("mem", self.job_memory.is_some_and(|bytes| sized().next().is_some() && bytes != job.memory())),
+            (
+                "pmem",
+                self.rank_memory.is_some_and(|bytes| {
+                    sized().any(|(own, chunk)| own.memory != bytes.saturating_mul(chunk.ranks.into()))
+                }),
+            ),
+            ("ngpus", self.job_gpus.is_some_and(|gpus| gpus != job.gpus())),
+        ];
+        let names_memory = self.job_memory.or(self.rank_memory).is_some();
+        let dropped = [
+            ("memory", !names_memory && !before.chunk_memory.is_empty() && job.chunk_memory.is_empty()),
+            ("GPUs", self.job_gpus.is_none() && before.gpus() > 0 && job.gpus() == 0),
+            ("a class", !before.chunk_classes.is_empty() && job.chunk_classes.is_empty()),
+        ];
+        let overridden = overridden.into_iter().filter(|(_, applies)| *applies).map(|(name, _)| {
+            format!("ignoring -l {name} where a chunk has a value of its own; change it in select or nodes")
+        });
+        let dropped = dropped.into_iter().filter(|(_, applies)| *applies).map(|(what, _)| {
+            format!("the new chunks replace the job's request for {what}; repeat it with -l to keep it")
+        });
+        overridden.chain(dropped).collect()
+    }
 }
 
 fn gpu_count(text: &str) -> Result<u32, ScriptErrorKind> {

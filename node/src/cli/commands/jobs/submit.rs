@@ -198,7 +198,7 @@ impl Submit {
         let sockets = SocketPaths::find(dir)?;
         let (table, local) = view(&sockets)?;
         let script = self.read(Resolver::new(&table, base::NodeId(local)))?;
-        for warning in &script.warnings {
+        for warning in script.all_warnings() {
             note!("ssi: warning: {warning}");
         }
         if pm::system_v::has_own_cluster_keys(std::process::id()) {

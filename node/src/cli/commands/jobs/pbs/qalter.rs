@@ -57,7 +57,7 @@ impl Qalter {
             for (letter, values) in options {
                 values.iter().try_for_each(|value| script.option(letter, value))?;
             }
-            for warning in &script.warnings {
+            for warning in script.all_warnings() {
                 note!("qalter: warning: {warning}");
             }
             Ok(queue.alter(script.altered()?)?)
