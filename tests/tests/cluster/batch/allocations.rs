@@ -136,3 +136,10 @@ fn launches_that_start_together_on_several_nodes_take_different_slots() {
     let seen = super::output_of(&cluster, "-l select=3:ncpus=4:mpiprocs=2,place=scatter", &script);
     assert_eq!(seen, "112233\n112233\n112233");
 }
+
+#[test]
+fn only_ranks_have_the_node_of_rank_0() {
+    let cluster = cluster!(2);
+    let script = "echo ${SSI_RANK0_HOST-unset}; ssirun printenv SSI_RANK0_HOST";
+    assert_eq!(super::output_of(&cluster, "-l nodes=node2", script), "unset\nnode2");
+}
