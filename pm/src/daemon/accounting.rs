@@ -15,6 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io::Write;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -25,6 +26,8 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// Records that may wait for the disk; more are kept in memory alone.
 const UNWRITTEN_MAX: usize = 1_024;
+/// The file holds the command lines of all users, and each may see only their own.
+const FILE_MODE: u32 = 0o600;
 
 /// One node's accounting log.
 #[derive(Debug)]
@@ -45,6 +48,12 @@ pub(super) struct AccountingWriter {
 impl AccountingLog {
     /// Loads the records that an earlier daemon left in `file`.
     pub fn open(file: Option<PathBuf>) -> (AccountingLog, AccountingWriter) {
+        // Release 0.2 left the file readable for everybody.
+        if let Some(file) = file.as_ref().filter(|file| file.is_file())
+            && let Err(error) = std::fs::set_permissions(file, PermissionsExt::from_mode(FILE_MODE))
+        {
+            tracing::warn!("cannot keep other users from reading {}: {error}", file.display());
+        }
         let mut records = file.as_deref().map(load).unwrap_or_default();
         let whole_bytes: usize = records.iter().map(|record| encode_frame(record).len()).sum();
         let is_torn = file.iter().flat_map(std::fs::metadata).any(|file| file.len() != whole_bytes as u64);
@@ -124,12 +133,14 @@ fn store(file: &Path, batch: &[UsageRecord], anew: bool) -> std::io::Result<usiz
     records.drain(..records.len().saturating_sub(RECORDS_MAX - batch.len().min(RECORDS_MAX)));
     records.extend_from_slice(batch);
     let bytes: Vec<u8> = records.iter().flat_map(encode_frame).collect();
+    let mut options = std::fs::File::options();
+    options.create(true).mode(FILE_MODE);
     if anew {
         let new = file.with_extension("new");
-        std::fs::write(&new, bytes)?;
+        options.write(true).truncate(true).open(&new)?.write_all(&bytes)?;
         std::fs::rename(new, file)?;
     } else {
-        std::fs::File::options().create(true).append(true).open(file)?.write_all(&bytes)?;
+        options.append(true).open(file)?.write_all(&bytes)?;
     }
     Ok(records.len())
 }
@@ -192,6 +203,20 @@ mod tests {
         drop(log);
         writer.write().await;
         assert_eq!(Vec::from_iter(load(&file).iter().map(|record| record.tasks)), [1, 2]);
+    }
+
+    #[test]
+    fn only_the_daemon_can_read_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("usage");
+        let mode = || file.metadata().unwrap().permissions().mode() & 0o777;
+        for anew in [false, true] {
+            store(&file, &[record(0, 1)], anew).unwrap();
+            assert_eq!(mode(), 0o600);
+        }
+        std::fs::set_permissions(&file, PermissionsExt::from_mode(0o644)).unwrap();
+        AccountingLog::open(Some(file.clone()));
+        assert_eq!(mode(), 0o600);
     }
 
     #[test]
