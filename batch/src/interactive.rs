@@ -14,6 +14,7 @@ pub(crate) const FIFOS: [&str; 2] = ["attached", "exit-code"];
 /// A file that [`HOLDER`] empties if the shell has gone without an exit code. The job then counts as cancelled. Emptying
 /// a file works on a full disk too.
 pub(crate) const CONNECTED_FILE: &str = "connected";
+pub(crate) const HANG_UP_MESSAGE: &str = "qsub -I or its terminal has gone away";
 
 /// The job's script. Its `$0` is the spool directory.
 pub(crate) const HOLDER: &str = r#"exec 8<>"$0/exit-code" 7<"$0/exit-code" 8>&-

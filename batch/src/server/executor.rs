@@ -302,7 +302,7 @@ impl Executor {
         // The queue is asked again, because the script may have requeued its job since `job` was read.
         exit.is_settled = job.rerunnable && exit.exit_code.is_some() && self.fetch(job).await.is_some();
         if job.interactive && job.state() == State::Running && self.shares.entry(job.id()).has_hung_up() {
-            let cancel = Operation::Cancel("qsub -I or its terminal has gone away".into());
+            let cancel = Operation::Cancel(crate::interactive::HANG_UP_MESSAGE.into());
             self.router.to_leader(Request::new(job.number, cancel)).await;
         }
         let mark = self.shares.entry(job.id()).run().and_then(|run| run.mark);

@@ -2,6 +2,7 @@
 
 use super::Server;
 use super::spool::SpoolDirectory;
+use crate::interactive::HANG_UP_MESSAGE;
 use crate::job::{JobNumber, State};
 use crate::runner::environment;
 use crate::wire::{Operation, Reply, Request, RunId};
@@ -26,12 +27,14 @@ pub struct InteractiveClient<'a> {
     peer: UCred,
     /// The job whose start the client waits for.
     awaited: Option<JobNumber>,
+    /// The job that the client has entered, with its first node and its run.
+    entered: Option<(JobNumber, NodeId, RunId)>,
     is_admitted: bool,
 }
 
 impl<'a> InteractiveClient<'a> {
     pub fn new(server: &'a Server, peer: UCred) -> InteractiveClient<'a> {
-        InteractiveClient { server, peer, awaited: None, is_admitted: false }
+        InteractiveClient { server, peer, awaited: None, entered: None, is_admitted: false }
     }
 
     pub fn waits_for(&mut self, job: JobNumber) {
@@ -63,7 +66,7 @@ impl<'a> InteractiveClient<'a> {
                 router.to_node(NodeId(job.slots[0].node), &request).await.and_then(|own| own.assignment);
         }
         if let Some(run) = &reply.assignment {
-            self.awaited = None;
+            (self.awaited, self.entered) = (None, Some((number, NodeId(job.slots[0].node), RunId::of(job))));
             self.admit(
                 run.mark.filter(|_| run.has_mark_group).and_then(|mark| mark.try_into().ok()).map(JobMark),
             );
@@ -71,7 +74,7 @@ impl<'a> InteractiveClient<'a> {
         reply
     }
 
-    /// Cancels the job that the client still waited for, because nobody would use it.
+    /// Cancels the job that the client still waited for or used, because nobody else would use it.
     pub async fn close(mut self) {
         if self.is_admitted {
             self.admit(None);
@@ -79,6 +82,13 @@ impl<'a> InteractiveClient<'a> {
         if let Some(JobNumber(number)) = self.awaited {
             let cancel = Operation::Cancel("qsub -I has ended before the job started".into());
             self.server.router.to_leader(Request::new(number, cancel)).await;
+        }
+        // The client may have gone before it started the shell. A job whose script has ended keeps its result.
+        if let Some((JobNumber(number), node, run)) = self.entered {
+            let (router, request) = (&self.server.router, Request::new(number, Operation::Environment(run)));
+            if router.to_node(node, &request).await.is_some_and(|reply| reply.assignment.is_some()) {
+                router.to_leader(Request::new(number, Operation::Cancel(HANG_UP_MESSAGE.into()))).await;
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `qsub -I`.
 
-use super::{show, submit, wait_for};
+use super::{assert_contains, show, submit, wait_for};
 use ssi_tests::running::wait_count;
 use ssi_tests::terminal::{INTERRUPT, Terminal};
 use ssi_tests::{cluster, wait_until};
@@ -30,8 +30,15 @@ fn an_interactive_job_is_a_shell_that_ends_with_its_terminal() {
 
     terminal.line("ssi pbs qsub -I -S /bin/sh -l nodes=node2");
     terminal.shows("job 4.ssi ready");
-    terminal.hang_up();
-    wait_until("the job has ended", crate::launch::TIMEOUT, || show(&cluster, "4")["cause"].is_string());
+    // The hang-up often comes before the shell has started.
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            wait_until("the job has ended", crate::launch::TIMEOUT, || {
+                show(&cluster, "4")["cause"].is_string()
+            })
+        });
+        terminal.hang_up();
+    });
 
     let qsub = "ssi pbs qsub -I -- sh -c ': > /ssi/ready; exec sleep 1262' </dev/null >/dev/null 2>&1";
     cluster.ok(1, &format!("{qsub} & until [ -e /ssi/ready ]; do sleep 0.05; done; kill -KILL $!"));
@@ -39,4 +46,18 @@ fn an_interactive_job_is_a_shell_that_ends_with_its_terminal() {
 
     assert_eq!(cluster.sh(1, "ssi pbs qsub -I -- sh -c 'exit 129' </dev/null").code, 129);
     assert_eq!(wait_for(&cluster, "6", "completed")["exit_code"], 129);
+}
+
+#[test]
+fn a_job_whose_qsub_ends_before_it_starts_the_shell_is_cancelled_at_once() {
+    let cluster = cluster!(2);
+    let blocker = submit(&cluster, "-l nodes=2 -n", "sleep 1000");
+    wait_for(&cluster, &blocker, "running");
+    // Without its working directory, qsub fails between entering the job and starting the shell.
+    let qsub = "mkdir /ssi/gone; cd /ssi/gone; ssi pbs qsub -I -- true </dev/null & cd /";
+    let queued = "until ssi job show 2; do sleep 0.05; done";
+    let ended = cluster.sh(1, &format!("{qsub}; {queued}; rmdir /ssi/gone; ssi job kill {blocker}; wait $!"));
+    assert_contains(&ended.err, &["job 2.ssi ready", "directory was deleted"]);
+    // The job's script would give up by itself after a minute, with 129.
+    assert_ne!(wait_for(&cluster, "2", "cancelled")["exit_code"], 129);
 }

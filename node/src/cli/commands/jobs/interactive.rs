@@ -7,7 +7,7 @@ use crate::{Error, note};
 use admin::SocketPaths;
 use admin::wire::View;
 use batch::{InteractiveState, JobNumber, Session};
-use pm::client::{ForegroundOptions, foreground};
+use pm::client::{ForegroundOptions, TaskOutcome, foreground};
 use pm::wire::TaskSpec;
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -77,6 +77,11 @@ pub fn run(
             note!("qsub: {message}");
             // This fails if the job has ended already.
             let _ = queue.cancel(id, "its shell was lost");
+        }
+        if matches!(ending, Ok(TaskOutcome::Killed { .. })) {
+            // A hang-up or Ctrl-C may have come before the shell had attached itself to the job. Leaving the queue
+            // cancels the job, unless it is ending already.
+            drop(queue);
         }
     }
     let code = super::submit::wait(sockets, batch::Id { number: id, subscript: batch::Subscript::None })?;
