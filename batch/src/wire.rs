@@ -340,6 +340,9 @@ pub struct JobExit {
     /// The script had ended before any request to run the job again.
     #[prost(bool, tag = "7")]
     pub is_settled: bool,
+    /// The run has ended before its script was started.
+    #[prost(bool, tag = "8")]
+    pub is_unstarted: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

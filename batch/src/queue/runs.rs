@@ -101,17 +101,18 @@ impl Queue {
             self.stored.ledger.get_or_insert_default().add(&record);
         }
         if has_version_2 && requeues {
-            self.requeue(number, time);
+            self.requeue(number, exit.is_unstarted, time);
         } else {
             self.set_state(number, state, time);
         }
         Ok(())
     }
 
-    /// Puts a job whose run has ended back at its old place in the queue.
-    fn requeue(&mut self, number: u64, time: u64) {
+    /// Puts a job whose run has ended back at its old place in the queue. A run whose script never started is no
+    /// restart: it has left neither output to append to nor state to continue from.
+    fn requeue(&mut self, number: u64, is_unstarted: bool, time: u64) {
         let job = self.job_mut(number);
-        if job.cause() != EndCause::Prologue {
+        if !is_unstarted && job.cause() != EndCause::Prologue {
             job.restarts += 1;
             if job.restarts.is_multiple_of(RERUNS_MAX) {
                 job.user_hold = true;

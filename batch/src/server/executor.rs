@@ -162,7 +162,9 @@ impl Executor {
                 self.router.to_leader(Request::new(job.number, Operation::Truncated(()))).await;
                 self.wake();
             }
-            _ if !is_running => return Some(entry.outcome()),
+            _ if !is_running => {
+                return Some(JobExit { is_unstarted: !entry.has_started(), ..entry.outcome() });
+            }
             State::Cancelling => {
                 entry.set_reason(job);
                 self.control(job, id, Some(JobControl::Kill(()))).await;

@@ -61,6 +61,20 @@ fn a_hook_that_another_user_could_replace_is_refused() {
 }
 
 #[test]
+fn a_job_that_is_requeued_in_its_prologue_has_not_run_yet() {
+    let cluster = cluster!(2);
+    let text =
+        format!("#!/bin/sh\ncd {}\n[ -e started ] && exit\necho >started\nsleep 290", cluster.dir.display());
+    cluster.ok(1, &format!("ssi job config --prologue {}", file(&cluster, "prologue", &text)));
+    file(&cluster, "out", "of an earlier job\n");
+    let id = submit(&cluster, "-r y -o out", "echo run $SSI_RESTART_COUNT");
+    wait_until("the prologue starts", TIMEOUT, || !read(&cluster, "started").is_empty());
+    cluster.ok(1, &format!("ssi job requeue {id}"));
+    wait_for(&cluster, &id, "completed");
+    assert_eq!(read(&cluster, "out"), "run 0\n");
+}
+
+#[test]
 fn a_prologue_that_hangs_ends_with_its_daemon_and_with_its_job() {
     let cluster = cluster!(2);
     // The lock shows whether an earlier copy still runs.
