@@ -86,6 +86,22 @@ fn a_test_measures_each_path_and_names_the_one_that_a_firewall_blocks() {
     assert!(failed[0]["cause"].as_str().unwrap().contains("firewall"), "{report}");
 }
 
+#[test]
+fn a_test_of_all_pairs_names_the_nodes_that_it_skips() {
+    let cluster = cluster!(3);
+    cluster.kill_node(3);
+    cluster.wait_state(1, 3, "DOWN", WAIT_LIMIT);
+    let test = |nodes: &[&str]| {
+        let ran = ssi(&cluster, 1, &[&["fabric", "test", "--json", "--duration", "0s"], nodes].concat());
+        assert_eq!(ran.code, 0, "{ran:?}");
+        (serde_json::from_str::<Value>(&ran.out).unwrap()["skipped"].to_string(), ran.err)
+    };
+    let (skipped, warnings) = test(&[]);
+    assert_eq!(skipped, r#"{"node3":"DOWN"}"#);
+    assert!(warnings.contains("node3 is DOWN, so its paths are not tested"), "{warnings}");
+    assert_eq!(test(&["node2"]), ("{}".into(), String::new()));
+}
+
 /// What `ssi` prints as JSON on node `k`.
 fn ssi_json(cluster: &Cluster, k: u32, words: &[&str]) -> Value {
     let ran = ssi(cluster, k, words);

@@ -44,6 +44,12 @@ impl Test {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let sockets = SocketPaths::find(dir)?;
         let (view, local) = crate::client::view(&sockets)?;
+        // A node that a broken path has taken DOWN must not pass for one whose paths work.
+        let skipped = view.nodes.iter().filter(|node| self.nodes.is_empty() && node.state() != NodeState::Up);
+        let skipped = Vec::from_iter(skipped);
+        for node in &skipped {
+            note!("ssi: warning: {} is {}, so its paths are not tested", node.name, node.state_name());
+        }
         let nodes = self.chosen(&view, local)?;
         let reports = self.test_all(&sockets, &nodes)?;
         let rows: Vec<Row> = reports
@@ -56,7 +62,10 @@ impl Test {
             let described: BTreeMap<&str, &NodeReport> =
                 ends.filter_map(|(at, node)| Some((nodes[*at].name.as_str(), node.as_ref()?))).collect();
             let duration_ms = self.duration.as_millis() as u64;
-            print_json(&serde_json::json!({"duration_ms": duration_ms, "nodes": described, "paths": rows}))?;
+            let skipped = BTreeMap::from_iter(skipped.iter().map(|node| (&node.name, node.state_name())));
+            print_json(&serde_json::json!({
+                "duration_ms": duration_ms, "nodes": described, "paths": rows, "skipped": skipped,
+            }))?;
         } else {
             print_table(&Row::HEAD, &Vec::from_iter(rows.iter().map(Row::cells)))?;
             rows.iter().filter_map(Row::explanation).try_for_each(|line| say!("{line}"))?;
