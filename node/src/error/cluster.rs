@@ -41,6 +41,8 @@ pub enum ClusterError {
     NoView,
     #[error("a test needs two different nodes; name them, or start another node")]
     NoPair,
+    #[error("this node's daemons are older than `ssi fabric test`; upgrade it, and run `ssi node reload`")]
+    NoPathTests,
     #[error("no node is UP")]
     NoNodeUp,
     #[error(

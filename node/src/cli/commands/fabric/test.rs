@@ -121,7 +121,12 @@ fn ask(sockets: &SocketPaths, request: PairRequest) -> Result<PairReport, Error>
         client.call::<PairReport>(&request)
     };
     let report = exchange().map_err(Error::step("ask this node's data daemon"))?;
-    if report.refusal.is_empty() { Ok(report) } else { Err(ClusterError::Refused(report.refusal).into()) }
+    if report.refusal.is_empty() { Ok(report) } else { Err(refusal(report.refusal).into()) }
+}
+
+/// Daemons before 0.3.0 do not know the service, and say so only in these words.
+fn refusal(reason: String) -> ClusterError {
+    if reason.starts_with("no service ") { ClusterError::NoPathTests } else { ClusterError::Refused(reason) }
 }
 
 /// All ordered pairs of `count` nodes, as the rounds of a tournament: no node is in two pairs of one round.
@@ -140,6 +145,13 @@ fn rounds(count: usize) -> impl Iterator<Item = Vec<(usize, usize)>> {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+
+    #[test]
+    fn the_refusal_of_an_older_daemon_gets_a_remedy() {
+        let shown = |reason: &str| refusal(reason.into()).to_string();
+        assert!(shown("no service \"fabric-test\" here").contains("ssi node reload"));
+        assert_eq!(shown("only root may"), "only root may");
+    }
 
     #[test]
     fn every_ordered_pair_is_tested_once_and_no_node_twice_in_a_round() {
