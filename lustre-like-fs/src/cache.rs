@@ -277,7 +277,7 @@ impl Cache {
                 let mut state = self.state();
                 if matches!(call, MetadataCall::Make(_) | MetadataCall::Assign(_)) {
                     let view = self.peers.view();
-                    state.servers.retain(|server| view.node(*server).is_some_and(membership::Node::is_alive));
+                    state.place_only_on(|node| view.node(node).is_some_and(membership::Node::is_alive));
                 }
                 let attempt = state.execute(now(), call);
                 self.check_bounds(&state);

@@ -27,9 +27,10 @@ use crate::layout::Layout;
 use crate::options::Options;
 use crate::peers::Peers;
 use crate::rpc::{CACHING_HANDLE, IoAccessMode, MetadataCall, MetadataResponse};
+use crate::store_number::StoreNumber;
 use crate::transport::Transport;
 use crate::wire::{Handle, MetaReply, MetaRequest, NamespaceOp, OperationId};
-use base::{Incarnation, NodeId};
+use base::Incarnation;
 use fabric::Endpoint;
 use file::{File, FileCache};
 use membership::View;
@@ -67,8 +68,8 @@ pub struct Client {
     pub(crate) options: Arc<Options>,
     /// Set for the client of a mount that has a journal.
     pub(crate) cache: Arc<OnceLock<Arc<Cache>>>,
-    /// When the servers of these copies were last granted room for buffered writes.
-    has_room: Arc<Mutex<HashMap<Vec<NodeId>, Instant>>>,
+    /// When each store last granted room for buffered writes.
+    has_room: Arc<Mutex<HashMap<StoreNumber, Instant>>>,
     unsynced: Arc<Mutex<UnsyncedWrites>>,
     checked: Arc<privileges::FilesWithoutCapabilities>,
     pub(crate) credits: Arc<quota::Credits>,

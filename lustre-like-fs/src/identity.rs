@@ -1,26 +1,54 @@
 //! Store identities: a missing, empty or foreign store is refused, never recreated.
 //!
-//! The node's registry file has one line for each store, `KIND ID STAGE`. The store's `identity` file reads
-//! `KIND ID format 2`, and `format 3` once that is in effect, which older builds refuse. The line is written first and marked `ready` last, so creating or upgrading a store can be killed
+//! The node's registry file has one line for each store, `KIND ID STAGE`. KIND is `mdt`, `ost` for the first disk, or
+//! `ost.DISK`. The store's `identity` file reads `KIND ID format 2`, and has a later format once that is in effect, which
+//! older builds refuse. The line is written first and marked `ready` last, so creating or upgrading a store can be killed
 //! and repeated. An empty registry marks a new node; a node of format 1 has none.
 
+pub mod disks;
+pub mod mounts;
+
 use crate::error::Error;
+use crate::rpc::FORMAT;
+use crate::store_number::DiskNumber;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The format in the identity file of a store that has not heard of a later one.
+const FIRST_FORMAT: u32 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StoreKind {
     Metadata,
-    Objects,
+    Objects(DiskNumber),
 }
 
 impl StoreKind {
-    fn name(self) -> &'static str {
+    pub const FIRST_DISK: StoreKind = StoreKind::Objects(DiskNumber::FIRST);
+
+    fn name(self) -> String {
         match self {
-            StoreKind::Metadata => "mdt",
-            StoreKind::Objects => "ost",
+            StoreKind::Metadata => "mdt".into(),
+            StoreKind::FIRST_DISK => "ost".into(),
+            StoreKind::Objects(disk) => format!("ost.{disk}"),
+        }
+    }
+
+    fn parse(name: &str) -> Option<StoreKind> {
+        let further = name.strip_prefix("ost.").and_then(|disk| disk.parse().ok()).map(DiskNumber);
+        let mut kinds =
+            [StoreKind::Metadata, StoreKind::FIRST_DISK].into_iter().chain(further.map(StoreKind::Objects));
+        kinds.find(|kind| kind.name() == name)
+    }
+
+    /// The key of `node.toml` that names the store's directory.
+    fn key(self) -> &'static str {
+        match self {
+            StoreKind::Metadata => "mdt_dir",
+            StoreKind::FIRST_DISK => "ost_dir (or ost_dirs)",
+            StoreKind::Objects(_) => "ost_dirs",
         }
     }
 
@@ -28,7 +56,7 @@ impl StoreKind {
     fn is_in(self, directory: &Path) -> bool {
         let entries: &[&str] = match self {
             StoreKind::Metadata => &["version", "keyspaces"],
-            StoreKind::Objects => &["objects/ff"],
+            StoreKind::Objects(_) => &["objects/ff"],
         };
         entries.iter().all(|entry| directory.join(entry).exists())
     }
@@ -56,15 +84,34 @@ impl SetupStage {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum IdentityError {
-    #[error("this node's store is missing or empty, and is not recreated; mount its disk or correct {}_dir in node.toml, then restart the node. If it is lost for good, run `ssi fs replace NODE`", .0.name())]
+pub enum IdentityError {
+    #[error("this node's store is missing or empty, and is not recreated; mount its disk or correct {} in node.toml, then run `ssi node reload`. If it is lost for good, run `ssi fs replace NODE`", .0.key())]
     Missing(StoreKind),
-    #[error("this is the store of another node or cluster, or of another format; mount this node's disk or correct {}_dir in node.toml, then restart the node", .0.name())]
+    #[error("this is the store of another node or cluster, or of another format; mount this node's disk or correct {} in node.toml, then run `ssi node reload`", .0.key())]
     Foreign(StoreKind),
     #[error(
         "line {0} is not `mdt|ost ID create|join|upgrade|ready`; each store's ID is in its `identity` file"
     )]
     Damaged(usize),
+    #[error(
+        "no disk is mounted at {}, and a store is never created in the directory beneath it; mount the disk, or name another directory in node.toml",
+        .0.display()
+    )]
+    NotMounted(PathBuf),
+    #[error(
+        "a new entry of ost_dirs must exist; mount its disk, create the directory there, and run `ssi node reload`"
+    )]
+    NoDirectory,
+    #[error(
+        "a new entry of ost_dirs is not created on the root filesystem; mount its disk and run `ssi node reload`, or use ost_dir"
+    )]
+    OnRoot,
+    #[error("it is on the same filesystem as {}; mount its disk, or take it out of ost_dirs, and run `ssi node reload`", .0.display())]
+    SameFilesystem(PathBuf),
+    #[error("its disk does not answer; run `ssi node reload` when it works again")]
+    NoAnswer,
+    #[error("node.toml no longer lists this directory")]
+    Unlisted,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -81,7 +128,7 @@ impl StoreIdentity {
     fn parse(line: &str) -> Option<StoreIdentity> {
         let [kind, id, stage] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
         Some(StoreIdentity {
-            kind: [StoreKind::Metadata, StoreKind::Objects].into_iter().find(|known| known.name() == kind)?,
+            kind: StoreKind::parse(kind)?,
             id: StoreId(u64::from_str_radix(id, 16).ok()?),
             stage: [SetupStage::Create, SetupStage::Join, SetupStage::Upgrade, SetupStage::Ready]
                 .into_iter()
@@ -93,11 +140,45 @@ impl StoreIdentity {
         format!("{} {:016x} {last}\n", self.kind.name(), self.id.0)
     }
 
-    /// Records that the store in `directory`, if it is this one, has format 3. Blocks.
-    pub fn adopt_format(&self, directory: &Path) -> Result<(), Error> {
+    /// The format in an identity file, if that is this store's and this build knows the format.
+    fn format_in(&self, text: &str) -> Option<u32> {
+        (FIRST_FORMAT..=FORMAT).find(|format| text == self.line(&format!("format {format}")))
+    }
+
+    /// Records that the store in `directory`, if it is this one, has `format`. Blocks.
+    pub fn adopt_format(&self, directory: &Path, format: u32) -> Result<(), Error> {
         let path = directory.join("identity");
-        let is_due = read_if_present(&path)? == Some(self.line("format 2"));
-        if is_due { write_durably(&path, &self.line("format 3")).map_err(failed(&path)) } else { Ok(()) }
+        match read_if_present(&path)?.and_then(|text| self.format_in(&text)) {
+            Some(found) if found < format => {
+                write_durably(&path, &self.line(&format!("format {format}"))).map_err(failed(&path))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the store in `directory` and calls `open`, which must make what it creates or upgrades durable. Afterwards
+    /// call [`StoreRegistry::mark_ready`]. Blocks.
+    pub fn open<T>(
+        &self,
+        directory: &Path,
+        open: impl FnOnce(SetupStage) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let path = directory.join("identity");
+        let (found, has_contents) = (read_if_present(&path)?, self.kind.is_in(directory));
+        let is_foreign = |found: &String| self.format_in(found).is_none();
+        if found.as_ref().map_or(has_contents && self.stage != SetupStage::Upgrade, is_foreign) {
+            return Err(refused(directory, IdentityError::Foreign(self.kind)));
+        }
+        if !has_contents && !matches!(self.stage, SetupStage::Create | SetupStage::Join) {
+            return Err(refused(directory, IdentityError::Missing(self.kind)));
+        }
+        fs::create_dir_all(directory).map_err(failed(directory))?;
+        fs::set_permissions(directory, Permissions::from_mode(0o700)).map_err(failed(directory))?;
+        if found.is_none() {
+            let identity = self.line(&format!("format {FIRST_FORMAT}"));
+            write_durably(&path, &identity).and_then(|()| sync_parent(directory)).map_err(failed(&path))?;
+        }
+        open(self.stage)
     }
 }
 
@@ -118,7 +199,7 @@ impl StoreRegistry {
         let mut registry = StoreRegistry { entries: entries.collect::<Result<_, _>>()?, path };
         let before = registry.entries.len();
         // Every node of format 1 has an object store, also one that is now told to store nothing more.
-        let implied = (text.is_none() && !lenient).then_some((StoreKind::Objects, Path::new("")));
+        let implied = (text.is_none() && !lenient).then_some((StoreKind::FIRST_DISK, Path::new("")));
         for (kind, directory) in wanted.iter().copied().chain(implied) {
             if registry.stage(kind).is_none() {
                 let is_old = text.is_none() && (!lenient || kind.is_in(directory));
@@ -148,16 +229,10 @@ impl StoreRegistry {
         self.save()
     }
 
-    /// Lets the next start create an empty store, if the one of this kind is missing from `directory`. True if it is.
-    pub fn replace_if_missing(&mut self, kind: StoreKind, directory: &Path) -> Result<bool, Error> {
-        if self.stage(kind).is_none() || kind.is_in(directory) {
-            return Ok(false);
-        }
-        if read_if_present(&directory.join("identity"))?.is_some() {
-            fs::remove_file(directory.join("identity")).map_err(failed(directory))?;
-        }
+    /// Lets an empty store be created in place of the one of this kind. Call [`clear_if_missing`] first.
+    pub fn replace(&mut self, kind: StoreKind) -> Result<(), Error> {
         self.put(kind, if kind == StoreKind::Metadata { SetupStage::Join } else { SetupStage::Create })?;
-        self.save().map(|()| true)
+        self.save()
     }
 
     pub fn path(&self) -> &Path {
@@ -185,26 +260,15 @@ impl StoreRegistry {
         directory: &Path,
         open: impl FnOnce(SetupStage) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
-        let Some(entry) = self.entries.iter_mut().find(|entry| entry.kind == kind) else { return Ok(None) };
-        let (path, identity) = (directory.join("identity"), entry.line("format 2"));
-        let (found, has_contents) = (read_if_present(&path)?, kind.is_in(directory));
-        let is_foreign = |found: &String| *found != identity && *found != entry.line("format 3");
-        if found.as_ref().map_or(has_contents && entry.stage != SetupStage::Upgrade, is_foreign) {
-            return Err(refused(directory, IdentityError::Foreign(kind)));
-        }
-        if !has_contents && !matches!(entry.stage, SetupStage::Create | SetupStage::Join) {
-            return Err(refused(directory, IdentityError::Missing(kind)));
-        }
-        fs::create_dir_all(directory).map_err(failed(directory))?;
-        fs::set_permissions(directory, Permissions::from_mode(0o700)).map_err(failed(directory))?;
-        if found.is_none() {
-            write_durably(&path, &identity).and_then(|()| sync_parent(directory)).map_err(failed(&path))?;
-        }
-        let store = open(entry.stage)?;
-        if std::mem::replace(&mut entry.stage, SetupStage::Ready) != SetupStage::Ready {
-            self.save()?;
-        }
-        Ok(Some(store))
+        let Some(entry) = self.identity(kind) else { return Ok(None) };
+        let store = entry.open(directory, open)?;
+        self.mark_ready(kind).map(|()| Some(store))
+    }
+
+    pub fn mark_ready(&mut self, kind: StoreKind) -> Result<(), Error> {
+        let entry =
+            self.entries.iter_mut().find(|entry| entry.kind == kind && entry.stage != SetupStage::Ready);
+        entry.map(|entry| entry.stage = SetupStage::Ready).map_or(Ok(()), |()| self.save())
     }
 
     fn save(&self) -> Result<(), Error> {
@@ -212,6 +276,20 @@ impl StoreRegistry {
         let parent = self.path.parent().map_or(Ok(()), fs::create_dir_all);
         parent.and_then(|()| write_durably(&self.path, &text)).map_err(failed(&self.path))
     }
+}
+
+/// Whether the store of this kind is missing from `directory`. If so, what is left of its identity is removed. Blocks.
+pub fn clear_if_missing(kind: StoreKind, directory: &Path) -> Result<bool, Error> {
+    let path = directory.join("identity");
+    // A disk that has died answers with errors, which must not be taken for an empty directory.
+    let has_identity = read_if_present(&path)?.is_some();
+    if kind.is_in(directory) {
+        return Ok(false);
+    }
+    if has_identity {
+        fs::remove_file(path).map_err(failed(directory))?;
+    }
+    Ok(true)
 }
 
 /// Writes the registry of a machine that joins in place of the node that created the filesystem. That must not start an
@@ -228,7 +306,7 @@ pub fn failed(path: &Path) -> impl Fn(io::Error) -> Error {
     move |source| Error::Directory { path: path.display().to_string(), source }
 }
 
-fn refused(path: &Path, why: IdentityError) -> Error {
+pub fn refused(path: &Path, why: IdentityError) -> Error {
     failed(path)(io::Error::other(why))
 }
 
@@ -259,8 +337,8 @@ mod tests {
 
     fn open(registry: &Path, store: &Path, finishes: bool) -> Result<SetupStage, String> {
         let mut registry =
-            StoreRegistry::load(registry.into(), &[(StoreKind::Objects, store)], false).unwrap();
-        let opened = registry.open(StoreKind::Objects, store, |stage| {
+            StoreRegistry::load(registry.into(), &[(StoreKind::FIRST_DISK, store)], false).unwrap();
+        let opened = registry.open(StoreKind::FIRST_DISK, store, |stage| {
             fs::create_dir_all(store.join("objects/ff")).unwrap();
             if finishes { Ok(stage) } else { Err(Error::Stopped) }
         });
@@ -297,8 +375,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_line_round_trips_and_extra_words_are_refused(id: u64, extra in "[!-~]{1,8}") {
-            let entry = StoreIdentity { kind: StoreKind::Metadata, id: StoreId(id), stage: SetupStage::Ready };
+        fn a_line_round_trips_and_extra_words_are_refused(id: u64, disk: Option<u16>, extra in "[!-~]{1,8}") {
+            let kind = disk.map_or(StoreKind::Metadata, |disk| StoreKind::Objects(DiskNumber(disk)));
+            let entry = StoreIdentity { kind, id: StoreId(id), stage: SetupStage::Ready };
             prop_assert_eq!(StoreIdentity::parse(&entry.line("ready\r")), Some(entry));
             prop_assert_eq!(StoreIdentity::parse(&(entry.line("ready") + &extra)), None);
         }

@@ -11,6 +11,7 @@
 //!
 //! Stripe size and count never change. An object exists only once the file reaches it; until then its server may change.
 
+use crate::store_number::StoreNumber;
 use base::NodeId;
 use std::ops::Range;
 
@@ -34,7 +35,7 @@ pub struct Layout {
     /// Bytes in each stripe.
     #[prost(uint64, tag = "1")]
     pub stripe_size: u64,
-    /// The nodes whose object servers hold object 0, 1, ...
+    /// The stores that hold object 0, 1, ...: the node's number, plus 65,536 times the number of its disk.
     #[prost(uint32, repeated, tag = "2")]
     pub osts: Vec<u32>,
 }
@@ -45,10 +46,10 @@ pub struct StripePattern {
     /// Bytes in each stripe; 0: the default.
     #[prost(uint64, tag = "1")]
     pub stripe_size: u64,
-    /// Objects in each file; 0: one on every object server.
+    /// Objects in each file; 0: one in every store. A file has at most 1,000.
     #[prost(uint32, tag = "2")]
     pub stripe_count: u32,
-    /// The object server (index into the ordered list of servers) of object 0, plus one; 0: the servers take turns.
+    /// The object server (index into the ordered list of servers) of object 0, plus one; 0: any.
     #[prost(uint32, tag = "3")]
     pub start: u32,
 }
@@ -76,24 +77,6 @@ impl StripePattern {
         self.stripe_size == 0
             || (self.stripe_size.is_multiple_of(STRIPE_BYTES_MIN) && self.stripe_size <= STRIPE_BYTES_MAX)
     }
-
-    /// The layout of file `ino` over `servers` (ordered by node number); `None` when there is no server.
-    pub fn layout(&self, ino: u64, servers: &[NodeId]) -> Option<Layout> {
-        if servers.is_empty() {
-            return None;
-        }
-        let count = match self.stripe_count as usize {
-            0 => servers.len(),
-            count => count.min(servers.len()),
-        };
-        let start = match self.start {
-            0 => (ino % servers.len() as u64) as usize,
-            start => (start - 1) as usize % servers.len(),
-        };
-        let osts = (0..count).map(|k| servers[(start + k) % servers.len()].0).collect();
-        let stripe_size = if self.stripe_size == 0 { STRIPE_BYTES_DEFAULT } else { self.stripe_size };
-        Some(Layout { stripe_size, osts })
-    }
 }
 
 impl Layout {
@@ -109,7 +92,11 @@ impl Layout {
 
     /// The node that holds object `stripe`.
     pub fn server(&self, stripe: u32) -> NodeId {
-        NodeId(self.osts[stripe as usize])
+        self.store(stripe).node()
+    }
+
+    pub(crate) fn store(&self, stripe: u32) -> StoreNumber {
+        StoreNumber(self.osts[stripe as usize])
     }
 
     /// The runs that make up `length` bytes of the file from `offset` on, in the order of the file.
@@ -212,8 +199,9 @@ mod tests {
         let layout =
             StripePattern { stripe_size: 65_536, stripe_count: 2, start: 3 }.layout(9, &servers).unwrap();
         assert_eq!(layout, Layout { stripe_size: 65_536, osts: vec![3, 1] });
-        let all = StripePattern::default().layout(4, &servers).unwrap();
-        assert_eq!(all, Layout { stripe_size: STRIPE_BYTES_DEFAULT, osts: vec![2, 3, 1] });
+        let mut all = StripePattern::default().layout(4, &servers).unwrap();
+        all.osts.sort_unstable();
+        assert_eq!(all, Layout { stripe_size: STRIPE_BYTES_DEFAULT, osts: vec![1, 2, 3] });
         assert_eq!(StripePattern::default().layout(4, &[]), None);
     }
 }

@@ -36,7 +36,9 @@ mod rpc;
 pub mod servers;
 #[cfg(test)]
 mod sim;
+mod store_number;
 mod suspects;
+mod topology;
 mod transport;
 mod unmappings;
 mod waits;

@@ -4,6 +4,9 @@
 
 mod server;
 
+pub use crate::rpc::StoreSpace;
+pub use crate::store_number::{DiskNumber, StoreNumber};
+pub use crate::topology::calculate_imbalance;
 pub use server::LocalFileService;
 
 use crate::admin as filesystem;
@@ -17,7 +20,7 @@ pub const SERVICE: &str = "files";
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20")]
+    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22")]
     pub call: Option<Call>,
 }
 
@@ -60,6 +63,12 @@ pub enum Call {
     /// A program in the node view has called sync(2) or syncfs(2).
     #[prost(message, tag = "20")]
     SyncMount(SyncMount),
+    /// The space of each store.
+    #[prost(message, tag = "21")]
+    Spaces(()),
+    /// Replace the missing store with this [`StoreNumber`].
+    #[prost(uint32, tag = "22")]
+    ReplaceStore(u32),
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -127,6 +136,9 @@ pub struct MigrateRequest {
 pub struct CopyNodes {
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: Vec<u32>,
+    /// Their [`StoreNumber`]s. An older daemon sends none.
+    #[prost(uint32, repeated, tag = "2")]
+    pub stores: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -155,6 +167,8 @@ pub struct Response {
     pub rebalanced: RebalanceProgress,
     #[prost(message, repeated, tag = "108")]
     pub quotas: Vec<Quota>,
+    #[prost(message, repeated, tag = "109")]
+    pub spaces: Vec<StoreSpace>,
 }
 
 /// This node's object server traffic ([`crate::TrafficCounters`]) and cache counters ([`crate::CacheStats`]).

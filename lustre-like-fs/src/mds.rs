@@ -27,6 +27,7 @@ mod reports;
 mod scrubber;
 pub(crate) mod server;
 pub mod store;
+mod stores;
 mod survey;
 mod upgrade;
 mod wait_queue;

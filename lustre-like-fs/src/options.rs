@@ -18,6 +18,10 @@ pub struct Options {
     pub cache_mib: usize,
     /// Whether new objects may be placed on this node. If not, no object store is created.
     pub storage: bool,
+    /// The directories of the node's object stores, one for each disk. If there are any, [`crate::Config::ost_dir`] is not used.
+    pub ost_dirs: Vec<PathBuf>,
+    /// The node is meant to share its machine with others, and its stores their filesystem, as in a local cluster.
+    pub shares_machine: bool,
     /// Whether the object server frees the cached pages of large objects behind their first write and their first read.
     pub drop_behind: bool,
     /// The file that records which stores this node has. It must exist, empty, before a new node's first start.
@@ -55,6 +59,8 @@ impl Default for Options {
             buffer_mib: Options::BUFFER_MIB,
             cache_mib: Options::CACHE_MIB,
             storage: true,
+            ost_dirs: Vec::new(),
+            shares_machine: false,
             drop_behind: true,
             store_registry: None,
             incarnation: None,

@@ -1,5 +1,6 @@
-//! The object server of a node: file data and its checksums on the node's own disk.
+//! The object servers of a node: file data and its checksums on the node's own disks.
 //!
+//! [`disks`] has one server for each disk, and [`activity`] tells how busy programs keep it.
 //! [`server`] handles RPCs while [`service`] keeps the store in service, and [`append`] orders appends. [`copies`] replicates
 //! changes as the [`placement`] says. [`rebuild`] and [`scrub`] go through an object and [`reconcile`] its copies, by their
 //! [`summary`]. [`store`] keeps the open [`object`]s, whose [`header`] tells how new they are and which checksums a crash may
@@ -7,9 +8,11 @@
 //! [`disk`] does the I/O on a [`volume`], through [`ring`] where it can, and [`watchdog`] notices when that hangs.
 //! [`streams`] tells which pages to write back early, and which to free.
 
+mod activity;
 mod append;
 mod copies;
 pub(crate) mod disk;
+mod disks;
 mod extents;
 mod grants;
 pub(crate) mod header;
@@ -30,8 +33,9 @@ mod upgrade;
 pub(crate) mod volume;
 pub(crate) mod watchdog;
 
+pub use disks::Disks;
 pub use server::{ObjectServer, TrafficCounters};
-pub use service::Hooks;
+pub use service::StoreSetting;
 pub use store::Store;
 #[cfg(test)]
 pub(crate) use store::file_names;

@@ -11,6 +11,7 @@ use crate::rpc::{
     ObjectRef, ObjectRequest, ObjectResponse, PROTOCOL, Placement, PlacementRequest, QuotaCall, QuotaRequest,
     Response, SenderInfo,
 };
+use crate::store_number::{DiskNumber, StoreNumber};
 use crate::suspects::SuspectedServers;
 use crate::transport::Transport;
 use crate::waits::SlowWaitTracker;
@@ -41,6 +42,8 @@ pub struct Peers {
     pub waits: Arc<SlowWaitTracker>,
     pub suspects: Arc<SuspectedServers>,
     pub lease: Option<Lease>,
+    /// The disk of the object server that sends through this value.
+    pub disk: DiskNumber,
     view: watch::Receiver<Arc<View>>,
     sender: SenderInfo,
     timeout: Duration,
@@ -96,6 +99,7 @@ impl Peers {
             sender,
             timeout: options.io_timeout,
             lease: None,
+            disk: DiskNumber::FIRST,
             leader: Arc::default(),
             logged: Arc::default(),
         }
@@ -107,6 +111,10 @@ impl Peers {
 
     pub fn local(&self) -> NodeId {
         self.transport.local()
+    }
+
+    pub fn local_store(&self) -> StoreNumber {
+        StoreNumber::of(self.local(), self.disk)
     }
 
     pub fn incarnation(&self) -> u64 {
@@ -201,6 +209,7 @@ impl Peers {
             MetadataCall::SyncFile(_)
                 | MetadataCall::Admin(_)
                 | MetadataCall::Register(_)
+                | MetadataCall::RegisterDisk(_)
                 | MetadataCall::Flush(_)
                 | MetadataCall::MakeRoom(_)
                 | MetadataCall::Rebalance(_)
@@ -222,9 +231,13 @@ impl Peers {
             // Requests that wait for a revocation may depend on these calls, so these must not queue behind them.
             MetadataCall::Placement(_)
             | MetadataCall::Register(_)
+            | MetadataCall::RegisterDisk(_)
             | MetadataCall::Accuse(_)
             | MetadataCall::Quota(_) => Priority::Lock,
-            MetadataCall::Report(_) | MetadataCall::Health(()) | MetadataCall::Path(_) => Priority::Control,
+            MetadataCall::Report(_)
+            | MetadataCall::ReportDisk(_)
+            | MetadataCall::Health(())
+            | MetadataCall::Path(_) => Priority::Control,
             _ => Priority::Meta,
         };
         let head = MetadataRequest { sender: self.sender, call: Some(call), cache, is_resent }
@@ -250,6 +263,7 @@ impl Peers {
     }
 
     pub async fn placement(&self, request: PlacementRequest) -> Result<Placement, Error> {
+        let request = PlacementRequest { disk: self.disk.0.into(), ..request };
         Ok(Box::pin(self.metadata(MetadataCall::Placement(request))).await?.placement.unwrap_or_default())
     }
 
@@ -267,23 +281,23 @@ impl Peers {
     }
 
     /// Calls an object server about a list of objects or its whole store. An errno in the response is an error.
-    pub async fn store(&self, node: NodeId, call: ObjectCall) -> Result<ObjectResponse, Error> {
-        self.copy(node, ObjectRef::default(), call).await
+    pub async fn store(&self, store: StoreNumber, call: ObjectCall) -> Result<ObjectResponse, Error> {
+        self.copy(store, ObjectRef::default(), call).await
     }
 
     /// Calls an object server about its copy of one object. An errno in the response is an error.
     pub async fn copy(
         &self,
-        node: NodeId,
+        store: StoreNumber,
         object: ObjectRef,
         call: ObjectCall,
     ) -> Result<ObjectResponse, Error> {
         let request = ObjectRequest { is_direct: true, ..ObjectRequest::new(object, call) };
-        let (response, _) = self.object(node, request, Bytes::new(), &RemoteAccessGuard::default()).await?;
+        let (response, _) = self.object(store, request, Bytes::new(), &RemoteAccessGuard::default()).await?;
         match response.cause.is_empty() {
             true => checked(response),
             false => Err(Error::Directory {
-                path: format!("node {node}"),
+                path: format!("node {store}"),
                 source: std::io::Error::other(response.cause),
             }),
         }
@@ -292,7 +306,7 @@ impl Peers {
     /// Calls an object server. The caller checks the errno.
     pub async fn object(
         &self,
-        node: NodeId,
+        store: StoreNumber,
         mut request: ObjectRequest,
         bulk: Bytes,
         exposure: &RemoteAccessGuard<'_>,
@@ -309,7 +323,9 @@ impl Peers {
             _ if request.is_direct => Priority::Meta,
             _ => Priority::Data,
         };
-        request.sender = self.sender;
+        let node = store.node();
+        (request.sender, request.disk, request.sender_disk) =
+            (self.sender, store.disk().0.into(), self.disk.0.into());
         let message = Message { head: request.encode_to_vec().into(), bulk };
         let call = Call { node: Some(node), service: service::OBJECTS, priority, message, slow };
         // A placement cannot change until its invalidation has arrived, so control requests never give up on a slow network path.
@@ -318,7 +334,7 @@ impl Peers {
             biased;
             error = self.give_up_on(node), if may_give_up => Err(error),
             reply = self.call(call, exposure) => reply,
-            never = self.notice_wait(request.object.ino, || format!("the object server on node {node}")) => never,
+            never = self.notice_wait(request.object.ino, || format!("the object server on node {store}")) => never,
         }
     }
 

@@ -11,8 +11,6 @@ pub struct Racks {
     pub first: BTreeMap<u32, u32>,
 }
 
-pub static NONE: Racks = Racks { first: BTreeMap::new() };
-
 impl Racks {
     pub fn of(view: &View) -> Racks {
         let mut names: BTreeMap<&str, u32> = BTreeMap::new();
@@ -24,9 +22,16 @@ impl Racks {
         Racks { first: first.collect() }
     }
 
+    /// A number that only the nodes of this node's rack share.
+    pub fn of_node(&self, node: NodeId) -> u32 {
+        self.first.get(&node.0).copied().unwrap_or(node.0)
+    }
+
     /// How many of the `others` are in the rack of `node`.
     pub fn shared(&self, node: NodeId, others: impl IntoIterator<Item = NodeId>) -> usize {
-        let rack = |node: NodeId| self.first.get(&node.0).copied().unwrap_or(node.0);
-        others.into_iter().filter(|other| *other != node && rack(*other) == rack(node)).count()
+        others
+            .into_iter()
+            .filter(|other| *other != node && self.of_node(*other) == self.of_node(node))
+            .count()
     }
 }

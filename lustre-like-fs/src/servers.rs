@@ -1,21 +1,23 @@
 //! The servers of one node, started and stopped together.
 
+mod disks;
+
 use crate::error::Error;
 use crate::identity::{SetupStage, StoreKind, StoreRegistry};
 use crate::mds::replica::Replica;
 use crate::options::Options;
-use crate::ost::{Hooks, ObjectServer, Store, TrafficCounters};
+use crate::ost::TrafficCounters;
 use crate::peers::Peers;
-use crate::rpc::{FORMAT, Registration};
+use crate::store_number::DiskNumber;
 use crate::transport::Transport;
 use base::NodeId;
+use disks::DiskKeeper;
 use fabric::{Endpoint, service};
 use membership::View;
-use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 /// How long the first start waits until the metadata server knows the new store.
@@ -30,7 +32,7 @@ pub struct Config {
     pub mds: NodeId,
     /// The directory for this node's copy of the metadata, if it gets one.
     pub mdt_dir: PathBuf,
-    /// The object server's directory.
+    /// The object server's directory, unless [`Options::ost_dirs`] lists several.
     pub ost_dir: PathBuf,
 }
 
@@ -38,10 +40,7 @@ pub struct Config {
 pub struct Servers {
     metadata: Arc<Replica>,
     metadata_task: JoinHandle<()>,
-    objects: Arc<ObjectServer>,
-    /// Why the object store was refused.
-    refused: Option<Error>,
-    replaced: Arc<Notify>,
+    objects: Arc<DiskKeeper>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -55,8 +54,8 @@ impl Servers {
         endpoint: Endpoint,
         view: watch::Receiver<Arc<View>>,
     ) -> Result<Servers, Error> {
-        let (mut servers, metadata) = Servers::open(config, Options::default(), endpoint, view).await?;
-        let Some(error) = servers.refused.take().or(metadata.err()) else { return Ok(servers) };
+        let (servers, refused) = Servers::open(config, Options::default(), endpoint, view).await?;
+        let Some(error) = refused else { return Ok(servers) };
         servers.stop().await;
         Err(error)
     }
@@ -75,84 +74,64 @@ impl Servers {
         Ok(Servers::open(config, options, endpoint, view).await?.0)
     }
 
-    /// Also returns why the metadata store is out of service.
+    /// Also returns why a store is out of service.
     async fn open(
         config: Config,
         options: Options,
         endpoint: Endpoint,
         view: watch::Receiver<Arc<View>>,
-    ) -> Result<(Servers, Result<(), Error>), Error> {
+    ) -> Result<(Servers, Option<Error>), Error> {
         let in_view = view.borrow().node(config.node).map(membership::Node::incarnation);
         let peers =
             Peers::new(Transport::Fabric(endpoint.clone()), options.incarnation.or(in_view), view, &options);
         let mut tasks = vec![tokio::spawn(peers.clone().follow())];
         let opening = (config.clone(), options.clone());
-        let mut registry = blocking(move || load_registry(&opening.0, &opening.1)).await?;
+        let registry = blocking(move || load_registry(&opening.0, &opening.1)).await?;
         let is_first_start =
-            registry.stage(StoreKind::Objects).is_some_and(|stage| stage != SetupStage::Ready);
-        let directory = config.ost_dir.clone();
-        let (registry, store) = blocking(move || {
-            let store = registry
-                .open(StoreKind::Objects, &directory, |stage| Store::open(&directory, stage).map(Arc::new));
-            Ok((registry, store))
-        })
-        .await?;
-        let registration = Registration {
-            store: registry.id(StoreKind::Objects).filter(|_| store.is_ok()).map_or(0, |id| id.0),
-            accepts_objects: options.storage && store.is_ok(),
-            has_failed: store.is_err(),
-            incarnation: peers.incarnation(),
-            format: FORMAT,
-            knows_delegations: true,
-            ..Registration::default()
-        };
-        let (registry, replaced) = (Arc::new(Mutex::new(registry)), Arc::new(Notify::new()));
-        let (metadata, opened) =
-            Replica::start(peers.clone(), config.mdt_dir.clone(), registry.clone()).await;
-        let hooks = hooks(registry, config, replaced.clone());
-        let objects =
-            Arc::new(ObjectServer::new(store.as_ref().cloned(), registration, hooks, peers, &options));
-        endpoint.serve(service::OBJECTS, objects.clone());
-        let (served, member) = (objects.clone(), metadata.clone());
-        tasks.push(tokio::spawn(async move {
-            // If the metadata store has diverged, this node's objects belong to the lost history too.
-            let why = tokio::select! {
-                () = served.run() => return,
-                why = member.diverged() => why,
-            };
-            served.withdraw(why).await;
-        }));
-        let refused = store.err().inspect(|error| tracing::error!("{error}"));
+            registry.stage(StoreKind::FIRST_DISK).is_some_and(|stage| stage != SetupStage::Ready);
+        let mdt_dir = config.mdt_dir.clone();
+        let objects = DiskKeeper::new(config, options, peers.clone(), registry);
+        let ready = objects.open_all().await?;
+        let (metadata, opened) = Replica::start(peers, mdt_dir, objects.registry.clone()).await;
+        let refused = objects.serve_all(ready).or(opened.err());
+        endpoint.serve(service::OBJECTS, objects.disks.clone());
+        let (keeper, member) = (objects.clone(), metadata.clone());
+        // If the metadata store has diverged, this node's objects belong to the lost history too.
+        tasks.push(tokio::spawn(
+            async move { _ = keeper.withdrawn.send_replace(Some(member.diverged().await)) },
+        ));
         let metadata_task = tokio::spawn(metadata.clone().run());
-        if is_first_start && refused.is_none() && opened.is_ok() {
-            let _ = tokio::time::timeout(REGISTER_WAIT, objects.registered()).await;
+        if let Some(first) =
+            objects.disks.get(DiskNumber::FIRST).filter(|_| is_first_start && refused.is_none())
+        {
+            let _ = tokio::time::timeout(REGISTER_WAIT, first.registered()).await;
         }
-        Ok((Servers { metadata, metadata_task, objects, refused, replaced, tasks }, opened))
+        Ok((Servers { metadata, metadata_task, objects, tasks }, refused))
     }
 
     /// Why stores of this node are out of service.
     pub fn problems(&self) -> Vec<String> {
-        self.metadata
-            .problem()
-            .into_iter()
-            .chain(self.refused.iter().map(Error::to_string))
-            .chain(self.objects.trouble())
-            .collect()
+        let servers = self.objects.disks.listed();
+        let problem = |server: &Arc<crate::ost::ObjectServer>| match server.trouble() {
+            Some(why) if servers.len() > 1 => Some(format!("{}: {why}", server.directory())),
+            _ => server.problem(),
+        };
+        self.metadata.problem().into_iter().chain(servers.iter().filter_map(problem)).collect()
     }
 
-    /// Whether the disk of the object store hangs. A process that waits for it cannot end.
+    /// Whether the disk of an object store hangs. A process that waits for it cannot end.
     pub fn is_disk_hung(&self) -> bool {
-        self.objects.is_disk_hung()
+        self.objects.disks.listed().iter().any(|server| server.is_disk_hung())
     }
 
     /// Returns once [`crate::Client::replace_stores`] has taken effect here. The next start creates the new stores.
     pub async fn replaced(&self) {
-        self.replaced.notified().await;
+        self.objects.replaced.notified().await;
     }
 
     /// What the object server has served.
     pub fn traffic(&self) -> TrafficCounters {
-        self.objects.traffic()
+        self.objects.disks.traffic()
     }
 
     /// Makes this node's objects durable, for example before it stops. The metadata is always durable.
@@ -160,7 +139,7 @@ impl Servers {
     /// # Errors
     /// A disk failed.
     pub async fn sync(&self) -> Result<(), Error> {
-        Ok(self.objects.sync_open_objects().await?)
+        Ok(self.objects.disks.sync_open_objects().await?)
     }
 
     /// For a node that is about to stop: lets another lead the metadata's group, without the pause of an election.
@@ -176,7 +155,8 @@ impl Servers {
             task.abort();
             let _ = task.await;
         }
-        if let Err(error) = self.objects.sync_open_objects().await {
+        self.objects.stop().await;
+        if let Err(error) = self.objects.disks.sync_open_objects().await {
             tracing::error!(%error, "cannot sync the object store");
         }
     }
@@ -193,7 +173,7 @@ fn load_registry(config: &Config, options: &Options) -> Result<StoreRegistry, Er
     let Config { mdt_dir, ost_dir, .. } = config;
     let wanted = [
         (config.mds == config.node).then_some((StoreKind::Metadata, &**mdt_dir)),
-        options.storage.then_some((StoreKind::Objects, &**ost_dir)),
+        options.storage.then_some((StoreKind::FIRST_DISK, &**ost_dir)),
     ];
     let wanted: Vec<_> = wanted.into_iter().flatten().collect();
     let path = options.store_registry.clone().unwrap_or_else(|| {
@@ -202,34 +182,4 @@ fn load_registry(config: &Config, options: &Options) -> Result<StoreRegistry, Er
         beside.into()
     });
     StoreRegistry::load(path, &wanted, options.store_registry.is_none())
-}
-
-fn replace_missing(registry: &mut StoreRegistry, config: &Config, replaced: &Notify) -> Result<bool, Error> {
-    let was_missing = registry.replace_if_missing(StoreKind::Metadata, &config.mdt_dir)?
-        | registry.replace_if_missing(StoreKind::Objects, &config.ost_dir)?;
-    if was_missing {
-        replaced.notify_one();
-    }
-    Ok(was_missing)
-}
-
-fn hooks(registry: Arc<Mutex<StoreRegistry>>, config: Config, replaced: Arc<Notify>) -> Hooks {
-    let adopting = (registry.clone(), config.clone());
-    let adopt = move |(registry, config): (Arc<Mutex<StoreRegistry>>, Config)| {
-        for (kind, directory) in
-            [(StoreKind::Metadata, &config.mdt_dir), (StoreKind::Objects, &config.ost_dir)]
-        {
-            let entry = registry.lock().identity(kind);
-            if let Err(error) = entry.map_or(Ok(()), |identity| identity.adopt_format(directory)) {
-                tracing::warn!(%error, "cannot record the store's format; do not run an older build on it");
-            }
-        }
-    };
-    Hooks {
-        replace_stores: Box::new(move || replace_missing(&mut registry.lock(), &config, &replaced)),
-        adopt_format: Box::new(move || {
-            let adopting = adopting.clone();
-            spawn_blocking(move || adopt(adopting));
-        }),
-    }
 }

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::rpc::{
     CALLBACKS, CacheRequest, IoAccessMode, MetadataCall, ObjectCall, ObjectList, RequestNumber,
 };
-use base::NodeId;
+use crate::store_number::StoreNumber;
 use base::limits::shrinkable;
 use fuse::RetainedWrite;
 use rustix::io::Errno;
@@ -119,12 +119,12 @@ impl Cache {
                 continue;
             }
             self.state().add_spares(&spares);
-            let mut lists = BTreeMap::<NodeId, ObjectList>::new();
-            for (object, nodes) in spares.iter().filter_map(|inode| inode.placed_object(0)) {
-                nodes.into_iter().for_each(|node| lists.entry(node).or_default().objects.push(object));
+            let mut lists = BTreeMap::<StoreNumber, ObjectList>::new();
+            for (object, stores) in spares.iter().filter_map(|inode| inode.placed_object(0)) {
+                stores.into_iter().for_each(|store| lists.entry(store).or_default().objects.push(object));
             }
             let hints =
-                lists.into_iter().map(|(node, list)| self.peers.store(node, ObjectCall::Prefetch(list)));
+                lists.into_iter().map(|(store, list)| self.peers.store(store, ObjectCall::Prefetch(list)));
             let _ = timeout(GATHER, futures_util::future::join_all(hints)).await;
         }
     }

@@ -31,11 +31,12 @@ use crate::mds::change::MetadataTransaction;
 use crate::mds::coordinator::RequestTime;
 use crate::mds::record::{self, DentryRecord, InodeCounters};
 use crate::mds::store::Batch;
-use crate::racks::Racks;
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Flush, LockGrant, LockRef, MetadataCall, MetadataResponse,
     MetadataRow, RequestNumber,
 };
+use crate::store_number::StoreNumber;
+use crate::topology::Topology;
 use crate::wire::{MetaReply, NamespaceOp};
 use base::NodeId;
 use dlm::Mode;
@@ -95,8 +96,9 @@ pub struct CacheState {
     /// Opened for writing.
     opened: syncs::ChangedInodes,
     credit: u64,
-    pub servers: Vec<NodeId>,
-    racks: Racks,
+    topology: Topology,
+    /// The digest that the leader gave with the topology; 0 if it gave none, or the topology has been changed here.
+    topology_digest: u64,
     /// The default number of copies.
     copies: u32,
     requests: BTreeMap<RequestNumber, VoidedGrants>,
@@ -119,7 +121,8 @@ impl CacheState {
             listings: RetainedListings::default(),
             retained_pages: Default::default(),
             read_turns: HashMap::new(),
-            racks: Racks::default(),
+            topology: Topology::default(),
+            topology_digest: 0,
             copies: 1,
             log,
             names: KernelDentries::default(),
@@ -133,7 +136,6 @@ impl CacheState {
             changed: Default::default(),
             opened: Default::default(),
             credit: 0,
-            servers: Vec::new(),
             requests: BTreeMap::new(),
             last_number: 0,
             released: Vec::new(),
@@ -153,6 +155,18 @@ impl CacheState {
         self.bytes + self.listings.bytes()
     }
 
+    /// Keeps new objects off nodes that the leader may not know to be DOWN yet.
+    pub fn place_only_on(&mut self, is_alive: impl Fn(NodeId) -> bool) {
+        if self.topology.retain_nodes(is_alive) {
+            self.topology_digest = 0;
+        }
+    }
+
+    /// The stores that an object would get if it were assigned now. `copies` is the file's own number, or 0.
+    pub fn stores_for(&self, object: rpc::ObjectId, layout: &crate::Layout, copies: u32) -> Vec<StoreNumber> {
+        self.topology.copies(object, layout, if copies == 0 { self.copies } else { copies } as usize)
+    }
+
     pub fn execute(&mut self, now: RequestTime, call: &MetadataCall) -> CacheAttempt {
         self.execute_with_credit(now, call, self.credit)
     }
@@ -168,8 +182,8 @@ impl CacheState {
         }
         let spare = self.next_spare(call);
         let has_spare = spare.is_some();
-        let mut change = MetadataTransaction::new(&self.records, now.wall, (0, 0), &self.servers);
-        (change.keeps_replaced, change.copies, change.racks) = (true, self.copies, &self.racks);
+        let mut change = MetadataTransaction::new(&self.records, now.wall, (0, 0), &self.topology);
+        (change.keeps_replaced, change.copies) = (true, self.copies);
         change.spare = spare;
         let result = change.execute(call);
         let (takes_spare, mut writes) = (has_spare && change.spare.is_none(), change.into_batch());
@@ -343,6 +357,7 @@ impl CacheState {
         let creates = call.creates() || (matches!(call, MetadataCall::Flush(_)) && inos.end > 0);
         let listed = self.records.cached(call.subject()).map_or(0, |entry| entry.listed);
         CacheRequest {
+            topology: Some(self.topology_digest),
             number: self.last_number,
             released: self.released.split_off(self.released.len().saturating_sub(RELEASES_PER_REQUEST)),
             listed,
@@ -367,8 +382,16 @@ impl CacheState {
             return Vec::new();
         };
         if !voided.all && response.copies != 0 {
-            (self.copies, self.racks) = (response.copies, response.racks.unwrap_or_default());
-            self.servers = response.servers.into_iter().map(NodeId).collect();
+            self.copies = response.copies;
+            match (response.topology_digest, response.topology) {
+                (Some(digest), Some(topology)) => (self.topology_digest, self.topology) = (digest, *topology),
+                (Some(_), None) => {}
+                (None, _) => {
+                    let (nodes, racks) = (response.servers.into_iter().map(NodeId), response.racks);
+                    (self.topology_digest, self.topology) =
+                        (0, Topology::of_nodes(nodes, racks.unwrap_or_default()));
+                }
+            }
         }
         self.credit = response.credit;
         self.spare_inos = response.inos.or(self.spare_inos);

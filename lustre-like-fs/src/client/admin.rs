@@ -7,6 +7,7 @@ use crate::health::{Health, HealthProblemKind, RebalanceProgress};
 use crate::layout::StripePattern;
 use crate::mds::record::REGULAR;
 use crate::rpc::{MetadataCall, MountCreate, ObjectCall, ReplaceFile, SetCopies, TRANSFER_BYTES_MAX};
+use crate::store_number::StoreNumber;
 use crate::wire::{Create, EntryName, NamespaceOp};
 use base::NodeId;
 use bytes::Bytes;
@@ -85,7 +86,12 @@ impl Client {
     /// # Errors
     /// The node cannot be reached, or cannot write its registry.
     pub async fn replace_stores(&self, node: NodeId) -> Result<bool, Error> {
-        Ok(self.peers.store(node, ObjectCall::ReplaceStores(())).await?.length > 0)
+        Ok(self.peers.store(StoreNumber::first_of(node), ObjectCall::ReplaceStores(())).await?.length > 0)
+    }
+
+    /// As [`Client::replace_stores`], for one store. The node's data daemon keeps running.
+    pub(crate) async fn replace_store(&self, store: StoreNumber) -> Result<bool, Error> {
+        Ok(self.peers.store(store, ObjectCall::ReplaceDisk(store.disk().0.into())).await?.length > 0)
     }
 
     /// Gives the regular file with this name another layout, by copying its data to a new inode that takes its name and attributes.

@@ -10,8 +10,8 @@ use crate::rpc::{
     self, Extent, MISDIRECTED, MetadataCall, MetadataResponse, ObjectCall, ObjectId, ObjectMap, ObjectRef,
     ObjectRequest, ObjectResponse, Placement, PlacementRequest, Scrub,
 };
+use crate::store_number::StoreNumber;
 use crate::wire::Attr;
-use base::NodeId;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -29,6 +29,8 @@ pub struct File {
     pub layout: Layout,
     pub map: ObjectMap,
     pub may_have_xattrs: bool,
+    /// The file's own number of copies; 0: the default.
+    pub copies: u32,
     /// The nearest directory with a quota that contains the file; 0: none.
     pub tree: u64,
     pub fetched: Instant,
@@ -50,6 +52,7 @@ impl File {
             layout: layout.clone(),
             map: map.clone(),
             may_have_xattrs: response.may_have_xattrs,
+            copies: response.copies,
             tree: response.tree,
             fetched: Instant::now(),
         })
@@ -70,8 +73,8 @@ impl File {
 #[derive(Default)]
 pub struct FileCache {
     files: Mutex<HashMap<u64, Arc<File>>>,
-    /// The nodes with the current copies of each object that the nodes listed in its inode have failed to serve.
-    moved: Mutex<HashMap<ObjectId, Vec<NodeId>>>,
+    /// The stores with the current copies of each object that the stores listed in its inode have failed to serve.
+    moved: Mutex<HashMap<ObjectId, Vec<StoreNumber>>>,
 }
 
 impl FileCache {
@@ -107,12 +110,12 @@ pub(super) struct ObjectIo<'a> {
     pub skip: usize,
 }
 
-/// The node that has served a request, and its reply.
-pub(super) type ServedReply = (NodeId, ObjectResponse, Bytes);
+/// The store that has served a request, and its reply.
+pub(super) type ServedReply = (StoreNumber, ObjectResponse, Bytes);
 
 /// One attempt at each of the `known` copies.
 struct CopyAttempts {
-    known: Vec<NodeId>,
+    known: Vec<StoreNumber>,
     failures: Vec<CopyFailure>,
 }
 
@@ -125,8 +128,8 @@ impl CopyAttempts {
 /// Why no copy has served a request.
 enum CopyFailure {
     Down(Error),
-    OutOfService(NodeId, String),
-    Damage(NodeId, String),
+    OutOfService(StoreNumber, String),
+    Damage(StoreNumber, String),
     Misdirected,
 }
 
@@ -135,11 +138,21 @@ impl Client {
         self.files.files.lock().clear();
     }
 
-    /// The nodes that probably have the current copies of an object, its primary first.
-    pub(super) fn copies_of(&self, file: &File, stripe: u32) -> Vec<NodeId> {
+    /// The stores that probably have the current copies of an object, its primary first.
+    pub(super) fn copies_of(&self, file: &File, stripe: u32) -> Vec<StoreNumber> {
         let moved = self.files.moved.lock().get(&ObjectId { ino: file.attr.ino, stripe }).cloned();
-        let listed = || file.map.get(stripe).map(|object| object.nodes(&file.layout));
-        moved.or_else(listed).unwrap_or_else(|| vec![file.layout.server(stripe)])
+        let listed = || file.map.get(stripe).map(|object| object.stores(&file.layout));
+        moved.or_else(listed).unwrap_or_else(|| vec![file.layout.store(stripe)])
+    }
+
+    /// Like [`Client::copies_of`], and for a hole the stores that a write would assign.
+    pub(super) fn future_copies_of(&self, file: &File, stripe: u32) -> Vec<StoreNumber> {
+        match self.cache().filter(|_| file.object(stripe).is_none()) {
+            Some(cache) => {
+                cache.state().stores_for(ObjectId { ino: file.attr.ino, stripe }, &file.layout, file.copies)
+            }
+            None => self.copies_of(file, stripe),
+        }
     }
 
     /// Calls the servers of one object until one serves. An errno in the response is an error.
@@ -168,14 +181,14 @@ impl Client {
     ) -> Result<Result<ServedReply, CopyAttempts>, Error> {
         let (object, call) = (io.request.object, io.request.call.as_ref().ok_or(Errno::INVAL)?);
         let mut round = CopyAttempts { known: self.copies_of(file, object.stripe), failures: Vec::new() };
-        let mut nodes = round.known.clone();
+        let mut stores = round.known.clone();
         // While the file is written, only the primary shows the writes in order.
         if call.is_read_only() && !file.map.stale {
-            nodes.sort_by_key(|node| *node != self.peers.local());
+            stores.sort_by_key(|store| store.node() != self.peers.local());
         }
-        nodes.rotate_left(io.skip % round.known.len());
-        for node in nodes {
-            match self.call_copy(node, io, is_retry || !round.failures.is_empty()).await {
+        stores.rotate_left(io.skip % round.known.len());
+        for store in stores {
+            match self.call_copy(store, io, is_retry || !round.failures.is_empty()).await {
                 Ok((response, bulk)) if response.errno == 0 => {
                     let is_change = call.is_change() && !response.is_synced;
                     if is_change || !response.verifiers.is_empty() {
@@ -184,13 +197,13 @@ impl Client {
                     if round.has_damage() {
                         Box::pin(self.repair(file, &io.request)).await;
                     }
-                    return Ok(Ok((node, response, bulk)));
+                    return Ok(Ok((store, response, bulk)));
                 }
                 Ok((response, _)) if response.is_out_of_service => {
-                    round.failures.push(CopyFailure::OutOfService(node, response.cause))
+                    round.failures.push(CopyFailure::OutOfService(store, response.cause))
                 }
                 Ok((response, _)) if !response.cause.is_empty() => {
-                    round.failures.push(CopyFailure::Damage(node, response.cause))
+                    round.failures.push(CopyFailure::Damage(store, response.cause))
                 }
                 Ok((response, _)) if rpc::errno_of(response.errno) == MISDIRECTED => {
                     round.failures.push(CopyFailure::Misdirected);
@@ -198,7 +211,7 @@ impl Client {
                 }
                 Ok((response, _)) => return Err(rpc::errno_of(response.errno).into()),
                 Err(error @ Error::Down { .. }) => round.failures.push(CopyFailure::Down(error)),
-                Err(error @ Error::Unreachable { .. }) if self.peers.has_given_up_on(node) => {
+                Err(error @ Error::Unreachable { .. }) if self.peers.has_given_up_on(store.node()) => {
                     round.failures.push(CopyFailure::Down(error))
                 }
                 Err(error) => return Err(error),
@@ -223,12 +236,12 @@ impl Client {
                 // The object was never written and has been dropped, so it reads as a hole.
                 let is_hole = io.request.call.as_ref().is_some_and(|call| !call.is_change());
                 return if is_hole {
-                    Ok((self.peers.local(), ObjectResponse::default(), Bytes::new()))
+                    Ok((self.peers.local_store(), ObjectResponse::default(), Bytes::new()))
                 } else {
                     Err(Errno::IO.into())
                 };
             }
-            if placement.nodes().eq(round.known.iter().copied()) {
+            if placement.stores().eq(round.known.iter().copied()) {
                 let has_time = self.peers.limit().is_none_or(|limit| started.elapsed() < limit);
                 if round.has_damage() && !std::mem::replace(&mut has_repaired, true) {
                     self.repair(file, &io.request).await;
@@ -246,25 +259,29 @@ impl Client {
     }
 
     async fn notice_unavailable<T>(&self, file: &File, object: ObjectRef) -> T {
-        let nodes = || {
-            self.copies_of(file, object.stripe).iter().map(NodeId::to_string).collect::<Vec<_>>().join(" or ")
+        let stores = || {
+            self.copies_of(file, object.stripe)
+                .iter()
+                .map(StoreNumber::to_string)
+                .collect::<Vec<_>>()
+                .join(" or ")
         };
-        self.peers.notice_wait(object.ino, || format!("the store of node {}", nodes())).await
+        self.peers.notice_wait(object.ino, || format!("the store of node {}", stores())).await
     }
 
     async fn call_copy(
         &self,
-        node: NodeId,
+        store: StoreNumber,
         io: &ObjectIo<'_>,
         is_retry: bool,
     ) -> Result<(ObjectResponse, Bytes), Error> {
         let is_resent = is_retry || io.request.is_resent;
-        let range = io.buffer.clone().filter(|_| node != self.peers.local());
-        let mut buffer = range.and_then(|range| io.exposure.grant(node, range));
+        let range = io.buffer.clone().filter(|_| store.node() != self.peers.local());
+        let mut buffer = range.and_then(|range| io.exposure.grant(store.node(), range));
         loop {
             let bulk = if buffer.is_some() { Bytes::new() } else { io.bulk.clone() };
             let request = ObjectRequest { buffer: buffer.take(), is_resent, ..io.request.clone() };
-            let (response, bulk) = self.peers.object(node, request, bulk, io.exposure).await?;
+            let (response, bulk) = self.peers.object(store, request, bulk, io.exposure).await?;
             if !response.transfer_failed || io.bulk.is_empty() {
                 return Ok((response, bulk));
             }
@@ -280,7 +297,7 @@ impl Client {
             cache.flush().await?;
             placement = ask().await?;
         }
-        let (current, mut moved) = (placement.nodes().collect::<Vec<_>>(), self.files.moved.lock());
+        let (current, mut moved) = (placement.stores().collect::<Vec<_>>(), self.files.moved.lock());
         if moved.len() >= CACHED_MAX {
             moved.clear();
         }
@@ -293,12 +310,12 @@ impl Client {
         let mut result = Ok(());
         for failure in failures {
             result = match failure {
-                CopyFailure::Damage(node, cause) => {
-                    return Err(self.report_damage(file, stripe, node, &cause).await);
+                CopyFailure::Damage(store, cause) => {
+                    return Err(self.report_damage(file, stripe, store, &cause).await);
                 }
                 CopyFailure::Down(error) => Err(error),
-                CopyFailure::OutOfService(node, cause) => Err(Error::Directory {
-                    path: format!("node {node}"),
+                CopyFailure::OutOfService(store, cause) => Err(Error::Directory {
+                    path: format!("node {store}"),
                     source: std::io::Error::other(cause),
                 }),
                 CopyFailure::Misdirected => Ok(()),
@@ -342,7 +359,13 @@ impl Client {
     }
 
     /// Logs which file is damaged on which node, and returns EIO.
-    pub(super) async fn report_damage(&self, file: &File, stripe: u32, node: NodeId, cause: &str) -> Error {
+    pub(super) async fn report_damage(
+        &self,
+        file: &File,
+        stripe: u32,
+        store: StoreNumber,
+        cause: &str,
+    ) -> Error {
         let ino = file.attr.ino;
         let suspect = PlacementRequest {
             object: ObjectId { ino, stripe }.into(),
@@ -353,7 +376,7 @@ impl Client {
         let path =
             Box::pin(self.peers.metadata(MetadataCall::Path(ino))).await.unwrap_or_default().reply.data;
         tracing::error!(
-            "file {:?} (inode {ino}), object {ino:016x}.{stripe} on node {node}: {cause}",
+            "file {:?} (inode {ino}), object {ino:016x}.{stripe} on node {store}: {cause}",
             String::from_utf8_lossy(&path)
         );
         Errno::IO.into()

@@ -10,7 +10,6 @@ use crate::rpc::{
     SETTLED_VALID, SetQuota, Subjects,
 };
 use crate::wire::{Attr, NamespaceOp};
-use base::NodeId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -230,15 +229,12 @@ impl Client {
         if self.has_room_for(ino, range).await? {
             return Ok(false);
         }
-        let (file, mut nodes) = (self.file(ino).await?, BTreeSet::new());
+        let (file, mut stores) = (self.file(ino).await?, BTreeSet::new());
         for piece in file.layout.pieces(range.start, range.end - range.start) {
-            match file.object(piece.stripe) {
-                Some(_) => nodes.extend(self.copies_of(&file, piece.stripe)),
-                // The further copies of a new object are not chosen yet.
-                None => nodes.extend(file.layout.osts.iter().map(|&node| NodeId(node))),
-            }
+            stores.extend(self.future_copies_of(&file, piece.stripe));
         }
-        let spaces = nodes.into_iter().filter(|node| self.peers.is_alive(*node)).map(|node| self.space(node));
+        let alive = stores.into_iter().filter(|store| self.peers.is_alive(store.node()));
+        let spaces = alive.map(|store| self.space_of(store));
         Ok(join_all(spaces).await.into_iter().flatten().any(|space| space.available < AMPLE_BYTES))
     }
 

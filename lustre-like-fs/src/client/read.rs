@@ -9,7 +9,7 @@ use crate::layout::ObjectExtent;
 use crate::rpc::{
     Extent, InlineIo, MetadataCall, ObjectCall, ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX,
 };
-use base::NodeId;
+use crate::store_number::StoreNumber;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -122,13 +122,13 @@ impl Client {
             }
             let responses = join_all(reads).await;
             drop(exposure);
-            let (buffer, mut parts, mut source) = (Bytes::from_owner(buffer), Vec::new(), NodeId(0));
+            let (buffer, mut parts, mut source) = (Bytes::from_owner(buffer), Vec::new(), StoreNumber(0));
             for (piece, response) in pieces.iter().zip(responses) {
-                let ((node, response, bulk), at) = (response?, (piece.file_offset - start) as usize);
+                let ((store, response, bulk), at) = (response?, (piece.file_offset - start) as usize);
                 let placed = buffer.get(at..at + response.length.min(piece.length) as usize);
                 let part = placed.filter(|_| bulk.is_empty()).map_or(bulk, |placed| buffer.slice_ref(placed));
                 if checksum::of_range(piece.object_offset, &part) != response.checksums {
-                    source = node;
+                    source = store;
                     break;
                 }
                 parts.push(part);
@@ -157,7 +157,7 @@ impl Client {
         at: usize,
         exposure: &RemoteAccessGuard<'_>,
         skip: usize,
-    ) -> Result<(NodeId, ObjectResponse, Bytes), Error> {
+    ) -> Result<(StoreNumber, ObjectResponse, Bytes), Error> {
         let Some(request) = read_request(file, piece) else { return Ok(Default::default()) };
         let buffer = Some(at..at + piece.length as usize);
         self.call_object(file, ObjectIo { request, bulk: Bytes::new(), buffer, exposure, skip }).await

@@ -7,7 +7,8 @@ use crate::error::Error;
 use crate::layout::{FILE_BYTES_MAX, Layout, StripePattern};
 use crate::local::SyncMount;
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
-use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest};
+use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest, StoreSpace};
+use crate::store_number::StoreNumber;
 use crate::wire::{Create, DiskSpace, EntryName, MetaReply, NamespaceOp, SetPattern};
 use base::NodeId;
 use futures_util::future::join_all;
@@ -37,6 +38,8 @@ pub struct CopyStatus {
     pub wanted: u32,
     /// By stripe, the nodes with a current copy, its primary first. None for an object that does not exist.
     pub current: Vec<Vec<NodeId>>,
+    /// The same, with their disks.
+    pub(crate) stores: Vec<Vec<StoreNumber>>,
 }
 
 /// The disk space of one object server.
@@ -124,12 +127,13 @@ impl Client {
     pub async fn copies(&self, path: &str, uid: u32, gid: u32) -> Result<CopyStatus, Error> {
         let ino = self.resolve(path, uid, gid).await?.attr.ok_or(Errno::IO)?.ino;
         let response = self.call(idempotent(NamespaceOp::Getattr(ino))).await?;
-        let mut current = vec![Vec::new(); response.reply.layout.map_or(0, |layout| layout.osts.len())];
+        let mut stores: Vec<Vec<StoreNumber>> =
+            vec![Vec::new(); response.reply.layout.map_or(0, |layout| layout.osts.len())];
         for object in response.objects.iter().flat_map(|map| &map.objects).map(|object| object.reference(ino))
         {
             let placement =
                 self.peers.placement(PlacementRequest { object, ..PlacementRequest::default() }).await?;
-            *current.get_mut(object.stripe as usize).ok_or(Errno::IO)? = placement.nodes().collect();
+            *stores.get_mut(object.stripe as usize).ok_or(Errno::IO)? = placement.stores().collect();
         }
         let wanted = match response.copies {
             0 => {
@@ -137,7 +141,8 @@ impl Client {
             }
             own => own,
         };
-        Ok(CopyStatus { wanted, current })
+        let current = stores.iter().map(|stores| stores.iter().map(|store| store.node()).collect()).collect();
+        Ok(CopyStatus { wanted, current, stores })
     }
 
     /// [`Client::set_copies_of`] by path. One that does not exist becomes an empty file.
@@ -169,14 +174,62 @@ impl Client {
         self.change(self.caller(uid, gid), NamespaceOp::Create(create)).await.map(|_| ())
     }
 
-    /// Space on the object server of `node`.
+    /// Space on the disks of `node` that are in service, together.
     ///
     /// # Errors
-    /// ENODEV if the node stores nothing; its store was refused, or it cannot be reached.
+    /// ENODEV if the node stores nothing; its stores were refused, or it cannot be reached.
     pub async fn space(&self, node: NodeId) -> Result<DiskSpace, Error> {
+        let stores = self.spaces_on(node).await?;
+        let add = |sum: DiskSpace, space: DiskSpace| DiskSpace {
+            total: sum.total + space.total,
+            free: sum.free + space.free,
+            available: sum.available + space.available,
+        };
+        stores.iter().filter_map(|store| store.space).reduce(add).ok_or_else(|| match stores.first() {
+            Some(store) => Error::Directory {
+                path: format!("node {node}"),
+                source: std::io::Error::other(store.error.clone()),
+            },
+            None => Errno::NODEV.into(),
+        })
+    }
+
+    pub(super) async fn space_of(&self, store: StoreNumber) -> Result<DiskSpace, Error> {
         let response =
-            tokio::time::timeout(STATFS_TIMEOUT, self.peers.store(node, ObjectCall::Statfs(()))).await;
+            tokio::time::timeout(STATFS_TIMEOUT, self.peers.store(store, ObjectCall::Statfs(()))).await;
         Ok(response.map_err(|_| Errno::TIMEDOUT)??.space.unwrap_or_default())
+    }
+
+    async fn spaces_on(&self, node: NodeId) -> Result<Vec<StoreSpace>, Error> {
+        let first = StoreNumber::first_of(node);
+        let response =
+            tokio::time::timeout(STATFS_TIMEOUT, self.peers.store(first, ObjectCall::Spaces(()))).await;
+        match response.map_err(|_| Errno::TIMEDOUT)? {
+            // That node runs an older build, which has one store.
+            Err(Error::Errno(Errno::NOSYS)) => Ok(vec![StoreSpace {
+                store: first.0,
+                space: Some(self.space_of(first).await?),
+                ..StoreSpace::default()
+            }]),
+            response => Ok(response?.spaces),
+        }
+    }
+
+    /// Space on each store in the cluster. A node that does not answer has one row, with the error.
+    pub(crate) async fn df_by_store(&self) -> Vec<StoreSpace> {
+        let of = async |node| match self.spaces_on(node).await {
+            Err(Error::Errno(Errno::NODEV)) => Vec::new(),
+            Err(error) => {
+                vec![StoreSpace {
+                    store: StoreNumber::first_of(node).0,
+                    error: error.to_string(),
+                    ..StoreSpace::default()
+                }]
+            }
+            Ok(spaces) => spaces,
+        };
+        let nodes: Vec<NodeId> = self.peers.view().nodes.iter().map(|node| node.node_id()).collect();
+        join_all(nodes.into_iter().map(of)).await.concat()
     }
 
     /// Space on each object server in the cluster, by node, DOWN ones included.
@@ -214,8 +267,12 @@ impl Client {
             self.call(MetadataCall::FlushClients(())).await?;
         }
         let nodes: Vec<NodeId> = self.peers.view().lives().map(|(node, ..)| node).collect();
-        let results =
-            join_all(nodes.into_iter().map(|node| self.peers.store(node, ObjectCall::SyncStore(())))).await;
+        let results = join_all(
+            nodes
+                .into_iter()
+                .map(|node| self.peers.store(StoreNumber::first_of(node), ObjectCall::SyncStore(()))),
+        )
+        .await;
         self.sync_metadata().await?;
         Ok(results
             .into_iter()

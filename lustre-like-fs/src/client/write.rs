@@ -155,15 +155,9 @@ impl Client {
     pub(crate) async fn has_room_for(&self, ino: u64, range: &Range<u64>) -> Result<bool, Error> {
         let file = self.file(ino).await?;
         let has_room = |piece: &ObjectExtent| {
-            let (nodes, has_room) = (self.copies_of(&file, piece.stripe), self.has_room.lock());
-            // An object that does not exist yet will get the same replicas as other objects with its primary, so use their grant.
-            let granted = match file.object(piece.stripe) {
-                Some(_) => has_room.get(&nodes),
-                None => {
-                    has_room.iter().filter(|(known, _)| known[0] == nodes[0]).map(|(_, asked)| asked).max()
-                }
-            };
-            granted.is_some_and(|asked| asked.elapsed() < shrinkable(ROOM_VALID, Duration::ZERO))
+            let (stores, has_room) = (self.future_copies_of(&file, piece.stripe), self.has_room.lock());
+            let is_valid = |asked: &Instant| asked.elapsed() < shrinkable(ROOM_VALID, Duration::ZERO);
+            !stores.is_empty() && stores.iter().all(|store| has_room.get(store).is_some_and(is_valid))
         };
         Ok(file.layout.pieces(range.start, range.end - range.start).iter().all(has_room))
     }
@@ -242,10 +236,12 @@ impl Client {
         let result =
             self.call_object(file, ObjectIo { request, bulk, buffer: Some(range), exposure, skip: 0 }).await;
         if let Some(asked) = asked {
-            let (nodes, mut has_room) = (self.copies_of(file, stripe), self.has_room.lock());
+            let (stores, mut has_room) = (self.copies_of(file, stripe), self.has_room.lock());
             match &result {
-                Ok((_, response, _)) if response.has_room => drop(has_room.insert(nodes, asked)),
-                _ => has_room.retain(|others, _| !others.iter().any(|other| nodes.contains(other))),
+                Ok((_, response, _)) if response.has_room => {
+                    has_room.extend(stores.iter().map(|store| (*store, asked)))
+                }
+                _ => has_room.retain(|store, _| !stores.contains(store)),
             }
         }
         Ok(result?.1.length)

@@ -4,6 +4,7 @@ use super::{Call, CopyNodes, MigrateRequest, QuotaRequest, Request, Response, St
 use crate::admin::{self, SurveyDepth};
 use crate::mount::Mount;
 use crate::quota::{Quota, Subject, SubjectKind};
+use crate::store_number::StoreNumber;
 use crate::wire::{NamespaceOp, SetPattern};
 use crate::{Client, Error, Servers};
 use base::NodeId;
@@ -63,10 +64,12 @@ impl LocalFileService {
             }
             Call::Copies(path) => {
                 let copies = self.client.in_groups(groups).copies(&path, peer.uid(), peer.gid()).await?;
-                let nodes =
-                    |nodes: &Vec<NodeId>| CopyNodes { nodes: nodes.iter().map(|node| node.0).collect() };
+                let nodes = |stores: &Vec<StoreNumber>| CopyNodes {
+                    nodes: stores.iter().map(|store| store.node().0).collect(),
+                    stores: stores.iter().map(|store| store.0).collect(),
+                };
                 (response.copies, response.stripes) =
-                    (copies.wanted, copies.current.iter().map(nodes).collect());
+                    (copies.wanted, copies.stores.iter().map(nodes).collect());
             }
             Call::SetCopies(set) => {
                 self.client
@@ -78,6 +81,10 @@ impl LocalFileService {
             Call::ReplaceStores(node) if is_owner => {
                 response.replaced = self.client.replace_stores(NodeId(node)).await?
             }
+            Call::ReplaceStore(store) if is_owner => {
+                response.replaced = self.client.replace_store(StoreNumber(store)).await?
+            }
+            Call::Spaces(()) => response.spaces = self.client.df_by_store().await,
             Call::Leave(()) if is_owner => {
                 if let Some(mount) = &self.mount {
                     mount.leave().await?;
@@ -104,6 +111,7 @@ impl LocalFileService {
             | Call::SetScrubInterval(_)
             | Call::Migrate(_)
             | Call::ReplaceStores(_)
+            | Call::ReplaceStore(_)
             | Call::Leave(()) => {
                 return Err(Errno::PERM.into());
             }

@@ -8,9 +8,10 @@ use crate::admin::StoreState;
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::rpc::{
-    self, Callback, FORMAT, MovedDirectories, ObjectCall, ObjectId, ObjectList, ObjectStat, ObjectState,
+    self, Callback, MovedDirectories, ObjectCall, ObjectId, ObjectList, ObjectStat, ObjectState,
+    VERSIONS_FORMAT,
 };
-use base::NodeId;
+use crate::store_number::StoreNumber;
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -87,7 +88,7 @@ async fn close_handles(server: &MetadataServer) {
                 handles.extend(
                     core.coordinator
                         .namespace
-                        .ended_handles(|node, incarnation| rpc::has_ended(&view, node, incarnation)),
+                        .ended_handles(|store, incarnation| rpc::has_ended(&view, store, incarnation)),
                 );
             }
             Ok(handles)
@@ -140,13 +141,13 @@ async fn purge_round(server: &MetadataServer) -> Result<usize, Error> {
     }
     // Otherwise a failover could bring back the name without its data.
     server.sync().await?;
-    let (view, mut objects) = (server.peers.view(), Vec::new());
+    let (stores, mut objects) = (server.stores()?, Vec::new());
     for (ino, purge) in &files {
-        let copies = purge.copies().filter(|(_, node)| view.node(*node).is_some());
-        objects.extend(copies.map(|(stripe, node)| (node, ObjectId { ino: *ino, stripe }.into())));
+        let copies = purge.copies().filter(|(_, store)| stores.health.contains_key(store));
+        objects.extend(copies.map(|(stripe, store)| (store, ObjectId { ino: *ino, stripe }.into())));
     }
     let answers = server.ask_stores(objects.clone(), None, ObjectCall::Destroy).await?;
-    let failed = objects.iter().filter(|(node, object)| !answers.has((*object).into(), *node));
+    let failed = objects.iter().filter(|(store, object)| !answers.has((*object).into(), *store));
     let failed: HashSet<u64> = failed.map(|(_, object)| object.ino).collect();
     let gone: Vec<u64> = files.iter().map(|(ino, _)| *ino).filter(|ino| !failed.contains(ino)).collect();
     server.namespace(|namespace| {
@@ -208,8 +209,8 @@ pub(super) async fn ask(
     let mut asked = Vec::new();
     for inode in inodes {
         for ObjectCopies { object, current, .. } in copies_in(server, inode)? {
-            let serving = current.into_iter().filter(|node| server.store_state(*node) == StoreState::Up);
-            asked.extend(serving.map(|node| (node, object)));
+            let serving = current.into_iter().filter(|store| server.store_state(*store) == StoreState::Up);
+            asked.extend(serving.map(|store| (store, object)));
         }
     }
     server.ask_stores(asked, None, call).await
@@ -220,7 +221,7 @@ async fn changed_among(server: &MetadataServer, mut inodes: Vec<Inode>) -> Resul
     let answers = ask(server, &inodes, ObjectCall::Stat).await?;
     let is_changed = |copies: &ObjectCopies| {
         let mut seen =
-            copies.current.iter().filter_map(|node| answers.get(copies.object.into(), *node)?.ok());
+            copies.current.iter().filter_map(|store| answers.get(copies.object.into(), *store)?.ok());
         copies.current != copies.listed || seen.any(|seen| seen.stamp.is_changed)
     };
     inodes.retain(|inode| logged(copies_in(server, inode)).iter().any(is_changed));
@@ -233,7 +234,7 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
     let (mut inodes, open): (Vec<_>, Vec<_>) =
         server.namespace(|namespace| namespace.inodes(inos))?.into_iter().partition(is_due);
     let mut new_version = 0;
-    if sync && server.format()? >= FORMAT {
+    if sync && server.format()? >= VERSIONS_FORMAT {
         inodes.extend(changed_among(server, open).await?);
         new_version = server.namespace(|namespace| {
             let mut objects = inodes.iter().flat_map(Inode::placed_objects);
@@ -274,7 +275,7 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
         let wanted = server.namespace(|namespace| Ok(namespace.wanted_copies(inode)))?;
         let is_in_place = |copies: &ObjectCopies| {
             server.namespace(|namespace| {
-                Ok(copies.current.iter().all(|node| namespace.servers().contains(node)))
+                Ok(copies.current.iter().all(|store| namespace.topology().0.contains(*store)))
             })
         };
         if sync && copies.iter().any(|copies| copies.current.len() != wanted || !logged(is_in_place(copies)))
@@ -317,7 +318,7 @@ fn record_version(
         namespace.update_history(object, |history| history.unchanged_on = None)?;
         let current = namespace.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
         let seen: Option<Vec<CopyObservation>> =
-            current.iter().map(|node| answers.get(object, *node)?.ok()).collect();
+            current.iter().map(|store| answers.get(object, *store)?.ok()).collect();
         let Some(seen) = seen else { return Ok(false) };
         if seen.iter().all(|seen| seen.stamp.version >= version) {
             namespace.update_history(object, |history| {
@@ -331,18 +332,20 @@ fn record_version(
     })
 }
 
-/// The stat of the best current copy, and the nodes whose copies differ or were not seen. `None`: decide later.
-fn judge(copies: &ObjectCopies, answers: &StoreReplies) -> Option<(ObjectStat, Vec<NodeId>)> {
-    let result =
-        |node: &NodeId| answers.get(copies.object.into(), *node).map(|seen| seen.map(|seen| seen.stat));
-    let stats = || copies.current.iter().filter_map(|node| result(node)?.ok());
+/// The stat of the best current copy, and the stores whose copies differ or were not seen. `None`: decide later.
+fn judge(copies: &ObjectCopies, answers: &StoreReplies) -> Option<(ObjectStat, Vec<StoreNumber>)> {
+    let result = |store: &StoreNumber| {
+        answers.get(copies.object.into(), *store).map(|seen| seen.map(|seen| seen.stat))
+    };
+    let stats = || copies.current.iter().filter_map(|store| result(store)?.ok());
     let best = stats().find(|stat| stat.state() == ObjectState::Present).or_else(|| stats().next())?;
-    let differs =
-        |node: &NodeId| !result(node).is_some_and(|stat| stat.is_ok_and(|stat| stat.state == best.state));
-    let differing: Vec<NodeId> = copies.current.iter().copied().filter(differs).collect();
+    let differs = |store: &StoreNumber| {
+        !result(store).is_some_and(|stat| stat.is_ok_and(|stat| stat.state == best.state))
+    };
+    let differing: Vec<StoreNumber> = copies.current.iter().copied().filter(differs).collect();
     // Wait for a store that did not answer. If the best copy is lost, wait for any that was not seen: it may be better.
-    let must_wait = |node: &NodeId| {
-        best.state() == ObjectState::Lost || result(node) == Some(Err(StoreCallFailure::NoAnswer))
+    let must_wait = |store: &StoreNumber| {
+        best.state() == ObjectState::Lost || result(store) == Some(Err(StoreCallFailure::NoAnswer))
     };
     (!differing.iter().any(must_wait)).then_some((best, differing))
 }

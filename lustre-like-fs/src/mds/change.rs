@@ -4,9 +4,8 @@ use super::record::{self, COUNTERS, DentryRecord, Inode, InodeCounters, ListingR
 use super::store::{Batch, Row, Store};
 use crate::error::Error;
 use crate::layout::Layout;
-use crate::racks::Racks;
+use crate::topology::Topology;
 use crate::wire::{EntryName, MetaReply};
-use base::NodeId;
 use prost::Message;
 use rustix::io::Errno;
 use std::cell::RefCell;
@@ -36,8 +35,7 @@ pub struct MetadataTransaction<'a, S> {
     /// The caller's group.
     pub gid: u32,
     /// Where objects of new files may go.
-    pub servers: &'a [NodeId],
-    pub(crate) racks: &'a Racks,
+    pub topology: &'a Topology,
     /// The default number of copies of new files.
     pub(crate) copies: u32,
     /// Whether a file that a rename replaces stays for a few seconds; see [`super::Namespace::keep_replaced_files`].
@@ -52,7 +50,7 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
         store: &'a S,
         now: i64,
         caller: (u32, u32),
-        servers: &'a [NodeId],
+        topology: &'a Topology,
     ) -> MetadataTransaction<'a, S> {
         MetadataTransaction {
             store,
@@ -61,8 +59,7 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
             now,
             uid: caller.0,
             gid: caller.1,
-            servers,
-            racks: &crate::racks::NONE,
+            topology,
             copies: 1,
             keeps_replaced: false,
             spare: None,
@@ -224,9 +221,9 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
         if let Some(layout) = inode.layout.as_ref().filter(|_| !inode.inline().growable) {
             let osts = vec![0; layout.osts.len()];
             let mut purge = PurgeRecord { stripe_size: layout.stripe_size, osts, replicas: Vec::new() };
-            for (object, nodes) in inode.placed_objects() {
-                purge.osts[object.stripe as usize] = nodes[0].0;
-                purge.replicas.extend(nodes[1..].iter().flat_map(|node| [object.stripe, node.0]));
+            for (object, stores) in inode.placed_objects() {
+                purge.osts[object.stripe as usize] = stores[0].0;
+                purge.replicas.extend(stores[1..].iter().flat_map(|store| [object.stripe, store.0]));
             }
             if purge.osts.iter().any(|&server| server != 0) {
                 self.write(record::purge_key(inode.ino), purge.encode_to_vec());

@@ -22,6 +22,7 @@ use super::record;
 use super::store::{Batch, Store};
 use crate::error::Error;
 use crate::rpc::{self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataResponse};
+use crate::store_number::DiskNumber;
 use crate::wire::{Handle, NamespaceOp};
 use clients::Session;
 use dlm::Mode;
@@ -143,8 +144,15 @@ impl<S: Store> Coordinator<S> {
 
     fn complete(&mut self, request: &CacheRequest, response: &mut CacheResponse) -> Result<(), Error> {
         response.inos = request.wants_inos.then(|| self.namespace.take_inos()).transpose()?;
-        response.servers = self.namespace.servers().iter().map(|node| node.0).collect();
-        response.racks = Some(&self.namespace.racks).filter(|racks| !racks.first.is_empty()).cloned();
+        let (topology, digest) = self.namespace.topology();
+        if let Some(known) = request.topology {
+            response.topology_digest = Some(digest);
+            response.topology = (known != digest).then(|| topology.clone().into());
+        } else {
+            let first_disks = topology.stores().filter(|store| store.disk() == DiskNumber::FIRST);
+            response.servers = first_disks.map(|store| store.node().0).collect();
+            response.racks = Some(&topology.racks).filter(|racks| !racks.first.is_empty()).cloned();
+        }
         response.copies = self.namespace.index.settings.copies();
         Ok(())
     }

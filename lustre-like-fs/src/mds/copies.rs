@@ -12,7 +12,7 @@ use crate::rpc::{
     ClientId, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectStat, ObjectState, Placement,
     PlacementRequest, RebuildAttempt, VersionStamp, WriteOutcome,
 };
-use base::NodeId;
+use crate::store_number::{DiskNumber, StoreNumber};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -23,9 +23,20 @@ use tokio::sync::OwnedMutexGuard;
 pub struct PlacementTracker {
     /// A per-file lock, held from invalidating a placement until it has changed, and while a placement is sent to a server.
     files: FileMutex,
-    /// Any change of an object's placement ends its rebuild.
-    pub(super) rebuilds: Mutex<HashMap<ObjectId, RebuildAttempt>>,
+    /// The rebuilds that are under way, each with the stores that take part. Any change of an object's placement ends its rebuild.
+    rebuilds: Mutex<HashMap<ObjectId, (RebuildAttempt, Vec<StoreNumber>)>>,
     pub(super) registering: tokio::sync::Mutex<()>,
+}
+
+impl PlacementTracker {
+    fn rebuild_of(&self, object: ObjectId) -> Option<RebuildAttempt> {
+        self.rebuilds.lock().get(&object).map(|(rebuild, _)| *rebuild)
+    }
+
+    /// Cancels the rebuilds that a store takes part in, because it may have lost what they have read or written.
+    pub(super) fn cancel_rebuilds_on(&self, store: StoreNumber) {
+        self.rebuilds.lock().retain(|_, (_, stores)| !stores.contains(&store));
+    }
 }
 
 /// What a store has reported about its copy of an object.
@@ -42,33 +53,26 @@ pub enum StoreCallFailure {
 }
 
 #[derive(Default)]
-pub struct StoreReplies(HashMap<(ObjectId, NodeId), Result<CopyObservation, StoreCallFailure>>);
+pub struct StoreReplies(HashMap<(ObjectId, StoreNumber), Result<CopyObservation, StoreCallFailure>>);
 
 impl StoreReplies {
-    /// The node's reply about the object; `None` if it was not asked.
-    pub fn get(&self, object: ObjectId, node: NodeId) -> Option<Result<CopyObservation, StoreCallFailure>> {
-        self.0.get(&(object, node)).copied()
+    /// The store's reply about the object; `None` if it was not asked.
+    pub fn get(
+        &self,
+        object: ObjectId,
+        store: StoreNumber,
+    ) -> Option<Result<CopyObservation, StoreCallFailure>> {
+        self.0.get(&(object, store)).copied()
     }
 
     /// Whether the copy can be read.
-    pub fn has(&self, object: ObjectId, node: NodeId) -> bool {
-        self.get(object, node)
+    pub fn has(&self, object: ObjectId, store: StoreNumber) -> bool {
+        self.get(object, store)
             .is_some_and(|seen| seen.is_ok_and(|seen| seen.stat.state() != ObjectState::Lost))
     }
 }
 
 impl MetadataServer {
-    pub(super) fn store_state(&self, node: NodeId) -> StoreState {
-        let record = self.namespace(|namespace| Ok(namespace.node(node))).unwrap_or_default();
-        let view = self.peers.view();
-        match view.node(node).filter(|row| row.is_alive() && row.incarnation == record.registered) {
-            _ if record.store == 0 && record.registered != 0 && !record.has_failed => StoreState::None,
-            None => StoreState::Down,
-            Some(_) if record.has_failed => StoreState::Failed,
-            Some(_) => StoreState::Up,
-        }
-    }
-
     /// A node that this view takes for dead is not told of changes, so it is given no placement.
     pub(super) fn require_alive(&self, ClientId { node, incarnation }: ClientId) -> Result<(), Error> {
         let is_alive =
@@ -82,18 +86,18 @@ impl MetadataServer {
         };
         let history = self.namespace(|namespace| namespace.history(object))?;
         Ok(Placement {
-            current: copies.current.iter().map(|node| node.0).collect(),
-            rebuild: self.placements.rebuilds.lock().get(&object).copied(),
+            current: copies.current.iter().map(|store| store.0).collect(),
+            rebuild: self.placements.rebuild_of(object),
             assigned: copies.object.assigned,
             version: history.version,
             losses: history.losses,
             stale: copies
                 .listed
                 .iter()
-                .filter(|node| !copies.current.contains(node))
-                .map(|node| node.0)
+                .filter(|store| !copies.current.contains(store))
+                .map(|store| store.0)
                 .collect(),
-            is_expected: copies.current.iter().any(|node| self.is_expected(*node)),
+            is_expected: copies.current.iter().any(|store| self.is_expected(*store)),
         })
     }
 
@@ -125,39 +129,40 @@ impl MetadataServer {
         if request.is_suspect {
             self.scrubs.suspect(object);
         }
-        let placement = self.placement(object)?;
-        let mut failed: Vec<NodeId> = request.failed.into_iter().map(NodeId).collect();
+        let (placement, asker) =
+            (self.placement(object)?, StoreNumber::of(from.node, DiskNumber::of_field(request.disk)));
+        let mut failed: Vec<StoreNumber> = request.failed.into_iter().map(StoreNumber).collect();
         if request.takes_over {
-            let before: Vec<NodeId> = placement.nodes().take_while(|node| *node != from.node).collect();
-            if before.iter().all(|node| self.store_state(*node) != StoreState::Up) {
+            let before: Vec<StoreNumber> = placement.stores().take_while(|store| *store != asker).collect();
+            if before.iter().all(|store| self.store_state(*store) != StoreState::Up) {
                 failed.extend(before);
             }
         }
-        if failed.is_empty() || !placement.has(from.node) {
+        if failed.is_empty() || !placement.has(asker) {
             return Ok(placement);
         }
         // If a store that is out of service blames a copy on one in service, the accuser's copy is marked stale instead.
-        let is_up = |node: &NodeId| self.store_state(*node) == StoreState::Up;
-        if !is_up(&from.node) && failed.iter().any(|node| placement.has(*node) && is_up(node)) {
-            failed = vec![from.node];
+        let is_up = |store: &StoreNumber| self.store_state(*store) == StoreState::Up;
+        if !is_up(&asker) && failed.iter().any(|store| placement.has(*store) && is_up(store)) {
+            failed = vec![asker];
         }
         self.mark_locked(object, &failed).await?;
         self.placement(object)
     }
 
-    /// Marks the copies on `nodes` stale. False if that would leave no current copy.
-    pub(super) async fn mark_stale(&self, object: ObjectId, nodes: &[NodeId]) -> Result<bool, Error> {
+    /// Marks the copies on `stores` stale. False if that would leave no current copy.
+    pub(super) async fn mark_stale(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
         let _file = self.placements.files.lock(object.ino).await;
-        self.mark_locked(object, nodes).await
+        self.mark_locked(object, stores).await
     }
 
-    async fn mark_locked(&self, object: ObjectId, nodes: &[NodeId]) -> Result<bool, Error> {
+    async fn mark_locked(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
         self.invalidate(object).await?;
         self.placements.rebuilds.lock().remove(&object);
-        if nodes.iter().any(|node| self.peers.is_alive(*node)) {
+        if stores.iter().any(|store| self.peers.is_alive(store.node())) {
             self.backlog.add(object.ino);
         }
-        self.namespace(|namespace| namespace.mark_stale(object, nodes))
+        self.namespace(|namespace| namespace.mark_stale(object, stores))
     }
 
     /// Invalidates the object's placement, and gives out no new one until the guard is dropped.
@@ -169,8 +174,8 @@ impl MetadataServer {
     async fn invalidate(&self, object: ObjectId) -> Result<(), Error> {
         let call = || ObjectCall::Invalidate(ObjectList::of([object.into()]));
         let placement = self.placement(object)?;
-        let nodes: Vec<NodeId> = placement.nodes().chain(placement.target()).collect();
-        let results = join_all(nodes.into_iter().map(|node| self.peers.store(node, call()))).await;
+        let stores: Vec<StoreNumber> = placement.stores().chain(placement.target()).collect();
+        let results = join_all(stores.into_iter().map(|store| self.peers.store(store, call()))).await;
         results
             .into_iter()
             .filter_map(Result::err)
@@ -182,11 +187,12 @@ impl MetadataServer {
     pub(super) async fn begin_rebuild(
         &self,
         object: ObjectId,
-        target: NodeId,
+        target: StoreNumber,
     ) -> Result<(Placement, RebuildAttempt), Error> {
         let _file = self.lock_placement(object).await?;
         let rebuild = RebuildAttempt { target: target.0, started: now_ns() };
-        self.placements.rebuilds.lock().insert(object, rebuild);
+        let stores = self.placement(object)?.stores().chain([target]).collect();
+        self.placements.rebuilds.lock().insert(object, (rebuild, stores));
         Ok((self.placement(object)?, rebuild))
     }
 
@@ -197,14 +203,14 @@ impl MetadataServer {
         rebuild: RebuildAttempt,
         is_complete: bool,
     ) -> Result<(), Error> {
-        let target = NodeId(rebuild.target);
-        let stands = || self.placements.rebuilds.lock().get(&object) == Some(&rebuild);
+        let target = StoreNumber(rebuild.target);
+        let stands = || self.placements.rebuild_of(object) == Some(rebuild);
         let version = || Ok::<_, Error>(self.namespace(|namespace| namespace.history(object))?.version);
         loop {
             // Unless the rebuild was cancelled, its target has every acknowledged change, and so can be given the object's version.
             let (new_version, mut is_stamped) = (version()?, is_complete && stands());
             if is_stamped && new_version != 0 {
-                let run = self.namespace(|namespace| Ok(namespace.node(target).run))?;
+                let run = self.namespace(|namespace| Ok(namespace.store_record(target).run))?;
                 let list = ObjectList { run, new_version, ..ObjectList::of([object.into()]) };
                 let stamped =
                     self.peers.store(target, ObjectCall::SyncAndStat(list)).await.unwrap_or_default();
@@ -226,32 +232,32 @@ impl MetadataServer {
         }
     }
 
-    /// One RPC to each store, about copies that should have their objects' versions. `registering`: a node and its new run.
+    /// One RPC to each store, about copies that should have their objects' versions. `registering`: a store and its new run.
     pub(super) async fn ask_stores(
         &self,
-        copies: Vec<(NodeId, ObjectRef)>,
-        registering: Option<(NodeId, u64)>,
+        copies: Vec<(StoreNumber, ObjectRef)>,
+        registering: Option<(StoreNumber, u64)>,
         call: impl Fn(ObjectList) -> ObjectCall,
     ) -> Result<StoreReplies, Error> {
-        let mut lists: BTreeMap<NodeId, ObjectList> = BTreeMap::new();
+        let mut lists: BTreeMap<StoreNumber, ObjectList> = BTreeMap::new();
         self.namespace(|namespace| {
-            for (node, object) in copies {
-                let list = lists.entry(node).or_default();
+            for (store, object) in copies {
+                let list = lists.entry(store).or_default();
                 list.run = registering
-                    .filter(|(new, _)| *new == node)
-                    .map_or(namespace.node(node).run, |(_, run)| run);
+                    .filter(|(new, _)| *new == store)
+                    .map_or(namespace.store_record(store).run, |(_, run)| run);
                 list.objects.push(ObjectRef { version: namespace.history(object.into())?.version, ..object });
             }
             Ok(())
         })?;
         let calls: Vec<_> =
-            lists.iter().map(|(node, list)| self.peers.store(*node, call(list.clone()))).collect();
+            lists.iter().map(|(store, list)| self.peers.store(*store, call(list.clone()))).collect();
         let mut answers = StoreReplies::default();
-        for (response, (node, list)) in join_all(calls).await.into_iter().zip(lists) {
-            let copies = list.objects.into_iter().map(|object| (object.into(), node));
+        for (response, (store, list)) in join_all(calls).await.into_iter().zip(lists) {
+            let copies = list.objects.into_iter().map(|object| (object.into(), store));
             match response {
                 Ok(response) => {
-                    self.note_generation(node, list.run, response.generation)?;
+                    self.note_generation(store, list.run, response.generation)?;
                     let stamps =
                         response.stamps.into_iter().chain(std::iter::repeat(VersionStamp::default()));
                     answers.0.extend(
@@ -265,7 +271,7 @@ impl MetadataServer {
                     );
                 }
                 Err(error) => {
-                    tracing::debug!(%node, %error, "background work on objects failed");
+                    tracing::debug!(%store, %error, "background work on objects failed");
                     let is_final = matches!(error, Error::Down { .. } | Error::Directory { .. });
                     let failure =
                         if is_final { StoreCallFailure::OutOfService } else { StoreCallFailure::NoAnswer };

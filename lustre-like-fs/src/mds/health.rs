@@ -8,6 +8,7 @@ use crate::admin::{NodeStatus, StoreState, SurveyFindings};
 use crate::error::Error;
 use crate::health::{Health, HealthProblemKind, ScrubStatus, SoleCopies};
 use crate::rpc::FORMAT;
+use crate::store_number::StoreNumber;
 use base::NodeId;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -97,7 +98,7 @@ impl MetadataServer {
             self.explain_store(status, &mut health)?;
             let slow = self
                 .reports
-                .latest(NodeId(status.node))
+                .latest(StoreNumber(status.node))
                 .filter(|_| self.peers.is_alive(NodeId(status.node)))
                 .unwrap_or_default()
                 .slow;
@@ -120,11 +121,11 @@ impl MetadataServer {
         let (node, number) = (NodeId(status.node), status.node);
         let (record, report) = (
             self.namespace(|namespace| Ok(namespace.node(node)))?,
-            self.reports.latest(node).unwrap_or_default(),
+            self.reports.latest(StoreNumber(number)).unwrap_or_default(),
         );
         let mut add = |kind, what: String, remedy: String| health.add(kind, number, what, remedy);
         let out = |why: &str| format!("the store of node {node} is out of service: {why}");
-        match (status.store(), self.reports.must_reach(node).first()) {
+        match (status.store(), self.reports.must_reach(StoreNumber(number)).first()) {
             (StoreState::Down, _) if self.peers.is_alive(node) => add(
                 HealthProblemKind::StoreOut,
                 out("it is starting"),

@@ -18,8 +18,9 @@ use super::record::{self, DIRECTORY, Inode, NodeRecord, PurgeRecord, ROOT};
 use super::store::{Batch, Store};
 use crate::error::Error;
 use crate::layout::Layout;
-use crate::racks::Racks;
 use crate::rpc::{Extent, FileLock, MetadataCall, MetadataResponse, MovedDirectory, ObjectId};
+use crate::store_number::StoreNumber;
+use crate::topology::Topology;
 use crate::wire::{Handle, MetaReply, MetaRequest, OperationId};
 use base::NodeId;
 use index::Index;
@@ -36,8 +37,8 @@ const REPLACED_KEPT_NS: u64 = 3_000_000_000;
 /// The namespace of the filesystem.
 pub struct Namespace<S> {
     store: S,
-    servers: Vec<NodeId>,
-    pub(super) racks: Racks,
+    topology: Topology,
+    topology_digest: u64,
     /// Counts of degraded files, kept from the first [`Namespace::count`] on.
     pub(super) census: Option<census::RedundancyCensus>,
     /// The kept replies of each source.
@@ -79,8 +80,8 @@ impl<S: Store> Namespace<S> {
         }
         let mut namespace = Namespace {
             store,
-            servers: Vec::new(),
-            racks: Racks::default(),
+            topology: Topology::default(),
+            topology_digest: Topology::default().digest(),
             census: None,
             kept,
             index,
@@ -159,13 +160,13 @@ impl<S: Store> Namespace<S> {
         &mut self.store
     }
 
-    pub(super) fn servers(&self) -> &[NodeId] {
-        &self.servers
+    /// The stores that new objects may go to, and the digest of that.
+    pub(super) fn topology(&self) -> (&Topology, u64) {
+        (&self.topology, self.topology_digest)
     }
 
-    /// The object servers that new files may be laid out over, ordered by node number.
-    pub fn set_servers(&mut self, servers: Vec<NodeId>) {
-        self.servers = servers;
+    pub(crate) fn set_topology(&mut self, topology: Topology) {
+        (self.topology_digest, self.topology) = (topology.digest(), topology);
     }
 
     /// Carries out one request at time `now` (nanoseconds since 1970).
@@ -205,9 +206,9 @@ impl<S: Store> Namespace<S> {
         now: i64,
         work: impl FnOnce(&mut MetadataTransaction<'_, S>) -> Result<T, Error>,
     ) -> (Result<T, Error>, ReadSet, Batch) {
-        let mut change = MetadataTransaction::new(&self.store, now, (0, 0), &self.servers);
+        let mut change = MetadataTransaction::new(&self.store, now, (0, 0), &self.topology);
         (change.keeps_replaced, change.reads) = (self.keeps_replaced, Some(Default::default()));
-        (change.copies, change.racks) = (self.index.settings.copies(), &self.racks);
+        change.copies = self.index.settings.copies();
         let result = work(&mut change);
         let reads = change.reads.take().unwrap_or_default().into_inner();
         let writes = if result.is_ok() { change.into_batch() } else { Batch::new() };
@@ -233,7 +234,7 @@ impl<S: Store> Namespace<S> {
         now: i64,
         work: impl FnOnce(&mut MetadataTransaction<'_, S>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut change = MetadataTransaction::new(&self.store, now, (0, 0), &self.servers);
+        let mut change = MetadataTransaction::new(&self.store, now, (0, 0), &self.topology);
         let result = work(&mut change)?;
         let batch = change.into_batch();
         self.commit(batch).map(|()| result)
@@ -311,7 +312,7 @@ impl<S: Store> Namespace<S> {
             }
         }
         rows.insert(record::COUNTERS.to_vec(), Some(counters.encode_to_vec()));
-        rows.insert(record::node_key(node), Some(record.encode_to_vec()));
+        rows.insert(record::store_key(StoreNumber::first_of(node)), Some(record.encode_to_vec()));
         self.commit(rows).map(|()| changed)
     }
 
@@ -360,13 +361,34 @@ impl<S: Store> Namespace<S> {
     }
 
     pub(super) fn node(&self, node: NodeId) -> NodeRecord {
-        self.index.nodes.get(&node).copied().unwrap_or_default()
+        self.store_record(StoreNumber::first_of(node))
     }
 
     pub(super) fn put_node(&mut self, node: NodeId, record: NodeRecord) -> Result<(), Error> {
-        let changed =
-            (record != self.node(node)).then(|| (record::node_key(node), Some(record.encode_to_vec())));
+        self.put_store_record(StoreNumber::first_of(node), record)
+    }
+
+    pub(super) fn store_record(&self, store: StoreNumber) -> NodeRecord {
+        self.index.stores.get(&store).copied().unwrap_or_default()
+    }
+
+    pub(super) fn put_store_record(&mut self, store: StoreNumber, record: NodeRecord) -> Result<(), Error> {
+        let changed = (record != self.store_record(store))
+            .then(|| (record::store_key(store), Some(record.encode_to_vec())));
         self.commit(changed.into_iter().collect())
+    }
+
+    /// The stores of a node that have ever registered, and always its first.
+    pub(super) fn stores_of(&self, node: NodeId) -> Vec<StoreNumber> {
+        let first = StoreNumber::first_of(node);
+        let others =
+            self.index.stores.keys().copied().filter(|store| store.node() == node && *store != first);
+        [first].into_iter().chain(others).collect()
+    }
+
+    /// Whether the store is being emptied, alone or with its node.
+    pub(super) fn is_draining(&self, store: StoreNumber) -> bool {
+        self.store_record(store).is_disk_draining || self.node(store.node()).draining
     }
 
     /// At most `limit` files whose objects are to be destroyed. They are not returned again before

@@ -11,8 +11,8 @@ use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
 use crate::quota::{Limits, Quota, Subject, SubjectKind, Usage};
 use crate::rpc::{
-    Callback, ClientId, FORMAT, ObjectCall, QuotaCall, QuotaResponse, ReserveCredit, Round, SETTLED_VALID,
-    SetQuota,
+    Callback, ClientId, ObjectCall, QuotaCall, QuotaResponse, ReserveCredit, Round, SETTLED_VALID, SetQuota,
+    VERSIONS_FORMAT,
 };
 use futures_util::future::join_all;
 use ledger::{Ledger, UsageBySubject};
@@ -180,7 +180,7 @@ impl MetadataServer {
 
     /// Returns when the usage of all inodes is known. An older build would not keep it right.
     async fn count_usage(&self) -> Result<(), Error> {
-        if self.format()? < FORMAT {
+        if self.format()? < VERSIONS_FORMAT {
             return Err(Errno::NOSYS.into());
         }
         while !self.namespace(|namespace| namespace.count_usage())? {

@@ -13,14 +13,13 @@ use super::server::MetadataServer;
 use crate::admin::StoreState;
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
-use crate::racks::Racks;
 use crate::rpc::{Damage, ObjectCall, ObjectId, ObjectList, RebuildStep};
-use base::NodeId;
+use crate::store_number::StoreNumber;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use plan::{RebuildAction, StoreHealth, StoreStates};
+use plan::{RebuildAction, StoreStates};
 use rustix::io::Errno;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedMutexGuard};
@@ -43,8 +42,6 @@ const MARKS_PER_PAGE: usize = 256;
 pub struct RebuildBacklog {
     due: Mutex<InodeSet>,
     changed: Notify,
-    /// Since when stores have been out of service, as far as this leader knows.
-    away: Mutex<HashMap<NodeId, Instant>>,
     /// The files that wait for the next retry.
     failed: Mutex<InodeSet>,
     next_transfer: Mutex<Option<Instant>>,
@@ -90,52 +87,6 @@ impl RebuildBacklog {
 }
 
 impl MetadataServer {
-    pub(super) fn stores(&self) -> Result<StoreStates, Error> {
-        let view = self.peers.view();
-        let mut stores = StoreStates { racks: Racks::of(&view), ..StoreStates::default() };
-        for node in view.nodes.iter().map(membership::Node::node_id) {
-            let record = self.namespace(|namespace| Ok(namespace.node(node)))?;
-            stores.health.insert(node, self.store_health(node)?.0);
-            stores.eligible.extend((record.accepts_objects && !record.draining).then_some(node));
-            stores.full.extend(self.reports.is_full(node).then_some(node));
-        }
-        Ok(stores)
-    }
-
-    /// The store's state, and for how long it has been out of service.
-    fn store_health(&self, node: NodeId) -> Result<(StoreHealth, Duration), Error> {
-        let (record, delay) = self
-            .namespace(|namespace| Ok((namespace.node(node), namespace.index.settings.rebuild_delay_s())))?;
-        if self.store_state(node) == StoreState::Up {
-            self.backlog.away.lock().remove(&node);
-            return Ok((
-                if record.draining { StoreHealth::Draining } else { StoreHealth::Good },
-                Duration::ZERO,
-            ));
-        }
-        let away = self.backlog.away.lock().entry(node).or_insert_with(Instant::now).elapsed();
-        Ok((
-            if away.as_secs() >= delay.into() || record.draining {
-                StoreHealth::Lost
-            } else {
-                StoreHealth::Away
-            },
-            away,
-        ))
-    }
-
-    /// Whether I/O should wait for this store. One that does not open, or whose disk keeps failing, is not worth it.
-    pub(super) fn is_expected(&self, node: NodeId) -> bool {
-        let record = self.namespace(|namespace| Ok(namespace.node(node))).unwrap_or_default();
-        match self.peers.view().node(node).and_then(|_| self.store_health(node).ok()) {
-            None | Some((StoreHealth::Lost, _)) => false,
-            Some((_, away)) if self.store_state(node) == StoreState::Failed => {
-                record.is_stalled || (record.has_lost_writes && away < self.peers.hang_limit())
-            }
-            Some(_) => true,
-        }
-    }
-
     async fn pass(&self, due: InodeSet) -> Result<(), Error> {
         if !due.all {
             let inos: Vec<u64> = due.inos.into_iter().collect();
@@ -165,9 +116,7 @@ impl MetadataServer {
         self.namespace(|namespace| {
             for inode in &inodes {
                 let wanted = namespace.wanted_copies(inode);
-                let is_due = |copies: &ObjectCopies| {
-                    stores.next_step(&copies.listed, &copies.current, wanted, &[], 0).is_some()
-                };
+                let is_due = |copies: &ObjectCopies| stores.next_step(copies, wanted, &[]).is_some();
                 objects.extend(
                     namespace.copies_in(inode).filter(is_due).map(|copies| (copies.object.into(), wanted)),
                 );
@@ -184,24 +133,23 @@ impl MetadataServer {
         while failed.len() < FAILURES_MAX
             && let Some(copies) = self.namespace(|namespace| namespace.copies_of(object))?
         {
-            let (stores, spread) = (self.stores()?, object.ino as usize + object.stripe as usize);
-            let (node, result) =
-                match stores.next_step(&copies.listed, &copies.current, wanted, &failed, spread) {
-                    None => break,
-                    Some(RebuildAction::CopyTo(node)) => {
-                        (node, self.copy(&copies, node, true).await.map(|damage| compared = Some(damage)))
-                    }
-                    Some(RebuildAction::Remove(node)) => {
-                        (node, self.unlist(object, node, compared.clone()).await)
-                    }
-                };
+            let stores = self.stores()?;
+            let (store, result) = match stores.next_step(&copies, wanted, &failed) {
+                None => break,
+                Some(RebuildAction::CopyTo(store)) => {
+                    (store, self.copy(&copies, store, true).await.map(|damage| compared = Some(damage)))
+                }
+                Some(RebuildAction::Remove(store)) => {
+                    (store, self.unlist(object, store, compared.clone()).await)
+                }
+            };
             match result {
                 Ok(()) | Err(Error::Errno(Errno::NOENT)) => {}
                 Err(Error::Stopped) => return Ok(()),
                 Err(error) => {
-                    tracing::warn!(object.ino, object.stripe, %node, %error, "cannot rebuild a copy; it is tried again later");
+                    tracing::warn!(object.ino, object.stripe, %store, %error, "cannot rebuild a copy; it is tried again later");
                     self.backlog.failed.lock().add(object.ino);
-                    failed.push(node);
+                    failed.push(store);
                     if matches!(error, Error::Errno(crate::rpc::MISDIRECTED)) {
                         tokio::time::sleep(CANCELLED_PAUSE).await;
                     }
@@ -211,12 +159,12 @@ impl MetadataServer {
         Ok(())
     }
 
-    /// Removes the copy on `node` from the inode, once the other copies are known not to need it for a repair. `compared` is
+    /// Removes the copy on `store` from the inode, once the other copies are known not to need it for a repair. `compared` is
     /// the unrepaired damage from a comparison that has just run, if one has.
     async fn unlist(
         &self,
         object: ObjectId,
-        node: NodeId,
+        store: StoreNumber,
         compared: Option<Vec<Damage>>,
     ) -> Result<(), Error> {
         let damage = match compared {
@@ -226,28 +174,29 @@ impl MetadataServer {
         let (copies, stores) =
             (self.namespace(|namespace| namespace.copies_of(object))?.ok_or(Errno::NOENT)?, self.stores()?);
         // The copy may still help with a repair: a store that counts as in service may have been unable to read it just now.
-        let may_help = stores.health.contains_key(&node)
-            && !self.namespace(|namespace| Ok(namespace.node(node).draining))?;
+        let may_help = stores.health.contains_key(&store)
+            && !self.namespace(|namespace| Ok(namespace.is_draining(store)))?;
         if damage.iter().any(|damage| damage.is_conflict || may_help) {
             return Err(Errno::UCLEAN.into());
         }
-        let is_spare = copies.current.iter().any(|other| *other != node && stores.serves(*other));
-        if !is_spare || !self.mark_stale(object, &[node]).await? {
+        let is_spare = copies.current.iter().any(|other| *other != store && stores.serves(*other));
+        if !is_spare || !self.mark_stale(object, &[store]).await? {
             return Err(Errno::AGAIN.into());
         }
-        self.run(|change| change.move_stale_copy(object, node, false)).await
+        self.run(|change| change.move_stale_copy(object, store, false)).await
     }
 
     /// Copies an object to `target`. Returns the damage that no copy could repair.
     async fn copy(
         &self,
         copies: &ObjectCopies,
-        target: NodeId,
+        target: StoreNumber,
         is_throttled: bool,
     ) -> Result<Vec<Damage>, Error> {
         let (object, stores) = (ObjectId::from(copies.object), self.stores()?);
-        let (lost, rest) =
-            copies.current.split_at(copies.current.iter().take_while(|node| !stores.serves(**node)).count());
+        let (lost, rest) = copies
+            .current
+            .split_at(copies.current.iter().take_while(|store| !stores.serves(**store)).count());
         if !lost.is_empty() {
             let source = *rest.first().ok_or(Errno::AGAIN)?;
             let is_readable = self
@@ -303,25 +252,24 @@ impl MetadataServer {
 
     /// Destroys the stale copies of these files that no inode lists.
     async fn remove_garbage(&self, first: u64, last: u64) -> Result<(), Error> {
-        let view = self.peers.view();
-        let end = Bound::Included((ObjectId { ino: last, stripe: u32::MAX }, NodeId(u32::MAX)));
-        let mut start = Bound::Included((ObjectId { ino: first, stripe: 0 }, NodeId(0)));
+        let end = Bound::Included((ObjectId { ino: last, stripe: u32::MAX }, StoreNumber(u32::MAX)));
+        let mut start = Bound::Included((ObjectId { ino: first, stripe: 0 }, StoreNumber(0)));
         loop {
-            let marks: Vec<(ObjectId, NodeId)> = self.namespace(|namespace| {
+            let marks: Vec<(ObjectId, StoreNumber)> = self.namespace(|namespace| {
                 Ok(namespace.index.stale.range((start, end)).take(MARKS_PER_PAGE).copied().collect())
             })?;
             let Some(&mark) = marks.last() else { return Ok(()) };
             start = Bound::Excluded(mark);
-            for (object, node) in marks {
-                let is_removed = view.node(node).is_none();
-                if !is_removed && self.store_state(node) != StoreState::Up {
+            for (object, store) in marks {
+                let is_removed = self.is_removed(store)?;
+                if !is_removed && self.store_state(store) != StoreState::Up {
                     continue;
                 }
                 let is_garbage = || {
                     self.namespace(|namespace| {
                         let is_listed =
-                            namespace.copies_of(object)?.is_some_and(|copies| copies.listed.contains(&node));
-                        Ok(!is_listed && namespace.index.stale.contains(&(object, node)))
+                            namespace.copies_of(object)?.is_some_and(|copies| copies.listed.contains(&store));
+                        Ok(!is_listed && namespace.index.stale.contains(&(object, store)))
                     })
                 };
                 if !is_garbage()? {
@@ -333,8 +281,8 @@ impl MetadataServer {
                 }
                 self.sync().await?;
                 let destroy = ObjectCall::Destroy(ObjectList::of([object.into()]));
-                match is_removed || self.peers.store(node, destroy).await.is_ok() {
-                    true => self.namespace(|namespace| namespace.unmark(object, node))?,
+                match is_removed || self.peers.store(store, destroy).await.is_ok() {
+                    true => self.namespace(|namespace| namespace.unmark(object, store))?,
                     false => self.backlog.failed.lock().add(object.ino),
                 }
             }
@@ -345,11 +293,13 @@ impl MetadataServer {
 
 /// Works through the backlog of rebuilds until it is dropped.
 pub async fn run(server: &MetadataServer) {
-    let (mut stores, mut retry_at, mut pause) = (StoreStates::default(), Instant::now(), RETRY[0]);
+    let (mut stores, mut retry_at, mut pause) =
+        (std::sync::Arc::new(StoreStates::default()), Instant::now(), RETRY[0]);
     loop {
         let mut due = std::mem::take(&mut *server.backlog.due.lock());
-        let before = std::mem::replace(&mut stores, logged(server.stores()));
-        if before != stores {
+        logged(server.weigh_stores());
+        let before = std::mem::replace(&mut stores, server.tracked.latest());
+        if !stores.is_like(&before) {
             (due.all, pause) = (true, RETRY[0]);
         }
         if Instant::now() >= retry_at && !server.backlog.failed.lock().is_empty() {

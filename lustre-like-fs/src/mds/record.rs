@@ -8,12 +8,12 @@
 //!  'b' ino:8                                          -> data crc32c:4    inline data
 //!  'o' ino:8 node:4 incarnation:8 handle:8            -> "w" or empty     an open file; node 0: kept from time `handle`
 //!  'q' ino:8                                          -> PurgeRecord      objects of a file that is gone, to be destroyed
-//!  's' ino:8 stripe:4 node:4                          -> empty            a stale copy
+//!  's' ino:8 stripe:4 store:4                         -> empty            a stale copy
 //!  'v' ino:8 stripe:4                                 -> ObjectHistory
 //!  'e' ino:8 stripe:4                                 -> DamageRecord     damage that could not be repaired
 //!  'u' ino:8                                          -> "c" or empty     written and not yet seen on disk; c: closed
 //!  'l' ino:8                                          -> FileLocksRecord
-//!  'n' node:8                                         -> NodeRecord
+//!  'n' store:8                                        -> NodeRecord
 //!  'r' node:4 source:8 sequence:8                     -> MetaReply        what a change was answered with
 //!  'm'                                                -> InodeCounters
 //!  'g'                                                -> Settings
@@ -28,8 +28,8 @@
 use crate::layout::{Layout, StripePattern};
 use crate::quota::{Limits, Subject};
 use crate::rpc::{FileLock, InlineData, NamesVersion, ObjectId, ObjectMap, ObjectRef};
+use crate::store_number::StoreNumber;
 use crate::wire::{Attr, EntryName, OperationId};
-use base::NodeId;
 
 #[doc(hidden)]
 pub use crate::compat::mds_record::*;
@@ -145,19 +145,20 @@ pub(crate) struct QuotaRecord {
 pub(crate) struct PurgeRecord {
     #[prost(uint64, tag = "1")]
     pub stripe_size: u64,
-    /// The node of each object's first copy; 0: there is no such object.
+    /// The store of each object's first copy; 0: there is no such object.
     #[prost(uint32, repeated, tag = "2")]
     pub osts: Vec<u32>,
-    /// The other copies: stripe and node, in turn.
+    /// The other copies: stripe and store, in turn.
     #[prost(uint32, repeated, tag = "3")]
     pub replicas: Vec<u32>,
 }
 
 impl PurgeRecord {
-    /// The stripe index and node of each copy to be destroyed.
-    pub fn copies(&self) -> impl Iterator<Item = (u32, NodeId)> {
-        let replicas = self.replicas.as_chunks().0.iter().map(|&[stripe, node]| (stripe, node));
-        (0..).zip(self.osts.iter().copied()).chain(replicas).map(|(stripe, node)| (stripe, NodeId(node)))
+    /// The stripe index and store of each copy to be destroyed.
+    pub fn copies(&self) -> impl Iterator<Item = (u32, StoreNumber)> {
+        let replicas = self.replicas.as_chunks().0.iter().map(|&[stripe, store]| (stripe, store));
+        let copies = (0..).zip(self.osts.iter().copied()).chain(replicas).filter(|(_, store)| *store != 0);
+        copies.map(|(stripe, store)| (stripe, StoreNumber(store)))
     }
 }
 
@@ -168,7 +169,7 @@ pub(crate) struct FileLocksRecord {
     pub granted: Vec<FileLock>,
 }
 
-/// What the metadata server knows of a node.
+/// What the metadata server knows of a store. The record of a node's first store also describes the node itself.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct NodeRecord {
     #[prost(bool, tag = "1")]
@@ -188,6 +189,7 @@ pub(crate) struct NodeRecord {
     /// The node's object store is out of service.
     #[prost(bool, tag = "8")]
     pub has_failed: bool,
+    /// The whole node is being drained.
     #[prost(bool, tag = "9")]
     pub draining: bool,
     /// This field and the next three are copied from the node's [`crate::rpc::Registration`].
@@ -214,6 +216,12 @@ pub(crate) struct NodeRecord {
     /// As in its [`crate::rpc::Registration`]. An older leader drops this field, and the next report restores it.
     #[prost(bool, tag = "18")]
     pub knows_delegations: bool,
+    /// This store alone is being drained.
+    #[prost(bool, tag = "19")]
+    pub is_disk_draining: bool,
+    /// As in its [`crate::rpc::Registration`].
+    #[prost(bool, tag = "20")]
+    pub is_unlisted: bool,
 }
 
 /// What is known of an object besides its inode. No cache lock covers it, so it can change while the file is written.
@@ -233,7 +241,7 @@ pub(crate) struct ObjectHistory {
     /// The version before it was raised to keep a rolled-back copy from serving.
     #[prost(uint64, optional, tag = "5")]
     pub former_version: Option<u64>,
-    /// A node whose copy was marked stale while the file was closed. Until the file is written, it has missed no change.
+    /// A store whose copy was marked stale while the file was closed. Until the file is written, it has missed no change.
     #[prost(uint32, optional, tag = "6")]
     pub unchanged_on: Option<u32>,
 }
@@ -328,16 +336,16 @@ impl Inode {
         self.objects.as_ref().map(|map| map.inline).unwrap_or_default()
     }
 
-    /// Its objects that may exist, with the nodes of their copies, stale ones included.
-    pub(crate) fn placed_objects(&self) -> impl Iterator<Item = (ObjectRef, Vec<NodeId>)> {
+    /// Its objects that may exist, with the stores of their copies, stale ones included.
+    pub(crate) fn placed_objects(&self) -> impl Iterator<Item = (ObjectRef, Vec<StoreNumber>)> {
         self.objects.iter().zip(&self.layout).flat_map(|(map, layout)| {
-            map.objects.iter().map(|object| (object.reference(self.ino), object.nodes(layout)))
+            map.objects.iter().map(|object| (object.reference(self.ino), object.stores(layout)))
         })
     }
 
-    pub(crate) fn placed_object(&self, stripe: u32) -> Option<(ObjectRef, Vec<NodeId>)> {
+    pub(crate) fn placed_object(&self, stripe: u32) -> Option<(ObjectRef, Vec<StoreNumber>)> {
         let object = self.objects.as_ref()?.get(stripe)?;
-        Some((object.reference(self.ino), object.nodes(self.layout.as_ref()?)))
+        Some((object.reference(self.ino), object.stores(self.layout.as_ref()?)))
     }
 
     /// Its attributes, as far as the metadata server knows them.
@@ -444,15 +452,15 @@ pub(crate) fn stale_prefix(object: ObjectId) -> Vec<u8> {
     object_key(STALE, object)
 }
 
-pub(crate) fn stale_key(object: ObjectId, node: NodeId) -> Vec<u8> {
-    [&stale_prefix(object)[..], &node.0.to_be_bytes()].concat()
+pub(crate) fn stale_key(object: ObjectId, store: StoreNumber) -> Vec<u8> {
+    [&stale_prefix(object)[..], &store.0.to_be_bytes()].concat()
 }
 
-pub(crate) fn stale_of_key(key: &[u8]) -> Option<(ObjectId, NodeId)> {
+pub(crate) fn stale_of_key(key: &[u8]) -> Option<(ObjectId, StoreNumber)> {
     let (ino, rest) = key.strip_prefix(STALE)?.split_first_chunk()?;
-    let (stripe, node) = rest.split_first_chunk()?;
+    let (stripe, store) = rest.split_first_chunk()?;
     let object = ObjectId { ino: u64::from_be_bytes(*ino), stripe: u32::from_be_bytes(*stripe) };
-    Some((object, NodeId(u32::from_be_bytes(node.try_into().ok()?))))
+    Some((object, StoreNumber(u32::from_be_bytes(store.try_into().ok()?))))
 }
 
 pub(crate) fn subject_key(prefix: &[u8], subject: Subject) -> Vec<u8> {
@@ -468,8 +476,8 @@ pub(crate) fn locks_value(granted: Vec<FileLock>) -> Option<Vec<u8>> {
     (!granted.is_empty()).then(|| prost::Message::encode_to_vec(&FileLocksRecord { granted }))
 }
 
-pub(crate) fn node_key(node: NodeId) -> Vec<u8> {
-    key(NODES[0], node.0.into(), &[])
+pub(crate) fn store_key(store: StoreNumber) -> Vec<u8> {
+    key(NODES[0], store.0.into(), &[])
 }
 
 /// Key of an [`Inode`].
@@ -561,7 +569,7 @@ mod tests {
             let operation = OperationId { node, source: incarnation, sequence: handle };
             prop_assert_eq!(operation_of_key(&reply_key(&operation)), Some(operation));
             let object = ObjectId { ino, stripe: handle as u32 };
-            prop_assert_eq!(stale_of_key(&stale_key(object, NodeId(node))), Some((object, NodeId(node))));
+            prop_assert_eq!(stale_of_key(&stale_key(object, StoreNumber(node))), Some((object, StoreNumber(node))));
         }
 
         #[test]

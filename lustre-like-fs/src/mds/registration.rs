@@ -11,9 +11,10 @@ use super::store::Batch;
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::rpc::{
-    ClientId, FORMAT, ObjectCall, ObjectId, ObjectState, Registration, RegistrationStatus, VersionStamp,
+    ClientId, DISKS_FORMAT, FORMAT, ObjectCall, ObjectId, ObjectState, Registration, RegistrationStatus,
+    VersionStamp,
 };
-use base::NodeId;
+use crate::store_number::{DiskNumber, StoreNumber};
 use prost::Message;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ const FILES_PER_PAGE: usize = 256;
 /// What has happened to a store since it last served.
 #[derive(Clone, Copy)]
 struct StoreRestart {
-    node: NodeId,
+    store: StoreNumber,
     /// The `run` of the store's new registration.
     run: u64,
     /// Synced writes may be gone.
@@ -42,11 +43,13 @@ impl MetadataServer {
         new: Registration,
     ) -> Result<RegistrationStatus, Error> {
         self.require_alive(from)?;
-        if new.store != 0 && new.format.max(2) < self.format()? {
-            tracing::error!(node = %from.node, "its object store is refused: the filesystem has format {FORMAT}; upgrade that node");
+        let (store, format) = (new.store_on(from.node), self.format()?);
+        if new.store != 0 && new.format.max(2) < format {
+            tracing::error!(node = %from.node, "its object store is refused: the filesystem has format {format}; upgrade that node");
             return Err(Errno::PROTO.into());
         }
-        let record = || self.namespace(|namespace| Ok(namespace.node(from.node)));
+        self.require_format_for(store)?;
+        let record = || self.namespace(|namespace| Ok(namespace.store_record(store)));
         let is_quick = new.has_failed && record()?.registered == from.incarnation;
         // Registrations are serialized, so that of two restarted servers the second sees the first as running.
         let turn = if is_quick { None } else { Some(self.placements.registering.lock().await) };
@@ -54,7 +57,7 @@ impl MetadataServer {
         // A smaller run means that this request was overtaken, or that the node's clock was set back.
         if new.run < old.run
             && new.run != 0
-            && self.identify(from.node).await?.is_none_or(|now| now.run != new.run)
+            && self.identify(store).await?.is_none_or(|now| now.run != new.run)
         {
             return Err(Errno::AGAIN.into());
         }
@@ -67,12 +70,12 @@ impl MetadataServer {
         }
         self.require_alive(from)?;
         self.namespace(|namespace| {
-            let old = namespace.node(from.node);
+            let old = namespace.store_record(store);
             if old.registered != from.incarnation || old.has_failed || is_rolled_back {
                 // The store's copies of unsynced files may have become shorter than their recorded sizes.
                 namespace.index.closed.extend(namespace.index.unsynced.all());
             }
-            namespace.put_node(from.node, registered(old, &new, from, is_rolled_back))
+            namespace.put_store_record(store, registered(old, &new, from, is_rolled_back))
         })?;
         drop(turn);
         if !new.knows_delegations {
@@ -85,21 +88,27 @@ impl MetadataServer {
             self.scrubs.stores_changed();
             self.apply_view()?;
         }
-        self.standing(from, new.run)
+        self.standing(from, store, new.run)
     }
 
     /// The newest format takes effect when every node can read it.
     pub(super) fn adopt_format(&self) -> Result<(), Error> {
         let view = self.peers.view();
         self.namespace(|namespace| {
-            if namespace.index.format >= FORMAT
-                || view.nodes.iter().any(|row| namespace.node(row.node_id()).format < FORMAT)
-            {
+            let known = view.nodes.iter().map(|row| namespace.node(row.node_id()).format);
+            let format = known.min().unwrap_or(0).min(FORMAT);
+            if format <= namespace.index.format.max(2) {
                 return Ok(());
             }
-            tracing::info!("all nodes can read format {FORMAT} of the filesystem, so it takes effect");
-            namespace.commit(Batch::from([(record::FORMAT.to_vec(), Some(FORMAT.encode_to_vec()))]))
+            tracing::info!("all nodes can read format {format} of the filesystem, so it takes effect");
+            namespace.commit(Batch::from([(record::FORMAT.to_vec(), Some(format.encode_to_vec()))]))
         })
+    }
+
+    /// A node's further disks stay unknown for as long as some node would take their numbers for those of nodes.
+    pub(super) fn require_format_for(&self, store: StoreNumber) -> Result<(), Error> {
+        let is_known = store.disk() == DiskNumber::FIRST || self.format()? >= DISKS_FORMAT;
+        if is_known { Ok(()) } else { Err(Errno::AGAIN.into()) }
     }
 
     pub(super) fn format(&self) -> Result<u32, Error> {
@@ -113,7 +122,7 @@ impl MetadataServer {
         new: &Registration,
         is_rolled_back: bool,
     ) -> Result<(), Error> {
-        let (node, has_restarted) = (from.node, old.registered != from.incarnation);
+        let (store, has_restarted) = (new.store_on(from.node), old.registered != from.incarnation);
         let is_replaced = ![0, old.store].contains(&new.store);
         // A server that reports no format or no store may have lost anything.
         let was_dirty = new.was_dirty || new.format == 0 || new.store == 0;
@@ -123,26 +132,26 @@ impl MetadataServer {
             || is_replaced
             || is_rolled_back;
         if !(has_restarted || has_lost_writes || old.has_failed) {
-            return if was_dirty && new.format != 0 { self.note_interrupted(node).await } else { Ok(()) };
+            return if was_dirty && new.format != 0 { self.note_interrupted(store).await } else { Ok(()) };
         }
-        self.placements.rebuilds.lock().clear();
+        self.placements.cancel_rebuilds_on(store);
         if is_rolled_back {
-            tracing::error!(%node, "its object store has returned with older contents; the copies that are out of date serve nothing");
+            tracing::error!(%store, "its object store has returned with older contents; the copies that are out of date serve nothing");
         }
         // Copies from format 2 have no versions that could show a rollback.
         if is_replaced || (is_rolled_back && new.generation == 0) {
-            self.mark_all_on(node).await?;
+            self.mark_all_on(store).await?;
         }
         if (old.rolled_back_from..old.rolled_back_at).contains(&new.generation) {
-            self.trust_again(node)?;
+            self.trust_again(store)?;
         }
         let is_clean = !has_lost_writes && !old.has_failed;
-        let absence = StoreRestart { node, run: new.run, is_rolled_back, has_lost_writes, is_clean };
+        let absence = StoreRestart { store, run: new.run, is_rolled_back, has_lost_writes, is_clean };
         let (inos, mut running) =
             (self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?, BTreeMap::new());
-        running.insert(node, new.run != 0 && !new.has_failed);
+        running.insert(store, new.run != 0 && !new.has_failed);
         for inos in inos.chunks(FILES_PER_PAGE) {
-            let objects = self.copies_on(node, &self.namespace(|namespace| namespace.inodes(inos))?)?;
+            let objects = self.copies_on(store, &self.namespace(|namespace| namespace.inodes(inos))?)?;
             let answers = self.look_at(&objects, absence, &mut running).await?;
             for copies in &objects {
                 self.review_object(copies, absence, &answers).await?;
@@ -157,18 +166,18 @@ impl MetadataServer {
         &self,
         objects: &[ObjectCopies],
         absence: StoreRestart,
-        running: &mut BTreeMap<NodeId, bool>,
+        running: &mut BTreeMap<StoreNumber, bool>,
     ) -> Result<StoreReplies, Error> {
         let mut asked = Vec::new();
         for copies in objects {
-            for &node in &copies.current {
-                if let Entry::Vacant(unknown) = running.entry(node) {
-                    unknown.insert(self.runs_as_registered(node).await?);
+            for &store in &copies.current {
+                if let Entry::Vacant(unknown) = running.entry(store) {
+                    unknown.insert(self.runs_as_registered(store).await?);
                 }
-                asked.extend(running[&node].then_some((node, copies.object)));
+                asked.extend(running[&store].then_some((store, copies.object)));
             }
         }
-        self.ask_stores(asked, Some((absence.node, absence.run)), ObjectCall::Stat).await
+        self.ask_stores(asked, Some((absence.store, absence.run)), ObjectCall::Stat).await
     }
 
     /// Decides whether a returning store's copy stays current. Every copy has all synced data, so it stays if no other
@@ -179,23 +188,23 @@ impl MetadataServer {
         absence: StoreRestart,
         answers: &StoreReplies,
     ) -> Result<(), Error> {
-        let (object, node) = (ObjectId::from(copies.object), absence.node);
+        let (object, store) = (ObjectId::from(copies.object), absence.store);
         let history = self.namespace(|namespace| namespace.history(object))?;
-        let stamp = |node: NodeId| -> Option<VersionStamp> {
+        let stamp = |store: StoreNumber| -> Option<VersionStamp> {
             answers
-                .get(object, node)?
+                .get(object, store)?
                 .ok()
                 .filter(|seen| seen.stat.state() != ObjectState::Lost)
                 .map(|seen| seen.stamp)
         };
-        let others: Vec<NodeId> = copies
+        let others: Vec<StoreNumber> = copies
             .current
             .iter()
             .copied()
-            .filter(|other| *other != node && stamp(*other).is_some())
+            .filter(|other| *other != store && stamp(*other).is_some())
             .collect();
         let (own, best) = (
-            stamp(node).map(|own| own.sequence),
+            stamp(store).map(|own| own.sequence),
             others.iter().filter_map(|other| stamp(*other)).map(|stamp| stamp.sequence).max(),
         );
         let yields = match best {
@@ -209,7 +218,7 @@ impl MetadataServer {
             Some(_) => true,
         };
         self.namespace(|namespace| {
-            if yields && namespace.mark_stale(object, &[node])? {
+            if yields && namespace.mark_stale(object, &[store])? {
                 return Ok(());
             }
             let is_shared = namespace.copies_of(object)?.is_some_and(|copies| copies.current.len() > 1);
@@ -232,10 +241,10 @@ impl MetadataServer {
     }
 
     /// Undoes a rollback's effects when the original store, which an older snapshot had replaced, is back.
-    fn trust_again(&self, node: NodeId) -> Result<(), Error> {
+    fn trust_again(&self, store: StoreNumber) -> Result<(), Error> {
         self.namespace(|namespace| {
             for object in namespace.index.damaged.keys().copied().collect::<Vec<_>>() {
-                if namespace.copies_of(object)?.is_some_and(|copies| copies.current == [node]) {
+                if namespace.copies_of(object)?.is_some_and(|copies| copies.current == [store]) {
                     let restore = |history: &mut ObjectHistory| {
                         history.version = history.former_version.take().unwrap_or(history.version)
                     };
@@ -246,11 +255,11 @@ impl MetadataServer {
         })
     }
 
-    /// Records that the copies of unsynced objects on `node` may differ: its daemon died during changes, which may have
+    /// Records that the copies of unsynced objects on `store` may differ: its daemon died during changes, which may have
     /// reached only some copies, and whose client may not be there to resend them.
-    async fn note_interrupted(&self, node: NodeId) -> Result<(), Error> {
+    async fn note_interrupted(&self, store: StoreNumber) -> Result<(), Error> {
         for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
-            for copies in self.copies_on(node, &self.namespace(|namespace| namespace.inodes(inos))?)? {
+            for copies in self.copies_on(store, &self.namespace(|namespace| namespace.inodes(inos))?)? {
                 let note = |history: &mut ObjectHistory| history.may_differ |= copies.current.len() > 1;
                 self.namespace(|namespace| namespace.update_history(copies.object.into(), note))?;
             }
@@ -259,21 +268,21 @@ impl MetadataServer {
         Ok(())
     }
 
-    /// The objects in these files of which `node` has a current copy.
-    pub(super) fn copies_on(&self, node: NodeId, inodes: &[Inode]) -> Result<Vec<ObjectCopies>, Error> {
+    /// The objects in these files of which `store` has a current copy.
+    pub(super) fn copies_on(&self, store: StoreNumber, inodes: &[Inode]) -> Result<Vec<ObjectCopies>, Error> {
         self.namespace(|namespace| {
             let copies = inodes.iter().flat_map(|inode| namespace.copies_in(inode));
-            Ok(copies.filter(|copies| copies.current.contains(&node)).collect())
+            Ok(copies.filter(|copies| copies.current.contains(&store)).collect())
         })
     }
 
-    /// Marks all copies on `node` stale, without invalidating placements: the node has none yet, and one that names too
-    /// many copies does the other nodes no harm.
-    async fn mark_all_on(&self, node: NodeId) -> Result<(), Error> {
+    /// Marks all copies on `store` stale, without invalidating placements: the store has none yet, and one that names too
+    /// many copies does the other stores no harm.
+    async fn mark_all_on(&self, store: StoreNumber) -> Result<(), Error> {
         let mut next = 0;
         while let Some(inodes) = self.next_inodes(&mut next).await? {
-            for copies in self.copies_on(node, &inodes)? {
-                self.namespace(|namespace| namespace.mark_stale(copies.object.into(), &[node]))?;
+            for copies in self.copies_on(store, &inodes)? {
+                self.namespace(|namespace| namespace.mark_stale(copies.object.into(), &[store]))?;
             }
             self.sync().await?;
         }
@@ -282,23 +291,23 @@ impl MetadataServer {
 
     /// Whether the node still runs the store that it registered. Asks the node, because after a power cut the view shows
     /// nodes as UP that are not.
-    async fn runs_as_registered(&self, node: NodeId) -> Result<bool, Error> {
-        let Some(found) = self.identify(node).await? else { return Ok(false) };
-        let record = self.namespace(|namespace| Ok(namespace.node(node)))?;
+    async fn runs_as_registered(&self, store: StoreNumber) -> Result<bool, Error> {
+        let Some(found) = self.identify(store).await? else { return Ok(false) };
+        let record = self.namespace(|namespace| Ok(namespace.store_record(store)))?;
         Ok((found.incarnation, found.store) == (record.registered, record.store)
             && !found.has_failed
             && !record.has_lost_writes)
     }
 
-    async fn identify(&self, node: NodeId) -> Result<Option<Registration>, Error> {
-        match self.peers.store(node, ObjectCall::Identify(())).await {
-            Err(Error::Down { .. } | Error::Unreachable { .. }) => Ok(None),
+    async fn identify(&self, store: StoreNumber) -> Result<Option<Registration>, Error> {
+        match self.peers.store(store, ObjectCall::Identify(())).await {
+            Err(Error::Down { .. } | Error::Unreachable { .. } | Error::Directory { .. }) => Ok(None),
             response => Ok(response?.registration),
         }
     }
 }
 
-/// A node's record after its registration.
+/// A store's record after its registration.
 fn registered(old: NodeRecord, new: &Registration, from: ClientId, is_rolled_back: bool) -> NodeRecord {
     let is_replaced = ![0, old.store].contains(&new.store);
     let is_first_rollback =
@@ -312,6 +321,7 @@ fn registered(old: NodeRecord, new: &Registration, from: ClientId, is_rolled_bac
         registered: from.incarnation,
         format: new.format,
         knows_delegations: new.knows_delegations,
+        is_unlisted: new.is_unlisted,
         run: new.run,
         generation: if is_replaced { new.generation } else { old.generation.max(new.generation) },
         is_unverified: old.is_unverified || is_rolled_back,

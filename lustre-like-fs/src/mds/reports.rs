@@ -5,6 +5,7 @@ use super::server::MetadataServer;
 use crate::admin::StoreState;
 use crate::error::Error;
 use crate::rpc::{ClientId, RegistrationStatus, StoreReport};
+use crate::store_number::{DiskNumber, StoreNumber};
 use crate::wire::DiskSpace;
 use base::NodeId;
 use parking_lot::Mutex;
@@ -19,14 +20,14 @@ const VALID: Duration = Duration::from_secs(30);
 const FULL_BYTES: [u64; 2] = [16 << 20, 1 << 30];
 
 #[derive(Default)]
-pub struct StoreReports(Mutex<BTreeMap<NodeId, NodeReports>>);
+pub struct StoreReports(Mutex<BTreeMap<StoreNumber, NodeReports>>);
 
 #[derive(Default)]
 struct NodeReports {
     report: Option<(Instant, StoreReport)>,
-    /// The stores that this node has reported as unreachable, and when.
+    /// For a node's first store: the nodes that it has reported as unreachable, and when.
     accused: BTreeMap<NodeId, Instant>,
-    /// This node's store was taken out of service because large messages did not pass between it and these nodes.
+    /// The store was taken out of service because large messages did not pass between it and these nodes.
     must_reach: BTreeSet<NodeId>,
 }
 
@@ -40,10 +41,10 @@ pub fn is_full(space: &DiskSpace) -> bool {
 }
 
 impl StoreReports {
-    pub fn latest(&self, node: NodeId) -> Option<StoreReport> {
+    pub fn latest(&self, store: StoreNumber) -> Option<StoreReport> {
         let heard = self.0.lock();
         heard
-            .get(&node)?
+            .get(&store)?
             .report
             .as_ref()
             .filter(|(at, _)| at.elapsed() < VALID)
@@ -51,24 +52,24 @@ impl StoreReports {
     }
 
     /// The store's space, as last reported.
-    pub fn space(&self, node: NodeId) -> Option<DiskSpace> {
-        self.0.lock().get(&node)?.report.as_ref()?.1.space
+    pub fn space(&self, store: StoreNumber) -> Option<DiskSpace> {
+        self.0.lock().get(&store)?.report.as_ref()?.1.space
     }
 
-    pub fn is_full(&self, node: NodeId) -> bool {
-        self.space(node).as_ref().is_some_and(is_full)
+    pub fn is_full(&self, store: StoreNumber) -> bool {
+        self.space(store).as_ref().is_some_and(is_full)
     }
 
-    pub fn must_reach(&self, node: NodeId) -> Vec<NodeId> {
-        self.0.lock().get(&node).map(|heard| heard.must_reach.iter().copied().collect()).unwrap_or_default()
+    pub fn must_reach(&self, store: StoreNumber) -> Vec<NodeId> {
+        self.0.lock().get(&store).map(|heard| heard.must_reach.iter().copied().collect()).unwrap_or_default()
     }
 
     /// Records the store's space. True if it has become full, or is full no longer.
-    pub fn set_space(&self, node: NodeId, space: DiskSpace) -> bool {
-        let was_full = self.is_full(node);
+    pub fn set_space(&self, store: StoreNumber, space: DiskSpace) -> bool {
+        let was_full = self.is_full(store);
         let mut heard = self.0.lock();
         heard
-            .entry(node)
+            .entry(store)
             .or_default()
             .report
             .get_or_insert_with(|| (Instant::now(), StoreReport::default()))
@@ -81,55 +82,62 @@ impl StoreReports {
 impl MetadataServer {
     pub(super) fn report(&self, from: ClientId, report: StoreReport) -> Result<RegistrationStatus, Error> {
         self.require_alive(from)?;
-        let (run, was_full) = (report.run, self.reports.is_full(from.node));
-        self.note_generation(from.node, run, report.generation)?;
-        self.namespace(|namespace| match namespace.node(from.node) {
+        let (store, run) = (StoreNumber::of(from.node, DiskNumber::of_field(report.disk)), report.run);
+        self.require_format_for(store)?;
+        let was_known = self.reports.space(store).is_some();
+        let was_full = self.reports.is_full(store);
+        self.note_generation(store, run, report.generation)?;
+        self.namespace(|namespace| match namespace.store_record(store) {
             old if old.run == run => namespace
-                .put_node(from.node, NodeRecord { knows_delegations: report.knows_delegations, ..old }),
+                .put_store_record(store, NodeRecord { knows_delegations: report.knows_delegations, ..old }),
             _ => Ok(()),
         })?;
-        self.reports.0.lock().entry(from.node).or_default().report = Some((Instant::now(), report));
-        if was_full != self.reports.is_full(from.node) {
+        self.reports.0.lock().entry(store).or_default().report = Some((Instant::now(), report));
+        if was_full != self.reports.is_full(store) || was_known != self.reports.space(store).is_some() {
             self.choose_servers()?;
         }
-        self.standing(from, run)
+        self.standing(from, store, run)
     }
 
-    pub(super) fn note_generation(&self, node: NodeId, run: u64, generation: u64) -> Result<(), Error> {
-        self.namespace(|namespace| match namespace.node(node) {
-            old if old.run == run && run != 0 => {
-                namespace.put_node(node, NodeRecord { generation: generation.max(old.generation), ..old })
-            }
+    pub(super) fn note_generation(&self, store: StoreNumber, run: u64, generation: u64) -> Result<(), Error> {
+        self.namespace(|namespace| match namespace.store_record(store) {
+            old if old.run == run && run != 0 => namespace
+                .put_store_record(store, NodeRecord { generation: generation.max(old.generation), ..old }),
             _ => Ok(()),
         })
     }
 
-    pub(super) fn standing(&self, from: ClientId, run: u64) -> Result<RegistrationStatus, Error> {
-        let record = self.namespace(|namespace| Ok(namespace.node(from.node)))?;
+    pub(super) fn standing(
+        &self,
+        from: ClientId,
+        store: StoreNumber,
+        run: u64,
+    ) -> Result<RegistrationStatus, Error> {
+        let record = self.namespace(|namespace| Ok(namespace.store_record(store)))?;
         if !record.has_failed {
-            self.reports.0.lock().entry(from.node).and_modify(|heard| heard.must_reach.clear());
+            self.reports.0.lock().entry(store).and_modify(|heard| heard.must_reach.clear());
         }
         Ok(RegistrationStatus {
             format: self.format()?,
             generation: record.generation,
             must_register: (record.run, record.registered) != (run, from.incarnation)
                 || (record.has_failed && record.is_stalled),
-            must_reach: self.reports.must_reach(from.node).into_iter().map(|node| node.0).collect(),
+            must_reach: self.reports.must_reach(store).into_iter().map(|node| node.0).collect(),
         })
     }
 
-    /// Handles a report that `accuser` cannot reach the store on `accused`: takes the store at one end of that network path
-    /// out of service. That store keeps its copies, and serves the nodes that can reach it.
+    /// Handles a report that `accuser` cannot reach `accused`: takes the stores at one end of that network path out of
+    /// service. They keep their copies, and serve the nodes that can reach them.
     pub(super) async fn accuse(&self, accuser: ClientId, accused: NodeId) -> Result<(), Error> {
         self.require_alive(accuser)?;
-        if self.store_state(accused) != StoreState::Up {
+        if self.serving_stores_of(accused)?.is_empty() {
             return Ok(());
         }
         let ping = |node| self.peers.ping(node, PING_TIMEOUT);
         let (reaches_accused, reaches_accuser) = tokio::join!(biased; ping(accused), ping(accuser.node));
         let accusations = {
             let mut heard = self.reports.0.lock();
-            let accusations = &mut heard.entry(accuser.node).or_default().accused;
+            let accusations = &mut heard.entry(StoreNumber::first_of(accuser.node)).or_default().accused;
             accusations.retain(|_, at| at.elapsed() < VALID);
             accusations.insert(accused, Instant::now());
             accusations.len()
@@ -138,17 +146,21 @@ impl MetadataServer {
         let is_confirmed = !reaches_accused && accuser.node != self.peers.local();
         let blames_accuser = !is_confirmed && (!reaches_accuser || accusations > 1);
         let (culprit, other) = if blames_accuser { (accuser.node, accused) } else { (accused, accuser.node) };
-        if self.store_state(culprit) != StoreState::Up {
-            return Ok(());
+        for store in self.serving_stores_of(culprit)? {
+            tracing::error!(%store, "the object store is out of service until large messages pass between it and node {other}");
+            self.reports.0.lock().entry(store).or_default().must_reach.insert(other);
+            self.namespace(|namespace| {
+                let record =
+                    NodeRecord { has_failed: true, is_stalled: true, ..namespace.store_record(store) };
+                namespace.put_store_record(store, record)
+            })?;
         }
-        tracing::error!(node = %culprit, "its object store is out of service until large messages pass between it and node {other}");
-        self.reports.0.lock().entry(culprit).or_default().must_reach.insert(other);
-        self.namespace(|namespace| {
-            namespace.put_node(
-                culprit,
-                NodeRecord { has_failed: true, is_stalled: true, ..namespace.node(culprit) },
-            )
-        })?;
         self.choose_servers()
+    }
+
+    fn serving_stores_of(&self, node: NodeId) -> Result<Vec<StoreNumber>, Error> {
+        let mut stores = self.namespace(|namespace| Ok(namespace.stores_of(node)))?;
+        stores.retain(|store| self.store_state(*store) == StoreState::Up);
+        Ok(stores)
     }
 }

@@ -9,8 +9,8 @@ use crate::admin::{StoreState, SurveyCursor, SurveyDepth, SurveyRequest};
 use crate::checksum::BLOCK;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{Damage, Extent, FORMAT, ObjectCall, ObjectId, ObjectResponse, ObjectState, Scrub};
-use base::NodeId;
+use crate::rpc::{Damage, Extent, ObjectCall, ObjectId, ObjectResponse, ObjectState, Scrub, VERSIONS_FORMAT};
+use crate::store_number::StoreNumber;
 use parking_lot::Mutex;
 use prost::Message;
 use rustix::io::Errno;
@@ -97,7 +97,7 @@ impl MetadataServer {
         let (scrub, now_s) =
             (self.namespace(|namespace| Ok(namespace.index.scrub))?, now_ns().unsigned_abs() / NANOS);
         // A primary of format 2 would overwrite a copy that differs.
-        if scrub.interval_s() == 0 || self.format()? < FORMAT {
+        if scrub.interval_s() == 0 || self.format()? < VERSIONS_FORMAT {
             return Ok(Some(SLEEP_MAX));
         }
         let Some(from) = scrub.next else {
@@ -127,20 +127,21 @@ impl MetadataServer {
     }
 
     async fn check_suspects(&self) -> Result<(), Error> {
-        let nodes = self.namespace(|namespace| {
+        let stores = self.namespace(|namespace| {
             if self.scrubs.has_new_stores.swap(false, Relaxed) {
                 self.scrubs.suspects.lock().extend(namespace.index.damaged.keys());
             }
             Ok(namespace
                 .index
-                .nodes
+                .stores
                 .iter()
                 .filter(|(_, record)| record.is_unverified)
-                .map(|(node, record)| (*node, record.run))
+                .map(|(store, record)| (*store, record.run))
                 .collect::<Vec<_>>())
         })?;
-        for (node, run) in nodes.into_iter().filter(|(node, _)| self.store_state(*node) == StoreState::Up) {
-            self.verify(node, run).await?;
+        for (store, run) in stores.into_iter().filter(|(store, _)| self.store_state(*store) == StoreState::Up)
+        {
+            self.verify(store, run).await?;
         }
         let mut failure = None;
         let suspects = std::mem::take(&mut *self.scrubs.suspects.lock());
@@ -154,28 +155,30 @@ impl MetadataServer {
     }
 
     /// Finds the copies on a store that are older than their versions. They serve nothing anyway; this has them rebuilt.
-    async fn verify(&self, node: NodeId, run: u64) -> Result<(), Error> {
+    async fn verify(&self, store: StoreNumber, run: u64) -> Result<(), Error> {
         let mut next = 0;
         while let Some(inodes) = self.next_inodes(&mut next).await? {
-            let objects = self.copies_on(node, &inodes)?;
+            let objects = self.copies_on(store, &inodes)?;
             let answers = self
                 .ask_stores(
-                    objects.iter().map(|copies| (node, copies.object)).collect(),
+                    objects.iter().map(|copies| (store, copies.object)).collect(),
                     None,
                     ObjectCall::Stat,
                 )
                 .await?;
             for object in objects.iter().map(|copies| ObjectId::from(copies.object)) {
-                let seen = answers.get(object, node).and_then(Result::ok).ok_or(Errno::AGAIN)?;
-                if seen.stat.state() == ObjectState::Lost && !self.mark_stale(object, &[node]).await? {
+                let seen = answers.get(object, store).and_then(Result::ok).ok_or(Errno::AGAIN)?;
+                if seen.stat.state() == ObjectState::Lost && !self.mark_stale(object, &[store]).await? {
                     self.namespace(|namespace| {
                         namespace.set_damage(object, 0, "its only copy has been rolled back")
                     })?;
                 }
             }
         }
-        self.namespace(|namespace| match namespace.node(node) {
-            old if old.run == run => namespace.put_node(node, NodeRecord { is_unverified: false, ..old }),
+        self.namespace(|namespace| match namespace.store_record(store) {
+            old if old.run == run => {
+                namespace.put_store_record(store, NodeRecord { is_unverified: false, ..old })
+            }
             _ => Err(Errno::AGAIN.into()),
         })
     }
@@ -190,7 +193,7 @@ impl MetadataServer {
             Ok::<_, Error>(
                 !is_written
                     && copies.is_some_and(|copies| {
-                        copies.current.iter().all(|node| self.store_state(*node) == StoreState::Up)
+                        copies.current.iter().all(|store| self.store_state(*store) == StoreState::Up)
                     }),
             )
         };
@@ -221,7 +224,7 @@ impl MetadataServer {
         let (copies, history) =
             self.namespace(|namespace| Ok((namespace.copies_of(object)?, namespace.history(object)?)))?;
         let Some(copies) = copies else { return Ok(None) };
-        let Some(&source) = copies.current.iter().find(|node| self.store_state(**node) == StoreState::Up)
+        let Some(&source) = copies.current.iter().find(|store| self.store_state(**store) == StoreState::Up)
         else {
             return Ok(None);
         };
@@ -246,9 +249,11 @@ impl MetadataServer {
         response: &ObjectResponse,
     ) -> Result<(), Error> {
         self.namespace(|namespace| match response.damage.iter().find(|damage| !damage.repaired) {
-            Some(damage) => {
-                namespace.set_damage(object, offset, &format!("on node {}: {}", damage.node, damage.what))
-            }
+            Some(damage) => namespace.set_damage(
+                object,
+                offset,
+                &format!("on node {}: {}", StoreNumber(damage.store), damage.what),
+            ),
             None => namespace.clear_damage(object, offset..response.offset.unwrap_or(u64::MAX)),
         })
     }

@@ -18,13 +18,13 @@ use super::replica::machine::LogEntry;
 use super::reports::StoreReports;
 use super::scrubber::ScrubberState;
 use super::store::Store;
+use super::stores::StoreTracker;
 use super::wait_queue::{Ticket, WaitQueue};
 use super::waiters::LockWaiters;
 use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
 use crate::peers::Peers;
-use crate::racks::Racks;
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataRequest, MetadataResponse,
     MetadataRow,
@@ -34,7 +34,6 @@ use base::NodeId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -79,6 +78,7 @@ pub struct MetadataServer {
     /// Keeps the lock requests for each file in the order of their arrival.
     lock_requests: FileMutex,
     pub(super) reports: StoreReports,
+    pub(super) tracked: StoreTracker,
     pub(super) scrubs: ScrubberState,
     pub(super) quotas: Quotas,
 }
@@ -145,6 +145,7 @@ impl MetadataServer {
             making_room: FileMutex::default(),
             lock_requests: FileMutex::default(),
             reports: StoreReports::default(),
+            tracked: StoreTracker::default(),
             scrubs: ScrubberState::default(),
             quotas: Quotas::default(),
         });
@@ -344,36 +345,6 @@ impl MetadataServer {
         })
     }
 
-    /// New objects go to the stores that work and have room; if those are too few for their copies, to the least full too.
-    pub(super) fn choose_servers(&self) -> Result<(), Error> {
-        let view = self.peers.view();
-        self.namespace(|namespace| {
-            let accepts = |node: &NodeId| {
-                let record = namespace.node(*node);
-                record.accepts_objects && !record.draining
-            };
-            let mut servers: Vec<NodeId> = view.lives().map(|(node, ..)| node).filter(accepts).collect();
-            // A file gets a layout even while no store works.
-            if servers.iter().any(|node| !namespace.node(*node).has_failed) {
-                servers.retain(|node| !namespace.node(*node).has_failed);
-            }
-            servers.sort_by_key(|node| {
-                Reverse((
-                    !self.reports.is_full(*node),
-                    self.reports.space(*node).map(|space| space.available),
-                ))
-            });
-            let with_room = servers.iter().filter(|node| !self.reports.is_full(**node)).count();
-            servers.truncate(with_room.max(namespace.index.settings.copies() as usize));
-            servers.sort_unstable();
-            namespace.set_servers(servers);
-            namespace.racks = Racks::of(&view);
-            Ok(())
-        })?;
-        self.backlog.wake();
-        Ok(())
-    }
-
     pub async fn request(&self, from: NodeId, request: MetadataRequest) -> Result<MetadataResponse, Error> {
         let result = self.execute(from, request).await;
         self.sync().await.and(result)
@@ -396,10 +367,12 @@ impl MetadataServer {
             MetadataCall::HeldLocks(()) => {
                 response.held = self.namespace(|namespace| namespace.locks_of(from))?
             }
-            MetadataCall::Register(registration) => {
+            MetadataCall::Register(registration) | MetadataCall::RegisterDisk(registration) => {
                 response.standing = Some(Box::pin(self.register(client, registration)).await?)
             }
-            MetadataCall::Report(report) => response.standing = Some(self.report(client, report)?),
+            MetadataCall::Report(report) | MetadataCall::ReportDisk(report) => {
+                response.standing = Some(self.report(client, report)?)
+            }
             MetadataCall::Accuse(node) => Box::pin(self.accuse(client, NodeId(node))).await?,
             MetadataCall::Health(()) => response.health = Some(Box::pin(self.health()).await?.into()),
             MetadataCall::MakeRoom(ino) => Box::pin(self.make_room(ino)).await?,
@@ -414,8 +387,9 @@ impl MetadataServer {
             }
             MetadataCall::WriteOutcomes(list) => response.outcomes = self.write_outcomes(&list)?,
             MetadataCall::Servers(()) => {
-                response.servers =
-                    self.namespace(|namespace| Ok(namespace.servers().iter().map(|node| node.0).collect()))?
+                response.servers = self.namespace(|namespace| {
+                    Ok(namespace.topology().0.nodes().iter().map(|node| node.0).collect())
+                })?
             }
             MetadataCall::Admin(request) => response.admin = Some(Box::pin(self.administer(request)).await?),
             MetadataCall::Path(ino) => {
@@ -485,9 +459,7 @@ impl MetadataServer {
             let mut response = CacheResponse::default();
             match call {
                 MetadataCall::Flush(flush) => response = coordinator.flush(client, &request, flush)?,
-                MetadataCall::Resume(resume) => {
-                    response = coordinator.resume(client, request.number, &resume)?
-                }
+                MetadataCall::Resume(resume) => response = coordinator.resume(client, &request, &resume)?,
                 MetadataCall::Leave(()) => coordinator.remove(client)?,
                 _ => coordinator.release_all(client, request.number),
             }

@@ -12,6 +12,7 @@ use crate::admin::{
 };
 use crate::error::Error;
 use crate::rpc::{InlineIo, ObjectCall};
+use crate::store_number::StoreNumber;
 use base::NodeId;
 use prost::Message;
 use rustix::io::Errno;
@@ -32,10 +33,12 @@ impl MetadataServer {
             Call::Overview(()) => return Ok(Response { overview: self.overview()?, ..Response::default() }),
             Call::Configure(changes) => self.configure(&changes)?,
             Call::Drain(node) => {
-                if !self.namespace(|namespace| Ok(namespace.node(NodeId(node)).draining))? {
-                    self.require_room_without(NodeId(node)).await?;
+                let node = NodeId(node);
+                if !self.namespace(|namespace| Ok(namespace.node(node).draining))? {
+                    self.require_room_without(&self.namespace(|namespace| Ok(namespace.stores_of(node)))?)
+                        .await?;
                 }
-                self.set_draining(NodeId(node), true)?
+                self.set_draining(node, true)?
             }
             Call::Undrain(node) => self.set_draining(NodeId(node), false)?,
             Call::Survey(survey) => {
@@ -79,7 +82,7 @@ impl MetadataServer {
         let (group, view) = (self.group.lock().clone(), self.peers.view());
         let mut stale: HashMap<NodeId, u64> = HashMap::new();
         let (settings, inodes) = self.namespace(|namespace| {
-            namespace.index.stale.iter().for_each(|(_, node)| *stale.entry(*node).or_default() += 1);
+            namespace.index.stale.iter().for_each(|(_, store)| *stale.entry(store.node()).or_default() += 1);
             let settings = namespace.index.settings.with(&Settings::default()).unwrap_or_default();
             Ok((settings, namespace.change(0, |change| change.counters())?.inodes))
         })?;
@@ -93,7 +96,7 @@ impl MetadataServer {
             Ok(NodeStatus {
                 node: node.0,
                 metadata: role.into(),
-                store: self.store_state(node).into(),
+                store: self.store_state(StoreNumber::first_of(node)).into(),
                 draining: self.namespace(|namespace| Ok(namespace.node(node).draining))?,
                 stale_copies: stale.get(&node).copied().unwrap_or(0),
             })
@@ -114,7 +117,7 @@ impl MetadataServer {
                 true => namespace.inodes(&[survey.from.ino]),
                 false => namespace.inodes_from(at.ino),
             })?;
-            let others = self.copies_beside(NodeId(survey.node), &inodes, &stores).await?;
+            let others = self.copies_beside(StoreNumber(survey.node), &inodes, &stores).await?;
             for inode in &inodes {
                 if inode.ino != at.ino {
                     at = SurveyCursor { ino: inode.ino, ..SurveyCursor::default() };
@@ -135,16 +138,16 @@ impl MetadataServer {
         }
     }
 
-    /// Asks the other stores whether they can really open their copies of what `node` has.
+    /// Asks the other stores whether they can really open their copies of what `store` has.
     async fn copies_beside(
         &self,
-        node: NodeId,
+        store: StoreNumber,
         inodes: &[Inode],
         stores: &StoreStates,
     ) -> Result<StoreReplies, Error> {
         let mut asked = Vec::new();
-        for copies in self.copies_on(node, inodes)? {
-            let others = copies.current.into_iter().filter(|other| *other != node && stores.serves(*other));
+        for copies in self.copies_on(store, inodes)? {
+            let others = copies.current.into_iter().filter(|other| *other != store && stores.serves(*other));
             asked.extend(others.map(|other| (other, copies.object)));
         }
         self.ask_stores(asked, None, ObjectCall::Stat).await
@@ -156,10 +159,10 @@ impl MetadataServer {
         inode: &Inode,
         stores: &StoreStates,
     ) -> Result<Option<String>, Error> {
-        let lacks = |copies: &ObjectCopies| !copies.current.iter().any(|node| stores.serves(*node));
+        let lacks = |copies: &ObjectCopies| !copies.current.iter().any(|store| stores.serves(*store));
         Ok(self.namespace(|namespace| Ok(namespace.copies_in(inode).find(lacks)))?.map(|copies| {
-            let nodes: Vec<String> = copies.current.iter().map(|node| format!("node {node}")).collect();
-            format!("no copy is in service; it needs {}", nodes.join(" or "))
+            let stores: Vec<String> = copies.current.iter().map(|store| format!("node {store}")).collect();
+            format!("no copy is in service; it needs {}", stores.join(" or "))
         }))
     }
 
@@ -176,16 +179,16 @@ impl MetadataServer {
             Ok((namespace.copies_in(inode).collect(), namespace.wanted_copies(inode)))
         })?;
         let serving =
-            |copies: &ObjectCopies| copies.current.iter().filter(|node| stores.serves(**node)).count();
+            |copies: &ObjectCopies| copies.current.iter().filter(|store| stores.serves(**store)).count();
         if (at.stripe, at.offset) == (0, 0) {
-            let node = NodeId(survey.node);
+            let store = StoreNumber(survey.node);
             let is_only = |copies: &ObjectCopies| {
-                copies.current.contains(&node)
+                copies.current.contains(&store)
                     && !copies.current.iter().any(|other| others.has(copies.object.into(), *other))
             };
             findings.inodes += 1;
             findings.files += u64::from(inode.is_regular());
-            findings.on_node += u64::from(objects.iter().any(|copies| copies.listed.contains(&node)));
+            findings.on_node += u64::from(objects.iter().any(|copies| copies.listed.contains(&store)));
             findings.only_on_node += u64::from(inode.nlink > 0 && objects.iter().any(is_only));
             if let Some(why) = self.why_unavailable(inode, stores)? {
                 findings.unavailable += 1;
@@ -217,7 +220,12 @@ impl MetadataServer {
             Ok(Some(response)) => {
                 findings.bytes += response.length;
                 for damage in response.damage {
-                    let what = format!("stripe {} on node {}: {}", object.stripe, damage.node, damage.what);
+                    let what = format!(
+                        "stripe {} on node {}: {}",
+                        object.stripe,
+                        StoreNumber(damage.store),
+                        damage.what
+                    );
                     self.note(findings, inode.ino, what, damage.repaired);
                 }
                 next = response.offset.map_or(next, |offset| SurveyCursor {

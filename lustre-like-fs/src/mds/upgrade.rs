@@ -57,7 +57,7 @@ fn for_each<S: Store>(
         let rows = store.scan(prefix, &from, ROWS_PER_BATCH)?;
         let Some((last, _)) = rows.last() else { return Ok(()) };
         from = [last, &[0][..]].concat();
-        let mut change = MetadataTransaction::new(store, now, (0, 0), &[]);
+        let mut change = MetadataTransaction::new(store, now, (0, 0), &crate::topology::EMPTY);
         rows.into_iter().try_for_each(|row| step(&mut change, row))?;
         let batch = change.into_batch();
         store.commit(batch)?;

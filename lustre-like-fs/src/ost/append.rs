@@ -173,7 +173,7 @@ impl AppendSequencer {
             }
             Ok(None) => AppendHistory::default(),
             // This copy cannot be opened: mark it stale, so that another copy, which has the append history, becomes the primary.
-            Err(_) if copies.mark_stale(object, &[copies.peers.local()]).await? => {
+            Err(_) if copies.mark_stale(object, &[copies.peers.local_store()]).await? => {
                 return Err(MISDIRECTED.into());
             }
             Err(fault) => return Err(fault),

@@ -13,7 +13,7 @@ use crate::rpc::{
     self, AllocateMode, Extent, MISDIRECTED, ObjectCall, ObjectId, ObjectRef, ObjectRequest, ObjectResponse,
     Placement, PlacementRequest,
 };
-use base::NodeId;
+use crate::store_number::StoreNumber;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 pub const WHOLE: Range<u64> = 0..u64::MAX;
 
-type CopyReply = (NodeId, Result<ObjectResponse, ObjectError>);
+type CopyReply = (StoreNumber, Result<ObjectResponse, ObjectError>);
 
 pub struct ObjectReplicator {
     pub store: Arc<Store>,
@@ -37,10 +37,14 @@ pub struct ObjectReplicator {
 impl ObjectReplicator {
     /// Fails unless this server's copy is current.
     pub async fn require_current(&self, object: ObjectRef) -> Result<Arc<Placement>, ObjectError> {
-        let (entry, local) = (self.placements.entry(object.into()), self.peers.local());
+        let (entry, local) = (self.placements.entry(object.into()), self.peers.local_store());
         let known = entry.placement(&self.peers, object, false, |placement| placement.has(local)).await?;
         self.peers.lease().await;
-        if known.placement.has(self.peers.local()) { Ok(known.placement) } else { Err(MISDIRECTED.into()) }
+        if known.placement.has(self.peers.local_store()) {
+            Ok(known.placement)
+        } else {
+            Err(MISDIRECTED.into())
+        }
     }
 
     /// Fails unless this server is the primary. It takes over from those that are out of service, if its copy opens.
@@ -49,9 +53,9 @@ impl ObjectReplicator {
         entry: &PlacementEntry,
         object: ObjectRef,
     ) -> Result<CachedPlacement, ObjectError> {
-        let is_primary = |placement: &Placement| placement.primary() == Some(self.peers.local());
+        let is_primary = |placement: &Placement| placement.primary() == Some(self.peers.local_store());
         let mut known = entry.placement(&self.peers, object, false, is_primary).await?;
-        if !is_primary(&known.placement) && known.placement.has(self.peers.local()) {
+        if !is_primary(&known.placement) && known.placement.has(self.peers.local_store()) {
             self.store.get(known.placement.reference(object)).await?;
             known = entry.placement(&self.peers, object, true, is_primary).await?;
         }
@@ -66,7 +70,7 @@ impl ObjectReplicator {
         mut payload: WritePayload,
     ) -> Result<ObjectResponse, ObjectError> {
         let (object, entry, local) =
-            (request.object, self.placements.entry(request.object.into()), self.peers.local());
+            (request.object, self.placements.entry(request.object.into()), self.peers.local_store());
         let (range, needs_space) = affected(&request, &payload)?;
         let _lock = entry.lock(range.clone()).await;
         let known = self.require_primary(&entry, object).await?;
@@ -79,7 +83,7 @@ impl ObjectReplicator {
             request.time = entry.next_time(request.time);
             request.sequence = entry.next_sequence(own.map_or(0, |own| own.stamp().sequence));
         }
-        let others: Vec<NodeId> = placement.nodes().skip(1).collect();
+        let others: Vec<StoreNumber> = placement.stores().skip(1).collect();
         #[cfg(test)]
         let others =
             if crate::sim::has(crate::sim::CanaryBug::AcknowledgesEarly) { Vec::new() } else { others };
@@ -87,16 +91,16 @@ impl ObjectReplicator {
             payload = self.buffers.share(payload.bytes);
         }
         let (request, payload) = (&request, &payload);
-        let on = |(node, claim)| async move {
+        let on = |(holder, claim)| async move {
             // The target of a rebuild may have nothing yet.
             let object = ObjectRef {
-                must_exist: object.must_exist && placement.has(node),
+                must_exist: object.must_exist && placement.has(holder),
                 ..placement.reference(object)
             };
             let request = ObjectRequest { object, ..request.clone() };
             match claim {
-                None => (node, self.apply_on(node, request, payload).await),
-                claim => (node, Box::pin(self.apply(request, payload.bytes.clone(), claim)).await),
+                None => (holder, self.apply_on(holder, request, payload).await),
+                claim => (holder, Box::pin(self.apply(request, payload.bytes.clone(), claim)).await),
             }
         };
         let (mut outcomes, mut own_claim) = (Vec::<CopyReply>::new(), None);
@@ -112,13 +116,14 @@ impl ObjectReplicator {
                 return Err(Errno::NOSPC.into());
             }
             own_claim = claim.ok();
-            outcomes = join_all(others.iter().map(|node| on((*node, None)))).await;
+            outcomes = join_all(others.iter().map(|holder| on((*holder, None)))).await;
             if outcomes.iter().all(|(_, result)| *result == Err(Errno::NOSPC.into())) {
                 return Err(Errno::NOSPC.into());
             }
         }
         let rest = others.iter().copied().skip(outcomes.len()).chain([local]).chain(known.placement.target());
-        outcomes.extend(join_all(rest.map(|node| on((node, own_claim.take_if(|_| node == local))))).await);
+        outcomes
+            .extend(join_all(rest.map(|holder| on((holder, own_claim.take_if(|_| holder == local))))).await);
         let response = Box::pin(self.conclude(object, &known.placement, outcomes)).await?;
         // Fail if the placement has changed: a new copy may have missed the change, or another primary may have ordered it
         // differently.
@@ -129,12 +134,12 @@ impl ObjectReplicator {
     /// Applies a change from the primary to this copy. A former primary's late change must not overwrite its successor's.
     pub async fn follow(
         &self,
-        from: NodeId,
+        from: StoreNumber,
         mut request: ObjectRequest,
         payload: WritePayload,
     ) -> Result<ObjectResponse, ObjectError> {
         let (object, entry, local) =
-            (request.object, self.placements.entry(request.object.into()), self.peers.local());
+            (request.object, self.placements.entry(request.object.into()), self.peers.local_store());
         let is_follower = |placement: &Placement| {
             placement.primary() == Some(from) && (placement.has(local) || placement.target() == Some(local))
         };
@@ -157,13 +162,13 @@ impl ObjectReplicator {
         outcomes: Vec<CopyReply>,
     ) -> Result<ObjectResponse, ObjectError> {
         let (mut responses, mut failures) = (Vec::new(), Vec::new());
-        for (node, result) in outcomes {
+        for (holder, result) in outcomes {
             match result {
                 Ok(response) => responses.push(response),
-                Err(fault) => failures.push((node, fault)),
+                Err(fault) => failures.push((holder, fault)),
             }
         }
-        let own = failures.iter().find(|(node, _)| *node == self.peers.local());
+        let own = failures.iter().find(|(holder, _)| *holder == self.peers.local_store());
         let Some((_, fault)) = own.or(failures.first()) else {
             let has_room = responses.iter().all(|response| response.has_room);
             let is_synced = responses.iter().all(|response| response.is_synced);
@@ -172,39 +177,40 @@ impl ObjectReplicator {
         if responses.is_empty() {
             return Err(fault.clone());
         }
-        for (node, fault) in failures.iter().filter(|(node, _)| self.peers.is_alive(*node)) {
-            tracing::warn!(object.ino, object.stripe, %node, %fault, "a copy has missed a change");
+        for (holder, fault) in failures.iter().filter(|(holder, _)| self.peers.is_alive(holder.node())) {
+            tracing::warn!(object.ino, object.stripe, %holder, %fault, "a copy has missed a change");
         }
-        let failed: Vec<NodeId> = failures.iter().map(|(node, _)| *node).collect();
+        let failed: Vec<StoreNumber> = failures.iter().map(|(holder, _)| *holder).collect();
         let is_left =
-            self.mark_stale(object, &failed).await? || !failed.iter().any(|node| placement.has(*node));
+            self.mark_stale(object, &failed).await? || !failed.iter().any(|holder| placement.has(*holder));
         Err(if is_left { MISDIRECTED.into() } else { fault.clone() })
     }
 
-    /// Has the copies on `nodes` marked stale. False if one of them is still current.
-    pub async fn mark_stale(&self, object: ObjectRef, nodes: &[NodeId]) -> Result<bool, ObjectError> {
-        let failed = nodes.iter().map(|node| node.0).collect();
+    /// Has the copies on `holders` marked stale. False if one of them is still current.
+    pub async fn mark_stale(&self, object: ObjectRef, holders: &[StoreNumber]) -> Result<bool, ObjectError> {
+        let failed = holders.iter().map(|holder| holder.0).collect();
         let placement =
             self.peers.placement(PlacementRequest { object, failed, ..PlacementRequest::default() }).await?;
-        Ok(!placement.has(self.peers.local()) || !nodes.iter().any(|node| placement.has(*node)))
+        Ok(!placement.has(self.peers.local_store()) || !holders.iter().any(|holder| placement.has(*holder)))
     }
 
-    /// Applies a change to the copy on `node` alone.
+    /// Applies a change to the copy on `holder` alone.
     pub async fn apply_on(
         &self,
-        node: NodeId,
+        holder: StoreNumber,
         request: ObjectRequest,
         payload: &WritePayload,
     ) -> Result<ObjectResponse, ObjectError> {
-        if node == self.peers.local() {
+        if holder == self.peers.local_store() {
             return self.apply(request, payload.bytes.clone(), None).await;
         }
         let exposure = payload.expose();
-        let mut buffer = exposure.grant(node, 0..payload.bytes.len());
+        let remote = Some(holder.node()).filter(|node| *node != self.peers.local());
+        let mut buffer = remote.and_then(|node| exposure.grant(node, 0..payload.bytes.len()));
         loop {
             let bulk = if buffer.is_some() { Bytes::new() } else { payload.bytes.clone() };
             let request = ObjectRequest { buffer: buffer.take(), is_direct: true, ..request.clone() };
-            let (response, _) = Box::pin(self.peers.object(node, request, bulk, &exposure)).await?;
+            let (response, _) = Box::pin(self.peers.object(holder, request, bulk, &exposure)).await?;
             if !response.transfer_failed {
                 return checked(response);
             }

@@ -108,7 +108,8 @@ impl PlacementEntry {
             let mut state = self.state.lock();
             if state.invalidations == invalidations {
                 // The metadata server sends invalidations only to the nodes with a copy or a rebuild.
-                let is_told = placement.has(peers.local()) || placement.target() == Some(peers.local());
+                let is_told =
+                    placement.has(peers.local_store()) || placement.target() == Some(peers.local_store());
                 state.placement = is_told.then(|| placement.clone());
                 return Ok(CachedPlacement { placement, invalidations });
             }

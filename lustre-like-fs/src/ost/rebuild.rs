@@ -9,7 +9,7 @@ use crate::rpc::{
     Extent, MISDIRECTED, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectRequest, ObjectResponse,
     RebuildAttempt, RebuildStep,
 };
-use base::NodeId;
+use crate::store_number::StoreNumber;
 use bytes::Bytes;
 use rustix::io::Errno;
 
@@ -18,7 +18,7 @@ const PIECES_PER_STEP: usize = 4;
 impl ObjectReplicator {
     /// The response has the bytes that were compared, and the damage that the current copies have.
     pub async fn rebuild(&self, object: ObjectRef, step: RebuildStep) -> Result<ObjectResponse, ObjectError> {
-        let (entry, target) = (self.placements.entry(object.into()), NodeId(step.rebuild.target));
+        let (entry, target) = (self.placements.entry(object.into()), StoreNumber(step.rebuild.target));
         let mut response = ObjectResponse { offset: step.offset, ..ObjectResponse::default() };
         if step.offset.is_none() {
             let _lock = entry.lock(WHOLE).await;
@@ -54,7 +54,7 @@ impl ObjectReplicator {
     }
 
     /// Gives the target the length of this copy. False if the object was never written, and the target has nothing now.
-    async fn prepare(&self, object: ObjectRef, target: NodeId) -> Result<bool, ObjectError> {
+    async fn prepare(&self, object: ObjectRef, target: StoreNumber) -> Result<bool, ObjectError> {
         let (copy, source) = (ObjectRef::from(ObjectId::from(object)), self.store.get(object).await?);
         let theirs = self.peers.store(target, ObjectCall::Stat(ObjectList::of([copy]))).await?.stamps.pop();
         if theirs
@@ -93,7 +93,7 @@ impl ObjectReplicator {
         let known = self.require_rebuild(entry, object, rebuild).await?;
         let source = self.store.get(known.placement.reference(object)).await?.ok_or(ObjectError::Missing)?;
         let (stat, copy) = (source.stat(object.stripe).await?, ObjectRef::from(ObjectId::from(object)));
-        let send = |request| self.apply_on(NodeId(rebuild.target), request, &nothing);
+        let send = |request| self.apply_on(StoreNumber(rebuild.target), request, &nothing);
         let truncate = ObjectRequest::new(copy, ObjectCall::Truncate(stat.length));
         send(ObjectRequest { time: stat.mtime, sequence: source.stamp().sequence, ..truncate }).await?;
         send(ObjectRequest::new(

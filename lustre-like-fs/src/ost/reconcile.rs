@@ -12,7 +12,7 @@ use crate::rpc::{
     Damage, Extent, ExtentSummary, MarkLost, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectRequest,
     ObjectResponse, Placement, Summarize, TRANSFER_BYTES_MAX,
 };
-use base::NodeId;
+use crate::store_number::StoreNumber;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -29,7 +29,7 @@ pub struct ReconcileTask<'a> {
     pub repairs: bool,
     pub primary_wins: bool,
     /// The stale copy that is to be made the same.
-    pub target: Option<NodeId>,
+    pub target: Option<StoreNumber>,
 }
 
 #[derive(Default)]
@@ -40,13 +40,13 @@ pub struct ReconcileOutcome {
     pub next: Option<u64>,
     pub damage: Vec<Damage>,
     /// Current copies that cannot be read or rewritten.
-    pub broken: Vec<(NodeId, ObjectError)>,
+    pub broken: Vec<(StoreNumber, ObjectError)>,
     /// Some current copy could be read.
     pub has_source: bool,
 }
 
 struct CopySummary {
-    node: NodeId,
+    holder: StoreNumber,
     trust: CopyTrust,
     summary: ExtentSummary,
 }
@@ -80,12 +80,12 @@ impl ObjectReplicator {
                 .placement
                 .stale
                 .iter()
-                .map(|node| NodeId(*node))
-                .filter(|node| Some(*node) != task.target);
-            for node in others {
+                .map(|holder| StoreNumber(*holder))
+                .filter(|holder| Some(*holder) != task.target);
+            for holder in others {
                 let summary =
-                    self.summary_of(node, ObjectId::from(task.object).into(), task.extent, None).await;
-                copies.extend(summary.ok().flatten().map(|summary| stale_copy(node, summary, &copies[0])));
+                    self.summary_of(holder, ObjectId::from(task.object).into(), task.extent, None).await;
+                copies.extend(summary.ok().flatten().map(|summary| stale_copy(holder, summary, &copies[0])));
             }
             verdicts = judge_all(&copies, count);
         }
@@ -97,7 +97,7 @@ impl ObjectReplicator {
             match result {
                 _ if copy.trust != CopyTrust::Current => drop(result?),
                 Ok(is_rewritten) => outcome.damage.extend(describe(copy, &needs, offset, is_rewritten)),
-                Err(fault) => outcome.broken.push((copy.node, fault)),
+                Err(fault) => outcome.broken.push((copy.holder, fault)),
             }
         }
         Ok(outcome)
@@ -109,40 +109,42 @@ impl ObjectReplicator {
         task: &ReconcileTask<'_>,
         outcome: &mut ReconcileOutcome,
     ) -> Result<Vec<CopySummary>, ObjectError> {
-        let (object, local) = (task.placement.reference(task.object), self.peers.local());
+        let (object, local) = (task.placement.reference(task.object), self.peers.local_store());
         let own =
             summarize(&self.store, object, &Summarize { extent: task.extent, digest: Vec::new() }).await;
-        let ask = async |node, object| match node == local {
+        let ask = async |holder, object| match holder == local {
             true => own.clone().map(Some),
-            false => self.summary_of(node, object, task.extent, own.as_ref().ok()).await,
+            false => self.summary_of(holder, object, task.extent, own.as_ref().ok()).await,
         };
         let mut copies: Vec<CopySummary> = Vec::new();
-        for (node, summary) in
-            task.placement.nodes().zip(join_all(task.placement.nodes().map(|node| ask(node, object))).await)
+        for (holder, summary) in task
+            .placement
+            .stores()
+            .zip(join_all(task.placement.stores().map(|holder| ask(holder, object))).await)
         {
             match summary {
                 Ok(summary) => copies.extend(summary.map(|summary| CopySummary {
-                    node,
+                    holder,
                     trust: CopyTrust::Current,
                     summary,
                 })),
-                Err(fault) => outcome.broken.push((node, fault)),
+                Err(fault) => outcome.broken.push((holder, fault)),
             }
         }
         // If the object has no version, a copy whose files were emptied can be detected only by its length 0 and sequence number 0.
         if copies.iter().any(|copy| copy.summary.length > Some(0)) && !task.primary_wins {
             let emptied = copies
                 .extract_if(.., |copy| copy.summary.length == Some(0) && copy.summary.stamp.sequence == 0);
-            outcome.broken.extend(emptied.map(|copy| (copy.node, ObjectError::Truncated)));
+            outcome.broken.extend(emptied.map(|copy| (copy.holder, ObjectError::Truncated)));
         }
         if let Some((first, others)) = copies.split_first_mut() {
             for other in others {
                 self.compare_lengths(task, first, other, outcome).await;
             }
         }
-        if let Some(node) = task.target.filter(|_| !copies.is_empty()) {
-            let summary = ask(node, ObjectId::from(object).into()).await?.ok_or(Errno::NOTCONN)?;
-            copies.push(stale_copy(node, summary, &copies[0]));
+        if let Some(holder) = task.target.filter(|_| !copies.is_empty()) {
+            let summary = ask(holder, ObjectId::from(object).into()).await?.ok_or(Errno::NOTCONN)?;
+            copies.push(stale_copy(holder, summary, &copies[0]));
         }
         Ok(copies)
     }
@@ -165,28 +167,28 @@ impl ObjectReplicator {
         let resize = ObjectRequest::new(task.object, ObjectCall::Prepare(wanted));
         let repaired = task.repairs
             && task.primary_wins
-            && self.apply_on(other.node, resize, &Bytes::new().into()).await.is_ok();
+            && self.apply_on(other.holder, resize, &Bytes::new().into()).await.is_ok();
         if repaired {
             other.summary.blocks.truncate(first.summary.blocks.len());
         }
-        let what = format!("it has {found} bytes, and the copy on node {} has {wanted}", first.node);
-        outcome.damage.push(Damage { node: other.node.0, what, repaired, is_conflict: !repaired });
+        let what = format!("it has {found} bytes, and the copy on node {} has {wanted}", first.holder);
+        outcome.damage.push(Damage { store: other.holder.0, what, repaired, is_conflict: !repaired });
     }
 
-    /// The summary of one node's copy; `None` if its store is out of service.
+    /// The summary of one store's copy; `None` if its store is out of service.
     async fn summary_of(
         &self,
-        node: NodeId,
+        holder: StoreNumber,
         object: ObjectRef,
         extent: Extent,
         own: Option<&ExtentSummary>,
     ) -> Result<Option<ExtentSummary>, ObjectError> {
         let summarize = Summarize { extent, digest: own.map(ExtentSummary::digest).unwrap_or_default() };
-        let summary = match self.read_from(node, object, ObjectCall::Summarize(summarize)).await {
+        let summary = match self.read_from(holder, object, ObjectCall::Summarize(summarize)).await {
             Err(ObjectError::OutOfService(_)) => return Ok(None),
             // That server runs format 2, which lacks this call.
             Err(ObjectError::System(Errno::NOSYS)) => {
-                let (response, bytes) = self.read_from(node, object, ObjectCall::Read(extent)).await?;
+                let (response, bytes) = self.read_from(holder, object, ObjectCall::Read(extent)).await?;
                 let blocks = bytes.chunks(BLOCK as usize).map(summary::describe).zip(response.checksums);
                 ExtentSummary {
                     blocks: blocks
@@ -205,12 +207,12 @@ impl ObjectReplicator {
 
     async fn read_from(
         &self,
-        node: NodeId,
+        holder: StoreNumber,
         object: ObjectRef,
         call: ObjectCall,
     ) -> Result<(ObjectResponse, Bytes), ObjectError> {
         let request = ObjectRequest { is_direct: true, ..ObjectRequest::new(object, call) };
-        match self.peers.object(node, request, Bytes::new(), &RemoteAccessGuard::default()).await {
+        match self.peers.object(holder, request, Bytes::new(), &RemoteAccessGuard::default()).await {
             Ok((response, bytes)) => Ok((checked(response)?, bytes)),
             Err(error @ (Error::Down { .. } | Error::Unreachable { .. })) => {
                 Err(ObjectError::OutOfService(error.to_string()))
@@ -244,7 +246,7 @@ impl ObjectReplicator {
                     };
                     bytes.truncate((end - offset) as usize);
                     if time.is_none() {
-                        time = Some(self.time_of(copies[0].node, task.object).await?);
+                        time = Some(self.time_of(copies[0].holder, task.object).await?);
                     }
                     let (checksums, time) = (checksum::of_range(offset, &bytes), time.unwrap_or(0));
                     let write = ObjectRequest {
@@ -253,7 +255,7 @@ impl ObjectReplicator {
                         is_repair: true,
                         ..ObjectRequest::new(task.object, ObjectCall::Write(offset))
                     };
-                    self.apply_on(copy.node, write, &self.buffers.share(bytes)).await?;
+                    self.apply_on(copy.holder, write, &self.buffers.share(bytes)).await?;
                 }
                 BlockRepair::Lost if is_target => {
                     let unfit = |at| match copies[0].summary.block(at).stored {
@@ -263,7 +265,7 @@ impl ObjectReplicator {
                     let lost =
                         MarkLost { first_block: offset / BLOCK, checksums: blocks.map(unfit).collect() };
                     self.apply_on(
-                        copy.node,
+                        copy.holder,
                         ObjectRequest::new(task.object, ObjectCall::MarkLost(lost)),
                         &nothing,
                     )
@@ -273,7 +275,7 @@ impl ObjectReplicator {
             }
         }
         if time.is_some() && !is_target {
-            self.peers.store(copy.node, ObjectCall::SyncAndStat(ObjectList::of([task.object]))).await?;
+            self.peers.store(copy.holder, ObjectCall::SyncAndStat(ObjectList::of([task.object]))).await?;
         }
         Ok(is_complete)
     }
@@ -289,8 +291,9 @@ impl ObjectReplicator {
             offset: task.extent.offset + blocks.start as u64 * BLOCK,
             length: blocks.len() as u64 * BLOCK,
         };
-        let (_, mut bytes) =
-            self.read_from(source.node, ObjectId::from(task.object).into(), ObjectCall::Read(extent)).await?;
+        let (_, mut bytes) = self
+            .read_from(source.holder, ObjectId::from(task.object).into(), ObjectCall::Read(extent))
+            .await?;
         if (bytes.len() as u64) < extent.length {
             bytes = [&bytes[..], &vec![0; extent.length as usize - bytes.len()]].concat().into();
         }
@@ -302,9 +305,10 @@ impl ObjectReplicator {
         }
     }
 
-    /// The mtime of the copy on `node`, which a repair has to preserve.
-    async fn time_of(&self, node: NodeId, object: ObjectRef) -> Result<i64, ObjectError> {
-        let (response, _) = self.read_from(node, object, ObjectCall::Stat(ObjectList::of([object]))).await?;
+    /// The mtime of the copy on `holder`, which a repair has to preserve.
+    async fn time_of(&self, holder: StoreNumber, object: ObjectRef) -> Result<i64, ObjectError> {
+        let (response, _) =
+            self.read_from(holder, object, ObjectCall::Stat(ObjectList::of([object]))).await?;
         Ok(response.stats.first().map_or(0, |stat| stat.mtime))
     }
 }
@@ -326,10 +330,10 @@ pub async fn summarize(
     Ok(if is_same { ExtentSummary { is_same, blocks: Vec::new(), ..summary } } else { summary })
 }
 
-fn stale_copy(node: NodeId, summary: ExtentSummary, current: &CopySummary) -> CopySummary {
+fn stale_copy(holder: StoreNumber, summary: ExtentSummary, current: &CopySummary) -> CopySummary {
     let stamp = summary.stamp;
     let is_complete = stamp == current.summary.stamp && stamp.version != 0 && !stamp.is_changed;
-    CopySummary { node, trust: if is_complete { CopyTrust::Complete } else { CopyTrust::Stale }, summary }
+    CopySummary { holder, trust: if is_complete { CopyTrust::Complete } else { CopyTrust::Stale }, summary }
 }
 
 fn judge_all(copies: &[CopySummary], count: usize) -> Vec<BlockVerdict> {
@@ -374,5 +378,5 @@ fn describe(copy: &CopySummary, needs: &[BlockRepair], offset: u64, is_rewritten
         _ => format!("checksum mismatch {place}"),
     };
     let repaired = is_rewritten && matches!(needs[at], BlockRepair::From(_));
-    Some(Damage { node: copy.node.0, what, repaired, is_conflict: needs[at] == BlockRepair::Conflict })
+    Some(Damage { store: copy.holder.0, what, repaired, is_conflict: needs[at] == BlockRepair::Conflict })
 }

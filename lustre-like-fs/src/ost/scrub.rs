@@ -6,7 +6,7 @@ use super::copies::ObjectReplicator;
 use super::reconcile::{PIECE_BYTES, ReconcileOutcome, ReconcileTask};
 use crate::checksum::BLOCK;
 use crate::rpc::{Damage, Extent, ObjectRef, ObjectResponse, Scrub};
-use base::NodeId;
+use crate::store_number::StoreNumber;
 
 impl ObjectReplicator {
     pub async fn scrub(&self, object: ObjectRef, scrub: Scrub) -> Result<ObjectResponse, ObjectError> {
@@ -18,7 +18,7 @@ impl ObjectReplicator {
             let _lock = entry.lock(offset..offset + extent.length).await;
             let placement = &self.require_current(object).await?;
             // Only the primary repairs: no other copy has the lock that orders writes.
-            let repairs = scrub.repairs && placement.primary() == Some(self.peers.local());
+            let repairs = scrub.repairs && placement.primary() == Some(self.peers.local_store());
             let task = ReconcileTask {
                 object,
                 placement,
@@ -42,25 +42,25 @@ impl ObjectReplicator {
         outcome: ReconcileOutcome,
         damage: &mut Vec<Damage>,
     ) -> Result<(), ObjectError> {
-        let nodes: Vec<NodeId> = outcome.broken.iter().map(|(node, _)| *node).collect();
+        let holders: Vec<StoreNumber> = outcome.broken.iter().map(|(holder, _)| *holder).collect();
         let repaired = task.repairs
             && outcome.has_source
-            && !nodes.is_empty()
-            && self.mark_stale(task.object, &nodes).await?;
+            && !holders.is_empty()
+            && self.mark_stale(task.object, &holders).await?;
         let broken = outcome.broken.into_iter();
-        let broken = broken.map(|(node, fault)| Damage {
-            node: node.0,
+        let broken = broken.map(|(holder, fault)| Damage {
+            store: holder.0,
             what: fault.to_string(),
             repaired,
             is_conflict: false,
         });
-        let kind = |damage: &Damage| (damage.node, damage.repaired, damage.is_conflict);
+        let kind = |damage: &Damage| (damage.store, damage.repaired, damage.is_conflict);
         for new in outcome.damage.into_iter().chain(broken) {
             if !damage.iter().any(|known| kind(known) == kind(&new)) {
                 tracing::warn!(
                     task.object.ino,
                     task.object.stripe,
-                    new.node,
+                    store = %StoreNumber(new.store),
                     new.repaired,
                     "damaged copy: {}",
                     new.what

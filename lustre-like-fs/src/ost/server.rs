@@ -1,9 +1,10 @@
 //! The object server's RPC handler. It moves large payloads itself, so its buffer pool bounds its memory and its queue.
 
+use super::activity::ProgramActivity;
 use super::append::AppendSequencer;
 use super::copies::{ObjectReplicator, range_of};
 use super::object::ReadResult;
-use super::service::{Hooks, ServingState};
+use super::service::{ServingState, StoreSetting};
 use super::store::Store;
 use super::streams::{Direction, StreamTable};
 use super::{ObjectError, reconcile};
@@ -14,19 +15,21 @@ use crate::error::Error;
 use crate::options::Options;
 use crate::peers::Peers;
 use crate::rpc::{
-    ObjectCall, ObjectList, ObjectRequest, ObjectResponse, ObjectStat, ObjectState, PROTOCOL, Registration,
+    ObjectCall, ObjectList, ObjectRequest, ObjectResponse, ObjectStat, ObjectState, Registration,
     TRANSFER_BYTES_MAX,
 };
+use crate::store_number::{DiskNumber, StoreNumber};
 use base::NodeId;
 use bytes::Bytes;
-use fabric::{Message, Peer, Reply, Service};
 use parking_lot::Mutex;
-use prost::Message as _;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::watch;
+
+/// The least size of a disk's main pool, however many disks share the node's buffers.
+const BUFFERS_MIN: usize = 8;
 
 /// What an object server has served since its daemon started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,7 +54,8 @@ pub struct ObjectServer {
     pub(super) registration: Mutex<Registration>,
     /// Every change of the state cancels the requests that are under way.
     pub(super) state: watch::Sender<ServingState>,
-    pub(super) hooks: Hooks,
+    pub(super) setting: StoreSetting,
+    pub(super) activity: ProgramActivity,
     buffers: Arc<Pool>,
     /// A separate pool, because an append holds its buffer while its writes wait for one on their primaries, and those hold
     /// theirs while they wait for one on the other copies.
@@ -66,15 +70,18 @@ impl ObjectServer {
     pub fn new(
         store: Result<Option<Arc<Store>>, &Error>,
         registration: Registration,
-        hooks: Hooks,
+        setting: StoreSetting,
         mut peers: Peers,
         options: &Options,
     ) -> ObjectServer {
-        peers.lease = options.lease.clone();
+        (peers.lease, peers.disk) = (options.lease.clone(), DiskNumber::of_field(registration.disk));
         let store = store
             .map_err(|error| ObjectError::Other(error.to_string()))
             .and_then(|store| store.ok_or(Errno::NODEV.into()));
-        let pool = |share| Pool::new(peers.transport.fabric().cloned(), options.buffers_per_pool() / share);
+        // Each disk has pools of its own, so that one that hangs holds up no other.
+        let buffers = (options.buffers_per_pool() / setting.disks.max(1))
+            .max(BUFFERS_MIN.min(options.buffers_per_pool()));
+        let pool = |share| Pool::new(peers.transport.fabric().cloned(), buffers / share);
         let (buffers, disk_io) =
             (Arc::new(pool(1)), store.as_ref().map_or("none", |store| store.disk.name()));
         let copies = store.map(|store| ObjectReplicator {
@@ -88,7 +95,8 @@ impl ObjectServer {
             copies,
             registration: Mutex::new(registration),
             state: watch::Sender::new(ServingState::Registering),
-            hooks,
+            setting,
+            activity: ProgramActivity::default(),
             buffers,
             append_buffers: pool(2),
             copy_buffers: pool(2),
@@ -102,13 +110,16 @@ impl ObjectServer {
         *self.traffic.lock()
     }
 
-    async fn execute(&self, from: NodeId, message: Message) -> Result<(ObjectResponse, Bytes), ObjectError> {
-        let request = ObjectRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
-        self.peers.admit(from, request.sender)?;
+    pub(super) async fn execute(
+        &self,
+        from: NodeId,
+        request: ObjectRequest,
+        bulk: Bytes,
+    ) -> Result<(ObjectResponse, Bytes), ObjectError> {
         self.traffic.lock().requests += 1;
         let call = request.call.as_ref().ok_or(Errno::NOSYS)?;
         if let Some(response) = self.about_server(call)? {
-            return Ok((response, message.bulk));
+            return Ok((response, bulk));
         }
         let mut state = self.state.subscribe();
         let run =
@@ -123,10 +134,11 @@ impl ObjectServer {
         if run != 0 && run != self.registration.lock().run {
             return Err(ObjectError::OutOfService("it has restarted".into()));
         }
+        let _active = is_for_program(&request).then(|| self.activity.begin());
         tokio::select! {
             biased;
             _ = state.changed() => Err(Error::Stopped.into()),
-            result = self.serve(copies, from, request, message.bulk) => result,
+            result = self.serve(copies, from, request, bulk) => result,
         }
     }
 
@@ -159,7 +171,9 @@ impl ObjectServer {
                 let pool = if request.is_direct { &self.copy_buffers } else { &self.buffers };
                 match self.receive(pool, from, &request, offset, bulk).await? {
                     None => resend(),
-                    Some(payload) if request.is_direct => copies.follow(from, request, payload).await?,
+                    Some(payload) if request.is_direct => {
+                        copies.follow(sender_of(from, &request), request, payload).await?
+                    }
                     Some(payload) => copies.change(request, payload).await?,
                 }
             }
@@ -188,15 +202,21 @@ impl ObjectServer {
         placement: &crate::rpc::Placement,
     ) -> Result<(), ObjectError> {
         let Some(refusal) = self.state.borrow().refusal(false) else { return Ok(()) };
-        for node in placement.nodes().filter(|node| *node != self.peers.local() && self.peers.is_alive(*node))
-        {
+        let is_other =
+            |store: &StoreNumber| *store != self.peers.local_store() && self.peers.is_alive(store.node());
+        for store in placement.stores().filter(is_other) {
             let (request, nothing) = (ObjectRequest::new(object, ObjectCall::Statfs(())), Default::default());
-            let reply = self.peers.object(node, request, Bytes::new(), &nothing).await;
+            let reply = self.peers.object(store, request, Bytes::new(), &nothing).await;
             if reply.is_ok_and(|(response, _)| response.errno == 0) {
                 return Err(refusal);
             }
         }
         Ok(())
+    }
+
+    pub(super) fn serving_store(&self) -> Result<&Store, ObjectError> {
+        let store = &self.copies.as_ref().map_err(ObjectError::clone)?.store;
+        self.state.borrow().refusal(false).map_or(Ok(store), Err)
     }
 
     /// The calls that are answered whatever the state of the store.
@@ -210,12 +230,10 @@ impl ObjectServer {
                 }
             }
             ObjectCall::Statfs(()) => {
-                let store = &self.copies.as_ref().map_err(ObjectError::clone)?.store;
-                self.state.borrow().refusal(false).map_or(Ok(()), Err)?;
+                let store = self.serving_store()?;
                 (response.space, response.room) =
                     (Some(store.volume.space()?), Some(store.room()?.available));
             }
-            ObjectCall::ReplaceStores(()) => response.length = (self.hooks.replace_stores)()?.into(),
             _ => return Ok(None),
         }
         Ok(Some(response))
@@ -348,7 +366,9 @@ impl ObjectServer {
             ObjectCall::Summarize(summarize) => {
                 response.summary = Some(reconcile::summarize(store, object, &summarize).await?)
             }
-            _ if request.is_direct => return copies.follow(from, request, Bytes::new().into()).await,
+            _ if request.is_direct => {
+                return copies.follow(sender_of(from, &request), request, Bytes::new().into()).await;
+            }
             ObjectCall::Prepare(_) | ObjectCall::MarkLost(_) => return Err(Errno::INVAL.into()),
             ObjectCall::Truncate(_) => return self.appends.truncate(copies, request).await,
             _ => return copies.change(request, Bytes::new().into()).await,
@@ -357,24 +377,16 @@ impl ObjectServer {
     }
 }
 
-impl Service for ObjectServer {
-    fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
-        Reply::later(async move {
-            let (response, bulk) = self.execute(from.node, request).await.unwrap_or_else(|fault| {
-                let errno = fault.errno();
-                let cause = if errno == Errno::IO { fault.to_string() } else { String::new() };
-                (
-                    ObjectResponse {
-                        errno: errno.raw_os_error().unsigned_abs(),
-                        cause,
-                        is_out_of_service: matches!(fault, ObjectError::OutOfService(_)),
-                        ..ObjectResponse::default()
-                    },
-                    Bytes::new(),
-                )
-            });
-            Message { head: ObjectResponse { protocol: PROTOCOL, ..response }.encode_to_vec().into(), bulk }
-        })
+fn sender_of(node: NodeId, request: &ObjectRequest) -> StoreNumber {
+    StoreNumber::of(node, DiskNumber::of_field(request.sender_disk))
+}
+
+/// Whether a program waits for this request, as opposed to a repair.
+fn is_for_program(request: &ObjectRequest) -> bool {
+    match request.call {
+        Some(ObjectCall::Read(_) | ObjectCall::Append(_) | ObjectCall::Sync(())) => !request.is_direct,
+        Some(ObjectCall::Write(_)) => !request.is_repair,
+        _ => false,
     }
 }
 

@@ -7,7 +7,8 @@ use super::store::Store;
 use super::watchdog::DiskFailure;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{FORMAT, MetadataCall, Registration, RegistrationStatus, StoreReport};
+use crate::rpc::{Registration, RegistrationStatus, StoreReport, VERSIONS_FORMAT};
+use crate::store_number::DiskNumber;
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a store that fills up or empties quickly is looked at, to report it early.
+/// How often a store is looked at, to report early that it fills up or empties quickly, or that its load has changed.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(1);
 /// The minimum and maximum time that a repeatedly failing store stays out of service. It doubles with each failure.
@@ -24,12 +25,16 @@ const FLAP_PAUSE: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(1
 /// After this long in service, a store's next failure no longer counts as a repeated one.
 const STABLE: Duration = Duration::from_secs(600);
 
-/// Callbacks for what the object server cannot do by itself.
-pub struct Hooks {
-    /// Lets the node's missing stores be created anew. False if none is missing.
-    pub replace_stores: Box<dyn Fn() -> Result<bool, Error> + Send + Sync>,
-    /// Records the new format in the background, so that builds that know only the previous one refuse the store.
-    pub adopt_format: Box<dyn Fn() + Send + Sync>,
+/// What an object server knows of its surroundings.
+pub struct StoreSetting {
+    /// The store's directory, for messages.
+    pub directory: String,
+    /// As [`StoreReport::machine`].
+    pub machine: u64,
+    /// How many disks share the node's buffers.
+    pub disks: usize,
+    /// Records the format that is in effect, in the background, so that builds that do not know it refuse the store.
+    pub adopt_format: Box<dyn Fn(u32) + Send + Sync>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -58,6 +63,21 @@ impl ServingState {
 impl ObjectServer {
     pub fn is_disk_hung(&self) -> bool {
         self.trouble().is_some() && self.registration.lock().is_stalled
+    }
+
+    /// Ends a server whose disk has got another. It must not run any more.
+    pub(super) fn retire(&self) {
+        self.state.send_replace(ServingState::Out("it has been replaced".into()));
+    }
+
+    pub fn directory(&self) -> &str {
+        &self.setting.directory
+    }
+
+    /// Why the store could not be opened, or has gone out of service since.
+    pub fn problem(&self) -> Option<String> {
+        let refused = self.copies.as_ref().err().filter(|_| self.registration.lock().has_failed);
+        self.trouble().or(refused.map(ObjectError::to_string))
     }
 
     /// Why the store has gone out of service since it was opened.
@@ -140,10 +160,11 @@ impl ObjectServer {
         let _ = self.report(store).await;
         self.state.send_replace(ServingState::Serving);
         let reports = async {
-            let mut has_adopted = false;
+            let mut adopted = VERSIONS_FORMAT - 1;
             loop {
-                if standing.format >= FORMAT && !std::mem::replace(&mut has_adopted, true) {
-                    (self.hooks.adopt_format)();
+                if standing.format > adopted {
+                    adopted = standing.format;
+                    (self.setting.adopt_format)(adopted);
                 }
                 standing = self.report(store).await.unwrap_or_default();
                 if standing.must_register && self.reaches(&standing.must_reach).await {
@@ -178,9 +199,7 @@ impl ObjectServer {
             // After lost writes, first check that the metadata server knows reports: one of format 2 would ignore the loss
             // and leave the copies current.
             let is_understood = !registration.has_lost_writes || self.report(store).await.is_ok();
-            if is_understood
-                && let Ok(response) = self.peers.metadata(MetadataCall::Register(registration)).await
-            {
+            if is_understood && let Ok(response) = self.peers.metadata(registration.into_call()).await {
                 let standing = response.standing.unwrap_or_default();
                 if let Some(store) = store {
                     // Ignore an error: the watchdog reports disk failures.
@@ -198,30 +217,31 @@ impl ObjectServer {
     }
 
     async fn report(&self, store: Option<&Store>) -> Result<RegistrationStatus, Error> {
-        let refused = self
-            .copies
-            .as_ref()
-            .err()
-            .filter(|_| self.registration.lock().has_failed)
-            .map(ObjectError::to_string);
+        let run = self.registration.lock().run;
         let report = StoreReport {
             knows_delegations: true,
-            run: self.registration.lock().run,
+            run,
             generation: store.map_or(0, |store| store.superblock.contents().generation),
             space: store.and_then(|store| store.room().ok()),
-            trouble: self.trouble().or(refused).unwrap_or_default(),
-            slow: self.peers.waits.slow(),
+            trouble: self.problem().unwrap_or_default(),
+            slow: if self.peers.disk == DiskNumber::FIRST { self.peers.waits.slow() } else { Vec::new() },
+            disk: self.peers.disk.0.into(),
+            directory: self.setting.directory.clone(),
+            machine: self.setting.machine,
+            is_busy: self.activity.is_busy(),
         };
-        Ok(self.peers.metadata(MetadataCall::Report(report)).await?.standing.unwrap_or_default())
+        Ok(self.peers.metadata(report.into_call()).await?.standing.unwrap_or_default())
     }
 
     async fn until_report_is_due(&self, store: Option<&Store>) {
         let Some(store) = store else { return sleep(REPORT_INTERVAL).await };
         let room = || store.room().map_or(0, |space| space.available);
-        let (before, mut views) = (room(), self.peers.watch());
+        let (before, was_busy, mut views) = (room(), self.activity.is_busy(), self.peers.watch());
         views.mark_unchanged();
         let has_moved = async {
-            while (before / 2..=before.saturating_mul(2)).contains(&room()) {
+            while (before / 2..=before.saturating_mul(2)).contains(&room())
+                && self.activity.is_busy() == was_busy
+            {
                 sleep(SPACE_INTERVAL).await;
             }
         };
@@ -303,7 +323,7 @@ impl ObjectServer {
     async fn report_trouble(&self, store: &Store) {
         loop {
             let registration: Registration = *self.registration.lock();
-            let is_told = self.peers.metadata(MetadataCall::Register(registration)).await.is_ok();
+            let is_told = self.peers.metadata(registration.into_call()).await.is_ok();
             let _ = self.report(Some(store)).await;
             sleep(if is_told { REPORT_INTERVAL } else { RETRY }).await;
         }

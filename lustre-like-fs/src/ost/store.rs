@@ -1,4 +1,4 @@
-//! The objects of one node: `objects/XX/INO.STRIPE` with the data and `checksums/XX/INO.STRIPE`. `INO` is the inode number
+//! The objects of one disk: `objects/XX/INO.STRIPE` with the data and `checksums/XX/INO.STRIPE`. `INO` is the inode number
 //! in 16 hex digits and `XX` its low byte. Objects stay open while they are in use, and are synced every two seconds.
 
 mod durability;
@@ -121,6 +121,13 @@ impl Store {
             checkpointing: tokio::sync::Mutex::new(()),
             inherited: tokio::sync::OnceCell::new_with(is_new.then_some(())),
         })
+    }
+
+    /// Leaves file descriptors for the node's other stores, of which there are `disks` in all.
+    pub fn among(mut self, disks: usize) -> Store {
+        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
+        self.open_max = self.open_max.min((limit / 8 / disks.max(1) as u64).max(1) as usize);
+        self
     }
 
     /// Opens an object; `None` if it was never written.

@@ -3,15 +3,15 @@
 use super::space;
 use crate::wire::DiskSpace;
 use rangemap::RangeSet;
-use rustix::fs::{Advice, FallocateFlags, SeekFrom, Timespec, Timestamps, XattrFlags};
+use rustix::fs::{Advice, AtFlags, FallocateFlags, Mode, OFlags, SeekFrom, Timespec, Timestamps, XattrFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
 use std::sync::Arc;
 
 const NANOS: i64 = 1_000_000_000;
@@ -84,32 +84,37 @@ pub trait StoredFile: Send + Sync {
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 }
 
+/// Names are resolved from the open directory. So after a lazy unmount nothing reaches the directory beneath the disk.
 pub struct DirectoryVolume {
-    path: PathBuf,
     top: File,
 }
 
 impl DirectoryVolume {
     pub fn open(path: &Path) -> io::Result<DirectoryVolume> {
-        Ok(DirectoryVolume { path: path.into(), top: File::open(path)? })
+        Ok(DirectoryVolume { top: File::open(path)? })
     }
 }
 
 impl Volume for DirectoryVolume {
     fn open(&self, name: &str, create: bool) -> Result<Option<SharedFile>, Errno> {
-        let mut options = File::options();
-        options.read(true).write(true).create(create).truncate(false).mode(0o600);
-        Ok(if_present(options.open(self.path.join(name)))?.map(|file| Arc::new(file) as SharedFile))
+        let flags = OFlags::RDWR | OFlags::CLOEXEC | if create { OFlags::CREATE } else { OFlags::empty() };
+        let opened =
+            rustix::io::retry_on_intr(|| rustix::fs::openat(&self.top, name, flags, Mode::RUSR | Mode::WUSR));
+        Ok(if_present(opened)?.map(|file| Arc::new(File::from(file)) as SharedFile))
     }
 
     fn remove(&self, name: &str) -> Result<(), Errno> {
-        if_present(fs::remove_file(self.path.join(name))).map(drop)
+        if_present(rustix::fs::unlinkat(&self.top, name, AtFlags::empty())).map(drop)
     }
 
     fn sync_entry(&self, name: &str) -> Result<(), Errno> {
-        File::open(self.path.join(name).with_file_name(""))
-            .and_then(|parent| parent.sync_all())
-            .map_err(errno)
+        let parent = name.rsplit_once('/').map_or(".", |(parent, _)| parent);
+        rustix::fs::fsync(rustix::fs::openat(
+            &self.top,
+            parent,
+            OFlags::DIRECTORY | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?)
     }
 
     fn sync_all(&self) -> Result<(), Errno> {
@@ -253,9 +258,9 @@ fn errno(error: io::Error) -> Errno {
     Errno::from_io_error(&error).unwrap_or(Errno::IO)
 }
 
-fn if_present<T>(result: io::Result<T>) -> Result<Option<T>, Errno> {
+fn if_present<T>(result: Result<T, Errno>) -> Result<Option<T>, Errno> {
     match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some).map_err(errno),
+        Err(Errno::NOENT) => Ok(None),
+        result => result.map(Some),
     }
 }

@@ -76,6 +76,9 @@ pub struct CacheRequest {
     /// the locks for that. An older leader ignores this.
     #[prost(bool, tag = "8")]
     pub removes: bool,
+    /// The digest of the client's topology. An older client sends none, and gets the list of `servers`.
+    #[prost(fixed64, optional, tag = "9")]
+    pub topology: Option<u64>,
 }
 
 /// A directory's names up to the cookie `listed`, as they were after `removed` removals.
@@ -139,6 +142,12 @@ pub struct CacheResponse {
     /// The racks of the `servers`.
     #[prost(message, optional, tag = "7")]
     pub racks: Option<crate::racks::Racks>,
+    /// The digest of the leader's topology, which stands for the `servers` and `racks`.
+    #[prost(fixed64, optional, tag = "8")]
+    pub topology_digest: Option<u64>,
+    /// The topology, unless the client has it.
+    #[prost(message, optional, boxed, tag = "9")]
+    pub topology: Option<Box<crate::topology::Topology>>,
 }
 
 /// A lock on one inode. PR and EX come with records.

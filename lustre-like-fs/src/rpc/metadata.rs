@@ -8,8 +8,8 @@ use super::{
 use crate::admin;
 use crate::health::{Health, RebalanceProgress};
 use crate::layout::Layout;
+use crate::store_number::StoreNumber;
 use crate::wire::{EntryName, Handle, MetaReply, MetaRequest, NamespaceOp, OperationId, Setattr};
-use base::NodeId;
 
 /// The most bytes of file data that are stored with an inode.
 pub const INLINE_BYTES_MAX: u64 = 32 << 10;
@@ -20,7 +20,7 @@ pub struct MetadataRequest {
     pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77"
     )]
     pub call: Option<MetadataCall>,
     /// The cache protocol's part of a request from a caching client.
@@ -123,6 +123,11 @@ pub enum MetadataCall {
     /// What has become of the writes to these objects. Never waits for a cache lock.
     #[prost(message, tag = "75")]
     WriteOutcomes(ObjectList),
+    /// `Register` and `Report` for a node's further disks. EAGAIN until format 4 is in effect.
+    #[prost(message, tag = "76")]
+    RegisterDisk(Registration),
+    #[prost(message, tag = "77")]
+    ReportDisk(StoreReport),
 }
 
 /// Gives a FIFO the host `to` if its host is `from`. The reply has the attributes either way.
@@ -254,7 +259,7 @@ impl MetadataCall {
 pub struct PlacementRequest {
     #[prost(message, required, tag = "1")]
     pub object: ObjectRef,
-    /// The nodes whose copies have missed a change, or are damaged.
+    /// The stores whose copies have missed a change, or are damaged.
     #[prost(uint32, repeated, tag = "2")]
     pub failed: Vec<u32>,
     /// Also mark the copies on stores that are out of service, so that the sender becomes the primary.
@@ -263,12 +268,15 @@ pub struct PlacementRequest {
     /// A client has found the object damaged.
     #[prost(bool, tag = "4")]
     pub is_suspect: bool,
+    /// The disk of the sender's store.
+    #[prost(uint32, tag = "5")]
+    pub disk: u32,
 }
 
-/// The nodes that have the current copies of an object.
+/// The stores that have the current copies of an object.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Placement {
-    /// The nodes whose copies have every acknowledged write. The first is the primary. Empty: there is no such object.
+    /// The stores whose copies have every acknowledged write. The first is the primary. Empty: there is no such object.
     #[prost(uint32, repeated, tag = "1")]
     pub current: Vec<u32>,
     /// A stale copy that gets all changes too.
@@ -292,16 +300,16 @@ pub struct Placement {
 }
 
 impl Placement {
-    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.current.iter().copied().map(NodeId)
+    pub fn stores(&self) -> impl Iterator<Item = StoreNumber> {
+        self.current.iter().copied().map(StoreNumber)
     }
 
-    pub fn primary(&self) -> Option<NodeId> {
-        self.nodes().next()
+    pub fn primary(&self) -> Option<StoreNumber> {
+        self.stores().next()
     }
 
-    pub fn has(&self, node: NodeId) -> bool {
-        self.current.contains(&node.0)
+    pub fn has(&self, store: StoreNumber) -> bool {
+        self.current.contains(&store.0)
     }
 
     /// `object` with the minimum version that a current copy must have.
@@ -313,8 +321,8 @@ impl Placement {
         vec![WriteVerifier { stripe: object.stripe, losses: self.losses }]
     }
 
-    pub fn target(&self) -> Option<NodeId> {
-        self.rebuild.map(|rebuild| NodeId(rebuild.target))
+    pub fn target(&self) -> Option<StoreNumber> {
+        self.rebuild.map(|rebuild| StoreNumber(rebuild.target))
     }
 }
 
@@ -499,7 +507,7 @@ pub struct ObjectRecord {
     /// The object was seen on disk, so its absence is an error. Otherwise it may not have been written yet.
     #[prost(bool, tag = "2")]
     pub durable: bool,
-    /// The nodes with a copy, besides the one in the layout. The metadata server records separately which copies are stale.
+    /// The stores with a copy, besides the one in the layout. The metadata server records separately which copies are stale.
     #[prost(uint32, repeated, tag = "3")]
     pub replicas: Vec<u32>,
     /// The version of the map that added it. An object that was never written is dropped, and may be assigned again.
@@ -522,10 +530,10 @@ impl ObjectRecord {
         }
     }
 
-    /// The nodes with a copy, in order.
-    pub fn nodes(&self, layout: &Layout) -> Vec<NodeId> {
-        let replicas = self.replicas.iter().copied().map(NodeId);
-        std::iter::once(layout.server(self.stat.stripe)).chain(replicas).collect()
+    /// The stores with a copy, in order.
+    pub fn stores(&self, layout: &Layout) -> Vec<StoreNumber> {
+        let replicas = self.replicas.iter().copied().map(StoreNumber);
+        std::iter::once(layout.store(self.stat.stripe)).chain(replicas).collect()
     }
 }
 

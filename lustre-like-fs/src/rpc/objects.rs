@@ -1,8 +1,8 @@
 //! Requests to the object servers, and their responses.
 
 use super::{
-    ExtentSummary, GrantRequest, MarkLost, RebuildAttempt, Registration, Response, SenderInfo, Summarize,
-    VersionStamp, WriteVerifier,
+    ExtentSummary, GrantRequest, MarkLost, RebuildAttempt, Registration, Response, SenderInfo, StoreSpace,
+    Summarize, VersionStamp, WriteVerifier,
 };
 use crate::wire::{DiskSpace, OperationId};
 use rustix::io::Errno;
@@ -42,12 +42,18 @@ pub struct ObjectRequest {
     /// Sync the object after this write, for which space was granted. A server of format 2 ignores this.
     #[prost(bool, tag = "69")]
     pub syncs: bool,
+    /// The disk of the store that is called.
+    #[prost(uint32, tag = "70")]
+    pub disk: u32,
+    /// The disk of the sender's own store, if it is an object server.
+    #[prost(uint32, tag = "71")]
+    pub sender_disk: u32,
     /// An earlier attempt may have reached a server.
     #[prost(bool, tag = "100")]
     pub is_resent: bool,
     #[prost(
         oneof = "ObjectCall",
-        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59"
+        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61"
     )]
     pub call: Option<ObjectCall>,
 }
@@ -89,6 +95,7 @@ pub enum ObjectCall {
     /// ENODEV on a node without storage, as all calls.
     #[prost(message, tag = "47")]
     Statfs(()),
+    /// Sync all stores of the node.
     #[prost(message, tag = "48")]
     SyncStore(()),
     /// The offset that this append was given, if it is recorded.
@@ -122,6 +129,12 @@ pub enum ObjectCall {
     /// A hint: fetch the placements of these objects, which will soon be written.
     #[prost(message, tag = "59")]
     Prefetch(ObjectList),
+    /// Returns the space of all stores of the node.
+    #[prost(message, tag = "60")]
+    Spaces(()),
+    /// Create an empty store in place of the missing one on this disk.
+    #[prost(uint32, tag = "61")]
+    ReplaceDisk(u32),
 }
 
 impl ObjectCall {
@@ -162,7 +175,7 @@ pub struct Scrub {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Damage {
     #[prost(uint32, tag = "1")]
-    pub node: u32,
+    pub store: u32,
     #[prost(string, tag = "2")]
     pub what: String,
     #[prost(bool, tag = "3")]
@@ -314,6 +327,8 @@ pub struct ObjectResponse {
     /// The write is durable in all copies.
     #[prost(bool, tag = "49")]
     pub is_synced: bool,
+    #[prost(message, repeated, tag = "50")]
+    pub spaces: Vec<StoreSpace>,
 }
 
 impl Response for ObjectResponse {

@@ -1,9 +1,16 @@
 //! What object servers tell the metadata server about their stores.
 
+use super::MetadataCall;
+use crate::store_number::{DiskNumber, StoreNumber};
 use crate::wire::DiskSpace;
+use base::NodeId;
 
 /// The on-disk format that this build can keep. It takes effect once every node has registered with it.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
+/// The format that brought versions of objects, range locks, quotas and the scrub.
+pub const VERSIONS_FORMAT: u32 = 3;
+/// The format that brought several disks on a node.
+pub const DISKS_FORMAT: u32 = 4;
 
 /// An object server and its store.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -40,9 +47,26 @@ pub struct Registration {
     /// As the leader, this daemon would recall delegated file locks before it grants any.
     #[prost(bool, tag = "11")]
     pub knows_delegations: bool,
+    /// The store's [`DiskNumber`].
+    #[prost(uint32, tag = "12")]
+    pub disk: u32,
+    /// The store `has_failed` because the node's configuration no longer lists its directory.
+    #[prost(bool, tag = "13")]
+    pub is_unlisted: bool,
 }
 
-/// A store's status, sent by every node every few seconds.
+impl Registration {
+    /// An older leader would take any store for the node's only one, so it must not understand the call of another disk.
+    pub fn into_call(self) -> MetadataCall {
+        if self.disk == 0 { MetadataCall::Register(self) } else { MetadataCall::RegisterDisk(self) }
+    }
+
+    pub fn store_on(&self, node: NodeId) -> StoreNumber {
+        StoreNumber::of(node, DiskNumber::of_field(self.disk))
+    }
+}
+
+/// A store's status, sent every few seconds.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StoreReport {
     #[prost(uint64, tag = "1")]
@@ -60,6 +84,41 @@ pub struct StoreReport {
     /// As in the [`Registration`], which an older leader may have taken.
     #[prost(bool, tag = "6")]
     pub knows_delegations: bool,
+    /// The store's [`DiskNumber`].
+    #[prost(uint32, tag = "7")]
+    pub disk: u32,
+    #[prost(string, tag = "8")]
+    pub directory: String,
+    /// The same for all stores under one running kernel; 0 if that is not known, or is intended.
+    #[prost(fixed64, tag = "9")]
+    pub machine: u64,
+    /// Programs keep the store busy, so repairs should yield.
+    #[prost(bool, tag = "10")]
+    pub is_busy: bool,
+}
+
+impl StoreReport {
+    /// As [`Registration::into_call`].
+    pub fn into_call(self) -> MetadataCall {
+        if self.disk == 0 { MetadataCall::Report(self) } else { MetadataCall::ReportDisk(self) }
+    }
+}
+
+/// The space of one store, as its node tells it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StoreSpace {
+    /// The [`StoreNumber`].
+    #[prost(uint32, tag = "1")]
+    pub store: u32,
+    /// The store's directory; empty if its node has not told it.
+    #[prost(string, tag = "2")]
+    pub directory: String,
+    /// Absent if there is an `error`.
+    #[prost(message, optional, tag = "3")]
+    pub space: Option<DiskSpace>,
+    /// Why the store is out of service.
+    #[prost(string, tag = "4")]
+    pub error: String,
 }
 
 /// A request that has waited for too long.

@@ -6,15 +6,16 @@
 mod disasters;
 
 use super::CanaryBug;
-use super::disk::{DiskCondition, DurableImage, PAGE};
+use super::disk::{Disk, DiskCondition, DurableImage, PAGE};
 use super::workload::{AccessPattern, File, Model, Phase, Program, UNITS};
-use super::world::{FAILURE_TIMEOUT, OBSERVER, STORES, World};
+use super::world::{FAILURE_TIMEOUT, OBSERVER, STORAGE_NODES, World};
 use crate::admin::{Call, Request, Settings, SurveyDepth, SurveyFindings, SurveyRequest};
 use crate::health::{Health, HealthProblemKind};
 use crate::mds::store::Store;
 use crate::mds::{Namespace, record};
 use crate::ost::header::{self, Header};
 use crate::rpc::{MetadataCall, ObjectId};
+use crate::store_number::StoreNumber;
 use crate::wire::{EntryName, NamespaceOp};
 use crate::{Client, StripePattern};
 use base::NodeId;
@@ -42,11 +43,13 @@ enum Fault {
     Rot,
     Rollback,
     NewDisk,
+    /// A disk dies, and is replaced while its node runs.
+    HotSwap,
     Drain,
     Rebalance,
 }
 
-const FAULTS: [Fault; 17] = [
+const FAULTS: [Fault; 18] = [
     Fault::PowerCut,
     Fault::PowerCutOfAll,
     Fault::OrderlyRestart,
@@ -62,6 +65,7 @@ const FAULTS: [Fault; 17] = [
     Fault::Rot,
     Fault::Rollback,
     Fault::NewDisk,
+    Fault::HotSwap,
     Fault::Drain,
     Fault::Rebalance,
 ];
@@ -72,8 +76,8 @@ struct FaultRun {
     copies: u32,
     /// The nodes on which a fault is in progress.
     busy: Mutex<BTreeSet<NodeId>>,
-    /// Each node's disk snapshot, and its store's generation at that time.
-    snapshots: Mutex<BTreeMap<NodeId, (DurableImage, u64)>>,
+    /// Each disk's snapshot, and its store's generation at that time.
+    snapshots: Mutex<BTreeMap<StoreNumber, (DurableImage, u64)>>,
     /// Blocks that have rotted in one copy.
     rotten: Mutex<BTreeSet<(ObjectId, u64)>>,
     /// A disk has been rolled back or replaced by an empty one, and the metadata server may not know yet.
@@ -251,24 +255,25 @@ impl FaultRun {
         self.world.model.phase.send_replace(Phase::Running);
     }
 
-    fn generation_of(&self, node: NodeId) -> u64 {
-        record::NodeRecord::decode(&self.world.group.read(&record::node_key(node)).unwrap().unwrap()[..])
+    fn generation_of(&self, store: StoreNumber) -> u64 {
+        record::NodeRecord::decode(&self.world.group.read(&record::store_key(store)).unwrap().unwrap()[..])
             .unwrap()
             .generation
     }
 
     fn take_snapshots(&self) {
-        for node in (1..=STORES).map(NodeId).filter(|node| !self.busy.lock().contains(node)) {
-            if !self.snapshots.lock().contains_key(&node) || self.world.below(4) == 0 {
-                let image = self.world.machine(node).disk.snapshot();
+        for store in self.world.stores().into_iter().filter(|store| !self.busy.lock().contains(&store.node()))
+        {
+            if !self.snapshots.lock().contains_key(&store) || self.world.below(4) == 0 {
+                let image = self.world.disk(store).snapshot();
                 let generation = u64::from_le_bytes(*image.0["superblock"].pages[&0].first_chunk().unwrap());
-                self.snapshots.lock().insert(node, (image, generation));
+                self.snapshots.lock().insert(store, (image, generation));
             }
         }
     }
 
     /// The objects with their current copies, as the log has them.
-    fn objects(&self) -> Vec<(AccessPattern, ObjectId, Vec<NodeId>)> {
+    fn objects(&self) -> Vec<(AccessPattern, ObjectId, Vec<StoreNumber>)> {
         let (namespace, mut all) = (Namespace::open(self.world.group.clone(), 0).unwrap(), Vec::new());
         for file in self.world.model.files.lock().iter() {
             for object in (0..2).map(|stripe| ObjectId { ino: file.ino, stripe }) {
@@ -283,7 +288,11 @@ impl FaultRun {
     /// Whether all that is synced has another copy, and will go on having it whatever is under way.
     fn is_redundant(&self) -> bool {
         let is_calm = self.busy.lock().len() == 1 && !*self.has_destroyed.lock();
-        is_calm && self.objects().iter().all(|(_, _, current)| current.len() >= 2)
+        is_calm
+            && self
+                .objects()
+                .iter()
+                .all(|(_, _, current)| crate::store_number::distinct_nodes(current.iter().copied()) >= 2)
     }
 
     /// Injects one fault and waits for full recovery. Checks that programs stalled only for a bounded time.
@@ -306,8 +315,9 @@ impl FaultRun {
     }
 
     async fn strike(self: Arc<Self>, fault: Fault) {
-        let (world, node) = (&self.world, NodeId(1 + self.world.below(STORES.into()) as u32));
-        let all = (1..=STORES).map(NodeId).filter(|other| *other == node || fault == Fault::PowerCutOfAll);
+        let (world, node) = (&self.world, NodeId(1 + self.world.below(STORAGE_NODES.into()) as u32));
+        let all =
+            (1..=STORAGE_NODES).map(NodeId).filter(|other| *other == node || fault == Fault::PowerCutOfAll);
         let nodes: Vec<NodeId> = all.filter(|node| self.busy.lock().insert(*node)).collect();
         let most = [3_000, 25_000, 60_000][world.below(3) as usize];
         let time = Duration::from_millis(world.below(most));
@@ -327,11 +337,15 @@ impl FaultRun {
 
     async fn strike_node(&self, fault: Fault, node: NodeId, time: Duration) {
         let world = &self.world;
-        let (disk, link, objects) = {
+        let (link, objects) = {
             let machine = world.machine(node);
             let daemon = machine.daemon.as_ref().unwrap();
-            (machine.disk.clone(), daemon.link.clone(), daemon.objects.clone())
+            (daemon.link.clone(), daemon.objects.clone())
         };
+        // A fault of a disk strikes this one.
+        let stores = world.stores_of(node);
+        let at = world.below(stores.len() as u64) as usize;
+        let (store, disk) = (stores[at], world.disk(stores[at]));
         match fault {
             Fault::PowerCut
             | Fault::PowerCutOfAll
@@ -346,9 +360,23 @@ impl FaultRun {
                 if fault == Fault::OrderlyRestart {
                     world.declare_down(node);
                 }
-                disk.restore(&self.replacement(fault, node).unwrap_or_else(|| disk.snapshot()));
+                let mut replacement = self.replacement(fault, store);
+                for (other, disk) in stores.iter().map(|other| (*other, world.disk(*other))) {
+                    disk.restore(&replacement.take_if(|_| other == store).unwrap_or_else(|| disk.snapshot()));
+                }
                 sleep(time).await;
                 world.boot(node);
+            }
+            Fault::HotSwap => {
+                if let Some(image) = self.replacement(fault, store) {
+                    disk.0.lock().condition = DiskCondition::Dead;
+                    sleep(time).await;
+                    let new = Disk::new(world.below(u64::MAX));
+                    new.restore(&image);
+                    let mut machine = world.machine(node);
+                    machine.disks[at] = new;
+                    machine.start_server(at);
+                }
             }
             Fault::DaemonCrash => {
                 world.kill_daemon(node);
@@ -378,20 +406,30 @@ impl FaultRun {
             Fault::Disk(condition) => {
                 disk.0.lock().condition = condition;
                 sleep(time).await;
-                let is_expelled = world.model.is_strict && objects.trouble().is_some();
+                let has_trouble =
+                    |store: &StoreNumber| objects.get(store.disk()).unwrap().trouble().is_some();
+                let is_expelled = world.model.is_strict && has_trouble(&store);
+                let is_contained = !stores.iter().any(|other| *other != store && has_trouble(other));
+                assert!(
+                    is_contained || !world.model.is_strict,
+                    "a disk that is {condition:?} expels another"
+                );
                 assert!(
                     !is_expelled || ![DiskCondition::Slow, DiskCondition::Full].contains(&condition),
                     "a disk that is {condition:?} is expelled"
                 );
                 disk.0.lock().condition = DiskCondition::Good;
                 disk.drop_caches();
-                if !world.machine(node).daemon.as_ref().unwrap().has_store {
+                if !world.machine(node).daemon.as_ref().unwrap().has_stores[at] {
                     world.start_daemon(node);
                 }
             }
             Fault::Rot => {
                 // Sometimes also cut the power of the node with the only good copy of a corrupted block, which may make that copy stale.
-                let other = self.rot(node).filter(|_| !world.model.is_strict && world.below(2) == 0);
+                let other = self
+                    .rot(store)
+                    .map(StoreNumber::node)
+                    .filter(|_| !world.model.is_strict && world.below(2) == 0);
                 if let Some(other) = other.filter(|other| self.busy.lock().insert(*other)) {
                     Box::pin(self.strike_node(Fault::PowerCut, other, time)).await;
                     self.busy.lock().remove(&other);
@@ -410,36 +448,36 @@ impl FaultRun {
         }
     }
 
-    /// The disk image that a node restarts with, if the fault replaces its disk.
-    fn replacement(&self, fault: Fault, node: NodeId) -> Option<DurableImage> {
+    /// The disk image that takes the place of a store, if the fault replaces it.
+    fn replacement(&self, fault: Fault, store: StoreNumber) -> Option<DurableImage> {
         let is_safe = (self.is_redundant() && self.rotten.lock().is_empty())
             || (self.copies == 1 && fault == Fault::Rollback);
         let image = match fault {
             // A rollback within one generation can be detected only by the other copies, so allow it only when they cannot crash too.
             Fault::Rollback if is_safe => {
-                let (image, generation) = self.snapshots.lock().get(&node).cloned()?;
-                (self.world.model.is_strict || generation < self.generation_of(node)).then_some(image)?
+                let (image, generation) = self.snapshots.lock().get(&store).cloned()?;
+                (self.world.model.is_strict || generation < self.generation_of(store)).then_some(image)?
             }
-            Fault::NewDisk if is_safe => {
-                self.world.machine(node).store_id += 1 << 8;
-                self.snapshots.lock().remove(&node);
+            Fault::NewDisk | Fault::HotSwap if is_safe => {
+                self.world.machine(store.node()).store_ids[usize::from(store.disk().0)] += 1 << 8;
+                self.snapshots.lock().remove(&store);
                 DurableImage::default()
             }
             _ => return None,
         };
-        tracing::info!("node {node} gets another disk");
+        tracing::info!("node {store} gets another disk");
         *self.has_destroyed.lock() = true;
         Some(image)
     }
 
-    /// Damages some synced blocks, each in one copy. Returns a node that has one of them intact.
-    fn rot(&self, node: NodeId) -> Option<NodeId> {
+    /// Damages some synced blocks, each in one copy. Returns a store that has one of them intact.
+    fn rot(&self, store: StoreNumber) -> Option<StoreNumber> {
         let mut intact = None;
-        let (world, disk) = (&self.world, self.world.machine(node).disk.clone());
+        let (world, disk) = (&self.world, self.world.disk(store));
         let objects = self
             .objects()
             .into_iter()
-            .filter(|(habit, _, current)| *habit == AccessPattern::Grows && current.contains(&node));
+            .filter(|(habit, _, current)| *habit == AccessPattern::Grows && current.contains(&store));
         for (_, object, current) in
             objects.filter(|(_, _, current)| current.len() >= 2 && !*self.has_destroyed.lock())
         {
@@ -469,10 +507,10 @@ impl FaultRun {
                 continue;
             };
             // Another current copy may have lost power before it had synced this block.
-            let page = self.durable_block(node, object, block);
+            let page = self.durable_block(store, object, block);
             let is_shared = current
                 .iter()
-                .any(|other| *other != node && self.durable_block(*other, object, block) == page);
+                .any(|other| *other != store && self.durable_block(*other, object, block) == page);
             if !is_shared || !self.rotten.lock().insert((object, block)) {
                 continue;
             }
@@ -483,8 +521,8 @@ impl FaultRun {
             } else {
                 (data, block * PAGE + world.below(PAGE))
             };
-            tracing::info!(?object, block, kind, "rot on node {node}");
-            intact = current.into_iter().find(|other| *other != node);
+            tracing::info!(?object, block, kind, "rot on node {store}");
+            intact = current.into_iter().find(|other| *other != store);
             let inode = &mut *inode.lock();
             for contents in [&mut inode.cached, &mut inode.durable] {
                 match contents.pages.get_mut(&(offset / PAGE)) {
@@ -496,9 +534,9 @@ impl FaultRun {
         intact
     }
 
-    /// What a node's copy of a block would have after a power cut.
-    fn durable_block(&self, node: NodeId, object: ObjectId, block: u64) -> Option<Vec<u8>> {
-        let ([_, data], disk) = (crate::ost::file_names(object), self.world.machine(node).disk.clone());
+    /// What a store's copy of a block would have after a power cut.
+    fn durable_block(&self, store: StoreNumber, object: ObjectId, block: u64) -> Option<Vec<u8>> {
+        let ([_, data], disk) = (crate::ost::file_names(object), self.world.disk(store));
         let file = disk.0.lock().files.get(&data).cloned()?;
         file.lock().durable.pages.get(&block).map(|page| page.to_vec())
     }

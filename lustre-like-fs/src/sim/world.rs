@@ -5,9 +5,10 @@ use super::metadata::Group;
 use super::network::{Link, Network};
 use super::workload::{self, Model};
 use crate::ost::disk::IoBackend;
-use crate::ost::{Hooks, ObjectServer, Store};
+use crate::ost::{Disks, ObjectServer, Store, StoreSetting};
 use crate::peers::Peers;
 use crate::rpc::{FORMAT, Registration};
+use crate::store_number::{DiskNumber, StoreNumber};
 use crate::transport::Transport;
 use crate::{Client, Options};
 use base::{Incarnation, NodeId, Prng, Time};
@@ -16,29 +17,72 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 /// The number of nodes with stores. One further node has none and gets no faults; the checks run there.
-pub const STORES: u32 = 4;
-pub const OBSERVER: NodeId = NodeId(STORES + 1);
+pub const STORAGE_NODES: u32 = 4;
+pub const OBSERVER: NodeId = NodeId(STORAGE_NODES + 1);
 const LEASE: Duration = Duration::from_secs(3);
 pub const FAILURE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub struct Daemon {
     pub link: Link,
     pub client: Client,
-    pub objects: Arc<ObjectServer>,
-    pub has_store: bool,
+    pub objects: Arc<Disks>,
+    /// Whether the store of each disk has opened.
+    pub has_stores: Vec<bool>,
+    /// The task that runs each disk's server.
+    servers: Vec<JoinHandle<()>>,
+    options: Options,
     lessor: LeaseWriter,
 }
 
 pub struct Machine {
-    pub disk: Disk,
-    pub store_id: u64,
+    pub disks: Vec<Disk>,
+    pub store_ids: Vec<u64>,
     pub daemon: Option<Daemon>,
     /// A node that is cut off keeps the view that it had.
     view: watch::Sender<Arc<View>>,
     silent_since: Option<Instant>,
+}
+
+impl Machine {
+    /// Opens a disk's store, and starts its server in place of an earlier one.
+    pub fn start_server(&mut self, at: usize) {
+        let (daemon, disk) = (self.daemon.as_mut().unwrap(), &self.disks[at]);
+        let is_new = disk.0.lock().files.is_empty();
+        let queue = IoBackend::Simulated(DiskQueue { disk: disk.clone(), link: daemon.link.clone() });
+        let store =
+            (daemon.link.node() != OBSERVER).then(|| Store::on(Arc::new(disk.clone()), queue, is_new));
+        let store = store.transpose().map(|store| store.map(Arc::new)).map_err(crate::Error::from);
+        let (has_store, peers) = (matches!(store, Ok(Some(_))), (*daemon.client.peers).clone());
+        let registration = Registration {
+            store: if has_store { self.store_ids[at] } else { 0 },
+            accepts_objects: has_store,
+            has_failed: store.is_err(),
+            incarnation: peers.incarnation(),
+            format: FORMAT,
+            disk: at as u32,
+            ..Registration::default()
+        };
+        let setting =
+            StoreSetting { directory: String::new(), machine: 0, disks: 1, adopt_format: Box::new(|_| ()) };
+        let server = Arc::new(ObjectServer::new(
+            store.as_ref().cloned(),
+            registration,
+            setting,
+            peers,
+            &daemon.options,
+        ));
+        if at < daemon.servers.len() {
+            daemon.servers.remove(at).abort();
+            daemon.has_stores.remove(at);
+        }
+        daemon.objects.insert(server.clone());
+        daemon.servers.insert(at, daemon.link.spawn_task(async move { server.run().await }));
+        daemon.has_stores.insert(at, has_store);
+    }
 }
 
 pub struct World {
@@ -62,9 +106,12 @@ impl World {
             ..View::default()
         };
         let machine = |id: u32| {
-            let (disk, view) =
-                (Disk::new(seed << 8 | u64::from(id)), watch::Sender::new(Arc::new(view.clone())));
-            Mutex::new(Machine { disk, store_id: id.into(), daemon: None, view, silent_since: None })
+            // The nodes have two or three disks, except in one run of four.
+            let count = if (seed / 16) % 4 == 1 || id == OBSERVER.0 { 1 } else { 2 + u64::from(id == 1) };
+            let store_ids: Vec<u64> = (0..count).map(|disk| disk << 4 | u64::from(id)).collect();
+            let disks = store_ids.iter().map(|store| Disk::new(seed << 8 | store)).collect();
+            let view = watch::Sender::new(Arc::new(view.clone()));
+            Mutex::new(Machine { disks, store_ids, daemon: None, view, silent_since: None })
         };
         let (machines, random, network) =
             (ids().map(machine).collect(), Mutex::new(Prng::new(seed)), Network::new(!seed));
@@ -88,6 +135,20 @@ impl World {
 
     pub fn machine(&self, node: NodeId) -> parking_lot::MutexGuard<'_, Machine> {
         self.machines[node.0 as usize - 1].lock()
+    }
+
+    pub fn disk(&self, store: StoreNumber) -> Disk {
+        self.machine(store.node()).disks[usize::from(store.disk().0)].clone()
+    }
+
+    pub fn stores_of(&self, node: NodeId) -> Vec<StoreNumber> {
+        (0..self.machine(node).disks.len() as u16)
+            .map(|disk| StoreNumber::of(node, DiskNumber(disk)))
+            .collect()
+    }
+
+    pub fn stores(&self) -> Vec<StoreNumber> {
+        (1..=STORAGE_NODES).flat_map(|node| self.stores_of(NodeId(node))).collect()
     }
 
     pub fn observer(&self) -> Client {
@@ -137,42 +198,14 @@ impl World {
             machine.view.subscribe(),
             &options,
         );
-        let (disk, is_new) = (machine.disk.clone(), machine.disk.0.lock().files.is_empty());
-        let open = || {
-            Store::on(
-                Arc::new(disk.clone()),
-                IoBackend::Simulated(DiskQueue { disk, link: link.clone() }),
-                is_new,
-            )
-        };
-        let store = (node != OBSERVER)
-            .then(open)
-            .transpose()
-            .map(|store| store.map(Arc::new))
-            .map_err(crate::Error::from);
-        let has_store = matches!(store, Ok(Some(_)));
-        let registration = Registration {
-            store: if has_store { machine.store_id } else { 0 },
-            accepts_objects: has_store,
-            has_failed: store.is_err(),
-            incarnation,
-            format: FORMAT,
-            ..Registration::default()
-        };
-        let hooks = Hooks { replace_stores: Box::new(|| Ok(false)), adopt_format: Box::new(|| ()) };
-        let objects = Arc::new(ObjectServer::new(
-            store.as_ref().cloned(),
-            registration,
-            hooks,
-            peers.clone(),
-            &options,
-        ));
+        let objects = Arc::new(Disks::new(peers.clone(), Box::new(|_| Box::pin(async { Ok(false) }))));
         link.serve(fabric::service::OBJECTS, objects.clone());
         self.group.serve(&link, &peers);
-        let (client, served) = (Client::over(peers, &options).under(lease), objects.clone());
-        link.spawn(async move { served.run().await });
+        let client = Client::over(peers, &options).under(lease);
         workload::start(self, &link, &client);
-        machine.daemon = Some(Daemon { link, client, objects, has_store, lessor });
+        let (has_stores, servers) = Default::default();
+        machine.daemon = Some(Daemon { link, client, objects, has_stores, servers, options, lessor });
+        (0..machine.disks.len()).for_each(|disk| machine.start_server(disk));
     }
 
     /// Drops all further messages to and from the node.
@@ -200,7 +233,7 @@ impl World {
     async fn detect_failures(self: Arc<Self>) {
         loop {
             sleep(Duration::from_secs(1)).await;
-            for node in (1..=STORES).map(NodeId) {
+            for node in (1..=STORAGE_NODES).map(NodeId) {
                 let Some(silence) = self.machine(node).silent_since.map(|since| since.elapsed()) else {
                     continue;
                 };

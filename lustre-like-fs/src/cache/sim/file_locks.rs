@@ -73,7 +73,7 @@ fn new_client(id: ClientId) -> Client {
 
 impl World {
     fn change_model<T>(&mut self, work: impl FnOnce(&mut MetadataTransaction<'_, MemoryStore>) -> T) -> T {
-        let mut change = MetadataTransaction::new(&self.model, 0, (0, 0), &[]);
+        let mut change = MetadataTransaction::new(&self.model, 0, (0, 0), &crate::topology::EMPTY);
         let (result, batch) = (work(&mut change), change.into_batch());
         self.model.commit(batch).unwrap();
         result

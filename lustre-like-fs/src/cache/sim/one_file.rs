@@ -123,8 +123,8 @@ impl Leader {
         let writes = Vec::from_iter(buffers.map(|range| (self.ino, range)));
         let locks = state.inherited_locks(&writes);
         if let Some(resume) = locks.request() {
-            let number = state.begin_request(now, &MetadataCall::Resume(resume.clone())).number;
-            state.end_request(now, number, self.server.resume(id, number, &resume).ok());
+            let request = state.begin_request(now, &MetadataCall::Resume(resume.clone()));
+            state.end_request(now, request.number, self.server.resume(id, &request, &resume).ok());
             state.resume_locks(&locks, &writes);
         }
         writes.iter().for_each(|_| assert_ne!(state.begin_use(now, self.ino), dlm::Mode::NL));

@@ -70,7 +70,7 @@ impl CacheState {
     ) -> Result<MetadataResponse, Error> {
         let (ino, is_stored_empty) = (request.lock.ino, stored.is_empty());
         let logged = self.log.contents.file_locks.get(&ino);
-        let mut change = MetadataTransaction::new(&self.records, 0, (0, 0), &[]);
+        let mut change = MetadataTransaction::new(&self.records, 0, (0, 0), &crate::topology::EMPTY);
         change.put_locks(ino, logged.cloned().unwrap_or(stored));
         let response = change.lock(request)?;
         // Locks that the server has already are logged too: their flush tells it which handles are closing.

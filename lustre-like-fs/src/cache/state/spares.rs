@@ -86,9 +86,11 @@ impl CacheState {
         let entry =
             self.records.cached(ino).filter(|entry| entry.mode == Mode::EX && !entry.is_being_revoked)?;
         let inode = entry.inode(ino).filter(|inode| inode.writers == 1)?;
-        let (_, nodes) = inode.placed_object(0)?;
-        let has_all_copies = nodes.len() == self.servers.len().min(self.copies as usize);
-        (has_all_copies && nodes.iter().all(|node| self.servers.contains(node))).then_some(inode)
+        let (_, stores) = inode.placed_object(0)?;
+        let copies = self.copies as usize;
+        let has_all_copies =
+            stores.len() == copies || stores.len() == self.topology.nodes().len().min(copies);
+        (has_all_copies && stores.iter().all(|store| self.topology.contains(*store))).then_some(inode)
     }
 
     /// The spare that this call may take.

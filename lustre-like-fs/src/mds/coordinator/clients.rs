@@ -35,9 +35,9 @@ enum RecoveryState {
 }
 
 pub fn recorded_in<S: Store>(namespace: &Namespace<S>) -> BTreeMap<ClientId, Session> {
-    let clients = namespace.index.nodes.iter();
-    let clients =
-        clients.filter_map(|(&node, record)| Some(ClientId { node, incarnation: record.cache_user? }));
+    let clients = namespace.index.stores.iter();
+    let clients = clients
+        .filter_map(|(store, record)| Some(ClientId { node: store.node(), incarnation: record.cache_user? }));
     clients
         .map(|client| (client, Session { recovery: RecoveryState::MayCache, ..Session::default() }))
         .collect()
@@ -177,11 +177,14 @@ impl<S: Store> Coordinator<S> {
     pub fn resume(
         &mut self,
         client: ClientId,
-        number: RequestNumber,
+        request: &CacheRequest,
         resume: &ResumeLocks,
     ) -> Result<CacheResponse, Error> {
-        let mut response = CacheResponse::default();
-        self.complete(&CacheRequest::default(), &mut response)?;
+        let (number, mut response) = (request.number, CacheResponse::default());
+        self.complete(
+            &CacheRequest { topology: request.topology, ..CacheRequest::default() },
+            &mut response,
+        )?;
         for lock in &resume.locks {
             let mut handles = self.namespace.index.handles_of(lock.ino);
             if handles

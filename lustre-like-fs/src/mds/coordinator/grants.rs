@@ -9,8 +9,8 @@ use crate::mds::ops::acl;
 use crate::mds::record::{self, Inode, ListingRecord};
 use crate::mds::store::{Batch, Store};
 use crate::rpc::{
-    Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, FORMAT, IoAccessMode, ListingUpdate,
-    LockGrant, MetadataCall, MetadataResponse, MetadataRow, RetainedListing,
+    Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, IoAccessMode, ListingUpdate, LockGrant,
+    MetadataCall, MetadataResponse, MetadataRow, RetainedListing, VERSIONS_FORMAT,
 };
 use crate::wire::{Handle, NamespaceOp};
 use dlm::Mode;
@@ -147,7 +147,8 @@ impl<S: Store> Coordinator<S> {
         let caching = self.caching_mode(now, client, &inode, least == Mode::CW);
         let mode = caching.filter(|mode| mode.covers(least)).or(held).unwrap_or(least);
         // Nodes of an older format, like writers without locks, would not ask for the buffers.
-        let may_buffer = mode == Mode::CW && !users.unlocked_writer && self.namespace.index.format >= FORMAT;
+        let may_buffer =
+            mode == Mode::CW && !users.unlocked_writer && self.namespace.index.format >= VERSIONS_FORMAT;
         if let Some(range) = acquire.range.filter(|_| may_buffer) {
             return Ok(self.grant_range(now, requester, ino, range));
         }

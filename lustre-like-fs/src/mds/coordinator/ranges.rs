@@ -3,7 +3,7 @@
 use super::{Coordinator, RequestTime, Requester};
 use crate::mds::lock_table::Holder;
 use crate::mds::store::Store;
-use crate::rpc::{CACHING_HANDLE, CacheResponse, FORMAT, LockGrant, MetadataResponse, StridedRange};
+use crate::rpc::{CACHING_HANDLE, CacheResponse, LockGrant, MetadataResponse, StridedRange, VERSIONS_FORMAT};
 use dlm::Mode;
 
 /// A lock with this many ranges is revoked before its client gets another.
@@ -35,7 +35,7 @@ impl<S: Store> Coordinator<S> {
 
     /// The nodes that may hold a range lock. Until a new leader knows all locks, that is every writer.
     pub(super) fn buffering_nodes(&self, ino: u64) -> Vec<u32> {
-        if !self.has_unknown_locks() || self.namespace.index.format < FORMAT {
+        if !self.has_unknown_locks() || self.namespace.index.format < VERSIONS_FORMAT {
             return self.table.range_holders(ino).map(|client| client.node.0).collect();
         }
         let handles = self.namespace.index.handles_of(ino);

@@ -4,14 +4,14 @@ use super::Namespace;
 use crate::error::Error;
 use crate::mds::record::{self, Inode};
 use crate::mds::store::{Batch, Store};
-use base::NodeId;
+use crate::store_number::StoreNumber;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// What the counts depend on besides the files.
 #[derive(Clone, Default, PartialEq)]
 pub struct CensusInputs {
-    pub serving: BTreeSet<NodeId>,
+    pub serving: BTreeSet<StoreNumber>,
     /// The most copies that an object can have.
     pub possible: usize,
     pub default_copies: u32,
@@ -22,7 +22,7 @@ struct FileRedundancy {
     is_degraded: bool,
     is_unavailable: bool,
     /// The nodes with the only copy in service of an object.
-    sole: Vec<NodeId>,
+    sole: Vec<StoreNumber>,
 }
 
 #[derive(Default)]
@@ -37,7 +37,7 @@ pub struct RedundancyCensus {
     pub files: u64,
     pub degraded: u64,
     pub unavailable: BTreeSet<u64>,
-    pub sole: BTreeMap<NodeId, u64>,
+    pub sole: BTreeMap<StoreNumber, u64>,
 }
 
 impl RedundancyCensus {
@@ -58,8 +58,8 @@ impl RedundancyCensus {
         } else {
             self.unavailable.remove(&ino)
         };
-        old.sole.iter().for_each(|node| *self.sole.entry(*node).or_default() -= 1);
-        new.sole.iter().for_each(|node| *self.sole.entry(*node).or_default() += 1);
+        old.sole.iter().for_each(|store| *self.sole.entry(*store).or_default() -= 1);
+        new.sole.iter().for_each(|store| *self.sole.entry(*store).or_default() += 1);
         if new != FileRedundancy::default() {
             self.conditions.insert(ino, new);
         }
@@ -109,8 +109,8 @@ impl<S: Store> Namespace<S> {
         for (inode, copies) in
             inode.iter().flat_map(|inode| self.copies_in(inode).map(move |copies| (inode, copies)))
         {
-            let serving: Vec<NodeId> =
-                copies.current.into_iter().filter(|node| basis.serving.contains(node)).collect();
+            let serving: Vec<StoreNumber> =
+                copies.current.into_iter().filter(|store| basis.serving.contains(store)).collect();
             condition.is_unavailable |= serving.is_empty();
             condition.is_degraded |= serving.len() < self.wanted_copies(inode).min(basis.possible);
             if let [only] = serving[..]

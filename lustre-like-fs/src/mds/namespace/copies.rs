@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::mds::record::{self, DamageRecord, Inode, ObjectHistory};
 use crate::mds::store::{Batch, Store};
 use crate::rpc::{ObjectId, ObjectRef};
-use base::NodeId;
+use crate::store_number::StoreNumber;
 use prost::Message;
 use std::ops::Range;
 
@@ -16,14 +16,21 @@ use std::ops::Range;
 #[derive(Clone)]
 pub struct ObjectCopies {
     pub object: ObjectRef,
-    pub listed: Vec<NodeId>,
-    pub current: Vec<NodeId>,
+    pub listed: Vec<StoreNumber>,
+    pub current: Vec<StoreNumber>,
+    /// The stale copies whose stores have been replaced, so that nothing is left of them.
+    pub emptied: Vec<StoreNumber>,
 }
 
 impl<S: Store> Namespace<S> {
-    fn with_current(&self, (object, listed): (ObjectRef, Vec<NodeId>)) -> ObjectCopies {
-        let is_current = |node: &NodeId| !self.index.stale.contains(&(object.into(), *node));
-        ObjectCopies { object, current: listed.iter().copied().filter(is_current).collect(), listed }
+    fn with_current(&self, (object, listed): (ObjectRef, Vec<StoreNumber>)) -> ObjectCopies {
+        let is_current = |store: &StoreNumber| !self.index.stale.contains(&(object.into(), *store));
+        ObjectCopies {
+            object,
+            current: listed.iter().copied().filter(is_current).collect(),
+            listed,
+            emptied: Vec::new(),
+        }
     }
 
     pub(crate) fn copies_in(&self, inode: &Inode) -> impl Iterator<Item = ObjectCopies> {
@@ -36,7 +43,7 @@ impl<S: Store> Namespace<S> {
     }
 
     pub(crate) fn has_stale_copies(&self, ino: u64) -> bool {
-        let first = self.index.stale.range((ObjectId { ino, stripe: 0 }, NodeId(0))..).next();
+        let first = self.index.stale.range((ObjectId { ino, stripe: 0 }, StoreNumber(0))..).next();
         first.is_some_and(|(object, _)| object.ino == ino)
     }
 
@@ -44,30 +51,30 @@ impl<S: Store> Namespace<S> {
         (if inode.copies == 0 { self.index.settings.copies() } else { inode.copies }) as usize
     }
 
-    /// Marks the copies on `nodes`, listed or not, unless no other is current. True if they are stale now.
-    pub(crate) fn mark_stale(&mut self, object: ObjectId, nodes: &[NodeId]) -> Result<bool, Error> {
+    /// Marks the copies on `stores`, listed or not, unless no other is current. True if they are stale now.
+    pub(crate) fn mark_stale(&mut self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
         let current = self.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
-        if current.iter().all(|node| nodes.contains(node)) {
+        if current.iter().all(|store| stores.contains(store)) {
             return Ok(false);
         }
         // If the primary is marked stale, the remaining copies may differ, because only it makes sure that a change reaches all of them.
-        let is_orphaned =
-            nodes.contains(&current[0]) && current.iter().filter(|node| !nodes.contains(node)).count() > 1;
+        let is_orphaned = stores.contains(&current[0])
+            && current.iter().filter(|store| !stores.contains(store)).count() > 1;
         if is_orphaned && self.index.unsynced.contains(object.ino) {
             self.update_history(object, |history| history.may_differ = true)?;
         }
-        if let Some(node) = nodes.iter().find(|node| current.contains(node)) {
-            let unchanged_on = (!self.index.unsynced.contains(object.ino)).then_some(node.0);
+        if let Some(store) = stores.iter().find(|store| current.contains(store)) {
+            let unchanged_on = (!self.index.unsynced.contains(object.ino)).then_some(store.0);
             self.update_history(object, |history| history.unchanged_on = unchanged_on)?;
         }
-        let new = nodes.iter().filter(|node| !self.index.stale.contains(&(object, **node)));
-        self.commit(new.map(|node| (record::stale_key(object, *node), Some(Vec::new()))).collect())
+        let new = stores.iter().filter(|store| !self.index.stale.contains(&(object, **store)));
+        self.commit(new.map(|store| (record::stale_key(object, *store), Some(Vec::new()))).collect())
             .map(|()| true)
     }
 
     /// Removes the stale mark of a copy that is current again, or gone.
-    pub(crate) fn unmark(&mut self, object: ObjectId, node: NodeId) -> Result<(), Error> {
-        self.commit(Batch::from([(record::stale_key(object, node), None)]))
+    pub(crate) fn unmark(&mut self, object: ObjectId, store: StoreNumber) -> Result<(), Error> {
+        self.commit(Batch::from([(record::stale_key(object, store), None)]))
     }
 
     pub(crate) fn history(&self, object: ObjectId) -> Result<ObjectHistory, Error> {

@@ -5,8 +5,8 @@ use crate::mds::queue::InodeWorkQueue;
 use crate::mds::record::{self, DamageRecord, InodeCounters, NodeRecord, QuotaRecord, ScrubRecord};
 use crate::quota::{Subject, Usage};
 use crate::rpc::ObjectId;
+use crate::store_number::StoreNumber;
 use crate::wire::Handle;
-use base::NodeId;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,10 +24,10 @@ pub struct Index {
     pub handles: BTreeMap<Vec<u8>, bool>,
     /// Time and inode of the files that a rename has replaced.
     pub replaced: BTreeSet<(u64, u64)>,
-    pub nodes: BTreeMap<NodeId, NodeRecord>,
+    pub stores: BTreeMap<StoreNumber, NodeRecord>,
     /// Inode numbers left in the durable reservation.
     pub inos_left: u64,
-    pub stale: BTreeSet<(ObjectId, NodeId)>,
+    pub stale: BTreeSet<(ObjectId, StoreNumber)>,
     pub settings: Settings,
     pub damaged: BTreeMap<ObjectId, DamageRecord>,
     pub format: u32,
@@ -90,8 +90,8 @@ impl Index {
                 };
             }
             record::NODES => {
-                self.nodes.insert(
-                    NodeId(number as u32),
+                self.stores.insert(
+                    StoreNumber(number as u32),
                     NodeRecord::decode(value.unwrap_or_default()).unwrap_or_default(),
                 );
             }

@@ -1,4 +1,4 @@
-//! Changing where a file's data is: the number of copies, the nodes that have them, and the whole layout.
+//! Changing where a file's data is: the number of copies, the stores that have them, and the whole layout.
 
 use crate::admin::COPIES_MAX;
 use crate::error::Error;
@@ -6,8 +6,8 @@ use crate::mds::change::MetadataTransaction;
 use crate::mds::record::{self, Inode};
 use crate::mds::store::Store;
 use crate::rpc::{ObjectId, ReplaceFile, SetCopies};
+use crate::store_number::StoreNumber;
 use crate::wire::MetaReply;
-use base::NodeId;
 use rustix::io::Errno;
 
 impl<S: Store> MetadataTransaction<'_, S> {
@@ -24,22 +24,22 @@ impl<S: Store> MetadataTransaction<'_, S> {
         Ok(Self::reply(&inode))
     }
 
-    /// Takes the stale copy on `node` out of the list. If it `stays` it goes to the end, so the primary never changes when a
+    /// Takes the stale copy on `store` out of the list. If it `stays` it goes to the end, so the primary never changes when a
     /// copy becomes current.
     pub(crate) fn move_stale_copy(
         &mut self,
         object: ObjectId,
-        node: NodeId,
+        store: StoreNumber,
         stays: bool,
     ) -> Result<(), Error> {
         let before = self.inode(object.ino)?;
         let mut inode = before.clone();
         let (layout, map) = inode.layout.as_mut().zip(inode.objects.as_mut()).ok_or(Errno::NOENT)?;
         let record = map.get_mut(object.stripe).ok_or(Errno::NOENT)?;
-        let others = record.nodes(layout).into_iter().filter(|other| *other != node);
-        let mut nodes = others.chain(stays.then_some(node)).map(|node| node.0);
-        layout.osts[object.stripe as usize] = nodes.next().ok_or(Errno::INVAL)?;
-        record.replicas = nodes.collect();
+        let others = record.stores(layout).into_iter().filter(|other| *other != store);
+        let mut stores = others.chain(stays.then_some(store)).map(|store| store.0);
+        layout.osts[object.stripe as usize] = stores.next().ok_or(Errno::INVAL)?;
+        record.replicas = stores.collect();
         if inode != before {
             self.put(&inode);
         }

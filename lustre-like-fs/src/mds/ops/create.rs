@@ -116,7 +116,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
                 if !pattern.is_valid() {
                     return Err(Errno::INVAL.into());
                 }
-                inode.layout = Some(pattern.layout(ino, self.servers).ok_or(Errno::NOTCONN)?);
+                inode.layout = Some(self.topology.layout(ino, pattern).ok_or(Errno::NOTCONN)?);
                 inode.objects = Some(ObjectMap::default());
             }
             _ => {}

@@ -38,28 +38,17 @@ impl<S: Store> MetadataTransaction<'_, S> {
         Ok(Self::reply(&inode))
     }
 
-    /// Adds an object to the map. If its server has gone since the layout was chosen, it gets another. Further copies go to
-    /// the servers that follow, in other racks if there are any.
+    /// Adds an object to the map. If its server has gone since the layout was chosen, it gets another.
     pub(crate) fn add_object(&self, inode: &mut Inode, stripe: u32) -> Result<(), Error> {
         let copies = if inode.copies == 0 { self.copies } else { inode.copies } as usize;
         let (layout, map) = inode.layout.as_mut().zip(inode.objects.as_mut()).ok_or(Errno::INVAL)?;
         if map.get(stripe).is_some() {
             return Ok(());
         }
-        if !self.servers.contains(&layout.server(stripe)) {
-            let load = |server: u32| layout.osts.iter().filter(|&&used| used == server).count();
-            let least = self.servers.iter().map(|server| server.0).min_by_key(|&server| load(server));
-            layout.osts[stripe as usize] = least.ok_or(Errno::NOTCONN)?;
-        }
-        let following = self.servers.iter().cycle().skip_while(|server| **server != layout.server(stripe));
-        let mut nodes = vec![layout.server(stripe)];
-        while nodes.len() < copies.min(self.servers.len()) {
-            let unused = following.clone().take(self.servers.len()).filter(|server| !nodes.contains(server));
-            nodes.extend(
-                unused.min_by_key(|server| self.racks.shared(**server, nodes.iter().copied())).copied(),
-            );
-        }
-        let replicas = nodes[1..].iter().map(|server| server.0).collect();
+        let stores = self.topology.copies(ObjectId { ino: inode.ino, stripe }, layout, copies);
+        let (primary, replicas) = stores.split_first().ok_or(Errno::NOTCONN)?;
+        layout.osts[stripe as usize] = primary.0;
+        let replicas = replicas.iter().map(|store| store.0).collect();
         map.inline.growable = false;
         map.advance(self.now);
         map.objects.push(ObjectRecord { replicas, assigned: map.version, ..ObjectRecord::new(stripe) });

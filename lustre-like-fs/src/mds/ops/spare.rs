@@ -19,7 +19,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
             mode: REGULAR,
             ctime: self.now,
             never_had_xattrs: true,
-            layout: Some(StripePattern::UNSET.layout(ino, self.servers).ok_or(Errno::NOTCONN)?),
+            layout: Some(self.topology.layout(ino, &StripePattern::UNSET).ok_or(Errno::NOTCONN)?),
             objects: Some(ObjectMap::default()),
             ..Inode::default()
         };

@@ -1,6 +1,6 @@
 //! Moves copies for the sake of space: off a full store when a write needs that, and all of them for `ssi fs rebalance`.
 
-use super::balance::StoreCapacities;
+use super::balance::{MovingObject, StoreCapacities};
 use super::plan::StoreHealth;
 use crate::admin::StoreState;
 use crate::error::Error;
@@ -10,8 +10,8 @@ use crate::mds::record::Inode;
 use crate::mds::reports::is_full;
 use crate::mds::server::MetadataServer;
 use crate::rpc::{ObjectCall, ObjectId, ObjectList};
+use crate::store_number::StoreNumber;
 use crate::wire::DiskSpace;
-use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::time::Duration;
@@ -24,25 +24,22 @@ impl MetadataServer {
     /// The room on the stores that are in service, now.
     async fn spaces(&self) -> Result<StoreCapacities, Error> {
         let stores = self.stores()?;
-        let serving = stores.health.keys().copied().filter(|node| self.store_state(*node) == StoreState::Up);
-        let ask = async |node| {
+        let serving =
+            stores.health.keys().copied().filter(|store| self.store_state(*store) == StoreState::Up);
+        let ask = async |store| {
             let response =
-                timeout(STATFS_TIMEOUT, self.peers.store(node, ObjectCall::Statfs(()))).await.ok()?.ok()?;
+                timeout(STATFS_TIMEOUT, self.peers.store(store, ObjectCall::Statfs(()))).await.ok()?.ok()?;
             let space = response.space?;
-            Some((node, DiskSpace { available: response.room.unwrap_or(space.available), ..space }))
+            Some((store, DiskSpace { available: response.room.unwrap_or(space.available), ..space }))
         };
-        let rooms: Vec<(NodeId, DiskSpace)> =
+        let rooms: Vec<(StoreNumber, DiskSpace)> =
             join_all(serving.map(ask)).await.into_iter().flatten().collect();
-        if rooms.iter().filter(|(node, space)| self.reports.set_space(*node, *space)).count() > 0 {
+        if rooms.iter().filter(|(store, space)| self.reports.set_space(*store, *space)).count() > 0 {
             self.choose_servers()?;
         }
-        let targets = stores
-            .eligible
-            .iter()
-            .copied()
-            .filter(|node| stores.health(*node) == StoreHealth::Good)
-            .collect();
-        Ok(StoreCapacities { rooms: rooms.into_iter().collect(), targets, racks: stores.racks })
+        let targets =
+            stores.eligible.stores().filter(|store| stores.health(*store) == StoreHealth::Good).collect();
+        Ok(StoreCapacities { rooms: rooms.into_iter().collect(), targets, topology: stores.eligible.clone() })
     }
 
     /// ENOSPC if a copy of the file has to stay on a full store, and none could be moved.
@@ -51,22 +48,21 @@ impl MetadataServer {
         let (mut spaces, mut has_moved) = (self.spaces().await?, false);
         let inode = self.namespace(|namespace| namespace.inode(ino))?.ok_or(Errno::NOENT)?;
         let mut is_stuck = false;
-        for (copies, _) in self.sized_copies(&inode)? {
-            let mut nodes = copies.listed.clone();
+        for (copies, mut moving) in self.sized_copies(&inode)? {
             for &from in &copies.current {
                 if !spaces.rooms.get(&from).is_some_and(is_full) {
                     continue;
                 }
                 let stats =
                     self.peers.store(from, ObjectCall::Stat(ObjectList::of([copies.object]))).await?.stats;
-                let bytes = stats.first().map_or(0, |stat| stat.blocks * 512);
-                let Some(to) = spaces.place(&nodes, from, bytes) else {
+                moving.bytes = stats.first().map_or(0, |stat| stat.blocks * 512);
+                let Some(to) = spaces.place(&moving, from) else {
                     is_stuck = true;
                     continue;
                 };
                 // Not throttled: a program is waiting for the space.
                 self.move_copy(copies.object.into(), from, to, false).await?;
-                spaces.record_move(&mut nodes, from, to, bytes);
+                spaces.record_move(&mut moving, from, to);
                 has_moved = true;
             }
         }
@@ -82,20 +78,19 @@ impl MetadataServer {
                     return Ok(RebalanceProgress { next: Some(inode.ino), ..step });
                 }
                 step.inodes += 1;
-                for (copies, bytes) in self
+                for (copies, mut moving) in self
                     .sized_copies(&inode)?
                     .into_iter()
                     .filter(|(copies, _)| copies.current == copies.listed)
                 {
-                    let mut nodes = copies.listed;
-                    while let Some((from, to)) = spaces.improve(&nodes, bytes) {
+                    while let Some((from, to)) = spaces.improve(&moving) {
                         if let Err(error) = self.move_copy(copies.object.into(), from, to, true).await {
                             tracing::warn!(inode.ino, %from, %to, %error, "cannot move a copy");
                             step.failed += 1;
                             break;
                         }
-                        spaces.record_move(&mut nodes, from, to, bytes);
-                        (step.moved, step.bytes) = (step.moved + 1, step.bytes + bytes);
+                        spaces.record_move(&mut moving, from, to);
+                        (step.moved, step.bytes) = (step.moved + 1, step.bytes + moving.bytes);
                     }
                 }
             }
@@ -103,18 +98,22 @@ impl MetadataServer {
         Ok(step)
     }
 
-    /// ENOSPC unless the other stores can take the copies that `node` has.
-    pub(in crate::mds) async fn require_room_without(&self, node: NodeId) -> Result<(), Error> {
+    /// ENOSPC unless the other stores can take the copies of those that are `leaving`.
+    pub(in crate::mds) async fn require_room_without(&self, leaving: &[StoreNumber]) -> Result<(), Error> {
         let (mut spaces, mut next) = (self.spaces().await?, 0);
-        spaces.targets.retain(|other| *other != node);
+        spaces.targets.retain(|other| !leaving.contains(other));
         while let Some(inodes) = self.next_inodes(&mut next).await? {
             for inode in &inodes {
-                for (copies, bytes) in self.sized_copies(inode)? {
-                    let mut nodes = copies.listed;
-                    // If every other store has a copy already, this copy is dropped instead of moved, and needs no room.
-                    if nodes.contains(&node) && spaces.targets.iter().any(|other| !nodes.contains(other)) {
-                        let to = spaces.place(&nodes, node, bytes).ok_or(Errno::NOSPC)?;
-                        spaces.record_move(&mut nodes, node, to, bytes);
+                for (copies, mut moving) in self.sized_copies(inode)? {
+                    for from in copies.listed.into_iter().filter(|store| leaving.contains(store)) {
+                        // If every other node has a copy already, this copy is dropped instead of moved, and needs no room.
+                        let is_taken = |to: &StoreNumber| {
+                            moving.stores.iter().any(|other| *other != from && other.node() == to.node())
+                        };
+                        if !spaces.targets.iter().all(is_taken) {
+                            let to = spaces.place(&moving, from).ok_or(Errno::NOSPC)?;
+                            spaces.record_move(&mut moving, from, to);
+                        }
                     }
                 }
             }
@@ -123,16 +122,20 @@ impl MetadataServer {
     }
 
     /// The copies of a file's objects, with their sizes as last recorded.
-    fn sized_copies(&self, inode: &Inode) -> Result<Vec<(ObjectCopies, u64)>, Error> {
+    fn sized_copies(&self, inode: &Inode) -> Result<Vec<(ObjectCopies, MovingObject)>, Error> {
         let sizes = inode.objects.iter().flat_map(|map| &map.objects).map(|object| object.stat.blocks * 512);
-        self.namespace(|namespace| Ok(namespace.copies_in(inode).zip(sizes).collect()))
+        let moving = |(copies, bytes): (ObjectCopies, u64)| {
+            let moving = MovingObject { object: copies.object.into(), stores: copies.listed.clone(), bytes };
+            (copies, moving)
+        };
+        self.namespace(|namespace| Ok(namespace.copies_in(inode).zip(sizes).map(moving).collect()))
     }
 
     async fn move_copy(
         &self,
         object: ObjectId,
-        from: NodeId,
-        to: NodeId,
+        from: StoreNumber,
+        to: StoreNumber,
         is_throttled: bool,
     ) -> Result<(), Error> {
         let turn = self.backlog.lock(object).await;

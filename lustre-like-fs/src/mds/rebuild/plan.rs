@@ -1,8 +1,9 @@
 //! Decides the next step that brings an object to its number of copies. Pure.
 
-use crate::racks::Racks;
-use base::NodeId;
-use std::collections::BTreeMap;
+use crate::mds::namespace::ObjectCopies;
+use crate::store_number::{StoreNumber, distinct_nodes};
+use crate::topology::Topology;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreHealth {
@@ -14,129 +15,167 @@ pub enum StoreHealth {
     Lost,
 }
 
-/// The object servers.
-#[derive(Clone, Default, PartialEq)]
+/// The object stores.
+#[derive(Default)]
 pub struct StoreStates {
-    /// A node that is not here has been removed.
-    pub health: BTreeMap<NodeId, StoreHealth>,
+    /// A store that is not here has been removed.
+    pub health: BTreeMap<StoreNumber, StoreHealth>,
     /// The stores that take new copies, or will when they are back.
-    pub eligible: Vec<NodeId>,
-    /// The eligible stores that have no room.
-    pub full: Vec<NodeId>,
-    pub racks: Racks,
+    pub eligible: Topology,
+    /// How many nodes have an eligible store.
+    pub nodes: usize,
+    /// The stores that have no room.
+    pub full: BTreeSet<StoreNumber>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RebuildAction {
-    CopyTo(NodeId),
-    Remove(NodeId),
+    CopyTo(StoreNumber),
+    Remove(StoreNumber),
 }
 
 impl StoreStates {
-    pub fn health(&self, node: NodeId) -> StoreHealth {
-        self.health.get(&node).copied().unwrap_or(StoreHealth::Lost)
+    pub fn health(&self, store: StoreNumber) -> StoreHealth {
+        self.health.get(&store).copied().unwrap_or(StoreHealth::Lost)
     }
 
-    pub fn serves(&self, node: NodeId) -> bool {
-        matches!(self.health(node), StoreHealth::Good | StoreHealth::Draining)
+    pub fn serves(&self, store: StoreNumber) -> bool {
+        matches!(self.health(store), StoreHealth::Good | StoreHealth::Draining)
+    }
+
+    /// How many copies of an object are in service.
+    pub fn serving(&self, copies: &ObjectCopies) -> usize {
+        distinct_nodes(copies.current.iter().copied().filter(|store| self.serves(*store)))
     }
 
     /// The copies that an object can have in this cluster.
     pub fn possible(&self, wanted: usize) -> usize {
-        wanted.min(self.eligible.len()).max(1)
+        wanted.min(self.nodes).max(1)
     }
 
-    /// `failed`: the nodes to which copying has just failed. `spread` varies the choice of a new node.
+    /// Whether the same objects need the same steps under both. The weights only change where a copy goes.
+    pub fn is_like(&self, other: &StoreStates) -> bool {
+        (&self.health, &self.full) == (&other.health, &other.full)
+            && self.eligible.stores().eq(other.eligible.stores())
+    }
+
+    /// `failed`: the stores to which copying has just failed.
     pub fn next_step(
         &self,
-        listed: &[NodeId],
-        current: &[NodeId],
+        copies: &ObjectCopies,
         wanted: usize,
-        failed: &[NodeId],
-        spread: usize,
+        failed: &[StoreNumber],
     ) -> Option<RebuildAction> {
-        let is_good = |node: &NodeId| self.health(*node) == StoreHealth::Good;
-        let good = current.iter().copied().filter(is_good).count();
-        let has_source = current
-            .iter()
-            .find(|node| self.health(**node) != StoreHealth::Lost)
-            .is_some_and(|node| self.serves(*node));
-        if good < wanted && has_source {
-            let away = listed.iter().filter(|node| self.health(**node) == StoreHealth::Away).count();
-            let is_target =
-                |node: &NodeId| is_good(node) && !current.contains(node) && !failed.contains(node);
-            let mut new: Vec<NodeId> = self
-                .eligible
-                .iter()
-                .copied()
-                .filter(|node| is_target(node) && !self.full.contains(node))
-                .collect();
-            let shared = |node: &NodeId| self.racks.shared(*node, current.iter().copied().filter(is_good));
-            let least = new.iter().map(shared).min();
-            new.retain(|node| Some(shared(node)) == least);
-            let new = new.get(spread % new.len().max(1)).copied().filter(|_| good + away < wanted);
-            if let Some(target) = listed.iter().copied().find(is_target).or(new) {
+        let ObjectCopies { object, listed, current, emptied } = copies;
+        let is_good = |store: &StoreNumber| self.health(*store) == StoreHealth::Good;
+        let good: Vec<StoreNumber> = current.iter().copied().filter(is_good).collect();
+        let count = distinct_nodes(good.iter().copied());
+        let source = current.iter().find(|store| self.health(**store) != StoreHealth::Lost);
+        if count < wanted && source.is_some_and(|store| self.serves(*store)) {
+            let is_target = |store: &StoreNumber| {
+                is_good(store)
+                    && !failed.contains(store)
+                    && good.iter().all(|other| other.node() != store.node())
+            };
+            let away = listed.iter().filter(|store| self.health(**store) == StoreHealth::Away);
+            let kept: Vec<StoreNumber> = good.iter().chain(away).copied().collect();
+            let new = || {
+                let admits = |store| is_target(&store) && !self.full.contains(&store);
+                let is_due = distinct_nodes(kept.iter().copied()) < wanted;
+                is_due.then(|| self.eligible.place((*object).into(), &kept, admits)).flatten()
+            };
+            // A stale copy needs only the blocks that differ. One that has lost everything is as good as any other store,
+            // and many stores take the copies of a new disk faster than that disk alone.
+            let stale = |is_empty| {
+                listed.iter().copied().find(|store| is_target(store) && emptied.contains(store) == is_empty)
+            };
+            if let Some(target) = stale(false).or_else(new).or_else(|| stale(true)) {
                 return Some(RebuildAction::CopyTo(target));
             }
         }
-        let useless = listed.iter().rev().find(|node| !is_good(node) || !current.contains(node));
-        let surplus = useless.or(listed.last().filter(|_| good > wanted));
-        surplus.filter(|_| good >= self.possible(wanted)).copied().map(RebuildAction::Remove)
+        let useless = listed.iter().rev().find(|store| !good.contains(store));
+        let shares_node =
+            |store: &&StoreNumber| good.iter().any(|other| other != *store && other.node() == store.node());
+        let surplus =
+            useless.or(listed.iter().find(shares_node)).or(listed.last().filter(|_| count > wanted));
+        surplus.filter(|_| count >= self.possible(wanted)).copied().map(RebuildAction::Remove)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::RebuildAction::*;
     use super::StoreHealth::*;
     use super::*;
     use proptest::prelude::*;
 
-    fn stores(health: &[StoreHealth]) -> StoreStates {
-        let health: BTreeMap<_, _> = (1..).map(NodeId).zip(health.iter().copied()).collect();
+    /// The second disk of node 2.
+    const SIBLING: u32 = 2 + (1 << 16);
+
+    fn stores(health: impl IntoIterator<Item = (u32, StoreHealth)>) -> StoreStates {
+        let health: BTreeMap<_, _> =
+            health.into_iter().map(|(store, health)| (StoreNumber(store), health)).collect();
         let eligible =
-            health.iter().filter(|(_, health)| **health != Draining).map(|(node, _)| *node).collect();
-        StoreStates { health, eligible, ..StoreStates::default() }
+            health.iter().filter(|(_, health)| **health != Draining).map(|(store, _)| (*store, None));
+        let eligible = Topology::new(&eligible.collect(), Default::default());
+        StoreStates { health, nodes: eligible.nodes().len(), eligible, ..StoreStates::default() }
+    }
+
+    fn copies(listed: &[u32], current: &[u32]) -> ObjectCopies {
+        let [listed, current] =
+            [listed, current].map(|stores| stores.iter().copied().map(StoreNumber).collect());
+        ObjectCopies { object: Default::default(), listed, current, emptied: Vec::new() }
     }
 
     #[test]
     fn a_node_is_waited_for_then_replaced_and_its_copy_goes_last() {
         let step = |health: &[StoreHealth], listed: &[u32], current: &[u32]| {
-            let [listed, current] =
-                [listed, current].map(|nodes| nodes.iter().copied().map(NodeId).collect::<Vec<_>>());
-            stores(health).next_step(&listed, &current, 2, &[], 0)
+            stores((1..).zip(health.iter().copied())).next_step(&copies(listed, current), 2, &[])
         };
         assert_eq!(step(&[Good, Away, Good], &[1, 2], &[1]), None);
-        assert_eq!(step(&[Good, Good, Good], &[1, 2], &[1]), Some(RebuildAction::CopyTo(NodeId(2))));
-        assert_eq!(step(&[Good, Lost, Good], &[2, 1], &[2, 1]), Some(RebuildAction::CopyTo(NodeId(3))));
-        assert_eq!(step(&[Good, Lost, Good], &[2, 1, 3], &[1, 3]), Some(RebuildAction::Remove(NodeId(2))));
+        assert_eq!(step(&[Good, Good, Good], &[1, 2], &[1]), Some(CopyTo(StoreNumber(2))));
+        assert_eq!(step(&[Good, Lost, Good], &[2, 1], &[2, 1]), Some(CopyTo(StoreNumber(3))));
+        assert_eq!(step(&[Good, Lost, Good], &[2, 1, 3], &[1, 3]), Some(Remove(StoreNumber(2))));
         assert_eq!(step(&[Good, Lost], &[1, 2], &[1, 2]), None);
         assert_eq!(step(&[Good, Lost, Good], &[1, 2], &[2]), None);
-        assert_eq!(step(&[Good, Draining], &[1, 2], &[1, 2]), Some(RebuildAction::Remove(NodeId(2))));
+        assert_eq!(step(&[Good, Draining], &[1, 2], &[1, 2]), Some(Remove(StoreNumber(2))));
         assert_eq!(step(&[Away, Draining], &[1, 2], &[1, 2]), None);
+    }
+
+    #[test]
+    fn a_copy_moves_to_another_disk_of_its_node_and_two_there_count_as_one() {
+        let step = |health, listed: &[u32], wanted| {
+            stores([(1, Good), (2, health), (SIBLING, Good)]).next_step(&copies(listed, listed), wanted, &[])
+        };
+        assert_eq!(step(Draining, &[1, 2], 2), Some(CopyTo(StoreNumber(SIBLING))));
+        assert_eq!(step(Away, &[1, 2], 3), None);
+        assert_eq!(step(Good, &[1, 2], 3), None);
+        assert_eq!(step(Good, &[2, SIBLING], 2), Some(CopyTo(StoreNumber(1))));
+        assert_eq!(step(Good, &[2, SIBLING, 1], 2), Some(Remove(StoreNumber(2))));
     }
 
     proptest! {
         #[test]
         fn the_steps_end_and_never_leave_too_few_good_copies(
-            health in prop::collection::vec(prop::sample::select(vec![Good, Good, Draining, Away, Lost]), 1..6),
-            copies in prop::collection::btree_map(1u32..7, any::<bool>(), 1..4),
+            health in prop::collection::vec(prop::sample::select(vec![Good, Good, Draining, Away, Lost]), 1..7),
+            held in prop::collection::btree_map(0usize..7, any::<bool>(), 1..4),
             wanted in 1usize..4,
         ) {
-            let stores = stores(&health);
-            let mut listed: Vec<NodeId> = copies.keys().copied().map(NodeId).collect();
-            let mut current: Vec<NodeId> = listed.iter().copied().filter(|node| copies[&node.0]).collect();
+            let numbers = [1, 2, SIBLING, 3, 1 + (1 << 16), 4, 5];
+            let stores = stores(numbers.into_iter().zip(health));
+            let current: Vec<u32> = held.iter().filter(|(_, is_current)| **is_current).map(|(at, _)| numbers[*at]).collect();
+            let mut copies = copies(&Vec::from_iter(held.keys().map(|at| numbers[*at])), &current);
             for steps in 0.. {
                 prop_assert!(steps < 8);
-                let (RebuildAction::CopyTo(node) | RebuildAction::Remove(node), step) = match stores.next_step(&listed, &current, wanted, &[], steps) {
-                    Some(step) => (step, step),
-                    None => break,
-                };
-                [&mut listed, &mut current].into_iter().for_each(|nodes| nodes.retain(|other| *other != node));
-                if step == RebuildAction::CopyTo(node) {
+                let Some(step @ (CopyTo(store) | Remove(store))) = stores.next_step(&copies, wanted, &[]) else { break };
+                let ObjectCopies { listed, current, .. } = &mut copies;
+                [&mut *listed, &mut *current].into_iter().for_each(|list| list.retain(|other| *other != store));
+                if step == CopyTo(store) {
                     prop_assert!(current.iter().any(|source| stores.serves(*source)));
-                    [&mut listed, &mut current].into_iter().for_each(|nodes| nodes.push(node));
+                    [listed, current].into_iter().for_each(|list| list.push(store));
                 } else {
-                    prop_assert!(current.iter().filter(|node| stores.health(**node) == Good).count() >= stores.possible(wanted));
+                    let good = current.iter().copied().filter(|store| stores.health(*store) == Good);
+                    prop_assert!(distinct_nodes(good) >= stores.possible(wanted));
                 }
             }
         }

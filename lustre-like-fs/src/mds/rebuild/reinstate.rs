@@ -6,43 +6,43 @@ use crate::error::Error;
 use crate::mds::namespace::ObjectCopies;
 use crate::mds::server::MetadataServer;
 use crate::rpc::{ObjectCall, ObjectId};
-use base::NodeId;
+use crate::store_number::StoreNumber;
 
 impl MetadataServer {
     /// Makes a stale copy current again, if it has missed no change and no current copy can be read.
     pub(super) async fn reinstate(&self, object: ObjectId) -> Result<(), Error> {
         let _turn = self.backlog.lock(object).await;
-        let Some((copies, node, version)) = self.unchanged_copy(object)? else { return Ok(()) };
+        let Some((copies, store, version)) = self.unchanged_copy(object)? else { return Ok(()) };
         let serving =
-            copies.current.iter().chain([&node]).filter(|node| self.store_state(**node) == StoreState::Up);
-        let asked = serving.map(|node| (*node, copies.object)).collect();
+            copies.current.iter().chain([&store]).filter(|store| self.store_state(**store) == StoreState::Up);
+        let asked = serving.map(|store| (*store, copies.object)).collect();
         // A copy opens only if it has the object's version.
         let answers = self.ask_stores(asked, None, ObjectCall::Stat).await?;
-        if !answers.has(object, node) || copies.current.iter().any(|current| answers.has(object, *current)) {
+        if !answers.has(object, store) || copies.current.iter().any(|current| answers.has(object, *current)) {
             return Ok(());
         }
         let _file = self.lock_placement(object).await?;
-        if self.unchanged_copy(object)?.is_some_and(|(_, now, since)| (now, since) == (node, version)) {
-            tracing::info!(object.ino, object.stripe, %node, "a stale copy has missed no change, and serves again");
-            self.namespace(|namespace| namespace.unmark(object, node))?;
+        if self.unchanged_copy(object)?.is_some_and(|(_, now, since)| (now, since) == (store, version)) {
+            tracing::info!(object.ino, object.stripe, %store, "a stale copy has missed no change, and serves again");
+            self.namespace(|namespace| namespace.unmark(object, store))?;
             self.scrubs.suspect(object);
         }
         Ok(())
     }
 
     /// The object's copies, the node of a stale one that has missed no change, and the object's version.
-    fn unchanged_copy(&self, object: ObjectId) -> Result<Option<(ObjectCopies, NodeId, u64)>, Error> {
+    fn unchanged_copy(&self, object: ObjectId) -> Result<Option<(ObjectCopies, StoreNumber, u64)>, Error> {
         self.namespace(|namespace| {
             let history = namespace.history(object)?;
             // If the object has no version, a copy that is still rolled back cannot be detected.
             let is_known = history.version != 0 && !namespace.index.unsynced.contains(object.ino);
             #[cfg(test)]
             let is_known = is_known || crate::sim::has(crate::sim::CanaryBug::ReinstatesChanged);
-            let node = history.unchanged_on.map(NodeId).filter(|_| is_known);
-            let found = namespace.copies_of(object)?.zip(node);
-            let stale =
-                found.filter(|(copies, node)| copies.listed.contains(node) && !copies.current.contains(node));
-            Ok(stale.map(|(copies, node)| (copies, node, history.version)))
+            let store = history.unchanged_on.map(StoreNumber).filter(|_| is_known);
+            let found = namespace.copies_of(object)?.zip(store);
+            let stale = found
+                .filter(|(copies, store)| copies.listed.contains(store) && !copies.current.contains(store));
+            Ok(stale.map(|(copies, store)| (copies, store, history.version)))
         })
     }
 }

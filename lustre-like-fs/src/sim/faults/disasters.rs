@@ -5,7 +5,8 @@ use crate::health::HealthProblemKind;
 use crate::mds::record::ROOT;
 use crate::rpc::MetadataCall;
 use crate::sim::disk::{DiskCondition, DurableImage};
-use crate::sim::world::STORES;
+use crate::sim::world::STORAGE_NODES;
+use crate::store_number::StoreNumber;
 use crate::wire::{EntryName, NamespaceOp};
 use crate::{Client, StripePattern};
 use base::NodeId;
@@ -18,28 +19,32 @@ use tokio::time::sleep;
 const SETTLE: Duration = Duration::from_secs(40);
 
 impl FaultRun {
-    /// While all other disks are dead, a store is started from an old snapshot, and then with its newer contents again. Those
+    /// While the other nodes' disks are dead, a store is started from an old snapshot, and then with its newer contents again. Those
     /// must serve, except for a file that was written in between.
     pub(super) async fn roll_back_by_mistake(&self) {
         let (world, objects) = (&self.world, self.objects());
-        let node = objects[world.below(objects.len() as u64) as usize].2[0];
-        let Some((older, _)) = self.snapshots.lock().get(&node).cloned() else { return };
+        let store = objects[world.below(objects.len() as u64) as usize].2[0];
+        let Some((snapshot, _)) = self.snapshots.lock().get(&store).cloned() else { return };
+        let node = store.node();
         let files = world.model.files.lock().len();
         let written = (world.below(2) == 0).then(|| world.below(files as u64) as usize);
-        tracing::info!(?written, "fault: node {node} is rolled back by mistake");
+        tracing::info!(?written, "fault: store {store} is rolled back by mistake");
 
-        self.set_other_disks(node, DiskCondition::Dead).await;
+        self.set_other_disks(store, DiskCondition::Dead).await;
         let newer = self.switch_off(node);
+        let mut older = newer.clone();
+        older[usize::from(store.disk().0)] = snapshot;
         self.switch_on(node, &older).await;
-        self.switch_off(node);
+        let mut images = self.switch_off(node);
+        images[usize::from(store.disk().0)] = newer[usize::from(store.disk().0)].clone();
         if let Some(index) = written {
-            self.set_other_disks(node, DiskCondition::Good).await;
+            self.set_other_disks(store, DiskCondition::Good).await;
             self.overwrite(index).await;
-            self.set_other_disks(node, DiskCondition::Dead).await;
+            self.set_other_disks(store, DiskCondition::Dead).await;
         }
-        self.switch_on(node, &newer).await;
+        self.switch_on(node, &images).await;
 
-        let objects = self.objects_listed_on(node);
+        let objects = self.objects_listed_on(store);
         for index in 0..files {
             let program = self.program(index);
             let is_whole = written != Some(index)
@@ -52,7 +57,7 @@ impl FaultRun {
                 );
             }
         }
-        self.set_other_disks(node, DiskCondition::Good).await;
+        self.set_other_disks(store, DiskCondition::Good).await;
         self.check_the_end().await;
     }
 
@@ -60,13 +65,13 @@ impl FaultRun {
     /// Another node must be able to write the file meanwhile.
     pub(super) async fn cut_power_during_first_write(&self) {
         let (world, client, name) = (&self.world, &self.client, "first");
-        let primary = NodeId(1 + world.below(STORES.into()) as u32);
+        let primary = NodeId(1 + world.below(STORAGE_NODES.into()) as u32);
         client
             .setstripe(name, StripePattern { stripe_size: 64 << 10, stripe_count: 1, start: primary.0 }, 0, 0)
             .await
             .unwrap();
         let ino = client.resolve(name, 0, 0).await.unwrap().attr.unwrap().ino;
-        let others = (1..=STORES).map(NodeId).filter(|other| *other != primary);
+        let others = (1..=STORAGE_NODES).map(NodeId).filter(|other| *other != primary);
         world.network.0.lock().broken.extend(others.map(|other| ((primary, other), true)));
         let bytes = Bytes::from(vec![7; 64 << 10]);
         let write = |client: Client| {
@@ -112,7 +117,8 @@ impl FaultRun {
             client.sync(ino).await.unwrap();
         }
         client.write_open(ino, 0, &bytes.clone().into()).await.unwrap();
-        let images: Vec<_> = (1..=STORES).map(NodeId).map(|node| (node, self.switch_off(node))).collect();
+        let images: Vec<_> =
+            (1..=STORAGE_NODES).map(NodeId).map(|node| (node, self.switch_off(node))).collect();
         join_all(images.iter().map(|(node, image)| self.switch_on(*node, image))).await;
         if world.below(2) == 0 {
             client.call(MetadataCall::Close(handle.clone())).await.unwrap();
@@ -136,36 +142,36 @@ impl FaultRun {
         }
     }
 
-    /// For each object, its inode number and whether `node` has a copy, stale or not.
-    fn objects_listed_on(&self, node: NodeId) -> Vec<(u64, bool)> {
+    /// For each object, its inode number and whether `store` has a copy, stale or not.
+    fn objects_listed_on(&self, store: StoreNumber) -> Vec<(u64, bool)> {
         let namespace = crate::mds::Namespace::open(self.world.group.clone(), 0).unwrap();
-        let is_listed = |object| namespace.copies_of(object).unwrap().unwrap().listed.contains(&node);
+        let is_listed = |object| namespace.copies_of(object).unwrap().unwrap().listed.contains(&store);
         self.objects().into_iter().map(|(_, object, _)| (object.ino, is_listed(object))).collect()
     }
 
-    async fn set_other_disks(&self, node: NodeId, condition: DiskCondition) {
-        for other in (1..=STORES).map(NodeId).filter(|other| *other != node) {
-            self.world.machine(other).disk.0.lock().condition = condition;
+    async fn set_other_disks(&self, store: StoreNumber, condition: DiskCondition) {
+        for other in self.world.stores().into_iter().filter(|other| other.node() != store.node()) {
+            self.world.disk(other).0.lock().condition = condition;
         }
         sleep(SETTLE).await;
         if condition == DiskCondition::Good {
             let is_out = |cause: &crate::health::HealthProblem| {
-                cause.kind() == HealthProblemKind::StoreOut && cause.node != node.0
+                cause.kind() == HealthProblemKind::StoreOut && cause.node != store.node().0
             };
             until(async || !self.health().await.causes.iter().any(is_out)).await;
         }
     }
 
-    /// Powers the node off, and returns what is left on its disk.
-    fn switch_off(&self, node: NodeId) -> DurableImage {
+    /// Powers the node off, and returns what is left on its disks.
+    fn switch_off(&self, node: NodeId) -> Vec<DurableImage> {
         self.world.kill_daemon(node);
         self.world.silence(node);
         self.world.declare_down(node);
-        self.world.machine(node).disk.snapshot()
+        self.world.machine(node).disks.iter().map(|disk| disk.snapshot()).collect()
     }
 
-    async fn switch_on(&self, node: NodeId, image: &DurableImage) {
-        self.world.machine(node).disk.restore(image);
+    async fn switch_on(&self, node: NodeId, images: &[DurableImage]) {
+        self.world.machine(node).disks.iter().zip(images).for_each(|(disk, image)| disk.restore(image));
         self.world.boot(node);
         sleep(SETTLE).await;
     }

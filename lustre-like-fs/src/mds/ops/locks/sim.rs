@@ -158,7 +158,7 @@ fn lock_of(byte: u64) -> FileLock {
 
 fn run(seed: u64, canary: Option<Canary>) -> Checked<()> {
     let (store, mut side) = (MemoryStore::default(), Side { node: 1, mover: 100 });
-    let server = MetadataTransaction::new(&store, 0, (0, 0), &[]);
+    let server = MetadataTransaction::new(&store, 0, (0, 0), &crate::topology::EMPTY);
     let mut world = World { prng: Prng::new(seed), canary, server, held: Vec::new(), late: VecDeque::new() };
     for byte in 0..=BYTES {
         let owner = if byte == BYTES || world.prng.one_in(2) { Owner::OpenFile } else { Owner::Process };

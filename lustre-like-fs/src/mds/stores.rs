@@ -1,0 +1,147 @@
+//! The leader's picture of all object stores: which serve, which are expected back, and which take new objects.
+
+use super::namespace::Namespace;
+use super::rebuild::plan::{StoreHealth, StoreStates};
+use super::record::NodeRecord;
+use super::server::{LeaderStore, MetadataServer};
+use crate::admin::StoreState;
+use crate::error::Error;
+use crate::racks::Racks;
+use crate::store_number::{StoreNumber, distinct_nodes};
+use crate::topology::Topology;
+use membership::View;
+use parking_lot::Mutex;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+#[derive(Default)]
+pub struct StoreTracker {
+    /// Since when stores have been out of service, as far as this leader knows.
+    away: Mutex<HashMap<StoreNumber, Instant>>,
+    latest: Mutex<Arc<StoreStates>>,
+}
+
+impl StoreTracker {
+    /// The result of the last [`MetadataServer::stores`], which is at most a second old. It is good enough for planning.
+    pub fn latest(&self) -> Arc<StoreStates> {
+        self.latest.lock().clone()
+    }
+
+    /// The store's health, and for how long it has been out of service.
+    fn health(
+        &self,
+        namespace: &Namespace<LeaderStore>,
+        view: &View,
+        store: StoreNumber,
+    ) -> (StoreHealth, Duration) {
+        let is_draining = namespace.is_draining(store);
+        if state_of(&namespace.store_record(store), view, store) == StoreState::Up {
+            self.away.lock().remove(&store);
+            return (if is_draining { StoreHealth::Draining } else { StoreHealth::Good }, Duration::ZERO);
+        }
+        let away = self.away.lock().entry(store).or_insert_with(Instant::now).elapsed();
+        let is_lost = away.as_secs() >= namespace.index.settings.rebuild_delay_s().into() || is_draining;
+        (if is_lost { StoreHealth::Lost } else { StoreHealth::Away }, away)
+    }
+}
+
+fn state_of(record: &NodeRecord, view: &View, store: StoreNumber) -> StoreState {
+    match view.node(store.node()).filter(|row| row.is_alive() && row.incarnation == record.registered) {
+        _ if record.store == 0 && record.registered != 0 && !record.has_failed => StoreState::None,
+        None => StoreState::Down,
+        Some(_) if record.has_failed => StoreState::Failed,
+        Some(_) => StoreState::Up,
+    }
+}
+
+/// Whether the operator has given the store up: removed its node, or drained it and taken it out of the configuration.
+fn is_removed(namespace: &Namespace<LeaderStore>, view: &View, store: StoreNumber) -> bool {
+    view.node(store.node()).is_none()
+        || (namespace.store_record(store).is_unlisted && namespace.is_draining(store))
+}
+
+impl MetadataServer {
+    pub(super) fn store_state(&self, store: StoreNumber) -> StoreState {
+        let record = self.namespace(|namespace| Ok(namespace.store_record(store))).unwrap_or_default();
+        state_of(&record, &self.peers.view(), store)
+    }
+
+    pub(super) fn is_removed(&self, store: StoreNumber) -> Result<bool, Error> {
+        let view = self.peers.view();
+        self.namespace(|namespace| Ok(is_removed(namespace, &view, store)))
+    }
+
+    /// The states of all stores, now.
+    pub(super) fn stores(&self) -> Result<Arc<StoreStates>, Error> {
+        let view = self.peers.view();
+        self.namespace(|namespace| {
+            let (mut states, mut spaces) = (StoreStates::default(), BTreeMap::new());
+            let firsts = view.nodes.iter().map(|row| StoreNumber::first_of(row.node_id()));
+            for store in firsts.chain(namespace.index.stores.keys().copied()) {
+                if is_removed(namespace, &view, store) {
+                    continue;
+                }
+                states.health.insert(store, self.tracked.health(namespace, &view, store).0);
+                if namespace.store_record(store).accepts_objects && !namespace.is_draining(store) {
+                    spaces.insert(store, self.reports.space(store));
+                }
+                states.full.extend(self.reports.is_full(store).then_some(store));
+            }
+            states.nodes = distinct_nodes(spaces.keys().copied());
+            states.eligible = Topology::new(&spaces, Racks::of(&view));
+            let mut latest = self.tracked.latest.lock();
+            *latest = Arc::new(states);
+            Ok(latest.clone())
+        })
+    }
+
+    /// Whether I/O should wait for this store. One that does not open, or whose disk keeps failing, is not worth it.
+    pub(super) fn is_expected(&self, store: StoreNumber) -> bool {
+        let view = self.peers.view();
+        let is_expected = self.namespace(|namespace| {
+            let record = namespace.store_record(store);
+            Ok(match view.node(store.node()).map(|_| self.tracked.health(namespace, &view, store)) {
+                None | Some((StoreHealth::Lost, _)) => false,
+                Some((_, away)) if state_of(&record, &view, store) == StoreState::Failed => {
+                    record.is_stalled || (record.has_lost_writes && away < self.peers.hang_limit())
+                }
+                Some(_) => true,
+            })
+        });
+        is_expected.unwrap_or(false)
+    }
+
+    /// New objects go to the stores that work and have room; if those are too few for their copies, to the least full too.
+    pub(super) fn choose_servers(&self) -> Result<(), Error> {
+        self.weigh_stores()?;
+        self.backlog.wake();
+        Ok(())
+    }
+
+    pub(super) fn weigh_stores(&self) -> Result<(), Error> {
+        let states = self.stores()?;
+        self.namespace(|namespace| {
+            let mut stores: Vec<_> =
+                states.eligible.stores().filter(|store| self.peers.is_alive(store.node())).collect();
+            // A file gets a layout even while no store works.
+            if stores.iter().any(|store| !namespace.store_record(*store).has_failed) {
+                stores.retain(|store| !namespace.store_record(*store).has_failed);
+            }
+            let (mut chosen, mut full): (Vec<_>, Vec<_>) =
+                stores.into_iter().partition(|store| !states.full.contains(store));
+            full.sort_by_key(|store| Reverse(self.reports.space(*store).map(|space| space.available)));
+            for store in full {
+                let is_needed = distinct_nodes(chosen.iter().copied())
+                    < namespace.index.settings.copies() as usize
+                    && chosen.iter().all(|other| other.node() != store.node());
+                chosen.extend(is_needed.then_some(store));
+            }
+            let spaces = chosen.into_iter().map(|store| (store, self.reports.space(store))).collect();
+            namespace.set_topology(Topology::new(&spaces, states.eligible.racks.clone()));
+            Ok(())
+        })
+    }
+}
