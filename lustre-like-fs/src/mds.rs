@@ -19,6 +19,7 @@ pub mod namespace;
 mod overlay;
 mod queue;
 mod quotas;
+pub(crate) mod reads;
 mod rebuild;
 pub mod record;
 mod registration;

@@ -16,6 +16,8 @@ pub struct Options {
     pub buffer_mib: usize,
     /// The bound on a mount's cached metadata and small files, in MiB. An inode with its lock counts about 1.5 KiB.
     pub cache_mib: usize,
+    /// The cache of the metadata store, if this node has one, in MiB. It takes memory only as it fills.
+    pub metadata_cache_mib: usize,
     /// Whether new objects may be placed on this node. If not, no object store is created.
     pub storage: bool,
     /// The directories of the node's object stores, one for each disk. If there are any, [`crate::Config::ost_dir`] is not used.
@@ -58,6 +60,7 @@ impl Default for Options {
             io_timeout: Duration::from_secs(60),
             buffer_mib: Options::BUFFER_MIB,
             cache_mib: Options::CACHE_MIB,
+            metadata_cache_mib: (crate::mds::store::CACHE_BYTES_DEFAULT >> 20) as usize,
             storage: true,
             ost_dirs: Vec::new(),
             shares_machine: false,

@@ -89,10 +89,10 @@ impl Servers {
         let registry = blocking(move || load_registry(&opening.0, &opening.1)).await?;
         let is_first_start =
             registry.stage(StoreKind::FIRST_DISK).is_some_and(|stage| stage != SetupStage::Ready);
-        let mdt_dir = config.mdt_dir.clone();
+        let (mdt_dir, cache_bytes) = (config.mdt_dir.clone(), (options.metadata_cache_mib as u64) << 20);
         let objects = DiskKeeper::new(config, options, peers.clone(), registry);
         let ready = objects.open_all().await?;
-        let (metadata, opened) = Replica::start(peers, mdt_dir, objects.registry.clone()).await;
+        let (metadata, opened) = Replica::start(peers, mdt_dir, cache_bytes, objects.registry.clone()).await;
         let refused = objects.serve_all(ready).or(opened.err());
         endpoint.serve(service::OBJECTS, objects.disks.clone());
         let (keeper, member) = (objects.clone(), metadata.clone());

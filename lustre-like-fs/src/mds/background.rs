@@ -63,6 +63,7 @@ async fn follow_views(server: &MetadataServer) {
             () = sleep(RETRY_INTERVAL) => {
                 logged(server.namespace(|namespace| {
                     namespace.retry_background_work();
+                    namespace.store().warm.lock().age();
                     Ok(())
                 }));
             }
@@ -231,8 +232,7 @@ async fn changed_among(server: &MetadataServer, mut inodes: Vec<Inode>) -> Resul
 async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<(), Error> {
     let is_due =
         |inode: &Inode| inode.writers == 0 || inode.placed_objects().any(|(object, _)| !object.must_exist);
-    let (mut inodes, open): (Vec<_>, Vec<_>) =
-        server.namespace(|namespace| namespace.inodes(inos))?.into_iter().partition(is_due);
+    let (mut inodes, open): (Vec<_>, Vec<_>) = server.load(inos).await?.into_iter().partition(is_due);
     let mut new_version = 0;
     if sync && server.format()? >= VERSIONS_FORMAT {
         inodes.extend(changed_among(server, open).await?);

@@ -120,6 +120,10 @@ impl<S: Store> Coordinator<S> {
         if self.has_unknown_caches() || (!grants && matches!(call, MetadataCall::Acquire(_))) {
             return Ok(None);
         }
+        if cache.is_some_and(|cache| cache.wants_inos) {
+            // A read that fails after the grants would leave the client with locks that it does not know of.
+            self.namespace.store().read(record::COUNTERS)?;
+        }
         let requester = cache.filter(|_| grants).map(|request| Requester { client, request });
         cache.iter().flat_map(|cache| &cache.released).for_each(|lock| self.table.release(client, *lock));
         let response = match (call, requester) {

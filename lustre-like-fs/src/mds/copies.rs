@@ -3,6 +3,8 @@
 //! A server uses its copy only while it has the object's placement from here. So a placement changes like a cached record:
 //! it is first invalidated on the live servers that may have it, and a dead one has lost its lease.
 
+use super::namespace::Namespace;
+use super::reads::read_all;
 use super::server::MetadataServer;
 use crate::admin::StoreState;
 use crate::clock::now_ns;
@@ -103,8 +105,8 @@ impl MetadataServer {
 
     /// A restart of a store counts as a loss only for files that are unsynced. So for any other file, the count is final
     /// for all writes so far.
-    pub(super) fn write_outcomes(&self, list: &ObjectList) -> Result<Vec<WriteOutcome>, Error> {
-        self.namespace(|namespace| {
+    pub(super) async fn write_outcomes(&self, list: &ObjectList) -> Result<Vec<WriteOutcome>, Error> {
+        self.read(|namespace| {
             let outcome = |object: &ObjectRef| {
                 let Some(inode) = namespace.inode(object.ino)? else {
                     return Ok(WriteOutcome { losses: None, is_removed: true });
@@ -114,8 +116,9 @@ impl MetadataServer {
                 let history = is_durable.then(|| namespace.history((*object).into())).transpose()?;
                 Ok(WriteOutcome { losses: history.map(|history| history.losses), is_removed: false })
             };
-            list.objects.iter().map(outcome).collect()
+            read_all(list.objects.iter().map(outcome))
         })
+        .await
     }
 
     pub(super) async fn placement_for(
@@ -125,6 +128,7 @@ impl MetadataServer {
     ) -> Result<Placement, Error> {
         let object = ObjectId::from(request.object);
         let _file = self.placements.files.lock(object.ino).await;
+        self.read(|namespace| namespace.history(object).and(namespace.copies_of(object))).await?;
         self.require_alive(from)?;
         if request.is_suspect {
             self.scrubs.suspect(object);
@@ -239,14 +243,17 @@ impl MetadataServer {
         registering: Option<(StoreNumber, u64)>,
         call: impl Fn(ObjectList) -> ObjectCall,
     ) -> Result<StoreReplies, Error> {
-        let mut lists: BTreeMap<StoreNumber, ObjectList> = BTreeMap::new();
+        let history = |namespace: &mut Namespace<_>| {
+            read_all(copies.iter().map(|(_, object)| namespace.history((*object).into())))
+        };
+        let (histories, mut lists) = (self.read(history).await?, BTreeMap::<StoreNumber, ObjectList>::new());
         self.namespace(|namespace| {
-            for (store, object) in copies {
+            for ((store, object), history) in copies.into_iter().zip(histories) {
                 let list = lists.entry(store).or_default();
                 list.run = registering
                     .filter(|(new, _)| *new == store)
                     .map_or(namespace.store_record(store).run, |(_, run)| run);
-                list.objects.push(ObjectRef { version: namespace.history(object.into())?.version, ..object });
+                list.objects.push(ObjectRef { version: history.version, ..object });
             }
             Ok(())
         })?;

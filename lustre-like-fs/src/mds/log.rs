@@ -1,5 +1,6 @@
 //! What the leader needs of the Raft log and the database that it feeds, so that the simulator can stand in for both.
 
+use super::reads::{AppliedReader, ReadWork};
 use super::replica::RunningMember;
 use super::replica::machine::{ACCEPTED, LogEntry, MetadataStateMachine};
 use super::store::{Batch, DiskStore, Row, Store};
@@ -7,6 +8,7 @@ use crate::error::Error;
 use futures_util::future::BoxFuture;
 use prost::Message;
 use std::path::PathBuf;
+use std::sync::{Arc, Weak};
 
 /// The log during one term as leader.
 pub trait LeaderLog: Send + Sync {
@@ -20,6 +22,7 @@ pub struct LeaderTerm {
     pub log: Box<dyn LeaderLog>,
     /// The records that the log has applied.
     pub applied: Box<dyn Store>,
+    pub reader: Box<dyn AppliedReader>,
     /// The log's index at the start of the term.
     pub base: u64,
     pub directory: PathBuf,
@@ -27,15 +30,28 @@ pub struct LeaderTerm {
 
 impl LeaderTerm {
     /// Waits until the member has applied all entries of earlier leaders.
-    pub async fn begin(member: &RunningMember, term: replog::Term) -> Result<LeaderTerm, Error> {
+    pub async fn begin(member: &Arc<RunningMember>, term: replog::Term) -> Result<LeaderTerm, Error> {
         let base = member.log.read(MetadataStateMachine::index).await.ok().flatten().ok_or(Error::Stopped)?;
         let (log, applied): (_, DiskStore) = (RaftLog { log: member.log.clone(), term }, member.disk.clone());
         Ok(LeaderTerm {
             log: Box::new(log),
             applied: Box::new(applied),
+            reader: Box::new(Arc::downgrade(member)),
             base,
             directory: member.directory.clone(),
         })
+    }
+}
+
+/// A member is closed only when nothing else refers to it, so the server must not keep it.
+impl AppliedReader for Weak<RunningMember> {
+    fn run(&self, work: ReadWork) -> BoxFuture<'_, ()> {
+        let member = self.upgrade();
+        Box::pin(async { _ = tokio::task::spawn_blocking(|| member.map(|member| work(&member.disk))).await })
+    }
+
+    fn is_in_memory(&self) -> bool {
+        self.upgrade().is_none_or(|member| member.disk.is_in_memory())
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) use census::CensusInputs;
 pub(crate) use copies::ObjectCopies;
 
 use super::change::{MetadataTransaction, ReadSet};
+use super::reads::read_all;
 use super::record::{self, DIRECTORY, Inode, NodeRecord, PurgeRecord, ROOT};
 use super::store::{Batch, Store};
 use crate::error::Error;
@@ -33,6 +34,13 @@ const INOS_RESERVED: u64 = 1 << 16;
 /// How many inode numbers a client gets at a time.
 const INOS_PER_CLIENT: u64 = 4_096;
 const REPLACED_KEPT_NS: u64 = 3_000_000_000;
+
+/// An inode before and after a batch.
+struct ChangedInode {
+    ino: u64,
+    old: Option<Inode>,
+    new: Option<Inode>,
+}
 
 /// The namespace of the filesystem.
 pub struct Namespace<S> {
@@ -222,10 +230,11 @@ impl<S: Store> Namespace<S> {
         reply: &MetaReply,
         mut writes: Batch,
     ) -> Result<(), Error> {
+        let inodes = self.changed_inodes(&writes)?;
         if let Some(operation) = call.operation().filter(|_| !writes.is_empty()) {
             self.keep(operation, reply, &mut writes);
         }
-        self.commit(writes)
+        self.commit_with(writes, inodes)
     }
 
     /// Runs an idempotent operation as one batch.
@@ -247,7 +256,7 @@ impl<S: Store> Namespace<S> {
 
     /// The inodes with these numbers, skipping those that do not exist.
     pub(super) fn inodes(&self, inos: &[u64]) -> Result<Vec<Inode>, Error> {
-        inos.iter().filter_map(|&ino| self.inode(ino).transpose()).collect()
+        read_all(inos.iter().filter_map(|&ino| self.inode(ino).transpose()))
     }
 
     /// Some inodes from this number on, in order.
@@ -256,11 +265,27 @@ impl<S: Store> Namespace<S> {
         rows.iter().map(|(key, value)| super::change::decode(key, value)).collect()
     }
 
-    pub(super) fn commit(&mut self, mut batch: Batch) -> Result<(), Error> {
+    pub(super) fn commit(&mut self, batch: Batch) -> Result<(), Error> {
+        let inodes = self.changed_inodes(&batch)?;
+        self.commit_with(batch, inodes)
+    }
+
+    /// Reads all that a commit needs. It comes before any change, so that an error leaves nothing half done.
+    fn changed_inodes(&self, batch: &Batch) -> Result<Vec<ChangedInode>, Error> {
+        read_all(batch.range(record::inode_key(0)..=record::inode_key(u64::MAX)).map(|(key, value)| {
+            let (ino, new) = (
+                record::lock_of(key).unwrap_or(0),
+                value.as_ref().map(|value| super::change::decode(key, value)),
+            );
+            Ok(ChangedInode { ino, old: self.inode(ino)?, new: new.transpose()? })
+        }))
+    }
+
+    fn commit_with(&mut self, mut batch: Batch, inodes: Vec<ChangedInode>) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
         }
-        self.follow_inodes(&mut batch)?;
+        self.follow_inodes(&inodes, &mut batch);
         let indexed = batch.iter().filter(|(key, _)| Index::PREFIXES.contains(&&key[..1]));
         let indexed: Vec<_> = indexed.map(|(key, value)| (key.clone(), value.clone())).collect();
         let counted = self.counted_in(&batch);
@@ -271,30 +296,19 @@ impl<S: Store> Namespace<S> {
     }
 
     /// Compares the inodes in a batch with those that it replaces, for their usage, removed names and renamed directories.
-    fn follow_inodes(&mut self, batch: &mut Batch) -> Result<(), Error> {
-        let mut counted = Vec::new();
-        for (key, value) in batch.range(record::inode_key(0)..=record::inode_key(u64::MAX)) {
-            let new: Option<Inode> =
-                value.as_ref().map(|value| super::change::decode(key, value)).transpose()?;
-            let ino = record::lock_of(key).unwrap_or(0);
-            let directory = new.as_ref().filter(|new| new.is_directory());
-            if ino >= self.index.counted && directory.is_none() {
+    fn follow_inodes(&mut self, inodes: &[ChangedInode], batch: &mut Batch) {
+        for ChangedInode { ino, old, new } in inodes {
+            let Some((old, new)) = old.as_ref().zip(new.as_ref().filter(|new| new.is_directory())) else {
                 continue;
+            };
+            self.removals.follow(old, new, batch);
+            let renamed = new.last_name.as_ref().filter(|_| new.last_name != old.last_name);
+            if let Some((moved, place)) = self.moved.as_mut().zip(renamed) {
+                moved.push(MovedDirectory { ino: *ino, place: place.clone() });
             }
-            let old = self.inode(ino)?;
-            if let Some((old, new)) = old.as_ref().zip(directory) {
-                self.removals.follow(old, new, batch);
-            }
-            let renamed = directory.zip(old.as_ref()).filter(|(new, old)| new.last_name != old.last_name);
-            if let Some((moved, place)) =
-                self.moved.as_mut().zip(renamed.and_then(|(new, _)| new.last_name.clone()))
-            {
-                moved.push(MovedDirectory { ino, place });
-            }
-            counted.extend((ino < self.index.counted).then_some([old, new]));
         }
-        self.account(counted.iter().map(|[old, new]| [old.as_ref(), new.as_ref()]), batch);
-        Ok(())
+        let counted = inodes.iter().filter(|inode| inode.ino < self.index.counted);
+        self.account(counted.map(|inode| [inode.old.as_ref(), inode.new.as_ref()]), batch);
     }
 
     /// Commits a client's rows together with its node's record. Returns the inodes that were created (true) or destroyed.
@@ -305,15 +319,16 @@ impl<S: Store> Namespace<S> {
         record: NodeRecord,
     ) -> Result<Vec<(u64, bool)>, Error> {
         let (mut counters, mut changed) = (self.change(0, |change| change.counters())?, Vec::new());
-        for (key, value) in rows.range(record::inode_key(0)..=record::inode_key(u64::MAX)) {
-            if self.store.read(key)?.is_some() != value.is_some() {
-                counters.inodes = counters.inodes.saturating_add_signed(if value.is_some() { 1 } else { -1 });
-                changed.extend(record::lock_of(key).map(|ino| (ino, value.is_some())));
-            }
+        let inodes = self.changed_inodes(&rows)?;
+        for ChangedInode { ino, new, .. } in
+            inodes.iter().filter(|inode| inode.old.is_some() != inode.new.is_some())
+        {
+            counters.inodes = counters.inodes.saturating_add_signed(if new.is_some() { 1 } else { -1 });
+            changed.push((*ino, new.is_some()));
         }
         rows.insert(record::COUNTERS.to_vec(), Some(counters.encode_to_vec()));
         rows.insert(record::store_key(StoreNumber::first_of(node)), Some(record.encode_to_vec()));
-        self.commit(rows).map(|()| changed)
+        self.commit_with(rows, inodes).map(|()| changed)
     }
 
     /// Drops the handles, locks and stored replies of node incarnations that have ended (`is_over(node, incarnation)`).

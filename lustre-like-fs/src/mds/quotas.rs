@@ -149,7 +149,7 @@ impl MetadataServer {
     async fn measure_open_files(&self) -> Result<UsageBySubject, Error> {
         let mut measured = Vec::new();
         for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
-            let mut inodes = self.namespace(|namespace| namespace.inodes(inos))?;
+            let mut inodes = self.load(inos).await?;
             inodes.retain(|inode| inode.objects.as_ref().is_some_and(|map| map.stale));
             let answers = background::ask(self, &inodes, ObjectCall::Stat).await?;
             for mut inode in inodes {
@@ -183,7 +183,7 @@ impl MetadataServer {
         if self.format()? < VERSIONS_FORMAT {
             return Err(Errno::NOSYS.into());
         }
-        while !self.namespace(|namespace| namespace.count_usage())? {
+        while !self.read(|namespace| namespace.count_usage()).await? {
             self.sync().await?;
         }
         Ok(())

@@ -151,7 +151,7 @@ impl MetadataServer {
             (self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?, BTreeMap::new());
         running.insert(store, new.run != 0 && !new.has_failed);
         for inos in inos.chunks(FILES_PER_PAGE) {
-            let objects = self.copies_on(store, &self.namespace(|namespace| namespace.inodes(inos))?)?;
+            let objects = self.copies_on(store, &self.load(inos).await?)?;
             let answers = self.look_at(&objects, absence, &mut running).await?;
             for copies in &objects {
                 self.review_object(copies, absence, &answers).await?;
@@ -259,7 +259,7 @@ impl MetadataServer {
     /// reached only some copies, and whose client may not be there to resend them.
     async fn note_interrupted(&self, store: StoreNumber) -> Result<(), Error> {
         for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
-            for copies in self.copies_on(store, &self.namespace(|namespace| namespace.inodes(inos))?)? {
+            for copies in self.copies_on(store, &self.load(inos).await?)? {
                 let note = |history: &mut ObjectHistory| history.may_differ |= copies.current.len() > 1;
                 self.namespace(|namespace| namespace.update_history(copies.object.into(), note))?;
             }

@@ -58,6 +58,7 @@ fn tune(config: &mut replog::Config) {
 pub struct Replica {
     peers: Peers,
     directory: PathBuf,
+    cache_bytes: u64,
     registry: Arc<Mutex<StoreRegistry>>,
     exchange: Arc<Transport>,
     departures: Arc<DepartureTimes>,
@@ -97,12 +98,14 @@ impl Replica {
     pub async fn start(
         peers: Peers,
         directory: PathBuf,
+        cache_bytes: u64,
         registry: Arc<Mutex<StoreRegistry>>,
     ) -> (Arc<Replica>, Result<(), Error>) {
         let replica = Arc::new(Replica {
             exchange: Transport::new(peers.endpoint().clone()),
             peers,
             directory,
+            cache_bytes,
             registry,
             departures: Arc::default(),
             invited: watch::Sender::new(0),
@@ -203,7 +206,7 @@ impl Replica {
             registry.add_replica()?;
         }
         let opened = registry.open(StoreKind::Metadata, &directory, |stage| {
-            storage::open(&directory, stage, node, invited, has_failed)
+            storage::open(&directory, stage, node, invited, has_failed, self.cache_bytes)
         })?;
         let Some((disk, Some(generation))) = opened else { return Ok(None) };
         let store = registry.id(StoreKind::Metadata).ok_or(Errno::NOENT)?;

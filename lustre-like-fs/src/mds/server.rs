@@ -2,6 +2,7 @@
 //! all that the request saw. It lasts for one term at most.
 
 mod file_locks;
+mod reading;
 
 use super::change::MetadataTransaction;
 use super::coordinator::{Coordinator, RequestTime};
@@ -11,8 +12,9 @@ use super::log::{LeaderLog, LeaderTerm};
 use super::namespace::Namespace;
 use super::overlay::{BatchNumber, Overlay};
 use super::quotas::Quotas;
+use super::reads::{AppliedReader, Read};
 use super::rebuild::RebuildBacklog;
-use super::record::Inode;
+use super::record::{self, Inode};
 use super::replica::group::GroupStatus;
 use super::replica::machine::LogEntry;
 use super::reports::StoreReports;
@@ -33,6 +35,7 @@ use crate::wire::NamespaceOp;
 use base::NodeId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use reading::ReadAttempts;
 use rustix::io::Errno;
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -56,6 +59,7 @@ pub struct MetadataServer {
     /// The namespace and its locks; `None` once the server has stopped.
     core: Mutex<Option<LeaderState>>,
     log: Box<dyn LeaderLog>,
+    reader: Box<dyn AppliedReader>,
     /// The log's index at the start of the term.
     base: u64,
     commit_due: Notify,
@@ -89,6 +93,19 @@ pub(super) struct LeaderState {
     waiters: LockWaiters,
     /// When a descriptor of a handle (node, number) that may hold locks was closed.
     closing: HashMap<(u32, u64), Instant>,
+    /// The latest batch that every reply waits for, whatever it has read.
+    barrier: BatchNumber,
+}
+
+impl LeaderState {
+    /// Records a caching client. It gets no lock before that is committed, or the next leader would not recall the lock.
+    fn admit(&mut self, client: ClientId) -> Result<(), Error> {
+        if !self.coordinator.has_client(client) {
+            self.coordinator.admit(client)?;
+            self.barrier = self.coordinator.namespace.store().last();
+        }
+        Ok(())
+    }
 }
 
 /// A request's place in the wait queue, which it leaves on drop.
@@ -112,12 +129,13 @@ impl MetadataServer {
         peers: Peers,
         departures: Arc<DepartureTimes>,
     ) -> Result<Arc<MetadataServer>, Error> {
-        let LeaderTerm { log, applied, base, directory } = term;
+        let LeaderTerm { log, applied, reader, base, directory } = term;
         let mut namespace = Namespace::open(Overlay::new(applied), now_ns())?;
         namespace.forget_unsynced_sizes(now_ns())?;
         namespace.keep_replaced_files();
         namespace.moved = Some(Vec::new());
         let core = LeaderState {
+            barrier: namespace.store().last(),
             coordinator: Coordinator::new(namespace),
             queue: WaitQueue::default(),
             waiters: LockWaiters::default(),
@@ -128,6 +146,7 @@ impl MetadataServer {
             view_changed: Notify::new(),
             core: Mutex::new(Some(core)),
             log,
+            reader,
             base,
             commit_due: Notify::new(),
             committed: watch::Sender::new(Some(0)),
@@ -188,7 +207,10 @@ impl MetadataServer {
 
     /// Returns when all batches so far are committed, and this node is known to lead still.
     pub async fn sync(&self) -> Result<(), Error> {
-        let wanted = self.namespace(|namespace| Ok(namespace.store().last()))?;
+        self.sync_to(self.namespace(|namespace| Ok(namespace.store().last()))?).await
+    }
+
+    async fn sync_to(&self, wanted: BatchNumber) -> Result<(), Error> {
         let mut committed = self.committed.subscribe();
         let reached = committed.wait_for(|committed| committed.is_none_or(|committed| committed >= wanted));
         reached.await.ok().and_then(|committed| *committed).ok_or(Error::Stopped)?;
@@ -248,7 +270,7 @@ impl MetadataServer {
     /// The next page of a walk over all inodes.
     pub(super) async fn next_inodes(&self, next: &mut u64) -> Result<Option<Vec<Inode>>, Error> {
         tokio::task::yield_now().await;
-        let inodes = self.namespace(|namespace| namespace.inodes_from(*next))?;
+        let inodes = self.read(|namespace| namespace.inodes_from(*next)).await?;
         let Some(last) = inodes.last() else { return Ok(None) };
         *next = last.ino + 1;
         Ok(Some(inodes))
@@ -264,23 +286,30 @@ impl MetadataServer {
         mut work: impl FnMut(&mut LeaderState, RequestTime) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
         let (mut queued, waker) = (WaitQueueGuard { server: self, ticket: None }, Arc::new(Notify::new()));
+        let mut attempts = ReadAttempts::default();
         loop {
             let attempt = self.with(|core| {
                 let has_turn = core.queue.is_turn_of(queued.ticket);
-                let mut result = Ok(None);
+                let mut result = Some(Ok(None));
                 if has_turn {
-                    result = work(core, self.now());
+                    result = self.attempt(core, &mut attempts, |core| work(core, self.now()));
                     self.send_callbacks(core);
                     core.queue.pass();
                 }
-                if queued.ticket.is_none() && matches!(result, Ok(None)) {
-                    queued.ticket = Some(core.queue.join(has_turn, waker.clone()));
+                match result {
+                    // It would miss its turn while it reads, and hold up the others.
+                    None => queued.ticket.take().into_iter().for_each(|ticket| core.queue.leave(ticket)),
+                    Some(Ok(None)) if queued.ticket.is_none() => {
+                        queued.ticket = Some(core.queue.join(has_turn, waker.clone()))
+                    }
+                    Some(_) => {}
                 }
-                result
+                result.transpose()
             });
             match attempt? {
-                Some(result) => return Ok(result),
-                None => waker.notified().await,
+                Some(Some(result)) => return Ok(result),
+                Some(None) => waker.notified().await,
+                None => Box::pin(self.fetch(&mut attempts)).await?,
             }
         }
     }
@@ -346,11 +375,21 @@ impl MetadataServer {
     }
 
     pub async fn request(&self, from: NodeId, request: MetadataRequest) -> Result<MetadataResponse, Error> {
-        let result = self.execute(from, request).await;
-        self.sync().await.and(result)
+        let mut seen = None;
+        let result = self.execute(from, request, &mut seen).await;
+        match seen {
+            Some(seen) => self.sync_to(seen).await.and(result),
+            None => self.sync().await.and(result),
+        }
     }
 
-    async fn execute(&self, from: NodeId, request: MetadataRequest) -> Result<MetadataResponse, Error> {
+    /// Sets `seen` if the reply need wait only for that batch.
+    async fn execute(
+        &self,
+        from: NodeId,
+        request: MetadataRequest,
+        seen: &mut Option<BatchNumber>,
+    ) -> Result<MetadataResponse, Error> {
         let MetadataRequest { sender, cache, call, is_resent } = request;
         let client = ClientId { node: from, incarnation: sender.incarnation };
         let mut response = MetadataResponse::default();
@@ -360,6 +399,11 @@ impl MetadataServer {
             | MetadataCall::Resume(_)
             | MetadataCall::ReleaseAll(())
             | MetadataCall::Leave(())) => {
+                if let MetadataCall::Flush(flush) = &call {
+                    // The commit compares each inode with the one that it replaces.
+                    let inodes = flush.rows.iter().filter(|row| row.key.starts_with(record::INODES));
+                    Box::pin(self.warm_up(inodes.map(|row| Read::Key(row.key.clone())).collect())).await?;
+                }
                 response.cache = Some(self.manage_cache(client, sender, cache.ok_or(Errno::PROTO)?, call)?)
             }
             MetadataCall::FlushClients(()) => self.flush_clients().await?,
@@ -385,7 +429,9 @@ impl MetadataServer {
             MetadataCall::Placement(request) => {
                 response.placement = Some(Box::pin(self.placement_for(client, request)).await?)
             }
-            MetadataCall::WriteOutcomes(list) => response.outcomes = self.write_outcomes(&list)?,
+            MetadataCall::WriteOutcomes(list) => {
+                response.outcomes = Box::pin(self.write_outcomes(&list)).await?
+            }
             MetadataCall::Servers(()) => {
                 response.servers = self.namespace(|namespace| {
                     Ok(namespace.topology().0.nodes().iter().map(|node| node.0).collect())
@@ -393,20 +439,27 @@ impl MetadataServer {
             }
             MetadataCall::Admin(request) => response.admin = Some(Box::pin(self.administer(request)).await?),
             MetadataCall::Path(ino) => {
-                response.reply = self.namespace(|namespace| namespace.change(0, |change| change.path(ino)))?
+                response.reply =
+                    Box::pin(self.read(|namespace| namespace.change(0, |change| change.path(ino)))).await?
             }
             MetadataCall::RemovedSince(since) => {
-                response.removed_names = self.namespace(|namespace| {
+                let names = self.read(|namespace| {
                     let directory = namespace.inode(since.directory)?.ok_or(Errno::NOENT)?;
                     Ok(namespace.removed_since(&directory, since.removed).ok_or(Errno::NODATA)?)
-                })?
+                });
+                response.removed_names = Box::pin(names).await?
             }
-            call => return self.serve(client, sender, cache, call, is_resent).await,
+            call => {
+                let is_read_only = call.is_read_only();
+                let (response, batch) = self.serve(client, sender, cache, call, is_resent).await?;
+                *seen = is_read_only.then_some(batch);
+                return Ok(response);
+            }
         }
         Ok(response)
     }
 
-    /// An operation of the namespace.
+    /// An operation of the namespace. Also returns the latest batch that it has seen.
     async fn serve(
         &self,
         client: ClientId,
@@ -414,14 +467,16 @@ impl MetadataServer {
         cache: Option<CacheRequest>,
         call: MetadataCall,
         is_resent: bool,
-    ) -> Result<MetadataResponse, Error> {
+    ) -> Result<(MetadataResponse, BatchNumber), Error> {
         if call.grows() && self.spare_bytes() == 0 {
             return Err(Errno::NOSPC.into());
         }
-        let served = self.when_clear(|LeaderState { coordinator, .. }, now| {
+        let served = self.when_clear(|core, now| {
             // Checked again at the commit: a handle recorded after its node was cleaned up would stay.
             self.peers.admit(client.node, sender)?;
-            cache.iter().try_for_each(|_| coordinator.admit(client))?;
+            cache.iter().try_for_each(|_| core.admit(client))?;
+            let coordinator = &mut core.coordinator;
+            coordinator.namespace.store().take_seen();
             if let Some(operation) = call.operation().filter(|_| is_resent) {
                 coordinator.namespace.require_known_outcome(operation)?;
             }
@@ -430,7 +485,8 @@ impl MetadataServer {
                 .iter_mut()
                 .flat_map(|response| &mut response.cache)
                 .for_each(|cache| self.add_credit(coordinator, cache));
-            Ok(response)
+            let seen = coordinator.namespace.store().take_seen().max(core.barrier);
+            Ok(response.map(|response| (response, seen)))
         });
         let response = served.await?;
         if let Some(NamespaceOp::Release(handle)) = call.verb() {

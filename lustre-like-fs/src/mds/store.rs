@@ -17,6 +17,8 @@ use upkeep::WriteActivity;
 #[doc(hidden)]
 pub use crate::compat::mds_store::*;
 
+pub(crate) const CACHE_BYTES_DEFAULT: u64 = 32 << 20;
+
 /// The records to write (`Some`) and to remove (`None`) together.
 pub type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
@@ -91,8 +93,13 @@ impl DiskStore {
     /// # Errors
     /// It cannot be opened, or somebody else has it open.
     pub fn open(directory: &Path) -> Result<DiskStore, Error> {
+        DiskStore::open_with_cache(directory, CACHE_BYTES_DEFAULT)
+    }
+
+    /// As [`DiskStore::open`], with a cache of this size for the blocks of its tables.
+    pub(crate) fn open_with_cache(directory: &Path, cache_bytes: u64) -> Result<DiskStore, Error> {
         journal::prepare(directory)?;
-        let database = fjall::Database::builder(directory).open()?;
+        let database = fjall::Database::builder(directory).cache_size(cache_bytes).open()?;
         let rows = database.keyspace("metadata", fjall::KeyspaceCreateOptions::default)?;
         Ok(DiskStore { database, rows, activity: Arc::default() })
     }
@@ -100,6 +107,11 @@ impl DiskStore {
     /// Makes durable what was committed, from any thread.
     pub fn persist(&self) -> SyncHandle {
         SyncHandle { database: self.database.clone() }
+    }
+
+    /// Whether all records are still in the write buffer.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        base::limits::shrinkable(self.rows.table_count() == 0, false)
     }
 
     pub(crate) fn snapshot(&self) -> Snapshot {

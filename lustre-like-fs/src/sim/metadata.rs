@@ -3,6 +3,7 @@
 use super::Link;
 use crate::error::Error;
 use crate::mds::log::{LeaderLog, LeaderTerm};
+use crate::mds::reads::{AppliedReader, ReadWork};
 use crate::mds::replica::machine::LogEntry;
 use crate::mds::server::MetadataServer;
 use crate::mds::store::{Batch, MemoryStore, Row, Store};
@@ -17,6 +18,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const COMMIT_TIME: Duration = Duration::from_millis(3);
+const READ_TIME: Duration = Duration::from_millis(1);
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -51,8 +53,13 @@ impl Group {
             (shared.term, shared.index)
         };
         let log = Box::new(Leadership { group: self.clone(), link: link.clone(), term });
-        let term =
-            LeaderTerm { log, applied: Box::new(self.clone()), base, directory: "/nonexistent".into() };
+        let term = LeaderTerm {
+            log,
+            applied: Box::new(self.clone()),
+            reader: Box::new(self.clone()),
+            base,
+            directory: "/nonexistent".into(),
+        };
         let server = MetadataServer::open(term, peers, Arc::default()).unwrap();
         self.0.lock().leader = Some((link.clone(), server.clone()));
         link.spawn(async move {
@@ -83,6 +90,19 @@ impl Store for Group {
     /// Only the log writes. What opening a copy of the namespace would change is dropped.
     fn commit(&mut self, _: Batch) -> Result<(), Error> {
         Ok(())
+    }
+}
+
+impl AppliedReader for Group {
+    fn run(&self, work: ReadWork) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            work(self);
+            sleep(READ_TIME).await;
+        })
+    }
+
+    fn is_in_memory(&self) -> bool {
+        false
     }
 }
 

@@ -6,6 +6,7 @@ use crate::mds::change::ReadSet;
 use crate::mds::contention::InodeAccess;
 use crate::mds::lock_table::Holder;
 use crate::mds::ops::acl;
+use crate::mds::reads::read_all;
 use crate::mds::record::{self, Inode, ListingRecord};
 use crate::mds::store::{Batch, Store};
 use crate::rpc::{
@@ -207,10 +208,6 @@ impl<S: Store> Coordinator<S> {
         if !is_clear {
             return Ok(None);
         }
-        if self.sequences.len() >= SEQUENCES_MAX {
-            self.sequences.clear();
-        }
-        self.sequences.extend(prefetch.sequence);
         let mut grants = Vec::new();
         for (&ino, &mode) in &plan {
             let mut keys: Vec<_> =
@@ -243,7 +240,7 @@ impl<S: Store> Coordinator<S> {
                 self.records(client, ino, mode, &keys, after)?.map(|grant| LockGrant { update, ..grant }),
             );
         }
-        let mut bytes = 0;
+        let (mut bytes, mut prefetched) = (0, Vec::new());
         for (&ino, &mode) in prefetch.plan.iter().filter(|(ino, _)| !plan.contains_key(ino)) {
             let keys = Vec::from_iter(
                 (prefetch.with_data && bytes < PREFETCH_BYTES_MAX).then(|| record::inline_key(ino)),
@@ -251,12 +248,16 @@ impl<S: Store> Coordinator<S> {
             // A directory's names have come with the lock that this one converts.
             let after = self.table.holder(ino, client).map(|_| END_OF_LISTING);
             if bytes < 2 * PREFETCH_BYTES_MAX {
-                grants.extend(
-                    self.records(client, ino, mode, &keys, after)?
-                        .inspect(|grant| bytes += grant.encoded_len()),
-                );
+                let grant = self.records(client, ino, mode, &keys, after);
+                bytes += grant.iter().flatten().map(Message::encoded_len).sum::<usize>();
+                prefetched.push(grant);
             }
         }
+        grants.extend(read_all(prefetched)?.into_iter().flatten());
+        if self.sequences.len() >= SEQUENCES_MAX {
+            self.sequences.clear();
+        }
+        self.sequences.extend(prefetch.sequence);
         grants.iter().for_each(|grant| {
             self.table.grant(grant.ino, client, crate::rpc::mode_of(grant.mode), request.number)
         });
@@ -333,7 +334,7 @@ impl<S: Store> Coordinator<S> {
             let key = record::name_key(directory.ino, &name);
             self.namespace.store().read(&key).map(|value| MetadataRow { key, value })
         };
-        let names = names.into_iter().map(row).collect::<Result<_, _>>()?;
+        let names = read_all(names.into_iter().map(row))?;
         Ok(Some(ListingUpdate { from, to: directory.names_version(), names }))
     }
 

@@ -6,6 +6,7 @@ use super::grants::{GrantPlan, SMALL_DIRECTORY};
 use super::{Coordinator, RequestTime, Requester};
 use crate::error::Error;
 use crate::mds::change::ReadSet;
+use crate::mds::reads::read_all;
 use crate::mds::record::{self, DentryRecord, Inode, ListingRecord};
 use crate::mds::store::Store;
 use crate::rpc::{ClientId, MetadataCall};
@@ -161,6 +162,7 @@ impl<S: Store> Coordinator<S> {
             }
             _ => Vec::new(),
         };
+        let mut wanted = Vec::new();
         for ino in inos {
             let held = self.table.holder(ino, client).map(|held| held.mode);
             // The listing may be that of another program, so it takes no lock from other readers.
@@ -173,11 +175,15 @@ impl<S: Store> Coordinator<S> {
                 Some(_) => false,
                 None => true,
             };
-            let inode = if is_wanted { self.namespace.inode(ino)? } else { None };
+            wanted.extend(is_wanted.then(|| self.namespace.inode(ino).map(|inode| (inode, writes))));
+        }
+        for (inode, writes) in read_all(wanted)? {
             // A directory may be delegated to a client that is busy in it.
             let is_idle = |inode: &Inode| plus || !inode.is_directory() || (writes && inode.entries == 0);
             if let Some(inode) = inode.filter(|inode| inode.writers == 0 && is_idle(inode)) {
-                prefetch.plan.extend(self.caching_mode(now, client, &inode, writes).map(|mode| (ino, mode)));
+                prefetch
+                    .plan
+                    .extend(self.caching_mode(now, client, &inode, writes).map(|mode| (inode.ino, mode)));
             }
         }
         Ok(prefetch)
@@ -201,14 +207,20 @@ impl<S: Store> Coordinator<S> {
             stack.extend(siblings.filter(|ino| self.table.holder(*ino, client).is_some()));
         }
         stack.push(directory.ino);
+        let mut failure = None;
         while let Some(ino) = stack.pop().filter(|_| inos.len() < LISTED_INODES_MAX) {
-            if self.namespace.inode(ino)?.is_some_and(|inode| inode.entries <= SMALL_DIRECTORY) {
-                let names = self.names_after(ino, 0, SMALL_DIRECTORY as usize)?;
-                inos.extend(names.iter().map(|(_, name)| name.ino));
-                stack.extend(subdirectories(names));
-            }
+            let names = self.namespace.inode(ino).and_then(|inode| match inode {
+                Some(inode) if inode.entries <= SMALL_DIRECTORY => {
+                    self.names_after(ino, 0, SMALL_DIRECTORY as usize)
+                }
+                _ => Ok(Vec::new()),
+            });
+            // Going on after an error finds the reads that the other directories lack, too.
+            let names = names.map_err(|error| failure = Some(error)).unwrap_or_default();
+            inos.extend(names.iter().map(|(_, name)| name.ino));
+            stack.extend(subdirectories(names));
         }
-        Ok(inos)
+        failure.map_or(Ok(inos), Err)
     }
 
     /// Exclusive locks on the entries of a small directory, if the removal of `place` looks like the start of emptying
@@ -231,14 +243,16 @@ impl<S: Store> Coordinator<S> {
             return Ok(None);
         }
         let mut plan = GrantPlan::new();
-        for (_, ListingRecord { ino, .. }) in self.names_after(place.parent, 0, SMALL_DIRECTORY as usize)? {
-            let is_wanted = self.table.holder(ino, client).is_none_or(|held| held.mode == Mode::PR);
-            let inode = if is_wanted { self.namespace.inode(ino)? } else { None };
+        let names = self.names_after(place.parent, 0, SMALL_DIRECTORY as usize)?;
+        let is_wanted = |ino: &u64| self.table.holder(*ino, client).is_none_or(|held| held.mode == Mode::PR);
+        for inode in self
+            .namespace
+            .inodes(&Vec::from_iter(names.iter().map(|(_, name)| name.ino).filter(is_wanted)))?
+        {
             // Another client may be busy in a subdirectory that has names, and that has its own first removal.
-            let is_idle =
-                |inode: &Inode| inode.entries == 0 || self.table.other_holders(ino, client).next().is_none();
-            if let Some(inode) = inode.filter(|inode| inode.writers == 0 && is_idle(inode)) {
-                plan.extend(self.caching_mode(now, client, &inode, true).map(|mode| (ino, mode)));
+            let is_idle = inode.entries == 0 || self.table.other_holders(inode.ino, client).next().is_none();
+            if inode.writers == 0 && is_idle {
+                plan.extend(self.caching_mode(now, client, &inode, true).map(|mode| (inode.ino, mode)));
             }
         }
         Ok(Some(plan))
@@ -267,10 +281,8 @@ impl<S: Store> Coordinator<S> {
                 count.clamp(PREFETCH[0], if removes { REMOVALS_MAX } else { PREFETCH[1] })
             });
         let next = |steps| self.link(directory, &numbered?.after(steps * stride)).transpose();
-        let mut files: Vec<(u64, u64)> = (1..=count)
-            .map_while(next)
-            .map(|link| link.map(|link| (link.cookie, link.ino)))
-            .collect::<Result<_, _>>()?;
+        let mut files =
+            read_all((1..=count).map_while(next).map(|link| link.map(|link| (link.cookie, link.ino))))?;
         if files.is_empty() {
             files.extend(
                 self.names_after(directory, cookie, count)?.iter().map(|(cookie, name)| (*cookie, name.ino)),

@@ -16,8 +16,14 @@ const DAMAGED: &str = "damaged";
 const MARKER: &str = "replacing";
 
 /// Opens the database; with `verify` it reads all records too. It is replaced only if `log` has other members.
-pub fn open(directory: &Path, log: Option<&Path>, node: NodeId, verify: bool) -> Result<DiskStore, Error> {
-    let opened = DiskStore::open(directory);
+pub fn open(
+    directory: &Path,
+    log: Option<&Path>,
+    node: NodeId,
+    verify: bool,
+    cache_bytes: u64,
+) -> Result<DiskStore, Error> {
+    let opened = DiskStore::open_with_cache(directory, cache_bytes);
     let verified = opened.as_ref().ok().filter(|_| verify).map(DiskStore::verify);
     let error = opened.as_ref().err().or(verified.as_ref().and_then(|verified| verified.as_ref().err()));
     let Some((error, log)) = error.filter(|error| upkeep::is_damage(error)).zip(log) else { return opened };
@@ -28,7 +34,7 @@ pub fn open(directory: &Path, log: Option<&Path>, node: NodeId, verify: bool) ->
     drop(opened);
     File::create(directory.join(MARKER)).and_then(|_| sync(directory)).map_err(failed(directory))?;
     resume(directory)?;
-    DiskStore::open(directory)
+    DiskStore::open_with_cache(directory, cache_bytes)
 }
 
 fn has_other_members(log: &Path, node: NodeId) -> Result<bool, Error> {

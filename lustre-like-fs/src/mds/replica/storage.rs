@@ -41,12 +41,13 @@ pub fn open(
     node: NodeId,
     wanted: u64,
     has_failed: bool,
+    cache_bytes: u64,
 ) -> Result<(DiskStore, Option<u64>), Error> {
     let generation = generations(directory)?.pop();
     let log = generation.map(|generation| log_dir(directory, generation));
     let mut disk = match (&log, stage) {
-        (None, SetupStage::Create | SetupStage::Join) => create_database(directory)?,
-        _ => salvage::open(directory, log.as_deref(), node, has_failed)?,
+        (None, SetupStage::Create | SetupStage::Join) => create_database(directory, cache_bytes)?,
+        _ => salvage::open(directory, log.as_deref(), node, has_failed, cache_bytes)?,
     };
     if generation.is_none() && matches!(stage, SetupStage::Create | SetupStage::Upgrade) {
         if stage == SetupStage::Upgrade {
@@ -70,14 +71,14 @@ pub fn open(
 }
 
 /// Creates the database of a store that has never served. fjall cannot open what it leaves when it is killed meanwhile.
-fn create_database(directory: &Path) -> Result<DiskStore, Error> {
-    match DiskStore::open(directory) {
+fn create_database(directory: &Path, cache_bytes: u64) -> Result<DiskStore, Error> {
+    match DiskStore::open_with_cache(directory, cache_bytes) {
         Err(Error::Store(error)) if !matches!(error, fjall::Error::Locked) => {
             let remove =
                 |path: PathBuf| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
             let files = upkeep::files(directory).map_err(failed(directory))?;
             files.into_iter().try_for_each(remove).map_err(failed(directory))?;
-            DiskStore::open(directory)
+            DiskStore::open_with_cache(directory, cache_bytes)
         }
         opened => opened,
     }
@@ -159,7 +160,7 @@ mod tests {
                 let directory = tempfile::tempdir().unwrap();
                 fs::create_dir(directory.path().join("keyspaces")).unwrap();
                 left.iter().for_each(|name| fs::write(directory.path().join(name), "").unwrap());
-                let opened = open(directory.path(), stage, NodeId(1), 1, false);
+                let opened = open(directory.path(), stage, NodeId(1), 1, false, 1 << 20);
                 let wanted = (stage != SetupStage::Ready).then_some(Some(1));
                 assert_eq!(opened.ok().map(|(_, generation)| generation), wanted, "{left:?} {stage:?}");
             }

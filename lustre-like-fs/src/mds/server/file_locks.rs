@@ -2,6 +2,9 @@
 
 use super::{LeaderState, MetadataServer};
 use crate::error::Error;
+use crate::mds::reads::read_all;
+use crate::mds::record;
+use crate::mds::store::Store;
 use crate::rpc::{self, CLOSING, CacheRequest, ClientId, LockAction, LockRequest, MetadataResponse};
 use base::NodeId;
 use std::time::Duration;
@@ -87,7 +90,13 @@ impl MetadataServer {
         let _turn = self.lock_requests.lock(request.lock.ino).await;
         self.when_clear(|core, now| {
             self.peers.admit(client.node, sender)?;
-            cache.iter().try_for_each(|_| core.coordinator.admit(client))?;
+            // What follows may grant a delegation between its reads, and so cannot start again.
+            let store = core.coordinator.namespace.store();
+            read_all(
+                [record::locks_key(request.lock.ino), record::COUNTERS.into()].map(|key| store.read(&key)),
+            )?;
+            store.warm.lock().release();
+            cache.iter().try_for_each(|_| core.admit(client))?;
             core.wake_waiters(request.lock.ino)?;
             // Only the leader wakes waiters and detects their deadlocks, so it has to see every change of their file's
             // locks.

@@ -1,0 +1,96 @@
+//! Runs work under the leader's lock without letting it wait for the disk; see [`crate::mds::reads`].
+
+use super::{LeaderState, LeaderStore, MetadataServer};
+use crate::error::Error;
+use crate::mds::namespace::Namespace;
+use crate::mds::reads::{self, Read};
+use crate::mds::record::Inode;
+use crate::mds::store::Store;
+use tokio::sync::oneshot;
+
+/// After this many attempts that lacked reads, work may read the disk under the lock, so that it ends.
+const ATTEMPTS_MAX: usize = 32;
+
+/// The state of work that is repeated until it has its reads.
+#[derive(Default)]
+pub(super) struct ReadAttempts {
+    count: usize,
+    missed: Vec<Read>,
+}
+
+impl MetadataServer {
+    /// One attempt at `work`, which must change nothing before its last read or its first commit. `None` if it has lacked
+    /// reads: call [`MetadataServer::fetch`], and try again.
+    pub(super) fn attempt<T>(
+        &self,
+        core: &mut LeaderState,
+        attempts: &mut ReadAttempts,
+        work: impl FnOnce(&mut LeaderState) -> Result<T, Error>,
+    ) -> Option<Result<T, Error>> {
+        if attempts.count < ATTEMPTS_MAX && !self.reader.is_in_memory() {
+            core.coordinator.namespace.store().warm.lock().restrict();
+        }
+        let result = work(core);
+        attempts.missed = core.coordinator.namespace.store().warm.lock().release();
+        attempts.count += usize::from(!attempts.missed.is_empty());
+        attempts.missed.is_empty().then_some(result)
+    }
+
+    pub(super) async fn fetch(&self, attempts: &mut ReadAttempts) -> Result<(), Error> {
+        self.warm_up(std::mem::take(&mut attempts.missed)).await
+    }
+
+    /// Makes these reads, so that work under the lock finds their blocks cached.
+    pub(in crate::mds) async fn warm_up(&self, reads: Vec<Read>) -> Result<(), Error> {
+        if reads.is_empty() || self.reader.is_in_memory() {
+            return Ok(());
+        }
+        let made = self.read_applied(|store| Ok(reads::warm_up(store, reads))).await?;
+        self.namespace(|namespace| {
+            let mut warm = namespace.store().warm.lock();
+            made.into_iter().for_each(|read| warm.insert(read));
+            Ok(())
+        })
+    }
+
+    /// Reads the committed records without the lock.
+    pub(in crate::mds) async fn read_applied<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Store) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (done, result) = oneshot::channel();
+        self.reader.run(Box::new(|store| _ = done.send(work(store)))).await;
+        result.await.map_err(|_| Error::Stopped)?
+    }
+
+    /// Like [`MetadataServer::namespace`], for work that reads records which may be on disk. It is run until it has them,
+    /// so it must change nothing before its last read or its first commit.
+    pub(in crate::mds) async fn read<T>(
+        &self,
+        mut work: impl FnMut(&mut Namespace<LeaderStore>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut attempts = ReadAttempts::default();
+        loop {
+            match self.with(|core| {
+                Ok(self.attempt(core, &mut attempts, |core| work(&mut core.coordinator.namespace)))
+            })? {
+                Some(result) => return result,
+                None => self.fetch(&mut attempts).await?,
+            }
+        }
+    }
+
+    /// The files with these numbers. What is known of their objects is cached afterwards, too.
+    pub(in crate::mds) async fn load(&self, inos: &[u64]) -> Result<Vec<Inode>, Error> {
+        let is_in_memory = self.reader.is_in_memory();
+        self.read(|namespace| {
+            let inodes = namespace.inodes(inos);
+            if !is_in_memory {
+                let objects = inodes.iter().flatten().flat_map(Inode::placed_objects);
+                reads::read_all(objects.map(|(object, _)| namespace.history(object.into())))?;
+            }
+            inodes
+        })
+        .await
+    }
+}
