@@ -1,6 +1,7 @@
 //! The filesystem's health, as [`crate::Client::health`] tells it, and the results of maintenance.
 
-use crate::admin::{FileProblem, SurveyFindings};
+use crate::admin::{FileProblem, StoreState, SurveyFindings};
+use crate::store_number::{DiskNumber, StoreNumber};
 use serde::Serialize;
 
 /// The filesystem's health: one verdict with its causes. Its cost does not depend on the number of files.
@@ -10,7 +11,8 @@ pub struct Health {
     /// What is wrong, errors first. They name no file, so any user may see them.
     #[prost(message, repeated, tag = "1")]
     pub causes: Vec<HealthProblem>,
-    /// The files are being counted after a change of the leader or of a store, so the numbers are not final.
+    /// The files are being counted, so the numbers are not final. That is needed after an upgrade or a new default number of
+    /// copies, and for the files of stores that are out of service.
     #[prost(bool, tag = "2")]
     pub is_counting: bool,
     /// The number of regular files.
@@ -43,6 +45,86 @@ pub struct Health {
     /// Files that are open for writing, or whose objects have not been synced and given a version since they were.
     #[prost(uint64, tag = "12")]
     pub unconfirmed: u64,
+    /// All object stores, by node and disk. An older leader lists none.
+    #[prost(message, repeated, tag = "13")]
+    pub stores: Vec<StoreStatus>,
+    /// The rebuilding of copies; absent from an older leader.
+    #[prost(message, optional, tag = "14")]
+    pub rebuild: Option<RebuildStatus>,
+    /// The nodes that the operator has chosen for the metadata.
+    #[prost(uint32, repeated, tag = "15")]
+    pub metadata_nodes: Vec<u32>,
+}
+
+/// The object store on one disk.
+#[derive(Clone, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct StoreStatus {
+    /// The node's id.
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    /// The disk's number within the node.
+    #[prost(uint32, tag = "2")]
+    pub disk: u32,
+    /// The store's directory; empty if it has not reported to this leader.
+    #[prost(string, tag = "3")]
+    pub directory: String,
+    /// Whether it is in service.
+    #[prost(enumeration = "StoreState", tag = "4")]
+    pub state: i32,
+    /// The store is being emptied, alone or with its node.
+    #[prost(bool, tag = "5")]
+    pub draining: bool,
+    /// The files with a copy in this store.
+    #[prost(uint64, tag = "6")]
+    pub files: u64,
+    /// The files with a copy in any store of its node.
+    #[prost(uint64, tag = "7")]
+    pub node_files: u64,
+    /// The copies in this store, current or not.
+    #[prost(uint64, tag = "8")]
+    pub copies: u64,
+    /// The size of these copies, without recent writes.
+    #[prost(uint64, tag = "9")]
+    pub bytes: u64,
+    /// The copies that are out of date, or wait to be destroyed.
+    #[prost(uint64, tag = "10")]
+    pub stale_copies: u64,
+    /// A number that the stores on one machine share; 0 if it is not known, or in a local cluster.
+    #[prost(fixed64, tag = "11")]
+    pub machine: u64,
+}
+
+impl StoreStatus {
+    #[doc(hidden)]
+    pub fn store(&self) -> StoreNumber {
+        StoreNumber::of(base::NodeId(self.node), DiskNumber::of_field(self.disk))
+    }
+}
+
+/// The progress and the bounds of rebuilding.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct RebuildStatus {
+    /// The size of the copies that have to be made, without those of stores that are expected back.
+    #[prost(uint64, tag = "1")]
+    pub bytes_left: u64,
+    /// The mean rate in the last half minute; 0 while nothing is copied.
+    #[prost(uint64, tag = "2")]
+    pub bytes_per_second: u64,
+    /// The bound for each store, in MiB per second.
+    #[prost(uint32, tag = "3")]
+    pub store_mib_s: u32,
+    /// The bound for the whole cluster, if the operator has set one.
+    #[prost(uint32, optional, tag = "4")]
+    pub cluster_mib_s: Option<u32>,
+}
+
+impl RebuildStatus {
+    /// How long the rest takes at the present rate.
+    pub fn seconds_left(&self) -> Option<u64> {
+        (self.bytes_per_second > 0).then(|| self.bytes_left.div_ceil(self.bytes_per_second))
+    }
 }
 
 impl Health {
@@ -70,7 +152,11 @@ impl Health {
 
     /// Adds a cause about `node`, or about none if that is 0.
     pub fn add(&mut self, kind: HealthProblemKind, node: u32, what: String, remedy: impl Into<String>) {
-        self.causes.push(HealthProblem { kind: kind.into(), node, what, remedy: remedy.into() });
+        self.add_problem(HealthProblem { kind: kind.into(), node, disk: None, what, remedy: remedy.into() });
+    }
+
+    pub(crate) fn add_problem(&mut self, problem: HealthProblem) {
+        self.causes.push(problem);
         self.causes.sort_by_key(|cause| std::cmp::Reverse(cause.kind().verdict()));
     }
 
@@ -150,6 +236,9 @@ pub struct HealthProblem {
     /// What an operator can do.
     #[prost(string, tag = "4")]
     pub remedy: String,
+    /// The node's disk, if it is about one.
+    #[prost(uint32, optional, tag = "5")]
+    pub disk: Option<u32>,
 }
 
 /// The kinds of [`HealthProblem`].

@@ -4,7 +4,7 @@
 
 mod server;
 
-pub use crate::rpc::StoreSpace;
+pub use crate::rpc::{NodeList, StorageChanges, StoreSpace, StoresCall, StoresRequest, StoresSurvey};
 pub use crate::store_number::{DiskNumber, StoreNumber};
 pub use crate::topology::calculate_imbalance;
 pub use server::LocalFileService;
@@ -20,7 +20,7 @@ pub const SERVICE: &str = "files";
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22")]
+    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24")]
     pub call: Option<Call>,
 }
 
@@ -69,6 +69,12 @@ pub enum Call {
     /// Replace the missing store with this [`StoreNumber`].
     #[prost(uint32, tag = "22")]
     ReplaceStore(u32),
+    /// Any request but that for the health.
+    #[prost(message, tag = "23")]
+    Stores(StoresRequest),
+    /// As `Health`, without the sole copies.
+    #[prost(uint64, tag = "24")]
+    Verdict(u64),
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -3,15 +3,18 @@
 //! [`Namespace`] is the core. It reads and changes records of a [`store::Store`], uses no clock, socket or thread, and makes
 //! each request one atomic batch. `coordinator` adds the clients' cache locks. `server` runs requests one at a time on an
 //! `overlay`, whose batches `replica` replicates. `copies` tells which copies of an object are current, `registration` and `reports`
-//! which stores are in service. `rebuild` restores missing copies, `scrubber` finds damaged ones, `health` sums it all up, and
+//! which stores are in service. `file_groups` and `file_lists` tell which files a store has. `rebuild` restores missing copies, `scrubber` finds damaged ones, `health` sums it all up, and
 //! `background` does the remaining work that involves object servers.
 
+mod administration;
 pub(crate) mod background;
 pub(crate) mod change;
 mod contention;
 pub(crate) mod coordinator;
 mod copies;
 mod departures;
+mod file_groups;
+mod file_lists;
 mod health;
 mod lock_table;
 pub(crate) mod log;
@@ -30,6 +33,7 @@ pub(crate) mod server;
 pub mod store;
 mod stores;
 mod survey;
+mod throttle;
 mod upgrade;
 mod wait_queue;
 mod waiters;

@@ -9,7 +9,7 @@ use crate::rpc::{
     self, CALLBACKS, CacheRequest, Callback, CallbackRequest, CallbackResponse, ClientId, GROUP, GroupCall,
     GroupRequest, GroupResponse, LockAction, MetadataCall, MetadataRequest, MetadataResponse, ObjectCall,
     ObjectRef, ObjectRequest, ObjectResponse, PROTOCOL, Placement, PlacementRequest, QuotaCall, QuotaRequest,
-    Response, SenderInfo,
+    Response, SenderInfo, StoresCall, StoresRequest,
 };
 use crate::store_number::{DiskNumber, StoreNumber};
 use crate::suspects::SuspectedServers;
@@ -207,6 +207,7 @@ impl Peers {
         let slow = matches!(
             call,
             MetadataCall::SyncFile(_)
+                | MetadataCall::Stores(_)
                 | MetadataCall::Admin(_)
                 | MetadataCall::Register(_)
                 | MetadataCall::RegisterDisk(_)
@@ -218,6 +219,7 @@ impl Peers {
         let is_watched = !matches!(
             call,
             MetadataCall::Admin(_)
+                | MetadataCall::Stores(_)
                 | MetadataCall::Rebalance(_)
                 | MetadataCall::Path(_)
                 | MetadataCall::Quota(QuotaRequest { call: Some(QuotaCall::Set(_) | QuotaCall::List(_)) })
@@ -237,6 +239,7 @@ impl Peers {
             MetadataCall::Report(_)
             | MetadataCall::ReportDisk(_)
             | MetadataCall::Health(())
+            | MetadataCall::Stores(StoresRequest { call: Some(StoresCall::Health(())) })
             | MetadataCall::Path(_) => Priority::Control,
             _ => Priority::Meta,
         };

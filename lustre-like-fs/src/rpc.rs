@@ -4,6 +4,7 @@
 //! The outer messages use tags from 32 on, which protocol 1 ignores, and the errno has tag 1 in both. So a daemon of either
 //! protocol refuses the other's requests without executing them.
 
+mod administration;
 mod cache;
 mod group;
 mod metadata;
@@ -13,6 +14,7 @@ mod ranges;
 mod repair;
 mod stores;
 
+pub use administration::*;
 pub use cache::*;
 pub use group::*;
 pub use metadata::*;
@@ -26,7 +28,7 @@ use crate::error::Error;
 use base::NodeId;
 use rustix::io::Errno;
 
-/// The protocol of this build. It goes with on-disk formats 2 and 3, whose new calls and fields an older daemon refuses or ignores.
+/// The protocol of this build. It goes with on-disk formats 2 to 4, whose new calls and fields an older daemon refuses or ignores.
 pub const PROTOCOL: u32 = 2;
 
 /// The sender's protocol and incarnation, sent with every request.

@@ -45,9 +45,11 @@ pub enum CanaryBug {
     SyncsOnlyStamp,
     /// A client whose table of unsynced writes is full forgets the oldest.
     ForgetsOldWrites,
+    /// The counters of the store index follow only the files that come and go.
+    IndexMissesMoves,
 }
 
-const CANARIES: [CanaryBug; 8] = [
+const CANARIES: [CanaryBug; 9] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -56,6 +58,7 @@ const CANARIES: [CanaryBug; 8] = [
     CanaryBug::ReinstatesChanged,
     CanaryBug::SyncsOnlyStamp,
     CanaryBug::ForgetsOldWrites,
+    CanaryBug::IndexMissesMoves,
 ];
 
 thread_local! {
@@ -250,6 +253,12 @@ fn requiring_an_object_that_only_one_copy_has_is_caught() {
 #[ignore = "long"]
 fn an_overwrite_that_is_not_synced_is_caught() {
     assert_caught(CanaryBug::SyncsOnlyStamp, "wrong data");
+}
+
+#[test]
+#[ignore = "long"]
+fn an_index_that_misses_a_change_is_caught() {
+    assert_caught(CanaryBug::IndexMissesMoves, "differs from a recount");
 }
 
 /// Regression seeds. 47 and 111: a disk dies with the only good copy of a block. 2737: a read hits a disk that has just failed a sync.

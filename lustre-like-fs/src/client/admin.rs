@@ -6,7 +6,10 @@ use crate::error::Error;
 use crate::health::{Health, HealthProblemKind, RebalanceProgress};
 use crate::layout::StripePattern;
 use crate::mds::record::REGULAR;
-use crate::rpc::{MetadataCall, MountCreate, ObjectCall, ReplaceFile, SetCopies, TRANSFER_BYTES_MAX};
+use crate::rpc::{
+    MetadataCall, MetadataResponse, MountCreate, ObjectCall, ReplaceFile, SetCopies, StoresCall,
+    StoresRequest, TRANSFER_BYTES_MAX,
+};
 use crate::store_number::StoreNumber;
 use crate::wire::{Create, EntryName, NamespaceOp};
 use base::NodeId;
@@ -26,7 +29,18 @@ impl Client {
 
     /// The filesystem's health. If the metadata server has not answered within `timeout`, that is what is wrong.
     pub async fn health(&self, timeout: Duration) -> Health {
+        self.health_with(timeout, true).await
+    }
+
+    /// As [`Client::health`]. It is quicker without the [`Health::sole_copies`] while a store is out of service.
+    pub(crate) async fn health_with(&self, timeout: Duration, with_sole: bool) -> Health {
         let ask = async {
+            if !with_sole {
+                match self.administer_stores(StoresRequest { call: Some(StoresCall::Health(())) }).await {
+                    Err(Error::Errno(Errno::NOSYS)) => {}
+                    response => return Ok(*response?.health.unwrap_or_default()),
+                }
+            }
             match self.peers.metadata(MetadataCall::Health(())).await {
                 Err(Error::Errno(Errno::NOSYS)) => self.health_of_format_2().await,
                 response => Ok(*response?.health.unwrap_or_default()),
@@ -38,6 +52,11 @@ impl Client {
             health.add_slow(self.peers.local().0, &self.peers.waits.slow());
             health
         })
+    }
+
+    /// ENOSYS if the metadata's leader runs an older build.
+    pub(crate) async fn administer_stores(&self, request: StoresRequest) -> Result<MetadataResponse, Error> {
+        self.peers.metadata(MetadataCall::Stores(request)).await
     }
 
     async fn health_of_format_2(&self) -> Result<Health, Error> {

@@ -1,6 +1,8 @@
 //! The data daemon's end of the service `files`.
 
-use super::{Call, CopyNodes, MigrateRequest, QuotaRequest, Request, Response, Stats};
+use super::{
+    Call, CopyNodes, MigrateRequest, QuotaRequest, Request, Response, Stats, StoresCall, StoresRequest,
+};
 use crate::admin::{self, SurveyDepth};
 use crate::mount::Mount;
 use crate::quota::{Quota, Subject, SubjectKind};
@@ -43,6 +45,7 @@ impl LocalFileService {
 
     async fn execute(&self, request: Request, peer: UCred, groups: &[u32]) -> Result<Response, Error> {
         let (mut response, is_owner) = (Response::default(), is_administrator(peer.uid()));
+        let with_sole = matches!(request.call, Some(Call::Health(_)));
         match request.call.ok_or(Errno::NOSYS)? {
             Call::SyncCluster(()) => self.client.sync_all().await?,
             Call::SyncMount(sync) => {
@@ -90,9 +93,13 @@ impl LocalFileService {
                     mount.leave().await?;
                 }
             }
-            Call::Health(timeout_ms) => {
-                response.health =
-                    self.client.health(Duration::from_millis(timeout_ms).min(HEALTH_TIMEOUT_MAX)).await;
+            Call::Stores(request) if is_owner || is_count(&request) => {
+                response.admin = self.client.administer_stores(request).await?.admin.unwrap_or_default();
+                response.admin.findings.problems.retain(|_| is_owner);
+            }
+            Call::Health(timeout_ms) | Call::Verdict(timeout_ms) => {
+                let timeout = Duration::from_millis(timeout_ms).min(HEALTH_TIMEOUT_MAX);
+                response.health = self.client.health_with(timeout, with_sole).await;
                 response.health.problems.retain(|_| is_owner);
             }
             Call::Rebalance(from) if is_owner => response.rebalanced = self.client.rebalance(from).await?,
@@ -112,6 +119,7 @@ impl LocalFileService {
             | Call::Migrate(_)
             | Call::ReplaceStores(_)
             | Call::ReplaceStore(_)
+            | Call::Stores(_)
             | Call::Leave(()) => {
                 return Err(Errno::PERM.into());
             }
@@ -199,4 +207,9 @@ fn is_public(request: &admin::Request) -> bool {
         Some(admin::Call::Survey(survey)) => survey.depth() == SurveyDepth::Count,
         call => matches!(call, Some(admin::Call::Overview(()))),
     }
+}
+
+/// Whether the request only counts files, which any user may do.
+fn is_count(request: &StoresRequest) -> bool {
+    matches!(&request.call, Some(StoresCall::Survey(survey)) if survey.request.depth() == SurveyDepth::Count)
 }

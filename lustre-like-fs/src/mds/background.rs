@@ -2,6 +2,7 @@
 
 use super::copies::{CopyObservation, StoreCallFailure, StoreReplies};
 use super::namespace::ObjectCopies;
+use super::reads::read_all;
 use super::record::Inode;
 use super::server::MetadataServer;
 use crate::admin::StoreState;
@@ -12,13 +13,14 @@ use crate::rpc::{
     VERSIONS_FORMAT,
 };
 use crate::store_number::StoreNumber;
-use std::collections::HashSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const FILES_PER_ROUND: usize = 256;
 /// This many inodes of maximum size fit into one Raft log entry.
 const FILES_PER_BATCH: usize = 32;
+/// The rows about this many copies fit into one Raft log entry.
+const COPIES_PER_BATCH: usize = 8_192;
 const HANDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause before failed work is retried. A new membership view retries at once.
@@ -37,7 +39,7 @@ pub async fn run(server: &MetadataServer) {
         close_handles(server),
         super::rebuild::run(server),
         super::scrubber::run(server),
-        super::health::count_files(server),
+        super::file_lists::build_index(server),
         super::quotas::trees::run(server),
         announce_moves(server),
         purge(server),
@@ -136,25 +138,42 @@ async fn purge(server: &MetadataServer) {
 }
 
 async fn purge_round(server: &MetadataServer) -> Result<usize, Error> {
-    let files = server.namespace(|namespace| namespace.take_purged_copies(FILES_PER_ROUND))?;
-    if files.is_empty() {
+    let inos = server.namespace(|namespace| Ok(namespace.index.purges.take(FILES_PER_ROUND)))?;
+    if inos.is_empty() {
         return Ok(0);
     }
+    let files = server.read(|namespace| namespace.purges_of(&inos)).await?;
     // Otherwise a failover could bring back the name without its data.
     server.sync().await?;
-    let (stores, mut objects) = (server.stores()?, Vec::new());
+    let (stores, mut objects) = (server.tracked.latest(), Vec::new());
     for (ino, purge) in &files {
-        let copies = purge.copies().filter(|(_, store)| stores.health.contains_key(store));
+        let copies = purge
+            .copies()
+            .filter(|(_, store)| stores.health.contains_key(store) || !logged(server.is_removed(*store)));
         objects.extend(copies.map(|(stripe, store)| (store, ObjectId { ino: *ino, stripe }.into())));
     }
     let answers = server.ask_stores(objects.clone(), None, ObjectCall::Destroy).await?;
-    let failed = objects.iter().filter(|(store, object)| !answers.has((*object).into(), *store));
-    let failed: HashSet<u64> = failed.map(|(_, object)| object.ino).collect();
-    let gone: Vec<u64> = files.iter().map(|(ino, _)| *ino).filter(|ino| !failed.contains(ino)).collect();
-    server.namespace(|namespace| {
-        gone.iter().filter(|ino| namespace.has_stale_copies(**ino)).for_each(|ino| server.backlog.add(*ino));
-        namespace.purged(&gone)
-    })?;
+    // The queue is in memory, so a file does not wait there for a store that is out of service.
+    let left = objects.iter().map(|(store, object)| (ObjectId::from(*object), *store));
+    let left: Vec<_> = left.filter(|(object, store)| !answers.has(*object, *store)).collect();
+    let (mut start, mut rows) = (0, 0);
+    for (at, (ino, purge)) in files.iter().enumerate() {
+        rows += purge.copies().count();
+        if rows >= COPIES_PER_BATCH || at + 1 == files.len() {
+            let left: Vec<_> = left
+                .iter()
+                .copied()
+                .filter(|(object, _)| (inos[start]..=*ino).contains(&object.ino))
+                .collect();
+            server.read(|namespace| namespace.purged_except(&inos[start..=at], &left)).await?;
+            (start, rows) = (at + 1, 0);
+        }
+    }
+    let marks = server.read(|namespace| read_all(inos.iter().map(|ino| namespace.marks_of(*ino)))).await?;
+    marks
+        .iter()
+        .filter_map(|marks| marks.keys().next())
+        .for_each(|(object, _)| server.repairs.add(object.ino));
     Ok(files.len())
 }
 
@@ -198,7 +217,7 @@ async fn confirm_objects(server: &MetadataServer) {
 }
 
 fn copies_in(server: &MetadataServer, inode: &Inode) -> Result<Vec<ObjectCopies>, Error> {
-    server.namespace(|namespace| Ok(namespace.copies_in(inode).collect()))
+    server.namespace(|namespace| namespace.copies_in(inode))
 }
 
 /// Calls the stores in service about their current copies in these files.
@@ -280,7 +299,7 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
         };
         if sync && copies.iter().any(|copies| copies.current.len() != wanted || !logged(is_in_place(copies)))
         {
-            server.backlog.add(inode.ino);
+            server.repairs.add(inode.ino);
         }
         seen.extend(agrees.then_some((inode, stats)));
     }

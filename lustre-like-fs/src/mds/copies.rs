@@ -164,7 +164,7 @@ impl MetadataServer {
         self.invalidate(object).await?;
         self.placements.rebuilds.lock().remove(&object);
         if stores.iter().any(|store| self.peers.is_alive(store.node())) {
-            self.backlog.add(object.ino);
+            self.repairs.add(object.ino);
         }
         self.namespace(|namespace| namespace.mark_stale(object, stores))
     }

@@ -1,153 +1,233 @@
 //! The server's side of [`crate::health`].
 
-use super::background::logged;
-use super::namespace::CensusInputs;
+use super::file_groups::FileGroup;
+use super::file_lists::ListWalk;
+use super::namespace::outage::{FileCounts, NAMED_MAX, Outage};
 use super::reports::is_full;
 use super::server::MetadataServer;
-use crate::admin::{NodeStatus, StoreState, SurveyFindings};
+use crate::admin::{StoreState, SurveyFindings};
 use crate::error::Error;
-use crate::health::{Health, HealthProblemKind, ScrubStatus, SoleCopies};
+use crate::health::{
+    Health, HealthProblem, HealthProblemKind, RebuildStatus, ScrubStatus, SoleCopies, StoreStatus,
+};
 use crate::rpc::FORMAT;
 use crate::store_number::StoreNumber;
 use base::NodeId;
+use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-/// How long a health request spends on counting files.
+/// How long a health request spends on looking at files.
 const COUNT_TIME: Duration = Duration::from_secs(1);
-const COUNT_INTERVAL: Duration = Duration::from_secs(5);
-/// The most problems of each kind that are listed.
-const PROBLEMS_MAX: usize = 100;
 /// A store with less than a tenth left is nearly full, unless that is more than this.
 const AMPLE_BYTES: u64 = 20 << 30;
 const METADATA_LOW_BYTES: u64 = 256 << 20;
 
-/// Keeps the counts of files up to date until it is dropped.
-pub async fn count_files(server: &MetadataServer) {
-    loop {
-        if logged(server.count(COUNT_TIME).await.map(Some)) != Some(false) {
-            sleep(COUNT_INTERVAL).await;
-        }
-    }
+/// The files that lack copies, as far as they are known.
+struct Shortfall {
+    counts: FileCounts,
+    is_final: bool,
+    /// Some of the unavailable files.
+    named: Vec<u64>,
 }
 
 impl MetadataServer {
-    /// Counts files for up to `time`. True if the numbers are final.
-    async fn count(&self, time: Duration) -> Result<bool, Error> {
+    /// Counts the files that lack copies. Where the counters do not tell that, or to name files, it goes on with the
+    /// scan of the stores that are out of service.
+    async fn shortfall(&self, with_sole: bool) -> Result<Shortfall, Error> {
         let started = Instant::now();
         loop {
             let stores = self.stores()?;
-            let serving = stores.health.keys().copied().filter(|node| stores.serves(*node)).collect();
-            let is_final = self.namespace(|namespace| {
-                let default_copies = namespace.index.settings.copies();
-                namespace.count(CensusInputs {
-                    serving,
-                    possible: stores.possible(usize::MAX),
-                    default_copies,
-                })
+            let (outage, shortfall, is_indexed) = self.namespace(|namespace| {
+                let out = namespace.used_stores().filter(|store| !stores.serves(*store)).collect();
+                let outage = Outage { stores: out, possible: stores.possible(usize::MAX) };
+                let (counts, is_final) = namespace.count_files(&outage, with_sole);
+                let named =
+                    namespace.outage_scan(&outage).iter().flat_map(|scan| &scan.named).copied().collect();
+                let is_indexed = namespace.is_indexed();
+                Ok((outage, Shortfall { counts, is_final: is_final && is_indexed, named }, is_indexed))
             })?;
-            if is_final || started.elapsed() >= time {
-                return Ok(is_final);
+            let lacks_names =
+                (shortfall.named.len() as i64) < shortfall.counts.unavailable.min(NAMED_MAX as i64);
+            if (shortfall.is_final && !lacks_names) || started.elapsed() >= COUNT_TIME {
+                return Ok(shortfall);
             }
-            tokio::task::yield_now().await;
+            if !is_indexed {
+                self.read(|namespace| namespace.index_more()).await?;
+                self.sync().await?;
+            } else if let Ok(_alone) = self.counting.try_lock() {
+                let first = self.namespace(|namespace| Ok(namespace.begin_outage_page(&outage)))?;
+                self.sync().await?;
+                let mut walk = ListWalk::on_stores(outage.stores, first);
+                let inos = self.next_listed(&mut walk).await?.unwrap_or_default();
+                self.read(|namespace| namespace.end_outage_page(&inos, walk.next)).await?;
+            } else {
+                // Another request is scanning, and its page may be the last.
+                drop(self.counting.lock().await);
+            }
         }
     }
 
-    pub(super) async fn health(&self) -> Result<Health, Error> {
+    /// `with_sole` adds the [`Health::sole_copies`].
+    pub(super) async fn health(&self, with_sole: bool) -> Result<Health, Error> {
+        let (Shortfall { counts, is_final, named }, stores) =
+            (self.shortfall(with_sole).await?, self.tracked.latest());
+        let sole = counts.sole.iter().filter(|(_, files)| **files > 0);
         let mut health = Health {
-            is_counting: !self.count(COUNT_TIME).await?,
+            is_counting: !is_final,
             format: self.format()?,
+            degraded: counts.degraded.max(0).unsigned_abs(),
+            unavailable: counts.unavailable.max(0).unsigned_abs(),
+            sole_copies: sole
+                .map(|(node, files)| SoleCopies { node: node.0, files: files.unsigned_abs() })
+                .collect(),
+            stores: self.store_statuses()?,
             ..Health::default()
         };
-        let mut problems = self.namespace(|namespace| {
-            let (census, scrub) = (namespace.census.as_ref().ok_or(Error::Stopped)?, namespace.index.scrub);
-            (health.files, health.degraded, health.unavailable) =
-                (census.files, census.degraded, census.unavailable.len() as u64);
-            health.unconfirmed = namespace.index.unsynced.total() as u64;
-            let sole = census.sole.iter().filter(|(_, files)| **files > 0);
-            health.sole_copies =
-                sole.map(|(node, files)| SoleCopies { node: node.0, files: *files }).collect();
-            health.scrub = ScrubStatus {
-                interval_s: scrub.interval_s(),
-                is_running: scrub.next.is_some(),
-                finished_s: scrub.finished_s,
-            };
-            let mut damaged = Vec::new();
-            for (object, damage) in &namespace.index.damaged {
-                if damaged.last().is_none_or(|(ino, _)| *ino != object.ino)
-                    && namespace.inode(object.ino)?.is_some()
-                {
-                    damaged.push((object.ino, format!("stripe {}: {}", object.stripe, damage.what)));
-                }
-            }
-            health.damaged = damaged.len() as u64;
-            damaged.truncate(PROBLEMS_MAX);
-            Ok((
-                damaged,
-                namespace
-                    .inodes(&census.unavailable.iter().copied().take(PROBLEMS_MAX).collect::<Vec<_>>())?,
-            ))
-        })?;
-        let stores = self.stores()?;
-        for inode in &problems.1 {
-            problems.0.extend(self.why_unavailable(inode, &stores)?.map(|why| (inode.ino, why)));
+        let mut damaged =
+            self.namespace(|namespace| {
+                let (index, progress) = (&namespace.index, &self.repairs.progress);
+                health.files = namespace.counters_of(FileGroup::All).files;
+                health.unconfirmed = index.unsynced.total() as u64;
+                health.scrub = ScrubStatus {
+                    interval_s: index.scrub.interval_s(),
+                    is_running: index.scrub.next.is_some(),
+                    finished_s: index.scrub.finished_s,
+                };
+                health.rebuild = Some(RebuildStatus {
+                    bytes_left: progress.bytes_left(&index.groups, &stores),
+                    bytes_per_second: progress.bytes_per_second(),
+                    store_mib_s: index.storage.store_rebuild_mib_s(),
+                    cluster_mib_s: index.cluster_rebuild_mib_s(),
+                });
+                health.metadata_nodes = index.storage.metadata_nodes.clone();
+                let damaged = index.damaged.iter().rev();
+                Ok(BTreeMap::from_iter(damaged.map(|(object, damage)| {
+                    (object.ino, format!("stripe {}: {}", object.stripe, damage.what))
+                })))
+            })?;
+        let existing =
+            self.read(|namespace| namespace.inodes(&Vec::from_iter(damaged.keys().copied()))).await?;
+        health.damaged = existing.len() as u64;
+        let mut problems: Vec<_> =
+            existing.iter().take(NAMED_MAX).filter_map(|inode| damaged.remove_entry(&inode.ino)).collect();
+        for inode in self.load(&named).await? {
+            problems.extend(self.why_unavailable(&inode, &stores)?.map(|why| (inode.ino, why)));
         }
         let overview = self.overview()?;
         health.explain_counts(overview.has_metadata_copies);
-        for status in &overview.nodes {
-            self.explain_store(status, &mut health)?;
-            let slow = self
-                .reports
-                .latest(StoreNumber(status.node))
-                .filter(|_| self.peers.is_alive(NodeId(status.node)))
-                .unwrap_or_default()
-                .slow;
-            health.add_slow(status.node, &slow);
+        for node in overview.nodes.iter().map(|status| NodeId(status.node)) {
+            self.explain_node(node, &mut health)?;
+            let report =
+                self.reports.latest(StoreNumber::first_of(node)).filter(|_| self.peers.is_alive(node));
+            let slow = report.unwrap_or_default().slow;
+            health.add_slow(node.0, &slow);
             let what = |seconds, waits_for| {
-                format!("a request on node {} has waited {seconds} s for {waits_for}", status.node)
+                format!("a request on node {node} has waited {seconds} s for {waits_for}")
             };
-            problems.0.extend(slow.into_iter().map(|slow| (slow.ino, what(slow.seconds, slow.waits_for))));
+            problems.extend(slow.into_iter().map(|slow| (slow.ino, what(slow.seconds, slow.waits_for))));
         }
         let mut findings = SurveyFindings::default();
-        problems
-            .0
-            .into_iter()
-            .take(3 * PROBLEMS_MAX)
-            .for_each(|(ino, what)| self.note(&mut findings, ino, what, false));
+        for (ino, what) in problems.into_iter().take(3 * NAMED_MAX) {
+            self.note(&mut findings, ino, what, false).await?;
+        }
         Ok(Health { problems: findings.problems, ..health })
     }
 
-    fn explain_store(&self, status: &NodeStatus, health: &mut Health) -> Result<(), Error> {
-        let (node, number) = (NodeId(status.node), status.node);
+    fn explain_node(&self, node: NodeId, health: &mut Health) -> Result<(), Error> {
+        let stores: Vec<StoreStatus> =
+            health.stores.iter().filter(|store| store.node == node.0).cloned().collect();
+        if self.peers.is_alive(node) {
+            let has_several = stores.len() > 1 || stores.iter().any(|store| store.disk != 0);
+            stores.iter().try_for_each(|store| self.explain_store(store, has_several, health))?;
+        } else if !stores.is_empty() {
+            let subject = if stores.len() > 1 {
+                format!("the stores of node {node} are")
+            } else {
+                format!("the store of node {node} is")
+            };
+            let remedy = format!("start it, or remove it with `ssi rmnode {node}`");
+            health.add(
+                HealthProblemKind::StoreOut,
+                node.0,
+                format!("{subject} out of service: the node is DOWN"),
+                remedy,
+            );
+        }
+        if let Some(spare) =
+            self.group.lock().spare_bytes.get(&node).filter(|spare| **spare < METADATA_LOW_BYTES)
+        {
+            let what = format!("the metadata on node {node} can grow by only {} MiB", spare >> 20);
+            health.add(
+                HealthProblemKind::LowSpace,
+                node.0,
+                what,
+                "remove files, or make room on the disk of its mdt_dir",
+            );
+        }
+        if self.namespace(|namespace| Ok(namespace.node(node).format))? < FORMAT && self.format()? < FORMAT {
+            let what =
+                format!("format {FORMAT}, which allows several disks on a node, waits for node {node}");
+            health.add(
+                HealthProblemKind::OldFormat,
+                node.0,
+                what,
+                "upgrade it and run `ssi node reload` there, or remove it",
+            );
+        }
+        Ok(())
+    }
+
+    /// Explains what is wrong with a store on a node that runs. If the node `has_several`, the disk is named.
+    fn explain_store(
+        &self,
+        status: &StoreStatus,
+        has_several: bool,
+        health: &mut Health,
+    ) -> Result<(), Error> {
+        let StoreStatus { node, disk, directory, .. } = status;
+        let store = status.store();
         let (record, report) = (
-            self.namespace(|namespace| Ok(namespace.node(node)))?,
-            self.reports.latest(StoreNumber(number)).unwrap_or_default(),
+            self.namespace(|namespace| Ok(namespace.store_record(store)))?,
+            self.reports.latest(store).unwrap_or_default(),
         );
-        let mut add = |kind, what: String, remedy: String| health.add(kind, number, what, remedy);
-        let out = |why: &str| format!("the store of node {node} is out of service: {why}");
-        match (status.store(), self.reports.must_reach(StoreNumber(number)).first()) {
-            (StoreState::Down, _) if self.peers.is_alive(node) => add(
+        let (name, argument) = match (has_several, directory.is_empty()) {
+            (false, _) => (format!("the store of node {node}"), node.to_string()),
+            (true, true) => (format!("disk {node}:{disk}"), format!("{node}:{disk}")),
+            (true, false) => (format!("disk {node}:{disk} ({directory})"), format!("{node}:{disk}")),
+        };
+        let mut add = |kind: HealthProblemKind, what: String, remedy: String| {
+            health.add_problem(HealthProblem {
+                kind: kind.into(),
+                node: *node,
+                disk: Some(*disk),
+                what,
+                remedy,
+            })
+        };
+        let out = |why: &str| format!("{name} is out of service: {why}");
+        match (status.state(), self.reports.must_reach(store).first()) {
+            (StoreState::Down, _) => add(
                 HealthProblemKind::StoreOut,
                 out("it is starting"),
                 "if that lasts, see its ssid-data.log".into(),
             ),
-            (StoreState::Down, _) => add(
+            (StoreState::Failed, _) if record.is_unlisted => add(
                 HealthProblemKind::StoreOut,
-                out("the node is DOWN"),
-                format!("start it, or remove it with `ssi rmnode {node}`"),
+                out("node.toml no longer lists it, but it has copies"),
+                format!(
+                    "put it back into ost_dirs and run `ssi node reload`, or give it up with `ssi fs drain {node}:{disk}`"
+                ),
             ),
-            (StoreState::Failed, Some(other)) if report.trouble.is_empty() => {
-                let why = format!("large messages do not pass between it and node {other}");
-                add(
-                    HealthProblemKind::StoreOut,
-                    out(&why),
-                    "check the MTU and the firewall on that path; it returns by itself".into(),
-                )
-            }
+            (StoreState::Failed, Some(other)) if report.trouble.is_empty() => add(
+                HealthProblemKind::StoreOut,
+                out(&format!("large messages do not pass between it and node {other}")),
+                "check the MTU and the firewall on that path; it returns by itself".into(),
+            ),
             (StoreState::Failed, _) => {
                 let why = if report.trouble.is_empty() { "it does not answer" } else { &report.trouble };
                 let remedy = format!(
-                    "check its disk and `dmesg`. A disk that works again returns by itself, a remounted one after `ssi node reload`; for a new one run `ssi fs replace {node}`"
+                    "check its disk and `dmesg`. A disk that works again returns by itself, a remounted one after `ssi node reload`; for a new one run `ssi fs replace {argument}`"
                 );
                 add(HealthProblemKind::StoreOut, out(why), remedy)
             }
@@ -156,44 +236,21 @@ impl MetadataServer {
                     is_full(space) || space.available < (space.total / 10).min(AMPLE_BYTES)
                 };
                 if let Some(space) = report.space.filter(is_low) {
-                    let what =
-                        format!("the store of node {node} has only {} MiB left", space.available >> 20);
+                    let what = format!("{name} has only {} MiB left", space.available >> 20);
                     add(
                         HealthProblemKind::LowSpace,
                         what,
-                        "remove files, add a node, or run `ssi fs rebalance`".into(),
+                        "remove files, add a disk or a node, or run `ssi fs rebalance`".into(),
                     );
                 }
             }
             (StoreState::None, _) => {}
         }
-        if let Some(spare) =
-            self.group.lock().spare_bytes.get(&node).filter(|spare| **spare < METADATA_LOW_BYTES)
-        {
-            let what = format!("the metadata on node {node} can grow by only {} MiB", spare >> 20);
-            add(
-                HealthProblemKind::LowSpace,
-                what,
-                "remove files, or make room on the disk of its mdt_dir".into(),
-            );
-        }
         if record.is_unverified {
-            let what = format!(
-                "the store of node {node} has returned with older contents, and its copies are being checked"
-            );
             add(
                 HealthProblemKind::RolledBack,
-                what,
+                format!("{name} has returned with older contents, and its copies are being checked"),
                 "if that was a mistake, put the newer directory back; otherwise wait for the rebuild".into(),
-            );
-        }
-        if record.format < FORMAT && self.format()? < FORMAT {
-            let what =
-                format!("format {FORMAT}, which protects against rollbacks and rot, waits for node {node}");
-            add(
-                HealthProblemKind::OldFormat,
-                what,
-                "upgrade it and run `ssi node reload` there, or remove it".into(),
             );
         }
         Ok(())

@@ -3,14 +3,14 @@
 //! Invariants: each request is one batch, so a crash leaves all of it or nothing; a change that carries an
 //! [`OperationId`] happens once, however often it is asked, because its reply is kept in the same batch.
 
-mod census;
 mod copies;
 mod index;
+pub(super) mod outage;
 mod removals;
 mod replies;
+mod store_index;
 mod usage;
 
-pub(crate) use census::CensusInputs;
 pub(crate) use copies::ObjectCopies;
 
 use super::change::{MetadataTransaction, ReadSet};
@@ -35,6 +35,11 @@ const INOS_RESERVED: u64 = 1 << 16;
 const INOS_PER_CLIENT: u64 = 4_096;
 const REPLACED_KEPT_NS: u64 = 3_000_000_000;
 
+struct BatchChanges {
+    inodes: Vec<ChangedInode>,
+    files: Vec<store_index::ChangedFile>,
+}
+
 /// An inode before and after a batch.
 struct ChangedInode {
     ino: u64,
@@ -47,8 +52,7 @@ pub struct Namespace<S> {
     store: S,
     topology: Topology,
     topology_digest: u64,
-    /// Counts of degraded files, kept from the first [`Namespace::count`] on.
-    pub(super) census: Option<census::RedundancyCensus>,
+    scan: Option<outage::OutageScan>,
     /// The kept replies of each source.
     kept: HashMap<(u32, u64), replies::KeptReplies>,
     pub(crate) index: Index,
@@ -90,14 +94,17 @@ impl<S: Store> Namespace<S> {
             store,
             topology: Topology::default(),
             topology_digest: Topology::default().digest(),
-            census: None,
+            scan: None,
             kept,
             index,
             keeps_replaced: false,
             moved: None,
             removals: Default::default(),
         };
+        let reserved = namespace.change(0, |change| change.counters())?.reserved;
+        namespace.commit(namespace.rows_to_renew_index(reserved, namespace.index.settings.copies()))?;
         namespace.reserve_inos()?;
+        namespace.index_more()?;
         Ok(namespace)
     }
 
@@ -107,12 +114,15 @@ impl<S: Store> Namespace<S> {
 
     /// Moves on to a fresh block of inode numbers. Objects are named by them, so none is used twice.
     fn reserve_inos(&mut self) -> Result<(), Error> {
+        let index = self.index.store_index;
         self.change(0, |change| {
             let mut counters = change.counters()?;
             // Format 1 reserved no inode numbers.
             counters.next_ino =
                 if counters.reserved == 0 { counters.next_ino + INOS_RESERVED } else { counters.reserved };
             counters.reserved = counters.next_ino + INOS_RESERVED;
+            let index = record::StoreIndexState { reserved: counters.reserved, ..index };
+            change.write(record::STORE_INDEX.to_vec(), index.encode_to_vec());
             change.write(record::COUNTERS.to_vec(), counters.encode_to_vec());
             Ok(())
         })
@@ -230,11 +240,11 @@ impl<S: Store> Namespace<S> {
         reply: &MetaReply,
         mut writes: Batch,
     ) -> Result<(), Error> {
-        let inodes = self.changed_inodes(&writes)?;
+        let changes = self.changes_of(&writes)?;
         if let Some(operation) = call.operation().filter(|_| !writes.is_empty()) {
             self.keep(operation, reply, &mut writes);
         }
-        self.commit_with(writes, inodes)
+        self.commit_with(writes, changes)
     }
 
     /// Runs an idempotent operation as one batch.
@@ -266,32 +276,44 @@ impl<S: Store> Namespace<S> {
     }
 
     pub(super) fn commit(&mut self, batch: Batch) -> Result<(), Error> {
-        let inodes = self.changed_inodes(&batch)?;
-        self.commit_with(batch, inodes)
+        let changes = self.changes_of(&batch)?;
+        self.commit_with(batch, changes)
     }
 
     /// Reads all that a commit needs. It comes before any change, so that an error leaves nothing half done.
-    fn changed_inodes(&self, batch: &Batch) -> Result<Vec<ChangedInode>, Error> {
-        read_all(batch.range(record::inode_key(0)..=record::inode_key(u64::MAX)).map(|(key, value)| {
-            let (ino, new) = (
-                record::lock_of(key).unwrap_or(0),
-                value.as_ref().map(|value| super::change::decode(key, value)),
-            );
-            Ok(ChangedInode { ino, old: self.inode(ino)?, new: new.transpose()? })
-        }))
+    fn changes_of(&self, batch: &Batch) -> Result<BatchChanges, Error> {
+        let inodes =
+            read_all(batch.range(record::inode_key(0)..=record::inode_key(u64::MAX)).map(|(key, value)| {
+                let (ino, new) = (
+                    record::lock_of(key).unwrap_or(0),
+                    value.as_ref().map(|value| super::change::decode(key, value)),
+                );
+                Ok(ChangedInode { ino, old: self.inode(ino)?, new: new.transpose()? })
+            }))?;
+        Ok(BatchChanges { files: self.changed_files(batch, &inodes)?, inodes })
     }
 
-    fn commit_with(&mut self, mut batch: Batch, inodes: Vec<ChangedInode>) -> Result<(), Error> {
+    fn commit_with(
+        &mut self,
+        mut batch: Batch,
+        BatchChanges { inodes, files }: BatchChanges,
+    ) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
         }
         self.follow_inodes(&inodes, &mut batch);
+        self.write_indexed(batch, self.index_rows(&files))?;
+        self.scan.iter_mut().for_each(|scan| scan.follow(&files));
+        Ok(())
+    }
+
+    /// Commits a batch to which nothing has to be added.
+    fn write(&mut self, batch: Batch) -> Result<(), Error> {
         let indexed = batch.iter().filter(|(key, _)| Index::PREFIXES.contains(&&key[..1]));
         let indexed: Vec<_> = indexed.map(|(key, value)| (key.clone(), value.clone())).collect();
-        let counted = self.counted_in(&batch);
         self.store.commit(batch)?;
         indexed.iter().for_each(|(key, value)| self.index.follow(key, value.as_deref()));
-        self.recount(counted);
+        self.scan.take_if(|_| self.index.store_index.next < u64::MAX);
         Ok(())
     }
 
@@ -319,16 +341,16 @@ impl<S: Store> Namespace<S> {
         record: NodeRecord,
     ) -> Result<Vec<(u64, bool)>, Error> {
         let (mut counters, mut changed) = (self.change(0, |change| change.counters())?, Vec::new());
-        let inodes = self.changed_inodes(&rows)?;
+        let changes = self.changes_of(&rows)?;
         for ChangedInode { ino, new, .. } in
-            inodes.iter().filter(|inode| inode.old.is_some() != inode.new.is_some())
+            changes.inodes.iter().filter(|inode| inode.old.is_some() != inode.new.is_some())
         {
             counters.inodes = counters.inodes.saturating_add_signed(if new.is_some() { 1 } else { -1 });
             changed.push((*ino, new.is_some()));
         }
         rows.insert(record::COUNTERS.to_vec(), Some(counters.encode_to_vec()));
         rows.insert(record::store_key(StoreNumber::first_of(node)), Some(record.encode_to_vec()));
-        self.commit_with(rows, inodes).map(|()| changed)
+        self.commit_with(rows, changes).map(|()| changed)
     }
 
     /// Drops the handles, locks and stored replies of node incarnations that have ended (`is_over(node, incarnation)`).
@@ -413,15 +435,16 @@ impl<S: Store> Namespace<S> {
     /// The store cannot be read.
     pub fn take_purges(&mut self, limit: usize) -> Result<Vec<(u64, Layout)>, Error> {
         let layout = |(ino, PurgeRecord { stripe_size, osts, .. })| (ino, Layout { stripe_size, osts });
-        Ok(self.take_purged_copies(limit)?.into_iter().map(layout).collect())
+        let inos = self.index.purges.take(limit);
+        Ok(self.purges_of(&inos)?.into_iter().map(layout).collect())
     }
 
-    pub(super) fn take_purged_copies(&mut self, limit: usize) -> Result<Vec<(u64, PurgeRecord)>, Error> {
-        let inos = self.index.purges.take(limit);
+    pub(super) fn purges_of(&mut self, inos: &[u64]) -> Result<Vec<(u64, PurgeRecord)>, Error> {
         self.change(0, |change| {
-            inos.into_iter()
-                .map(|ino| Ok((ino, change.record(&record::purge_key(ino))?.unwrap_or_default())))
-                .collect()
+            read_all(
+                inos.iter()
+                    .map(|&ino| Ok((ino, change.record(&record::purge_key(ino))?.unwrap_or_default()))),
+            )
         })
     }
 
@@ -436,22 +459,29 @@ impl<S: Store> Namespace<S> {
     /// # Errors
     /// The store cannot be written.
     pub fn purged(&mut self, inos: &[u64]) -> Result<(), Error> {
-        self.change(0, |change| {
-            for &ino in inos {
-                let purge: PurgeRecord = change.record(&record::purge_key(ino))?.unwrap_or_default();
-                change.erase(record::purge_key(ino));
-                for (stripe, _) in (0..).zip(purge.osts).filter(|(_, node)| *node != 0) {
-                    for key in [record::HISTORIES, record::DAMAGE]
-                        .map(|prefix| record::object_key(prefix, ObjectId { ino, stripe }))
-                    {
-                        if change.read(&key)?.is_some() {
-                            change.erase(key);
-                        }
-                    }
+        self.purged_except(inos, &[])
+    }
+
+    /// As [`Namespace::purged`], but these copies are `left`. They get stale marks, and go when their stores are back.
+    pub(super) fn purged_except(
+        &mut self,
+        inos: &[u64],
+        left: &[(ObjectId, StoreNumber)],
+    ) -> Result<(), Error> {
+        let mut batch: Batch = left
+            .iter()
+            .map(|(object, store)| (record::stale_key(*object, *store), Some(Vec::new())))
+            .collect();
+        for (ino, purge) in self.purges_of(inos)? {
+            batch.insert(record::purge_key(ino), None);
+            for object in purge.copies().map(|(stripe, _)| ObjectId { ino, stripe }) {
+                batch.insert(record::object_key(record::HISTORIES, object), None);
+                if self.index.damaged.contains_key(&object) {
+                    batch.insert(record::object_key(record::DAMAGE, object), None);
                 }
             }
-            Ok(())
-        })
+        }
+        self.commit(batch)
     }
 }
 

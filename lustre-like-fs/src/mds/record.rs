@@ -8,7 +8,7 @@
 //!  'b' ino:8                                          -> data crc32c:4    inline data
 //!  'o' ino:8 node:4 incarnation:8 handle:8            -> "w" or empty     an open file; node 0: kept from time `handle`
 //!  'q' ino:8                                          -> PurgeRecord      objects of a file that is gone, to be destroyed
-//!  's' ino:8 stripe:4 store:4                         -> empty            a stale copy
+//!  's' ino:8 stripe:4 store:4                         -> "e" or empty     a stale copy; e: its store was replaced
 //!  'v' ino:8 stripe:4                                 -> ObjectHistory
 //!  'e' ino:8 stripe:4                                 -> DamageRecord     damage that could not be repaired
 //!  'u' ino:8                                          -> "c" or empty     written and not yet seen on disk; c: closed
@@ -19,6 +19,11 @@
 //!  'g'                                                -> Settings
 //!  'f'                                                -> varint           the format in effect; absent: 2
 //!  'w'                                                -> ScrubRecord
+//!  'W' store:8                                        -> StoreScrub
+//!  'G'                                                -> StorageSettings
+//!  'p' kind:1 number:4 ino:8                          -> empty            a file in a list of the store index
+//!  'P' kind:1 number:4                                -> FileCounters     of such a list, a node, or all files
+//!  'I'                                                -> StoreIndexState
 //!  'Q' id:8 kind:1                                    -> QuotaRecord
 //!  'U' id:8 kind:1                                    -> Usage            of the inodes counted; a tree's own
 //!  'A'                                                -> varint           the inodes below this number are counted
@@ -265,9 +270,49 @@ pub(crate) struct ScrubRecord {
     pub started_s: u64,
     #[prost(uint64, tag = "3")]
     pub finished_s: u64,
-    /// Where the running scrub continues.
+    /// Present while a scrub runs. An older leader goes through the inodes, and continues here.
     #[prost(message, optional, tag = "4")]
     pub next: Option<crate::admin::SurveyCursor>,
+}
+
+/// One store's part of the background scrub.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct StoreScrub {
+    /// The [`ScrubRecord::started_s`] of the scrub that this is a part of.
+    #[prost(uint64, tag = "1")]
+    pub started_s: u64,
+    /// Where it continues; absent at the end.
+    #[prost(message, optional, tag = "2")]
+    pub next: Option<crate::admin::SurveyCursor>,
+}
+
+/// The settings that came after [`crate::admin::Settings`], which cannot grow.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct StorageSettings {
+    #[prost(uint32, optional, tag = "1", default = "100")]
+    pub store_rebuild_mib_s: Option<u32>,
+    /// The operator has set the rate for the whole cluster. Older builds stored its default with any other setting, so
+    /// the value alone does not tell.
+    #[prost(bool, tag = "2")]
+    pub is_rate_chosen: bool,
+    /// The nodes that should hold the metadata.
+    #[prost(uint32, repeated, tag = "3")]
+    pub metadata_nodes: Vec<u32>,
+}
+
+/// How far the store index has been built, and what it assumes.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct StoreIndexState {
+    /// The inodes below this number are in the index.
+    #[prost(uint64, tag = "1")]
+    pub next: u64,
+    /// The [`InodeCounters::reserved`] that this build has last seen. Every leader raises that first, so a difference shows
+    /// that an older build has led, which does not keep the index.
+    #[prost(uint64, tag = "2")]
+    pub reserved: u64,
+    /// The default number of copies.
+    #[prost(uint32, tag = "3")]
+    pub copies: u32,
 }
 
 /// The inode that a directory entry refers to.
@@ -405,6 +450,13 @@ pub(crate) const REFRESHES: &[u8] = b"u";
 pub(crate) const QUOTAS: &[u8] = b"Q";
 pub(crate) const USAGE: &[u8] = b"U";
 pub(crate) const COUNTED: &[u8] = b"A";
+pub(crate) const STORE_SCRUBS: &[u8] = b"W";
+pub(crate) const STORAGE_SETTINGS: &[u8] = b"G";
+pub(crate) const FILE_LISTS: &[u8] = b"p";
+pub(crate) const FILE_COUNTERS: &[u8] = b"P";
+pub(crate) const STORE_INDEX: &[u8] = b"I";
+/// The value at a [`stale_key`] when nothing is left of the copy.
+pub(crate) const EMPTIED: &[u8] = b"e";
 /// The value at a [`refresh_key`] when the file has no writer.
 pub(crate) const CLOSED: &[u8] = b"c";
 
@@ -446,6 +498,14 @@ pub(crate) fn refresh_key(ino: u64) -> Vec<u8> {
 
 pub(crate) fn object_key(prefix: &[u8], object: ObjectId) -> Vec<u8> {
     key(prefix[0], object.ino, &object.stripe.to_be_bytes())
+}
+
+pub(crate) fn marks_prefix(ino: u64) -> Vec<u8> {
+    key(STALE[0], ino, &[])
+}
+
+pub(crate) fn store_scrub_key(store: StoreNumber) -> Vec<u8> {
+    key(STORE_SCRUBS[0], store.0.into(), &[])
 }
 
 pub(crate) fn stale_prefix(object: ObjectId) -> Vec<u8> {

@@ -4,7 +4,9 @@
 //! the store is new or has been rolled back.
 
 use super::copies::StoreReplies;
+use super::file_lists::ListWalk;
 use super::namespace::ObjectCopies;
+use super::reads::read_all;
 use super::record::{self, Inode, NodeRecord, ObjectHistory};
 use super::server::MetadataServer;
 use super::store::Batch;
@@ -51,6 +53,11 @@ impl MetadataServer {
         self.require_format_for(store)?;
         let record = || self.namespace(|namespace| Ok(namespace.store_record(store)));
         let is_quick = new.has_failed && record()?.registered == from.incarnation;
+        // Marking the copies of a large disk takes long, and should not hold up other stores. The review checks it again.
+        let known = record()?;
+        if known.store != 0 && ![0, known.store].contains(&new.store) && new.run >= known.run {
+            self.mark_all_on(store, true).await?;
+        }
         // Registrations are serialized, so that of two restarted servers the second sees the first as running.
         let turn = if is_quick { None } else { Some(self.placements.registering.lock().await) };
         let old = record()?;
@@ -84,7 +91,7 @@ impl MetadataServer {
         if !is_repeated {
             self.adopt_format()?;
             self.servers_changed.notify_one();
-            self.backlog.add_all();
+            self.repairs.add_all();
             self.scrubs.stores_changed();
             self.apply_view()?;
         }
@@ -140,7 +147,7 @@ impl MetadataServer {
         }
         // Copies from format 2 have no versions that could show a rollback.
         if is_replaced || (is_rolled_back && new.generation == 0) {
-            self.mark_all_on(store).await?;
+            self.mark_all_on(store, is_replaced).await?;
         }
         if (old.rolled_back_from..old.rolled_back_at).contains(&new.generation) {
             self.trust_again(store)?;
@@ -270,23 +277,24 @@ impl MetadataServer {
 
     /// The objects in these files of which `store` has a current copy.
     pub(super) fn copies_on(&self, store: StoreNumber, inodes: &[Inode]) -> Result<Vec<ObjectCopies>, Error> {
-        self.namespace(|namespace| {
-            let copies = inodes.iter().flat_map(|inode| namespace.copies_in(inode));
-            Ok(copies.filter(|copies| copies.current.contains(&store)).collect())
-        })
+        let copies =
+            self.namespace(|namespace| read_all(inodes.iter().map(|inode| namespace.copies_in(inode))))?;
+        Ok(copies.into_iter().flatten().filter(|copies| copies.current.contains(&store)).collect())
     }
 
     /// Marks all copies on `store` stale, without invalidating placements: the store has none yet, and one that names too
     /// many copies does the other stores no harm.
-    async fn mark_all_on(&self, store: StoreNumber) -> Result<(), Error> {
-        let mut next = 0;
-        while let Some(inodes) = self.next_inodes(&mut next).await? {
-            for copies in self.copies_on(store, &inodes)? {
-                self.namespace(|namespace| namespace.mark_stale(copies.object.into(), &[store]))?;
+    async fn mark_all_on(&self, store: StoreNumber, is_empty: bool) -> Result<(), Error> {
+        let mut walk = ListWalk::on_stores([store], 0);
+        while let Some(inodes) = self.next_files(&mut walk).await? {
+            for object in self.copies_on(store, &inodes)?.into_iter().map(|copies| copies.object.into()) {
+                self.namespace(|namespace| match is_empty {
+                    true => namespace.mark_emptied(object, store),
+                    false => namespace.mark_stale(object, &[store]).map(drop),
+                })?;
             }
-            self.sync().await?;
         }
-        Ok(())
+        self.sync().await
     }
 
     /// Whether the node still runs the store that it registered. Asks the node, because after a power cut the view shows

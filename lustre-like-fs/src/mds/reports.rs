@@ -51,6 +51,11 @@ impl StoreReports {
             .map(|(_, report)| report.clone())
     }
 
+    /// The store's last report, however old.
+    pub fn last(&self, store: StoreNumber) -> Option<StoreReport> {
+        self.0.lock().get(&store)?.report.as_ref().map(|(_, report)| report.clone())
+    }
+
     /// The store's space, as last reported.
     pub fn space(&self, store: StoreNumber) -> Option<DiskSpace> {
         self.0.lock().get(&store)?.report.as_ref()?.1.space
@@ -58,6 +63,14 @@ impl StoreReports {
 
     pub fn is_full(&self, store: StoreNumber) -> bool {
         self.space(store).as_ref().is_some_and(is_full)
+    }
+
+    pub fn is_busy(&self, store: StoreNumber) -> bool {
+        self.0
+            .lock()
+            .get(&store)
+            .and_then(|heard| heard.report.as_ref())
+            .is_some_and(|(_, report)| report.is_busy)
     }
 
     pub fn must_reach(&self, store: StoreNumber) -> Vec<NodeId> {

@@ -1,12 +1,14 @@
 //! Looks for damage in the background: all copies at every scrub interval, a store that has been rolled back at once, and
 //! single objects when there is a reason.
 
+mod periodic;
+
 use super::background::logged;
+use super::file_lists::ListWalk;
 use super::record::{self, NodeRecord, ScrubRecord};
 use super::server::MetadataServer;
 use super::store::Batch;
-use crate::admin::{StoreState, SurveyCursor, SurveyDepth, SurveyRequest};
-use crate::checksum::BLOCK;
+use crate::admin::{StoreState, SurveyCursor};
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::rpc::{Damage, Extent, ObjectCall, ObjectId, ObjectResponse, ObjectState, Scrub, VERSIONS_FORMAT};
@@ -66,7 +68,7 @@ pub async fn run(server: &MetadataServer) {
     };
     let periodic = async {
         loop {
-            if let Some(pause) = logged(server.scrub_some().await.map(Some)).unwrap_or(Some(RETRY)) {
+            if let Some(pause) = logged(server.scrub_if_due().await.map(Some)).unwrap_or(Some(RETRY)) {
                 let _ = timeout(pause.min(SLEEP_MAX), scrubs.schedule_changed.notified()).await;
             }
         }
@@ -92,15 +94,15 @@ impl MetadataServer {
         })
     }
 
-    /// One step of the periodic scrub, or the time until one is due.
-    async fn scrub_some(&self) -> Result<Option<Duration>, Error> {
+    /// Runs the periodic scrub if it is due, and otherwise returns the time until it is.
+    async fn scrub_if_due(&self) -> Result<Option<Duration>, Error> {
         let (scrub, now_s) =
             (self.namespace(|namespace| Ok(namespace.index.scrub))?, now_ns().unsigned_abs() / NANOS);
         // A primary of format 2 would overwrite a copy that differs.
         if scrub.interval_s() == 0 || self.format()? < VERSIONS_FORMAT {
             return Ok(Some(SLEEP_MAX));
         }
-        let Some(from) = scrub.next else {
+        if scrub.next.is_none() {
             let left = scrub.started_s.saturating_add(scrub.interval_s()).saturating_sub(now_s);
             let is_first = scrub.started_s == 0 || scrub.started_s > now_s;
             if left > 0 && !is_first {
@@ -111,19 +113,14 @@ impl MetadataServer {
                     (scrub.started_s, scrub.next) = (now_s, (!is_first).then(SurveyCursor::default))
                 })
                 .map(|()| None);
-        };
-        let findings = self
-            .survey(SurveyRequest { from, depth: SurveyDepth::Repair.into(), ..SurveyRequest::default() })
-            .await?;
-        for problem in &findings.problems {
-            tracing::warn!(path = ?String::from_utf8_lossy(&problem.path), problem.repaired, "the scrub has found: {}", problem.what);
         }
+        self.scrub_all_stores(scrub.started_s).await?;
         self.update_scrub(|scrub| {
-            scrub.next = scrub.next.and(findings.next);
-            scrub.finished_s =
-                if findings.next.is_none() { now_ns().unsigned_abs() / NANOS } else { scrub.finished_s };
+            if scrub.next.take().is_some() {
+                scrub.finished_s = now_ns().unsigned_abs() / NANOS;
+            }
         })?;
-        self.throttle(findings.bytes + findings.inodes * BLOCK).await.map(|()| None)
+        Ok(None)
     }
 
     async fn check_suspects(&self) -> Result<(), Error> {
@@ -156,8 +153,8 @@ impl MetadataServer {
 
     /// Finds the copies on a store that are older than their versions. They serve nothing anyway; this has them rebuilt.
     async fn verify(&self, store: StoreNumber, run: u64) -> Result<(), Error> {
-        let mut next = 0;
-        while let Some(inodes) = self.next_inodes(&mut next).await? {
+        let mut walk = ListWalk::on_stores([store], 0);
+        while let Some(inodes) = self.next_files(&mut walk).await? {
             let objects = self.copies_on(store, &inodes)?;
             let answers = self
                 .ask_stores(
@@ -185,6 +182,7 @@ impl MetadataServer {
 
     /// Compares and repairs the copies that are in service. Returns the damage that is left.
     pub(super) async fn scrub_object(&self, object: ObjectId) -> Result<Vec<Damage>, Error> {
+        self.load(&[object.ino]).await?;
         let (mut offset, mut damage) = (Some(0), Vec::new());
         let is_complete = || {
             let (copies, is_written) = self.namespace(|namespace| {
@@ -203,7 +201,7 @@ impl MetadataServer {
             let Some(response) = self.scrub_step(object, at, true).await? else { return Ok(damage) };
             covers_all &= is_complete()?;
             damage.extend(response.damage.into_iter().filter(|damage| !damage.repaired));
-            self.throttle(response.length).await?;
+            self.pay_for_scrub(object, response.length).await?;
             offset = response.offset;
         }
         if covers_all && damage.is_empty() {
@@ -214,6 +212,15 @@ impl MetadataServer {
         Ok(damage)
     }
 
+    /// Every copy in service has been read for a step of a scrub.
+    async fn pay_for_scrub(&self, object: ObjectId, bytes: u64) -> Result<(), Error> {
+        let (copies, stores) =
+            (self.read(|namespace| namespace.copies_of(object)).await?, self.tracked.latest());
+        let serving =
+            copies.into_iter().flat_map(|copies| copies.current).filter(|store| stores.serves(*store));
+        self.pay_for(&serving.collect(), bytes).await
+    }
+
     /// Scrubs some megabytes of an object. `None` if the object is gone, or no copy is in service.
     pub(super) async fn scrub_step(
         &self,
@@ -222,7 +229,7 @@ impl MetadataServer {
         repairs: bool,
     ) -> Result<Option<ObjectResponse>, Error> {
         let (copies, history) =
-            self.namespace(|namespace| Ok((namespace.copies_of(object)?, namespace.history(object)?)))?;
+            self.read(|namespace| Ok((namespace.copies_of(object)?, namespace.history(object)?))).await?;
         let Some(copies) = copies else { return Ok(None) };
         let Some(&source) = copies.current.iter().find(|store| self.store_state(**store) == StoreState::Up)
         else {

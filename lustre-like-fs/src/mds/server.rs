@@ -13,7 +13,7 @@ use super::namespace::Namespace;
 use super::overlay::{BatchNumber, Overlay};
 use super::quotas::Quotas;
 use super::reads::{AppliedReader, Read};
-use super::rebuild::RebuildBacklog;
+use super::rebuild::RepairSchedule;
 use super::record::{self, Inode};
 use super::replica::group::GroupStatus;
 use super::replica::machine::LogEntry;
@@ -21,6 +21,7 @@ use super::reports::StoreReports;
 use super::scrubber::ScrubberState;
 use super::store::Store;
 use super::stores::StoreTracker;
+use super::throttle::Throttle;
 use super::wait_queue::{Ticket, WaitQueue};
 use super::waiters::LockWaiters;
 use crate::clock::{now_ns, steady_now};
@@ -74,9 +75,14 @@ pub struct MetadataServer {
     pub(super) directories_moved: Notify,
     /// An object server has registered, or the settings have changed.
     pub(super) servers_changed: Notify,
+    /// The store index has to be built again.
+    pub(super) index_renewed: Notify,
+    /// Held while a request goes on with the scan of an outage.
+    pub(super) counting: tokio::sync::Mutex<()>,
     pub(super) group: Mutex<GroupStatus>,
     pub(super) placements: PlacementTracker,
-    pub(super) backlog: RebuildBacklog,
+    pub(super) throttle: Throttle,
+    pub(super) repairs: RepairSchedule,
     /// Held while a file is moved off full stores. Half of a move would look as if no other store were left.
     pub(super) making_room: FileMutex,
     /// Keeps the lock requests for each file in the order of their arrival.
@@ -158,9 +164,12 @@ impl MetadataServer {
             files_closed: Notify::new(),
             directories_moved: Notify::new(),
             servers_changed: Notify::new(),
+            index_renewed: Notify::new(),
+            counting: Default::default(),
             group: Mutex::default(),
             placements: PlacementTracker::default(),
-            backlog: RebuildBacklog::default(),
+            throttle: Throttle::default(),
+            repairs: RepairSchedule::default(),
             making_room: FileMutex::default(),
             lock_requests: FileMutex::default(),
             reports: StoreReports::default(),
@@ -180,6 +189,17 @@ impl MetadataServer {
     #[cfg(test)]
     pub async fn stopped(&self) {
         let _ = self.committed.subscribe().wait_for(Option::is_none).await;
+    }
+
+    /// Checks the store index against a recount, and the counts of the present outage against a look at every file.
+    #[cfg(test)]
+    pub fn assert_counts_are_right(&self) {
+        let Ok(stores) = self.stores() else { return };
+        let _ = self.namespace(|namespace| {
+            namespace.assert_index_is_right();
+            namespace.assert_outage_is_counted(&stores);
+            Ok(())
+        });
     }
 
     /// Proposes the batches, all that have gathered as one entry, until the log refuses one.
@@ -418,7 +438,8 @@ impl MetadataServer {
                 response.standing = Some(self.report(client, report)?)
             }
             MetadataCall::Accuse(node) => Box::pin(self.accuse(client, NodeId(node))).await?,
-            MetadataCall::Health(()) => response.health = Some(Box::pin(self.health()).await?.into()),
+            MetadataCall::Health(()) => response.health = Some(Box::pin(self.health(true)).await?.into()),
+            MetadataCall::Stores(request) => return Box::pin(self.administer_stores(request)).await,
             MetadataCall::MakeRoom(ino) => Box::pin(self.make_room(ino)).await?,
             MetadataCall::Rebalance(ino) => response.rebalanced = Some(Box::pin(self.rebalance(ino)).await?),
             MetadataCall::SetScrubInterval(seconds) => self.set_scrub_interval(seconds)?,
@@ -492,7 +513,7 @@ impl MetadataServer {
         if let Some(NamespaceOp::Release(handle)) = call.verb() {
             self.with(|core| core.wake_waiters(handle.ino))?;
         } else if let MetadataCall::SetCopies(set) = call {
-            self.backlog.add(set.ino);
+            self.repairs.add(set.ino);
         }
         Ok(response)
     }

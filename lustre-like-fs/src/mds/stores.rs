@@ -117,7 +117,7 @@ impl MetadataServer {
     /// New objects go to the stores that work and have room; if those are too few for their copies, to the least full too.
     pub(super) fn choose_servers(&self) -> Result<(), Error> {
         self.weigh_stores()?;
-        self.backlog.wake();
+        self.repairs.wake();
         Ok(())
     }
 

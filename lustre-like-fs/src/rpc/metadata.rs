@@ -3,7 +3,7 @@
 use super::{
     Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MountCreate, ObjectList, ObjectRef, ObjectStat,
     QuotaRequest, QuotaResponse, Registration, RegistrationStatus, RemovedSince, Response, ResumeLocks,
-    SenderInfo, StoreReport, WriteOutcome, WriteVerifier,
+    SenderInfo, StoreReport, StoresRequest, WriteOutcome, WriteVerifier,
 };
 use crate::admin;
 use crate::health::{Health, RebalanceProgress};
@@ -20,7 +20,7 @@ pub struct MetadataRequest {
     pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78"
     )]
     pub call: Option<MetadataCall>,
     /// The cache protocol's part of a request from a caching client.
@@ -128,6 +128,8 @@ pub enum MetadataCall {
     RegisterDisk(Registration),
     #[prost(message, tag = "77")]
     ReportDisk(StoreReport),
+    #[prost(message, tag = "78")]
+    Stores(StoresRequest),
 }
 
 /// Gives a FIFO the host `to` if its host is `from`. The reply has the attributes either way.

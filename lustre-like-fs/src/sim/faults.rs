@@ -14,7 +14,7 @@ use crate::health::{Health, HealthProblemKind};
 use crate::mds::store::Store;
 use crate::mds::{Namespace, record};
 use crate::ost::header::{self, Header};
-use crate::rpc::{MetadataCall, ObjectId};
+use crate::rpc::{MetadataCall, ObjectId, StoresCall, StoresRequest};
 use crate::store_number::StoreNumber;
 use crate::wire::{EntryName, NamespaceOp};
 use crate::{Client, StripePattern};
@@ -126,6 +126,9 @@ pub async fn run(seed: u64) -> u64 {
             within("a fault", run.strike_alone(fault)).await;
         } else {
             running.push(tokio::spawn(run.clone().strike(fault)));
+            // This scans the stores that are out of service, and the result then has to follow the changes.
+            let watcher = run.clone();
+            tokio::spawn(async move { watcher.health().await });
         }
     }
     within("the faults", futures_util::future::join_all(running)).await;
@@ -436,9 +439,15 @@ impl FaultRun {
                 }
             }
             Fault::Drain => {
-                let _ = self.administer(Call::Drain(node.0)).await;
+                let of_store = |call| self.client.administer_stores(StoresRequest { call: Some(call) });
+                if world.below(2) == 0 {
+                    let _ = self.administer(Call::Drain(node.0)).await;
+                } else {
+                    let _ = of_store(StoresCall::Drain(store.0)).await;
+                }
                 sleep(time).await;
                 self.administer(Call::Undrain(node.0)).await.unwrap();
+                of_store(StoresCall::Undrain(store.0)).await.unwrap();
             }
             Fault::Rebalance => {
                 disk.0.lock().used = 4 << 30;
@@ -577,7 +586,11 @@ impl FaultRun {
         let is_gone = |prefix: &[u8]| self.world.group.scan(prefix, prefix, 1).unwrap().is_empty();
         within(
             "the purge",
-            until(async || [record::PURGES, record::STALE, record::DAMAGE].into_iter().all(is_gone)),
+            until(async || {
+                [record::PURGES, record::STALE, record::DAMAGE, record::FILE_COUNTERS]
+                    .into_iter()
+                    .all(is_gone)
+            }),
         )
         .await;
     }

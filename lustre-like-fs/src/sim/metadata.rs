@@ -37,6 +37,11 @@ impl Group {
         self.0.lock().leader.as_ref().map(|(link, _)| link.clone())
     }
 
+    pub fn assert_counts_are_right(&self) {
+        let leader = self.0.lock().leader.clone();
+        leader.inspect(|(_, server)| server.assert_counts_are_right());
+    }
+
     /// Ends the term and, after the election time, makes the node that `candidate` returns the leader.
     pub async fn elect(&self, candidate: impl FnOnce() -> Option<(Link, Peers)>) {
         let old = {
@@ -48,6 +53,14 @@ impl Group {
         old.inspect(|(_, server)| server.stop());
         let Some((link, peers)) = candidate() else { return };
         tracing::info!("node {} leads", link.node());
+        // As after a leader of an older build, which does not keep the index.
+        if link.node().0.is_multiple_of(2) {
+            self.0
+                .lock()
+                .rows
+                .commit(Batch::from([(crate::mds::record::STORE_INDEX.to_vec(), None)]))
+                .unwrap();
+        }
         let (term, base) = {
             let shared = self.0.lock();
             (shared.term, shared.index)

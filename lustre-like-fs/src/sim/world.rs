@@ -233,6 +233,7 @@ impl World {
     async fn detect_failures(self: Arc<Self>) {
         loop {
             sleep(Duration::from_secs(1)).await;
+            self.group.assert_counts_are_right();
             for node in (1..=STORAGE_NODES).map(NodeId) {
                 let Some(silence) = self.machine(node).silent_since.map(|since| since.elapsed()) else {
                     continue;

@@ -5,6 +5,7 @@
 
 use super::Namespace;
 use crate::error::Error;
+use crate::mds::file_groups::StaleMarks;
 use crate::mds::record::{self, DamageRecord, Inode, ObjectHistory};
 use crate::mds::store::{Batch, Store};
 use crate::rpc::{ObjectId, ObjectRef};
@@ -22,29 +23,26 @@ pub struct ObjectCopies {
     pub emptied: Vec<StoreNumber>,
 }
 
-impl<S: Store> Namespace<S> {
-    fn with_current(&self, (object, listed): (ObjectRef, Vec<StoreNumber>)) -> ObjectCopies {
-        let is_current = |store: &StoreNumber| !self.index.stale.contains(&(object.into(), *store));
-        ObjectCopies {
-            object,
-            current: listed.iter().copied().filter(is_current).collect(),
-            listed,
-            emptied: Vec::new(),
-        }
+impl ObjectCopies {
+    fn of((object, listed): (ObjectRef, Vec<StoreNumber>), marks: &StaleMarks) -> ObjectCopies {
+        let with = |mark| {
+            listed.iter().copied().filter(|store| marks.get(&(object.into(), *store)) == mark).collect()
+        };
+        ObjectCopies { object, current: with(None), emptied: with(Some(&true)), listed }
     }
+}
 
-    pub(crate) fn copies_in(&self, inode: &Inode) -> impl Iterator<Item = ObjectCopies> {
-        inode.placed_objects().map(|placed| self.with_current(placed))
+impl<S: Store> Namespace<S> {
+    pub(crate) fn copies_in(&self, inode: &Inode) -> Result<Vec<ObjectCopies>, Error> {
+        let placed: Vec<_> = inode.placed_objects().collect();
+        let marks = if placed.is_empty() { StaleMarks::new() } else { self.marks_of(inode.ino)? };
+        Ok(placed.into_iter().map(|placed| ObjectCopies::of(placed, &marks)).collect())
     }
 
     pub(crate) fn copies_of(&self, object: ObjectId) -> Result<Option<ObjectCopies>, Error> {
-        let placed = self.inode(object.ino)?.and_then(|inode| inode.placed_object(object.stripe));
-        Ok(placed.map(|placed| self.with_current(placed)))
-    }
-
-    pub(crate) fn has_stale_copies(&self, ino: u64) -> bool {
-        let first = self.index.stale.range((ObjectId { ino, stripe: 0 }, StoreNumber(0))..).next();
-        first.is_some_and(|(object, _)| object.ino == ino)
+        let (marks, inode) = (self.marks_of(object.ino), self.inode(object.ino)?);
+        let placed = inode.and_then(|inode| inode.placed_object(object.stripe));
+        marks.map(|marks| placed.map(|placed| ObjectCopies::of(placed, &marks)))
     }
 
     pub(crate) fn wanted_copies(&self, inode: &Inode) -> usize {
@@ -67,9 +65,18 @@ impl<S: Store> Namespace<S> {
             let unchanged_on = (!self.index.unsynced.contains(object.ino)).then_some(store.0);
             self.update_history(object, |history| history.unchanged_on = unchanged_on)?;
         }
-        let new = stores.iter().filter(|store| !self.index.stale.contains(&(object, **store)));
+        let marks = self.marks_of(object.ino)?;
+        let new = stores.iter().filter(|store| !marks.contains_key(&(object, **store)));
         self.commit(new.map(|store| (record::stale_key(object, *store), Some(Vec::new()))).collect())
             .map(|()| true)
+    }
+
+    /// Marks a copy whose store has been replaced, unless no other is current.
+    pub(crate) fn mark_emptied(&mut self, object: ObjectId, store: StoreNumber) -> Result<(), Error> {
+        let is_stale = self.mark_stale(object, &[store])?;
+        self.commit(Batch::from_iter(
+            is_stale.then(|| (record::stale_key(object, store), Some(record::EMPTIED.into()))),
+        ))
     }
 
     /// Removes the stale mark of a copy that is current again, or gone.

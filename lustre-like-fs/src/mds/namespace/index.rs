@@ -1,8 +1,11 @@
 //! What the namespace keeps in memory about its store. It is rebuilt at the start and follows every committed batch.
 
 use crate::admin::Settings;
+use crate::mds::file_groups::{FileCounters, FileGroup};
 use crate::mds::queue::InodeWorkQueue;
-use crate::mds::record::{self, DamageRecord, InodeCounters, NodeRecord, QuotaRecord, ScrubRecord};
+use crate::mds::record::{
+    self, DamageRecord, InodeCounters, NodeRecord, QuotaRecord, ScrubRecord, StorageSettings, StoreIndexState,
+};
 use crate::quota::{Subject, Usage};
 use crate::rpc::ObjectId;
 use crate::store_number::StoreNumber;
@@ -27,8 +30,11 @@ pub struct Index {
     pub stores: BTreeMap<StoreNumber, NodeRecord>,
     /// Inode numbers left in the durable reservation.
     pub inos_left: u64,
-    pub stale: BTreeSet<(ObjectId, StoreNumber)>,
+    pub store_index: StoreIndexState,
+    /// The counters of the store index. A group without files has none.
+    pub groups: BTreeMap<FileGroup, FileCounters>,
     pub settings: Settings,
+    pub storage: StorageSettings,
     pub damaged: BTreeMap<ObjectId, DamageRecord>,
     pub format: u32,
     pub scrub: ScrubRecord,
@@ -39,14 +45,16 @@ pub struct Index {
 }
 
 impl Index {
-    pub const PREFIXES: [&[u8]; 14] = [
+    pub const PREFIXES: [&[u8]; 16] = [
         record::PURGES,
         record::REFRESHES,
         record::LOCKS,
         record::OPENS,
         record::NODES,
         record::COUNTERS,
-        record::STALE,
+        record::STORE_INDEX,
+        record::FILE_COUNTERS,
+        record::STORAGE_SETTINGS,
         record::SETTINGS,
         record::DAMAGE,
         record::FORMAT,
@@ -55,6 +63,12 @@ impl Index {
         record::USAGE,
         record::COUNTED,
     ];
+
+    /// The bound on rebuilding and scrubbing in the whole cluster, if the operator has set one.
+    pub fn cluster_rebuild_mib_s(&self) -> Option<u32> {
+        let rate = self.settings.rebuild_mib_s();
+        (self.storage.is_rate_chosen || rate != Settings::default().rebuild_mib_s()).then_some(rate)
+    }
 
     /// The handles of a file, and whether they may write, including the one that keeps a replaced file.
     pub fn all_handles_of(&self, ino: u64) -> impl Iterator<Item = (Handle, bool)> {
@@ -99,9 +113,15 @@ impl Index {
                 let counters = InodeCounters::decode(value.unwrap_or_default()).unwrap_or_default();
                 self.inos_left = counters.reserved.saturating_sub(counters.next_ino);
             }
-            record::STALE => record::stale_of_key(key)
+            record::STORE_INDEX => {
+                self.store_index = Message::decode(value.unwrap_or_default()).unwrap_or_default()
+            }
+            record::FILE_COUNTERS => FileGroup::of_counters_key(key)
                 .into_iter()
-                .for_each(|copy| set(&mut self.stale, copy, value.is_some())),
+                .for_each(|group| store(&mut self.groups, group, value)),
+            record::STORAGE_SETTINGS => {
+                self.storage = Message::decode(value.unwrap_or_default()).unwrap_or_default()
+            }
             record::SETTINGS => {
                 self.settings = Settings::decode(value.unwrap_or_default()).unwrap_or_default()
             }

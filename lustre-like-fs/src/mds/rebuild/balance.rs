@@ -39,6 +39,20 @@ impl StoreCapacities {
             .map_or(0.0, |room| 1.0 - (room.available as f64 - added as f64) / room.total.max(1) as f64)
     }
 
+    /// Whether copies of so many bytes fit without a look at each: twice over, also if their other copies are on the nodes
+    /// with the most room.
+    pub fn has_ample_room(&self, bytes: u64) -> bool {
+        let mut by_node = BTreeMap::<_, u64>::new();
+        for (store, room) in self.rooms.iter().filter(|(store, _)| self.targets.contains(store)) {
+            let sum = by_node.entry(store.node()).or_default();
+            *sum = sum.saturating_add(room.available.saturating_sub(headroom(room.total)));
+        }
+        let mut rooms: Vec<u64> = by_node.into_values().collect();
+        rooms.sort_unstable();
+        let usable = rooms.iter().rev().skip(crate::admin::COPIES_MAX as usize - 1);
+        usable.fold(0, |sum: u64, room| sum.saturating_add(*room)) / 2 >= bytes
+    }
+
     /// A store with room for the copy on `from`.
     pub fn place(&self, moving: &MovingObject, from: StoreNumber) -> Option<StoreNumber> {
         self.place_if(moving, from, |_| true)

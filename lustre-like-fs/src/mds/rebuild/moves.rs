@@ -5,6 +5,8 @@ use super::plan::StoreHealth;
 use crate::admin::StoreState;
 use crate::error::Error;
 use crate::health::RebalanceProgress;
+use crate::mds::file_groups::FileGroup;
+use crate::mds::file_lists::ListWalk;
 use crate::mds::namespace::ObjectCopies;
 use crate::mds::record::Inode;
 use crate::mds::reports::is_full;
@@ -18,6 +20,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 const STEP_TIME: Duration = Duration::from_secs(1);
+const STEP_BYTES: u64 = 1 << 30;
 const STATFS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl MetadataServer {
@@ -46,9 +49,9 @@ impl MetadataServer {
     pub(in crate::mds) async fn make_room(&self, ino: u64) -> Result<(), Error> {
         let _alone = self.making_room.lock(ino).await;
         let (mut spaces, mut has_moved) = (self.spaces().await?, false);
-        let inode = self.namespace(|namespace| namespace.inode(ino))?.ok_or(Errno::NOENT)?;
+        let inode = self.load(&[ino]).await?.pop().ok_or(Errno::NOENT)?;
         let mut is_stuck = false;
-        for (copies, mut moving) in self.sized_copies(&inode)? {
+        for (copies, mut moving) in self.sized_copies(&inode).await? {
             for &from in &copies.current {
                 if !spaces.rooms.get(&from).is_some_and(is_full) {
                     continue;
@@ -72,25 +75,30 @@ impl MetadataServer {
     pub(in crate::mds) async fn rebalance(&self, mut next: u64) -> Result<RebalanceProgress, Error> {
         let (started, mut spaces, mut step) =
             (Instant::now(), self.spaces().await?, RebalanceProgress::default());
+        let at_once = self.tracked.latest().objects_at_once();
         while let Some(inodes) = self.next_inodes(&mut next).await? {
-            for inode in inodes {
-                if step.inodes > 0 && started.elapsed() >= STEP_TIME {
-                    return Ok(RebalanceProgress { next: Some(inode.ino), ..step });
-                }
+            let (mut inodes, mut planned) = (inodes.iter().peekable(), Vec::new());
+            while let Some(inode) = inodes.next() {
                 step.inodes += 1;
-                for (copies, mut moving) in self
-                    .sized_copies(&inode)?
+                for (_, mut moving) in self
+                    .sized_copies(inode)
+                    .await?
                     .into_iter()
                     .filter(|(copies, _)| copies.current == copies.listed)
                 {
+                    let mut moves = Vec::new();
                     while let Some((from, to)) = spaces.improve(&moving) {
-                        if let Err(error) = self.move_copy(copies.object.into(), from, to, true).await {
-                            tracing::warn!(inode.ino, %from, %to, %error, "cannot move a copy");
-                            step.failed += 1;
-                            break;
-                        }
                         spaces.record_move(&mut moving, from, to);
-                        (step.moved, step.bytes) = (step.moved + 1, step.bytes + moving.bytes);
+                        moves.push((from, to));
+                    }
+                    planned.extend((!moves.is_empty()).then_some((moving, moves)));
+                }
+                // A step has to end within the time of a request.
+                let bytes: u64 = planned.iter().map(|(moving, _)| moving.bytes).sum();
+                if planned.len() >= at_once || bytes >= STEP_BYTES || inodes.peek().is_none() {
+                    self.make_moves(std::mem::take(&mut planned), &mut step).await;
+                    if started.elapsed() >= STEP_TIME {
+                        return Ok(RebalanceProgress { next: Some(inode.ino + 1), ..step });
                     }
                 }
             }
@@ -98,13 +106,41 @@ impl MetadataServer {
         Ok(step)
     }
 
+    /// Moves the copies of all objects at once, and those of one object in turn.
+    async fn make_moves(
+        &self,
+        planned: Vec<(MovingObject, Vec<(StoreNumber, StoreNumber)>)>,
+        step: &mut RebalanceProgress,
+    ) {
+        let make = async |(moving, moves): (MovingObject, Vec<(StoreNumber, StoreNumber)>)| {
+            for (made, (from, to)) in (0..).zip(moves.iter().copied()) {
+                if let Err(error) = self.move_copy(moving.object, from, to, true).await {
+                    tracing::warn!(moving.object.ino, %from, %to, %error, "cannot move a copy");
+                    return (made, moving.bytes, 1);
+                }
+            }
+            (moves.len() as u64, moving.bytes, 0)
+        };
+        for (made, bytes, failed) in join_all(planned.into_iter().map(make)).await {
+            (step.moved, step.bytes, step.failed) =
+                (step.moved + made, step.bytes + made * bytes, step.failed + failed);
+        }
+    }
+
     /// ENOSPC unless the other stores can take the copies of those that are `leaving`.
     pub(in crate::mds) async fn require_room_without(&self, leaving: &[StoreNumber]) -> Result<(), Error> {
-        let (mut spaces, mut next) = (self.spaces().await?, 0);
+        let (mut spaces, mut walk) = (self.spaces().await?, ListWalk::on_stores(leaving.iter().copied(), 0));
         spaces.targets.retain(|other| !leaving.contains(other));
-        while let Some(inodes) = self.next_inodes(&mut next).await? {
+        self.complete_index().await?;
+        let bytes = self.namespace(|namespace| {
+            Ok(leaving.iter().map(|store| namespace.counters_of(FileGroup::OnStore(*store)).bytes).sum())
+        })?;
+        if spaces.has_ample_room(bytes) {
+            return Ok(());
+        }
+        while let Some(inodes) = self.next_files(&mut walk).await? {
             for inode in &inodes {
-                for (copies, mut moving) in self.sized_copies(inode)? {
+                for (copies, mut moving) in self.sized_copies(inode).await? {
                     for from in copies.listed.into_iter().filter(|store| leaving.contains(store)) {
                         // If every other node has a copy already, this copy is dropped instead of moved, and needs no room.
                         let is_taken = |to: &StoreNumber| {
@@ -122,13 +158,19 @@ impl MetadataServer {
     }
 
     /// The copies of a file's objects, with their sizes as last recorded.
-    fn sized_copies(&self, inode: &Inode) -> Result<Vec<(ObjectCopies, MovingObject)>, Error> {
+    async fn sized_copies(&self, inode: &Inode) -> Result<Vec<(ObjectCopies, MovingObject)>, Error> {
         let sizes = inode.objects.iter().flat_map(|map| &map.objects).map(|object| object.stat.blocks * 512);
         let moving = |(copies, bytes): (ObjectCopies, u64)| {
             let moving = MovingObject { object: copies.object.into(), stores: copies.listed.clone(), bytes };
             (copies, moving)
         };
-        self.namespace(|namespace| Ok(namespace.copies_in(inode).zip(sizes).map(moving).collect()))
+        Ok(self
+            .read(|namespace| namespace.copies_in(inode))
+            .await?
+            .into_iter()
+            .zip(sizes)
+            .map(moving)
+            .collect())
     }
 
     async fn move_copy(
@@ -138,19 +180,18 @@ impl MetadataServer {
         to: StoreNumber,
         is_throttled: bool,
     ) -> Result<(), Error> {
-        let turn = self.backlog.lock(object).await;
-        let copies = self.namespace(|namespace| namespace.copies_of(object))?;
+        let _turn = self.repairs.lock(object).await;
+        let copies = self.read(|namespace| namespace.copies_of(object)).await?;
         // Another request may have moved the copy meanwhile.
         let Some(copies) =
             copies.filter(|copies| copies.current.contains(&from) && !copies.current.contains(&to))
         else {
             return Ok(());
         };
-        // The backlog cleans up whatever a failed move leaves.
-        self.backlog.add(object.ino);
+        // The repairs clean up whatever a failed move leaves.
+        self.repairs.add(object.ino);
         let damage = self.copy(&copies, to, is_throttled).await?;
         self.unlist(object, from, Some(damage)).await?;
-        drop(turn);
-        self.remove_garbage(object.ino, object.ino).await
+        self.remove_garbage(object).await.map(drop)
     }
 }

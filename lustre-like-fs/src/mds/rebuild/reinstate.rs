@@ -9,9 +9,9 @@ use crate::rpc::{ObjectCall, ObjectId};
 use crate::store_number::StoreNumber;
 
 impl MetadataServer {
-    /// Makes a stale copy current again, if it has missed no change and no current copy can be read.
+    /// Makes a stale copy current again, if it has missed no change and no current copy can be read. The caller holds
+    /// the object's lock.
     pub(super) async fn reinstate(&self, object: ObjectId) -> Result<(), Error> {
-        let _turn = self.backlog.lock(object).await;
         let Some((copies, store, version)) = self.unchanged_copy(object)? else { return Ok(()) };
         let serving =
             copies.current.iter().chain([&store]).filter(|store| self.store_state(**store) == StoreState::Up);

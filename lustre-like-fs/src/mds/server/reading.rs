@@ -84,12 +84,13 @@ impl MetadataServer {
     pub(in crate::mds) async fn load(&self, inos: &[u64]) -> Result<Vec<Inode>, Error> {
         let is_in_memory = self.reader.is_in_memory();
         self.read(|namespace| {
-            let inodes = namespace.inodes(inos);
+            let inodes = namespace.inodes(inos)?;
             if !is_in_memory {
-                let objects = inodes.iter().flatten().flat_map(Inode::placed_objects);
-                reads::read_all(objects.map(|(object, _)| namespace.history(object.into())))?;
+                let objects = inodes.iter().flat_map(Inode::placed_objects);
+                let histories = reads::read_all(objects.map(|(object, _)| namespace.history(object.into())));
+                reads::read_all(inodes.iter().map(|inode| namespace.copies_in(inode))).and(histories)?;
             }
-            inodes
+            Ok(inodes)
         })
         .await
     }

@@ -1,0 +1,204 @@
+//! The operator's requests: settings, drains, and the overview of the nodes.
+
+use super::file_groups::FileGroup;
+use super::record::{self, NodeRecord, StorageSettings};
+use super::server::MetadataServer;
+use super::store::Batch;
+use crate::admin::{Call, MetadataRole, NodeStatus, Overview, Request, Response, Settings, StoreState};
+use crate::error::Error;
+use crate::health::StoreStatus;
+use crate::rpc::{DISKS_FORMAT, MetadataResponse, StorageChanges, StoresCall, StoresRequest};
+use crate::store_number::StoreNumber;
+use base::NodeId;
+use prost::Message;
+use rustix::io::Errno;
+use std::time::Duration;
+
+/// How long a change of the settings waits for a client that hangs. What that client places by the old settings is
+/// moved or copied when its file is confirmed.
+const CLIENTS_WAIT: Duration = Duration::from_secs(2);
+
+impl MetadataServer {
+    pub(super) async fn administer(&self, request: Request) -> Result<Response, Error> {
+        match request.call.ok_or(Errno::NOSYS)? {
+            Call::Overview(()) => return Ok(Response { overview: self.overview()?, ..Response::default() }),
+            Call::Configure(changes) => self.configure(&changes)?,
+            Call::Drain(node) => self.drain_node(NodeId(node), true).await?,
+            Call::Undrain(node) => self.drain_node(NodeId(node), false).await?,
+            Call::Survey(survey) => {
+                return Ok(Response { findings: self.survey(survey, None).await?, ..Response::default() });
+            }
+        }
+        self.reconsider().await?;
+        Ok(Response { overview: self.overview()?, ..Response::default() })
+    }
+
+    pub(super) async fn administer_stores(&self, request: StoresRequest) -> Result<MetadataResponse, Error> {
+        let mut response = MetadataResponse::default();
+        match request.call.ok_or(Errno::NOSYS)? {
+            StoresCall::Health(()) => response.health = Some(self.health(false).await?.into()),
+            StoresCall::Survey(survey) => {
+                let stores = survey.stores.into_iter().map(StoreNumber).collect();
+                let findings = self.survey(survey.request, Some(stores)).await?;
+                response.admin = Some(Response { findings, ..Response::default() });
+            }
+            StoresCall::Drain(store) => self.drain_store(StoreNumber(store), true).await?,
+            StoresCall::Undrain(store) => self.drain_store(StoreNumber(store), false).await?,
+            StoresCall::Configure(changes) => self.configure_storage(changes).await?,
+        }
+        Ok(response)
+    }
+
+    fn configure(&self, changes: &Settings) -> Result<(), Error> {
+        self.namespace(|namespace| {
+            let settings = namespace.index.settings.with(changes).ok_or(Errno::INVAL)?;
+            let mut storage = namespace.index.storage.clone();
+            storage.is_rate_chosen |= changes.rebuild_mib_s.is_some();
+            // Another default changes what nearly every file needs.
+            let mut batch =
+                namespace.rows_to_renew_index(namespace.index.store_index.reserved, settings.copies());
+            batch.extend(rows_of(&settings, &storage));
+            namespace.commit(batch)
+        })?;
+        self.index_renewed.notify_one();
+        Ok(())
+    }
+
+    async fn configure_storage(&self, changes: StorageChanges) -> Result<(), Error> {
+        let view = self.peers.view();
+        self.namespace(|namespace| {
+            let (mut settings, mut storage) = (namespace.index.settings, namespace.index.storage.clone());
+            storage.store_rebuild_mib_s = changes.store_rebuild_mib_s.or(storage.store_rebuild_mib_s);
+            if changes.lifts_cluster_rate {
+                (settings.rebuild_mib_s, storage.is_rate_chosen) = (None, false);
+            }
+            if let Some(list) = changes.metadata_nodes {
+                let has_disk = |node: &u32| view.node(NodeId(*node)).is_some_and(|row| !row.is_diskless());
+                list.nodes.iter().all(has_disk).then_some(()).ok_or(Errno::NOENT)?;
+                storage.metadata_nodes = list.nodes;
+            }
+            (storage.store_rebuild_mib_s() > 0).then_some(()).ok_or(Errno::INVAL)?;
+            namespace.commit(rows_of(&settings, &storage))
+        })?;
+        self.reconsider().await
+    }
+
+    async fn drain_node(&self, node: NodeId, draining: bool) -> Result<(), Error> {
+        self.peers.view().node(node).ok_or(Errno::NOENT)?;
+        let (record, stores) =
+            self.namespace(|namespace| Ok((namespace.node(node), namespace.stores_of(node))))?;
+        if draining && !record.draining {
+            self.require_room_without(&stores).await?;
+        }
+        self.namespace(|namespace| namespace.put_node(node, NodeRecord { draining, ..namespace.node(node) }))
+    }
+
+    async fn drain_store(&self, store: StoreNumber, is_disk_draining: bool) -> Result<(), Error> {
+        // An older leader would forget it.
+        (self.format()? >= DISKS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
+        self.peers.view().node(store.node()).ok_or(Errno::NOENT)?;
+        let record = self
+            .namespace(|namespace| Ok(namespace.index.stores.get(&store).copied()))?
+            .ok_or(Errno::NOENT)?;
+        if is_disk_draining && !record.is_disk_draining {
+            self.require_room_without(&[store]).await?;
+        }
+        self.namespace(|namespace| {
+            namespace
+                .put_store_record(store, NodeRecord { is_disk_draining, ..namespace.store_record(store) })
+        })?;
+        self.reconsider().await
+    }
+
+    /// Lets everything follow a change of the settings or a drain.
+    async fn reconsider(&self) -> Result<(), Error> {
+        self.group.lock().is_complete = false;
+        self.servers_changed.notify_one();
+        self.apply_view()?;
+        // Clients place objects themselves, by the settings of their last reply.
+        let _ = tokio::time::timeout(
+            base::limits::shrinkable(CLIENTS_WAIT, Duration::ZERO),
+            self.flush_clients(),
+        )
+        .await;
+        self.repairs.add_all();
+        Ok(())
+    }
+
+    /// All stores, except those that have left their node's configuration and have no copies.
+    pub(super) fn store_statuses(&self) -> Result<Vec<StoreStatus>, Error> {
+        let view = self.peers.view();
+        let mut stores = self.namespace(|namespace| {
+            let firsts = view.nodes.iter().map(|row| StoreNumber::first_of(row.node_id()));
+            let known =
+                namespace.index.stores.keys().copied().filter(|store| view.node(store.node()).is_some());
+            let status = |store: StoreNumber| {
+                let listed = namespace.counters_of(FileGroup::OnStore(store));
+                let is_gone =
+                    namespace.store_record(store).is_unlisted && listed.files == 0 && namespace.is_indexed();
+                let report = self.reports.last(store).unwrap_or_default();
+                (!is_gone).then(|| StoreStatus {
+                    node: store.node().0,
+                    disk: store.disk().0.into(),
+                    directory: report.directory,
+                    state: 0,
+                    draining: namespace.is_draining(store),
+                    files: listed.files,
+                    node_files: namespace.counters_of(FileGroup::OnNode(store.node())).files,
+                    copies: listed.copies,
+                    bytes: listed.bytes,
+                    stale_copies: namespace.counters_of(FileGroup::Stale(store)).copies,
+                    machine: report.machine,
+                })
+            };
+            Ok(Vec::from_iter(
+                std::collections::BTreeSet::from_iter(firsts.chain(known)).into_iter().filter_map(status),
+            ))
+        })?;
+        stores.iter_mut().for_each(|status| status.set_state(self.store_state(status.store())));
+        stores.retain(|status| status.state() != StoreState::None);
+        stores.sort_by_key(|status| (status.node, status.disk));
+        Ok(stores)
+    }
+
+    pub(super) fn overview(&self) -> Result<Overview, Error> {
+        let (group, view, stores) = (self.group.lock().clone(), self.peers.view(), self.store_statuses()?);
+        let (settings, inodes) = self.namespace(|namespace| {
+            let settings = namespace.index.settings.with(&Settings::default()).unwrap_or_default();
+            Ok((settings, namespace.change(0, |change| change.counters())?.inodes))
+        })?;
+        let status = |node: NodeId| {
+            let role = match group.roles.get(&node) {
+                _ if node == self.peers.local() => MetadataRole::Leader,
+                None => MetadataRole::None,
+                Some(_) if !self.peers.is_alive(node) => MetadataRole::Unreachable,
+                Some(role) => *role,
+            };
+            let own = || stores.iter().filter(|store| store.node == node.0);
+            // A node has the state of its worst store.
+            let worst = [StoreState::Failed, StoreState::Down, StoreState::Up]
+                .into_iter()
+                .find(|state| own().any(|store| store.state() == *state));
+            Ok(NodeStatus {
+                node: node.0,
+                metadata: role.into(),
+                store: worst.unwrap_or(StoreState::None).into(),
+                draining: self.namespace(|namespace| Ok(namespace.node(node).draining))?,
+                stale_copies: own().map(|store| store.stale_copies).sum(),
+            })
+        };
+        let nodes = view.nodes.iter().map(|row| status(row.node_id())).collect::<Result<Vec<_>, Error>>()?;
+        let has_metadata_copies = group.is_complete
+            && group.epoch == view.epoch
+            && nodes.iter().all(|node| node.metadata() != MetadataRole::Unreachable);
+        let settled_epoch = if group.is_settled { group.epoch } else { 0 };
+        Ok(Overview { settings, nodes, inodes, has_metadata_copies, settled_epoch })
+    }
+}
+
+fn rows_of(settings: &Settings, storage: &StorageSettings) -> Batch {
+    Batch::from([
+        (record::SETTINGS.to_vec(), Some(settings.encode_to_vec())),
+        (record::STORAGE_SETTINGS.to_vec(), Some(storage.encode_to_vec())),
+    ])
+}

@@ -1,0 +1,88 @@
+//! Builds the store index where it is missing, and goes through its lists.
+
+use super::background::logged;
+use super::file_groups::FileGroup;
+use super::record::Inode;
+use super::server::MetadataServer;
+use crate::error::Error;
+use crate::store_number::StoreNumber;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const FILES_PER_PAGE: usize = 256;
+const RETRY: Duration = Duration::from_secs(10);
+
+/// A walk over the files that are in any of some lists, in the order of their numbers.
+pub struct ListWalk {
+    groups: Vec<FileGroup>,
+    /// The least number that has not been returned; `u64::MAX` at the end.
+    pub next: u64,
+}
+
+impl ListWalk {
+    pub fn new(groups: Vec<FileGroup>, next: u64) -> ListWalk {
+        ListWalk { groups, next }
+    }
+
+    pub fn on_stores(stores: impl IntoIterator<Item = StoreNumber>, next: u64) -> ListWalk {
+        ListWalk::new(stores.into_iter().map(FileGroup::OnStore).collect(), next)
+    }
+}
+
+/// Builds the index whenever it is incomplete, until it is dropped.
+pub async fn build_index(server: &MetadataServer) {
+    loop {
+        if !logged(server.namespace(|namespace| Ok(namespace.is_indexed()))) {
+            tracing::info!("building the index of the stores");
+            if !logged(server.complete_index().await.map(|()| true)) {
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
+            tracing::info!("the index of the stores is complete");
+            server.repairs.add_all();
+        }
+        server.index_renewed.notified().await;
+    }
+}
+
+impl MetadataServer {
+    /// Returns when the lists are complete, and have all batches so far.
+    pub(super) async fn complete_index(&self) -> Result<(), Error> {
+        while !self.read(|namespace| namespace.index_more()).await? {
+            self.sync().await?;
+        }
+        self.sync().await
+    }
+
+    /// The next numbers in the lists, as far as those are built and committed; `None` at the end. The lists are read without
+    /// the lock, because one that has been worked off is full of the database's records of removals.
+    pub(super) async fn next_listed(&self, walk: &mut ListWalk) -> Result<Option<Vec<u64>>, Error> {
+        let (groups, first, limit) =
+            (walk.groups.clone(), walk.next, base::limits::shrinkable(FILES_PER_PAGE, 1));
+        if first == u64::MAX {
+            return Ok(None);
+        }
+        let inos = self.read_applied(move |store| {
+            let mut inos = BTreeSet::new();
+            for group in groups {
+                let rows = store.scan(&group.list_prefix(), &group.list_key(first), limit)?;
+                inos.extend(
+                    rows.iter().filter_map(|(key, _)| key.last_chunk().copied().map(u64::from_be_bytes)),
+                );
+            }
+            Ok(Vec::from_iter(inos.into_iter().take(limit)))
+        });
+        let inos = inos.await?;
+        walk.next = inos.get(limit - 1).map_or(u64::MAX, |last| last + 1);
+        Ok(Some(inos))
+    }
+
+    /// As [`MetadataServer::next_listed`], for complete lists. It returns the files that still exist.
+    pub(super) async fn next_files(&self, walk: &mut ListWalk) -> Result<Option<Vec<Inode>>, Error> {
+        self.complete_index().await?;
+        match self.next_listed(walk).await? {
+            Some(inos) => self.load(&inos).await.map(Some),
+            None => Ok(None),
+        }
+    }
+}

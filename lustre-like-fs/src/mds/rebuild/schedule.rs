@@ -1,0 +1,274 @@
+//! Finds the objects that need repair, and keeps as many under way as the stores can take.
+//!
+//! The lists of the store index are the queue, so a new leader forgets nothing and no event walks the other files.
+
+use super::plan::{RebuildAction, StoreHealth, StoreStates};
+use super::progress::RepairProgress;
+use crate::error::Error;
+use crate::file_mutex::FileMutex;
+use crate::mds::background::logged;
+use crate::mds::file_groups::FileGroup;
+use crate::mds::file_lists::ListWalk;
+use crate::mds::namespace::ObjectCopies;
+use crate::mds::reads::read_all;
+use crate::mds::server::MetadataServer;
+use crate::mds::throttle::COPIES_PER_STORE;
+use crate::rpc::ObjectId;
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::time::Duration;
+use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
+use tokio::time::{Instant, timeout};
+
+/// The most objects that are under way, however many stores there are.
+const OBJECTS_MAX: usize = 2_048;
+/// If more single files than this wait, the lists are walked instead.
+const FILES_MAX: usize = 1 << 16;
+const FILES_PER_PAGE: usize = 256;
+/// The minimum and maximum of the exponential backoff before failed work is retried.
+const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
+const IDLE_CHECK: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub struct RepairSchedule {
+    /// Files that have just become due. They would wait in their lists until the next walk.
+    due: Mutex<InodeSet>,
+    files_due: Notify,
+    stores_changed: Notify,
+    /// The files that wait for the next retry.
+    failed: Mutex<InodeSet>,
+    /// The objects that are under way, and whether they have become due again.
+    running: Mutex<BTreeMap<ObjectId, bool>>,
+    pub progress: RepairProgress,
+    busy: FileMutex,
+}
+
+#[derive(Default)]
+struct InodeSet {
+    all: bool,
+    inos: BTreeSet<u64>,
+}
+
+impl InodeSet {
+    fn add(&mut self, ino: u64) {
+        self.all |= self.inos.len() >= base::limits::shrinkable(FILES_MAX, 1);
+        self.inos.extend((!self.all).then_some(ino));
+    }
+}
+
+impl RepairSchedule {
+    pub fn add(&self, ino: u64) {
+        self.due.lock().add(ino);
+        self.files_due.notify_one();
+    }
+
+    /// Has all lists walked again.
+    pub fn add_all(&self) {
+        self.due.lock().all = true;
+        self.wake();
+    }
+
+    /// Has the states of the stores looked at.
+    pub fn wake(&self) {
+        self.stores_changed.notify_one();
+    }
+
+    /// Held while an object's copies are added or removed. The top bits of an inode number are free for the stripe.
+    pub(super) async fn lock(&self, object: ObjectId) -> OwnedMutexGuard<()> {
+        self.busy.lock(object.ino ^ u64::from(object.stripe) << 48).await
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Urgency {
+    /// Objects that have one copy in service, and can get another.
+    LastCopy,
+    Any,
+}
+
+impl StoreStates {
+    /// How many objects these stores can repair at a time.
+    pub(super) fn objects_at_once(&self) -> usize {
+        let serving = self.health.keys().filter(|store| self.serves(**store)).count();
+        (serving * COPIES_PER_STORE).clamp(COPIES_PER_STORE, OBJECTS_MAX)
+    }
+
+    /// Whether something can be done about the files of this group now, and what the most urgent of them may be.
+    fn urgency(&self, group: FileGroup) -> Option<Urgency> {
+        match group {
+            FileGroup::OnStore(store) if self.health(store) == StoreHealth::Lost => Some(Urgency::LastCopy),
+            FileGroup::OnStore(store) if self.health(store) == StoreHealth::Draining => Some(Urgency::Any),
+            FileGroup::Stale(store) if self.serves(store) => Some(Urgency::LastCopy),
+            FileGroup::Stale(store) if !self.health.contains_key(&store) => Some(Urgency::Any),
+            FileGroup::Lacking(1) if self.nodes > 1 => Some(Urgency::LastCopy),
+            FileGroup::Lacking(copies) if self.nodes > copies as usize => Some(Urgency::Any),
+            FileGroup::Surplus => Some(Urgency::Any),
+            _ => None,
+        }
+    }
+}
+
+/// Repairs objects until it is dropped.
+pub async fn run(server: &MetadataServer) {
+    let (sender, receiver) = mpsc::channel(1);
+    tokio::join!(biased; work(server, receiver), feed_files(server, &sender), feed_lists(server, &sender));
+}
+
+async fn work(server: &MetadataServer, mut objects: mpsc::Receiver<ObjectId>) {
+    let (repairs, mut running) = (&server.repairs, FuturesUnordered::new());
+    loop {
+        tokio::select! {
+            biased;
+            Some((object, is_done)) = running.next() => {
+                let (object, is_done): (ObjectId, bool) = (object, is_done);
+                let is_due_again = repairs.running.lock().remove(&object) == Some(true);
+                if !is_done {
+                    repairs.failed.lock().add(object.ino);
+                } else if is_due_again {
+                    repairs.add(object.ino);
+                }
+            }
+            Some(object) = objects.recv(), if running.len() < server.tracked.latest().objects_at_once() => {
+                if !*repairs.running.lock().entry(object).and_modify(|again| *again = true).or_default() {
+                    running.push(async move { (object, logged(server.repair(object).await)) });
+                }
+            }
+        }
+    }
+}
+
+async fn feed_files(server: &MetadataServer, objects: &mpsc::Sender<ObjectId>) {
+    loop {
+        let inos = {
+            let mut due = server.repairs.due.lock();
+            Vec::from_iter(std::iter::from_fn(|| due.inos.pop_first()).take(FILES_PER_PAGE))
+        };
+        if inos.is_empty() {
+            server.repairs.files_due.notified().await;
+        } else if !logged(server.feed(&inos, Urgency::Any, objects).await.map(|_| true)) {
+            inos.iter().for_each(|ino| server.repairs.failed.lock().add(*ino));
+        }
+    }
+}
+
+/// Walks the lists again whenever the stores change. What has been repaired has left them, so that costs little.
+async fn feed_lists(server: &MetadataServer, objects: &mpsc::Sender<ObjectId>) {
+    let (repairs, mut retry_at, mut pause) = (&server.repairs, Instant::now(), RETRY[0]);
+    loop {
+        repairs.due.lock().all = false;
+        let stores = logged(server.stores());
+        let (mut walk, mut has_ended) = (pin!(server.walk_lists(&stores, objects)), false);
+        while !repairs.due.lock().all {
+            tokio::select! {
+                biased;
+                is_whole = &mut walk, if !has_ended => {
+                    has_ended = true;
+                    repairs.failed.lock().all |= !logged(is_whole);
+                }
+                _ = timeout(IDLE_CHECK, repairs.stores_changed.notified()) => {}
+            }
+            logged(server.weigh_stores());
+            repairs.progress.sample();
+            if !server.tracked.latest().is_like(&stores) {
+                pause = RETRY[0];
+                break;
+            }
+            let mut failed = repairs.failed.lock();
+            if has_ended && Instant::now() >= retry_at && (failed.all || !failed.inos.is_empty()) {
+                let failed = std::mem::take(&mut *failed);
+                repairs.due.lock().all |= failed.all;
+                failed.inos.into_iter().for_each(|ino| repairs.add(ino));
+                (retry_at, pause) = (Instant::now() + pause, (pause * 2).min(RETRY[1]));
+            }
+        }
+    }
+}
+
+impl MetadataServer {
+    /// Goes through all lists at once, first for the objects with the fewest copies. False if the lists are incomplete.
+    async fn walk_lists(
+        &self,
+        stores: &StoreStates,
+        objects: &mpsc::Sender<ObjectId>,
+    ) -> Result<bool, Error> {
+        let (lists, is_indexed) = self.namespace(|namespace| {
+            let lists =
+                namespace.index.groups.keys().filter_map(|group| Some((*group, stores.urgency(*group)?)));
+            Ok((Vec::from_iter(lists), namespace.is_indexed()))
+        })?;
+        if !lists.is_empty() {
+            self.sync().await?;
+        }
+        let first_pass = async |(group, urgency): &(FileGroup, Urgency)| {
+            let has_others =
+                *urgency == Urgency::Any || self.walk_list(*group, Urgency::LastCopy, objects).await?;
+            Ok(has_others.then_some(*group))
+        };
+        let left = read_all(join_all(lists.iter().map(first_pass)).await)?.into_iter().flatten();
+        read_all(join_all(left.map(|group| self.walk_list(group, Urgency::Any, objects))).await)?;
+        Ok(is_indexed)
+    }
+
+    /// True if it has passed over objects that are less urgent.
+    async fn walk_list(
+        &self,
+        group: FileGroup,
+        urgency: Urgency,
+        objects: &mpsc::Sender<ObjectId>,
+    ) -> Result<bool, Error> {
+        let (mut walk, mut has_others) = (ListWalk::new(vec![group], 0), false);
+        while let Some(inos) = self.next_listed(&mut walk).await? {
+            self.read(|namespace| namespace.prune_list(group, &inos)).await?;
+            has_others |= self.feed(&inos, urgency, objects).await?;
+        }
+        Ok(has_others)
+    }
+
+    /// Hands the objects of these files that need something to the workers. True if some were not urgent enough.
+    async fn feed(
+        &self,
+        inos: &[u64],
+        urgency: Urgency,
+        objects: &mpsc::Sender<ObjectId>,
+    ) -> Result<bool, Error> {
+        let stores = self.tracked.latest();
+        let due = self.read(|namespace| {
+            read_all(inos.iter().map(|&ino| {
+                let (marks, inode) = (namespace.marks_of(ino), namespace.inode(ino)?);
+                // A stale copy may be reinstated or destroyed, if its store serves or has been removed.
+                let marked = marks?
+                    .into_keys()
+                    .filter(|(_, store)| stores.serves(*store) || !stores.health.contains_key(store));
+                let mut due: BTreeMap<ObjectId, Urgency> =
+                    marked.map(|(object, _)| (object, Urgency::Any)).collect();
+                for inode in &inode {
+                    let wanted = namespace.wanted_copies(inode);
+                    let urgency = |copies: &ObjectCopies| match stores.next_step(copies, wanted, &[])? {
+                        RebuildAction::CopyTo(_) if wanted > 1 && stores.serving(copies) == 1 => {
+                            Some(Urgency::LastCopy)
+                        }
+                        _ => Some(Urgency::Any),
+                    };
+                    let copies = namespace.copies_in(inode)?;
+                    due.extend(
+                        copies.iter().filter_map(|copies| Some((copies.object.into(), urgency(copies)?))),
+                    );
+                }
+                Ok(due)
+            }))
+        });
+        let mut has_others = false;
+        for (object, own) in due.await?.into_iter().flatten() {
+            if urgency == Urgency::Any || own == urgency {
+                objects.send(object).await.map_err(|_| Error::Stopped)?;
+            } else {
+                has_others = true;
+            }
+        }
+        Ok(has_others)
+    }
+}

@@ -1,0 +1,101 @@
+//! Holds rebuilds, moves and scrubs to the rate of each store that takes part, and to that of the cluster if it has one.
+
+use super::server::MetadataServer;
+use crate::checksum::BLOCK;
+use crate::error::Error;
+use crate::store_number::StoreNumber;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep_until};
+
+/// The most objects that are copied from or to one store at a time.
+pub const COPIES_PER_STORE: usize = 8;
+/// A store that programs keep busy gets this much less than its rate.
+const BUSY_DIVISOR: u32 = 4;
+/// Time that was not used counts for this long, so that the timer's granularity does not lower the rate.
+const CARRY_OVER: Duration = Duration::from_millis(50);
+
+#[derive(Default)]
+pub struct Throttle {
+    stores: Mutex<HashMap<StoreNumber, Arc<Lane>>>,
+    cluster: Lane,
+}
+
+struct Lane {
+    /// When the bytes so far will have been paid for. Those who wait for the mutex are served in order.
+    paid: tokio::sync::Mutex<Instant>,
+    copies: Arc<Semaphore>,
+}
+
+impl Default for Lane {
+    fn default() -> Lane {
+        Lane { paid: Instant::now().into(), copies: Arc::new(Semaphore::new(COPIES_PER_STORE)) }
+    }
+}
+
+impl Lane {
+    /// The rate is asked for when the turn has come, so that a new setting takes effect at once.
+    async fn pay(&self, bytes: u64, mib_s: impl FnOnce() -> Result<Option<f64>, Error>) -> Result<(), Error> {
+        let mut paid = self.paid.lock().await;
+        let Some(mib_s) = mib_s()? else { return Ok(()) };
+        let now = Instant::now();
+        *paid = now.checked_sub(CARRY_OVER).unwrap_or(now).max(*paid)
+            + Duration::from_secs_f64(bytes as f64 / f64::from(1 << 20) / mib_s);
+        if *paid > now {
+            sleep_until(*paid).await;
+        }
+        Ok(())
+    }
+}
+
+impl Throttle {
+    fn lane(&self, store: StoreNumber) -> Arc<Lane> {
+        self.stores.lock().entry(store).or_default().clone()
+    }
+
+    /// Waits until the stores can take part in one more copy. They are taken in order, so no two wait for each other.
+    pub async fn admit(&self, stores: &BTreeSet<StoreNumber>) -> Vec<OwnedSemaphorePermit> {
+        let mut permits = Vec::new();
+        for store in stores {
+            permits.extend(self.lane(*store).copies.clone().acquire_owned().await);
+        }
+        permits
+    }
+}
+
+impl MetadataServer {
+    /// Returns when each of the stores has had the time for a step that has gone through so many bytes.
+    pub(super) async fn pay_for(&self, stores: &BTreeSet<StoreNumber>, bytes: u64) -> Result<(), Error> {
+        let bytes = bytes.max(BLOCK);
+        let of_store = async |store: &StoreNumber| {
+            let rate = || {
+                let rate = self.namespace(|namespace| Ok(namespace.index.storage.store_rebuild_mib_s()))?;
+                Ok(Some(
+                    f64::from(rate) / f64::from(if self.reports.is_busy(*store) { BUSY_DIVISOR } else { 1 }),
+                ))
+            };
+            self.throttle.lane(*store).pay(bytes, rate).await
+        };
+        let rate = || self.namespace(|namespace| Ok(namespace.index.cluster_rebuild_mib_s().map(f64::from)));
+        let (stores, cluster) = tokio::join!(biased; join_all(stores.iter().map(of_store)), self.throttle.cluster.pay(bytes, rate));
+        stores.into_iter().chain([cluster]).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lane_keeps_its_rate_for_large_and_tiny_steps() {
+        for step in [4 << 10, 4 << 20] {
+            let (lane, started) = (Lane::default(), Instant::now());
+            join_all((0..(40 << 20) / step).map(|_| lane.pay(step, || Ok(Some(20.0))))).await;
+            assert!((1_999..2_010).contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
+        }
+    }
+}
