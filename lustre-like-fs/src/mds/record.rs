@@ -227,6 +227,9 @@ pub(crate) struct NodeRecord {
     /// As in its [`crate::rpc::Registration`].
     #[prost(bool, tag = "20")]
     pub is_unlisted: bool,
+    /// The node has lost its vote in the cluster while it was away. It stays a member of the metadata's group all the same.
+    #[prost(bool, tag = "21")]
+    pub keeps_metadata: bool,
 }
 
 /// What is known of an object besides its inode. No cache lock covers it, so it can change while the file is written.

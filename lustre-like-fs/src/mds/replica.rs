@@ -2,10 +2,14 @@
 //!
 //! A member whose disk fails or is full ends, and is opened again until that succeeds. A leader whose disk hangs resigns.
 
+mod archive;
+mod catch_up;
+mod full_copy;
 pub mod group;
 pub mod machine;
 pub mod reserve;
 mod salvage;
+mod sources;
 mod storage;
 mod transfer;
 mod witness;
@@ -19,7 +23,9 @@ use crate::error::Error;
 use crate::identity::{StoreKind, StoreRegistry};
 use crate::peers::Peers;
 use crate::rpc::{self, GroupCall, GroupRequest, GroupResponse, MetadataRequest, MetadataResponse, PROTOCOL};
+use archive::Archive;
 use base::NodeId;
+use catch_up::MemberCopy;
 use fabric::{Message, Peer, Reply, Service};
 use machine::{AppliedPosition, MetadataStateMachine};
 use parking_lot::Mutex;
@@ -27,14 +33,15 @@ use prost::Message as _;
 use replog::{Handle, Transport};
 use reserve::SpaceReserve;
 use rustix::io::Errno;
+use sources::{GroupSources, MemberLink};
 use std::convert::Infallible;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
-use transfer::{SnapshotExports, SnapshotFetcher};
+use transfer::SnapshotExports;
 use witness::RollbackDetector;
 
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
@@ -83,7 +90,9 @@ pub struct RunningMember {
     witness: RollbackDetector,
     generation: u64,
     exports: SnapshotExports,
-    /// A send on this channel cancels a running snapshot fetch.
+    archive: Arc<Archive>,
+    link: Arc<MemberLink>,
+    /// A send on this channel cancels a running catch-up.
     closing: watch::Sender<()>,
 }
 
@@ -167,7 +176,7 @@ impl Replica {
                 _ = stopping.wait_for(|stopping| *stopping) => None,
                 _ = invited.wait_for(|invited| *invited > generation), if member.is_ok() => None,
                 () = sleep(REOPEN_PAUSE), if may_heal => None,
-                why = self.take_part(member.iter().flatten().next()) => Some(why),
+                why = self.take_part(member.iter().flatten().next()) => why,
             };
             if let Ok(Some(member)) = member {
                 self.close(member).await;
@@ -211,16 +220,16 @@ impl Replica {
         let Some((disk, Some(generation))) = opened else { return Ok(None) };
         let store = registry.id(StoreKind::Metadata).ok_or(Errno::NOENT)?;
         let witness = RollbackDetector::open(&directory, registry.path(), store, generation)?;
-        let (voters, (closing, open)) = (Arc::new(OnceLock::new()), watch::channel(()));
-        let fetcher =
-            SnapshotFetcher { generation, peers: self.peers.clone(), runtime, voters: voters.clone(), open };
+        let (link, (closing, open)) = (Arc::new(MemberLink::default()), watch::channel(()));
+        let sources = GroupSources { peers: self.peers.clone(), runtime, link: link.clone(), open };
+        let archive = Arc::new(Archive::open(&directory, generation));
+        let copy = MemberCopy::open(generation, disk.clone(), archive.clone())?;
         let dir = storage::log_dir(&directory, generation);
         let start =
             replog::StartOptions { log: generation, node, dir: dir.clone(), tune, on_thread_start: || () };
-        let log =
-            replog::start(start, self.exchange.clone(), MetadataStateMachine::new(disk.clone(), fetcher)?);
+        let log = replog::start(start, self.exchange.clone(), MetadataStateMachine::new(copy, sources));
         let log = log.map_err(Error::log(&dir))?;
-        let _ = voters.set(log.voters());
+        let _ = link.log.set(log.clone());
         let reserve = Arc::new(SpaceReserve::new(directory.clone(), disk.clone()));
         Ok(Some(RunningMember {
             log,
@@ -230,6 +239,8 @@ impl Replica {
             witness,
             generation,
             exports: SnapshotExports::default(),
+            archive,
+            link,
             closing,
         }))
     }
@@ -252,8 +263,8 @@ impl Replica {
         self.server.lock().take().inspect(|server| server.stop());
     }
 
-    /// Leads whenever the member is elected. Returns why its log has ended.
-    async fn take_part(&self, member: Option<&Arc<RunningMember>>) -> String {
+    /// Leads whenever the member is elected. Returns why its log has ended; `None` if that was for a full copy, which is done.
+    async fn take_part(&self, member: Option<&Arc<RunningMember>>) -> Option<String> {
         let Some(member) = member else { return std::future::pending().await };
         let (mut leadership, mut ended) = (member.log.leadership(), member.log.ended());
         let lead = async {
@@ -285,7 +296,7 @@ impl Replica {
                 }
             }
         };
-        tokio::select! {
+        Some(tokio::select! {
             why = lead => why,
             why = damaged => why,
             Err(error) = keep_space(member) => error.to_string(),
@@ -294,13 +305,13 @@ impl Replica {
             why = ended.wait_for(Option::is_some) => {
                 let why = why.ok().and_then(|why| why.clone()).unwrap_or_default();
                 if ![replog::CONTRADICTED, machine::DIVERGED].iter().any(|sign| why.contains(sign)) {
-                    return why;
+                    return member.link.left.lock().clone().map_or(Some(why), Result::err);
                 }
                 self.has_diverged.send_replace(true);
                 machine::DIVERGED.into()
             }
             why = self.diverged() => why.into(),
-        }
+        })
     }
 
     /// Serves as leader for one term. Returns why it could not go on.
@@ -347,21 +358,29 @@ impl Replica {
                 let members = members.iter().map(|member| member.node.0).collect();
                 Ok(GroupResponse { is_leader: self.server.lock().is_some(), members, ..Default::default() })
             }
-            GroupCall::Join(generation) => self.join(generation).await,
+            GroupCall::Join(generation) => self.join(from, generation).await,
             GroupCall::Diverged(generation) => {
                 current().filter(|member| member.generation == generation).ok_or(Errno::STALE)?;
                 self.has_diverged.send_replace(true);
                 Ok(GroupResponse::default())
             }
             GroupCall::ReadSnapshot(cursor) => {
-                let member = current().ok_or(Errno::STALE)?;
-                let page = spawn_blocking(move || member.exports.page(&member.disk, from, &cursor));
-                page.await.map_err(|_| Error::Stopped)?
+                serve(current(), move |member| member.exports.page(&member.disk, from, &cursor)).await
+            }
+            GroupCall::ReadArchive(cursor) => {
+                serve(current(), move |member| sources::serve_archive(&member.disk, &member.archive, cursor))
+                    .await
+            }
+            GroupCall::ReadRange(cursor) => {
+                serve(current(), move |member| {
+                    sources::serve_range(&member.disk, &cursor, transfer::PAGE_BYTES)
+                })
+                .await
             }
         }
     }
 
-    async fn join(&self, generation: u64) -> Result<GroupResponse, Error> {
+    async fn join(&self, leader: NodeId, generation: u64) -> Result<GroupResponse, Error> {
         self.invited
             .send_if_modified(|invited| std::mem::replace(invited, generation.max(*invited)) < generation);
         let is_decided = |member: &Result<Option<Arc<RunningMember>>, String>| {
@@ -370,6 +389,7 @@ impl Replica {
         let member = self.member.subscribe().wait_for(is_decided).await.map_err(|_| Error::Stopped)?.clone();
         let member =
             member.ok().flatten().filter(|member| member.generation == generation).ok_or(Errno::IO)?;
+        *member.link.leader.lock() = Some(leader);
         let applied = AppliedPosition::of(&member.disk)?.filter(|applied| applied.generation == generation);
         let (disk, index) =
             (member.log.member().disk.0.to_le_bytes().into(), applied.map(|applied| applied.index));
@@ -380,6 +400,14 @@ impl Replica {
             ..GroupResponse::default()
         })
     }
+}
+
+async fn serve(
+    member: Option<Arc<RunningMember>>,
+    read: impl FnOnce(&RunningMember) -> sources::Answer + Send + 'static,
+) -> sources::Answer {
+    let member = member.ok_or(Errno::STALE)?;
+    spawn_blocking(move || read(&member)).await.map_err(|_| Error::Stopped)?
 }
 
 /// Increments the rollback-detection counter (see `witness`) whenever the store has changed.
@@ -410,6 +438,7 @@ async fn keep_space(member: &Arc<RunningMember>) -> Result<Infallible, Error> {
             if AppliedPosition::of(&this.disk)?.is_some() {
                 salvage::discard_damaged(&this.directory);
             }
+            this.archive.set_paused(this.reserve.is_tight());
             this.reserve.maintain()
         });
         let is_tight = maintained.await.map_err(|_| Error::Stopped)??;

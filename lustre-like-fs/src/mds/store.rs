@@ -130,9 +130,18 @@ impl Snapshot {
         Ok(self.view.get(&self.rows, key)?.map(|value| value.to_vec()))
     }
 
-    /// The rows from this key on, until their total size reaches `bytes`.
-    pub fn page(&self, from: &[u8], mut bytes: usize) -> Result<Vec<Row>, Error> {
-        let (mut rows, mut page) = (self.view.range(&self.rows, from.to_vec()..), Vec::new());
+    fn range(&self, from: &[u8], end: Option<&[u8]>) -> fjall::Iter {
+        let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.to_vec()));
+        self.view.range::<Vec<u8>, _>(&self.rows, (Bound::Included(from.to_vec()), end))
+    }
+
+    pub fn last_key(&self, from: &[u8], end: Option<&[u8]>) -> Result<Option<Vec<u8>>, Error> {
+        Ok(self.range(from, end).next_back().map(|row| row.key()).transpose()?.map(|key| key.to_vec()))
+    }
+
+    /// The first rows of a range, until their total size reaches `bytes`.
+    pub fn page(&self, from: &[u8], end: Option<&[u8]>, mut bytes: usize) -> Result<Vec<Row>, Error> {
+        let (mut rows, mut page) = (self.range(from, end), Vec::new());
         while bytes > 0
             && let Some(guard) = rows.next()
         {

@@ -245,7 +245,7 @@ impl MetadataServer {
                     .filter(|(_, store)| stores.serves(*store) || !stores.health.contains_key(store));
                 let mut due: BTreeMap<ObjectId, Urgency> =
                     marked.map(|(object, _)| (object, Urgency::Any)).collect();
-                for inode in &inode {
+                if let Some(inode) = &inode {
                     let wanted = namespace.wanted_copies(inode);
                     let urgency = |copies: &ObjectCopies| match stores.next_step(copies, wanted, &[])? {
                         RebuildAction::CopyTo(_) if wanted > 1 && stores.serving(copies) == 1 => {

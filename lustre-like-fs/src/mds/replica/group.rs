@@ -1,19 +1,23 @@
 //! The leader keeps the group at its size. It prefers the cluster's voters, so that both have a quorum or lack it together.
+//! The operator's choice comes first, and a member that is away keeps its place for the rebuild delay.
 
 use super::RunningMember;
 use super::machine::{AppliedPosition, MetadataStateMachine};
 use super::reserve::{self, SpaceBudget, SpaceReserve};
 use crate::admin::MetadataRole;
 use crate::error::Error;
+use crate::mds::record::NodeRecord;
 use crate::mds::server::MetadataServer;
 use crate::rpc::GroupCall;
 use base::NodeId;
+use membership::View;
 use replog::{DiskId, Voters};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::time::Instant;
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum and maximum pause between checks of the group. It doubles while nothing changes.
@@ -61,9 +65,10 @@ pub async fn maintain(server: &MetadataServer, member: &RunningMember) {
     let applied = || AppliedPosition::of(&member.disk).ok().flatten().map(|applied| applied.index);
     let (mut views, mut pause, mut index) = (server.peers.watch(), PAUSE[0], applied());
     server.group.lock().leader = Arc::downgrade(&member.reserve);
+    let mut absences = BTreeMap::new();
     loop {
         views.mark_unchanged();
-        match adjust(server, member, std::mem::replace(&mut index, applied())).await {
+        match adjust(server, member, std::mem::replace(&mut index, applied()), &mut absences).await {
             Ok(true) => pause = PAUSE[0],
             Ok(false) => pause = (pause * 2).min(PAUSE[1]),
             Err(error) => tracing::debug!(%error, "the metadata's group stays as it is for now"),
@@ -79,24 +84,56 @@ pub async fn maintain(server: &MetadataServer, member: &RunningMember) {
     }
 }
 
+/// The nodes that may be members, best first.
+fn ranked_nodes(server: &MetadataServer, view: &View, present: &Voters) -> Result<Vec<NodeId>, Error> {
+    server.namespace(|namespace| {
+        let mut ranked = Vec::new();
+        for row in view.nodes.iter().filter(|row| !row.is_diskless()) {
+            let (node, record) = (row.node_id(), namespace.node(row.node_id()));
+            let (is_member, votes) =
+                (present.members().iter().any(|member| member.node == node), view.voters.contains(&row.id));
+            let keeps_metadata = is_member && !votes && (record.keeps_metadata || !row.is_alive());
+            if keeps_metadata != record.keeps_metadata {
+                namespace.put_node(node, NodeRecord { keeps_metadata, ..record })?;
+            }
+            let is_named = namespace.index.storage.metadata_nodes.contains(&row.id);
+            ranked.extend(
+                (!record.draining).then_some((Reverse((is_named, votes || keeps_metadata, is_member)), node)),
+            );
+        }
+        ranked.sort();
+        Ok(ranked.into_iter().map(|(_, node)| node).collect())
+    })
+}
+
 /// True if it changed the group. A copy counts if it has reached `index`, where the leader was at its last look: an older one
-/// may be about to be fetched again.
-async fn adjust(server: &MetadataServer, member: &RunningMember, index: Option<u64>) -> Result<bool, Error> {
+/// may be about to be fetched again. `absences` has the time at which each member was first missed.
+async fn adjust(
+    server: &MetadataServer,
+    member: &RunningMember,
+    index: Option<u64>,
+    absences: &mut BTreeMap<NodeId, Instant>,
+) -> Result<bool, Error> {
     let (view, present) = (server.peers.view(), member.log.voters().borrow().clone());
-    let (size, mut nodes) = server.with(|core| {
-        let namespace = &core.coordinator.namespace;
-        let nodes =
-            view.nodes.iter().filter(|row| !row.is_diskless() && !namespace.node(row.node_id()).draining);
-        Ok((namespace.index.settings.metadata_copies() as usize, nodes.collect::<Vec<_>>()))
-    })?;
+    let settings = server.namespace(|namespace| Ok(namespace.index.settings))?;
+    let (size, nodes) = (settings.metadata_copies() as usize, ranked_nodes(server, &view, &present)?);
     let known = |node| present.members().into_iter().find(|member| member.node == node);
-    nodes.sort_by_key(|row| {
-        (Reverse((view.voters.contains(&row.id), known(row.node_id()).is_some())), row.id)
-    });
+    let is_alive = |node| view.node(node).is_some_and(|row| row.is_alive());
+    absences.retain(|node, _| !is_alive(*node));
     let (mut chosen, mut spare_bytes, written) = (Vec::new(), BTreeMap::new(), member.disk.written_bytes());
-    for node in nodes.iter().filter(|row| row.is_alive()).map(|row| row.node_id()) {
+    for &node in &nodes {
         if chosen.len() == size {
             break;
+        }
+        if !is_alive(node) {
+            let is_expected = |_: &replog::Member| {
+                absences.entry(node).or_insert_with(Instant::now).elapsed().as_secs()
+                    < settings.rebuild_delay_s().into()
+            };
+            chosen.extend(
+                known(node).filter(is_expected).map(|member| MemberCandidate { member, has_copy: None }),
+            );
+            continue;
         }
         match server.peers.group(node, GroupCall::Join(member.generation), JOIN_TIMEOUT).await {
             Ok(reply) if is_beyond_log(member, reply.index).await? => {
@@ -115,8 +152,9 @@ async fn adjust(server: &MetadataServer, member: &RunningMember, index: Option<u
             Err(_) => chosen.extend(known(node).map(|member| MemberCandidate { member, has_copy: None })),
         }
     }
+    chosen.sort_by_key(|chosen| !is_alive(chosen.member.node));
     // Keep a current voter unless another node can replace it.
-    for &member in present.voters.iter().filter(|member| nodes.iter().any(|row| row.id == member.node.0)) {
+    for &member in present.voters.iter().filter(|member| nodes.contains(&member.node)) {
         if chosen.len() < size && chosen.iter().all(|other| other.member.node != member.node) {
             chosen.push(MemberCandidate { member, has_copy: None });
         }

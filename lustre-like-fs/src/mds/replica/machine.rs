@@ -1,14 +1,15 @@
 //! The Raft state machine: it writes the leader's batches to this member's database.
 //!
 //! The database records the index of its last entry and is not synced for each: the log replays the rest. A Raft
-//! snapshot is only such an index. A member whose database is behind it streams the records from another.
+//! snapshot is only such an index. A member whose database is behind it catches up from the others.
 
-use super::transfer::SnapshotFetcher;
+use super::catch_up::MemberCopy;
+use super::sources::GroupSources;
 use crate::error::Error;
 use crate::mds::change::decode;
 use crate::mds::record::APPLIED;
-use crate::mds::store::{Batch, DiskStore, Store};
-use crate::rpc::MetadataRow;
+use crate::mds::store::{Batch, Store};
+use crate::rpc::{ArchivedEntry, MetadataRow};
 use bytes::Bytes;
 use prost::Message;
 use replog::{Index, StateMachine};
@@ -58,12 +59,23 @@ impl AppliedPosition {
         if index.0 <= self.index {
             return Ok(false);
         }
+        let rows = self.step(index, entry)?;
+        let fits = rows.is_some();
+        self.commit(store, rows.unwrap_or_default()).map(|()| fits)
+    }
+
+    /// Moves on to the entry at `index`. Returns its rows, unless they were computed on another entry.
+    pub fn step(&mut self, index: Index, entry: &[u8]) -> Result<Option<Batch>, Error> {
         self.checksum = Some(crc_fast::crc32_iscsi(entry));
         let entry: LogEntry = decode(APPLIED, entry)?;
-        let fits = entry.previous == self.index;
-        let rows = entry.rows.into_iter().filter(|_| fits).map(|row| (row.key, row.value));
-        self.index = index.0;
-        self.commit(store, rows.collect()).map(|()| fits)
+        let fits = entry.previous == std::mem::replace(&mut self.index, index.0);
+        Ok(fits.then(|| entry.rows.into_iter().map(|row| (row.key, row.value)).collect()))
+    }
+
+    /// Whether `next` comes right after this position, in the same history.
+    pub fn is_followed_by(&self, next: &ArchivedEntry) -> bool {
+        next.prior_index == self.index
+            && self.checksum.zip(next.prior_checksum).is_none_or(|(own, other)| own == other)
     }
 }
 
@@ -86,27 +98,25 @@ impl LogReplay {
 }
 
 pub struct MetadataStateMachine {
-    disk: DiskStore,
-    /// `None` while the database is incomplete, or of another generation.
-    applied: Option<AppliedPosition>,
+    copy: MemberCopy,
     replay: LogReplay,
-    fetcher: SnapshotFetcher,
+    sources: GroupSources,
 }
 
 impl MetadataStateMachine {
-    pub fn new(disk: DiskStore, fetcher: SnapshotFetcher) -> Result<MetadataStateMachine, Error> {
-        let applied = AppliedPosition::of(&disk)?.filter(|applied| applied.generation == fetcher.generation);
-        Ok(MetadataStateMachine { disk, applied, replay: LogReplay::default(), fetcher })
+    pub fn new(copy: MemberCopy, sources: GroupSources) -> MetadataStateMachine {
+        MetadataStateMachine { copy, replay: LogReplay::default(), sources }
     }
 
     pub fn index(&self) -> Option<u64> {
-        self.applied.map(|applied| applied.index)
+        self.copy.applied.map(|applied| applied.index)
     }
 
-    fn fetch(&mut self, least: u64) -> Result<(), String> {
+    fn catch_up(&mut self, least: u64) -> Result<(), String> {
         self.replay.reached = least;
-        self.applied = Some(self.fetcher.fetch(&mut self.disk, least).map_err(|error| error.to_string())?);
-        Ok(())
+        let result = self.copy.catch_up(&self.sources, least).map_err(|error| error.to_string());
+        self.sources.link.left.lock().iter_mut().for_each(|left| *left = result.clone());
+        result
     }
 }
 
@@ -120,22 +130,21 @@ impl StateMachine for MetadataStateMachine {
     }
 
     fn try_apply(&mut self, index: Index, command: &[u8]) -> Result<Bytes, String> {
-        let Some(applied) = &mut self.applied else { return self.fetch(index.0).map(|()| Bytes::new()) };
-        if !self.replay.follow(*applied, index.0, command) {
+        let Some(applied) = self.copy.applied else { return self.catch_up(index.0).map(|()| Bytes::new()) };
+        if !self.replay.follow(applied, index.0, command) {
             return Err(DIVERGED.into());
         }
-        let fits = applied.advance(&mut self.disk, index, command).map_err(|error| error.to_string())?;
+        let fits =
+            self.copy.apply(index, Bytes::copy_from_slice(command)).map_err(|error| error.to_string())?;
         Ok(if fits { ACCEPTED.into() } else { Bytes::new() })
     }
 
     fn try_snapshot(&mut self) -> Result<Bytes, String> {
-        self.disk.persist().all().map(|()| self.snapshot()).map_err(|error| error.to_string())
+        self.copy.disk.persist().all().map(|()| self.snapshot()).map_err(|error| error.to_string())
     }
 
     fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
-        let least = u64::decode(snapshot).map_err(|error| error.to_string())?;
-        self.replay.reached = least;
-        if self.index() < Some(least) { self.fetch(least) } else { Ok(()) }
+        self.catch_up(u64::decode(snapshot).map_err(|error| error.to_string())?)
     }
 }
 

@@ -85,12 +85,13 @@ impl DiskUsage {
     }
 }
 
-/// Gives the file's space to a store that is about to be opened after a failure, or on a full disk.
+/// Gives the space of the file and of the archive to a store that is about to be opened after a failure, or on a full disk.
 pub fn release_if_needed(directory: &Path, has_failed: bool) {
     if has_failed
         || space::of(directory).is_ok_and(|disk| disk.available < space::metadata_reserve(disk.total))
     {
         let _ = fs::remove_file(directory.join(FILE));
+        let _ = fs::remove_dir_all(directory.join(super::archive::DIRECTORY));
     }
 }
 
@@ -113,6 +114,10 @@ impl SpaceReserve {
         let disk = space::of(&self.directory).ok().filter(|disk| disk.total > 0)?;
         let work = (2 * self.disk.buffered_bytes() + self.disk.table_bytes()).min(WORK_BYTES_MAX);
         Some(DiskUsage { total: disk.total, available: disk.available, held, work })
+    }
+
+    pub fn is_tight(&self) -> bool {
+        self.usage().is_some_and(DiskUsage::is_tight)
     }
 
     pub fn written_bytes(&self) -> u64 {
