@@ -1,5 +1,6 @@
 //! A node's configuration: `node.toml` in its state directory, every key with its unit and default.
 
+mod disks;
 mod fences;
 mod gpus;
 mod keys;
@@ -51,6 +52,9 @@ pub struct NodeConfig {
     /// Cores that this node gives to the cluster. Default: all it has.
     #[serde(default = "default_cpus")]
     pub cpus: u32,
+    /// Numbers of the processors that programs leave to the daemons. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reserved_cpus: Vec<u32>,
     /// Memory that this node gives to the cluster, MiB. Default: all it has.
     #[serde(default = "default_memory")]
     pub memory_mib: u64,
@@ -67,6 +71,9 @@ pub struct NodeConfig {
     /// Directory of this node's object store. Default `ost` in the state directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ost_dir: Option<PathBuf>,
+    /// Directories of this node's object stores, one on each disk, in place of `ost_dir`. At most 256.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ost_dirs: Vec<PathBuf>,
     /// Directory of the metadata store. Default `mdt` in the state directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mdt_dir: Option<PathBuf>,
@@ -79,6 +86,9 @@ pub struct NodeConfig {
     /// The bound on the filesystem's cache of metadata and small files, MiB, from 1 to 4096. Default 192.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_mib: Option<usize>,
+    /// The cache of the metadata store, MiB, from 1 to 1048576. Default: a sixteenth of `memory_mib`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metadata_cache_mib: Option<usize>,
     /// Whether the object store keeps large files out of the page cache until their second read. Default `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drop_behind: Option<bool>,
@@ -226,9 +236,15 @@ impl NodeConfig {
         if let Some(mib) = self.buffer_mib.filter(|mib| !(32..=65_536).contains(mib)) {
             return wrong(format!("buffer_mib = {mib}: must be from 32 to 65536"));
         }
-        if self.ost_dir.is_some() && self.ost_dir == self.mdt_dir {
-            return wrong("ost_dir and mdt_dir are the same: each store needs a directory of its own".into());
+        if let Some(mib) = self.metadata_cache_mib.filter(|mib| !(1..=1 << 20).contains(mib)) {
+            return wrong(format!("metadata_cache_mib = {mib}: must be from 1 to 1048576"));
         }
+        if let Some(cpu) =
+            self.reserved_cpus.iter().find(|cpu| **cpu as usize >= rustix::thread::CpuSet::MAX_CPU)
+        {
+            return wrong(format!("reserved_cpus: there is no processor {cpu}; `lscpu -e` lists them"));
+        }
+        disks::check(self.ost_dir.as_deref(), &self.ost_dirs, self.mdt_dir.as_deref())?;
         self.gpus.iter().try_for_each(GpuConfig::check)?;
         fences::check(&self.fence, self.watchdog.as_ref())?;
         self.check_links()
@@ -301,6 +317,10 @@ impl StateDir {
     /// The metadata store.
     pub fn mdt_dir(&self, config: &NodeConfig) -> PathBuf {
         config.mdt_dir.clone().unwrap_or_else(|| self.0.join("mdt"))
+    }
+    /// Whether this is a node of a local cluster, which shares its machine and its disk with the others.
+    pub(crate) fn is_local(&self) -> bool {
+        ["cluster.json", "local.log"].iter().any(|file| self.0.with_file_name(file).exists())
     }
     /// The object store.
     pub fn ost_dir(&self, config: &NodeConfig) -> PathBuf {

@@ -44,7 +44,10 @@ pub struct LocalConfig {
     /// Made-up GPUs of each node.
     #[serde(default)]
     pub gpus: u32,
-    /// Size limit of each node's object store, bytes; 0: none.
+    /// Object stores of each node; 0 counts as 1.
+    #[serde(default)]
+    pub disks: u32,
+    /// Size limit of each object store, bytes; 0: none.
     pub ost_bytes: u64,
     /// Whether the nodes share memory.
     pub shm: bool,
@@ -106,6 +109,11 @@ impl LocalConfig {
             )));
         }
         Ok(())
+    }
+
+    fn store_dirs(&self, state: &StateDir) -> Vec<PathBuf> {
+        let others = (1..self.disks).map(|disk| format!("ost{disk}"));
+        std::iter::once("ost".into()).chain(others).map(|name| state.0.join(name)).collect()
     }
 
     /// Node `k`'s state directory.
@@ -321,6 +329,7 @@ mod tests {
             pid_region: 16_384,
             cpus: 2,
             gpus: 0,
+            disks: 1,
             ost_bytes: 0,
             shm: true,
             timeouts: TimeoutFlags::default(),

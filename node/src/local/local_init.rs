@@ -315,14 +315,18 @@ impl LocalInit {
     }
 
     fn limit_store(&self, state: &StateDir) -> Result<(), Error> {
-        if self.plan.ost_bytes == 0 {
+        if self.plan.ost_bytes == 0 && self.plan.disks <= 1 {
             return Ok(());
         }
-        let dir = state.0.join("ost");
-        std::fs::create_dir_all(&dir).map_err(Error::step("make the object store"))?;
         let size = std::ffi::CString::new(format!("size={}", self.plan.ost_bytes)).expect("no zero byte");
-        mount("ost", &dir, "tmpfs", MountFlags::empty(), size.as_c_str())
-            .map_err(Error::step("mount the object store"))
+        for dir in self.plan.store_dirs(state) {
+            std::fs::create_dir_all(&dir).map_err(Error::step("make the object store"))?;
+            if self.plan.ost_bytes > 0 {
+                mount("ost", &dir, "tmpfs", MountFlags::empty(), size.as_c_str())
+                    .map_err(Error::step("mount the object store"))?;
+            }
+        }
+        Ok(())
     }
 
     /// Waits until the `ssid` of node `k` listens. If it never does, `wait_until_up` reports that.

@@ -138,7 +138,10 @@ pub struct Up {
     /// Make up this many GPUs on each node, for trying the batch queue. They are device files without a driver.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=64))]
     gpus: u32,
-    /// Keep each node's object store in memory, limited to this many MiB [default: on disk].
+    /// Give each node this many object stores, as if it had so many disks.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+    disks: u32,
+    /// Keep each object store in memory, limited to this many MiB [default: on disk].
     #[arg(long)]
     ost_mib: Option<u64>,
     /// Use the network between nodes instead of shared memory.
@@ -185,6 +188,9 @@ impl NodeOptions {
             speed: self.speed,
             mount: "/ssi".into(),
             ost_dir: None,
+            ost_dirs: Vec::new(),
+            metadata_cache_mib: None,
+            reserved_cpus: Vec::new(),
             mdt_dir: None,
             storage: self.no_storage.then_some(false),
             buffer_mib: None,
@@ -283,6 +289,7 @@ impl Up {
             pid_region: self.pid_region,
             cpus: self.cpus.unwrap_or_else(config::default_cpus),
             gpus: self.gpus,
+            disks: self.disks,
             ost_bytes: self.ost_mib.unwrap_or(0) << 20,
             shm: !self.no_shm,
             timeouts: self.timeouts,

@@ -165,7 +165,10 @@ fn create(
     let creation = Creation {
         source,
         excluded,
-        stores: config.into_iter().flat_map(|config| [config.ost_dir, config.mdt_dir]).flatten().collect(),
+        stores: config
+            .into_iter()
+            .flat_map(|config| config.ost_dirs.into_iter().chain(config.ost_dir).chain(config.mdt_dir))
+            .collect(),
         placements: paths.changes(),
         room: space.iter().map(|store| store.free).sum::<u64>() / u64::from(copies.max(1)),
         profile: crate::daemon::view::environment::profile(""),

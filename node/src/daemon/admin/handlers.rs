@@ -237,7 +237,11 @@ impl DataHandler {
             Striping::File(layout) => Layout {
                 size: layout.stripe_size,
                 count: layout.count(),
-                nodes: layout.osts,
+                nodes: layout
+                    .osts
+                    .iter()
+                    .map(|store| lustre_like_fs::local::StoreNumber(*store).node().0)
+                    .collect(),
                 directory: false,
             },
             Striping::Directory(None) => {
