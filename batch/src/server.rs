@@ -56,6 +56,8 @@ pub struct Config {
     pub job_rules: Arc<pm::batch_job::JobRules>,
     /// The node's GPUs.
     pub gpus: Vec<Gpu>,
+    /// The processors that no job gets.
+    pub reserved_cpus: Vec<u32>,
     /// The cluster table, in which the node enters its GPUs and may drain itself.
     pub membership: membership::Handle,
 }

@@ -40,7 +40,7 @@ pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
     crate::sys::set_up_signals();
     // A session without a terminal, so that no device's job control reaches it.
     let _ = rustix::process::setsid();
-    rustix::process::setpriority_process(None, rustix::process::getpriority_process(None)?.max(0))?;
+    pm::sys::isolation::leave_daemon_priority()?;
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.max_blocking_threads(THREADS_MAX).enable_all().build()
 }

@@ -110,7 +110,7 @@ impl Runner {
     fn start(directory: PathBuf, id: RecordId) -> io::Result<Runner> {
         let _ = rustix::thread::set_name(c"ssi-service");
         // Services must not inherit the daemon's priority.
-        rustix::process::setpriority_process(None, rustix::process::getpriority_process(None)?.max(0))?;
+        pm::sys::isolation::leave_daemon_priority()?;
         // A process that had migrated would survive its node, beside its replacement.
         pm::rights::MovePolicy::Pinned.set(0)?;
         crate::mark::set(id)

@@ -16,6 +16,7 @@ mod monitor;
 mod mounts;
 mod path_test;
 mod programs;
+mod protection;
 pub mod setup;
 pub mod shadow;
 mod stderr;

@@ -179,6 +179,7 @@ impl Supervisor {
     /// The node view could not be created.
     pub fn run(mut self) -> Result<(), Error> {
         sys::set_name(c"ssi-keeper");
+        crate::protection::from_oom_killer();
         crate::daemon::start_logging();
         let signals = SignalFd::block(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
             .map_err(Error::step("block signals"))?;
@@ -353,7 +354,8 @@ impl Supervisor {
         crate::daemon::view::environment::write_files(&self.state.run_dir(), &Default::default());
         self.incarnation = pid_file::next_incarnation(&self.state, self.config.node_id(), self.incarnation);
         let config = self.init_config(self.incarnation)?;
-        let pid = pm::init::spawn(&config).map_err(|e| DaemonError::StartView { error: e })?;
+        let pid = crate::protection::without_reserved_cpus(&self.config, || pm::init::spawn(&config))?;
+        let pid = pid.map_err(|e| DaemonError::StartView { error: e })?;
         self.init = Pid::from_raw(pid.cast_signed());
         self.store_pid_file();
         Ok(())

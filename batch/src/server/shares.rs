@@ -58,11 +58,12 @@ pub struct Shares {
     lingering: Mutex<BTreeSet<JobNumber>>,
 }
 
-fn own_cpus() -> Vec<u32> {
+fn own_cpus(reserved: &[u32]) -> Vec<u32> {
     let Ok(allowed) = rustix::thread::sched_getaffinity(None) else { return Vec::new() };
     let mut cpus: Vec<u32> = (0..rustix::thread::CpuSet::MAX_CPU)
         .filter(|cpu| allowed.is_set(*cpu))
         .map(|cpu| cpu as u32)
+        .filter(|cpu| !reserved.contains(cpu))
         .collect();
     cpus.sort_by_cached_key(|cpu| {
         let read =
@@ -100,7 +101,8 @@ impl Shares {
             tracing::warn!("cannot update {}: {error}", file.display());
         }
         let (locks, lingering) = Default::default();
-        let shares = Shares { config, router, sweeper, cpus: own_cpus(), locks, lingering };
+        let shares =
+            Shares { cpus: own_cpus(&config.reserved_cpus), config, router, sweeper, locks, lingering };
         for (number, run) in shares.stored() {
             Hook::kill_orphans(&shares.entry(number));
             if let Err(error) = shares.contain(&run) {
@@ -164,7 +166,11 @@ impl Shares {
         let cpu = |index: &u32| Some(self.cpus[(first + *index as usize).checked_rem(self.cpus.len())?]);
         let others = (0..).zip(&self.config.gpus).filter(|(index, _)| !slot.gpu_indices.contains(index));
         JobLimits {
-            cpus: slot.core_indices.iter().filter(|_| !job.exclusive).filter_map(cpu).collect(),
+            cpus: match job.exclusive {
+                true if self.config.reserved_cpus.is_empty() => Vec::new(),
+                true => self.cpus.clone(),
+                false => slot.core_indices.iter().filter_map(cpu).collect(),
+            },
             memory: if job.states_all_memory() { slot.memory.saturating_add(MEMORY_OVERHEAD) } else { 0 },
             denied: others.map(|(_, gpu)| gpu.number).collect(),
         }

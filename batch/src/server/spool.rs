@@ -43,7 +43,7 @@ fn allow_existing(error: io::Error) -> io::Result<()> {
 pub fn apart_from_daemon(command: &mut Command) -> &mut Command {
     let reset = || {
         rustix::process::setsid()?;
-        rustix::process::setpriority_process(None, rustix::process::getpriority_process(None)?.max(0))?;
+        pm::sys::isolation::leave_daemon_priority()?;
         pm::sys::isolation::reset_signals();
         // SAFETY: only sets a flag on descriptors.
         unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };

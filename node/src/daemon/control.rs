@@ -51,9 +51,7 @@ const NICE: i32 = -10;
 /// Start-up failed.
 pub fn run(state: StateDir, harmless_ms: u64) -> Result<(), Error> {
     pm::sys::memory::share_heaps();
-    // All threads inherit the priority. Without permission they keep the default.
-    let inherited = rustix::process::getpriority_process(None).unwrap_or(0);
-    let _ = rustix::process::setpriority_process(None, NICE + inherited.min(0));
+    crate::protection::daemon(NICE);
     super::run(state, c"ssid", WORKERS, move |state, config| serve(state, config, harmless_ms))
 }
 
@@ -135,6 +133,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         has_job_cgroups: welcome.version >= pm::wire::init::JOB_CGROUP_VERSION,
         job_rules: pm.job_rules(),
         gpus,
+        reserved_cpus: config.reserved_cpus.clone(),
         membership: membership.clone(),
     };
     batch::Server::start(&context, queue)?;

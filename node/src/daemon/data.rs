@@ -24,6 +24,10 @@ const WORKERS_MAX: u32 = 16;
 const WORKERS_PER_READER: usize = 4;
 /// The default of `buffer_mib` grows by this much for each worker, since more cores have more transfers under way.
 const BUFFER_MIB_PER_WORKER: usize = 32;
+/// The metadata's cache takes this part of the node's memory by default.
+const METADATA_CACHE_DIVISOR: usize = 16;
+/// Programs on all nodes wait for this daemon. It ranks below `ssid`, whose heartbeats must not wait for a transfer.
+const NICE: i32 = -5;
 const READ_AHEAD_KIB: &str = "4096";
 /// Time to let the reply to `ssi fs replace` go out before exiting.
 const REPLY_TIME: Duration = Duration::from_millis(300);
@@ -35,6 +39,7 @@ const REPLY_TIME: Duration = Duration::from_millis(300);
 pub fn run(state: StateDir) -> Result<(), Error> {
     // Before any thread starts. `ssi doctor` reports a lack of the capability.
     let _ = volume::become_io_flusher();
+    crate::protection::daemon(NICE);
     super::run(state, c"ssid-data", workers(), serve)
 }
 
@@ -66,6 +71,10 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     options.buffer_mib =
         config.buffer_mib.unwrap_or(options.buffer_mib.max(workers() * BUFFER_MIB_PER_WORKER));
     options.cache_mib = config.cache_mib.unwrap_or(options.cache_mib);
+    options.metadata_cache_mib = config
+        .metadata_cache_mib
+        .unwrap_or(options.metadata_cache_mib.max(config.memory_mib as usize / METADATA_CACHE_DIVISOR));
+    (options.ost_dirs, options.shares_machine) = (config.ost_dirs.clone(), state.is_local());
     options.drop_behind = config.drop_behind.unwrap_or(options.drop_behind);
     options.io_timeout = Duration::ZERO;
     options.store_registry = Some(state.stores_file());

@@ -24,7 +24,7 @@ pub fn row(config: &NodeConfig, incarnation: Incarnation) -> Node {
         control_address: config.control_address().to_string(),
         data_address: config.data_address().to_string(),
         arch: std::env::consts::ARCH.into(),
-        cpus: config.cpus,
+        cpus: crate::protection::offered_cpus(config),
         memory_bytes: config.memory_mib << 20,
         speed: config.speed,
         state: membership::NodeState::Up as i32,

@@ -56,15 +56,26 @@ pub fn reset_signals() {
     super::signal::block_only(0);
 }
 
-/// Ends the protection from the out-of-memory killer that a site may give the daemons. With it, the kernel would kill other
+/// Ends the daemons' protection from the out-of-memory killer. With it, the kernel would kill other
 /// users' processes in place of this one.
 pub(super) fn drop_oom_protection() {
-    let path = c"/run/ssi/localproc/self/oom_score_adj";
-    let Ok(file) = rustix::fs::open(path, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()) else { return };
+    let open = |path| rustix::fs::open(path, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
+    // The first exists only in the node view, where the second may be served by a daemon.
+    let file = open(c"/run/ssi/localproc/self/oom_score_adj").or_else(|_| open(c"/proc/self/oom_score_adj"));
+    let Ok(file) = file else { return };
     let mut sign = [0];
     if rustix::io::read(&file, &mut sign).is_ok() && sign == *b"-" {
         let _ = rustix::io::write(&file, b"0");
     }
+}
+
+/// Gives up the daemons' precedence for the processor and with the out-of-memory killer. Async-signal-safe.
+///
+/// # Errors
+/// setpriority(2).
+pub fn leave_daemon_priority() -> io::Result<()> {
+    drop_oom_protection();
+    Ok(rustix::process::setpriority_process(None, rustix::process::getpriority_process(None)?.max(0))?)
 }
 
 /// Drops what `ssi-init` has inherited and no task may have: the login of the administrator who started the node, which
