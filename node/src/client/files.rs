@@ -1,9 +1,10 @@
 //! Requests to the filesystem, through the node's data daemon.
 
 mod health;
+pub mod stores;
 pub mod survey;
 
-pub use health::health;
+pub use health::{health, health_with_sole_copies};
 
 use crate::Error;
 use crate::error::FilesError;

@@ -41,6 +41,18 @@ pub enum FilesError {
     OnlyCopyOnLostStore { node: u32, lost: u64 },
     #[error("no store of node {node} is missing. To replace a damaged one, move its directory away first")]
     NoMissingStore { node: u32 },
+    #[error("node {node} has no disk {disk:?}; `ssi fs status` lists the disks by number and directory")]
+    NoSuchDisk { node: u32, disk: String },
+    #[error(
+        "the other stores that are in service cannot hold the data of disk {disk} of node {node}; remove files, or add a disk"
+    )]
+    NoRoomForDisk { node: u32, disk: u16 },
+    #[error(
+        "disk {disk} of node {node} is not missing. To replace a damaged one, mount an empty disk in its place first"
+    )]
+    DiskNotMissing { node: u32, disk: u16 },
+    #[error("--metadata-nodes: a diskless node cannot hold the metadata; name nodes that have a disk")]
+    DisklessMetadata,
     #[error("{problem}. Wait until `ssi node ok-to-stop` agrees, run `ssi fs drain {node}`, or pass --force")]
     NodeNeeded { problem: String, node: u32 },
     #[error("a daemon runs an older build; upgrade all nodes, and run `ssi node reload` on each")]

@@ -162,7 +162,24 @@ fn jobs(metrics: &Metrics, sample: &Sample) {
     }
 }
 
+fn disks(metrics: &Metrics, sample: &Sample) {
+    let labels = ["node", "disk"];
+    let up = metrics.gauge("ssi_fs_disk_up", "Whether the disk's object store is in service.", &labels);
+    let size = metrics.gauge("ssi_fs_disk_size_bytes", "Size of the disk.", &labels);
+    let free = metrics.gauge("ssi_fs_disk_free_bytes", "Free space on the disk.", &labels);
+    for found in &sample.disks {
+        let store = lustre_like_fs::local::StoreNumber(found.store);
+        let (node, disk) = (sample.view.name_of(store.node().0), store.disk().to_string());
+        add(&up, &[&node, &disk], found.error.is_empty());
+        if let Some(space) = found.space {
+            add(&size, &[&node, &disk], space.total as f64);
+            add(&free, &[&node, &disk], space.available as f64);
+        }
+    }
+}
+
 fn filesystem(metrics: &Metrics, sample: &Sample) {
+    disks(metrics, sample);
     let up = metrics.gauge("ssi_fs_server_up", "Whether the node's object server answers.", &["node"]);
     let size = metrics.gauge("ssi_fs_size_bytes", "Size of the node's object store.", &["node"]);
     let free = metrics.gauge("ssi_fs_free_bytes", "Free space in the node's object store.", &["node"]);
@@ -210,6 +227,13 @@ fn health(metrics: &Metrics, health: &Health) {
         "Files with data of which no copy is in service.",
         health.unavailable as f64,
     );
+    if let Some(rebuild) = health.rebuild {
+        gauge(
+            "ssi_fs_rebuild_left_bytes",
+            "The size of the copies that are to be made.",
+            rebuild.bytes_left as f64,
+        );
+    }
     gauge("ssi_fs_damaged_files", "Files that no copy can repair.", health.damaged as f64);
     gauge(
         "ssi_fs_slow_requests",

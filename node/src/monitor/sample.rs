@@ -27,6 +27,7 @@ pub struct Sample {
     pub mounts: Vec<exports::wire::EntryStatus>,
     pub volumes: Vec<volume::catalog::VolumeStatus>,
     pub space: Vec<ObjectServerSpace>,
+    pub disks: Vec<files::StoreSpace>,
     pub health: Option<Health>,
     pub clocks: Vec<provision::time::Offset>,
     /// Counters of this node's object server.
@@ -64,12 +65,13 @@ impl Sample {
             addresses = record(&mut sources, "addresses", crate::client::addresses::list(sockets, true));
             fabrics.extend(record(&mut sources, "control fabric", sockets.ask(RequestKind::Fabric(()))));
         }
-        let (mut health, mut volumes) = (None, None);
+        let (mut health, mut volumes, mut disks) = (None, None, None);
         if stats.is_some() {
             health = record(&mut sources, "health", crate::client::files::health(sockets, STATS_TIMEOUT));
             volumes = record(&mut sources, "volumes", volume::catalog::list(sockets, STATS_TIMEOUT));
             space = record(&mut sources, "space", sockets.ask_data(RequestKind::Space(())))
                 .map(|reply| reply.space);
+            disks = crate::client::files::stores::spaces(sockets).ok();
             fabrics.extend(record(&mut sources, "data fabric", sockets.ask_data(RequestKind::Fabric(()))));
         }
         let clocks = if nodes.is_some() { clocks::offsets(sockets) } else { Vec::new() };
@@ -87,6 +89,7 @@ impl Sample {
             mounts: mounts.unwrap_or_default(),
             volumes: volumes.unwrap_or_default(),
             space: space.unwrap_or_default(),
+            disks: disks.unwrap_or_default(),
             health,
             clocks,
             stats,

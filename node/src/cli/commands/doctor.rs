@@ -237,9 +237,33 @@ fn filesystem(sockets: &SocketPaths) -> Vec<Finding> {
     };
     match crate::client::files::health(sockets, HEALTH_TIMEOUT) {
         Err(error) => vec![Finding::failed("filesystem", error.to_string(), "read ssid-data.log")],
-        Ok(health) if health.causes.is_empty() => {
-            vec![Finding::ok("filesystem", "everything has its copies")]
+        Ok(health) => {
+            let all_well =
+                health.causes.is_empty().then(|| Finding::ok("filesystem", "everything has its copies"));
+            let shared = shared_machines(&health.stores);
+            all_well.into_iter().chain(health.causes.into_iter().map(finding)).chain(shared).collect()
         }
-        Ok(health) => health.causes.into_iter().map(finding).collect(),
     }
+}
+
+/// Copies lie on different nodes, which is no protection if these are one machine.
+fn shared_machines(stores: &[lustre_like_fs::health::StoreStatus]) -> Vec<Finding> {
+    let mut machines = std::collections::BTreeMap::<u64, std::collections::BTreeSet<u32>>::new();
+    for store in stores
+        .iter()
+        .filter(|store| store.machine != 0 && store.state() == lustre_like_fs::admin::StoreState::Up)
+    {
+        machines.entry(store.machine).or_default().insert(store.node);
+    }
+    let warn = |nodes: &std::collections::BTreeSet<u32>| {
+        let nodes = nodes.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
+        let detail =
+            format!("nodes {nodes} store data on one machine, which may thus have all copies of a file");
+        Finding::warning(
+            "filesystem",
+            detail,
+            "drain all but one of them, and list their disks in its ost_dirs",
+        )
+    };
+    machines.values().filter(|nodes| nodes.len() > 1).map(warn).collect()
 }

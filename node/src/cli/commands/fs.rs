@@ -2,6 +2,7 @@
 
 mod check;
 mod config;
+mod df;
 mod migrate;
 pub mod mount;
 mod quota;
@@ -16,15 +17,14 @@ pub(super) use stopping::metadata_depends_on;
 pub(crate) use stopping::{Dependence, dependence};
 pub use stopping::{OkToStop, check_stop};
 
-use super::{CommandResult, print_json, print_table};
+use super::{CommandResult, print_json};
 use crate::client::files::{WAITING, call, try_call};
 use crate::error::FilesError;
-use crate::units::format_bytes;
 use crate::{Error, say};
 use admin::SocketPaths;
-use admin::wire::{ObjectServerSpace, RequestKind, SetStripe};
+use admin::wire::{RequestKind, SetStripe};
 use clap::Subcommand;
-use lustre_like_fs::local::{self as files, Call, SetCopies};
+use lustre_like_fs::local::{self as files, Call, SetCopies, StoreNumber};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ pub enum Fs {
         /// A directory, or a file that does not exist yet; with --copies alone, any file.
         path: PathBuf,
     },
-    /// Show the space of every object server.
+    /// Show the space of every node, or of every disk if nodes have several.
     Df {
         /// Print JSON.
         #[arg(long)]
@@ -90,9 +90,9 @@ pub enum Fs {
     Status(status::Status),
     /// Show or change the number of copies and how they are rebuilt and scrubbed.
     Config(config::Config),
-    /// Move all data and metadata off a node while the filesystem is in use.
+    /// Move all data and metadata off a node, or off one disk, while the filesystem is in use.
     Drain(servers::Drain),
-    /// Create empty stores in place of a node's lost ones, and rebuild them.
+    /// Create empty stores in place of a node's lost ones, or of one disk, and rebuild them.
     Replace(servers::Replace),
     /// Even out the stores, for example after adding a node.
     Rebalance(rebalance::Rebalance),
@@ -139,7 +139,7 @@ impl Fs {
                 }
                 Ok(0)
             }
-            Fs::Df { json } => df(&sockets, json),
+            Fs::Df { json } => df::show(&sockets, json),
             Fs::Quota(quota) => quota.run(&sockets),
             Fs::Du(du) => du.run(&sockets),
             Fs::Sync => call(&sockets, Call::SyncCluster(()), "waiting for the disks").map(|_| 0),
@@ -182,44 +182,32 @@ fn getstripe(sockets: &SocketPaths, paths: Vec<PathBuf>, json: bool) -> CommandR
         let count = if layout.count == u32::MAX { -1 } else { i64::from(layout.count) };
         let files::Response { copies, stripes, .. } =
             call(sockets, Call::Copies(text(below_mount(&path)?)?), WAITING)?;
+        let stores = |stripe: &files::CopyNodes| -> Vec<StoreNumber> {
+            let numbers = if stripe.stores.is_empty() { &stripe.nodes } else { &stripe.stores };
+            numbers.iter().copied().map(StoreNumber).collect()
+        };
+        let stores: Vec<_> = stripes.iter().map(stores).collect();
+        let disks: Vec<Vec<u16>> =
+            stores.iter().map(|all| all.iter().map(|store| store.disk().0).collect()).collect();
         let current: Vec<Vec<u32>> = stripes.into_iter().map(|stripe| stripe.nodes).collect();
         all.push(serde_json::json!({"path": path, "stripe_size": layout.size, "stripe_count": count,
-            "nodes": layout.nodes, "directory": layout.directory, "copies": copies, "current_copies": current}));
+            "nodes": layout.nodes, "directory": layout.directory, "copies": copies, "current_copies": current,
+            "current_disks": disks}));
         if !json {
             say!("{}\nstripe_count:  {count}\nstripe_size:   {}", path.display(), layout.size)?;
             for (k, node) in layout.nodes.iter().enumerate() {
                 say!("stripe {k}: node {node}")?;
             }
             say!("copies:        {copies}")?;
-            for (k, nodes) in current.iter().enumerate().filter(|(_, nodes)| !nodes.is_empty()) {
+            for (k, nodes) in stores.iter().enumerate().filter(|(_, nodes)| !nodes.is_empty()) {
                 say!(
                     "copies of object {k}: {}",
-                    nodes.iter().map(u32::to_string).collect::<Vec<_>>().join(" ")
+                    nodes.iter().map(StoreNumber::to_string).collect::<Vec<_>>().join(" ")
                 )?;
             }
         }
     }
     if json { print_json(&serde_json::Value::Array(all)) } else { Ok(0) }
-}
-
-fn df(sockets: &SocketPaths, json: bool) -> CommandResult {
-    let space = sockets.ask_data(RequestKind::Space(()))?.space;
-    if json {
-        let row = |s: &ObjectServerSpace| serde_json::json!({"node": s.node, "total": s.total, "free": s.free, "error": s.error});
-        return print_json(&serde_json::Value::Array(space.iter().map(row).collect()));
-    }
-    let row = |s: &ObjectServerSpace| match s.error.as_str() {
-        "" => vec![
-            s.node.to_string(),
-            format_bytes(s.total),
-            format_bytes(s.total - s.free.min(s.total)),
-            format_bytes(s.free),
-        ],
-        error => vec![s.node.to_string(), error.to_owned(), String::new(), String::new()],
-    };
-    let rows: Vec<Vec<String>> = space.iter().map(row).collect();
-    print_table(&["NODE", "SIZE", "USED", "FREE"], &rows)?;
-    Ok(0)
 }
 
 #[cfg(test)]

@@ -16,6 +16,15 @@ const REPLY_TIME: Duration = Duration::from_secs(2);
 /// # Errors
 /// This node's data daemon does not answer.
 pub fn health(sockets: &SocketPaths, timeout: Duration) -> Result<Health, Error> {
+    let call = Call::Verdict(timeout.as_millis() as u64);
+    match files::call(&sockets.data_socket(), call, Some(timeout + REPLY_TIME)) {
+        Err(CallError::Failed { errno: libc::ENOSYS, .. }) => health_with_sole_copies(sockets, timeout),
+        response => Ok(response?.health),
+    }
+}
+
+/// As [`health`], with the nodes that have the only copy of some data. While a store is out of service, that reads its files.
+pub fn health_with_sole_copies(sockets: &SocketPaths, timeout: Duration) -> Result<Health, Error> {
     match files::call(
         &sockets.data_socket(),
         Call::Health(timeout.as_millis() as u64),

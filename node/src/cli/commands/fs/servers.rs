@@ -2,17 +2,18 @@
 
 use super::status::StatusReport;
 use crate::cli::commands::{CommandResult, find_node, print_json};
-use crate::client::files::survey::{administer, overview, survey, wait};
-use crate::client::files::{call, health, overview_within};
+use crate::client::files::stores::{StoreSelection, request, survey_stores};
+use crate::client::files::survey::{overview, wait};
+use crate::client::files::{WAITING, call, explained, health, overview_within, try_call};
 use crate::client::view;
 use crate::error::FilesError;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use admin::wire::View;
 use clap::Args;
-use lustre_like_fs::admin::{Call, MetadataRole, NodeStatus, Overview, Request, StoreState, SurveyDepth};
-use lustre_like_fs::health::HealthProblemKind;
-use lustre_like_fs::local::{self as files, CallError};
+use lustre_like_fs::admin::{Call, MetadataRole, NodeStatus, Overview, Request, StoreState};
+use lustre_like_fs::health::{Health, HealthProblemKind, StoreStatus};
+use lustre_like_fs::local::{self as files, CallError, StoresCall};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -21,12 +22,12 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Returns when the node is empty; `ssi rmnode` then succeeds. The work goes on if this command is interrupted."
+    after_help = "Returns when the node or disk is empty; `ssi rmnode` then succeeds, or the disk can be taken out of ost_dirs. The work goes on if this command is interrupted."
 )]
 pub struct Drain {
-    /// Name or number of the node.
+    /// Name or number of the node. NODE:DISK is one of its disks, by number or directory.
     node: String,
-    /// Use the node again. What has moved stays where it is.
+    /// Use the node or disk again. What has moved stays where it is.
     #[arg(long)]
     cancel: bool,
     /// Print JSON.
@@ -39,7 +40,7 @@ pub struct Drain {
     after_help = "The node must be UP, and the directory of each lost store missing or empty. Returns when the copies are rebuilt."
 )]
 pub struct Replace {
-    /// Name or number of the node.
+    /// Name or number of the node. NODE:DISK is one of its disks, by number or directory.
     node: String,
     /// Replace it although files have their only copy of some data there. That data is lost.
     #[arg(long)]
@@ -90,17 +91,45 @@ pub fn has_only_metadata(sockets: &SocketPaths, node: u32) -> bool {
 /// The metadata server cannot be reached.
 pub fn only_on(sockets: &SocketPaths, node: u32) -> Result<u64, Error> {
     overview_soon(sockets)?;
-    Ok(survey(sockets, SurveyDepth::Count, node)?.only_on_node)
+    Ok(StoreSelection { node, disk: None }.survey(sockets, &counted_health(sockets)?)?.only_on_node)
+}
+
+/// The health, once its numbers are final.
+fn counted_health(sockets: &SocketPaths) -> Result<Health, Error> {
+    wait(|| {
+        admin::Client::connect(&sockets.data_socket())?;
+        let health = health(sockets, LEADER_TIMEOUT)?;
+        let is_known = health.causes.iter().all(|cause| cause.kind() != HealthProblemKind::NoMetadata);
+        Ok(match (is_known, health.is_counting) {
+            (false, _) => Err(WAITING.into()),
+            (true, true) => Err("counting the files".into()),
+            (true, false) => Ok(health),
+        })
+    })
+}
+
+/// Parses `NODE` or `NODE:DISK`.
+fn select(sockets: &SocketPaths, text: &str) -> Result<StoreSelection, Error> {
+    let (node, disk) = text.split_once(':').map_or((text, None), |(node, disk)| (node, Some(disk)));
+    let node = find_node(&view(sockets)?.0, node)?.id;
+    match disk {
+        None => Ok(StoreSelection { node, disk: None }),
+        Some(disk) => StoreSelection::disk_of(&counted_health(sockets)?, node, disk),
+    }
 }
 
 impl Drain {
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
-        let node = find_node(&view(sockets)?.0, &self.node)?.id;
+        let place @ StoreSelection { node, disk } = select(sockets, &self.node)?;
         let moved = if self.cancel {
-            administer(sockets, Call::Undrain(node)).map(|_| 0)?
+            let whole = files::Call::Admin(Request { call: Some(Call::Undrain(node)) });
+            call(sockets, place.store().map_or(whole, |store| request(StoresCall::Undrain(store.0))), WAITING)
+                .map(|_| 0)?
         } else {
-            let files = drain(sockets, node)?;
-            if overview(sockets)?.nodes.iter().all(|status| status.metadata() != MetadataRole::Follower) {
+            let files = drain(sockets, place)?;
+            if disk.is_none()
+                && overview(sockets)?.nodes.iter().all(|status| status.metadata() != MetadataRole::Follower)
+            {
                 note!(
                     "warning: no node can take over the metadata now, so the filesystem stops if its leader fails; \
                      add a node, or run `ssi fs drain --cancel {node}`"
@@ -108,71 +137,124 @@ impl Drain {
             }
             files
         };
-        match (self.json, self.cancel) {
-            (true, _) => {
-                return print_json(
-                    &serde_json::json!({"node": node, "drained": !self.cancel, "files": moved}),
-                );
+        if self.json {
+            let disk = disk.map(|disk| disk.0);
+            return print_json(
+                &serde_json::json!({"node": node, "disk": disk, "drained": !self.cancel, "files": moved}),
+            );
+        }
+        match (self.cancel, disk) {
+            (true, _) => say!("{place} takes data again")?,
+            (false, None) => {
+                say!("{place} is empty; {moved} files had data there. Remove it with `ssi rmnode`")?
             }
-            (false, true) => say!("node {node} takes data again")?,
-            (false, false) => {
-                say!("node {node} is empty; {moved} files had data there. Remove it with `ssi rmnode`")?
-            }
+            (false, Some(_)) => say!(
+                "{place} is empty; {moved} files had data there. Take it out of ost_dirs, and run `ssi node reload` there"
+            )?,
         }
         Ok(0)
     }
 }
 
-/// Moves all file data off `node`. Returns how many files had a copy there.
-fn drain(sockets: &SocketPaths, node: u32) -> Result<u64, Error> {
+/// What a drain has yet to move.
+struct Remainder {
+    files: u64,
+    /// The files that cannot move, because their only copy is out of service.
+    stuck: u64,
+    has_stale_copies: bool,
+}
+
+impl Remainder {
+    /// Reads the leader's counters. They do not tell what depends on a store that is out of service, and an older leader has none.
+    fn of(
+        sockets: &SocketPaths,
+        health: &Health,
+        place: StoreSelection,
+        node: NodeStatus,
+    ) -> Result<Remainder, Error> {
+        let own = || health.stores.iter().filter(|store| place.contains(store));
+        let (serving, out): (Vec<_>, Vec<_>) = own().partition(|store| store.state() == StoreState::Up);
+        if health.rebuild.is_none() {
+            let (findings, serves) = (place.survey(sockets, health)?, node.store() == StoreState::Up);
+            let stuck = if serves { 0 } else { findings.only_on_node };
+            return Ok(Remainder {
+                files: findings.on_node,
+                stuck,
+                has_stale_copies: serves && node.stale_copies > 0,
+            });
+        }
+        let has_stale_copies = serving.iter().any(|store| store.stale_copies > 0);
+        if out.iter().all(|store| store.files == 0) {
+            let files = own().map(|store| if place.disk.is_some() { store.files } else { store.node_files });
+            return Ok(Remainder { files: files.max().unwrap_or(0), stuck: 0, has_stale_copies });
+        }
+        let findings = place.survey(sockets, health)?;
+        let stuck = if serving.is_empty() {
+            findings.only_on_node
+        } else {
+            findings.unavailable.min(findings.only_on_node)
+        };
+        Ok(Remainder { files: findings.on_node, stuck, has_stale_copies })
+    }
+}
+
+/// Moves all file data off a node or disk. Returns how many files had a copy there.
+fn drain(sockets: &SocketPaths, place: StoreSelection) -> Result<u64, Error> {
+    let (node, health, nodes) = (place.node, counted_health(sockets)?, overview(sockets)?);
     let is_other =
         |status: &NodeStatus| status.node != node && status.store() == StoreState::Up && !status.draining;
-    if !overview(sockets)?.nodes.iter().any(is_other) {
+    let is_other_store =
+        |store: &StoreStatus| !place.contains(store) && store.state() == StoreState::Up && !store.draining;
+    if !nodes.nodes.iter().any(is_other) && !health.stores.iter().any(is_other_store) {
         return Err(FilesError::NoOtherStore { node }.into());
     }
-    let files = survey(sockets, SurveyDepth::Count, node)?.on_node;
-    let request = files::Call::Admin(Request { call: Some(Call::Drain(node)) });
-    match crate::client::files::try_call(sockets, request, "checking that the other stores have room")? {
-        Err(CallError::Failed { errno: libc::ENOSPC, .. }) => {
+    let files = Remainder::of(sockets, &health, place, status_of(&nodes, node))?.files;
+    let whole = files::Call::Admin(Request { call: Some(Call::Drain(node)) });
+    let start = place.store().map_or(whole, |store| request(StoresCall::Drain(store.0)));
+    match (try_call(sockets, start, "checking that the other stores have room")?, place.disk) {
+        (Err(CallError::Failed { errno: libc::ENOSPC, .. }), None) => {
             return Err(FilesError::NoRoom { node }.into());
         }
-        Err(CallError::Failed { errno: libc::EPERM, .. }) => {
-            return Err(FilesError::NotOwner.into());
+        (Err(CallError::Failed { errno: libc::ENOSPC, .. }), Some(disk)) => {
+            return Err(FilesError::NoRoomForDisk { node, disk: disk.0 }.into());
         }
-        drained => drained?,
+        (drained, _) => drained.map_err(explained)?,
     };
     let mut warned = BTreeSet::new();
     wait(|| {
+        // Clients learn where new objects may go when they next call the server.
+        let _ = call(sockets, files::Call::SyncCluster(()), "waiting for the disks");
+        let (health, status) = (counted_health(sockets)?, status_of(&overview(sockets)?, node));
         // The drain waits for as long as the other stores are full.
-        for cause in health(sockets, LEADER_TIMEOUT)?.causes {
-            if cause.kind() == HealthProblemKind::LowSpace && cause.node != node && warned.insert(cause.node)
-            {
+        for cause in health.causes.iter().filter(|cause| cause.kind() == HealthProblemKind::LowSpace) {
+            let is_own =
+                cause.node == node && place.disk.is_none_or(|disk| cause.disk == Some(disk.0.into()));
+            if !is_own && warned.insert((cause.node, cause.disk)) {
                 note!("warning: {}, so the drain may wait: {}", cause.what, cause.remedy);
             }
         }
-        // Clients learn where new objects may go when they next call the server.
-        let _ = call(sockets, files::Call::SyncCluster(()), "waiting for the disks");
-        let (findings, status) =
-            (survey(sockets, SurveyDepth::Count, node)?, status_of(&overview(sockets)?, node));
-        let serves = status.store() == StoreState::Up;
-        if !serves && findings.only_on_node > 0 {
-            let files = findings.only_on_node;
-            return Err(FilesError::OnlyCopyOutOfService { node, files }.into());
-        }
-        Ok(match findings.on_node {
-            0 if status.metadata() != MetadataRole::None => Err("moving the metadata".into()),
-            0 if serves && status.stale_copies > 0 => Err("removing the old copies".into()),
-            0 => Ok(files),
-            left => Err(format!("{left} of {files} files are left on node {node}")),
+        Ok(match Remainder::of(sockets, &health, place, status)? {
+            Remainder { stuck: files @ 1.., .. } => {
+                return Err(FilesError::OnlyCopyOutOfService { node, files }.into());
+            }
+            Remainder { files: left @ 1.., .. } => {
+                Err(format!("{left} of {files} files are left on {place}"))
+            }
+            _ if place.disk.is_none() && status.metadata() != MetadataRole::None => {
+                Err("moving the metadata".into())
+            }
+            Remainder { has_stale_copies: true, .. } => Err("removing the old copies".into()),
+            _ => Ok(files),
         })
     })
 }
 
 impl Replace {
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
-        let node = find_node(&view(sockets)?.0, &self.node)?.id;
+        let place @ StoreSelection { node, disk } = select(sockets, &self.node)?;
         let has_failed = wait(|| {
-            let is_alive = find_node(&view(sockets)?.0, &self.node)?.state() < admin::wire::NodeState::Down;
+            let is_alive =
+                find_node(&view(sockets)?.0, &node.to_string())?.state() < admin::wire::NodeState::Down;
             Ok(match status_of(&overview_soon(sockets)?, node).store() {
                 StoreState::Down if !is_alive => {
                     return Err(FilesError::NodeDown { node }.into());
@@ -181,19 +263,29 @@ impl Replace {
                 state => Ok(state == StoreState::Failed),
             })
         })?;
-        let lost = if has_failed && !self.discard_data { only_on(sockets, node)? } else { 0 };
-        if lost > 0 {
-            return Err(FilesError::OnlyCopyOnLostStore { node, lost }.into());
+        let is_failed = |store: &&StoreStatus| place.contains(store) && store.state() == StoreState::Failed;
+        if has_failed && !self.discard_data {
+            let health = counted_health(sockets)?;
+            let failed = health.stores.iter().filter(is_failed).map(StoreStatus::store).collect();
+            if let lost @ 1.. = survey_stores(sockets, &health, failed, node)?.only_on_node {
+                return Err(FilesError::OnlyCopyOnLostStore { node, lost }.into());
+            }
         }
-        if !call(sockets, files::Call::ReplaceStores(node), "waiting for the node")?.replaced {
-            return Err(FilesError::NoMissingStore { node }.into());
+        let replace = place
+            .store()
+            .map_or(files::Call::ReplaceStores(node), |store| files::Call::ReplaceStore(store.0));
+        if !call(sockets, replace, "waiting for the node")?.replaced {
+            let of_disk = |disk: files::DiskNumber| FilesError::DiskNotMissing { node, disk: disk.0 };
+            return Err(disk.map_or(FilesError::NoMissingStore { node }, of_disk).into());
         }
         let report = wait(|| {
             let report = StatusReport::fetch(sockets)?;
-            let is_done = status_of(&report.overview, node).store() != StoreState::Failed
-                && report.overview.has_metadata_copies
-                && report.health.degraded == 0;
-            Ok(if is_done { Ok(report) } else { Err(report.summary()) })
+            let serves = match disk {
+                None => status_of(&report.overview, node).store() != StoreState::Failed,
+                Some(_) => !report.health.stores.iter().any(|store| is_failed(&store)),
+            };
+            let is_done = serves && report.overview.has_metadata_copies && report.health.degraded == 0;
+            Ok(if is_done { Ok(report) } else { Err(report.progress()) })
         });
         report?.print(self.json)
     }

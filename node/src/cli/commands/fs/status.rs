@@ -3,12 +3,14 @@
 use crate::cli::commands::{CommandResult, print_json, print_table};
 use crate::client::clocks;
 use crate::client::files::health;
-use crate::client::files::survey::{as_json, describe, overview, survey, wait};
+use crate::client::files::stores::survey_stores;
+use crate::client::files::survey::{as_json, describe, overview, wait};
+use crate::units::format_bytes;
 use crate::{Error, say};
 use admin::SocketPaths;
 use clap::Args;
-use lustre_like_fs::admin::{MetadataRole, NodeStatus, Overview, StoreState, SurveyDepth};
-use lustre_like_fs::health::{Health, HealthLevel, HealthProblem, HealthProblemKind};
+use lustre_like_fs::admin::{MetadataRole, NodeStatus, Overview, StoreState};
+use lustre_like_fs::health::{Health, HealthLevel, HealthProblem, HealthProblemKind, StoreStatus};
 use std::time::Duration;
 
 /// Long enough for the metadata servers to elect a leader.
@@ -77,6 +79,20 @@ impl StatusReport {
         }
     }
 
+    /// How much is left to copy, and for how long.
+    fn rebuild(&self) -> Option<String> {
+        let rebuild = self.health.rebuild.filter(|rebuild| rebuild.bytes_left > 0)?;
+        let pace = rebuild.seconds_left().map(|seconds| {
+            let left = humantime::format_duration(Duration::from_secs(seconds));
+            format!(", at {}/s; about {left} left", format_bytes(rebuild.bytes_per_second))
+        });
+        Some(format!("rebuilding: {} to copy{}", format_bytes(rebuild.bytes_left), pace.unwrap_or_default()))
+    }
+
+    pub fn progress(&self) -> String {
+        self.rebuild().map_or_else(|| self.summary(), |rebuild| format!("{}; {rebuild}", self.summary()))
+    }
+
     pub fn print(&self, json: bool) -> CommandResult {
         let StatusReport { overview, health } = self;
         if json {
@@ -86,15 +102,26 @@ impl StatusReport {
             };
             let cause = |cause: &HealthProblem| {
                 serde_json::json!({"cause": cause.kind(), "severity": cause.kind().verdict(),
-                    "node": (cause.node != 0).then_some(cause.node), "what": cause.what, "remedy": cause.remedy})
+                    "node": (cause.node != 0).then_some(cause.node), "disk": cause.disk,
+                    "what": cause.what, "remedy": cause.remedy})
             };
+            let disk = |store: &StoreStatus| {
+                serde_json::json!({"node": store.node, "disk": store.disk, "directory": store.directory,
+                    "store": store.state(), "draining": store.draining, "files": store.files, "copies": store.copies,
+                    "bytes": store.bytes, "stale_copies": store.stale_copies})
+            };
+            let rebuild = health.rebuild.map(|rebuild| {
+                serde_json::json!({"bytes_left": rebuild.bytes_left, "bytes_per_second": rebuild.bytes_per_second,
+                    "seconds_left": rebuild.seconds_left()})
+            });
             let scrub = serde_json::json!({"interval_s": health.scrub.interval_s, "running": health.scrub.is_running,
                 "finished_s": (health.scrub.finished_s != 0).then_some(health.scrub.finished_s)});
             print_json(
                 &serde_json::json!({"healthy": self.is_healthy(), "metadata_has_copies": overview.has_metadata_copies,
                 "verdict": health.verdict(), "causes": health.causes.iter().map(cause).collect::<Vec<_>>(),
                 "files": health.files, "degraded": health.degraded, "unavailable": health.unavailable,
-                "unconfirmed": health.unconfirmed,
+                "unconfirmed": health.unconfirmed, "rebuild": rebuild,
+                "disks": health.stores.iter().map(disk).collect::<Vec<_>>(),
                 "damaged": health.damaged, "slow_requests": health.slow_requests, "format": health.format, "scrub": scrub,
                 "nodes": overview.nodes.iter().map(row).collect::<Vec<_>>(), "problems": as_json(&health.problems)}),
             )?;
@@ -103,11 +130,17 @@ impl StatusReport {
                 &["NODE", "METADATA", "STORE", "STALE-COPIES"],
                 &overview.nodes.iter().map(row).collect::<Vec<_>>(),
             )?;
+            if health.stores.iter().any(|store| store.disk > 0) {
+                let head = ["DISK", "STORE", "FILES", "DATA", "STALE-COPIES", "DIRECTORY"];
+                let stores = health.stores.iter().filter(|store| store.state() != StoreState::None);
+                print_table(&head, &stores.map(disk_row).collect::<Vec<_>>())?;
+            }
             health.problems.iter().take(LISTED_MAX).try_for_each(|problem| say!("{}", describe(problem)))?;
             for cause in &health.causes {
                 let severity = if cause.kind().verdict() == HealthLevel::Error { "error" } else { "warning" };
                 say!("{severity}: {}\n  remedy: {}", cause.what, cause.remedy)?;
             }
+            self.rebuild().iter().try_for_each(|line| say!("{line}"))?;
             say!("{}", self.summary())?;
         }
         Ok((!self.is_healthy()).into())
@@ -125,16 +158,30 @@ fn row(node: &NodeStatus) -> Vec<String> {
     ]
 }
 
+fn disk_row(store: &StoreStatus) -> Vec<String> {
+    let state = format!("{:?}", store.state()).to_lowercase();
+    vec![
+        format!("{}:{}", store.node, store.disk),
+        if store.draining { format!("{state},draining") } else { state },
+        store.files.to_string(),
+        format_bytes(store.bytes),
+        store.stale_copies.to_string(),
+        store.directory.clone(),
+    ]
+}
+
 impl Status {
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         let report = wait(|| {
             let report = StatusReport::fetch(sockets)?;
-            Ok(if self.wait && !report.is_healthy() { Err(report.summary()) } else { Ok(report) })
+            Ok(if self.wait && !report.is_healthy() { Err(report.progress()) } else { Ok(report) })
         });
         let mut report = report?;
         clocks::add_causes(&mut report.health, &clocks::offsets(sockets));
         if self.json && !report.health.problems.is_empty() && report.health.unavailable > LISTED_MAX as u64 {
-            let all = survey(sockets, SurveyDepth::Count, 0)?.problems;
+            let out = report.health.stores.iter().filter(|store| store.state() != StoreState::Up);
+            let all =
+                survey_stores(sockets, &report.health, out.map(StoreStatus::store).collect(), 0)?.problems;
             report.health.problems.retain(|problem| !problem.what.starts_with("no copy is in service"));
             report.health.problems.extend(all);
         }

@@ -1,7 +1,7 @@
 //! `ssi node ok-to-stop`, and the same check before `ssi node stop`.
 
 use crate::cli::commands::{CommandResult, find_node, print_json};
-use crate::client::files::health;
+use crate::client::files::health_with_sole_copies;
 use crate::client::files::overview_within;
 use crate::client::files::survey::wait;
 use crate::client::view;
@@ -112,7 +112,7 @@ impl Dependence {
 fn reasons(sockets: &SocketPaths, node: u32, timeout: Duration) -> Result<Option<Vec<String>>, Error> {
     let started = Instant::now();
     let health = wait(|| {
-        let health = health(sockets, timeout)?;
+        let health = health_with_sole_copies(sockets, timeout)?;
         Ok(if health.is_counting && started.elapsed() < timeout {
             Err("counting the files".into())
         } else {
