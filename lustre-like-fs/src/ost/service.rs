@@ -61,6 +61,10 @@ impl ServingState {
 }
 
 impl ObjectServer {
+    pub fn is_in_service(&self) -> bool {
+        self.serving_store().is_ok()
+    }
+
     pub fn is_disk_hung(&self) -> bool {
         self.trouble().is_some() && self.registration.lock().is_stalled
     }

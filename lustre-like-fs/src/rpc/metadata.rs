@@ -576,6 +576,13 @@ impl ObjectMap {
                 written = written.max(Some(stat.mtime));
             }
         }
+        // The length of a lost object may never have been recorded. One byte of it makes a reader meet the loss.
+        for stat in stats.iter().filter(|stat| stat.state() == super::ObjectState::Lost) {
+            let least = 1 + if stat.stripe == 0 { self.inline.length } else { 0 };
+            self.get_mut(stat.stripe)
+                .into_iter()
+                .for_each(|object| object.stat.length = object.stat.length.max(least));
+        }
         written.map(|written| written.max(self.inline.written))
     }
 }

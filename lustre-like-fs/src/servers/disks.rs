@@ -12,6 +12,7 @@ use crate::rpc::{FORMAT, Registration};
 use crate::store_number::DiskNumber;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -228,6 +229,9 @@ impl DiskKeeper {
     }
 
     /// See [`crate::ost::Disks`]. One disk is replaced at once; all missing stores by the next start of the daemon.
+    ///
+    /// A store can go on serving from a disk that was unmounted lazily. It is then only taken out of service, and the result is
+    /// EBUSY: the caller has not yet checked what would be lost with it.
     async fn replace(self: Arc<Self>, only: Option<DiskNumber>) -> Result<bool, Error> {
         let _alone = self.replacing.lock().await;
         if only.is_none() && self.disks.listed().iter().any(|server| server.is_disk_hung()) {
@@ -241,7 +245,21 @@ impl DiskKeeper {
             listed.map(|(disk, directory)| (StoreKind::Objects(disk), directory)).collect();
         stores.extend(only.is_none().then(|| (StoreKind::Metadata, self.config.mdt_dir.clone())));
         let this = self.clone();
-        let was_missing = blocking(move || this.forget_missing(stores)).await?;
+        let missing = blocking(move || this.missing(stores)).await?;
+        let mut was_serving = false;
+        for (kind, directory) in &missing {
+            if let StoreKind::Objects(disk) = *kind
+                && self.disks.get(disk).is_some_and(|server| server.is_in_service())
+            {
+                self.serve(disk, directory, Err(identity::refused(directory, IdentityError::Missing(*kind))));
+                was_serving = true;
+            }
+        }
+        if was_serving {
+            return Err(Errno::BUSY.into());
+        }
+        let (was_missing, registry) = (!missing.is_empty(), self.registry.clone());
+        blocking(move || missing.iter().try_for_each(|(kind, _)| registry.lock().replace(*kind))).await?;
         match only.filter(|_| was_missing) {
             Some(disk) => {
                 let found = self.assign().await?.remove(&disk).ok_or(Error::Stopped)?;
@@ -253,8 +271,8 @@ impl DiskKeeper {
         Ok(was_missing)
     }
 
-    /// Gives new identities to those of the `stores` that are missing, unless a disk is not mounted. Blocks.
-    fn forget_missing(&self, stores: Vec<(StoreKind, PathBuf)>) -> Result<bool, Error> {
+    /// Those of the `stores` that are missing. Fails if a disk is not mounted. Blocks.
+    fn missing(&self, stores: Vec<(StoreKind, PathBuf)>) -> Result<Vec<(StoreKind, PathBuf)>, Error> {
         let mut missing = Vec::new();
         for (kind, directory) in stores {
             let exists = self.registry.lock().stage(kind).is_some();
@@ -263,10 +281,10 @@ impl DiskKeeper {
                 if let Some(point) = mounts::missing_mount(&directory, before) {
                     return Err(identity::refused(&directory, IdentityError::NotMounted(point)));
                 }
-                missing.push(kind);
+                missing.push((kind, directory));
             }
         }
-        missing.iter().try_for_each(|kind| self.registry.lock().replace(*kind)).map(|()| !missing.is_empty())
+        Ok(missing)
     }
 
     /// Ends the servers' tasks.

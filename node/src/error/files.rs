@@ -36,7 +36,7 @@ pub enum FilesError {
     #[error("node {node} is DOWN; start it first")]
     NodeDown { node: u32 },
     #[error(
-        "the store of node {node} has the only copy of data of {lost} file(s); mount its disk, or pass --discard-data to lose that data"
+        "the store of node {node} has the only copy of data of {lost} file(s); mount its disk and run `ssi node reload` there, or pass --discard-data to lose that data"
     )]
     OnlyCopyOnLostStore { node: u32, lost: u64 },
     #[error("no store of node {node} is missing. To replace a damaged one, move its directory away first")]

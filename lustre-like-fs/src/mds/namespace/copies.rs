@@ -71,12 +71,19 @@ impl<S: Store> Namespace<S> {
             .map(|()| true)
     }
 
-    /// Marks a copy whose store has been replaced, unless no other is current.
+    /// Marks a copy whose store has been replaced. If no other is current, the object is recorded as lost: without a version,
+    /// it would pass for one that was never written.
     pub(crate) fn mark_emptied(&mut self, object: ObjectId, store: StoreNumber) -> Result<(), Error> {
-        let is_stale = self.mark_stale(object, &[store])?;
-        self.commit(Batch::from_iter(
-            is_stale.then(|| (record::stale_key(object, store), Some(record::EMPTIED.into()))),
-        ))
+        if self.mark_stale(object, &[store])? {
+            return self
+                .commit(Batch::from([(record::stale_key(object, store), Some(record::EMPTIED.into()))]));
+        }
+        // A spare file, which has no name yet, has no data that a program could miss.
+        if self.inode(object.ino)?.is_some_and(|inode| inode.nlink > 0) {
+            self.update_history(object, |history| history.version = history.version.max(1))?;
+            self.set_damage(object, 0, "its only copy was in a store that has been replaced")?;
+        }
+        Ok(())
     }
 
     /// Removes the stale mark of a copy that is current again, or gone.

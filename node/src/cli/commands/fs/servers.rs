@@ -2,7 +2,7 @@
 
 use super::status::StatusReport;
 use crate::cli::commands::{CommandResult, find_node, print_json};
-use crate::client::files::stores::{StoreSelection, request, survey_stores};
+use crate::client::files::stores::{StoreSelection, request, spaces, survey_stores};
 use crate::client::files::survey::{overview, wait};
 use crate::client::files::{WAITING, call, explained, health, overview_within, try_call};
 use crate::client::view;
@@ -250,23 +250,32 @@ fn drain(sockets: &SocketPaths, place: StoreSelection) -> Result<u64, Error> {
 }
 
 impl Replace {
-    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
-        let place @ StoreSelection { node, disk } = select(sockets, &self.node)?;
-        let has_failed = wait(|| {
-            let is_alive =
-                find_node(&view(sockets)?.0, &node.to_string())?.state() < admin::wire::NodeState::Down;
-            Ok(match status_of(&overview_soon(sockets)?, node).store() {
-                StoreState::Down if !is_alive => {
-                    return Err(FilesError::NodeDown { node }.into());
-                }
-                StoreState::Down => Err(format!("node {node} is starting")),
-                state => Ok(state == StoreState::Failed),
-            })
-        })?;
-        let is_failed = |store: &&StoreStatus| place.contains(store) && store.state() == StoreState::Failed;
+    /// Replaces the missing stores, unless that would lose data. False if none is missing. The inner error is what to wait for.
+    fn attempt(&self, sockets: &SocketPaths, place: StoreSelection) -> Result<Result<bool, String>, Error> {
+        let node = place.node;
+        let is_alive =
+            find_node(&view(sockets)?.0, &node.to_string())?.state() < admin::wire::NodeState::Down;
+        let state = status_of(&overview_soon(sockets)?, node).store();
+        match state {
+            StoreState::Down if !is_alive => return Err(FilesError::NodeDown { node }.into()),
+            StoreState::Down => return Ok(Err(format!("node {node} is starting"))),
+            _ => {}
+        }
+        let health = counted_health(sockets)?;
+        let own = || health.stores.iter().filter(|store| place.contains(store));
+        let out: Vec<u32> = spaces(sockets)?
+            .iter()
+            .filter(|space| !space.error.is_empty())
+            .map(|space| space.store)
+            .collect();
+        if own().any(|store| store.state() == StoreState::Up && out.contains(&store.store().0)) {
+            return Ok(Err(format!("waiting for the state of {place}")));
+        }
+        let has_failed =
+            state == StoreState::Failed || own().any(|store| store.state() == StoreState::Failed);
         if has_failed && !self.discard_data {
-            let health = counted_health(sockets)?;
-            let failed = health.stores.iter().filter(is_failed).map(StoreStatus::store).collect();
+            let failed =
+                own().filter(|store| store.state() == StoreState::Failed).map(StoreStatus::store).collect();
             if let lost @ 1.. = survey_stores(sockets, &health, failed, node)?.only_on_node {
                 return Err(FilesError::OnlyCopyOnLostStore { node, lost }.into());
             }
@@ -274,7 +283,18 @@ impl Replace {
         let replace = place
             .store()
             .map_or(files::Call::ReplaceStores(node), |store| files::Call::ReplaceStore(store.0));
-        if !call(sockets, replace, "waiting for the node")?.replaced {
+        Ok(match try_call(sockets, replace, "waiting for the node")? {
+            Err(CallError::Failed { errno: libc::EBUSY, .. }) => {
+                Err(format!("taking {place} out of service"))
+            }
+            response => Ok(response.map_err(explained)?.replaced),
+        })
+    }
+
+    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
+        let place @ StoreSelection { node, disk } = select(sockets, &self.node)?;
+        let is_failed = |store: &&StoreStatus| place.contains(store) && store.state() == StoreState::Failed;
+        if !wait(|| self.attempt(sockets, place))? {
             let of_disk = |disk: files::DiskNumber| FilesError::DiskNotMissing { node, disk: disk.0 };
             return Err(disk.map_or(FilesError::NoMissingStore { node }, of_disk).into());
         }
