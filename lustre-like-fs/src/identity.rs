@@ -87,7 +87,7 @@ impl SetupStage {
 pub enum IdentityError {
     #[error("this node's store is missing or empty, and is not recreated; mount its disk or correct {} in node.toml, then run `ssi node reload`. If it is lost for good, run `ssi fs replace NODE`", .0.key())]
     Missing(StoreKind),
-    #[error("this is the store of another node or cluster, or of another format; mount this node's disk or correct {} in node.toml, then run `ssi node reload`", .0.key())]
+    #[error("this is the store of another node or cluster, of another format, or one that has been replaced; mount this node's disk or correct {} in node.toml, then run `ssi node reload`", .0.key())]
     Foreign(StoreKind),
     #[error(
         "line {0} is not `mdt|ost ID create|join|upgrade|ready`; each store's ID is in its `identity` file"
@@ -108,6 +108,12 @@ pub enum IdentityError {
     OnRoot,
     #[error("it is on the same filesystem as {}; mount its disk, or take it out of ost_dirs, and run `ssi node reload`", .0.display())]
     SameFilesystem(PathBuf),
+    #[error("it is a copy of the store in {}; take one of them out of ost_dirs, and run `ssi node reload`", .0.display())]
+    Duplicate(PathBuf),
+    #[error(
+        "a new entry of ost_dirs must be empty; name an empty directory on that disk, and run `ssi node reload`"
+    )]
+    NotEmpty,
     #[error("its disk does not answer; run `ssi node reload` when it works again")]
     NoAnswer,
     #[error("node.toml no longer lists this directory")]

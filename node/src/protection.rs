@@ -26,20 +26,22 @@ pub fn daemon(nice: i32) {
     let _ = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT);
 }
 
-/// The processors of this process that are not reserved.
-fn job_cpus(config: &NodeConfig) -> CpuSet {
-    let mut cpus = sched_getaffinity(None).unwrap_or_default();
-    config.reserved_cpus.iter().for_each(|cpu| cpus.unset(*cpu as usize));
-    cpus
-}
-
 /// The number of cores that the node offers.
 pub fn offered_cpus(config: &NodeConfig) -> u32 {
-    if config.reserved_cpus.is_empty() {
-        config.cpus
-    } else {
-        config.cpus.min(job_cpus(config).count()).max(1)
+    let all = sched_getaffinity(None).ok().filter(|_| !config.reserved_cpus.is_empty());
+    all.and_then(|all| unreserved(config, all).ok()).map_or(config.cpus, |rest| config.cpus.min(rest.count()))
+}
+
+/// Returns what the reserved processors leave of `all`.
+pub fn unreserved(config: &NodeConfig, mut all: CpuSet) -> Result<CpuSet, Error> {
+    if let Some(cpu) = config.reserved_cpus.iter().find(|cpu| !all.is_set(**cpu as usize)) {
+        return Err(Error::Config(format!(
+            "reserved_cpus: this node has no processor {cpu}; `lscpu -e` lists them"
+        )));
     }
+    config.reserved_cpus.iter().for_each(|cpu| all.unset(*cpu as usize));
+    let left = Some(all).filter(|rest| rest.count() > 0);
+    left.ok_or_else(|| Error::Config("reserved_cpus names all processors; leave one for programs".into()))
 }
 
 /// Runs `start` without the reserved processors, so that the process which it forks and all descendants lack them.
@@ -47,16 +49,8 @@ pub fn without_reserved_cpus<T>(config: &NodeConfig, start: impl FnOnce() -> T) 
     if config.reserved_cpus.is_empty() {
         return Ok(start());
     }
-    let (all, rest) =
-        (sched_getaffinity(None).map_err(Error::step("list the processors"))?, job_cpus(config));
-    if let Some(cpu) = config.reserved_cpus.iter().find(|cpu| !all.is_set(**cpu as usize)) {
-        return Err(Error::Config(format!(
-            "reserved_cpus: this node has no processor {cpu}; `lscpu -e` lists them"
-        )));
-    }
-    if rest.count() == 0 {
-        return Err(Error::Config("reserved_cpus names all processors; leave one for programs".into()));
-    }
+    let all = sched_getaffinity(None).map_err(Error::step("list the processors"))?;
+    let rest = unreserved(config, all)?;
     sched_setaffinity(None, &rest).map_err(Error::step("reserve processors"))?;
     let started = start();
     sched_setaffinity(None, &all).map_err(Error::step("reserve processors"))?;

@@ -19,6 +19,8 @@ pub struct DirectoryProbe {
     /// The device of its filesystem; `None` if the directory does not exist.
     device: Option<u64>,
     is_on_root: bool,
+    /// It has other entries than `lost+found`.
+    has_files: bool,
     mount_point: Option<PathBuf>,
     missing_mount: Option<PathBuf>,
 }
@@ -32,6 +34,12 @@ impl DirectoryProbe {
             identity: read_if_present(&directory.join("identity")).ok().flatten(),
             device: device_of(directory),
             is_on_root: device_of(directory) == device_of("/".as_ref()),
+            has_files: directory
+                .read_dir()
+                .into_iter()
+                .flatten()
+                .flatten()
+                .any(|entry| entry.file_name() != "lost+found"),
             mount_point: mounts::mount_point_of(directory),
             missing_mount: mounts::missing_mount(directory, before),
         }
@@ -69,8 +77,8 @@ pub fn assign(
     for disk in registry.disks() {
         let kind = StoreKind::Objects(disk);
         let Some((directory, probe)) = claims.get(&disk).map(|at| &directories[*at]) else {
-            let directory =
-                locations.0.get(&kind).map(|location| location.directory.clone()).unwrap_or_default();
+            // Its place is forgotten, so that an empty disk there counts as a new one.
+            let directory = locations.0.remove(&kind).map(|location| location.directory).unwrap_or_default();
             disks.insert(disk, AssignedDisk { directory, refusal: Some(IdentityError::Unlisted) });
             continue;
         };
@@ -94,6 +102,10 @@ pub fn assign(
                 .map(|(_, at)| directories[*at].0.clone())
                 .filter(|_| probe.device.is_some())
         };
+        let original = probe
+            .as_ref()
+            .and_then(|probe| claims.get(&registry.disk_in(probe)?))
+            .map(|at| directories[*at].0.clone());
         let refusal = match probe {
             None => Some(IdentityError::NoAnswer),
             Some(probe) if !is_present && !is_new => {
@@ -101,6 +113,10 @@ pub fn assign(
             }
             Some(DirectoryProbe { missing_mount: Some(point), .. }) if !is_present => {
                 Some(IdentityError::NotMounted(point.clone()))
+            }
+            Some(_) if !is_present && original.is_some() => original.map(IdentityError::Duplicate),
+            Some(probe) if rules.is_list && !is_present && before.is_none() && probe.has_files => {
+                Some(IdentityError::NotEmpty)
             }
             Some(_) if !is_strict => None,
             Some(probe) if !is_present && before.is_none() && probe.device.is_none() => {
@@ -126,9 +142,15 @@ fn claim(
     rules: DiskRules,
 ) -> Result<BTreeMap<DiskNumber, usize>, Error> {
     let mut claims = BTreeMap::new();
-    for (at, (_, probe)) in directories.iter().enumerate() {
-        if let Some(disk) = probe.as_ref().and_then(|probe| registry.disk_in(probe)) {
-            claims.entry(disk).or_insert(at);
+    let is_at = |disk: DiskNumber, directory: &PathBuf| {
+        locations.0.get(&StoreKind::Objects(disk)).is_some_and(|location| location.directory == *directory)
+    };
+    for (at, (directory, probe)) in directories.iter().enumerate() {
+        // Of a store and its clone, the one in the usual place serves.
+        if let Some(disk) = probe.as_ref().and_then(|probe| registry.disk_in(probe))
+            && (is_at(disk, directory) || !claims.contains_key(&disk))
+        {
+            claims.insert(disk, at);
         }
     }
     for (at, (directory, _)) in directories.iter().enumerate() {
@@ -136,8 +158,7 @@ fn claim(
             continue;
         }
         let location = |disk: &DiskNumber| locations.0.get(&StoreKind::Objects(*disk));
-        let was_here =
-            |disk: &DiskNumber| location(disk).is_some_and(|location| location.directory == *directory);
+        let was_here = |disk: &DiskNumber| is_at(*disk, directory);
         let has_no_place = |disk: &DiskNumber| match rules.is_list {
             true => {
                 location(disk).is_none()
@@ -202,6 +223,7 @@ mod tests {
                 identity: identity.map(|identity| identity.line("format 4")),
                 device: Some(device),
                 is_on_root: device == 0,
+                has_files: disk.is_some(),
                 mount_point: Some(format!("/mount{device}").into()),
                 missing_mount: None,
             }
@@ -233,6 +255,19 @@ mod tests {
         assert_eq!(node.start(&swapped), "0=b, 1=a, 2=c");
         let changed = [("d", node.probe(4, None)), ("c", node.probe(3, Some(2)))];
         assert_eq!(node.start(&changed), "0=b Unlisted, 1=a Unlisted, 2=c, 3=d");
+    }
+
+    #[test]
+    fn a_clone_and_a_users_files_are_refused_and_a_removed_disk_frees_its_place() {
+        let mut node = Node::new();
+        node.start(&[("a", node.probe(1, None)), ("b", node.probe(2, None))]);
+        let used = DirectoryProbe { has_files: true, ..node.probe(4, None) };
+        let found =
+            node.start(&[("clone", node.probe(3, Some(0))), ("a", node.probe(1, Some(0))), ("home", used)]);
+        assert_eq!(found, r#"0=a, 1=b Unlisted, 2=clone Duplicate("a"), 3=home NotEmpty"#);
+        node.start(&[("a", node.probe(1, Some(0)))]);
+        let found = node.start(&[("a", node.probe(1, Some(0))), ("b", node.probe(5, None))]);
+        assert_eq!(found, "0=a, 1= Unlisted, 2=b, 3= Unlisted");
     }
 
     #[test]

@@ -17,9 +17,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// # Errors
 /// The configuration is invalid, the node is not supervised, its disk hangs, or a daemon does not come back.
 pub fn reload(state: &StateDir) -> Result<(), Error> {
-    state.load()?;
-    if super::running(state).is_none() {
-        return Err(DaemonError::NotRunning { dir: state.0.clone() }.into());
+    let config = state.load()?;
+    let supervisor = super::running(state).ok_or_else(|| DaemonError::NotRunning { dir: state.0.clone() })?;
+    if let Ok(cpus) = rustix::thread::sched_getaffinity(Some(supervisor)) {
+        crate::protection::unreserved(&config, cpus)?;
     }
     let sockets = SocketPaths { run_dir: state.run_dir(), in_view: false };
     let stats = files::call(&sockets.data_socket(), Call::Stats(()), Some(STATS_TIMEOUT));
@@ -39,6 +40,10 @@ pub fn reload(state: &StateDir) -> Result<(), Error> {
             }
             std::thread::park_timeout(POLL_INTERVAL);
         }
+    }
+    let stats = files::call(&sockets.data_socket(), Call::Stats(()), Some(STATS_TIMEOUT));
+    for error in stats.into_iter().flat_map(|response| response.stats.errors) {
+        crate::note!("ssi: warning: {error}");
     }
     Ok(())
 }

@@ -199,11 +199,13 @@ fn getstripe(sockets: &SocketPaths, paths: Vec<PathBuf>, json: bool) -> CommandR
                 say!("stripe {k}: node {node}")?;
             }
             say!("copies:        {copies}")?;
+            let has_disks = disks.iter().flatten().any(|disk| *disk > 0);
+            let name = |store: &StoreNumber| match has_disks {
+                true => format!("{}:{}", store.node(), store.disk()),
+                false => store.node().to_string(),
+            };
             for (k, nodes) in stores.iter().enumerate().filter(|(_, nodes)| !nodes.is_empty()) {
-                say!(
-                    "copies of object {k}: {}",
-                    nodes.iter().map(StoreNumber::to_string).collect::<Vec<_>>().join(" ")
-                )?;
+                say!("copies of object {k}: {}", nodes.iter().map(name).collect::<Vec<_>>().join(" "))?;
             }
         }
     }
