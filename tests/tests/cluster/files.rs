@@ -1,15 +1,18 @@
 //! One filesystem at one path: every node sees the same files at once, and what was fsynced stays.
 
 mod cache;
+mod catch_up;
 mod clients;
 mod disks;
 mod durability;
 mod failover;
 pub mod history;
 mod locks;
+mod many_disks;
 mod mappings;
 mod metadata_disks;
 mod posix;
+mod protection;
 pub mod python;
 mod quotas;
 mod reading;

@@ -20,6 +20,17 @@ fn object(cluster: &Cluster, node: u32, name: &str) -> String {
     cluster.ok(1, &format!("printf 'node{node}/ost/objects/*/%016x.0' $(stat -c %i /ssi/{name})"))
 }
 
+/// Creates `/ssi/f` with one object, whose copies are on these nodes. Only the first can be asked for.
+fn create_on(cluster: &Cluster, [first, second]: [u32; 2]) {
+    let attempt = format!(
+        "rm -f f; ssi fs setstripe -c 1 -i {first} f; seq 10000 > f; ssi fs getstripe f | grep -qx 'copies of object 0: {first} {second}'"
+    );
+    cluster.ok(
+        1,
+        &format!("cd /ssi; ssi fs status --wait; for i in $(seq 100); do {attempt} && exit; done; exit 1"),
+    );
+}
+
 #[test]
 fn a_store_that_returns_with_older_contents_serves_none_of_them() {
     let cluster = cluster!(3);
@@ -62,7 +73,7 @@ fn a_store_that_is_put_back_after_a_mistaken_rollback_serves_when_no_other_copy_
         });
         cluster.ok(1, "ssi fs sync; ssi fs status --wait");
     };
-    cluster.ok(1, "ssi fs status --wait; ssi fs setstripe -c 1 -i 2 /ssi/f");
+    create_on(&cluster, [2, 3]);
     fill(50_000);
     reboot(&cluster, &[2], "cp -a node2/ost earlier");
     fill(60_000);
@@ -77,7 +88,8 @@ fn a_store_that_is_put_back_after_a_mistaken_rollback_serves_when_no_other_copy_
 #[test]
 fn a_rebuild_sends_only_what_differs_and_mends_its_source() {
     let cluster = cluster!(3);
-    cluster.ok(3, "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 -i 1 .; seq 1000000 > f; sync f");
+    create_on(&cluster, [1, 2]);
+    cluster.ok(3, "cd /ssi; seq 1000000 1<> f; sync f");
     wait_until("the objects are confirmed", PATIENCE, || is_confirmed(&cluster, 1));
     let rot =
         format!("printf rot | dd of=$(echo {}) bs=1 seek=1500000 conv=notrunc", object(&cluster, 1, "f"));
@@ -158,7 +170,8 @@ fn every_descriptor_hears_that_a_write_was_lost_but_not_after_an_orderly_stop() 
 #[test]
 fn a_node_is_not_removed_while_the_other_copy_cannot_be_read() {
     let cluster = cluster!(3);
-    cluster.ok(1, "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 -i 2 .; seq 50000 > f; sync f");
+    create_on(&cluster, [2, 3]);
+    cluster.ok(1, "cd /ssi; seq 50000 1<> f; sync f");
     wait_until("the objects are confirmed", PATIENCE, || is_confirmed(&cluster, 3));
     for damage in
         ["mv node3/ost saved".into(), format!("mv saved node3/ost; rm {}", object(&cluster, 3, "f"))]
@@ -232,7 +245,7 @@ fn a_disk_that_hangs_or_dies_goes_out_of_service_and_the_other_copies_serve() {
         &[3],
         "truncate -s 512M disk3; mkfs.ext4 -q disk3; mkdir m3; mount -o loop disk3 m3; mv node3/ost m3; ln -s ../m3/ost node3/ost",
     );
-    cluster.ok(2, "cd /ssi; ssi fs status --wait; seq 600000 > f; sync f");
+    cluster.ok(2, "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 3 -i 3 f; seq 600000 > f; sync f");
     let rewrite = |first: u32| {
         format!("cd /ssi; seq {first} 600000 | tee new > f; sync f new; seq {first} 600000 | cmp - f")
     };

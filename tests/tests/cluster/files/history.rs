@@ -94,6 +94,7 @@ fn no_node_sees_a_stale_result_while_daemons_and_nodes_fail() {
                     let networks = halt(&cluster, &[1]);
                     await_state("DOWN");
                     progress();
+                    cluster.ok(2, "ssi fs config --metadata-nodes 2,3,4");
                     wait_until("node 4 has taken its copy of the metadata", PATIENCE, || {
                         cluster.sh(2, "ssi fs status | grep -c follower").out == "2\n"
                     });

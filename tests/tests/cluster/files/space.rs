@@ -81,12 +81,15 @@ print(os.fstat(file).st_size == written)
 #[test]
 fn copies_go_to_different_racks() {
     let cluster = cluster!(4);
-    cluster.ok(1, "cd /ssi; ssi fs status --wait; head -c 4M /dev/zero > old; sync old");
+    cluster.ok(
+        1,
+        "cd /ssi; ssi fs status --wait; for i in $(seq 20); do head -c 4M /dev/zero > old$i; done; sync old*",
+    );
     cluster.ok(1, "for node in 1 2 3 4; do ssi node describe $node rack=r$(((node + 1) / 2)); done");
     let shared =
-        |name| format!("ssi fs getstripe /ssi/{name} | grep -cE 'copies of.*: (1 2|2 1|3 4|4 3)$' || true");
-    assert_eq!(cluster.ok(2, &shared("old")), "2");
-    wait_until("the old file is spread", PATIENCE, || {
+        |name| format!("ssi fs getstripe /ssi/{name}* | grep -cE 'copies of.*: (1 2|2 1|3 4|4 3)$' || true");
+    assert_ne!(cluster.ok(2, &shared("old")), "0");
+    wait_until("the old files are spread", PATIENCE, || {
         cluster.ok(2, &format!("ssi fs rebalance >&2; {}", shared("old"))) == "0"
     });
     assert_eq!(

@@ -185,7 +185,7 @@ fn state_of_format_1_opens_whole_also_if_the_upgrade_is_killed() {
 
 /// The fixture is an archive of stores written by commit ad6680d, made like that of format 1. Node 3 was down when `dir/log` and `large` grew.
 #[test]
-fn state_of_format_2_opens_whole_and_gets_format_3() {
+fn state_of_format_2_opens_whole_and_gets_the_newest_format() {
     let cluster = cluster!(3);
     let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files");
     let unpack = format!(
@@ -205,6 +205,38 @@ fn state_of_format_2_opens_whole_and_gets_format_3() {
         ),
     );
     wait_until("older builds are kept away", PATIENCE, || {
-        on_host(&cluster, "cat node?/?[sd]t/identity | cut -d' ' -f3- | uniq -c | xargs") == "6 format 3\n"
+        on_host(&cluster, "cat node?/?[sd]t/identity | cut -d' ' -f3- | uniq -c | xargs") == "6 format 4\n"
     });
+}
+
+/// The fixture is an archive of stores written by commit 7ca22e1, made like that of format 2. It also has a quota, a volume, a
+/// service and a rebuild delay of an hour. With the minimum bounds, the index is built two inodes at a time.
+#[test]
+fn state_of_format_3_opens_whole_and_is_indexed() {
+    if let Some(why) = ssi_tests::cannot_run() {
+        return println!("{why}");
+    }
+    let cluster = Cluster::with_minimum_bounds(3);
+    let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files");
+    let unpack = format!(
+        "rm -r node1 node2 node3; tar xzf {fixtures}/format3.tar.gz; mkdir expected; cd expected; sh {fixtures}/format1.sh; \
+         for f in dir/log large; do yes more | head -c 3000000 >> $f; done"
+    );
+    reboot(&cluster, &[1, 2, 3], &unpack);
+    let compare = format!("diff -r -x .volumes /ssi {}/expected", cluster.dir.display());
+    cluster.ok(3, &format!("set -e; {compare}; ssi fs status --wait; ssi fs check; {compare}"));
+    let json = |command| serde_json::from_str::<serde_json::Value>(&cluster.ok(2, command)).unwrap();
+    let (status, config) = (json("ssi fs status --json"), json("ssi fs config --json"));
+    assert!(status["files"] == 6 && status["format"] == 4, "{status}");
+    assert!(
+        status["disks"].as_array().unwrap().iter().all(|disk| disk["files"].as_u64() > Some(0)),
+        "{status}"
+    );
+    // That release stored its default rate along with the delay.
+    assert!(config["rebuild_delay_s"] == 3600 && config["rebuild_cap_mib_s"].is_null(), "{config}");
+    assert!(
+        cluster.ok(2, "ssi volume list").contains("16.0M")
+            && cluster.ok(2, "ssi fs quota").contains("/ssi/dir")
+    );
+    assert!(cluster.ok(2, "ssi service list").contains("kept"));
 }
