@@ -15,6 +15,7 @@ mod programs;
 mod quotas;
 mod root;
 mod scaling;
+mod site;
 mod small;
 pub mod worker;
 
@@ -92,7 +93,7 @@ const ROWS: [ComparedWorkload; 6] = [
 ];
 /// The benchmarks besides the compared workloads. `encrypted` repeats the chosen workloads on an encrypted cluster,
 /// and `passthrough` on a bare FUSE mount.
-const OTHER_ROWS: [&str; 18] = [
+const OTHER_ROWS: [&str; 22] = [
     "programs",
     "io500",
     "ceph",
@@ -111,6 +112,10 @@ const OTHER_ROWS: [&str; 18] = [
     "links",
     "memory",
     "million",
+    "placement",
+    "rebuild",
+    "missed",
+    "growth",
 ];
 
 /// Measures and prints the named rows, or all.
@@ -134,8 +139,22 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     if chosen("import") {
         root::import()?;
     }
+    if chosen("placement") {
+        site::placement()?;
+    }
+    if chosen("rebuild") {
+        site::rebuild()?;
+    }
+    if chosen("missed") {
+        site::missed()?;
+    }
+    if chosen("growth") {
+        site::growth()?;
+    }
     let is_on_disk = |name: &&str| {
-        name.starts_with("programs") || ["io500", "ceph", "profile", "root", "import"].contains(name)
+        name.starts_with("programs")
+            || site::ROWS.contains(name)
+            || ["io500", "ceph", "profile", "root", "import"].contains(name)
     };
     if !names.is_empty() && names.iter().all(is_on_disk) {
         return Ok(());

@@ -55,7 +55,7 @@ fn stall(cluster: &Cluster, name: &str, hang: impl FnOnce()) -> Result<(), Error
 }
 
 /// Kills a node, and starts it again after `meanwhile`. Returns when every file has all its copies again.
-fn restart(cluster: &Cluster, node: u32, meanwhile: impl FnOnce()) {
+pub fn restart(cluster: &Cluster, node: u32, meanwhile: impl FnOnce()) {
     let network = cluster.network(node);
     cluster.kill_node(node);
     wait_until("the node has ended", START_TIMEOUT, || cluster.pids(node).is_empty());
@@ -71,15 +71,17 @@ pub fn repair() -> Result<(), Error> {
         1,
         &format!("cd /ssi; ssi fs setstripe -c 1 -i 2 f; head -c {FILE_BYTES} /dev/urandom > f; sync f"),
     );
-    let (network, mut before) = (cluster.network(3), 0.0);
+    let copies = cluster.ok(1, "ssi fs getstripe /ssi/f | awk '/^copies of/ { print $NF }'");
+    let second: u32 = copies.parse()?;
+    let (network, mut before) = (cluster.network(second), 0.0);
     let carried = || {
         let bytes =
             cluster.inside_ok(Some(&network), "awk '$1 == \"eth0:\" { print $2 + $10 }' /proc/net/dev");
         bytes.trim().parse::<f64>().unwrap_or(f64::NAN)
     };
-    restart(&cluster, 3, || {
+    restart(&cluster, second, || {
         // 256 blocks, each in another MiB.
-        cluster.ok(1, "cd /ssi; for i in $(seq 0 255); do dd if=/dev/urandom of=f bs=4K seek=$((i * 1024)) count=1 conv=notrunc status=none; done; sync f");
+        cluster.ok(2, "cd /ssi; for i in $(seq 0 255); do dd if=/dev/urandom of=f bs=4K seek=$((i * 1024)) count=1 conv=notrunc status=none; done; sync f");
         before = carried();
     });
     let kib = BlockMeasurements {

@@ -74,7 +74,7 @@ pub fn million() -> Result<(), Error> {
     }
     let full = create(&["large/more".into()], TIMED)?;
     let rates = ssi_benches::BlockMeasurements { ours: vec![full], peer: vec![empty] };
-    crate::areas::print("fs.million.create", &rates, "empty", Unit::PerSecond, PerformanceGoal::AtLeast(0.7));
+    crate::areas::print("fs.million.create", &rates, "empty", Unit::PerSecond, PerformanceGoal::AtLeast(0.8));
     let times = ssi_benches::BlockMeasurements { ours: status_times(&cluster), peer: status_of_few };
     crate::areas::print("fs.million.status", &times, "thousand", Unit::Micros, PerformanceGoal::AtMost(2.0));
     let peak = BenchmarkResult::alone("fs.million.daemon_peak_rss", &[peak_rss_kib(&cluster)?], Unit::Kib)

@@ -7,6 +7,7 @@
 //! | `create`, `verify`, `stat` or `unlink PREFIX COUNT SIZE` | that, on numbered files | the same |
 //! | `fill PREFIX COUNT SIZE MILLIS` | as `create`, for at most that long | their count, start and end |
 //! | `write-open` or `read-open PREFIX COUNT SIZE` | opens all the files, and goes through them by turns | start and end |
+//! | `probe PREFIX COUNT FILES SEED` | `stat` of COUNT of the numbered files, at random | start and end |
 //! | `shell WORD..` | runs the script | start and end |
 //! | `commit FILE COUNT` | 4 KiB overwrites, each with fsync | the same |
 //! | `stall DIRECTORY ID SECONDS` | rounds of synced writes to a private and a shared file, and a create | the longest round, seconds |
@@ -60,6 +61,10 @@ pub fn run(words: &[&str]) -> Result<(), Error> {
         }
         ("write-open" | "read-open", &[count, size]) => by_turns(names(count), size, *verb == "write-open")?,
         ("stat", &[count, _]) => names(count).try_for_each(|name| fs::metadata(name).map(drop))?,
+        ("probe", &[count, files, seed]) => {
+            let mut prng = base::Prng::new(seed);
+            (0..count).try_for_each(|_| fs::metadata(format!("{path}{}", prng.below(files))).map(drop))?
+        }
         ("unlink", &[count, _]) => {
             names(count).try_for_each(fs::remove_file)?;
             sync_directory()?
