@@ -304,7 +304,9 @@ impl Replace {
                 None => status_of(&report.overview, node).store() != StoreState::Failed,
                 Some(_) => !report.health.stores.iter().any(|store| is_failed(&store)),
             };
-            let is_done = serves && report.overview.has_metadata_copies && report.health.degraded == 0;
+            // A file whose data was discarded cannot get its copies back.
+            let lost = if self.discard_data { report.health.damaged } else { 0 };
+            let is_done = serves && report.overview.has_metadata_copies && report.health.degraded <= lost;
             Ok(if is_done { Ok(report) } else { Err(report.progress()) })
         });
         report?.print(self.json)
