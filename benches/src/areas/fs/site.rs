@@ -33,11 +33,12 @@ pub fn placement() -> Result<(), Error> {
     Ok(())
 }
 
-/// Six nodes lose one, with four disks each and with one. Every store is bound to 2 MiB/s.
+/// Six nodes lose one, with four disks each and with one. Every store is bound to 2 MiB/s. The objects are small, because
+/// with few of them the store that chance gives the most would decide the time.
 pub fn rebuild() -> Result<(), Error> {
     let rate = |disks: &str| {
         let cluster = cluster(6, &["--no-shm", "--disks", disks, "--failure-timeout", "5s"])?;
-        let fill = "head -c 600M /dev/zero | tr '\\0' x | split -a 3 -b 1M; ssi fs sync";
+        let fill = "head -c 600M /dev/zero | tr '\\0' x | split -a3 -b256K; ssi fs sync";
         cluster.ok(1, &format!("cd /ssi; ssi fs config --store-rebuild-rate 2; ssi fs status --wait; ssi fs setstripe -c 1 .; {fill}"));
         wait_until("the sizes are recorded", PATIENCE, || status(&cluster)["unconfirmed"] == 0);
         let all = status(&cluster)["disks"].as_array().cloned().ok_or("no disks")?;
