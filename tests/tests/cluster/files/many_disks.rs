@@ -99,7 +99,9 @@ fn a_lost_disk_is_named_and_rebuilt_at_the_stores_rate_while_its_node_serves() {
         cluster.ok(2, "ssi fs config --store-rebuild-rate 100");
         replace.join().unwrap();
     });
-    assert!(json(&cluster, "status")["verdict"] == "ok" && cluster.process(3, "ssid-data") == daemon);
+    let status = json(&cluster, "status");
+    assert!(status["healthy"] == true && disk(&cluster, 3, 1)["store"] == "up", "{status}");
+    assert_eq!(cluster.process(3, "ssid-data"), daemon);
     cluster.ok(2, &format!("ssi fs check; {VERIFY}"));
 }
 
