@@ -41,6 +41,7 @@ type Files = BTreeMap<u8, (u64, u32)>;
 type CallbackId = (u64, u64);
 
 #[derive(Clone)]
+#[expect(clippy::large_enum_variant, reason = "few are under way at a time")]
 enum Packet {
     Request(CacheRequest, MetadataCall),
     Reply(u64, Box<MetadataResponse>),

@@ -104,8 +104,8 @@ impl World {
 }
 
 fn follow(copy: &mut MemberCopy, log: &[Bytes]) {
-    for at in copy.applied.unwrap().index as usize / 2..log.len() {
-        copy.apply(Index(2 * at as u64 + 2), log[at].clone()).unwrap();
+    for (at, entry) in log.iter().enumerate().skip(copy.applied.unwrap().index as usize / 2) {
+        copy.apply(Index(2 * at as u64 + 2), entry.clone()).unwrap();
     }
 }
 
