@@ -93,7 +93,7 @@ const ROWS: [ComparedWorkload; 6] = [
 ];
 /// The benchmarks besides the compared workloads. `encrypted` repeats the chosen workloads on an encrypted cluster,
 /// and `passthrough` on a bare FUSE mount.
-const OTHER_ROWS: [&str; 22] = [
+const OTHER_ROWS: [&str; 23] = [
     "programs",
     "io500",
     "ceph",
@@ -116,6 +116,7 @@ const OTHER_ROWS: [&str; 22] = [
     "rebuild",
     "missed",
     "growth",
+    "cold",
 ];
 
 /// Measures and prints the named rows, or all.
@@ -150,6 +151,9 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     }
     if chosen("growth") {
         site::growth()?;
+    }
+    if chosen("cold") {
+        site::cold()?;
     }
     let is_on_disk = |name: &&str| {
         name.starts_with("programs")

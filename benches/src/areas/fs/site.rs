@@ -12,7 +12,7 @@ use ssi_benches::{BenchmarkResult, BlockMeasurements, Unit};
 use ssi_tests::{Cluster, sleep_for, wait_until};
 use std::time::{Duration, Instant};
 
-pub const ROWS: [&str; 4] = ["placement", "rebuild", "missed", "growth"];
+pub const ROWS: [&str; 5] = ["placement", "rebuild", "missed", "growth", "cold"];
 const PATIENCE: Duration = Duration::from_secs(300);
 const FILES_PER_DIRECTORY: u64 = 10_000;
 
@@ -145,14 +145,9 @@ pub fn growth() -> Result<(), Error> {
         2,
         "cd /ssi; ssi fs config --copies 2; head -c 100000K /dev/zero | tr '\\0' x | split -a 3 -b 100K",
     );
-    let ([client, _], mut directories) = (&super::clients(&cluster), 0);
+    let mut directories = 0;
     let mut grow_to = |files: u64| {
-        while directories < files / FILES_PER_DIRECTORY {
-            let pair = [directories, directories + 1];
-            client.shell(&format!("mkdir {} {}", pair[0], pair[1]))?;
-            per_second(1, &pair.map(|name| (client, format!("create {name}/ {FILES_PER_DIRECTORY} 0"))))?;
-            directories += 2;
-        }
+        fill(&cluster, &mut directories, files)?;
         eprintln!("ssi-benches: {files} files");
         let peak = cluster.process(1, "ssid-data").into_iter().find_map(peak_kib).ok_or("no ssid-data")?;
         Ok::<_, Error>(vec![peak as f64])
@@ -180,7 +175,19 @@ pub fn growth() -> Result<(), Error> {
         "{}",
         BenchmarkResult::alone("fs.growth.tables", &[disk.trim().parse()?], Unit::Kib).ok_or("no result")?
     );
-    cold_lookups(&cluster)
+    Ok(())
+}
+
+/// Adds numbered directories of empty files until they hold so many.
+fn fill(cluster: &Cluster, directories: &mut u64, files: u64) -> Result<(), Error> {
+    let [client, _] = &super::clients(cluster);
+    while *directories < files / FILES_PER_DIRECTORY {
+        let pair = [*directories, *directories + 1];
+        client.shell(&format!("mkdir {} {}", pair[0], pair[1]))?;
+        per_second(1, &pair.map(|name| (client, format!("create {name}/ {FILES_PER_DIRECTORY} 0"))))?;
+        *directories += 2;
+    }
+    Ok(())
 }
 
 /// The leader's processor time in microseconds, for each of three restarts of node 3.
@@ -200,9 +207,14 @@ fn restart_costs(cluster: &Cluster) -> Result<Vec<f64>, Error> {
     (0..3).map(once).collect()
 }
 
-/// Lookups of random files that no node has cached, while each read of the database takes a millisecond.
-fn cold_lookups(cluster: &Cluster) -> Result<(), Error> {
-    const LOOKUPS: u64 = 500;
+/// Lookups of random files that no node has cached, while each read of the database takes a millisecond. Of
+/// 400,000 files, only the older ones are asked for, which have left the database's write buffer.
+pub fn cold() -> Result<(), Error> {
+    /// With more in one directory, most would find their blocks cached.
+    const LOOKUPS: u64 = 50;
+    let cluster = &tcp_cluster(3, "authenticated")?;
+    fill(cluster, &mut 0, 400_000)?;
+    cluster.ok(2, "ssi fs sync");
     let (library, wrapper) = (cluster.dir.join("slow_reads.so"), cluster.dir.join("slow-ssi"));
     std::fs::write(cluster.dir.join("slow_reads.c"), include_str!("slow_reads.c"))?;
     let script = format!(
@@ -227,7 +239,7 @@ fn cold_lookups(cluster: &Cluster) -> Result<(), Error> {
     let (clients, mut directory): ([ClientMount; 2], u64) = (super::clients(cluster), 0);
     let mut rate = |processes: usize| {
         let mut task = |client| {
-            directory += 7;
+            directory += 1;
             (client, format!("probe {directory}/ {LOOKUPS} {FILES_PER_DIRECTORY} {directory}"))
         };
         per_second(
@@ -235,8 +247,8 @@ fn cold_lookups(cluster: &Cluster) -> Result<(), Error> {
             &Vec::from_iter(clients.iter().cycle().take(processes).map(&mut task)),
         )
     };
-    let rounds = (0..3).map(|_| Ok((rate(8)?, rate(1)?)));
+    let rounds = (0..2).map(|_| Ok((rate(8)?, rate(1)?)));
     let (eight, one) = rounds.collect::<Result<(Vec<_>, Vec<_>), Error>>()?;
-    compare("fs.growth.cold_lookups", eight, ("one_client", one), Unit::PerSecond, AtLeast(4.0));
+    compare("fs.cold.lookups", eight, ("one_client", one), Unit::PerSecond, AtLeast(4.0));
     Ok(())
 }
