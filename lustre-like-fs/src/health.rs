@@ -11,8 +11,8 @@ pub struct Health {
     /// What is wrong, errors first. They name no file, so any user may see them.
     #[prost(message, repeated, tag = "1")]
     pub causes: Vec<HealthProblem>,
-    /// The files are being counted, so the numbers are not final. That is needed after an upgrade or a new default number of
-    /// copies, and for the files of stores that are out of service.
+    /// The files are being counted, so the numbers are not final. That is needed after an upgrade or a new default
+    /// number of copies, and for the files of stores that are out of service.
     #[prost(bool, tag = "2")]
     pub is_counting: bool,
     /// The number of regular files.

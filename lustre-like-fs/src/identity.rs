@@ -1,9 +1,9 @@
 //! Store identities: a missing, empty or foreign store is refused, never recreated.
 //!
 //! The node's registry file has one line for each store, `KIND ID STAGE`. KIND is `mdt`, `ost` for the first disk, or
-//! `ost.DISK`. The store's `identity` file reads `KIND ID format 2`, and has a later format once that is in effect, which
-//! older builds refuse. The line is written first and marked `ready` last, so creating or upgrading a store can be killed
-//! and repeated. An empty registry marks a new node; a node of format 1 has none.
+//! `ost.DISK`. The store's `identity` file reads `KIND ID format 2`, and has a later format once that is in effect,
+//! which older builds refuse. The line is written first and marked `ready` last, so creating or upgrading a store can
+//! be killed and repeated. An empty registry marks a new node; a node of format 1 has none.
 
 pub mod disks;
 pub mod mounts;
@@ -162,8 +162,8 @@ impl StoreIdentity {
         }
     }
 
-    /// Checks the store in `directory` and calls `open`, which must make what it creates or upgrades durable. Afterwards
-    /// call [`StoreRegistry::mark_ready`]. Blocks.
+    /// Checks the store in `directory` and calls `open`, which must make what it creates or upgrades durable.
+    /// Afterwards call [`StoreRegistry::mark_ready`]. Blocks.
     pub fn open<T>(
         &self,
         directory: &Path,

@@ -3,8 +3,9 @@
 //! [`Namespace`] is the core. It reads and changes records of a [`store::Store`], uses no clock, socket or thread, and makes
 //! each request one atomic batch. `coordinator` adds the clients' cache locks. `server` runs requests one at a time on an
 //! `overlay`, whose batches `replica` replicates. `copies` tells which copies of an object are current, `registration` and `reports`
-//! which stores are in service. `file_groups` and `file_lists` tell which files a store has. `rebuild` restores missing copies, `scrubber` finds damaged ones, `health` sums it all up, and
-//! `background` does the remaining work that involves object servers.
+//! which stores are in service. `file_groups` and `file_lists` tell which files a store has. `rebuild` restores missing
+//! copies, `scrubber` finds damaged ones, `health` sums it all up, and `background` does the remaining work that
+//! involves object servers.
 
 mod administration;
 pub(crate) mod background;

@@ -20,7 +20,8 @@ pub struct Options {
     pub metadata_cache_mib: usize,
     /// Whether new objects may be placed on this node. If not, no object store is created.
     pub storage: bool,
-    /// The directories of the node's object stores, one for each disk. If there are any, [`crate::Config::ost_dir`] is not used.
+    /// The directories of the node's object stores, one for each disk. If there are any, [`crate::Config::ost_dir`] is
+    /// not used.
     pub ost_dirs: Vec<PathBuf>,
     /// The node is meant to share its machine with others, and its stores their filesystem, as in a local cluster.
     pub shares_machine: bool,

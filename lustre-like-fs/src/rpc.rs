@@ -28,7 +28,8 @@ use crate::error::Error;
 use base::NodeId;
 use rustix::io::Errno;
 
-/// The protocol of this build. It goes with on-disk formats 2 to 4, whose new calls and fields an older daemon refuses or ignores.
+/// The protocol of this build. It goes with on-disk formats 2 to 4, whose new calls and fields an older daemon refuses
+/// or ignores.
 pub const PROTOCOL: u32 = 2;
 
 /// The sender's protocol and incarnation, sent with every request.

@@ -6,7 +6,8 @@ use std::fmt;
 
 const DISK_SHIFT: u32 = 16;
 
-/// One of a node's object stores. Numbers are given in the order in which the disks were added, and are never used again.
+/// One of a node's object stores. Numbers are given in the order in which the disks were added, and are never used
+/// again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DiskNumber(pub u16);
 

@@ -1,10 +1,10 @@
 //! Decides where copies go: those of new objects, of rebuilds and of moves. Pure.
 //!
-//! For each file the stores are laid around a circle, shuffled by a hash of its inode number, but with the disks of a node
-//! and the nodes of a rack side by side. Each store has an arc as long as its weight. A file's stripes, and an object's
-//! copies, lie at equal distances on that circle (systematic sampling). So every store gets its weight's share, and the
-//! choices are as far apart as the racks and nodes allow. Rendezvous hashing would give large stores too little, because
-//! it cannot choose one of them twice for a file.
+//! For each file the stores are laid around a circle, shuffled by a hash of its inode number, but with the disks of a
+//! node and the nodes of a rack side by side. Each store has an arc as long as its weight. A file's stripes, and an
+//! object's copies, lie at equal distances on that circle (systematic sampling). So every store gets its weight's
+//! share, and the choices are as far apart as the racks and nodes allow. Rendezvous hashing would give large stores too
+//! little, because it cannot choose one of them twice for a file.
 //!
 //! The inode records the result, so a change of the topology moves nothing.
 
@@ -185,7 +185,8 @@ impl Topology {
         Some(stores)
     }
 
-    /// The stores of a new object's copies, the primary first. That is the store in the layout, unless it takes no more.
+    /// The stores of a new object's copies, the primary first. That is the store in the layout, unless it takes no
+    /// more.
     pub fn copies(&self, object: ObjectId, layout: &Layout, count: usize) -> Vec<StoreNumber> {
         let is_unused = |store: StoreNumber| !layout.osts.contains(&store.0);
         let primary = Some(layout.store(object.stripe)).filter(|store| self.contains(*store));
@@ -206,8 +207,8 @@ impl Topology {
         stores
     }
 
-    /// The store for one more copy of an object, among those that the caller `admits`. It is on none of the nodes of the
-    /// `others`, and shares a rack with as few of them as possible.
+    /// The store for one more copy of an object, among those that the caller `admits`. It is on none of the nodes of
+    /// the `others`, and shares a rack with as few of them as possible.
     pub fn place(
         &self,
         object: ObjectId,

@@ -25,7 +25,8 @@ use tokio::sync::OwnedMutexGuard;
 pub struct PlacementTracker {
     /// A per-file lock, held from invalidating a placement until it has changed, and while a placement is sent to a server.
     files: FileMutex,
-    /// The rebuilds that are under way, each with the stores that take part. Any change of an object's placement ends its rebuild.
+    /// The rebuilds that are under way, each with the stores that take part. Any change of an object's placement ends
+    /// its rebuild.
     rebuilds: Mutex<HashMap<ObjectId, (RebuildAttempt, Vec<StoreNumber>)>>,
     pub(super) registering: tokio::sync::Mutex<()>,
 }
@@ -236,7 +237,8 @@ impl MetadataServer {
         }
     }
 
-    /// One RPC to each store, about copies that should have their objects' versions. `registering`: a store and its new run.
+    /// One RPC to each store, about copies that should have their objects' versions. `registering`: a store and its new
+    /// run.
     pub(super) async fn ask_stores(
         &self,
         copies: Vec<(StoreNumber, ObjectRef)>,

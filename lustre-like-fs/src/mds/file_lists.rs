@@ -54,8 +54,8 @@ impl MetadataServer {
         self.sync().await
     }
 
-    /// The next numbers in the lists, as far as those are built and committed; `None` at the end. The lists are read without
-    /// the lock, because one that has been worked off is full of the database's records of removals.
+    /// The next numbers in the lists, as far as those are built and committed; `None` at the end. The lists are read
+    /// without the lock, because one that has been worked off is full of the database's records of removals.
     pub(super) async fn next_listed(&self, walk: &mut ListWalk) -> Result<Option<Vec<u64>>, Error> {
         let (groups, first, limit) =
             (walk.groups.clone(), walk.next, base::limits::shrinkable(FILES_PER_PAGE, 1));

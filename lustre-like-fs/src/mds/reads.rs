@@ -1,8 +1,9 @@
 //! Keeps the disk out of the leader's lock.
 //!
-//! The database cannot tell whether a read would wait. So work under the lock may only repeat reads that were made a moment
-//! ago, whose blocks are cached. Any other read fails with [`Error::Uncached`]; it is then made on a thread of its own, and
-//! the work starts again. Only that fact is remembered, not the records, so a write in between cannot make a result wrong.
+//! The database cannot tell whether a read would wait. So work under the lock may only repeat reads that were made a
+//! moment ago, whose blocks are cached. Any other read fails with [`Error::Uncached`]; it is then made on a thread of
+//! its own, and the work starts again. Only that fact is remembered, not the records, so a write in between cannot make
+//! a result wrong.
 
 use super::record::{self, DentryRecord, Inode};
 use super::store::Store;

@@ -1,5 +1,5 @@
-//! Brings every object to its number of copies, in the background and on all stores at once: after a failure, for a drain, and
-//! when the number has changed. Files stay in use meanwhile.
+//! Brings every object to its number of copies, in the background and on all stores at once: after a failure, for a
+//! drain, and when the number has changed. Files stay in use meanwhile.
 
 mod balance;
 mod moves;
@@ -69,8 +69,8 @@ impl MetadataServer {
         Ok(failed.is_empty())
     }
 
-    /// Removes the copy on `store` from the inode, once the other copies are known not to need it for a repair. `compared` is
-    /// the unrepaired damage from a comparison that has just run, if one has.
+    /// Removes the copy on `store` from the inode, once the other copies are known not to need it for a repair.
+    /// `compared` is the unrepaired damage from a comparison that has just run, if one has.
     async fn unlist(
         &self,
         object: ObjectId,
@@ -168,8 +168,8 @@ impl MetadataServer {
         copied.and(ended).map(|()| damage)
     }
 
-    /// Destroys the object's stale copies that no inode lists. The caller holds the object's lock. False if one is left on
-    /// a store that is in service.
+    /// Destroys the object's stale copies that no inode lists. The caller holds the object's lock. False if one is left
+    /// on a store that is in service.
     async fn remove_garbage(&self, object: ObjectId) -> Result<bool, Error> {
         let garbage = self.read(|namespace| {
             let listed = namespace.copies_of(object)?.map(|copies| copies.listed).unwrap_or_default();

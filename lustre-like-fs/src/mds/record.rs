@@ -227,7 +227,8 @@ pub(crate) struct NodeRecord {
     /// As in its [`crate::rpc::Registration`].
     #[prost(bool, tag = "20")]
     pub is_unlisted: bool,
-    /// The node has lost its vote in the cluster while it was away. It stays a member of the metadata's group all the same.
+    /// The node has lost its vote in the cluster while it was away. It stays a member of the metadata's group all the
+    /// same.
     #[prost(bool, tag = "21")]
     pub keeps_metadata: bool,
 }
@@ -249,7 +250,8 @@ pub(crate) struct ObjectHistory {
     /// The version before it was raised to keep a rolled-back copy from serving.
     #[prost(uint64, optional, tag = "5")]
     pub former_version: Option<u64>,
-    /// A store whose copy was marked stale while the file was closed. Until the file is written, it has missed no change.
+    /// A store whose copy was marked stale while the file was closed. Until the file is written, it has missed no
+    /// change.
     #[prost(uint32, optional, tag = "6")]
     pub unchanged_on: Option<u32>,
 }
@@ -309,8 +311,8 @@ pub(crate) struct StoreIndexState {
     /// The inodes below this number are in the index.
     #[prost(uint64, tag = "1")]
     pub next: u64,
-    /// The [`InodeCounters::reserved`] that this build has last seen. Every leader raises that first, so a difference shows
-    /// that an older build has led, which does not keep the index.
+    /// The [`InodeCounters::reserved`] that this build has last seen. Every leader raises that first, so a difference
+    /// shows that an older build has led, which does not keep the index.
     #[prost(uint64, tag = "2")]
     pub reserved: u64,
     /// The default number of copies.

@@ -53,7 +53,8 @@ impl MetadataServer {
         self.require_format_for(store)?;
         let record = || self.namespace(|namespace| Ok(namespace.store_record(store)));
         let is_quick = new.has_failed && record()?.registered == from.incarnation;
-        // Marking the copies of a large disk takes long, and should not hold up other stores. The review checks it again.
+        // Marking the copies of a large disk takes long, and should not hold up other stores. The review checks it
+        // again.
         let known = record()?;
         if known.store != 0 && ![0, known.store].contains(&new.store) && new.run >= known.run {
             self.mark_all_on(store, true).await?;
@@ -262,8 +263,8 @@ impl MetadataServer {
         })
     }
 
-    /// Records that the copies of unsynced objects on `store` may differ: its daemon died during changes, which may have
-    /// reached only some copies, and whose client may not be there to resend them.
+    /// Records that the copies of unsynced objects on `store` may differ: its daemon died during changes, which may
+    /// have reached only some copies, and whose client may not be there to resend them.
     async fn note_interrupted(&self, store: StoreNumber) -> Result<(), Error> {
         for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
             for copies in self.copies_on(store, &self.load(inos).await?)? {
@@ -282,8 +283,8 @@ impl MetadataServer {
         Ok(copies.into_iter().flatten().filter(|copies| copies.current.contains(&store)).collect())
     }
 
-    /// Marks all copies on `store` stale, without invalidating placements: the store has none yet, and one that names too
-    /// many copies does the other stores no harm.
+    /// Marks all copies on `store` stale, without invalidating placements: the store has none yet, and one that names
+    /// too many copies does the other stores no harm.
     async fn mark_all_on(&self, store: StoreNumber, is_empty: bool) -> Result<(), Error> {
         let mut walk = ListWalk::on_stores([store], 0);
         while let Some(inodes) = self.next_files(&mut walk).await? {

@@ -263,7 +263,8 @@ impl Replica {
         self.server.lock().take().inspect(|server| server.stop());
     }
 
-    /// Leads whenever the member is elected. Returns why its log has ended; `None` if that was for a full copy, which is done.
+    /// Leads whenever the member is elected. Returns why its log has ended; `None` if that was for a full copy, which
+    /// is done.
     async fn take_part(&self, member: Option<&Arc<RunningMember>>) -> Option<String> {
         let Some(member) = member else { return std::future::pending().await };
         let (mut leadership, mut ended) = (member.log.leadership(), member.log.ended());

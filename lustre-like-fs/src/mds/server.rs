@@ -104,7 +104,8 @@ pub(super) struct LeaderState {
 }
 
 impl LeaderState {
-    /// Records a caching client. It gets no lock before that is committed, or the next leader would not recall the lock.
+    /// Records a caching client. It gets no lock before that is committed, or the next leader would not recall the
+    /// lock.
     fn admit(&mut self, client: ClientId) -> Result<(), Error> {
         if !self.coordinator.has_client(client) {
             self.coordinator.admit(client)?;

@@ -25,7 +25,8 @@ pub struct StoreTracker {
 }
 
 impl StoreTracker {
-    /// The result of the last [`MetadataServer::stores`], which is at most a second old. It is good enough for planning.
+    /// The result of the last [`MetadataServer::stores`], which is at most a second old. It is good enough for
+    /// planning.
     pub fn latest(&self) -> Arc<StoreStates> {
         self.latest.lock().clone()
     }
@@ -114,7 +115,8 @@ impl MetadataServer {
         is_expected.unwrap_or(false)
     }
 
-    /// New objects go to the stores that work and have room; if those are too few for their copies, to the least full too.
+    /// New objects go to the stores that work and have room; if those are too few for their copies, to the least full
+    /// too.
     pub(super) fn choose_servers(&self) -> Result<(), Error> {
         self.weigh_stores()?;
         self.repairs.wake();

@@ -1,4 +1,5 @@
-//! Holds rebuilds, moves and scrubs to the rate of each store that takes part, and to that of the cluster if it has one.
+//! Holds rebuilds, moves and scrubs to the rate of each store that takes part, and to that of the cluster if it has
+//! one.
 
 use super::server::MetadataServer;
 use crate::checksum::BLOCK;

@@ -1,4 +1,5 @@
-//! The object servers of a node, one for each disk. They share one RPC service, which passes each request to its server.
+//! The object servers of a node, one for each disk. They share one RPC service, which passes each request to its
+//! server.
 
 use super::ObjectError;
 use super::server::{ObjectServer, TrafficCounters};

@@ -1,5 +1,6 @@
-//! The objects of one disk: `objects/XX/INO.STRIPE` with the data and `checksums/XX/INO.STRIPE`. `INO` is the inode number
-//! in 16 hex digits and `XX` its low byte. Objects stay open while they are in use, and are synced every two seconds.
+//! The objects of one disk: `objects/XX/INO.STRIPE` with the data and `checksums/XX/INO.STRIPE`. `INO` is the inode
+//! number in 16 hex digits and `XX` its low byte. Objects stay open while they are in use, and are synced every two
+//! seconds.
 
 mod durability;
 

@@ -509,7 +509,8 @@ pub struct ObjectRecord {
     /// The object was seen on disk, so its absence is an error. Otherwise it may not have been written yet.
     #[prost(bool, tag = "2")]
     pub durable: bool,
-    /// The stores with a copy, besides the one in the layout. The metadata server records separately which copies are stale.
+    /// The stores with a copy, besides the one in the layout. The metadata server records separately which copies are
+    /// stale.
     #[prost(uint32, repeated, tag = "3")]
     pub replicas: Vec<u32>,
     /// The version of the map that added it. An object that was never written is dropped, and may be assigned again.

@@ -56,7 +56,8 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// An older leader would take any store for the node's only one, so it must not understand the call of another disk.
+    /// An older leader would take any store for the node's only one, so it must not understand the call of another
+    /// disk.
     pub fn into_call(self) -> MetadataCall {
         if self.disk == 0 { MetadataCall::Register(self) } else { MetadataCall::RegisterDisk(self) }
     }

@@ -230,8 +230,8 @@ impl DiskKeeper {
 
     /// See [`crate::ost::Disks`]. One disk is replaced at once; all missing stores by the next start of the daemon.
     ///
-    /// A store can go on serving from a disk that was unmounted lazily. It is then only taken out of service, and the result is
-    /// EBUSY: the caller has not yet checked what would be lost with it.
+    /// A store can go on serving from a disk that was unmounted lazily. It is then only taken out of service, and the
+    /// result is EBUSY: the caller has not yet checked what would be lost with it.
     async fn replace(self: Arc<Self>, only: Option<DiskNumber>) -> Result<bool, Error> {
         let _alone = self.replacing.lock().await;
         if only.is_none() && self.disks.listed().iter().any(|server| server.is_disk_hung()) {

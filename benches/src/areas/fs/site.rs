@@ -33,8 +33,8 @@ pub fn placement() -> Result<(), Error> {
     Ok(())
 }
 
-/// Six nodes lose one, with four disks each and with one. Every store is bound to 2 MiB/s. The objects are small, because
-/// with few of them the store that chance gives the most would decide the time.
+/// Six nodes lose one, with four disks each and with one. Every store is bound to 2 MiB/s. The objects are small,
+/// because with few of them the store that chance gives the most would decide the time.
 pub fn rebuild() -> Result<(), Error> {
     let rate = |disks: &str| {
         let cluster = cluster(6, &["--no-shm", "--disks", disks, "--failure-timeout", "5s"])?;
@@ -136,8 +136,8 @@ pub fn missed() -> Result<(), Error> {
     Ok(())
 }
 
-/// Grows one filesystem to five million empty files, beside 1,000 that have objects. Node 1 has the metadata, with a cache
-/// of 32 MiB.
+/// Grows one filesystem to five million empty files, beside 1,000 that have objects. Node 1 has the metadata, with a
+/// cache of 32 MiB.
 pub fn growth() -> Result<(), Error> {
     let cluster = tcp_cluster(3, "authenticated")?;
     configure(&cluster, "metadata_cache_mib = 32")?;

@@ -71,8 +71,8 @@ impl<S: Store> Namespace<S> {
             .map(|()| true)
     }
 
-    /// Marks a copy whose store has been replaced. If no other is current, the object is recorded as lost: without a version,
-    /// it would pass for one that was never written.
+    /// Marks a copy whose store has been replaced. If no other is current, the object is recorded as lost: without a
+    /// version, it would pass for one that was never written.
     pub(crate) fn mark_emptied(&mut self, object: ObjectId, store: StoreNumber) -> Result<(), Error> {
         if self.mark_stale(object, &[store])? {
             return self

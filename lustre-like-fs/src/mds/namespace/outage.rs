@@ -67,7 +67,8 @@ pub struct OutageScan {
     effect: FileCounts,
     /// Some of them that are unavailable.
     pub named: BTreeSet<u64>,
-    /// While a page of the lists is read without the lock, the files from `next` on that change. The page may lack them.
+    /// While a page of the lists is read without the lock, the files from `next` on that change. The page may lack
+    /// them.
     changed: Option<BTreeSet<u64>>,
 }
 

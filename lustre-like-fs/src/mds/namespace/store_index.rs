@@ -1,8 +1,8 @@
-//! The index from stores to their files, with its counters. Every batch gets the rows that follow from it, so the flushes
-//! of clients are covered too.
+//! The index from stores to their files, with its counters. Every batch gets the rows that follow from it, so the
+//! flushes of clients are covered too.
 //!
-//! Invariant: below [`StoreIndexState::next`] the counters equal a recount, and the lists have every file that belongs in
-//! them. A list may have others, so its users look at the inode.
+//! Invariant: below [`StoreIndexState::next`] the counters equal a recount, and the lists have every file that belongs
+//! in them. A list may have others, so its users look at the inode.
 
 use super::{ChangedInode, Namespace};
 use crate::error::Error;
@@ -121,8 +121,8 @@ impl<S: Store> Namespace<S> {
         rows
     }
 
-    /// Writes a batch with its rows of the index. If those are many, the additions go before it and the removals after it,
-    /// so that a failover in between leaves only rows that are not needed.
+    /// Writes a batch with its rows of the index. If those are many, the additions go before it and the removals after
+    /// it, so that a failover in between leaves only rows that are not needed.
     pub(super) fn write_indexed(&mut self, mut batch: Batch, rows: IndexRows) -> Result<(), Error> {
         for (group, counters) in rows.counters {
             if self.index.groups.get(&group) != Some(&counters) {

@@ -24,8 +24,8 @@ impl<S: Store> MetadataTransaction<'_, S> {
         Ok(Self::reply(&inode))
     }
 
-    /// Takes the stale copy on `store` out of the list. If it `stays` it goes to the end, so the primary never changes when a
-    /// copy becomes current.
+    /// Takes the stale copy on `store` out of the list. If it `stays` it goes to the end, so the primary never changes
+    /// when a copy becomes current.
     pub(crate) fn move_stale_copy(
         &mut self,
         object: ObjectId,

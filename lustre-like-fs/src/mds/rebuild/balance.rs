@@ -39,8 +39,8 @@ impl StoreCapacities {
             .map_or(0.0, |room| 1.0 - (room.available as f64 - added as f64) / room.total.max(1) as f64)
     }
 
-    /// Whether copies of so many bytes fit without a look at each: twice over, also if their other copies are on the nodes
-    /// with the most room.
+    /// Whether copies of so many bytes fit without a look at each: twice over, also if their other copies are on the
+    /// nodes with the most room.
     pub fn has_ample_room(&self, bytes: u64) -> bool {
         let mut by_node = BTreeMap::<_, u64>::new();
         for (store, room) in self.rooms.iter().filter(|(store, _)| self.targets.contains(store)) {

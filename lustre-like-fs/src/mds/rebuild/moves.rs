@@ -142,7 +142,8 @@ impl MetadataServer {
             for inode in &inodes {
                 for (copies, mut moving) in self.sized_copies(inode).await? {
                     for from in copies.listed.into_iter().filter(|store| leaving.contains(store)) {
-                        // If every other node has a copy already, this copy is dropped instead of moved, and needs no room.
+                        // If every other node has a copy already, this copy is dropped instead of moved, and needs no
+                        // room.
                         let is_taken = |to: &StoreNumber| {
                             moving.stores.iter().any(|other| *other != from && other.node() == to.node())
                         };

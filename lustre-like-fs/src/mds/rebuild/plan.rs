@@ -84,8 +84,8 @@ impl StoreStates {
                 let is_due = distinct_nodes(kept.iter().copied()) < wanted;
                 is_due.then(|| self.eligible.place((*object).into(), &kept, admits)).flatten()
             };
-            // A stale copy needs only the blocks that differ. One that has lost everything is as good as any other store,
-            // and many stores take the copies of a new disk faster than that disk alone.
+            // A stale copy needs only the blocks that differ. One that has lost everything is as good as any other
+            // store, and many stores take the copies of a new disk faster than that disk alone.
             let stale = |is_empty| {
                 listed.iter().copied().find(|store| is_target(store) && emptied.contains(store) == is_empty)
             };

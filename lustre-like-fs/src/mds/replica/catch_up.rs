@@ -117,7 +117,8 @@ impl MemberCopy {
         Ok(Offer::Nothing)
     }
 
-    /// Tries once to replace all records: by a full copy from `start` on, or else by the snapshot of a `streaming` member.
+    /// Tries once to replace all records: by a full copy from `start` on, or else by the snapshot of a `streaming`
+    /// member.
     fn replace(
         &mut self,
         sources: &dyn Sources,

@@ -1,8 +1,9 @@
 //! Copies all records from the other members while they go on writing. All functions block.
 //!
 //! Each page shows its range at some log index, never before the copy's own position. The archived entries from that
-//! position on are replayed between the pages. They hold whole rows, so the copy is right once it has passed the index of
-//! its newest page. Its progress is a record of the same database, written with each page, so it resumes after a crash.
+//! position on are replayed between the pages. They hold whole rows, so the copy is right once it has passed the index
+//! of its newest page. Its progress is a record of the same database, written with each page, so it resumes after a
+//! crash.
 
 use super::machine::AppliedPosition;
 use super::sources::Sources;

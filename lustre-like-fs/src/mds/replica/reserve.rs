@@ -85,7 +85,8 @@ impl DiskUsage {
     }
 }
 
-/// Gives the space of the file and of the archive to a store that is about to be opened after a failure, or on a full disk.
+/// Gives the space of the file and of the archive to a store that is about to be opened after a failure, or on a full
+/// disk.
 pub fn release_if_needed(directory: &Path, has_failed: bool) {
     if has_failed
         || space::of(directory).is_ok_and(|disk| disk.available < space::metadata_reserve(disk.total))

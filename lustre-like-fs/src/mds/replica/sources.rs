@@ -1,4 +1,5 @@
-//! The other members, as a member that lags or has no copy sees them, and what each of them serves. All functions block.
+//! The other members, as a member that lags or has no copy sees them, and what each of them serves. All functions
+//! block.
 
 use super::archive::Archive;
 use super::machine::{AppliedPosition, MetadataStateMachine};

@@ -59,7 +59,8 @@ impl SnapshotExports {
     }
 }
 
-/// Replaces the records by a snapshot of `source` that has reached `least`; `None` if it cannot serve one to the end. Blocks.
+/// Replaces the records by a snapshot of `source` that has reached `least`; `None` if it cannot serve one to the end.
+/// Blocks.
 pub fn fetch(
     sources: &dyn Sources,
     source: NodeId,

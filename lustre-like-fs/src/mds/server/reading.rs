@@ -19,8 +19,8 @@ pub(super) struct ReadAttempts {
 }
 
 impl MetadataServer {
-    /// One attempt at `work`, which must change nothing before its last read or its first commit. `None` if it has lacked
-    /// reads: call [`MetadataServer::fetch`], and try again.
+    /// One attempt at `work`, which must change nothing before its last read or its first commit. `None` if it has
+    /// lacked reads: call [`MetadataServer::fetch`], and try again.
     pub(super) fn attempt<T>(
         &self,
         core: &mut LeaderState,
@@ -63,8 +63,8 @@ impl MetadataServer {
         result.await.map_err(|_| Error::Stopped)?
     }
 
-    /// Like [`MetadataServer::namespace`], for work that reads records which may be on disk. It is run until it has them,
-    /// so it must change nothing before its last read or its first commit.
+    /// Like [`MetadataServer::namespace`], for work that reads records which may be on disk. It is run until it has
+    /// them, so it must change nothing before its last read or its first commit.
     pub(in crate::mds) async fn read<T>(
         &self,
         mut work: impl FnMut(&mut Namespace<LeaderStore>) -> Result<T, Error>,

@@ -19,8 +19,8 @@ use tokio::time::sleep;
 const SETTLE: Duration = Duration::from_secs(40);
 
 impl FaultRun {
-    /// While the other nodes' disks are dead, a store is started from an old snapshot, and then with its newer contents again. Those
-    /// must serve, except for a file that was written in between.
+    /// While the other nodes' disks are dead, a store is started from an old snapshot, and then with its newer contents
+    /// again. Those must serve, except for a file that was written in between.
     pub(super) async fn roll_back_by_mistake(&self) {
         let (world, objects) = (&self.world, self.objects());
         let store = objects[world.below(objects.len() as u64) as usize].2[0];

@@ -23,7 +23,8 @@ pub fn health(sockets: &SocketPaths, timeout: Duration) -> Result<Health, Error>
     }
 }
 
-/// As [`health`], with the nodes that have the only copy of some data. While a store is out of service, that reads its files.
+/// As [`health`], with the nodes that have the only copy of some data. While a store is out of service, that reads its
+/// files.
 pub fn health_with_sole_copies(sockets: &SocketPaths, timeout: Duration) -> Result<Health, Error> {
     match files::call(
         &sockets.data_socket(),

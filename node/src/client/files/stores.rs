@@ -62,7 +62,8 @@ pub fn request(call: StoresCall) -> Call {
     Call::Stores(StoresRequest { call: Some(call) })
 }
 
-/// Counts the files that have a copy in these stores. With older daemons it scans all files, and `node` stands for the stores.
+/// Counts the files that have a copy in these stores. With older daemons it scans all files, and `node` stands for the
+/// stores.
 pub fn survey_stores(
     sockets: &SocketPaths,
     health: &Health,

@@ -209,8 +209,8 @@ fn state_of_format_2_opens_whole_and_gets_the_newest_format() {
     });
 }
 
-/// The fixture is an archive of stores written by commit 7ca22e1, made like that of format 2. It also has a quota, a volume, a
-/// service and a rebuild delay of an hour. With the minimum bounds, the index is built two inodes at a time.
+/// The fixture is an archive of stores written by commit 7ca22e1, made like that of format 2. It also has a quota, a
+/// volume, a service and a rebuild delay of an hour. With the minimum bounds, the index is built two inodes at a time.
 #[test]
 fn state_of_format_3_opens_whole_and_is_indexed() {
     if let Some(why) = ssi_tests::cannot_run() {

@@ -165,7 +165,8 @@ struct Remainder {
 }
 
 impl Remainder {
-    /// Reads the leader's counters. They do not tell what depends on a store that is out of service, and an older leader has none.
+    /// Reads the leader's counters. They do not tell what depends on a store that is out of service, and an older
+    /// leader has none.
     fn of(
         sockets: &SocketPaths,
         health: &Health,
@@ -250,7 +251,8 @@ fn drain(sockets: &SocketPaths, place: StoreSelection) -> Result<u64, Error> {
 }
 
 impl Replace {
-    /// Replaces the missing stores, unless that would lose data. False if none is missing. The inner error is what to wait for.
+    /// Replaces the missing stores, unless that would lose data. False if none is missing. The inner error is what to
+    /// wait for.
     fn attempt(&self, sockets: &SocketPaths, place: StoreSelection) -> Result<Result<bool, String>, Error> {
         let node = place.node;
         let is_alive =
