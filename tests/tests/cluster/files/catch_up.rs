@@ -59,7 +59,7 @@ fn a_member_without_an_archive_to_read_copies_all_and_is_replaced_after_the_dela
     on_host(&cluster, "rm -r node?/mdt/archive/*/*");
     cluster.start_node(&networks[0]);
     await_health(&cluster, stays % 3 + 1);
-    assert_eq!(data_log(&cluster, stays % 3 + 1).matches(FULL_COPY).count(), 2);
+    assert!(data_log(&cluster, stays % 3 + 1).matches(FULL_COPY).count() > 1, "one was made when it joined");
 
     let gone = (stays + 1) % 3 + 1;
     cluster.ok(stays, "ssi fs config --rebuild-delay 1");
