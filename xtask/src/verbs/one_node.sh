@@ -3,14 +3,13 @@
 set -eux
 export SSI_DIR=/tmp/alone
 trap '[ $? = 0 ] || { tail -n 15 /tmp/alone/*.log; ps -eLo pid,stat,wchan:25,comm | grep -v " [IS]  *\(worker\|smpboot\|rescuer\)"; }' EXIT
-"$SSI" cluster init --address 127.0.0.1 --name alone > /tmp/init
-grep -e '--security authenticated' /tmp/init
+"$SSI" cluster init --address 127.0.0.1 --name alone --no-encrypted-rdma
 "$SSI" node start &
 keeper=$!
 until "$SSI" nodes 2> /dev/null | grep ' UP '; do sleep 1; done
-grep 'using TCP: .*--security authenticated' /tmp/alone/ssid.log
-"$SSI" fabric status | grep 'RDMA off: .*--security authenticated'
-"$SSI" doctor | grep 'remedy: .*security = "authenticated"'
+grep 'using TCP: .*encrypted_rdma = true' /tmp/alone/ssid.log
+"$SSI" fabric status | grep 'RDMA off: .*encrypted_rdma = true'
+"$SSI" doctor | grep 'remedy: .*encrypted_rdma = true'
 "$SSI" shell -- sh -ec 'ps -e > /ssi/processes; grep ssi-init /ssi/processes'
 
 # shellcheck disable=SC2016 # the view's shell expands it
