@@ -265,10 +265,10 @@ impl Executor {
     }
 
     /// Sends a request to another of the job's nodes until it is done; `None` if the node is lost, or is silent for
-    /// `patience`.
-    async fn ask(&self, slot: &NodeAllocation, request: &Request, patience: Duration) -> Option<Reply> {
+    /// `timeout`.
+    async fn ask(&self, slot: &NodeAllocation, request: &Request, timeout: Duration) -> Option<Reply> {
         let mut last_reply = Instant::now();
-        while last_reply.elapsed() < patience && !is_lost(&self.router.view(), slot.node, slot.incarnation) {
+        while last_reply.elapsed() < timeout && !is_lost(&self.router.view(), slot.node, slot.incarnation) {
             match self.router.to_node(NodeId(slot.node), request).await {
                 Some(reply) if reply.is_pending => last_reply = Instant::now(),
                 Some(reply) => return Some(reply),
