@@ -66,3 +66,22 @@ fn a_lost_replica_of_the_queue_is_named_on_other_nodes() {
         ran.code == 1 && ran.out.contains("queue on node 3 does not run") && ran.out.contains("is missing")
     });
 }
+
+#[test]
+fn another_users_rights_are_not_taken_for_the_nodes() {
+    let has_setpriv = std::process::Command::new("setpriv").arg("--version").output().is_ok();
+    if !rustix::process::geteuid().is_root() || !has_setpriv {
+        println!("skipped: another user is needed");
+        return;
+    }
+    let cluster = cluster!(1);
+    let checks = |prefix: &str| {
+        let findings: Vec<Value> =
+            serde_json::from_str(&cluster.sh(1, &format!("{prefix} ssi doctor --json")).out).unwrap();
+        ["kernel", "rights", "namespaces", "fuse", "cgroups", "jobs", "memlock"]
+            .map(|check| findings.iter().any(|found| found["check"] == check))
+    };
+    assert_eq!(checks(""), [true, false, true, true, true, true, true]);
+    let as_nobody = checks("setpriv --reuid 65534 --regid 65534 --clear-groups");
+    assert_eq!(as_nobody, [true, true, false, false, false, false, false]);
+}

@@ -10,7 +10,9 @@ use admin::SocketPaths;
 use admin::wire::{RequestKind, Response};
 use clap::Args;
 use lustre_like_fs::health::{HealthLevel, HealthProblem};
+use rustix::fs::Access;
 use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -79,8 +81,13 @@ fn of_node(sockets: &SocketPaths) -> Result<Vec<Finding>, Error> {
     let state = sockets.run_dir.parent().filter(|_| !sockets.in_view).map(|dir| StateDir(dir.into()));
     let loaded = state.as_ref().map(StateDir::load).transpose();
     let config = loaded.as_ref().ok().and_then(Option::as_ref);
-    let mut findings = host::all(config);
-    if let Err(error) = &loaded {
+    let other_user = owner(sockets).filter(|owner| *owner != rustix::process::geteuid().as_raw());
+    let mut findings =
+        other_user.map_or_else(|| host::all(config), |owner| host::of_other_user(config, owner));
+    let may_read = |state: &StateDir| rustix::fs::access(state.0.join("node.toml"), Access::READ_OK).is_ok();
+    if let Err(error) = &loaded
+        && (other_user.is_none() || state.as_ref().is_some_and(may_read))
+    {
         findings.push(Finding::failed("node", error.to_string(), "correct node.toml"));
     }
     let reply = sockets.ask(RequestKind::Nodes(()));
@@ -106,6 +113,11 @@ fn of_node(sockets: &SocketPaths) -> Result<Vec<Finding>, Error> {
         findings.push(own);
     }
     Ok(findings)
+}
+
+/// The user who runs the node, or will: the owner of its run directory or, before its first start, of its state.
+fn owner(sockets: &SocketPaths) -> Option<u32> {
+    sockets.run_dir.ancestors().take(2).find_map(|directory| Some(directory.metadata().ok()?.uid()))
 }
 
 /// This node's address, and the other nodes.

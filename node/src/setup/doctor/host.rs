@@ -16,24 +16,42 @@ fn read(path: impl AsRef<Path>) -> Option<String> {
 
 /// The checks that must pass for a node to start.
 pub fn essentials() -> Vec<Finding> {
-    let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    vec![kernel(&release, &|path| read(path), pm::sys::seccomp::has_killable_wait()), namespaces(), fuse()]
+    vec![running_kernel(), namespaces(), fuse()]
 }
 
-/// All checks that need no running node.
+/// All checks that need no running node, for a node that the caller would run.
 pub fn all(config: Option<&NodeConfig>) -> Vec<Finding> {
-    let (mut findings, devices) = (essentials(), fabric::rdma_devices());
-    findings.push(cgroups());
-    findings.push(job_containment());
-    findings.extend(config.filter(|config| config.gpus.is_some()).map(gpus));
+    let mut findings = essentials();
+    findings.extend([cgroups(), job_containment()]);
+    findings.extend(devices(config));
+    findings.push(memlock(getrlimit(Resource::Memlock).maximum, !fabric::rdma_devices().is_empty()));
+    findings
+}
+
+/// As [`all`], for a node that runs as the user `owner`, who is not the caller. The checks that try out the caller's
+/// own rights and limits are left out, because they say nothing about that node.
+pub(crate) fn of_other_user(config: Option<&NodeConfig>, owner: u32) -> Vec<Finding> {
+    let owner = if owner == 0 { "root".to_owned() } else { format!("user {owner}") };
+    let skipped = format!(
+        "namespaces, fuse, cgroups, jobs and memlock are checked only for {owner}, who runs the node"
+    );
+    [vec![running_kernel(), Finding::ok("rights", skipped)], devices(config)].concat()
+}
+
+fn running_kernel() -> Finding {
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    kernel(&release, &|path| read(path), pm::sys::seccomp::has_killable_wait())
+}
+
+fn devices(config: Option<&NodeConfig>) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(config.filter(|config| config.gpus.is_some()).map(gpus));
     let is_active = |device: &str| {
         let ports = std::fs::read_dir(format!("/sys/class/infiniband/{device}/ports"));
         let mut states =
             ports.into_iter().flatten().flatten().filter_map(|port| read(port.path().join("state")));
         states.any(|state| state.ends_with("ACTIVE"))
     };
-    findings.push(rdma(&devices, &is_active, config.and_then(rdma_switch)));
-    findings.push(memlock(getrlimit(Resource::Memlock).maximum, !devices.is_empty()));
+    findings.push(rdma(&fabric::rdma_devices(), &is_active, config.and_then(rdma_switch)));
     findings
 }
 
