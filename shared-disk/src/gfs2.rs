@@ -1,6 +1,7 @@
 //! The job of dlm_controld: the membership of the kernel's lockspaces, and `fcntl` locks.
 
 pub mod controller;
+mod error_policy;
 mod kernel;
 mod plock_device;
 pub mod posix;
@@ -12,7 +13,7 @@ use crate::error::Error;
 use crate::process::Process;
 use crate::store;
 use crate::wire::{Feature, Problem};
-use controller::{Controller, Effect, Phase, Progress};
+use controller::{Controller, Effect, LocalSpace, Phase, Progress};
 use plock_device::PlockDevice;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -58,8 +59,15 @@ async fn control(daemon: &Daemon, uevents: &Uevents) -> Result<(), Error> {
             Process::kill(HOLDER).await;
         }
         let (host, fencing, node) = (&daemon.host, daemon.fencing(), daemon.context.node);
+        let is_new = |(name, space): (&String, &LocalSpace)| {
+            space.phase() == Phase::Joining && state.member(name, node).is_none() && name != probe::LOCKSPACE
+        };
+        let lacks_panic = progress.spaces.iter().any(is_new)
+            && kernel::can_withdraw(node)?
+            && error_policy::waiting_mounts_lack_panic("/proc".as_ref());
         let effects =
-            Controller { host, fencing, state: &state, progress: &progress, kernel: &spaces }.plan();
+            Controller { host, fencing, lacks_panic, state: &state, progress: &progress, kernel: &spaces }
+                .plan();
         if effects.is_empty() && !has_events {
             if is_probed {
                 daemon.worker(Feature::Gfs2).health.send_replace(Health::Ready);
@@ -134,9 +142,10 @@ pub fn problems(own: base::NodeId) -> Result<Vec<Problem>, Error> {
     let mut problems = Vec::from_iter(
         expelled.map(|(name, _)| Problem::new(format!("{name} was recovered without this node"), remedy)),
     );
-    if kernel::can_withdraw(own)? {
-        let mounts = String::from_utf8_lossy(&std::fs::read("/proc/self/mounts")?).into_owned();
-        problems.extend(mounts_that_withdraw(&mounts).map(|path| {
+    let mounts = String::from_utf8_lossy(&std::fs::read("/proc/self/mounts")?).into_owned();
+    let unsafe_mounts = Vec::from_iter(error_policy::mounts_that_withdraw(&mounts));
+    if !unsafe_mounts.is_empty() && kernel::can_withdraw(own)? {
+        problems.extend(unsafe_mounts.into_iter().map(|path| {
             let what = format!(
                 "{path} would withdraw after a disk error, and recovery from that is untested on this kernel"
             );
@@ -144,26 +153,4 @@ pub fn problems(own: base::NodeId) -> Result<Vec<Problem>, Error> {
         }));
     }
     Ok(problems)
-}
-
-/// The mount points of the shared GFS2 filesystems that lack `errors=panic`, from the text of /proc/mounts.
-fn mounts_that_withdraw(mounts: &str) -> impl Iterator<Item = &str> {
-    mounts.lines().filter_map(|line| {
-        let [_, path, "gfs2", options, ..] = Vec::from_iter(line.split(' '))[..] else { return None };
-        let is_safe =
-            options.split(',').any(|option| ["errors=panic", "lockproto=lock_nolock"].contains(&option));
-        (!is_safe).then_some(path)
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_shared_mount_without_errors_panic_is_named() {
-        let mounts = "/dev/a /a gfs2 rw,relatime 0 0\n/dev/b /b gfs2 rw,errors=panic 0 0\n\
-                      /dev/c /c gfs2 rw,lockproto=lock_nolock 0 0\n/dev/d /d ext4 rw 0 0\n";
-        assert_eq!(Vec::from_iter(mounts_that_withdraw(mounts)), ["/a"]);
-    }
 }

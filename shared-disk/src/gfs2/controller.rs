@@ -115,6 +115,8 @@ fn unchanged(old: &BTreeMap<u32, u64>, new: &BTreeMap<u32, u64>) -> BTreeSet<u32
 pub struct Controller<'a> {
     pub host: &'a Host,
     pub fencing: crate::Fencing,
+    /// The waiting mounts lack `errors=panic`, which this kernel needs.
+    pub lacks_panic: bool,
     /// Read after this node's last commit.
     pub state: &'a State,
     pub progress: &'a Progress,
@@ -185,6 +187,10 @@ impl Controller<'_> {
     fn join(&self, name: &str) -> Result<State, Error> {
         if let Some(problem) = self.fencing.problem() {
             return Err(Error::Missing(Feature::Gfs2.name(), vec![problem.to_string()]));
+        }
+        if self.lacks_panic {
+            let why = "recovery from a disk error is untested on this kernel; mount with -o errors=panic";
+            return Err(Error::Refused(why.into()));
         }
         let clashes = |other: &String| other != name && SpaceId::of(other) == SpaceId::of(name);
         if feature_of(name) != Feature::Gfs2 || self.state.spaces.keys().any(clashes) {

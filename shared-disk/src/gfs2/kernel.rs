@@ -9,12 +9,17 @@ use std::fs;
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 const CONFIGFS: &str = "/sys/kernel/config";
 const CLUSTER: &str = "/sys/kernel/config/dlm/cluster";
 const LOCKSPACES: &str = "/sys/kernel/dlm";
 /// A member's attribute, from Linux 6.18 on: its journal is replayed when it is removed.
 const RELEASE_RECOVER: &str = "release_recover";
+/// No mount can have this lockspace, because its prefix belongs to LVM.
+const FEATURE_PROBE: &str = "lvm_ssi-features";
+/// For tests: with this variable set, an older kernel counts as one whose members withdraw.
+const FORCED_WITHDRAWAL_VARIABLE: &str = "SSI_TEST_GFS2_WITHDRAWS";
 /// The size of `struct sockaddr_storage`.
 const ADDRESS_BYTES: usize = 128;
 
@@ -117,10 +122,19 @@ fn mark_withdrawn(space: &Path, withdrawn: &BTreeSet<u32>) -> Result<(), Error> 
     Ok(())
 }
 
-/// True if this kernel's members can withdraw without being fenced. It shows only while there is a lockspace.
+/// True if this kernel's members can withdraw without being fenced. That shows only in a member's directory, so this
+/// configures a member of a lockspace that never runs.
 pub fn can_withdraw(own: base::NodeId) -> Result<bool, Error> {
-    let mark = |space: &String| configuration(&format!("spaces/{space}/nodes/{}/{RELEASE_RECOVER}", own.0));
-    Ok(names(configuration("spaces"))?.iter().any(|space| mark(space).exists()))
+    static KNOWN: Mutex<Option<bool>> = Mutex::new(None);
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    if known.is_none() && is_configured() {
+        let member = configuration("spaces").join(FEATURE_PROBE).join("nodes").join(own.0.to_string());
+        fs::create_dir_all(&member).map_err(Error::file(&member))?;
+        let is_forced = std::env::var_os(FORCED_WITHDRAWAL_VARIABLE).is_some();
+        *known = Some(is_forced || member.join(RELEASE_RECOVER).exists());
+        remove_space(FEATURE_PROBE)?;
+    }
+    Ok(*known == Some(true))
 }
 
 fn remove_space(space: &str) -> Result<(), Error> {

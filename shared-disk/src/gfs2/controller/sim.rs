@@ -1,6 +1,6 @@
 //! Runs four machines' controllers against a model of the kernel, one effect at a time.
 
-use super::{Controller, Effect, Progress, SpaceId};
+use super::{Controller, Effect, LocalSpace, Progress, SpaceId};
 use crate::Fencing;
 use crate::state::{Host, State};
 use base::Prng;
@@ -153,7 +153,9 @@ impl World {
         let kernel = &machine.mounts.iter().map(|(name, mount)| (name.clone(), mount.id)).collect();
         let (host, progress) = (&machine.host, &machine.progress);
         machine.effects =
-            Controller { host, fencing: Fencing::Power, state: &state, progress, kernel }.plan().into();
+            Controller { host, fencing: Fencing::Power, lacks_panic: false, state: &state, progress, kernel }
+                .plan()
+                .into();
     }
 
     fn start(&mut self, at: usize, name: &str) -> Result<(), &'static str> {
@@ -284,4 +286,18 @@ fn each_canary_is_caught() {
     ] {
         assert!((0..50).any(|seed| run(seed, Some(canary)) == Err(fault)), "{canary:?}");
     }
+}
+
+#[test]
+fn a_mount_without_errors_panic_is_refused_with_the_remedy() {
+    let (host, state, mut progress) =
+        (Host { node: 1, ..Host::default() }, State::default(), Progress::default());
+    progress.spaces.insert("data".into(), LocalSpace::default());
+    let (state, progress, kernel) = (&state, &progress, &[("data".to_owned(), SpaceId::of("data"))].into());
+    let plan = |lacks_panic| {
+        Controller { host: &host, fencing: Fencing::Power, lacks_panic, state, progress, kernel }.plan()
+    };
+    assert!(matches!(plan(false)[..], [Effect::Commit(_)]));
+    let [Effect::Refuse(_, why), Effect::Save(_)] = &plan(true)[..] else { panic!("it is admitted") };
+    assert!(why.to_string().contains("-o errors=panic"), "{why}");
 }
