@@ -11,6 +11,7 @@
 //! Invariant: writes survive a crash, whole and in order, once [`Store::commit`] has returned. After an error nothing more is
 //! written, because a failed sync leaves the file in an unknown state.
 
+mod checksum;
 pub mod disk;
 mod execute;
 mod frame;
@@ -233,7 +234,7 @@ impl<D: Disk> Store<D> {
         if incoming.stamp == meta.stamp && incoming.length == offset {
             self.disk.append(INCOMING, bytes).map_err(fault)?;
             incoming.length += bytes.len() as u64;
-            incoming.sum = crc32c::crc32c_append(incoming.sum, bytes);
+            incoming.sum = checksum::crc32c_append(incoming.sum, bytes);
         }
         Ok(())
     }

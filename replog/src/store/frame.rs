@@ -3,6 +3,7 @@
 //! Invariant: a frame is written only after the previous one is durable. So a bad frame followed by a valid one is corruption,
 //! and a bad final frame is a torn write.
 
+use super::checksum::{crc32c, crc32c_append};
 use crate::entry::{Entry, HardState};
 use crate::error::Error;
 use crate::ids::{DiskId, Index, LogId, Term};
@@ -104,8 +105,8 @@ pub fn frame(disk: DiskId, number: u64, body: &[u8]) -> Vec<u8> {
 }
 
 fn checksum(disk: DiskId, header: &[u8], body: &[u8]) -> u32 {
-    let sum = crc32c::crc32c(&disk.0.to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c_append(sum, header), body)
+    let sum = crc32c(&disk.0.to_le_bytes());
+    crc32c_append(crc32c_append(sum, header), body)
 }
 
 /// Returns the number, body and end of the frame at `at`, or `None` if no valid frame starts there.

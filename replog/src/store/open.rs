@@ -3,6 +3,7 @@
 //! Invariant: every write that was reported durable is recovered, or opening fails and names the corrupt position. The recovered
 //! state is durable, also if the last process was killed before its sync, or that sync failed.
 
+use super::checksum::crc32c;
 use super::disk::Disk;
 use super::frame::{Record, frame_at, later_frame, records};
 use super::snapshot::{self, SnapshotFile};
@@ -23,15 +24,14 @@ const IDENTITY_MAGIC: [u8; 8] = *b"SSIRLID1";
 pub(super) fn identity_file(disk: DiskId) -> Vec<u8> {
     let mut bytes = Vec::from(IDENTITY_MAGIC);
     bytes.extend_from_slice(&disk.0.to_le_bytes());
-    let sum = crc32c::crc32c(&bytes);
+    let sum = crc32c(&bytes);
     bytes.extend_from_slice(&sum.to_le_bytes());
     bytes
 }
 
 fn identity_of(bytes: &[u8]) -> Option<DiskId> {
     let (content, mut sum) = bytes.split_at_checked(24)?;
-    let whole =
-        bytes.len() == 28 && content[..8] == IDENTITY_MAGIC && crc32c::crc32c(content) == sum.get_u32_le();
+    let whole = bytes.len() == 28 && content[..8] == IDENTITY_MAGIC && crc32c(content) == sum.get_u32_le();
     whole.then(|| DiskId((&content[8..]).get_u128_le()))
 }
 
@@ -40,7 +40,7 @@ pub(super) fn segment_header(disk: DiskId, number: u64) -> Vec<u8> {
     let mut bytes = Vec::from(SEGMENT_MAGIC);
     bytes.extend_from_slice(&number.to_le_bytes());
     bytes.extend_from_slice(&disk.0.to_le_bytes());
-    let sum = crc32c::crc32c(&bytes);
+    let sum = crc32c(&bytes);
     bytes.extend_from_slice(&sum.to_le_bytes());
     bytes
 }

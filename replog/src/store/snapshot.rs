@@ -2,6 +2,7 @@
 //!
 //! Invariant: a file with a snapshot's name is complete, because it was written under a temporary name, synced, then renamed.
 
+use super::checksum::{crc32c, crc32c_append};
 use super::disk::Disk;
 use crate::entry::SnapshotMeta;
 use crate::ids::{Index, LogId};
@@ -37,7 +38,7 @@ pub fn header(meta: &SnapshotMeta, size: u64) -> Vec<u8> {
     let mut bytes = Vec::from(MAGIC);
     bytes.extend_from_slice(&size.to_le_bytes());
     bytes.extend_from_slice(&u32::try_from(meta.len()).expect("24 members at most").to_le_bytes());
-    let sum = crc32c::crc32c_append(crc32c::crc32c(&bytes), &meta);
+    let sum = crc32c_append(crc32c(&bytes), &meta);
     bytes.extend_from_slice(&sum.to_le_bytes());
     bytes.extend_from_slice(&meta);
     bytes
@@ -47,7 +48,7 @@ pub fn header(meta: &SnapshotMeta, size: u64) -> Vec<u8> {
 pub fn file(meta: &SnapshotMeta, data: &[u8]) -> Vec<u8> {
     let mut bytes = header(meta, data.len() as u64);
     bytes.extend_from_slice(data);
-    bytes.extend_from_slice(&crc32c::crc32c(data).to_le_bytes());
+    bytes.extend_from_slice(&crc32c(data).to_le_bytes());
     bytes
 }
 
@@ -64,7 +65,7 @@ pub fn check(bytes: &Bytes) -> Result<SnapshotFile, (u64, String)> {
     let sum = fields.get_u32_le();
     let data_at = HEADER_BYTES.saturating_add(length);
     let meta = bytes.get(HEADER_BYTES..data_at).ok_or((8, "it is truncated".to_owned()))?;
-    if crc32c::crc32c_append(crc32c::crc32c(&head[..20]), meta) != sum {
+    if crc32c_append(crc32c(&head[..20]), meta) != sum {
         return Err((0, "the checksum of its header is wrong".to_owned()));
     }
     let meta =
@@ -74,7 +75,7 @@ pub fn check(bytes: &Bytes) -> Result<SnapshotFile, (u64, String)> {
         return Err((bytes.len() as u64, format!("length mismatch ({size} bytes of data)")));
     }
     let (data, mut trailer) = bytes[data_at as usize..].split_at(size as usize);
-    if crc32c::crc32c(data) != trailer.get_u32_le() {
+    if crc32c(data) != trailer.get_u32_le() {
         return Err((data_at, "the checksum of its data is wrong".to_owned()));
     }
     Ok(SnapshotFile { meta, size, data_at })
