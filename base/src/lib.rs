@@ -1,10 +1,12 @@
 //! Types shared by all crates: ids, time, limits, framing and a seeded random generator.
 //!
-//! Invariant: nothing here but [`Client`] reads a clock, a socket, a file or the system's randomness. The crate knows nothing of its users, and
-//! is not a place for miscellaneous helpers.
+//! Invariant: nothing here reads a clock or the system's randomness, and only [`Client`] and `descriptors` use a socket.
+//! The crate knows nothing of its users. It has only what several layers must do in the same way.
 
 mod client;
 pub mod codec;
+#[doc(hidden)]
+pub mod descriptors;
 pub mod ids;
 pub mod limits;
 pub mod prng;

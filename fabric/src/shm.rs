@@ -13,9 +13,9 @@
 //! accesses unchecked addresses.
 
 mod doorbell;
-mod fd_passing;
 mod lending;
 mod link;
+mod messages;
 mod receiver;
 mod ring;
 mod ring_layout;

@@ -3,22 +3,18 @@
 
 use crate::TreeId;
 use base::NodeId;
+use base::descriptors;
 use membership::{Node, View};
 pub(crate) use pm::loans::{Locate, SERVICE};
 use prost::{Message, Oneof};
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags,
-};
-use std::io::{self, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use rustix::net::{RecvFlags, SendFlags};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
 /// The forwarder's socket in the state directory.
 pub(crate) const SOCKET: &str = "fwd.sock";
-const DESCRIPTORS_MAX: usize = 2;
 
 /// Where a tree is served.
 #[derive(Clone, PartialEq, Message)]
@@ -122,29 +118,11 @@ pub(crate) struct Location {
 }
 
 pub(crate) async fn send_descriptors(stream: &UnixStream, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let send = || {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        assert!(control.push(SendAncillaryMessage::ScmRights(fds)), "the descriptors fit");
-        Ok(rustix::net::sendmsg(stream, &[IoSlice::new(&[0])], &mut control, SendFlags::NOSIGNAL)?)
-    };
+    let send = || Ok(descriptors::send(stream.as_fd(), &[0], fds, SendFlags::empty())?);
     stream.async_io(Interest::WRITABLE, send).await.map(drop)
 }
 
 pub(crate) async fn receive_descriptors(stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
-    let receive = || {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-        let mut control = RecvAncillaryBuffer::new(&mut space);
-        rustix::net::recvmsg(
-            stream,
-            &mut [IoSliceMut::new(&mut [0])],
-            &mut control,
-            RecvFlags::CMSG_CLOEXEC,
-        )?;
-        Ok(match control.drain().next() {
-            Some(RecvAncillaryMessage::ScmRights(fds)) => fds.collect(),
-            _ => Vec::new(),
-        })
-    };
+    let receive = || Ok(descriptors::receive(stream.as_fd(), &mut [0], RecvFlags::empty())?.descriptors);
     stream.async_io(Interest::READABLE, receive).await
 }

@@ -4,16 +4,13 @@
 
 use crate::wire::init::{FromInit, Hello, HelloReply, InitReport, Request, ToInit, VERSION, VERSION_OLDEST};
 use base::{FrameError, FrameReader, encode_frame};
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
-use std::io::{IoSliceMut, Read, Write};
-use std::mem::MaybeUninit;
-use std::os::fd::OwnedFd;
+use rustix::net::RecvFlags;
+use std::io::{Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Descriptors in one welcome, at most.
-const DESCRIPTORS_MAX: usize = 16;
 /// The handshake timeout.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -128,20 +125,9 @@ impl Link {
 /// One read, collecting any attached descriptors.
 fn receive(stream: &UnixStream, descriptors: &mut Vec<OwnedFd>) -> Result<Vec<u8>, Error> {
     let mut bytes = vec![0; 16 << 10];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    let received = loop {
-        let mut slices = [IoSliceMut::new(&mut bytes)];
-        match recvmsg(stream, &mut slices, &mut ancillary, RecvFlags::CMSG_CLOEXEC) {
-            Err(rustix::io::Errno::INTR) => {}
-            received => break received.map_err(std::io::Error::from)?,
-        }
-    };
-    for message in ancillary.drain() {
-        if let RecvAncillaryMessage::ScmRights(rights) = message {
-            descriptors.extend(rights);
-        }
-    }
+    let received = base::descriptors::receive(stream.as_fd(), &mut bytes, RecvFlags::empty())
+        .map_err(std::io::Error::from)?;
+    descriptors.extend(received.descriptors);
     if received.bytes == 0 {
         return Err(Error::Welcome("the connection was closed"));
     }
@@ -152,9 +138,7 @@ fn receive(stream: &UnixStream, descriptors: &mut Vec<OwnedFd>) -> Result<Vec<u8
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
-    use std::io::IoSlice;
-    use std::os::fd::AsFd;
+    use rustix::net::SendFlags;
 
     fn welcome(version: u32, descriptors: u32) -> Vec<u8> {
         let welcome = HelloReply { version, descriptors, incarnation: 5, fuse_state: vec![1, 2] };
@@ -162,10 +146,7 @@ mod tests {
     }
 
     fn send_with(stream: &UnixStream, bytes: &[u8], descriptors: &[std::os::fd::BorrowedFd<'_>]) {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];
-        let mut ancillary = SendAncillaryBuffer::new(&mut space);
-        assert!(ancillary.push(SendAncillaryMessage::ScmRights(descriptors)));
-        sendmsg(stream, &[IoSlice::new(bytes)], &mut ancillary, SendFlags::empty()).unwrap();
+        base::descriptors::send(stream.as_fd(), bytes, descriptors, SendFlags::empty()).unwrap();
     }
 
     #[test]

@@ -10,14 +10,11 @@ mod file_use;
 pub use file_use::{FileUse, shared_mappings};
 
 use crate::wire::Credentials;
+use base::descriptors;
 use prost::{Enumeration, Message};
 use rustix::fs::{AtFlags, StatxFlags, makedev, statx};
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags,
-};
-use std::io::{self, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
+use rustix::net::{RecvFlags, SendFlags};
+use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The forwarder's socket, beside the admin socket.
@@ -37,7 +34,6 @@ pub const KILLED: u8 = 1;
 /// lseek(2) for a file that is lent with a shared offset. It reads and writes three words: the offset, `whence`, and the
 /// result, which is a negative error number if the seek has failed.
 pub const SEEK_IOCTL: u32 = 0xc018_b953;
-const DESCRIPTORS_MAX: usize = 3;
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 /// Asks for a node's forwarder.
@@ -208,22 +204,14 @@ pub struct Answer {
 
 /// Sends a message with descriptors. The two sides take turns, so it arrives in one piece.
 pub fn send(socket: impl AsFd, message: &impl Message, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-    let mut control = SendAncillaryBuffer::new(&mut space);
-    assert!(control.push(SendAncillaryMessage::ScmRights(fds)), "the descriptors fit");
-    let bytes = message.encode_length_delimited_to_vec();
-    rustix::net::sendmsg(socket, &[IoSlice::new(&bytes)], &mut control, SendFlags::NOSIGNAL)?;
+    descriptors::send(socket.as_fd(), &message.encode_length_delimited_to_vec(), fds, SendFlags::empty())?;
     Ok(())
 }
 
 pub fn receive<M: Message + Default>(socket: impl AsFd) -> io::Result<(M, Vec<OwnedFd>)> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-    let (mut control, mut bytes) = (RecvAncillaryBuffer::new(&mut space), vec![0; MESSAGE_BYTES_MAX]);
-    let buffers = &mut [IoSliceMut::new(&mut bytes)];
-    let length = rustix::net::recvmsg(socket, buffers, &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes;
-    let fds = match control.drain().next() {
-        Some(RecvAncillaryMessage::ScmRights(fds)) => fds.collect(),
-        _ => Vec::new(),
-    };
-    Ok((M::decode_length_delimited(&bytes[..length]).map_err(|_| io::ErrorKind::ConnectionAborted)?, fds))
+    let mut bytes = vec![0; MESSAGE_BYTES_MAX];
+    let received = descriptors::receive(socket.as_fd(), &mut bytes, RecvFlags::empty())?;
+    let message =
+        M::decode_length_delimited(&bytes[..received.bytes]).map_err(|_| io::ErrorKind::ConnectionAborted)?;
+    Ok((message, received.descriptors))
 }

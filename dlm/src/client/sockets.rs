@@ -9,10 +9,9 @@ use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
 use parking_lot::Mutex;
 use rustix::event::{Timespec, poll};
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, recvmsg};
-use std::io::{self, ErrorKind, IoSliceMut, Read};
-use std::mem::MaybeUninit;
-use std::os::fd::OwnedFd;
+use rustix::net::{RecvFlags, SendFlags};
+use std::io::{self, ErrorKind, Read};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -72,21 +71,12 @@ pub fn open_with_retry(socket: &Path) -> Result<ClientSockets, Error> {
 /// Reads the server's first reply and returns the notice socket that it carries.
 fn receive_welcome(calls: &UnixStream, replies: &mut FrameReader) -> Result<OwnedFd, Error> {
     let broken = |source: rustix::io::Errno| Error::Broken(source.into());
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut second = None;
     loop {
         let mut buffer = [0; 512];
-        let mut control = RecvAncillaryBuffer::new(&mut space);
-        let mut parts = [IoSliceMut::new(&mut buffer)];
-        let got = match recvmsg(calls, &mut parts, &mut control, RecvFlags::CMSG_CLOEXEC) {
-            Err(rustix::io::Errno::INTR) => continue,
-            got => got.map_err(broken)?,
-        };
-        for message in control.drain() {
-            if let RecvAncillaryMessage::ScmRights(descriptors) = message {
-                second = descriptors.last();
-            }
-        }
+        let mut got =
+            base::descriptors::receive(calls.as_fd(), &mut buffer, RecvFlags::empty()).map_err(broken)?;
+        second = got.descriptors.pop().or(second);
         if got.bytes == 0 {
             return Err(Error::Broken(io::ErrorKind::UnexpectedEof.into()));
         }

@@ -18,12 +18,8 @@ use crate::handle::Handle;
 use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
 use parking_lot::Mutex;
-use rustix::net::{
-    AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType, sendmsg,
-    socketpair,
-};
-use std::io::{self, IoSlice};
-use std::mem::MaybeUninit;
+use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, socketpair};
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -218,14 +214,7 @@ async fn serve(server: &Arc<Server>, mut stream: UnixStream, peer: PeerCredentia
 /// Sends the first reply, carrying the client's end of the notice socket.
 async fn send_welcome(stream: &UnixStream, theirs: OwnedFd) -> io::Result<()> {
     let frame = encode_frame(&Reply::default());
-    let send = || {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        let descriptors = [theirs.as_fd()];
-        control.push(SendAncillaryMessage::ScmRights(&descriptors));
-        let parts = [IoSlice::new(&frame)];
-        sendmsg(stream, &parts, &mut control, SendFlags::NOSIGNAL).map_err(io::Error::from)
-    };
+    let send = || Ok(base::descriptors::send(stream.as_fd(), &frame, &[theirs.as_fd()], SendFlags::empty())?);
     match stream.async_io(Interest::WRITABLE, send).await? {
         sent if sent == frame.len() => Ok(()),
         _ => Err(io::ErrorKind::WriteZero.into()),

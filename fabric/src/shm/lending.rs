@@ -9,7 +9,7 @@
 //! Invariant: neither table is longer than [`LENT_MAX`]; the sender's does not keep memory alive; nothing is mapped that could
 //! shrink.
 
-use super::fd_passing;
+use super::messages;
 use super::sys::ReadOnlyMapping;
 use crate::frame::WireError;
 use crate::provider::LinkError;
@@ -54,7 +54,7 @@ impl LentMemoryTable {
         let end = memory.file_offset().unwrap_or(0) + memory.length() as u64;
         message[8..].copy_from_slice(&end.to_le_bytes());
         // If the socket is full or broken, the data goes through the ring instead; the receive path detects a dead link.
-        fd_passing::send(socket, &message, &[memory.file()]).ok()?;
+        messages::send(socket, &message, &[memory.file()]).ok()?;
         let index = (self.next % LENT_MAX as u64) as usize;
         let entry = (self.next, Arc::downgrade(memory));
         match self.entries.get_mut(index) {
@@ -107,7 +107,7 @@ impl BorrowedMappings {
     }
 
     fn take(&mut self, socket: impl AsFd) -> Result<(), LinkError> {
-        let (message, descriptors) = fd_passing::receive::<MESSAGE_BYTES>(socket)?
+        let (message, descriptors) = messages::receive::<MESSAGE_BYTES>(socket)?
             .ok_or(LinkError::Wire(WireError("a shared buffer was not received")))?;
         let [file]: [OwnedFd; 1] = descriptors
             .try_into()

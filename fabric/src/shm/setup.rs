@@ -12,9 +12,9 @@
 //! Invariant: nothing from the other end is used before it is checked; any failure closes everything.
 
 use super::doorbell::Doorbell;
-use super::fd_passing;
 use super::lending::check_sealed;
 use super::link::ShmLink;
+use super::messages;
 use super::receiver::ShmReceiver;
 use super::ring::{Consumer, Producer};
 use super::ring_layout::RingLayout;
@@ -92,7 +92,7 @@ impl ShmSetup {
     pub fn advance(mut self, reactor: &mut Reactor) -> io::Result<SetupStep> {
         let ready = match self.offered.take() {
             None => accept(&self.socket)?.map(Box::new),
-            Some(offered) => match fd_passing::receive::<8>(&self.socket)? {
+            Some(offered) => match messages::receive::<8>(&self.socket)? {
                 Some((ACCEPTED, _)) => Some(offered),
                 Some(_) => return Err(bad("the peer's reply does not match the offer")),
                 None => {
@@ -131,13 +131,13 @@ fn offer(socket: &OwnedFd, ring_bytes: usize) -> io::Result<LinkResources> {
     let mut message = [0; 16];
     message[..8].copy_from_slice(&OFFER);
     message[8..].copy_from_slice(&(ring_bytes as u64).to_le_bytes());
-    fd_passing::send(socket, &message, &[file.as_fd(), ours.as_fd(), theirs.as_fd()])?;
+    messages::send(socket, &message, &[file.as_fd(), ours.as_fd(), theirs.as_fd()])?;
     Ok((halves, (ours, theirs)))
 }
 
 /// Checks and maps the dialling end's offer; `None` if it has not arrived.
 fn accept(socket: &OwnedFd) -> io::Result<Option<LinkResources>> {
-    let Some((message, descriptors)) = fd_passing::receive::<16>(socket)? else { return Ok(None) };
+    let Some((message, descriptors)) = messages::receive::<16>(socket)? else { return Ok(None) };
     let (tag, length) = message.split_at(8);
     if tag != OFFER {
         return Err(bad("the peer did not offer shared memory"));
@@ -150,7 +150,7 @@ fn accept(socket: &OwnedFd) -> io::Result<Option<LinkResources>> {
     check_sealed(&file, RingLayout::memory_bytes(ring_bytes))?;
     let (ours, theirs) = (Doorbell::from_peer(ours)?, Doorbell::from_peer(theirs)?);
     let halves = halves(&file, ring_bytes, to, from)?;
-    fd_passing::send(socket, &ACCEPTED, &[])?;
+    messages::send(socket, &ACCEPTED, &[])?;
     Ok(Some((halves, (ours, theirs))))
 }
 

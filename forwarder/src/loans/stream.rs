@@ -8,10 +8,9 @@ use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{self, FileType, OFlags};
 use rustix::io::{Errno, Result};
-use rustix::net::{self, RecvFlags, ReturnFlags, SendFlags};
+use rustix::net::{self, RecvFlags, SendFlags};
 use std::collections::{HashMap, HashSet};
-use std::io::IoSliceMut;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -43,13 +42,8 @@ impl StreamEnd {
         if !self.is_socket {
             return rustix::io::read(&self.fd, buffer);
         }
-        let mut space =
-            [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmCredentials(1), ScmRights(1))];
-        let (mut control, flags) = (net::RecvAncillaryBuffer::new(&mut space), RecvFlags::DONTWAIT);
-        let received = net::recvmsg(&self.fd, &mut [IoSliceMut::new(buffer)], &mut control, flags)?;
-        let has_descriptor =
-            control.drain().any(|part| matches!(part, net::RecvAncillaryMessage::ScmRights(_)));
-        if has_descriptor || received.flags.contains(ReturnFlags::CTRUNC) {
+        let received = base::descriptors::receive(self.fd.as_fd(), buffer, RecvFlags::DONTWAIT)?;
+        if !received.descriptors.is_empty() || received.is_truncated {
             tracing::warn!("ending the connection of a moved process: a descriptor cannot be passed on it");
             let _ = net::shutdown(&self.fd, net::Shutdown::Both);
             return Err(Errno::CONNRESET);

@@ -1,24 +1,18 @@
 //! Sends and receives on a local socket, with credentials and descriptors.
 
 use crate::sys::{self, errno};
+use base::descriptors;
 use bytes::Bytes;
 use rustix::io::{Errno, Result};
-use rustix::net::{
-    self, AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags,
-    SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType, UCred,
-};
+use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, UCred};
 use rustix::process::{Gid, Uid};
 use std::cell::RefCell;
-use std::io::{IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
+use std::io::IoSlice;
 use std::os::fd::{AsFd, OwnedFd};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
-/// The kernel's limit for one message.
-const DESCRIPTORS_MAX: usize = 253;
-const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX), ScmCredentials(1));
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; MESSAGE_BYTES_MAX]);
@@ -83,28 +77,13 @@ impl Socket {
     }
 
     fn receive_now(&self, buffer: &mut [u8]) -> Result<Received> {
-        let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
-        let mut control = RecvAncillaryBuffer::new(&mut space);
-        let result =
-            net::recvmsg(self.fd(), &mut [IoSliceMut::new(buffer)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
-        let mut received =
-            Received { data: Bytes::copy_from_slice(&buffer[..result.bytes]), ..Received::default() };
-        for message in control.drain() {
-            match message {
-                RecvAncillaryMessage::ScmRights(fds) => {
-                    received.descriptors.extend(fds.map(Some).map(Passed))
-                }
-                RecvAncillaryMessage::ScmCredentials(who) => {
-                    received.sender = Some((who.uid.as_raw(), who.gid.as_raw()))
-                }
-                _ => {}
-            }
-        }
-        if result.flags.intersects(ReturnFlags::TRUNC | ReturnFlags::CTRUNC) {
-            Err(Errno::MSGSIZE)
-        } else {
-            Ok(received)
-        }
+        let result = descriptors::receive(self.0.as_fd(), buffer, RecvFlags::empty())?;
+        let received = Received {
+            data: Bytes::copy_from_slice(&buffer[..result.bytes]),
+            descriptors: result.descriptors.into_iter().map(Some).map(Passed).collect(),
+            sender: result.sender,
+        };
+        if result.is_truncated { Err(Errno::MSGSIZE) } else { Ok(received) }
     }
 
     /// Sends all of `data`. Without explicit credentials, a receiver with `SO_PASSCRED` would see root's.
@@ -122,14 +101,13 @@ impl Socket {
     }
 
     fn send_now(&self, data: &[u8], sender: UCred, fds: &[OwnedFd]) -> Result<usize> {
-        let (fds, mut space) =
-            (Vec::from_iter(fds.iter().map(AsFd::as_fd)), [MaybeUninit::uninit(); CONTROL_BYTES]);
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        if !control.push(SendAncillaryMessage::ScmCredentials(sender))
-            || !control.push(SendAncillaryMessage::ScmRights(&fds))
-        {
-            return Err(Errno::TOOMANYREFS);
-        }
-        net::sendmsg(self.fd(), &[IoSlice::new(data)], &mut control, SendFlags::NOSIGNAL)
+        let fds = Vec::from_iter(fds.iter().map(AsFd::as_fd));
+        descriptors::send_vectored(
+            self.0.as_fd(),
+            &[IoSlice::new(data)],
+            &fds,
+            Some(sender),
+            SendFlags::empty(),
+        )
     }
 }

@@ -6,7 +6,7 @@ use base::{FrameError, FrameReader, Rope, push_frame};
 use prost::Message;
 use rustix::buffer::spare_capacity;
 use rustix::io::Errno;
-use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
+use rustix::net::SendFlags;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -121,13 +121,14 @@ impl Connection {
     }
 
     fn write_some(&self) -> io::Result<usize> {
-        let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
-        let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(8))];
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        let descriptors: Vec<BorrowedFd<'_>> = self.attached.iter().map(AsFd::as_fd).collect();
-        if !descriptors.is_empty() {
-            control.push(SendAncillaryMessage::ScmRights(&descriptors));
-        }
-        Ok(rustix::net::sendmsg(&self.stream, &self.waiting.slices(), &mut control, flags)?)
+        let (slices, attached) =
+            (self.waiting.slices(), Vec::from_iter(self.attached.iter().map(AsFd::as_fd)));
+        Ok(base::descriptors::send_vectored(
+            self.stream.as_fd(),
+            &slices,
+            &attached,
+            None,
+            SendFlags::DONTWAIT,
+        )?)
     }
 }

@@ -1,7 +1,7 @@
 //! A peer that violates the protocol can end the link, but do no other harm.
 
 use super::super::doorbell::Doorbell;
-use super::super::fd_passing;
+use super::super::messages;
 use super::super::ring_layout::RingLayout;
 use super::super::sys::SharedMapping;
 use super::*;
@@ -29,7 +29,7 @@ fn offer(length: usize) -> [u8; 16] {
 /// Sends this setup message and these descriptors to the accepting end of a new link, and returns the result.
 fn accept(message: &[u8], descriptors: &[BorrowedFd<'_>]) -> (OwnedFd, std::io::Result<TestEnd>) {
     let (ours, theirs) = sockets();
-    fd_passing::send(&ours, message, descriptors).unwrap();
+    messages::send(&ours, message, descriptors).unwrap();
     let mut reactor = Reactor::new().unwrap();
     let setup = ShmSetup::start(theirs, SetupRole::Accepted, Token(1), &mut reactor).unwrap();
     let step = setup.advance(&mut reactor).map(|step| match step {
@@ -79,7 +79,7 @@ fn lend(length: u64, seals: SealFlags, offset: u64) -> Result<(Header, Bytes), L
     let (socket, shared, mut side) = link_with_raw_peer();
     let file = memory_file(8192, seals);
     let message = [&0u64.to_le_bytes()[..], &length.to_le_bytes()].concat();
-    fd_passing::send(&socket, &message, &[file.as_fd()]).unwrap();
+    messages::send(&socket, &message, &[file.as_fd()]).unwrap();
     let Frame { header, body: FrameBody::Piece(access, _) } =
         piece(FrameKind::Write, 1, Span::of(&Memory::new(8192).unwrap(), 0, 4096).unwrap())
     else {

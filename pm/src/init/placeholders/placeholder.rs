@@ -15,18 +15,12 @@ use crate::sys::{placeholder, signal};
 use bytes::Bytes;
 use prost::Message;
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags,
-};
-use std::io::{self, IoSlice, IoSliceMut, Read, Seek, Write};
-use std::mem::MaybeUninit;
+use rustix::net::{RecvFlags, SendFlags};
+use std::io::{self, Read, Seek, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The largest message; a task's parameters are passed as a file.
 const MESSAGE_BYTES_MAX: usize = 256;
-/// Most descriptors per message: parameters, error pipe, `cgroup.procs` files, and the task's streams.
-const DESCRIPTORS_MAX: usize = 16;
 
 /// A command from `ssi-init` to a placeholder (a local holder of a remote pid).
 #[derive(Clone, PartialEq, prost::Message)]
@@ -105,13 +99,7 @@ impl PlaceholderMessage {
 /// # Errors
 /// The other end is gone, or the socket is full.
 pub fn send(socket: impl AsFd, message: &impl Message, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-    let mut control = SendAncillaryBuffer::new(&mut space);
-    if !descriptors.is_empty() && !control.push(SendAncillaryMessage::ScmRights(descriptors)) {
-        return Err(io::Error::from_raw_os_error(libc::EMFILE));
-    }
-    let bytes = message.encode_to_vec();
-    rustix::net::sendmsg(socket, &[IoSlice::new(&bytes)], &mut control, SendFlags::NOSIGNAL)?;
+    base::descriptors::send(socket.as_fd(), &message.encode_to_vec(), descriptors, SendFlags::empty())?;
     Ok(())
 }
 
@@ -123,20 +111,12 @@ pub fn receive<M: Message + Default>(
     socket: impl AsFd,
     flags: RecvFlags,
 ) -> io::Result<Option<(M, Vec<OwnedFd>)>> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-    let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut bytes = [0; MESSAGE_BYTES_MAX];
-    let flags = flags | RecvFlags::CMSG_CLOEXEC;
-    let got = rustix::net::recvmsg(socket, &mut [IoSliceMut::new(&mut bytes)], &mut control, flags)?;
+    let got = base::descriptors::receive(socket.as_fd(), &mut bytes, flags)?;
     if got.bytes == 0 {
         return Ok(None);
     }
-    let rights = control.drain().filter_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(rights) => Some(rights),
-        _ => None,
-    });
-    let descriptors = rights.flatten().collect();
-    Ok(Some((M::decode(&bytes[..got.bytes]).map_err(io::Error::other)?, descriptors)))
+    Ok(Some((M::decode(&bytes[..got.bytes]).map_err(io::Error::other)?, got.descriptors)))
 }
 
 /// Writes a task's parameters to a memfd, since they may exceed a message.
