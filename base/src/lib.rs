@@ -12,6 +12,8 @@ pub mod limits;
 pub mod prng;
 pub mod regions;
 pub mod rope;
+#[doc(hidden)]
+pub mod status;
 pub mod time;
 
 pub use client::Client;

@@ -71,13 +71,16 @@ impl MarkStorage {
 
     /// Parses the job marks from the text of the /proc/PID file that shows them.
     pub fn marks_in(self, text: &str) -> Vec<u64> {
-        let (label, skipped, tag) = match self {
-            MarkStorage::Group => ("Groups:", 0, 0),
-            MarkStorage::Limit => ("Max realtime timeout", 1, LIMIT_TAG),
-        };
-        let words =
-            text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default().split_whitespace();
-        let values = words.skip(skipped).filter_map(|word| word.parse::<u64>().ok()?.checked_sub(tag));
+        if self == MarkStorage::Group {
+            let [groups] = base::status::fields(text, ["Groups"]);
+            return base::status::ids(groups).map(u64::from).filter(|group| is_mark(*group)).collect();
+        }
+        let limits =
+            text.lines().find_map(|line| line.strip_prefix("Max realtime timeout")).unwrap_or_default();
+        let values = limits
+            .split_whitespace()
+            .skip(1)
+            .filter_map(|word| word.parse::<u64>().ok()?.checked_sub(LIMIT_TAG));
         values.filter(|value| is_mark(*value)).collect()
     }
 }

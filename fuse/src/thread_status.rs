@@ -1,5 +1,6 @@
 //! What procfs says about the thread that waits for a request.
 
+use base::status::StatusFile;
 use rustix::fs::{Mode, OFlags};
 use std::path::Path;
 
@@ -17,7 +18,7 @@ const HARMLESS: [i32; 8] = [
 
 /// The text of `/proc/TID/status`; empty if there is no such thread.
 #[derive(Debug)]
-pub struct ThreadStatus(String);
+pub struct ThreadStatus(StatusFile);
 
 impl ThreadStatus {
     /// Reads the status of a thread in this process's pid namespace.
@@ -36,44 +37,35 @@ impl ThreadStatus {
                 text.reserve(text.len());
             }
         }
-        ThreadStatus(String::from_utf8_lossy(&text).into_owned())
+        ThreadStatus(StatusFile::new(text))
     }
 
-    /// `label` begins with a line break, which the kernel escapes in the thread's name.
-    fn field(&self, label: &str) -> &str {
-        self.0.split_once(label).and_then(|(_, rest)| rest.lines().next()).unwrap_or_default().trim()
-    }
-
-    fn numbers(&self, label: &str) -> impl Iterator<Item = u32> {
-        self.field(label).split_whitespace().filter_map(|word| word.parse().ok())
-    }
-
-    fn mask(&self, label: &str) -> u64 {
-        u64::from_str_radix(self.field(label), 16).unwrap_or(0)
+    fn mask(&self, name: &str) -> u64 {
+        self.0.mask(name).unwrap_or(0)
     }
 
     fn pending(&self) -> u64 {
-        (self.mask("\nSigPnd:") | self.mask("\nShdPnd:")) & !self.mask("\nSigBlk:")
+        (self.mask("SigPnd") | self.mask("ShdPnd")) & !self.mask("SigBlk")
     }
 
     /// False if the thread has ended or cannot be seen.
     pub fn exists(&self) -> bool {
-        !self.0.is_empty()
+        !self.0.0.is_empty()
     }
 
     /// The user id for file access.
     pub fn fsuid(&self) -> Option<u32> {
-        self.numbers("\nUid:").nth(3)
+        self.0.ids("Uid").nth(3)
     }
 
     /// The supplementary groups.
     pub fn groups(&self) -> impl Iterator<Item = u32> {
-        self.numbers("\nGroups:")
+        self.0.ids("Groups")
     }
 
     /// The effective capabilities, in the thread's user namespace.
     pub fn capabilities(&self) -> u64 {
-        self.mask("\nCapEff:")
+        self.mask("CapEff")
     }
 
     /// True if an unblocked signal is pending.
@@ -83,12 +75,12 @@ impl ThreadStatus {
 
     /// True if a pending signal will end the process.
     pub fn has_fatal_signal(&self) -> bool {
-        let handled = self.mask("\nSigCgt:") | self.mask("\nSigIgn:");
+        let handled = self.mask("SigCgt") | self.mask("SigIgn");
         self.pending() & !HARMLESS.iter().fold(handled, |mask, signal| mask | 1 << (signal - 1)) != 0
     }
 
     /// A process gives up its memory before it closes its files.
     pub fn is_exiting(&self) -> bool {
-        self.field("\nVmSize:").is_empty()
+        self.0.field("VmSize").is_empty()
     }
 }

@@ -2,6 +2,7 @@
 //! limit in effect. It survives fork, exec and a change of user, and needs no control groups.
 
 use crate::model::RecordId;
+use base::status::StatusFile;
 use pm::rights::SERVICE_MARKS;
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::io::Errno;
@@ -52,10 +53,10 @@ fn marked(procfs: &OwnedFd, name: &CStr, wanted: impl Fn(RecordId) -> bool) -> i
     if !parse(&read("limits")?).is_some_and(wanted) {
         return Ok(None);
     }
-    // A process whose main thread has exited looks like a zombie too. A runner's other thread only writes the log.
-    let status = read("status")?;
-    let has_ended = status.contains("\nState:\tZ")
-        && (status.contains("\nThreads:\t1\n") || status.starts_with("Name:\tssi-service\n"));
+    // A runner's other thread only writes the log, so the runner has ended with its main thread.
+    let status = StatusFile(read("status")?);
+    let has_ended =
+        status.has_ended() || status.field("State").starts_with('Z') && status.field("Name") == "ssi-service";
     Ok((!has_ended).then_some(directory))
 }
 

@@ -21,6 +21,7 @@ pub(crate) mod permission;
 use crate::config::{Security, StateDir};
 use crate::error::{Error, LocalError};
 use crate::setup::TimeoutFlags;
+use base::status::StatusFile;
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
 use serde::{Deserialize, Serialize};
@@ -144,11 +145,10 @@ impl RunningCluster {
     /// Our pid for the process that has `pid` in the cluster's own pid namespace.
     pub(crate) fn host_pid(&self, pid: i32) -> Option<i32> {
         let namespace = |of: i32| std::fs::read_link(format!("/proc/{of}/ns/pid")).ok();
-        let (cluster, pid) = (namespace(self.pid)?, pid.to_string());
+        let (cluster, pid) = (namespace(self.pid)?, pid.cast_unsigned());
         let is_it = |other: &i32| {
-            let status = std::fs::read_to_string(format!("/proc/{other}/status")).unwrap_or_default();
-            let pids = status.lines().find_map(|line| line.strip_prefix("NSpid:")).unwrap_or_default();
-            pids.split_whitespace().last() == Some(&pid) && namespace(*other).as_ref() == Some(&cluster)
+            let status = StatusFile::new(std::fs::read(format!("/proc/{other}/status")).unwrap_or_default());
+            status.ids("NSpid").last() == Some(pid) && namespace(*other).as_ref() == Some(&cluster)
         };
         let entries = std::fs::read_dir("/proc").ok()?.flatten();
         entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(is_it)

@@ -53,7 +53,7 @@ pub(crate) use rows::shown_to;
 pub use rows::{PART_BYTES_MAX, ids_in_use, read_part, read_row, read_rows};
 pub use serve::ProcFs;
 pub use snapshot::read_file;
-pub(crate) use snapshot::{ReaderIds, entry_names, groups_in, parse_pid};
+pub(crate) use snapshot::{ReaderIds, entry_names, parse_pid};
 pub use summary::{pids, read_summary};
 pub use table::{NodeRows, ProcessTable};
 

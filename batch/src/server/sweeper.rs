@@ -3,6 +3,7 @@
 use super::router::Router;
 use crate::mark::MarkStorage;
 use crate::wire::{JobMarks, Operation, Request};
+use base::status::StatusFile;
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::process::{Signal, pidfd_send_signal};
 use std::collections::BTreeSet;
@@ -44,10 +45,7 @@ fn scan(procfs: &OwnedFd, mut visit: impl FnMut(&OwnedFd, u64)) {
         let mut marks = carrier.marks_in(&read(carrier.file())?);
         marks.retain(|mark| !inherited.contains(mark));
         marks.first()?;
-        // A process whose main thread has exited looks like a zombie too.
-        let status = read("status")?;
-        let has_ended = status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n");
-        (!has_ended).then_some((directory, marks))
+        (!StatusFile(read("status")?).has_ended()).then_some((directory, marks))
     };
     let entries = openat(procfs, ".", flags, Mode::empty()).and_then(Dir::new).into_iter().flatten();
     for (directory, marks) in entries.map_while(Result::ok).filter_map(marked) {

@@ -1,6 +1,7 @@
 //! An open that cannot follow a link to the stand-in is failed by the mount, and repeated here with the stand-in's path.
 
 use crate::tracee::Tracee;
+use base::status::StatusFile;
 use forwarder::NodeView;
 use lustre_like_fs::mount::ipc::REDIRECTED;
 use rustix::io::{Errno, Result};
@@ -18,10 +19,8 @@ pub fn find_thread(view: NodeView, thread: u32) -> Option<u32> {
     };
     let processes = entries("/proc".into()).filter(|process| namespace(process).as_ref() == Some(&wanted));
     processes.flat_map(|process| entries(process.join("task"))).find_map(|task| {
-        let status = fs::read(task.join("status")).ok()?;
-        let status = String::from_utf8_lossy(&status);
-        let ids = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
-        let mut ids = ids.split_ascii_whitespace().filter_map(|id| id.parse().ok());
+        let status = StatusFile::new(fs::read(task.join("status")).ok()?);
+        let mut ids = status.ids("NSpid");
         ids.next().filter(|_| ids.next() == Some(thread))
     })
 }

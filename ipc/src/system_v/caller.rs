@@ -1,5 +1,6 @@
 //! The thread that waits in a trapped call.
 
+use base::status::{StatusFile, fields, ids, mask};
 use forwarder::extension::{Credentials, copy_memory};
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
@@ -42,13 +43,13 @@ impl ProcFiles {
         Some(files)
     }
 
-    fn status(&self) -> Option<String> {
+    fn status(&self) -> Option<StatusFile> {
         let mut text = Vec::new();
         while text.len() == text.capacity() {
             text = Vec::with_capacity(4_096 + 2 * text.len());
             rustix::io::pread(&self.status, rustix::buffer::spare_capacity(&mut text), 0).ok()?;
         }
-        Some(String::from_utf8_lossy(&text).into_owned())
+        Some(StatusFile::new(text))
     }
 
     fn namespace(&self, kind: &str) -> Option<CString> {
@@ -73,15 +74,12 @@ impl Caller {
     }
 
     fn from_files(files: Arc<ProcFiles>) -> Option<Caller> {
-        let (thread, text) = (files.thread, files.status()?);
-        let mut lines = text.lines();
-        let mut field =
-            |name: &str| Some(lines.find_map(|line| line.strip_prefix(name))?.split_ascii_whitespace());
-        let process = field("Tgid:")?.next()?.parse().ok()?;
-        let (uid, gid) = (field("Uid:")?.nth(1)?.parse().ok()?, field("Gid:")?.nth(1)?.parse().ok()?);
-        let groups = field("Groups:")?.filter_map(|group| group.parse().ok()).collect();
-        let pid = field("NStgid:")?.nth(1).and_then(|pid| pid.parse().ok()).unwrap_or(0);
-        let mut capabilities = u64::from_str_radix(field("CapEff:")?.next()?, 16).ok()?;
+        let (thread, status) = (files.thread, files.status()?);
+        let [process, uids, gids, groups, pids, capabilities] =
+            fields(&status.0, ["Tgid", "Uid", "Gid", "Groups", "NStgid", "CapEff"]);
+        let (process, pid) = (process.parse().ok()?, ids(pids).nth(1).unwrap_or(0).cast_signed());
+        let (uid, gid, groups) = (ids(uids).nth(1)?, ids(gids).nth(1)?, ids(groups).collect());
+        let mut capabilities = mask(capabilities)?;
         if capabilities != 0 && files.namespace("user") != *USER_NAMESPACE {
             capabilities = 0;
         }
@@ -108,7 +106,7 @@ impl Caller {
 
     /// A signal or a stop does not end the wait for a trapped call, but makes it uninterruptible.
     pub fn is_interrupted(&self) -> bool {
-        self.files.status().is_some_and(|text| text.contains("\nState:\tD"))
+        self.files.status().is_some_and(|status| status.field("State").starts_with('D'))
     }
 
     pub fn read(&self, address: u64, bytes: usize) -> Result<Vec<u8>> {

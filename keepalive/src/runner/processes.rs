@@ -3,6 +3,7 @@
 use super::Assignment;
 use super::sys::{Account, mark_as_check};
 use crate::model::RecordId;
+use base::status::StatusFile;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, WaitStatus, getpid, kill_process};
 use std::fs;
@@ -116,16 +117,14 @@ pub fn children(parent: Pid) -> Vec<Pid> {
     listed.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
 }
 
-/// A line of a process's `status` file, without its name.
-pub fn status_field(pid: Pid, name: &str) -> Option<String> {
-    let status = fs::read(format!("{PROCFS}/{pid}/status")).ok()?;
-    let status = String::from_utf8_lossy(&status);
-    status.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim().to_owned()))
+/// A process's `status` file; empty if the process is gone.
+pub fn status(pid: Pid) -> StatusFile {
+    StatusFile::new(fs::read(format!("{PROCFS}/{pid}/status")).unwrap_or_default())
 }
 
 /// True if a process descends from the runner.
 pub fn is_descendant(pid: Pid) -> bool {
-    let parent = |pid: &Pid| Pid::from_raw(status_field(*pid, "PPid")?.parse().ok()?);
+    let parent = |pid: &Pid| Pid::from_raw(status(*pid).field("PPid").parse().ok()?);
     std::iter::successors(parent(&pid), parent).any(|ancestor| ancestor == getpid())
 }
 

@@ -23,7 +23,7 @@ fn runs_one_of(pid: Pid, programs: &[&str]) -> bool {
 
 /// True if a signal is in one of the masks of a process's `status` file.
 fn is_in_mask(pid: Pid, mask: &str, signal: Signal) -> bool {
-    let mask = processes::status_field(pid, mask).and_then(|mask| u64::from_str_radix(&mask, 16).ok());
+    let mask = processes::status(pid).mask(mask);
     mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
 }
 

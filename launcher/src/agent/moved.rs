@@ -1,6 +1,7 @@
 //! A rank may migrate until it initialises MPI. Its peers expect it on the node where it was started, so it then comes back.
 
 use super::descendants::PROC;
+use base::status::StatusFile;
 use pm::migrate::{Client, MoveRequest, MoveState, SHADOW_FLAG};
 use rustix::net::SocketAddrUnix;
 use rustix::time::Timespec;
@@ -21,9 +22,7 @@ pub fn bring_home(pid: u32) -> Result<(), Box<dyn std::error::Error>> {
     };
     // The copy runs a moment before its original has become the shadow.
     let is_leaving = || {
-        let tracer = read("status")
-            .lines()
-            .find_map(|line| line.strip_prefix("TracerPid:")?.trim().parse::<u32>().ok());
+        let tracer = StatusFile(read("status")).ids("TracerPid").next();
         tracer.is_some_and(|tracer| {
             tracer > 1
                 && std::fs::read(format!("{PROC}/{tracer}/comm")).is_ok_and(|name| name == b"ssi-mover\n")

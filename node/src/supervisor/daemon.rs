@@ -4,6 +4,7 @@ use crate::config::StateDir;
 use crate::error::Error;
 use crate::note;
 use crate::sys;
+use base::status::StatusFile;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -74,9 +75,8 @@ impl SupervisedDaemon {
 }
 
 pub(crate) fn is_traced(pid: Pid) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
-    tracer.is_some_and(|tracer| tracer.trim() != "0")
+    StatusFile::new(std::fs::read(format!("/proc/{pid}/status")).unwrap_or_default()).number("TracerPid", 10)
+        != 0
 }
 
 /// Reports a crash loop on standard error, with the last line of the daemon's log.

@@ -2,10 +2,11 @@
 
 use super::Error;
 use super::terminal::window_size;
-use crate::sys::kernel_file::{mask_in, read_text};
+use crate::sys::kernel_file::read_text;
 use crate::sys::session;
 use crate::sys::signal::inherited;
 use crate::wire::{STDERR, STDIN, STDOUT, StdioMode, TaskSpec};
+use base::status::StatusFile;
 use bytes::Bytes;
 use rustix::fd::BorrowedFd;
 use rustix::fs::{Access, AtFlags, CWD, Stat, accessat, fstat};
@@ -66,10 +67,10 @@ impl TaskSpec {
             restored_ids: Vec::new(),
             id_conflict: None,
             avoids_early_pids: false,
-            ignored_signals: signals(&status, "SigIgn:"),
+            ignored_signals: signals(&status, "SigIgn"),
             program: Vec::new(),
             allowance: None,
-            blocked_signals: signals(&status, "SigBlk:"),
+            blocked_signals: signals(&status, "SigBlk"),
             cluster_resources: false,
             family: None,
             detached: is_detached(),
@@ -132,18 +133,17 @@ pub fn environment() -> Vec<Bytes> {
 }
 
 /// Reads the umask from `status`. umask(2) would change it briefly, racing with other threads.
-fn umask_in(status: &str) -> u32 {
-    let mask = status.lines().find_map(|line| line.strip_prefix("Umask:"));
-    mask.and_then(|mask| u32::from_str_radix(mask.trim(), 8).ok()).unwrap_or(USUAL_UMASK)
+fn umask_in(status: &StatusFile) -> u32 {
+    u32::from_str_radix(status.field("Umask"), 8).unwrap_or(USUAL_UMASK)
 }
 
-fn own_status() -> String {
-    OWN_STATUS.iter().find_map(|path| read_text(path).ok()).unwrap_or_default()
+fn own_status() -> StatusFile {
+    StatusFile(OWN_STATUS.iter().find_map(|path| read_text(path).ok()).unwrap_or_default())
 }
 
 /// A signal mask from `status`.
-fn signals(status: &str, name: &str) -> u64 {
-    mask_in(status, name).unwrap_or(0)
+fn signals(status: &StatusFile, name: &str) -> u64 {
+    status.mask(name).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -163,9 +163,9 @@ mod tests {
 
     #[test]
     fn ignored_signals_are_read_from_status() {
-        let status = "Name:\tx\nSigBlk:\t0000000000000006\nSigIgn:\t0000000000000001\n";
-        assert_eq!((signals(status, "SigIgn:"), signals(status, "SigBlk:")), (1, 6));
-        assert_eq!(signals("nonsense", "SigIgn:"), 0);
+        let status = &StatusFile("Name:\tx\nSigBlk:\t0000000000000006\nSigIgn:\t0000000000000001\n".into());
+        assert_eq!((signals(status, "SigIgn"), signals(status, "SigBlk")), (1, 6));
+        assert_eq!(signals(&StatusFile("nonsense".into()), "SigIgn"), 0);
     }
 
     #[test]

@@ -7,7 +7,8 @@
 
 use crate::daemon::RuntimeState;
 use crate::daemon::limits::TABLE_TIMEOUT;
-use crate::procfs::{HidePid, ReaderIds, groups_in, pids, read_summary};
+use crate::procfs::{HidePid, ReaderIds, pids, read_summary};
+use crate::sys::kernel_file::read_status;
 use crate::wire::peer::{PeerReply, RequestBody};
 use admin::wire::{PROCESSES_MAX, Process, ProcessList, ProcessesRequest};
 use base::NodeId;
@@ -85,8 +86,9 @@ pub(crate) async fn cluster_page(
     requester: Requester,
 ) -> ProcessList {
     let hiding = shared.procfs.as_ref().map(|procfs| HidePid::of_view(procfs.as_fd())).unwrap_or_default();
-    let status = std::fs::read(format!("/proc/{}/status", requester.pid)).unwrap_or_default();
-    let (reader, groups) = (ReaderIds { uid: requester.uid, gid: requester.gid }, groups_in(&status));
+    let status = read_status(format!("/proc/{}/status", requester.pid));
+    let (reader, groups) =
+        (ReaderIds { uid: requester.uid, gid: requester.gid }, Vec::from_iter(status.ids("Groups")));
     loop {
         let mut page = all(shared, wanted).await;
         let last = page.rows.last().map_or(u32::MAX, |row| row.pid);

@@ -4,7 +4,8 @@
 use crate::procfs::stat::{
     FOREGROUND, GROUP, PARENT, SESSION, START_TIME, STATE, StatFields, TERMINAL, state,
 };
-use crate::sys::kernel_file::{mask_in, read_all};
+use crate::sys::kernel_file::read_all;
+use base::status::StatusFile;
 use rustix::fs::{Mode, OFlags};
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
@@ -69,6 +70,11 @@ impl Procfs {
         read_all(fd.into())
     }
 
+    /// Empty if there is no such process.
+    fn status(&self, pid: u32) -> StatusFile {
+        StatusFile::new(self.read(pid, "status").unwrap_or_default())
+    }
+
     /// `None` if there is no such process.
     pub fn stat(&self, pid: u32) -> Option<Stat> {
         parse_stat(&self.read(pid, "stat").ok()?)
@@ -76,32 +82,32 @@ impl Procfs {
 
     /// `None` if there is no such process or thread.
     pub fn owner(&self, pid: u32) -> Option<ThreadOwner> {
-        parse_owner(&self.read(pid, "status").ok()?)
+        parse_owner(&self.status(pid))
     }
 
     /// True if the process neither catches, ignores nor blocks the signal.
     pub fn has_default_action(&self, pid: u32, signal: i32) -> bool {
-        self.read(pid, "status").is_ok_and(|text| takes_default(&text, signal))
+        takes_default(&self.status(pid), signal)
     }
 
     /// True if the process ignores the signal.
     pub fn ignores(&self, pid: u32, signal: i32) -> bool {
-        self.has(pid, "SigIgn:", signal)
+        self.has(pid, "SigIgn", signal)
     }
 
     /// True if the process catches the signal.
     pub fn catches(&self, pid: u32, signal: i32) -> bool {
-        self.has(pid, "SigCgt:", signal)
+        self.has(pid, "SigCgt", signal)
     }
 
     /// True if the process blocks the signal.
     pub fn blocks(&self, pid: u32, signal: i32) -> bool {
-        self.has(pid, "SigBlk:", signal)
+        self.has(pid, "SigBlk", signal)
     }
 
     /// True if there is such a process, and `signal` is in that mask of its status.
     fn has(&self, pid: u32, name: &str, signal: i32) -> bool {
-        self.read(pid, "status").is_ok_and(|text| mask(&text, name, signal) == Some(true))
+        mask(&self.status(pid), name, signal) == Some(true)
     }
 
     /// Opens the process's mount namespace.
@@ -128,14 +134,7 @@ impl Procfs {
 
     /// The effective user id; `None` if there is no such process.
     pub fn user(&self, pid: u32) -> Option<u32> {
-        let status = String::from_utf8_lossy(&self.read(pid, "status").ok()?).into_owned();
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix("Uid:"))?
-            .split_ascii_whitespace()
-            .nth(1)?
-            .parse()
-            .ok()
+        self.status(pid).ids("Uid").nth(1)
     }
 
     /// The children of the first thread of a process.
@@ -175,23 +174,20 @@ fn parse_stat(text: &[u8]) -> Option<Stat> {
     })
 }
 
-fn parse_owner(text: &[u8]) -> Option<ThreadOwner> {
-    let text = String::from_utf8_lossy(text);
-    let line = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
-    let mut ids = line("Uid:")?.split_ascii_whitespace().map(str::parse);
-    let process = line("Tgid:")?.trim().parse().ok()?;
-    let (uid, _effective, saved_uid) = (ids.next()?.ok()?, ids.next()?.ok()?, ids.next()?.ok()?);
+fn parse_owner(status: &StatusFile) -> Option<ThreadOwner> {
+    let (process, mut ids) = (status.ids("Tgid").next()?, status.ids("Uid"));
+    let (uid, _effective, saved_uid) = (ids.next()?, ids.next()?, ids.next()?);
     Some(ThreadOwner { process, uid, saved_uid })
 }
 
 /// True if the masks in a status file show that `signal` is neither blocked, ignored nor caught.
-fn takes_default(text: &[u8], signal: i32) -> bool {
-    ["SigBlk:", "SigIgn:", "SigCgt:"].into_iter().all(|name| mask(text, name, signal) == Some(false))
+fn takes_default(status: &StatusFile, signal: i32) -> bool {
+    ["SigBlk", "SigIgn", "SigCgt"].into_iter().all(|name| mask(status, name, signal) == Some(false))
 }
 
 /// Whether `signal` is in the mask called `name` of a status file.
-fn mask(text: &[u8], name: &str, signal: i32) -> Option<bool> {
-    mask_in(&String::from_utf8_lossy(text), name).map(|mask| mask >> (signal - 1) & 1 == 1)
+fn mask(status: &StatusFile, name: &str, signal: i32) -> Option<bool> {
+    status.mask(name).map(|mask| mask >> (signal - 1) & 1 == 1)
 }
 
 #[cfg(test)]
@@ -220,27 +216,30 @@ mod tests {
     #[test]
     fn the_owner_is_real_and_saved() {
         let text = b"Name:\tsh\nTgid:\t77\nUid:\t1000\t0\t1001\t0\n";
-        assert_eq!(parse_owner(text), Some(ThreadOwner { process: 77, uid: 1000, saved_uid: 1001 }));
+        assert_eq!(
+            parse_owner(&StatusFile::new(text.into())),
+            Some(ThreadOwner { process: 77, uid: 1000, saved_uid: 1001 })
+        );
     }
 
     #[test]
     fn a_signal_takes_its_default_unless_one_of_three_masks_says_otherwise() {
         let text = |blocked, ignored, caught| {
-            format!("SigBlk:\t{blocked:016x}\nSigIgn:\t{ignored:016x}\nSigCgt:\t{caught:016x}\n").into_bytes()
+            StatusFile(format!("SigBlk:\t{blocked:016x}\nSigIgn:\t{ignored:016x}\nSigCgt:\t{caught:016x}\n"))
         };
         let stop = 1u64 << (libc::SIGTSTP - 1);
         assert!(takes_default(&text(!stop, !stop, !stop), libc::SIGTSTP));
-        for masks in [text(stop, 0, 0), text(0, stop, 0), text(0, 0, stop), Vec::new()] {
+        for masks in [text(stop, 0, 0), text(0, stop, 0), text(0, 0, stop), StatusFile::default()] {
             assert!(!takes_default(&masks, libc::SIGTSTP));
         }
-        assert_eq!(mask(&text(0, 1, 0), "SigIgn:", libc::SIGHUP), Some(true));
-        assert_eq!(mask(&text(1, !1, 1), "SigIgn:", libc::SIGHUP), Some(false));
+        assert_eq!(mask(&text(0, 1, 0), "SigIgn", libc::SIGHUP), Some(true));
+        assert_eq!(mask(&text(1, !1, 1), "SigIgn", libc::SIGHUP), Some(false));
     }
 
     proptest! {
         #[test]
         fn garbage_is_nobody(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            let _ = (parse_stat(&bytes), parse_owner(&bytes));
+            let _ = (parse_stat(&bytes), parse_owner(&StatusFile::new(bytes)));
         }
     }
 }

@@ -3,11 +3,12 @@
 use super::cpu_clocks::ClockQuery;
 use super::hooks::{self, UncorrectedValues};
 use super::image::{CallSite, CpuTime, FileId, Image, Thread, Timer};
-use super::process::{Process, StatusFile};
+use super::process::Process;
 use super::tracee::Tracee;
 use super::{Error, ErrorContext, arch, memory, semaphores};
 use crate::sys::inject;
 use crate::wire::SchedulingAttributes;
+use base::status::StatusFile;
 
 pub const ACTION_BYTES: usize = 32;
 pub const TIMER_BYTES: usize = 32;

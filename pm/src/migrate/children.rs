@@ -180,8 +180,7 @@ fn start_proxy(
     if child.leads_group {
         calls.may(libc::SYS_setpgid, &[0, 0]);
     }
-    let (wanted, current) =
-        (image.credentials.as_ref().ok_or(Error::Ended)?, tracee.process.status()?.credentials());
+    let (wanted, current) = (image.credentials.as_ref().ok_or(Error::Ended)?, tracee.process.credentials()?);
     restore::set_credentials(&mut calls, wanted, &current, false);
     tracee.start_child(child.pid, calls, &[SHADOW, PROXY_FLAG])?;
     let proxy = native::pidfd_open(child.pid).context(&what)?;

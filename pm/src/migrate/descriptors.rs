@@ -4,13 +4,14 @@
 use super::channels::Channels;
 use super::files::{self, FileResolver, PathLookupError};
 use super::image::{DescriptionKind, Descriptor, FileDescription, FileId, Image, Pipe};
-use super::process::{Process, StatusFile, shown};
+use super::process::{Process, shown};
 use super::sharers::Sharers;
 use super::{Error, ErrorContext, children, events, locks};
 use crate::loans::ObjectId;
 use crate::procfs::stat::TERMINAL;
 use crate::sys::inject;
 use crate::wire::migration::StreamPipe;
+use base::status::StatusFile;
 use rustix::fs::{FlockOperation, OFlags, major, makedev, minor};
 use rustix::pipe::{SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size};
 use std::fs::{File, Metadata};

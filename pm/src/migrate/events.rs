@@ -1,10 +1,11 @@
 //! Reads eventfd, timerfd, signalfd and epoll descriptors from their `fdinfo`, and makes them anew.
 
 use super::image::{DescriptionKind, Image};
-use super::process::{Process, StatusFile};
+use super::process::Process;
 use super::tracee::SyscallBatch;
 use super::{Error, ErrorContext};
 use crate::sys::objects;
+use base::status::StatusFile;
 use rustix::event::{EventfdFlags, epoll, eventfd};
 use rustix::io::Errno;
 use rustix::time::{self, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};

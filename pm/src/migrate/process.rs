@@ -4,6 +4,7 @@ use super::image::Credentials;
 use super::{Error, ErrorContext};
 use crate::procfs::LOCAL_PROC;
 use crate::procfs::stat::StatFields;
+use base::status::StatusFile;
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::{AsFd, OwnedFd};
@@ -13,10 +14,6 @@ use std::path::PathBuf;
 /// A process or thread of this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process(pub u32);
-
-/// The text of `/proc/PID/status`, or of another file of `name: value` lines.
-#[derive(Debug)]
-pub struct StatusFile(pub String);
 
 impl Process {
     pub fn own() -> Process {
@@ -52,6 +49,10 @@ impl Process {
 
     pub fn status(self) -> Result<StatusFile, Error> {
         self.text("status").map(StatusFile)
+    }
+
+    pub fn credentials(self) -> Result<Credentials, Error> {
+        Ok(credentials_in(&self.status()?))
     }
 
     /// Fields of `stat`, numbered as in proc_pid_stat(5).
@@ -102,27 +103,16 @@ fn numbers_in(directory: PathBuf) -> std::io::Result<Vec<u32>> {
     Ok(numbers)
 }
 
-impl StatusFile {
-    pub fn field(&self, name: &str) -> &str {
-        self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().trim()
-    }
-
-    /// The first word of a field; 0 if there is none.
-    pub fn number(&self, name: &str, radix: u32) -> u64 {
-        let word = self.field(name).split_ascii_whitespace().next().unwrap_or_default();
-        u64::from_str_radix(word, radix).unwrap_or(0)
-    }
-
-    pub fn credentials(&self) -> Credentials {
-        let ids = |name| self.field(name).split_ascii_whitespace().filter_map(|id| id.parse().ok()).collect();
-        let sets = ["CapEff", "CapPrm", "CapInh", "CapBnd", "CapAmb"];
-        Credentials {
-            uids: ids("Uid"),
-            gids: ids("Gid"),
-            groups: ids("Groups"),
-            capabilities: sets.map(|name| self.number(name, 16)).into(),
-            no_new_privs: self.field("NoNewPrivs") == "1",
-        }
+/// The credentials in a `status` file.
+pub fn credentials_in(status: &StatusFile) -> Credentials {
+    let ids = |name| status.ids(name).collect();
+    let sets = ["CapEff", "CapPrm", "CapInh", "CapBnd", "CapAmb"];
+    Credentials {
+        uids: ids("Uid"),
+        gids: ids("Gid"),
+        groups: ids("Groups"),
+        capabilities: sets.map(|name| status.number(name, 16)).into(),
+        no_new_privs: status.field("NoNewPrivs") == "1",
     }
 }
 

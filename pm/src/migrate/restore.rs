@@ -68,7 +68,7 @@ pub fn restore(
         create_thread(&mut calls, thread.id);
     }
     tracee.run(leader, &calls)?;
-    let current = tracee.process.status()?.credentials();
+    let current = tracee.process.credentials()?;
     let mut times = Vec::new();
     let cores = CoreMap::choose(
         tracee.process,
@@ -86,7 +86,7 @@ pub fn restore(
         let query = ClockQuery::of_thread(&mut calls, thread.id);
         let results = tracee.run(thread.id, &calls)?;
         times.extend(query.read_times(tracee, &results)?);
-        if let Some(what) = difference(&credentials, &Process(thread.id).status()?.credentials()) {
+        if let Some(what) = difference(&credentials, &Process(thread.id).credentials()?) {
             return Err(Error::refused(format!("its {what} cannot be restored")));
         }
     }

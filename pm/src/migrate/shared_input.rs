@@ -3,10 +3,11 @@
 //! The shadow (a remote task's stand-in on its home node) relays that input, and reads ahead of the process unless other processes need the
 //! rest.
 
-use super::process::{Process, StatusFile};
+use super::process::Process;
 use crate::loans::ObjectId;
 use crate::procfs::stat::PARENT;
 use crate::sys::pipe;
+use base::status::StatusFile;
 use rustix::fs::{CWD, FileType, OFlags, fstat};
 use std::os::fd::AsFd;
 use std::path::Path;

@@ -6,7 +6,7 @@ use super::image::{CallSite, DescriptionKind, Image};
 use super::lender::Lender;
 use super::locks::LockedFiles;
 use super::memory::{self, MemoryArea};
-use super::process::{Process, shown};
+use super::process::{Process, credentials_in, shown};
 use super::ranges::{self, Range};
 use super::shared_input::{self, InputSharing};
 use super::survey::{self, ProcessSurvey};
@@ -135,7 +135,7 @@ impl SourceMover {
             (self.sites, self.searched) = (call_sites::find(self.process, &survey.areas)?, code);
         }
         survey.reasons.extend(device::obstacle(&survey.image, &survey.areas, &self.sites));
-        let uids = survey.status.credentials().uids;
+        let uids = credentials_in(&survey.status).uids;
         if self.plan.hop() == MoveKind::First
             && uids.iter().any(|uid| Some(*uid) != self.plan.task.map(|task| task.uid))
         {
@@ -145,7 +145,7 @@ impl SourceMover {
     }
 
     fn offer(&mut self, requester: Option<u32>) -> Result<StepReply, Error> {
-        let credentials = self.process.status()?.credentials();
+        let credentials = self.process.credentials()?;
         if requester.is_some_and(|uid| credentials.uids.iter().any(|own| *own != uid)) {
             return Err(Error::refused(super::NOT_OWNER));
         }

@@ -4,10 +4,11 @@ use super::descriptors::DescriptorClassifier;
 use super::files::{FileResolver, PathLookupError};
 use super::image::{DescriptionKind, FileId, Image, MachineFeatures};
 use super::memory::{self, MemoryArea};
-use super::process::{Process, StatusFile, shown};
+use super::process::{Process, credentials_in, shown};
 use super::{Error, ErrorContext, arch, children, clock, namespace, shared_memory};
 use crate::rights::{MovePolicy, Right, Rights};
 use crate::sys::{inject, signal};
+use base::status::StatusFile;
 use rustix::fs::Access;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
@@ -39,7 +40,7 @@ pub fn survey(
         return Err(Error::refused("its main thread has exited"));
     }
     let mut image = Image {
-        credentials: Some(status.credentials()),
+        credentials: Some(credentials_in(&status)),
         limits: crate::sys::limits::in_text(&process.text("limits")?),
         umask: status.number("Umask", 8) as u32,
         ..Image::default()
@@ -171,7 +172,7 @@ fn check_threads(
             (status.field("x86_Thread_features").contains("shstk"), "it uses a shadow stack".into()),
             (status.number("SigPnd", 16) & signal::bit(libc::SIGTRAP) != 0, "it has SIGTRAP pending".into()),
             (
-                Some(status.credentials()) != image.credentials,
+                Some(credentials_in(&status)) != image.credentials,
                 "its threads have different credentials".into(),
             ),
             (!inject::shares_files(process.0, tid), "a thread has its own descriptors or directory".into()),

@@ -21,6 +21,7 @@ use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, native, signal};
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest};
 use crate::wire::{Credentials, ProcessClocks};
+use base::status::StatusFile;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::OFlags;
 use std::collections::BTreeMap;
@@ -117,7 +118,7 @@ impl<'a> TargetMover<'a> {
             return Ok(StepReply { wants_digests: true, ..StepReply::default() });
         }
         let meminfo = std::fs::read_to_string(format!("{LOCAL_PROC}/meminfo")).unwrap_or_default();
-        let available = super::process::StatusFile(meminfo).number("MemAvailable", 10) << 10;
+        let available = StatusFile(meminfo).number("MemAvailable", 10) << 10;
         if offer.memory_bytes > available {
             reasons.push(format!(
                 "it needs {} MiB of memory, and {} MiB are available",
@@ -161,7 +162,7 @@ impl<'a> TargetMover<'a> {
     fn obstacles(&self, timers: u32, descriptor_max: u32) -> Result<Vec<String>, Error> {
         let is_home = self.plan.hop() == MoveKind::Home;
         let restorer = if is_home { Process(self.plan.pid) } else { Process::own() };
-        let credentials = restorer.status()?.credentials();
+        let credentials = restorer.credentials()?;
         let limits = crate::sys::limits::in_text(&restorer.text("limits")?);
         let descriptors = limits.get(libc::RLIMIT_NOFILE as usize).map_or(0, |limit| limit.hard);
         let is_root = credentials.uids.get(1) == Some(&0);

@@ -5,7 +5,7 @@ use super::files::FILES;
 use super::inode::{ProcInode, hash};
 use super::listing;
 use super::snapshot::{self, parse_pid};
-use crate::sys::kernel_file::mask_in;
+use base::status::StatusFile;
 use fuse::{EntryOut, Errno, Header};
 use parking_lot::Mutex;
 use rustix::fd::{AsFd, OwnedFd};
@@ -92,20 +92,22 @@ impl LocalProc {
         self.exists(format!("{pid}/task/{tid}").as_bytes()).is_ok()
     }
 
+    fn status(&self, tid: u32) -> StatusFile {
+        StatusFile::new(snapshot::read_at(self.procfs.as_fd(), &format!("{tid}/status")).unwrap_or_default())
+    }
+
     /// The supplementary groups of a thread here.
     pub(crate) fn groups(&self, tid: u32) -> Vec<u32> {
-        let status = snapshot::read_at(self.procfs.as_fd(), &format!("{tid}/status")).unwrap_or_default();
-        snapshot::groups_in(&status)
+        self.status(tid).ids("Groups").collect()
     }
 
     /// True if a thread here has CAP_SYS_PTRACE, in the user namespace of the view.
     pub(crate) fn may_trace(&self, tid: u32) -> bool {
         const CAP_SYS_PTRACE: u32 = 19;
-        let status = snapshot::read_at(self.procfs.as_fd(), &format!("{tid}/status")).unwrap_or_default();
         let namespace =
             |of: u32| rustix::fs::readlinkat(&self.procfs, format!("{of}/ns/user"), Vec::new()).ok();
         let is_at_home = || namespace(tid).is_some_and(|own| Some(own) == namespace(1));
-        let capabilities = mask_in(&String::from_utf8_lossy(&status), "CapEff:").unwrap_or(0);
+        let capabilities = self.status(tid).mask("CapEff").unwrap_or(0);
         capabilities >> CAP_SYS_PTRACE & 1 == 1 && is_at_home()
     }
 

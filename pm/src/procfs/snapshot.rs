@@ -65,13 +65,6 @@ impl ReaderIds {
     }
 }
 
-/// The supplementary groups in `/proc/PID/status`.
-pub(crate) fn groups_in(status: &[u8]) -> Vec<u32> {
-    let status = String::from_utf8_lossy(status);
-    let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
-    groups.split_ascii_whitespace().filter_map(|group| group.parse().ok()).collect()
-}
-
 /// One of [`FILES`] in the directory of a process or thread.
 pub(crate) fn read_of(
     dir: BorrowedFd<'_>,

@@ -1,5 +1,6 @@
 //! Files that the kernel writes as they are read, such as those of /proc.
 
+use base::status::StatusFile;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -25,23 +26,14 @@ pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(String::from_utf8(text).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
 }
 
-/// The mask called `name` (`SigIgn:`) in the text of a `/proc/PID/status`.
-pub(crate) fn mask_in(status: &str, name: &str) -> Option<u64> {
-    let mask = status.lines().find_map(|line| line.strip_prefix(name))?;
-    u64::from_str_radix(mask.trim(), 16).ok()
+/// Reads a `status` file. The result is empty if the process is gone.
+pub(crate) fn read_status(path: impl AsRef<Path>) -> StatusFile {
+    StatusFile(read_text(path).unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_mask_is_found_by_its_name() {
-        let status = "Name:\tx\nSigIgn:\t0000000000001000\nCapEff:\tnone\n";
-        for (name, mask) in [("SigIgn:", Some(0x1000)), ("CapEff:", None), ("SigBlk:", None)] {
-            assert_eq!(mask_in(status, name), mask, "{name}");
-        }
-    }
 
     #[test]
     fn long_and_short_files_are_read_whole() {

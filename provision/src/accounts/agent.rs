@@ -5,6 +5,7 @@ use crate::daemon::{Daemon, setting};
 use crate::error::{Error, step};
 use crate::system;
 use crate::wire::NodeReport;
+use base::status::StatusFile;
 use pm::init::view::root::NAME;
 use prost::Message;
 use std::collections::BTreeSet;
@@ -119,11 +120,9 @@ pub async fn active_users(daemon: &Daemon) -> NodeReport {
     let scan = move || {
         let mut uids = BTreeSet::new();
         for process in std::fs::read_dir(procfs)?.flatten() {
-            let status = super::local::text(&process.path().join("status"));
-            let field =
-                |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
-            if !(field("State:").starts_with('Z') && field("Threads:") == "1") {
-                uids.extend(field("Uid:").split_whitespace().filter_map(|uid| uid.parse::<u32>().ok()));
+            let status = StatusFile(super::local::text(&process.path().join("status")));
+            if !status.has_ended() {
+                uids.extend(status.ids("Uid"));
             }
         }
         io::Result::Ok(uids.into_iter().collect())

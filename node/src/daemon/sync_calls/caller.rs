@@ -1,9 +1,10 @@
 //! What procfs tells about the caller of a syncfs(2).
 
 use crate::mounts::mounts_where;
+use base::status::StatusFile;
 use lustre_like_fs::local::SyncCaller;
 use procfs_core::FromRead;
-use procfs_core::process::{MountInfo, Stat, Status};
+use procfs_core::process::{MountInfo, Stat};
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use std::path::Path;
 
@@ -11,9 +12,10 @@ use std::path::Path;
 pub(super) fn identify(thread: u32, descriptor: i32) -> Option<SyncCaller> {
     // A program's name need not be UTF-8.
     let read = |path: String| Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned());
-    let status = Status::from_read(read(format!("/proc/{thread}/status"))?.as_bytes()).ok()?;
-    let stat = Stat::from_read(read(format!("/proc/{}/stat", status.tgid))?.as_bytes()).ok()?;
-    Some(SyncCaller { uid: status.euid, pid: status.tgid, descriptor, started: stat.starttime })
+    let status = StatusFile(read(format!("/proc/{thread}/status"))?);
+    let (pid, uid) = (status.field("Tgid").parse().ok()?, status.ids("Uid").nth(1)?);
+    let stat = Stat::from_read(read(format!("/proc/{pid}/stat"))?.as_bytes()).ok()?;
+    Some(SyncCaller { uid, pid, descriptor, started: stat.starttime })
 }
 
 /// Whether the descriptor lies on an overlay whose upper layer may be on the cluster's filesystem. The kernel shows that

@@ -12,7 +12,7 @@ use crate::migrate::api::{MigrationCall, MigrationCallKind, MoveRequest, MoveSta
 use crate::migrate::ranges::{self, Range};
 use crate::migrate::{DEPENDENCY, clock};
 use crate::rights::MovePolicy;
-use crate::sys::kernel_file::read_text;
+use crate::sys::kernel_file::{read_status, read_text};
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, StepReply, StepRequest};
 use base::NodeId;
 use bytes::Bytes;
@@ -230,8 +230,8 @@ impl MoveDriver {
         let (service, process) = (self.service.clone(), format!("/proc/{}", memory.pid));
         let allocation =
             tokio::task::spawn_blocking(move || service.config.allocation(process.as_ref())).await;
-        let status = read_text(format!("/proc/{}/status", memory.pid)).unwrap_or_default();
-        let job = JobMark::among(&crate::procfs::groups_in(status.as_bytes()));
+        let status = read_status(format!("/proc/{}/status", memory.pid));
+        let job = JobMark::among(&Vec::from_iter(status.ids("Groups")));
         if allocation.ok().flatten().is_some_and(|nodes| !nodes.contains(&self.target()))
             || !self.service.shared.job_rules.allows(job, self.target())
         {

@@ -7,6 +7,7 @@
 use crate::rights::{Right, Rights};
 use crate::sys::kernel_file::read_text;
 use crate::wire::{Credentials, call};
+use base::status::{fields, ids, mask};
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
@@ -48,41 +49,18 @@ impl CallerStatus {
 
     /// Parses a status file in one pass, since every trapped call waits for this.
     pub fn parse(status: &str) -> Option<CallerStatus> {
-        let [mut uids, mut gids, mut ids, mut groups, mut sessions] = [None; 5];
-        let (mut capabilities, mut bounding, mut no_new_privs) = (None, u64::MAX, false);
-        let mask = |text: &str| u64::from_str_radix(text.trim(), 16).ok();
-        for (name, rest) in status.lines().filter_map(|line| line.split_once(':')) {
-            match name {
-                "Uid" => uids = Some(rest),
-                "Gid" => gids = Some(rest),
-                "NStgid" => ids = Some(rest),
-                "NSpgid" => groups = Some(rest),
-                "NSsid" => sessions = Some(rest),
-                "CapEff" => capabilities = Some(mask(rest)?),
-                "CapBnd" => bounding = mask(rest).unwrap_or(u64::MAX),
-                "NoNewPrivs" => no_new_privs = rest.trim() == "1",
-                _ => {}
-            }
-        }
-        let three = |text: &str| {
-            let mut numbers = numbers(text);
-            Some([numbers.next()?, numbers.next()?, numbers.next()?])
+        let names = ["Uid", "Gid", "NStgid", "NSpgid", "NSsid", "CapEff", "CapBnd", "NoNewPrivs"];
+        let [uids, gids, pids, groups, sessions, capabilities, bounding, no_new_privs] =
+            fields(status, names);
+        let (capabilities, bounding) = (mask(capabilities)?, mask(bounding).unwrap_or(u64::MAX));
+        let three = |value: &str| {
+            let mut ids = ids(value);
+            Some([ids.next()?, ids.next()?, ids.next()?])
         };
-        let ([uid, euid, suid], [gid, egid, sgid]) = (three(uids?)?, three(gids?)?);
-        let in_view = |text: Option<&str>| text.and_then(|text| numbers(text).nth(1)).unwrap_or(0);
-        let (pid, group, session) = (in_view(ids), in_view(groups), in_view(sessions));
-        let nested = numbers(ids?).count() > 2;
-        let who = call::CallerCredentials {
-            pid,
-            uid,
-            euid,
-            suid,
-            gid,
-            egid,
-            sgid,
-            capabilities: capabilities?,
-            session,
-        };
+        let ([uid, euid, suid], [gid, egid, sgid]) = (three(uids)?, three(gids)?);
+        let [pid, group, session] = [pids, groups, sessions].map(|value| ids(value).nth(1).unwrap_or(0));
+        let (nested, no_new_privs) = (ids(pids).count().checked_sub(1)? > 1, no_new_privs == "1");
+        let who = call::CallerCredentials { pid, uid, euid, suid, gid, egid, sgid, capabilities, session };
         Some(CallerStatus { nested, group, who, no_new_privs, bounding })
     }
 
@@ -95,11 +73,6 @@ impl CallerStatus {
     pub fn may_kill(&self) -> bool {
         self.who.capabilities >> CAP_KILL & 1 == 1
     }
-}
-
-/// The leading numbers of a line, up to the first word that is not a number.
-fn numbers(text: &str) -> impl Iterator<Item = u32> + '_ {
-    text.split_ascii_whitespace().map_while(|word| word.parse().ok())
 }
 
 /// The credentials that a client's tasks get: those of its socket's other end.

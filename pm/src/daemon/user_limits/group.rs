@@ -2,6 +2,7 @@
 
 use crate::cgroup::{CgroupTree, OTHERS};
 use crate::procfs::{entry_names, parse_pid};
+use crate::sys::kernel_file::read_status;
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -81,7 +82,7 @@ pub fn gather(procfs: BorrowedFd<'_>, groups: &[UserCgroup]) {
         if !is_here {
             continue;
         }
-        let uid = user_of(&read("status"));
+        let uid = read_status(format!("/proc/{pid}/status")).ids("Uid").next();
         let Some(group) = groups.iter().find(|group| Some(group.uid) == uid) else { continue };
         let cgroups = read("cgroup");
         // In version 2, the move would take a rank out of Slurm's limits.
@@ -92,12 +93,6 @@ pub fn gather(procfs: BorrowedFd<'_>, groups: &[UserCgroup]) {
             let _ = fs::write(group.path.join(OTHERS).join("cgroup.procs"), pid.to_string());
         }
     }
-}
-
-/// The real user in `/proc/PID/status`.
-fn user_of(status: &str) -> Option<u32> {
-    let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
-    ids.split_ascii_whitespace().next()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -115,6 +110,5 @@ mod tests {
         assert!(!group.has("no colon"));
         group.allow(5);
         assert_eq!(fs::read_to_string(group.path.join("pids.max")).unwrap(), "5");
-        assert_eq!(user_of("Name:\tx\nUid:\t7\t0\t0\t0\n"), Some(7));
     }
 }

@@ -4,7 +4,7 @@ use super::open_files::{self, FilePolicy};
 use super::store::Checkpoint;
 use crate::migrate::files::as_path;
 use crate::migrate::image::{Credentials, Image, Mapping};
-use crate::migrate::process::{Process, StatusFile};
+use crate::migrate::process::Process;
 use crate::migrate::ranges::{self, Range};
 use crate::migrate::rebuild::{MOVER, TracedStub};
 use crate::migrate::restore::{self, SPARE_DESCRIPTORS};
@@ -13,6 +13,7 @@ use crate::migrate::{Error, ErrorContext, refuse_if_any, reopen, survey};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, limits};
 use crate::wire::ProcessClocks;
+use base::status::StatusFile;
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -120,7 +121,7 @@ fn assume_identity(tracee: &mut Tracee, image: &Image) -> Result<(), Error> {
 /// Replaces the saved credentials and marks by the caller's. What the process had given up, it does not regain.
 fn confine(image: &mut Image) -> Result<(), Error> {
     const BOUNDING: usize = 3;
-    let (own, saved) = (Process::own().status()?.credentials(), image.credentials.take().unwrap_or_default());
+    let (own, saved) = (Process::own().credentials()?, image.credentials.take().unwrap_or_default());
     let mut capabilities: Vec<u64> =
         own.capabilities.iter().zip(saved.capabilities).map(|(a, b)| a & b).collect();
     if !rustix::process::geteuid().is_root() {

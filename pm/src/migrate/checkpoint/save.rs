@@ -9,7 +9,7 @@ use crate::migrate::arch::Registers;
 use crate::migrate::descriptors::{DescriptorClassifier, StandardStreams};
 use crate::migrate::files::{Digests, FileResolver};
 use crate::migrate::image::CallSite;
-use crate::migrate::process::{Process, shown};
+use crate::migrate::process::{Process, credentials_in, shown};
 use crate::migrate::ranges::{self, Range};
 use crate::migrate::survey::{self, ProcessSurvey};
 use crate::migrate::tracee::Tracee;
@@ -242,7 +242,7 @@ impl Saver {
             return Err(Error::Ended);
         }
         survey.reasons.extend(manifest::obstacles(&survey.image));
-        if survey.status.credentials().uids.windows(2).any(|pair| pair[0] != pair[1]) {
+        if credentials_in(&survey.status).uids.windows(2).any(|pair| pair[0] != pair[1]) {
             survey.reasons.push("it runs set-user-id".into());
         }
         refuse_if_any(std::mem::take(&mut survey.reasons)).map(|()| survey)

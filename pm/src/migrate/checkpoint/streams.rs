@@ -2,10 +2,11 @@
 
 use crate::migrate::descriptors::StreamIdentity;
 use crate::migrate::files::FileResolver;
-use crate::migrate::process::{Process, StatusFile, shown};
+use crate::migrate::process::{Process, shown};
 use crate::migrate::{Error, ErrorContext};
 use crate::procfs::stat::PARENT;
 use crate::sys::inject;
+use base::status::StatusFile;
 use rustix::fs::{OFlags, major};
 use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
 use std::os::fd::OwnedFd;

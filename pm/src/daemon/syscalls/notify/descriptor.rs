@@ -53,8 +53,8 @@ impl TrapHandler {
     /// The remote pid, if the holder's pidfd refers to a placeholder.
     fn placeholder_target(&self, holder: u32, descriptor: u32) -> Option<i32> {
         let told = read_text(format!("/proc/{holder}/fdinfo/{descriptor}")).ok()?;
-        let numbers = told.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
-        let mut numbers = numbers.split_ascii_whitespace().map_while(|number| number.parse::<u32>().ok());
+        let [pids] = base::status::fields(&told, ["NSpid"]);
+        let mut numbers = base::status::ids(pids);
         // The pid in our namespace comes first, the node view's last.
         let (outside, inside) = (numbers.next()?, numbers.last()?);
         let is_relative =
