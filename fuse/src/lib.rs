@@ -26,6 +26,7 @@ mod operation;
 mod reply;
 mod retained;
 mod session;
+mod thread_call;
 mod thread_status;
 
 pub use abi::{init_flags, open_flags};
@@ -40,6 +41,8 @@ pub use reply::{Attr, EntryOut, Reply, StatFs};
 pub use retained::RetainedWrite;
 pub use rustix::io::Errno;
 pub use session::{Filesystem, InheritedState, ReceiveOutcome, Request, Session, StopHandle};
+#[doc(hidden)]
+pub use thread_call::{CallReader, ThreadCall};
 #[doc(hidden)]
 pub use thread_status::ThreadStatus;
 

@@ -3,12 +3,8 @@
 
 use crate::sys;
 use forwarder::extension::copy_memory;
+use fuse::{CallReader, ThreadCall};
 use std::mem::offset_of;
-use std::time::Duration;
-
-/// A caller that has sent its request may not be asleep yet.
-const RETRY_DELAY: Duration = Duration::from_micros(100);
-const ATTEMPTS_MAX: usize = 10_000;
 
 /// The stand-in's mode. The host checks the permissions.
 pub const MODE: u32 = libc::S_IFREG | 0o666;
@@ -50,9 +46,12 @@ fn stat_buffer(thread: u32) -> Option<(libc::c_long, u64)> {
     {
         return None;
     }
-    let call = system_call(thread)?;
-    let mut words = call.split_ascii_whitespace();
-    let number: libc::c_long = words.next()?.parse().ok()?;
+    let (number, arguments) = match CallReader::new("/proc".as_ref(), thread).wait() {
+        ThreadCall::Known { number, arguments } => (number, arguments),
+        ThreadCall::Outside | ThreadCall::Running | ThreadCall::Gone => return None,
+        // Reading the call needs the same right as tracing, so the result could not be corrected either.
+        ThreadCall::Unknown => return None,
+    };
     let argument: usize = match number {
         #[cfg(target_arch = "x86_64")]
         libc::SYS_stat => 1,
@@ -61,17 +60,5 @@ fn stat_buffer(thread: u32) -> Option<(libc::c_long, u64)> {
         libc::SYS_statx => 4,
         _ => return None,
     };
-    Some((number, u64::from_str_radix(words.nth(argument)?.strip_prefix("0x")?, 16).ok()?))
-}
-
-/// The number and arguments of the call in which a thread waits for our reply.
-pub fn system_call(thread: u32) -> Option<String> {
-    (0..ATTEMPTS_MAX).find_map(|_| {
-        let text = std::fs::read_to_string(format!("/proc/{thread}/syscall")).unwrap_or_default();
-        if text.starts_with("running") {
-            std::thread::park_timeout(RETRY_DELAY);
-            return None;
-        }
-        Some(text)
-    })
+    Some((number, arguments[argument]))
 }

@@ -12,6 +12,7 @@ use super::ranges::{self, Range};
 use super::tracee::{Tracee, await_call_end};
 use super::{Error, ErrorContext, arch};
 use crate::sys::inject;
+use fuse::ThreadCall;
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
 
@@ -124,12 +125,13 @@ impl DirtyPageTracker {
 /// Waits for the transfers that are under way to the memory of `process`. False if it may have asynchronous ones, whose end is unknown.
 fn await_transfers(process: Process) -> Result<bool, Error> {
     for tid in process.list("task")? {
-        // This file gives the system call in which the thread is blocked, or "running". Threads in calls that only wait are skipped, because a stop
-        // would disturb some of those calls.
-        let call = process.text(&format!("task/{tid}/syscall")).unwrap_or_default();
-        let number = call.split(' ').next().and_then(|number| number.parse().ok());
-        if !number.is_some_and(|number| arch::WAITING_CALLS.contains(&number)) {
-            await_call_end(tid)?;
+        match ThreadCall::sample(&process.path(&format!("task/{tid}"))) {
+            // A stop would disturb some of the calls that only wait, and they have no transfer under way.
+            ThreadCall::Known { number, .. } if arch::WAITING_CALLS.contains(&number.cast_unsigned()) => {}
+            ThreadCall::Gone => {}
+            ThreadCall::Known { .. } | ThreadCall::Outside | ThreadCall::Running | ThreadCall::Unknown => {
+                await_call_end(tid)?;
+            }
         }
     }
     let maps = process.text("maps")?;

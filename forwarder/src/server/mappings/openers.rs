@@ -2,6 +2,7 @@
 //!
 //! The kernel reports no event when it installs the descriptor. Until the open is known to be over, it counts as a writer.
 
+use fuse::ThreadCall;
 use parking_lot::Mutex;
 use pm::loans::{ObjectId, shared_mappings};
 use rustix::fs::CWD;
@@ -42,10 +43,10 @@ fn count_uses(process: &Path, file: ObjectId) -> usize {
 
 /// False only if each thread of the process has ended, or is known to wait for something else.
 fn may_be_opening(process: &Path) -> bool {
-    let may_be = |thread: std::fs::DirEntry| {
-        let call = std::fs::read_to_string(thread.path().join("syscall")).unwrap_or_default();
-        let number = call.split(' ').next().and_then(|number| number.parse::<libc::c_long>().ok());
-        number.is_none_or(|number| OPENING_CALLS.contains(&number))
+    let may_be = |thread: std::fs::DirEntry| match ThreadCall::sample(&thread.path()) {
+        ThreadCall::Known { number, .. } => OPENING_CALLS.contains(&number),
+        ThreadCall::Outside | ThreadCall::Gone => false,
+        ThreadCall::Running | ThreadCall::Unknown => true,
     };
     process.join("task").read_dir().into_iter().flatten().flatten().any(may_be)
 }

@@ -3,6 +3,7 @@
 use super::openers::Openers;
 use crate::server::inodes::Inode;
 use crate::sys::{self, FanotifyEvent};
+use fuse::ThreadCall;
 use parking_lot::Mutex;
 use pm::loans::ObjectId;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -39,14 +40,16 @@ pub fn only_reads(open_flags: u32) -> bool {
 impl Event {
     /// For an open, whose flags the event lacks.
     pub fn may_write(&self) -> bool {
-        let flags = |thread: std::fs::DirEntry| {
-            let call = std::fs::read_to_string(thread.path().join("syscall")).ok()?;
-            let third = call.strip_prefix(&format!("{} ", libc::SYS_openat))?.split(' ').nth(2)?;
-            u64::from_str_radix(third.strip_prefix("0x")?, 16).ok()
+        let opens_for_writing = |thread: std::fs::DirEntry| match ThreadCall::sample(&thread.path()) {
+            ThreadCall::Known { number: libc::SYS_openat, arguments } => {
+                Some(!only_reads(arguments[2] as u32))
+            }
+            ThreadCall::Known { .. } | ThreadCall::Outside | ThreadCall::Running | ThreadCall::Gone => None,
+            ThreadCall::Unknown => Some(true),
         };
         let threads =
             std::fs::read_dir(format!("/proc/{}/task", self.raw.pid)).into_iter().flatten().flatten();
-        threads.filter_map(flags).map(|flags| !only_reads(flags as u32)).max().unwrap_or(true)
+        threads.filter_map(opens_for_writing).max().unwrap_or(true)
     }
 
     /// False if the access has happened already.
