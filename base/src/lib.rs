@@ -14,6 +14,8 @@ pub mod regions;
 pub mod rope;
 #[doc(hidden)]
 pub mod status;
+#[doc(hidden)]
+pub mod stream;
 pub mod time;
 
 pub use client::Client;
