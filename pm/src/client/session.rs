@@ -7,16 +7,17 @@
 //!           |<- kept here ->|                     at most one window; resent after a reconnect
 //! ```
 //!
-//! Invariants: `received` grows by exactly the bytes passed to the caller, and `kept` starts at `accepted`. A task's exit is
-//! reported after all its output, although the two travel on different channels and one may stall.
+//! Invariants: `received` grows by exactly the bytes passed to the caller, and input is retained until it is accepted. A task's
+//! exit is reported after all its output, although the two travel on different channels and one may stall.
 
 use super::{Error, TaskEvent, TaskEventKind};
 use crate::wire::client::{Event, Hello, Request, ResumeTask, Spawn, ToClient, ToDaemon};
 use crate::wire::{
     Chunk, FlowWindow, REFUSED, StartedTask, StatusChange, StreamOffset, TaskSpec, WindowSize,
 };
+use base::NodeId;
 use base::limits::TASKS_PER_CLIENT_MAX;
-use base::{NodeId, Rope};
+use base::stream::{Gap, Retained, repeated};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -50,7 +51,8 @@ struct SessionTask {
     /// The exit status, held until all output has arrived.
     ending: Option<StatusChange>,
     outputs: BTreeMap<u32, OutputOffsets>,
-    inputs: BTreeMap<u32, RetainedInput>,
+    /// Each input stream's bytes, until the runner accepts them.
+    inputs: BTreeMap<u32, Retained>,
 }
 
 /// How much of one output stream has been received, written and acknowledged.
@@ -72,12 +74,15 @@ impl OutputOffsets {
     }
 }
 
-/// One input stream's bytes, retained until the runner accepts them.
-#[derive(Debug, Default)]
-struct RetainedInput {
-    accepted: u64,
-    kept: Rope,
-    ended: bool,
+/// A message of `ssid` that contradicts the session's state.
+#[derive(Debug, thiserror::Error)]
+enum Violation {
+    #[error("an event of an unknown kind for task {index}")]
+    UnknownEvent { index: u32 },
+    #[error("bytes {:?} of stream {stream} of task {index} are missing", .gap.0)]
+    Gap { index: u32, stream: u32, gap: Gap },
+    #[error("task {index} has accepted more input ({accepted}) than was sent ({sent})")]
+    AcceptedUnsent { index: u32, accepted: u64, sent: u64 },
 }
 
 impl Session {
@@ -137,8 +142,7 @@ impl Session {
         let Some(task) = self.tasks.get(&index) else { return 0 };
         match task.inputs.get(&stream) {
             None => FlowWindow::NARROW.bytes,
-            Some(input) if input.ended => 0,
-            Some(input) => FlowWindow::of(task.wide, stream, input.accepted).bytes - input.kept.len(),
+            Some(input) => input.room(FlowWindow::of(task.wide, stream, input.start()).bytes),
         }
     }
 
@@ -147,28 +151,26 @@ impl Session {
         let taken = data.len().min(self.input_room(index, stream));
         let Some(task) = self.tasks.get_mut(&index).filter(|_| taken > 0) else { return (0, Vec::new()) };
         let input = task.inputs.entry(stream).or_default();
-        let from = input.accepted + input.kept.len() as u64;
-        input.kept.push(data.slice(..taken));
-        (taken, input.chunks(index, stream, task.wide, from))
+        let from = input.end();
+        input.push(data.slice(..taken));
+        (taken, input_messages(input, index, stream, task.wide, from))
     }
 
     /// The input from `offset` on that is still retained for retransmission.
     pub(super) fn input_from(&self, index: u32, stream: u32, offset: u64) -> Vec<u8> {
-        let Some(input) = self.tasks.get(&index).and_then(|task| task.inputs.get(&stream)) else {
-            return Vec::new();
-        };
-        let skipped = offset.saturating_sub(input.accepted).min(input.kept.len() as u64);
-        input.kept.to_vec().split_off(skipped as usize)
+        let input = self.tasks.get(&index).and_then(|task| task.inputs.get(&stream));
+        input.map_or_else(Vec::new, |input| input.copy_from(offset))
     }
 
     /// Ends this input stream, and returns the messages to send.
     pub fn end_input(&mut self, index: u32, stream: u32) -> Vec<ToDaemon> {
         let Some(task) = self.tasks.get_mut(&index) else { return Vec::new() };
         let input = task.inputs.entry(stream).or_default();
-        if std::mem::replace(&mut input.ended, true) {
+        if input.is_finished() {
             return Vec::new();
         }
-        input.chunks(index, stream, task.wide, input.accepted + input.kept.len() as u64)
+        input.finish();
+        input_messages(input, index, stream, task.wide, input.end())
     }
 
     /// Records that the caller has written `bytes` more of this stream. Returns an acknowledgement when one is due; the remainder
@@ -221,7 +223,7 @@ impl Session {
         for (&index, task) in &self.tasks {
             messages.push(if task.spec.is_some() { task.spawn(index) } else { task.resume(index) });
             for (&stream, input) in &task.inputs {
-                messages.extend(input.chunks(index, stream, task.wide, input.accepted));
+                messages.extend(input_messages(input, index, stream, task.wide, input.start()));
             }
         }
         messages
@@ -232,6 +234,10 @@ impl Session {
     /// # Errors
     /// A description of the protocol violation; reconnect and resume.
     pub fn receive(&mut self, message: ToClient) -> Result<Vec<TaskEvent>, String> {
+        self.handle(message).map_err(|violation| violation.to_string())
+    }
+
+    fn handle(&mut self, message: ToClient) -> Result<Vec<TaskEvent>, Violation> {
         let index = message.index;
         // Messages about a forgotten task may still be in flight; ignore them.
         let Some(task) = self.tasks.get_mut(&index) else { return Ok(Vec::new()) };
@@ -248,7 +254,7 @@ impl Session {
                 self.tasks.remove(&index);
                 vec![TaskEventKind::Lost(failed)]
             }
-            None => return Err(format!("an event of an unknown kind for task {index}")),
+            None => return Err(Violation::UnknownEvent { index }),
         };
         event.extend(self.tasks.get_mut(&index).and_then(SessionTask::take_ending));
         Ok(event.into_iter().map(|event| TaskEvent { index, news: event }).collect())
@@ -324,17 +330,14 @@ impl SessionTask {
         self.ending.take_if(|_| is_whole).map(TaskEventKind::Changed)
     }
 
-    fn output(&mut self, index: u32, chunk: Chunk) -> Result<Vec<TaskEventKind>, String> {
+    fn output(&mut self, index: u32, chunk: Chunk) -> Result<Vec<TaskEventKind>, Violation> {
         let stream = chunk.stream;
         let output = self.outputs.entry(stream).or_default();
         if output.ended {
             return Ok(Vec::new());
         }
-        if chunk.offset > output.received {
-            let (have, got) = (output.received, chunk.offset);
-            return Err(format!("bytes {have}..{got} of stream {stream} of task {index} are missing"));
-        }
-        let known = (output.received - chunk.offset).min(chunk.data.len() as u64) as usize;
+        let known = repeated(output.received, chunk.offset, chunk.data.len())
+            .map_err(|gap| Violation::Gap { index, stream, gap })?;
         let data = chunk.data.slice(known..);
         // Ignore an end-of-stream flag below the received offset: that chunk was truncated when it was resent.
         let ends = chunk.end && chunk.offset + chunk.data.len() as u64 == output.received + data.len() as u64;
@@ -350,52 +353,32 @@ impl SessionTask {
         Ok(event)
     }
 
-    fn accepted(&mut self, index: u32, mark: &StreamOffset) -> Result<Vec<TaskEventKind>, String> {
+    fn accepted(&mut self, index: u32, mark: &StreamOffset) -> Result<Vec<TaskEventKind>, Violation> {
         let Some(input) = self.inputs.get_mut(&mark.stream) else { return Ok(Vec::new()) };
-        let sent = input.accepted + input.kept.len() as u64;
-        if mark.offset > sent + u64::from(input.ended) {
-            return Err(format!(
-                "task {index} has accepted more input ({}) than was sent ({sent})",
-                mark.offset
-            ));
+        if mark.offset > input.end() + u64::from(input.is_finished()) {
+            return Err(Violation::AcceptedUnsent { index, accepted: mark.offset, sent: input.end() });
         }
-        let accepted = mark.offset.min(sent);
-        let before = input.kept.len();
-        let was_full = before == FlowWindow::of(self.wide, mark.stream, input.accepted).bytes;
-        if accepted > input.accepted {
-            input.kept.advance((accepted - input.accepted) as usize);
-            input.accepted = accepted;
-        }
+        let before = input.len();
+        let was_full = before == FlowWindow::of(self.wide, mark.stream, input.start()).bytes;
+        input.release(mark.offset);
         // The caller may be waiting for room in the window, or for the task to read the first chunk.
-        let is_awaited = was_full || input.kept.is_empty();
-        let room = is_awaited && !input.ended && input.kept.len() < before;
+        let is_awaited = was_full || input.is_empty();
+        let room = is_awaited && !input.is_finished() && input.len() < before;
         Ok(if room { vec![TaskEventKind::InputRoom { stream: mark.stream }] } else { Vec::new() })
     }
 }
 
-impl RetainedInput {
-    /// The chunks that carry the retained input from offset `from` on, including end of stream.
-    fn chunks(&self, index: u32, stream: u32, wide: bool, from: u64) -> Vec<ToDaemon> {
-        let window = FlowWindow::of(wide, stream, self.accepted);
-        let mut chunks: Vec<Chunk> = Vec::new();
-        let mut offset = from;
-        loop {
-            let data = self.kept.piece((offset - self.accepted) as usize, window.piece);
-            if data.is_empty() {
-                break;
-            }
-            let chunk = Chunk { stream, offset, data, end: false };
-            offset += chunk.data.len() as u64;
-            chunks.push(chunk);
+/// The messages that carry the retained input from offset `from` on, including end of stream.
+fn input_messages(input: &Retained, index: u32, stream: u32, wide: bool, from: u64) -> Vec<ToDaemon> {
+    let pieces = input.pieces(from, FlowWindow::of(wide, stream, input.start()).piece);
+    let mut chunks = Vec::from_iter(pieces.map(|(offset, data)| Chunk { stream, offset, data, end: false }));
+    if input.is_finished() {
+        match chunks.last_mut() {
+            Some(last) => last.end = true,
+            None => chunks.push(Chunk { stream, offset: from, data: Bytes::new(), end: true }),
         }
-        if self.ended {
-            match chunks.last_mut() {
-                Some(last) => last.end = true,
-                None => chunks.push(Chunk { stream, offset, data: Bytes::new(), end: true }),
-            }
-        }
-        chunks.into_iter().map(|chunk| to_daemon(index, Request::Input(chunk))).collect()
     }
+    chunks.into_iter().map(|chunk| to_daemon(index, Request::Input(chunk))).collect()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 
 use crate::wire::{Chunk, FlowWindow};
 use base::rope;
+use base::stream::repeated;
 use bytes::Buf;
 use std::collections::VecDeque;
 
@@ -19,10 +20,8 @@ pub fn end_offset(chunk: &Chunk) -> u64 {
 
 /// The part of the chunk from `offset` on; `None` if there is nothing of it, or a gap before it.
 fn rest_from(mut chunk: Chunk, offset: u64) -> Option<Chunk> {
-    if chunk.offset > offset || end_offset(&chunk) <= offset {
-        return None;
-    }
-    let known = usize::try_from(offset - chunk.offset).ok()?;
+    let known =
+        repeated(offset, chunk.offset, chunk.data.len()).ok().filter(|_| offset < end_offset(&chunk))?;
     chunk.data.advance(known);
     chunk.offset = offset;
     Some(chunk)

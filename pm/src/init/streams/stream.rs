@@ -1,4 +1,4 @@
-//! The two directions of a task's stream: bytes with offsets, retained until acknowledged. Pure.
+//! The two directions of a task's stream: the stream core, with the windows and messages of `wire`. Pure.
 //!
 //! ```text
 //!  Output   acknowledged ......... sent ......... read from the task
@@ -9,51 +9,45 @@
 
 use crate::wire::migration::StreamState;
 use crate::wire::{Chunk, FlowWindow, StreamOffset};
-use base::Rope;
+use base::stream::Retained;
 use bytes::Bytes;
+
+fn resumed(offset: u64, has_ended: bool) -> Retained {
+    let mut kept = Retained::starting_at(offset);
+    if has_ended {
+        kept.finish();
+    }
+    kept
+}
 
 /// An output stream, from the task to its client.
 #[derive(Debug)]
 pub struct OutputStream {
     stream: u32,
     wide: bool,
-    kept: Rope,
-    acknowledged: u64,
+    kept: Retained,
     sent: u64,
-    ended: bool,
     end_sent: bool,
 }
 
 impl OutputStream {
     /// An empty stream with this number.
     pub fn new(stream: u32) -> OutputStream {
-        OutputStream {
-            stream,
-            wide: false,
-            kept: Rope::default(),
-            acknowledged: 0,
-            sent: 0,
-            ended: false,
-            end_sent: false,
-        }
+        OutputStream { stream, wide: false, kept: Retained::default(), sent: 0, end_sent: false }
     }
 
     /// The stream that [`OutputStream::save`] described, without its bytes.
     pub fn resumed(state: &StreamState) -> OutputStream {
-        let StreamState { acknowledged, ended, .. } = *state;
-        OutputStream { acknowledged, sent: acknowledged, ended, ..OutputStream::new(state.output()) }
+        let (kept, sent) = (resumed(state.acknowledged, state.ended), state.acknowledged);
+        OutputStream { kept, sent, ..OutputStream::new(state.output()) }
     }
 
     /// Saves the stream's state for another node, and returns the retained bytes.
     pub fn save(&self, state: &mut StreamState) -> Vec<Chunk> {
-        (state.output, state.acknowledged, state.ended) = (Some(self.stream), self.acknowledged, self.ended);
-        let mut from = 0;
-        let next = || {
-            let data = self.kept.piece(from, FlowWindow::NARROW.piece);
-            from += data.len();
-            (!data.is_empty()).then_some(Chunk { stream: self.stream, data, ..Chunk::default() })
-        };
-        std::iter::from_fn(next).collect()
+        (state.output, state.acknowledged, state.ended) =
+            (Some(self.stream), self.kept.start(), self.kept.is_finished());
+        let pieces = self.kept.pieces(self.kept.start(), FlowWindow::NARROW.piece);
+        pieces.map(|(_, data)| Chunk { stream: self.stream, data, ..Chunk::default() }).collect()
     }
 
     /// The stream number.
@@ -68,12 +62,12 @@ impl OutputStream {
 
     /// The current window.
     pub fn window(&self) -> FlowWindow {
-        FlowWindow::of(self.wide, self.stream, self.acknowledged)
+        FlowWindow::of(self.wide, self.stream, self.kept.start())
     }
 
     /// How many bytes may be read from the task now.
     pub fn room(&self) -> usize {
-        if self.ended { 0 } else { self.window().bytes.saturating_sub(self.kept.len()) }
+        self.kept.room(self.window().bytes)
     }
 
     /// Appends the task's output.
@@ -83,30 +77,30 @@ impl OutputStream {
 
     /// The task will write no more.
     pub fn finish(&mut self) {
-        self.ended = true;
+        self.kept.finish();
     }
 
     /// True if only end of file remains to be sent.
     pub fn only_ends(&self) -> bool {
-        self.ended && !self.end_sent && self.sent == self.length()
+        self.kept.is_finished() && !self.end_sent && self.sent == self.length()
     }
 
     /// The number of bytes read from the task.
     pub fn length(&self) -> u64 {
-        self.acknowledged + self.kept.len() as u64
+        self.kept.end()
     }
 
     /// The number of bytes that the client has acknowledged.
     pub fn acknowledged(&self) -> u64 {
-        self.acknowledged
+        self.kept.start()
     }
 
     /// The next chunk not yet sent to this daemon.
     pub fn next_chunk(&mut self) -> Option<Chunk> {
-        let data = self.kept.piece((self.sent - self.acknowledged) as usize, self.window().piece);
+        let data = self.kept.piece(self.sent, self.window().piece);
         let offset = self.sent;
         let behind = offset + data.len() as u64;
-        let is_end = self.ended && behind == self.length() && !self.end_sent;
+        let is_end = self.kept.is_finished() && behind == self.length() && !self.end_sent;
         if data.is_empty() && !is_end {
             return None;
         }
@@ -117,17 +111,13 @@ impl OutputStream {
 
     /// The client has everything up to `offset`.
     pub fn acknowledge(&mut self, offset: u64) {
-        let offset = offset.min(self.length());
-        if let Some(n) = offset.checked_sub(self.acknowledged) {
-            self.kept.advance(n as usize);
-            self.acknowledged = offset;
-            self.sent = self.sent.max(offset);
-        }
+        self.kept.release(offset);
+        self.sent = self.sent.max(self.kept.start());
     }
 
     /// Resends the retained bytes from `offset` on.
     pub fn rewind(&mut self, offset: u64) {
-        self.sent = offset.clamp(self.acknowledged, self.length());
+        self.sent = offset.clamp(self.kept.start(), self.length());
         self.end_sent = false;
     }
 }
@@ -137,15 +127,14 @@ impl OutputStream {
 pub struct InputStream {
     stream: u32,
     wide: bool,
-    kept: Rope,
-    accepted: u64,
+    /// It starts after the accepted bytes.
+    kept: Retained,
     /// The accepted bytes that were written to the task.
     written: u64,
     /// The offset last acknowledged to the client.
     acknowledged: u64,
     /// An acknowledgement is due at once.
     is_urgent: bool,
-    ends: bool,
     closed: bool,
     broken: bool,
 }
@@ -156,12 +145,10 @@ impl InputStream {
         InputStream {
             stream,
             wide: false,
-            kept: Rope::default(),
-            accepted: 0,
+            kept: Retained::default(),
             written: 0,
             acknowledged: 0,
             is_urgent: false,
-            ends: false,
             closed: false,
             broken: false,
         }
@@ -174,24 +161,30 @@ impl InputStream {
 
     /// The current window.
     pub fn window(&self) -> FlowWindow {
-        FlowWindow::of(self.wide, self.stream, self.accepted)
+        FlowWindow::of(self.wide, self.stream, self.kept.start())
     }
 
     /// The stream that [`InputStream::save`] described. The home node sends again what was not accepted.
     pub fn resumed(state: &StreamState) -> InputStream {
         let StreamState { accepted, written, closed, broken, .. } = *state;
-        InputStream { accepted, written, ends: closed, closed, broken, ..InputStream::new(state.input()) }
+        InputStream {
+            kept: resumed(accepted, closed),
+            written,
+            closed,
+            broken,
+            ..InputStream::new(state.input())
+        }
     }
 
     /// Saves the stream's state for another node.
     pub fn save(&self, state: &mut StreamState) {
-        (state.input, state.accepted, state.written) = (Some(self.stream), self.accepted, self.written);
+        (state.input, state.accepted, state.written) = (Some(self.stream), self.kept.start(), self.written);
         (state.closed, state.broken) = (self.closed, self.broken);
     }
 
     /// The number of bytes received from the client.
     pub fn received(&self) -> u64 {
-        self.accepted + self.kept.len() as u64
+        self.kept.end()
     }
 
     /// Appends the chunk's new bytes. Duplicates, bytes after a gap and bytes beyond the window are dropped; the client then gets
@@ -200,19 +193,10 @@ impl InputStream {
         if chunk.offset != self.received() {
             self.acknowledged = 0;
         }
-        let Some(known) = self.received().checked_sub(chunk.offset) else { return };
-        let known = usize::try_from(known).unwrap_or(usize::MAX).min(chunk.data.len());
-        let fresh = chunk.data.slice(known..);
-        if self.closed {
-            return;
+        let window = if self.broken { usize::MAX } else { self.window().bytes };
+        if self.kept.receive(chunk.offset, &chunk.data, chunk.end, window).is_ok() && self.broken {
+            self.discard();
         }
-        if self.broken {
-            self.accepted += fresh.len() as u64;
-        } else {
-            let room = self.window().bytes.saturating_sub(self.kept.len());
-            self.kept.push(fresh.slice(..fresh.len().min(room)));
-        }
-        self.ends |= chunk.end && self.received() == chunk.offset + chunk.data.len() as u64;
     }
 
     /// The next bytes to write to the task.
@@ -222,20 +206,18 @@ impl InputStream {
 
     /// All pending bytes, for a consumer of whole records.
     pub fn rest(&self) -> Vec<u8> {
-        self.kept.to_vec()
+        self.kept.copy_from(0)
     }
 
     /// Replaces the pending bytes.
     pub fn replace_rest(&mut self, bytes: &[u8]) {
-        self.kept = Rope::default();
-        self.kept.extend(bytes);
+        self.kept.replace(bytes);
     }
 
     /// Advances past `n` written bytes.
     pub fn wrote(&mut self, n: usize) {
-        self.kept.advance(n);
-        self.accepted += n as u64;
-        self.written = self.accepted;
+        self.kept.release(self.kept.start() + n as u64);
+        self.written = self.kept.start();
     }
 
     /// How much of the stream was written into the task.
@@ -245,8 +227,7 @@ impl InputStream {
 
     /// Accepts and discards pending and future input, because the reader is gone.
     pub fn discard(&mut self) {
-        self.accepted = self.received();
-        self.kept = Rope::default();
+        self.kept.release(self.kept.end());
         self.broken = true;
     }
 
@@ -257,7 +238,7 @@ impl InputStream {
 
     /// True, once, when the whole stream has been written and the caller should close the descriptor.
     pub fn take_end(&mut self) -> bool {
-        let now = self.ends && self.kept.is_empty() && !self.closed;
+        let now = self.kept.is_finished() && self.kept.is_empty() && !self.closed;
         self.closed |= now;
         now
     }
@@ -270,16 +251,16 @@ impl InputStream {
     /// The accepted offset, if an acknowledgement is due.
     pub fn take_ack(&mut self) -> Option<StreamOffset> {
         let credit = FlowWindow::of(self.wide, self.stream, self.acknowledged).credit;
-        let is_due = self.is_urgent || self.accepted - self.acknowledged >= credit as u64;
+        let is_due = self.is_urgent || self.kept.start() - self.acknowledged >= credit as u64;
         is_due.then(|| {
-            (self.acknowledged, self.is_urgent) = (self.accepted, false);
+            (self.acknowledged, self.is_urgent) = (self.kept.start(), false);
             self.mark()
         })
     }
 
     /// How far the stream was accepted; its end counts as one more.
     pub fn mark(&self) -> StreamOffset {
-        StreamOffset { stream: self.stream, offset: self.accepted + u64::from(self.closed) }
+        StreamOffset { stream: self.stream, offset: self.kept.start() + u64::from(self.closed) }
     }
 }
 
