@@ -7,7 +7,6 @@
 //! Invariant: every call may be repeated or dropped at any point.
 
 mod child;
-mod history;
 mod host;
 mod orders;
 mod relay;
@@ -15,6 +14,7 @@ mod sequencer;
 #[cfg(test)]
 mod sim;
 mod stream;
+mod stream_state;
 mod wire;
 
 pub use sequencer::Sequencer;

@@ -1,7 +1,7 @@
 //! Copies between a lent stream and the local pipe or socket that stands for it.
 
-use super::history::CHUNK_BYTES;
 use super::stream::StreamEnd;
+use super::stream_state::CHUNK_BYTES;
 use super::wire::{Call, CallKind, CallResult};
 use super::{Sequencer, errno_of};
 use base::limits::shrinkable;

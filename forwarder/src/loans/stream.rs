@@ -1,15 +1,15 @@
 //! A lent pipe or socket on its host.
 
 use super::errno_of;
-use super::history::{CHUNK_BYTES, History};
+use super::stream_state::{CHUNK_BYTES, LentStreamState, ReadAnswer};
 use super::wire::{Call, CallKind, HoldId};
+use base::rope::take_read;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{self, FileType, OFlags};
 use rustix::io::{Errno, Result};
 use rustix::net::{self, RecvFlags, SendFlags};
-use std::collections::{HashMap, HashSet};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use tokio::io::Interest;
@@ -59,36 +59,28 @@ impl StreamEnd {
     }
 }
 
-#[derive(Default)]
-struct State {
-    history: History,
-    ending: Option<Result<()>>,
-    written: HashMap<HoldId, u64>,
-    /// Late copies of their calls must not attach them again, and then repeat their first writes.
-    released: HashSet<HoldId>,
-    pauses: usize,
-}
-
 pub struct LentStream {
     pub original: OwnedFd,
     end: StreamEnd,
-    state: Mutex<State>,
+    state: Mutex<LentStreamState>,
     changed: Notify,
 }
 
 /// Keeps a stream from being read, because its process is returning.
-pub struct Pause(Arc<LentStream>);
+pub struct Pause(Option<Arc<LentStream>>);
 
 impl Pause {
-    pub fn make_permanent(self) {
-        self.0.state.lock().pauses += 1;
+    pub fn make_permanent(mut self) {
+        self.0 = None;
     }
 }
 
 impl Drop for Pause {
     fn drop(&mut self) {
-        self.0.state.lock().pauses -= 1;
-        self.0.changed.notify_waiters();
+        if let Some(stream) = &self.0 {
+            stream.state.lock().resume();
+            stream.changed.notify_waiters();
+        }
     }
 }
 
@@ -104,11 +96,7 @@ impl LentStream {
     }
 
     pub fn attach(&self, hold: HoldId, offset: u64) -> Result<()> {
-        let mut state = self.state.lock();
-        if state.released.contains(&hold) {
-            return Err(Errno::STALE);
-        }
-        state.history.attach(hold, offset).map(|()| _ = state.written.entry(hold).or_default())
+        self.state.lock().attach(hold, offset)
     }
 
     pub fn has_room(&self) -> bool {
@@ -116,19 +104,12 @@ impl LentStream {
     }
 
     pub fn detach(&self, hold: HoldId) {
-        let mut state = self.state.lock();
-        state.history.detach(hold);
-        state.written.remove(&hold);
-        state.released.insert(hold);
+        self.state.lock().detach(hold);
     }
 
     /// `None` if more than `offset` bytes, or an error, have been taken from the kernel.
     pub fn pause_at(self: &Arc<Self>, offset: u64) -> Option<Pause> {
-        let mut state = self.state.lock();
-        (state.history.end() == offset && !matches!(state.ending, Some(Err(_)))).then(|| {
-            state.pauses += 1;
-            Pause(self.clone())
-        })
+        self.state.lock().pause_at(offset).then(|| Pause(Some(self.clone())))
     }
 
     /// Runs a relay's call, and returns what it has read.
@@ -145,13 +126,9 @@ impl LentStream {
     async fn read(&self, hold: HoldId, offset: u64) -> Result<Bytes> {
         loop {
             let changed = self.changed.notified();
-            let is_paused = {
-                let mut state = self.state.lock();
-                match (state.history.read(hold, offset)?, state.ending) {
-                    (data, _) if !data.is_empty() => return Ok(data),
-                    (data, Some(ending)) => return ending.map(|()| data),
-                    _ => state.pauses > 0,
-                }
+            let is_paused = match self.state.lock().read(hold, offset)? {
+                ReadAnswer::Data(data) => return Ok(data),
+                answer => answer == ReadAnswer::Paused,
             };
             tokio::select! {
                 biased;
@@ -163,28 +140,21 @@ impl LentStream {
 
     fn read_more(&self) -> Result<()> {
         let (mut state, mut buffer) = (self.state.lock(), vec![0; CHUNK_BYTES]);
-        if state.pauses == 0 {
+        if !state.is_paused() {
             match self.end.read(&mut buffer) {
                 Err(Errno::AGAIN) => return Err(Errno::AGAIN),
-                Ok(length @ 1..) => state.history.push(&buffer[..length]),
-                ending => state.ending = Some(ending.map(drop)),
+                read => state.push(read.map(|length| {
+                    buffer.truncate(length);
+                    take_read(&mut buffer)
+                })),
             }
             self.changed.notify_waiters();
         }
         Ok(())
     }
 
-    /// Writes what earlier copies of the call have left.
     async fn write(&self, hold: HoldId, call: &Call) -> Result<()> {
-        let attempt = || {
-            let mut state = self.state.lock();
-            let written = state.written.get_mut(&hold).ok_or(Errno::STALE)?;
-            loop {
-                let done = written.checked_sub(call.number).ok_or(Errno::PROTO)? as usize;
-                let Some(&end) = call.ends.iter().find(|end| **end as usize > done) else { return Ok(()) };
-                *written += self.end.write(call.data.get(done..end as usize).ok_or(Errno::PROTO)?)? as u64;
-            }
-        };
+        let attempt = || self.state.lock().write(hold, call, |bytes| self.end.write(bytes));
         match attempt() {
             Err(Errno::AGAIN) => self.end.when(Interest::WRITABLE, attempt).await,
             result => result,
