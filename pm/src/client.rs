@@ -31,7 +31,7 @@ mod lines;
 mod outcome;
 mod output_queue;
 mod outputs;
-mod peek;
+pub(crate) mod peek;
 mod pending_keys;
 mod returning;
 mod rexec;

@@ -23,6 +23,7 @@
 //!
 //! The daemon implements `ProcessTable`, and serves its peers with `read_part` and `read_file`.
 
+pub(crate) mod access;
 mod files;
 mod foreign;
 mod handles;

@@ -1,18 +1,14 @@
 //! Where a task's input comes from: our stdin, and what is typed on our terminal.
 //!
-//! A task must consume only the input that it reads. So we peek at the source, and consume bytes when the runner
-//! reports that the task has read them. That costs a round trip for each batch. We read ahead instead once that is
-//! known to be harmless: when no other process can read the source, or when it is a file, which can be rewound.
+//! `peek` has the rule by which a task consumes only the input that it reads.
 
-use super::peek::{InputError, Peeker, SourceKind};
-use super::sole_reader::is_sole_reader;
+use super::peek::{InputError, Peeker};
 use super::terminal::{has_foreground, of_session};
 use super::typed_ends::{TypedEnds, end_key};
 use super::{PollEntry, TaskClient};
 use crate::sys::pipe;
 use crate::wire::stream::has;
 use crate::wire::{FlowWindow, STDIN, StartedTask, TERMINAL, TaskSpec};
-use base::limits::shrinkable;
 use base::rope::take_read;
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
@@ -37,9 +33,6 @@ pub(super) const FOREGROUND_CHECK: Duration = Duration::from_millis(500);
 const COALESCE_DELAY: Duration = Duration::from_micros(700);
 /// Shorter reads are forwarded without delay, because their writer may be waiting for a response.
 const BULK_BYTES_MIN: usize = 16 << 10;
-
-/// The search for other readers is repeated whenever the input has grown by this factor, since they may have exited.
-const SEARCH_GROWTH: u64 = 16;
 
 /// The state of an input source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,10 +62,6 @@ pub struct InputSource {
     read: u64,
     /// Set if the source can be peeked at, and the runner reports what the task has read.
     peeker: Option<Peeker>,
-    /// Other processes may read the source, so bytes are never consumed before the task has read them.
-    is_shared: bool,
-    /// The value of `read` at which to search for those processes.
-    next_search: u64,
     /// Reading is paused until this time, so that short writes coalesce.
     gathers: Option<Instant>,
     buffer: Vec<u8>,
@@ -100,9 +89,6 @@ impl InputSource {
             state,
             read: 0,
             peeker: None,
-            is_shared: false,
-            // A short input is not worth the search.
-            next_search: shrinkable(pipe::SHARED_BYTES as u64, 1),
             gathers: None,
             buffer,
             failure: None,
@@ -127,8 +113,9 @@ impl InputSource {
     /// Adopts the input mode that the started task's runner supports.
     pub fn begin(&mut self, started: &StartedTask) {
         self.peeker.take_if(|_| !started.sips);
-        self.is_shared = started.shares_input
-            && self.peeker.as_ref().is_some_and(|peeker| peeker.kind() != SourceKind::File);
+        if let Some(peeker) = self.peeker.as_mut().filter(|_| !started.shares_input) {
+            peeker.stop_sharing();
+        }
         if self.stream == STDIN && !has(started.on_null, STDIN) {
             self.want();
         }
@@ -216,12 +203,8 @@ impl InputSource {
 
     /// Reads the available input, at most `room` bytes.
     fn read(&mut self, room: usize) -> Bytes {
-        if self.is_shared && self.read >= self.next_search {
-            self.next_search = self.read.saturating_mul(SEARCH_GROWTH);
-            self.is_shared = !is_sole_reader(self.fd);
-        }
-        if self.sips() && (self.is_shared || self.read < pipe::PEEK_BYTES as u64) {
-            return self.peek(room);
+        if let Some(batch) = self.peeker.as_mut().and_then(|peeker| peeker.next_batch(self.read)) {
+            return self.peek(batch.min(room));
         }
         let window = if room > FlowWindow::NARROW.bytes { FlowWindow::WIDE } else { FlowWindow::NARROW };
         let room = room.min(window.batch);
@@ -258,11 +241,9 @@ impl InputSource {
     }
 
     /// Peeks at the source; the bytes stay in it until the task has read them.
-    fn peek(&mut self, room: usize) -> Bytes {
+    fn peek(&mut self, most: usize) -> Bytes {
         let Some(peeker) = &mut self.peeker else { return Bytes::new() };
-        // The batches grow with the input, so that little is sent to a task that reads little.
-        let batch = self.read.clamp(pipe::PEEK_BYTES as u64, pipe::SHARED_BYTES as u64) as usize;
-        let peeked = peeker.peek(batch.min(room));
+        let peeked = peeker.peek(most);
         let seen = Bytes::copy_from_slice(peeker.seen());
         match peeked {
             // After `AGAIN`, another reader has emptied the source since it was polled.
@@ -295,6 +276,7 @@ impl InputSource {
     pub fn give_back(&mut self, taken: u64) -> usize {
         self.state = InputState::Ended;
         self.consume((self.ahead() as u64).min(taken.saturating_sub(self.read)) as usize);
+        self.peeker.iter_mut().for_each(Peeker::forget);
         let ahead = i64::try_from(self.read.saturating_sub(taken)).unwrap_or(0);
         if ahead == 0 {
             return 0;

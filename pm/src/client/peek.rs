@@ -1,7 +1,12 @@
-//! Reads a pipe, a stream socket or a file without consuming it, so that bytes which a task never reads stay there for
-//! the next reader.
+//! The rule for input that other processes may need too: a command consumes only what its task has read.
+//!
+//! So a pipe, a stream socket or a file is peeked at, and its bytes are consumed when the runner reports that the task
+//! has read them. That costs a round trip for each batch. The command reads ahead instead once that is known to be
+//! harmless: when no other process can read the source, or when it is a file, which can be rewound.
 
+use super::sole_reader::is_sole_reader;
 use crate::sys::pipe;
+use base::limits::shrinkable;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{FileType, SeekFrom, fstat, seek, tell};
 use rustix::io::{Errno, pread, read};
@@ -10,9 +15,12 @@ use rustix::net::{RecvFlags, SocketType, recv};
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, pipe_with, splice, tee};
 use std::os::fd::{BorrowedFd, OwnedFd};
 
+/// The search for other readers is repeated whenever the input has grown by this factor, since they may have exited.
+const SEARCH_GROWTH: u64 = 16;
+
 /// Why input could not be passed on exactly once.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum InputError {
+pub(crate) enum InputError {
     #[error(
         "another process has read the same bytes; let one process at a time read it, and give the others /dev/null"
     )]
@@ -23,7 +31,7 @@ pub(super) enum InputError {
 
 /// The kinds of descriptor that can be peeked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SourceKind {
+pub(crate) enum SourceKind {
     Pipe,
     Socket,
     File,
@@ -31,7 +39,7 @@ pub(super) enum SourceKind {
 
 /// A source, and the bytes at its head that have been peeked at.
 #[derive(Debug)]
-pub(super) struct Peeker {
+pub(crate) struct Peeker {
     fd: BorrowedFd<'static>,
     kind: SourceKind,
     /// The read and write ends of the pipe through which a pipe's bytes are copied.
@@ -40,6 +48,10 @@ pub(super) struct Peeker {
     start: Option<u64>,
     consumed: u64,
     seen: Vec<u8>,
+    /// Other processes may read the source, so bytes are never consumed before the task has read them.
+    is_shared: bool,
+    /// The position at which to search for those processes.
+    next_search: u64,
 }
 
 impl Peeker {
@@ -54,7 +66,39 @@ impl Peeker {
             FileType::RegularFile if stat.st_size > 0 && tell(fd).is_ok() => SourceKind::File,
             _ => return None,
         };
-        Some(Peeker { fd, kind, scratch: None, start: None, consumed: 0, seen: Vec::new() })
+        // A short input is not worth the search.
+        let (is_shared, next_search) = (kind != SourceKind::File, shrinkable(pipe::SHARED_BYTES as u64, 1));
+        Some(Peeker {
+            fd,
+            kind,
+            scratch: None,
+            start: None,
+            consumed: 0,
+            seen: Vec::new(),
+            is_shared,
+            next_search,
+        })
+    }
+
+    /// True until reading ahead is known to be harmless.
+    pub fn is_shared(&self) -> bool {
+        self.is_shared
+    }
+
+    /// For a runner of an older release, which reports only how much of the first `PEEK_BYTES` the task has read.
+    pub fn stop_sharing(&mut self) {
+        self.is_shared = false;
+    }
+
+    /// How much to peek at next, when the task has read `position` bytes. `None` if the caller may read ahead.
+    pub fn next_batch(&mut self, position: u64) -> Option<usize> {
+        if self.is_shared && position >= self.next_search {
+            self.next_search = position.saturating_mul(SEARCH_GROWTH);
+            self.is_shared = !is_sole_reader(self.fd);
+        }
+        // The batches grow with the input, so that little is sent to a task that reads little.
+        let batch = position.clamp(pipe::PEEK_BYTES as u64, pipe::SHARED_BYTES as u64) as usize;
+        (self.is_shared || position < pipe::PEEK_BYTES as u64).then_some(batch)
     }
 
     pub fn kind(&self) -> SourceKind {
@@ -79,12 +123,12 @@ impl Peeker {
         })
     }
 
-    /// Consumes the first `length` of the bytes seen, and forgets the others.
+    /// Consumes the first `length` of the bytes seen. After an error, the others are forgotten.
     pub fn consume(&mut self, length: usize) -> Result<(), InputError> {
-        let seen = std::mem::take(&mut self.seen);
         if length == 0 {
             return Ok(());
         }
+        let mut seen = std::mem::take(&mut self.seen);
         let is_intact = if self.kind == SourceKind::File {
             self.consumed += length as u64;
             let is_intact = self.is_file_at(seek(self.fd, SeekFrom::Current(length as i64))?, self.consumed);
@@ -98,7 +142,16 @@ impl Peeker {
                 .into_iter()
                 .all(|consumes| self.copy(length, consumes).as_deref() == Ok(&seen[..length]))
         };
-        if is_intact { Ok(()) } else { Err(InputError::OtherReader) }
+        if !is_intact {
+            return Err(InputError::OtherReader);
+        }
+        self.seen = seen.split_off(length);
+        Ok(())
+    }
+
+    /// Leaves the bytes seen to the next reader.
+    pub fn forget(&mut self) {
+        self.seen.clear();
     }
 
     /// False if the source is a file, and `offset` is not `bytes` behind the place at which we began to read it.
@@ -169,6 +222,20 @@ mod tests {
             assert_eq!(peeker.consume(4), Ok(()));
             assert_eq!(take(fd, 99), b"three", "{:?}", peeker.kind());
         }
+    }
+
+    #[test]
+    fn what_is_peeked_at_is_still_there_until_it_is_consumed() {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        let mut peeker = Peeker::of(OwnedFd::as_fd(Box::leak(Box::new(reader.into())))).unwrap();
+        assert_eq!(peeker.peek(9), Err(Errno::AGAIN));
+        [b"one", b"two"].into_iter().for_each(|chunk| writer.write_all(chunk).unwrap());
+        assert_eq!((peeker.peek(4), peeker.seen()), (Ok(false), &b"onet"[..]));
+        assert_eq!((peeker.consume(1), peeker.seen()), (Ok(()), &b"net"[..]));
+        assert_eq!((peeker.consume(3), peeker.peek(9), peeker.seen()), (Ok(()), Ok(false), &b"wo"[..]));
+        drop(writer);
+        assert_eq!((peeker.peek(1), peeker.peek(9)), (Ok(false), Ok(true)));
+        assert_eq!((peeker.consume(2), peeker.peek(9), peeker.seen()), (Ok(()), Ok(true), &b""[..]));
     }
 
     #[test]

@@ -1,20 +1,12 @@
 //! Finds out whether this process alone can read a pipe or a socket, so that reading ahead takes nothing from another.
 
 use crate::procfs::LOCAL_PROC;
+use crate::procfs::access::{Access, access};
 use crate::procfs::stat::{PARENT, StatFields};
 use rustix::process::getppid;
 use std::fs::{read, read_dir, read_link};
-use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-
-/// How a process has a pipe or a socket open.
-#[derive(Clone, Copy, Debug, Default)]
-struct Access {
-    reads: bool,
-    writes: bool,
-}
 
 /// True if no other process can read from `fd`, now or later. False if that is not known.
 ///
@@ -60,19 +52,4 @@ fn may_be_fork_of_init(process: &Path) -> bool {
     let text = read(process.join("stat")).unwrap_or_default();
     let fields = StatFields::parse(&text).and_then(|stat| stat.number(PARENT).zip(stat.number(FLAGS)));
     fields.is_none_or(|(parent, flags)| parent == 1 && flags & i64::from(libc::PF_FORKNOEXEC) != 0)
-}
-
-/// How the process with this directory of /proc has `target` open.
-fn access(process: &Path, target: &Path) -> io::Result<Access> {
-    let mut access = Access::default();
-    for entry in read_dir(process.join("fd"))?.flatten() {
-        // The permissions of a descriptor's link show its access mode, see proc_pid_fd(5).
-        if read_link(entry.path()).is_ok_and(|link| link == target)
-            && let Ok(link) = entry.metadata()
-        {
-            access.reads |= link.mode() & libc::S_IRUSR != 0;
-            access.writes |= link.mode() & libc::S_IWUSR != 0;
-        }
-    }
-    Ok(access)
 }

@@ -3,12 +3,13 @@
 //! The shadow (a remote task's stand-in on its home node) relays that input, and reads ahead of the process unless other processes need the
 //! rest.
 
+use super::files::as_path;
 use super::process::Process;
 use crate::loans::ObjectId;
+use crate::procfs::access::access;
 use crate::procfs::stat::PARENT;
 use crate::sys::pipe;
-use base::status::StatusFile;
-use rustix::fs::{CWD, FileType, OFlags, fstat};
+use rustix::fs::{CWD, FileType, fstat};
 use std::os::fd::AsFd;
 use std::path::Path;
 
@@ -46,7 +47,8 @@ pub fn find(process: Process) -> InputSharing {
     let ancestors: Vec<Process> = std::iter::successors(parent(&process), parent).collect();
     let others =
         Process::all().into_iter().filter(|pid| ![1, Process::own().0, process.0].contains(pid)).map(Process);
-    let readers: Vec<Process> = others.filter(|other| can_read(*other, &path)).collect();
+    let can_read = |other: &Process| access(&other.path(""), as_path(&path)).is_ok_and(|access| access.reads);
+    let readers: Vec<Process> = others.filter(can_read).collect();
     let is_rival = |other: &&Process| {
         !(is_pipe && ancestors.contains(other)) && other.exists() && !is_migrate_command(**other)
     };
@@ -58,15 +60,4 @@ pub fn find(process: Process) -> InputSharing {
         None if is_pipe && (is_named || !readers.is_empty()) => InputSharing::InTurn,
         None => InputSharing::None,
     }
-}
-
-fn can_read(process: Process, path: &[u8]) -> bool {
-    let is_reader = |number: u32| {
-        let flags =
-            || process.text(&format!("fdinfo/{number}")).map(|info| StatusFile(info).number("flags", 8));
-        process.link(&format!("fd/{number}")).is_ok_and(|other| other == path)
-            && flags()
-                .is_ok_and(|flags| OFlags::from_bits_retain(flags as u32) & OFlags::RWMODE != OFlags::WRONLY)
-    };
-    process.list("fd").unwrap_or_default().into_iter().any(is_reader)
 }

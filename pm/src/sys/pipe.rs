@@ -1,12 +1,11 @@
-//! Pipe helpers: peeking, polling and resizing. Busy pipes are enlarged, because a full pipe costs a context switch and each
+//! Pipe helpers: polling and resizing. Busy pipes are enlarged, because a full pipe costs a context switch and each
 //! chunk a message.
 
-use crate::sys::null;
-use crate::wire::{FlowWindow, STDOUT};
+use crate::wire::FlowWindow;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
-use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size};
+use rustix::pipe::{fcntl_getpipe_size, fcntl_setpipe_size};
 
 /// The default pipe capacity, pipe(7). A transfer of this size indicates a bulk stream.
 pub(crate) const USUAL_BYTES: usize = 64 << 10;
@@ -28,20 +27,6 @@ pub(crate) fn narrow(end: impl AsFd) -> bool {
 pub(crate) fn fit(end: impl AsFd, bytes: usize) {
     // The kernel would round the size up to a power of two.
     let _ = fcntl_setpipe_size(end, 1 << bytes.max(PEEK_BYTES).ilog2());
-}
-
-/// Peeks at up to `most` bytes of the pipe, at most `PEEK_BYTES`. Empty at end of file.
-///
-/// # Errors
-/// `AGAIN`: the pipe is empty.
-pub(crate) fn peek(end: BorrowedFd<'_>, most: usize) -> Result<Vec<u8>, Errno> {
-    let (read, write) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
-    let length = rustix::pipe::tee(end, &write, most.min(PEEK_BYTES), SpliceFlags::NONBLOCK)?;
-    let mut seen = vec![0; length];
-    // One read suffices: tee(2) has already put all the bytes in our pipe.
-    let length = rustix::io::read(&read, &mut seen[..])?;
-    seen.truncate(length);
-    Ok(seen)
 }
 
 /// True if the pipe has no writer and holds exactly `length` bytes.
@@ -75,21 +60,6 @@ pub(crate) fn room(end: BorrowedFd<'_>) -> Result<usize, Errno> {
     }
 }
 
-/// Discards up to `length` bytes from the pipe.
-pub(crate) fn skip(end: BorrowedFd<'_>, mut length: usize) {
-    if length == 0 {
-        return;
-    }
-    let Ok(nowhere) = null::open(STDOUT) else { return };
-    while length > 0 {
-        match rustix::pipe::splice(end, None, &nowhere, None, length, SpliceFlags::NONBLOCK) {
-            Ok(taken) if taken > 0 => length -= taken,
-            // Another reader has emptied the pipe.
-            _ => return,
-        }
-    }
-}
-
 /// Restores the pipe's default capacity.
 pub(crate) fn widen(end: impl AsFd) {
     let _ = fcntl_setpipe_size(end, USUAL_BYTES);
@@ -117,24 +87,6 @@ mod tests {
             assert_eq!(rustix::io::read(&read, &mut vec![0; taken][..]).unwrap(), taken);
         }
         assert!(is_writable());
-    }
-
-    #[test]
-    fn what_is_looked_at_is_still_there_until_it_is_skipped() {
-        let (read, write) = rustix::pipe::pipe().unwrap();
-        assert_eq!(peek(read.as_fd(), 9), Err(Errno::AGAIN));
-        for chunk in [&b"one"[..], b"two"] {
-            rustix::io::write(&write, chunk).unwrap();
-        }
-        assert_eq!(peek(read.as_fd(), 4).unwrap(), b"onet");
-        skip(read.as_fd(), 4);
-        assert!(!ends_after(read.as_fd(), 2));
-        drop(write);
-        assert!(ends_after(read.as_fd(), 2) && !ends_after(read.as_fd(), 1));
-        assert_eq!(peek(read.as_fd(), 9).unwrap(), b"wo");
-        // Skipping more than the pipe holds does not block.
-        skip(read.as_fd(), 9);
-        assert_eq!(peek(read.as_fd(), 9).unwrap(), b"");
     }
 
     #[test]

@@ -30,6 +30,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The first argument with which the `ssi` binary acts as this program.
@@ -80,7 +82,7 @@ pub(crate) fn stub_task(spec: TaskSpec) -> TaskSpec {
 /// Takes the arguments after [`ARGUMENT`]. Returns the command to execute, if it returns.
 pub fn main(arguments: &[OsString]) -> &[OsString] {
     let socket = std::env::var_os(CHANNEL_VARIABLE).and_then(|_| inherited_descriptor(CHANNEL as i32));
-    let mut channel = Channel { socket: socket.map(UnixStream::from), frames: FrameReader::default() };
+    let mut channel = Channel { socket: socket.map(UnixStream::from), ..Channel::default() };
     launch(arguments, &mut channel).unwrap_or_else(|error| {
         channel.refuse(&error);
         exit_at_once(FAILED.into())
@@ -239,6 +241,10 @@ fn serve(
     exclusive: Vec<u64>,
     channel: &mut Channel,
 ) -> Result<(), Error> {
+    if setup.shares_input {
+        channel.shares_input.store(true, Relaxed);
+        channel.send(Notice::ReportsInput(()));
+    }
     channel.send(Notice::Running(()));
     let mut identities = pipes.each_ref().map(|pipe| pipe.as_ref()?.identity());
     if setup.is_merged {
@@ -249,9 +255,10 @@ fn serve(
     for ((pipe, outer), position) in
         pipes.into_iter().zip(standard_streams()).zip(setup.positions.by_stream())
     {
-        let mut sender = session.channel.sender()?;
+        let (mut sender, is_shared) = (session.channel.sender()?, session.channel.shares_input.clone());
         let consumed = move |position| sender.send(Notice::Consumed(position));
-        let relay = pipe.map(|pipe| pipe.start(outer.try_clone_to_owned()?.into(), position, consumed));
+        let relay =
+            pipe.map(|pipe| pipe.start(outer.try_clone_to_owned()?.into(), position, is_shared, consumed));
         session.relays.push(relay.transpose().context("relay a stream")?);
     }
     match Saver::new(process.0, as_path(&setup.path)) {
@@ -351,9 +358,12 @@ impl Observer for Session<'_> {
 }
 
 /// The way to the supervisor. Without one, messages for the user go to standard error.
+#[derive(Default)]
 struct Channel {
     socket: Option<UnixStream>,
     frames: FrameReader,
+    /// The supervisor only peeks at the input, and so needs to hear of all that the process reads.
+    shares_input: Arc<AtomicBool>,
 }
 
 impl Channel {
@@ -361,7 +371,7 @@ impl Channel {
     fn sender(&self) -> Result<Channel, Error> {
         let socket =
             self.socket.as_ref().map(UnixStream::try_clone).transpose().context("copy a descriptor")?;
-        Ok(Channel { socket, frames: FrameReader::default() })
+        Ok(Channel { socket, ..Channel::default() })
     }
 
     fn send(&mut self, notice: Notice) {
@@ -389,8 +399,11 @@ impl Channel {
     fn wait(&mut self, other: Option<BorrowedFd<'_>>, limit: Option<Duration>) -> io::Result<Option<Notice>> {
         let mut socket = self.socket.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         loop {
-            if let Some(Frame { notice }) = self.frames.next().map_err(io::Error::other)? {
-                return Ok(notice);
+            while let Some(Frame { notice }) = self.frames.next().map_err(io::Error::other)? {
+                match notice {
+                    Some(Notice::ReadsAhead(())) => self.shares_input.store(false, Relaxed),
+                    notice => return Ok(notice),
+                }
             }
             if let Some(other) = other {
                 let mut ready = [socket.as_fd(), other].map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));

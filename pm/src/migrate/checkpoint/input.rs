@@ -1,38 +1,55 @@
-//! The supervisor's standard input. The start of a pipe is only peeked at until the command has read it, so that a command in a
-//! `while read` loop leaves the loop's lines alone.
+//! The supervisor's standard input, under the rule of `client::peek`. The helper reports how far the command has read.
 
-use crate::sys::pipe;
+use crate::client::peek::{InputError, Peeker, SourceKind};
+use crate::sys::pipe::PEEK_BYTES;
 use rustix::io::Errno;
 use rustix::stdio::stdin;
 
-/// A command that has read this much is taken to want all.
-pub const PEEKED_BYTES: u64 = pipe::PEEK_BYTES as u64;
+/// Every helper reports up to this position, also one of an older release.
+pub const ALWAYS_REPORTED_BYTES: u64 = PEEK_BYTES as u64;
 
 #[derive(Debug)]
 pub struct Input {
-    is_pipe: bool,
+    /// `None` also for a file, whose offset the supervisor sets at the end.
+    peeker: Option<Peeker>,
     /// The position up to which bytes have been handed out.
     sent: u64,
-    /// How many of those are still in the pipe.
-    peeked: u64,
 }
 
 impl Input {
     pub fn new(position: u64) -> Input {
-        Input { is_pipe: rustix::pipe::fcntl_getpipe_size(stdin()).is_ok(), sent: position, peeked: 0 }
+        Input {
+            peeker: Peeker::of(stdin()).filter(|peeker| peeker.kind() != SourceKind::File),
+            sent: position,
+        }
+    }
+
+    /// True while the helper has to report all that the command reads.
+    pub fn is_shared(&self) -> bool {
+        self.peeker.as_ref().is_some_and(Peeker::is_shared)
+    }
+
+    /// Reads ahead from now on, because the helper would not report the rest.
+    pub fn stop_sharing(&mut self) -> Result<(), InputError> {
+        self.peeker.iter_mut().for_each(Peeker::stop_sharing);
+        self.consume(if self.sent > ALWAYS_REPORTED_BYTES { self.sent } else { 0 })
     }
 
     /// False while the command has yet to read what was peeked at.
     pub fn may_read(&self) -> bool {
-        self.peeked == 0
+        self.peeker.as_ref().is_none_or(|peeker| peeker.seen().is_empty())
     }
 
     /// Up to `most` bytes; none at the end.
     pub fn read(&mut self, most: usize) -> Result<Vec<u8>, Errno> {
         let mut bytes;
-        if self.is_pipe && self.sent < PEEKED_BYTES {
-            bytes = pipe::peek(stdin(), most.min((PEEKED_BYTES - self.sent) as usize))?;
-            self.peeked = bytes.len() as u64;
+        if let Some(peeker) = &mut self.peeker
+            && let Some(batch) = peeker.next_batch(self.sent)
+        {
+            let reported =
+                if peeker.is_shared() { batch } else { (ALWAYS_REPORTED_BYTES - self.sent) as usize };
+            peeker.peek(most.min(reported))?;
+            bytes = peeker.seen().to_vec();
         } else {
             bytes = vec![0; most];
             let length = rustix::io::read(stdin(), &mut bytes[..])?;
@@ -43,9 +60,9 @@ impl Input {
     }
 
     /// The command has read up to `position`.
-    pub fn consume(&mut self, position: u64) {
-        let length = self.peeked.saturating_sub(self.sent.saturating_sub(position));
-        pipe::skip(stdin(), length as usize);
-        self.peeked -= length;
+    pub fn consume(&mut self, position: u64) -> Result<(), InputError> {
+        let Some(peeker) = &mut self.peeker else { return Ok(()) };
+        let unread = self.sent.saturating_sub(position);
+        peeker.consume((peeker.seen().len() as u64).saturating_sub(unread) as usize)
     }
 }

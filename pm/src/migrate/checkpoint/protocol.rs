@@ -18,6 +18,9 @@ pub struct Setup {
     /// The streams that a new command opens for itself.
     #[prost(message, repeated, tag = "5")]
     pub files: Vec<StreamFile>,
+    /// Other processes may read standard input too, so all that the process reads is to be reported.
+    #[prost(bool, tag = "6")]
+    pub shares_input: bool,
 }
 
 /// A standard stream that is a file on the cluster filesystem, and has no other writer.
@@ -37,7 +40,7 @@ pub struct StreamFile {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Frame {
-    #[prost(oneof = "Notice", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "Notice", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     pub notice: Option<Notice>,
 }
 
@@ -78,6 +81,12 @@ pub enum Notice {
     /// The process has read its input up to here. Sent only for the part that may have been peeked at.
     #[prost(uint64, tag = "13")]
     Consumed(u64),
+    /// Precedes `Running` if the helper honours `Setup::shares_input`, which one of an older release does not.
+    #[prost(message, tag = "14")]
+    ReportsInput(()),
+    /// To such a helper: the input has no other reader any more, so the reports may end.
+    #[prost(message, tag = "15")]
+    ReadsAhead(()),
 }
 
 impl Notice {

@@ -1,6 +1,6 @@
 //! The helper's pipes between a task's streams and the process, which tell how far the process is in each.
 
-use super::input::PEEKED_BYTES;
+use super::input::ALWAYS_REPORTED_BYTES;
 use crate::migrate::descriptors::StreamIdentity;
 use crate::sys::pipe::{narrow, widen};
 use crate::wire::STDIN;
@@ -11,6 +11,7 @@ use rustix::io::{Errno, ioctl_fionbio, ioctl_fionread};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
@@ -54,11 +55,12 @@ impl StreamPipe {
     }
 
     /// Starts to relay from or to the task's own stream, counting from `position`. `consumed` is told how far the process has
-    /// read, up to [`PEEKED_BYTES`].
+    /// read, up to [`ALWAYS_REPORTED_BYTES`], and beyond that while `is_shared` is set.
     pub fn start(
         self,
         outer: File,
         position: u64,
+        is_shared: Arc<AtomicBool>,
         consumed: impl FnMut(u64) + Send + 'static,
     ) -> io::Result<Relay> {
         let (count, pipe) = (Arc::new(Mutex::new(position)), Arc::new(self.ours));
@@ -66,7 +68,7 @@ impl StreamPipe {
         let reader =
             if is_input { ReadEnd::Input(self.theirs) } else { ReadEnd::Output(Arc::downgrade(&pipe)) };
         let thread = std::thread::Builder::new().spawn(move || match is_input {
-            true => copy_input(outer, &pipe, &counter, consumed),
+            true => copy_input(outer, &pipe, &counter, &is_shared, consumed),
             false => copy_output(outer, &pipe, &counter),
         })?;
         Ok(Relay { count, reader, thread: Some(thread) })
@@ -113,23 +115,26 @@ fn copy_input(
     mut outer: File,
     pipe: &OwnedFd,
     count: &Mutex<u64>,
+    is_shared: &AtomicBool,
     mut consumed: impl FnMut(u64),
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     while let length @ 1.. = outer.read(&mut buffer)? {
         let mut rest = &buffer[..length];
+        let is_watched = *count.lock() < ALWAYS_REPORTED_BYTES || is_shared.load(Relaxed);
+        if is_watched {
+            narrow(pipe);
+        }
         while !rest.is_empty() {
-            let is_watched = *count.lock() < PEEKED_BYTES;
-            if is_watched {
-                narrow(pipe);
-            }
             rest = &rest[transfer(pipe, PollFlags::OUT, count, || rustix::io::write(pipe, rest))?..];
             if is_watched {
                 rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(pipe, PollFlags::OUT)], None))?;
-                widen(pipe);
-                let position = *count.lock();
-                consumed(position);
             }
+        }
+        if is_watched {
+            widen(pipe);
+            let position = *count.lock();
+            consumed(position);
         }
     }
     Ok(())

@@ -8,6 +8,7 @@ use super::manifest::Positions;
 use super::protocol::{Frame, Notice, Setup, StreamFile};
 use super::replay::{ReplayLog, Verdict};
 use super::{Checkpoint, CheckpointError, FilePolicy, helper, is_shared};
+use crate::client::peek::InputError;
 use crate::client::{
     CaughtSignals, FORWARDED, OutputQueues, PendingAck, PollEntry, TaskClient, TaskEventKind, TaskOutcome,
     in_foreground, stdio_here, suspend,
@@ -80,7 +81,7 @@ pub struct Supervisor {
     logs: [ReplayLog; 3],
     is_input_over: bool,
     has_run: bool,
-    has_lost_output: bool,
+    has_lost_data: bool,
     has_binary_output: bool,
     interrupted_by: Option<u8>,
 }
@@ -94,6 +95,8 @@ struct Run {
     greeting: Option<String>,
     is_running: bool,
     takes_input: bool,
+    /// The helper reports all that the process reads.
+    reports_input: bool,
     /// A checkpoint that waits for output.
     frozen_at: Option<Positions>,
     ended_at: Option<Positions>,
@@ -166,6 +169,7 @@ impl Supervisor {
             positions,
             is_merged,
             files: files.collect(),
+            shares_input: false,
         };
         let [input, output, error] =
             positions.by_stream().map(|at| ReplayLog::new(at).context("create a log"));
@@ -180,7 +184,7 @@ impl Supervisor {
             logs: [input?, output?, error?],
             is_input_over: false,
             has_run: false,
-            has_lost_output: false,
+            has_lost_data: false,
             has_binary_output: false,
             interrupted_by: None,
         })
@@ -217,7 +221,7 @@ impl Supervisor {
             let reason = "its input or output since the checkpoint was not kept: over 4 GiB or `ulimit -f`, or /var/tmp is full";
             return Err(Error::refused(reason).into());
         }
-        self.input.consume(positions.input);
+        self.change_input(|input| input.consume(positions.input));
         let (spec, takes_input) = match from {
             Some(from) => {
                 (from.task(self.spec.clone(), self.schedule.policy), from.manifest.has_stream(STDIN))
@@ -289,7 +293,7 @@ impl Supervisor {
             attempt = attempt.or_else(|| self.conclusion(run));
             if let Some(attempt) = attempt.take_if(|_| !self.outputs.is_waiting()) {
                 return Ok(match attempt {
-                    Attempt::Ended(outcome) if self.has_lost_output && outcome != KILLED => {
+                    Attempt::Ended(outcome) if self.has_lost_data && outcome != KILLED => {
                         Attempt::Ended(TaskOutcome::Exited(1))
                     }
                     attempt => attempt,
@@ -310,6 +314,9 @@ impl Supervisor {
                 read => bytes = read.context("read standard input")?,
             }
             self.logs[0].append(&bytes);
+            if !self.input.is_shared() && std::mem::take(&mut run.reports_input) {
+                self.send(run, Notice::ReadsAhead(()));
+            }
         }
         if bytes.is_empty() {
             (self.is_input_over, run.takes_input) = (true, false);
@@ -318,6 +325,14 @@ impl Supervisor {
             self.tasks.input(run.index, STDIN, &bytes.into());
         }
         Ok(())
+    }
+
+    /// If another process has read the same bytes, the input ends there and the command fails.
+    fn change_input(&mut self, change: impl FnOnce(&mut Input) -> Result<(), InputError>) {
+        if let Err(error) = change(&mut self.input) {
+            self.outputs.say(&format!("ssi: cannot read standard input: {error}"));
+            (self.is_input_over, self.has_lost_data) = (true, true);
+        }
     }
 
     fn forward_signals(&mut self, run: &mut Run) {
@@ -350,9 +365,14 @@ impl Supervisor {
         positions: Positions,
     ) -> Result<(), Error> {
         match event {
-            TaskEventKind::Started(_) => {
-                self.send(run, Notice::Setup(Setup { positions, ..self.setup.clone() }))
-            }
+            TaskEventKind::Started(_) => self.send(
+                run,
+                Notice::Setup(Setup {
+                    positions,
+                    shares_input: self.input.is_shared(),
+                    ..self.setup.clone()
+                }),
+            ),
             TaskEventKind::Output { stream: CHANNEL, data } => {
                 run.frames.push(&data);
                 self.tasks.written(run.index, CHANNEL, data.len());
@@ -383,6 +403,9 @@ impl Supervisor {
         match notice {
             Notice::Running(()) => {
                 run.is_running = true;
+                if !run.reports_input && run.takes_input {
+                    self.change_input(Input::stop_sharing);
+                }
                 run.greeting.iter().for_each(|text| self.outputs.say(text));
             }
             Notice::Refused(reason) => run.failure = Some(Attempt::Refused(format!("node {node}: {reason}"))),
@@ -394,8 +417,13 @@ impl Supervisor {
             }
             Notice::Ended(positions) => run.ended_at = Some(positions),
             Notice::Drained(positions) => (run.ended_at, run.is_drained) = (Some(positions), true),
-            Notice::Consumed(position) => self.input.consume(position),
-            Notice::Setup(_) | Notice::SaveNow(()) | Notice::Suspend(()) | Notice::Received(()) => {}
+            Notice::Consumed(position) => self.change_input(|input| input.consume(position)),
+            Notice::ReportsInput(()) => run.reports_input = true,
+            Notice::Setup(_)
+            | Notice::SaveNow(())
+            | Notice::Suspend(())
+            | Notice::Received(())
+            | Notice::ReadsAhead(()) => {}
         }
     }
 
@@ -420,7 +448,7 @@ impl Supervisor {
 
     fn write(&mut self, run: &Run, ready: &[i32]) {
         if let Err((stream, error)) = self.outputs.write(ready, &mut self.tasks) {
-            self.has_lost_output |=
+            self.has_lost_data |=
                 self.outputs.tell_lost(&error, "ssi: cannot write the output") && stream != STDERR;
             self.outputs.broken().for_each(|stream| self.tasks.refuse(run.index, stream));
         }
@@ -466,10 +494,10 @@ impl Supervisor {
         }
         if outcome == TaskOutcome::Exited(0) && self.logs[1].is_replaying() {
             self.outputs.say("ssi: warning: the output has more than the restarted command wrote");
-            self.has_lost_output |= self.has_binary_output;
+            self.has_lost_data |= self.has_binary_output;
         }
         // The next command that shares these files must find their offsets advanced.
-        self.input.consume(end.input);
+        self.change_input(|input| input.consume(end.input));
         let _ = seek(stdin(), SeekFrom::Start(end.input));
         for file in &self.setup.files {
             let _ = seek(own_stream(file.stream), SeekFrom::End(0));

@@ -214,6 +214,10 @@ fn unread_input_stays_and_late_output_arrives() {
     let cluster = cluster!(1);
     let lines = "seq 4 | while read a; do ssi checkpoint --every 1h sh -c 'read b; echo $0-$b' $a; done";
     assert_eq!(cluster.ok(1, &format!("cd /ssi; {lines}")), "1-2\n3-4");
+    for bytes in [5_000, 200_000] {
+        let shared = format!("seq 99999 | {{ ssi checkpoint --every 1h head -c {bytes}; cat; }} | cksum");
+        assert_eq!(cluster.ok(1, &format!("cd /ssi; {shared}")), cluster.ok(1, "seq 99999 | cksum"));
+    }
     let late = "ssi checkpoint --every 1h bash -c 'exec > >(tac); exec cat'";
     assert_eq!(
         cluster.ok(1, &format!("cd /ssi; seq 99999 | {late} | tac | cksum")),
