@@ -2,8 +2,8 @@
 //! die at any moment.
 
 use crate::blocking::spawn_thread;
-use crate::tracee::{Seized, Tracee};
 use parking_lot::Mutex;
+use pm::sys::ptrace::returning::{ReturningThread, SeizedThread};
 use rustix::io::{Errno, Result};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ impl Injections {
     pub async fn start(
         &self,
         thread: u32,
-        complete: impl FnOnce(&Tracee) -> Result<u64> + Send + 'static,
+        complete: impl FnOnce(&ReturningThread) -> Result<u64> + Send + 'static,
     ) -> Result<()> {
         let (waiting, (sender, is_seized)) = (self.0.clone(), tokio::sync::oneshot::channel());
         spawn_thread(move || {
             let mut threads = waiting.lock();
-            let seized = match Seized::new(thread) {
+            let seized = match SeizedThread::new(thread) {
                 Ok(seized) => seized,
                 Err(errno) => {
                     let _ = sender.send(threads.contains(&thread).then_some(()).ok_or(errno));

@@ -18,7 +18,6 @@ mod slots;
 mod socket;
 mod sys;
 mod system_v;
-mod tracee;
 mod wire;
 
 pub use client::RelayClient;

@@ -147,34 +147,3 @@ pub fn open_slave(master: &OwnedFd, flags: u32) -> Result<OwnedFd> {
         Ok(OwnedFd::from_raw_fd(checked(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags))? as i32))
     }
 }
-
-/// Runs `release`, which lets a thread's system call end, and then `correct` before that thread goes on, unless it has another tracer.
-pub fn at_return(thread: u32, release: impl FnOnce(), correct: impl FnOnce()) {
-    use pm::sys::ptrace;
-    let is_traced = ptrace::seize(thread).and_then(|()| ptrace::interrupt(thread)).is_ok();
-    release();
-    let (pid, mut status) = (thread.cast_signed(), 0);
-    // SAFETY: `status` is live.
-    let has_changed = is_traced && unsafe { libc::waitpid(pid, &mut status, libc::__WALL) } == pid;
-    if has_changed && libc::WIFSTOPPED(status) {
-        correct();
-        let _ = ptrace::detach(thread, if status >> 16 == 0 { libc::WSTOPSIG(status) } else { 0 });
-    }
-}
-
-/// Turns a stopped tracee's EINTR into ERESTARTSYS.
-#[cfg(target_arch = "x86_64")]
-pub fn make_restartable(thread: u32) {
-    const ERESTARTSYS: i64 = 512;
-    const RESULT: usize = 8 * libc::RAX as usize;
-    // SAFETY: the arguments are numbers.
-    unsafe {
-        if libc::ptrace(libc::PTRACE_PEEKUSER, thread, RESULT, 0) == -i64::from(libc::EINTR) {
-            libc::ptrace(libc::PTRACE_POKEUSER, thread, RESULT, -ERESTARTSYS);
-        }
-    }
-}
-
-/// Here the kernel has decided on a restart before a tracer sees the result.
-#[cfg(not(target_arch = "x86_64"))]
-pub fn make_restartable(_: u32) {}

@@ -1,9 +1,9 @@
 //! FUSE can serve only a regular file in a FIFO's place, and cannot return ERESTARTSYS. So the caller is stopped with ptrace as its
 //! system call returns, and the result is corrected. Each function needs a thread that ends afterwards.
 
-use crate::sys;
 use forwarder::extension::copy_memory;
 use fuse::{CallReader, ThreadCall};
+use pm::sys::ptrace::returning::{at_return, make_restartable};
 use std::mem::offset_of;
 
 /// The stand-in's mode. The host checks the permissions.
@@ -11,7 +11,7 @@ pub const MODE: u32 = libc::S_IFREG | 0o666;
 
 /// `fail` replies EINTR. The kernel then restarts the call after a stop or under `SA_RESTART`.
 pub fn interrupt(thread: u32, fail: impl FnOnce()) {
-    sys::at_return(thread, fail, || sys::make_restartable(thread));
+    at_return(thread, fail, || make_restartable(thread));
 }
 
 /// `reply` answers GETATTR. If that is for stat(2), the caller gets this mode and device. Otherwise it would trust the size, or seek.
@@ -30,7 +30,7 @@ pub fn stat(thread: u32, mode: u32, device: u64, reply: impl FnOnce()) {
     let copy = |at: usize, bytes: &mut [u8], writes| {
         copy_memory(thread, address.wrapping_add(at as u64), bytes, writes)
     };
-    sys::at_return(thread, reply, || {
+    at_return(thread, reply, || {
         let mut given = [0; 2];
         if copy(mode_at, &mut given, false).is_ok() && u32::from(u16::from_le_bytes(given)) == MODE {
             let _ = copy(mode_at, &mut (mode as u16).to_le_bytes(), true);

@@ -1,14 +1,12 @@
 //! An open that cannot follow a link to the stand-in is failed by the mount, and repeated here with the stand-in's path.
 
-use crate::tracee::Tracee;
 use base::status::StatusFile;
 use forwarder::NodeView;
 use lustre_like_fs::mount::ipc::REDIRECTED;
-use rustix::io::{Errno, Result};
+use pm::sys::ptrace::returning::ReturningThread;
+use rustix::io::Result;
 use std::fs;
 use std::path::{Path, PathBuf};
-
-const ERESTARTSYS: Errno = Errno::from_raw_os_error(512);
 
 /// Our id for the thread that has this one in the view. Blocks.
 pub fn find_thread(view: NodeView, thread: u32) -> Option<u32> {
@@ -25,15 +23,12 @@ pub fn find_thread(view: NodeView, thread: u32) -> Option<u32> {
     })
 }
 
-pub fn open_instead(opener: &Tracee, path: &str) -> Result<u64> {
+pub fn open_instead(opener: &ReturningThread, path: &str) -> Result<u64> {
     if opener.result() != Err(REDIRECTED) {
         return opener.result();
     }
     let (number, mut arguments) = opener.own_call();
     let has_directory = matches!(number, libc::SYS_openat | libc::SYS_openat2);
-    arguments[usize::from(has_directory)] = opener.push(&mut [path.as_bytes(), b"\0"].concat())?;
-    match opener.call_and_wait(number, &arguments) {
-        Err(Errno::INTR) if cfg!(target_arch = "x86_64") => Err(ERESTARTSYS),
-        result => result,
-    }
+    arguments[usize::from(has_directory)] = opener.push(&[path.as_bytes(), b"\0"].concat())?;
+    opener.call_and_wait(number, &arguments)
 }

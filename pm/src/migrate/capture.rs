@@ -6,7 +6,7 @@ use super::image::{CallSite, CpuTime, FileId, Image, Thread, Timer};
 use super::process::Process;
 use super::tracee::Tracee;
 use super::{Error, ErrorContext, arch, memory, semaphores};
-use crate::sys::inject;
+use crate::sys::ptrace;
 use crate::wire::SchedulingAttributes;
 use base::status::StatusFile;
 
@@ -52,11 +52,11 @@ pub fn capture(
 }
 
 fn read_thread(tracee: &Tracee, tid: u32) -> Result<Thread, Error> {
-    let rseq = inject::rseq(tid).context("read a restartable sequence")?;
+    let rseq = ptrace::rseq(tid).context("read a restartable sequence")?;
     let saved = tracee.threads[&tid];
     let mut extended = vec![0; arch::EXTENDED_BYTES_MAX];
     let length =
-        inject::get_registers(tid, arch::EXTENDED_SET, &mut extended).context("read vector registers")?;
+        ptrace::register_set(tid, arch::EXTENDED_SET, &mut extended).context("read vector registers")?;
     extended.truncate(length);
     let file = |name: &str| format!("task/{tid}/{name}");
     let mut name = tracee.process.read(&file("comm"))?;
@@ -164,7 +164,7 @@ pub fn pending(image: &Image) -> Result<Vec<Vec<Vec<u8>>>, Error> {
     let queues = image.threads.iter().take(1).map(|leader| (leader.id, true));
     let queues = queues.chain(image.threads.iter().map(|thread| (thread.id, false)));
     queues
-        .map(|(tid, shared)| inject::pending(tid, shared))
+        .map(|(tid, shared)| ptrace::pending(tid, shared))
         .collect::<Result<_, _>>()
         .context("read pending signals")
 }

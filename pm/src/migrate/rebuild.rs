@@ -35,7 +35,7 @@ impl TracedStub {
         tracee.map_scratch(scratch)?;
         let scratch = Range { start: scratch, end: scratch + 2 * SCRATCH_BYTES };
         let mut calls = tracee.calls();
-        if let Ok([area @ (1..), length, signature]) = crate::sys::inject::rseq(process.0) {
+        if let Ok([area @ (1..), length, signature]) = crate::sys::ptrace::rseq(process.0) {
             calls.must(
                 "end a restartable sequence",
                 libc::SYS_rseq,

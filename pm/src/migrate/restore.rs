@@ -14,7 +14,7 @@ use super::rebuild::MOVER;
 use super::source::word;
 use super::tracee::{SavedThread, SyscallBatch, Tracee};
 use super::{Error, ErrorContext, clock, events, locks, shared_memory};
-use crate::sys::inject;
+use crate::sys::{inject, ptrace};
 use crate::wire::ProcessClocks;
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -393,7 +393,7 @@ fn set_registers(tracee: &mut Tracee, thread: &Thread) -> Result<(), Error> {
     if arch::has_tiles(&thread.extended) {
         tracee.use_tiles(thread.id)?;
     }
-    inject::set_registers(thread.id, arch::EXTENDED_SET, &thread.extended)
+    ptrace::set_register_set(thread.id, arch::EXTENDED_SET, &thread.extended)
         .context("restore vector registers")?;
     tracee.threads.insert(thread.id, SavedThread { registers, blocked: thread.blocked });
     Ok(())

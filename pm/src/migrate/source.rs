@@ -18,7 +18,7 @@ use super::{
 };
 use crate::loans::StreamRole;
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
-use crate::sys::{inject, native};
+use crate::sys::{native, ptrace};
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest};
 use crate::wire::modes::TerminalModes;
 use crate::wire::placeholder::Ancestry;
@@ -532,7 +532,7 @@ impl SourceMover {
         let mut calls = tracee.calls();
         let zero = calls.buffer(16);
         for (shared, captured) in [(false, &image.threads[0].pending), (true, &image.pending)] {
-            let queue = inject::pending(leader, shared).context("read pending signals")?;
+            let queue = ptrace::pending(leader, shared).context("read pending signals")?;
             let carried = queue
                 .iter()
                 .enumerate()
@@ -549,7 +549,7 @@ impl SourceMover {
         let arguments = calls.words(&[&words[..], &[name], reaper.as_slice()].concat());
         tracee.run(leader, &calls)?;
         tracee.call("execute the shadow", libc::SYS_execve, [words[0], arguments, zero, 0, 0, 0])?;
-        inject::set_mask(leader, u64::MAX).context("block signals")
+        ptrace::set_mask(leader, u64::MAX).context("block signals")
     }
 }
 

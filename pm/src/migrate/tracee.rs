@@ -10,6 +10,8 @@ use super::arch::{self, PAGE, Registers};
 use super::process::Process;
 use super::{Error, ErrorContext};
 use crate::filter::NATIVE;
+use crate::sys::ptrace::PtraceStop;
+use crate::sys::ptrace::registers::call_outcome;
 use crate::sys::{inject, native, ptrace, signal, wait};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -22,10 +24,7 @@ use std::time::{Duration, Instant};
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 /// How long injected calls may take. They only wait for the processor, the memory manager and the filesystem.
 const CALLS_WITHIN: Duration = Duration::from_secs(600);
-const OPTIONS: u64 = (libc::PTRACE_O_TRACESYSGOOD | libc::PTRACE_O_TRACEEXEC) as u64;
-const GENERAL_SET: u64 = 1;
-const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
-const EVENT_STOP: u32 = 128;
+const OPTIONS: i32 = libc::PTRACE_O_TRACESYSGOOD | libc::PTRACE_O_TRACEEXEC;
 /// The signal mask during injected calls. A call list ends with a trap, and the kernel would reset the handler of a blocked SIGTRAP.
 const ALL_BUT_TRAP: u64 = !signal::bit(libc::SIGTRAP);
 
@@ -38,16 +37,6 @@ pub const SCRATCH_BYTES: u64 = 1 << 20;
 thread_local! {
     /// Wait statuses by thread. They are collected from all tracees, since a leader's exit is reported only after its threads'.
     static STATUSES: RefCell<BTreeMap<u32, VecDeque<u32>>> = RefCell::default();
-}
-
-/// The kind of ptrace stop that a thread is in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PtraceStop {
-    Interrupted,
-    Group,
-    Syscall,
-    Event(u32),
-    Signal(i32),
 }
 
 fn next_stop(tid: u32, limit: Duration) -> Result<PtraceStop, Error> {
@@ -70,14 +59,7 @@ fn next_stop(tid: u32, limit: Duration) -> Result<PtraceStop, Error> {
             }
         }
     };
-    Ok(match (status & 0xff, (status >> 8 & 0xff) as i32, status >> 16) {
-        (0x7f, libc::SIGTRAP, EVENT_STOP) => PtraceStop::Interrupted,
-        (0x7f, _, EVENT_STOP) => PtraceStop::Group,
-        (0x7f, SYSCALL_STOP, _) => PtraceStop::Syscall,
-        (0x7f, number, 0) => PtraceStop::Signal(number),
-        (0x7f, _, event) => PtraceStop::Event(event),
-        _ => return Err(Error::Ended),
-    })
+    PtraceStop::of(status).ok_or(Error::Ended)
 }
 
 fn traced<T>(what: &str, result: std::io::Result<T>) -> Result<T, Error> {
@@ -163,13 +145,13 @@ impl Tracee {
             }
             let mut outcomes = Vec::new();
             for tid in &new {
-                let seized = native::ptrace(libc::PTRACE_SEIZE as _, *tid, OPTIONS);
+                let seized = ptrace::seize_with(*tid, OPTIONS);
                 outcomes.push(traced("trace the process", seized.and_then(|()| ptrace::interrupt(*tid))));
             }
             for (tid, outcome) in new.drain(..).zip(outcomes) {
                 let stopped = outcome.and_then(|()| await_interrupt(tid)).and_then(|stop| {
                     is_stopped |= stop == PtraceStop::Group;
-                    let blocked = traced("read a signal mask", inject::get_mask(tid))?;
+                    let blocked = traced("read a signal mask", ptrace::mask(tid))?;
                     Ok(SavedThread { registers: registers(tid)?, blocked })
                 });
                 match stopped {
@@ -205,7 +187,7 @@ impl Tracee {
     /// Moves a thread that was stopped inside a restartable sequence (rseq) to its abort handler; after injected calls the kernel would no longer do
     /// so.
     fn abort_sequence(&mut self, tid: u32) -> Result<(), Error> {
-        let [area, ..] = traced("read a restartable sequence", inject::rseq(tid))?;
+        let [area, ..] = traced("read a restartable sequence", ptrace::rseq(tid))?;
         let section = if area == 0 { 0 } else { self.read_word(area + 8)? };
         if section == 0 {
             return Ok(());
@@ -248,7 +230,7 @@ impl Tracee {
     /// Whether the process is killed if this mover dies.
     pub fn kill_on_exit(&self, kills: bool) -> Result<(), Error> {
         let extra = if kills { libc::PTRACE_O_EXITKILL | libc::PTRACE_O_TRACECLONE } else { 0 };
-        let set = native::ptrace(libc::PTRACE_SETOPTIONS as _, self.leader(), OPTIONS | extra as u64);
+        let set = ptrace::set_options(self.leader(), OPTIONS | extra);
         traced("set trace options", set)
     }
 
@@ -258,7 +240,7 @@ impl Tracee {
         let offset = code.windows(arch::SYSCALL.len()).position(|bytes| bytes == arch::SYSCALL);
         self.instruction = vdso.start + offset.ok_or_else(|| Error::refused("its vDSO is unusable"))? as u64;
         self.kill_on_exit(true)?;
-        self.threads.keys().try_for_each(|tid| traced("block signals", inject::set_mask(*tid, ALL_BUT_TRAP)))
+        self.threads.keys().try_for_each(|tid| traced("block signals", ptrace::set_mask(*tid, ALL_BUT_TRAP)))
     }
 
     /// Updates the address of the `syscall` instruction after the vDSO has moved by `distance` bytes.
@@ -289,13 +271,13 @@ impl Tracee {
     pub fn call(&mut self, what: &str, number: libc::c_long, arguments: [u64; 6]) -> Result<u64, Error> {
         let tid = self.leader();
         self.enter_call(tid, number, arguments)?;
-        self.run_until(tid, libc::PTRACE_SYSCALL as _, PtraceStop::Syscall)?;
+        self.run_until(tid, PtraceStop::Syscall)?;
         check(what, registers(tid)?.result())
     }
 
     fn enter_call(&mut self, tid: u32, number: libc::c_long, arguments: [u64; 6]) -> Result<(), Error> {
-        set_registers(tid, &registers(tid)?.calling(self.instruction, number, arguments))?;
-        self.run_until(tid, libc::PTRACE_SYSCALL as _, PtraceStop::Syscall)
+        set_registers(tid, &registers(tid)?.calling(self.instruction, number, &arguments))?;
+        self.run_until(tid, PtraceStop::Syscall)
     }
 
     /// Starts a sleep and interrupts it at once, which leaves the thread with a restart block. False if the sleep is already over.
@@ -321,7 +303,7 @@ impl Tracee {
     /// Continues a thread until the trap instruction that ends at `end`.
     fn run_to_trap(&mut self, tid: u32, end: u64) -> Result<Registers, Error> {
         loop {
-            self.run_until(tid, libc::PTRACE_CONT as _, PtraceStop::Signal(libc::SIGTRAP))?;
+            self.run_until(tid, PtraceStop::Signal(libc::SIGTRAP))?;
             let registers = registers(tid)?;
             if registers.instruction() == end {
                 return Ok(registers);
@@ -356,9 +338,10 @@ impl Tracee {
         Ok(results)
     }
 
-    fn run_until(&mut self, tid: u32, request: libc::c_uint, wanted: PtraceStop) -> Result<(), Error> {
+    fn run_until(&mut self, tid: u32, wanted: PtraceStop) -> Result<(), Error> {
+        let proceed = if wanted == PtraceStop::Syscall { ptrace::proceed_to_call } else { ptrace::proceed };
         loop {
-            traced("continue the process", native::ptrace(request, tid, 0))?;
+            traced("continue the process", proceed(tid, 0))?;
             match next_stop(tid, CALLS_WITHIN)? {
                 stop if stop == wanted => return Ok(()),
                 PtraceStop::Group if wanted == PtraceStop::Interrupted => return Ok(()),
@@ -382,7 +365,7 @@ impl Tracee {
 
     fn interrupt(&mut self, tid: u32) -> Result<(), Error> {
         traced("stop the process", ptrace::interrupt(tid))?;
-        self.run_until(tid, libc::PTRACE_CONT as _, PtraceStop::Interrupted)
+        self.run_until(tid, PtraceStop::Interrupted)
     }
 
     /// Starts a child with this pid, which runs `calls` and then executes `command` with all signals blocked.
@@ -397,11 +380,11 @@ impl Tracee {
         let arguments = [words[0], calls.words(&words), calls.buffer(8), 0, 0, 0];
         self.run(pid, &calls)?;
         self.enter_call(pid, libc::SYS_execve, arguments)?;
-        traced("continue a child", native::ptrace(libc::PTRACE_SYSCALL as _, pid, 0))?;
+        traced("continue a child", ptrace::proceed_to_call(pid, 0))?;
         if next_stop(pid, CALLS_WITHIN)? == PtraceStop::Syscall {
             check("execute a child", registers(pid)?.result())?;
         }
-        traced("release a child", inject::set_mask(pid, u64::MAX).and_then(|()| ptrace::detach(pid, 0)))
+        traced("release a child", ptrace::set_mask(pid, u64::MAX).and_then(|()| ptrace::detach(pid, 0)))
     }
 
     /// Takes over a thread that an injected call has created.
@@ -418,7 +401,7 @@ impl Tracee {
         self.interrupt(self.leader())?;
         self.apply_registers()?;
         for (tid, saved) in &self.threads {
-            traced("restore a signal mask", inject::set_mask(*tid, saved.blocked))?;
+            traced("restore a signal mask", ptrace::set_mask(*tid, saved.blocked))?;
         }
         Ok(())
     }
@@ -455,7 +438,7 @@ impl Tracee {
 /// Waits until a running thread has left its current system call, if any, by stopping it briefly.
 pub fn await_call_end(tid: u32) -> Result<(), Error> {
     let stop_briefly = || {
-        let seized = native::ptrace(libc::PTRACE_SEIZE as _, tid, 0);
+        let seized = ptrace::seize(tid);
         traced("trace the process", seized.and_then(|()| ptrace::interrupt(tid)))?;
         await_interrupt(tid)?;
         let mut registers = registers(tid)?;
@@ -488,21 +471,13 @@ fn open_memory(process: Process) -> Result<File, Error> {
 }
 
 fn check(what: &str, result: u64) -> Result<u64, Error> {
-    match result.cast_signed() {
-        errno @ -4095..0 => Err(std::io::Error::from_raw_os_error(-errno as i32)).context(what),
-        _ => Ok(result),
-    }
+    call_outcome(result).context(what)
 }
 
 pub fn registers(tid: u32) -> Result<Registers, Error> {
-    let mut bytes = [0; size_of::<Registers>()];
-    traced("read registers", inject::get_registers(tid, GENERAL_SET, &mut bytes))?;
-    Ok(Registers(std::array::from_fn(|index| u64::from_ne_bytes(bytes.as_chunks().0[index]))))
+    traced("read registers", ptrace::registers(tid))
 }
 
 fn set_registers(tid: u32, registers: &Registers) -> Result<(), Error> {
-    traced(
-        "set registers",
-        inject::set_registers(tid, GENERAL_SET, registers.0.map(u64::to_ne_bytes).as_flattened()),
-    )
+    traced("set registers", ptrace::set_registers(tid, registers))
 }

@@ -1,4 +1,5 @@
-//! The system calls with which a mover inspects and controls another process. They do not wait for a daemon (see [`native`]).
+//! The system calls, other than ptrace(2), with which a mover inspects and controls another process. They do not wait
+//! for a daemon (see [`native`]).
 #![allow(unsafe_code)]
 
 use super::native;
@@ -7,65 +8,11 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::time::Duration;
 
-/// Bytes of a `siginfo_t`.
-pub(crate) const SIGINFO_BYTES: usize = 128;
-
 /// # Safety
 /// Every argument that the call treats as an address points to live memory of the size that it uses.
-unsafe fn call(number: libc::c_long, arguments: [u64; native::ARGUMENTS]) -> io::Result<u64> {
+pub(super) unsafe fn call(number: libc::c_long, arguments: [u64; native::ARGUMENTS]) -> io::Result<u64> {
     // SAFETY: the caller's promise.
     unsafe { native::call(number, arguments) }.map(i64::cast_unsigned).map_err(io::Error::from_raw_os_error)
-}
-
-/// Reads a register set of a stopped tracee; returns its size.
-pub(crate) fn get_registers(tid: u32, set: u64, buffer: &mut [u8]) -> io::Result<usize> {
-    let mut vector = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
-    // SAFETY: the kernel writes at most `iov_len` bytes to `buffer`, and the length to `vector`.
-    unsafe { call(libc::SYS_ptrace, [0x4204, tid.into(), set, &raw mut vector as u64, 0]) }?;
-    Ok(vector.iov_len)
-}
-
-pub(crate) fn set_registers(tid: u32, set: u64, buffer: &[u8]) -> io::Result<()> {
-    let mut vector = libc::iovec { iov_base: buffer.as_ptr().cast_mut().cast(), iov_len: buffer.len() };
-    // SAFETY: the kernel only reads `buffer`.
-    unsafe { call(libc::SYS_ptrace, [0x4205, tid.into(), set, &raw mut vector as u64, 0]) }.map(drop)
-}
-
-/// The signal mask; in sigsuspend(2) and similar calls, the one that they restore.
-pub(crate) fn get_mask(tid: u32) -> io::Result<u64> {
-    let mut mask = 0u64;
-    // SAFETY: the kernel writes eight bytes.
-    unsafe { call(libc::SYS_ptrace, [0x420a, tid.into(), 8, &raw mut mask as u64, 0]) }?;
-    Ok(mask)
-}
-
-pub(crate) fn set_mask(tid: u32, mask: u64) -> io::Result<()> {
-    // SAFETY: the kernel reads eight bytes.
-    unsafe { call(libc::SYS_ptrace, [0x420b, tid.into(), 8, &raw const mask as u64, 0]) }.map(drop)
-}
-
-/// The signals queued for a stopped thread, or for its whole process.
-pub(crate) fn pending(tid: u32, shared: bool) -> io::Result<Vec<Vec<u8>>> {
-    let mut all = Vec::new();
-    loop {
-        let mut info = vec![0; SIGINFO_BYTES];
-        // struct ptrace_peeksiginfo_args: offset, flags, count.
-        let wanted = [all.len() as u64, 1 << 32 | u64::from(shared)];
-        let arguments = [0x4209, tid.into(), wanted.as_ptr() as u64, info.as_mut_ptr() as u64, 0];
-        // SAFETY: the kernel reads `wanted` and writes one siginfo_t.
-        if unsafe { call(libc::SYS_ptrace, arguments) }? == 0 {
-            return Ok(all);
-        }
-        all.push(info);
-    }
-}
-
-/// Address, length and signature of a thread's restartable sequence area.
-pub(crate) fn rseq(tid: u32) -> io::Result<[u64; 3]> {
-    let mut found = [0u64; 3];
-    // SAFETY: the kernel writes at most the 24 bytes that it is told of.
-    unsafe { call(libc::SYS_ptrace, [0x420f, tid.into(), 24, found.as_mut_ptr() as u64, 0]) }?;
-    Ok([found[0], found[1] & 0xffff_ffff, found[1] >> 32])
 }
 
 /// Waits until a child or tracee has changed, at most `limit`. SIGCHLD must be blocked.

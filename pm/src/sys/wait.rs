@@ -47,6 +47,16 @@ pub fn end(pid: u32) -> Option<WaitResult> {
     wait(libc::pid_t::try_from(pid).ok()?, 0)
 }
 
+/// Waits for the next stop or the end of our tracee `pid`.
+pub(crate) fn stop(pid: u32) -> Option<WaitResult> {
+    loop {
+        match wait(libc::pid_t::try_from(pid).ok()?, 0) {
+            None if std::io::Error::last_os_error().kind() == std::io::ErrorKind::Interrupted => {}
+            waited => return waited,
+        }
+    }
+}
+
 /// Polls whether the stopped child `pid` has continued or exited.
 pub fn continued(pid: u32) -> Option<WaitResult> {
     wait(libc::pid_t::try_from(pid).ok()?, libc::WNOHANG | libc::WCONTINUED)

@@ -1,7 +1,7 @@
 //! `shmat` and `shmdt` as the calls that the forwarder has their caller make.
 
 use crate::system_v::wire::{Extent, Map, Unmap};
-use crate::tracee::Tracee;
+use pm::sys::ptrace::returning::ReturningThread;
 use pm::system_v::SEGMENT_ADDRESSES;
 use rustix::io::{Errno, Result};
 
@@ -32,7 +32,7 @@ impl Map {
     }
 
     /// `ssid` has made the trapped call return a descriptor of the segment's file.
-    pub fn complete(&self, caller: &Tracee) -> Result<u64> {
+    pub fn complete(&self, caller: &ReturningThread) -> Result<u64> {
         let (file, Extent { address, bytes }) = (caller.result()?, self.extent);
         // A call that aarch64 is about to restart has the id there.
         if file >> pm::system_v::NODE_SHIFT != 0 {
@@ -57,7 +57,7 @@ impl Map {
 
 impl Unmap {
     /// `ssid` has made the trapped call return 0.
-    pub fn complete(&self, caller: &Tracee) -> Result<u64> {
+    pub fn complete(&self, caller: &ReturningThread) -> Result<u64> {
         if caller.result() == Ok(0) {
             for extent in &self.extents {
                 caller.call(libc::SYS_munmap, &[extent.address, extent.bytes])?;

@@ -2,7 +2,10 @@
 
 mod transfer;
 
+pub(crate) use crate::sys::ptrace::registers::Registers;
 pub use transfer::{AFTER_TRANSFER, FINISH_TRANSFER, Remainder};
+
+use crate::sys::ptrace::registers::{ARGUMENTS, INSTRUCTION as RIP, LAST_NUMBER as ORIG_RAX, RESULT as RAX};
 
 pub const PAGE: u64 = 4_096;
 /// User addresses end here unless a program asks for more.
@@ -59,14 +62,7 @@ pub const WAITING_CALLS: [u64; 18] =
 
 const R13: usize = 2;
 const R12: usize = 3;
-const RAX: usize = 10;
-const ORIG_RAX: usize = 15;
-const RIP: usize = 16;
 const CS: usize = 17;
-const FLAGS: usize = 18;
-/// The indexes of the argument registers: rdi, rsi, rdx, r10, r8, r9.
-const ARGUMENTS: [usize; 6] = [14, 13, 12, 7, 9, 8];
-const TRAP_FLAG: u64 = 0x100;
 const CODE_SEGMENT_64: u64 = 0x33;
 
 const POLL: u64 = 7;
@@ -84,10 +80,6 @@ const SOCKET_CALLS: [u64; 8] = [0, 1, 19, 20, 44, 45, 46, 47];
 const RESTART_NO_HANDLER: u64 = 514u64.wrapping_neg();
 const RESTART_BLOCK: u64 = 516u64.wrapping_neg();
 
-/// `struct user_regs_struct`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Registers(pub [u64; 27]);
-
 /// A relative sleep that was interrupted after the kernel stored its remaining time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InterruptedSleep {
@@ -100,41 +92,15 @@ impl Registers {
         self.0[CS] == CODE_SEGMENT_64
     }
 
-    pub fn instruction(&self) -> u64 {
-        self.0[RIP]
-    }
-
-    pub fn set_instruction(&mut self, address: u64) {
-        self.0[RIP] = address;
-    }
-
-    pub fn result(&self) -> u64 {
-        self.0[RAX]
-    }
-
     /// At a system call stop: the number and arguments, if the call is yet to be made.
     pub fn entered_call(&self) -> Option<(libc::c_long, [u64; 6])> {
         let is_entry = self.0[RAX] == (libc::ENOSYS as u64).wrapping_neg();
-        is_entry.then(|| (self.0[ORIG_RAX] as libc::c_long, ARGUMENTS.map(|place| self.0[place])))
+        is_entry.then(|| self.last_call())
     }
 
     /// The address after the last list entry that `RUN_LIST` ran.
     pub fn list_position(&self) -> u64 {
         self.0[R12]
-    }
-
-    fn jumping_to(mut self, address: u64) -> Registers {
-        (self.0[RIP], self.0[ORIG_RAX]) = (address, u64::MAX);
-        self.0[FLAGS] &= !TRAP_FLAG;
-        self
-    }
-
-    /// Set up to make one call with the [`SYSCALL`] instruction at `address`.
-    pub fn calling(self, address: u64, number: libc::c_long, arguments: [u64; 6]) -> Registers {
-        let mut registers = self.jumping_to(address);
-        registers.0[RAX] = number as u64;
-        ARGUMENTS.into_iter().zip(arguments).for_each(|(place, value)| registers.0[place] = value);
-        registers
     }
 
     /// Set up to run [`RUN_LIST`], which is at `code`.
@@ -263,12 +229,12 @@ pub fn stub_program() -> Vec<u8> {
     header.into_iter().chain(segment).flat_map(u64::to_le_bytes).chain(CODE).collect()
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_arch = "x86_64"))]
 mod tests {
     use super::*;
 
     fn interrupted(number: u64, arguments: [u64; 6]) -> Registers {
-        let mut registers = Registers::default().calling(0, 0, arguments);
+        let mut registers = Registers::default().calling(0, 0, &arguments);
         (registers.0[ORIG_RAX], registers.0[RAX]) = (number, RESTART_BLOCK);
         registers
     }

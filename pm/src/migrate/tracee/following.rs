@@ -2,7 +2,7 @@
 
 use super::{PtraceStop, STATUSES, Tracee, next_stop, registers, set_registers};
 use crate::migrate::Error;
-use crate::sys::{inject, native, ptrace, wait};
+use crate::sys::{inject, ptrace, wait};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ impl Tracee {
         mut is_done: impl FnMut() -> Result<bool, Error>,
     ) -> Result<(), Error> {
         // Requests fail only for a thread that was killed, which its wait status shows.
-        let resume = |tid, signal: i32| drop(native::ptrace(libc::PTRACE_SYSCALL as _, tid, signal as u64));
+        let resume = |tid, signal: i32| drop(ptrace::proceed_to_call(tid, signal));
         let mut running: BTreeSet<u32> = self.threads.keys().copied().collect();
         running.iter().for_each(|tid| resume(*tid, 0));
         let mut is_ending = false;

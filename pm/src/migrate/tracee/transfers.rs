@@ -8,7 +8,7 @@ use super::{SavedThread, Tracee, open_memory, registers, set_registers, traced};
 use crate::migrate::arch::{AFTER_TRANSFER, FINISH_TRANSFER, PAGE, Remainder};
 use crate::migrate::process::Process;
 use crate::migrate::{Error, memory};
-use crate::sys::{inject, native};
+use crate::sys::{native, ptrace};
 use rustix::fs::{FileType, OFlags, major};
 use rustix::net::{SocketType, sockopt};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -28,7 +28,7 @@ pub fn resume(tid: u32) -> Result<(), Error> {
     if waits_for_all(process, arguments[0] as u32, rest) != Some(true) {
         return Ok(());
     }
-    let saved = SavedThread { registers, blocked: traced("read a signal mask", inject::get_mask(tid))? };
+    let saved = SavedThread { registers, blocked: traced("read a signal mask", ptrace::mask(tid))? };
     // The other threads may be running, so this one acts as the leader.
     let mut thread = Tracee {
         process: Process(tid),

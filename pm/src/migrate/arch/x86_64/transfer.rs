@@ -1,6 +1,7 @@
 //! The code and registers with which a thread finishes a read or write that a stop has cut short.
 
 use super::{ARGUMENTS, ORIG_RAX, R12, R13, RAX, RESTART_NO_HANDLER, RIP, Registers};
+use crate::sys::ptrace::registers::{RED_ZONE_BYTES, STACK as RSP};
 
 /// Makes system call r14 with the buffer in rsi and rdx, and then with each of the r13 `iovec`s at r12, until one falls short. Returns
 /// rbx plus their results, with the registers in `SAVED` taken from the stack.
@@ -38,10 +39,8 @@ pub const AFTER_TRANSFER: u64 = 5;
 
 const R14: usize = 1;
 const RBX: usize = 5;
-const RSP: usize = 19;
 const SAVED: [usize; 10] =
     [ARGUMENTS[1], ARGUMENTS[2], ARGUMENTS[3], ARGUMENTS[4], ARGUMENTS[5], RBX, R12, R13, R14, RIP];
-const RED_ZONE_BYTES: u64 = 128;
 
 /// What a call has yet to transfer.
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,7 +59,7 @@ impl Registers {
     /// The number and arguments of the call from which the thread is returning, if its result is positive.
     pub fn successful_call(&self) -> Option<(libc::c_long, [u64; 6])> {
         (self.is_native() && self.0[ORIG_RAX] != u64::MAX && self.0[RAX].cast_signed() > 0)
-            .then(|| (self.0[ORIG_RAX] as libc::c_long, ARGUMENTS.map(|place| self.0[place])))
+            .then(|| self.last_call())
     }
 
     /// Enters [`FINISH_TRANSFER`], which is at `code`. Returns the address and content of its stack frame.
