@@ -1,7 +1,7 @@
 //! The migration service's protocol for commands and other daemons, and a blocking client.
 
-use crate::migrate::ranges::Range;
 use crate::wire::TaskId;
+use crate::wire::ranges::Range;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;

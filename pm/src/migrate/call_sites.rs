@@ -8,12 +8,13 @@
 //! In a *wrapper* for any system call, the last moves are replaced. Its hook jumps back to the `syscall` unless the call is a stat.
 
 use super::arch::SYSCALL;
-use super::image::CallSite;
 use super::memory::MemoryArea;
 use super::process::Process;
-use super::ranges::{self, Range};
 use super::{Error, ErrorContext};
 use crate::sys::{clock_hook, inject, seek_hook, stat_hook};
+use crate::wire::process_image::CallSite;
+use crate::wire::ranges;
+use crate::wire::ranges::Range;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 

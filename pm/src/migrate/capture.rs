@@ -2,12 +2,12 @@
 
 use super::cpu_clocks::ClockQuery;
 use super::hooks::{self, UncorrectedValues};
-use super::image::{CallSite, CpuTime, FileId, Image, Thread, Timer};
 use super::process::Process;
 use super::tracee::Tracee;
 use super::{Error, ErrorContext, arch, memory, semaphores};
 use crate::sys::ptrace;
 use crate::wire::SchedulingAttributes;
+use crate::wire::process_image::{CallSite, CpuTime, FileId, Image, Thread, Timer};
 use base::status::StatusFile;
 
 pub const ACTION_BYTES: usize = 32;

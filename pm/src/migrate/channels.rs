@@ -1,14 +1,12 @@
 //! Sorts a process's pipes and sockets into those that only it holds, which move, and those that are relayed.
 
 use super::descriptors::OpenDescriptor;
-use super::image::{DescriptionKind, Image, Pipe};
 use super::lender::Lender;
 use super::process::Process;
-use super::relayed::{self, RelayedStream};
 use super::sharers::Sharers;
-use super::sockets::{self, SocketPair};
-use super::{Error, ErrorContext};
-use crate::loans::{LoanKind, ObjectId, StreamRole};
+use super::{Error, ErrorContext, relayed, sockets};
+use crate::wire::loans::{LoanKind, ObjectId, StreamRole};
+use crate::wire::process_image::{DescriptionKind, Image, Pipe, RelayedStream, SocketPair};
 use rustix::event::PollFlags;
 use rustix::fs::OFlags;
 use std::collections::HashMap;

@@ -2,7 +2,6 @@
 //! `ssi-forward` stops and ends like the child. So waiting and SIGCHLD are the kernel's own.
 
 use super::forwarder::Forwarder;
-use super::image::Image;
 use super::lender::Lender;
 use super::process::Process;
 use super::rebuild::MOVER;
@@ -10,9 +9,10 @@ use super::source::SHADOW;
 use super::tracee::Tracee;
 use super::{Error, ErrorContext, restore, sockets, wait_for};
 use crate::client::PROXY_FLAG;
-use crate::loans::{Action, Loan, LoanKind, ObjectId, Order};
 use crate::procfs::stat::{GROUP, START_TIME};
 use crate::sys::{native, signal};
+use crate::wire::loans::{Action, Loan, LoanKind, ObjectId, Order};
+use crate::wire::process_image::{Child, Image};
 use rustix::event::PollFlags;
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd};
@@ -21,20 +21,6 @@ use std::time::Duration;
 /// How long a frozen process waits for the end of children that have no shadow to stay with.
 const END_WITHIN: Duration = Duration::from_secs(3);
 const EXIT_CODE: usize = 52;
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Child {
-    #[prost(uint32, tag = "1")]
-    pub pid: u32,
-    /// The wait status of a zombie.
-    #[prost(uint32, optional, tag = "2")]
-    status: Option<u32>,
-    /// None for a zombie that goes with the original.
-    #[prost(message, optional, tag = "3")]
-    pub loan: Option<Loan>,
-    #[prost(bool, tag = "4")]
-    leads_group: bool,
-}
 
 pub fn list(process: Process) -> Vec<u32> {
     let texts = process

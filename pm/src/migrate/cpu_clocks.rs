@@ -5,10 +5,10 @@
 
 use super::Error;
 use super::call_sites::{CLOCK_GETTIME, GETRUSAGE, TIMES};
-use super::image::{CallSite, CpuTime};
 use super::survey::THREADS_MAX;
 use super::tracee::{SyscallBatch, Tracee};
 use crate::sys::clock_hook::{CHILD_TICKS, CHILDREN, PROCESS, TICKS};
+use crate::wire::process_image::{CallSite, CpuTime};
 
 const ROW_BYTES: usize = 32;
 const HEADER_ROWS: usize = 2;

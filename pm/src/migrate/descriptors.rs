@@ -3,14 +3,14 @@
 
 use super::channels::Channels;
 use super::files::{self, FileResolver, PathLookupError};
-use super::image::{DescriptionKind, Descriptor, FileDescription, FileId, Image, Pipe};
 use super::process::{Process, shown};
 use super::sharers::Sharers;
 use super::{Error, ErrorContext, children, events, locks};
-use crate::loans::ObjectId;
 use crate::procfs::stat::TERMINAL;
 use crate::sys::inject;
+use crate::wire::loans::ObjectId;
 use crate::wire::migration::StreamPipe;
+use crate::wire::process_image::{DescriptionKind, Descriptor, FileDescription, FileId, Image, Lock, Pipe};
 use base::status::StatusFile;
 use rustix::fs::{FlockOperation, OFlags, major, makedev, minor};
 use rustix::pipe::{SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size};
@@ -347,7 +347,7 @@ impl DescriptorClassifier {
         open: &OpenDescriptor,
         files: &mut FileResolver,
         is_frozen: bool,
-    ) -> Result<(FileId, Vec<locks::Lock>), Error> {
+    ) -> Result<(FileId, Vec<Lock>), Error> {
         let (mut locks, copy) = (Vec::new(), || self.process.descriptor(open.number));
         // A file that is a loan of its own is the root of its mount.
         match (&files.lender, files.is_shared(&open.path) && open.path != b"/") {

@@ -3,12 +3,13 @@
 //! Each kernel picks its own number for a FUSE mount, while `find -xdev`, `tar` and `tail -F` compare numbers that they saw at different
 //! times. So the stat calls are redirected to hooks (`sys::stat_hook`) that report the numbers which the process saw first.
 
-use super::image::{CallSite, DescriptionKind, Image};
 use super::memory::MemoryArea;
 use super::process::{Process, shown};
 use super::{Error, ErrorContext, cpu_clocks};
+use crate::wire::migration::DeviceMap;
+use crate::wire::process_image::{CallSite, DescriptionKind, Image};
 use rustix::fs::{Dev, major, makedev, minor};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
@@ -18,13 +19,6 @@ const ROWS_MAX: usize = 640;
 const _: () = assert!(8 + 8 * ROW_WORDS * ROWS_MAX <= cpu_clocks::TABLE_BYTES_MAX);
 /// No driver has it.
 const SPARE_MAJOR: u32 = 0xfff;
-
-/// The device numbers that a process sees, by those of its node's kernel.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct DeviceMap {
-    #[prost(btree_map = "uint64, uint64", tag = "1")]
-    seen: BTreeMap<u64, u64>,
-}
 
 impl DeviceMap {
     /// Empty unless an earlier move has hooked `sites`.

@@ -4,9 +4,10 @@ use super::files::{as_path, as_user};
 use super::forwarder::Forwarder;
 use super::process::{Process, shown};
 use super::{Error, ErrorContext};
-use crate::loans::{Action, Loan, LoanKind, ObjectId, Order};
 use crate::procfs::MountTable;
 use crate::wire::Credentials;
+use crate::wire::loans::{Action, LoanKind, ObjectId, Order};
+use crate::wire::migration::LentDirectory;
 use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxAttributes, StatxFlags};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -55,23 +56,6 @@ const INSTALLED_TREES: [&str; 16] = [
 /// Sites also put scratch space in these, such as /var/scratch.
 const MIXED_DIRECTORIES: [&str; 3] = ["/opt", "/usr/local", "/var"];
 const DIRECTORIES_MAX: usize = 32;
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct LentDirectory {
-    #[prost(bytes = "vec", tag = "1")]
-    pub path: Vec<u8>,
-    #[prost(message, required, tag = "2")]
-    pub loan: Loan,
-    /// Its device number on the source.
-    #[prost(uint64, tag = "3")]
-    pub device: u64,
-    /// [`LentDirectory::digest_mounts`] on the source; empty if that has borrowed it.
-    #[prost(bytes = "vec", tag = "4")]
-    pub mounts: Vec<u8>,
-    /// The process is not known to use it, so a target that has no place for it only warns.
-    #[prost(bool, tag = "5")]
-    pub is_optional: bool,
-}
 
 impl LentDirectory {
     /// Identifies the mounts below it that no other loan covers. Nodes of one machine can share a directory and differ in these.

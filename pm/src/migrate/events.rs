@@ -1,10 +1,10 @@
 //! Reads eventfd, timerfd, signalfd and epoll descriptors from their `fdinfo`, and makes them anew.
 
-use super::image::{DescriptionKind, Image};
 use super::process::Process;
 use super::tracee::SyscallBatch;
 use super::{Error, ErrorContext};
 use crate::sys::objects;
+use crate::wire::process_image::{DescriptionKind, EventState, Image, Watch};
 use base::status::StatusFile;
 use rustix::event::{EventfdFlags, epoll, eventfd};
 use rustix::io::Errno;
@@ -16,35 +16,6 @@ use std::time::{Duration, UNIX_EPOCH};
 const SECOND: u64 = 1_000_000_000;
 const CLOCKS: [TimerfdClockId; 3] =
     [TimerfdClockId::Realtime, TimerfdClockId::Monotonic, TimerfdClockId::Boottime];
-
-/// Each kind uses a few of the fields.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct EventState {
-    /// The counter, the timer's unread ticks, or the signal mask.
-    #[prost(uint64, tag = "1")]
-    value: u64,
-    /// For eventfd(2) or timerfd_settime(2).
-    #[prost(uint32, tag = "2")]
-    flags: u32,
-    #[prost(uint32, tag = "3")]
-    clock: u32,
-    #[prost(uint64, tag = "4")]
-    expiry_ns: u64,
-    #[prost(uint64, tag = "5")]
-    interval_ns: u64,
-    #[prost(message, repeated, tag = "6")]
-    watches: Vec<Watch>,
-}
-
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-struct Watch {
-    #[prost(uint32, tag = "1")]
-    descriptor: u32,
-    #[prost(uint32, tag = "2")]
-    events: u32,
-    #[prost(uint64, tag = "3")]
-    data: u64,
-}
 
 pub fn kind_of(path: &[u8]) -> Option<DescriptionKind> {
     match path.strip_prefix(b"anon_inode:")? {

@@ -1,12 +1,12 @@
 //! Recognises the same file on two nodes: on the cluster filesystem by its inode number, elsewhere by its content.
 
-use super::image::FileId;
 use super::lender::Lender;
 use super::namespace::Borrower;
 use super::process::{Process, shown};
 use super::{Error, ErrorContext, renamed};
 use crate::sys::inject;
 use crate::wire::Credentials;
+use crate::wire::process_image::FileId;
 use rustix::fs::{AtFlags, CWD, Dev, Mode, OFlags, StatxFlags, makedev, statx};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;

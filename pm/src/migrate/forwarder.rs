@@ -1,8 +1,9 @@
-//! A mover's connection to its node's `ssi-forward`, which hosts and borrows [loans](crate::loans).
+//! A mover's connection to its node's `ssi-forward`, which hosts and borrows [loans](crate::wire::loans).
 
 use super::{Error, ErrorContext, clock};
-use crate::loans::{self, Action, Answer, Loan, LoanKind, Locate, ObjectId, Order, StreamRole};
 use crate::wire::Credentials;
+use crate::wire::loans;
+use crate::wire::loans::{Action, Answer, Loan, LoanKind, Locate, ObjectId, Order, StreamRole};
 use rustix::fs::OFlags;
 use std::cell::OnceCell;
 use std::io;

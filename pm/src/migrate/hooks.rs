@@ -4,10 +4,10 @@
 
 use super::arch::{ADDRESSES_END, PAGE, Registers};
 use super::call_sites::TABLE_OFFSET;
-use super::device::DeviceMap;
-use super::image::{CallSite, CpuTime, Image, Mapping, SyscallHooks};
 use super::tracee::Tracee;
 use super::{Error, cpu_clocks};
+use crate::wire::migration::DeviceMap;
+use crate::wire::process_image::{CallSite, CpuTime, Image, Mapping, SyscallHooks};
 use rustix::fs::Dev;
 
 const HOOK_BYTES: u64 = ((TABLE_OFFSET + cpu_clocks::TABLE_BYTES_MAX) as u64).next_multiple_of(PAGE);

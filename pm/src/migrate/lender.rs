@@ -3,11 +3,11 @@
 use super::directory::{self, Directories};
 use super::files::{as_path, as_user};
 use super::forwarder::Forwarder;
-use super::image::FileId;
 use super::process::{Process, shown};
 use super::{Error, ErrorContext};
-use crate::loans::{Action, Loan, LoanKind, LockUse, ObjectId, Order, StreamRole};
 use crate::wire::Credentials;
+use crate::wire::loans::{Action, Loan, LoanKind, LockUse, ObjectId, Order, StreamRole};
+use crate::wire::process_image::FileId;
 use rustix::fs::{Access, AtFlags, Mode, OFlags, ResolveFlags};
 use std::fs::Metadata;
 use std::os::fd::OwnedFd;

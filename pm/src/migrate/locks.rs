@@ -5,11 +5,11 @@
 //! it runs. Only the process itself can take a POSIX lock, and on a return home it exists too late, so the mover bridges each with
 //! an open file description lock.
 
-use super::image::Image;
 use super::process::Process;
 use super::tracee::SyscallBatch;
 use super::{Error, ErrorContext, files};
 use crate::sys::objects::range_lock;
+use crate::wire::process_image::{Image, Lock, LockKind};
 use rustix::fs::{FlockOperation, OFlags};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -18,26 +18,6 @@ use std::os::fd::OwnedFd;
 const MIGRATION_COMMAND: u64 = 0x7551 << 48;
 const SET_HEIR: u64 = 3;
 const LOCKS_MAX: u32 = 256;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-enum LockKind {
-    Flock = 0,
-    OpenFile = 1,
-    Posix = 2,
-}
-
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Lock {
-    #[prost(enumeration = "LockKind", tag = "1")]
-    kind: i32,
-    /// This and the rest are as in `struct flock`.
-    #[prost(int32, tag = "2")]
-    mode: i32,
-    #[prost(uint64, tag = "3")]
-    start: u64,
-    #[prost(uint64, tag = "4")]
-    length: u64,
-}
 
 fn command(file: &OwnedFd, command: u64, first: u32, second: u32) -> io::Result<libc::flock> {
     Ok(range_lock(

@@ -1,13 +1,15 @@
 //! The address space of a process: its mappings, and which pages must travel.
 
 use super::arch::{ADDRESSES_END, PAGE};
+use super::file_use::FileUse;
 use super::files::FileResolver;
-use super::image::Mapping;
 use super::process::{Process, shown};
-use super::ranges::{self, Range};
 use super::tracee::SCRATCH_BYTES;
 use super::{Error, ErrorContext};
-use crate::loans::{FileUse, ObjectId};
+use crate::wire::loans::ObjectId;
+use crate::wire::process_image::Mapping;
+use crate::wire::ranges;
+use crate::wire::ranges::Range;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 

@@ -1,17 +1,16 @@
 //! The mount namespace of a moved process: a copy of the node view, with its lent directories mounted at their paths.
 
-use super::device::DeviceMap;
-use super::directory::{self, LentDirectory};
 use super::files::{as_path, as_user, reopen};
 use super::forwarder::Forwarder;
-use super::image::FileId;
 use super::process::{Process, shown};
 use super::tracee::Tracee;
-use super::{Error, ErrorContext, clock};
-use crate::loans::{Action, Loan, LockUse, ObjectId, Order, StreamRole};
+use super::{Error, ErrorContext, clock, directory};
 use crate::procfs::MountTable;
 use crate::sys::objects;
 use crate::wire::Credentials;
+use crate::wire::loans::{Action, Loan, LockUse, ObjectId, Order, StreamRole};
+use crate::wire::migration::{DeviceMap, LentDirectory};
+use crate::wire::process_image::FileId;
 use rustix::fs::{CWD, Dev, Mode, OFlags, ResolveFlags};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use std::cell::RefCell;

@@ -8,13 +8,14 @@
 //! mover's death kills the process.
 
 use super::arch::{ADDRESSES_END, PAGE};
-use super::image::{Image, Mapping};
-use super::ranges::{self, Range};
 use super::rebuild::{MOVER, TracedStub};
 use super::tracee::Tracee;
 use super::{Error, ErrorContext};
 use crate::sys::inject;
 use crate::sys::userfault::MissingPages;
+use crate::wire::process_image::{Image, Mapping};
+use crate::wire::ranges;
+use crate::wire::ranges::Range;
 use parking_lot::FairMutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;

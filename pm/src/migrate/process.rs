@@ -1,9 +1,9 @@
 //! Reads a process through the node's own procfs.
 
-use super::image::Credentials;
 use super::{Error, ErrorContext};
 use crate::procfs::LOCAL_PROC;
 use crate::procfs::stat::StatFields;
+use crate::wire::process_image::Credentials;
 use base::status::StatusFile;
 use std::fs::File;
 use std::io::Read;

@@ -1,11 +1,12 @@
 //! Replaces the address space of a stub by that of a moving process.
 
 use super::arch::{ADDRESSES_END, PAGE};
-use super::image::Mapping;
 use super::process::Process;
-use super::ranges::{self, Range};
 use super::tracee::{SCRATCH_BYTES, SyscallBatch, Tracee};
 use super::{Error, memory};
+use crate::wire::process_image::Mapping;
+use crate::wire::ranges;
+use crate::wire::ranges::Range;
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd};
 

@@ -5,9 +5,10 @@ use super::forwarder::{ADMIN_SOCKET, Forwarder};
 use super::lender::Lender;
 use super::source::word;
 use super::{Error, ErrorContext, sockets, wait_for};
-use crate::loans::{Action, Loan, LoanKind, ObjectId, Order};
 use crate::sys::objects;
 use crate::wire::Credentials;
+use crate::wire::loans::{Action, LoanKind, ObjectId, Order};
+use crate::wire::process_image::RelayedStream;
 use rustix::fs::{FileType, OFlags};
 use rustix::net::{self, AddressFamily, SocketAddrAny, SocketAddrUnix, SocketType, sockopt};
 use std::io;
@@ -23,21 +24,6 @@ const TCP_BUFFER_BYTES: usize = 64 << 10;
 const TCP_SEGMENT_BYTES: i32 = 16 << 10;
 /// In packet mode each write takes a page.
 const OUTPUT_PIPE_BYTES: usize = 256 << 10;
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct RelayedStream {
-    #[prost(message, required, tag = "1")]
-    pub loan: Loan,
-    /// How much the process has read since the loan began.
-    #[prost(uint64, tag = "2")]
-    offset: u64,
-    /// Empty for a pipe.
-    #[prost(bytes = "vec", repeated, tag = "3")]
-    options: Vec<Vec<u8>>,
-    /// For TCP: the process's address and its peer's.
-    #[prost(string, repeated, tag = "4")]
-    addresses: Vec<String>,
-}
 
 /// Why a socket cannot be relayed. The agent of `ssirun` names its end of a rank's PMI socket when the rank initialises MPI.
 pub fn obstacle(socket: &OwnedFd, is_pmi: bool) -> Option<&'static str> {

@@ -1,13 +1,11 @@
 //! Opens or makes, on the target, everything that an image has open or mapped.
 
 use super::files::{self, FileResolver};
-use super::image::{DescriptionKind, FileDescription, Image, Pipe};
 use super::process::shown;
 use super::restore::OpenedFiles;
-use super::shared_memory::Segment;
-use super::sockets::SocketPair;
 use super::{Error, ErrorContext, events};
 use crate::wire::Credentials;
+use crate::wire::process_image::{DescriptionKind, FileDescription, Image, Pipe, Segment, SocketPair};
 use rustix::fs::{Mode, OFlags, SeekFrom, fcntl_getfl, fcntl_setfl};
 use std::collections::BTreeMap;
 use std::io::{self, Write};

@@ -6,9 +6,7 @@ use super::affinity::CoreMap;
 use super::arch::{self, Registers};
 use super::capture::{ACTION_BYTES, TIMER_BYTES};
 use super::cpu_clocks::ClockQuery;
-use super::device::DeviceMap;
 use super::hooks::{self, UncorrectedValues};
-use super::image::{Credentials, DescriptionKind, Image, Thread};
 use super::process::Process;
 use super::rebuild::MOVER;
 use super::source::word;
@@ -16,6 +14,8 @@ use super::tracee::{SavedThread, SyscallBatch, Tracee};
 use super::{Error, ErrorContext, clock, events, locks, shared_memory};
 use crate::sys::{inject, ptrace};
 use crate::wire::ProcessClocks;
+use crate::wire::migration::DeviceMap;
+use crate::wire::process_image::{Credentials, DescriptionKind, Image, Thread};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 const THREAD_FLAGS: i32 = libc::CLONE_VM

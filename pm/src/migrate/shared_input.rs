@@ -5,10 +5,10 @@
 
 use super::files::as_path;
 use super::process::Process;
-use crate::loans::ObjectId;
 use crate::procfs::access::access;
 use crate::procfs::stat::PARENT;
 use crate::sys::pipe;
+use crate::wire::loans::ObjectId;
 use rustix::fs::{CWD, FileType, fstat};
 use std::os::fd::AsFd;
 use std::path::Path;

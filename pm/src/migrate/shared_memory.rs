@@ -2,14 +2,16 @@
 //! travels like private memory and goes into a memfd.
 
 use super::arch::PAGE;
+use super::file_use::{FileUse, shared_mappings};
 use super::files::{FileResolver, as_path};
-use super::image::{FileId, Image, Mapping};
 use super::memory::MemoryArea;
 use super::process::{Process, shown};
-use super::ranges::{self, Range};
 use super::tracee::SyscallBatch;
 use super::{Error, ErrorContext};
-use crate::loans::{FileUse, ObjectId, shared_mappings};
+use crate::wire::loans::ObjectId;
+use crate::wire::process_image::{FileId, Image, Mapping, Segment};
+use crate::wire::ranges;
+use crate::wire::ranges::Range;
 use rustix::fs::{self, Access, MemfdFlags, OFlags, SealFlags, SeekFrom};
 use std::collections::HashMap;
 use std::fs::File;
@@ -23,19 +25,6 @@ const MEMFD: &[u8] = b"/memfd:";
 /// Mappings that look like removed files, but belong to the kernel.
 const OF_KERNEL: [&[u8]; 4] = [b"/SYSV", b"/[", b"/dmabuf", b"/secretmem"];
 pub const UNMAPPED_BYTES_MAX: u64 = 1 << 20;
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Segment {
-    #[prost(message, required, tag = "1")]
-    pub object: ObjectId,
-    #[prost(uint64, tag = "2")]
-    size: u64,
-    #[prost(uint32, tag = "3")]
-    seals: u32,
-    /// The content that only a descriptor reaches, by offset.
-    #[prost(btree_map = "uint64, bytes", tag = "4")]
-    unmapped: std::collections::BTreeMap<u64, Vec<u8>>,
-}
 
 /// Completes the shared mappings of `image`, which correspond to `areas`, and its segments.
 pub fn survey(

@@ -1,10 +1,10 @@
 //! Finds the output that a parent shares with the descendants that it leaves, and its streams to them. Its forwarder keeps what it
 //! tells them behind what it has written before.
 
-use super::image::{DescriptionKind, Image};
 use super::process::Process;
 use super::{children, sockets};
-use crate::loans::{ObjectId, StreamRole};
+use crate::wire::loans::{ObjectId, StreamRole};
+use crate::wire::process_image::{DescriptionKind, Image};
 use crate::wire::{STDERR, STDOUT, TERMINAL};
 use rustix::net::{SocketAddrAny, getpeername, getsockname};
 use std::net::{IpAddr, SocketAddr};

@@ -1,6 +1,7 @@
 //! Socket pairs that belong to one process, and the options of any socket that moves.
 
 use crate::sys::objects::{set_socket_option, socket_option};
+use crate::wire::process_image::{SocketEnd, SocketPair};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, Result};
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, Shutdown, SocketFlags, SocketType, sockopt};
@@ -16,28 +17,6 @@ const OPTIONS: [(i32, i32); 6] = [
 ];
 const PEEK_OFFSET: (i32, i32) = (libc::SOL_SOCKET, libc::SO_PEEK_OFF);
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct SocketPair {
-    #[prost(uint32, tag = "1")]
-    kind: u32,
-    /// Only one if the other has been closed.
-    #[prost(message, repeated, tag = "2")]
-    ends: Vec<SocketEnd>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct SocketEnd {
-    #[prost(bytes = "vec", repeated, tag = "1")]
-    unread: Vec<Vec<u8>>,
-    /// No more will arrive.
-    #[prost(bool, tag = "2")]
-    is_shut_down: bool,
-    #[prost(bytes = "vec", repeated, tag = "3")]
-    options: Vec<Vec<u8>>,
-    #[prost(uint32, tag = "4")]
-    send_buffer: u32,
-}
 
 /// The values of `OPTIONS`; empty where one does not apply.
 pub fn options(socket: &OwnedFd) -> Vec<Vec<u8>> {

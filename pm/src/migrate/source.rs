@@ -2,12 +2,10 @@
 
 use super::descriptors::{DescriptorClassifier, StandardStreams};
 use super::files::FileResolver;
-use super::image::{CallSite, DescriptionKind, Image};
 use super::lender::Lender;
 use super::locks::LockedFiles;
 use super::memory::{self, MemoryArea};
 use super::process::{Process, credentials_in, shown};
-use super::ranges::{self, Range};
 use super::shared_input::{self, InputSharing};
 use super::survey::{self, ProcessSurvey};
 use super::tracee::Tracee;
@@ -16,13 +14,17 @@ use super::{
     DEPENDENCY, Error, ErrorContext, SHADOW_FLAG, call_sites, capture, children, clock, device, hooks,
     refuse_if_any, shared_output,
 };
-use crate::loans::StreamRole;
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{native, ptrace};
-use crate::wire::migration::{MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest};
+use crate::wire::loans::StreamRole;
+use crate::wire::migration::{
+    DeviceMap, MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest,
+};
 use crate::wire::modes::TerminalModes;
 use crate::wire::placeholder::Ancestry;
-use crate::wire::{Credentials, Signal, StdioMode, TaskSpec};
+use crate::wire::process_image::{CallSite, DescriptionKind, Image};
+use crate::wire::ranges::Range;
+use crate::wire::{Credentials, Signal, StdioMode, TaskSpec, ranges};
 use prost::Message;
 use rustix::fs::{FileType, OFlags, fstat};
 use rustix::termios::{LocalModes, isatty, tcgetattr, tcgetwinsize};
@@ -205,7 +207,7 @@ impl SourceMover {
             descriptor_max: survey.image.descriptors.last().map_or(0, |last| last.number),
             directories: self.lender()?.directories.lent.clone(),
             children: survey.image.children.iter().map(|child| child.pid).collect(),
-            devices: device::DeviceMap::read(self.process, &self.sites)?,
+            devices: DeviceMap::read(self.process, &self.sites)?,
         };
         let mut spec = match self.spec.clone() {
             Some(spec) => self.onward(spec)?,

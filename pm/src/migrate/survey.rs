@@ -2,12 +2,12 @@
 
 use super::descriptors::DescriptorClassifier;
 use super::files::{FileResolver, PathLookupError};
-use super::image::{DescriptionKind, FileId, Image, MachineFeatures};
 use super::memory::{self, MemoryArea};
 use super::process::{Process, credentials_in, shown};
 use super::{Error, ErrorContext, arch, children, clock, namespace, shared_memory};
 use crate::rights::{MovePolicy, Right, Rights};
 use crate::sys::{inject, signal};
+use crate::wire::process_image::{DescriptionKind, FileId, Image, MachineFeatures};
 use base::status::StatusFile;
 use rustix::fs::Access;
 use std::os::unix::fs::{FileExt, MetadataExt};

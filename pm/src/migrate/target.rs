@@ -6,7 +6,6 @@
 
 use super::capture::TIMER_ID_MAX;
 use super::files::{self, FileResolver};
-use super::image::{FileId, Image};
 use super::locks::LockedFiles;
 use super::namespace::{self, Borrower};
 use super::postcopy::PostCopy;
@@ -15,12 +14,13 @@ use super::rebuild::TracedStub;
 use super::reopen::{self, fill, give_to_user};
 use super::restore::{self, OpenedFiles, SPARE_DESCRIPTORS};
 use super::tracee::Tracee;
-use super::{Error, ErrorContext, STUB, children, clock, ranges, refuse_if_any, survey};
-use crate::loans::{Action, ObjectId, Order};
+use super::{Error, ErrorContext, STUB, children, clock, refuse_if_any, survey};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, native, signal};
+use crate::wire::loans::{Action, ObjectId, Order};
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest};
-use crate::wire::{Credentials, ProcessClocks};
+use crate::wire::process_image::{FileId, Image};
+use crate::wire::{Credentials, ProcessClocks, ranges};
 use base::status::StatusFile;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::OFlags;
@@ -46,7 +46,7 @@ pub struct TargetMover<'a> {
     mapped: BTreeMap<Vec<u8>, OwnedFd>,
     opened: Option<OpenedFiles>,
     locked: LockedFiles,
-    /// The forwarder's end of the socket for [`crate::loans::FLUSHED`].
+    /// The forwarder's end of the socket for [`crate::wire::loans::FLUSHED`].
     flushes: BorrowedFd<'a>,
     clocks: Option<(ProcessClocks, Instant)>,
 }

@@ -235,7 +235,7 @@ impl Tracee {
     }
 
     /// Prepares for injected calls, with an instruction of the vDSO at `vdso`. Blocks the process's signals.
-    pub fn take_control(&mut self, vdso: super::ranges::Range) -> Result<(), Error> {
+    pub fn take_control(&mut self, vdso: crate::wire::ranges::Range) -> Result<(), Error> {
         let code = self.read(vdso.start, vdso.len() as usize)?;
         let offset = code.windows(arch::SYSCALL.len()).position(|bytes| bytes == arch::SYSCALL);
         self.instruction = vdso.start + offset.ok_or_else(|| Error::refused("its vDSO is unusable"))? as u64;

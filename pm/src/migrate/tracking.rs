@@ -5,13 +5,14 @@
 //! Direct I/O pins its pages when it starts and fills them later, past the page tables. So a page is sent only after every transfer
 //! that began before it was protected has ended. A later one faults when it pins the page, which marks the page as written.
 
-use super::image::Mapping;
 use super::memory::{self, MemoryArea};
 use super::process::Process;
-use super::ranges::{self, Range};
 use super::tracee::{Tracee, await_call_end};
 use super::{Error, ErrorContext, arch};
 use crate::sys::inject;
+use crate::wire::process_image::Mapping;
+use crate::wire::ranges;
+use crate::wire::ranges::Range;
 use fuse::ThreadCall;
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};

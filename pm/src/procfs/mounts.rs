@@ -163,7 +163,7 @@ impl MountTable {
         let describe = |line: MountInfoLine<'_>| {
             let (major, minor) = str::from_utf8(line.device).ok()?.split_once(':')?;
             let is_borrowed = line.kind == FORWARDED_TYPE.as_bytes()
-                && line.source == crate::loans::MOUNT_SOURCE.as_bytes();
+                && line.source == crate::wire::loans::MOUNT_SOURCE.as_bytes();
             let is_network = NETWORK_TYPES.iter().any(|kind| kind.as_bytes() == line.kind);
             Some(Mount {
                 point: line.path(),

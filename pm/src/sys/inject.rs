@@ -3,7 +3,7 @@
 #![allow(unsafe_code)]
 
 use super::native;
-use crate::migrate::ranges::Range;
+use crate::wire::ranges::Range;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::time::Duration;

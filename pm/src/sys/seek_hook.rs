@@ -1,6 +1,6 @@
 //! The machine code that a moved process runs in place of lseek(2), if it shares an offset with processes of another node.
 //!
-//! It makes the call, and repeats it as [`SEEK_IOCTL`](crate::loans::SEEK_IOCTL) if the file is a stream. Like the
+//! It makes the call, and repeats it as [`SEEK_IOCTL`](crate::wire::loans::SEEK_IOCTL) if the file is a stream. Like the
 //! `syscall` instruction, it changes only rax, rcx and r11. It has no table, so later moves copy it like any other code.
 #![allow(unsafe_code)]
 
@@ -30,7 +30,7 @@ ssi_seek_hook:
 ssi_seek_hook_end:
     "#,
     espipe = const libc::ESPIPE,
-    command = const crate::loans::SEEK_IOCTL,
+    command = const crate::wire::loans::SEEK_IOCTL,
     ioctl = const libc::SYS_ioctl,
     lseek = const libc::SYS_lseek,
 );

@@ -1,7 +1,7 @@
 //! userfaultfd(2) for missing pages of another process.
 #![allow(unsafe_code)]
 
-use crate::migrate::ranges::Range;
+use crate::wire::ranges::Range;
 use rustix::io::Errno;
 use std::os::fd::{AsRawFd, OwnedFd};
 

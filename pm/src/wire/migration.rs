@@ -1,9 +1,8 @@
 //! The steps of a move. The driver in the source's `ssid` sends each to a mover, through the `ssi-init` of the mover's node.
 
-use crate::migrate::device::DeviceMap;
-use crate::migrate::directory::LentDirectory;
-use crate::migrate::image::{FileId, Image, MachineFeatures, Mapping};
-use crate::migrate::ranges::Range;
+use super::loans::Loan;
+use super::process_image::{FileId, Image, MachineFeatures, Mapping};
+use super::ranges::Range;
 use crate::wire::modes::TerminalModes;
 use crate::wire::{Chunk, ProcessClocks, Signal, TaskId, TaskSpec, WindowSize};
 
@@ -284,4 +283,28 @@ impl StepReply {
     pub fn refusal(reason: impl Into<String>) -> StepReply {
         StepReply { reasons: vec![reason.into()], ..StepReply::default() }
     }
+}
+
+/// The device numbers that a process sees, by those of its node's kernel.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct DeviceMap {
+    #[prost(btree_map = "uint64, uint64", tag = "1")]
+    pub seen: std::collections::BTreeMap<u64, u64>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct LentDirectory {
+    #[prost(bytes = "vec", tag = "1")]
+    pub path: Vec<u8>,
+    #[prost(message, required, tag = "2")]
+    pub loan: Loan,
+    /// Its device number on the source.
+    #[prost(uint64, tag = "3")]
+    pub device: u64,
+    /// [`LentDirectory::digest_mounts`] on the source; empty if that has borrowed it.
+    #[prost(bytes = "vec", tag = "4")]
+    pub mounts: Vec<u8>,
+    /// The process is not known to use it, so a target that has no place for it only warns.
+    #[prost(bool, tag = "5")]
+    pub is_optional: bool,
 }

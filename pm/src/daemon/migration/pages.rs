@@ -1,10 +1,11 @@
 //! The daemon's direct access to the memory of a moving process, so that pages do not pass through `ssi-init`.
 
 use crate::daemon::RuntimeState;
-use crate::migrate::ranges::{self, Range};
 use crate::sys::inject;
 use crate::sys::kernel_file::read_text;
 use crate::wire::placeholder::PlaceholderOp;
+use crate::wire::ranges;
+use crate::wire::ranges::Range;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fs::File;
 use std::io;

@@ -2,8 +2,8 @@
 
 use crate::init::poller::{EpollRegistration, Readiness};
 use crate::init::server::{EventSource, Server};
-use crate::loans::{EXITED, FLUSHED, KILLED};
 use crate::sys::wait::WaitResult;
+use crate::wire::loans::{EXITED, FLUSHED, KILLED};
 use crate::wire::migration::MoveKind;
 use crate::wire::{StreamOffset, TaskId};
 use rustix::io::Errno;

@@ -13,7 +13,8 @@
 pub mod fuzz;
 
 use super::disk;
-use crate::migrate::ranges::{self, Range};
+use crate::wire::ranges;
+use crate::wire::ranges::Range;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;

@@ -5,10 +5,10 @@
 
 use super::manifest::{LocalCopy, Manifest};
 use crate::migrate::files::as_path;
-use crate::migrate::image::{DescriptionKind, FileDescription, FileId, Image};
-use crate::migrate::shared_memory::{Segment, UNMAPPED_BYTES_MAX};
+use crate::migrate::shared_memory::UNMAPPED_BYTES_MAX;
 use crate::migrate::tracee::Tracee;
 use crate::migrate::{Error, ErrorContext, process};
+use crate::wire::process_image::{DescriptionKind, FileDescription, FileId, Image, Segment};
 use rustix::fs::OFlags;
 use std::fs::File;
 use std::io::ErrorKind;

@@ -1,11 +1,11 @@
-//! All of a checkpoint but its pages. These messages, and those of `migrate::image`, are stored: their tags never change.
+//! All of a checkpoint but its pages. These messages, and those of `wire::process_image`, are stored: their tags never change.
 
 use crate::migrate::arch::{ADDRESSES_END, PAGE};
-use crate::migrate::image::{CallSite, DescriptionKind, FileId, Image, MachineFeatures, Mapping};
-use crate::migrate::ranges::{self, Range};
 use crate::migrate::survey::THREADS_MAX;
 use crate::migrate::tracee::SCRATCH_BYTES;
-use crate::wire::ProcessClocks;
+use crate::wire::process_image::{CallSite, DescriptionKind, FileId, Image, MachineFeatures, Mapping};
+use crate::wire::ranges::Range;
+use crate::wire::{ProcessClocks, ranges};
 use prost::Message;
 
 /// More than `fs.nr_open` is on any system.
@@ -168,7 +168,7 @@ impl Manifest {
 #[cfg(any(test, fuzzing))]
 pub(super) mod tests {
     use super::*;
-    use crate::migrate::image::{Credentials, Descriptor, FileDescription, Thread};
+    use crate::wire::process_image::{Credentials, Descriptor, FileDescription, Thread};
 
     pub fn sample() -> Manifest {
         let mapping = |start, end| Mapping { start, end, ..Mapping::default() };

@@ -2,11 +2,11 @@
 
 use super::manifest::{Manifest, WrittenFile};
 use crate::migrate::files::{FileResolver, as_path, reopen};
-use crate::migrate::image::{DescriptionKind, FileDescription, FileId, Image};
 use crate::migrate::lender::access_of;
 use crate::migrate::process::shown;
 use crate::migrate::tracee::Tracee;
 use crate::migrate::{Error, ErrorContext, refuse_if_any};
+use crate::wire::process_image::{DescriptionKind, FileDescription, FileId, Image};
 use rustix::fs::OFlags;
 use std::collections::BTreeSet;
 use std::fs::File;

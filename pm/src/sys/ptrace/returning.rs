@@ -4,8 +4,8 @@
 
 use super::registers::{RED_ZONE_BYTES, Registers, STACK, call_outcome};
 use super::{PtraceStop, detach, interrupt, registers, set_mask, set_registers};
-use crate::migrate::ranges::Range;
 use crate::sys::{inject, wait};
+use crate::wire::ranges::Range;
 use rustix::io::{Errno, Result};
 
 const OPTIONS: i32 = libc::PTRACE_O_TRACESYSGOOD;

@@ -1,9 +1,9 @@
 //! Keeps a moved parent's signal to a child behind the output that it has written before.
 
 use crate::daemon::RuntimeState;
-use crate::loans::{self, Action, Answer, ObjectId, Order};
 use crate::procfs::stat::{PARENT, StatFields};
-use crate::wire::Signal;
+use crate::wire::loans::{Action, Answer, ObjectId, Order};
+use crate::wire::{Signal, loans};
 use std::os::fd::AsRawFd;
 use tokio::io::Interest;
 use tokio::net::UnixStream;

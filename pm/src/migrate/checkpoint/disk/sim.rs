@@ -3,7 +3,7 @@
 use crate::migrate::checkpoint::format::{PAGE, Reader};
 use crate::migrate::checkpoint::manifest::{self, Manifest};
 use crate::migrate::checkpoint::store::Destination;
-use crate::migrate::ranges::Range;
+use crate::wire::ranges::Range;
 use base::Prng;
 use rustix::fs::{FlockOperation, flock};
 use std::cell::RefCell;

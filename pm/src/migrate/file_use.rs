@@ -1,6 +1,7 @@
 //! How a process uses a file, from its directory in procfs.
+#![allow(missing_docs, reason = "plumbing between two crates")]
 
-use super::ObjectId;
+use crate::wire::loans::ObjectId;
 use rustix::fs::CWD;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -1,13 +1,7 @@
 //! The state of a frozen process, except the content of its memory.
 
-use super::children::Child;
-use super::events::EventState;
-use super::locks::Lock;
+use super::loans::{Loan, ObjectId};
 use super::ranges::Range;
-use super::relayed::RelayedStream;
-use super::shared_memory::Segment;
-use super::sockets::SocketPair;
-use crate::loans::Loan;
 use crate::wire::{ResourceLimit, SchedulingAttributes};
 
 /// A file that the process has open or mapped.
@@ -324,6 +318,119 @@ impl FileId {
     pub fn is_plain(&self) -> bool {
         !self.is_lent && self.loan.is_none() && self.segment.is_none()
     }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Child {
+    #[prost(uint32, tag = "1")]
+    pub pid: u32,
+    /// The wait status of a zombie.
+    #[prost(uint32, optional, tag = "2")]
+    pub status: Option<u32>,
+    /// None for a zombie that goes with the original.
+    #[prost(message, optional, tag = "3")]
+    pub loan: Option<Loan>,
+    #[prost(bool, tag = "4")]
+    pub leads_group: bool,
+}
+
+/// Each kind uses a few of the fields.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct EventState {
+    /// The counter, the timer's unread ticks, or the signal mask.
+    #[prost(uint64, tag = "1")]
+    pub value: u64,
+    /// For eventfd(2) or timerfd_settime(2).
+    #[prost(uint32, tag = "2")]
+    pub flags: u32,
+    #[prost(uint32, tag = "3")]
+    pub clock: u32,
+    #[prost(uint64, tag = "4")]
+    pub expiry_ns: u64,
+    #[prost(uint64, tag = "5")]
+    pub interval_ns: u64,
+    #[prost(message, repeated, tag = "6")]
+    pub watches: Vec<Watch>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Watch {
+    #[prost(uint32, tag = "1")]
+    pub descriptor: u32,
+    #[prost(uint32, tag = "2")]
+    pub events: u32,
+    #[prost(uint64, tag = "3")]
+    pub data: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub enum LockKind {
+    Flock = 0,
+    OpenFile = 1,
+    Posix = 2,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Lock {
+    #[prost(enumeration = "LockKind", tag = "1")]
+    pub kind: i32,
+    /// This and the rest are as in `struct flock`.
+    #[prost(int32, tag = "2")]
+    pub mode: i32,
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
+    #[prost(uint64, tag = "4")]
+    pub length: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RelayedStream {
+    #[prost(message, required, tag = "1")]
+    pub loan: Loan,
+    /// How much the process has read since the loan began.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    /// Empty for a pipe.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub options: Vec<Vec<u8>>,
+    /// For TCP: the process's address and its peer's.
+    #[prost(string, repeated, tag = "4")]
+    pub addresses: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Segment {
+    #[prost(message, required, tag = "1")]
+    pub object: ObjectId,
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+    #[prost(uint32, tag = "3")]
+    pub seals: u32,
+    /// The content that only a descriptor reaches, by offset.
+    #[prost(btree_map = "uint64, bytes", tag = "4")]
+    pub unmapped: std::collections::BTreeMap<u64, Vec<u8>>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SocketPair {
+    #[prost(uint32, tag = "1")]
+    pub kind: u32,
+    /// Only one if the other has been closed.
+    #[prost(message, repeated, tag = "2")]
+    pub ends: Vec<SocketEnd>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SocketEnd {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub unread: Vec<Vec<u8>>,
+    /// No more will arrive.
+    #[prost(bool, tag = "2")]
+    pub is_shut_down: bool,
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub options: Vec<Vec<u8>>,
+    #[prost(uint32, tag = "4")]
+    pub send_buffer: u32,
 }
 
 /// A location at which the process makes a system call that gets a hook.
