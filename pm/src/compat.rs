@@ -1,4 +1,4 @@
-//! Aliases for the names that release 0.1 exported. Nothing in this tree uses them.
+//! Aliases for the names that earlier releases exported. Nothing in this tree uses them.
 
 pub mod root {
     pub use crate::Requester as Asker;
@@ -109,6 +109,7 @@ pub mod restorer {
 }
 
 pub mod sys {
+    pub use crate::pid_space::launch as task;
     pub use crate::sys::credential_helper as deputy;
     pub use crate::sys::pending_calls as ledger;
     pub use crate::sys::pidfd_proxy as watch;
@@ -165,13 +166,13 @@ pub mod sys_stream {
 }
 
 pub mod sys_task {
-    pub use crate::sys::task::ExecParams as Recipe;
-    pub use crate::sys::task::InteriorNul as HoldsZero;
-    pub use crate::sys::task::LaunchPlan as Plan;
-    pub use crate::sys::task::LaunchStep as Step;
-    pub use crate::sys::task::REPORT_BYTES as TOLD_BYTES;
-    pub use crate::sys::task::SessionRole as Seat;
-    pub use crate::sys::task::TerminalAction as Controlling;
+    pub use crate::pid_space::launch::ExecParams as Recipe;
+    pub use crate::pid_space::launch::InteriorNul as HoldsZero;
+    pub use crate::pid_space::launch::LaunchPlan as Plan;
+    pub use crate::pid_space::launch::LaunchStep as Step;
+    pub use crate::pid_space::launch::REPORT_BYTES as TOLD_BYTES;
+    pub use crate::pid_space::launch::SessionRole as Seat;
+    pub use crate::pid_space::launch::TerminalAction as Controlling;
 }
 
 pub mod sys_wait {
@@ -279,4 +280,8 @@ pub mod migrate_service {
 
 pub mod rights {
     pub use crate::rights::MovePolicy as Placement;
+}
+
+pub mod system_v {
+    pub use crate::daemon::{CallHandler as Handler, TrappedCall};
 }

@@ -39,6 +39,8 @@ pub use outbox::Outbox;
 pub(crate) use runtime::RuntimeState;
 pub use runtime::{Config, Error, Handle, Pm};
 pub(crate) use syscalls::forward::UNKNOWN;
+#[doc(hidden)]
+pub use syscalls::notify::{CallHandler, TrappedCall};
 
 #[doc(hidden)]
 pub use crate::compat::control::*;

@@ -27,8 +27,6 @@ mod reply_cache;
 mod requests;
 mod server;
 pub mod shadows;
-#[doc(hidden)]
-pub mod startup;
 mod streams;
 mod tasks;
 pub mod view;
@@ -36,6 +34,8 @@ pub mod view;
 #[doc(hidden)]
 pub use crate::compat::init::*;
 
+#[doc(hidden)]
+pub use crate::pid_space::startup;
 pub use config::InitConfig;
 pub use error::Error;
 pub(crate) use kill::check_permission;

@@ -15,29 +15,20 @@
 //! `ssid`), [`procfs::ProcFs`] (served at /proc), [`link::Link`] (a daemon's connection to `ssi-init`). For commands:
 //! [`client::foreground()`], `client::run_on_all`, [`client::TaskClient`].
 
-#[doc(hidden)]
-pub mod batch_job;
-pub mod cgroup;
-pub mod client;
 mod compat;
-pub mod cover;
 pub mod daemon;
-mod eager;
-#[doc(hidden)]
-pub mod environment;
-pub mod filter;
 pub mod init;
-pub mod link;
 #[doc(hidden)]
 pub mod loans;
 pub mod migrate;
-pub mod procfs;
-pub mod rfork;
-pub mod rights;
+mod pid_space;
 pub mod sys;
-#[doc(hidden)]
-pub mod system_v;
 pub mod wire;
+
+use pid_space::eager;
+#[doc(hidden)]
+pub use pid_space::{batch_job, environment, system_v};
+pub use pid_space::{cgroup, client, cover, filter, link, procfs, rfork, rights};
 
 pub use daemon::process_list::Requester;
 pub use daemon::{Config, Handle, Pm};

@@ -20,7 +20,6 @@ mod channels;
 #[doc(hidden)]
 pub mod checkpoint;
 mod children;
-pub(crate) mod clock;
 mod cpu_clocks;
 mod descriptors;
 pub(crate) mod device;
@@ -66,9 +65,6 @@ use std::time::{Duration, Instant};
 pub const DEPENDENCY: &str = "it depends on node";
 /// Why a user may not move a process.
 pub(crate) const NOT_OWNER: &str = "only its owner or root may move it";
-/// The path of the stub, an idle program into which a process is restored. It is set-user-id root unless `node.toml` says
-/// otherwise, because restoring thread ids and clocks needs capabilities that a shadow lacks.
-pub(crate) const STUB: &str = "/run/ssi/restore/ssi-stub";
 /// The first argument of `ssi-shadow` when a process that has just left executes it.
 pub const SHADOW_FLAG: &str = "--migrated";
 

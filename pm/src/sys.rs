@@ -1,4 +1,5 @@
-//! Safe wrappers of raw system calls: all the unsafe code of process management.
+//! Safe wrappers of raw system calls: all the unsafe code of process management, except that of a task's
+//! launch between fork and exec.
 //!
 //! Invariant: no function here has a contract that a safe caller could break, and each `unsafe` block states why it is sound.
 //! This module holds no policy.
@@ -34,7 +35,6 @@ pub mod signal;
 pub mod socket;
 pub(crate) mod stat_hook;
 pub mod stream;
-pub mod task;
 pub(crate) mod userfault;
 pub mod wait;
 

@@ -6,7 +6,7 @@ use super::owners;
 use super::wire::{Forward, Function, Kind, SystemCall};
 use crate::client::{RETRY_DELAY, RelayClient};
 use crate::wire::{Order, Reply, Task};
-use pm::system_v::TrappedCall;
+use pm::daemon::TrappedCall;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, Result};
 use std::cell::Cell;

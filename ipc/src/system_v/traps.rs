@@ -12,11 +12,10 @@ use crate::client::RelayClient;
 use crate::relays::RelayConfig;
 use base::NodeId;
 use parking_lot::Mutex;
+use pm::daemon::{CallHandler, TrappedCall};
 use pm::sys::notify::Response;
 use pm::sys::seccomp::has_killable_wait;
-use pm::system_v::{
-    CLUSTER_KEYS_FILE, Handler, SEGMENT_MARK, TrappedCall, has_cluster_keys, has_own_cluster_keys, host_of,
-};
+use pm::system_v::{CLUSTER_KEYS_FILE, SEGMENT_MARK, has_cluster_keys, has_own_cluster_keys, host_of};
 use rustix::io::{Errno, Result};
 use service::local::Access;
 use service::{Context, Duplicate};
@@ -116,7 +115,7 @@ impl SystemV {
     }
 
     /// For `pm`, which receives the calls.
-    pub fn handler(self: Arc<Self>) -> Handler {
+    pub fn handler(self: Arc<Self>) -> CallHandler {
         Box::new(move |trap| {
             if self.is_node_local_memory(&trap) {
                 return trap.continue_in_place();

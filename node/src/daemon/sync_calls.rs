@@ -11,8 +11,8 @@ use crate::mounts::ssi_mounts;
 use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
 use lustre_like_fs::local::{self, Call, Request, Response, SyncMount};
+use pm::daemon::{CallHandler, TrappedCall};
 use pm::sys::notify::Response as Verdict;
-use pm::system_v::{Handler, TrappedCall};
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::io::Errno;
 use std::io;
@@ -36,7 +36,7 @@ struct SyncCalls {
 }
 
 /// Serves the two calls on the current runtime, and passes all others to `others`.
-pub(super) fn handler(data_socket: PathBuf, procfs: OwnedFd, others: Handler) -> Handler {
+pub(super) fn handler(data_socket: PathBuf, procfs: OwnedFd, others: CallHandler) -> CallHandler {
     let (calls, runtime) = (Arc::new(SyncCalls { data_socket, procfs }), tokio::runtime::Handle::current());
     Box::new(move |trapped| match pm::filter::is_sync(trapped.call.nr) {
         true => drop(runtime.spawn(calls.clone().serve(trapped))),

@@ -139,7 +139,7 @@ impl Pm {
         endpoint: Endpoint,
         link: Link,
         view: watch::Receiver<Arc<View>>,
-        system_v: Option<crate::system_v::Handler>,
+        system_v: Option<super::CallHandler>,
     ) -> Result<Handle, Error> {
         let (stream, reader) = link.into_parts();
         let stream = Arc::new(LocalStream::new(stream).map_err(machine("the socket of ssi-init"))?);

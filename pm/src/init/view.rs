@@ -23,7 +23,8 @@
 //! daemon serves yet.
 
 mod device;
-pub mod root;
+
+pub use crate::pid_space::root;
 
 use crate::init::Error;
 use crate::procfs::HidePid;
@@ -237,7 +238,7 @@ fn make_run(config: &ViewConfig) -> Result<(), Error> {
         make_directory(&own.join(name), mode)?;
     }
     make_commands(config, &own.join("bin"))?;
-    make_stub(&config.scaffold.join(&crate::migrate::STUB[1..]), config.setuid_stub)?;
+    make_stub(&config.scaffold.join(&crate::pid_space::STUB[1..]), config.setuid_stub)?;
     symlink(config.node.to_string(), own.join("node"))
         .map_err(|error| failed("write the node's number", "", error))?;
     let directory = config.admin_socket.parent().unwrap_or(Path::new("/"));

@@ -1,6 +1,7 @@
 //! A mover's connection to its node's `ssi-forward`, which hosts and borrows [loans](crate::wire::loans).
 
-use super::{Error, ErrorContext, clock};
+use super::{Error, ErrorContext};
+use crate::pid_space::clock;
 use crate::wire::Credentials;
 use crate::wire::loans;
 use crate::wire::loans::{Action, Answer, Loan, LoanKind, Locate, ObjectId, Order, StreamRole};

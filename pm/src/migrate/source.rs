@@ -11,9 +11,10 @@ use super::survey::{self, ProcessSurvey};
 use super::tracee::Tracee;
 use super::tracking::DirtyPageTracker;
 use super::{
-    DEPENDENCY, Error, ErrorContext, SHADOW_FLAG, call_sites, capture, children, clock, device, hooks,
+    DEPENDENCY, Error, ErrorContext, SHADOW_FLAG, call_sites, capture, children, device, hooks,
     refuse_if_any, shared_output,
 };
+use crate::pid_space::clock;
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{native, ptrace};
 use crate::wire::loans::StreamRole;

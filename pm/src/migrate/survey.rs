@@ -4,7 +4,8 @@ use super::descriptors::DescriptorClassifier;
 use super::files::{FileResolver, PathLookupError};
 use super::memory::{self, MemoryArea};
 use super::process::{Process, credentials_in, shown};
-use super::{Error, ErrorContext, arch, children, clock, namespace, shared_memory};
+use super::{Error, ErrorContext, arch, children, namespace, shared_memory};
+use crate::pid_space::clock;
 use crate::rights::{MovePolicy, Right, Rights};
 use crate::sys::{inject, signal};
 use crate::wire::process_image::{DescriptionKind, FileId, Image, MachineFeatures};
@@ -204,7 +205,7 @@ impl ProcessSurvey {
 
 /// The properties of this machine that a process may depend on.
 pub fn machine() -> Result<MachineFeatures, Error> {
-    if std::path::Path::new(crate::init::startup::PENDING).exists() {
+    if std::path::Path::new(crate::pid_space::startup::PENDING).exists() {
         return Err(Error::refused("the node has no root or mounts yet"));
     }
     let range = memory::vdso(&memory::special(Process::own())?)?;
@@ -213,10 +214,10 @@ pub fn machine() -> Result<MachineFeatures, Error> {
     memory.and_then(|memory| memory.read_exact_at(&mut vdso, range.start)).context("read the vDSO")?;
     Ok(MachineFeatures {
         boot_id: clock::boot_id(),
-        processor: crate::client::processor(),
+        processor: crate::procfs::processor(),
         extended_bytes: arch::extended_bytes(),
         vdso,
-        root: crate::init::view::root::name(),
+        root: crate::pid_space::root::name(),
     })
 }
 

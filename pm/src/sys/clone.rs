@@ -28,7 +28,7 @@ struct CloneArgs {
 
 /// Forks. The child gets 0 and must call nothing but async-signal-safe functions until it execs or exits:
 /// that is why this is not public.
-pub(super) fn fork(flags: u64, keep_pid: Option<u32>) -> io::Result<u32> {
+pub(crate) fn fork(flags: u64, keep_pid: Option<u32>) -> io::Result<u32> {
     let tid = keep_pid.unwrap_or(0) as libc::pid_t;
     let mut args = CloneArgs { flags, exit_signal: libc::SIGCHLD as u64, ..CloneArgs::default() };
     if keep_pid.is_some() {

@@ -1,11 +1,19 @@
 //! The device program of a cgroup v2, which has no device controller.
 #![allow(unsafe_code)]
 
-use crate::cgroup::DeviceNumber;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
+
+/// The number of a character device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeviceNumber {
+    /// The major number.
+    pub major: u32,
+    /// The minor number.
+    pub minor: u32,
+}
 
 // The constants of linux/bpf.h.
 const PROG_LOAD: libc::c_int = 5;

@@ -41,7 +41,7 @@ pub fn new_session_keyring(user: u32) -> Result<(), Errno> {
 ///
 /// Root's keyring is not linked, because a task of root may become another user and would keep the access. The stub of a
 /// moved process does that.
-pub(super) fn link_user_keyring() {
+pub(crate) fn link_user_keyring() {
     if rustix::process::getuid().is_root() {
         return;
     }
@@ -58,7 +58,7 @@ pub fn reset_signals() {
 
 /// Ends the daemons' protection from the out-of-memory killer. With it, the kernel would kill other
 /// users' processes in place of this one.
-pub(super) fn drop_oom_protection() {
+pub(crate) fn drop_oom_protection() {
     let open = |path| rustix::fs::open(path, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
     // The first exists only in the node view, where the second may be served by a daemon.
     let file = open(c"/run/ssi/localproc/self/oom_score_adj").or_else(|_| open(c"/proc/self/oom_score_adj"));

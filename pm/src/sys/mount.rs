@@ -5,14 +5,14 @@ use std::ffi::CStr;
 use std::io;
 
 /// Binds `from` over `to`: 0, or -1 with errno. Async-signal-safe.
-pub(super) fn bind(from: &CStr, to: &CStr) -> libc::c_int {
+pub(crate) fn bind(from: &CStr, to: &CStr) -> libc::c_int {
     // SAFETY: both strings are live; the others may be null for a bind.
     unsafe { libc::mount(from.as_ptr(), to.as_ptr(), std::ptr::null(), libc::MS_BIND, std::ptr::null()) }
 }
 
 /// Enters a copy of the mount namespace, which receives the original's later mounts and passes none back: 0, or -1 with errno.
 /// Async-signal-safe.
-pub(super) fn copy_namespace() -> libc::c_int {
+pub(crate) fn copy_namespace() -> libc::c_int {
     let null = std::ptr::null();
     // SAFETY: the path is live; the other pointers may be null for a change of propagation.
     unsafe {

@@ -2,11 +2,15 @@
 //! and makes every filtered call through this module.
 #![allow(unsafe_code)]
 
-use crate::filter::{NATIVE, NATIVE_ARGUMENT};
 use crate::wire::ResourceLimit;
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
 
+/// This value in the sixth argument bypasses the filter, so that `ssi-init` never waits for a daemon. Filtered calls use that
+/// argument at most for flags that must be 0. Any other process that sets it sees only the local node, with its own permissions.
+pub const NATIVE: u32 = 0x5353_494e;
+/// The index of the argument that holds `NATIVE`.
+pub const NATIVE_ARGUMENT: u32 = 5;
 /// The number of arguments that the marker leaves for the call.
 pub const ARGUMENTS: usize = NATIVE_ARGUMENT as usize;
 

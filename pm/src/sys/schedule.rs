@@ -26,7 +26,7 @@ impl SchedulingAttributes {
     }
 
     /// Applies the attributes to this process, as far as this node's root may. Async-signal-safe.
-    pub(super) fn take(&self) {
+    pub(crate) fn take(&self) {
         let param = libc::sched_param { sched_priority: self.priority.cast_signed() };
         // SAFETY: `param` is live; the others take plain numbers.
         unsafe {

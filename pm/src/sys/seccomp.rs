@@ -1,7 +1,6 @@
 //! Installing a filter on the calling process.
 #![allow(unsafe_code)]
 
-use crate::filter::Instruction;
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::sync::LazyLock;
@@ -10,6 +9,19 @@ use std::sync::LazyLock;
 const FLAG_SPEC_ALLOW: libc::c_ulong = 1 << 2;
 const FLAG_NEW_LISTENER: libc::c_ulong = 1 << 3;
 const FLAG_WAIT_KILLABLE_RECV: libc::c_ulong = 1 << 5;
+
+/// One classic BPF instruction (`struct sock_filter`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Instruction {
+    /// Operation.
+    pub code: u16,
+    /// Instructions to skip if a jump's condition holds.
+    pub when_true: u8,
+    /// Instructions to skip if the jump's condition does not hold.
+    pub when_false: u8,
+    /// Constant operand.
+    pub operand: u32,
+}
 
 /// Installs `program` on this (single-threaded) process and all it will start, and gives back the listener.
 /// Needs CAP_SYS_ADMIN in the own user namespace; `no_new_privs` is left alone, so setuid programs go on working.

@@ -11,7 +11,7 @@ use crate::init::streams::terminal::set_modes;
 use crate::init::tasks::children::TASKS_MAX;
 use crate::init::tasks::launch::{LaunchError, PreparedLaunch, window_size};
 use crate::init::tasks::task::Task;
-use crate::migrate::STUB;
+use crate::pid_space::STUB;
 use crate::sys::{native, signal};
 use crate::wire::init::InitReport;
 use crate::wire::migration::{MoveKind, MovePlan, MoveStep, StepReply, StepRequest, TaskState};

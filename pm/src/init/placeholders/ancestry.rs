@@ -12,7 +12,7 @@ use crate::init::poller::PollKey;
 use crate::init::server::Server;
 use crate::init::streams::terminal::Terminal;
 use crate::init::tasks::launch::{self, LaunchError, PreparedLaunch};
-use crate::sys::task::SessionRole;
+use crate::pid_space::launch::SessionRole;
 use crate::wire::placeholder::{Ancestry, PlaceholderEvent};
 use crate::wire::{StdioMode, TaskSpec};
 use std::io;
@@ -167,7 +167,7 @@ impl Server {
     }
 
     fn fork_from_init(&mut self, spec: &TaskSpec, launch: &PreparedLaunch) -> Result<u32, LaunchError> {
-        let start = |pid| crate::sys::task::start(pid, &launch.child_error_pipe, || Ok(&launch.plan));
+        let start = |pid| crate::pid_space::launch::start(pid, &launch.child_error_pipe, || Ok(&launch.plan));
         let born = match spec.keep_pid {
             0 => start(None),
             pid => {

@@ -9,7 +9,8 @@
 //! groups. A placeholder is a fork of `ssi-init`. It exits when its socket is closed, which orphans its children.
 
 use super::table::lead_group;
-use crate::sys::task::{self as birth, ExecParams, LaunchPlan, SessionRole, TerminalAction};
+use crate::pid_space::launch as birth;
+use crate::pid_space::launch::{ExecParams, LaunchPlan, SessionRole, TerminalAction};
 use crate::sys::wait::{self, WaitResult};
 use crate::sys::{placeholder, signal};
 use bytes::Bytes;

@@ -10,7 +10,7 @@ use crate::init::placeholders::ancestry::LocalAncestry;
 use crate::init::poller::{EpollRegistration, PollKey, Poller, Readiness};
 use crate::init::shadows::signals::SignalInput;
 use crate::init::streams::endpoint::StreamEndpoint;
-use crate::sys::task::{LaunchStep, REPORT_BYTES};
+use crate::pid_space::launch::{LaunchStep, REPORT_BYTES};
 use crate::sys::wait::WaitResult;
 use crate::wire::init::{InitReport, TaskState};
 use crate::wire::{StartedTask, StatusChange, StreamOffset, TaskFailure, TaskSpec};

@@ -59,7 +59,7 @@ pub(super) struct TrapHandler {
     ledger: Mutex<PendingCalls>,
     pub(super) shared: Arc<RuntimeState>,
     /// Also gets sync(2) and syncfs(2).
-    system_v: Option<system_v::Handler>,
+    system_v: Option<super::CallHandler>,
 }
 
 /// A call that another crate completes. If this daemon ends first, the next one gets it again.
@@ -97,7 +97,7 @@ pub(crate) fn serve(
     listener: OwnedFd,
     pending_calls: OwnedFd,
     shared: Arc<RuntimeState>,
-    system_v: Option<system_v::Handler>,
+    system_v: Option<super::CallHandler>,
 ) -> io::Result<()> {
     let receive_slot = ReceiveSlot::open(&pending_calls)?;
     let pending_calls = PendingCalls::open(pending_calls)?;

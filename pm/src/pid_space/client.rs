@@ -18,7 +18,6 @@ mod children;
 mod connection;
 mod error;
 mod event;
-mod files;
 mod foreground;
 mod inherit;
 mod input;
@@ -45,13 +44,11 @@ mod terminal;
 mod typed_ends;
 mod watch;
 
-pub(crate) use crate::rfork::image::processor;
 pub use crate::rfork::image::{ImageSender, PausedProcess};
 #[doc(hidden)]
 pub use children::{PROXY_FLAG, run_child_proxy};
 pub use error::Error;
 pub use event::{TaskEvent, TaskEventKind};
-pub(crate) use files::open_files;
 #[doc(hidden)]
 pub use foreground::foreground_with_children;
 pub use foreground::{ForegroundOptions, foreground};

@@ -1,7 +1,7 @@
 //! Prepares a shadow (home-node stand-in) to be replaced by its task, which is migrating back to this node.
 
 use super::Error;
-use crate::migrate::STUB;
+use crate::pid_space::STUB;
 use crate::sys::clone::{exit_at_once, fork_whole};
 use crate::sys::inject;
 use crate::sys::signal::block_all;

@@ -184,7 +184,7 @@ mod tests {
         again.args(["--pid", "--fork"]).arg(std::env::current_exe().unwrap()).env(INSIDE, "1");
         again.args([
             "--exact",
-            "client::inherit::tests::a_session_may_have_its_leader_outside_the_pid_namespace",
+            "pid_space::client::inherit::tests::a_session_may_have_its_leader_outside_the_pid_namespace",
         ]);
         let run = again.output().unwrap();
         assert!(run.status.success() && String::from_utf8_lossy(&run.stdout).contains("1 passed"), "{run:?}");

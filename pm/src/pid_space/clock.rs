@@ -1,7 +1,5 @@
 //! Keeps CLOCK_MONOTONIC and CLOCK_BOOTTIME of a process continuous on another node, with a time namespace.
 
-use super::process::Process;
-use super::{Error, ErrorContext};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::inject;
 use crate::wire::ProcessClocks;
@@ -16,8 +14,8 @@ pub fn boot_id() -> String {
 }
 
 /// How far a process's two clocks are ahead of the machine's, in nanoseconds.
-fn offsets(process: Process) -> [i64; 2] {
-    let text = process.text("timens_offsets").unwrap_or_default();
+fn offsets(pid: u32) -> [i64; 2] {
+    let text = std::fs::read_to_string(format!("{LOCAL_PROC}/{pid}/timens_offsets")).unwrap_or_default();
     let mut lines = text.lines().map(|line| {
         let mut numbers = line.split_ascii_whitespace().skip(1).map(|word| word.parse::<i64>().unwrap_or(0));
         numbers.next().unwrap_or(0) * SECOND + numbers.next().unwrap_or(0)
@@ -27,14 +25,14 @@ fn offsets(process: Process) -> [i64; 2] {
 
 /// The machine's two clocks.
 fn machine_clocks() -> [i64; 2] {
-    let own = offsets(Process::own());
+    let own = offsets(std::process::id());
     let now = [ClockId::Monotonic, ClockId::Boottime].map(clock_gettime);
     [0, 1].map(|clock| now[clock].tv_sec * SECOND + now[clock].tv_nsec - own[clock])
 }
 
 /// The clocks of the process `pid` of this node.
 pub fn read(pid: u32) -> ProcessClocks {
-    let (offsets, machine) = (offsets(Process(pid)), machine_clocks());
+    let (offsets, machine) = (offsets(pid), machine_clocks());
     ProcessClocks {
         boot_id: boot_id(),
         offsets_ns: offsets.into(),
@@ -53,7 +51,7 @@ pub fn adjustment(clocks: &ProcessClocks, pid: u32) -> Option<String> {
     let line = |clock: ClockId, offset: i64| {
         format!("{} {} {}\n", clock as i32, offset.div_euclid(SECOND), offset.rem_euclid(SECOND))
     };
-    (wanted != offsets(Process(pid)))
+    (wanted != offsets(pid))
         .then(|| line(ClockId::Monotonic, wanted[0]) + &line(ClockId::Boottime, wanted[1]))
 }
 
@@ -66,15 +64,12 @@ fn wanted_offsets(clocks: &ProcessClocks, boot_id: &str, machine: [i64; 2]) -> O
 }
 
 /// Continues `clocks` in this process, which has one thread and CAP_SYS_ADMIN.
-pub fn continue_here(clocks: &ProcessClocks) -> Result<(), Error> {
-    let own = Process::own();
-    let Some(text) = adjustment(clocks, own.0) else { return Ok(()) };
-    let enter = || {
-        inject::unshare_time()?;
-        std::fs::write(own.path("timens_offsets"), text)?;
-        inject::enter_time(std::fs::File::open(own.path("ns/time_for_children"))?.as_fd())
-    };
-    enter().context("enter a time namespace")
+pub fn continue_here(clocks: &ProcessClocks) -> std::io::Result<()> {
+    let own = std::process::id();
+    let Some(text) = adjustment(clocks, own) else { return Ok(()) };
+    inject::unshare_time()?;
+    std::fs::write(format!("{LOCAL_PROC}/{own}/timens_offsets"), text)?;
+    inject::enter_time(std::fs::File::open(format!("{LOCAL_PROC}/{own}/ns/time_for_children"))?.as_fd())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::ffi::{CStr, CString};
 use std::path::Path;
 
-pub use crate::daemon::syscalls::notify::TrappedCall;
+pub use crate::compat::system_v::*;
 
 /// An id has its host's number from this bit on. With 0 there, it is node-local.
 pub const NODE_SHIFT: u32 = 23;
@@ -42,9 +42,6 @@ pub(crate) const GETS: [libc::c_long; 3] = [libc::SYS_msgget, libc::SYS_semget, 
 pub fn undo_marker(pid: u32) -> String {
     format!("/run/ssi/undo/{pid}")
 }
-
-/// Takes a trapped call over. It must not block.
-pub type Handler = Box<dyn Fn(TrappedCall) + Send + Sync>;
 
 pub(crate) fn is_call(number: u32) -> bool {
     USES.into_iter()

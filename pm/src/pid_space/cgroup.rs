@@ -19,7 +19,8 @@ mod origin;
 mod step;
 
 #[doc(hidden)]
-pub use job::{Containment, DeviceNumber, JobCgroup, JobCounters, JobLimits};
+pub use crate::sys::device_filter::DeviceNumber;
+pub use job::{Containment, JobCgroup, JobCounters, JobLimits};
 pub use origin::{claim_origin, record_origin};
 pub(crate) use step::step_of;
 #[doc(hidden)]

@@ -32,6 +32,7 @@ mod inode;
 mod listing;
 mod local;
 mod mounts;
+mod open_files;
 pub(crate) mod parent;
 pub(crate) mod remote_files;
 mod resources;
@@ -49,6 +50,7 @@ pub(crate) use holders::held_pidfds;
 pub use mounts::FORWARDED_TYPE;
 pub use mounts::HidePid;
 pub(crate) use mounts::{MOUNT_LINK, MountTable, SharedPaths, is_forwarded, shared_mount};
+pub(crate) use open_files::open_files;
 pub use resources::read_machine;
 pub(crate) use rows::shown_to;
 pub use rows::{PART_BYTES_MAX, ids_in_use, read_part, read_row, read_rows};
@@ -91,4 +93,11 @@ pub fn session_config() -> fuse::Config {
         linger: LINGER,
         ..fuse::Config::default()
     }
+}
+
+/// The first processor's feature flags from /proc/cpuinfo.
+pub(crate) fn processor() -> String {
+    let info = std::fs::read_to_string(format!("{LOCAL_PROC}/cpuinfo")).unwrap_or_default();
+    let flags = info.lines().find(|line| line.starts_with("flags") || line.starts_with("Features"));
+    flags.and_then(|line| line.split_once(':')).map_or_else(String::new, |(_, flags)| flags.trim().to_owned())
 }

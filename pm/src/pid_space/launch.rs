@@ -9,9 +9,9 @@ pub use plan::{ExecParams, InteriorNul, LaunchPlan, SessionRole, TerminalAction,
 #[doc(hidden)]
 pub use crate::compat::sys_task::*;
 
-use super::clone::exit_at_once;
-use super::isolation;
-use super::mount::bind;
+use crate::sys::clone::exit_at_once;
+use crate::sys::isolation;
+use crate::sys::mount::bind;
 use crate::wire::ResourceLimit;
 use plan::strings;
 use std::borrow::Borrow;
@@ -112,7 +112,7 @@ pub fn start<P: Borrow<LaunchPlan>>(
     error_pipe: &OwnedFd,
     plan: impl FnOnce() -> io::Result<P>,
 ) -> io::Result<u32> {
-    match super::clone::fork(0, keep_pid)? {
+    match crate::sys::clone::fork(0, keep_pid)? {
         0 => become_task(error_pipe, plan),
         pid => Ok(pid),
     }
@@ -160,7 +160,7 @@ fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> LaunchFailure {
         .and_then(|()| {
             if let Some(clocks) = &params.clocks {
                 // On a kernel without time namespaces, the task keeps the node's clocks.
-                let _ = crate::migrate::clock::continue_here(clocks);
+                let _ = crate::pid_space::clock::continue_here(clocks);
             }
             isolation::drop_oom_protection();
             set_limits(params);
@@ -174,8 +174,8 @@ fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> LaunchFailure {
     if let Err(failure) = prepared {
         return failure;
     }
-    super::signal::ignore_only(params.ignored_signals);
-    super::signal::block_only(params.blocked_signals);
+    crate::sys::signal::ignore_only(params.ignored_signals);
+    crate::sys::signal::block_only(params.blocked_signals);
     let errno = exec(params, &mut vectors);
     match needed(params) {
         Some(program) => exit_after_failed_exec(program, errno),
@@ -185,7 +185,7 @@ fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> LaunchFailure {
 
 /// A task must never run in another root than the one that is chosen for its node.
 fn wait_for_view(argv: &[u8]) {
-    if let Err(reason) = crate::init::startup::wait(argv) {
+    if let Err(reason) = crate::pid_space::startup::wait(argv) {
         let node = rustix::system::uname().nodename().to_string_lossy().into_owned();
         eprintln!("ssi: {node} has no root yet: {reason}. Run `ssi doctor` on its host");
         exit_at_once(126)
@@ -270,7 +270,7 @@ const RESOURCES: [(&CStr, &CStr); 5] = [
 const PROCESSORS: [&CStr; 2] = [c"/sys/devices/system/cpu/online", c"/sys/devices/system/cpu/possible"];
 
 fn mount_cluster_resources() -> Result<(), LaunchFailure> {
-    checked(LaunchStep::Resources, super::mount::copy_namespace().into())?;
+    checked(LaunchStep::Resources, crate::sys::mount::copy_namespace().into())?;
     for (from, to) in RESOURCES {
         checked(LaunchStep::Resources, bind(from, to).into())?;
     }
@@ -281,7 +281,7 @@ fn mount_cluster_resources() -> Result<(), LaunchFailure> {
 }
 
 fn mount_local_view() -> Result<(), LaunchFailure> {
-    checked(LaunchStep::LocalView, super::mount::copy_namespace().into())?;
+    checked(LaunchStep::LocalView, crate::sys::mount::copy_namespace().into())?;
     checked(LaunchStep::LocalView, bind(LOCAL_PROC, c"/proc").into()).map(drop)
 }
 

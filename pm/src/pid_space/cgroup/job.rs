@@ -11,6 +11,7 @@
 
 use super::{CgroupTree, directories, remove_tree};
 use crate::batch_job::JobMark;
+use crate::sys::device_filter::DeviceNumber;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,15 +21,6 @@ use std::{fmt, fs, io};
 pub(super) const CONTROLLERS: [&str; 3] = ["cpuset", "cpuacct", "devices"];
 pub(super) const PREFIX: &str = "job-";
 const MAIN: &str = "main";
-
-/// The number of a character device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DeviceNumber {
-    /// The major number.
-    pub major: u32,
-    /// The minor number.
-    pub minor: u32,
-}
 
 impl DeviceNumber {
     fn parse(text: &str) -> Option<DeviceNumber> {

@@ -3,9 +3,9 @@
 //!
 //! Invariant: the waiting caller gets the outcome exactly once, and the paused process is gone afterwards.
 
-use crate::client::open_files;
 use crate::procfs::LOCAL_PROC;
 use crate::procfs::stat::StatFields;
+use crate::procfs::{open_files, processor};
 use crate::sys::signal::ignore_children;
 use crate::wire::image::{Image, Mapping, PageRun};
 use prost::Message;
@@ -262,13 +262,6 @@ fn layout(stat: &[u8], mappings: &[Mapping]) -> Option<Vec<u64>> {
         .into_iter()
         .map(|number| number.map_or(Some(end), &field))
         .collect()
-}
-
-/// The first processor's feature flags from /proc/cpuinfo.
-pub(crate) fn processor() -> String {
-    let info = std::fs::read_to_string(PathBuf::from(LOCAL_PROC).join("cpuinfo")).unwrap_or_default();
-    let flags = info.lines().find(|line| line.starts_with("flags") || line.starts_with("Features"));
-    flags.and_then(|line| line.split_once(':')).map_or_else(String::new, |(_, flags)| flags.trim().to_owned())
 }
 
 #[cfg(test)]

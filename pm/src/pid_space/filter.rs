@@ -20,21 +20,11 @@ use crate::wire::call::{IOPRIO_WHO_USER, PRIO_USER};
 use base::regions::PID_LIMIT;
 use base::{NodeId, PidRegions};
 
+pub use crate::sys::native::{NATIVE, NATIVE_ARGUMENT};
+pub use crate::sys::seccomp::Instruction;
+
 #[doc(hidden)]
 pub use crate::compat::filter::*;
-
-/// One classic BPF instruction (`struct sock_filter`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Instruction {
-    /// Operation.
-    pub code: u16,
-    /// Instructions to skip if a jump's condition holds.
-    pub when_true: u8,
-    /// Instructions to skip if the jump's condition does not hold.
-    pub when_false: u8,
-    /// Constant operand.
-    pub operand: u32,
-}
 
 const LOAD: u16 = 0x20; // BPF_LD | BPF_W | BPF_ABS
 const JUMP_EQUAL: u16 = 0x15; // BPF_JMP | BPF_JEQ | BPF_K
@@ -153,12 +143,6 @@ pub fn is_sync(number: u32) -> bool {
 const CPU_SET_BYTES: u32 = 128;
 /// The requests of ptrace(2) that name a process which the caller does not trace yet.
 const TRACING: [u32; 2] = [libc::PTRACE_ATTACH, libc::PTRACE_SEIZE];
-
-/// This value in the sixth argument bypasses the filter, so that `ssi-init` never waits for a daemon. Filtered calls use that
-/// argument at most for flags that must be 0. Any other process that sets it sees only the local node, with its own permissions.
-pub const NATIVE: u32 = 0x5353_494e;
-/// The index of the argument that holds `NATIVE`.
-pub const NATIVE_ARGUMENT: u32 = 5;
 
 const FOREIGN_ID_STEPS: u8 = 5;
 const SEGMENT_ID_STEPS: u8 = 2;

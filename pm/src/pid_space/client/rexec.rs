@@ -11,7 +11,8 @@
 //! Invariant: signals are blocked from the request on. They go to the task, or to the program if the task fails to start.
 
 use super::io_setup::IoSetup;
-use super::{Error, TaskClient, open_files};
+use super::{Error, TaskClient};
+use crate::procfs::open_files;
 use crate::rfork::restorer;
 use crate::sys::clone::exit_at_once;
 use crate::sys::signal::{block_all, block_only};

@@ -120,7 +120,7 @@ fn of(error: std::io::Error) -> Errno {
 fn check_compatible(image: &Image, own: &[Mapping]) -> Result<(), Errno> {
     let part = |name: &str, parts: &[Mapping]| parts.iter().find(|part| part.kernel == name).cloned();
     let same_code = image.vdso == own_vdso()?;
-    let here = crate::client::processor();
+    let here = crate::procfs::processor();
     let able = image.processor.split(' ').all(|flag| here.split(' ').any(|own| own == flag));
     let moved = image.mappings.iter().filter(|part| !part.kernel.is_empty());
     let same_parts =
