@@ -17,6 +17,7 @@
 
 mod compat;
 pub mod daemon;
+mod image;
 pub mod init;
 #[doc(hidden)]
 pub mod loans;

@@ -1,7 +1,7 @@
 //! Admits a restart from a checkpoint only if no node uses its pid or its thread ids.
 
 use super::runtime::RuntimeState;
-use crate::migrate::THREADS_MAX;
+use crate::image::state::survey::THREADS_MAX;
 use crate::wire::TaskFailure;
 use crate::wire::client::{Request, ToDaemon};
 use base::regions::PID_LIMIT;

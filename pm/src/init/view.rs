@@ -376,7 +376,7 @@ fn make_stub(path: &Path, is_setuid: bool) -> Result<(), Error> {
     make_directory(directory, 0o755)?;
     let (flags, mode) = if is_setuid { (MountFlags::empty(), 0o4555) } else { (MountFlags::NOSUID, 0o555) };
     mount_tmpfs(directory, "mode=0755", MountFlags::NODEV | flags)?;
-    let written = fs::write(path, crate::migrate::arch::stub_program())
+    let written = fs::write(path, crate::image::arch::stub_program())
         .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode)));
     written.map_err(|error| failed("write the migration stub", "", error))
 }

@@ -35,10 +35,10 @@ pub use supervisor::{Attempt, Schedule, Supervisor};
 /// Why a process cannot be saved or restarted.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub struct CheckpointError(super::Error);
+pub struct CheckpointError(crate::image::Error);
 
-impl From<super::Error> for CheckpointError {
-    fn from(error: super::Error) -> CheckpointError {
+impl From<crate::image::Error> for CheckpointError {
+    fn from(error: crate::image::Error) -> CheckpointError {
         CheckpointError(error)
     }
 }

@@ -1,9 +1,9 @@
 //! The main loop of a mover: it executes the steps that `ssi-init` sends until its side of the move is over.
 
-use super::Error;
-use super::files::FileResolver;
 use super::source::SourceMover;
 use super::target::TargetMover;
+use crate::image::Error;
+use crate::image::files::FileResolver;
 use crate::wire::migration::{MoveStep, StepReply, StepRequest};
 use base::{FrameReader, encode_frame};
 use prost::Message;

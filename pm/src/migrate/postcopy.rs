@@ -7,10 +7,10 @@
 //! Invariant: the process never sees zeros for a page that is yet to come. The holder keeps the userfaultfd open too, and the
 //! mover's death kills the process.
 
-use super::arch::{ADDRESSES_END, PAGE};
-use super::rebuild::{MOVER, TracedStub};
-use super::tracee::Tracee;
-use super::{Error, ErrorContext};
+use crate::image::arch::{ADDRESSES_END, PAGE};
+use crate::image::memory::rebuild::{MOVER, TracedStub};
+use crate::image::tracee::Tracee;
+use crate::image::{Error, ErrorContext};
 use crate::sys::inject;
 use crate::sys::userfault::MissingPages;
 use crate::wire::process_image::{Image, Mapping};
@@ -110,7 +110,7 @@ impl PostCopy {
             held: holder.call("take a file", libc::SYS_pidfd_getfd, arguments)?,
             target,
             holder: holder.leader(),
-            heap_end: image.layout.get(super::hooks::HEAP_END).copied().unwrap_or(ADDRESSES_END),
+            heap_end: image.layout.get(crate::image::hooks::HEAP_END).copied().unwrap_or(ADDRESSES_END),
             supplied: FairMutex::default(),
             is_running: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),

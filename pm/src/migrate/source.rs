@@ -1,19 +1,19 @@
 //! The mover on the node that a process leaves.
 
-use super::descriptors::{DescriptorClassifier, StandardStreams};
-use super::files::FileResolver;
-use super::lender::Lender;
-use super::locks::LockedFiles;
-use super::memory::{self, MemoryArea};
-use super::process::{Process, credentials_in, shown};
-use super::shared_input::{self, InputSharing};
-use super::survey::{self, ProcessSurvey};
-use super::tracee::Tracee;
-use super::tracking::DirtyPageTracker;
-use super::{
-    DEPENDENCY, Error, ErrorContext, SHADOW_FLAG, call_sites, capture, children, device, hooks,
-    refuse_if_any, shared_output,
-};
+use super::{DEPENDENCY, SHADOW_FLAG};
+use crate::image::descriptors::shared_input::InputSharing;
+use crate::image::descriptors::{DescriptorClassifier, StandardStreams, shared_input, shared_output};
+use crate::image::files::FileResolver;
+use crate::image::files::locks::LockedFiles;
+use crate::image::hooks::{call_sites, device};
+use crate::image::lender::{Lender, children};
+use crate::image::memory::MemoryArea;
+use crate::image::memory::tracking::DirtyPageTracker;
+use crate::image::process::{Process, credentials_in, shown};
+use crate::image::state::survey::ProcessSurvey;
+use crate::image::state::{capture, survey};
+use crate::image::tracee::Tracee;
+use crate::image::{Error, ErrorContext, SHADOW, hooks, memory, refuse_if_any, word};
 use crate::pid_space::clock;
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{native, ptrace};
@@ -32,7 +32,6 @@ use rustix::termios::{LocalModes, isatty, tcgetattr, tcgetwinsize};
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 
-pub const SHADOW: &str = "/run/ssi/bin/ssi-shadow";
 /// Ranges in one reply.
 const RANGES_MAX: usize = 16_384;
 /// The largest encoded image; it must fit into one frame with a page list and some output.
@@ -580,11 +579,6 @@ fn relayed_streams(image: &Image) -> u32 {
 fn streams_of(spec: &TaskSpec) -> TaskSpec {
     let ancestry = spec.family.map(|ancestry| Ancestry { foreground: false, ..ancestry });
     TaskSpec { family: ancestry, modes: None, rows: 0, columns: 0, credentials: None, ..spec.clone() }
-}
-
-/// A 32-bit word of a `siginfo_t`.
-pub fn word(info: &[u8], index: usize) -> u32 {
-    info.as_chunks().0.get(index).copied().map_or(0, u32::from_ne_bytes)
 }
 
 /// True for a timer's signal, which the copy's restored timers will send again.

@@ -4,17 +4,19 @@
 //! point. So a stub with another pid receives the memory, and the shadow takes it over afterwards. Everything that could fail then is
 //! opened or checked before.
 
-use super::capture::TIMER_ID_MAX;
-use super::files::{self, FileResolver};
-use super::locks::LockedFiles;
-use super::namespace::{self, Borrower};
 use super::postcopy::PostCopy;
-use super::process::Process;
-use super::rebuild::TracedStub;
-use super::reopen::{self, fill, give_to_user};
-use super::restore::{self, OpenedFiles, SPARE_DESCRIPTORS};
-use super::tracee::Tracee;
-use super::{Error, ErrorContext, children, refuse_if_any, survey};
+use crate::image::files::locks::LockedFiles;
+use crate::image::files::reopen::{fill, give_to_user};
+use crate::image::files::{FileResolver, reopen};
+use crate::image::lender::namespace::Borrower;
+use crate::image::lender::{children, namespace};
+use crate::image::memory::rebuild::TracedStub;
+use crate::image::process::Process;
+use crate::image::state::capture::TIMER_ID_MAX;
+use crate::image::state::restore::{OpenedFiles, SPARE_DESCRIPTORS};
+use crate::image::state::{restore, survey};
+use crate::image::tracee::Tracee;
+use crate::image::{Error, ErrorContext, files, refuse_if_any};
 use crate::pid_space::{STUB, clock};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, native, signal};

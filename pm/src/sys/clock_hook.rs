@@ -1,4 +1,4 @@
-//! The machine code that a moved process runs in place of clock_gettime(2), getrusage(2) and times(2). See `migrate::cpu_clocks`.
+//! The machine code that a moved process runs in place of clock_gettime(2), getrusage(2) and times(2). See `image::hooks::cpu_clocks`.
 //!
 //! It makes the call and adds an offset from a table. Like the `syscall` instruction, it changes only rax, rcx and r11. It starts
 //! again if the table's generation has changed, because the process may move at any instruction.

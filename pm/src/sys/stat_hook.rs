@@ -1,4 +1,4 @@
-//! The machine code that a moved process runs in place of stat(2), its relatives and statx(2). See `migrate::device`.
+//! The machine code that a moved process runs in place of stat(2), its relatives and statx(2). See `image::hooks::device`.
 //!
 //! It makes the call and replaces the device number in the result. Like the `syscall` instruction, it changes only rax, rcx and
 //! r11. It starts again if the table's generation has changed, because the process may move at any instruction.

@@ -4,10 +4,10 @@
 //! then reads the copy, as a memfd.
 
 use super::manifest::{LocalCopy, Manifest};
-use crate::migrate::files::as_path;
-use crate::migrate::shared_memory::UNMAPPED_BYTES_MAX;
-use crate::migrate::tracee::Tracee;
-use crate::migrate::{Error, ErrorContext, process};
+use crate::image::files::as_path;
+use crate::image::memory::shared_memory::UNMAPPED_BYTES_MAX;
+use crate::image::tracee::Tracee;
+use crate::image::{Error, ErrorContext, process};
 use crate::wire::process_image::{DescriptionKind, FileDescription, FileId, Image, Segment};
 use rustix::fs::OFlags;
 use std::fs::File;
@@ -32,7 +32,7 @@ pub fn record(tracee: &Tracee, image: &Image) -> Result<Vec<LocalCopy>, Error> {
             continue;
         }
         let mut content = vec![0; file.size as usize];
-        let reader = crate::migrate::files::reopen(&tracee.descriptor(number)?, OFlags::RDONLY);
+        let reader = crate::image::files::reopen(&tracee.descriptor(number)?, OFlags::RDONLY);
         let read =
             reader.map_err(Into::into).and_then(|reader| File::from(reader).read_exact_at(&mut content, 0));
         read.context(format!("read {}", process::shown(&file.path)))?;

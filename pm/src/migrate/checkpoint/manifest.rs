@@ -1,8 +1,8 @@
 //! All of a checkpoint but its pages. These messages, and those of `wire::process_image`, are stored: their tags never change.
 
-use crate::migrate::arch::{ADDRESSES_END, PAGE};
-use crate::migrate::survey::THREADS_MAX;
-use crate::migrate::tracee::SCRATCH_BYTES;
+use crate::image::arch::{ADDRESSES_END, PAGE};
+use crate::image::state::survey::THREADS_MAX;
+use crate::image::tracee::SCRATCH_BYTES;
 use crate::wire::process_image::{CallSite, DescriptionKind, FileId, Image, MachineFeatures, Mapping};
 use crate::wire::ranges::Range;
 use crate::wire::{ProcessClocks, ranges};

@@ -1,11 +1,11 @@
 //! What a checkpoint records of the process's files, and what a restart does about later changes.
 
 use super::manifest::{Manifest, WrittenFile};
-use crate::migrate::files::{FileResolver, as_path, reopen};
-use crate::migrate::lender::access_of;
-use crate::migrate::process::shown;
-use crate::migrate::tracee::Tracee;
-use crate::migrate::{Error, ErrorContext, refuse_if_any};
+use crate::image::files::{FileResolver, as_path, reopen};
+use crate::image::lender::access_of;
+use crate::image::process::shown;
+use crate::image::tracee::Tracee;
+use crate::image::{Error, ErrorContext, refuse_if_any};
 use crate::wire::process_image::{DescriptionKind, FileDescription, FileId, Image};
 use rustix::fs::OFlags;
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! The helper's pipes between a task's streams and the process, which tell how far the process is in each.
 
 use super::input::ALWAYS_REPORTED_BYTES;
-use crate::migrate::descriptors::StreamIdentity;
+use crate::image::descriptors::StreamIdentity;
 use crate::sys::pipe::{narrow, widen};
 use crate::wire::STDIN;
 use parking_lot::Mutex;

@@ -2,12 +2,13 @@
 
 use super::open_files::{self, FilePolicy};
 use super::store::Checkpoint;
-use crate::migrate::files::as_path;
-use crate::migrate::process::Process;
-use crate::migrate::rebuild::{MOVER, TracedStub};
-use crate::migrate::restore::{self, SPARE_DESCRIPTORS};
-use crate::migrate::tracee::Tracee;
-use crate::migrate::{Error, ErrorContext, refuse_if_any, reopen, survey};
+use crate::image::files::{as_path, reopen};
+use crate::image::memory::rebuild::{MOVER, TracedStub};
+use crate::image::process::Process;
+use crate::image::state::restore::SPARE_DESCRIPTORS;
+use crate::image::state::{restore, survey};
+use crate::image::tracee::Tracee;
+use crate::image::{Error, ErrorContext, refuse_if_any};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, limits};
 use crate::wire::process_image::{Credentials, Image, Mapping};

@@ -3,7 +3,7 @@
 use super::format::{self, Reader, Writer};
 use super::manifest::Manifest;
 use super::{CheckpointError, FilePolicy, disk, helper};
-use crate::migrate::{Error, ErrorContext};
+use crate::image::{Error, ErrorContext};
 use crate::wire::{ProcessClocks, STDIN, TaskSpec};
 use prost::Message;
 use rustix::fs::{FileType, FlockOperation, Mode, OFlags, SeekFrom, flock};

@@ -1,9 +1,9 @@
 //! Decides which standard streams a restart takes from its own caller.
 
-use crate::migrate::descriptors::StreamIdentity;
-use crate::migrate::files::FileResolver;
-use crate::migrate::process::{Process, shown};
-use crate::migrate::{Error, ErrorContext};
+use crate::image::descriptors::StreamIdentity;
+use crate::image::files::FileResolver;
+use crate::image::process::{Process, shown};
+use crate::image::{Error, ErrorContext};
 use crate::procfs::stat::PARENT;
 use crate::sys::inject;
 use base::status::StatusFile;

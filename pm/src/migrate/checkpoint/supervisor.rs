@@ -13,9 +13,9 @@ use crate::client::{
     CaughtSignals, FORWARDED, OutputQueues, PendingAck, PollEntry, TaskClient, TaskEventKind, TaskOutcome,
     in_foreground, stdio_here, suspend,
 };
-use crate::migrate::files::as_path;
-use crate::migrate::process::Process;
-use crate::migrate::{Error, ErrorContext};
+use crate::image::files::as_path;
+use crate::image::process::Process;
+use crate::image::{Error, ErrorContext};
 use crate::sys::null;
 use crate::wire::{CHANNEL, STDERR, STDIN, STDOUT, StdioMode, TaskSpec};
 use base::{FrameReader, NodeId};

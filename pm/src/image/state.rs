@@ -1,0 +1,7 @@
+//! The state of a process as a whole: what procfs shows, what only the process can tell, and its restoration.
+
+pub mod affinity;
+pub mod capture;
+pub mod restore;
+pub mod semaphores;
+pub mod survey;
