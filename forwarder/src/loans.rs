@@ -146,7 +146,7 @@ struct Hold {
     link: Arc<Link>,
     loan: Loan,
     id: HoldId,
-    relay: Mutex<Weak<relay::Relay>>,
+    relay: Mutex<Weak<relay::LoanRelay>>,
     mount: OnceLock<Arc<Mount>>,
     /// For a child: what orders its parent's output.
     parent: OnceLock<Arc<Sequencer>>,

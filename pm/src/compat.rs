@@ -285,3 +285,7 @@ pub mod rights {
 pub mod system_v {
     pub use crate::daemon::{CallHandler as Handler, TrappedCall};
 }
+
+pub mod checkpoint {
+    pub use crate::migrate::checkpoint::CheckpointSupervisor as Supervisor;
+}

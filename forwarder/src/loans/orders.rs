@@ -2,7 +2,7 @@
 
 use super::child::{self, LentChild, Reaper};
 use super::host::{Borrower, Host, Lent};
-use super::relay::Relay;
+use super::relay::LoanRelay;
 use super::stream::{LentStream, Pause};
 use super::wire::{Call, CallKind};
 use super::{Hold, Loans, Sequencer, errno_of};
@@ -124,7 +124,7 @@ impl Session {
     async fn prepare_relay(&mut self, order: &Order, own: OwnedFd, theirs: OwnedFd) -> Result<()> {
         let (hold, role) = (self.loans.hold(&order.loan, order.number).await?, order.loan.role());
         let behind = (role == StreamRole::ToChild).then(|| self.sequencer.clone());
-        let relay = Relay::new(hold.clone(), order.loan.kind(), order.number, [&own, &theirs], behind)?;
+        let relay = LoanRelay::new(hold.clone(), order.loan.kind(), order.number, [&own, &theirs], behind)?;
         hold.stands_for(ObjectId::of(theirs)?);
         *hold.relay.lock() = Arc::downgrade(&relay);
         self.sequencer.add_relay(&relay, role);

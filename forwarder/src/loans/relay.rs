@@ -26,7 +26,7 @@ pub trait RemoteStream: Send + Sync {
     fn call(&self, call: Call) -> BoxFuture<'_, Result<CallResult>>;
 }
 
-pub struct Relay {
+pub struct LoanRelay {
     hold: Arc<dyn RemoteStream>,
     kind: LoanKind,
     /// For a stream to a child: what is flushed before each write, and before the end.
@@ -53,16 +53,16 @@ fn watch(fd: impl AsFd, events: epoll::EventFlags) -> Result<OwnedFd> {
     epoll::add(&watcher, fd, epoll::EventData::new_u64(0), events).map(|()| watcher)
 }
 
-impl Relay {
+impl LoanRelay {
     pub fn new(
         hold: Arc<dyn RemoteStream>,
         kind: LoanKind,
         offset: u64,
         [own, theirs]: [&OwnedFd; 2],
         behind: Option<Arc<Sequencer>>,
-    ) -> Result<Arc<Relay>> {
+    ) -> Result<Arc<LoanRelay>> {
         let (end, is_input) = (StreamEnd::new(own)?, kind == LoanKind::Input);
-        Ok(Arc::new(Relay {
+        Ok(Arc::new(LoanRelay {
             hold,
             kind,
             behind,
@@ -84,7 +84,7 @@ impl Relay {
         async move { _ = sent.wait_for(|sent| *sent >= written).await }
     }
 
-    /// As [`Relay::flush`], but also ends if the stream is full, because its reader may wait for the process's end first.
+    /// As [`LoanRelay::flush`], but also ends if the stream is full, because its reader may wait for the process's end first.
     /// Output to a child can be held back by another stream, and the child is not told of that end.
     pub async fn flush_unless_full(self: Arc<Self>) {
         let mut flush = std::pin::pin!(self.flush());

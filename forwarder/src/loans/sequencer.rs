@@ -4,7 +4,7 @@
 //! process's end waits for its relays. `ssi-init` carries the standard streams and the end.
 
 use super::Hold;
-use super::relay::Relay;
+use super::relay::LoanRelay;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use pm::loans::{EXITED, FLUSHED, StreamRole};
@@ -28,7 +28,7 @@ struct Requests {
 pub struct Sequencer {
     children: Mutex<Vec<Weak<Hold>>>,
     shared_streams: AtomicU8,
-    relays: Mutex<Vec<(Weak<Relay>, StreamRole)>>,
+    relays: Mutex<Vec<(Weak<LoanRelay>, StreamRole)>>,
     init: OnceLock<AsyncFd<Arc<OwnedFd>>>,
     requests: watch::Sender<Requests>,
 }
@@ -40,7 +40,7 @@ impl Sequencer {
         child.parent.get_or_init(|| self.clone());
     }
 
-    pub(super) fn add_relay(&self, relay: &Arc<Relay>, role: StreamRole) {
+    pub(super) fn add_relay(&self, relay: &Arc<LoanRelay>, role: StreamRole) {
         self.relays.lock().push((Arc::downgrade(relay), role));
     }
 
@@ -99,7 +99,7 @@ impl Sequencer {
             self.flush_shared_relays().await;
         }
         let relays: Vec<_> = self.relays.lock().iter().filter_map(|each| each.0.upgrade()).collect();
-        join_all(relays.into_iter().map(Relay::flush_unless_full)).await;
+        join_all(relays.into_iter().map(LoanRelay::flush_unless_full)).await;
         self.send(FLUSHED);
     }
 }

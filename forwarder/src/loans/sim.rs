@@ -1,7 +1,7 @@
 //! Runs relays and their host on one thread, over a network that loses, repeats and reorders calls, while the process moves, returns
 //! and has moves aborted. Each side must read exactly what the other has written.
 
-use super::relay::{Relay, RemoteStream};
+use super::relay::{LoanRelay, RemoteStream};
 use super::stream::{LentStream, Pause, StreamEnd};
 use super::wire::{Call, CallKind, CallResult, HoldId};
 use base::Prng;
@@ -128,7 +128,7 @@ impl Party {
 enum Phase {
     Running,
     Frozen,
-    Attached(Arc<LentStream>, Arc<Relay>, OwnedFd),
+    Attached(Arc<LentStream>, Arc<LoanRelay>, OwnedFd),
     Returning(Arc<LentStream>, Pause),
 }
 
@@ -139,7 +139,7 @@ struct World {
     process: Party,
     phase: Phase,
     /// `None` while the process has the original descriptor.
-    loan: Option<(Arc<LentStream>, Weak<Relay>)>,
+    loan: Option<(Arc<LentStream>, Weak<LoanRelay>)>,
     /// The ends of originals that have yet to be killed.
     originals: Vec<StreamEnd>,
     network: Arc<Mutex<Vec<Message>>>,
@@ -185,7 +185,7 @@ impl World {
         let (theirs, own) = pair(self.kind);
         Phase::Attached(
             stream,
-            Relay::new(Arc::new(hold), self.kind, offset, [&own, &theirs], None).unwrap(),
+            LoanRelay::new(Arc::new(hold), self.kind, offset, [&own, &theirs], None).unwrap(),
             theirs,
         )
     }

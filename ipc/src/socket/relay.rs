@@ -52,7 +52,7 @@ pub async fn relay(relays: &Arc<Relays>, inode: Inode) -> Result<()> {
 async fn run(relays: Arc<Relays>, inode: Inode, mut waiters: mpsc::UnboundedReceiver<Waiter>) {
     let Some(first) = waiters.recv().await else { return };
     let address = relays.new_handle(NodeId(inode.host)).await;
-    match async { Relay::bind(&relays, inode, address.clone()?).await }.await {
+    match async { SocketRelay::bind(&relays, inode, address.clone()?).await }.await {
         Ok(relay) => {
             let _ = first.send(Ok(()));
             tokio::select! {
@@ -71,7 +71,7 @@ async fn run(relays: Arc<Relays>, inode: Inode, mut waiters: mpsc::UnboundedRece
     }
 }
 
-struct Relay {
+struct SocketRelay {
     relays: Arc<Relays>,
     address: Handle,
     socket: Socket,
@@ -80,8 +80,8 @@ struct Relay {
     connecting: tokio::sync::Mutex<()>,
 }
 
-impl Relay {
-    async fn bind(relays: &Arc<Relays>, inode: Inode, address: Handle) -> Result<Relay> {
+impl SocketRelay {
+    async fn bind(relays: &Arc<Relays>, inode: Inode, address: Handle) -> Result<SocketRelay> {
         let kind = address.call(Operation::OpenAddress(inode.ino), Bytes::new()).await?.value;
         let (kind, path) = (SocketType::from_raw(kind as u32), relays.inodes.bind_path(inode.ino).await?);
         let bind = move || {
@@ -97,7 +97,13 @@ impl Relay {
             Ok(socket)
         };
         let socket = Socket::new(on_thread(&Event::default(), bind).await?)?;
-        Ok(Relay { relays: relays.clone(), address, socket, kind, connecting: tokio::sync::Mutex::default() })
+        Ok(SocketRelay {
+            relays: relays.clone(),
+            address,
+            socket,
+            kind,
+            connecting: tokio::sync::Mutex::default(),
+        })
     }
 
     /// Ends when the server is gone, or the relay is idle. One for datagrams stays, because programs may be connected to it.

@@ -3,7 +3,7 @@
 //! ```text
 //!  ssi checkpoint PID --ptrace--> process
 //!  ssi restart        ==task====> stub, which becomes the process <--ptrace-- helper
-//!  Supervisor         ==task====> helper: relays the streams, saves --ptrace--> process
+//!  the supervisor     ==task====> helper: relays the streams, saves --ptrace--> process
 //! ```
 //!
 //! Invariant: all of this runs as the user, so the kernel checks every access. The helper of a restart has one capability more, and
@@ -30,7 +30,10 @@ pub use format::fuzz;
 pub use open_files::FilePolicy;
 pub use save::{Progress, SaveReport, save};
 pub use store::{Checkpoint, is_shared};
-pub use supervisor::{Attempt, Schedule, Supervisor};
+pub use supervisor::{Attempt, CheckpointSupervisor, Schedule};
+
+#[doc(hidden)]
+pub use crate::compat::checkpoint::*;
 
 /// Why a process cannot be saved or restarted.
 #[derive(Debug, thiserror::Error)]

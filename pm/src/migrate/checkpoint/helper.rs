@@ -5,7 +5,7 @@
 
 use super::manifest::Positions;
 use super::protocol::{Frame, Notice, Setup, StreamFile};
-use super::relay::{Relay, StreamPipe};
+use super::relay::{CheckpointRelay, StreamPipe};
 use super::save::{Observer, Saver};
 use super::store::Checkpoint;
 use super::streams::ReplacedStreams;
@@ -275,8 +275,8 @@ fn serve(
     let ([output, error], mut sender) =
         ([1, 2].map(|stream| session.relays[stream].take()), session.channel.sender()?);
     let drain = move || {
-        let output = output.map_or(positions.output, Relay::finish);
-        let error = error.map_or(positions.error, Relay::finish);
+        let output = output.map_or(positions.output, CheckpointRelay::finish);
+        let error = error.map_or(positions.error, CheckpointRelay::finish);
         sender.send(Notice::Drained(Positions { output, error, ..positions }));
     };
     std::thread::Builder::new().spawn(drain).context("start a thread")?;
@@ -289,7 +289,7 @@ fn serve(
 /// The helper's state under a supervisor.
 struct Session<'a> {
     channel: &'a mut Channel,
-    relays: Vec<Option<Relay>>,
+    relays: Vec<Option<CheckpointRelay>>,
     frozen_at: Positions,
     must_suspend: bool,
 }
@@ -338,7 +338,7 @@ impl Session<'_> {
 impl Observer for Session<'_> {
     fn positions(&mut self) -> Option<Positions> {
         let position = |stream: usize| {
-            self.relays[stream].as_ref().map_or(self.frozen_at.by_stream()[stream], Relay::position)
+            self.relays[stream].as_ref().map_or(self.frozen_at.by_stream()[stream], CheckpointRelay::position)
         };
         self.frozen_at = Positions { input: position(0), output: position(1), error: position(2) };
         Some(self.frozen_at)

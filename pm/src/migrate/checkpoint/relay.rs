@@ -27,7 +27,7 @@ pub struct StreamPipe {
 
 /// A stream that a thread relays.
 #[derive(Debug)]
-pub struct Relay {
+pub struct CheckpointRelay {
     /// The bytes that have passed our end of the pipe. Locked during each transfer.
     count: Arc<Mutex<u64>>,
     reader: ReadEnd,
@@ -62,7 +62,7 @@ impl StreamPipe {
         position: u64,
         is_shared: Arc<AtomicBool>,
         consumed: impl FnMut(u64) + Send + 'static,
-    ) -> io::Result<Relay> {
+    ) -> io::Result<CheckpointRelay> {
         let (count, pipe) = (Arc::new(Mutex::new(position)), Arc::new(self.ours));
         let (counter, is_input) = (count.clone(), self.stream == STDIN);
         let reader =
@@ -71,11 +71,11 @@ impl StreamPipe {
             true => copy_input(outer, &pipe, &counter, &is_shared, consumed),
             false => copy_output(outer, &pipe, &counter),
         })?;
-        Ok(Relay { count, reader, thread: Some(thread) })
+        Ok(CheckpointRelay { count, reader, thread: Some(thread) })
     }
 }
 
-impl Relay {
+impl CheckpointRelay {
     /// Waits for the end of the stream, and returns its length.
     pub fn finish(mut self) -> u64 {
         let _ = self.thread.take().map(JoinHandle::join);

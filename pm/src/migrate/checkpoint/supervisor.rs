@@ -70,7 +70,7 @@ pub enum Attempt {
 
 /// Connects this process's streams and signals to a command, across its restarts.
 #[derive(Debug)]
-pub struct Supervisor {
+pub struct CheckpointSupervisor {
     tasks: TaskClient,
     spec: TaskSpec,
     schedule: Schedule,
@@ -141,7 +141,7 @@ fn stream_file(stream: u32, has_notes: bool, is_owned: bool) -> Option<StreamFil
     Some(StreamFile { stream, path, inode: found.ino(), flags: flags.bits(), offset })
 }
 
-impl Supervisor {
+impl CheckpointSupervisor {
     /// `spec` has the command, and what it inherits. `from` is the checkpoint to begin with, if any.
     ///
     /// # Errors
@@ -151,7 +151,7 @@ impl Supervisor {
         mut spec: TaskSpec,
         schedule: Schedule,
         from: Option<&Checkpoint>,
-    ) -> Result<Supervisor, CheckpointError> {
+    ) -> Result<CheckpointSupervisor, CheckpointError> {
         let is_merged = stdio_here() != StdioMode::Pipes;
         let last = if is_merged { STDOUT } else { STDERR };
         spec.set_stdio(if is_merged { StdioMode::Merged } else { StdioMode::Pipes });
@@ -173,7 +173,7 @@ impl Supervisor {
         };
         let [input, output, error] =
             positions.by_stream().map(|at| ReplayLog::new(at).context("create a log"));
-        Ok(Supervisor {
+        Ok(CheckpointSupervisor {
             tasks,
             spec,
             schedule,

@@ -12,7 +12,9 @@ use admin::wire::NodeState;
 use base::NodeId;
 use clap::{Args, ValueEnum};
 use pm::client::{ForegroundOptions, TaskOutcome, foreground};
-use pm::migrate::checkpoint::{Attempt, Checkpoint, FilePolicy, Schedule, Supervisor, helper, is_shared};
+use pm::migrate::checkpoint::{
+    Attempt, Checkpoint, CheckpointSupervisor, FilePolicy, Schedule, helper, is_shared,
+};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -222,7 +224,7 @@ impl Continuation {
             owns_output,
             awaits_children: self.role.is_none(),
         };
-        let mut supervisor = Supervisor::new(
+        let mut supervisor = CheckpointSupervisor::new(
             tasks(&self.sockets)?,
             spec(&self.sockets, command)?,
             schedule,
