@@ -5,6 +5,16 @@
 //!
 //! Invariant: a node mounts a shared disk only while the record names its incarnation. That changes only after the node has
 //! unmounted the disk or was fenced.
+//!
+//! Entry points: [`start`] in `ssid`, and [`client`] for commands. This gives an export to node 2:
+//!
+//! ```no_run
+//! use exports::wire::{Move, Operation};
+//!
+//! let change = Operation::Move(Move { path: "/srv/data".into(), node: 2 });
+//! exports::client::call("/run/ssi/admin.sock".as_ref(), change)?;
+//! # Ok::<(), exports::client::Error>(())
+//! ```
 
 pub mod client;
 mod daemon;

@@ -8,6 +8,18 @@
 //! Invariants: only pages and sizes are cached beyond one system call, and a write returns after they are updated.
 //! A request that changes something runs at most once in each run of a
 //! server. A server opens only single names below the root of a tree, and follows no link.
+//!
+//! Entry points: [`process::run`] is `ssi-forward`, [`Forwarder`] is its handle in `ssid`, and [`extension`] lets `ipc`
+//! run inside it. [`NodeView`] reaches a node's namespaces from outside. This prints the forwarded mounts of a view:
+//!
+//! ```no_run
+//! # fn print(init: rustix::process::Pid) -> std::io::Result<()> {
+//! for mount in forwarder::NodeView(init).mounts()?.iter().filter(|mount| mount.kind == forwarder::MOUNT_TYPE) {
+//!     println!("{}", mount.point.display());
+//! }
+//! # Ok(())
+//! # }
+//! ```
 
 mod busy_poll;
 mod cluster_dir;
