@@ -23,6 +23,7 @@ use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags};
 use std::any::Any;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The distance between slots, which must be the same in all builds. Only the pages that a request has filled use memory.
 const SLOT_BYTES: u64 = 32 << 20;
@@ -57,6 +58,8 @@ pub(crate) struct Journal {
     warm_max: usize,
     pool: Mutex<SlotPool>,
     returned: Condvar,
+    /// [`Slot::prepare_idle_slots`] has been called.
+    is_prepared: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -80,7 +83,14 @@ impl Journal {
         assert!(buffer_bytes as u64 <= REQUEST_BYTES_MAX, "a request fits into a slot");
         let count = rustix::fs::fstat(&memory).map_err(failed)?.st_size.cast_unsigned() / SLOT_BYTES;
         let pool = Mutex::new(SlotPool { count, ..SlotPool::default() });
-        let journal = Arc::new(Journal { memory, buffer_bytes, warm_max, pool, returned: Condvar::new() });
+        let journal = Arc::new(Journal {
+            memory,
+            buffer_bytes,
+            warm_max,
+            pool,
+            returned: Condvar::new(),
+            is_prepared: false.into(),
+        });
         let left = (0..count).map(|slot| journal.map(slot)).collect::<Result<_, _>>()?;
         Ok((journal, left))
     }
@@ -246,6 +256,23 @@ impl Slot {
         attachment.clone()?.downcast().ok()
     }
 
+    /// Calls `prepare` with as many free slots as keep their memory, or until it returns false, so that it can give
+    /// each its [`Slot::attachment`] before a request needs it. This runs on a new thread, and only once for a session.
+    #[doc(hidden)]
+    pub fn prepare_idle_slots(&self, prepare: impl FnMut(&Slot) -> bool + Send + 'static) {
+        let journal = self.lease.journal.clone();
+        if journal.is_prepared.swap(true, Relaxed) {
+            return;
+        }
+        let run = move || {
+            let slots = std::iter::from_fn(|| Some(Slot::new(Arc::new(journal.lease().ok()?), 0)));
+            // All are held at once, because a returned slot would be the next to be leased.
+            drop(Vec::from_iter(slots.take(journal.warm_max).take_while(prepare)));
+        };
+        // Without the thread, each slot gets its attachment at its first use.
+        let _ = std::thread::Builder::new().name("fuse-prepare".into()).spawn(run);
+    }
+
     /// Drops the value stored by [`Slot::attachment`], and frees the slot's pages after the end of the request. For requests that stay unanswered for
     /// long.
     pub fn shrink(&self) {
@@ -312,6 +339,16 @@ mod tests {
 
     fn journal() -> Arc<Journal> {
         Journal::open(Arc::new(new_journal().unwrap()), BYTES, WARM_MAX).unwrap().0
+    }
+
+    #[test]
+    fn the_idle_slots_are_prepared_once() {
+        let (journal, (sender, prepared)) = (journal(), std::sync::mpsc::channel());
+        let (_, request) = journal.lease().unwrap().hand_on(0, 0);
+        for sender in [sender.clone(), sender] {
+            request.prepare_idle_slots(move |slot| sender.send(slot.lease.slot).is_ok());
+        }
+        assert_eq!(Vec::from_iter(prepared), Vec::from_iter(1..=WARM_MAX as u64));
     }
 
     #[test]

@@ -55,6 +55,13 @@ impl Region {
         granted.map_err(|error| Error::NoMemory(Arc::new(error)))
     }
 
+    /// Registers the memory with every RDMA device now, so that no later transfer waits for that: for keys with the
+    /// rights `remote`, or else as the local side of transfers. False if transfers do not use a device, or if one
+    /// refuses the memory.
+    pub fn register_ahead(&self, remote: Option<Rights>) -> bool {
+        self.shared.with(|engine, _| engine.register_ahead(&self.memory, self.length, remote))
+    }
+
     /// Revokes all keys of the region by incrementing its epoch. On return no peer writes into the region any more.
     pub fn revoke(&self) {
         self.shared.with(|engine, _| engine.revoke(self.id));

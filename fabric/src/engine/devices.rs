@@ -11,7 +11,7 @@ use super::{Engine, TimerEvent};
 use crate::RdmaStatus;
 use crate::provider::Provider;
 use crate::reactor::{Reactor, Token};
-use crate::region::{Memory, RailMemoryKey, RemoteKey};
+use crate::region::{Memory, RailMemoryKey, RemoteKey, Rights};
 use crate::session::{Lane, LinkId};
 use crate::setup::{AcceptResult, OpenRequest, QueuePairParams, Security};
 use crate::verbs::{Adapter, PendingConnection, VerbsLink};
@@ -116,6 +116,16 @@ impl Devices {
                 Err(error) => tracing::debug!(%error, "a region falls back from RDMA to message transfers"),
             }
         }
+    }
+
+    /// Registers memory with every adapter, for peers with these rights or else for local use. False if there is no
+    /// adapter, or one has failed.
+    pub fn register(&self, memory: &Arc<Memory>, length: usize, remote: Option<Rights>) -> bool {
+        let register = |RdmaRail { adapter, .. }: &RdmaRail| match remote {
+            Some(rights) => adapter.expose(memory, length as u64, rights).is_ok(),
+            None => adapter.local_registration(memory).is_ok(),
+        };
+        !self.rails.is_empty() && self.rails.iter().all(register)
     }
 
     /// The error of a connection setup whose RDMA test packet was not acknowledged in time.

@@ -56,6 +56,12 @@ impl Engine {
         Ok(key.turned(peer))
     }
 
+    /// See [`Region::register_ahead`](crate::Region::register_ahead).
+    pub fn register_ahead(&self, memory: &Arc<Memory>, length: usize, remote: Option<Rights>) -> bool {
+        // As in `grant`, an encrypting end gives no device access to a region.
+        self.security == Security::Authenticated && self.devices.register(memory, length, remote)
+    }
+
     /// Increments a region's epoch, which invalidates all earlier keys, including device keys.
     pub fn revoke(&mut self, id: RegionId) {
         self.regions.revoke(id);

@@ -254,7 +254,7 @@ impl Adapter {
     }
 
     /// A memory's registration for local access.
-    pub(super) fn local_registration(
+    pub(crate) fn local_registration(
         &self,
         memory: &Arc<Memory>,
     ) -> Result<Arc<AttachedRegistration>, Error> {
