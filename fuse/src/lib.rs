@@ -23,6 +23,7 @@ mod journal;
 mod mounting;
 mod notify;
 mod operation;
+mod polling;
 mod reply;
 mod retained;
 mod session;
@@ -37,6 +38,8 @@ pub use journal::{Slot, StateArea, new_journal};
 pub use mounting::{MountOptions, mount, mount_as};
 pub use notify::Notifier;
 pub use operation::{ForgetEntry, Header, Lock, Operation, SetAttr, SetTime, Timestamp};
+#[doc(hidden)]
+pub use polling::AdaptivePolling;
 pub use reply::{Attr, EntryOut, Reply, StatFs};
 pub use retained::RetainedWrite;
 pub use rustix::io::Errno;
