@@ -10,7 +10,7 @@ use fabric::region::Memory;
 use fabric::{Endpoint, Peer, Region, RemoteKey, Rights, Role};
 use parking_lot::Mutex;
 use std::ops::{Deref, DerefMut, Range};
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, mpsc};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -26,6 +26,9 @@ const BUFFER_BYTES: usize = TRANSFER_BYTES_MAX + BLOCK as usize;
 const BUFFER_OFFSET: usize = 2_048;
 /// After this timeout of a one-sided transfer, the payload is sent inside the RPC instead.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What object servers may do with the data of a write.
+const PAYLOAD_RIGHTS: Rights = Rights { read: true, write: false };
 
 /// A registered memory region that is safe to drop anywhere. A plain `Region` is not: the fabric drops sent messages while
 /// it holds the lock that unregistering takes.
@@ -57,15 +60,22 @@ impl Drop for RegisteredRegion {
 }
 
 /// A bounded set of buffers, registered on first use if there is a fabric.
+#[derive(Clone)]
 pub struct Pool {
     endpoint: Option<Endpoint>,
     idle: Arc<Mutex<Vec<Arc<RegisteredRegion>>>>,
     permits: Arc<Semaphore>,
+    has_pulled: Arc<AtomicBool>,
 }
 
 impl Pool {
     pub fn new(endpoint: Option<Endpoint>, buffers: usize) -> Pool {
-        Pool { endpoint, idle: Arc::default(), permits: Arc::new(Semaphore::new(buffers)) }
+        Pool {
+            endpoint,
+            idle: Arc::default(),
+            permits: Arc::new(Semaphore::new(buffers)),
+            has_pulled: Arc::default(),
+        }
     }
 
     /// Waits for a free buffer, which still holds the bytes of its last use.
@@ -77,6 +87,21 @@ impl Pool {
     /// A buffer, if one is free now.
     pub fn try_take(&self) -> Option<Buffer> {
         self.buffer(self.permits.clone().try_acquire_owned().ok()?)
+    }
+
+    /// Fetches a client's payload into a buffer. The first call has all buffers registered with the RDMA devices, if
+    /// there are any. Otherwise each new peak of concurrent writes would wait for another registration.
+    pub async fn pull(&self, endpoint: &Endpoint, from: &RemoteBuffer) -> Option<WritePayload> {
+        let buffer = self.take().await;
+        if !self.has_pulled.swap(true, Relaxed) && buffer.register_ahead() {
+            let pool = self.clone();
+            // All are held at once, because a returned buffer would be the next to be taken.
+            let all = move || {
+                Vec::from_iter(std::iter::from_fn(|| pool.try_take()).take_while(Buffer::register_ahead))
+            };
+            drop(tokio::task::spawn_blocking(all));
+        }
+        buffer.pull(endpoint, from).await
     }
 
     /// A payload that other servers can fetch by a one-sided read, if it is large and a buffer is free.
@@ -152,8 +177,12 @@ impl Buffer {
         }
     }
 
+    fn register_ahead(&self) -> bool {
+        matches!(self, Buffer::Pooled(pooled) if pooled.memory.region().register_ahead(None))
+    }
+
     /// Fetches a client's payload by a one-sided read.
-    pub async fn pull(mut self, endpoint: &Endpoint, from: &RemoteBuffer) -> Option<WritePayload> {
+    async fn pull(mut self, endpoint: &Endpoint, from: &RemoteBuffer) -> Option<WritePayload> {
         let Buffer::Pooled(pooled) = &mut self else { return None };
         let (memory, length) = (pooled.memory.clone(), from.length as usize);
         let (key, span) = (key_of(from)?, memory.region().part(BUFFER_OFFSET, length)?);
@@ -219,18 +248,33 @@ pub struct WritePayload {
     memory: Option<(Arc<RegisteredRegion>, u64)>,
 }
 
+/// A journal slot's region, and whether this call has registered it with an RDMA device.
+fn register_slot(endpoint: &Endpoint, slot: &fuse::Slot) -> (Option<Arc<RegisteredRegion>>, bool) {
+    let mut is_exposed = false;
+    let region = slot.attachment(|file, offset, length| {
+        let memory = Memory::in_file(file.try_clone_to_owned().ok()?, offset, length).ok()?;
+        let region = RegisteredRegion::new(endpoint, memory)?;
+        is_exposed = region.region().register_ahead(Some(PAYLOAD_RIGHTS));
+        Some(region)
+    });
+    (region, is_exposed)
+}
+
 impl WritePayload {
-    /// The data of the FUSE WRITE in `slot`. The slot is registered on its first use.
+    /// The data of the FUSE WRITE in `slot`. The slot is registered on its first use. With RDMA, the other slots
+    /// that the journal keeps are registered then too, for the reason given at [`Pool::pull`].
     pub fn in_slot(endpoint: &Endpoint, slot: &fuse::Slot, bytes: Bytes) -> WritePayload {
         if bytes.len() < ONE_SIDED_BYTES_MIN {
             return bytes.into();
         }
-        let registered = slot.attachment(|file, offset, length| {
-            RegisteredRegion::new(
-                endpoint,
-                Memory::in_file(file.try_clone_to_owned().ok()?, offset, length).ok()?,
-            )
-        });
+        let (registered, is_exposed) = register_slot(endpoint, slot);
+        if is_exposed {
+            let endpoint = endpoint.clone();
+            slot.prepare_idle_slots(move |idle| {
+                let region = register_slot(&endpoint, idle).0;
+                region.is_some_and(|region| region.region().register_ahead(Some(PAYLOAD_RIGHTS)))
+            });
+        }
         let offset = (slot.as_ref().len() - bytes.len()) as u64;
         WritePayload { bytes, memory: registered.map(|memory| (memory, offset)) }
     }
@@ -242,11 +286,7 @@ impl WritePayload {
     /// Lets object servers read the payload until the result is dropped.
     pub fn expose(&self) -> RemoteAccessGuard<'_> {
         let memory = self.memory.as_ref().map(|(memory, offset)| (&**memory, *offset));
-        RemoteAccessGuard {
-            memory,
-            rights: Rights { read: true, write: false },
-            unanswered: AtomicU32::new(0),
-        }
+        RemoteAccessGuard { memory, rights: PAYLOAD_RIGHTS, unanswered: AtomicU32::new(0) }
     }
 }
 

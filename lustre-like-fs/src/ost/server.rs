@@ -294,7 +294,7 @@ impl ObjectServer {
     ) -> Result<Option<WritePayload>, ObjectError> {
         let payload = match &request.buffer {
             None => Some(bulk.into()),
-            Some(source) => pool.take().await.pull(self.peers.endpoint(), source).await,
+            Some(source) => pool.pull(self.peers.endpoint(), source).await,
         };
         let Some(payload) = payload else { return Ok(None) };
         // The client may have been declared DOWN while this waited.
