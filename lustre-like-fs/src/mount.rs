@@ -17,7 +17,6 @@ mod moves;
 mod names;
 mod open;
 mod pending;
-mod polling;
 mod prefetch;
 mod privileges;
 mod processes;

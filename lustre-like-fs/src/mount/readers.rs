@@ -3,7 +3,7 @@
 //! One task on the daemon's runtime reads them, so that a request passes no thread boundary. While that runtime is busy
 //! with large transfers, or the task falls behind, threads of their own read too. They answer what is cached at once.
 
-use super::{Mount, polling};
+use super::Mount;
 use fuse::ReceiveOutcome;
 use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, Timespec};
@@ -54,7 +54,7 @@ impl Mount {
         let device = AsyncFd::with_interest(device, Interest::READABLE)?;
         // The journal may hold requests of the last daemon.
         let mut ready: Option<AsyncFdReadyGuard<'_, OwnedFd>> = None;
-        let (mut polling, mut backlog) = (polling::AdaptivePolling::default(), 0);
+        let (mut polling, mut backlog) = (fuse::AdaptivePolling::default(), 0);
         let has_cores = self.runtime.metrics().num_workers() > 1;
         loop {
             self.shared.requests.room().await;
