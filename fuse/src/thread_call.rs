@@ -62,15 +62,6 @@ impl ThreadCall {
     }
 }
 
-/// A known call in the form of the `syscall` file, and nothing for any other.
-impl std::fmt::Display for ThreadCall {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let ThreadCall::Known { number, arguments } = self else { return Ok(()) };
-        write!(f, "{number}")?;
-        arguments.iter().try_for_each(|argument| write!(f, " {argument:#x}"))
-    }
-}
-
 /// Finds the call in which a thread waits for a request's reply.
 ///
 /// The call shows only once the thread has gone to sleep, which can take any time on a busy machine. So the wait is

@@ -10,10 +10,9 @@ use crate::sys;
 use crate::wire::{Inode, OpenFifo, Redirect};
 use base::NodeId;
 use forwarder::extension::{ViewMount, credentials, is_dying};
-use fuse::{Attr, CallReader, EntryOut, Header, Operation, Reply, Request, ThreadCall, open_flags};
-use lustre_like_fs::mount::ipc::deliver;
+use fuse::{Attr, EntryOut, Header, Operation, Reply, Request, open_flags};
+use lustre_like_fs::mount::ipc::deliver_to_thread;
 use parking_lot::Mutex;
-use pm::loans::{FileUse, shared_mappings};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
 use std::collections::HashMap;
@@ -271,7 +270,8 @@ impl Mount {
                 {
                     // The buffer may be a shared mapping, with which another node has taken its turn meanwhile.
                     let copy = data.clone();
-                    let by_address = move || copy_to_mapped_buffer(thread, ino, offset, &copy);
+                    let by_address =
+                        move || deliver_to_thread(thread, ino, offset, &copy).map_err(|_| Errno::IO);
                     tokio::task::spawn_blocking(by_address).await.map_err(|_| Errno::IO)??;
                 }
                 Ok(Box::new(move |reply| reply.data(&data)))
@@ -330,21 +330,5 @@ fn fail(reply: Reply, thread: u32, errno: Errno) {
         }
         LOST => reply.error(Errno::IO),
         _ => reply.error(errno),
-    }
-}
-
-/// Copies the data of a thread's read into its buffer, if that is a shared mapping. Blocks.
-fn copy_to_mapped_buffer(thread: u32, ino: u64, offset: u64, data: &[u8]) -> Result<()> {
-    let task = std::path::PathBuf::from(format!("/proc/{thread}"));
-    if shared_mappings(&task).iter().all(|(_, usage)| *usage != FileUse::Writes) {
-        return Ok(());
-    }
-    match CallReader::new("/proc".as_ref(), thread).wait() {
-        call @ ThreadCall::Known { .. } => {
-            deliver(&task, &call.to_string(), ino, offset, data).ok_or(Errno::IO)
-        }
-        ThreadCall::Outside | ThreadCall::Running | ThreadCall::Gone => Ok(()),
-        // The reply might go to pages that nobody sees any more.
-        ThreadCall::Unknown => Err(Errno::IO),
     }
 }

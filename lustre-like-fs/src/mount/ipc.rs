@@ -9,7 +9,7 @@ mod hosting;
 mod synthetic;
 mod system_call;
 
-pub use super::mapped_buffers::deliver;
+pub use super::mapped_buffers::{deliver, deliver_to_thread};
 pub(super) use handover::serve_handovers;
 pub(super) use hosting::FifoState;
 

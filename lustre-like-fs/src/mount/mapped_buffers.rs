@@ -8,6 +8,7 @@ use crate::error::Error;
 use crate::unmappings::{MappedGuard, UnmappingCount};
 use base::limits::shrinkable;
 use bytes::{Buf, Bytes};
+use fuse::{CallReader, ThreadCall};
 use parking_lot::Mutex;
 use procfs_core::FromRead;
 use procfs_core::process::{MMPermissions, MemoryMaps};
@@ -95,7 +96,7 @@ impl RequestTask {
             let (call, ino, data) =
                 (processes::system_call(access, thread).await, self.header.nodeid, pieces.concat());
             let copied =
-                spawn_blocking(move || copy_by_address(&task, &call, ino, offset, &data, &ranges)).await;
+                spawn_blocking(move || copy_by_address(&task, call, ino, offset, &data, &ranges)).await;
             copied.map_err(|_| Errno::IO)?.map_err(|error| {
                 tracing::error!(ino, thread, %error, "a read into a shared mapping fails");
                 Errno::IO
@@ -113,8 +114,8 @@ pub(super) fn writable_mappings(task: &Path, is_meant: impl Fn(u64) -> bool) -> 
         .collect()
 }
 
-/// Whether a thread's system call may be reading the file `ino`. `call` is the text of its `syscall` file.
-pub(super) fn may_be_reading(task: &Path, call: &str, ino: u64) -> bool {
+/// Whether a thread's system call may be reading the file `ino`.
+pub(super) fn may_be_reading(task: &Path, call: ThreadCall, ino: u64) -> bool {
     const OTHERS: [libc::c_long; 5] = [
         libc::SYS_sendfile,
         libc::SYS_splice,
@@ -122,10 +123,7 @@ pub(super) fn may_be_reading(task: &Path, call: &str, ino: u64) -> bool {
         libc::SYS_io_submit,
         libc::SYS_io_uring_enter,
     ];
-    call.split(' ')
-        .next()
-        .and_then(|number| number.parse().ok())
-        .is_some_and(|number| OTHERS.contains(&number))
+    matches!(call, ThreadCall::Known { number, .. } if OTHERS.contains(&number))
         || ReadCall::parse(task, call).is_some_and(|read| read.ino == ino)
 }
 
@@ -140,12 +138,10 @@ struct ReadCall {
 }
 
 impl ReadCall {
-    /// `call` is the text of the thread's `syscall` file.
-    fn parse(task: &Path, call: &str) -> Option<ReadCall> {
-        let mut words = call.split_ascii_whitespace();
-        let number: libc::c_long = words.next()?.parse().ok()?;
-        let mut argument = || u64::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok();
-        let (fd, address, count, offset) = (argument()?, argument()?, argument()?, argument()?);
+    fn parse(task: &Path, call: ThreadCall) -> Option<ReadCall> {
+        let ThreadCall::Known { number, arguments: [fd, address, count, offset, ..] } = call else {
+            return None;
+        };
         let is_vectored = match number {
             libc::SYS_read | libc::SYS_pread64 => false,
             libc::SYS_readv | libc::SYS_preadv | libc::SYS_preadv2 if count <= libc::UIO_MAXIOV as u64 => {
@@ -172,21 +168,41 @@ impl ReadCall {
     }
 }
 
-/// Copies the `data` at `offset` of a file to those buffers of a thread's read that are shared mappings. `None` if that fails.
-/// Blocks, and faults pages in.
-pub fn deliver(task: &Path, call: &str, ino: u64, offset: u64, data: &[u8]) -> Option<()> {
-    copy_by_address(task, call, ino, offset, data, &writable_mappings(task, |_| true)).ok()
+/// Copies the `data` at `offset` of a file to those buffers of a thread's read that are shared mappings. Blocks, and
+/// faults pages in.
+///
+/// # Errors
+/// The data may not reach the reader, so its read must fail.
+pub fn deliver_to_thread(thread: u32, ino: u64, offset: u64, data: &[u8]) -> std::io::Result<()> {
+    let procfs = Path::new("/proc");
+    let task = procfs.join(thread.to_string());
+    match writable_mappings(&task, |_| true) {
+        mappings if mappings.is_empty() => Ok(()),
+        mappings => {
+            copy_by_address(&task, CallReader::new(procfs, thread).wait(), ino, offset, data, &mappings)
+        }
+    }
 }
 
-/// Like [`deliver`], for the mappings at these addresses. Does nothing if the thread is not in a read of this file.
+/// The released form of [`deliver_to_thread`]. `call` is the text of the thread's `syscall` file.
+pub fn deliver(task: &Path, call: &str, ino: u64, offset: u64, data: &[u8]) -> Option<()> {
+    copy_by_address(task, ThreadCall::parse(call), ino, offset, data, &writable_mappings(task, |_| true)).ok()
+}
+
+/// Like [`deliver_to_thread`], for the mappings at these addresses. Does nothing if the thread is not in a read of this file.
 fn copy_by_address(
     task: &Path,
-    call: &str,
+    call: ThreadCall,
     ino: u64,
     offset: u64,
     mut data: &[u8],
     mappings: &[Range<u64>],
 ) -> std::io::Result<()> {
+    if call == ThreadCall::Unknown && !mappings.is_empty() {
+        return Err(std::io::Error::other(
+            "the reader's system call cannot be seen, so its buffer is unknown",
+        ));
+    }
     let Some(read) = ReadCall::parse(task, call).filter(|read| read.ino == ino && read.offset <= offset)
     else {
         return Ok(());

@@ -2,7 +2,7 @@
 
 use crate::wire::Attr;
 use base::Pid;
-use fuse::ThreadStatus;
+use fuse::{CallReader, ThreadCall, ThreadStatus};
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
 use rustix::fs::{AtFlags, CWD, StatxFlags, StatxTimestamp, statx};
@@ -64,39 +64,20 @@ pub(super) async fn may_be_renaming(processes: &dyn ProcessAccess, thread: u32) 
     #[cfg(not(target_arch = "x86_64"))]
     // System call 38 is renameat.
     const RENAMES: [libc::c_long; 2] = [libc::SYS_renameat2, 38];
-    let call = system_call(processes, thread).await;
-    let number = call.split(' ').next().and_then(|number| number.parse().ok());
-    number.is_none_or(|number: libc::c_long| number < 0 || RENAMES.contains(&number))
+    match system_call(processes, thread).await {
+        ThreadCall::Known { number, .. } => RENAMES.contains(&number),
+        ThreadCall::Outside | ThreadCall::Running | ThreadCall::Gone | ThreadCall::Unknown => true,
+    }
 }
 
-/// The text of the thread's `syscall` file; empty if the thread cannot be seen.
-///
-/// The call shows only once the thread has gone to sleep for our reply, which can take any time on a busy machine. The text is
-/// "running" only if the thread goes on working, and so does not wait for the request.
-pub(super) async fn system_call(processes: &dyn ProcessAccess, thread: u32) -> String {
-    /// The thread usually only needs the processor back.
-    const YIELDS_MAX: usize = 8;
-    /// Far more processor time than the kernel needs between sending a request and sleeping, in ticks of 10 ms.
-    const TICKS_MAX: u64 = 10;
-    let (task, mut yields, mut first_ticks) = (processes.procfs().join(thread.to_string()), 0, None);
+/// The system call in which the thread waits for our reply.
+pub(super) async fn system_call(processes: &dyn ProcessAccess, thread: u32) -> ThreadCall {
+    let mut reader = CallReader::new(&processes.procfs(), thread);
     loop {
-        let call = std::fs::read_to_string(task.join("syscall")).unwrap_or_default();
-        if !call.starts_with("running") {
-            return call;
+        match reader.poll() {
+            Some(call) => return call,
+            None => tokio::time::sleep(CallReader::RETRY_DELAY).await,
         }
-        if yields < YIELDS_MAX {
-            yields += 1;
-            std::thread::yield_now();
-            continue;
-        }
-        let Ok(stat) = Stat::from_file(task.join(format!("task/{thread}/stat"))) else {
-            return String::new();
-        };
-        let ticks = stat.utime + stat.stime;
-        if ticks >= *first_ticks.get_or_insert(ticks) + TICKS_MAX {
-            return call;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
 }
 

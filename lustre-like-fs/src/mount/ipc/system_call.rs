@@ -1,6 +1,7 @@
 //! Which system call a request belongs to.
 
 use crate::mount::{ProcessAccess, processes};
+use fuse::ThreadCall;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SystemCall {
@@ -19,15 +20,17 @@ impl SystemCall {
         if thread == 0 {
             return SystemCall::Other;
         }
-        SystemCall::parse(&processes::system_call(processes, thread).await).unwrap_or(SystemCall::Unknown)
+        SystemCall::classify(processes::system_call(processes, thread).await).unwrap_or(SystemCall::Unknown)
     }
 
-    fn parse(text: &str) -> Option<SystemCall> {
-        let mut words = text.split_ascii_whitespace();
-        let number = words.next()?.parse().ok()?;
-        let mut open = |flags_at| {
-            let flags = u64::from_str_radix(words.nth(flags_at)?.strip_prefix("0x")?, 16).ok()?;
-            Some(match flags as i32 & (libc::O_PATH | libc::O_NOFOLLOW) {
+    fn classify(call: ThreadCall) -> Option<SystemCall> {
+        let (number, arguments) = match call {
+            ThreadCall::Known { number, arguments } => (number, arguments),
+            ThreadCall::Outside => return Some(SystemCall::Other),
+            ThreadCall::Running | ThreadCall::Gone | ThreadCall::Unknown => return None,
+        };
+        let open = |flags_at: usize| {
+            Some(match arguments[flags_at] as i32 & (libc::O_PATH | libc::O_NOFOLLOW) {
                 0 => SystemCall::Open,
                 libc::O_NOFOLLOW => SystemCall::OpenNoLink,
                 _ => SystemCall::Other,
@@ -64,8 +67,8 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn every_open_counts_except_of_a_path(flags: i32, other: u64) {
-            let text = format!("{} {other:#x} {other:#x} {flags:#x} {other:#x}\n", libc::SYS_openat);
-            assert_eq!(SystemCall::parse(&text).is_some_and(SystemCall::is_open), flags & libc::O_PATH == 0);
+            let text = format!("{} {other:#x} {other:#x} {flags:#x} {other:#x} 0x0 0x0\n", libc::SYS_openat);
+            assert_eq!(SystemCall::classify(ThreadCall::parse(&text)).is_some_and(SystemCall::is_open), flags & libc::O_PATH == 0);
         }
     }
 }

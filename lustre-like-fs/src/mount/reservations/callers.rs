@@ -4,6 +4,7 @@ use crate::mount::mapped_buffers::{may_be_reading, writable_mappings};
 use crate::mount::{RequestTask, processes};
 use crate::rpc::WRITING_HANDLE;
 use base::limits::shrinkable;
+use fuse::ThreadCall;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -18,8 +19,7 @@ impl RequestTask {
         const CALLS: [libc::c_long; 5] =
             [libc::SYS_mmap, libc::SYS_mremap, libc::SYS_mlock, libc::SYS_mlock2, libc::SYS_mlockall];
         let call = processes::system_call(&*self.mount.processes, self.header.pid).await;
-        let number = call.split(' ').next().and_then(|number| number.parse().ok());
-        number.is_some_and(|number| CALLS.contains(&number))
+        matches!(call, ThreadCall::Known { number, .. } if CALLS.contains(&number))
     }
 
     /// Whether the caller is in a system call that reads the file, or is outside the mount's pid namespace.
@@ -32,7 +32,8 @@ impl RequestTask {
         let (access, thread) = (&*self.mount.processes, self.header.pid);
         let (task, call) =
             (access.procfs().join(thread.to_string()), processes::system_call(access, thread).await);
-        (!call.is_empty()).then(|| may_be_reading(&task, &call, self.header.nodeid))
+        (!matches!(call, ThreadCall::Gone | ThreadCall::Unknown))
+            .then(|| may_be_reading(&task, call, self.header.nodeid))
     }
 
     /// False if the caller cannot store into the file through a mapping, is reading the file, or cannot be seen.
