@@ -3,6 +3,7 @@
 mod call;
 pub mod caller;
 mod channel;
+mod effect;
 mod files;
 mod inodes;
 mod mappings;

@@ -1,6 +1,7 @@
 //! The owner's side: admits requests, runs each once on a thread, and takes trees over.
 
 mod attributes;
+mod clients;
 mod coherence;
 mod credentials;
 mod devices;
@@ -23,6 +24,7 @@ use crate::peers::Peers;
 use crate::wire::{FileState, Invalidation, Outcome, Purpose, Reply, Request, RunId, TreeId};
 use base::NodeId;
 use bytes::Bytes;
+use clients::Clients;
 use fabric::Priority;
 use fuse::{Errno, Operation};
 use futures_util::future::join_all;
@@ -50,11 +52,6 @@ const INTERRUPT_INTERVAL: Duration = Duration::from_millis(2);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After this silence, the server checks that a client with open files still runs.
-fn client_silence_max() -> Duration {
-    base::limits::shrinkable(Duration::from_secs(3), Duration::ZERO)
-}
-
 /// A numbered request, from its arrival to its acknowledgement.
 #[derive(Default)]
 struct Execution {
@@ -73,25 +70,13 @@ impl Execution {
     }
 }
 
-struct Client {
-    node: NodeId,
-    heard: Instant,
-    executions: HashMap<u64, Arc<Execution>>,
-}
-
-impl Client {
-    fn new(node: NodeId) -> Client {
-        Client { node, heard: Instant::now(), executions: HashMap::new() }
-    }
-}
-
 pub struct Server {
     peers: Arc<Peers>,
     /// `None` for a tree whose requests fail.
     trees: Mutex<HashMap<TreeId, Option<Arc<Tree>>>>,
     /// Held while a tree is taken over or released: a restarted `ssid` repeats its order.
     changes: Mutex<HashMap<TreeId, Arc<tokio::sync::Mutex<()>>>>,
-    clients: Mutex<HashMap<RunId, Client>>,
+    clients: Mutex<Clients<Arc<Execution>>>,
     device_waits: Semaphore,
     mappings: mappings::Mappings,
 }
@@ -154,7 +139,7 @@ impl Server {
             request.file = 0;
             while let Ok(reply) = self.peers.deliver(&link, &mut request, &Bytes::new(), Priority::Lock).await
             {
-                self.clients.lock().entry(link.run).or_insert_with(|| Client::new(node));
+                self.clients.lock().hear(link.run, node, true, Instant::now());
                 let Some(last) = reply.files.last() else { return files };
                 request.file = last.file;
                 files.extend(reply.files.into_iter().map(|file| (link.run, file)));
@@ -183,12 +168,9 @@ impl Server {
         let is_member = self.peers.map.borrow().live(from).is_some();
         let execution = {
             let mut clients = self.clients.lock();
-            if !is_member && !clients.contains_key(&job.client()) {
+            let Some(client) = clients.hear(job.client(), from, is_member, Instant::now()) else {
                 return Reply::of(Outcome::NotServed);
-            }
-            let client = clients.entry(job.client()).or_insert_with(|| Client::new(from));
-            client.heard = Instant::now();
-            job.request.acknowledged.iter().for_each(|number| _ = client.executions.remove(number));
+            };
             let start = || {
                 let (server, job, execution) = (self.clone(), job.clone(), Arc::<Execution>::default());
                 let own = execution.clone();
@@ -197,8 +179,7 @@ impl Server {
                 });
                 execution
             };
-            (job.request.number != 0)
-                .then(|| client.executions.entry(job.request.number).or_insert_with(start).clone())
+            client.execution(job.request.number, &job.request.acknowledged, start)
         };
         let Some(execution) = execution else { return self.execute(job, None).await };
         if job.request.is_interrupted {
@@ -252,7 +233,7 @@ impl Server {
         self.mappings.after(&tree, &job, result.as_ref().ok().map(|done| &done.0));
         result.map_or_else(Reply::failed, |(reply, outdated)| {
             let address =
-                |(run, each)| Some(Invalidation { node: self.clients.lock().get(&run)?.node.0, ..each });
+                |(run, each)| Some(Invalidation { node: self.clients.lock().node_of(run)?.0, ..each });
             Reply { outdated: outdated.into_iter().filter_map(address).collect(), ..reply }
         })
     }
@@ -266,14 +247,13 @@ impl Server {
             let trees: Vec<_> = self.trees.lock().values().flatten().cloned().collect();
             let users: HashSet<RunId> = trees.iter().flat_map(|tree| tree.clients()).collect();
             let mut clients = self.clients.lock();
-            for (&run, client) in clients.iter_mut() {
-                let is_down = map.borrow().live(client.node).is_none();
-                if is_down || (users.contains(&run) && client.heard.elapsed() > client_silence_max()) {
-                    client.heard = Instant::now();
-                    tokio::spawn(self.clone().check_client(run, client.node, is_down));
-                }
+            let is_down = |node| map.borrow().live(node).is_none();
+            for (run, node, is_down) in
+                clients.take_suspects(Instant::now(), is_down, |run| users.contains(&run))
+            {
+                tokio::spawn(self.clone().check_client(run, node, is_down));
             }
-            let ended: Vec<_> = users.into_iter().filter(|run| !clients.contains_key(run)).collect();
+            let ended: Vec<_> = users.into_iter().filter(|run| !clients.contains(*run)).collect();
             for tree in trees {
                 let ended = ended.clone();
                 spawn_blocking(move || tree.sweep(&ended));
@@ -283,10 +263,10 @@ impl Server {
 
     async fn check_client(self: Arc<Self>, run: RunId, node: NodeId, is_down: bool) {
         if is_down || self.peers.locate(node, false).await.is_some_and(|now| now.run != run.0) {
-            let Some(client) = self.clients.lock().remove(&run) else { return };
+            let Some(executions) = self.clients.lock().remove(run) else { return };
             // Wakes the sweep.
             self.peers.map.send_modify(|_| ());
-            join_all(client.executions.into_values().map(Execution::interrupt)).await;
+            join_all(executions.into_iter().map(Execution::interrupt)).await;
         }
     }
 }

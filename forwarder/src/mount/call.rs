@@ -1,20 +1,18 @@
 //! Takes one request to whichever node serves its inode.
 
 use super::Mount;
+use super::effect::Effect;
 use super::inodes::RemoteInode;
 use crate::peers::{Link, Lost, RETRY_DELAY};
-use crate::wire::{Handle, Invalidation, Outcome, Reply, Request};
+use crate::wire::{Handle, Invalidation, Reply, Request};
 use base::NodeId;
 use bytes::Bytes;
 use fabric::Priority;
 use fuse::{Errno, Header};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 
-/// An owner that has been silent for longer is pinged before an [`Effect::Once`], which then need not fail if the owner is lost.
-const SILENCE_MAX: Duration = Duration::from_millis(2);
 /// Longer requests go with the bulk data.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 
@@ -24,17 +22,6 @@ pub enum CallerState {
     Signalled,
     /// It was killed, and the kernel has its answer.
     Gone,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
-    None,
-    /// The next owner may repeat it.
-    Repeatable,
-    /// Repeatable, and needed even if the caller is gone.
-    CleanUp,
-    /// It fails with EIO if the owner is lost meanwhile.
-    Once,
 }
 
 pub struct Call {
@@ -101,11 +88,7 @@ impl Call {
             let mut link = peers.link(owner, true).await;
             match &link {
                 None if !has_standby => return Err(Errno::IO),
-                Some(silent)
-                    if has_standby
-                        && effect == Effect::Once
-                        && silent.heard.lock().elapsed() > SILENCE_MAX =>
-                {
+                Some(silent) if effect.needs_ping(has_standby, silent.heard.lock().elapsed()) => {
                     let is_there = peers.ping(silent, *tree).await;
                     link = link.filter(|_| is_there);
                 }
@@ -116,17 +99,11 @@ impl Call {
             }
             if let Some(link) = link {
                 request.number = if effect == Effect::None { 0 } else { peers.next_number() };
-                match self.deliver(&link, &mut request).await {
-                    Ok(reply) if reply.outcome() == Outcome::NotServed => {}
-                    Ok(reply @ Reply { errno: 0, .. }) => {
-                        if !reply.outdated.is_empty() {
-                            *self.outdated.lock() = Some((reply.inode.clone(), reply.outdated.clone()));
-                        }
-                        return Ok(reply);
+                if let Some(result) = effect.conclude(self.deliver(&link, &mut request).await) {
+                    if let Some(reply) = result.as_ref().ok().filter(|reply| !reply.outdated.is_empty()) {
+                        *self.outdated.lock() = Some((reply.inode.clone(), reply.outdated.clone()));
                     }
-                    Ok(Reply { errno: errno @ 1..512, .. }) => return Err(Errno::from_raw_os_error(errno)),
-                    Err(Lost) if effect != Effect::Once => {}
-                    _ => return Err(Errno::IO),
+                    return result;
                 }
             }
             drop(flying);

@@ -1,7 +1,8 @@
 //! What the client adds to each operation, and what it keeps of the reply.
 
 use super::RecentReply;
-use super::call::{Call, CallerState, Effect};
+use super::call::{Call, CallerState};
+use super::effect::Effect;
 use super::inodes::RemoteInode;
 use crate::ioctls::{Argument, Ioctl};
 use crate::wire::{FileState, HeldLock, Reply, Request, fuse_message};

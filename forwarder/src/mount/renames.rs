@@ -3,7 +3,8 @@
 //!
 //! Only a rename makes two lookups in a row: every other one follows a permission check of its directory.
 
-use super::call::{Call, Effect};
+use super::call::Call;
+use super::effect::Effect;
 use super::inodes::RemoteInode;
 use crate::wire::{Handle, Request, fuse_message};
 use fuse::{Errno, abi};

@@ -235,7 +235,7 @@ impl Server {
         if known.is_some() || !job.request.is_mapped {
             return Ok(known);
         }
-        let node = self.clients.lock().get(&job.client()).ok_or(Errno::IO)?.node;
+        let node = self.clients.lock().node_of(job.client()).ok_or(Errno::IO)?;
         let (header, _) = abi::InHeader::read_from_prefix(&job.message).map_err(|_| Errno::PROTO)?;
         let recall = Request {
             purpose: Purpose::Recall.into(),
