@@ -3,7 +3,7 @@
 use super::{Error, ErrorContext};
 use crate::procfs::LOCAL_PROC;
 use crate::procfs::stat::StatFields;
-use crate::wire::process_image::Credentials;
+use crate::wire::process_image::ThreadCredentials;
 use base::status::StatusFile;
 use std::fs::File;
 use std::io::Read;
@@ -51,7 +51,7 @@ impl Process {
         self.text("status").map(StatusFile)
     }
 
-    pub fn credentials(self) -> Result<Credentials, Error> {
+    pub fn credentials(self) -> Result<ThreadCredentials, Error> {
         Ok(credentials_in(&self.status()?))
     }
 
@@ -104,10 +104,10 @@ fn numbers_in(directory: PathBuf) -> std::io::Result<Vec<u32>> {
 }
 
 /// The credentials in a `status` file.
-pub fn credentials_in(status: &StatusFile) -> Credentials {
+pub fn credentials_in(status: &StatusFile) -> ThreadCredentials {
     let ids = |name| status.ids(name).collect();
     let sets = ["CapEff", "CapPrm", "CapInh", "CapBnd", "CapAmb"];
-    Credentials {
+    ThreadCredentials {
         uids: ids("Uid"),
         gids: ids("Gid"),
         groups: ids("Groups"),

@@ -207,7 +207,7 @@ pub struct Timer {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Credentials {
+pub struct ThreadCredentials {
     /// Real, effective, saved and filesystem id.
     #[prost(uint32, repeated, tag = "1")]
     pub uids: Vec<u32>,
@@ -251,7 +251,7 @@ pub struct Image {
     #[prost(message, repeated, tag = "10")]
     pub timers: Vec<Timer>,
     #[prost(message, optional, tag = "11")]
-    pub credentials: Option<Credentials>,
+    pub credentials: Option<ThreadCredentials>,
     #[prost(message, repeated, tag = "12")]
     pub limits: Vec<ResourceLimit>,
     #[prost(message, optional, tag = "13")]

@@ -18,7 +18,7 @@ use crate::pid_space::clock;
 use crate::sys::{inject, ptrace};
 use crate::wire::ProcessClocks;
 use crate::wire::migration::DeviceMap;
-use crate::wire::process_image::{Credentials, DescriptionKind, Image, Thread};
+use crate::wire::process_image::{DescriptionKind, Image, Thread, ThreadCredentials};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 const THREAD_FLAGS: i32 = libc::CLONE_VM
@@ -266,8 +266,8 @@ fn set_schedule(calls: &mut SyscallBatch, thread: &Thread) {
 
 pub fn set_credentials(
     calls: &mut SyscallBatch,
-    wanted: &Credentials,
-    current: &Credentials,
+    wanted: &ThreadCredentials,
+    current: &ThreadCredentials,
     keeps_capabilities: bool,
 ) {
     let prctl = |calls: &mut SyscallBatch, option: i32, arguments: [u64; 2]| {
@@ -313,7 +313,7 @@ pub fn set_credentials(
 
 /// The first credential in which a restored thread differs. This node may confine it further, by a smaller bounding set or by
 /// `no_new_privs`.
-fn difference(wanted: &Credentials, found: &Credentials) -> Option<&'static str> {
+fn difference(wanted: &ThreadCredentials, found: &ThreadCredentials) -> Option<&'static str> {
     const BOUNDING: usize = 3;
     let mut allowed = wanted.capabilities.clone();
     allowed[BOUNDING] &= found.capabilities[BOUNDING];
@@ -408,14 +408,14 @@ mod tests {
 
     #[test]
     fn a_restored_thread_may_differ_only_by_being_more_confined() {
-        let wanted = Credentials {
+        let wanted = ThreadCredentials {
             uids: vec![7; 4],
             gids: vec![8; 4],
             groups: vec![5, 6],
             capabilities: vec![1, 1, 0, 0b111, 0],
             no_new_privs: true,
         };
-        let after = |change: &dyn Fn(&mut Credentials)| {
+        let after = |change: &dyn Fn(&mut ThreadCredentials)| {
             let mut found = wanted.clone();
             change(&mut found);
             difference(&wanted, &found)

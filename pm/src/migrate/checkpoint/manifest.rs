@@ -168,7 +168,7 @@ impl Manifest {
 #[cfg(any(test, fuzzing))]
 pub(super) mod tests {
     use super::*;
-    use crate::wire::process_image::{Credentials, Descriptor, FileDescription, Thread};
+    use crate::wire::process_image::{Descriptor, FileDescription, Thread, ThreadCredentials};
 
     pub fn sample() -> Manifest {
         let mapping = |start, end| Mapping { start, end, ..Mapping::default() };
@@ -177,7 +177,7 @@ pub(super) mod tests {
             threads: vec![Thread { id: 40_000, ..Thread::default() }],
             descriptions: vec![FileDescription::default()],
             descriptors: vec![Descriptor { number: 3, ..Descriptor::default() }],
-            credentials: Some(Credentials {
+            credentials: Some(ThreadCredentials {
                 uids: vec![7; 4],
                 capabilities: vec![0; 5],
                 ..Default::default()

@@ -11,7 +11,7 @@ use crate::image::tracee::Tracee;
 use crate::image::{Error, ErrorContext, refuse_if_any};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, limits};
-use crate::wire::process_image::{Credentials, Image, Mapping};
+use crate::wire::process_image::{Image, Mapping, ThreadCredentials};
 use crate::wire::ranges::Range;
 use crate::wire::{ProcessClocks, ranges};
 use base::status::StatusFile;
@@ -129,7 +129,7 @@ fn confine(image: &mut Image) -> Result<(), Error> {
         // Only root can shrink this set.
         capabilities[BOUNDING] = own.capabilities[BOUNDING];
     }
-    image.credentials = Some(Credentials { capabilities, no_new_privs: saved.no_new_privs, ..own });
+    image.credentials = Some(ThreadCredentials { capabilities, no_new_privs: saved.no_new_privs, ..own });
     for (saved, own) in image.limits.iter_mut().zip(limits::in_text(&Process::own().text("limits")?)) {
         if MARKS.contains(&own.resource) {
             *saved = own;
