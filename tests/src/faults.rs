@@ -238,18 +238,22 @@ impl Cluster {
         // Replace the metadata store's reserve file first, or the store would delete it to free space.
         let store = self.node_dir(k).join("mdt").display().to_string();
         self.inside_ok(None, &format!("test ! -d {store} || ln -sf /dev/null {store}/reserve"));
+        // A second name keeps the blocks of a file that the filesystem's servers delete later, so the disk stays full.
+        let dir = self.node_dir(k).display().to_string();
         let fill = format!(
-            "dd if=/dev/zero of={filler} bs=4k 2>/dev/null; dd if=/dev/zero bs=1 count=4096 2>/dev/null >> {filler}; df --output=avail -k $(dirname {filler}) | tail -1"
+            "cd {dir}; cp -al -t $(mktemp -d {filler}.links.XXXXXX) mdt ost 2>/dev/null; \
+             dd if=/dev/zero bs=4k 2>/dev/null >> {filler}; \
+             dd if=/dev/zero bs=1 count=4096 2>/dev/null >> {filler}; df --output=avail -k . | tail -1"
         );
-        assert_eq!(self.inside_ok(None, &fill).trim(), "0");
+        wait_until("the disk is full", Duration::from_secs(30), || self.inside_ok(None, &fill).trim() == "0");
     }
 
-    /// Removes the file that [`Cluster::fill_disk`] wrote.
+    /// Removes the files that [`Cluster::fill_disk`] made.
     ///
     /// # Panics
-    /// If it is not there.
+    /// If they are not there.
     pub fn make_room(&self, k: u32) {
-        self.inside_ok(None, &format!("rm {}", self.node_dir(k).join("filler").display()));
+        self.inside_ok(None, &format!("rm -r {}*", self.node_dir(k).join("filler").display()));
     }
 
     /// Wipes a dead node's state directory, joins it again under its name through node `seed`, and starts it.

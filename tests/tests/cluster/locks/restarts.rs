@@ -100,9 +100,14 @@ fn a_lock_that_a_restart_would_lose_is_refused_and_one_that_is_lost_is_said_to_b
     let network = cluster.network(3);
     cluster.onto_small_disk(&network, 4_096, WAIT_LIMIT);
     wait_until("node 3 is back", WAIT_LIMIT, || cluster.on(3, &["ssi", "lock", "left"]).code == 0);
-    cluster.fill_disk(3);
-    let ran = cluster.on(3, &["ssi", "lock", "x", "echo", "runs"]);
-    assert!(ran.code == 71 && ran.err.contains("check the free space") && ran.out.is_empty(), "{ran:?}");
+    // The node has just started, and may still replace a file of its own and so free a block.
+    wait_until("a lock is refused", WAIT_LIMIT, || {
+        cluster.fill_disk(3);
+        let ran = cluster.on(3, &["ssi", "lock", "x", "echo", "runs"]);
+        let refused = ran.code == 71 && ran.err.contains("check the free space") && ran.out.is_empty();
+        assert!(refused || (ran.code == 0 && ran.out == "runs\n"), "{ran:?}");
+        refused
+    });
     assert_eq!(cluster.on(3, &["ssi", "lock", "-u", "left"]).code, 0, "to drop one needs no room");
     cluster.make_room(3);
     assert_eq!(cluster.on(3, &["ssi", "lock", "x", "true"]).code, 0);
