@@ -8,6 +8,7 @@ pub(crate) mod upkeep;
 
 use crate::error::Error;
 use fjall::Readable;
+use fjall::config::PartitioningPolicy;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::Path;
@@ -18,6 +19,9 @@ use upkeep::WriteActivity;
 pub use crate::compat::mds_store::*;
 
 pub(crate) const CACHE_BYTES_DEFAULT: u64 = 32 << 20;
+/// fjall's first worker only flushes, and spins while a compaction waits for one of the others. With its default of one
+/// for each core, that costs a small machine a whole core during each compaction.
+const WORKER_THREADS: usize = 4;
 
 /// The records to write (`Some`) and to remove (`None`) together.
 pub type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -87,6 +91,14 @@ pub struct SyncHandle {
     database: fjall::Database,
 }
 
+/// Filters and indexes are read in blocks of 4 KiB. Whole ones have megabytes, so that a lookup would read all of one
+/// again once they outgrow the cache. A database keeps the options that it was created with.
+fn keyspace_options() -> fjall::KeyspaceCreateOptions {
+    fjall::KeyspaceCreateOptions::default()
+        .filter_block_partitioning_policy(PartitioningPolicy::all(true))
+        .index_block_partitioning_policy(PartitioningPolicy::all(true))
+}
+
 impl DiskStore {
     /// Opens (or makes) the database in `directory`. Batches that a power cut has torn are dropped, with all later ones.
     ///
@@ -99,8 +111,11 @@ impl DiskStore {
     /// As [`DiskStore::open`], with a cache of this size for the blocks of its tables.
     pub(crate) fn open_with_cache(directory: &Path, cache_bytes: u64) -> Result<DiskStore, Error> {
         journal::prepare(directory)?;
-        let database = fjall::Database::builder(directory).cache_size(cache_bytes).open()?;
-        let rows = database.keyspace("metadata", fjall::KeyspaceCreateOptions::default)?;
+        let database = fjall::Database::builder(directory)
+            .cache_size(cache_bytes)
+            .worker_threads(WORKER_THREADS)
+            .open()?;
+        let rows = database.keyspace("metadata", keyspace_options)?;
         Ok(DiskStore { database, rows, activity: Arc::default() })
     }
 
