@@ -10,7 +10,7 @@
 
 use crate::layout::{Layout, STRIPE_BYTES_DEFAULT, StripePattern};
 use crate::racks::Racks;
-use crate::rpc::ObjectId;
+use crate::rpc::{ObjectId, ObjectMap};
 use crate::store_number::StoreNumber;
 use crate::wire::DiskSpace;
 use base::NodeId;
@@ -207,6 +207,27 @@ impl Topology {
         stores
     }
 
+    /// As [`Topology::copies`], for a file with this `map`. Where the user has chosen the nodes, each further copy goes to
+    /// the next node that the racks allow.
+    pub fn copies_in(
+        &self,
+        object: ObjectId,
+        layout: &Layout,
+        map: &ObjectMap,
+        count: usize,
+    ) -> Vec<StoreNumber> {
+        let mut stores = self.copies(object, layout, if map.has_chosen_nodes { 1 } else { count });
+        while let Some(last) =
+            stores.last().map(|store| store.node()).filter(|_| map.has_chosen_nodes && stores.len() < count)
+        {
+            let nodes = self.best(&stores, |_| true).0.into_iter().map(|arc| arc.store().node());
+            let next = nodes.min_by_key(|node| (*node < last, *node));
+            let Some(store) = self.place(object, &stores, |store| Some(store.node()) == next) else { break };
+            stores.push(store);
+        }
+        stores
+    }
+
     /// The store for one more copy of an object, among those that the caller `admits`. It is on none of the nodes of
     /// the `others`, and shares a rack with as few of them as possible.
     pub fn place(
@@ -326,6 +347,18 @@ mod tests {
         let pairs =
             (0..1_000).flat_map(|ino| file(&site, ino, 2)).filter(|stores| stores[0] == StoreNumber(1));
         assert_eq!(BTreeSet::from_iter(pairs.map(|stores| stores[1])).len(), 16);
+    }
+
+    #[test]
+    fn copies_follow_a_chosen_node() {
+        let topology = Topology::of_nodes((1..=5).map(NodeId), Racks::default());
+        let map = ObjectMap { has_chosen_nodes: true, ..ObjectMap::default() };
+        for ino in 0..20 {
+            let layout =
+                topology.layout(ino, &StripePattern { stripe_size: 0, stripe_count: 1, start: 4 }).unwrap();
+            let copies = topology.copies_in(ObjectId { ino, stripe: 0 }, &layout, &map, 3);
+            assert_eq!(copies, [4, 5, 1].map(StoreNumber));
+        }
     }
 
     #[test]

@@ -163,8 +163,14 @@ impl CacheState {
     }
 
     /// The stores that an object would get if it were assigned now. `copies` is the file's own number, or 0.
-    pub fn stores_for(&self, object: rpc::ObjectId, layout: &crate::Layout, copies: u32) -> Vec<StoreNumber> {
-        self.topology.copies(object, layout, if copies == 0 { self.copies } else { copies } as usize)
+    pub fn stores_for(
+        &self,
+        object: rpc::ObjectId,
+        layout: &crate::Layout,
+        map: &rpc::ObjectMap,
+        copies: u32,
+    ) -> Vec<StoreNumber> {
+        self.topology.copies_in(object, layout, map, if copies == 0 { self.copies } else { copies } as usize)
     }
 
     pub fn execute(&mut self, now: RequestTime, call: &MetadataCall) -> CacheAttempt {

@@ -479,6 +479,9 @@ pub struct ObjectMap {
     pub stale: bool,
     #[prost(message, required, tag = "4")]
     pub inline: InlineData,
+    /// The user has chosen the node of the first stripe, so each further copy goes to the next node.
+    #[prost(bool, tag = "5")]
+    pub has_chosen_nodes: bool,
 }
 
 /// The bytes at the start of a file that are stored with its inode.

@@ -117,7 +117,8 @@ impl<S: Store> MetadataTransaction<'_, S> {
                     return Err(Errno::INVAL.into());
                 }
                 inode.layout = Some(self.topology.layout(ino, pattern).ok_or(Errno::NOTCONN)?);
-                inode.objects = Some(ObjectMap::default());
+                inode.objects =
+                    Some(ObjectMap { has_chosen_nodes: pattern.start != 0, ..ObjectMap::default() });
             }
             _ => {}
         }

@@ -45,7 +45,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
         if map.get(stripe).is_some() {
             return Ok(());
         }
-        let stores = self.topology.copies(ObjectId { ino: inode.ino, stripe }, layout, copies);
+        let stores = self.topology.copies_in(ObjectId { ino: inode.ino, stripe }, layout, map, copies);
         let (primary, replicas) = stores.split_first().ok_or(Errno::NOTCONN)?;
         layout.osts[stripe as usize] = primary.0;
         let replicas = replicas.iter().map(|store| store.0).collect();
