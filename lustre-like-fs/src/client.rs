@@ -8,10 +8,12 @@ mod admin;
 pub mod attributes;
 mod file;
 pub(crate) mod locks;
+pub(crate) mod paths;
 mod privileges;
 mod quota;
 mod read;
 pub mod stripes;
+pub(crate) mod trash;
 mod unsynced;
 mod write;
 

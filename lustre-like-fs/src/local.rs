@@ -1,9 +1,12 @@
-//! The service `files` of the data daemon's socket: one request and one response for each connection.
+//! The service `files` of the data daemon's socket: one request for each connection, and one response, or several
+//! of which all but the last are partial.
 
 #![allow(missing_docs, reason = "only the `ssi` command uses it")]
 
 mod server;
+mod trash;
 
+pub use crate::client::trash::{RemovedFile, RestoreOrder, RestoreReport};
 pub use crate::rpc::{NodeList, StorageChanges, StoreSpace, StoresCall, StoresRequest, StoresSurvey};
 pub use crate::store_number::{DiskNumber, StoreNumber};
 pub use crate::topology::calculate_imbalance;
@@ -20,7 +23,10 @@ pub const SERVICE: &str = "files";
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24")]
+    #[prost(
+        oneof = "Call",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29"
+    )]
     pub call: Option<Call>,
 }
 
@@ -75,6 +81,20 @@ pub enum Call {
     /// As `Health`, without the sole copies.
     #[prost(uint64, tag = "24")]
     Verdict(u64),
+    #[prost(message, tag = "25")]
+    TrashRetention(()),
+    /// In seconds; 0 turns the trash off.
+    #[prost(uint64, tag = "26")]
+    SetTrashRetention(u64),
+    /// The caller's entries of the trash at or below this path, in partial responses.
+    #[prost(bytes, tag = "27")]
+    ListTrash(Vec<u8>),
+    /// As `ListTrash`, and discards them.
+    #[prost(bytes, tag = "28")]
+    EmptyTrash(Vec<u8>),
+    /// Partial responses tell the progress.
+    #[prost(message, tag = "29")]
+    Restore(RestoreOrder),
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -175,6 +195,15 @@ pub struct Response {
     pub quotas: Vec<Quota>,
     #[prost(message, repeated, tag = "109")]
     pub spaces: Vec<StoreSpace>,
+    /// Another response follows.
+    #[prost(bool, tag = "110")]
+    pub is_partial: bool,
+    #[prost(uint64, tag = "111")]
+    pub trash_retention_s: u64,
+    #[prost(message, repeated, tag = "112")]
+    pub removed: Vec<RemovedFile>,
+    #[prost(message, required, tag = "113")]
+    pub restored: RestoreReport,
 }
 
 /// This node's object server traffic ([`crate::TrafficCounters`]) and cache counters ([`crate::CacheStats`]).
@@ -225,15 +254,35 @@ pub enum CallError {
 
 /// Blocks until the response arrives, or for at most `timeout`.
 pub fn call(socket: &Path, call: Call, timeout: Option<Duration>) -> Result<Response, CallError> {
-    let exchange = || {
-        let mut client = base::Client::open(socket, SERVICE)?;
-        client.set_timeout(timeout)?;
-        client.call::<Response>(&Request { call: Some(call) })
-    };
-    let response = exchange().map_err(|source| CallError::Unreachable { socket: socket.into(), source })?;
-    if response.error.is_empty() {
-        Ok(response)
-    } else {
-        Err(CallError::Failed { message: response.error, errno: response.errno })
+    Responses::to(socket, call, timeout)?.receive()
+}
+
+/// The responses to one request.
+pub struct Responses {
+    client: base::Client,
+    socket: PathBuf,
+}
+
+impl Responses {
+    /// Sends the request. The `timeout` applies to each response.
+    pub fn to(socket: &Path, call: Call, timeout: Option<Duration>) -> Result<Responses, CallError> {
+        let send = || {
+            let mut client = base::Client::open(socket, SERVICE)?;
+            client.set_timeout(timeout)?;
+            client.send(&Request { call: Some(call) }).map(|()| client)
+        };
+        let client = send().map_err(|source| CallError::Unreachable { socket: socket.into(), source })?;
+        Ok(Responses { client, socket: socket.into() })
+    }
+
+    /// Blocks until the next response arrives.
+    pub fn receive(&mut self) -> Result<Response, CallError> {
+        let unreachable = |source| CallError::Unreachable { socket: self.socket.clone(), source };
+        let response: Response = self.client.receive().map_err(unreachable)?;
+        if response.error.is_empty() {
+            Ok(response)
+        } else {
+            Err(CallError::Failed { message: response.error, errno: response.errno })
+        }
     }
 }

@@ -35,6 +35,7 @@ pub mod store;
 mod stores;
 mod survey;
 mod throttle;
+mod trash;
 mod upgrade;
 mod wait_queue;
 mod waiters;
@@ -53,6 +54,7 @@ pub(crate) mod ops {
     mod remove;
     pub mod rename;
     mod spare;
+    pub mod trash;
     mod xattr;
 }
 

@@ -215,6 +215,7 @@ impl Peers {
                 | MetadataCall::MakeRoom(_)
                 | MetadataCall::Rebalance(_)
                 | MetadataCall::Quota(_)
+                | MetadataCall::Trash(_)
         );
         let is_watched = !matches!(
             call,
@@ -235,6 +236,7 @@ impl Peers {
             | MetadataCall::Register(_)
             | MetadataCall::RegisterDisk(_)
             | MetadataCall::Accuse(_)
+            | MetadataCall::Trash(rpc::TrashRequest { call: Some(rpc::TrashCall::GiveWay(_)) })
             | MetadataCall::Quota(_) => Priority::Lock,
             MetadataCall::Report(_)
             | MetadataCall::ReportDisk(_)

@@ -13,6 +13,7 @@ mod quota;
 mod ranges;
 mod repair;
 mod stores;
+mod trash;
 
 pub use administration::*;
 pub use cache::*;
@@ -23,6 +24,7 @@ pub use quota::*;
 pub use ranges::*;
 pub use repair::*;
 pub use stores::*;
+pub use trash::*;
 
 use crate::error::Error;
 use base::NodeId;

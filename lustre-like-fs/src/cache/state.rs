@@ -101,6 +101,7 @@ pub struct CacheState {
     topology_digest: u64,
     /// The default number of copies.
     copies: u32,
+    has_trash: bool,
     requests: BTreeMap<RequestNumber, VoidedGrants>,
     last_number: RequestNumber,
     released: Vec<LockRef>,
@@ -124,6 +125,7 @@ impl CacheState {
             topology: Topology::default(),
             topology_digest: 0,
             copies: 1,
+            has_trash: false,
             log,
             names: KernelDentries::default(),
             inodes: KernelInodes::default(),
@@ -190,7 +192,7 @@ impl CacheState {
         let has_spare = spare.is_some();
         let mut change = MetadataTransaction::new(&self.records, now.wall, (0, 0), &self.topology);
         (change.keeps_replaced, change.copies) = (true, self.copies);
-        change.spare = spare;
+        (change.spare, change.has_trash) = (spare, self.has_trash);
         let result = change.execute(call);
         let (takes_spare, mut writes) = (has_spare && change.spare.is_none(), change.into_batch());
         let response = match result {
@@ -388,7 +390,7 @@ impl CacheState {
             return Vec::new();
         };
         if !voided.all && response.copies != 0 {
-            self.copies = response.copies;
+            (self.copies, self.has_trash) = (response.copies, response.has_trash);
             match (response.topology_digest, response.topology) {
                 (Some(digest), Some(topology)) => (self.topology_digest, self.topology) = (digest, *topology),
                 (Some(_), None) => {}

@@ -6,6 +6,8 @@ use crate::mds::ops::acl::{self, Acl};
 use crate::wire::{Attr, EntryName, NamespaceOp};
 use rustix::io::Errno;
 
+/// The permission bit for listing a directory.
+pub(super) const READ: u32 = 0o4;
 /// The permission bit for creating names in a directory.
 pub(super) const WRITE: u32 = 0o2;
 /// The permission bit for looking names up in a directory.

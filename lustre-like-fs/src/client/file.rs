@@ -160,16 +160,26 @@ impl Client {
 
     /// Calls the servers of one object until one serves. An errno in the response is an error.
     pub(super) async fn call_object(&self, file: &File, io: ObjectIo<'_>) -> Result<ServedReply, Error> {
-        if let Some((cache, call)) = self.cache().zip(io.request.call.as_ref())
-            && call.is_change()
-        {
+        if !io.request.call.as_ref().is_some_and(ObjectCall::is_change) {
+            return self.call_servers(file, &io).await;
+        }
+        if let Some(cache) = self.cache() {
             cache.commit_writers(file.attr.ino).await?;
         }
-        match self.call_copies(file, &io, false).await? {
+        loop {
+            match self.call_servers(file, &io).await {
+                Err(Error::Errno(Errno::NOSPC)) if Box::pin(self.trash_gives_way(&io)).await => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn call_servers(&self, file: &File, io: &ObjectIo<'_>) -> Result<ServedReply, Error> {
+        match self.call_copies(file, io, false).await? {
             Ok(reply) => Ok(reply),
             Err(round) => tokio::select! {
                 biased;
-                reply = Box::pin(self.call_again(file, &io, round)) => reply,
+                reply = Box::pin(self.call_again(file, io, round)) => reply,
                 never = self.notice_unavailable(file, io.request.object) => never,
             },
         }

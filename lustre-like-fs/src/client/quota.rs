@@ -131,7 +131,11 @@ impl Client {
         true
     }
 
-    async fn charge(&self, owner: QuotaOwner, needed: Usage) -> Result<Option<QuotaCharge>, Error> {
+    pub(super) async fn charge(
+        &self,
+        owner: QuotaOwner,
+        needed: Usage,
+    ) -> Result<Option<QuotaCharge>, Error> {
         if let Some(charge) = self.credits.take(owner, needed) {
             return Ok(Some(charge));
         }

@@ -4,8 +4,10 @@ use super::{
     Call, CopyNodes, MigrateRequest, QuotaRequest, Request, Response, Stats, StoresCall, StoresRequest,
 };
 use crate::admin::{self, SurveyDepth};
+use crate::client::paths::User;
 use crate::mount::Mount;
 use crate::quota::{Quota, Subject, SubjectKind};
+use crate::rpc::TrashCall;
 use crate::store_number::StoreNumber;
 use crate::wire::{NamespaceOp, SetPattern};
 use crate::{Client, Error, Servers};
@@ -29,22 +31,42 @@ pub struct LocalFileService {
     pub mount: Option<Arc<Mount>>,
 }
 
+/// A request that acts with its user's rights, and may have several responses.
+pub(super) struct Session<'a> {
+    pub client: Client,
+    pub user: User,
+    pub connection: &'a mut Connection,
+}
+
+/// Sends a response that another follows. It fails once the command has gone, which ends the work.
+pub(super) async fn send_partial(connection: &mut Connection, response: Response) -> Result<(), Error> {
+    Ok(connection.send(&Response { is_partial: true, ..response }).await.map_err(|_| Errno::PIPE)?)
+}
+
 impl LocalFileService {
     /// Answers the request of a client that has these supplementary groups.
     pub async fn serve_in_groups(self: Arc<Self>, mut connection: Connection, groups: Vec<u32>) {
-        let peer = connection.peer;
         if let Ok(Some(request)) = tokio::time::timeout(REQUEST_TIMEOUT, connection.receive()).await {
-            let response = self.execute(request, peer, &groups).await.unwrap_or_else(|error| Response {
-                error: error.to_string(),
-                errno: error.errno().raw_os_error(),
-                ..Response::default()
-            });
+            let response =
+                self.execute(request, &mut connection, &groups).await.unwrap_or_else(|error| Response {
+                    error: error.to_string(),
+                    errno: error.errno().raw_os_error(),
+                    ..Response::default()
+                });
             let _ = connection.send(&response).await;
         }
     }
 
-    async fn execute(&self, request: Request, peer: UCred, groups: &[u32]) -> Result<Response, Error> {
+    async fn execute(
+        &self,
+        request: Request,
+        connection: &mut Connection,
+        groups: &[u32],
+    ) -> Result<Response, Error> {
+        let peer = connection.peer;
         let (mut response, is_owner) = (Response::default(), is_administrator(peer.uid()));
+        let user = User { uid: if is_owner { 0 } else { peer.uid() }, gid: peer.gid() };
+        let mut session = Session { client: self.client.in_groups(groups), user, connection };
         let with_sole = matches!(request.call, Some(Call::Health(_)));
         match request.call.ok_or(Errno::NOSYS)? {
             Call::SyncCluster(()) => self.client.sync_all().await?,
@@ -112,7 +134,18 @@ impl LocalFileService {
                     .set_quota(self.subject(&of, peer, groups).await?.ok_or(Errno::INVAL)?, of.change)
                     .await?
             }
+            Call::TrashRetention(()) => {
+                response.trash_retention_s =
+                    self.client.call_trash(TrashCall::Retention(())).await?.retention_s
+            }
+            Call::SetTrashRetention(seconds) if is_owner => {
+                self.client.call_trash(TrashCall::SetRetention(seconds)).await?;
+            }
+            Call::ListTrash(below) => session.list_trash(&below, false).await?,
+            Call::EmptyTrash(below) => session.list_trash(&below, true).await?,
+            Call::Restore(order) => response.restored = session.restore(&order).await?,
             Call::Admin(_)
+            | Call::SetTrashRetention(_)
             | Call::SetQuota(_)
             | Call::Rebalance(_)
             | Call::SetScrubInterval(_)

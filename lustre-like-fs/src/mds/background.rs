@@ -41,6 +41,7 @@ pub async fn run(server: &MetadataServer) {
         super::scrubber::run(server),
         super::file_lists::build_index(server),
         super::quotas::trees::run(server),
+        super::trash::run(server),
         announce_moves(server),
         purge(server),
         record_sizes(server),
@@ -135,6 +136,21 @@ async fn purge(server: &MetadataServer) {
         sleep(PURGE_PAUSE).await;
         server.purges_due.notified().await;
     }
+}
+
+/// Returns when the objects of all files that have been removed so far are destroyed, as far as their stores serve.
+pub(super) async fn await_purges(server: &MetadataServer) -> Result<(), Error> {
+    let mut left = server.namespace(|namespace| Ok(namespace.index.purges.all()))?;
+    while !left.is_empty() {
+        if purge_round(server).await? == 0 {
+            sleep(PURGE_PAUSE / 10).await;
+        }
+        server.namespace(|namespace| {
+            left.retain(|ino| namespace.index.purges.contains(*ino));
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 async fn purge_round(server: &MetadataServer) -> Result<usize, Error> {

@@ -40,6 +40,8 @@ pub struct MetadataTransaction<'a, S> {
     pub(crate) copies: u32,
     /// Whether a file that a rename replaces stays for a few seconds; see [`super::Namespace::keep_replaced_files`].
     pub keeps_replaced: bool,
+    /// Whether removed names go to the trash.
+    pub(crate) has_trash: bool,
     /// A spare file that a create may take over.
     pub(crate) spare: Option<Inode>,
 }
@@ -62,6 +64,7 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
             topology,
             copies: 1,
             keeps_replaced: false,
+            has_trash: false,
             spare: None,
         }
     }
@@ -125,7 +128,12 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
     /// The directory `ino`, or ENOENT, ENOTDIR.
     pub fn directory(&self, ino: u64) -> Result<Inode, Error> {
         let inode = self.inode(ino)?;
-        if inode.is_directory() { Ok(inode) } else { Err(Errno::NOTDIR.into()) }
+        match inode.is_directory() {
+            // It is in the trash.
+            true if inode.nlink == 0 => Err(Errno::NOENT.into()),
+            true => Ok(inode),
+            false => Err(Errno::NOTDIR.into()),
+        }
     }
 
     pub(super) fn put(&mut self, inode: &Inode) {
@@ -145,6 +153,13 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
         counters.inodes += 1;
         self.write(COUNTERS.to_vec(), counters.encode_to_vec());
         Ok(ino)
+    }
+
+    /// As [`MetadataTransaction::allocate`], for a change of the server's own. EAGAIN if others have used up the numbers
+    /// since [`super::Namespace::provide_inos`].
+    pub(super) fn allocate_reserved(&mut self) -> Result<u64, Error> {
+        let InodeCounters { next_ino, reserved, .. } = self.counters()?;
+        if next_ino < reserved { self.allocate() } else { Err(Errno::AGAIN.into()) }
     }
 
     pub(super) fn counters(&self) -> Result<InodeCounters, Error> {
@@ -198,15 +213,20 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
         directory.ctime = self.now;
     }
 
-    /// Drops one link to `inode`. With the last link the inode is destroyed, unless it is open.
+    /// Drops one link to `inode`, or both of a directory.
     pub(super) fn drop_link(&mut self, mut inode: Inode) -> Result<(), Error> {
-        inode.nlink = inode.nlink.saturating_sub(1);
+        inode.nlink = if inode.is_directory() { 0 } else { inode.nlink.saturating_sub(1) };
         inode.ctime = self.now;
-        if inode.nlink > 0 || self.is_open(inode.ino)? {
-            self.put(&inode);
+        self.put_if_used(&inode)
+    }
+
+    /// Stores the inode, or destroys it if no name, entry of the trash or handle is left.
+    pub(super) fn put_if_used(&mut self, inode: &Inode) -> Result<(), Error> {
+        if inode.is_wanted() || (!inode.is_directory() && self.is_open(inode.ino)?) {
+            self.put(inode);
             return Ok(());
         }
-        self.destroy(&inode)
+        self.destroy(inode)
     }
 
     /// Removes the inode with all its records, and queues its objects for the purge.

@@ -158,6 +158,7 @@ impl<S: Store> Coordinator<S> {
             response.racks = Some(&topology.racks).filter(|racks| !racks.first.is_empty()).cloned();
         }
         response.copies = self.namespace.index.settings.copies();
+        response.has_trash = self.namespace.index.storage.trash_s > 0;
         Ok(())
     }
 

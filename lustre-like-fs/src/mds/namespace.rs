@@ -128,11 +128,14 @@ impl<S: Store> Namespace<S> {
         })
     }
 
+    /// Makes sure that some thousand inode numbers are reserved.
+    pub(super) fn provide_inos(&mut self) -> Result<(), Error> {
+        if self.index.inos_left < INOS_PER_CLIENT { self.reserve_inos() } else { Ok(()) }
+    }
+
     /// Inode numbers for a client's own use.
     pub(super) fn take_inos(&mut self) -> Result<Extent, Error> {
-        if self.index.inos_left < INOS_PER_CLIENT {
-            self.reserve_inos()?;
-        }
+        self.provide_inos()?;
         self.change(0, |change| {
             let mut counters = change.counters()?;
             let inos = Extent { offset: counters.next_ino, length: INOS_PER_CLIENT };
@@ -226,7 +229,7 @@ impl<S: Store> Namespace<S> {
     ) -> (Result<T, Error>, ReadSet, Batch) {
         let mut change = MetadataTransaction::new(&self.store, now, (0, 0), &self.topology);
         (change.keeps_replaced, change.reads) = (self.keeps_replaced, Some(Default::default()));
-        change.copies = self.index.settings.copies();
+        (change.copies, change.has_trash) = (self.index.settings.copies(), self.index.storage.trash_s > 0);
         let result = work(&mut change);
         let reads = change.reads.take().unwrap_or_default().into_inner();
         let writes = if result.is_ok() { change.into_batch() } else { Batch::new() };

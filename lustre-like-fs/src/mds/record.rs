@@ -27,6 +27,8 @@
 //!  'Q' id:8 kind:1                                    -> QuotaRecord
 //!  'U' id:8 kind:1                                    -> Usage            of the inodes counted; a tree's own
 //!  'A'                                                -> varint           the inodes below this number are counted
+//!  't' removed:8 ino:8 serial:4                       -> TrashEntry       the trash, oldest first
+//!  'T' directory:8 name 0 !removed:8 ino:8 serial:4   -> TrashEntry       the same entry, by its name
 //!  'a'                                                -> AppliedPosition  this member's place in the Raft log
 //! ```
 
@@ -128,6 +130,9 @@ pub struct Inode {
     /// The size of its extended attributes when one was last set or removed.
     #[prost(uint64, tag = "24")]
     pub(crate) xattr_bytes: u64,
+    /// Its entries in the trash. They keep it as its names do.
+    #[prost(uint32, tag = "25")]
+    pub(crate) trashed: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -303,6 +308,9 @@ pub(crate) struct StorageSettings {
     /// The nodes that should hold the metadata.
     #[prost(uint32, repeated, tag = "3")]
     pub metadata_nodes: Vec<u32>,
+    /// For how many seconds the trash keeps its entries; 0: it is off.
+    #[prost(uint64, tag = "4")]
+    pub trash_s: u64,
 }
 
 /// How far the store index has been built, and what it assumes.
@@ -376,6 +384,16 @@ impl Inode {
     /// Whether the inode is a regular file.
     pub fn is_regular(&self) -> bool {
         self.kind() == REGULAR
+    }
+
+    /// Whether a user could miss its data, as opposed to a file that only a handle keeps.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.nlink > 0 || self.trashed > 0
+    }
+
+    /// The space that one copy of its data takes, as last recorded.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        self.objects.as_ref().map_or(0, |map| map.blocks() * 512)
     }
 
     pub(crate) fn names_version(&self) -> NamesVersion {
@@ -460,6 +478,8 @@ pub(crate) const STORAGE_SETTINGS: &[u8] = b"G";
 pub(crate) const FILE_LISTS: &[u8] = b"p";
 pub(crate) const FILE_COUNTERS: &[u8] = b"P";
 pub(crate) const STORE_INDEX: &[u8] = b"I";
+pub(crate) const TRASH: &[u8] = b"t";
+pub(crate) const TRASH_NAMES: &[u8] = b"T";
 /// The value at a [`stale_key`] when nothing is left of the copy.
 pub(crate) const EMPTIED: &[u8] = b"e";
 /// The value at a [`refresh_key`] when the file has no writer.

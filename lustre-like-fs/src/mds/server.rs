@@ -91,6 +91,7 @@ pub struct MetadataServer {
     pub(super) tracked: StoreTracker,
     pub(super) scrubs: ScrubberState,
     pub(super) quotas: Quotas,
+    pub(super) trash: super::trash::TrashState,
 }
 
 pub(super) struct LeaderState {
@@ -177,6 +178,7 @@ impl MetadataServer {
             tracked: StoreTracker::default(),
             scrubs: ScrubberState::default(),
             quotas: Quotas::default(),
+            trash: Default::default(),
         });
         server.apply_view().map(|()| server)
     }
@@ -441,6 +443,13 @@ impl MetadataServer {
             MetadataCall::Accuse(node) => Box::pin(self.accuse(client, NodeId(node))).await?,
             MetadataCall::Health(()) => response.health = Some(Box::pin(self.health(true)).await?.into()),
             MetadataCall::Stores(request) => return Box::pin(self.administer_stores(request)).await,
+            MetadataCall::Trash(request) => {
+                response.trash = Some(Box::pin(self.trash(request.call.ok_or(Errno::NOSYS)?)).await?.into())
+            }
+            MetadataCall::Describe(ino) => {
+                let inode = self.read(|namespace| namespace.change(0, |change| change.inode(ino)));
+                response.inode = Some(Box::pin(inode).await?.into())
+            }
             MetadataCall::MakeRoom(ino) => Box::pin(self.make_room(ino)).await?,
             MetadataCall::Rebalance(ino) => response.rebalanced = Some(Box::pin(self.rebalance(ino)).await?),
             MetadataCall::SetScrubInterval(seconds) => self.set_scrub_interval(seconds)?,
@@ -490,8 +499,8 @@ impl MetadataServer {
         call: MetadataCall,
         is_resent: bool,
     ) -> Result<(MetadataResponse, BatchNumber), Error> {
-        if call.grows() && self.spare_bytes() == 0 {
-            return Err(Errno::NOSPC.into());
+        while call.grows() && self.spare_bytes() == 0 {
+            Box::pin(self.give_way()).await?.then_some(()).ok_or(Errno::NOSPC)?;
         }
         let served = self.when_clear(|core, now| {
             // Checked again at the commit: a handle recorded after its node was cleaned up would stay.
@@ -554,7 +563,7 @@ impl MetadataServer {
     }
 
     /// What the fullest member's store may still grow by.
-    fn spare_bytes(&self) -> u64 {
+    pub(super) fn spare_bytes(&self) -> u64 {
         self.group.lock().admissible_bytes(&self.directory)
     }
 }

@@ -126,7 +126,7 @@ impl MetadataServer {
             findings.inodes += 1;
             findings.files += u64::from(inode.is_regular());
             findings.on_node += u64::from(objects.iter().any(|copies| is_among(&copies.listed)));
-            findings.only_on_node += u64::from(inode.nlink > 0 && objects.iter().any(is_only));
+            findings.only_on_node += u64::from(inode.is_wanted() && objects.iter().any(is_only));
             if let Some(why) = self.why_unavailable(inode, stores)? {
                 findings.unavailable += 1;
                 self.note(findings, inode.ino, why, false).await?;
@@ -195,8 +195,10 @@ impl MetadataServer {
         repaired: bool,
     ) -> Result<(), Error> {
         let path = self.read(|namespace| {
-            let exists = namespace.inode(ino)?.is_some();
-            Ok(exists.then(|| namespace.change(0, |change| change.path(ino)).unwrap_or_default().data))
+            let Some(inode) = namespace.inode(ino)? else { return Ok(None) };
+            let path = namespace.change(0, |change| change.path(ino)).unwrap_or_default().data;
+            let place: &[u8] = if inode.nlink == 0 && inode.trashed > 0 { b" (in the trash)" } else { b"" };
+            Ok(Some([&path, place].concat()))
         });
         findings.problems.extend(path.await?.map(|path| FileProblem { path, ino, what, repaired }));
         Ok(())

@@ -148,6 +148,9 @@ pub struct CacheResponse {
     /// The topology, unless the client has it.
     #[prost(message, optional, boxed, tag = "9")]
     pub topology: Option<Box<crate::topology::Topology>>,
+    /// Removed names go to the trash. It is valid where `copies` is.
+    #[prost(bool, tag = "10")]
+    pub has_trash: bool,
 }
 
 /// A lock on one inode. PR and EX come with records.

@@ -20,7 +20,7 @@ pub struct MetadataRequest {
     pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80"
     )]
     pub call: Option<MetadataCall>,
     /// The cache protocol's part of a request from a caching client.
@@ -130,6 +130,11 @@ pub enum MetadataCall {
     ReportDisk(StoreReport),
     #[prost(message, tag = "78")]
     Stores(StoresRequest),
+    #[prost(message, tag = "79")]
+    Trash(super::TrashRequest),
+    /// An inode's record, as far as it has been flushed. Never waits for a cache lock.
+    #[prost(uint64, tag = "80")]
+    Describe(u64),
 }
 
 /// Gives a FIFO the host `to` if its host is `from`. The reply has the attributes either way.
@@ -439,6 +444,11 @@ pub struct MetadataResponse {
     /// After a `Getattr` that bypasses the cache: the nodes whose mounts have the file open for writing.
     #[prost(uint32, repeated, tag = "61")]
     pub writers: Vec<u32>,
+    #[prost(message, optional, boxed, tag = "62")]
+    pub trash: Option<Box<super::TrashResponse>>,
+    /// After `Describe`.
+    #[prost(message, optional, boxed, tag = "63")]
+    pub inode: Option<Box<crate::mds::record::Inode>>,
 }
 
 /// How many names a directory has gained and lost. Replacing one counts as both.

@@ -57,6 +57,12 @@ pub enum FilesError {
     NodeNeeded { problem: String, node: u32 },
     #[error("a daemon runs an older build; upgrade all nodes, and run `ssi node reload` on each")]
     OlderDaemon,
+    #[error("the trash is off; root turns it on with `ssi fs config --trash 1d`")]
+    TrashOff,
+    #[error("{path}: the trash has nothing of yours there; see `ssi fs trash list`")]
+    NotInTrash { path: PathBuf },
+    #[error("{path}: there is no such directory; create it first")]
+    NoSuchDirectory { path: PathBuf },
     #[error("the metadata server does not answer")]
     NoMetadataServer,
 }

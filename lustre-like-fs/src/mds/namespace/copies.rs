@@ -79,7 +79,7 @@ impl<S: Store> Namespace<S> {
                 .commit(Batch::from([(record::stale_key(object, store), Some(record::EMPTIED.into()))]));
         }
         // A spare file, which has no name yet, has no data that a program could miss.
-        if self.inode(object.ino)?.is_some_and(|inode| inode.nlink > 0) {
+        if self.inode(object.ino)?.is_some_and(|inode| inode.is_wanted()) {
             self.update_history(object, |history| history.version = history.version.max(1))?;
             self.set_damage(object, 0, "its only copy was in a store that has been replaced")?;
         }

@@ -19,8 +19,11 @@ impl Inode {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        let data = self.objects.as_ref().map_or(0, |map| map.blocks() * 512);
-        Usage { bytes: data + self.xattr_bytes.saturating_sub(FREE_XATTR_BYTES), inodes: 1 }
+        // A file in the trash counts only while it can still grow.
+        if self.nlink == 0 && self.is_wanted() && self.writers == 0 {
+            return Usage::default();
+        }
+        Usage { bytes: self.data_bytes() + self.xattr_bytes.saturating_sub(FREE_XATTR_BYTES), inodes: 1 }
     }
 }
 
@@ -47,7 +50,8 @@ impl<S: Store> Namespace<S> {
                     *total = apply(*total, inode.usage());
                 }
             }
-            if let (Some(root), None) = (old.filter(|old| old.tree == old.ino), new) {
+            if let Some(root) = old.filter(|old| old.tree == old.ino && new.is_none_or(|new| new.nlink == 0))
+            {
                 batch.insert(
                     record::subject_key(record::QUOTAS, Subject::new(SubjectKind::Directory, root.ino)),
                     None,

@@ -72,12 +72,22 @@ impl<S: Store> MetadataTransaction<'_, S> {
         let (mtime, ctime) = (directory.mtime, directory.ctime);
         self.turn_name(&mut directory, &place.name, &link, new.ino, link.kind);
         self.put(&Inode { mtime, ctime, ..directory });
-        self.destroy(&old)?;
+        self.put_if_used(&Inode { nlink: 0, ..old.clone() })?;
         let Inode { ino, layout, objects, writers, .. } = new;
         let mtime =
             if old.objects.as_ref().is_some_and(|map| map.stale) { substitute.mtime } else { old.mtime };
         let last_name = Some(place.clone());
-        self.put(&Inode { ino, layout, objects, writers, mtime, ctime: self.now, last_name, ..old });
+        self.put(&Inode {
+            ino,
+            layout,
+            objects,
+            writers,
+            mtime,
+            ctime: self.now,
+            last_name,
+            trashed: 0,
+            ..old
+        });
         Ok(MetaReply::default())
     }
 }

@@ -13,6 +13,9 @@ impl<S: Store> MetadataTransaction<'_, S> {
     pub(crate) fn open(&mut self, handle: &Handle, writes: bool) -> Result<MetaReply, Error> {
         let mut inode = self.inode(handle.ino)?;
         if inode.is_regular() && self.read(&record::open_key(handle))?.is_none() {
+            if inode.nlink == 0 && inode.trashed > 0 && !self.is_open(inode.ino)? {
+                return Err(Errno::NOENT.into());
+            }
             if self.is_busy(&inode, handle, writes)? {
                 return Err(Errno::TXTBSY.into());
             }
@@ -69,7 +72,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
             self.erase(key);
             inode.writers = inode.writers.saturating_sub((kind == record::WRITER).into());
         }
-        if inode.nlink == 0 && !self.is_open(inode.ino)? {
+        if !inode.is_wanted() && !self.is_open(inode.ino)? {
             self.destroy(&inode)?;
         } else if recorded.is_some_and(|kind| kind == record::WRITER) {
             self.mark_stale(&mut inode);

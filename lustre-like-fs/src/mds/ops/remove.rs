@@ -12,10 +12,11 @@ impl<S: Store> MetadataTransaction<'_, S> {
         let place = named(Some(place))?;
         let mut directory = self.directory(place.parent)?;
         let link = self.link_at(directory.ino, &place.name)?.ok_or(Errno::NOENT)?;
-        let inode = self.inode(link.ino)?;
+        let mut inode = self.inode(link.ino)?;
         if inode.is_directory() {
             return Err(Errno::ISDIR.into());
         }
+        self.keep_in_trash(&directory, &place.name, &mut inode);
         self.remove_name(&mut directory, &place.name, &link);
         self.put(&directory);
         self.drop_link(inode)?;
@@ -27,14 +28,15 @@ impl<S: Store> MetadataTransaction<'_, S> {
         let place = named(Some(place))?;
         let mut directory = self.directory(place.parent)?;
         let link = self.link_at(directory.ino, &place.name)?.ok_or(Errno::NOENT)?;
-        let inode = self.directory(link.ino)?;
+        let mut inode = self.directory(link.ino)?;
         if inode.entries > 0 {
             return Err(Errno::NOTEMPTY.into());
         }
+        self.keep_in_trash(&directory, &place.name, &mut inode);
         self.remove_name(&mut directory, &place.name, &link);
         directory.nlink = directory.nlink.saturating_sub(1);
         self.put(&directory);
-        self.destroy(&inode)?;
+        self.drop_link(inode)?;
         Ok(MetaReply::default())
     }
 }

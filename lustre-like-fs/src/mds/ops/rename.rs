@@ -80,10 +80,13 @@ impl<S: Store> MetadataTransaction<'_, S> {
         &mut self,
         source: ResolvedName<'_>,
         to: &EntryName,
-        target: Option<ResolvedName<'_>>,
+        mut target: Option<ResolvedName<'_>>,
     ) -> Result<(), Error> {
         let ResolvedName { place: from, link, mut inode } = source;
         target.iter().try_for_each(|target| check_replaceable(&inode, &target.inode))?;
+        if let Some(target) = &mut target {
+            self.keep_in_trash(&self.directory(to.parent)?, &to.name, &mut target.inode);
+        }
         let mut old_parent = self.directory(from.parent)?;
         self.remove_name(&mut old_parent, &from.name, &link);
         if inode.is_directory() {
@@ -109,10 +112,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
     }
 
     fn drop_replaced(&mut self, mut inode: Inode) -> Result<(), Error> {
-        if inode.is_directory() {
-            return self.destroy(&inode);
-        }
-        if self.keeps_replaced && inode.nlink == 1 {
+        if self.keeps_replaced && !inode.is_directory() && inode.nlink == 1 {
             let handle = record::passing_handle(inode.ino, self.now);
             self.add_handle(&mut inode, &handle, false);
         }

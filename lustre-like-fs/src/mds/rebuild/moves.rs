@@ -25,7 +25,7 @@ const STATFS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl MetadataServer {
     /// The room on the stores that are in service, now.
-    async fn spaces(&self) -> Result<StoreCapacities, Error> {
+    pub(in crate::mds) async fn spaces(&self) -> Result<StoreCapacities, Error> {
         let stores = self.stores()?;
         let serving =
             stores.health.keys().copied().filter(|store| self.store_state(*store) == StoreState::Up);

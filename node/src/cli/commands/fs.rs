@@ -5,12 +5,14 @@ mod config;
 mod df;
 mod migrate;
 pub mod mount;
+mod names;
 mod quota;
 mod rebalance;
 mod servers;
 mod stats;
 mod status;
 mod stopping;
+mod trash;
 
 pub use servers::{await_metadata, has_only_metadata, only_on};
 pub(super) use stopping::metadata_depends_on;
@@ -100,6 +102,9 @@ pub enum Fs {
     Migrate(migrate::Migrate),
     /// Read all copies of all files, and name the damaged ones.
     Check(check::Check),
+    /// List, restore or discard removed files. Root may do so with all of them, and other users with their own.
+    #[command(subcommand)]
+    Trash(trash::Trash),
 }
 
 fn copies() -> clap::builder::RangedI64ValueParser<u32> {
@@ -150,6 +155,7 @@ impl Fs {
             Fs::Replace(replace) => replace.run(&sockets),
             Fs::Rebalance(rebalance) => rebalance.run(&sockets),
             Fs::Migrate(migrate) => migrate.run(&sockets),
+            Fs::Trash(trash) => trash.run(&sockets),
             Fs::Check(check) => check.run(&sockets),
         }
     }

@@ -39,6 +39,9 @@ pub struct Config {
     /// How often all copies are read and repaired in the background, such as 7d or 12h; 0: never.
     #[arg(long, value_name = "TIME", value_parser = interval)]
     scrub_interval: Option<Duration>,
+    /// How long removed and replaced files stay in the trash, such as 1d; 0: there is no trash, and what it has is discarded.
+    #[arg(long, value_name = "TIME", value_parser = interval)]
+    trash: Option<Duration>,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -65,6 +68,13 @@ impl Config {
         if let Some(interval) = scrub_interval {
             call(sockets, files::Call::SetScrubInterval(interval.as_secs()), WAITING)?;
         }
+        if let Some(time) = self.trash {
+            call(sockets, files::Call::SetTrashRetention(time.as_secs()), WAITING)?;
+        }
+        let trash_s = match try_call(sockets, files::Call::TrashRetention(()), WAITING)? {
+            Err(files::CallError::Failed { errno: libc::ENOSYS, .. }) => 0,
+            response => response.map_err(explained)?.trash_retention_s,
+        };
         let call = if changes == Settings::default() { Call::Overview(()) } else { Call::Configure(changes) };
         let settings = administer(sockets, call)?.overview.settings;
         let health = health(sockets, HEALTH_TIMEOUT)?;
@@ -76,6 +86,7 @@ impl Config {
             all["scrub_interval_s"] = scrub_s.into();
             all["rebuild_cap_mib_s"] = cap.into();
             all["store_rebuild_mib_s"] = store_rate.into();
+            all["trash_s"] = trash_s.into();
             all["metadata_nodes"] = health.metadata_nodes.into();
             return print_json(&all);
         }
@@ -98,6 +109,10 @@ impl Config {
                 say!("scrub interval   {}", humantime::format_duration(Duration::from_secs(seconds)))?
             }
         }
+        match trash_s {
+            0 => say!("trash            off")?,
+            seconds => say!("trash            {}", humantime::format_duration(Duration::from_secs(seconds)))?,
+        }
         Ok(0)
     }
 }
@@ -111,7 +126,7 @@ fn node_list(sockets: &SocketPaths, names: &[String]) -> Result<NodeList, Error>
     Ok(NodeList { nodes: nodes.into_iter().collect() })
 }
 
-fn interval(text: &str) -> Result<Duration, String> {
+pub(super) fn interval(text: &str) -> Result<Duration, String> {
     let interval = if text == "0" {
         Duration::ZERO
     } else {

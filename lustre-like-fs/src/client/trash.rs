@@ -1,0 +1,90 @@
+//! The trash, with a user's rights: root may see and change all entries, and another user those of its own files.
+
+mod restore;
+
+pub use restore::{RestoreOrder, RestoreReport};
+
+use super::Client;
+use super::access::SEARCH;
+use super::file::ObjectIo;
+use super::paths::{PathFinder, User, components, joined};
+use crate::error::Error;
+use crate::mds::record::ROOT;
+use crate::rpc::{
+    MetadataCall, ObjectCall, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashRequest, TrashResponse,
+};
+
+/// An entry of the trash, with the path that it would be restored to.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RemovedFile {
+    /// It begins with a slash, which stands for the root of the filesystem.
+    #[prost(bytes = "vec", tag = "1")]
+    pub path: Vec<u8>,
+    /// The entry.
+    #[prost(message, required, tag = "2")]
+    pub entry: TrashEntry,
+}
+
+/// Goes through the entries that a user may see, oldest first.
+pub struct TrashListing<'a> {
+    client: &'a Client,
+    user: User,
+    /// Only the entries at or below this path count.
+    below: Vec<u8>,
+    paths: PathFinder<'a>,
+    next: Option<Vec<u8>>,
+}
+
+impl TrashListing<'_> {
+    /// The next entries, which may be none. `None` at the end.
+    pub async fn next(&mut self) -> Result<Option<Vec<RemovedFile>>, Error> {
+        let Some(from) = self.next.take() else { return Ok(None) };
+        let (page, mut files) =
+            (self.client.call_trash(TrashCall::List(TrashCursor { place: None, from })).await?, Vec::new());
+        self.next = page.next;
+        for entry in page.entries.into_iter().filter(|entry| self.user.is_root_or(entry.uid)) {
+            // The owner can still discard an entry whose directory has expired or been closed to it.
+            let directory = self.paths.path_of(entry.place.parent).await?.unwrap_or_else(|| b"/?".to_vec());
+            let path = joined(&directory, &entry.place.name);
+            if path.strip_prefix(&self.below[..]).is_some_and(|rest| rest.is_empty() || rest[0] == b'/') {
+                files.push(RemovedFile { path, entry });
+            }
+        }
+        Ok(Some(files))
+    }
+
+    /// Removes entries for good.
+    pub async fn discard(&self, files: &[RemovedFile]) -> Result<(), Error> {
+        self.client.discard(files.iter().map(|file| file.entry.clone()).collect()).await
+    }
+}
+
+impl Client {
+    pub(crate) async fn call_trash(&self, call: TrashCall) -> Result<TrashResponse, Error> {
+        let response = self.peers.metadata(MetadataCall::Trash(TrashRequest { call: Some(call) })).await?;
+        Ok(*response.trash.unwrap_or_default())
+    }
+
+    async fn discard(&self, entries: Vec<TrashEntry>) -> Result<(), Error> {
+        self.call_trash(TrashCall::Discard(TrashEntries { entries, targets: Vec::new() })).await.map(drop)
+    }
+
+    /// Lists what has been removed so far at or below a path.
+    pub(crate) async fn list_trash(&self, user: User, below: &[u8]) -> Result<TrashListing<'_>, Error> {
+        self.call(MetadataCall::FlushClients(())).await?;
+        let below = components(below).into_iter().fold(Vec::new(), |path, name| joined(&path, name));
+        let paths = PathFinder::new(self, user, SEARCH, ROOT);
+        Ok(TrashListing { client: self, user, below, paths, next: Some(Vec::new()) })
+    }
+
+    /// For a change that has found a store full. True if the trash has made some room.
+    pub(super) async fn trash_gives_way(&self, io: &ObjectIo<'_>) -> bool {
+        let bytes = match io.request.call {
+            Some(ObjectCall::Allocate(allocate)) => allocate.extent.length,
+            // The server that orders an append has tried this already.
+            Some(ObjectCall::Append(_)) => return false,
+            _ => io.bulk.len() as u64,
+        };
+        self.call_trash(TrashCall::GiveWay(bytes)).await.is_ok()
+    }
+}

@@ -1,0 +1,336 @@
+//! Restores a file or a tree from the trash. It replaces nothing, so an interrupted run can simply be repeated.
+
+use crate::client::Client;
+use crate::client::access::{READ, SEARCH, WRITE};
+use crate::client::paths::{User, components, if_present, joined};
+use crate::error::Error;
+use crate::mds::ops::acl;
+use crate::mds::record::{DIRECTORY, KIND_MASK, ROOT};
+use crate::quota::Usage;
+use crate::rpc::{self, MetadataCall, QuotaOwner, TrashCall, TrashCursor, TrashEntries, TrashEntry};
+use crate::wire::{Attr, EntryName, NamespaceOp, SetTime, Setattr};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use rustix::io::Errno;
+
+/// How many of the paths that were left out a report names.
+const NAMED_MAX: usize = 20;
+
+/// What is to be restored. Paths are below the root of the filesystem.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RestoreOrder {
+    /// Where the file was.
+    #[prost(bytes = "vec", tag = "1")]
+    pub path: Vec<u8>,
+    /// Another path to restore it to.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub to: Option<Vec<u8>>,
+    /// The time of the removal, to choose among the entries of `path`. Without it the latest is taken.
+    #[prost(sint64, optional, tag = "3")]
+    pub removed: Option<i64>,
+    /// Leave out what was removed before this time.
+    #[prost(sint64, tag = "4")]
+    pub since: i64,
+}
+
+/// What a restore has done so far.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RestoreReport {
+    /// Files and directories that are back.
+    #[prost(uint64, tag = "1")]
+    pub restored: u64,
+    /// Entries that stay in the trash because their names are in use.
+    #[prost(uint64, tag = "2")]
+    pub taken: u64,
+    /// Entries that stay in the trash because the user may not restore them.
+    #[prost(uint64, tag = "3")]
+    pub denied: u64,
+    /// Some of the paths whose names are in use.
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub taken_paths: Vec<Vec<u8>>,
+}
+
+struct Restoration<'a> {
+    client: &'a Client,
+    user: User,
+    order: &'a RestoreOrder,
+    report: &'a Mutex<RestoreReport>,
+}
+
+/// The entries that lead to a removed path.
+struct Route {
+    /// The last directory on the way that still exists, and how many names lead to it.
+    start: Attr,
+    depth: usize,
+    entries: Vec<TrashEntry>,
+}
+
+fn is_directory(attr: &Attr) -> bool {
+    attr.mode & KIND_MASK == DIRECTORY
+}
+
+fn path_of(names: &[&[u8]]) -> Vec<u8> {
+    names.iter().fold(Vec::new(), |path, name| joined(&path, name))
+}
+
+impl Client {
+    /// ENOENT if the trash has nothing of the user's at that path. The `report` tells what was left out.
+    pub(crate) async fn restore(
+        &self,
+        user: User,
+        order: &RestoreOrder,
+        report: &Mutex<RestoreReport>,
+    ) -> Result<(), Error> {
+        self.call(MetadataCall::FlushClients(())).await?;
+        Restoration { client: self, user, order, report }.run().await
+    }
+}
+
+impl Restoration<'_> {
+    async fn run(&self) -> Result<(), Error> {
+        let (client, names) = (self.client, components(&self.order.path));
+        if names.contains(&&b".."[..]) {
+            return Err(Errno::INVAL.into());
+        }
+        let route = self.route(&names).await?;
+        if let Some(to) = self.order.to.as_deref().map(components) {
+            let entry = route.and_then(|mut route| route.entries.pop()).ok_or(Errno::NOENT)?;
+            let (name, above) = to.split_last().ok_or(Errno::EXIST)?;
+            let directory = client.resolve_for(self.user, above).await?;
+            return self.restore_all(vec![(entry, name.to_vec())], &directory, &path_of(above)).await;
+        }
+        let present = if_present(client.resolve_for(self.user, &names).await)?.filter(is_directory);
+        match route {
+            Some(route) => self.follow(route, &names).await?,
+            None if present.is_some() && self.order.removed.is_none() => {}
+            None => return Err(Errno::NOENT.into()),
+        }
+        match present {
+            Some(directory) => self.complete(directory, path_of(&names)).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Finds the latest entry for a path, whose directories may have been removed too, or removed and made again.
+    async fn route(&self, names: &[&[u8]]) -> Result<Option<Route>, Error> {
+        let (mut start, mut latest) = (self.client.getattr(ROOT).await?, None::<Route>);
+        for (depth, name) in names.iter().enumerate() {
+            self.client.check_access(SEARCH, &start, self.user.uid, self.user.gid).await?;
+            let time = |entries: &[TrashEntry]| entries.last().map(|entry| entry.removed);
+            if let Some(entries) = self.entries_to(start.ino, &names[depth..]).await?
+                && latest.as_ref().is_none_or(|latest| time(&latest.entries) < time(&entries))
+            {
+                latest = Some(Route { start: start.clone(), depth, entries });
+            }
+            let Some(next) = self.client.find(start.ino, name).await?.filter(is_directory) else { break };
+            start = next;
+        }
+        Ok(latest)
+    }
+
+    fn entries_to<'a>(
+        &'a self,
+        parent: u64,
+        names: &'a [&'a [u8]],
+    ) -> BoxFuture<'a, Result<Option<Vec<TrashEntry>>, Error>> {
+        Box::pin(async move {
+            let Some((name, rest)) = names.split_first() else { return Ok(Some(Vec::new())) };
+            let (place, mut next) = (Some(EntryName { parent, name: name.to_vec() }), Some(Vec::new()));
+            while let Some(from) = next {
+                let page = self
+                    .client
+                    .call_trash(TrashCall::List(TrashCursor { place: place.clone(), from }))
+                    .await?;
+                for entry in page.entries {
+                    let is_chosen =
+                        !rest.is_empty() || self.order.removed.is_none_or(|time| time == entry.removed);
+                    if is_chosen
+                        && entry.removed >= self.order.since
+                        && self.user.is_root_or(entry.uid)
+                        && let Some(below) = self.entries_to(entry.ino, rest).await?
+                    {
+                        return Ok(Some([vec![entry], below].concat()));
+                    }
+                }
+                next = page.next;
+            }
+            Ok(None)
+        })
+    }
+
+    /// Restores the directories on the way, without their other contents, and then all of the last entry.
+    async fn follow(
+        &self,
+        Route { start: mut directory, depth, mut entries }: Route,
+        names: &[&[u8]],
+    ) -> Result<(), Error> {
+        let Some(last) = entries.pop() else { return Ok(()) };
+        for (at, entry) in (depth..).zip(entries) {
+            let name = entry.place.name.clone();
+            let mut made = self.put_back(&[(entry, name)], &directory, &path_of(&names[..at])).await?;
+            let Some((_, next, _)) = made.pop() else { return Ok(()) };
+            directory = next;
+        }
+        let name = last.place.name.clone();
+        self.restore_all(vec![(last, name)], &directory, &path_of(&names[..names.len() - 1])).await
+    }
+
+    /// Restores what is missing from a directory that still exists, and from those below it.
+    async fn complete(&self, top: Attr, path: Vec<u8>) -> Result<(), Error> {
+        let mut directories = vec![(top, path)];
+        while let Some((directory, path)) = directories.pop() {
+            if !self.client.allows(self.user, READ | SEARCH, &directory).await? {
+                continue;
+            }
+            let mut after = 0;
+            while let entries = self.client.entries_after(directory.ino, after).await?
+                && let Some(last) = entries.last()
+            {
+                after = last.cookie;
+                for entry in entries.iter().filter(|entry| entry.kind == DIRECTORY) {
+                    let below = self.client.find(directory.ino, &entry.name).await?.filter(is_directory);
+                    directories.extend(below.map(|below| (below, joined(&path, &entry.name))));
+                }
+            }
+            self.fill(directory.ino, &directory, &path).await?;
+        }
+        Ok(())
+    }
+
+    /// Restores the latest entry of each name that the directory `source` has lost. Returns the mtime that it had before
+    /// the first of these removals.
+    async fn fill(&self, source: u64, directory: &Attr, path: &[u8]) -> Result<Option<i64>, Error> {
+        let (place, mut next) = (Some(EntryName { parent: source, name: Vec::new() }), Some(Vec::new()));
+        let (mut last_name, mut first) = (Vec::new(), None::<(i64, i64)>);
+        while let Some(from) = next {
+            let (page, mut latest) = (
+                self.client.call_trash(TrashCall::List(TrashCursor { place: place.clone(), from })).await?,
+                Vec::new(),
+            );
+            for entry in page.entries.into_iter().filter(|entry| entry.removed >= self.order.since) {
+                if entry.place.name != last_name {
+                    last_name = entry.place.name.clone();
+                    first = first.into_iter().chain([(entry.removed, entry.parent_mtime)]).min();
+                    latest.push((entry, last_name.clone()));
+                }
+            }
+            self.restore_all(latest, directory, path).await?;
+            next = page.next;
+        }
+        Ok(first.map(|(_, mtime)| mtime))
+    }
+
+    /// Restores entries into a directory under these names, with all that was below them.
+    fn restore_all<'a>(
+        &'a self,
+        entries: Vec<(TrashEntry, Vec<u8>)>,
+        directory: &'a Attr,
+        path: &'a [u8],
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            for (entry, below, path) in self.put_back(&entries, directory, path).await? {
+                if let Some(at) = self.fill(entry.ino, &below, &path).await? {
+                    let set = Setattr {
+                        ino: below.ino,
+                        mtime: Some(SetTime { now: false, at }),
+                        ..Setattr::default()
+                    };
+                    if_present(self.client.ask(NamespaceOp::Setattr(set)).await)?;
+                }
+                // Its entry is the way to any that are left below it.
+                let left = TrashCursor {
+                    place: Some(EntryName { parent: entry.ino, name: Vec::new() }),
+                    from: Vec::new(),
+                };
+                if self.client.call_trash(TrashCall::List(left)).await?.entries.is_empty() {
+                    self.client.discard(vec![entry]).await?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Gives entries their names. Returns those of directories, each with the directory that is to get its contents, and
+    /// that one's path.
+    async fn put_back(
+        &self,
+        all: &[(TrashEntry, Vec<u8>)],
+        directory: &Attr,
+        path: &[u8],
+    ) -> Result<Vec<(TrashEntry, Attr, Vec<u8>)>, Error> {
+        let (client, user) = (self.client, self.user);
+        let may_write =
+            user.is_root_or(directory.uid) || client.allows(user, WRITE | SEARCH, directory).await?;
+        let (mut list, mut directories) = (TrashEntries::default(), Vec::new());
+        for (entry, name) in all.iter().filter(|(entry, _)| may_write && user.is_root_or(entry.uid)) {
+            list.entries.push(entry.clone());
+            list.targets.push(EntryName { parent: directory.ino, name: name.clone() });
+        }
+        self.report.lock().denied += (all.len() - list.entries.len()) as u64;
+        let errnos = self.within_quota(&list, directory.ino).await?;
+        for ((entry, to), errno) in list.entries.into_iter().zip(list.targets).zip(errnos) {
+            let (path, is_new) = (joined(path, &to.name), errno == 0);
+            match rpc::errno_of(errno) {
+                Errno::EXIST => {}
+                _ if is_new => self.report.lock().restored += 1,
+                // It has expired, or another command has restored it.
+                Errno::NOENT => continue,
+                errno => return Err(errno.into()),
+            }
+            let found = if entry.is_directory() { client.find(to.parent, &to.name).await? } else { None };
+            match found {
+                Some(found) if self.stands_for(&found, &entry).await? => {
+                    directories.push((entry, found, path))
+                }
+                None if is_new => {}
+                _ => {
+                    let mut report = self.report.lock();
+                    report.taken += 1;
+                    let is_named = report.taken_paths.len() < NAMED_MAX;
+                    report.taken_paths.extend(is_named.then_some(path));
+                }
+            }
+        }
+        Ok(directories)
+    }
+
+    /// Whether a directory may get the contents of a removed one: nobody must gain access to them by that.
+    async fn stands_for(&self, found: &Attr, entry: &TrashEntry) -> Result<bool, Error> {
+        let acl = async |parent| match self
+            .client
+            .ask(NamespaceOp::Getxattr(EntryName { parent, name: acl::ACCESS.to_vec() }))
+            .await
+        {
+            Err(Error::Errno(Errno::NODATA | Errno::NOENT)) => Ok(Vec::new()),
+            reply => reply.map(|reply| reply.data),
+        };
+        let is_like = is_directory(found)
+            && (found.uid, found.gid) == (entry.uid, entry.gid)
+            && found.mode & !entry.mode & 0o077 == 0;
+        Ok(is_like && acl(found.ino).await? == acl(entry.ino).await?)
+    }
+
+    /// Restores the entries, and charges them to their quotas. Returns the errno of each.
+    async fn within_quota(&self, list: &TrashEntries, directory: u64) -> Result<Vec<u32>, Error> {
+        let (client, mut errnos) = (self.client, Vec::new());
+        let tree = client.describe(directory).await?.ok_or(Errno::NOENT)?.tree;
+        for entries in list.entries.chunk_by(|one, other| (one.uid, one.gid) == (other.uid, other.gid)) {
+            let (mut needed, targets) =
+                (Usage::default(), list.targets[errnos.len()..][..entries.len()].to_vec());
+            for (entry, to) in entries.iter().zip(&targets).filter(|_| !client.is_unlimited()) {
+                if client.find(to.parent, &to.name).await?.is_none() {
+                    needed = needed.plus(Usage { bytes: entry.bytes, inodes: 1 });
+                }
+            }
+            let _charge =
+                client.charge(QuotaOwner { uid: entries[0].uid, gid: entries[0].gid, tree }, needed).await?;
+            errnos.extend(
+                client
+                    .call_trash(TrashCall::Restore(TrashEntries { entries: entries.to_vec(), targets }))
+                    .await?
+                    .errnos,
+            );
+        }
+        Ok(errnos)
+    }
+}
