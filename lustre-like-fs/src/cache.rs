@@ -7,6 +7,7 @@
 
 mod background;
 mod file_locks;
+mod freeze;
 mod inodes;
 mod io;
 mod listings;
@@ -113,6 +114,7 @@ pub struct Cache {
     /// Directories that have been renamed, on any node.
     moved: Mutex<Vec<MovedDirectory>>,
     has_moved: Notify,
+    gate: freeze::ChangeGate,
     counters: Counters,
 }
 
@@ -171,6 +173,7 @@ impl Cache {
             spares_due: Notify::new(),
             moved: Mutex::default(),
             has_moved: Notify::new(),
+            gate: Default::default(),
             counters: Counters::default(),
         }
     }

@@ -7,11 +7,13 @@ mod access;
 mod admin;
 pub mod attributes;
 mod file;
+mod keeping;
 pub(crate) mod locks;
 pub(crate) mod paths;
 mod privileges;
 mod quota;
 mod read;
+pub(crate) mod snapshots;
 pub mod stripes;
 pub(crate) mod trash;
 mod unsynced;
@@ -79,6 +81,7 @@ pub struct Client {
     waits_for_stores: bool,
     sequence: Arc<AtomicU64>,
     files: Arc<FileCache>,
+    kept: Arc<keeping::KeptChunks>,
     read_buffers: Arc<Pool>,
     /// See [`Client::in_groups`].
     groups: Option<Arc<[u32]>>,
@@ -117,6 +120,7 @@ impl Client {
             // Start from the clock, so that sequence numbers exceed those of an earlier daemon of the same incarnation.
             sequence: Arc::new(AtomicU64::new(now_ns().unsigned_abs())),
             files: Arc::default(),
+            kept: Arc::default(),
             groups: None,
         }
     }

@@ -36,6 +36,7 @@ mod rpc;
 pub mod servers;
 #[cfg(test)]
 mod sim;
+mod snapshot_id;
 mod store_number;
 mod suspects;
 mod topology;

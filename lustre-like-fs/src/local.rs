@@ -6,8 +6,12 @@
 mod server;
 mod trash;
 
+pub use crate::client::snapshots::SNAPSHOTS_NAME;
 pub use crate::client::trash::{RemovedFile, RestoreOrder, RestoreReport};
-pub use crate::rpc::{NodeList, StorageChanges, StoreSpace, StoresCall, StoresRequest, StoresSurvey};
+pub use crate::rpc::{
+    NodeList, SNAPSHOTS_MAX, Snapshot, SnapshotPolicy, SnapshotResponse, StorageChanges, StoreSpace,
+    StoresCall, StoresRequest, StoresSurvey,
+};
 pub use crate::store_number::{DiskNumber, StoreNumber};
 pub use crate::topology::calculate_imbalance;
 pub use server::LocalFileService;
@@ -25,7 +29,7 @@ pub const SERVICE: &str = "files";
 pub struct Request {
     #[prost(
         oneof = "Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33"
     )]
     pub call: Option<Call>,
 }
@@ -95,6 +99,26 @@ pub enum Call {
     /// Partial responses tell the progress.
     #[prost(message, tag = "29")]
     Restore(RestoreOrder),
+    #[prost(message, tag = "30")]
+    CreateSnapshot(SnapshotName),
+    /// ESTALE if the directory has no such snapshot.
+    #[prost(message, tag = "31")]
+    RemoveSnapshot(SnapshotName),
+    /// The snapshots of one directory, or of all that the caller can enter.
+    #[prost(message, tag = "32")]
+    ListSnapshots(SnapshotName),
+    /// For the directory at the policy's `path`.
+    #[prost(message, tag = "33")]
+    SetSnapshotPolicy(SnapshotPolicy),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SnapshotName {
+    /// The directory, below the mount.
+    #[prost(bytes = "vec", optional, tag = "1")]
+    pub path: Option<Vec<u8>>,
+    #[prost(string, tag = "2")]
+    pub name: String,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -204,6 +228,8 @@ pub struct Response {
     pub removed: Vec<RemovedFile>,
     #[prost(message, required, tag = "113")]
     pub restored: RestoreReport,
+    #[prost(message, required, tag = "114")]
+    pub snapshots: SnapshotResponse,
 }
 
 /// This node's object server traffic ([`crate::TrafficCounters`]) and cache counters ([`crate::CacheStats`]).

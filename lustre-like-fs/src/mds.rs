@@ -5,7 +5,8 @@
 //! `overlay`, whose batches `replica` replicates. `copies` tells which copies of an object are current, `registration` and `reports`
 //! which stores are in service. `file_groups` and `file_lists` tell which files a store has. `rebuild` restores missing
 //! copies, `scrubber` finds damaged ones, `health` sums it all up, and `background` does the remaining work that
-//! involves object servers.
+//! involves object servers. `trash` expires removed files, `snapshots` takes and removes snapshots, and `saved` reads the
+//! records as they have them.
 
 mod administration;
 pub(crate) mod background;
@@ -29,8 +30,10 @@ pub mod record;
 mod registration;
 pub(crate) mod replica;
 mod reports;
+pub(crate) mod saved;
 mod scrubber;
 pub(crate) mod server;
+mod snapshots;
 pub mod store;
 mod stores;
 mod survey;

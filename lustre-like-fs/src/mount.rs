@@ -25,6 +25,7 @@ mod readers;
 mod reads;
 mod reservations;
 mod sizes;
+mod snapshots;
 mod submounts;
 mod writes;
 mod written_pages;
@@ -36,6 +37,7 @@ use crate::cache::{Cache, CacheStats};
 use crate::client::locks::Locks;
 use crate::client::{CallerContext, Client};
 use crate::error::Error;
+use crate::snapshot_id::is_in_snapshot;
 use crate::wire::Attr;
 use fuse::{Filesystem, Header, Operation, Reply, Request, init_flags};
 use futures_util::future::BoxFuture;
@@ -261,6 +263,7 @@ impl Filesystem for Mount {
                 reply.empty()
             }
             Operation::Destroy => reply.empty(),
+            Operation::OpenDir { .. } if is_in_snapshot(header.nodeid) => reply.opened(header.unique, 0),
             Operation::OpenDir { .. } => reply.opened(header.unique, mount.directory_flags(header.nodeid)),
             operation => {
                 let slot = reply.slot().clone();
@@ -428,6 +431,17 @@ impl RequestTask {
     fn start(&self, operation: Operation) -> BoxFuture<'_, ReplyResult> {
         match operation {
             operation if self.is_synthetic(&operation) => Box::pin(self.synthetic(operation)),
+            operation if self.is_in_snapshot(&operation) => Box::pin(self.in_snapshot(operation)),
+            operation if snapshots::is_change(&operation) => Box::pin(async {
+                let _admitted = self.admit_change().await;
+                self.dispatch(operation).await
+            }),
+            operation => self.dispatch(operation),
+        }
+    }
+
+    fn dispatch(&self, operation: Operation) -> BoxFuture<'_, ReplyResult> {
+        match operation {
             // Only direct reads and writes name their process.
             Operation::Read { fh, offset, size, flags, lock_owner: None } => {
                 Box::pin(self.fill_pages(fh, offset, size, flags.cast_signed()))

@@ -6,7 +6,7 @@
 //! [`summary`]. [`store`] keeps the open [`object`]s, whose [`header`] tells how new they are and which checksums a crash may
 //! have left behind their data; its [`superblock`] tells the same of the whole store, and [`grants`] what space is spoken for.
 //! [`disk`] does the I/O on a [`volume`], through [`ring`] where it can, and [`watchdog`] notices when that hangs.
-//! [`streams`] tells which pages to write back early, and which to free.
+//! [`streams`] tells which pages to write back early, and which to free. [`fence`] protects the data of snapshots.
 
 mod activity;
 mod append;
@@ -14,6 +14,7 @@ mod copies;
 pub(crate) mod disk;
 mod disks;
 mod extents;
+mod fence;
 mod grants;
 pub(crate) mod header;
 mod object;

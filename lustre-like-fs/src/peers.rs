@@ -9,7 +9,7 @@ use crate::rpc::{
     self, CALLBACKS, CacheRequest, Callback, CallbackRequest, CallbackResponse, ClientId, GROUP, GroupCall,
     GroupRequest, GroupResponse, LockAction, MetadataCall, MetadataRequest, MetadataResponse, ObjectCall,
     ObjectRef, ObjectRequest, ObjectResponse, PROTOCOL, Placement, PlacementRequest, QuotaCall, QuotaRequest,
-    Response, SenderInfo, StoresCall, StoresRequest,
+    Response, SenderInfo, SnapshotCall, StoresCall, StoresRequest,
 };
 use crate::store_number::{DiskNumber, StoreNumber};
 use crate::suspects::SuspectedServers;
@@ -216,6 +216,7 @@ impl Peers {
                 | MetadataCall::Rebalance(_)
                 | MetadataCall::Quota(_)
                 | MetadataCall::Trash(_)
+                | MetadataCall::Snapshot(_)
         );
         let is_watched = !matches!(
             call,
@@ -231,6 +232,10 @@ impl Peers {
         let priority = match &call {
             MetadataCall::Lock(request) if request.action() == LockAction::Wait => Priority::Lock,
             MetadataCall::Flush(_) | MetadataCall::Resume(_) => Priority::Data,
+            // A revocation may be waiting for the write that needs these.
+            MetadataCall::Snapshot(rpc::SnapshotRequest {
+                call: Some(SnapshotCall::Unkept(_) | SnapshotCall::OpenKeeper(_) | SnapshotCall::Kept(_)),
+            }) => Priority::Lock,
             // Requests that wait for a revocation may depend on these calls, so these must not queue behind them.
             MetadataCall::Placement(_)
             | MetadataCall::Register(_)
@@ -323,7 +328,7 @@ impl Peers {
         );
         // To avoid deadlock, a request uses another priority channel than the requests that wait for it.
         let priority = match request.call {
-            Some(Invalidate(_)) => Priority::Control,
+            Some(Invalidate(_) | ObjectCall::Fence(_)) => Priority::Control,
             Some(Rebuild(_) | Scrub(_)) => Priority::Data,
             _ if request.is_direct => Priority::Meta,
             _ => Priority::Data,

@@ -12,6 +12,7 @@ mod objects;
 mod quota;
 mod ranges;
 mod repair;
+mod snapshots;
 mod stores;
 mod trash;
 
@@ -23,6 +24,7 @@ pub use objects::*;
 pub use quota::*;
 pub use ranges::*;
 pub use repair::*;
+pub use snapshots::*;
 pub use stores::*;
 pub use trash::*;
 

@@ -47,9 +47,15 @@ pub enum CanaryBug {
     ForgetsOldWrites,
     /// The counters of the store index follow only the files that come and go.
     IndexMissesMoves,
+    /// A store goes on under its old placements after a snapshot.
+    IgnoresFence,
+    /// A reader of a snapshot does not check that the present file has kept its data meanwhile.
+    TrustsFirstSources,
+    /// A keeper outlasts its last chunk.
+    LeaksKeepers,
 }
 
-const CANARIES: [CanaryBug; 9] = [
+const CANARIES: [CanaryBug; 12] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -59,6 +65,9 @@ const CANARIES: [CanaryBug; 9] = [
     CanaryBug::SyncsOnlyStamp,
     CanaryBug::ForgetsOldWrites,
     CanaryBug::IndexMissesMoves,
+    CanaryBug::IgnoresFence,
+    CanaryBug::TrustsFirstSources,
+    CanaryBug::LeaksKeepers,
 ];
 
 thread_local! {

@@ -72,6 +72,13 @@ impl CallbackService {
                 cache.drain_all(client).await;
                 cache.flush().await?
             }
+            Callback::WriteBack(()) => {
+                cache.write_back_mappings().await;
+                cache.drain_all(client).await;
+                cache.flush().await?
+            }
+            Callback::Freeze(freeze) => cache.freeze(client, freeze).await?,
+            Callback::Thaw(attempt) => cache.thaw(attempt)?,
             Callback::FlushFile(ino) => {
                 cache.drain(client, ino).await;
                 client.forget_file(ino);

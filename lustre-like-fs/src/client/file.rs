@@ -5,6 +5,9 @@ use crate::buffers::RemoteAccessGuard;
 use crate::checksum::BLOCK;
 use crate::error::Error;
 use crate::layout::{Layout, ObjectExtent};
+use crate::mds::change::MetadataTransaction;
+use crate::mds::record::Inode;
+use crate::mds::store::MemoryStore;
 use crate::peers::BACKOFF;
 use crate::rpc::{
     self, Extent, MISDIRECTED, MetadataCall, MetadataResponse, ObjectCall, ObjectId, ObjectMap, ObjectRef,
@@ -56,6 +59,17 @@ impl File {
             tree: response.tree,
             fetched: Instant::now(),
         })
+    }
+
+    /// For reading data that was synced and has not changed since. Its absence is an error, and it comes from the primary.
+    pub fn for_old_data(mut self) -> File {
+        self.map.stale = true;
+        self.map.objects.iter_mut().for_each(|object| object.durable = true);
+        self
+    }
+
+    pub fn of_inode(inode: Inode) -> Result<File, Error> {
+        File::of(&MetadataTransaction::<MemoryStore>::response(inode))
     }
 
     /// The object of this stripe; `None` if it is a hole.
@@ -159,15 +173,24 @@ impl Client {
     }
 
     /// Calls the servers of one object until one serves. An errno in the response is an error.
-    pub(super) async fn call_object(&self, file: &File, io: ObjectIo<'_>) -> Result<ServedReply, Error> {
+    pub(super) async fn call_object(&self, file: &File, mut io: ObjectIo<'_>) -> Result<ServedReply, Error> {
         if !io.request.call.as_ref().is_some_and(ObjectCall::is_change) {
             return self.call_servers(file, &io).await;
         }
         if let Some(cache) = self.cache() {
             cache.commit_writers(file.attr.ino).await?;
         }
+        let (object, overwritten, mut is_refused) =
+            (io.request.object, io.request.overwritten(io.bulk.len() as u64), false);
         loop {
+            if let Some(range) =
+                overwritten.clone().filter(|_| is_refused || self.kept.is_shared(object.into()))
+            {
+                io.request.epoch =
+                    Some(Box::pin(self.keep_old_data(file, object, range, is_refused)).await?.0);
+            }
             match self.call_servers(file, &io).await {
+                Err(Error::Errno(rpc::SHARED)) => is_refused = true,
                 Err(Error::Errno(Errno::NOSPC)) if Box::pin(self.trash_gives_way(&io)).await => {}
                 result => return result,
             }

@@ -134,12 +134,18 @@ impl Locks {
         }
     }
 
-    /// Releases a handle with its locks. It waits for as long as the server is away.
-    pub async fn release(&self, ino: u64, handle: u64) -> Result<(), Error> {
+    /// Releases the locks that were taken through a handle.
+    pub async fn release_locks(&self, ino: u64, handle: u64) -> Result<(), Error> {
         if self.may_hold(ino) {
             let owner = LockOwner { node: self.client.peers.local().0, ..LockOwner::default() };
             self.unlock(LockAction::Release, FileLock { ino, owner, handle, ..FileLock::default() }).await?;
         }
+        Ok(())
+    }
+
+    /// Releases a handle with its locks. It waits for as long as the server is away.
+    pub async fn release(&self, ino: u64, handle: u64) -> Result<(), Error> {
+        self.release_locks(ino, handle).await?;
         // When the server sees no writer it takes the size from the objects.
         self.client.drain(ino).await;
         if let Some(cache) = self.client.cache().filter(|_| handle & WRITING_HANDLE != 0) {

@@ -46,6 +46,9 @@ impl Client {
 
     /// Like [`Client::read`] for one transfer, without a copy. The result holds pooled buffers, so it must be dropped soon.
     pub(crate) async fn read_pooled(&self, ino: u64, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
+        if crate::snapshot_id::is_in_snapshot(ino) {
+            return Box::pin(self.read_in_snapshot(ino, Extent { offset, length: size.into() })).await;
+        }
         let file = self.file(ino).await?;
         if !file.map.inline.growable && offset >= file.map.inline.length {
             return self.read_objects(file, offset, size).await;
@@ -96,6 +99,22 @@ impl Client {
             }
             (before, round) = (Arc::new(after), round + 1);
         }
+    }
+
+    /// Bytes that an object is known to have. EIO if it ends before them.
+    pub(super) async fn read_exactly(
+        &self,
+        file: &File,
+        stripe: u32,
+        Extent { offset, length }: Extent,
+    ) -> Result<Bytes, Error> {
+        let piece = ObjectExtent { stripe, object_offset: offset, file_offset: offset, length };
+        Ok(self
+            .read_pieces(file, &[piece])
+            .await?
+            .pop()
+            .filter(|bytes| bytes.len() as u64 == length)
+            .ok_or(Errno::IO)?)
     }
 
     async fn read_pieces(&self, file: &File, pieces: &[ObjectExtent]) -> Result<Vec<Bytes>, Error> {

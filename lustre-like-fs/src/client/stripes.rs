@@ -4,7 +4,7 @@ use super::access::{SEARCH, WRITE};
 use super::{Client, idempotent};
 use crate::admin::{Call, Request};
 use crate::error::Error;
-use crate::layout::{FILE_BYTES_MAX, Layout, StripePattern};
+use crate::layout::{Layout, StripePattern};
 use crate::local::SyncMount;
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
 use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest, StoreSpace};
@@ -289,11 +289,7 @@ impl Client {
         let failures = cache.state().failure_count();
         // A new daemon knows the kernel's pages once it has taken over the buffers.
         self.drain(ROOT).await;
-        let mapped = cache.state().files_with_writable_pages();
-        for ino in mapped {
-            // The kernel writes a dirty page back before it drops it, and waits for the reply.
-            cache.invalidate_pages(ino, 0..FILE_BYTES_MAX).await;
-        }
+        cache.write_back_mappings().await;
         let is_out = |error: &Error| matches!(error, Error::Down { .. } | Error::Directory { .. });
         self.sync_stores().await?.into_iter().find(|error| !is_out(error)).map_or(Ok(()), Err)?;
         self.settle_all().await?;

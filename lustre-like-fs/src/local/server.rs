@@ -141,6 +141,17 @@ impl LocalFileService {
             Call::SetTrashRetention(seconds) if is_owner => {
                 self.client.call_trash(TrashCall::SetRetention(seconds)).await?;
             }
+            Call::CreateSnapshot(of) => {
+                response.snapshots = session.client.create_snapshot(user, of.path(), of.name.clone()).await?
+            }
+            Call::RemoveSnapshot(of) => {
+                response.snapshots.snapshots =
+                    vec![session.client.remove_snapshot(user, of.path(), &of.name).await?]
+            }
+            Call::ListSnapshots(of) => {
+                response.snapshots = session.client.list_snapshots(user, of.path.as_deref()).await?
+            }
+            Call::SetSnapshotPolicy(policy) => session.client.set_snapshot_policy(user, policy).await?,
             Call::ListTrash(below) => session.list_trash(&below, false).await?,
             Call::EmptyTrash(below) => session.list_trash(&below, true).await?,
             Call::Restore(order) => response.restored = session.restore(&order).await?,

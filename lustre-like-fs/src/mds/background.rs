@@ -42,6 +42,7 @@ pub async fn run(server: &MetadataServer) {
         super::file_lists::build_index(server),
         super::quotas::trees::run(server),
         super::trash::run(server),
+        super::snapshots::run(server),
         announce_moves(server),
         purge(server),
         record_sizes(server),

@@ -1,9 +1,11 @@
 //! One request's view of the store: it reads through its own writes, and all of them are committed together or dropped.
 
 use super::record::{self, COUNTERS, DentryRecord, Inode, InodeCounters, ListingRecord, PurgeRecord};
+use super::saved;
 use super::store::{Batch, Row, Store};
 use crate::error::Error;
 use crate::layout::Layout;
+use crate::snapshot_id::SnapshotId;
 use crate::topology::Topology;
 use crate::wire::{EntryName, MetaReply};
 use prost::Message;
@@ -42,6 +44,8 @@ pub struct MetadataTransaction<'a, S> {
     pub keeps_replaced: bool,
     /// Whether removed names go to the trash.
     pub(crate) has_trash: bool,
+    /// The snapshot whose records are read instead of the present ones.
+    pub(super) snapshot: Option<SnapshotId>,
     /// A spare file that a create may take over.
     pub(crate) spare: Option<Inode>,
 }
@@ -65,6 +69,7 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
             copies: 1,
             keeps_replaced: false,
             has_trash: false,
+            snapshot: None,
             spare: None,
         }
     }
@@ -79,7 +84,10 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
             Some(written) => Ok(written.clone()),
             None => {
                 self.note_read(key, true);
-                self.store.read(key)
+                self.snapshot.map_or_else(
+                    || self.store.read(key),
+                    |snapshot| saved::read_in(self.store, key, snapshot),
+                )
             }
         }
     }
@@ -105,7 +113,12 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
     /// Rows of the store as it was before this request.
     pub(super) fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
         self.note_read(prefix, false);
-        self.store.scan(prefix, from, limit)
+        let Some(snapshot) = self.snapshot else { return self.store.scan(prefix, from, limit) };
+        // The names that have come since would all have to be skipped.
+        let directory =
+            prefix.starts_with(record::LISTINGS).then(|| self.inode(saved::owner_of(prefix))).transpose()?;
+        let end = directory.map(|directory| record::listing_key(directory.ino, directory.next_cookie));
+        saved::scan_in(self.store, prefix, from, end.as_deref(), limit, snapshot)
     }
 
     pub(super) fn write(&mut self, key: Vec<u8>, value: Vec<u8>) {
@@ -122,7 +135,12 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
 
     /// The inode `ino`, or ENOENT.
     pub fn inode(&self, ino: u64) -> Result<Inode, Error> {
-        self.record(&record::inode_key(ino))?.ok_or(Error::Errno(Errno::NOENT))
+        Ok(self.stored_inode(ino)?.filter(|inode| !inode.is_retained).ok_or(Errno::NOENT)?)
+    }
+
+    /// The inode `ino`, even if it is gone and only snapshots keep its objects.
+    pub(super) fn stored_inode(&self, ino: u64) -> Result<Option<Inode>, Error> {
+        self.record(&record::inode_key(ino))
     }
 
     /// The directory `ino`, or ENOENT, ENOTDIR.
@@ -251,7 +269,7 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
             self.erase(record::refresh_key(inode.ino));
         }
         let mut counters = self.counters()?;
-        counters.inodes = counters.inodes.saturating_sub(1);
+        counters.inodes = counters.inodes.saturating_sub((!inode.is_retained).into());
         self.write(COUNTERS.to_vec(), counters.encode_to_vec());
         Ok(())
     }

@@ -101,7 +101,23 @@ impl MetadataServer {
                 .map(|store| store.0)
                 .collect(),
             is_expected: copies.current.iter().any(|store| self.is_expected(*store)),
+            ..Placement::default()
         })
+    }
+
+    /// The placement as an object server gets it, which also tells whether snapshots need the data.
+    pub(super) async fn placement_for(
+        &self,
+        from: ClientId,
+        request: PlacementRequest,
+    ) -> Result<Placement, Error> {
+        let object = ObjectId::from(request.object);
+        let _file = self.placements.files.lock(object.ino).await;
+        let placement = self.settle_placement(from, request).await?;
+        let shared =
+            self.read(|namespace| Ok((namespace.sharing_snapshot(object)?, namespace.index.snapshots.epoch)));
+        let (snapshot, epoch) = shared.await?;
+        Ok(Placement { snapshot: snapshot.0, epoch: epoch.0, ..placement })
     }
 
     /// A restart of a store counts as a loss only for files that are unsynced. So for any other file, the count is final
@@ -122,13 +138,9 @@ impl MetadataServer {
         .await
     }
 
-    pub(super) async fn placement_for(
-        &self,
-        from: ClientId,
-        request: PlacementRequest,
-    ) -> Result<Placement, Error> {
+    /// Marks the copies that the request blames. The caller holds the file's lock.
+    async fn settle_placement(&self, from: ClientId, request: PlacementRequest) -> Result<Placement, Error> {
         let object = ObjectId::from(request.object);
-        let _file = self.placements.files.lock(object.ino).await;
         self.read(|namespace| namespace.history(object).and(namespace.copies_of(object))).await?;
         self.require_alive(from)?;
         if request.is_suspect {

@@ -8,6 +8,8 @@ mod index;
 pub(super) mod outage;
 mod removals;
 mod replies;
+mod saving;
+mod snapshots;
 mod store_index;
 mod usage;
 
@@ -38,6 +40,7 @@ const REPLACED_KEPT_NS: u64 = 3_000_000_000;
 struct BatchChanges {
     inodes: Vec<ChangedInode>,
     files: Vec<store_index::ChangedFile>,
+    savings: saving::Savings,
 }
 
 /// An inode before and after a batch.
@@ -257,6 +260,7 @@ impl<S: Store> Namespace<S> {
         work: impl FnOnce(&mut MetadataTransaction<'_, S>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let mut change = MetadataTransaction::new(&self.store, now, (0, 0), &self.topology);
+        change.copies = self.index.settings.copies();
         let result = work(&mut change)?;
         let batch = change.into_batch();
         self.commit(batch).map(|()| result)
@@ -285,7 +289,7 @@ impl<S: Store> Namespace<S> {
 
     /// Reads all that a commit needs. It comes before any change, so that an error leaves nothing half done.
     fn changes_of(&self, batch: &Batch) -> Result<BatchChanges, Error> {
-        let inodes =
+        let mut inodes =
             read_all(batch.range(record::inode_key(0)..=record::inode_key(u64::MAX)).map(|(key, value)| {
                 let (ino, new) = (
                     record::lock_of(key).unwrap_or(0),
@@ -293,17 +297,19 @@ impl<S: Store> Namespace<S> {
                 );
                 Ok(ChangedInode { ino, old: self.inode(ino)?, new: new.transpose()? })
             }))?;
-        Ok(BatchChanges { files: self.changed_files(batch, &inodes)?, inodes })
+        let savings = self.savings_of(batch, &mut inodes)?;
+        Ok(BatchChanges { files: self.changed_files(batch, &inodes)?, inodes, savings })
     }
 
     fn commit_with(
         &mut self,
         mut batch: Batch,
-        BatchChanges { inodes, files }: BatchChanges,
+        BatchChanges { inodes, files, savings }: BatchChanges,
     ) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
         }
+        self.commit_savings(savings, &mut batch)?;
         self.follow_inodes(&inodes, &mut batch);
         self.write_indexed(batch, self.index_rows(&files))?;
         self.scan.iter_mut().for_each(|scan| scan.follow(&files));
@@ -345,11 +351,12 @@ impl<S: Store> Namespace<S> {
     ) -> Result<Vec<(u64, bool)>, Error> {
         let (mut counters, mut changed) = (self.change(0, |change| change.counters())?, Vec::new());
         let changes = self.changes_of(&rows)?;
+        let exists = |inode: &Option<Inode>| inode.as_ref().is_some_and(|inode| !inode.is_retained);
         for ChangedInode { ino, new, .. } in
-            changes.inodes.iter().filter(|inode| inode.old.is_some() != inode.new.is_some())
+            changes.inodes.iter().filter(|inode| exists(&inode.old) != exists(&inode.new))
         {
-            counters.inodes = counters.inodes.saturating_add_signed(if new.is_some() { 1 } else { -1 });
-            changed.push((*ino, new.is_some()));
+            counters.inodes = counters.inodes.saturating_add_signed(if exists(new) { 1 } else { -1 });
+            changed.push((*ino, exists(new)));
         }
         rows.insert(record::COUNTERS.to_vec(), Some(counters.encode_to_vec()));
         rows.insert(record::store_key(StoreNumber::first_of(node)), Some(record.encode_to_vec()));

@@ -36,7 +36,7 @@ pub struct Quotas {
     ledger: Mutex<Ledger>,
     round: AtomicU64,
     /// A client has reported [`QuotaCall::Freed`] since the last settlement began.
-    may_have_freed: AtomicBool,
+    pub(super) may_have_freed: AtomicBool,
     tree_changing: Notify,
     tree_finished: Notify,
 }
@@ -198,6 +198,11 @@ impl MetadataServer {
             outer = self.run(|change| Ok(change.inode(change.directory(subject.id)?.parent)?.tree)).await?;
         }
         self.namespace(|namespace| {
+            // Its snapshots know their files by the tree.
+            let needs_tree = is_tree && subject.id != ROOT && namespace.index.snapshots.has_any(subject.id);
+            if change.is_none() && needs_tree {
+                return Err(Errno::BUSY.into());
+            }
             let old = namespace.index.quotas.get(&subject).copied();
             let kept = old.filter(|old| !old.is_removed);
             let limits = kept.unwrap_or_default().limits.changed_by(change.unwrap_or_default());
@@ -225,7 +230,7 @@ impl MetadataServer {
     }
 
     /// Returns when the walks of these trees have ended. Until then their usage is partial.
-    async fn until_walked(&self, is_wanted: impl Fn(&Subject) -> bool) -> Result<(), Error> {
+    pub(super) async fn until_walked(&self, is_wanted: impl Fn(&Subject) -> bool) -> Result<(), Error> {
         loop {
             let mut finished = pin!(self.quotas.tree_finished.notified());
             finished.as_mut().enable();

@@ -29,6 +29,13 @@
 //!  'A'                                                -> varint           the inodes below this number are counted
 //!  't' removed:8 ino:8 serial:4                       -> TrashEntry       the trash, oldest first
 //!  'T' directory:8 name 0 !removed:8 ino:8 serial:4   -> TrashEntry       the same entry, by its name
+//!  'E'                                                -> varint           the number of the latest snapshot
+//!  'S' snapshot:8                                     -> Snapshot
+//!  'Y' directory:8                                    -> SnapshotPolicy
+//!  'H' key 0 !after:8                                 -> SavedValue       a record as some snapshots have it
+//!  'j' !until:8 key 0 !after:8                        -> varint           the same, by snapshot; its scope
+//!  'J' scope:8 until:8 after:8                        -> varint           the bytes of data that such records keep
+//!  'K' keeper:8 chunk:8                               -> empty            a chunk whose space is to be freed
 //!  'a'                                                -> AppliedPosition  this member's place in the Raft log
 //! ```
 
@@ -133,6 +140,18 @@ pub struct Inode {
     /// Its entries in the trash. They keep it as its names do.
     #[prost(uint32, tag = "25")]
     pub(crate) trashed: u32,
+    /// The directory has snapshots, so it cannot be removed.
+    #[prost(bool, tag = "26")]
+    pub(crate) has_snapshots: bool,
+    /// It has or had a name outside its `tree`, so any snapshot may have it.
+    #[prost(bool, tag = "27")]
+    pub(crate) spans_trees: bool,
+    /// The file is gone, but snapshots need its objects.
+    #[prost(bool, tag = "28")]
+    pub(crate) is_retained: bool,
+    /// Not 0 for a *keeper*, which has the overwritten chunks of one object: how many saved records refer to it.
+    #[prost(uint64, tag = "29")]
+    pub(crate) keeps: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -268,6 +287,10 @@ pub(crate) struct DamageRecord {
     pub offset: u64,
     #[prost(string, tag = "2")]
     pub what: String,
+    /// Not 0 if the file has changed since the dump that the metadata was restored from. The snapshots before this one
+    /// have lost its data.
+    #[prost(uint64, tag = "3")]
+    pub lost_before: u64,
 }
 
 /// The background scrub. Times are seconds since 1970.
@@ -388,7 +411,22 @@ impl Inode {
 
     /// Whether a user could miss its data, as opposed to a file that only a handle keeps.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.nlink > 0 || self.trashed > 0
+        self.nlink > 0 || self.trashed > 0 || self.is_for_snapshots()
+    }
+
+    /// Whether it waits for a create to take it over.
+    pub(crate) fn is_spare(&self) -> bool {
+        !self.is_wanted() && self.last_name.is_none() && self.never_had_xattrs
+    }
+
+    /// Whether it only holds data of snapshots.
+    pub(crate) fn is_for_snapshots(&self) -> bool {
+        self.is_retained || self.keeps > 0
+    }
+
+    /// The length of an object, as last recorded.
+    pub(crate) fn object_length(&self, stripe: u32) -> u64 {
+        self.objects.as_ref().and_then(|map| map.get(stripe)).map_or(0, |object| object.stat.length)
     }
 
     /// The space that one copy of its data takes, as last recorded.
@@ -443,7 +481,7 @@ impl Inode {
     }
 }
 
-fn key(kind: u8, number: u64, rest: &[u8]) -> Vec<u8> {
+pub(super) fn key(kind: u8, number: u64, rest: &[u8]) -> Vec<u8> {
     [&[kind], &number.to_be_bytes()[..], rest].concat()
 }
 
@@ -478,6 +516,13 @@ pub(crate) const STORAGE_SETTINGS: &[u8] = b"G";
 pub(crate) const FILE_LISTS: &[u8] = b"p";
 pub(crate) const FILE_COUNTERS: &[u8] = b"P";
 pub(crate) const STORE_INDEX: &[u8] = b"I";
+pub(crate) const EPOCH: &[u8] = b"E";
+pub(crate) const SNAPSHOTS: &[u8] = b"S";
+pub(crate) const SNAPSHOT_POLICIES: &[u8] = b"Y";
+pub(crate) const SAVED: &[u8] = b"H";
+pub(crate) const SAVED_BY_SNAPSHOT: &[u8] = b"j";
+pub(crate) const KEPT_BYTES: &[u8] = b"J";
+pub(crate) const UNUSED_CHUNKS: &[u8] = b"K";
 pub(crate) const TRASH: &[u8] = b"t";
 pub(crate) const TRASH_NAMES: &[u8] = b"T";
 /// The value at a [`stale_key`] when nothing is left of the copy.

@@ -32,6 +32,7 @@ use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataRequest, MetadataResponse,
     MetadataRow,
 };
+use crate::snapshot_id::is_in_snapshot;
 use crate::wire::NamespaceOp;
 use base::NodeId;
 use futures_util::future::join_all;
@@ -47,6 +48,8 @@ use tokio::time::Instant;
 
 /// The most bytes of changes that a client holds back before it has to flush.
 const CREDIT_MAX: u64 = 1 << 20;
+/// With snapshots a removal becomes the larger record of a retained file, and a flush must still fit into a log entry.
+const CREDIT_WITH_SNAPSHOTS: u64 = 256 << 10;
 const CALLBACK_RETRY: Duration = Duration::from_millis(100);
 /// A confirmation that this node leads is trusted for this long, and a new leader waits for longer.
 const LEADERSHIP_VALID: Duration = Duration::from_millis(150);
@@ -91,6 +94,7 @@ pub struct MetadataServer {
     pub(super) tracked: StoreTracker,
     pub(super) scrubs: ScrubberState,
     pub(super) quotas: Quotas,
+    pub(super) snapshots: super::snapshots::SnapshotWork,
     pub(super) trash: super::trash::TrashState,
 }
 
@@ -140,6 +144,7 @@ impl MetadataServer {
         let LeaderTerm { log, applied, reader, base, directory } = term;
         let mut namespace = Namespace::open(Overlay::new(applied), now_ns())?;
         namespace.forget_unsynced_sizes(now_ns())?;
+        namespace.abandon_snapshots()?;
         namespace.keep_replaced_files();
         namespace.moved = Some(Vec::new());
         let core = LeaderState {
@@ -178,6 +183,7 @@ impl MetadataServer {
             tracked: StoreTracker::default(),
             scrubs: ScrubberState::default(),
             quotas: Quotas::default(),
+            snapshots: Default::default(),
             trash: Default::default(),
         });
         server.apply_view().map(|()| server)
@@ -446,8 +452,15 @@ impl MetadataServer {
             MetadataCall::Trash(request) => {
                 response.trash = Some(Box::pin(self.trash(request.call.ok_or(Errno::NOSYS)?)).await?.into())
             }
+            MetadataCall::Snapshot(request) => {
+                let call = request.call.ok_or(Errno::NOSYS)?;
+                response.snapshot = Some(Box::pin(self.snapshot(client, call)).await?.into())
+            }
+            call if is_in_snapshot(call.subject()) => {
+                return Box::pin(self.read(|namespace| namespace.execute_in_snapshot(&call))).await;
+            }
             MetadataCall::Describe(ino) => {
-                let inode = self.read(|namespace| namespace.change(0, |change| change.inode(ino)));
+                let inode = self.read(|namespace| namespace.describe(ino));
                 response.inode = Some(Box::pin(inode).await?.into())
             }
             MetadataCall::MakeRoom(ino) => Box::pin(self.make_room(ino)).await?,
@@ -558,8 +571,11 @@ impl MetadataServer {
     /// Sets how many bytes of changes the client may leave unflushed. Flushes are never refused, so the credit of all
     /// clients together stays far below the free disk space.
     fn add_credit(&self, coordinator: &Coordinator<LeaderStore>, response: &mut CacheResponse) {
+        let has_snapshots =
+            !coordinator.namespace.index.snapshots.all.is_empty() || self.snapshots.is_taking();
+        let most = if has_snapshots { CREDIT_WITH_SNAPSHOTS } else { CREDIT_MAX };
         response.credit =
-            self.spare_bytes().div_ceil(8 * coordinator.clients().count().max(1) as u64).min(CREDIT_MAX);
+            self.spare_bytes().div_ceil(8 * coordinator.clients().count().max(1) as u64).min(most);
     }
 
     /// What the fullest member's store may still grow by.

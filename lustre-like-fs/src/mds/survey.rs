@@ -197,7 +197,11 @@ impl MetadataServer {
         let path = self.read(|namespace| {
             let Some(inode) = namespace.inode(ino)? else { return Ok(None) };
             let path = namespace.change(0, |change| change.path(ino)).unwrap_or_default().data;
-            let place: &[u8] = if inode.nlink == 0 && inode.trashed > 0 { b" (in the trash)" } else { b"" };
+            let place: &[u8] = match inode.nlink {
+                0 if inode.is_for_snapshots() => b" (in a snapshot)",
+                0 if inode.trashed > 0 => b" (in the trash)",
+                _ => b"",
+            };
             Ok(Some([&path, place].concat()))
         });
         findings.problems.extend(path.await?.map(|path| FileProblem { path, ino, what, repaired }));

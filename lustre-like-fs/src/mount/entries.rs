@@ -2,6 +2,7 @@
 
 use super::{ReplyResult, RequestTask, fuse_attr};
 use crate::cache::now;
+use crate::client::snapshots::is_snapshots_name;
 use crate::error::Error;
 use crate::mds::record::{DIRECTORY, KIND_MASK};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
@@ -55,6 +56,9 @@ impl RequestTask {
             b"." => self.uncached_entry(&Box::pin(self.client().getattr(place.parent)).await?),
             b".." => self.uncached_entry(&Box::pin(self.client().lookup(place)).await?),
             _ => match self.find(&place).await {
+                Err(Error::Errno(Errno::NOENT)) if is_snapshots_name(&place.name) => {
+                    Box::pin(self.snapshots_entry(&place)).await?
+                }
                 Err(Error::Errno(Errno::NOENT)) => {
                     let state = self.client().cache().and_then(|cache| cache.state_for_kernel());
                     let entry_valid =

@@ -62,7 +62,7 @@ impl RequestTask {
         let after = if offset < PARENT_COOKIE { 0 } else { offset };
         let limit = (size / ENTRY_BYTES_MIN[usize::from(plus)]).clamp(1, NAMES_MAX);
         let call = idempotent(NamespaceOp::Readdir(Readdir { ino, after, limit }));
-        let response = match self.client().cache() {
+        let response = match self.client().cache().filter(|_| call.is_cacheable()) {
             Some(cache) => cache.call(&call, plus).await?,
             None => self.client().call(call).await?,
         };

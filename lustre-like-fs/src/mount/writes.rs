@@ -26,6 +26,8 @@ impl RequestTask {
     ) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
+        // A revocation may be waiting for a write-back, so a snapshot does not hold that up.
+        let admitted = if is_write_back { None } else { self.admit_change().await };
         if is_write_back {
             self.mount.mappings.note_writable_pages(ino, handle);
             client.cache().inspect(|cache| drop(cache.unmappings().note()));
@@ -73,7 +75,7 @@ impl RequestTask {
                 again => length.max(again.unwrap_or(0)),
             };
         }
-        drop(in_flight);
+        drop((in_flight, admitted));
         // A write-back stays within the file's size.
         if !is_write_back {
             self.mount.announcements.outdate(ino);

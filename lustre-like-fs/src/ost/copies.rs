@@ -32,6 +32,7 @@ pub struct ObjectReplicator {
     /// The object server's buffer pool.
     pub buffers: Arc<Pool>,
     pub streams: Mutex<StreamTable>,
+    pub fence: super::fence::SnapshotFence,
 }
 
 impl ObjectReplicator {
@@ -54,10 +55,12 @@ impl ObjectReplicator {
         object: ObjectRef,
     ) -> Result<CachedPlacement, ObjectError> {
         let is_primary = |placement: &Placement| placement.primary() == Some(self.peers.local_store());
-        let mut known = entry.placement(&self.peers, object, false, is_primary).await?;
+        let will_do =
+            |placement: &Placement| is_primary(placement) && self.fence.primary.is_current(placement.epoch);
+        let mut known = entry.placement(&self.peers, object, false, will_do).await?;
         if !is_primary(&known.placement) && known.placement.has(self.peers.local_store()) {
             self.store.get(known.placement.reference(object)).await?;
-            known = entry.placement(&self.peers, object, true, is_primary).await?;
+            known = entry.placement(&self.peers, object, true, will_do).await?;
         }
         self.peers.lease().await;
         if is_primary(&known.placement) { Ok(known) } else { Err(MISDIRECTED.into()) }
@@ -75,6 +78,12 @@ impl ObjectReplicator {
         let _lock = entry.lock(range.clone()).await;
         let known = self.require_primary(&entry, object).await?;
         let placement = &*known.placement;
+        let mut _admitted = None;
+        if request.overwritten(0).is_some() {
+            _admitted = Some(self.fence.primary.admit(placement.epoch).await.ok_or(MISDIRECTED)?);
+            (request.epoch.unwrap_or(0) >= placement.snapshot).then_some(()).ok_or(rpc::SHARED)?;
+            request.epoch = Some(placement.epoch);
+        }
         let own = match needs_space {
             true => self.store.get_or_create(placement.reference(object)).await.ok(),
             false => self.store.get(placement.reference(object)).await.ok().flatten(),
@@ -151,6 +160,10 @@ impl ObjectReplicator {
             ObjectId::from(object).into()
         };
         let _lock = entry.lock_under(&known, affected(&request, &payload)?.0).await?;
+        let _admitted = match request.epoch {
+            Some(epoch) => Some(self.fence.follower.admit(epoch).await.ok_or(MISDIRECTED)?),
+            None => None,
+        };
         self.apply(request, payload.bytes, None).await
     }
 

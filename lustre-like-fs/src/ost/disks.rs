@@ -75,6 +75,13 @@ impl Disks {
         match request.call {
             Some(ObjectCall::Spaces(())) => response.spaces = self.spaces(),
             Some(ObjectCall::SyncStore(())) => self.sync_all(from, &request).await?,
+            Some(ObjectCall::Fence(fence)) => {
+                let servers: Vec<_> = self.servers.read().values().cloned().collect();
+                join_all(
+                    servers.iter().flat_map(|server| &server.copies).map(|copies| copies.fence.raise(fence)),
+                )
+                .await;
+            }
             Some(ObjectCall::ReplaceStores(())) => response.length = (self.replace)(None).await?.into(),
             Some(ObjectCall::ReplaceDisk(disk)) => {
                 response.length = (self.replace)(Some(DiskNumber::of_field(disk))).await?.into()

@@ -89,6 +89,7 @@ impl ObjectServer {
             peers: peers.clone(),
             placements: Default::default(),
             buffers: buffers.clone(),
+            fence: Default::default(),
             streams: Mutex::new(StreamTable::new(options.drop_behind)),
         });
         ObjectServer {

@@ -278,7 +278,7 @@ pub struct CallbackRequest {
     /// The incarnation of the client that the callback is for.
     #[prost(uint64, tag = "33")]
     pub incarnation: u64,
-    #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38, 39, 40, 41")]
+    #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44")]
     pub call: Option<Callback>,
     /// The sender understands [`CallbackResponse::kept`].
     #[prost(bool, tag = "64")]
@@ -310,6 +310,14 @@ pub enum Callback {
     /// Send this file's buffered writes to the servers, and fetch its mode again before the next write.
     #[prost(uint64, tag = "41")]
     FlushFile(u64),
+    /// As `Flush`, with the pages that mappings have changed.
+    #[prost(message, tag = "42")]
+    WriteBack(()),
+    #[prost(message, tag = "43")]
+    Freeze(super::Freeze),
+    /// Ends the `Freeze` of this attempt. EAGAIN unless it has held until now.
+    #[prost(uint64, tag = "44")]
+    Thaw(u64),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -20,7 +20,7 @@ pub struct MetadataRequest {
     pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80, 81"
     )]
     pub call: Option<MetadataCall>,
     /// The cache protocol's part of a request from a caching client.
@@ -135,6 +135,8 @@ pub enum MetadataCall {
     /// An inode's record, as far as it has been flushed. Never waits for a cache lock.
     #[prost(uint64, tag = "80")]
     Describe(u64),
+    #[prost(message, tag = "81")]
+    Snapshot(super::SnapshotRequest),
 }
 
 /// Gives a FIFO the host `to` if its host is `from`. The reply has the attributes either way.
@@ -209,7 +211,7 @@ impl MetadataCall {
     }
 
     pub fn is_cacheable(&self) -> bool {
-        self.subject() != 0
+        self.subject() != 0 && !crate::snapshot_id::is_in_snapshot(self.subject())
     }
 
     /// Whether it may lower the usage of a user, group or directory.
@@ -304,6 +306,12 @@ pub struct Placement {
     /// A current copy is in service, or expected back.
     #[prost(bool, tag = "7")]
     pub is_expected: bool,
+    /// The latest snapshot that may need the object's data; 0: none.
+    #[prost(uint64, tag = "8")]
+    pub snapshot: u64,
+    /// The latest snapshot of the filesystem when this was sent.
+    #[prost(uint64, tag = "9")]
+    pub epoch: u64,
 }
 
 impl Placement {
@@ -446,6 +454,11 @@ pub struct MetadataResponse {
     pub writers: Vec<u32>,
     #[prost(message, optional, boxed, tag = "62")]
     pub trash: Option<Box<super::TrashResponse>>,
+    #[prost(message, optional, boxed, tag = "64")]
+    pub snapshot: Option<Box<super::SnapshotResponse>>,
+    /// After `Getattr`: the directory has snapshots.
+    #[prost(bool, tag = "65")]
+    pub has_snapshots: bool,
     /// After `Describe`.
     #[prost(message, optional, boxed, tag = "63")]
     pub inode: Option<Box<crate::mds::record::Inode>>,

@@ -48,12 +48,15 @@ pub struct ObjectRequest {
     /// The disk of the sender's own store, if it is an object server.
     #[prost(uint32, tag = "71")]
     pub sender_disk: u32,
+    /// What the change overwrites has been kept for all snapshots up to this one.
+    #[prost(uint64, optional, tag = "72")]
+    pub epoch: Option<u64>,
     /// An earlier attempt may have reached a server.
     #[prost(bool, tag = "100")]
     pub is_resent: bool,
     #[prost(
         oneof = "ObjectCall",
-        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61"
+        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62"
     )]
     pub call: Option<ObjectCall>,
 }
@@ -61,6 +64,19 @@ pub struct ObjectRequest {
 impl ObjectRequest {
     pub fn new(object: ObjectRef, call: ObjectCall) -> ObjectRequest {
         ObjectRequest { object, call: Some(call), ..ObjectRequest::default() }
+    }
+
+    /// The bytes of the object that it replaces, with a payload of this length.
+    pub fn overwritten(&self, length: u64) -> Option<std::ops::Range<u64>> {
+        let Extent { offset, length } = match self.call {
+            Some(ObjectCall::Write(offset)) => Extent { offset, length },
+            Some(ObjectCall::Truncate(offset)) => Extent { offset, length: u64::MAX },
+            Some(ObjectCall::Allocate(allocate)) if allocate.mode() == AllocateMode::PunchHole => {
+                allocate.extent
+            }
+            _ => return None,
+        };
+        Some(offset..offset.saturating_add(length))
     }
 }
 
@@ -135,6 +151,9 @@ pub enum ObjectCall {
     /// Create an empty store in place of the missing one on this disk.
     #[prost(uint32, tag = "61")]
     ReplaceDisk(u32),
+    /// For all stores of the node.
+    #[prost(message, tag = "62")]
+    Fence(super::Fence),
 }
 
 impl ObjectCall {

@@ -63,6 +63,30 @@ pub enum FilesError {
     NotInTrash { path: PathBuf },
     #[error("{path}: there is no such directory; create it first")]
     NoSuchDirectory { path: PathBuf },
+    #[error(
+        "{path} has no quota, so it cannot have snapshots; have root run `ssi fs quota set --dir {path}`, which needs no limit"
+    )]
+    NoSnapshotRoot { path: PathBuf },
+    #[error(
+        "{path}: only root may do this, or the directory's owner after root has run `ssi fs snapshot allow {path}`"
+    )]
+    SnapshotsNotAllowed { path: PathBuf },
+    #[error("{path} has a snapshot {name:?} already; remove that, or choose another name")]
+    SnapshotExists { path: PathBuf, name: String },
+    #[error("{path} has no snapshot {name:?}; see `ssi fs snapshot list {path}`")]
+    NoSuchSnapshot { path: PathBuf, name: String },
+    #[error("the filesystem has {most} snapshots, which is the limit; remove some")]
+    TooManySnapshots { most: usize },
+    #[error(
+        "the filesystem has used up the numbers that snapshots need: 4 million snapshots, or 2^40 inodes in its life"
+    )]
+    SnapshotNumbersUsedUp,
+    #[error("no snapshot was taken, because {why}; see `ssi fs status`, and try again")]
+    SnapshotFailed { why: String },
+    #[error(
+        "{path} has snapshots, which need its quota; remove them first, or lift the limits with `ssi fs quota set --bytes 0 --inodes 0`"
+    )]
+    QuotaHasSnapshots { path: PathBuf },
     #[error("the metadata server does not answer")]
     NoMetadataServer,
 }

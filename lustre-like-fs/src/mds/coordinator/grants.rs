@@ -106,7 +106,9 @@ impl<S: Store> Coordinator<S> {
         }
         let mut plan = GrantPlan::new();
         for &ino in &reads.inos {
-            let Some(inode) = self.namespace.inode(ino)? else { continue };
+            let Some(inode) = self.namespace.inode(ino)?.filter(|inode| !inode.is_for_snapshots()) else {
+                continue;
+            };
             let is_written =
                 (request.removes && !request.plus) || writes.contains_key(&record::inode_key(ino));
             match self.caching_mode(now, client, &inode, is_written) {
@@ -125,7 +127,7 @@ impl<S: Store> Coordinator<S> {
         acquire: &Acquire,
     ) -> Result<Option<MetadataResponse>, Error> {
         let (client, ino) = (requester.client, acquire.ino);
-        let inode = self.namespace.inode(ino)?.ok_or(Errno::STALE)?;
+        let inode = self.namespace.inode(ino)?.filter(|inode| !inode.is_retained).ok_or(Errno::STALE)?;
         let users = self.users(client, ino);
         let least = match acquire.access() {
             // Another writer, even an idle one, may have an interrupted append whose place only the object server

@@ -114,8 +114,10 @@ impl<S: Store> Namespace<S> {
     }
 
     pub(crate) fn set_damage(&mut self, object: ObjectId, offset: u64, what: &str) -> Result<(), Error> {
-        let damage = DamageRecord { offset, what: what.into() };
-        if self.index.damaged.get(&object) == Some(&damage) || self.copies_of(object)?.is_none() {
+        let damage = DamageRecord { offset, what: what.into(), lost_before: 0 };
+        if self.index.damaged.get(&object).is_some_and(|known| *known == damage || known.lost_before != 0)
+            || self.copies_of(object)?.is_none()
+        {
             return Ok(());
         }
         self.commit(Batch::from([(record::object_key(record::DAMAGE, object), Some(damage.encode_to_vec()))]))

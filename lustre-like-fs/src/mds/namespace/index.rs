@@ -42,10 +42,11 @@ pub struct Index {
     pub usage: BTreeMap<Subject, Usage>,
     /// The inodes below this number are in `usage`.
     pub counted: u64,
+    pub snapshots: super::snapshots::SnapshotIndex,
 }
 
 impl Index {
-    pub const PREFIXES: [&[u8]; 16] = [
+    pub const PREFIXES: [&[u8]; 20] = [
         record::PURGES,
         record::REFRESHES,
         record::LOCKS,
@@ -62,6 +63,10 @@ impl Index {
         record::QUOTAS,
         record::USAGE,
         record::COUNTED,
+        record::EPOCH,
+        record::SNAPSHOTS,
+        record::SNAPSHOT_POLICIES,
+        record::KEPT_BYTES,
     ];
 
     /// The bound on rebuilding and scrubbing in the whole cluster, if the operator has set one.
@@ -137,12 +142,19 @@ impl Index {
             record::QUOTAS => store(&mut self.quotas, subject(), value),
             record::USAGE => store(&mut self.usage, subject(), value),
             record::COUNTED => self.counted = u64::decode(value.unwrap_or_default()).unwrap_or_default(),
+            record::EPOCH | record::SNAPSHOTS | record::SNAPSHOT_POLICIES | record::KEPT_BYTES => {
+                self.snapshots.follow(key, value)
+            }
             _ => {}
         }
     }
 }
 
-fn store<K: Ord, M: Message + Default>(records: &mut BTreeMap<K, M>, key: K, value: Option<&[u8]>) {
+pub(super) fn store<K: Ord, M: Message + Default>(
+    records: &mut BTreeMap<K, M>,
+    key: K,
+    value: Option<&[u8]>,
+) {
     match value {
         Some(value) => records.insert(key, M::decode(value).unwrap_or_default()),
         None => records.remove(&key),

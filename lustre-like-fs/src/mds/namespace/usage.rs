@@ -19,8 +19,8 @@ impl Inode {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        // A file in the trash counts only while it can still grow.
-        if self.nlink == 0 && self.is_wanted() && self.writers == 0 {
+        // A file in the trash counts only while it can still grow. What snapshots keep is counted apart.
+        if self.is_for_snapshots() || (self.nlink == 0 && self.is_wanted() && self.writers == 0) {
             return Usage::default();
         }
         Usage { bytes: self.data_bytes() + self.xattr_bytes.saturating_sub(FREE_XATTR_BYTES), inodes: 1 }
@@ -92,7 +92,9 @@ impl<S: Store> Namespace<S> {
         let trees =
             self.index.quotas.range(Subject::new(SubjectKind::Directory, 0u64)..).map(|(tree, _)| *tree);
         let inner = trees.filter(|tree| self.trees_from(tree.id).any(|outer| outer == subject));
-        inner.fold(Usage::default(), |sum, tree| sum.plus(self.own_usage(tree)))
+        inner.fold(Usage { bytes: self.kept_bytes(subject), inodes: 0 }, |sum, tree| {
+            sum.plus(self.own_usage(tree))
+        })
     }
 
     /// A tree and those that contain it.

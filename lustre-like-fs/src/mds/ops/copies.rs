@@ -32,7 +32,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
         store: StoreNumber,
         stays: bool,
     ) -> Result<(), Error> {
-        let before = self.inode(object.ino)?;
+        let before = self.stored_inode(object.ino)?.ok_or(Errno::NOENT)?;
         let mut inode = before.clone();
         let (layout, map) = inode.layout.as_mut().zip(inode.objects.as_mut()).ok_or(Errno::NOENT)?;
         let record = map.get_mut(object.stripe).ok_or(Errno::NOENT)?;

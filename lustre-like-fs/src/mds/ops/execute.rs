@@ -76,6 +76,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
             names: inode.names_version(),
             copies: inode.copies,
             tree: inode.tree,
+            has_snapshots: inode.has_snapshots,
             may_have_xattrs: !inode.never_had_xattrs,
             objects: inode.objects,
             ..MetadataResponse::default()

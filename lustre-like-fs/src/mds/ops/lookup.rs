@@ -54,7 +54,12 @@ impl<S: Store> MetadataTransaction<'_, S> {
     /// The inode's most recent path, relative to the root of the filesystem.
     pub(crate) fn path(&mut self, mut ino: u64) -> Result<MetaReply, Error> {
         let mut data = Vec::new();
-        while let Some(place) = self.inode(ino)?.last_name.filter(|_| data.len() < libc::PATH_MAX as usize) {
+        while let Some(place) = self
+            .stored_inode(ino)?
+            .ok_or(Errno::NOENT)?
+            .last_name
+            .filter(|_| data.len() < libc::PATH_MAX as usize)
+        {
             (ino, data) = (place.parent, [b"/", &place.name[..], &data].concat());
         }
         Ok(MetaReply { data, ..MetaReply::default() })

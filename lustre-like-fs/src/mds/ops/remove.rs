@@ -32,6 +32,9 @@ impl<S: Store> MetadataTransaction<'_, S> {
         if inode.entries > 0 {
             return Err(Errno::NOTEMPTY.into());
         }
+        if inode.has_snapshots {
+            return Err(Errno::BUSY.into());
+        }
         self.keep_in_trash(&directory, &place.name, &mut inode);
         self.remove_name(&mut directory, &place.name, &link);
         directory.nlink = directory.nlink.saturating_sub(1);

@@ -149,6 +149,7 @@ fn check_replaceable(source: &Inode, target: &Inode) -> Result<(), Error> {
         (true, false) => Err(Errno::NOTDIR.into()),
         (false, true) => Err(Errno::ISDIR.into()),
         (true, true) if target.entries > 0 => Err(Errno::NOTEMPTY.into()),
+        _ if target.has_snapshots => Err(Errno::BUSY.into()),
         _ => Ok(()),
     }
 }

@@ -74,7 +74,11 @@ impl<S: Store> MetadataTransaction<'_, S> {
             Inode { parent: directory.ino, ..self.successor_of(entry.ino)? }
         } else {
             let inode = self.take_from_trash(entry)?.ok_or(Errno::NOENT)?;
-            Inode { nlink: inode.nlink + 1, ..inode }
+            Inode {
+                nlink: inode.nlink + 1,
+                spans_trees: inode.spans_trees || inode.tree != directory.tree,
+                ..inode
+            }
         };
         (inode.tree, inode.last_name, inode.ctime) = (directory.tree, Some(to.clone()), self.now);
         self.add_name(&mut directory, &to.name, inode.ino, inode.kind());

@@ -105,7 +105,8 @@ impl<S: Store> MetadataTransaction<'_, S> {
             if let Some(inode) =
                 self.record::<Inode>(&record::inode_key(ino))?.filter(|inode| inode.tree != tree)
             {
-                self.put(&Inode { tree, ..inode });
+                let has_other_names = !inode.is_directory() && inode.nlink > 1;
+                self.put(&Inode { tree, spans_trees: inode.spans_trees || has_other_names, ..inode });
                 has_changed = true;
             }
         }

@@ -9,6 +9,7 @@ mod names;
 mod quota;
 mod rebalance;
 mod servers;
+mod snapshot;
 mod stats;
 mod status;
 mod stopping;
@@ -105,6 +106,9 @@ pub enum Fs {
     /// List, restore or discard removed files. Root may do so with all of them, and other users with their own.
     #[command(subcommand)]
     Trash(trash::Trash),
+    /// Take, list, remove or schedule read-only snapshots of a directory.
+    #[command(subcommand)]
+    Snapshot(snapshot::Snapshot),
 }
 
 fn copies() -> clap::builder::RangedI64ValueParser<u32> {
@@ -156,6 +160,7 @@ impl Fs {
             Fs::Rebalance(rebalance) => rebalance.run(&sockets),
             Fs::Migrate(migrate) => migrate.run(&sockets),
             Fs::Trash(trash) => trash.run(&sockets),
+            Fs::Snapshot(snapshot) => snapshot.run(&sockets),
             Fs::Check(check) => check.run(&sockets),
         }
     }

@@ -97,6 +97,9 @@ impl QuotaSubjectArgs {
                 Err(error @ CallError::Failed { errno: libc::ENOENT | libc::ENOTDIR | libc::EACCES, .. }),
                 Some(path),
             ) => Err(FilesError::Call { path: path.clone(), error }.into()),
+            (Err(CallError::Failed { errno: libc::EBUSY, .. }), Some(path)) => {
+                Err(FilesError::QuotaHasSnapshots { path: path.clone() }.into())
+            }
             (Err(error), _) => Err(explained(error)),
         }
     }

@@ -1,0 +1,186 @@
+//! Saves what a batch changes for the snapshots that have it. Every batch passes here, so the flushes of clients are
+//! covered, and no operation knows of snapshots.
+
+use super::{ChangedInode, Namespace};
+use crate::error::Error;
+use crate::mds::reads::read_all;
+use crate::mds::record::{self, Inode};
+use crate::mds::saved::{self, Saved, Scope};
+use crate::mds::store::{Batch, Store};
+use crate::snapshot_id::SnapshotId;
+use prost::Message;
+use std::collections::BTreeMap;
+
+/// Old values beyond this size go into batches of their own.
+const SAVED_BYTES_MAX: usize = 256 << 10;
+
+/// What snapshots add to a batch.
+#[derive(Default)]
+pub(super) struct Savings {
+    added: Vec<Saved>,
+    /// Saved absences of records that are absent again.
+    cancelled: Vec<Saved>,
+    /// The files that the batch destroys, and whose objects have to stay.
+    retained: Vec<Inode>,
+}
+
+/// Which snapshots have the records of one inode.
+#[derive(Clone, Copy)]
+struct Coverage {
+    scope: Scope,
+    latest: SnapshotId,
+    born_after: SnapshotId,
+}
+
+impl<S: Store> Namespace<S> {
+    /// Only reads. The retained files get their new state in `inodes`.
+    pub(super) fn savings_of(&self, batch: &Batch, inodes: &mut [ChangedInode]) -> Result<Savings, Error> {
+        let mut savings = Savings::default();
+        if self.index.snapshots.all.is_empty() {
+            return Ok(savings);
+        }
+        let mut by_owner: BTreeMap<u64, Vec<_>> = BTreeMap::new();
+        for (key, value) in batch.iter().filter(|(key, _)| !key.starts_with(record::OPENS)) {
+            record::lock_of(key)
+                .into_iter()
+                .for_each(|ino| by_owner.entry(ino).or_default().push((key, value)));
+        }
+        // Going on after an error finds all the reads that are lacking.
+        let results = by_owner.into_iter().map(|(ino, rows)| {
+            match inodes.binary_search_by_key(&ino, |inode| inode.ino) {
+                Ok(at) => self.save_inode(&mut inodes[at], &rows, &mut savings),
+                Err(_) => {
+                    let old = self.inode(ino)?;
+                    self.save_inode(&mut ChangedInode { ino, new: old.clone(), old }, &rows, &mut savings)
+                }
+            }
+        });
+        read_all(results).map(|_| savings)
+    }
+
+    fn save_inode(
+        &self,
+        inode: &mut ChangedInode,
+        rows: &[(&Vec<u8>, &Option<Vec<u8>>)],
+        savings: &mut Savings,
+    ) -> Result<(), Error> {
+        let [old, new] =
+            [&inode.old, &inode.new].map(|inode| inode.as_ref().filter(|inode| !inode.is_spare()));
+        let Some(scope) = old.or(new).filter(|inode| !inode.is_for_snapshots()).map(Scope::of) else {
+            return Ok(());
+        };
+        let Some(latest) = self.latest_snapshot(scope, SnapshotId::MAX) else { return Ok(()) };
+        let key = record::inode_key(inode.ino);
+        let Some(old) = old else {
+            // Its absence stands for that of all its records.
+            savings.added.push(Saved {
+                key,
+                after: SnapshotId::NONE,
+                until: latest,
+                scope,
+                bytes: 0,
+                value: None,
+            });
+            return Ok(());
+        };
+        let coverage = Coverage { scope, latest, born_after: saved::born_after(&self.store, inode.ino)? };
+        if coverage.born_after >= latest {
+            savings
+                .cancelled
+                .extend(saved::version_after(&self.store, &key, SnapshotId::NONE)?.filter(|_| new.is_none()));
+            return Ok(());
+        }
+        let first_added = savings.added.len();
+        read_all(rows.iter().map(|(key, value)| self.save_record(key, value, coverage, savings)))?;
+        if new.is_none() && old.placed_objects().next().is_some() {
+            let just_saved = savings.added[first_added..].iter().filter(|saved| saved.key == key).cloned();
+            let versions = just_saved.chain(saved::versions(&self.store, &key, usize::MAX)?).collect();
+            if let Some(until) = self.latest_with_objects(versions)? {
+                let (key, after) = (saved::objects_key(old.ino), coverage.born_after);
+                savings.added.push(Saved { key, after, until, scope, bytes: old.data_bytes(), value: None });
+                let mut retained =
+                    Inode { nlink: 0, trashed: 0, writers: 0, is_retained: true, ..old.clone() };
+                retained.objects.iter_mut().for_each(|map| map.inline.length = 0);
+                savings.retained.push(retained.clone());
+                inode.new = Some(retained);
+            }
+        }
+        Ok(())
+    }
+
+    fn save_record(
+        &self,
+        key: &[u8],
+        new: &Option<Vec<u8>>,
+        coverage: Coverage,
+        savings: &mut Savings,
+    ) -> Result<(), Error> {
+        let Coverage { scope, latest, born_after } = coverage;
+        let (previous, old) = (saved::versions(&self.store, key, 1), self.store.read(key)?);
+        match previous?.pop() {
+            Some(previous) if previous.until >= latest => {
+                savings.cancelled.extend((previous.value.is_none() && new.is_none()).then_some(previous))
+            }
+            _ if old == *new => {}
+            previous => {
+                let after = previous.map_or(born_after, |previous| previous.until.max(born_after));
+                let bytes =
+                    old.as_ref().filter(|_| key.starts_with(record::INLINE)).map_or(0, Vec::len) as u64;
+                savings.added.push(Saved {
+                    key: key.to_vec(),
+                    after,
+                    until: latest,
+                    scope,
+                    bytes,
+                    value: old,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// The latest snapshot in which a file has a name and objects, by the saved values of its inode.
+    fn latest_with_objects(&self, versions: Vec<Saved>) -> Result<Option<SnapshotId>, Error> {
+        for saved in versions {
+            let has_objects = saved
+                .decoded::<Inode>()?
+                .is_some_and(|inode| inode.nlink > 0 && inode.placed_objects().next().is_some());
+            let latest =
+                self.latest_snapshot(saved.scope, saved.until).filter(|latest| *latest > saved.after);
+            if has_objects && latest.is_some() {
+                return Ok(latest);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds the savings to their batch. If they are large, most are committed before it: it is always right to save a value
+    /// that has not changed yet.
+    pub(super) fn commit_savings(&mut self, savings: Savings, batch: &mut Batch) -> Result<(), Error> {
+        let Savings { added, cancelled, retained } = savings;
+        let (mut last, mut bytes, most) = (Vec::new(), 0, base::limits::shrinkable(SAVED_BYTES_MAX, 1));
+        // These two say that an inode has come or gone, so they go with the batch.
+        let is_tied = |saved: &Saved| {
+            saved.value.is_none() && [record::INODES, saved::OBJECTS].contains(&&saved.key[..1])
+        };
+        let (tied, free): (Vec<_>, Vec<_>) = added.into_iter().partition(is_tied);
+        for saved in free {
+            bytes += 2 * saved.key.len() + saved.value.as_ref().map_or(0, Vec::len) + 64;
+            last.push(saved);
+            if bytes >= most {
+                self.write(self.saved_rows(&[], &std::mem::take(&mut last)))?;
+                bytes = 0;
+            }
+        }
+        last.extend(tied);
+        batch.extend(self.saved_rows(&cancelled, &last));
+        for inode in retained {
+            batch.remove(&record::purge_key(inode.ino));
+            if self.index.unsynced.contains(inode.ino) {
+                batch.insert(record::refresh_key(inode.ino), Some(record::CLOSED.to_vec()));
+            }
+            batch.insert(record::inode_key(inode.ino), Some(inode.encode_to_vec()));
+        }
+        Ok(())
+    }
+}

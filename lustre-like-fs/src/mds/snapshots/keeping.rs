@@ -1,0 +1,210 @@
+//! Records where the overwritten chunks of objects are kept. Clients copy them; see [`crate::client`]'s `keeping`.
+//!
+//! A *keeper* is a file without a name that has the old chunks of one object, at their own offsets. So they get copies,
+//! checksums, repair and scrub like all data. Invariant: a chunk that a snapshot needs is not overwritten before it is
+//! recorded here, and it is recorded only once its keeper has it durably.
+
+use crate::clock::now_ns;
+use crate::error::Error;
+use crate::layout::StripePattern;
+use crate::mds::change::decode;
+use crate::mds::namespace::Namespace;
+use crate::mds::reads::read_all;
+use crate::mds::record::{self, Inode, REGULAR};
+use crate::mds::saved::{self, Saved, Scope};
+use crate::mds::store::Store;
+use crate::rpc::{CHUNK_BYTES, Chunks, ObjectId, ObjectMap, SnapshotResponse};
+use crate::snapshot_id::SnapshotId;
+use crate::wire::Handle;
+use prost::Message;
+use rustix::io::Errno;
+
+/// How far back the lengths of a file are looked at. Beyond that a chunk is only kept for longer than it is needed.
+const VERSIONS_MAX: usize = 32;
+
+/// An object, and its latest snapshot.
+struct SharedObject {
+    object: ObjectId,
+    file: Inode,
+    snapshot: SnapshotId,
+    /// Its length in that snapshot. An earlier one that has more has had the rest kept by the truncation.
+    length: u64,
+}
+
+impl SharedObject {
+    fn keeper_key(&self) -> Vec<u8> {
+        record::object_key(saved::KEEPERS, self.object)
+    }
+}
+
+impl<S: Store> Namespace<S> {
+    fn shared(&self, object: ObjectId) -> Result<Option<SharedObject>, Error> {
+        if self.index.snapshots.all.is_empty() {
+            return Ok(None);
+        }
+        let key = record::inode_key(object.ino);
+        let Some(file) = self.inode(object.ino)?.filter(|file| file.keeps == 0 && !file.is_spare()) else {
+            return Ok(None);
+        };
+        let Some(snapshot) = self.latest_snapshot(Scope::of(&file), SnapshotId::MAX) else { return Ok(None) };
+        let then = saved::read_in(self.store(), &key, snapshot)?
+            .map(|value| decode::<Inode>(&key, &value))
+            .transpose()?;
+        let length = then.map_or(0, |then| then.object_length(object.stripe));
+        Ok((length > 0).then_some(SharedObject { object, file, snapshot, length }))
+    }
+
+    /// The latest snapshot that may need an object's data.
+    pub(crate) fn sharing_snapshot(&self, object: ObjectId) -> Result<SnapshotId, Error> {
+        let index = &self.index.snapshots;
+        if index.is_fenced && self.inode(object.ino)?.is_some_and(|file| file.keeps == 0) {
+            return Ok(index.epoch);
+        }
+        Ok(self.shared(object)?.map_or(SnapshotId::NONE, |shared| shared.snapshot))
+    }
+
+    /// The chunks among these that have to be kept, each with the last snapshot that has an earlier value of it.
+    fn unkept_among(&self, shared: &SharedObject, numbers: &[u64]) -> Result<Vec<(u64, SnapshotId)>, Error> {
+        let needed = numbers.iter().copied().filter(|number| *number < shared.length.div_ceil(CHUNK_BYTES));
+        let until = |number| {
+            let latest = saved::versions(self.store(), &saved::chunk_key(shared.object, number), 1)?.pop();
+            Ok((number, latest.map_or(SnapshotId::NONE, |latest| latest.until)))
+        };
+        Ok(read_all(needed.map(until))?.into_iter().filter(|(_, until)| *until < shared.snapshot).collect())
+    }
+
+    pub(super) fn unkept(&self, chunks: &Chunks) -> Result<SnapshotResponse, Error> {
+        let index = &self.index.snapshots;
+        (!index.is_fenced).then_some(()).ok_or(Errno::AGAIN)?;
+        let mut response = SnapshotResponse { epoch: index.epoch.0, ..SnapshotResponse::default() };
+        if let Some(shared) = self.shared(chunks.object.into())? {
+            response.unkept.numbers =
+                self.unkept_among(&shared, &chunks.numbers)?.into_iter().map(|(number, _)| number).collect();
+            (response.unkept.snapshot, response.length) = (shared.snapshot.0, shared.length);
+        }
+        Ok(response)
+    }
+
+    /// The object, if the snapshot that the client works for is still its latest.
+    fn still_shared(&self, chunks: &Chunks) -> Result<Option<SharedObject>, Error> {
+        let shared = self.shared(chunks.object.into())?;
+        Ok(shared.filter(|shared| shared.snapshot.0 == chunks.snapshot && !self.index.snapshots.is_fenced))
+    }
+
+    fn keeper_of(&self, shared: &SharedObject) -> Result<Option<Inode>, Error> {
+        let pointer = saved::version_after(self.store(), &shared.keeper_key(), shared.snapshot.previous())?;
+        let ino = pointer.map(|pointer| pointer.decoded::<u64>()).transpose()?.flatten();
+        Ok(ino.map(|ino| self.inode(ino)).transpose()?.flatten())
+    }
+
+    /// EDQUOT if a directory that pays for what its snapshots keep has reached its limit.
+    fn require_quota(&self, shared: &SharedObject) -> Result<(), Error> {
+        let paying =
+            self.trees_from(shared.file.tree).skip_while(|tree| !self.index.snapshots.has_any(tree.id));
+        let mut limits = paying.filter_map(|tree| Some((tree, self.index.quotas[&tree].limits.bytes?)));
+        Ok(limits
+            .all(|(tree, limit)| self.recorded_usage(tree).bytes < limit)
+            .then_some(())
+            .ok_or(Errno::DQUOT)?)
+    }
+
+    pub(super) fn open_keeper(&mut self, chunks: &Chunks) -> Result<SnapshotResponse, Error> {
+        let (shared, handle) = self.still_shared(chunks)?.zip(chunks.handle.as_ref()).ok_or(Errno::AGAIN)?;
+        let (known, unkept) = (self.keeper_of(&shared), self.unkept_among(&shared, &chunks.numbers)?);
+        (unkept.len() == chunks.numbers.len()).then_some(()).ok_or(Errno::AGAIN)?;
+        self.require_quota(&shared)?;
+        let (known, file) = (known?, &shared.file);
+        let is_new = known.is_none();
+        let (opened, _, mut batch) = self.attempt(now_ns(), |change| {
+            let mut keeper = match known {
+                Some(keeper) => keeper,
+                None => {
+                    let ino = change.allocate_reserved()?;
+                    let layout = change
+                        .topology
+                        .layout(ino, &StripePattern { stripe_count: 1, ..StripePattern::UNSET });
+                    let (layout, objects) = (Some(layout.ok_or(Errno::NOTCONN)?), Some(ObjectMap::default()));
+                    let (copies, last_name) = (file.copies, file.last_name.clone());
+                    Inode {
+                        ino,
+                        mode: REGULAR,
+                        layout,
+                        objects,
+                        copies,
+                        last_name,
+                        never_had_xattrs: true,
+                        keeps: 1,
+                        ..Inode::default()
+                    }
+                }
+            };
+            change.add_object(&mut keeper, 0)?;
+            let handle = Handle { ino: keeper.ino, ..*handle };
+            if change.read(&record::open_key(&handle))?.is_none() {
+                change.add_handle(&mut keeper, &handle, true);
+            }
+            change.put(&keeper);
+            Ok(keeper)
+        });
+        let keeper = opened?;
+        if is_new {
+            let (key, value, until) =
+                (shared.keeper_key(), Some(keeper.ino.encode_to_vec()), shared.snapshot);
+            batch.extend(self.saved_rows(
+                &[],
+                &[Saved { key, after: until.previous(), until, scope: Scope::of(file), bytes: 0, value }],
+            ));
+        }
+        self.commit(batch).map(|()| SnapshotResponse { inodes: vec![keeper], ..SnapshotResponse::default() })
+    }
+
+    /// It only closes the handle if the snapshots have changed meanwhile. The reply is that of [`Namespace::unkept`].
+    pub(super) fn record_kept(&mut self, chunks: &Chunks) -> Result<SnapshotResponse, Error> {
+        let (mut added, keeper) = (Vec::new(), chunks.handle.as_ref().map(|handle| handle.ino));
+        if let Some(shared) = self.still_shared(chunks)? {
+            let SharedObject { object, snapshot: until, length, .. } = shared;
+            let versions = saved::versions(self.store(), &record::inode_key(object.ino), VERSIONS_MAX);
+            let (born_after, unkept) =
+                (saved::born_after(self.store(), object.ino), self.unkept_among(&shared, &chunks.numbers)?);
+            let length_in = |saved: Saved| {
+                Ok((
+                    saved.until,
+                    saved.decoded::<Inode>()?.map_or(0, |then| then.object_length(object.stripe)),
+                ))
+            };
+            let (lengths, born_after) = (read_all(versions?.into_iter().map(length_in))?, born_after?);
+            for (number, earlier) in unkept {
+                let start = number * CHUNK_BYTES;
+                let shorter = lengths
+                    .iter()
+                    .find(|(last, length)| *last < until && *length <= start)
+                    .map_or(born_after, |(last, _)| *last);
+                let (key, value) = (saved::chunk_key(object, number), keeper.map(|ino| ino.encode_to_vec()));
+                let bytes = keeper.map_or(0, |_| CHUNK_BYTES.min(length - start));
+                added.push(Saved {
+                    key,
+                    after: earlier.max(shorter),
+                    until,
+                    scope: Scope::of(&shared.file),
+                    bytes,
+                    value,
+                });
+            }
+        }
+        let (closed, _, mut batch) = self.attempt(now_ns(), |change| {
+            let Some(handle) = &chunks.handle else { return Ok(true) };
+            // A request that is sent again finds its handle closed, and its keeper may have been destroyed since.
+            let is_open = change.read(&record::open_key(handle))?.is_some();
+            if let Some(keeper) = change.stored_inode(handle.ino)?.filter(|_| is_open) {
+                change.put(&Inode { keeps: keeper.keeps + added.len() as u64, ..keeper });
+                change.close(handle)?;
+            }
+            Ok(is_open)
+        });
+        if closed? {
+            batch.extend(self.saved_rows(&[], &added));
+        }
+        self.commit(batch)?;
+        self.unkept(chunks)
+    }
+}

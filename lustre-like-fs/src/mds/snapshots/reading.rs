@@ -1,0 +1,232 @@
+//! Answers requests about the inodes in snapshots. They take no cache locks, because nothing of them changes.
+
+use crate::error::Error;
+use crate::mds::change::MetadataTransaction;
+use crate::mds::namespace::Namespace;
+use crate::mds::reads::read_all;
+use crate::mds::record::{self, COOKIE_FIRST, DIRECTORY, Inode};
+use crate::mds::saved::{self, Scope};
+use crate::mds::store::{MemoryStore, Store};
+use crate::rpc::{
+    CHUNK_BYTES, Extent, FileRange, InlineIo, MetadataCall, MetadataResponse, ObjectId, SnapshotResponse,
+    SourceRun, TRANSFER_BYTES_MAX,
+};
+use crate::snapshot_id::SnapshotId;
+use crate::wire::{Entry, EntryName, MetaReply, NamespaceOp, Readdir};
+use rustix::io::Errno;
+
+/// Shorter than a listing of present names, because each name may need a read of its own.
+const NAMES_PER_REPLY_MAX: u32 = 256;
+
+impl<S: Store> Namespace<S> {
+    /// Runs reads on the records of a snapshot. ESTALE once it has been removed.
+    fn in_snapshot<T>(
+        &self,
+        id: SnapshotId,
+        work: impl FnOnce(&mut MetadataTransaction<'_, S>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.index.snapshots.ready(id).ok_or(Errno::STALE)?;
+        let mut view = MetadataTransaction::new(self.store(), 0, (0, 0), &crate::topology::EMPTY);
+        view.snapshot = Some(id);
+        work(&mut view)
+    }
+
+    /// An inode as a snapshot has it, with its present number.
+    fn inode_in(&self, id: SnapshotId, ino: u64) -> Result<Inode, Error> {
+        let inode = self.in_snapshot(id, |view| view.inode(ino))?;
+        // A release without snapshots has not recorded that a file has names in two trees.
+        if self.latest_snapshot(Scope::of(&inode), id) != Some(id) {
+            tracing::error!(
+                ino,
+                "a snapshot lacks this file, because it is charged to another directory's quota; replace it by a copy"
+            );
+            return Err(Errno::IO.into());
+        }
+        Ok(inode)
+    }
+
+    /// An inode by a number of either kind. In a snapshot, the numbers that it refers to are of that snapshot too.
+    pub(crate) fn describe(&mut self, number: u64) -> Result<Inode, Error> {
+        let Some((id, ino)) = SnapshotId::split(number) else {
+            return self.change(0, |change| change.inode(number));
+        };
+        if id == SnapshotId::NONE {
+            let root = self.change(0, |change| change.directory(ino))?;
+            let mtime =
+                self.index.snapshots.ready_in(ino).next_back().map_or(root.ctime, |latest| latest.created);
+            let (mode, nlink) = (DIRECTORY | 0o555, 2 + self.index.snapshots.ready_in(ino).count() as u32);
+            let (uid, gid, atime, ctime) = (root.uid, root.gid, mtime, mtime);
+            return Ok(Inode {
+                ino: number,
+                mode,
+                nlink,
+                uid,
+                gid,
+                atime,
+                mtime,
+                ctime,
+                parent: ino,
+                never_had_xattrs: true,
+                ..Inode::default()
+            });
+        }
+        let mut inode = self.inode_in(id, ino)?;
+        let is_root = self.index.snapshots.ready(id).is_some_and(|snapshot| snapshot.root == ino);
+        let parent = if is_root { SnapshotId::NONE.number_of(ino) } else { id.number_of(inode.parent) };
+        (inode.ino, inode.parent, inode.has_snapshots, inode.tree) = (number, parent?, false, 0);
+        if let Some(place) = &mut inode.last_name {
+            place.parent = id.number_of(place.parent)?;
+        }
+        Ok(inode)
+    }
+
+    /// Executes a call whose subject is in a snapshot, or is the directory that lists them.
+    pub(crate) fn execute_in_snapshot(&mut self, call: &MetadataCall) -> Result<MetadataResponse, Error> {
+        let subject = self.describe(call.subject())?;
+        let (id, ino) = SnapshotId::split(subject.ino).ok_or(Errno::INVAL)?;
+        let plain = |place: &EntryName| EntryName { parent: ino, name: place.name.clone() };
+        let found = match call.verb().ok_or(Errno::ROFS)? {
+            NamespaceOp::Getattr(_) => subject,
+            NamespaceOp::Lookup(_) | NamespaceOp::Readdir(_) if !subject.is_directory() => {
+                return Err(Errno::NOTDIR.into());
+            }
+            NamespaceOp::Lookup(place) if place.name == b"." => subject,
+            NamespaceOp::Lookup(place) if place.name == b".." => self.describe(subject.parent)?,
+            NamespaceOp::Lookup(place) if id == SnapshotId::NONE => {
+                let named = self
+                    .index
+                    .snapshots
+                    .ready_in(ino)
+                    .find(|snapshot| snapshot.name.as_bytes() == place.name);
+                self.describe(SnapshotId(named.ok_or(Errno::NOENT)?.id).number_of(ino)?)?
+            }
+            NamespaceOp::Lookup(place) => {
+                let link =
+                    self.in_snapshot(id, |view| view.link_at(ino, &place.name))?.ok_or(Errno::NOENT)?;
+                self.describe(id.number_of(link.ino)?)?
+            }
+            NamespaceOp::Readdir(readdir) => {
+                let entries = self.entries_in(
+                    id,
+                    &Readdir { ino, limit: readdir.limit.min(NAMES_PER_REPLY_MAX), ..*readdir },
+                )?;
+                return Ok(MetaReply { entries, parent: subject.parent, ..MetaReply::default() }.into());
+            }
+            NamespaceOp::Getxattr(_) if id == SnapshotId::NONE => return Err(Errno::NODATA.into()),
+            NamespaceOp::Listxattr(_) if id == SnapshotId::NONE => return Ok(MetadataResponse::default()),
+            NamespaceOp::Getxattr(place) => {
+                return self.in_snapshot(id, |view| view.getxattr(&plain(place))).map(Into::into);
+            }
+            NamespaceOp::Listxattr(_) => {
+                return self.in_snapshot(id, |view| view.listxattr(ino)).map(Into::into);
+            }
+            NamespaceOp::Readlink(_) => {
+                return self.in_snapshot(id, |view| view.readlink(ino)).map(Into::into);
+            }
+            _ => return Err(Errno::ROFS.into()),
+        };
+        let mut response = MetadataTransaction::<MemoryStore>::response(found);
+        response.objects.iter_mut().for_each(|map| map.stale = false);
+        Ok(response)
+    }
+
+    fn entries_in(&self, id: SnapshotId, readdir: &Readdir) -> Result<Vec<Entry>, Error> {
+        if id != SnapshotId::NONE {
+            let entries = self.in_snapshot(id, |view| view.readdir(readdir))?.entries;
+            return entries
+                .into_iter()
+                .map(|entry| Ok(Entry { ino: id.number_of(entry.ino)?, ..entry }))
+                .collect();
+        }
+        let all = self
+            .index
+            .snapshots
+            .ready_in(readdir.ino)
+            .filter(|snapshot| COOKIE_FIRST + snapshot.id > readdir.after);
+        let entry = |snapshot: &crate::rpc::Snapshot| {
+            let ino = SnapshotId(snapshot.id).number_of(readdir.ino)?;
+            Ok(Entry {
+                ino,
+                kind: DIRECTORY,
+                cookie: COOKIE_FIRST + snapshot.id,
+                name: snapshot.name.clone().into(),
+            })
+        };
+        all.take(readdir.limit.max(1) as usize).map(entry).collect()
+    }
+
+    /// The present inode that has data of a snapshot. EIO if that data is not known to be right.
+    fn source(&self, id: SnapshotId, ino: u64) -> Result<Inode, Error> {
+        let objects = ObjectId { ino, stripe: 0 }..=ObjectId { ino, stripe: u32::MAX };
+        let is_lost = self.index.damaged.range(objects).any(|(_, damage)| id.0 < damage.lost_before);
+        Ok(self.inode(ino)?.filter(|_| !is_lost).ok_or(Errno::IO)?)
+    }
+
+    pub(super) fn locate(&self, FileRange { ino, extent }: FileRange) -> Result<SnapshotResponse, Error> {
+        let (id, ino) = SnapshotId::split(ino).ok_or(Errno::INVAL)?;
+        let (inode, mut response) = (self.inode_in(id, ino)?, SnapshotResponse::default());
+        let layout = inode.layout.as_ref().ok_or(Errno::INVAL)?;
+        let end =
+            extent.offset.saturating_add(extent.length.min(TRANSFER_BYTES_MAX as u64)).min(inode.attr().size);
+        if extent.offset < inode.inline().length {
+            let read =
+                InlineIo { ino, offset: extent.offset, length: end - extent.offset, ..InlineIo::default() };
+            response.head = self.in_snapshot(id, |view| view.read_inline(&read))?.reply.data;
+        }
+        let (start, mut runs) = (extent.offset + response.head.len() as u64, Vec::new());
+        for piece in layout.pieces(start, end.saturating_sub(start)) {
+            let (object, stored) =
+                (ObjectId { ino, stripe: piece.stripe }, inode.object_length(piece.stripe));
+            let (mut offset, end) = (piece.object_offset, piece.object_offset + piece.length);
+            while offset < end {
+                let next = if offset < stored {
+                    (offset + 1).next_multiple_of(CHUNK_BYTES).min(stored).min(end)
+                } else {
+                    end
+                };
+                let zeros = SourceRun { ino: 0, stripe: 0, extent: Extent { offset, length: next - offset } };
+                runs.push(if offset < stored { self.run_in(id, object, zeros) } else { Ok(zeros) });
+                offset = next;
+            }
+        }
+        for run in read_all(runs)? {
+            let continues = |last: &&mut SourceRun| {
+                (last.ino, last.stripe, last.extent.offset + last.extent.length)
+                    == (run.ino, run.stripe, run.extent.offset)
+            };
+            match response.runs.last_mut().filter(continues) {
+                Some(last) => last.extent.length += run.extent.length,
+                None => response.runs.push(run),
+            }
+            if run.ino != 0 && response.inodes.iter().all(|source| source.ino != run.ino) {
+                response.inodes.push(self.source(id, run.ino)?);
+            }
+        }
+        Ok(response)
+    }
+
+    /// Gives a run within one chunk its source.
+    fn run_in(&self, id: SnapshotId, object: ObjectId, run: SourceRun) -> Result<SourceRun, Error> {
+        match saved::version_in(self.store(), &saved::chunk_key(object, run.extent.offset / CHUNK_BYTES), id)?
+        {
+            None => Ok(SourceRun { ino: object.ino, stripe: object.stripe, ..run }),
+            // After a restore from a dump, a chunk may have been kept from data that had changed already.
+            Some(saved) if self.inode(object.ino)?.is_some() => {
+                self.source(id, object.ino)?;
+                Ok(SourceRun { ino: saved.decoded()?.unwrap_or(0), ..run })
+            }
+            Some(saved) => Ok(SourceRun { ino: saved.decoded()?.unwrap_or(0), ..run }),
+        }
+    }
+
+    pub(super) fn unchanged(&self, number: u64) -> Result<SnapshotResponse, Error> {
+        let (id, ino) = SnapshotId::split(number).ok_or(Errno::INVAL)?;
+        let (then, prefix) =
+            (self.inode_in(id, ino)?, [record::SAVED, &record::key(saved::CHUNKS[0], ino, &[])].concat());
+        let has_chunks = !self.store().scan(&prefix, &prefix, 1)?.is_empty();
+        let is_like =
+            |now: &Inode| now.attr().size == then.attr().size && now.inline().length == then.inline().length;
+        let now = self.inode(ino)?.filter(|now| !has_chunks && !now.is_retained && is_like(now));
+        Ok(SnapshotResponse { inodes: Vec::from_iter(now), ..SnapshotResponse::default() })
+    }
+}

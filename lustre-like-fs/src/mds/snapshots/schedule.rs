@@ -1,0 +1,76 @@
+//! Takes and removes the snapshots of directories that have a schedule.
+
+use crate::clock::now_ns;
+use crate::error::Error;
+use crate::mds::background::logged;
+use crate::mds::server::MetadataServer;
+use crate::rpc::{Snapshot, SnapshotPolicy};
+use crate::snapshot_id::SnapshotId;
+use std::collections::HashMap;
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::time::{Instant, sleep};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An attempt holds up all writers, so one that has failed is not repeated sooner.
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
+
+/// Follows the schedules until it is dropped.
+pub async fn run(server: &MetadataServer) {
+    let mut failures: HashMap<u64, Instant> = HashMap::new();
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        failures.retain(|_, failed| failed.elapsed() < RETRY_PAUSE);
+        for policy in logged(policies(server)) {
+            if !failures.contains_key(&policy.root) && !logged(follow(server, &policy).await) {
+                failures.insert(policy.root, Instant::now());
+            }
+        }
+    }
+}
+
+/// The policies that have a schedule. One whose directory or quota has gone is dropped.
+fn policies(server: &MetadataServer) -> Result<Vec<SnapshotPolicy>, Error> {
+    server.namespace(|namespace| {
+        let all = namespace.index.snapshots.policies.values().cloned();
+        let (mut valid, gone): (Vec<_>, Vec<_>) =
+            all.partition(|policy| namespace.is_snapshot_root(policy.root));
+        gone.iter().try_for_each(|policy| namespace.put_policy(policy.root, None))?;
+        valid.retain(|policy| policy.every_s() > 0);
+        Ok(valid)
+    })
+}
+
+/// False if a snapshot is due and could not be taken. Old ones are removed only after a new one has been taken.
+async fn follow(server: &MetadataServer, policy: &SnapshotPolicy) -> Result<bool, Error> {
+    let scheduled = || {
+        server.namespace(|namespace| {
+            let all = namespace
+                .index
+                .snapshots
+                .ready_in(policy.root)
+                .rev()
+                .filter(|snapshot| snapshot.is_scheduled);
+            Ok(Vec::from_iter(all.map(|snapshot| (SnapshotId(snapshot.id), snapshot.created))))
+        })
+    };
+    let period = |nanos: i64| Duration::from_nanos(nanos.unsigned_abs()).as_secs() / policy.every_s();
+    let now = now_ns();
+    if scheduled()?.first().is_some_and(|(_, created)| period(*created) == period(now)) {
+        return Ok(true);
+    }
+    let time =
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_nanos(now.unsigned_abs())).to_string();
+    // tar and rsync would take a name with a colon for a host.
+    let name = format!("auto-{}", time.replace(':', ""));
+    let taken = server
+        .take_snapshot(Snapshot { root: policy.root, name, is_scheduled: true, ..Snapshot::default() })
+        .await?;
+    if !taken.failure.is_empty() {
+        return Ok(false);
+    }
+    scheduled()?
+        .into_iter()
+        .skip(policy.keep() as usize)
+        .try_for_each(|(id, _)| server.remove_snapshot(id))
+        .map(|()| true)
+}

@@ -1,0 +1,397 @@
+//! Takes a snapshot at one instant of the whole cluster.
+//!
+//! 1. The mounts *freeze*: they hold back new changes, and send all that they have buffered.
+//! 2. The stores are *fenced*: they refuse every overwrite until its client has kept the old data, which has to wait.
+//! 3. The snapshot's record is committed. From then on each batch saves what it changes, and the mounts thaw.
+//! 4. The files that were being written are measured. Then overwrites go on.
+//! 5. Those files are synced, and the snapshot is ready.
+//!
+//! The freeze makes it one instant, and the fence keeps it from changing, even by a late write of a dead daemon. If
+//! anything fails in between, the snapshot is removed before anybody has seen it.
+
+use crate::admin::StoreState;
+use crate::clock::now_ns;
+use crate::error::Error;
+use crate::mds::background::ask;
+use crate::mds::change::check_name;
+use crate::mds::copies::{CopyObservation, StoreReplies};
+use crate::mds::namespace::{Namespace, ObjectCopies};
+use crate::mds::record::{self, Inode};
+use crate::mds::saved::{self, Saved, Scope};
+use crate::mds::server::MetadataServer;
+use crate::mds::store::{Batch, Store};
+use crate::rpc::{
+    Callback, ClientId, DISKS_FORMAT, Fence, Freeze, ObjectCall, ObjectId, ObjectStat, ObjectState,
+    SNAPSHOTS_MAX, Snapshot, SnapshotResponse, SnapshotState,
+};
+use crate::snapshot_id::SnapshotId;
+use crate::store_number::StoreNumber;
+use base::NodeId;
+use futures_util::future::join_all;
+use prost::Message;
+use rustix::io::Errno;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// How long the mounts have to freeze, at each attempt. A change on one node can wait for one that another holds back, so
+/// a short attempt and another are quicker than a long one.
+const FREEZE_TIMEOUTS: [Duration; 5] = [
+    Duration::from_millis(750),
+    Duration::from_millis(750),
+    Duration::from_secs(1),
+    Duration::from_secs(2),
+    Duration::from_secs(5),
+];
+/// The limit on each further step during which writers wait.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const FILES_PER_PAGE: usize = 256;
+
+/// Why an attempt has failed.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("the programs on node {0} did not come to rest; a write there may be waiting for a store")]
+    Mount(NodeId),
+    #[error("the stores of node {0} did not finish their writes")]
+    Stores(NodeId),
+    #[error("the stores did not answer in time")]
+    Slow,
+    #[error("a node has started meanwhile")]
+    NewClient,
+    #[error("/ssi{0} is being written, and no store that has its data is in service")]
+    Unavailable(String),
+    #[error("a store has lost writes meanwhile")]
+    LostWrites,
+    #[error(transparent)]
+    Final(#[from] Error),
+}
+
+/// The objects that had data at the instant, each with its count of losses.
+type Measured = BTreeMap<ObjectId, u64>;
+
+impl<S: Store> Namespace<S> {
+    /// The snapshot, if this request has taken it already.
+    fn admit_snapshot(&mut self, wanted: &Snapshot) -> Result<Option<Snapshot>, Error> {
+        let next_ino = self.change(0, |change| change.counters())?.next_ino;
+        let index = &self.index.snapshots;
+        check_name(wanted.name.as_bytes())?;
+        let errno = match index.ready_in(wanted.root).find(|other| other.name == wanted.name) {
+            Some(same) if same.request == wanted.request => return Ok(Some(same.clone())),
+            Some(_) => Errno::EXIST,
+            None if matches!(&wanted.name[..], "." | "..") => Errno::INVAL,
+            None if self.index.format < DISKS_FORMAT => Errno::NOSYS,
+            None if !self.is_snapshot_root(wanted.root) => Errno::OPNOTSUPP,
+            None if index.all.values().filter(|other| other.state() != SnapshotState::Removed).count()
+                >= SNAPSHOTS_MAX =>
+            {
+                Errno::MLINK
+            }
+            None if index.epoch >= SnapshotId::MAX || next_ino >= SnapshotId::INODES_MAX => Errno::OVERFLOW,
+            None => return Ok(None),
+        };
+        Err(errno.into())
+    }
+
+    /// Gives a file that was being written the lengths and times that its objects had at the instant.
+    fn save_measured(&mut self, id: SnapshotId, ino: u64, stats: &[ObjectStat]) -> Result<(), Error> {
+        let key = record::inode_key(ino);
+        let (latest, present) = (saved::versions(self.store(), &key, 1), self.inode(ino)?);
+        let (dropped, mut saved) = match (latest?.pop(), present) {
+            (Some(saved), _) if saved.until == id => (vec![saved.clone()], saved),
+            (previous, Some(inode)) if !inode.is_retained => {
+                let (after, value) = (
+                    previous.map_or(SnapshotId::NONE, |previous| previous.until),
+                    Some(inode.encode_to_vec()),
+                );
+                (Vec::new(), Saved { key, after, until: id, scope: Scope::of(&inode), bytes: 0, value })
+            }
+            _ => return Ok(()),
+        };
+        let Some(mut inode) = saved.decoded::<Inode>()? else { return Ok(()) };
+        let Some(map) = &mut inode.objects else { return Ok(()) };
+        map.stale = false;
+        if let Some(written) = map.update(stats) {
+            (inode.mtime, inode.ctime) = (written, inode.ctime.max(written));
+        }
+        saved.value = Some(inode.encode_to_vec());
+        self.commit(self.saved_rows(&dropped, &[saved]))
+    }
+}
+
+/// Ends the fence when it is dropped.
+struct FenceGuard<'a>(&'a MetadataServer);
+
+impl Drop for FenceGuard<'_> {
+    fn drop(&mut self) {
+        let _ = self.0.namespace(|namespace| {
+            namespace.index.snapshots.is_fenced = false;
+            Ok(())
+        });
+    }
+}
+
+/// Removes the snapshot when it is dropped, unless it is ready. A request that is cancelled leaves nothing behind.
+struct Unfinished<'a>(&'a MetadataServer, SnapshotId);
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        let Unfinished(server, id) = *self;
+        if server.namespace(|namespace| Ok(namespace.index.snapshots.ready(id).is_none())).unwrap_or(false) {
+            let _ = server.remove_snapshot(id);
+        }
+    }
+}
+
+impl MetadataServer {
+    pub(super) async fn take_snapshot(&self, wanted: Snapshot) -> Result<SnapshotResponse, Error> {
+        let mut next = self.snapshots.taking.lock().await;
+        let taken = |snapshot| SnapshotResponse { snapshots: vec![snapshot], ..SnapshotResponse::default() };
+        if let Some(snapshot) = self.read(|namespace| namespace.admit_snapshot(&wanted)).await? {
+            return Ok(taken(snapshot));
+        }
+        self.until_walked(|tree| tree.id == wanted.root).await?;
+        self.mark_root(wanted.root, true).await?;
+        let mut failure = String::new();
+        for limit in FREEZE_TIMEOUTS {
+            // Writers get at least half of the time, however many snapshots are asked for.
+            sleep_until(next.unwrap_or_else(Instant::now)).await;
+            match self.attempt_snapshot(&wanted, limit, &mut next).await {
+                Ok(snapshot) => return Ok(taken(snapshot)),
+                Err(Obstacle::Final(error)) => return Err(error),
+                Err(obstacle) => failure = obstacle.to_string(),
+            }
+            tracing::warn!(wanted.name, "an attempt at a snapshot has failed: {failure}");
+            sleep(RETRY_PAUSE).await;
+        }
+        self.mark_root(
+            wanted.root,
+            self.namespace(|namespace| Ok(namespace.index.snapshots.has_any(wanted.root)))?,
+        )
+        .await?;
+        Ok(SnapshotResponse { failure, ..SnapshotResponse::default() })
+    }
+
+    /// Sets whether a directory has snapshots. The caller holds the lock for taking one.
+    pub(super) async fn mark_root(&self, root: u64, has_snapshots: bool) -> Result<(), Error> {
+        let mark = self.run(|change| {
+            let directory = change.directory(root)?;
+            if directory.has_snapshots != has_snapshots {
+                change.put(&Inode { has_snapshots, ..directory });
+            }
+            Ok(())
+        });
+        mark.await
+    }
+
+    async fn attempt_snapshot(
+        &self,
+        wanted: &Snapshot,
+        limit: Duration,
+        next: &mut Option<Instant>,
+    ) -> Result<Snapshot, Obstacle> {
+        let (clients, attempt) = (self.live_clients()?, now_ns().unsigned_abs());
+        self.call_clients(&clients, Callback::WriteBack(()), WRITE_BACK_TIMEOUT).await?;
+        let (began, freeze) = (Instant::now(), Freeze { attempt, timeout_ms: limit.as_millis() as u64 });
+        let cut = async {
+            self.call_clients(&clients, Callback::Freeze(freeze), limit + Duration::from_secs(1)).await?;
+            self.cut(wanted, &clients).await
+        };
+        let cut = cut.await;
+        let thawed = self.call_clients(&clients, Callback::Thaw(attempt), STEP_TIMEOUT).await;
+        *next = Some(Instant::now() + began.elapsed());
+        // The snapshot goes before the fence, so that no client keeps data by lengths that were not measured.
+        let guards = cut?;
+        thawed?;
+        let (id, inos) = (guards.0.1, &guards.2);
+        let measured = timeout(STEP_TIMEOUT, self.measure(id, inos)).await.map_err(|_| Obstacle::Slow)??;
+        let (_unfinished, fence, inos) = guards;
+        drop(fence);
+        *next = Some(Instant::now() + began.elapsed());
+        self.make_durable(&inos, &measured).await?;
+        Ok(self.namespace(|namespace| {
+            namespace.set_snapshot_state(id, SnapshotState::Ready)?;
+            Ok(namespace.index.snapshots.ready(id).cloned().ok_or(Errno::CANCELED)?)
+        })?)
+    }
+
+    /// A node that is DOWN has lost what it held back.
+    async fn call_clients(
+        &self,
+        clients: &[ClientId],
+        callback: Callback,
+        limit: Duration,
+    ) -> Result<(), Obstacle> {
+        let call =
+            async |client: &ClientId| match timeout(limit, self.peers.callback(*client, callback.clone()))
+                .await
+            {
+                Ok(Ok(_) | Err(Error::Down { .. })) => Ok(()),
+                _ => Err(Obstacle::Mount(client.node)),
+            };
+        join_all(clients.iter().map(call)).await.into_iter().collect()
+    }
+
+    /// Fences the stores and commits the snapshot's record. Also returns the files that were being written.
+    async fn cut(
+        &self,
+        wanted: &Snapshot,
+        frozen: &[ClientId],
+    ) -> Result<(Unfinished<'_>, FenceGuard<'_>, Vec<u64>), Obstacle> {
+        let fence = FenceGuard(self);
+        let id = self.namespace(|namespace| {
+            let id = SnapshotId(namespace.index.snapshots.epoch.0 + 1);
+            namespace.index.snapshots.is_fenced = true;
+            namespace.commit(Batch::from([(record::EPOCH.to_vec(), Some(id.0.encode_to_vec()))])).map(|()| id)
+        })?;
+        // A store that has heard of this number needs a leader that knows it.
+        self.sync().await?;
+        // The primaries come first, so that no change that one has admitted is refused by another copy.
+        for is_for_followers in [false, true] {
+            let call = async |node: NodeId| {
+                let call = self.peers.store(
+                    StoreNumber::first_of(node),
+                    ObjectCall::Fence(Fence { epoch: id.0, is_for_followers }),
+                );
+                match timeout(STEP_TIMEOUT, call).await {
+                    Ok(Ok(_) | Err(Error::Down { .. })) => Ok(()),
+                    _ => Err(Obstacle::Stores(node)),
+                }
+            };
+            let nodes: Vec<NodeId> = self.peers.view().lives().map(|(node, ..)| node).collect();
+            join_all(nodes.into_iter().map(call)).await.into_iter().collect::<Result<(), _>>()?;
+        }
+        self.live_clients()?
+            .iter()
+            .all(|client| frozen.contains(client))
+            .then_some(())
+            .ok_or(Obstacle::NewClient)?;
+        let inos = self.namespace(|namespace| {
+            (namespace.is_snapshot_root(wanted.root) && id <= SnapshotId::MAX)
+                .then_some(())
+                .ok_or(Errno::OPNOTSUPP)?;
+            let state = SnapshotState::Pending.into();
+            namespace
+                .put_snapshot(id, Some(&Snapshot { id: id.0, created: now_ns(), state, ..wanted.clone() }))?;
+            Ok(namespace.index.unsynced.all())
+        })?;
+        Ok((Unfinished(self, id), fence, inos))
+    }
+
+    async fn measure(&self, id: SnapshotId, inos: &[u64]) -> Result<Measured, Obstacle> {
+        let mut measured = Measured::new();
+        for inos in inos.chunks(FILES_PER_PAGE) {
+            let mut inodes = self.load(inos).await?;
+            self.namespace(|namespace| {
+                let is_inside = |inode: &Inode| namespace.latest_snapshot(Scope::of(inode), id) == Some(id);
+                inodes.retain(|inode| inode.keeps == 0 && !inode.is_spare() && is_inside(inode));
+                Ok(())
+            })?;
+            let losses = self.namespace(|namespace| {
+                let objects =
+                    inodes.iter().flat_map(Inode::placed_objects).map(|(object, _)| ObjectId::from(object));
+                objects
+                    .map(|object| Ok((object, namespace.history(object)?.losses)))
+                    .collect::<Result<Measured, _>>()
+            })?;
+            let answers = ask(self, &inodes, ObjectCall::Stat).await?;
+            for inode in &inodes {
+                let mut stats = Vec::new();
+                for copies in self.namespace(|namespace| namespace.copies_in(inode))? {
+                    let (object, stat) = (copies.object.into(), self.agree(inode, &copies, &answers).await?);
+                    measured
+                        .extend((stat.state() == ObjectState::Present).then(|| (object, losses[&object])));
+                    stats.push(stat);
+                }
+                self.read(|namespace| namespace.save_measured(id, inode.ino, &stats)).await?;
+            }
+        }
+        Ok(measured)
+    }
+
+    /// Leaves only such copies of an object current as are known to be the same, and returns their stat. They can differ by
+    /// a write that was never acknowledged, and the snapshot would then change with the copy that is read.
+    async fn agree(
+        &self,
+        inode: &Inode,
+        copies: &ObjectCopies,
+        answers: &StoreReplies,
+    ) -> Result<ObjectStat, Obstacle> {
+        let object = ObjectId::from(copies.object);
+        let seen = |store: &StoreNumber| answers.get(object, *store)?.ok();
+        let readable = copies.current.iter().filter(|store| answers.has(object, **store));
+        let Some((best, CopyObservation { stat, stamp })) =
+            readable.filter_map(|store| Some((*store, seen(store)?))).next()
+        else {
+            // An object that all its stores have lost is lost in the snapshot too.
+            let lost =
+                copies.current.iter().map(seen).collect::<Option<Vec<_>>>().and_then(|mut all| all.pop());
+            return match lost {
+                Some(lost) => Ok(lost.stat),
+                None => Err(self.unavailable(inode).await),
+            };
+        };
+        let may_differ = self.namespace(|namespace| Ok(namespace.history(object)?.may_differ))?;
+        let is_same = |other: CopyObservation| {
+            !may_differ
+                && (other.stat.state, other.stat.length, other.stamp.sequence)
+                    == (stat.state, stat.length, stamp.sequence)
+        };
+        let others: Vec<_> = copies
+            .current
+            .iter()
+            .copied()
+            .filter(|store| *store != best && !seen(store).is_some_and(is_same))
+            .collect();
+        if !others.is_empty() && !self.mark_stale(object, &others).await.map_err(|_| Obstacle::Slow)? {
+            return Err(self.unavailable(inode).await);
+        }
+        self.namespace(|namespace| {
+            namespace.update_history(object, |history| history.may_differ &= !may_differ)
+        })?;
+        Ok(stat)
+    }
+
+    async fn unavailable(&self, inode: &Inode) -> Obstacle {
+        let path = self.read(|namespace| namespace.change(0, |change| change.path(inode.ino))).await;
+        Obstacle::Unavailable(
+            String::from_utf8_lossy(&path.unwrap_or_default().data).escape_debug().to_string(),
+        )
+    }
+
+    /// Syncs the measured objects, and checks that nothing of them was lost before that.
+    async fn make_durable(&self, inos: &[u64], measured: &Measured) -> Result<(), Obstacle> {
+        for inos in inos.chunks(FILES_PER_PAGE) {
+            let mut inodes = self.load(inos).await?;
+            inodes.retain(|inode| {
+                inode.placed_objects().any(|(object, _)| measured.contains_key(&object.into()))
+            });
+            let answers = ask(self, &inodes, ObjectCall::SyncAndStat).await?;
+            for inode in &inodes {
+                for ObjectCopies { object, current, .. } in
+                    self.namespace(|namespace| namespace.copies_in(inode))?
+                {
+                    let object = ObjectId::from(object);
+                    let Some(losses) = measured.get(&object) else { continue };
+                    let is_synced = |store: &StoreNumber| {
+                        let seen = answers.get(object, *store).and_then(Result::ok);
+                        seen.is_some_and(|seen| seen.stat.state() == ObjectState::Present)
+                            && self.store_state(*store) == StoreState::Up
+                    };
+                    let unsynced: Vec<StoreNumber> =
+                        current.into_iter().filter(|store| !is_synced(store)).collect();
+                    if !unsynced.is_empty()
+                        && !self.mark_stale(object, &unsynced).await.map_err(|_| Obstacle::Slow)?
+                    {
+                        return Err(self.unavailable(inode).await);
+                    }
+                    if self.namespace(|namespace| Ok(namespace.history(object)?.losses))? != *losses {
+                        return Err(Obstacle::LostWrites);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
