@@ -3,9 +3,11 @@
 
 #![allow(missing_docs, reason = "only the `ssi` command uses it")]
 
+mod backup;
 mod server;
 mod trash;
 
+pub use crate::client::changes::{ChangedPath, ChangesOrder};
 pub use crate::client::snapshots::SNAPSHOTS_NAME;
 pub use crate::client::trash::{RemovedFile, RestoreOrder, RestoreReport};
 pub use crate::rpc::{
@@ -29,7 +31,7 @@ pub const SERVICE: &str = "files";
 pub struct Request {
     #[prost(
         oneof = "Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
     )]
     pub call: Option<Call>,
 }
@@ -110,6 +112,9 @@ pub enum Call {
     /// For the directory at the policy's `path`.
     #[prost(message, tag = "33")]
     SetSnapshotPolicy(SnapshotPolicy),
+    /// The paths come in partial responses.
+    #[prost(message, tag = "34")]
+    Changed(ChangesOrder),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -230,6 +235,8 @@ pub struct Response {
     pub restored: RestoreReport,
     #[prost(message, required, tag = "114")]
     pub snapshots: SnapshotResponse,
+    #[prost(message, repeated, tag = "115")]
+    pub changed: Vec<ChangedPath>,
 }
 
 /// This node's object server traffic ([`crate::TrafficCounters`]) and cache counters ([`crate::CacheStats`]).

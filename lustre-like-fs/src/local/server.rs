@@ -152,6 +152,7 @@ impl LocalFileService {
                 response.snapshots = session.client.list_snapshots(user, of.path.as_deref()).await?
             }
             Call::SetSnapshotPolicy(policy) => session.client.set_snapshot_policy(user, policy).await?,
+            Call::Changed(order) => session.changed(&order).await?,
             Call::ListTrash(below) => session.list_trash(&below, false).await?,
             Call::EmptyTrash(below) => session.list_trash(&below, true).await?,
             Call::Restore(order) => response.restored = session.restore(&order).await?,

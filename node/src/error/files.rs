@@ -87,6 +87,12 @@ pub enum FilesError {
         "{path} has snapshots, which need its quota; remove them first, or lift the limits with `ssi fs quota set --bytes 0 --inodes 0`"
     )]
     QuotaHasSnapshots { path: PathBuf },
+    #[error("{path} lacks the snapshot {since:?} or {to:?}; see `ssi fs snapshot list {path}`")]
+    NoSuchSnapshots { path: PathBuf, since: String, to: String },
+    #[error("the snapshot {since:?} was taken after {to:?}; swap --since and --to")]
+    SnapshotsOutOfOrder { since: String, to: String },
+    #[error("{path} cannot be told on a line of its own; pass -0, and --from0 to rsync or --null to tar")]
+    NeedsNull { path: String },
     #[error("the metadata server does not answer")]
     NoMetadataServer,
 }

@@ -1,5 +1,6 @@
 //! `ssi fs`: layouts, copies and space of the parallel filesystem, as users of lfs(1) know them.
 
+mod changed;
 mod check;
 mod config;
 mod df;
@@ -109,6 +110,8 @@ pub enum Fs {
     /// Take, list, remove or schedule read-only snapshots of a directory.
     #[command(subcommand)]
     Snapshot(snapshot::Snapshot),
+    /// List the paths that differ from a snapshot, for an incremental backup.
+    Changed(changed::Changed),
 }
 
 fn copies() -> clap::builder::RangedI64ValueParser<u32> {
@@ -161,6 +164,7 @@ impl Fs {
             Fs::Migrate(migrate) => migrate.run(&sockets),
             Fs::Trash(trash) => trash.run(&sockets),
             Fs::Snapshot(snapshot) => snapshot.run(&sockets),
+            Fs::Changed(changed) => changed.run(&sockets),
             Fs::Check(check) => check.run(&sockets),
         }
     }
