@@ -268,6 +268,8 @@ pub enum HealthProblemKind {
     OldFormat = 9,
     /// A node's clock differs from the others', and so do the times of the files that it writes.
     ClockOffset = 10,
+    /// The metadata was restored from a dump. Nothing is served until it has been compared with all stores.
+    Restoring = 11,
 }
 
 impl HealthProblemKind {

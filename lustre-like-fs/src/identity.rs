@@ -53,7 +53,7 @@ impl StoreKind {
     }
 
     /// Whether `directory` has the contents of such a store, of either format.
-    fn is_in(self, directory: &Path) -> bool {
+    pub fn is_in(self, directory: &Path) -> bool {
         let entries: &[&str] = match self {
             StoreKind::Metadata => &["version", "keyspaces"],
             StoreKind::Objects(_) => &["objects/ff"],
@@ -239,6 +239,13 @@ impl StoreRegistry {
     pub fn replace(&mut self, kind: StoreKind) -> Result<(), Error> {
         self.put(kind, if kind == StoreKind::Metadata { SetupStage::Join } else { SetupStage::Create })?;
         self.save()
+    }
+
+    /// Makes what has been put into `directory` the node's store of this kind, under a new identity.
+    pub fn adopt(&mut self, kind: StoreKind, directory: &Path) -> Result<(), Error> {
+        self.put(kind, SetupStage::Upgrade)?;
+        self.open(kind, directory, |_| Ok(()))?;
+        self.identity(kind).map_or(Ok(()), |identity| identity.adopt_format(directory, FORMAT))
     }
 
     pub fn path(&self) -> &Path {

@@ -10,6 +10,7 @@ mod trash;
 pub use crate::client::changes::{ChangedPath, ChangesOrder};
 pub use crate::client::snapshots::SNAPSHOTS_NAME;
 pub use crate::client::trash::{RemovedFile, RestoreOrder, RestoreReport};
+pub use crate::mds::replica::dump::{DumpWriter, RestoreTarget, restore_dump};
 pub use crate::rpc::{
     NodeList, SNAPSHOTS_MAX, Snapshot, SnapshotPolicy, SnapshotResponse, StorageChanges, StoreSpace,
     StoresCall, StoresRequest, StoresSurvey,
@@ -31,7 +32,7 @@ pub const SERVICE: &str = "files";
 pub struct Request {
     #[prost(
         oneof = "Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35"
     )]
     pub call: Option<Call>,
 }
@@ -115,6 +116,9 @@ pub enum Call {
     /// The paths come in partial responses.
     #[prost(message, tag = "34")]
     Changed(ChangesOrder),
+    /// All records of the metadata, in partial responses. ESTALE if their source has given up.
+    #[prost(message, tag = "35")]
+    Dump(()),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -237,6 +241,8 @@ pub struct Response {
     pub snapshots: SnapshotResponse,
     #[prost(message, repeated, tag = "115")]
     pub changed: Vec<ChangedPath>,
+    #[prost(message, repeated, tag = "116")]
+    pub rows: Vec<crate::rpc::MetadataRow>,
 }
 
 /// This node's object server traffic ([`crate::TrafficCounters`]) and cache counters ([`crate::CacheStats`]).

@@ -9,6 +9,7 @@
 //! records as they have them.
 
 mod administration;
+mod audit;
 pub(crate) mod background;
 pub(crate) mod change;
 mod contention;

@@ -321,10 +321,21 @@ impl Peers {
         bulk: Bytes,
         exposure: &RemoteAccessGuard<'_>,
     ) -> Result<(ObjectResponse, Bytes), Error> {
-        use ObjectCall::{Append, Destroy, Invalidate, Rebuild, Scrub, Sync, SyncAndStat, SyncStore};
+        use ObjectCall::{
+            Append, Destroy, Invalidate, Rebuild, Scrub, SetAside, Sync, SyncAndStat, SyncStore,
+        };
         let slow = matches!(
             request.call,
-            Some(Sync(()) | SyncAndStat(_) | SyncStore(()) | Append(_) | Destroy(_) | Rebuild(_) | Scrub(_))
+            Some(
+                Sync(())
+                    | SyncAndStat(_)
+                    | SyncStore(())
+                    | Append(_)
+                    | Destroy(_)
+                    | SetAside(_)
+                    | Rebuild(_)
+                    | Scrub(_)
+            )
         );
         // To avoid deadlock, a request uses another priority channel than the requests that wait for it.
         let priority = match request.call {

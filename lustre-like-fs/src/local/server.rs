@@ -153,10 +153,12 @@ impl LocalFileService {
             }
             Call::SetSnapshotPolicy(policy) => session.client.set_snapshot_policy(user, policy).await?,
             Call::Changed(order) => session.changed(&order).await?,
+            Call::Dump(()) if is_owner => session.dump().await?,
             Call::ListTrash(below) => session.list_trash(&below, false).await?,
             Call::EmptyTrash(below) => session.list_trash(&below, true).await?,
             Call::Restore(order) => response.restored = session.restore(&order).await?,
             Call::Admin(_)
+            | Call::Dump(())
             | Call::SetTrashRetention(_)
             | Call::SetQuota(_)
             | Call::Rebalance(_)

@@ -33,9 +33,12 @@ const CLOSE_PAUSE: [Duration; 2] = [Duration::from_millis(2), Duration::from_mil
 
 /// Runs the leader's background tasks until it is dropped.
 pub async fn run(server: &MetadataServer) {
+    tokio::join!(follow_views(server), expire_clients(server), maintain(server));
+}
+
+async fn maintain(server: &MetadataServer) {
+    super::audit::run(server).await;
     tokio::join!(
-        follow_views(server),
-        expire_clients(server),
         close_handles(server),
         super::rebuild::run(server),
         super::scrubber::run(server),

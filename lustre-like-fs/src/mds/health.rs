@@ -116,6 +116,15 @@ impl MetadataServer {
         }
         let overview = self.overview()?;
         health.explain_counts(overview.has_metadata_copies);
+        if self.awaits_audit.load(std::sync::atomic::Ordering::Relaxed) {
+            let what = "the metadata was restored from a dump, and is served once it has been compared with all stores";
+            health.add(
+                HealthProblemKind::Restoring,
+                0,
+                what.into(),
+                "start all nodes, and replace or remove the stores that are lost",
+            );
+        }
         for node in overview.nodes.iter().map(|status| NodeId(status.node)) {
             self.explain_node(node, &mut health)?;
             let report =

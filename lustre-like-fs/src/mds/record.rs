@@ -36,6 +36,7 @@
 //!  'j' !until:8 key 0 !after:8                        -> varint           the same, by snapshot; its scope
 //!  'J' scope:8 until:8 after:8                        -> varint           the bytes of data that such records keep
 //!  'K' keeper:8 chunk:8                               -> empty            a chunk whose space is to be freed
+//!  'R'                                                -> empty            restored from a dump, and not yet audited
 //!  'a'                                                -> AppliedPosition  this member's place in the Raft log
 //! ```
 
@@ -523,6 +524,7 @@ pub(crate) const SAVED: &[u8] = b"H";
 pub(crate) const SAVED_BY_SNAPSHOT: &[u8] = b"j";
 pub(crate) const KEPT_BYTES: &[u8] = b"J";
 pub(crate) const UNUSED_CHUNKS: &[u8] = b"K";
+pub(crate) const AUDIT: &[u8] = b"R";
 pub(crate) const TRASH: &[u8] = b"t";
 pub(crate) const TRASH_NAMES: &[u8] = b"T";
 /// The value at a [`stale_key`] when nothing is left of the copy.

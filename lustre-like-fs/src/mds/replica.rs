@@ -4,6 +4,7 @@
 
 mod archive;
 mod catch_up;
+pub mod dump;
 mod full_copy;
 pub mod group;
 pub mod machine;

@@ -41,6 +41,7 @@ use reading::ReadAttempts;
 use rustix::io::Errno;
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -94,6 +95,8 @@ pub struct MetadataServer {
     pub(super) tracked: StoreTracker,
     pub(super) scrubs: ScrubberState,
     pub(super) quotas: Quotas,
+    /// See [`super::audit`].
+    pub(super) awaits_audit: AtomicBool,
     pub(super) snapshots: super::snapshots::SnapshotWork,
     pub(super) trash: super::trash::TrashState,
 }
@@ -147,6 +150,7 @@ impl MetadataServer {
         namespace.abandon_snapshots()?;
         namespace.keep_replaced_files();
         namespace.moved = Some(Vec::new());
+        let awaits_audit = AtomicBool::new(namespace.index.needs_audit);
         let core = LeaderState {
             barrier: namespace.store().last(),
             coordinator: Coordinator::new(namespace),
@@ -183,6 +187,7 @@ impl MetadataServer {
             tracked: StoreTracker::default(),
             scrubs: ScrubberState::default(),
             quotas: Quotas::default(),
+            awaits_audit,
             snapshots: Default::default(),
             trash: Default::default(),
         });
@@ -423,6 +428,10 @@ impl MetadataServer {
         let client = ClientId { node: from, incarnation: sender.incarnation };
         let mut response = MetadataResponse::default();
         match call.ok_or(Errno::NOSYS)? {
+            // The client tries again, as it does while there is no leader.
+            call if self.awaits_audit.load(Relaxed) && !super::audit::admits(&call) => {
+                return Err(Error::Stopped);
+            }
             call if call.verb() == Some(&NamespaceOp::Sync(())) => {}
             call @ (MetadataCall::Flush(_)
             | MetadataCall::Resume(_)

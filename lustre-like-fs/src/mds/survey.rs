@@ -133,6 +133,14 @@ impl MetadataServer {
             } else if objects.iter().any(|copies| serving(copies) < stores.possible(wanted)) {
                 findings.degraded += 1;
             }
+            let since_dump = self.namespace(|namespace| {
+                let damage =
+                    objects.iter().filter_map(|copies| namespace.index.damaged.get(&copies.object.into()));
+                Ok(damage.filter(|damage| damage.lost_before != 0).map(|damage| damage.what.clone()).next())
+            })?;
+            if let Some(what) = since_dump.filter(|_| *depth != SurveyDepth::Count) {
+                self.note(findings, inode.ino, what, false).await?;
+            }
             if *depth != SurveyDepth::Count && inode.inline().length > 0 {
                 let read = InlineIo { ino: inode.ino, ..InlineIo::default() };
                 let result =

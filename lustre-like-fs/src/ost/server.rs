@@ -361,6 +361,8 @@ impl ObjectServer {
                     response.stats.push(ObjectStat::default());
                 }
             }
+            ObjectCall::Inventory(part) => response.objects = store.inventory(part as u8).await?,
+            ObjectCall::SetAside(list) => store.set_aside(&list.objects).await?,
             ObjectCall::SyncStore(()) => store.sync_open().await.and(store.sync_inherited().await)?,
             ObjectCall::Rebuild(step) => return copies.rebuild(object, step).await,
             ObjectCall::Scrub(scrub) => return copies.scrub(object, scrub).await,

@@ -3,6 +3,7 @@
 //! seconds.
 
 mod durability;
+mod inventory;
 
 use super::disk::{DiskIo, IoBackend};
 use super::grants::SpaceGrants;

@@ -27,6 +27,10 @@ pub trait Volume: Send + Sync {
     fn open(&self, name: &str, create: bool) -> Result<Option<SharedFile>, Errno>;
     /// Removes a file. Succeeds if it is absent.
     fn remove(&self, name: &str) -> Result<(), Errno>;
+    /// The names in a directory.
+    fn list(&self, directory: &str) -> Result<Vec<String>, Errno>;
+    /// Moves a file into a directory, which is created. Succeeds if the file is absent.
+    fn move_into(&self, name: &str, directory: &str) -> Result<(), Errno>;
     /// Makes the file's directory entry durable.
     fn sync_entry(&self, name: &str) -> Result<(), Errno>;
     /// Fails if any write-back on the disk has failed since the last call.
@@ -105,6 +109,23 @@ impl Volume for DirectoryVolume {
 
     fn remove(&self, name: &str) -> Result<(), Errno> {
         if_present(rustix::fs::unlinkat(&self.top, name, AtFlags::empty())).map(drop)
+    }
+
+    fn list(&self, directory: &str) -> Result<Vec<String>, Errno> {
+        let opened =
+            rustix::fs::openat(&self.top, directory, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+        rustix::fs::Dir::new(opened)?
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+            .collect()
+    }
+
+    fn move_into(&self, name: &str, directory: &str) -> Result<(), Errno> {
+        match rustix::fs::mkdirat(&self.top, directory, Mode::RWXU) {
+            Err(Errno::EXIST) => {}
+            made => made?,
+        }
+        let target = format!("{directory}/{}", name.rsplit('/').next().unwrap_or(name));
+        if_present(rustix::fs::renameat(&self.top, name, &self.top, target)).map(drop)
     }
 
     fn sync_entry(&self, name: &str) -> Result<(), Errno> {

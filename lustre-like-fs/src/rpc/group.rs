@@ -4,6 +4,8 @@ use super::{MetadataRow, Response, SenderInfo};
 use fabric::ServiceId;
 
 pub const GROUP: ServiceId = service::numbers::METADATA_GROUP;
+/// In a [`SnapshotCursor`] of a dump, whose reader is no member. No group has this generation.
+pub const ANY_GENERATION: u64 = u64::MAX;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct GroupRequest {

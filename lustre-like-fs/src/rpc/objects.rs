@@ -56,7 +56,7 @@ pub struct ObjectRequest {
     pub is_resent: bool,
     #[prost(
         oneof = "ObjectCall",
-        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62"
+        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 73"
     )]
     pub call: Option<ObjectCall>,
 }
@@ -154,6 +154,12 @@ pub enum ObjectCall {
     /// For all stores of the node.
     #[prost(message, tag = "62")]
     Fence(super::Fence),
+    /// Returns the store's objects whose inode numbers have this low byte.
+    #[prost(uint32, tag = "63")]
+    Inventory(u32),
+    /// Move these objects, which no inode knows, to the store's directory `orphans`.
+    #[prost(message, tag = "73")]
+    SetAside(ObjectList),
 }
 
 impl ObjectCall {
@@ -348,6 +354,9 @@ pub struct ObjectResponse {
     pub is_synced: bool,
     #[prost(message, repeated, tag = "50")]
     pub spaces: Vec<StoreSpace>,
+    /// After `Inventory`.
+    #[prost(message, repeated, tag = "51")]
+    pub objects: Vec<ObjectRef>,
 }
 
 impl Response for ObjectResponse {

@@ -192,6 +192,20 @@ impl Volume for Disk {
         state.works().map(|()| _ = state.files.remove(name).inspect(|inode| inode.lock().is_removed = true))
     }
 
+    fn list(&self, directory: &str) -> Result<Vec<String>, Errno> {
+        let (state, prefix) = (self.0.lock(), format!("{directory}/"));
+        state.works().map(|()| {
+            state.files.keys().filter_map(|name| Some(name.strip_prefix(&prefix)?.into())).collect()
+        })
+    }
+
+    fn move_into(&self, name: &str, directory: &str) -> Result<(), Errno> {
+        let mut state = self.0.lock();
+        let file = state.works().map(|()| state.files.remove(name))?;
+        state.files.extend(file.map(|file| (format!("{directory}/{name}"), file)));
+        Ok(())
+    }
+
     fn sync_entry(&self, name: &str) -> Result<(), Errno> {
         let state = self.0.lock();
         state

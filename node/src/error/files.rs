@@ -93,6 +93,14 @@ pub enum FilesError {
     SnapshotsOutOfOrder { since: String, to: String },
     #[error("{path} cannot be told on a line of its own; pass -0, and --from0 to rsync or --null to tar")]
     NeedsNull { path: String },
+    #[error("a dump is not text; name a file, or redirect the output")]
+    DumpToTerminal,
+    #[error("cannot write the dump to {path}: {error}")]
+    CannotWriteDump { path: PathBuf, error: std::io::Error },
+    #[error(
+        "the dump is incomplete: the metadata's leader has failed, the output was not read for 30 s, or this node makes another dump; run it again"
+    )]
+    DumpInterrupted,
     #[error("the metadata server does not answer")]
     NoMetadataServer,
 }

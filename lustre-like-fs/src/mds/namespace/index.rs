@@ -42,11 +42,13 @@ pub struct Index {
     pub usage: BTreeMap<Subject, Usage>,
     /// The inodes below this number are in `usage`.
     pub counted: u64,
+    /// The records come from a dump, and have not been compared with the stores yet.
+    pub needs_audit: bool,
     pub snapshots: super::snapshots::SnapshotIndex,
 }
 
 impl Index {
-    pub const PREFIXES: [&[u8]; 20] = [
+    pub const PREFIXES: [&[u8]; 21] = [
         record::PURGES,
         record::REFRESHES,
         record::LOCKS,
@@ -63,6 +65,7 @@ impl Index {
         record::QUOTAS,
         record::USAGE,
         record::COUNTED,
+        record::AUDIT,
         record::EPOCH,
         record::SNAPSHOTS,
         record::SNAPSHOT_POLICIES,
@@ -145,6 +148,7 @@ impl Index {
             record::EPOCH | record::SNAPSHOTS | record::SNAPSHOT_POLICIES | record::KEPT_BYTES => {
                 self.snapshots.follow(key, value)
             }
+            record::AUDIT => self.needs_audit = value.is_some(),
             _ => {}
         }
     }

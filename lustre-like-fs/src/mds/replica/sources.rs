@@ -8,7 +8,9 @@ use crate::mds::change::decode;
 use crate::mds::record::APPLIED;
 use crate::mds::store::{DiskStore, Snapshot};
 use crate::peers::Peers;
-use crate::rpc::{ArchiveCursor, GroupCall, GroupResponse, KeyRange, MetadataRow, RangeCursor};
+use crate::rpc::{
+    ANY_GENERATION, ArchiveCursor, GroupCall, GroupResponse, KeyRange, MetadataRow, RangeCursor,
+};
 use base::NodeId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -104,7 +106,9 @@ impl Sources for GroupSources {
 /// ESTALE unless the snapshot is a complete database of this generation that has reached `least`.
 pub fn position_in(snapshot: &Snapshot, generation: u64, least: u64) -> Result<AppliedPosition, Error> {
     let applied: AppliedPosition = decode(APPLIED, &snapshot.read(APPLIED)?.ok_or(Errno::STALE)?)?;
-    Ok((applied.generation == generation && applied.index >= least).then_some(applied).ok_or(Errno::STALE)?)
+    Ok(([ANY_GENERATION, applied.generation].contains(&generation) && applied.index >= least)
+        .then_some(applied)
+        .ok_or(Errno::STALE)?)
 }
 
 /// An entry is archived before it is applied. So if the position is beyond the cursor and no entry comes, it is gone.

@@ -16,14 +16,14 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 /// Forced recovery skips this many inode numbers, because the lost members may have allocated some that now name objects.
-const INOS_SKIPPED: u64 = 1 << 32;
+pub const INOS_SKIPPED: u64 = 1 << 32;
 
 pub fn log_dir(directory: &Path, generation: u64) -> PathBuf {
     directory.join(format!("raft-{generation}"))
 }
 
 /// The generations that have a log, in order.
-fn generations(directory: &Path) -> Result<Vec<u64>, Error> {
+pub fn generations(directory: &Path) -> Result<Vec<u64>, Error> {
     let entries = fs::read_dir(directory).map_err(failed(directory))?.flatten();
     let mut all: Vec<u64> =
         entries.filter_map(|entry| entry.file_name().to_str()?.strip_prefix("raft-")?.parse().ok()).collect();
@@ -84,7 +84,7 @@ fn create_database(directory: &Path, cache_bytes: u64) -> Result<DiskStore, Erro
     }
 }
 
-fn found(
+pub fn found(
     directory: &Path,
     disk: &mut DiskStore,
     node: NodeId,

@@ -4,6 +4,7 @@ mod changed;
 mod check;
 mod config;
 mod df;
+mod dump;
 mod migrate;
 pub mod mount;
 mod names;
@@ -112,6 +113,10 @@ pub enum Fs {
     Snapshot(snapshot::Snapshot),
     /// List the paths that differ from a snapshot, for an incremental backup.
     Changed(changed::Changed),
+    /// Save the metadata to a file, while the filesystem is in use.
+    Dump(dump::Dump),
+    /// Restore the metadata from a dump on this stopped node, after all its copies were lost.
+    Restore(dump::Restore),
 }
 
 fn copies() -> clap::builder::RangedI64ValueParser<u32> {
@@ -165,6 +170,8 @@ impl Fs {
             Fs::Trash(trash) => trash.run(&sockets),
             Fs::Snapshot(snapshot) => snapshot.run(&sockets),
             Fs::Changed(changed) => changed.run(&sockets),
+            Fs::Dump(dump) => dump.run(&sockets),
+            Fs::Restore(restore) => restore.run(dir),
             Fs::Check(check) => check.run(&sockets),
         }
     }
