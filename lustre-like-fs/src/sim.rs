@@ -270,6 +270,24 @@ fn an_index_that_misses_a_change_is_caught() {
     assert_caught(CanaryBug::IndexMissesMoves, "differs from a recount");
 }
 
+#[test]
+#[ignore = "long"]
+fn a_store_that_overwrites_what_a_snapshot_needs_is_caught() {
+    assert_caught(CanaryBug::IgnoresFence, "changes: unit");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_reader_of_a_snapshot_that_misses_an_overwrite_is_caught() {
+    assert_caught(CanaryBug::TrustsFirstSources, "changes: unit");
+}
+
+#[test]
+#[ignore = "long"]
+fn old_data_that_outlasts_its_snapshots_is_caught() {
+    assert_caught(CanaryBug::LeaksKeepers, "space leaks");
+}
+
 /// Regression seeds. 47 and 111: a disk dies with the only good copy of a block. 2737: a read hits a disk that has just failed a sync.
 #[test]
 fn seeds_that_have_found_faults_pass() {

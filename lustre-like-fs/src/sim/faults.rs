@@ -4,6 +4,7 @@
 //! exception is a rollback of a filesystem with one copy, which may give errors, and never old data.
 
 mod disasters;
+mod snapshots;
 
 use super::CanaryBug;
 use super::disk::{Disk, DiskCondition, DurableImage, PAGE};
@@ -19,6 +20,7 @@ use crate::store_number::StoreNumber;
 use crate::wire::{EntryName, NamespaceOp};
 use crate::{Client, StripePattern};
 use base::NodeId;
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,6 +119,7 @@ pub async fn run(seed: u64) -> u64 {
     }
     tracing::info!(is_strict, copies, ?kinds);
     within("setting up", run.set_up()).await;
+    let snapshots = (!seed.is_multiple_of(3)).then(|| tokio::spawn(run.clone().use_snapshots()));
     let mut running = Vec::new();
     for _ in 0..if is_strict { 3 } else { 8 } {
         sleep(Duration::from_millis(world.below(12_000))).await;
@@ -135,8 +138,10 @@ pub async fn run(seed: u64) -> u64 {
     sleep(Duration::from_millis(world.below(20_000))).await;
     world.model.phase.send_replace(Phase::Stopping);
     within("the writers", until(async || world.model.is_idle())).await;
+    let snapshots = within("the snapshots", OptionFuture::from(snapshots)).await.map(Result::unwrap);
     world.model.phase.send_replace(Phase::Stopped);
     run.check_the_end().await;
+    run.check_snapshots(snapshots.as_deref().unwrap_or_default()).await;
     if seed % 16 == 2 {
         within("a mistaken rollback", run.roll_back_by_mistake()).await;
     }
@@ -146,7 +151,11 @@ pub async fn run(seed: u64) -> u64 {
     if super::has_smallest_table() && !is_strict {
         within("a loss beyond the table", run.lose_write_beyond_table()).await;
     }
-    run.remove_files().await;
+    match snapshots {
+        Some(snapshots) => within("the removals", run.remove_files_and_snapshots(snapshots)).await,
+        None => run.unlink_files().await,
+    }
+    run.await_purge().await;
     world.network.trace()
 }
 
@@ -291,11 +300,9 @@ impl FaultRun {
     /// Whether all that is synced has another copy, and will go on having it whatever is under way.
     fn is_redundant(&self) -> bool {
         let is_calm = self.busy.lock().len() == 1 && !*self.has_destroyed.lock();
-        is_calm
-            && self
-                .objects()
-                .iter()
-                .all(|(_, _, current)| crate::store_number::distinct_nodes(current.iter().copied()) >= 2)
+        let namespace = Namespace::open(self.world.group.clone(), 0).unwrap();
+        let mut objects = self.inodes().into_iter().flat_map(|inode| namespace.copies_in(&inode).unwrap());
+        is_calm && objects.all(|copies| crate::store_number::distinct_nodes(copies.current) >= 2)
     }
 
     /// Injects one fault and waits for full recovery. Checks that programs stalled only for a bounded time.
@@ -550,8 +557,12 @@ impl FaultRun {
         file.lock().durable.pages.get(&block).map(|page| page.to_vec())
     }
 
+    fn may_have_lost(&self) -> bool {
+        self.copies == 1 && *self.has_destroyed.lock()
+    }
+
     async fn check_the_end(&self) {
-        let may_have_lost = self.copies == 1 && *self.has_destroyed.lock();
+        let may_have_lost = self.may_have_lost();
         let is_tolerated = |kind| may_have_lost && kind == HealthProblemKind::Damaged;
         self.await_health(is_tolerated).await;
         // The background scrub has to find the rot by itself.
@@ -568,7 +579,9 @@ impl FaultRun {
             (health.files, health.degraded, health.unavailable),
             (findings.files, findings.degraded, findings.unavailable)
         );
-        for index in 0..findings.files as usize {
+        let files = self.world.model.files.lock().len();
+        assert!(findings.files >= files as u64);
+        for index in 0..files {
             for half in 0..2 {
                 let result = within("a read", self.program(index).read(half, true)).await;
                 assert!(may_have_lost || result.is_ok(), "file {index} is left damaged: {result:?}");
@@ -576,13 +589,16 @@ impl FaultRun {
         }
     }
 
-    async fn remove_files(&self) {
+    async fn unlink_files(&self) {
         let files = self.world.model.files.lock().len();
         for index in 0..files {
             let unlink =
                 NamespaceOp::Unlink(EntryName { parent: record::ROOT, name: index.to_string().into() });
             self.client.change(self.client.caller(0, 0), unlink).await.unwrap();
         }
+    }
+
+    async fn await_purge(&self) {
         let is_gone = |prefix: &[u8]| self.world.group.scan(prefix, prefix, 1).unwrap().is_empty();
         within(
             "the purge",

@@ -35,6 +35,9 @@ pub enum AccessPattern {
 /// The serial number of the write that a unit has; 0 for a hole.
 type Value = u32;
 
+/// What each unit of each file may have in a snapshot.
+pub type PossibleValues = Vec<Vec<BTreeSet<Value>>>;
+
 #[derive(Clone)]
 struct ExpectedValues {
     /// What a read may return unless writes were lost.
@@ -70,6 +73,8 @@ pub struct Model {
     /// One fault at a time, and enough copies: nothing may be lost, and nothing may fail but for space.
     pub is_strict: bool,
     serial: Mutex<Value>,
+    /// For the snapshot that is being taken; empty without one.
+    in_snapshot: Mutex<PossibleValues>,
     /// The longest wait of any call since this was last reset.
     pub longest_wait: Mutex<Duration>,
 }
@@ -89,8 +94,20 @@ impl File {
 
 impl Model {
     pub fn new(is_strict: bool) -> Model {
-        let (files, serial, longest_wait) = Default::default();
-        Model { files, phase: watch::Sender::new(Phase::Setup), is_strict, serial, longest_wait }
+        let (files, serial, in_snapshot, longest_wait) = Default::default();
+        Model { files, phase: watch::Sender::new(Phase::Setup), is_strict, serial, in_snapshot, longest_wait }
+    }
+
+    /// A snapshot has what a read may return now, or a write that begins before [`Model::end_snapshot`].
+    pub fn begin_snapshot(&self) {
+        let possible =
+            |unit: &ExpectedValues| if self.is_strict { &unit.latest } else { &unit.since_sync }.clone();
+        *self.in_snapshot.lock() =
+            self.files.lock().iter().map(|file| file.units.iter().map(possible).collect()).collect();
+    }
+
+    pub fn end_snapshot(&self) -> PossibleValues {
+        std::mem::take(&mut self.in_snapshot.lock())
     }
 
     pub fn is_idle(&self) -> bool {
@@ -104,6 +121,18 @@ fn offset_of(unit: u64) -> u64 {
 
 fn bytes_of(value: Value, unit: u64) -> Vec<u8> {
     [value, if value == 0 { 0 } else { unit as u32 }].map(u32::to_le_bytes).concat().repeat(UNIT as usize / 8)
+}
+
+/// The number and the value of each unit in one half of a file.
+pub async fn read_units(client: &Client, ino: u64, half: u64) -> Result<Vec<(usize, Value)>, Error> {
+    let mut bytes = client.read(ino, offset_of(half * NEAR), (NEAR * UNIT) as u32).await?.concat();
+    bytes.resize((NEAR * UNIT) as usize, 0);
+    let parse = |(unit, bytes): (u64, &[u8])| {
+        let value = u32::from_le_bytes(*bytes.first_chunk().unwrap());
+        assert!(*bytes == bytes_of(value, unit), "wrong data: unit {unit} of inode {ino} is of no write");
+        (unit as usize, value)
+    };
+    Ok((half * NEAR..).zip(bytes.chunks(UNIT as usize)).map(parse).collect())
 }
 
 /// Starts the writers that belong on a new daemon.
@@ -238,6 +267,9 @@ impl Program {
                 .iter_mut()
                 .for_each(|unit| _ = (unit.latest.insert(value), unit.since_sync.insert(value)))
         });
+        if let Some(file) = self.world.model.in_snapshot.lock().get_mut(self.index) {
+            file[indices.clone()].iter_mut().for_each(|unit| _ = unit.insert(value));
+        }
         if self.timed(&format!("change of {units:?} to {value}"), change).await.is_ok() {
             self.file(|file| {
                 file.units[indices].iter_mut().for_each(|unit| unit.latest = [value].into());
@@ -259,18 +291,14 @@ impl Program {
 
     /// Reads one half of the file. `is_final`: its writer has synced and gone.
     pub async fn read(&self, half: u64, is_final: bool) -> Result<(), Error> {
-        let read = self.client.read(self.ino, offset_of(half * NEAR), (NEAR * UNIT) as u32);
-        let mut bytes = self.timed("read", read).await?.concat();
-        bytes.resize((NEAR * UNIT) as usize, 0);
+        let units = self.timed("read", read_units(&self.client, self.ino, half)).await?;
         self.file(|file| {
-            for (index, bytes) in (half * NEAR..).zip(bytes.chunks(UNIT as usize)) {
-                let (unit, value) =
-                    (&file.units[index as usize], u32::from_le_bytes(*bytes.first_chunk().unwrap()));
+            for (index, value) in units {
+                let unit = &file.units[index];
                 let allowed =
                     if self.world.model.is_strict || is_final { &unit.latest } else { &unit.since_sync };
-                let is_right = allowed.contains(&value) && *bytes == bytes_of(value, index);
                 assert!(
-                    is_right,
+                    allowed.contains(&value),
                     "wrong data: unit {index} of inode {} has {value}, not one of {allowed:?}",
                     self.ino
                 );
