@@ -12,7 +12,7 @@ use crate::mds::record::{self, DIRECTORY, Inode, KIND_MASK};
 use crate::mds::saved;
 use crate::rpc::{ChangesCursor, MetadataCall, SnapshotCall};
 use crate::snapshot_id::SnapshotId;
-use crate::wire::Attr;
+use crate::wire::{Attr, Entry};
 use futures_util::future::try_join_all;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +45,9 @@ pub struct ChangedPath {
     /// The later state has it.
     #[prost(bool, tag = "3")]
     pub exists: bool,
+    /// The later state lacks even its directory.
+    #[prost(bool, tag = "4")]
+    pub is_below_removed: bool,
 }
 
 const OLD: usize = 0;
@@ -59,6 +62,8 @@ struct Comparison<'a> {
     paths: [PathFinder<'a>; 2],
     /// Which of the states have each path that differs.
     found: BTreeMap<Vec<u8>, [bool; 2]>,
+    /// Those of them that are directories in the later state.
+    directories: BTreeSet<Vec<u8>>,
     /// Changed files that may have other names than the one that they record.
     unplaced: BTreeSet<u64>,
 }
@@ -103,14 +108,18 @@ impl Client {
             states,
             paths,
             found: BTreeMap::new(),
+            directories: BTreeSet::new(),
             unplaced: BTreeSet::new(),
         };
         comparison.run(ChangesCursor { since: since.0, to: to.map(|to| to.0), from: Vec::new() }).await?;
-        Ok(comparison.found.into_iter().map(|(path, [existed, exists])| ChangedPath {
-            path,
-            existed,
-            exists,
-        }))
+        let Comparison { found, directories, .. } = comparison;
+        let changed = |(path, &[existed, exists]): (&Vec<u8>, &[bool; 2])| {
+            let above = path.iter().rposition(|byte| *byte == b'/').map(|slash| &path[..slash]);
+            let is_below_removed = !exists
+                && above.is_some_and(|above| found.contains_key(above) && !directories.contains(above));
+            ChangedPath { path: path.clone(), existed, exists, is_below_removed }
+        };
+        Ok(Vec::from_iter(found.iter().map(changed)).into_iter())
     }
 }
 
@@ -174,7 +183,7 @@ impl Comparison<'_> {
                 continue;
             };
             let (path, sides) = (joined(&above, name), [side == OLD, side == NEW]);
-            self.add(path.clone(), sides);
+            self.add(path.clone(), attr.mode, sides);
             if attr.mode & KIND_MASK == DIRECTORY {
                 self.walk(attr, path, |_| Some(sides), false).await?;
             }
@@ -182,7 +191,8 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    fn add(&mut self, path: Vec<u8>, [old, new]: [bool; 2]) {
+    fn add(&mut self, path: Vec<u8>, mode: u32, [old, new]: [bool; 2]) {
+        self.directories.extend((new && mode & KIND_MASK == DIRECTORY).then(|| path.clone()));
         let sides = self.found.entry(path).or_default();
         *sides = [sides[OLD] || old, sides[NEW] || new];
     }
@@ -218,7 +228,21 @@ impl Comparison<'_> {
                 None
             }
         };
-        path.into_iter().for_each(|path| _ = self.found.entry(path).or_insert([true; 2]));
+        if let Some(path) = path.filter(|path| !self.found.contains_key(path)) {
+            self.add(path, inode.mode, [true; 2]);
+        }
+        Ok(())
+    }
+
+    /// A copy keeps a hard link only if it is given all its names, also those outside a directory that has moved.
+    async fn note_hard_links(&mut self, entries: &[Entry]) -> Result<(), Error> {
+        let client = self.client;
+        for entries in entries.chunks(REQUESTS_AT_ONCE) {
+            let files = entries.iter().filter(|entry| entry.kind != DIRECTORY);
+            let inodes = try_join_all(files.map(|entry| client.describe(entry.ino))).await?;
+            let linked = inodes.into_iter().flatten().filter(|inode| inode.nlink > 1);
+            self.unplaced.extend(linked.map(|inode| present_number(inode.ino)));
+        }
         Ok(())
     }
 
@@ -238,6 +262,9 @@ impl Comparison<'_> {
                 && let Some(last) = entries.last()
             {
                 after = last.cookie;
+                if !if_absent && sides(directory.ino).is_some_and(|sides| sides[NEW]) {
+                    self.note_hard_links(&entries).await?;
+                }
                 for entry in entries {
                     let path = joined(&path, &entry.name);
                     if entry.kind == DIRECTORY {
@@ -248,7 +275,7 @@ impl Comparison<'_> {
                     if let Some(sides) = sides(present_number(entry.ino))
                         .filter(|_| !(if_absent && self.found.contains_key(&path)))
                     {
-                        self.add(path, sides);
+                        self.add(path, entry.kind, sides);
                     }
                 }
             }

@@ -15,10 +15,11 @@ use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Lists what was added, changed or removed, and all below a directory that was. Paths begin with ./ and are \
+    after_help = "Lists what was added, changed or removed. A removed directory stands for all below it, \
+except with --removed and --json. Paths begin with ./ and are \
 relative to DIR. A directory is not listed just because its entries have changed. A user gets the paths in the directories \
 that it may list.\n\nExamples:\n  \
-ssi fs changed /ssi --since mon --to tue -0 | rsync -aHAX --from0 --files-from=- --delete-missing-args --force /ssi/.snapshots/tue /backup\n  \
+ssi fs changed /ssi --since mon --to tue -0 | rsync -aHAXI --from0 --files-from=- --delete-missing-args --force /ssi/.snapshots/tue /backup\n  \
 ssi fs changed /ssi --since mon --to tue -0 --existing | tar -C /ssi/.snapshots/tue --null --no-recursion -T - -cf tue.tar"
 )]
 pub struct Changed {
@@ -55,7 +56,7 @@ impl Changed {
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         let paths = self.fetch(sockets)?;
         if self.json {
-            let row = |ChangedPath { path, existed, exists }: &ChangedPath| {
+            let row = |ChangedPath { path, existed, exists, .. }: &ChangedPath| {
                 let change = match (existed, exists) {
                     (false, _) => "added",
                     (_, false) => "removed",
@@ -75,6 +76,15 @@ impl Changed {
         written.and_then(|()| out.flush()).map(|()| 0).map_err(Error::step("write the paths"))
     }
 
+    fn wants(&self, changed: &ChangedPath) -> bool {
+        match changed.exists {
+            true => !self.removed,
+            // rsync fails on such a path, or follows a symbolic link that has taken the directory's place.
+            false if changed.is_below_removed => !self.existing && (self.removed || self.json),
+            false => !self.existing,
+        }
+    }
+
     /// Nothing is printed before the list is complete, so that a failure leaves no part of it in a pipe.
     fn fetch(&self, sockets: &SocketPaths) -> Result<Vec<ChangedPath>, Error> {
         let order = ChangesOrder {
@@ -84,12 +94,7 @@ impl Changed {
         };
         let (mut paths, mut progress) = (Vec::new(), Progress::start());
         let ended = for_each(sockets, Call::Changed(order), |response| {
-            paths.extend(
-                response
-                    .changed
-                    .into_iter()
-                    .filter(|changed| if changed.exists { !self.removed } else { !self.existing }),
-            );
+            paths.extend(response.changed.into_iter().filter(|changed| self.wants(changed)));
             progress.show(|| "comparing".into());
             Ok(())
         });
