@@ -102,6 +102,8 @@ impl Client {
             self.assign(&mut file, piece.stripe).await?;
         }
         let exposure = payload.expose();
+        // A buffered write cannot turn out short any more, so its program gets the cause.
+        let is_answered = request.grant.is_some_and(|grant| grant.is_buffered);
         for pieces in pieces.chunks(at_once) {
             let mut writes = Vec::new();
             for piece in pieces {
@@ -119,7 +121,9 @@ impl Client {
             for result in join_all(writes).await {
                 match result {
                     Ok(length) => written += length,
-                    Err(error) if written == 0 || matches!(error, Error::Stopped) => return Err(error),
+                    Err(error) if written == 0 || is_answered || matches!(error, Error::Stopped) => {
+                        return Err(error);
+                    }
                     Err(_) => return Ok(written),
                 }
             }

@@ -158,10 +158,13 @@ impl<S: Store> Namespace<S> {
         self.commit(batch).map(|()| SnapshotResponse { inodes: vec![keeper], ..SnapshotResponse::default() })
     }
 
-    /// It only closes the handle if the snapshots have changed meanwhile. The reply is that of [`Namespace::unkept`].
+    /// It only closes the handle if the snapshots have changed or the quota has filled meanwhile. The reply is that of [`Namespace::unkept`].
     pub(super) fn record_kept(&mut self, chunks: &Chunks) -> Result<SnapshotResponse, Error> {
         let (mut added, keeper) = (Vec::new(), chunks.handle.as_ref().map(|handle| handle.ino));
-        if let Some(shared) = self.still_shared(chunks)? {
+        let shared = self.still_shared(chunks)?;
+        let fits =
+            shared.as_ref().filter(|_| keeper.is_some()).map_or(Ok(()), |shared| self.require_quota(shared));
+        if let Some(shared) = shared.filter(|_| fits.is_ok()) {
             let SharedObject { object, snapshot: until, length, .. } = shared;
             let versions = saved::versions(self.store(), &record::inode_key(object.ino), VERSIONS_MAX);
             let (born_after, unkept) =
