@@ -78,6 +78,7 @@ impl CallbackService {
                 cache.flush().await?
             }
             Callback::Freeze(freeze) => cache.freeze(client, freeze).await?,
+            Callback::FlushMetadata(()) => cache.flush().await?,
             Callback::Thaw(attempt) => cache.thaw(attempt)?,
             Callback::FlushFile(ino) => {
                 cache.drain(client, ino).await;

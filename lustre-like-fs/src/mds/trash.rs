@@ -9,8 +9,11 @@ use super::server::MetadataServer;
 use super::store::Batch;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{self, DISKS_FORMAT, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashResponse};
+use crate::rpc::{
+    self, Callback, DISKS_FORMAT, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashResponse,
+};
 use crate::store_number::distinct_nodes;
+use futures_util::future::join_all;
 use prost::Message;
 use rustix::io::Errno;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -174,7 +177,8 @@ impl MetadataServer {
             }
             let mut has_discarded = self.discard_oldest().await?;
             if !has_discarded && self.retention_s()? > 0 {
-                self.flush_clients().await?;
+                let flush = |client| self.peers.callback(client, Callback::FlushMetadata(()));
+                join_all(self.live_clients()?.into_iter().map(flush)).await;
                 has_discarded = self.discard_oldest().await?;
             }
             if has_discarded {

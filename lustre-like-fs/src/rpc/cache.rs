@@ -278,7 +278,7 @@ pub struct CallbackRequest {
     /// The incarnation of the client that the callback is for.
     #[prost(uint64, tag = "33")]
     pub incarnation: u64,
-    #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44")]
+    #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45")]
     pub call: Option<Callback>,
     /// The sender understands [`CallbackResponse::kept`].
     #[prost(bool, tag = "64")]
@@ -318,6 +318,9 @@ pub enum Callback {
     /// Ends the `Freeze` of this attempt. EAGAIN unless it has held until now.
     #[prost(uint64, tag = "44")]
     Thaw(u64),
+    /// As `Flush`, but without the buffered writes, which may be waiting for the sender.
+    #[prost(message, tag = "45")]
+    FlushMetadata(()),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
