@@ -30,8 +30,8 @@ pub struct Dump {
 #[command(after_help = "Use it only if all copies of the metadata are lost. Steps:
   1. Stop every node, and move away what is left of each mdt directory.
   2. On one node that had a copy: ssi fs restore FILE
-  3. Start all nodes, and wait until `ssi fs status` no longer says that the metadata is being compared with the stores.
-  4. Run `ssi fs replace NODE` for the other nodes that had a copy.
+  3. Start all nodes, and wait until `ssi fs status` no longer says that the metadata was restored from a dump.
+  4. Run `ssi fs replace NODE...` once, with all the other nodes that had a copy.
   5. Run `ssi fs check`. It names the files that were written or removed after the dump.")]
 pub struct Restore {
     /// A file of `ssi fs dump`.

@@ -40,8 +40,9 @@ pub struct Drain {
     after_help = "The node must be UP, and the directory of each lost store missing or empty. Returns when the copies are rebuilt."
 )]
 pub struct Replace {
-    /// Name or number of the node. NODE:DISK is one of its disks, by number or directory.
-    node: String,
+    /// Name or number of the node. NODE:DISK is one of its disks, by number or directory. Name all that are lost at once.
+    #[arg(value_name = "NODE", required = true)]
+    nodes: Vec<String>,
     /// Replace it although files have their only copy of some data there. That data is lost.
     #[arg(long)]
     discard_data: bool,
@@ -294,21 +295,32 @@ impl Replace {
     }
 
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
-        let place @ StoreSelection { node, disk } = select(sockets, &self.node)?;
-        let is_failed = |store: &&StoreStatus| place.contains(store) && store.state() == StoreState::Failed;
-        if !wait(|| self.attempt(sockets, place))? {
-            let of_disk = |disk: files::DiskNumber| FilesError::DiskNotMissing { node, disk: disk.0 };
-            return Err(disk.map_or(FilesError::NoMissingStore { node }, of_disk).into());
+        let places = self.nodes.iter().map(|name| select(sockets, name)).collect::<Result<Vec<_>, _>>()?;
+        for &place @ StoreSelection { node, disk } in &places {
+            if !wait(|| self.attempt(sockets, place))? {
+                let of_disk = |disk: files::DiskNumber| FilesError::DiskNotMissing { node, disk: disk.0 };
+                return Err(disk.map_or(FilesError::NoMissingStore { node }, of_disk).into());
+            }
         }
         let report = wait(|| {
             let report = StatusReport::fetch(sockets)?;
-            let serves = match disk {
-                None => status_of(&report.overview, node).store() != StoreState::Failed,
-                Some(_) => !report.health.stores.iter().any(|store| is_failed(&store)),
-            };
+            let serves = places.iter().all(|place| match place.disk {
+                None => status_of(&report.overview, place.node).store() != StoreState::Failed,
+                Some(_) => !report
+                    .health
+                    .stores
+                    .iter()
+                    .any(|store| place.contains(store) && store.state() == StoreState::Failed),
+            });
             // A file whose data was discarded cannot get its copies back.
             let lost = if self.discard_data { report.health.damaged } else { 0 };
-            let is_done = serves && report.overview.has_metadata_copies && report.health.degraded <= lost;
+            // The health is fetched apart from the overview, and may be older.
+            let lacks_member =
+                report.health.causes.iter().any(|cause| cause.kind() == HealthProblemKind::MetadataDegraded);
+            let is_done = serves
+                && report.overview.has_metadata_copies
+                && !lacks_member
+                && report.health.degraded <= lost;
             Ok(if is_done { Ok(report) } else { Err(report.progress()) })
         });
         report?.print(self.json)
