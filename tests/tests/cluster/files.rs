@@ -1,5 +1,6 @@
 //! One filesystem at one path: every node sees the same files at once, and what was fsynced stays.
 
+mod backup;
 mod cache;
 mod catch_up;
 mod clients;
@@ -16,8 +17,10 @@ mod protection;
 pub mod python;
 mod quotas;
 mod reading;
+mod snapshots;
 mod space;
 pub mod stores;
+mod trash;
 mod trees;
 mod unfit_nodes;
 
@@ -37,6 +40,27 @@ fn data_log(cluster: &Cluster, node: u32) -> String {
 fn counter(cluster: &Cluster, node: u32, name: &str) -> u64 {
     let stats: serde_json::Value = serde_json::from_str(&cluster.ok(node, "ssi fs stats --json")).unwrap();
     stats[name].as_u64().unwrap()
+}
+
+/// A command that prints all that a restore must bring back of the tree in the working directory, but the directories' times.
+const DESCRIBE: &str = "{ find . ! -type d -printf '%p %y %m %U %G %s %n %T@ %l\\n'; find . -type d -printf '%p %m %U %G\\n'; \
+    find . -type f -exec md5sum {} +; python3 -c 'import os\nfor top, dirs, files in os.walk(\".\"):\n for path in [top + \"/\" + name for name in dirs + files]:\n  \
+    for key in os.listxattr(path, follow_symlinks=False): print(ascii(path), key, os.getxattr(path, key))'; } | sort";
+
+/// A script that fills the working directory with files of all kinds.
+const POPULATE: &str = "mkdir -p a/b/c empty; echo small > a/small; seq 400000 > a/b/large; ln a/b/large a/twin; ln -s b/large a/soft; \
+    mkfifo a/pipe; truncate -s 5M a/b/c/sparse; echo end >> a/b/c/sparse; echo odd > $'a/-new\\nline *'; chown -R 4001:5 a/b; chmod 2750 a/b; \
+    chmod 4711 a/small; python3 -c 'import os; [os.setxattr(path, \"user.kind\", path.encode()) for path in (\"a/b\", \"a/small\")]'";
+
+/// Runs a script as an ordinary user.
+fn as_user(uid: u32, script: &str) -> String {
+    format!("setpriv --reuid {uid} --regid {uid} --clear-groups bash -ec '{script}'")
+}
+
+#[track_caller]
+fn assert_fails(cluster: &Cluster, node: u32, script: &str, message: &str) {
+    let ran = cluster.sh(node, script);
+    assert!(ran.code != 0 && ran.err.contains(message), "{script}: {ran:?}");
 }
 
 /// The Raft leader of the metadata servers, as node `asked` sees it.
