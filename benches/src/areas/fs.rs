@@ -17,6 +17,7 @@ mod root;
 mod scaling;
 mod site;
 mod small;
+mod snapshots;
 pub mod worker;
 
 use super::cluster::cluster;
@@ -121,8 +122,13 @@ const OTHER_ROWS: [&str; 23] = [
 
 /// Measures and prints the named rows, or all.
 pub fn run(names: &[&str]) -> Result<(), Error> {
-    let known: Vec<&str> =
-        ROWS.iter().map(|row| row.name).chain(OTHER_ROWS).chain(programs::rows()).collect();
+    let known: Vec<&str> = ROWS
+        .iter()
+        .map(|row| row.name)
+        .chain(OTHER_ROWS)
+        .chain(snapshots::ROWS)
+        .chain(programs::rows())
+        .collect();
     if let Some(name) = names.iter().find(|name| !known.contains(name)) {
         return Err(format!("no row {name}; there are {}", known.join(", ")).into());
     }
@@ -155,9 +161,19 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     if chosen("cold") {
         site::cold()?;
     }
+    if chosen("trash") {
+        snapshots::trash()?;
+    }
+    if chosen("overwrite") {
+        snapshots::overwrite()?;
+    }
+    if chosen("snapshots") {
+        snapshots::growth()?;
+    }
     let is_on_disk = |name: &&str| {
         name.starts_with("programs")
             || site::ROWS.contains(name)
+            || snapshots::ROWS.contains(name)
             || ["io500", "ceph", "profile", "root", "import"].contains(name)
     };
     if !names.is_empty() && names.iter().all(is_on_disk) {

@@ -16,7 +16,13 @@ pub const ROWS: [&str; 5] = ["placement", "rebuild", "missed", "growth", "cold"]
 const PATIENCE: Duration = Duration::from_secs(300);
 const FILES_PER_DIRECTORY: u64 = 10_000;
 
-fn compare(name: &str, ours: Vec<f64>, (label, peer): (&str, Vec<f64>), unit: Unit, goal: PerformanceGoal) {
+pub fn compare(
+    name: &str,
+    ours: Vec<f64>,
+    (label, peer): (&str, Vec<f64>),
+    unit: Unit,
+    goal: PerformanceGoal,
+) {
     print(name, &BlockMeasurements { ours, peer }, label, unit, goal);
 }
 
@@ -179,7 +185,7 @@ pub fn growth() -> Result<(), Error> {
 }
 
 /// Adds numbered directories of empty files until they hold so many.
-fn fill(cluster: &Cluster, directories: &mut u64, files: u64) -> Result<(), Error> {
+pub fn fill(cluster: &Cluster, directories: &mut u64, files: u64) -> Result<(), Error> {
     let [client, _] = &super::clients(cluster);
     while *directories < files / FILES_PER_DIRECTORY {
         let pair = [*directories, *directories + 1];
