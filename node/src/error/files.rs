@@ -59,7 +59,7 @@ pub enum FilesError {
     OlderDaemon,
     #[error("the trash is off; root turns it on with `ssi fs config --trash 1d`")]
     TrashOff,
-    #[error("{path}: the trash has nothing of yours there; see `ssi fs trash list`")]
+    #[error("{path}: the trash has nothing there that you may restore; see `ssi fs trash list`, or ask root")]
     NotInTrash { path: PathBuf },
     #[error("{path}: there is no such directory; create it first")]
     NoSuchDirectory { path: PathBuf },

@@ -3,6 +3,7 @@
 use crate::client::Client;
 use crate::client::access::{READ, SEARCH, WRITE};
 use crate::client::paths::{User, components, if_present, joined};
+use crate::client::snapshots::is_snapshots_name;
 use crate::error::Error;
 use crate::mds::ops::acl;
 use crate::mds::record::{DIRECTORY, KIND_MASK, ROOT};
@@ -94,6 +95,7 @@ impl Restoration<'_> {
         }
         let route = self.route(&names).await?;
         if let Some(to) = self.order.to.as_deref().map(components) {
+            (!to.iter().any(|name| is_snapshots_name(name))).then_some(()).ok_or(Errno::ROFS)?;
             let entry = route.and_then(|mut route| route.entries.pop()).ok_or(Errno::NOENT)?;
             let (name, above) = to.split_last().ok_or(Errno::EXIST)?;
             let directory = client.resolve_for(self.user, above).await?;

@@ -1,5 +1,6 @@
 //! Names in the trash. An entry keeps its inode as a name does, under the same key, so that repair and scrub cover it.
 
+use crate::client::snapshots::is_snapshots_name;
 use crate::error::Error;
 use crate::mds::change::{MetadataTransaction, named};
 use crate::mds::record::{self, Inode, TRASH, TRASH_NAMES};
@@ -68,6 +69,9 @@ impl<S: Store> MetadataTransaction<'_, S> {
         let mut directory = self.directory(named(Some(to))?.parent)?;
         if let Some(link) = self.link_at(directory.ino, &to.name)? {
             return if link.ino == entry.ino { Ok(()) } else { Err(Errno::EXIST.into()) };
+        }
+        if directory.has_snapshots && is_snapshots_name(&to.name) {
+            return Err(Errno::EXIST.into());
         }
         let mut inode = if entry.is_directory() {
             directory.nlink = directory.nlink.checked_add(1).ok_or(Errno::MLINK)?;

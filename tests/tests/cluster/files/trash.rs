@@ -30,6 +30,7 @@ fn a_removed_tree_and_a_replaced_file_come_back_until_they_expire() {
 
     cluster.ok(1, "cd /ssi; for version in 1 2 3; do echo $version > new; mv new f; done");
     assert_fails(&cluster, 2, "ssi fs trash restore /ssi/f", "--to NEW-PATH");
+    assert_fails(&cluster, 2, "ssi fs trash restore /ssi/f --to /ssi/.snapshots", "Read-only");
     let by_id = "ssi fs trash restore f --to first --id $(ssi fs trash list f | awk 'NR == 2 { print $1 }')";
     assert_eq!(
         cluster.ok(
@@ -43,7 +44,7 @@ fn a_removed_tree_and_a_replaced_file_come_back_until_they_expire() {
 
     cluster.ok(1, "rm /ssi/f; ssi fs config --trash 1s");
     wait_until("the entry expires", PATIENCE, || paths(&cluster, LIST).is_empty());
-    assert_fails(&cluster, 2, "ssi fs trash restore /ssi/f", "nothing of yours");
+    assert_fails(&cluster, 2, "ssi fs trash restore /ssi/f", "the trash has nothing there");
 }
 
 #[test]

@@ -11,8 +11,7 @@ use crate::{Error, say};
 use admin::SocketPaths;
 use clap::{Subcommand, value_parser};
 use lustre_like_fs::local::{
-    self as files, Call, CallError, SNAPSHOTS_MAX, SNAPSHOTS_NAME, SnapshotName, SnapshotPolicy,
-    SnapshotResponse,
+    self as files, Call, CallError, SNAPSHOTS_MAX, SnapshotName, SnapshotPolicy, SnapshotResponse,
 };
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -150,7 +149,7 @@ fn print(SnapshotResponse { snapshots, policies, .. }: &SnapshotResponse, json: 
     if json {
         let snapshot = |snapshot: &files::Snapshot| {
             let directory = in_view(&snapshot.path);
-            json!({"directory": directory, "name": snapshot.name, "path": format!("{directory}/{SNAPSHOTS_NAME}/{}", snapshot.name),
+            json!({"directory": directory, "name": snapshot.name,
                 "created": timestamp(snapshot.created), "scheduled": snapshot.is_scheduled, "frees_bytes": snapshot.own_bytes})
         };
         let policy = |policy: &SnapshotPolicy| json!({"directory": in_view(&policy.path), "owner_may": policy.owner_may(), "every_s": policy.every_s(), "keep": policy.keep()});
