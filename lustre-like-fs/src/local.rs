@@ -8,7 +8,6 @@ mod server;
 mod trash;
 
 pub use crate::client::changes::{ChangedPath, ChangesOrder};
-pub use crate::client::snapshots::SNAPSHOTS_NAME;
 pub use crate::client::trash::{RemovedFile, RestoreOrder, RestoreReport};
 pub use crate::mds::replica::dump::{DumpWriter, RestoreTarget, restore_dump};
 pub use crate::rpc::{

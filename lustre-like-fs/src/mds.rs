@@ -5,8 +5,8 @@
 //! `overlay`, whose batches `replica` replicates. `copies` tells which copies of an object are current, `registration` and `reports`
 //! which stores are in service. `file_groups` and `file_lists` tell which files a store has. `rebuild` restores missing
 //! copies, `scrubber` finds damaged ones, `health` sums it all up, and `background` does the remaining work that
-//! involves object servers. `trash` expires removed files, `snapshots` takes and removes snapshots, and `saved` reads the
-//! records as they have them.
+//! involves object servers. `trash` expires removed files, `snapshots` takes and removes snapshots, and `saved` reads
+//! the records as they have them.
 
 mod administration;
 mod audit;

@@ -1,7 +1,7 @@
 //! The numbers of snapshots, and of the inodes in them.
 //!
-//! An inode in a snapshot has a number of its own, which names both. So the kernel keeps it apart from the present file,
-//! and a daemon that has just started can answer for it.
+//! An inode in a snapshot has a number of its own, which names both. So the kernel keeps it apart from the present
+//! file, and a daemon that has just started can answer for it.
 
 use rustix::io::Errno;
 

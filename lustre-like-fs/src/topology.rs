@@ -207,8 +207,8 @@ impl Topology {
         stores
     }
 
-    /// As [`Topology::copies`], for a file with this `map`. Where the user has chosen the nodes, each further copy goes to
-    /// the next node that the racks allow.
+    /// As [`Topology::copies`], for a file with this `map`. Where the user has chosen the nodes, each further copy goes
+    /// to the next node that the racks allow.
     pub fn copies_in(
         &self,
         object: ObjectId,

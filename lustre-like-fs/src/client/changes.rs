@@ -1,7 +1,7 @@
 //! Finds the paths that differ between a snapshot and a later one, or the present.
 //!
-//! The leader names the records that have changed, so the cost follows the changes. Only a changed file whose names are not
-//! all known, which is one with hard links, needs a walk of the tree.
+//! The leader names the records that have changed, so the cost follows the changes. Only a changed file whose names are
+//! not all known, which is one with hard links, needs a walk of the tree.
 
 use super::Client;
 use super::access::{READ, SEARCH};
@@ -84,8 +84,8 @@ fn differ(old: &Attr, new: &Attr) -> bool {
 }
 
 impl Client {
-    /// The paths in order, as far as the user may list their directories. ESTALE if a snapshot does not exist, and EINVAL if
-    /// the two are in the wrong order.
+    /// The paths in order, as far as the user may list their directories. ESTALE if a snapshot does not exist, and
+    /// EINVAL if the two are in the wrong order.
     pub(crate) async fn changed_paths(
         &self,
         user: User,
@@ -197,7 +197,8 @@ impl Comparison<'_> {
         *sides = [sides[OLD] || old, sides[NEW] || new];
     }
 
-    /// The later inode, if both states have it and they differ. Also tells whether it has just the name that it records.
+    /// The later inode, if both states have it and they differ. Also tells whether it has just the name that it
+    /// records.
     async fn if_changed(&self, ino: u64, is_written: bool) -> Result<Option<(Inode, bool)>, Error> {
         let (client, [old, new]) = (self.client, self.states.map(|state| number_in(state, ino)));
         let Some(new) = client.describe(new?).await?.filter(|new| new.nlink > 0) else { return Ok(None) };

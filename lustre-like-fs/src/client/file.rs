@@ -61,7 +61,8 @@ impl File {
         })
     }
 
-    /// For reading data that was synced and has not changed since. Its absence is an error, and it comes from the primary.
+    /// For reading data that was synced and has not changed since. Its absence is an error, and it comes from the
+    /// primary.
     pub fn for_old_data(mut self) -> File {
         self.map.stale = true;
         self.map.objects.iter_mut().for_each(|object| object.durable = true);

@@ -1,8 +1,8 @@
 //! Copies the chunks of an object that a snapshot needs to their keeper, before a change overwrites them.
 //!
-//! Any number of clients may do that at once, without a lock. Each reads the chunks, and then hears from the leader that
-//! they are still unkept. So nobody has overwritten them, and all write the same bytes. Nothing here waits for a cache
-//! lock, because a revocation may be waiting for the change.
+//! Any number of clients may do that at once, without a lock. Each reads the chunks, and then hears from the leader
+//! that they are still unkept. So nobody has overwritten them, and all write the same bytes. Nothing here waits for a
+//! cache lock, because a revocation may be waiting for the change.
 
 use super::file::{File, ObjectIo};
 use super::{Client, must_retry};
@@ -79,8 +79,8 @@ impl KeptChunks {
 }
 
 impl Client {
-    /// Returns the snapshot up to which none needs these bytes of the object any more. `is_refused`: there is a later one
-    /// than this client has known.
+    /// Returns the snapshot up to which none needs these bytes of the object any more. `is_refused`: there is a later
+    /// one than this client has known.
     pub(super) async fn keep_old_data(
         &self,
         file: &File,

@@ -18,9 +18,9 @@ use rustix::io::Errno;
 use std::time::Duration;
 
 /// The unlisted name under which a directory shows its snapshots.
-pub const SNAPSHOTS_NAME: &str = ".snapshots";
+const SNAPSHOTS_NAME: &str = ".snapshots";
 /// The name that takes its place where a real entry has it.
-pub const OTHER_SNAPSHOTS_NAME: &str = ".ssi-snapshots";
+const OTHER_SNAPSHOTS_NAME: &str = ".ssi-snapshots";
 const SWEEP_POLL: Duration = Duration::from_millis(50);
 
 pub fn is_snapshots_name(name: &[u8]) -> bool {
@@ -50,8 +50,8 @@ impl Client {
         if_present(self.getattr(SnapshotId::NONE.number_of(*parent)?).await)
     }
 
-    /// One transfer of a file in a snapshot. A chunk may be kept and overwritten while it is read from the present file. So
-    /// the data counts only if the leader still names the same sources afterwards.
+    /// One transfer of a file in a snapshot. A chunk may be kept and overwritten while it is read from the present
+    /// file. So the data counts only if the leader still names the same sources afterwards.
     pub(super) async fn read_in_snapshot(&self, ino: u64, extent: Extent) -> Result<Vec<Bytes>, Error> {
         let locate = || self.call_snapshots(SnapshotCall::Locate(FileRange { ino, extent }));
         let mut before = locate().await?;

@@ -1,9 +1,10 @@
-//! Compares metadata that was restored from a dump with the object stores, which are newer. Until that is done nothing is
-//! served, repaired or destroyed.
+//! Compares metadata that was restored from a dump with the object stores, which are newer. Until that is done nothing
+//! is served, repaired or destroyed.
 //!
-//! Since the dump, copies may have been moved or have missed writes, and files may have been written, created or removed.
-//! So the audit finds all copies, and makes the newest current. It records a file that has changed as damaged, because its
-//! inode and its inline data are older than its objects. Objects that no inode knows are set aside, not destroyed.
+//! Since the dump, copies may have been moved or have missed writes, and files may have been written, created or
+//! removed. So the audit finds all copies, and makes the newest current. It records a file that has changed as damaged,
+//! because its inode and its inline data are older than its objects. Objects that no inode knows are set aside, not
+//! destroyed.
 
 use super::background::logged;
 use super::copies::StoreReplies;
@@ -24,7 +25,8 @@ use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const OBJECTS_PER_PAGE: usize = 256;
-const WRITTEN: &str = "it was written after the dump that the metadata was restored from, so parts of it may be older than others";
+const WRITTEN: &str = "it was written after the dump that the metadata was restored from, so parts of it may be older \
+    than others";
 const GONE: &str = "it was removed or truncated after the dump that the metadata was restored from";
 
 /// Returns when no audit is due. A new leader starts one over, which does no harm.
@@ -37,12 +39,14 @@ pub async fn run(server: &MetadataServer) {
     }
 }
 
-/// Whether a call is answered before the audit has ended. These let the stores register, and the operator see and replace them.
+/// Whether a call is answered before the audit has ended. These let the stores register, and the operator see and
+/// replace them.
 pub fn admits(call: &MetadataCall) -> bool {
+    use crate::admin::{Call, Request, SurveyDepth};
     use MetadataCall::{Admin, Health, Leave, Path, Register, RegisterDisk, Report, ReportDisk, Stores};
-    let is_check = |request: &crate::admin::Request| matches!(&request.call, Some(crate::admin::Call::Survey(survey)) if survey.depth() != crate::admin::SurveyDepth::Count);
     match call {
-        Admin(request) => !is_check(request),
+        Admin(Request { call: Some(Call::Survey(survey)) }) => survey.depth() == SurveyDepth::Count,
+        Admin(_) => true,
         call => matches!(
             call,
             Register(_)
@@ -139,7 +143,8 @@ impl<S: Store> Namespace<S> {
             };
             let age = |store: &StoreNumber| seen(store).map(|seen| (seen.stamp.version, seen.stamp.sequence));
             let newest = listed.iter().map(age).max().flatten();
-            // A copy that was stale may have been rebuilt only in part, so it is taken only if it is newer than all others.
+            // A copy that was stale may have been rebuilt only in part, so it is taken only if it is newer than all
+            // others.
             let candidates =
                 if current.iter().any(|store| age(store) == newest) { &current } else { &listed };
             let best: Vec<_> = candidates.iter().copied().filter(|store| age(store) == newest).collect();

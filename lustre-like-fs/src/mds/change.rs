@@ -173,8 +173,8 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
         Ok(ino)
     }
 
-    /// As [`MetadataTransaction::allocate`], for a change of the server's own. EAGAIN if others have used up the numbers
-    /// since [`super::Namespace::provide_inos`].
+    /// As [`MetadataTransaction::allocate`], for a change of the server's own. EAGAIN if others have used up the
+    /// numbers since [`super::Namespace::provide_inos`].
     pub(super) fn allocate_reserved(&mut self) -> Result<u64, Error> {
         let InodeCounters { next_ino, reserved, .. } = self.counters()?;
         if next_ino < reserved { self.allocate() } else { Err(Errno::AGAIN.into()) }

@@ -1,8 +1,9 @@
 //! The records as snapshots have them. Pure.
 //!
 //! A snapshot copies nothing. The first change of a record after a snapshot *saves* its old value, for the snapshots
-//! *after* those of the previous saved value and *until* the latest. A snapshot reads the saved value whose interval holds
-//! it, and else the present one. File data is saved in the same way, under three kinds of key that have no present value:
+//! *after* those of the previous saved value and *until* the latest. A snapshot reads the saved value whose interval
+//! holds it, and else the present one. File data is saved in the same way, under three kinds of key that have no
+//! present value:
 //!
 //! ```text
 //!  'z' ino:8 stripe:4 chunk:8   the keeper that has an overwritten chunk; absent: it was zeros
@@ -106,8 +107,8 @@ fn stored_key(key: &[u8], after: SnapshotId) -> Vec<u8> {
     [&versions_prefix(key)[..], &(!after.0).to_be_bytes()].concat()
 }
 
-/// The prefix of the list of what is saved until this snapshot. A removal moves entries to earlier snapshots, which sort
-/// later, so a scan of several lists misses none.
+/// The prefix of the list of what is saved until this snapshot. A removal moves entries to earlier snapshots, which
+/// sort later, so a scan of several lists misses none.
 pub fn list_prefix(until: SnapshotId) -> Vec<u8> {
     record::key(SAVED_BY_SNAPSHOT[0], !until.0, &[])
 }

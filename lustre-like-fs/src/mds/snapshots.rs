@@ -1,5 +1,5 @@
-//! The leader's part in snapshots: [`taking`] them, [`reading`] their files, [`keeping`] their data, [`sweeping`] up after
-//! their removal, and their [`schedule`].
+//! The leader's part in snapshots: [`taking`] them, [`reading`] their files, [`keeping`] their data, [`sweeping`] up
+//! after their removal, and their [`schedule`].
 
 mod keeping;
 mod reading;

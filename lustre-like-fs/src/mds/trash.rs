@@ -24,8 +24,8 @@ const ENTRIES_PER_PAGE: usize = 256;
 /// This many inodes of maximum size fit into one Raft log entry.
 const ENTRIES_PER_BATCH: usize = 32;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The expiry goes on where it has stopped, to keep clear of the database's records of removals. An entry can be flushed
-/// behind that place, so it starts over now and then.
+/// The expiry goes on where it has stopped, to keep clear of the database's records of removals. An entry can be
+/// flushed behind that place, so it starts over now and then.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// Each time that the trash gives way, it frees so many bytes, or else so many pages of entries.
 const STEP_BYTES: u64 = 16 << 20;

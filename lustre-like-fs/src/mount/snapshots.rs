@@ -1,5 +1,5 @@
-//! The mount's part in snapshots: their files, which are read-only and need no cache locks, and holding back changes while
-//! one is taken.
+//! The mount's part in snapshots: their files, which are read-only and need no cache locks, and holding back changes
+//! while one is taken.
 
 use super::{ReplyResult, RequestTask, empty_answer, fuse_attr};
 use crate::error::Error;
@@ -54,7 +54,8 @@ impl RequestTask {
         Some(self.client().cache()?.admit_change().await)
     }
 
-    /// The reply for a missing name that may stand for the directory's snapshots. The kernel must not cache it either way.
+    /// The reply for a missing name that may stand for the directory's snapshots. The kernel must not cache it either
+    /// way.
     pub(super) async fn snapshots_entry(&self, place: &EntryName) -> Result<EntryOut, Error> {
         let found = self.client().snapshots_directory(place).await?;
         Ok(found.map_or_else(EntryOut::default, |attr| entry_of(place.parent, &attr)))

@@ -1,7 +1,8 @@
 //! Keeps changes from overwriting data that a snapshot needs.
 //!
-//! A placement names the latest snapshot that has the object, and a change the latest for which its client has kept what
-//! it overwrites. When a snapshot is taken, the fence outdates all placements, and waits for the changes under them.
+//! A placement names the latest snapshot that has the object, and a change the latest for which its client has kept
+//! what it overwrites. When a snapshot is taken, the fence outdates all placements, and waits for the changes under
+//! them.
 
 use crate::rpc::Fence;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};

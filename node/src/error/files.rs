@@ -64,7 +64,8 @@ pub enum FilesError {
     #[error("{path}: there is no such directory; create it first")]
     NoSuchDirectory { path: PathBuf },
     #[error(
-        "{path} has no quota, so it cannot have snapshots; have root run `ssi fs quota set --dir {path}`, which needs no limit"
+        "{path} has no quota, so it cannot have snapshots; have root run `ssi fs quota set --dir {path}`, which needs \
+            no limit"
     )]
     NoSnapshotRoot { path: PathBuf },
     #[error(
@@ -84,7 +85,8 @@ pub enum FilesError {
     #[error("no snapshot was taken, because {why}; see `ssi fs status`, and try again")]
     SnapshotFailed { why: String },
     #[error(
-        "{path} has snapshots, which need its quota; remove them first, or lift the limits with `ssi fs quota set --bytes 0 --inodes 0`"
+        "{path} has snapshots, which need its quota; remove them first, or lift the limits with `ssi fs quota set \
+            --bytes 0 --inodes 0`"
     )]
     QuotaHasSnapshots { path: PathBuf },
     #[error("{path} lacks the snapshot {since:?} or {to:?}; see `ssi fs snapshot list {path}`")]
@@ -98,7 +100,8 @@ pub enum FilesError {
     #[error("cannot write the dump to {path}: {error}")]
     CannotWriteDump { path: PathBuf, error: std::io::Error },
     #[error(
-        "the dump is incomplete: the metadata's leader has failed, the output was not read for 30 s, or this node makes another dump; run it again"
+        "the dump is incomplete: the metadata's leader has failed, the output was not read for 30 s, or this node \
+            makes another dump; run it again"
     )]
     DumpInterrupted,
     #[error("the metadata server does not answer")]

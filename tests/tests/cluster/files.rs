@@ -42,15 +42,20 @@ fn counter(cluster: &Cluster, node: u32, name: &str) -> u64 {
     stats[name].as_u64().unwrap()
 }
 
-/// A command that prints all that a restore must bring back of the tree in the working directory, but the directories' times.
-const DESCRIBE: &str = "{ find . ! -type d -printf '%p %y %m %U %G %s %n %T@ %l\\n'; find . -type d -printf '%p %m %U %G\\n'; \
-    find . -type f -exec md5sum {} +; python3 -c 'import os\nfor top, dirs, files in os.walk(\".\"):\n for path in [top + \"/\" + name for name in dirs + files]:\n  \
+/// A command that describes the tree in the working directory completely, apart from the directories' times.
+const DESCRIBE: &str = "{ find . ! -type d -printf '%p %y %m %U %G %s %n %T@ %l\\n'; find . \
+    -type d -printf '%p %m %U %G\\n'; \
+    find . -type f -exec md5sum {} +; python3 -c 'import os\nfor top, dirs, files in os.walk(\".\"):\n for path in \
+    [top + \"/\" + name for name in dirs + files]:\n  \
     for key in os.listxattr(path, follow_symlinks=False): print(ascii(path), key, os.getxattr(path, key))'; } | sort";
 
 /// A script that fills the working directory with files of all kinds.
-const POPULATE: &str = "mkdir -p a/b/c empty; echo small > a/small; seq 400000 > a/b/large; ln a/b/large a/twin; ln -s b/large a/soft; \
-    mkfifo a/pipe; truncate -s 5M a/b/c/sparse; echo end >> a/b/c/sparse; echo odd > $'a/-new\\nline *'; chown -R 4001:5 a/b; chmod 2750 a/b; \
-    chmod 4711 a/small; python3 -c 'import os; [os.setxattr(path, \"user.kind\", path.encode()) for path in (\"a/b\", \"a/small\")]'";
+const POPULATE: &str = "mkdir -p a/b/c empty; echo small > a/small; seq 400000 > a/b/large; ln a/b/large a/twin; \
+    ln -s b/large a/soft; \
+    mkfifo a/pipe; truncate -s 5M a/b/c/sparse; echo end >> a/b/c/sparse; echo odd > $'a/-new\\nline *'; \
+    chown -R 4001:5 a/b; chmod 2750 a/b; \
+    chmod 4711 a/small; python3 -c 'import os; [os.setxattr(path, \"user.kind\", path.encode()) for path in \
+    (\"a/b\", \"a/small\")]'";
 
 /// Runs a script as an ordinary user.
 fn as_user(uid: u32, script: &str) -> String {

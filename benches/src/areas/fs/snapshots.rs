@@ -89,7 +89,10 @@ pub fn growth() -> Result<(), Error> {
         client.shell("ssi fs snapshot remove . s; sleep 0.2").map(|()| time)
     };
     let changed = || {
-        client.shell("ssi fs snapshot create . a; for i in $(seq 100); do echo >> few/$i; done; ssi fs snapshot create . b")?;
+        client.shell(
+            "ssi fs snapshot create . a; for i in $(seq 100); do echo >> few/$i; done; \
+            ssi fs snapshot create . b",
+        )?;
         let time = micros(other, "shell test $(ssi fs changed . --since a --to b | wc -l) = 100".into())?;
         client.shell("ssi fs snapshot remove . a; ssi fs snapshot remove . b").map(|()| time)
     };

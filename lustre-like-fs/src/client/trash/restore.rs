@@ -199,8 +199,8 @@ impl Restoration<'_> {
         Ok(())
     }
 
-    /// Restores the latest entry of each name that the directory `source` has lost. Returns the mtime that it had before
-    /// the first of these removals.
+    /// Restores the latest entry of each name that the directory `source` has lost. Returns the mtime that it had
+    /// before the first of these removals.
     async fn fill(&self, source: u64, directory: &Attr, path: &[u8]) -> Result<Option<i64>, Error> {
         let (place, mut next) = (Some(EntryName { parent: source, name: Vec::new() }), Some(Vec::new()));
         let (mut last_name, mut first) = (Vec::new(), None::<(i64, i64)>);
@@ -252,8 +252,8 @@ impl Restoration<'_> {
         })
     }
 
-    /// Gives entries their names. Returns those of directories, each with the directory that is to get its contents, and
-    /// that one's path.
+    /// Gives entries their names. Returns those of directories, each with the directory that is to get its contents,
+    /// and that one's path.
     async fn put_back(
         &self,
         all: &[(TrashEntry, Vec<u8>)],

@@ -154,8 +154,8 @@ impl<S: Store> Namespace<S> {
         Ok(None)
     }
 
-    /// Adds the savings to their batch. If they are large, most are committed before it: it is always right to save a value
-    /// that has not changed yet.
+    /// Adds the savings to their batch. If they are large, most are committed before it: it is always right to save a
+    /// value that has not changed yet.
     pub(super) fn commit_savings(&mut self, savings: Savings, batch: &mut Batch) -> Result<(), Error> {
         let Savings { added, cancelled, retained } = savings;
         let (mut last, mut bytes, most) = (Vec::new(), 0, base::limits::shrinkable(SAVED_BYTES_MAX, 1));

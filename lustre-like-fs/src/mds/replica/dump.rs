@@ -24,7 +24,8 @@ use std::path::Path;
 const MAGIC: &[u8] = b"SSI metadata dump 1\n";
 /// A page and the largest record fit into this many times over.
 const FRAME_BYTES_MAX: u32 = 16 << 20;
-/// The group may have been recovered by force since the dump. A member of such a generation must not outrank the new one.
+/// The group may have been recovered by force since the dump. A member of such a generation must not outrank the new
+/// one.
 const GENERATIONS_SKIPPED: u64 = 1 << 16;
 /// Exists while the directory has a database that is being restored.
 const MARKER: &str = "restoring";
@@ -133,8 +134,9 @@ pub struct RestoreTarget<'a> {
     pub registry: &'a Path,
 }
 
-/// Makes a node the only member of a new group, with the records of a dump. Its first leader compares them with the object
-/// stores before it serves. `progress` hears how many records have been stored. An interrupted restore can be repeated.
+/// Makes a node the only member of a new group, with the records of a dump. Its first leader compares them with the
+/// object stores before it serves. `progress` hears how many records have been stored. An interrupted restore can be
+/// repeated.
 ///
 /// # Errors
 /// The dump is damaged or of another cluster, or the node has metadata. Nothing has been changed then.
@@ -150,7 +152,8 @@ pub fn restore_dump(
     if StoreKind::Metadata.is_in(directory) && !marker.exists() {
         return Err(refused(
             directory,
-            "this node has a copy of the metadata, which is newer than any dump; see `ssi cluster recover --metadata`. If it is unusable, move the directory away first",
+            "this node has a copy of the metadata, which is newer than any dump; \
+                see `ssi cluster recover --metadata`. If it is unusable, move the directory away first",
         ));
     }
     let clear = || {
@@ -202,7 +205,9 @@ fn check_dump(dump: &Path, target: &RestoreTarget<'_>, registry: &StoreRegistry)
     let why = if cluster != target.cluster {
         format!("this is a dump of the cluster {cluster:?}, and this node belongs to {:?}", target.cluster)
     } else if own != 0 && known != 0 && own != known {
-        "this dump knows another object store on this node, so it may be of another cluster; if that store was replaced since, restore on another node".into()
+        "this dump knows another object store on this node, so it may be of another cluster; \
+            if that store was replaced since, restore on another node"
+            .into()
     } else if !(DISKS_FORMAT..=FORMAT).contains(&format) {
         format!("this dump has format {format}; restore it with the release that has made it")
     } else {

@@ -158,7 +158,8 @@ impl<S: Store> Namespace<S> {
         self.commit(batch).map(|()| SnapshotResponse { inodes: vec![keeper], ..SnapshotResponse::default() })
     }
 
-    /// It only closes the handle if the snapshots have changed or the quota has filled meanwhile. The reply is that of [`Namespace::unkept`].
+    /// It only closes the handle if the snapshots have changed or the quota has filled meanwhile. The reply is that of
+    /// [`Namespace::unkept`].
     pub(super) fn record_kept(&mut self, chunks: &Chunks) -> Result<SnapshotResponse, Error> {
         let (mut added, keeper) = (Vec::new(), chunks.handle.as_ref().map(|handle| handle.ino));
         let shared = self.still_shared(chunks)?;

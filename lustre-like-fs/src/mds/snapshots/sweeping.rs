@@ -85,8 +85,8 @@ async fn sweep_all(server: &MetadataServer) -> Result<bool, Error> {
 }
 
 impl<S: Store> Namespace<S> {
-    /// Hands some listed records of a removed snapshot to the one before it, or drops those that no other needs. Returns the
-    /// last that it has dealt with.
+    /// Hands some listed records of a removed snapshot to the one before it, or drops those that no other needs.
+    /// Returns the last that it has dealt with.
     fn sweep(&mut self, id: SnapshotId, listed: &[Vec<u8>]) -> Result<Option<Vec<u8>>, Error> {
         let read = |listed: &Vec<u8>| {
             let (_, _, key) = saved::parse_listed(listed).ok_or(Errno::IO)?;

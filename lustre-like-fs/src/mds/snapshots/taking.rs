@@ -34,8 +34,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// How long the mounts have to freeze, at each attempt. A change on one node can wait for one that another holds back, so
-/// a short attempt and another are quicker than a long one.
+/// How long the mounts have to freeze, at each attempt. A change on one node can wait for one that another holds back,
+/// so a short attempt and another are quicker than a long one.
 const FREEZE_TIMEOUTS: [Duration; 5] = [
     Duration::from_millis(750),
     Duration::from_millis(750),
@@ -310,8 +310,8 @@ impl MetadataServer {
         Ok(measured)
     }
 
-    /// Leaves only such copies of an object current as are known to be the same, and returns their stat. They can differ by
-    /// a write that was never acknowledged, and the snapshot would then change with the copy that is read.
+    /// Leaves only such copies of an object current as are known to be the same, and returns their stat. They can
+    /// differ by a write that was never acknowledged, and the snapshot would then change with the copy that is read.
     async fn agree(
         &self,
         inode: &Inode,

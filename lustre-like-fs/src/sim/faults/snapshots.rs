@@ -1,4 +1,5 @@
-//! Takes, reads and removes snapshots among the faults. None may ever change, and nothing may be left of them in the end.
+//! Takes, reads and removes snapshots among the faults. None may ever change, and nothing may be left of them in the
+//! end.
 
 use super::{FaultRun, until, within};
 use crate::Error;

@@ -26,9 +26,12 @@ fn the_nightly_backup_follows_every_kind_of_change_and_is_restored() {
     let describe = |path: &str| cluster.ok(1, &format!("cd {path} && {DESCRIBE}"));
     let nights = [
         POPULATE,
-        "touch -r a/twin time; echo X 1<> a/twin; touch -r time a/twin; rm a/*line*; mv a/b moved; mkdir -p new/deep; echo n > new/deep/$'\\xff\\\\'; chmod 700 empty",
-        "rm -r new moved/c; echo file > new; rm a/small; mkdir a/small; : > a/small/f; ln moved/large third; ln -sfn /etc a/soft; rmdir empty",
-        "mv a was; mv moved a; mv was moved; rm -r moved/small; ln -s /nowhere moved/small; python3 -c 'import os; os.removexattr(\"a\", \"user.kind\")'",
+        "touch -r a/twin time; echo X 1<> a/twin; touch -r time a/twin; rm a/*line*; mv a/b moved; mkdir -p new/deep; \
+            echo n > new/deep/$'\\xff\\\\'; chmod 700 empty",
+        "rm -r new moved/c; echo file > new; rm a/small; mkdir a/small; : > a/small/f; ln moved/large third; \
+            ln -sfn /etc a/soft; rmdir empty",
+        "mv a was; mv moved a; mv was moved; rm -r moved/small; ln -s /nowhere moved/small; python3 -c 'import os; \
+            os.removexattr(\"a\", \"user.kind\")'",
         "mv a renamed",
         ":",
     ];
@@ -52,8 +55,16 @@ fn the_nightly_backup_follows_every_kind_of_change_and_is_restored() {
 #[test]
 fn the_changed_paths_are_exact_and_fit_tar() {
     let cluster = cluster!(2);
-    cluster.ok(1, "cd /ssi; mkdir d same; seq 99999 | tee d/written d/gone same/f > d/read; ssi fs snapshot create . mon");
-    cluster.ok(2, "cd /ssi; echo 1<> d/written; rm d/gone; cat d/read; echo > ./-C; : > d/brief; rm d/brief; ssi fs snapshot create . tue; : > $'d/two\\nlines'");
+    cluster.ok(
+        1,
+        "cd /ssi; mkdir d same; seq 99999 | tee d/written d/gone same/f > d/read; \
+        ssi fs snapshot create . mon",
+    );
+    cluster.ok(
+        2,
+        "cd /ssi; echo 1<> d/written; rm d/gone; cat d/read; echo > ./-C; : > d/brief; rm d/brief; \
+        ssi fs snapshot create . tue; : > $'d/two\\nlines'",
+    );
     assert_eq!(cluster.ok(1, "ssi fs changed /ssi --since mon --to tue"), "./-C\n./d/gone\n./d/written");
     let archive = example("ssi fs changed");
     assert_eq!(
@@ -111,5 +122,9 @@ fn a_cluster_that_has_lost_all_metadata_is_restored_from_a_dump() {
     );
     assert_fails(&cluster, 1, "cat /ssi/.snapshots/s/written", "Input/output error");
     assert_ne!(on_host(&cluster, "find node?/ost/orphans -type f 2> /dev/null || true").trim(), "");
-    cluster.ok(1, "set -e; cd /ssi; test ! -e later; ssi fs snapshot remove . s; rm written removed; seq 400000 > new; ssi fs status --wait; seq 400000 | onnode 2 cmp - new");
+    cluster.ok(
+        1,
+        "set -e; cd /ssi; test ! -e later; ssi fs snapshot remove . s; rm written removed; \
+        seq 400000 > new; ssi fs status --wait; seq 400000 | onnode 2 cmp - new",
+    );
 }

@@ -36,7 +36,8 @@ fn a_snapshot_keeps_its_tree_through_all_changes_and_frees_its_space() {
     );
     let describe = |node, path: &str| cluster.ok(node, &format!("cd /ssi/{path} && {DESCRIBE}"));
     let changes = [
-        "echo X | dd of=a/twin bs=1 seek=1500000 conv=notrunc; echo more >> a/small; truncate -s 1000000 cut; mv a/b/c .; chmod 600 a/twin; : > new",
+        "echo X | dd of=a/twin bs=1 seek=1500000 conv=notrunc; echo more >> a/small; truncate -s 1000000 cut; \
+            mv a/b/c .; chmod 600 a/twin; : > new",
         "seq 9 700000 > cut; fallocate -p -o 300000 -l 1M holes; echo Y 1<> a/twin; mv a/small new; seq 9 >> c/sparse",
         "rm -r ./*",
     ];
@@ -94,13 +95,14 @@ fn a_snapshot_has_what_programs_have_not_yet_flushed() {
         cluster.ok(1, &format!("ssi fs snapshot create /ssi {letter}"));
     }
     writer.eval("os.pwrite(f, b'C' * 300000, 0)");
-    let read = "cd /ssi/.ssi-snapshots; for s in A B; do wc -c < $s/buffered; cat $s/buffered $s/mapped | tr -d '\\0' | cut -c 199999-; done | xargs";
+    let read = "cd /ssi/.ssi-snapshots; for s in A B; do wc -c < $s/buffered; \
+        cat $s/buffered $s/mapped | tr -d '\\0' | cut -c 199999-; done | xargs";
     assert_eq!(cluster.ok(1, read), "200000 AAA 200000 BBB");
     assert_eq!(cluster.ok(2, "cd /ssi; ls .snapshots; cat .ssi-snapshots/A/.snapshots/f"), "f\nreal");
 }
 
-/// Writes ever higher numbers to three files in turn, whose order is thus a chain of causes across the nodes. Each node also
-/// counts by itself, in files that it keeps open and in a name.
+/// Writes ever higher numbers to three files in turn, whose order is thus a chain of causes across the nodes. Each node
+/// also counts by itself, in files that it keeps open and in a name.
 const WRITER: &str = r#"
 import os, sys, time
 k = int(sys.argv[1]); os.chdir("/ssi/w")
@@ -109,7 +111,8 @@ before, mine = os.open(f"ring{(k + 1) % 3 + 1}", os.O_RDONLY), os.open(f"ring{k}
 os.mkdir(f"name{k}-0"); count = last = 0
 while not os.path.exists("stop"):
     count += 1
-    os.pwrite(own[0], b"%16d" % count, 1 << 20); os.write(own[1], b"x" * 1000); os.rename(f"name{k}-{count - 1}", f"name{k}-{count}")
+    os.pwrite(own[0], b"%16d" % count, 1 << 20); os.write(own[1], b"x" * 1000)
+    os.rename(f"name{k}-{count - 1}", f"name{k}-{count}")
     seen = int(os.pread(before, 16, 1 << 20)) + (k == 1)
     if seen > last: os.pwrite(mine, b"%16d" % seen, 1 << 20); last = seen
     time.sleep(0.001)
@@ -129,7 +132,11 @@ print(ring[0])
 #[test]
 fn snapshots_under_writers_on_three_nodes_each_show_one_instant() {
     let cluster = cluster!(3);
-    cluster.ok(1, "ssi fs status --wait; mkdir /ssi/w; cd /ssi/w; for k in 1 2 3; do truncate -s 1M ring$k; printf %16d 0 >> ring$k; done");
+    cluster.ok(
+        1,
+        "ssi fs status --wait; mkdir /ssi/w; cd /ssi/w; for k in 1 2 3; do truncate -s 1M ring$k; \
+        printf %16d 0 >> ring$k; done",
+    );
     let (count, mut floors) = (scaled(5, 20), vec![0]);
     let ring = || cluster.ok(1, "tail -c 16 /ssi/w/ring3").trim().parse::<u64>().unwrap();
     std::thread::scope(|scope| {
@@ -171,7 +178,13 @@ fn an_owner_takes_snapshots_at_the_cost_of_its_quota_and_others_read_what_they_c
     cluster.ok(1, "install -d -o 4001 /ssi/p");
     assert_fails(&cluster, 1, "ssi fs snapshot create /ssi/p s", "ssi fs quota set --dir");
     cluster.ok(1, "ssi fs quota set --dir /ssi/p --bytes 10M");
-    cluster.ok(2, &owner("yes a | head -c 6M > f; echo open > public; umask 77; echo secret > closed; mkdir d; : > d/hidden"));
+    cluster.ok(
+        2,
+        &owner(
+            "yes a | head -c 6M > f; echo open > public; umask 77; echo secret > closed; mkdir d; \
+        : > d/hidden",
+        ),
+    );
     assert_fails(&cluster, 2, &owner("ssi fs snapshot create . s"), "ssi fs snapshot allow");
     assert_fails(&cluster, 2, &owner("ssi fs snapshot allow ."), "only root");
     cluster.ok(1, "ssi fs snapshot allow /ssi/p");
@@ -265,12 +278,19 @@ fn twenty_snapshots_under_pgbench_each_start_as_a_sound_database() {
     let run = format!("{} setpriv --reuid nobody --regid nogroup --clear-groups {bin}", libraries(&bin));
     let start = |data: &str| {
         format!(
-            "{run}/pg_ctl start -w -D {data} -l /dev/shm/log -o '-k /dev/shm -h \"\" -c checkpoint_timeout=30 -c max_wal_size=32 -c shared_buffers=1MB'"
+            "{run}/pg_ctl start -w -D {data} -l /dev/shm/log -o '-k /dev/shm -h \"\" -c checkpoint_timeout=30 -c \
+                max_wal_size=32 -c shared_buffers=1MB'"
         )
     };
     let (bench, query) =
         (format!("{run}/pgbench -h /dev/shm postgres"), format!("{run}/psql -h /dev/shm -At postgres -c"));
-    cluster.ok(1, &format!("cd /; ssi fs status --wait; install -d -o nobody -m 700 /ssi/pg && {run}/initdb -k --no-sync -A trust -D /ssi/pg"));
+    cluster.ok(
+        1,
+        &format!(
+            "cd /; ssi fs status --wait; install -d -o nobody -m 700 /ssi/pg && \
+        {run}/initdb -k --no-sync -A trust -D /ssi/pg"
+        ),
+    );
     cluster.ok(1, &format!("cd /; {} && {bench} -i", start("/ssi/pg")));
     let committed = |node| {
         cluster
@@ -301,7 +321,14 @@ fn twenty_snapshots_under_pgbench_each_start_as_a_sound_database() {
         let copy = format!(
             "rm -rf /dev/shm/pg; cp -a /ssi/.snapshots/{number}/pg /dev/shm && rm /dev/shm/pg/postmaster.pid"
         );
-        cluster.ok(3, &format!("cd /; {copy} && {} && {run}/pg_amcheck -h /dev/shm --install-missing --heapallindexed postgres", start("/dev/shm/pg")));
+        cluster.ok(
+            3,
+            &format!(
+                "cd /; {copy} && {} && {run}/pg_amcheck -h /dev/shm --install-missing --heapallindexed \
+            postgres",
+                start("/dev/shm/pg")
+            ),
+        );
         assert!(
             cluster.ok(3, &format!("cd /; {query} '{sums}'")).lines().count() == 1 && committed(3) >= floor,
             "snapshot {number}"

@@ -18,13 +18,23 @@ fn a_removed_tree_and_a_replaced_file_come_back_until_they_expire() {
     }
     let cluster = cluster!(3);
     assert_fails(&cluster, 1, "cd /ssi; : > gone; rm gone; ssi fs trash restore gone", "the trash is off");
-    cluster.ok(1, &format!("set -e; ssi fs config --trash 1d; mkdir /ssi/t; ssi fs quota set --dir /ssi/t; cd /ssi/t; {POPULATE}"));
+    cluster.ok(
+        1,
+        &format!(
+            "set -e; ssi fs config --trash 1d; mkdir /ssi/t; ssi fs quota set --dir /ssi/t; cd /ssi/t; \
+        {POPULATE}"
+        ),
+    );
     let (describe, usage) = (format!("cd /ssi/t; {DESCRIBE}"), "ssi fs du /ssi/t --json");
     let before = [cluster.ok(1, &describe), cluster.ok(1, usage)];
     cluster.ok(2, "rm -r /ssi/t/*");
     assert_eq!(serde_json::from_str::<serde_json::Value>(&cluster.ok(1, usage)).unwrap()[0]["bytes"], 0);
     assert_eq!(paths(&cluster, &format!("{LIST} /ssi/t/a/b/c")), ["/ssi/t/a/b/c/sparse", "/ssi/t/a/b/c"]);
-    cluster.ok(3, "ssi fs trash restore /ssi/t/a/b/large && seq 400000 | cmp - /ssi/t/a/b/large && ssi fs trash restore /ssi/t");
+    cluster.ok(
+        3,
+        "ssi fs trash restore /ssi/t/a/b/large && seq 400000 | cmp - /ssi/t/a/b/large && \
+        ssi fs trash restore /ssi/t",
+    );
     assert_eq!([cluster.ok(1, &describe), cluster.ok(1, usage)], before);
     assert_eq!(paths(&cluster, LIST), [""; 0]);
 
@@ -53,7 +63,11 @@ fn a_user_sees_restores_and_discards_only_its_own_files() {
         return println!("skipped: needs root");
     }
     let cluster = cluster!(2);
-    cluster.ok(1, "ssi fs config --trash 1d; cd /ssi; chmod 1777 .; mkdir closed; install -o 4001 /dev/null closed/mine; rm closed/mine");
+    cluster.ok(
+        1,
+        "ssi fs config --trash 1d; cd /ssi; chmod 1777 .; mkdir closed; \
+        install -o 4001 /dev/null closed/mine; rm closed/mine",
+    );
     cluster.ok(
         1,
         &as_user(
@@ -100,7 +114,11 @@ fn the_oldest_entries_give_way_to_writes() {
     let left = paths(&cluster, LIST);
     assert!((1..7).contains(&left.len()), "{left:?}");
     assert_eq!(left, Vec::from_iter((9 - left.len()..9).map(|number| format!("/ssi/f{number}"))));
-    cluster.ok(2, "cd /ssi; ssi fs trash restore f8 && yes 8 | head -c 10M | cmp - f8 && yes | head -c 40M > large && sync large");
+    cluster.ok(
+        2,
+        "cd /ssi; ssi fs trash restore f8 && yes 8 | head -c 10M | cmp - f8 && yes | head -c 40M > large && \
+        sync large",
+    );
     assert_fails(
         &cluster,
         2,
@@ -114,8 +132,15 @@ fn the_oldest_entries_give_way_to_writes() {
 #[ignore = "long"]
 fn ten_thousand_files_come_back_after_the_leader_and_a_disk_are_lost() {
     let cluster = cluster!(3, "--disks", "2");
-    let create = "import os\nfor i in range(10000): os.makedirs(f\"{i % 100}\", exist_ok=True); open(f\"{i % 100}/{i}\", \"wb\").write(os.urandom(i * 7 if i % 10 == 0 else i))";
-    cluster.ok(1, &format!("set -e; ssi fs status --wait; ssi fs config --trash 1d; mkdir /ssi/t; cd /ssi/t; python3 -c '{create}'; sync -f ."));
+    let create = "import os\nfor i in range(10000): os.makedirs(f\"{i % 100}\", exist_ok=True); \
+        open(f\"{i % 100}/{i}\", \"wb\").write(os.urandom(i * 7 if i % 10 == 0 else i))";
+    cluster.ok(
+        1,
+        &format!(
+            "set -e; ssi fs status --wait; ssi fs config --trash 1d; mkdir /ssi/t; cd /ssi/t; \
+        python3 -c '{create}'; sync -f ."
+        ),
+    );
     let describe = format!("cd /ssi/t; {DESCRIBE}");
     let before = cluster.ok(1, &describe);
     cluster.ok(2, "rm -r /ssi/t; sync -f /ssi");

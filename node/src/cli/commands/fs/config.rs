@@ -39,7 +39,8 @@ pub struct Config {
     /// How often all copies are read and repaired in the background, such as 7d or 12h; 0: never.
     #[arg(long, value_name = "TIME", value_parser = interval)]
     scrub_interval: Option<Duration>,
-    /// How long removed and replaced files stay in the trash, such as 1d; 0: there is no trash, and what it has is discarded.
+    /// How long removed and replaced files stay in the trash, such as 1d; 0: there is no trash, and what it has is
+    /// discarded.
     #[arg(long, value_name = "TIME", value_parser = interval)]
     trash: Option<Duration>,
     /// Print JSON.

@@ -18,7 +18,8 @@ use std::time::Duration;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The dump has the names, attributes and places of all files, and the contents of small ones, at one instant. \
+    after_help = "The dump has the names, attributes and places of all files, and the contents of small ones, at one \
+        instant. \
 The filesystem stays in use. Keep the file outside /ssi, and as private as the files themselves."
 )]
 pub struct Dump {

@@ -40,7 +40,8 @@ pub struct Drain {
     after_help = "The node must be UP, and the directory of each lost store missing or empty. Returns when the copies are rebuilt."
 )]
 pub struct Replace {
-    /// Name or number of the node. NODE:DISK is one of its disks, by number or directory. Name all that are lost at once.
+    /// Name or number of the node. NODE:DISK is one of its disks, by number or directory. Name all that are lost at
+    /// once.
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<String>,
     /// Replace it although files have their only copy of some data there. That data is lost.

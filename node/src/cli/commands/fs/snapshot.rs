@@ -54,7 +54,8 @@ pub enum Snapshot {
         #[arg(long, value_name = "TIME", value_parser = interval)]
         every: Duration,
         /// How many scheduled snapshots are kept.
-        #[arg(long, value_name = "N", default_value_t = 24, value_parser = value_parser!(u32).range(1..SNAPSHOTS_MAX as i64))]
+        #[arg(long, value_name = "N", default_value_t = 24)]
+        #[arg(value_parser = value_parser!(u32).range(1..SNAPSHOTS_MAX as i64))]
         keep: u32,
     },
     /// Let a directory's owner take, remove and schedule its snapshots.
@@ -147,14 +148,16 @@ impl Snapshot {
 
 fn print(SnapshotResponse { snapshots, policies, .. }: &SnapshotResponse, json: bool) -> CommandResult {
     if json {
-        let snapshot = |snapshot: &files::Snapshot| {
-            let directory = in_view(&snapshot.path);
-            json!({"directory": directory, "name": snapshot.name,
-                "created": timestamp(snapshot.created), "scheduled": snapshot.is_scheduled, "frees_bytes": snapshot.own_bytes})
-        };
-        let policy = |policy: &SnapshotPolicy| json!({"directory": in_view(&policy.path), "owner_may": policy.owner_may(), "every_s": policy.every_s(), "keep": policy.keep()});
+        let snapshots = snapshots.iter().map(|snapshot| {
+            json!({"directory": in_view(&snapshot.path), "name": snapshot.name, "created": timestamp(snapshot.created),
+                "scheduled": snapshot.is_scheduled, "frees_bytes": snapshot.own_bytes})
+        });
+        let policies = policies.iter().map(|policy| {
+            json!({"directory": in_view(&policy.path), "owner_may": policy.owner_may(), "every_s": policy.every_s(),
+                "keep": policy.keep()})
+        });
         return print_json(
-            &json!({"snapshots": Vec::from_iter(snapshots.iter().map(snapshot)), "policies": Vec::from_iter(policies.iter().map(policy))}),
+            &json!({"snapshots": Vec::from_iter(snapshots), "policies": Vec::from_iter(policies)}),
         );
     }
     let row = |snapshot: &files::Snapshot| {

@@ -194,7 +194,8 @@ impl Restore {
             }
             if *denied > 0 {
                 note!(
-                    "ssi: {denied} stay in the trash, because they are not yours or you may not write their directory; ask root"
+                    "ssi: {denied} stay in the trash, because they are not yours or you may not write their \
+                        directory; ask root"
                 );
             }
         }
