@@ -102,6 +102,8 @@ pub struct CacheState {
     /// The default number of copies.
     copies: u32,
     has_trash: bool,
+    /// It is never cleared, because replies can overtake each other.
+    pub may_have_snapshots: bool,
     requests: BTreeMap<RequestNumber, VoidedGrants>,
     last_number: RequestNumber,
     released: Vec<LockRef>,
@@ -126,6 +128,7 @@ impl CacheState {
             topology_digest: 0,
             copies: 1,
             has_trash: false,
+            may_have_snapshots: false,
             log,
             names: KernelDentries::default(),
             inodes: KernelInodes::default(),
@@ -389,6 +392,7 @@ impl CacheState {
         let (Some(voided), Some(response)) = (self.requests.remove(&number), response) else {
             return Vec::new();
         };
+        self.may_have_snapshots |= response.has_snapshots;
         if !voided.all && response.copies != 0 {
             (self.copies, self.has_trash) = (response.copies, response.has_trash);
             match (response.topology_digest, response.topology) {

@@ -108,6 +108,26 @@ impl Client {
         }
     }
 
+    /// For a change that takes several requests to remove these bytes of a file: if there is no room for the old data,
+    /// it must fail before the first.
+    pub(super) async fn keep_before_removal(&self, file: &File, range: Range<u64>) -> Result<(), Error> {
+        if self.cache().is_some_and(|cache| !cache.state().may_have_snapshots) {
+            return Ok(());
+        }
+        for record in &file.map.objects {
+            let object = record.reference(file.attr.ino);
+            let range = file.layout.object_range(object.stripe, range.clone());
+            if !range.is_empty() {
+                match self.keep_old_data(file, object, range, true).await {
+                    // The leader is of a release without snapshots.
+                    Err(Error::Errno(Errno::NOSYS)) => break,
+                    kept => _ = kept?,
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Asks which of the chunks are unkept, and keeps the first run of those.
     async fn keep_step(&self, file: &File, asked: Chunks) -> Result<(), Error> {
         let reply = self.call_snapshots(SnapshotCall::Unkept(asked.clone())).await?;

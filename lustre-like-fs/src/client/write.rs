@@ -261,6 +261,7 @@ impl Client {
     }
 
     pub(super) async fn truncate(&self, file: File, size: u64) -> Result<(), Error> {
+        Box::pin(self.keep_before_removal(&file, size.min(FILE_BYTES_MAX)..FILE_BYTES_MAX)).await?;
         let mut file = Arc::new(file);
         if file.map.inline.growable || size < file.map.inline.length {
             let resize = InlineIo { ino: file.attr.ino, length: size, ..InlineIo::default() };
@@ -310,6 +311,9 @@ impl Client {
         let mode = AllocateMode::try_from(mode.cast_signed()).map_err(|_| Errno::OPNOTSUPP)?;
         self.drain(ino).await;
         let (end, mut file) = (end_of(offset, length)?, Arc::new(self.fetch(ino).await?));
+        if mode == AllocateMode::PunchHole {
+            Box::pin(self.keep_before_removal(&file, offset..end)).await?;
+        }
         if mode == AllocateMode::PunchHole && offset < file.map.inline.length {
             let zeros = vec![0; (end.min(file.map.inline.length) - offset) as usize];
             self.write_head(&mut file, offset..offset + zeros.len() as u64, &zeros, 0).await?;

@@ -580,9 +580,9 @@ impl MetadataServer {
     /// Sets how many bytes of changes the client may leave unflushed. Flushes are never refused, so the credit of all
     /// clients together stays far below the free disk space.
     fn add_credit(&self, coordinator: &Coordinator<LeaderStore>, response: &mut CacheResponse) {
-        let has_snapshots =
+        response.has_snapshots =
             !coordinator.namespace.index.snapshots.all.is_empty() || self.snapshots.is_taking();
-        let most = if has_snapshots { CREDIT_WITH_SNAPSHOTS } else { CREDIT_MAX };
+        let most = if response.has_snapshots { CREDIT_WITH_SNAPSHOTS } else { CREDIT_MAX };
         response.credit =
             self.spare_bytes().div_ceil(8 * coordinator.clients().count().max(1) as u64).min(most);
     }

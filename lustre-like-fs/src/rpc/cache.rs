@@ -151,6 +151,9 @@ pub struct CacheResponse {
     /// Removed names go to the trash. It is valid where `copies` is.
     #[prost(bool, tag = "10")]
     pub has_trash: bool,
+    /// The filesystem has a snapshot, or is taking one.
+    #[prost(bool, tag = "11")]
+    pub has_snapshots: bool,
 }
 
 /// A lock on one inode. PR and EX come with records.

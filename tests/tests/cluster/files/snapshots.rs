@@ -201,6 +201,10 @@ fn an_owner_takes_snapshots_at_the_cost_of_its_quota_and_others_read_what_they_c
     );
     assert_ne!(cluster.sh(1, &other("ssi fs dump - > /dev/null")).code, 0);
 
+    for removal in ["truncate -s 0 f", "fallocate -p -l 6M f"] {
+        assert_fails(&cluster, 2, &owner(removal), "Disk quota exceeded");
+        cluster.ok(1, "yes a | head -c 6M | cmp - /ssi/p/f");
+    }
     let overwrite = owner("yes b | dd of=f bs=1M count=6 iflag=fullblock conv=notrunc,fsync");
     assert_fails(&cluster, 2, &overwrite, "Disk quota exceeded");
     assert_fails(
