@@ -1,5 +1,6 @@
 //! Rename: one batch, so that every observer sees the old names or the new ones.
 
+use crate::client::snapshots::is_snapshots_name;
 use crate::error::Error;
 use crate::mds::change::{MetadataTransaction, named};
 use crate::mds::record::{self, DentryRecord, Inode, ROOT};
@@ -36,6 +37,9 @@ impl<S: Store> MetadataTransaction<'_, S> {
         let target = self.resolve(to)?;
         if rename.flags & NOREPLACE != 0 && target.is_some() {
             return Err(Errno::EXIST.into());
+        }
+        if target.is_none() && is_snapshots_name(&to.name) && self.directory(to.parent)?.has_snapshots {
+            return Err(Errno::BUSY.into());
         }
         if target.as_ref().is_some_and(|target| target.inode.ino == source.inode.ino) {
             return Ok(MetaReply::default());

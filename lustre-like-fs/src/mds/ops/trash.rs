@@ -77,6 +77,12 @@ impl<S: Store> MetadataTransaction<'_, S> {
             directory.nlink = directory.nlink.checked_add(1).ok_or(Errno::MLINK)?;
             Inode { parent: directory.ino, ..self.successor_of(entry.ino)? }
         } else {
+            // As with link(2), a file that has another name stays in its quota tree.
+            let is_elsewhere =
+                |inode: Inode| inode.nlink > 0 && !inode.spans_trees && inode.tree != directory.tree;
+            if self.record(&record::inode_key(entry.ino))?.is_some_and(is_elsewhere) {
+                return Err(Errno::XDEV.into());
+            }
             let inode = self.take_from_trash(entry)?.ok_or(Errno::NOENT)?;
             Inode {
                 nlink: inode.nlink + 1,

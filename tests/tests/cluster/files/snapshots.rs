@@ -49,6 +49,7 @@ fn a_snapshot_keeps_its_tree_through_all_changes_and_frees_its_space() {
     }
     assert_eq!(cluster.ok(2, "cd /ssi; ls -A; ls .snapshots | xargs"), "s1 s2 s3");
     assert_fails(&cluster, 1, "ssi fs snapshot create /ssi s1", "already");
+    cluster.ok(1, "cd /ssi; mkdir d; ! mv -T d .snapshots && rmdir d");
     for change in [
         "echo >> cut",
         "touch new",

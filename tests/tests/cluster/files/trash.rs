@@ -38,6 +38,12 @@ fn a_removed_tree_and_a_replaced_file_come_back_until_they_expire() {
     assert_eq!([cluster.ok(1, &describe), cluster.ok(1, usage)], before);
     assert_eq!(paths(&cluster, LIST), [""; 0]);
 
+    assert_fails(
+        &cluster,
+        1,
+        "cd /ssi; rm t/a/twin; ssi fs trash restore t/a/twin --to twin",
+        "cross-device",
+    );
     cluster.ok(1, "cd /ssi; for version in 1 2 3; do echo $version > new; mv new f; done");
     assert_fails(&cluster, 2, "ssi fs trash restore /ssi/f", "--to NEW-PATH");
     assert_fails(&cluster, 2, "ssi fs trash restore /ssi/f --to /ssi/.snapshots", "Read-only");
