@@ -13,6 +13,7 @@ use crate::mds::record::ROOT;
 use crate::rpc::{
     MetadataCall, ObjectCall, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashRequest, TrashResponse,
 };
+use crate::wire::EntryName;
 
 /// An entry of the trash, with the path that it would be restored to.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -53,9 +54,26 @@ impl TrashListing<'_> {
         Ok(Some(files))
     }
 
-    /// Removes entries for good.
-    pub async fn discard(&self, files: &[RemovedFile]) -> Result<(), Error> {
-        self.client.discard(files.iter().map(|file| file.entry.clone()).collect()).await
+    /// Removes entries for good, and returns them. A directory stays while it has entries of other users, who need it to
+    /// restore those.
+    pub async fn discard(&self, all: Vec<RemovedFile>) -> Result<Vec<RemovedFile>, Error> {
+        let (client, may_stay) =
+            (self.client, |file: &RemovedFile| self.user.uid != 0 && file.entry.is_directory());
+        let (directories, mut files): (Vec<_>, Vec<_>) = all.into_iter().partition(may_stay);
+        client.discard(files.iter().map(|file| file.entry.clone()).collect()).await?;
+        for directory in directories {
+            let place = Some(EntryName { parent: directory.entry.ino, name: Vec::new() });
+            if client
+                .call_trash(TrashCall::List(TrashCursor { place, from: Vec::new() }))
+                .await?
+                .entries
+                .is_empty()
+            {
+                client.discard(vec![directory.entry.clone()]).await?;
+                files.push(directory);
+            }
+        }
+        Ok(files)
     }
 }
 

@@ -12,9 +12,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 impl Session<'_> {
     pub async fn list_trash(&mut self, below: &[u8], discards: bool) -> Result<(), Error> {
         let mut listing = self.client.list_trash(self.user, below).await?;
-        while let Some(removed) = listing.next().await? {
+        while let Some(mut removed) = listing.next().await? {
             if discards {
-                listing.discard(&removed).await?;
+                removed = listing.discard(removed).await?;
             }
             send_partial(self.connection, Response { removed, ..Response::default() }).await?;
         }

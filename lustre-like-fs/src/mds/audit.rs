@@ -26,7 +26,7 @@ use std::time::Duration;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const OBJECTS_PER_PAGE: usize = 256;
 const WRITTEN: &str = "it was written after the dump that the metadata was restored from, so parts of it may be older \
-    than others";
+    than others; remove it, and copy it from a backup";
 const GONE: &str = "it was removed or truncated after the dump that the metadata was restored from";
 
 /// Returns when no audit is due. A new leader starts one over, which does no harm.

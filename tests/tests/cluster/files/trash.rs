@@ -91,6 +91,7 @@ fn a_user_sees_restores_and_discards_only_its_own_files() {
     }
     assert_ne!(cluster.sh(2, &as_user(4002, "ssi fs config --trash 0")).code, 0);
     assert_fails(&cluster, 2, &as_user(4001, "ssi fs trash restore /ssi/closed/mine"), "ask root");
+    cluster.ok(1, "cd /ssi; install -d -o 4002 shared; install -o 4001 /dev/null shared/f; rm -r shared");
     // A directory that another user has made in its place does not get the files.
     cluster.ok(2, &as_user(4002, "ssi fs trash empty; mkdir -m 777 /ssi/private"));
     for uid in [4001, 0] {
@@ -110,6 +111,7 @@ fn a_user_sees_restores_and_discards_only_its_own_files() {
         ),
         "secret\nown"
     );
+    assert_eq!(cluster.ok(1, "ssi fs trash restore /ssi/shared >&2; ls /ssi/shared"), "f");
 }
 
 #[test]
