@@ -30,6 +30,7 @@ mod lines;
 mod outcome;
 mod output_queue;
 mod outputs;
+pub(crate) mod packets;
 pub(crate) mod peek;
 mod pending_keys;
 mod returning;

@@ -310,8 +310,9 @@ impl CheckpointSupervisor {
         let mut bytes = self.logs[0].replay(room).context("repeat its input")?;
         if bytes.is_empty() && !self.is_input_over {
             match self.input.read(room) {
-                Err(Errno::AGAIN | Errno::INTR) => return Ok(()),
-                read => bytes = read.context("read standard input")?,
+                Ok(read) => bytes = read,
+                Err(InputError::System(Errno::AGAIN | Errno::INTR)) => return Ok(()),
+                Err(error) => return Err(Error::refused(format!("cannot read standard input: {error}"))),
             }
             self.logs[0].append(&bytes);
             if !self.input.is_shared() && std::mem::take(&mut run.reports_input) {
@@ -498,7 +499,9 @@ impl CheckpointSupervisor {
         }
         // The next command that shares these files must find their offsets advanced.
         self.change_input(|input| input.consume(end.input));
-        let _ = seek(stdin(), SeekFrom::Start(end.input));
+        if let Some(warning) = self.input.give_back(end.input) {
+            self.outputs.say(&format!("ssi: warning: {warning}"));
+        }
         for file in &self.setup.files {
             let _ = seek(own_stream(file.stream), SeekFrom::End(0));
         }

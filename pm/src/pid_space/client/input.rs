@@ -2,7 +2,8 @@
 //!
 //! `peek` has the rule by which a task consumes only the input that it reads.
 
-use super::peek::{InputError, Peeker};
+use super::packets::PacketReader;
+use super::peek::{InputError, Peeker, loss_warning};
 use super::terminal::{has_foreground, of_session};
 use super::typed_ends::{TypedEnds, end_key};
 use super::{PollEntry, TaskClient};
@@ -13,7 +14,7 @@ use base::rope::take_read;
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
 use rustix::event::PollFlags;
-use rustix::fs::{FileType, SeekFrom, fstat};
+use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use rustix::stdio::stdin;
 use rustix::termios::isatty;
@@ -62,6 +63,7 @@ pub struct InputSource {
     read: u64,
     /// Set if the source can be peeked at, and the runner reports what the task has read.
     peeker: Option<Peeker>,
+    packets: Option<PacketReader>,
     /// Reading is paused until this time, so that short writes coalesce.
     gathers: Option<Instant>,
     buffer: Vec<u8>,
@@ -89,6 +91,7 @@ impl InputSource {
             state,
             read: 0,
             peeker: None,
+            packets: PacketReader::of(fd),
             gathers: None,
             buffer,
             failure: None,
@@ -206,6 +209,18 @@ impl InputSource {
         if let Some(batch) = self.peeker.as_mut().and_then(|peeker| peeker.next_batch(self.read)) {
             return self.peek(batch.min(room));
         }
+        if let Some(packets) = &mut self.packets {
+            match packets.read(room) {
+                Ok(bytes) if !bytes.is_empty() => {
+                    self.read += bytes.len() as u64;
+                    return bytes.into();
+                }
+                Ok(_) => self.state = InputState::Gone(Instant::now()),
+                Err(InputError::System(Errno::AGAIN | Errno::INTR)) => {}
+                Err(error) => self.fail(error),
+            }
+            return Bytes::new();
+        }
         let window = if room > FlowWindow::NARROW.bytes { FlowWindow::WIDE } else { FlowWindow::NARROW };
         let room = room.min(window.batch);
         if self.buffer.capacity() != room {
@@ -291,12 +306,7 @@ impl InputSource {
 
     /// A warning that `lost` bytes could not be put back, if another process may miss them.
     pub fn loss_warning(&self, lost: usize) -> Option<String> {
-        // Another node's FIFO cannot be peeked at, and may look like a regular file that cannot seek.
-        let kind = || fstat(self.fd).map(|stat| FileType::from_raw_mode(stat.st_mode));
-        let is_fifo = || matches!(kind(), Ok(FileType::Fifo | FileType::RegularFile));
-        (lost > 0 && !self.sips() && is_fifo()).then(|| {
-            format!("{lost} bytes of its input were read ahead and are lost; pass this FIFO through `cat |`")
-        })
+        loss_warning(self.fd, lost).filter(|_| !self.sips())
     }
 
     /// The time until end of file is sent.

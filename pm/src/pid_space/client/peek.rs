@@ -37,6 +37,15 @@ pub(crate) enum SourceKind {
     File,
 }
 
+/// A warning that `lost` bytes were read ahead from a source that cannot be peeked at, if another process may miss them.
+pub(crate) fn loss_warning(fd: BorrowedFd<'_>, lost: usize) -> Option<String> {
+    // Another node's FIFO may look like a regular file that cannot seek.
+    let kind = || fstat(fd).map(|stat| FileType::from_raw_mode(stat.st_mode));
+    (lost > 0 && matches!(kind(), Ok(FileType::Fifo | FileType::RegularFile))).then(|| {
+        format!("{lost} bytes of its input were read ahead and are lost; pass this FIFO through `cat |`")
+    })
+}
+
 /// A source, and the bytes at its head that have been peeked at.
 #[derive(Debug)]
 pub(crate) struct Peeker {

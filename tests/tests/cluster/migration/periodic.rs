@@ -227,6 +227,27 @@ fn unread_input_stays_and_late_output_arrives() {
 
 #[test]
 #[ignore = "long"]
+fn packets_arrive_whole_and_input_that_is_lost_is_reported() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let packets = "perl -MSocket -e 'socketpair A, B, AF_UNIX, SOCK_SEQPACKET, 0; \
+                   fork or do { close A; send B, 1 x 100000, 0 for 1..9; exit }; open STDIN, \"<&A\"; exec @ARGV'";
+    for prefix in ["onnode 2", "ssi checkpoint --every 1h"] {
+        assert_eq!(cluster.ok(1, &format!("cd /ssi; {packets} {prefix} wc -c")), "900000", "{prefix}");
+    }
+    // The node that opens a FIFO first keeps it, so node 1 cannot peek at this one.
+    let writer =
+        "mkfifo f; onnode 2 sh -c 'exec 3<>f; seq 20 >&3; mkdir full; until [ -e end ]; do sleep .1; done' &";
+    let reader =
+        "until [ -e full ]; do sleep .1; done; ssi checkpoint --every 1h head -c 4 <f 2>&1; mkdir end; wait";
+    let said = cluster.ok(1, &format!("cd /ssi; {writer} {reader}"));
+    assert!(said.contains("47 bytes of its input were read ahead and are lost"), "{said}");
+}
+
+#[test]
+#[ignore = "long"]
 fn a_signal_ends_a_command_whose_reader_is_stuck() {
     if !can_move() {
         return;
