@@ -11,11 +11,13 @@ pub async fn run(activity: &Notify) {
         activity.notified().await;
         polling.note_request();
         while polling.should_poll(Instant::now()) {
-            // The first polls for I/O and runs the other tasks. The second lets the program run, if it has our core.
+            // This polls for I/O and runs the other tasks.
             tokio::task::yield_now().await;
-            std::thread::yield_now();
             if activity.notified().now_or_never().is_some() {
                 polling.note_request();
+            } else {
+                // If another program takes the core now, the poll is over when we return, and so counts as fruitless.
+                std::thread::yield_now();
             }
         }
     }
