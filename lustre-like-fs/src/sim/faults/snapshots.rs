@@ -15,14 +15,15 @@ use parking_lot::Mutex;
 use prost::Message;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 
 const ROOT_USER: User = User { uid: 0, gid: 0 };
 const SNAPSHOTS_MAX: usize = 4;
-/// Writers keep the old data soon after a snapshot, so it is read without a pause for this long.
-const BUSY_READING: Duration = Duration::from_millis(1_500);
+/// Long enough for a writer to keep the old data and overwrite it.
+const READER_STALL: Duration = Duration::from_secs(3);
 
 pub struct Taken {
     id: SnapshotId,
@@ -39,8 +40,8 @@ impl FaultRun {
             if all.len() == SNAPSHOTS_MAX || (!all.is_empty() && world.below(3) == 0) {
                 self.remove_snapshot(all.remove(world.below(all.len() as u64) as usize)).await;
             } else if let Some(taken) = self.take_snapshot(format!("s{number}")).await {
-                if world.below(4) == 0 {
-                    self.read_busily(&taken).await;
+                if world.below(2) == 0 {
+                    self.read_with_stalls(&taken).await;
                 }
                 all.push(taken);
             }
@@ -71,10 +72,16 @@ impl FaultRun {
         tracing::info!("snapshot {name} is removed");
     }
 
-    /// Reads a file again and again while its writer keeps the old data and overwrites it.
-    async fn read_busily(&self, taken: &Taken) {
-        let (began, index) = (Instant::now(), self.world.below(2) as usize);
-        while began.elapsed() < BUSY_READING && self.check_half(taken, index, 0).await.is_ok() {}
+    /// Each reader stops at some point, which may be between asking where the data is and reading it.
+    async fn read_with_stalls(&self, taken: &Taken) {
+        let read = async |index| {
+            let mut check = pin!(self.check_half(taken, index, 0));
+            if timeout(Duration::from_millis(self.world.below(12)), &mut check).await.is_err() {
+                sleep(READER_STALL).await;
+                let _ = check.await;
+            }
+        };
+        join_all([0, 0, 0, 1, 1, 1].map(read)).await;
     }
 
     async fn check_half(&self, taken: &Taken, index: usize, half: u64) -> Result<(), Error> {
