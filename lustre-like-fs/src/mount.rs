@@ -48,7 +48,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::sync::SetOnce;
+use tokio::sync::{Semaphore, SetOnce};
 use tokio::task::JoinHandle;
 
 #[doc(hidden)]
@@ -57,6 +57,9 @@ pub use crate::compat::mount::*;
 const LOCK_FLAGS: u64 = init_flags::POSIX_LOCKS | init_flags::FLOCK_LOCKS;
 /// How often a slow request checks whether its caller is being killed.
 const KILL_CHECK: Duration = Duration::from_millis(200);
+/// So many slow requests keep the unused memory of their slots. Freeing it also ends its registration, which every slow
+/// `fsync` would otherwise cost a later write.
+const WHOLE_SLOTS_MAX: usize = 4;
 /// The checks for a caller's exit read `/proc`, once for each request of a read-ahead, so they slow down to this.
 const EXIT_CHECK_MAX: Duration = Duration::from_secs(1);
 /// After this time, any signal interrupts a caller outside the mount's pid namespace. It is longer than a daemon's restart.
@@ -110,6 +113,7 @@ struct MountState {
     client: Client,
     locks: Arc<Locks>,
     requests: Arc<PendingRequests>,
+    whole_slots: Semaphore,
     prefetcher: prefetch::Prefetcher,
     direct_writes: direct_writes::DirectWrites,
     idle_writers: open::IdleWriters,
@@ -146,6 +150,7 @@ impl Mount {
             client,
             locks,
             requests,
+            whole_slots: Semaphore::new(WHOLE_SLOTS_MAX),
             direct_writes: Default::default(),
             idle_writers: Default::default(),
             mappings: Default::default(),
@@ -395,7 +400,9 @@ impl RequestTask {
     async fn caller_gone(&self) {
         let started = Instant::now();
         tokio::time::sleep(KILL_CHECK).await;
-        if self.slot.as_ref().len() < ONE_SIDED_BYTES_MIN {
+        let is_small = self.slot.as_ref().len() < ONE_SIDED_BYTES_MIN;
+        let whole = is_small.then(|| self.mount.whole_slots.try_acquire());
+        if matches!(whole, Some(Err(_))) {
             self.slot.shrink();
         }
         loop {
