@@ -606,9 +606,9 @@ impl ObjectMap {
         // The length of a lost object may never have been recorded. One byte of it makes a reader meet the loss.
         for stat in stats.iter().filter(|stat| stat.state() == super::ObjectState::Lost) {
             let least = 1 + if stat.stripe == 0 { self.inline.length } else { 0 };
-            self.get_mut(stat.stripe)
-                .into_iter()
-                .for_each(|object| object.stat.length = object.stat.length.max(least));
+            if let Some(object) = self.get_mut(stat.stripe) {
+                (object.stat.length, object.stat.state) = (object.stat.length.max(least), stat.state);
+            }
         }
         written.map(|written| written.max(self.inline.written))
     }

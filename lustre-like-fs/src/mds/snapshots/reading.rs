@@ -8,8 +8,8 @@ use crate::mds::record::{self, COOKIE_FIRST, DIRECTORY, Inode};
 use crate::mds::saved::{self, Scope};
 use crate::mds::store::{MemoryStore, Store};
 use crate::rpc::{
-    CHUNK_BYTES, Extent, FileRange, InlineIo, MetadataCall, MetadataResponse, ObjectId, SnapshotResponse,
-    SourceRun, TRANSFER_BYTES_MAX,
+    CHUNK_BYTES, Extent, FileRange, InlineIo, MetadataCall, MetadataResponse, ObjectId, ObjectState,
+    SnapshotResponse, SourceRun, TRANSFER_BYTES_MAX,
 };
 use crate::snapshot_id::SnapshotId;
 use crate::wire::{Entry, EntryName, MetaReply, NamespaceOp, Readdir};
@@ -178,6 +178,11 @@ impl<S: Store> Namespace<S> {
             let (object, stored) =
                 (ObjectId { ino, stripe: piece.stripe }, inode.object_length(piece.stripe));
             let (mut offset, end) = (piece.object_offset, piece.object_offset + piece.length);
+            // A lost object may have been longer than its record says, so what lies beyond is no hole.
+            let record = inode.objects.as_ref().and_then(|map| map.get(piece.stripe));
+            if end > stored && record.is_some_and(|record| record.stat.state() == ObjectState::Lost) {
+                return Err(Errno::IO.into());
+            }
             while offset < end {
                 let next = if offset < stored {
                     (offset + 1).next_multiple_of(CHUNK_BYTES).min(stored).min(end)
