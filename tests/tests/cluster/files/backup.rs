@@ -84,15 +84,22 @@ fn a_cluster_that_has_lost_all_metadata_is_restored_from_a_dump() {
     }
     let cluster = cluster!(3);
     let (dump, ssi) = (cluster.dir.join("dump").display().to_string(), ssi_binary().display().to_string());
-    let fill = "for f in kept written removed; do seq 200000 > $f; done; ssi fs snapshot create . s; echo X 1<> kept";
+    let overwrite = "echo X | dd bs=1 seek=500000 conv=notrunc";
+    let fill = format!(
+        "for f in kept written removed; do seq 200000 > $f; done; ssi fs snapshot create . s; {overwrite} of=kept"
+    );
     cluster
         .ok(1, &format!("set -e; ssi fs status --wait; mkdir /ssi/t; cd /ssi/t; {POPULATE}; cd ..; {fill}"));
     let describe = format!("cd /ssi/t && {DESCRIBE}; md5sum ../kept ../.snapshots/s/kept");
     let before = cluster.ok(2, &describe);
     cluster.ok(2, &format!("ssi fs dump {dump}"));
     // The copies move, too.
-    cluster
-        .ok(3, "cd /ssi; echo Y 1<> written; rm removed; seq 300000 > later; ssi fs drain 3 && ssi fs sync");
+    cluster.ok(
+        3,
+        &format!(
+            "cd /ssi; {overwrite} of=written; rm removed; seq 300000 > later; ssi fs drain 3 && ssi fs sync"
+        ),
+    );
 
     let networks = halt(&cluster, &[1, 2, 3]);
     on_host(
