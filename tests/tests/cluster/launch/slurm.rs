@@ -39,9 +39,9 @@ fn ranks_do_not_escape_slurm_unnoticed() {
         ("echo task node2 1; exec cat", "in no job step"),
     ] {
         file(&cluster, "srun", &format!("#!/bin/sh\n{srun}"));
-        let warned = cluster.ok(1, &format!("{job} ssirun hostname 2>&1"));
-        assert!(warned.contains(reason) && warned.contains("SSIRUN_SLURM_CGROUPS=require"), "{warned}");
-        assert_eq!(Vec::from_iter(warned.lines().skip(1)), ["node2"], "{warned}");
+        let ran = cluster.sh(1, &format!("{job} ssirun hostname"));
+        assert!(ran.err.contains(reason) && ran.err.contains("SSIRUN_SLURM_CGROUPS=require"), "{ran:?}");
+        assert_eq!((ran.code, ran.out.trim(), ran.err.lines().count()), (0, "node2", 1), "{ran:?}");
         fails(&cluster, &format!("{job} SSIRUN_SLURM_CGROUPS=require ssirun true"), 255, &[reason]);
     }
     fails(&cluster, &format!("{job} SSIRUN_SLURM_CGROUPS=yes ssirun true"), 255, &["warn, require or off"]);
