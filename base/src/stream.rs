@@ -30,10 +30,63 @@ pub fn repeated(received: u64, offset: u64, length: usize) -> Result<usize, Gap>
     Ok(behind.min(length as u64) as usize)
 }
 
+/// The offsets of the bytes that one end retains. [`Retained`] has the bytes in memory; a log keeps them in a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Offsets {
+    start: u64,
+    end: u64,
+}
+
+impl Offsets {
+    /// A stream whose first `offset` bytes have been released.
+    pub fn starting_at(offset: u64) -> Offsets {
+        Offsets { start: offset, end: offset }
+    }
+
+    /// The offset of the first retained byte.
+    pub fn start(self) -> u64 {
+        self.start
+    }
+
+    /// The offset after the last byte so far.
+    pub fn end(self) -> u64 {
+        self.end
+    }
+
+    /// The number of retained bytes.
+    pub fn count(self) -> u64 {
+        self.end - self.start
+    }
+
+    /// How many more bytes a window of this size admits.
+    pub fn room(self, window: u64) -> u64 {
+        window.saturating_sub(self.count())
+    }
+
+    /// True if the stream can be repeated from `offset` on.
+    pub fn reaches(self, offset: u64) -> bool {
+        (self.start..=self.end).contains(&offset)
+    }
+
+    /// Adds `length` bytes at `offset`, in place of any that follow it.
+    pub fn write_at(&mut self, offset: u64, length: usize) {
+        debug_assert!(self.reaches(offset), "a stream has no gaps");
+        self.end = offset + length as u64;
+    }
+
+    /// Gives up the bytes before `offset`, and returns their number. An earlier offset changes nothing, since
+    /// acknowledgements may be reordered.
+    pub fn release(&mut self, offset: u64) -> u64 {
+        let released = offset.clamp(self.start, self.end) - self.start;
+        self.start += released;
+        released
+    }
+}
+
 /// The part of a stream that one end still needs.
 #[derive(Debug, Default)]
 pub struct Retained {
-    start: u64,
+    offsets: Offsets,
     bytes: Rope,
     is_finished: bool,
 }
@@ -41,17 +94,17 @@ pub struct Retained {
 impl Retained {
     /// A stream whose first `offset` bytes have been released.
     pub fn starting_at(offset: u64) -> Retained {
-        Retained { start: offset, ..Retained::default() }
+        Retained { offsets: Offsets::starting_at(offset), ..Retained::default() }
     }
 
     /// The offset of the first retained byte.
     pub fn start(&self) -> u64 {
-        self.start
+        self.offsets.start()
     }
 
     /// The offset after the last byte so far.
     pub fn end(&self) -> u64 {
-        self.start + self.bytes.len() as u64
+        self.offsets.end()
     }
 
     /// The number of retained bytes.
@@ -66,11 +119,12 @@ impl Retained {
 
     /// How many more bytes a window of this size admits.
     pub fn room(&self, window: usize) -> usize {
-        if self.is_finished { 0 } else { window.saturating_sub(self.len()) }
+        if self.is_finished { 0 } else { self.offsets.room(window as u64) as usize }
     }
 
     /// Appends bytes at the sender, which has checked [`Retained::room`].
     pub fn push(&mut self, bytes: Bytes) {
+        self.offsets.write_at(self.end(), bytes.len());
         self.bytes.push(bytes);
     }
 
@@ -96,11 +150,9 @@ impl Retained {
         Ok(())
     }
 
-    /// Drops the bytes before `offset`. An earlier offset changes nothing, since acknowledgements may be reordered.
+    /// Drops the bytes before `offset`; see [`Offsets::release`].
     pub fn release(&mut self, offset: u64) {
-        let offset = offset.clamp(self.start, self.end());
-        self.bytes.advance((offset - self.start) as usize);
-        self.start = offset;
+        self.bytes.advance(self.offsets.release(offset) as usize);
     }
 
     /// At most `most` contiguous bytes from `offset` on; empty only at the end.
@@ -108,7 +160,7 @@ impl Retained {
     /// # Panics
     /// The byte at `offset` has been released.
     pub fn piece(&self, offset: u64, most: usize) -> Bytes {
-        let skipped = offset.checked_sub(self.start).expect("released bytes are not asked for");
+        let skipped = offset.checked_sub(self.start()).expect("released bytes are not asked for");
         self.bytes.piece(skipped as usize, most)
     }
 
@@ -128,11 +180,12 @@ impl Retained {
 
     /// A copy of the retained bytes from `offset` on.
     pub fn copy_from(&self, offset: u64) -> Vec<u8> {
-        self.bytes.to_vec().split_off((offset.clamp(self.start, self.end()) - self.start) as usize)
+        self.bytes.to_vec().split_off((offset.clamp(self.start(), self.end()) - self.start()) as usize)
     }
 
     /// Replaces the retained bytes, for a receiver that edits the records which it has not delivered yet.
     pub fn replace(&mut self, bytes: &[u8]) {
+        self.offsets.write_at(self.start(), bytes.len());
         self.bytes = Rope::default();
         self.bytes.extend(bytes);
     }

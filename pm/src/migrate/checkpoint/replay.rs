@@ -1,6 +1,7 @@
 //! Keeps what has passed a stream since the last checkpoint, so that a restarted process reads the same input again, and its
 //! repeated output is not passed on twice.
 
+use base::stream::{Offsets, repeated};
 use rustix::fs::{FallocateFlags, MemfdFlags, Mode, OFlags};
 use rustix::process::{Resource, getrlimit};
 use std::fs::File;
@@ -9,16 +10,16 @@ use std::os::unix::fs::FileExt;
 
 /// A log that has grown by this much wants a checkpoint at once.
 const EARLY_SAVE_BYTES: u64 = 1 << 30;
-/// A log forgets everything when it has this much, as it does when checkpoints keep failing.
+/// The window. A log forgets everything when that is full, as it is when checkpoints keep failing.
 const BYTES_MAX: u64 = 4 << 30;
 const LINE_BYTES_MAX: u64 = 4_096;
 
-/// The bytes `start..end` of a stream, at these offsets of a sparse file without a name.
+/// A stream of `base::stream` whose bytes are at their own offsets of a sparse file without a name. A committed
+/// checkpoint is its acknowledgement, and a restarted process is a sender or receiver that goes back.
 #[derive(Debug)]
 pub struct ReplayLog {
     file: File,
-    start: u64,
-    end: u64,
+    kept: Offsets,
     /// The position of the current process.
     cursor: u64,
     /// Set when a checkpoint should be taken early.
@@ -41,8 +42,7 @@ impl ReplayLog {
             .or_else(|_| rustix::fs::memfd_create("replay", MemfdFlags::CLOEXEC))?;
         Ok(ReplayLog {
             file: file.into(),
-            start: position,
-            end: position,
+            kept: Offsets::starting_at(position),
             cursor: position,
             wants_save: false,
         })
@@ -54,23 +54,23 @@ impl ReplayLog {
 
     /// True while the process is behind its predecessor.
     pub fn is_replaying(&self) -> bool {
-        self.cursor < self.end
+        self.cursor < self.kept.end()
     }
 
     /// Goes back for a restarted process. False if the log does not reach that far.
     pub fn rewind(&mut self, position: u64) -> bool {
         self.cursor = position;
-        (self.start..=self.end).contains(&position)
+        self.kept.reaches(position)
     }
 
     pub fn forget_before(&mut self, position: u64) {
-        self.start = position.clamp(self.start, self.end);
+        self.kept.release(position);
         // This only frees space.
         let _ = rustix::fs::fallocate(
             &self.file,
             FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
             0,
-            self.start,
+            self.kept.start(),
         );
     }
 
@@ -79,14 +79,16 @@ impl ReplayLog {
         // A write beyond the limit would kill this process.
         let fits =
             getrlimit(Resource::Fsize).current.is_none_or(|limit| self.cursor + bytes.len() as u64 <= limit);
-        let (before, is_written) =
-            (self.end - self.start, fits && self.file.write_all_at(bytes, self.cursor).is_ok());
-        self.cursor += bytes.len() as u64;
-        self.end = self.cursor;
-        self.wants_save |= (self.end - self.start) / EARLY_SAVE_BYTES > before / EARLY_SAVE_BYTES;
-        if !is_written || self.end - self.start > BYTES_MAX {
+        let is_kept = fits
+            && bytes.len() as u64 <= self.kept.room(BYTES_MAX)
+            && self.file.write_all_at(bytes, self.cursor).is_ok();
+        let before = self.kept.count();
+        self.kept.write_at(self.cursor, bytes.len());
+        self.cursor = self.kept.end();
+        self.wants_save |= self.kept.count() / EARLY_SAVE_BYTES > before / EARLY_SAVE_BYTES;
+        if !is_kept {
             self.wants_save |= before > 0;
-            self.forget_before(self.end);
+            self.forget_before(self.cursor);
         }
     }
 
@@ -97,7 +99,8 @@ impl ReplayLog {
 
     /// Takes up to `most` of the bytes after the cursor.
     pub fn replay(&mut self, most: usize) -> io::Result<Vec<u8>> {
-        let bytes = self.read(self.cursor, self.end.min(self.cursor + most as u64))?;
+        let known = repeated(self.kept.end(), self.cursor, most).map_err(io::Error::other)?;
+        let bytes = self.read(self.cursor, self.cursor + known as u64)?;
         self.cursor += bytes.len() as u64;
         Ok(bytes)
     }
@@ -113,9 +116,11 @@ impl ReplayLog {
         }
         let equal = known.iter().zip(bytes).take_while(|(old, new)| old == new).count();
         self.cursor -= (known.len() - equal) as u64;
-        let before = self.read(self.cursor.saturating_sub(LINE_BYTES_MAX).max(self.start), self.cursor)?;
+        let before =
+            self.read(self.cursor.saturating_sub(LINE_BYTES_MAX).max(self.kept.start()), self.cursor)?;
         let line = before.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
-        let separator: &[u8] = if self.read(self.end - 1, self.end)? == b"\n" { b"" } else { b"\n" };
+        let end = self.kept.end();
+        let separator: &[u8] = if self.read(end - 1, end)? == b"\n" { b"" } else { b"\n" };
         self.append(&bytes[equal..]);
         Ok(Verdict::Differs([separator, line, &bytes[equal..]].concat()))
     }
