@@ -2,6 +2,7 @@
 
 mod address;
 mod connection;
+mod flow;
 mod messages;
 mod relay;
 mod removals;

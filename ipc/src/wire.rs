@@ -126,6 +126,9 @@ pub struct Envelope {
     pub gid: u32,
     #[prost(message, repeated, tag = "3")]
     pub descriptors: Vec<Descriptor>,
+    /// On a connection: the stream offset of the message's first byte. Releases before 0.3 send none.
+    #[prost(uint64, optional, tag = "4")]
+    pub offset: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,6 +1,6 @@
-//! One end of a connection between nodes. Both are alike: each sends what its program writes, and reads on only after the other
-//! has delivered that.
+//! One end of a connection between nodes; both are alike. It drives `flow`, and passes terminals and pipes.
 
+use super::flow::{AfterSend, Incoming, Outgoing};
 use super::messages::{Passed, Socket};
 use super::substitute::Substitute;
 use super::terminal::{Terminal, TerminalKey};
@@ -30,6 +30,7 @@ pub struct Connection {
     handle: Handle,
     socket: Socket,
     program: libc::ucred,
+    incoming: Mutex<Incoming>,
     /// The terminals that our program has passed, and the substitutes for those that it was passed.
     terminals: Mutex<HashMap<TerminalKey, Weak<Terminal>>>,
     substitutes: Mutex<HashMap<HandleId, Weak<Substitute>>>,
@@ -48,13 +49,14 @@ fn alive<K, T>(table: &Mutex<HashMap<K, Weak<T>>>) -> Vec<Arc<T>> {
 impl Connection {
     /// Begins to deliver to `socket`. The event is for [`Connection::start`].
     pub fn insert(relays: Arc<Relays>, handle: Handle, socket: OwnedFd) -> Result<(Arc<Connection>, Event)> {
-        let (terminals, substitutes, offered, misused, dropped) = Default::default();
+        let (incoming, terminals, substitutes, offered, misused, dropped) = Default::default();
         let (program, socket) = (sys::peer_of(&socket)?, Socket::new(socket)?);
         let connection = Arc::new(Connection {
             relays,
             handle,
             socket,
             program,
+            incoming,
             terminals,
             substitutes,
             offered,
@@ -86,7 +88,7 @@ impl Connection {
     }
 
     async fn pump(&self) -> Result<()> {
-        let fd = self.socket.fd();
+        let (fd, mut outgoing) = (self.socket.fd(), Outgoing::default());
         loop {
             let received = match self.socket.receive().await {
                 Err(Errno::CONNRESET) => continue,
@@ -101,15 +103,15 @@ impl Connection {
             {
                 break;
             }
+            let offset = Some(outgoing.push(received.data.clone()));
             let mut envelope =
-                Envelope { uid: self.program.uid, gid: self.program.gid, descriptors: Vec::new() };
+                Envelope { uid: self.program.uid, gid: self.program.gid, descriptors: Vec::new(), offset };
             for passed in received.descriptors {
                 envelope.descriptors.push(self.export(passed).await.unwrap_or_default());
             }
-            match self.handle.call(Operation::Send(envelope), received.data).await {
-                // What the other program wrote before it stopped reading must still arrive.
-                Err(Errno::PIPE | Errno::CONNRESET) => shutdown(fd, Shutdown::Read)?,
-                result => drop(result?),
+            let reply = self.handle.call(Operation::Send(envelope), received.data).await;
+            if outgoing.acknowledge(reply.map(drop))? == AfterSend::RefuseWrites {
+                shutdown(fd, Shutdown::Read)?;
             }
             self.offered.lock().clear();
         }
@@ -149,6 +151,22 @@ impl Connection {
         terminal.describe()
     }
 
+    /// Writes the message that `incoming` holds. Its descriptors go with its first bytes.
+    async fn deliver(&self, envelope: &Envelope) -> Result<()> {
+        let mut fds = Vec::new();
+        for descriptor in &envelope.descriptors {
+            fds.push(Box::pin(self.import(descriptor)).await?);
+        }
+        loop {
+            let rest = self.incoming.lock().unwritten();
+            let sent = self.socket.send(&rest, (envelope.uid, envelope.gid), &fds).await?;
+            if self.incoming.lock().wrote(sent) {
+                return Ok(());
+            }
+            fds.clear();
+        }
+    }
+
     async fn import(&self, descriptor: &Descriptor) -> Result<OwnedFd> {
         let (stream, flags) = match *descriptor {
             Descriptor { terminal: Some(id), .. } => return self.import_terminal(id, descriptor),
@@ -186,12 +204,11 @@ impl Resource for Connection {
     fn answer(self: Arc<Self>, call: Call) -> Answer {
         Box::pin(async move {
             match call.operation {
-                Operation::Send(Envelope { uid, gid, descriptors }) => {
-                    let mut fds = Vec::new();
-                    for descriptor in &descriptors {
-                        fds.push(Box::pin(self.import(descriptor)).await?);
+                Operation::Send(envelope) => {
+                    let is_new = self.incoming.lock().receive(envelope.offset, &call.data)?;
+                    if is_new {
+                        self.deliver(&envelope).await.inspect_err(|_| self.incoming.lock().discard())?;
                     }
-                    self.socket.send(&call.data, (uid, gid), &fds).await?;
                 }
                 Operation::TakePipe(id) => {
                     let pipe = self.offered.lock().remove(&HandleId(id)).ok_or(Errno::BADF)?;

@@ -1,5 +1,6 @@
 //! Sends and receives on a local socket, with credentials and descriptors.
 
+use super::flow::MESSAGE_BYTES_MAX;
 use crate::sys::{self, errno};
 use base::descriptors;
 use bytes::Bytes;
@@ -11,8 +12,6 @@ use std::io::IoSlice;
 use std::os::fd::{AsFd, OwnedFd};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-
-const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; MESSAGE_BYTES_MAX]);
@@ -86,16 +85,15 @@ impl Socket {
         if result.is_truncated { Err(Errno::MSGSIZE) } else { Ok(received) }
     }
 
-    /// Sends all of `data`. Without explicit credentials, a receiver with `SO_PASSCRED` would see root's.
-    pub async fn send(&self, mut data: &[u8], (uid, gid): (u32, u32), mut fds: &[OwnedFd]) -> Result<()> {
+    /// Waits for room, and returns how much of `data` was sent: all of it, unless this is a stream. Without explicit
+    /// credentials, a receiver with `SO_PASSCRED` would see root's.
+    pub async fn send(&self, data: &[u8], (uid, gid): (u32, u32), fds: &[OwnedFd]) -> Result<usize> {
         let sender =
             UCred { pid: rustix::process::getpid(), uid: Uid::from_raw(uid), gid: Gid::from_raw(gid) };
         loop {
             match self.send_now(data, sender, fds) {
-                Ok(sent) if sent == data.len() => return Ok(()),
-                Ok(sent) => (data, fds) = (&data[sent..], &[]),
                 Err(Errno::AGAIN) => sys::ready(self.fd(), Interest::WRITABLE).await?,
-                Err(errno) => return Err(errno),
+                result => return result,
             }
         }
     }

@@ -146,7 +146,8 @@ impl SocketRelay {
         let received = self.socket.receive().await?;
         let (uid, gid) = received.sender.ok_or(Errno::PERM)?;
         let descriptors = vec![Descriptor::default(); received.descriptors.len()];
-        self.address.call(Operation::Send(Envelope { uid, gid, descriptors }), received.data).await.map(drop)
+        let envelope = Envelope { uid, gid, descriptors, offset: None };
+        self.address.call(Operation::Send(envelope), received.data).await.map(drop)
     }
 
     async fn connect(&self, socket: OwnedFd) -> Result<()> {
