@@ -3,6 +3,7 @@
 mod attributes;
 mod disguise;
 mod mount;
+mod names;
 mod pipe;
 mod redirect;
 mod remote;

@@ -5,9 +5,11 @@ mod connection;
 mod flow;
 mod messages;
 mod relay;
+mod relay_rules;
 mod removals;
 mod substitute;
 mod terminal;
+mod terminal_state;
 
 pub use address::open_address;
 pub use relay::{RelayTable, relay};

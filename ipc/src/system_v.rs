@@ -8,10 +8,12 @@
 mod arguments;
 mod caller;
 mod callers;
+mod delivery;
 mod directory;
 mod file_keys;
 mod forward;
 mod kernel;
+mod lookup;
 mod memory;
 mod namespace;
 mod owners;

@@ -1,6 +1,7 @@
 //! The mount whose files stand in for other nodes' FIFOs. Each open gets a file with a random name, which only a caller that has
 //! reached the FIFO's own name learns.
 
+use super::names::Names;
 use super::remote::RemoteFifo;
 use super::{attributes, disguise, redirect};
 use crate::blocking::briefly;
@@ -21,9 +22,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const PATH: &str = "/run/ssi/fifos";
-const NAMES_MAX: usize = 16_384;
-/// How long a name waits to be opened.
-const NAME_LIFETIME: Duration = Duration::from_secs(60);
 /// A caller that is being killed waits this long for the host.
 const KILL_DELAY: Duration = Duration::from_secs(1);
 /// Beside such a wait, [`deliver`] costs little.
@@ -47,26 +45,12 @@ enum Target {
     Passed(Option<Stream>),
 }
 
-struct Name {
-    target: Target,
-    /// The FIFO's, as last seen.
-    attr: Attr,
-    created: Instant,
-    opens: usize,
-    /// Once the name shows in /proc, it leads only this user to the file. Others may lack access to the FIFO's directory.
-    opener: Option<u32>,
-}
-
 /// Keeps a name, by which `fstat` and `/dev/stdin` reach an open file.
 struct NameGuard(Arc<Mount>, u64);
 
 impl Drop for NameGuard {
     fn drop(&mut self) {
-        let mut names = self.0.names.lock();
-        match names.get_mut(&self.1).filter(|name| name.opens > 1) {
-            Some(name) => name.opens -= 1,
-            None => _ = names.remove(&self.1),
-        }
+        self.0.names.lock().close(self.1);
     }
 }
 
@@ -75,8 +59,7 @@ pub struct Mount {
     notifier: fuse::Notifier,
     /// The shared filesystem's.
     device: u64,
-    /// By node id, which is also the name.
-    names: Mutex<HashMap<u64, Name>>,
+    names: Mutex<Names<Target>>,
     files: Mutex<HashMap<u64, (Stream, NameGuard)>>,
     interrupts: Mutex<HashMap<u64, Event>>,
 }
@@ -114,17 +97,12 @@ impl Mount {
         let id = self.insert(Target::Passed(Some(stream)), attr)?;
         let path = self.relays.view.path(&format!("{PATH}/{id}"));
         let opened = briefly(move || rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())).await;
-        opened.inspect_err(|_| _ = self.names.lock().remove(&id))
+        opened.inspect_err(|_| self.names.lock().remove(id))
     }
 
     fn insert(&self, target: Target, attr: Attr) -> Result<u64> {
-        let (id, mut names) = (sys::random()?, self.names.lock());
-        names.retain(|_, name| name.opens > 0 || name.created.elapsed() < NAME_LIFETIME);
-        if names.len() >= NAMES_MAX {
-            return Err(Errno::NFILE);
-        }
-        names.insert(id, Name { target, attr, created: Instant::now(), opens: 0, opener: None });
-        Ok(id)
+        let id = sys::random()?;
+        self.names.lock().insert(id, target, attr, Instant::now()).map(|()| id)
     }
 
     /// Returns when the opener's request may be failed.
@@ -145,23 +123,23 @@ impl Mount {
             mode: disguise::MODE,
             size: 1,
             blksize: root.blksize,
-            ..self.names.lock().get(&id)?.attr
+            ..self.names.lock().get(id).ok()?.attr
         })
     }
 
     fn is_open(&self, id: u64) -> bool {
-        self.names.lock().get(&id).is_some_and(|name| name.opens > 0)
+        self.names.lock().get(id).is_ok_and(|name| name.is_open())
     }
 
     /// Answers GETATTR, or SETATTR with `set`, of an open file.
     async fn stat(self: Arc<Self>, header: Header, set: Option<fuse::SetAttr>, reply: Reply) {
         let Header { nodeid, pid, .. } = header;
         let update = async {
-            let known = self.names.lock().get(&nodeid).ok_or(Errno::STALE)?.attr;
+            let known = self.names.lock().get(nodeid)?.attr;
             let real =
                 attributes::update(&self.relays.inodes, known, set.map(|set| (set, credentials(&header))))
                     .await?;
-            self.names.lock().get_mut(&nodeid).ok_or(Errno::STALE)?.attr = real;
+            self.names.lock().get(nodeid)?.attr = real;
             self.attr(nodeid).map(|attr| (attr, real.mode)).ok_or(Errno::STALE)
         };
         let (attr, mode) = match update.await {
@@ -179,9 +157,9 @@ impl Mount {
         match operation {
             Operation::Lookup { name } => {
                 let nodeid = name.to_string_lossy().parse().unwrap_or(0);
-                let opener = self.names.lock().get(&nodeid).and_then(|name| name.opener);
+                let is_denied = self.names.lock().get(nodeid).is_ok_and(|name| !name.admits(header.uid));
                 match self.attr(nodeid).filter(|_| nodeid != fuse::ROOT_ID) {
-                    Some(_) if opener.is_some_and(|uid| uid != header.uid) => reply.error(Errno::ACCESS),
+                    Some(_) if is_denied => reply.error(Errno::ACCESS),
                     Some(attr) => reply.entry(&EntryOut { nodeid, attr, ..EntryOut::default() }),
                     None => reply.error(Errno::STALE),
                 }
@@ -295,9 +273,7 @@ impl Mount {
     async fn open(self: &Arc<Self>, header: &Header, flags: u32, interrupted: &Event) -> Result<Respond> {
         let (target, ino, name) = {
             let mut names = self.names.lock();
-            let name = names.get_mut(&header.nodeid).ok_or(Errno::STALE)?;
-            name.opens += 1;
-            name.opener.get_or_insert(header.uid);
+            let name = names.open(header.nodeid, header.uid)?;
             let target = match &mut name.target {
                 Target::Passed(stream) => Target::Passed(stream.take()),
                 host => host.clone(),

@@ -2,8 +2,9 @@
 
 use super::connection::Connection;
 use super::messages::{Socket, new_socket};
+use super::relay_rules::{IDLE_TIME, ends_when_idle, is_server_gone, result_for_client};
 use crate::blocking::on_thread;
-use crate::peer::{Event, Handle, LOST};
+use crate::peer::{Event, Handle};
 use crate::relays::{ACCEPT_RETRY_DELAY, Relays};
 use crate::sys;
 use crate::wire::{Connect, Descriptor, Envelope, Inode, Operation};
@@ -16,11 +17,9 @@ use rustix::net::{self, SocketAddrUnix, SocketType};
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-const IDLE_TIME: Duration = Duration::from_secs(10);
 const BACKLOG: i32 = 4_096;
 
 /// A program that is about to connect, and waits until the server has been checked.
@@ -40,11 +39,9 @@ pub async fn relay(relays: &Arc<Relays>, inode: Inode) -> Result<()> {
             sender
         };
         let _ = relays.sockets.0.lock().entry(inode.ino).or_insert_with(start).send(waiter);
-        match checked.await {
-            Ok(Err(Errno::CONNREFUSED | Errno::NOENT | LOST)) => return Ok(()),
-            Ok(result) => return result,
-            // That relay has ended, perhaps only with the host's forwarder.
-            Err(_) => {}
+        // An error means that the relay has ended, perhaps only with the host's forwarder, so another one is started.
+        if let Ok(result) = checked.await {
+            return result_for_client(result);
         }
     }
 }
@@ -106,12 +103,12 @@ impl SocketRelay {
         })
     }
 
-    /// Ends when the server is gone, or the relay is idle. One for datagrams stays, because programs may be connected to it.
+    /// Ends when the server is gone, or the relay is idle.
     async fn watch_server(&self, waiters: &mut mpsc::UnboundedReceiver<Waiter>) -> Result<()> {
         loop {
             let mut batch = Vec::new();
             let is_idle = timeout(IDLE_TIME, waiters.recv_many(&mut batch, BACKLOG as usize)).await.is_err();
-            if is_idle && self.kind != SocketType::DGRAM && self.connecting.try_lock().is_ok() {
+            if is_idle && ends_when_idle(self.kind, self.connecting.try_lock().is_err()) {
                 return Ok(());
             }
             if let Err(errno) = self.address.call(Operation::Probe(()), Bytes::new()).await {
@@ -132,7 +129,7 @@ impl SocketRelay {
             };
             match result {
                 Ok(()) => {}
-                Err(Errno::CONNREFUSED | Errno::PIPE | LOST) => return,
+                Err(errno) if is_server_gone(errno) => return,
                 Err(errno) => {
                     let host = self.address.peer.link.id.node;
                     tracing::warn!("a connection or datagram for node {host} is dropped: {errno}");

@@ -1,6 +1,7 @@
 //! The pseudo-terminal that a program gets in place of another node's terminal. With `EXTPROC` it leaves input as it is, and
 //! reports each change of its modes.
 
+use super::terminal_state::{Modes, RealTerminal};
 use crate::peer::{Answer, Call, Event, Handle, Resource};
 use crate::sys::{self, Setting};
 use crate::wire::{Operation, Reply, TerminalState};
@@ -9,57 +10,28 @@ use rustix::io::{Errno, Result};
 use rustix::pty::{OpenptFlags, openpt, unlockpt};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::io::Interest;
 use tokio::sync::{Mutex, Notify};
 
 /// More than a pseudo-terminal buffers.
 const OUTPUT_BYTES_MAX: usize = 128 << 10;
-/// A program that keeps line editing on gets keys only after this time, so that a short command leaves type-ahead alone.
-const INPUT_DELAY: Duration = Duration::from_millis(500);
 
-/// The kernel's `termios`.
-#[derive(Clone, PartialEq)]
-struct Modes(Vec<u8>);
-
-impl Modes {
-    const OUTPUT: usize = 4;
-    const LOCAL: usize = 12;
-
-    fn flags(&self, at: usize) -> u32 {
-        (&self.0[at..]).get_u32_le()
+/// The modes for the real terminal. Turns `EXTPROC` on again if the program has cleared it.
+fn modes_of(master: &OwnedFd) -> Result<Modes> {
+    let modes = Modes(Setting::MODES.get(master)?);
+    if !modes.has_extproc() {
+        Setting::MODES.set(master, &modes.clone().with_extproc(true).0)?;
     }
-
-    fn with_extproc(mut self, is_on: bool) -> Modes {
-        let flags = self.flags(Modes::LOCAL) & !libc::EXTPROC | if is_on { libc::EXTPROC } else { 0 };
-        self.0[Modes::LOCAL..][..4].copy_from_slice(&flags.to_le_bytes());
-        self
-    }
-
-    /// The modes for the real terminal. Turns `EXTPROC` on again if the program has cleared it.
-    fn of(master: &OwnedFd) -> Result<Modes> {
-        let modes = Modes(Setting::MODES.get(master)?);
-        if modes.flags(Modes::LOCAL) & libc::EXTPROC == 0 {
-            Setting::MODES.set(master, &modes.clone().with_extproc(true).0)?;
-        }
-        Ok(modes.with_extproc(false))
-    }
-
-    /// Removes the carriage returns that the real terminal will add again.
-    fn unprocessed(&self, output: Vec<u8>) -> Vec<u8> {
-        if !self.flags(Modes::OUTPUT) & (libc::OPOST | libc::ONLCR) != 0 {
-            return output;
-        }
-        (0..output.len()).filter(|at| !output[*at..].starts_with(b"\r\n")).map(|at| output[at]).collect()
-    }
+    Ok(modes.with_extproc(false))
 }
 
 pub struct Substitute {
     handle: Handle,
     master: OwnedFd,
     created: Instant,
-    /// The modes that the real terminal has, and whether it sends input. Held while sending, which keeps the order.
-    told: Mutex<(Modes, bool)>,
+    /// Held while sending, which keeps the order.
+    told: Mutex<RealTerminal>,
     opened: Notify,
 }
 
@@ -72,7 +44,7 @@ impl Substitute {
         Setting::MODES.set(&master, &state.modes)?;
         Setting::SIZE.set(&master, &state.size)?;
         Setting::PACKET_MODE.set(&master, &1i32.to_ne_bytes())?;
-        let told = Mutex::new((Modes::of(&master)?, false));
+        let told = Mutex::new(RealTerminal { modes: modes_of(&master)?, sends_input: false });
         let substitute =
             Arc::new(Substitute { handle, master, created: Instant::now(), told, opened: Notify::new() });
         substitute
@@ -89,7 +61,7 @@ impl Substitute {
     async fn pump(self: Arc<Self>, disconnected: Event) -> Result<()> {
         while disconnected.unless(self.opened.notified()).await.is_some() {
             while self.flush().await? {
-                let limit = if self.told.lock().await.1 { Duration::MAX } else { INPUT_DELAY };
+                let limit = self.told.lock().await.timeout();
                 let _ = tokio::time::timeout(limit, sys::ready(&self.master, Interest::READABLE)).await;
             }
         }
@@ -99,14 +71,12 @@ impl Substitute {
     /// Brings the real terminal up to date. False if the program has closed the substitute.
     pub async fn flush(&self) -> Result<bool> {
         let mut told = self.told.lock().await;
-        let ((output, is_open), modes) = (self.read(), Modes::of(&self.master)?);
-        let has_changed = modes != told.0;
-        let wants_input = is_open && (told.1 || has_changed || self.created.elapsed() >= INPUT_DELAY);
-        if has_changed || wants_input != told.1 || !output.is_empty() {
-            let changed = if has_changed { modes.0.clone() } else { Vec::new() };
-            let state = TerminalState { modes: changed, size: Vec::new(), wants_input };
-            self.handle.call(Operation::Terminal(state), modes.unprocessed(output).into()).await?;
-            *told = (modes, wants_input);
+        let (output, is_open) = self.read();
+        let wanted = told.wanted(modes_of(&self.master)?, is_open, self.created.elapsed());
+        if wanted != *told || !output.is_empty() {
+            let (state, output) = (told.change_to(&wanted), wanted.modes.unprocessed(output));
+            self.handle.call(Operation::Terminal(state), output.into()).await?;
+            *told = wanted;
         }
         Ok(is_open)
     }

@@ -1,5 +1,6 @@
 //! In the caller's forwarder: the processes that have proxies on other nodes, and their calls until `ssid` has delivered the results.
 
+use super::delivery::{Delivery, IDLE_TIME, SessionUse, VERDICT_TIMEOUT};
 use super::wire::{Forward, SystemCall};
 use crate::peer::{Answer, Call, Event, Handle, LOST, Resource};
 use crate::relays::Relays;
@@ -15,15 +16,10 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{OnceCell, RwLock, SetOnce};
 use tokio::time::timeout;
-
-const IDLE_TIME: Duration = Duration::from_secs(5);
-/// How long `ssid` has, after a caller's exit, to say whether the caller got its result.
-const VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct Callers {
@@ -124,6 +120,13 @@ impl Callers {
 }
 
 impl Forwarded {
+    fn delivery(&self) -> Delivery {
+        Delivery {
+            verdict: self.is_delivered.get().copied(),
+            has_reached_daemon: self.has_reached_daemon.load(Relaxed),
+        }
+    }
+
     async fn run(&self, relays: &Arc<Relays>, Forward { process, call, .. }: Forward) -> Result<()> {
         let key = Pid::from_raw(process).zip(pm::system_v::host_of(call.id)).ok_or(Errno::INVAL)?;
         // The caller may have seen a process exit, whose wait must not take what this call gives.
@@ -147,14 +150,14 @@ impl Forwarded {
         }
         let result = session.call(call.clone(), &self.cancelled).await;
         let _ = self.result.set(result.clone());
-        let is_delivered = match session.exited.unless(self.is_delivered.wait()).await {
-            Some(is_delivered) => *is_delivered,
-            None if !self.has_reached_daemon.load(Relaxed) => false,
-            // In doubt, a message must not be delivered twice.
-            None => *timeout(VERDICT_TIMEOUT, self.is_delivered.wait()).await.unwrap_or(&true),
-        };
+        session.exited.unless(self.is_delivered.wait()).await;
+        if self.delivery().awaits_verdict() {
+            let _ = timeout(VERDICT_TIMEOUT, self.is_delivered.wait()).await;
+        }
         drop(in_use);
-        if !is_delivered && let Some(back) = call.giving_back(&result?.data) {
+        if self.delivery().must_give_back()
+            && let Some(back) = call.giving_back(&result?.data)
+        {
             let handle = session.handle.peer.new_handle()?;
             let _ = handle.call(Operation::SystemV(back), Bytes::new()).await;
             handle.close().await;
@@ -195,10 +198,12 @@ impl Session {
 
     async fn exit_or_idleness(&self, pidfd: AsyncFd<OwnedFd>) {
         while timeout(IDLE_TIME, pidfd.readable()).await.is_err() {
-            if !self.was_used.swap(false, Relaxed)
-                && !self.undo.initialized()
-                && self.in_use.try_write().is_ok()
-            {
+            let used = SessionUse {
+                was_used: self.was_used.swap(false, Relaxed),
+                is_in_call: self.in_use.try_write().is_err(),
+                has_adjustments: self.undo.initialized(),
+            };
+            if used.is_idle() {
                 return;
             }
         }

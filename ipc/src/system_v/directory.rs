@@ -1,11 +1,11 @@
 //! Cluster-wide keys and listings. There is no name server: the nodes' kernels are asked, and a lock keeps two from creating one key.
 
 use super::file_keys::{FileKeys, with_device};
+use super::lookup::{self, CallOutcome, Inquiry, NextStep};
 use super::memory::{Attachments, Segments};
 use super::namespace::{Inside, Namespace};
 use super::setting::Setting;
 use super::wire::{Found, Get, Kind, Query};
-use crate::wire::Reply;
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::{Errno, Result};
@@ -16,10 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const LOCKSPACE: &[u8] = b"ssi.system-v";
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// When a wait for a daemon that lacks the service is logged. A starting daemon lacks it too, for a moment.
-const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 pub struct Directory {
     pub context: Context,
@@ -104,31 +101,29 @@ impl Directory {
         join_all(calls).await.into_iter().map(|found| Ok(found?.ids)).collect()
     }
 
-    /// Waits until the node has answered or is DOWN. Only then is it known to have nothing: going on without its answer could
-    /// give one key two objects.
+    /// Waits until the node has answered or is DOWN.
     pub async fn ask(self: &Arc<Self>, node: NodeId, query: &Query) -> Result<Found> {
         if node == self.namespace.node {
             return self.answer_here(query.clone()).await;
         }
-        let (mut report_at, mut limit) = (Some(Instant::now() + REPORT_AFTER), CALL_TIMEOUT);
+        let (mut inquiry, began) = (Inquiry::begin(), Instant::now());
         loop {
             let start = Instant::now();
-            match self.context.call::<Found>(node, SYSTEM_V_OBJECTS, query, limit).await {
-                Ok(Found { errno: libc::EAGAIN, .. }) => {}
-                Ok(found) => {
-                    return Reply { errno: found.errno, ..Reply::default() }.checked().map(|_| found);
-                }
-                Err(Error::Down(_)) => return Ok(Found::default()),
+            let outcome = match self.context.call(node, SYSTEM_V_OBJECTS, query, inquiry.timeout).await {
+                Ok(found) => CallOutcome::Reply(found),
+                Err(Error::Down(_)) => CallOutcome::Down,
                 Err(Error::Fabric(_, fabric::Error::Refused { why: fabric::Refusal::NoService, .. })) => {
-                    if report_at.take_if(|at| *at < start).is_some() {
-                        tracing::warn!(
-                            "a System V call waits for node {node}, whose ssid is starting or is too old to share \
-                             keys; upgrade or stop that node"
-                        );
-                    }
+                    CallOutcome::NoService
                 }
-                // A node with many processes needs long to list its attachments.
-                Err(_) => limit = limit.max(2 * start.elapsed()),
+                Err(_) => CallOutcome::Failed(start.elapsed()),
+            };
+            match inquiry.after(outcome, began.elapsed()) {
+                NextStep::Return(result) => return result,
+                NextStep::Retry => {}
+                NextStep::WarnAndRetry => tracing::warn!(
+                    "a System V call waits for node {node}, whose ssid is starting or is too old to share keys; \
+                     upgrade or stop that node"
+                ),
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -166,22 +161,14 @@ impl Directory {
         }
     }
 
-    /// Programs with per-node keys may have created the key on several nodes. Then this node's counts, or else the lowest node's.
+    /// This node's object with the key, or else another node's.
     async fn find(self: &Arc<Self>, get: &Get) -> Result<i32> {
-        const EXCLUSIVE: i32 = libc::IPC_CREAT | libc::IPC_EXCL;
-        let is_exclusive = get.flags & EXCLUSIVE == EXCLUSIVE;
-        let (count, bytes, flags) =
-            if is_exclusive { (0, 0, 0) } else { (get.count, get.bytes, get.flags & !EXCLUSIVE) };
-        let lookup = Get { count, bytes, flags, ..get.clone() };
-        let mut found = self.get_here(lookup.clone()).await;
+        let search = lookup::without_creation(get);
+        let mut found = self.get_here(search.clone()).await;
         if found == Err(Errno::NOENT) {
-            let replies = self.ask_others(Query { find: Some(lookup), ..Query::default() }).await;
-            let ids = replies.into_iter().map(|ids| ids?.pop().ok_or(Errno::NOENT));
-            found = ids
-                .filter(|id| *id != Err(Errno::NOENT))
-                .min_by_key(|id| *id == Err(Errno::REMOTE))
-                .unwrap_or(found);
+            found =
+                lookup::first_found(self.ask_others(Query { find: Some(search), ..Query::default() }).await);
         }
-        if is_exclusive && matches!(found, Ok(_) | Err(Errno::REMOTE)) { Err(Errno::EXIST) } else { found }
+        lookup::result_of(get, found)
     }
 }
