@@ -9,6 +9,7 @@ mod inodes;
 mod mappings;
 mod operations;
 mod pages;
+mod recent;
 mod renames;
 
 pub use channel::Channel;
@@ -24,6 +25,7 @@ use files::FileTable;
 use fuse::{Errno, Notifier, Operation, Request, abi};
 use inodes::InodeTable;
 use parking_lot::Mutex;
+use recent::{RecentReplies, RecentReply};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,20 +36,6 @@ use zerocopy::IntoBytes;
 pub const IO_BYTES_MAX: u32 = 1 << 20;
 /// How often a waiting caller's signals are checked. The kernel reports only the first one.
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
-const RECENT_MAX: usize = 1024;
-
-fn recent_age_max() -> Duration {
-    base::limits::shrinkable(Duration::from_millis(1), Duration::ZERO)
-}
-
-/// What a thread's last request has found out. The kernel follows each lookup or create with requests for the same inode's attributes and
-/// ACL, in the same system call, and these need not travel.
-struct RecentReply {
-    inode: u64,
-    attributes: Option<abi::AttrOut>,
-    has_xattrs: bool,
-    at: Instant,
-}
 
 /// What the mount of a loan has in addition.
 pub struct Lender {
@@ -66,8 +54,7 @@ pub struct Mount {
     notifier: Notifier,
     inodes: Mutex<InodeTable>,
     files: Mutex<FileTable>,
-    /// By thread id.
-    recent: Mutex<HashMap<u32, RecentReply>>,
+    recent: Mutex<RecentReplies>,
     lookups: Mutex<renames::LookupRuns>,
     /// By the kernel's id of the request.
     interrupts: Mutex<HashMap<u64, Arc<Notify>>>,
@@ -146,9 +133,7 @@ impl Mount {
         if !matches!(request.operation, Operation::Lookup { .. }) {
             self.lookups.lock().end(header.pid);
         }
-        let recent = self.recent.lock().remove(&header.pid);
-        let recent =
-            recent.filter(|last| last.inode == header.nodeid && last.at.elapsed() < recent_age_max());
+        let recent = self.recent.lock().take(header.pid, header.nodeid, Instant::now());
         match (&request.operation, fixed, recent) {
             (Operation::Forget { forgotten }, ..) => {
                 forgotten.iter().for_each(|each| self.inodes.lock().forget(each.nodeid, each.nlookup));
@@ -164,7 +149,7 @@ impl Mount {
             }
             (_, Some(inode), _) => _ = inode.answer(request, &self.peers.map.borrow().view),
             (Operation::GetAttr { fh: None }, _, Some(last @ RecentReply { attributes: Some(attr), .. })) => {
-                self.note(header.pid, RecentReply { attributes: None, ..last });
+                self.recent.lock().note(header.pid, RecentReply { attributes: None, ..last });
                 request.reply.data(abi::AttrReply { attr, ..Default::default() }.as_bytes());
             }
             (Operation::GetXattr { name, .. }, _, Some(RecentReply { has_xattrs: false, .. }))
@@ -185,14 +170,6 @@ impl Mount {
                 Err(errno) => request.reply.error(errno),
             },
         }
-    }
-
-    fn note(&self, thread: u32, reply: RecentReply) {
-        let mut recent = self.recent.lock();
-        if recent.len() >= RECENT_MAX {
-            recent.clear();
-        }
-        recent.extend((thread != 0).then_some((thread, reply)));
     }
 
     /// Runs a request to its end, but lets a caller go that is being killed.

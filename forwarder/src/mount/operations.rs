@@ -1,9 +1,9 @@
 //! What the client adds to each operation, and what it keeps of the reply.
 
-use super::RecentReply;
 use super::call::{Call, CallerState};
 use super::effect::Effect;
 use super::inodes::RemoteInode;
+use super::recent::RecentReply;
 use crate::ioctls::{Argument, Ioctl};
 use crate::wire::{FileState, HeldLock, Reply, Request, fuse_message};
 use bytes::Bytes;
@@ -154,7 +154,8 @@ impl Call {
     }
 
     fn note(&self, inode: u64, attributes: Option<abi::AttrOut>, &Reply { has_xattrs, .. }: &Reply) {
-        self.mount.note(self.header.pid, RecentReply { inode, attributes, has_xattrs, at: Instant::now() });
+        let reply = RecentReply { inode, attributes, has_xattrs, at: Instant::now() };
+        self.mount.recent.lock().note(self.header.pid, reply);
     }
 
     fn attributes(&self, reply: &Reply) -> Result<abi::AttrOut> {

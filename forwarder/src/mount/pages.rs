@@ -17,7 +17,7 @@ use std::num::NonZeroU64;
 impl Mount {
     pub async fn invalidate(&self, inode: &RemoteInode, change: Invalidation) {
         let Some(id) = self.inodes.lock().id_of(inode) else { return };
-        self.recent.lock().retain(|_, reply| reply.inode != id);
+        self.recent.lock().invalidate(id);
         // Before the size grows, or the page at the old end would show zeros.
         if change.drops_pages {
             self.drop_pages(id, 0).await;

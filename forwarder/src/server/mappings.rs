@@ -8,6 +8,7 @@
 //! gets later ones with each sweep.
 
 mod lease;
+mod lease_state;
 mod openers;
 #[cfg(test)]
 mod sim;
@@ -218,7 +219,7 @@ impl Server {
                 .unwrap_or(Err(Errno::IO))
                 .map(|()| true),
             (Admission::Never, _) => {
-                let (name, time) = (name_of(&lease.holder.inode), lease::wait_max());
+                let (name, time) = (name_of(&lease.holder.inode), lease_state::wait_max());
                 tracing::warn!(
                     "a moved process that has mapped {name:?} gets SIGBUS: another has used it for {time:?}; put it on /ssi"
                 );

@@ -1,5 +1,6 @@
 //! One mount's right to keep the pages of a file that it has mapped as shared.
 
+use super::lease_state::{Decision, LeaseState};
 use super::watcher::Access;
 use base::limits::shrinkable;
 use futures_util::future::BoxFuture;
@@ -10,14 +11,7 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Nothing reports that a process has closed or unmapped its share of an open file.
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const RECALLS_MAX: usize = 4;
-
-/// How long a page fault waits for the file's other users, before it fails.
-pub fn wait_max() -> Duration {
-    shrinkable(Duration::from_secs(30), Duration::from_secs(1))
-}
 
 /// The borrower's kernel cannot drop a page that it is reading. So a read waits only this long for a recall that makes
 /// no progress, which is then repeated.
@@ -40,22 +34,9 @@ pub enum Admission {
     Never,
 }
 
-#[derive(Default)]
-struct State {
-    /// What the holder can do with the pages that it has.
-    pages: FileUse,
-    is_recalling: bool,
-    /// Each reader has opened the file since it is watched, so that its reads are reported.
-    knows_readers: bool,
-    /// One of them could map the file without notice.
-    may_have_readers: bool,
-    waiting_since: Option<Instant>,
-    writebacks: u64,
-}
-
 pub struct Lease<H> {
     pub holder: H,
-    state: Mutex<State>,
+    state: Mutex<LeaseState>,
     /// Held during a recall or an admission.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
@@ -71,15 +52,14 @@ impl<H: Holder> Lease<H> {
     }
 
     pub fn has_pages(&self) -> bool {
-        let state = self.state.lock();
-        state.pages != FileUse::None || state.is_recalling
+        self.state.lock().has_pages()
     }
 
     /// True if a process may have mapped the file for reading, while the holder stores into it. The caller checks that,
     /// and calls [`Lease::note_readers`] if it is still possible.
     pub fn take_readers(&self) -> bool {
         let mut state = self.state.lock();
-        state.pages == FileUse::Writes && std::mem::take(&mut state.may_have_readers)
+        state.allows(FileUse::Writes) && std::mem::take(&mut state.may_have_readers)
     }
 
     pub fn note_readers(&self) {
@@ -92,37 +72,28 @@ impl<H: Holder> Lease<H> {
 
     /// Decides on a page read for the use `own`. `others` finds how all other processes use the file.
     pub async fn admit(&self, own: FileUse, others: impl Future<Output = FileUse>) -> Admission {
-        if self.state.lock().pages >= own {
+        if self.state.lock().allows(own) {
             return Admission::Now;
         }
         let before = self.state.lock().writebacks;
         let Ok(turn) = timeout(hold_time(), self.turn.lock()).await else {
-            let mut state = self.state.lock();
-            if !state.is_recalling || state.writebacks != before {
-                return Admission::Later;
-            }
-            state.pages = state.pages.max(own);
-            return Admission::Now;
+            let is_admitted = self.state.lock().admit_into_stuck_recall(own, before);
+            return if is_admitted { Admission::Now } else { Admission::Later };
         };
-        if self.state.lock().pages >= own {
+        if self.state.lock().allows(own) {
             return Admission::Now;
         }
         let others = others.await;
-        let waited = {
-            let mut state = self.state.lock();
-            state.knows_readers |= others == FileUse::None;
-            if !own.conflicts_with(others) || others == FileUse::Reads && state.knows_readers {
-                (state.pages, state.may_have_readers, state.waiting_since) = (own, true, None);
-                return Admission::Now;
-            }
-            state.waiting_since.get_or_insert_with(Instant::now).elapsed()
-        };
+        let decision = self.state.lock().decide(own, others, Instant::now().into_std());
         drop(turn);
-        if waited > wait_max() {
-            return Admission::Never;
+        match decision {
+            Decision::Admit => Admission::Now,
+            Decision::Refuse => Admission::Never,
+            Decision::AskAgainAfter(pause) => {
+                sleep(pause).await;
+                Admission::Later
+            }
         }
-        sleep((waited / 8).min(POLL_INTERVAL_MAX)).await;
-        Admission::Later
     }
 
     /// Makes way for another process. `None` if the holder keeps reading pages, so that only a reader may open the file.
@@ -133,7 +104,7 @@ impl<H: Holder> Lease<H> {
         let before = self.state.lock().writebacks;
         if access != Access::Opening {
             let _turn = self.turn.lock().await;
-            if self.state.lock().pages == FileUse::Writes {
+            if self.state.lock().allows(FileUse::Writes) {
                 self.holder.write_back(false).await;
             }
             if access == Access::HasRead && self.state.lock().writebacks != before {
@@ -157,11 +128,8 @@ impl<H: Holder> Lease<H> {
     }
 
     async fn recall(&self) {
-        {
-            let mut state = self.state.lock();
-            (state.pages, state.is_recalling) = (FileUse::None, true);
-        }
+        self.state.lock().begin_recall();
         self.holder.write_back(true).await;
-        self.state.lock().is_recalling = false;
+        self.state.lock().end_recall();
     }
 }
