@@ -451,7 +451,8 @@ impl<'a> Controller<'a> {
                 }
             }
             TaskEventKind::Failed(failed)
-                if failed.errno == libc::ENOENT as u32 && failed.what.starts_with("exec ") =>
+                if failed.errno == libc::ENOENT as u32
+                    && failed.failure_kind() == pm::wire::FailureKind::Exec =>
             {
                 let message = format!("{name} has no job agent; upgrade that node and restart it");
                 self.lose_agent(node, &TaskOutcome::NotStarted { code: 255, message });

@@ -1,4 +1,10 @@
-//! Aliases for the names that release 0.1 exported. Nothing in this tree uses them.
+//! Aliases for the names that release 0.1 exported, which nothing in this tree uses, and the reading of older daemons'
+//! messages.
+
+/// A daemon of an older release says only in these words that it does not know a service.
+pub fn is_unknown_service(refusal: &str) -> bool {
+    refusal.starts_with("no service ")
+}
 
 pub mod root {
     pub use crate::cli::commands as verb;

@@ -1,4 +1,39 @@
-//! Aliases for the names that earlier releases exported. Nothing in this tree uses them.
+//! Aliases for the names that earlier releases exported, which nothing in this tree uses, and the reading of those
+//! releases' messages.
+
+/// Releases before 0.3 tell the kind of a failure only by its text. Their texts cannot change any more, and nothing
+/// else may match on one.
+pub mod older_peers {
+    use crate::wire::FailureKind;
+    use crate::wire::migration::{MoveFindings, Obstacle};
+
+    pub fn failure_kind(what: &str) -> FailureKind {
+        match what {
+            _ if what.starts_with("exec ") => FailureKind::Exec,
+            _ if what.starts_with("node") => FailureKind::Node,
+            _ => FailureKind::Setup,
+        }
+    }
+
+    pub fn move_findings(reasons: &[String], warnings: &[String]) -> MoveFindings {
+        let is_forbidden = |reason: &String| {
+            reason == "only its owner or root may move it"
+                || reason.contains("(ssi cap)")
+                || reason.contains("is pinned")
+        };
+        let obstacle = if reasons.iter().any(is_forbidden) {
+            Obstacle::Forbidden
+        } else if reasons.iter().any(|reason| reason.ends_with("/goto")) {
+            Obstacle::OpenGoto
+        } else if !reasons.is_empty() && reasons.iter().all(|reason| reason.starts_with("on node")) {
+            Obstacle::Target
+        } else {
+            Obstacle::Other
+        };
+        let dependencies = warnings.iter().filter(|warning| warning.starts_with("it depends on node"));
+        MoveFindings { obstacle: obstacle.into(), dependencies: dependencies.cloned().collect() }
+    }
+}
 
 pub mod root {
     pub use crate::Requester as Asker;

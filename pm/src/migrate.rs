@@ -19,14 +19,14 @@ mod postcopy;
 mod source;
 mod target;
 
+pub use crate::wire::migration::{MoveFindings, Obstacle};
 pub use api::{Client, ClientError, MoveRequest, MoveState, MoveStatus, Phase, SERVICE};
 
 #[doc(hidden)]
 pub use crate::compat::migrate_service::*;
 
-/// Begins the warning that says what a process needs of a node that it has left.
+/// Begins the warning that says what a process needs of a node that it has left. Programs ask
+/// [`MoveStatus::changes`] instead.
 pub const DEPENDENCY: &str = "it depends on node";
-/// Why a user may not move a process.
-pub(crate) const NOT_OWNER: &str = "only its owner or root may move it";
 /// The first argument of `ssi-shadow` when a process that has just left executes it.
 pub const SHADOW_FLAG: &str = "--migrated";

@@ -221,6 +221,18 @@ pub struct StartedTask {
     pub shares_input: bool,
 }
 
+/// What [`TaskFailure::what`] describes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum FailureKind {
+    /// A step before the program is executed, such as `chdir /nowhere`.
+    Setup = 0,
+    /// The execution of the program.
+    Exec = 1,
+    /// The state of a node. The text is a whole sentence, which needs no errno.
+    Node = 2,
+}
+
 /// A process that could not be started, or was lost.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TaskFailure {
@@ -233,9 +245,21 @@ pub struct TaskFailure {
     /// The node on which the task failed.
     #[prost(uint32, tag = "3")]
     pub node: u32,
+    /// Read it by [`TaskFailure::failure_kind`], because releases before 0.3 neither send nor relay it.
+    #[prost(enumeration = "FailureKind", optional, tag = "4")]
+    pub kind: Option<i32>,
 }
 
 impl TaskFailure {
+    pub(crate) fn new(kind: FailureKind, errno: i32, what: impl Into<String>, node: u32) -> TaskFailure {
+        TaskFailure { errno: errno.cast_unsigned(), what: what.into(), node, kind: Some(kind.into()) }
+    }
+
+    /// What has failed.
+    pub fn failure_kind(&self) -> FailureKind {
+        self.kind.map_or_else(|| crate::compat::older_peers::failure_kind(&self.what), |_| self.kind())
+    }
+
     /// The errno; EIO if the number is out of range.
     pub fn reason(&self) -> Errno {
         let errno = i32::try_from(self.errno).ok().filter(|errno| (1..4096).contains(errno));

@@ -1,5 +1,6 @@
 //! Client connections: identifies the client, and passes its messages to the core in batches.
 
+use super::core::home::failed;
 use super::outbox::Outbox;
 use super::runtime::{Error, RuntimeState, machine};
 use super::syscalls::caller::{CallerStatus, credentials};
@@ -14,7 +15,7 @@ use crate::sys::socket::peer_groups;
 use crate::sys::stream::LocalStream;
 use crate::wire::client::{Hello, Request, Spawn, ToDaemon};
 use crate::wire::placeholder::Ancestry;
-use crate::wire::{CgroupLimits, Credentials, InheritedAttributes, SchedulingAttributes, TaskFailure};
+use crate::wire::{CgroupLimits, Credentials, InheritedAttributes, SchedulingAttributes};
 use base::FrameReader;
 use rustix::io::Errno;
 use rustix::process::{Pid, getpriority_process};
@@ -226,8 +227,8 @@ impl ClientConnection {
                 && let Spawn { node, spec: Some(spec) } = &mut **spawn
                 && !self.shared.job_rules.allows(job, base::NodeId(*node))
             {
-                let what = "start a command outside the nodes of its batch job".into();
-                spec.id_conflict = Some(TaskFailure { errno: libc::EPERM as u32, what, node: *node });
+                let what = "start a command outside the nodes of its batch job";
+                spec.id_conflict = Some(failed(Errno::PERM, what, base::NodeId(*node)));
             }
         }
     }

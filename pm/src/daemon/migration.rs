@@ -8,7 +8,7 @@ use super::{Event, Handle, RuntimeState};
 use crate::migrate::api::{
     MigrationCall, MigrationCallKind, MigrationReply, MoveRequest, MoveState, MoveStatus,
 };
-use crate::wire::migration::{MoveKind, MoveStep, StepReply, StepRequest};
+use crate::wire::migration::{MoveFindings, MoveKind, MoveStep, Obstacle, StepReply, StepRequest};
 use base::NodeId;
 use bytes::Bytes;
 use driver::MoveDriver;
@@ -137,8 +137,7 @@ impl RuntimeState {
             // A process that moves itself cannot be stopped inside this write, and must close the file first. So retry in the
             // background.
             self.spawn(async move {
-                let is_still_open =
-                    |done: MoveStatus| done.reasons.iter().any(|reason| reason.ends_with("/goto"));
+                let is_still_open = |done: MoveStatus| done.obstacle() == Some(Obstacle::OpenGoto);
                 for pause in (2..12).map(|exponent| Duration::from_millis(1 << exponent)) {
                     tokio::time::sleep(pause).await;
                     if !service.run(request.clone()).await.is_ok_and(is_still_open) {
@@ -152,22 +151,14 @@ impl RuntimeState {
     }
 }
 
-impl MoveStatus {
-    /// What a system call would report for this outcome.
-    pub fn errno(&self) -> Option<Errno> {
-        let is_forbidden = |reason: &String| {
-            reason == crate::migrate::NOT_OWNER
-                || reason.contains("(ssi cap)")
-                || reason.contains("is pinned")
-        };
-        match self.state() {
-            MoveState::Moved | MoveState::Movable => None,
-            MoveState::Refused if self.reasons.iter().any(is_forbidden) => Some(Errno::PERM),
-            MoveState::Refused => Some(Errno::OPNOTSUPP),
-            MoveState::Lost => Some(Errno::HOSTDOWN),
-            MoveState::Moving => Some(Errno::INPROGRESS),
-        }
-    }
+/// Why a call to a node's migration service has no result. It may have taken effect.
+#[derive(Debug, thiserror::Error)]
+enum CallError {
+    /// The node did not answer, or has declined with these words.
+    #[error("{0}")]
+    Failed(String),
+    #[error("node {0} sent a malformed reply")]
+    Malformed(NodeId),
 }
 
 impl fabric::Service for MigrationService {
@@ -222,9 +213,9 @@ impl MigrationService {
         call: &MigrationCall,
         bulk: Bytes,
         limit: Duration,
-    ) -> Result<MigrationReply, String> {
+    ) -> Result<MigrationReply, CallError> {
         let outcome = self.request(node, call, bulk, limit).await;
-        if outcome.error.is_empty() { Ok(outcome) } else { Err(outcome.error) }
+        if outcome.error.is_empty() { Ok(outcome) } else { Err(CallError::Failed(outcome.error)) }
     }
 
     /// Passes a command's request to the node that it concerns.
@@ -380,6 +371,7 @@ impl MigrationService {
                 .filter(|letter| !letter.is_control())
                 .take(CAUSE_CHARS_MAX)
                 .collect(),
+            findings: Some(MoveFindings::default()),
             began_ms: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
             ..MoveStatus::default()
         };

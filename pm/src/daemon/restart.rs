@@ -1,5 +1,6 @@
 //! Admits a restart from a checkpoint only if no node uses its pid or its thread ids.
 
+use super::core::home::{failed, node_failed};
 use super::runtime::RuntimeState;
 use crate::image::state::survey::THREADS_MAX;
 use crate::wire::TaskFailure;
@@ -18,16 +19,14 @@ impl RuntimeState {
                 && let Some(spec) = spawn.spec.as_mut().filter(|spec| !spec.restored_ids.is_empty())
             {
                 spec.keep_pid = 0;
-                spec.id_conflict = self.id_conflict(spec.restored_ids.clone()).await.map(|(errno, what)| {
-                    TaskFailure { errno: errno.raw_os_error() as u32, what, node: self.node.0 }
-                });
+                spec.id_conflict = self.id_conflict(spec.restored_ids.clone()).await;
             }
         }
     }
 
-    async fn id_conflict(&self, ids: Vec<u32>) -> Option<(Errno, String)> {
+    async fn id_conflict(&self, ids: Vec<u32>) -> Option<TaskFailure> {
         if ids.len() > THREADS_MAX || ids.iter().any(|id| !(2..PID_LIMIT).contains(id)) {
-            return Some((Errno::INVAL, "restore its thread ids".into()));
+            return Some(failed(Errno::INVAL, "restore its thread ids", self.node));
         }
         self.until_known().await;
         let lookups = stream::iter(ids).map(|id| async move { (id, self.where_pid(id).await) });
@@ -36,16 +35,12 @@ impl RuntimeState {
             match lookups.next().await? {
                 (_, Err(Errno::SRCH)) => {}
                 (id, Ok(node)) => {
-                    return Some((
-                        Errno::EXIST,
-                        format!("node {node} has a process or thread with the id {id}"),
-                    ));
+                    let what = format!("node {node} has a process or thread with the id {id}");
+                    return Some(node_failed(Errno::EXIST, what, self.node));
                 }
                 (id, Err(_)) => {
-                    return Some((
-                        Errno::AGAIN,
-                        format!("nodes that do not answer may still run process {id}"),
-                    ));
+                    let what = format!("nodes that do not answer may still run process {id}");
+                    return Some(node_failed(Errno::AGAIN, what, self.node));
                 }
             }
         }

@@ -90,11 +90,13 @@ pub struct DescriptorClassifier {
     /// The connection over which the process requested its own move.
     caller: Option<u32>,
     sharers: Sharers,
+    /// The last classification has refused a descriptor of `/proc/PID/goto`.
+    pub has_open_goto: bool,
 }
 
 impl DescriptorClassifier {
     pub fn new(process: Process, streams: StandardStreams, caller: Option<u32>) -> DescriptorClassifier {
-        DescriptorClassifier { process, streams, caller, sharers: Sharers::default() }
+        DescriptorClassifier { process, streams, caller, sharers: Sharers::default(), has_open_goto: false }
     }
 
     pub fn is_for_checkpoint(&self) -> bool {
@@ -109,6 +111,7 @@ impl DescriptorClassifier {
         image: &mut Image,
         reasons: &mut Vec<String>,
     ) -> Result<(), Error> {
+        self.has_open_goto = false;
         let mut all = Vec::new();
         for number in self.process.list("fd")? {
             match OpenDescriptor::read(self.process, number) {
@@ -164,6 +167,7 @@ impl DescriptorClassifier {
                     Ok(found) => found,
                     Err(what @ Error::Refused(_)) => {
                         reasons.push(format!("descriptor {} is {what}: {}", open.number, shown(&open.path)));
+                        self.has_open_goto |= open.path.ends_with(b"/goto");
                         FileDescription::default()
                     }
                     Err(error) if is_frozen => return Err(error),

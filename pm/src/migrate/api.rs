@@ -1,7 +1,9 @@
 //! The migration service's protocol for commands and other daemons, and a blocking client.
 
 use crate::wire::TaskId;
+use crate::wire::migration::{MoveFindings, Obstacle};
 use crate::wire::ranges::Range;
+use rustix::io::Errno;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -138,6 +140,39 @@ pub struct MoveStatus {
     /// How the process may behave differently on the target.
     #[prost(string, repeated, tag = "17")]
     pub warnings: Vec<String>,
+    /// Read it by [`MoveStatus::obstacle`] and [`MoveStatus::changes`], because releases before 0.3 neither send nor
+    /// relay it.
+    #[prost(message, optional, tag = "18")]
+    pub findings: Option<MoveFindings>,
+}
+
+impl MoveStatus {
+    fn known_findings(&self) -> MoveFindings {
+        let by_text = || crate::compat::older_peers::move_findings(&self.reasons, &self.warnings);
+        self.findings.clone().unwrap_or_else(by_text)
+    }
+
+    /// The kind of reason for a refusal; `None` if the move was not refused.
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        (self.state() == MoveState::Refused).then(|| self.known_findings().obstacle())
+    }
+
+    /// The warnings, without those that say only what the process needs of other nodes.
+    pub fn changes(&self) -> Vec<String> {
+        let dependencies = self.known_findings().dependencies;
+        self.warnings.iter().filter(|warning| !dependencies.contains(warning)).cloned().collect()
+    }
+
+    /// What a system call would report for this outcome.
+    pub fn errno(&self) -> Option<Errno> {
+        match self.state() {
+            MoveState::Moved | MoveState::Movable => None,
+            MoveState::Refused if self.obstacle() == Some(Obstacle::Forbidden) => Some(Errno::PERM),
+            MoveState::Refused => Some(Errno::OPNOTSUPP),
+            MoveState::Lost => Some(Errno::HOSTDOWN),
+            MoveState::Moving => Some(Errno::INPROGRESS),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
@@ -201,7 +236,7 @@ impl MigrationCall {
 }
 
 impl MigrationReply {
-    pub fn failed(errno: rustix::io::Errno, error: impl Into<String>) -> MigrationReply {
+    pub fn failed(errno: Errno, error: impl Into<String>) -> MigrationReply {
         MigrationReply {
             error: error.into(),
             errno: errno.raw_os_error().cast_unsigned(),
@@ -297,5 +332,27 @@ impl Client {
                 Err(ClientError::Declined { errno: errno.cast_signed(), text: error })
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_of_a_refusal_counts_only_if_an_older_release_has_sent_it() {
+        let refused = |reason: &str, obstacle: Option<Obstacle>| MoveStatus {
+            state: MoveState::Refused.into(),
+            reasons: vec![reason.into()],
+            warnings: vec!["it depends on node 1 for its children".into(), "its clocks stop".into()],
+            findings: obstacle.map(|kind| MoveFindings { obstacle: kind.into(), dependencies: Vec::new() }),
+            ..MoveStatus::default()
+        };
+        let named_file = refused("descriptor 3 is a device: /dev/is pinned", Some(Obstacle::Other));
+        assert_eq!((named_file.errno(), named_file.changes().len()), (Some(Errno::OPNOTSUPP), 2));
+        assert_eq!(refused("no", Some(Obstacle::Forbidden)).errno(), Some(Errno::PERM));
+        let old = refused("it is pinned (onnode --pin)", None);
+        assert_eq!((old.errno(), old.changes()), (Some(Errno::PERM), vec!["its clocks stop".into()]));
+        assert_eq!(refused("on node 2: it is drained", None).obstacle(), Some(Obstacle::Target));
     }
 }

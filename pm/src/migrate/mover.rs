@@ -4,7 +4,7 @@ use super::source::SourceMover;
 use super::target::TargetMover;
 use crate::image::Error;
 use crate::image::files::FileResolver;
-use crate::wire::migration::{MoveStep, StepReply, StepRequest};
+use crate::wire::migration::{MoveStep, Obstacle, StepReply, StepRequest};
 use base::{FrameReader, encode_frame};
 use prost::Message;
 use std::io::{Read, Write};
@@ -39,8 +39,8 @@ fn serve_steps(
     let (mut frames, mut buffer) = (FrameReader::default(), vec![0; 64 << 10]);
     loop {
         let is_last = matches!(order.step(), MoveStep::Abort | MoveStep::Finish | MoveStep::Resume);
-        let reply = step(order)
-            .unwrap_or_else(|error| StepReply { reasons: error.reasons(), ..StepReply::default() });
+        let reply =
+            step(order).unwrap_or_else(|error| StepReply::refusal_for(Obstacle::Other, error.reasons()));
         let reply = if reply.encoded_len() <= REPLY_BYTES_MAX {
             reply
         } else {

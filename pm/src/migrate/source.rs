@@ -19,7 +19,8 @@ use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMIN
 use crate::sys::{native, ptrace};
 use crate::wire::loans::StreamRole;
 use crate::wire::migration::{
-    DeviceMap, MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest,
+    DeviceMap, MoveFindings, MoveKind, MovePlan, MoveStep, Obstacle, ProcessRequirements, StepReply,
+    StepRequest,
 };
 use crate::wire::modes::TerminalModes;
 use crate::wire::placeholder::Ancestry;
@@ -149,7 +150,8 @@ impl SourceMover {
     fn offer(&mut self, requester: Option<u32>) -> Result<StepReply, Error> {
         let credentials = self.process.credentials()?;
         if requester.is_some_and(|uid| credentials.uids.iter().any(|own| *own != uid)) {
-            return Err(Error::refused(super::NOT_OWNER));
+            let reason = "only its owner or root may move it".into();
+            return Ok(StepReply::refusal_for(Obstacle::Forbidden, vec![reason]));
         }
         let id = |ids: &[u32]| ids.get(1).copied().unwrap_or(u32::MAX);
         let user = Credentials {
@@ -181,7 +183,14 @@ impl SourceMover {
         let pidfd = self.spec.as_ref().and_then(|_| self.process.pidfd_warning(self.plan.source));
         let changes =
             [self.clock_warning(&survey.image), limit_warning(&survey.image), self.terminal_warning(), pidfd];
-        let warnings = changes.into_iter().flatten().chain(self.dependencies(&survey.image)).collect();
+        let dependencies = self.dependencies(&survey.image);
+        let warnings = changes
+            .into_iter()
+            .flatten()
+            .chain(dependencies.clone())
+            .chain(self.lost_directories())
+            .collect();
+        let findings = Some(MoveFindings { obstacle: survey.obstacle.into(), dependencies });
         let (required, mapped) = survey.files();
         let offer = ProcessRequirements {
             name: survey.name(),
@@ -219,6 +228,7 @@ impl SourceMover {
         Ok(StepReply {
             reasons,
             warnings,
+            findings,
             plan,
             offer: Some(offer),
             spec: Some(spec),
@@ -255,15 +265,15 @@ impl SourceMover {
             needs.entry(task.home).or_default().push("its children".into());
         }
         needs.remove(&self.plan.target);
-        let lost = directories
-            .lost
-            .iter()
-            .map(|(path, _)| format!("its {path:?} was lost with its node; it will see the target's"));
         needs
             .iter()
             .map(|(node, what)| format!("{DEPENDENCY} {node} for {}", what.join(", and for ")))
-            .chain(lost)
             .collect()
+    }
+
+    fn lost_directories(&self) -> impl Iterator<Item = String> {
+        let lost = self.files.lender.iter().flat_map(|lender| &lender.directories.lost);
+        lost.map(|(path, _)| format!("its {path:?} was lost with its node; it will see the target's"))
     }
 
     fn clock_warning(&self, image: &Image) -> Option<String> {

@@ -57,14 +57,19 @@ impl Stage {
     }
 }
 
-/// Waits until a task with these NUL-terminated arguments may run, or returns why there is no root. Not for `ssi-init` itself.
-pub(crate) fn wait(argv: &[u8]) -> Result<(), String> {
+/// The reason of [`Stage::NoRoot`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct NoRoot(String);
+
+/// Waits until a task with these NUL-terminated arguments may run. Not for `ssi-init` itself.
+pub(crate) fn wait(argv: &[u8]) -> Result<(), NoRoot> {
     let is_mount = argv.split(|byte| *byte == 0).next() == Some(MOUNT_PROGRAM.as_bytes());
     let mut waited = Duration::ZERO;
     while waited < MOUNTS_TIMEOUT {
         match Stage::read(PENDING.as_ref()) {
             Stage::Root => {}
-            Stage::NoRoot(reason) => return Err(reason),
+            Stage::NoRoot(reason) => return Err(NoRoot(reason)),
             Stage::Mounts if !is_mount => waited += POLL_INTERVAL,
             Stage::Mounts | Stage::Ready => return Ok(()),
         }

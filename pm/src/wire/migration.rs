@@ -212,6 +212,31 @@ pub struct StepRequest {
     pub mover: u32,
 }
 
+/// The kind of reason for which a move was refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum Obstacle {
+    /// None of the following, or none at all.
+    Other = 0,
+    /// The requester does not own the process, or it is pinned or lacks the right to migrate.
+    Forbidden = 1,
+    /// The process has a `/proc/PID/goto` open, as one that asks for its own move does for a moment.
+    OpenGoto = 2,
+    /// All reasons lie with the target, so another node may take the process.
+    Target = 3,
+}
+
+/// What a program needs to know about a move's reasons and warnings, which are text for the user.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct MoveFindings {
+    /// An [`Obstacle`].
+    #[prost(enumeration = "Obstacle", tag = "1")]
+    pub obstacle: i32,
+    /// The warnings that say only what the process needs of other nodes.
+    #[prost(string, repeated, tag = "2")]
+    pub dependencies: Vec<String>,
+}
+
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StepReply {
     #[prost(uint64, tag = "1")]
@@ -271,6 +296,9 @@ pub struct StepReply {
     /// In the reply to `Offer`: the pid of the target's mover; 0 from release 0.2, which has no loans.
     #[prost(uint32, tag = "30")]
     pub mover: u32,
+    /// In the reply to `Begin`, and in a refusal. Releases before 0.3 send none.
+    #[prost(message, optional, tag = "31")]
+    pub findings: Option<MoveFindings>,
 }
 
 impl StepRequest {
@@ -281,7 +309,17 @@ impl StepRequest {
 
 impl StepReply {
     pub fn refusal(reason: impl Into<String>) -> StepReply {
-        StepReply { reasons: vec![reason.into()], ..StepReply::default() }
+        StepReply::refusal_for(Obstacle::Other, vec![reason.into()])
+    }
+
+    pub fn refusal_for(obstacle: Obstacle, reasons: Vec<String>) -> StepReply {
+        let findings = Some(MoveFindings { obstacle: obstacle.into(), dependencies: Vec::new() });
+        StepReply { reasons, findings, ..StepReply::default() }
+    }
+
+    pub fn take_findings(&mut self) -> MoveFindings {
+        let by_text = || crate::compat::older_peers::move_findings(&self.reasons, &self.warnings);
+        self.findings.take().unwrap_or_else(by_text)
     }
 }
 

@@ -10,8 +10,8 @@ use crate::wire::client::{
 use crate::wire::peer::{RequestBody, SpawnBatch, SpawnBatchEntry, TaskCommand, TaskOp};
 use crate::wire::placeholder::OrphanReason;
 use crate::wire::{
-    CHANNEL, Chunk, Credentials, SIGNALS, SPEC_BYTES_MAX, STDIN, Signal, StreamOffset, TERMINAL, TaskFailure,
-    TaskId, TaskSpec,
+    CHANNEL, Chunk, Credentials, FailureKind, SIGNALS, SPEC_BYTES_MAX, STDIN, Signal, StreamOffset, TERMINAL,
+    TaskFailure, TaskId, TaskSpec,
 };
 use base::NodeId;
 use base::limits::TASKS_PER_CLIENT_MAX;
@@ -27,7 +27,12 @@ pub(in crate::daemon) const GRACE: Duration = Duration::from_millis(GRACE_MS);
 type SpawnsByNode = BTreeMap<NodeId, Vec<SpawnBatchEntry>>;
 
 pub(in crate::daemon) fn failed(errno: Errno, what: impl Into<String>, node: NodeId) -> TaskFailure {
-    TaskFailure { errno: errno.raw_os_error() as u32, what: what.into(), node: node.0 }
+    TaskFailure::new(FailureKind::Setup, errno.raw_os_error(), what, node.0)
+}
+
+/// `what` is a sentence about the node.
+pub(in crate::daemon) fn node_failed(errno: Errno, what: String, node: NodeId) -> TaskFailure {
+    TaskFailure::new(FailureKind::Node, errno.raw_os_error(), what, node.0)
 }
 
 impl ProcessControl {
@@ -167,7 +172,7 @@ impl ProcessControl {
         }
         let mut spec = spec
             .filter(|spec| !spec.program.is_empty() || spec.argv.first().is_some_and(|name| !name.is_empty()))
-            .ok_or_else(|| failed(Errno::NOENT, "exec ''", here))?;
+            .ok_or_else(|| TaskFailure::new(FailureKind::Exec, libc::ENOENT, "exec ''", here.0))?;
         spec.credentials = Some(session.credentials.clone());
         if spec.encoded_len() > SPEC_BYTES_MAX {
             let what = format!("arguments and environment exceed {SPEC_BYTES_MAX} bytes");
@@ -375,6 +380,6 @@ impl ProcessControl {
         let node = task.node;
         self.send_to_runner(id, TaskOp::Forget(OrphanReason::default()));
         let what = format!("node {node} did not start it within {} s", SPAWN_TIMEOUT.as_secs());
-        self.lose(id, failed(Errno::TIMEDOUT, what, node));
+        self.lose(id, node_failed(Errno::TIMEDOUT, what, node));
     }
 }

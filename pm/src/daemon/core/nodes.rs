@@ -137,7 +137,7 @@ impl Nodes {
                 format!("node {node}: no such node; the cluster has {}", self.describe_members()),
             ),
         };
-        Some(TaskFailure { errno: errno.raw_os_error() as u32, what, node: node.0 })
+        Some(super::home::node_failed(errno, what, node))
     }
 
     /// Lists the members for a message: "node 1", "nodes 1-3", "nodes 1-3, 5".

@@ -1,7 +1,7 @@
 //! The runner part: the tasks of any home that run on this node. `ssi-init` holds their authoritative state; this part keeps
 //! enough to resend it to a home, and to know which remote pids are here.
 
-use super::home::failed;
+use super::home::node_failed;
 use super::ordered_channel::TrafficClass;
 use super::streams::OutputRelay;
 use crate::daemon::limits::{CHANNEL_QUEUE_BYTES_MAX, HOSTED_MAX};
@@ -49,7 +49,7 @@ impl ProcessControl {
             }
             if self.hosted.len() >= HOSTED_MAX && !self.hosted.contains_key(&task) {
                 let what = format!("node {} runs {HOSTED_MAX} tasks already", self.config.node);
-                self.report(task, RunnerEvent::Failed(failed(Errno::AGAIN, what, self.config.node)));
+                self.report(task, RunnerEvent::Failed(node_failed(Errno::AGAIN, what, self.config.node)));
                 continue;
             }
             self.hosted.entry(task).or_default();
@@ -88,7 +88,7 @@ impl ProcessControl {
     fn resume_hosted(&mut self, task: TaskId, resume: &ResumeTask) {
         let Some(hosted) = self.hosted.get_mut(&task) else {
             let what = format!("node {} does not know the task any more", self.config.node);
-            return self.report(task, RunnerEvent::Failed(failed(Errno::SRCH, what, self.config.node)));
+            return self.report(task, RunnerEvent::Failed(node_failed(Errno::SRCH, what, self.config.node)));
         };
         hosted.outputs.values_mut().for_each(OutputRelay::resume);
         for stream in OUTPUTS {

@@ -1,6 +1,6 @@
 //! Handles, on a task's home node, the events from the node that runs the task (its runner), and the loss of that node.
 
-use super::home::{GRACE, failed};
+use super::home::{GRACE, node_failed};
 use super::session::HomeTask;
 use crate::daemon::{Effect, ProcessControl, TimerKind, UnclaimedTask};
 use crate::wire::client::{Event as ClientEvent, ResumeTask};
@@ -193,7 +193,7 @@ impl ProcessControl {
         let lost: Vec<TaskId> = self.tasks_on(node).collect();
         for id in lost {
             let refusal = self.routes.nodes.refusal(node);
-            let what = || failed(Errno::HOSTUNREACH, format!("node {node} was restarted"), node);
+            let what = || node_failed(Errno::HOSTUNREACH, format!("node {node} was restarted"), node);
             self.lose(id, refusal.unwrap_or_else(what));
         }
         self.lose_found(|_, runner| runner == node);

@@ -4,16 +4,15 @@
 //! driver repeats `Activate` until the target reports whether the copy runs, and the next daemon continues if this one dies.
 
 use super::pages::ProcessMemory;
-use super::{MigrationService, MoveProgress};
+use super::{CallError, MigrationService, MoveProgress};
 use crate::batch_job::JobMark;
 use crate::cgroup::{self, limits_in};
 use crate::daemon::UNKNOWN;
-use crate::migrate::DEPENDENCY;
 use crate::migrate::api::{MigrationCall, MigrationCallKind, MoveRequest, MoveState, MoveStatus, Phase};
 use crate::pid_space::clock;
 use crate::rights::MovePolicy;
 use crate::sys::kernel_file::{read_status, read_text};
-use crate::wire::migration::{MoveKind, MovePlan, MoveStep, StepReply, StepRequest};
+use crate::wire::migration::{MoveKind, MovePlan, MoveStep, Obstacle, StepReply, StepRequest};
 use crate::wire::ranges;
 use crate::wire::ranges::Range;
 use base::NodeId;
@@ -39,8 +38,32 @@ const COMPARE_WITHIN: Duration = Duration::from_secs(600);
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_millis(50);
 
-/// The reasons why a move is refused or has failed.
-type FailureReasons = Vec<String>;
+/// Why a move is refused or has failed. It has no reasons if the move has succeeded.
+#[derive(Default)]
+struct MoveFailure {
+    obstacle: Obstacle,
+    reasons: Vec<String>,
+}
+
+impl MoveFailure {
+    fn other(reasons: Vec<String>) -> MoveFailure {
+        MoveFailure { obstacle: Obstacle::Other, reasons }
+    }
+
+    /// The source's obstacle counts if it has one, because no other target would help then.
+    fn add(&mut self, of_target: MoveFailure) {
+        if self.reasons.is_empty() {
+            self.obstacle = of_target.obstacle;
+        }
+        self.reasons.extend(of_target.reasons);
+    }
+}
+
+impl From<CallError> for MoveFailure {
+    fn from(error: CallError) -> MoveFailure {
+        MoveFailure { obstacle: Obstacle::Target, reasons: vec![error.to_string()] }
+    }
+}
 
 pub struct MoveDriver {
     service: Arc<MigrationService>,
@@ -68,12 +91,12 @@ impl MoveDriver {
         let outcome = match self.prepare().await {
             Ok(()) if self.request.check => {
                 self.abort().await;
-                (MoveState::Movable, Vec::new())
+                (MoveState::Movable, MoveFailure::default())
             }
             Ok(()) => self.complete().await,
-            Err(reasons) => {
+            Err(failure) => {
                 self.abort().await;
-                (MoveState::Refused, reasons)
+                (MoveState::Refused, failure)
             }
         };
         self.conclude(outcome, began);
@@ -85,17 +108,18 @@ impl MoveDriver {
         let began = Instant::now();
         if !is_committed {
             self.abort().await;
-            return self
-                .conclude((MoveState::Refused, vec!["ssid was restarted during the move".into()]), began);
+            let failure = MoveFailure::other(vec!["ssid was restarted during the move".into()]);
+            return self.conclude((MoveState::Refused, failure), began);
         }
         let outcome = self.complete().await;
         self.conclude(outcome, began);
     }
 
-    fn conclude(&self, (state, reasons): (MoveState, FailureReasons), began: Instant) {
+    fn conclude(&self, (state, failure): (MoveState, MoveFailure), began: Instant) {
         self.progress.state.send_modify(|done| {
             done.set_state(state);
-            (done.reasons, done.elapsed_us) = (reasons, began.elapsed().as_micros() as u64);
+            done.findings.get_or_insert_default().set_obstacle(failure.obstacle);
+            (done.reasons, done.elapsed_us) = (failure.reasons, began.elapsed().as_micros() as u64);
         });
         self.service.record(&self.progress.state.borrow(), self.request.check);
     }
@@ -119,69 +143,71 @@ impl MoveDriver {
         }
     }
 
-    async fn at_source(&self, order: StepRequest) -> Result<StepReply, FailureReasons> {
+    async fn at_source(&self, order: StepRequest) -> Result<StepReply, MoveFailure> {
         let reply = self.service.shared.step(&order).await;
-        if reply.reasons.is_empty() { Ok(reply) } else { Err(reply.reasons) }
+        if reply.reasons.is_empty() { Ok(reply) } else { Err(MoveFailure::other(reply.reasons)) }
     }
 
     /// Sends a step to the target node. An error means that its outcome is unknown.
-    async fn request_target(&self, order: &StepRequest, limit: Duration) -> Result<StepReply, String> {
+    async fn request_target(&self, order: &StepRequest, limit: Duration) -> Result<StepReply, CallError> {
         let call = MigrationCall {
             order: order.encode_to_vec(),
             ..MigrationCall::of(MigrationCallKind::Step, self.id)
         };
         let outcome = self.service.call(self.target(), &call, Bytes::new(), limit).await?;
-        StepReply::decode(&outcome.reply[..])
-            .map_err(|_| format!("node {} sent a malformed reply", self.target()))
+        StepReply::decode(&outcome.reply[..]).map_err(|_| CallError::Malformed(self.target()))
     }
 
-    async fn at_target(&self, order: StepRequest) -> Result<StepReply, FailureReasons> {
+    async fn at_target(&self, order: StepRequest) -> Result<StepReply, MoveFailure> {
         let compares = order
             .offer
             .iter()
             .flat_map(|offer| offer.required.iter().chain(&offer.mapped))
             .any(|file| !file.digest.is_empty());
         let limit = if compares { COMPARE_WITHIN } else { STEP_WITHIN };
-        let reply = self.request_target(&order, limit).await.map_err(|reason| vec![reason])?;
+        let reply = self.request_target(&order, limit).await?;
         if reply.reasons.is_empty() { Ok(reply) } else { Err(self.of_target(reply.reasons)) }
     }
 
-    fn of_target(&self, reasons: FailureReasons) -> FailureReasons {
-        reasons.iter().map(|reason| format!("on node {}: {reason}", self.target())).collect()
+    fn of_target(&self, reasons: Vec<String>) -> MoveFailure {
+        let reasons = reasons.iter().map(|reason| format!("on node {}: {reason}", self.target())).collect();
+        MoveFailure { obstacle: Obstacle::Target, reasons }
     }
 
     /// Runs the move's steps up to and including the commit point.
-    async fn prepare(&mut self) -> Result<(), FailureReasons> {
+    async fn prepare(&mut self) -> Result<(), MoveFailure> {
         let MoveRequest { requester, caller, .. } = self.request;
         let begin = StepRequest { plan: Some(self.plan), requester, caller, ..self.order(MoveStep::Begin) };
         let mut found = self.service.shared.step(&begin).await;
-        let (Some(plan), Some(offer)) = (found.plan, &found.offer) else { return Err(found.reasons) };
+        let findings = found.take_findings();
+        let mut failure =
+            MoveFailure { obstacle: findings.obstacle(), reasons: std::mem::take(&mut found.reasons) };
+        let (Some(plan), Some(offer)) = (found.plan, &found.offer) else { return Err(failure) };
         self.plan = plan;
         let memory_bytes = offer.memory_bytes;
         self.progress.state.send_modify(|state| {
             (state.name, state.memory_bytes) = (offer.name.clone(), memory_bytes);
             state.warnings.clone_from(&found.warnings);
+            state.findings = Some(findings);
             state.uid = plan.task.map_or(0, |task| task.uid);
         });
-        let mut reasons = std::mem::take(&mut found.reasons);
-        if plan.target == 0 || !reasons.is_empty() && !self.request.check {
-            return if reasons.is_empty() { Ok(()) } else { Err(reasons) };
+        if plan.target == 0 || !failure.reasons.is_empty() && !self.request.check {
+            return if failure.reasons.is_empty() { Ok(()) } else { Err(failure) };
         }
-        let memory = ProcessMemory::open(&self.service.shared, plan.pid).await;
-        let memory = Arc::new(memory.map_err(|error| vec![format!("cannot open its memory: {error}")])?);
+        let unreadable = |error| MoveFailure::other(vec![format!("cannot open its memory: {error}")]);
+        let memory = Arc::new(ProcessMemory::open(&self.service.shared, plan.pid).await.map_err(unreadable)?);
         let shares_input = found.spec.as_ref().is_some_and(|spec| spec.shares_input);
         let offered = self.offer(found, &memory).await;
         if shares_input && offered.as_ref().is_ok_and(|reply| !reply.can_share_input) {
-            reasons.extend(
-                self.of_target(vec!["an older release would take the input of other processes".into()]),
-            );
+            failure
+                .add(self.of_target(vec!["an older release would take the input of other processes".into()]));
         }
-        reasons.extend(offered.as_ref().err().into_iter().flatten().cloned());
-        let (Ok(mut accepted), true) = (offered, reasons.is_empty()) else { return Err(reasons) };
+        let offered = offered.map_err(|refusal| failure.add(refusal));
+        let (Ok(mut accepted), true) = (offered, failure.reasons.is_empty()) else { return Err(failure) };
         if accepted.mover == 0 {
             accepted.warnings.push("an older release cannot show it the files that it leaves behind".into());
         }
-        let mut warnings = self.of_target(accepted.warnings);
+        let mut warnings = self.of_target(accepted.warnings).reasons;
         if plan.hop() != MoveKind::First {
             let others =
                 self.service.shared.pidfd_nodes(plan.pid).into_iter().filter(|node| *node != self.target());
@@ -193,12 +219,12 @@ impl MoveDriver {
         self.progress.state.send_modify(|state| state.warnings.extend(warnings));
         if self.request.levelled {
             // An automatic move treats warnings as a refusal, because no user would read them.
-            let mut changes = Vec::new();
-            self.progress.state.send_modify(|state| {
-                changes.extend(state.warnings.extract_if(.., |warning| !warning.starts_with(DEPENDENCY)));
-            });
+            let changes = self.progress.state.borrow().changes();
             if !changes.is_empty() {
-                return Err(changes);
+                self.progress
+                    .state
+                    .send_modify(|state| state.warnings.retain(|kept| !changes.contains(kept)));
+                return Err(MoveFailure::other(changes));
             }
         }
         if self.request.check {
@@ -217,14 +243,14 @@ impl MoveDriver {
         self.at_source(StepRequest { plan: Some(self.plan), ..self.order(MoveStep::Commit) }).await.map(drop)
     }
 
-    async fn offer(&mut self, found: StepReply, memory: &ProcessMemory) -> Result<StepReply, FailureReasons> {
+    async fn offer(&mut self, found: StepReply, memory: &ProcessMemory) -> Result<StepReply, MoveFailure> {
         self.enter(Phase::Offer).await;
         if self.plan.hop() != MoveKind::First && !self.plan.orphan {
             // The home must have settled the previous move, or it could apply the two in the wrong order.
             let until = Instant::now() + STEP_WITHIN;
             while self.runner().await != Some(self.plan.source) {
                 if Instant::now() > until {
-                    return Err(vec!["its home node does not answer".into()]);
+                    return Err(MoveFailure::other(vec!["its home node does not answer".into()]));
                 }
                 tokio::time::sleep(RETRY / 10).await;
             }
@@ -252,10 +278,10 @@ impl MoveDriver {
         if !accepted.wants_digests {
             return Ok(accepted);
         }
-        let mut found = self.service.shared.step(&self.order(MoveStep::Digest)).await;
+        let found = self.service.shared.step(&self.order(MoveStep::Digest)).await;
         match found.offer.is_some() {
             true => self.at_target(order(found)).await,
-            false => Err(std::mem::take(&mut found.reasons)),
+            false => Err(MoveFailure::other(found.reasons)),
         }
     }
 
@@ -270,7 +296,7 @@ impl MoveDriver {
     }
 
     /// Returns the pages of the last round that could not be read.
-    async fn precopy(&self, memory: &Arc<ProcessMemory>) -> Result<Vec<Range>, FailureReasons> {
+    async fn precopy(&self, memory: &Arc<ProcessMemory>) -> Result<Vec<Range>, MoveFailure> {
         self.enter(Phase::Precopy).await;
         let (mut unsent, mut previous) = (Vec::new(), u64::MAX);
         for _ in 0..ROUNDS_MAX {
@@ -292,7 +318,7 @@ impl MoveDriver {
         missing: Vec<Vec<u8>>,
         mover: u32,
         unsent: Vec<Range>,
-    ) -> Result<(), FailureReasons> {
+    ) -> Result<(), MoveFailure> {
         self.enter(Phase::Freeze).await;
         self.frozen_at = Some(Instant::now());
         let mut frozen = self
@@ -313,7 +339,7 @@ impl MoveDriver {
         .await?;
         self.enter(Phase::Copy).await;
         if let Some(first) = self.send_all(memory, frozen).await?.1.first() {
-            return Err(vec![format!("cannot read its memory near {:#x}", first.start)]);
+            return Err(MoveFailure::other(vec![format!("cannot read its memory near {:#x}", first.start)]));
         }
         self.enter(Phase::Restore).await;
         clocks.iter_mut().for_each(|clocks| clock::advance(clocks, read_at.elapsed()));
@@ -325,7 +351,7 @@ impl MoveDriver {
         &self,
         memory: &Arc<ProcessMemory>,
         mut reply: StepReply,
-    ) -> Result<(u64, Vec<Range>), FailureReasons> {
+    ) -> Result<(u64, Vec<Range>), MoveFailure> {
         let (mut bytes, mut unsent) = (0, Vec::new());
         loop {
             bytes += ranges::bytes(&reply.pages);
@@ -349,7 +375,7 @@ impl MoveDriver {
         &self,
         memory: Arc<ProcessMemory>,
         pages: Vec<Range>,
-    ) -> Result<Option<Range>, FailureReasons> {
+    ) -> Result<Option<Range>, MoveFailure> {
         let span = Range { start: pages[0].start, end: pages[pages.len() - 1].end };
         let read =
             tokio::task::spawn_blocking(move || memory.read(&pages).map(|content| (pages, content))).await;
@@ -359,10 +385,7 @@ impl MoveDriver {
             content.len() as u64,
             MigrationCall { pages, ..MigrationCall::of(MigrationCallKind::Pages, self.id) },
         );
-        self.service
-            .call(self.target(), &call, content.into(), STEP_WITHIN)
-            .await
-            .map_err(|reason| vec![reason])?;
+        self.service.call(self.target(), &call, content.into(), STEP_WITHIN).await?;
         self.progress.state.send_if_modified(|state| {
             state.sent_bytes += length;
             false
@@ -397,12 +420,15 @@ impl MoveDriver {
     }
 
     /// Runs the move's steps after the commit point.
-    async fn complete(&self) -> (MoveState, FailureReasons) {
+    async fn complete(&self) -> (MoveState, MoveFailure) {
         self.enter(Phase::Activate).await;
         let hop = self.plan.hop();
-        let went_down = vec![format!("node {} went down", self.target())];
+        let went_down = MoveFailure {
+            obstacle: Obstacle::Target,
+            reasons: vec![format!("node {} went down", self.target())],
+        };
         let (lost, mut reasons) = match self.activate().await {
-            Some(reply) if reply.activated => (false, self.of_target(reply.reasons)),
+            Some(reply) if reply.activated => (false, self.of_target(reply.reasons).reasons),
             // The target went down. A copy that returns home runs only after `Finish`; any other may already have run, so the process is lost.
             None if hop != MoveKind::Home => (true, Vec::new()),
             answer => {
@@ -429,10 +455,10 @@ impl MoveDriver {
             let warning = format!("signal {}, which it got during the move, may be lost", signal.number);
             self.progress.state.send_modify(|state| state.warnings.push(warning));
         }
-        (if reasons.is_empty() { MoveState::Moved } else { MoveState::Lost }, reasons)
+        (if reasons.is_empty() { MoveState::Moved } else { MoveState::Lost }, MoveFailure::other(reasons))
     }
 
-    async fn resume_at_home(&self) -> FailureReasons {
+    async fn resume_at_home(&self) -> Vec<String> {
         if self.plan.hop() != MoveKind::Home {
             return Vec::new();
         }

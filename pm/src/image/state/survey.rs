@@ -9,6 +9,7 @@ use crate::image::{Error, ErrorContext, arch, memory};
 use crate::pid_space::clock;
 use crate::rights::{MovePolicy, Right, Rights};
 use crate::sys::{inject, signal};
+use crate::wire::migration::Obstacle;
 use crate::wire::process_image::{DescriptionKind, FileId, Image, MachineFeatures};
 use base::status::StatusFile;
 use rustix::fs::Access;
@@ -27,6 +28,7 @@ pub struct ProcessSurvey {
     pub status: StatusFile,
     pub threads: Vec<u32>,
     pub reasons: Vec<String>,
+    pub obstacle: Obstacle,
 }
 
 /// Inspects a process without stopping it. `missing` are mapped files that the target lacks.
@@ -48,9 +50,7 @@ pub fn survey(
         ..Image::default()
     };
     let mut reasons = Vec::new();
-    if !classifier.is_for_checkpoint() {
-        check_placement(process, &image, &mut reasons)?;
-    }
+    let is_forbidden = !classifier.is_for_checkpoint() && check_placement(process, &image, &mut reasons)?;
     check_process(process, &status, is_frozen, &mut reasons)?;
     check_threads(process, &threads, &image, &mut reasons)?;
     // Locate the working directory first, because finding a renamed directory corrects the paths of the files in it.
@@ -84,7 +84,12 @@ pub fn survey(
     if let (None, Some(lender), Some(inode)) = (&image.program, &files.lender, inode) {
         image.program = lender.by_path(&process.link("exe")?, inode, Access::READ_OK);
     }
-    Ok(ProcessSurvey { image, areas, status, threads, reasons })
+    let obstacle = match (is_forbidden, classifier.has_open_goto) {
+        (true, _) => Obstacle::Forbidden,
+        (false, true) => Obstacle::OpenGoto,
+        (false, false) => Obstacle::Other,
+    };
+    Ok(ProcessSurvey { image, areas, status, threads, reasons, obstacle })
 }
 
 fn is_pmix_client(process: Process, areas: &[MemoryArea]) -> bool {
@@ -110,22 +115,30 @@ fn check_loans(image: &Image, reasons: &mut Vec<String>) {
     }
 }
 
-fn check_placement(process: Process, image: &Image, reasons: &mut Vec<String>) -> Result<(), Error> {
-    let mut refuse_if = |is_so: bool, reason: &str| reasons.extend(is_so.then(|| reason.to_owned()));
+/// True if the process is pinned or lacks the right to migrate.
+fn check_placement(process: Process, image: &Image, reasons: &mut Vec<String>) -> Result<bool, Error> {
+    let mut refuse_if = |is_so: bool, reason: &str| {
+        reasons.extend(is_so.then(|| reason.to_owned()));
+        is_so
+    };
     let locks =
         image.limits.iter().find(|limit| limit.resource == libc::RLIMIT_LOCKS).cloned().unwrap_or_default();
-    refuse_if(
+    let mut is_forbidden = refuse_if(
         !Rights::from_limit(locks.hard).include(Right::Migrate),
         "it lacks the right to migrate (ssi cap)",
     );
-    refuse_if(MovePolicy::from_limit(locks.soft) == MovePolicy::Pinned, "it is pinned (migrate --unpin)");
+    is_forbidden |=
+        refuse_if(MovePolicy::from_limit(locks.soft) == MovePolicy::Pinned, "it is pinned (migrate --unpin)");
     let is_mark = |limit: &crate::wire::ResourceLimit| {
         limit.resource == libc::RLIMIT_RTTIME && crate::rights::SERVICE_MARKS.contains(&limit.hard)
     };
     refuse_if(image.limits.iter().any(is_mark), "it belongs to a service (ssi service move)");
     let is_pin = |variable: &[u8]| variable.starts_with(b"SSI_PINNED=");
-    refuse_if(process.read("environ")?.split(|byte| *byte == 0).any(is_pin), "it is pinned (onnode --pin)");
-    Ok(())
+    is_forbidden |= refuse_if(
+        process.read("environ")?.split(|byte| *byte == 0).any(is_pin),
+        "it is pinned (onnode --pin)",
+    );
+    Ok(is_forbidden)
 }
 
 fn check_process(

@@ -22,6 +22,17 @@ use std::os::unix::net::UnixStream;
 /// Movers at the same time on one node.
 const MOVERS_MAX: usize = 32;
 
+/// Why a step did not reach its mover.
+#[derive(Debug, thiserror::Error)]
+enum MoverError {
+    #[error("{MOVERS_MAX} moves are under way already")]
+    TooMany,
+    #[error("cannot start a mover: {0}")]
+    NotStarted(#[from] std::io::Error),
+    #[error("its mover has died")]
+    Died,
+}
+
 /// The connection to one mover process.
 #[derive(Debug)]
 struct MoverConnection {
@@ -127,23 +138,22 @@ impl Server {
             StepDisposition::Start(order) => self.start_mover(*order),
             StepDisposition::Forward(order) => {
                 let mover = self.moves.movers.get_mut(&id);
-                mover
-                    .map(|mover| mover.connection.send(&*order))
-                    .ok_or_else(|| "its mover has died".to_owned())
+                mover.map(|mover| mover.connection.send(&*order)).ok_or(MoverError::Died)
             }
         };
         match (sent, self.moves.movers.get_mut(&id)) {
             (Ok(()), Some(mover)) => mover.waiting.push_back((step, request)),
             (sent, _) => {
-                self.take_reply(id, step, request, StepReply::refusal(sent.err().unwrap_or_default()));
+                let error = sent.err().unwrap_or(MoverError::Died);
+                self.take_reply(id, step, request, StepReply::refusal(error.to_string()));
                 self.mover_gone(id);
             }
         }
     }
 
-    fn start_mover(&mut self, first: StepRequest) -> Result<(), String> {
+    fn start_mover(&mut self, first: StepRequest) -> Result<(), MoverError> {
         if self.moves.movers.len() >= MOVERS_MAX {
-            return Err(format!("{MOVERS_MAX} moves are under way already"));
+            return Err(MoverError::TooMany);
         }
         let (id, mount) = (first.id, self.config.fs_mount.clone());
         let start = || {
@@ -159,7 +169,7 @@ impl Server {
                 MoverConnection { connection, registration, waiting: VecDeque::new() },
             ))
         };
-        let (pid, mover) = start().map_err(|error| format!("cannot start a mover: {error}"))?;
+        let (pid, mover) = start()?;
         self.hide(pid);
         self.sources.insert(mover.registration.key(), EventSource::Mover(id));
         self.moves.movers.insert(id, mover);
@@ -193,7 +203,7 @@ impl Server {
             self.sources.remove(&mover.registration.key());
             let _ = self.poller.watch(&mut mover.registration, &mover.connection, Readiness::default());
             for (step, request) in mover.waiting {
-                self.take_reply(id, step, request, StepReply::refusal("its mover has died"));
+                self.take_reply(id, step, request, StepReply::refusal(MoverError::Died.to_string()));
             }
         }
         if self.moves.departures.get(&id).is_some_and(|departure| !departure.is_committed()) {

@@ -7,7 +7,7 @@ use crate::init::server::{EventSource, Server};
 use crate::sys::memory;
 use crate::sys::wait::{self, CONTINUED, WaitResult};
 use crate::wire::init::InitReport;
-use crate::wire::{StartedTask, TaskFailure, TaskId, TaskSpec, WIDE_FROM};
+use crate::wire::{FailureKind, StartedTask, TaskFailure, TaskId, TaskSpec, WIDE_FROM};
 use std::time::Instant;
 
 /// Most tasks on one node, including exited ones that are not yet forgotten.
@@ -36,8 +36,8 @@ impl Server {
                 self.share_terminal(id, spec.as_ref());
             }
             Err(LaunchError { errno, what }) => {
-                let node = self.config.node.0;
-                self.report(id, InitReport::Failed(TaskFailure { errno: errno as u32, what, node }));
+                let failure = TaskFailure::new(FailureKind::Setup, errno, what, self.config.node.0);
+                self.report(id, InitReport::Failed(failure));
             }
         }
     }

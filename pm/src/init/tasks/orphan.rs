@@ -13,16 +13,21 @@ use crate::init::process::Stat;
 use crate::init::server::Server;
 use crate::wire::init::InitReport;
 use crate::wire::placeholder::OrphanReason;
-use crate::wire::{Signal, StartedTask, TaskFailure, TaskId};
+use crate::wire::{FailureKind, Signal, StartedTask, TaskFailure, TaskId};
 
 impl Server {
     /// Handles a task that has lost its client; the daemon still expects its exit status.
     pub(in crate::init) fn orphan(&mut self, id: TaskId, reason: OrphanReason) {
         let Some(task) = self.tasks.get_mut(&id) else {
-            let what = "the task is not known any more".into();
+            let what = "the task is not known any more";
             return self.report(
                 id,
-                InitReport::Failed(TaskFailure { errno: libc::ESRCH as u32, what, node: self.config.node.0 }),
+                InitReport::Failed(TaskFailure::new(
+                    FailureKind::Setup,
+                    libc::ESRCH,
+                    what,
+                    self.config.node.0,
+                )),
             );
         };
         task.orphan = true;

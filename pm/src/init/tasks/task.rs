@@ -13,7 +13,7 @@ use crate::init::streams::endpoint::StreamEndpoint;
 use crate::pid_space::launch::{LaunchStep, REPORT_BYTES};
 use crate::sys::wait::WaitResult;
 use crate::wire::init::{InitReport, TaskState};
-use crate::wire::{StartedTask, StatusChange, StreamOffset, TaskFailure, TaskSpec};
+use crate::wire::{FailureKind, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskSpec};
 use rustix::io::Errno;
 use std::os::fd::OwnedFd;
 use std::time::Instant;
@@ -156,7 +156,9 @@ impl Task {
                 (LaunchStep::Exec, 0) => LaunchOutcome::Runs,
                 (step, errno) => {
                     let what = launch::describe(step, errno, &launching.spec);
-                    LaunchOutcome::Failed(TaskFailure { errno: errno as u32, what, node: self.started.node })
+                    let kind =
+                        if matches!(step, LaunchStep::Exec) { FailureKind::Exec } else { FailureKind::Setup };
+                    LaunchOutcome::Failed(TaskFailure::new(kind, errno, what, self.started.node))
                 }
             },
             Err(Errno::AGAIN | Errno::INTR) => LaunchOutcome::Unknown,

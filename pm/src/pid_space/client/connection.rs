@@ -3,7 +3,7 @@
 use super::Error;
 use crate::sys::socket::enlarge_send_buffer;
 use crate::wire::client::{ToClient, ToDaemon};
-use base::{FrameReader, Rope, ServiceHello, push_frame};
+use base::{FrameError, FrameReader, Rope, ServiceHello, push_frame};
 use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
@@ -29,12 +29,27 @@ pub(crate) struct Connection {
     frames: FrameReader,
 }
 
+/// Why a connection cannot be used any more.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LinkError {
+    #[error("it closed the connection")]
+    Closed,
+    #[error("its first message is too long")]
+    LongFirstMessage,
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Protocol(#[from] super::session::Violation),
+    #[error(transparent)]
+    System(#[from] std::io::Error),
+}
+
 /// The result of a read.
 pub(crate) enum ReadResult {
     /// The messages that were read, perhaps none.
     Messages(Vec<ToClient>),
     /// The daemon closed the connection: its last messages, and the reason.
-    Closed(Vec<ToClient>, String),
+    Closed(Vec<ToClient>, LinkError),
 }
 
 /// Why a connection attempt failed.
@@ -75,19 +90,19 @@ impl Connection {
     ///
     /// # Errors
     /// Why the connection is unusable.
-    pub(crate) fn peek(&self) -> Result<Option<ToClient>, String> {
+    pub(crate) fn peek(&self) -> Result<Option<ToClient>, LinkError> {
         let mut seen = vec![0; PEEK_BYTES];
         let length = match recv(&self.stream, &mut seen[..], RecvFlags::PEEK) {
-            Ok((_, 0)) => return Err("it closed the connection".to_owned()),
+            Ok((_, 0)) => return Err(LinkError::Closed),
             Ok((_, length)) => length,
             Err(Errno::AGAIN | Errno::INTR) => return Ok(None),
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(LinkError::System(error.into())),
         };
         let mut frames = FrameReader::default();
         frames.push(&seen[..length]);
-        let first = frames.next().map_err(|error| error.to_string())?;
+        let first = frames.next()?;
         match first {
-            None if length == PEEK_BYTES => Err("its first message is too long".to_owned()),
+            None if length == PEEK_BYTES => Err(LinkError::LongFirstMessage),
             first => Ok(first),
         }
     }
@@ -139,7 +154,7 @@ impl Connection {
             let read = self.frames.fill(|buffer| rustix::io::read(&self.stream, spare_capacity(buffer)));
             let is_all = !self.frames.is_full();
             match read {
-                Ok(0) => return ReadResult::Closed(messages, "it closed the connection".to_owned()),
+                Ok(0) => return ReadResult::Closed(messages, LinkError::Closed),
                 Ok(_) => {
                     if let Err(why) = self.decode(&mut messages) {
                         return ReadResult::Closed(messages, why);
@@ -150,14 +165,14 @@ impl Connection {
                 }
                 Err(Errno::AGAIN) => break,
                 Err(Errno::INTR) => {}
-                Err(error) => return ReadResult::Closed(messages, error.to_string()),
+                Err(error) => return ReadResult::Closed(messages, LinkError::System(error.into())),
             }
         }
         ReadResult::Messages(messages)
     }
 
-    fn decode(&mut self, messages: &mut Vec<ToClient>) -> Result<(), String> {
-        while let Some(message) = self.frames.next().map_err(|error| error.to_string())? {
+    fn decode(&mut self, messages: &mut Vec<ToClient>) -> Result<(), LinkError> {
+        while let Some(message) = self.frames.next()? {
             messages.push(message);
         }
         Ok(())

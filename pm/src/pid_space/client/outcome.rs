@@ -1,7 +1,7 @@
 //! How a task ended, and how the command that ran it ends the same way.
 
 use crate::sys::signal::die_of;
-use crate::wire::{StatusChange, TaskFailure};
+use crate::wire::{FailureKind, StatusChange, TaskFailure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The outcome of a task.
@@ -44,7 +44,7 @@ impl TaskOutcome {
 
     /// The outcome of a task that could not be started on `node`.
     pub fn not_started(failed: &TaskFailure, node: &str) -> TaskOutcome {
-        let exec = failed.what.starts_with("exec ");
+        let exec = failed.failure_kind() == FailureKind::Exec;
         let code = match failed.errno as i32 {
             libc::ENOENT if exec => 127,
             _ if exec => 126,
@@ -144,7 +144,7 @@ pub fn signal_text(signal: u8) -> &'static str {
 /// Formats a failure for the user, such as `node2: exec foo: No such file or directory`.
 fn failure_text(failed: &TaskFailure, node: &str) -> String {
     // Messages such as "node3 is DOWN" or "node 9: no such node" need no prefix or errno text.
-    if failed.errno == 0 || failed.what.starts_with("node") {
+    if failed.errno == 0 || failed.failure_kind() == FailureKind::Node {
         return failed.what.clone();
     }
     let error = std::io::Error::from_raw_os_error(failed.errno as i32).to_string();
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn failures_have_the_codes_of_a_shell() {
-        let failed = |errno, what: &str| TaskFailure { errno, what: what.to_owned(), node: 2 };
+        let failed = |errno, what: &str| TaskFailure { errno, what: what.to_owned(), node: 2, kind: None };
         let missing = TaskOutcome::not_started(&failed(2, "exec foo"), "node2");
         assert_eq!(missing.message(), Some("node2: exec foo: No such file or directory"));
         assert_eq!(missing.code(), 127);
@@ -186,6 +186,14 @@ mod tests {
             TaskOutcome::lost(&failed(0, "node 2 (node2) is DOWN"), "node2").message(),
             Some("node2 is DOWN")
         );
+    }
+
+    #[test]
+    fn the_kind_of_a_failure_counts_and_not_its_words() {
+        let outcome = |kind, what| TaskOutcome::not_started(&TaskFailure::new(kind, 2, what, 2), "node2");
+        assert_eq!(outcome(FailureKind::Exec, "run foo").code(), 127);
+        assert_eq!(outcome(FailureKind::Setup, "exec foo").code(), 255);
+        assert_eq!(outcome(FailureKind::Node, "it is DOWN").message(), Some("it is DOWN"));
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl OutputOffsets {
 
 /// A message of `ssid` that contradicts the session's state.
 #[derive(Debug, thiserror::Error)]
-enum Violation {
+pub(crate) enum Violation {
     #[error("an event of an unknown kind for task {index}")]
     UnknownEvent { index: u32 },
     #[error("bytes {:?} of stream {stream} of task {index} are missing", .gap.0)]
@@ -237,7 +237,8 @@ impl Session {
         self.handle(message).map_err(|violation| violation.to_string())
     }
 
-    fn handle(&mut self, message: ToClient) -> Result<Vec<TaskEvent>, Violation> {
+    /// As [`Session::receive`], with a typed error.
+    pub(super) fn handle(&mut self, message: ToClient) -> Result<Vec<TaskEvent>, Violation> {
         let index = message.index;
         // Messages about a forgotten task may still be in flight; ignore them.
         let Some(task) = self.tasks.get_mut(&index) else { return Ok(Vec::new()) };

@@ -1,6 +1,6 @@
 //! Drives a `Session`: its connection, poll(2), and reconnection.
 
-use super::connection::{ConnectError, Connection, ReadResult};
+use super::connection::{ConnectError, Connection, LinkError, ReadResult};
 use super::{Error, PollEntry, Session, TaskEvent};
 use crate::wire::client::{Event, GRACE_MS, ToClient, ToDaemon};
 use crate::wire::{TaskSpec, WindowSize};
@@ -222,7 +222,7 @@ impl TaskClient {
                     wanted.set(PollFlags::OUT, connection.flush().is_ok() && connection.has_outgoing());
                     let mut fds = [PollFd::from_borrowed_fd(connection.as_fd(), wanted)];
                     if poll(&mut fds, None).is_ok() && fds[0].revents() != PollFlags::OUT {
-                        self.lost(String::new());
+                        self.lost(LinkError::Closed);
                     }
                     Ok(())
                 }
@@ -267,7 +267,7 @@ impl TaskClient {
         if let LinkState::Up { connection, .. } = &self.link
             && connection.is_hung_up()
         {
-            self.lost("it closed the connection".to_owned());
+            self.lost(LinkError::Closed);
         }
         match (message, &mut self.link) {
             (Some(message), LinkState::Up { connection, .. }) => connection.send(&message),
@@ -330,12 +330,12 @@ impl TaskClient {
         }
     }
 
-    fn handle_messages(&mut self, messages: Vec<ToClient>) -> (Vec<TaskEvent>, Option<String>) {
+    fn handle_messages(&mut self, messages: Vec<ToClient>) -> (Vec<TaskEvent>, Option<LinkError>) {
         let mut all = Vec::new();
         for message in messages {
-            match self.session.receive(message) {
+            match self.session.handle(message) {
                 Ok(events) => all.extend(events),
-                Err(why) => return (all, Some(why)),
+                Err(why) => return (all, Some(why.into())),
             }
         }
         (all, None)
@@ -345,7 +345,7 @@ impl TaskClient {
         if let LinkState::Up { connection, .. } = &mut self.link
             && let Err(error) = connection.flush()
         {
-            self.lost(error.to_string());
+            self.lost(error.into());
         }
     }
 
@@ -356,7 +356,7 @@ impl TaskClient {
         }
     }
 
-    fn lost(&mut self, why: String) {
+    fn lost(&mut self, why: LinkError) {
         let now = Instant::now();
         // A connection that breaks at once neither restarts the grace period nor is retried without delay.
         let (grace_end, next_attempt) = match &self.link {
@@ -366,7 +366,7 @@ impl TaskClient {
             LinkState::Up { .. } => (now + grace(), now),
             LinkState::Down { grace_end, next_attempt, .. } => (*grace_end, *next_attempt),
         };
-        self.link = LinkState::Down { grace_end, next_attempt, why };
+        self.link = LinkState::Down { grace_end, next_attempt, why: why.to_string() };
     }
 
     /// One attempt to connect.

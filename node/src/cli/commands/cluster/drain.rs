@@ -133,9 +133,9 @@ fn evacuate(sockets: &SocketPaths, pid: u32, targets: &mut [TargetNode]) -> Resu
             target.cost = target.cost.saturating_add(target.step);
             return Ok(target.node);
         }
+        let would_another_help = done.obstacle() == Some(pm::migrate::Obstacle::Target);
         reasons = done.reasons;
-        // Try another node only if the obstacle was on the target.
-        if !reasons.iter().all(|reason| reason.starts_with("on node")) {
+        if !would_another_help {
             break;
         }
     }

@@ -124,9 +124,12 @@ fn ask(sockets: &SocketPaths, request: PairRequest) -> Result<PairReport, Error>
     if report.refusal.is_empty() { Ok(report) } else { Err(refusal(report.refusal).into()) }
 }
 
-/// Daemons before 0.3.0 do not know the service, and say so only in these words.
 fn refusal(reason: String) -> ClusterError {
-    if reason.starts_with("no service ") { ClusterError::NoPathTests } else { ClusterError::Refused(reason) }
+    if crate::compat::is_unknown_service(&reason) {
+        ClusterError::NoPathTests
+    } else {
+        ClusterError::Refused(reason)
+    }
 }
 
 /// All ordered pairs of `count` nodes, as the rounds of a tournament: no node is in two pairs of one round.

@@ -7,7 +7,7 @@ use crate::units::format_bytes;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::Args;
-use pm::migrate::{Client, ClientError, DEPENDENCY, MoveRequest, MoveState, MoveStatus};
+use pm::migrate::{Client, ClientError, MoveRequest, MoveState, MoveStatus};
 use pm::rights::MovePolicy;
 use std::io::IsTerminal;
 use std::path::Path;
@@ -87,11 +87,8 @@ impl Migrate {
             ..MoveRequest::default()
         };
         let done = run_move(&sockets, request)?;
-        let is_shown = |warning: &&String| check || !warning.starts_with(DEPENDENCY);
-        warn(&MoveStatus {
-            warnings: done.warnings.iter().filter(is_shown).cloned().collect(),
-            ..done.clone()
-        });
+        let warnings = if check { done.warnings.clone() } else { done.changes() };
+        warn(&MoveStatus { warnings, ..done.clone() });
         match done.state() {
             _ if self.json => drop(print_json(&as_json(&done))?),
             MoveState::Movable => say!("process {pid} can move")?,
@@ -219,7 +216,7 @@ fn reason(known: &MoveStatus) -> String {
     [&known.cause]
         .into_iter()
         .chain(&known.reasons)
-        .chain(known.warnings.iter().filter(|warning| !warning.starts_with(DEPENDENCY)))
+        .chain(&known.changes())
         .cloned()
         .collect::<Vec<_>>()
         .join("; ")
