@@ -2,6 +2,7 @@
 
 use super::core::home::{failed, node_failed};
 use super::runtime::RuntimeState;
+use super::syscalls::forward::Backoff;
 use crate::image::state::survey::THREADS_MAX;
 use crate::wire::TaskFailure;
 use crate::wire::client::{Request, ToDaemon};
@@ -19,7 +20,17 @@ impl RuntimeState {
                 && let Some(spec) = spawn.spec.as_mut().filter(|spec| !spec.restored_ids.is_empty())
             {
                 spec.keep_pid = 0;
-                spec.id_conflict = self.id_conflict(spec.restored_ids.clone()).await;
+                // After a process has ended, its origin may still hold the pid for a moment, with a proxy or to reserve
+                // its group. So a conflict is waited out, unless the task has a supervisor, which tries other nodes.
+                let mut backoff = Backoff::begin();
+                loop {
+                    spec.id_conflict = self.id_conflict(spec.restored_ids.clone()).await;
+                    let is_taken =
+                        spec.id_conflict.as_ref().is_some_and(|found| found.reason() == Errno::EXIST);
+                    if !is_taken || !spec.channel_env.is_empty() || !backoff.pause().await {
+                        break;
+                    }
+                }
             }
         }
     }

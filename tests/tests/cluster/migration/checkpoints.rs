@@ -49,6 +49,24 @@ fn a_process_is_restarted_with_all_its_state_and_can_move_on() {
     super::assert_ran_once(&cluster, "/ssi/log");
 }
 
+/// The origin holds the pid for a moment after the process has ended on another node.
+#[test]
+#[ignore = "long"]
+fn a_process_can_be_restarted_again_as_soon_as_it_has_ended() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let (shell, pid) = start_shell(&cluster, "", "true");
+    cluster.ok(1, &format!("ssi checkpoint {pid} /ssi/image --kill"));
+    drop(shell);
+    let restarts =
+        "for node in $(yes '2 1' | head -n 30); do echo : | ssi restart /ssi/image --node $node; done";
+    for _ in 0..5 {
+        assert_eq!(cluster.ok(1, &format!("cd /; {restarts} 2>&1 | uniq -c | xargs")), "60 status 0");
+    }
+}
+
 #[test]
 fn the_objects_of_an_event_loop_are_saved_and_left_as_they_were() {
     let Some(dir) = compile_source("event_loop", &[]) else { return };
