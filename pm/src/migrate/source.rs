@@ -13,7 +13,7 @@ use crate::image::process::{Process, credentials_in, shown};
 use crate::image::state::survey::ProcessSurvey;
 use crate::image::state::{capture, survey};
 use crate::image::tracee::Tracee;
-use crate::image::{Error, ErrorContext, SHADOW, hooks, memory, refuse_if_any, word};
+use crate::image::{Error, ErrorContext, SHADOW, hooks, memory, refuse_if_any, wait_for, word};
 use crate::pid_space::clock;
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{native, ptrace};
@@ -32,11 +32,14 @@ use rustix::fs::{FileType, OFlags, fstat};
 use rustix::termios::{LocalModes, isatty, tcgetattr, tcgetwinsize};
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 /// Ranges in one reply.
 const RANGES_MAX: usize = 16_384;
 /// The largest encoded image; it must fit into one frame with a page list and some output.
 const IMAGE_BYTES_MAX: usize = 2 << 20;
+/// The longest wait for a new shadow to take over the terminal.
+const RAW_MODE_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub struct SourceMover {
@@ -285,11 +288,16 @@ impl SourceMover {
             .then(|| "its CPU clocks cannot continue with this kernel's vDSO".into())
     }
 
-    /// The shadow takes the modes that it finds for the ones to restore.
-    fn terminal_warning(&self) -> Option<String> {
+    /// Whether the terminal on standard input edits lines; `None` unless the process is at home and in its foreground.
+    fn edits_lines(&self) -> Option<bool> {
         let is_in_front = self.spec.is_none() && self.ancestry().ok()?.foreground;
         let modes = tcgetattr(is_in_front.then(|| self.process.descriptor(0))?.ok()?).ok()?;
-        (!modes.local_modes.contains(LocalModes::ICANON))
+        Some(modes.local_modes.contains(LocalModes::ICANON))
+    }
+
+    /// The shadow takes the modes that it finds for the ones to restore.
+    fn terminal_warning(&self) -> Option<String> {
+        (!self.edits_lines()?)
             .then(|| "its terminal is in raw mode, and may stay so when it ends; run `stty sane` then".into())
     }
 
@@ -472,6 +480,10 @@ impl SourceMover {
                 tracee.kill();
                 return Err(error);
             }
+        }
+        // Until the shadow has made the terminal raw, both it and the task's terminal would echo what is typed.
+        if self.offered.as_ref().is_some_and(TaskSpec::has_keys) {
+            wait_for(RAW_MODE_WITHIN, || (self.edits_lines() != Some(true)).then_some(()));
         }
         Ok(StepReply { late, ..StepReply::default() })
     }

@@ -124,6 +124,27 @@ fn a_program_with_too_many_call_sites_or_a_rival_named_migrate_is_refused() {
 }
 
 #[test]
+fn a_line_that_is_typed_right_after_a_move_is_echoed_once() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let typist = r#"import os, pty
+pid, terminal = pty.fork()
+if pid == 0:
+    os.execvp("sh", ["sh", "-c", "echo; read line; echo got it"])
+os.read(terminal, 9)
+assert os.spawnlp(os.P_WAIT, "migrate", "migrate", str(pid), "2") == 0
+os.write(terminal, b"typed\n")
+shown = b""
+while b"got it" not in shown:
+    shown += os.read(terminal, 99)
+print(*shown.decode().split())"#;
+    let shown = cluster.ok(1, &format!("cd /; /usr/bin/python3 {}", file(&cluster, "typist.py", typist)));
+    assert_eq!(shown, "typed got it");
+}
+
+#[test]
 fn a_move_warns_of_pidfds_a_limit_of_cpu_time_and_a_raw_terminal() {
     if !can_move() {
         return;
