@@ -204,6 +204,7 @@ impl Server {
         if let Some(signal) = key {
             self.pressed(id, signal);
         }
+        self.watch_shared_input(id);
         self.count_carried(id);
     }
 

@@ -126,6 +126,8 @@ pub(super) struct Server {
     pub(super) gathering: DeferredTasks,
     /// Tasks that have left input in their pipe for a while, and are checked less often.
     pub(super) slow_readers: DeferredTasks,
+    /// Tasks with unread input that other processes may read too.
+    pub(super) shared_readers: DeferredTasks,
     pub(super) wide: WideWindowTasks,
     /// Tasks that could not take all signals of their shadows.
     pub(super) undelivered: BTreeSet<TaskId>,
@@ -189,6 +191,7 @@ impl Server {
             closing: DeferredTasks::default(),
             gathering: DeferredTasks::default(),
             slow_readers: DeferredTasks::default(),
+            shared_readers: DeferredTasks::default(),
             wide: WideWindowTasks::default(),
             undelivered: BTreeSet::new(),
             limits,
@@ -218,7 +221,8 @@ impl Server {
             let due = self.maintenance_due + self.maintenance_slack();
             let due = self.heartbeats.due().map_or(due, |beat| beat.min(due));
             let due = self.leased_for().map_or(due, |left| due.min(now + left.min(LEASE_CHECK_INTERVAL)));
-            let due = self.closing.due_by(self.gathering.due_by(self.slow_readers.due_by(due)));
+            let deferred = [&self.closing, &self.gathering, &self.slow_readers, &self.shared_readers];
+            let due = deferred.into_iter().fold(due, |due, tasks| tasks.due_by(due));
             let due = if self.unreaped || self.can_send_output() { now } else { due };
             let events = self
                 .poller

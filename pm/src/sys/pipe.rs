@@ -6,6 +6,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
 use rustix::pipe::{fcntl_getpipe_size, fcntl_setpipe_size};
+use std::time::Duration;
 
 /// The default pipe capacity, pipe(7). A transfer of this size indicates a bulk stream.
 pub(crate) const USUAL_BYTES: usize = 64 << 10;
@@ -16,6 +17,9 @@ pub(crate) const PEEK_BYTES: usize = 4 << 10;
 /// The most unacknowledged input that a client sends while it only peeks at a shared source. A runner that receives
 /// more knows that the client has begun to read ahead.
 pub(crate) const SHARED_BYTES: usize = 64 << 10;
+
+/// How often the writer of shared input looks how much of a batch has been read.
+pub(crate) const READ_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Shrinks the pipe to one chunk, so that it becomes writable only when fully read. False on failure.
 pub(crate) fn narrow(end: impl AsFd) -> bool {

@@ -20,6 +20,31 @@ fn input_of_many_windows_arrives_whole() {
     }
 }
 
+/// The client is killed as soon as the line has left the pipe, both with and without a writer that is still there.
+#[test]
+fn input_that_was_read_is_consumed_while_the_command_runs() {
+    let cluster = cluster!(2);
+    let killer = r#"import fcntl, os, subprocess, sys, termios, time
+for has_writer in True, False:
+    reader, writer = os.pipe()
+    os.write(writer, b"1\n2\n")
+    has_writer or os.close(writer)
+    client = subprocess.Popen(sys.argv[1:] + ["sh", "-c", "read line; exec sleep 600"], stdin=reader)
+    while fcntl.ioctl(reader, termios.FIONREAD, bytes(4))[0] == 4:
+        time.sleep(0.01)
+    client.kill()
+    client.wait()
+    print(os.read(reader, 9).decode(), end="")"#;
+    let killer = crate::launch::file(&cluster, "killer.py", killer);
+    for client in ["onnode 2", "ssi checkpoint --every 1h --node 2"] {
+        assert_eq!(
+            cluster.ok(1, &format!("cd /ssi; /usr/bin/python3 {killer} {client}")),
+            "2\n2",
+            "{client}"
+        );
+    }
+}
+
 #[test]
 fn a_pipeline_over_three_nodes_is_one_pipeline() {
     let cluster = cluster!(3);
@@ -107,16 +132,17 @@ fn a_command_consumes_only_the_input_that_it_reads() {
     }
 }
 
-/// Both workers have read the first task before either ends.
+/// Both workers have been sent the first task before either reads it.
 #[test]
 fn two_readers_of_the_same_bytes_are_an_error() {
     let cluster = cluster!(2);
-    let worker = "read task; touch $0; until [ -e a ] && [ -e b ]; do sleep 0.05; done";
+    let worker = "until read -t 0; do sleep 0.05; done; touch $0; until [ -e a ] && [ -e b ]; do sleep 0.05; done; \
+                  read task";
     cluster.ok(1, "seq 100 > /ssi/tasks");
     for command in REMOTE {
         for given in ["seq 100 |", "exec < /ssi/tasks;"] {
             let workers =
-                format!("for w in a b; do {{ {command} sh -c '{worker}' $w; echo $?; }} <&0 & done; wait");
+                format!("for w in a b; do {{ {command} bash -c '{worker}' $w; echo $?; }} <&0 & done; wait");
             let ran = cluster.sh(1, &format!("cd /ssi; rm -f a b; {given} {{ {workers}; }} | sort | xargs"));
             assert_eq!(ran.out, "0 1\n", "{command}, {given}: {ran:?}");
             assert!(ran.err.contains("another process has read the same bytes"), "{command}: {ran:?}");

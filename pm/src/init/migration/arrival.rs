@@ -289,6 +289,7 @@ impl Server {
         self.share_terminal(task_id, Some(&spec));
         self.pending_output.insert(task_id);
         self.report_task(task_id);
+        self.watch_shared_input(task_id);
         Some(())
     }
 

@@ -55,6 +55,8 @@ pub struct StreamEndpoint {
     is_shared_input: bool,
     /// The offset up to which the task is known to have read.
     drained: u64,
+    /// The last offset within a batch of shared input that was acknowledged as read.
+    partly_read: u64,
     /// Output bytes since the last input. A short response is latency-sensitive; bulk is not.
     output_since_input: usize,
     /// The descriptor is not polled for a moment: to coalesce short writes, or until the task has read more input.
@@ -99,6 +101,7 @@ impl StreamEndpoint {
             ack_on_read: false,
             is_shared_input: false,
             drained: 0,
+            partly_read: 0,
             output_since_input: 0,
             gathers: false,
             checks: 0,
@@ -152,7 +155,26 @@ impl StreamEndpoint {
     /// The input offset to acknowledge: the bytes accepted, or with `ack_on_read` the bytes read.
     pub fn accepted(&self) -> Option<StreamOffset> {
         let mark = self.input.as_ref()?.mark();
-        Some(if self.ack_on_read { StreamOffset { offset: self.drained, ..mark } } else { mark })
+        Some(if self.ack_on_read { StreamOffset { offset: self.known_read(), ..mark } } else { mark })
+    }
+
+    fn known_read(&self) -> u64 {
+        self.drained.max(self.partly_read)
+    }
+
+    /// True if the task may be reading shared input of which its client has not heard.
+    pub fn has_unread_shared_input(&self) -> bool {
+        let is_unread = |input: &InputStream| input.written() > self.known_read() && !input.is_broken();
+        self.is_shared_input && self.input.as_ref().is_some_and(is_unread)
+    }
+
+    /// The offset to acknowledge, if the task has read further into a batch of shared input. No event reports that.
+    pub fn take_partial_ack(&mut self) -> Option<StreamOffset> {
+        let input = self.input.as_ref().filter(|_| self.has_unread_shared_input() && !self.paused)?;
+        // `on_writable` acknowledges a whole batch, because the next one must not arrive before `drained` has advanced.
+        let is_partial = |taken: &u64| *taken < input.received() || self.fd.is_none();
+        self.partly_read = self.taken().filter(|taken| *taken > self.known_read() && is_partial(taken))?;
+        self.accepted()
     }
 
     /// The input offset to acknowledge, if an acknowledgement is due.

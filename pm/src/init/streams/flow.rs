@@ -4,6 +4,7 @@ use super::endpoint::StreamEndpoint;
 use super::stream::OutputStream;
 use crate::init::poller::{PollKey, Readiness};
 use crate::init::server::{DaemonRole, Server};
+use crate::sys::pipe::READ_CHECK_INTERVAL;
 use crate::wire::TaskId;
 use crate::wire::init::{FromInit, InitReport};
 use base::limits::shrinkable;
@@ -75,7 +76,25 @@ impl Server {
         if let Some(mark) = event {
             self.report(id, InitReport::Accepted(mark));
         }
+        self.watch_shared_input(id);
         self.count_carried(id);
+    }
+
+    /// Has the task's progress in its shared input checked, as long as some of that is unread.
+    pub(in crate::init) fn watch_shared_input(&mut self, id: TaskId) {
+        let task = self.tasks.get(&id);
+        if task.is_some_and(|task| task.endpoints.iter().any(StreamEndpoint::has_unread_shared_input)) {
+            self.shared_readers.add(id, READ_CHECK_INTERVAL);
+        }
+    }
+
+    /// A client that is killed cannot consume the input that its task has read, so it must hear of that early.
+    fn check_shared_input(&mut self, id: TaskId) {
+        let Some(task) = self.tasks.get_mut(&id) else { return };
+        if let Some(mark) = task.endpoints.iter_mut().find_map(StreamEndpoint::take_partial_ack) {
+            self.report(id, InitReport::Accepted(mark));
+        }
+        self.watch_shared_input(id);
     }
 
     /// Accounts for a task's traffic. If it becomes wide, its `Started` report, which new daemons also resend, tells the client.
@@ -94,6 +113,7 @@ impl Server {
     /// Resumes the deferred streams whose deadline has passed.
     pub(in crate::init) fn resume_streams(&mut self, now: Instant) {
         self.pending_output.append(&mut self.closing.take_due(now));
+        self.shared_readers.take_due(now).into_iter().for_each(|id| self.check_shared_input(id));
         for id in self.gathering.take_due(now).into_iter().chain(self.slow_readers.take_due(now)) {
             let endpoints = self.tasks.get_mut(&id).into_iter().flat_map(|task| &mut task.endpoints);
             endpoints.for_each(|endpoint| endpoint.stop_gathering(&self.poller));

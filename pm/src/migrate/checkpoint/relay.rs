@@ -2,10 +2,10 @@
 
 use super::input::ALWAYS_REPORTED_BYTES;
 use crate::image::descriptors::StreamIdentity;
-use crate::sys::pipe::{narrow, widen};
+use crate::sys::pipe::{READ_CHECK_INTERVAL, narrow, widen};
 use crate::wire::STDIN;
 use parking_lot::Mutex;
-use rustix::event::{PollFd, PollFlags, poll};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::OFlags;
 use rustix::io::{Errno, ioctl_fionbio, ioctl_fionread};
 use std::fs::File;
@@ -128,12 +128,27 @@ fn copy_input(
         while !rest.is_empty() {
             rest = &rest[transfer(pipe, PollFlags::OUT, count, || rustix::io::write(pipe, rest))?..];
             if is_watched {
-                rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(pipe, PollFlags::OUT)], None))?;
+                let written = *count.lock();
+                await_reader(pipe, written, &mut consumed)?;
             }
         }
         if is_watched {
             widen(pipe);
             let position = *count.lock();
+            consumed(position);
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the narrow pipe is empty. Meanwhile it reports how far the process has read, because a supervisor that is
+/// killed cannot consume that afterwards.
+fn await_reader(pipe: &OwnedFd, written: u64, consumed: &mut impl FnMut(u64)) -> io::Result<()> {
+    let (interval, mut reported) = (Timespec::try_from(READ_CHECK_INTERVAL).ok(), None);
+    let wait = || poll(&mut [PollFd::new(pipe, PollFlags::OUT)], interval.as_ref());
+    while rustix::io::retry_on_intr(wait)? == 0 {
+        let position = written.saturating_sub(ioctl_fionread(pipe)?);
+        if reported.replace(position) != Some(position) {
             consumed(position);
         }
     }

@@ -188,9 +188,10 @@ impl InputSource {
     /// Sends task `index` the available input if the descriptor is in `ready`, and end of file when due. Returns the bytes sent.
     pub fn feed(&mut self, ready: &[i32], tasks: &mut TaskClient, index: u32) -> Bytes {
         let room = tasks.input_room(index, self.stream);
-        if [FlowWindow::NARROW.bytes, FlowWindow::WIDE.bytes].contains(&room) {
-            self.read += self.ahead() as u64;
-            self.consume(self.ahead());
+        if let Some(unread) = tasks.unacknowledged_input(index, self.stream) {
+            let taken = self.ahead().saturating_sub(unread);
+            self.read += taken as u64;
+            self.consume(taken);
         }
         self.gathers.take_if(|until| *until <= Instant::now());
         let is_ready = self.state == InputState::Open && ready.contains(&self.fd.as_raw_fd());

@@ -11,9 +11,10 @@
 //! exit is reported after all its output, although the two travel on different channels and one may stall.
 
 use super::{Error, TaskEvent, TaskEventKind};
+use crate::sys::pipe::SHARED_BYTES;
 use crate::wire::client::{Event, Hello, Request, ResumeTask, Spawn, ToClient, ToDaemon};
 use crate::wire::{
-    Chunk, FlowWindow, REFUSED, StartedTask, StatusChange, StreamOffset, TaskSpec, WindowSize,
+    Chunk, FlowWindow, REFUSED, STDIN, StartedTask, StatusChange, StreamOffset, TaskSpec, WindowSize,
 };
 use base::NodeId;
 use base::limits::TASKS_PER_CLIENT_MAX;
@@ -44,6 +45,8 @@ struct SessionTask {
     shadow: bool,
     /// The task's streams may use the large flow-control window (`StartedTask::wide`).
     wide: bool,
+    /// The runner acknowledges standard input as the task reads it (`StartedTask::shares_input`).
+    shares_input: bool,
     pid: u32,
     ended: bool,
     /// The last stop or continue that was reported to the caller.
@@ -154,6 +157,11 @@ impl Session {
         let from = input.end();
         input.push(data.slice(..taken));
         (taken, input_messages(input, index, stream, task.wide, from))
+    }
+
+    /// How many bytes of input the runner has not acknowledged; `None` if the task is forgotten.
+    pub(super) fn unacknowledged_input(&self, index: u32, stream: u32) -> Option<usize> {
+        Some(self.tasks.get(&index)?.inputs.get(&stream).map_or(0, Retained::len))
     }
 
     /// The input from `offset` on that is still retained for retransmission.
@@ -274,6 +282,7 @@ impl SessionTask {
             runs: false,
             shadow,
             wide: false,
+            shares_input: false,
             pid: 0,
             ended: false,
             change: None,
@@ -297,6 +306,7 @@ impl SessionTask {
         self.spec = None;
         let widens = started.wide && !self.wide;
         self.wide |= widens;
+        self.shares_input = started.shares_input;
         let mut event = Vec::new();
         if !std::mem::replace(&mut self.runs, true) {
             self.pid = started.pid;
@@ -364,7 +374,9 @@ impl SessionTask {
         input.release(mark.offset);
         // The caller may be waiting for room in the window, or for the task to read the first chunk.
         let is_awaited = was_full || input.is_empty();
-        let room = is_awaited && !input.is_finished() && input.len() < before;
+        // A caller that only peeks at its input consumes what is acknowledged, even after the end.
+        let is_peeked = self.shares_input && mark.stream == STDIN && before <= SHARED_BYTES;
+        let room = (is_awaited && !input.is_finished() || is_peeked) && input.len() < before;
         Ok(if room { vec![TaskEventKind::InputRoom { stream: mark.stream }] } else { Vec::new() })
     }
 }

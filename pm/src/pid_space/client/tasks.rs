@@ -132,6 +132,10 @@ impl TaskClient {
         self.session.input_room(index, stream)
     }
 
+    pub(super) fn unacknowledged_input(&self, index: u32, stream: u32) -> Option<usize> {
+        self.session.unacknowledged_input(index, stream)
+    }
+
     /// Sends input to a task, and returns how many bytes of `data` were taken.
     pub fn input(&mut self, index: u32, stream: u32, data: &Bytes) -> usize {
         let (taken, messages) = self.session.input(index, stream, data);
