@@ -5,6 +5,15 @@
 //!
 //! Invariant: a node answers for an address only while an element of an nftables set exists. The element expires with the node's
 //! lease, so the kernel withdraws the address without any daemon.
+//!
+//! Entry points: [`start`] in `ssid`, and [`client`] for commands. This removes an address:
+//!
+//! ```no_run
+//! use address::wire::Operation;
+//!
+//! address::client::call("/run/ssi/admin.sock".as_ref(), Operation::Remove("192.0.2.10".into()))?;
+//! # Ok::<(), address::client::Error>(())
+//! ```
 
 pub mod client;
 mod daemon;

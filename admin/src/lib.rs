@@ -1,5 +1,7 @@
 //! The cluster API, and the protocol between programs and their node's daemons.
 //!
+//! The entry point is [`Cluster`]:
+//!
 //! ```no_run
 //! let cluster = admin::Cluster::here()?;
 //! println!("node {} of cluster {}", cluster.number()?, cluster.name()?);

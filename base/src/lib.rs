@@ -2,6 +2,19 @@
 //!
 //! Invariant: nothing here reads a clock or the system's randomness, and only [`Client`] and `descriptors` use a socket.
 //! The crate knows nothing of its users. It has only what several layers must do in the same way.
+//!
+//! Entry points: the ids such as [`NodeId`], [`Time`], [`Prng`], and for messages [`encode_frame`], [`FrameReader`] and
+//! [`Client`]. This frames a message, and reads it back from pieces:
+//!
+//! ```
+//! use base::{FrameReader, ServiceHello, encode_frame};
+//!
+//! let hello = ServiceHello { service: "tasks".into(), version: 1 };
+//! let mut reader = FrameReader::default();
+//! encode_frame(&hello).chunks(3).for_each(|piece| reader.push(piece));
+//! assert_eq!(reader.next::<ServiceHello>()?, Some(hello));
+//! # Ok::<(), base::FrameError>(())
+//! ```
 
 mod client;
 pub mod codec;
@@ -11,6 +24,7 @@ pub mod ids;
 pub mod limits;
 pub mod prng;
 pub mod regions;
+#[doc(hidden)]
 pub mod rope;
 #[doc(hidden)]
 pub mod status;

@@ -9,11 +9,22 @@
 //!
 //! Invariant: each run of a job starts at most once. The job leaves the queued state by one committed entry that names a
 //! node and its incarnation, and that node starts the script only if the job's spool directory shows no start.
+//!
+//! Entry points: [`Server`] in `ssid`, [`Client`] for commands, [`script`] for PBS scripts, and [`wiki`] for Maui. This
+//! lists the jobs:
+//!
+//! ```no_run
+//! for job in batch::Client::connect("/run/ssi/admin.sock".as_ref())?.jobs()? {
+//!     println!("{} {}", job.number, job.name);
+//! }
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 pub mod accounting;
 mod allocation;
 mod array;
 mod client;
+#[doc(hidden)]
 pub mod clock;
 mod compat;
 mod gpus;
@@ -22,6 +33,7 @@ mod job;
 mod listing;
 mod mark;
 mod queue;
+#[doc(hidden)]
 pub mod runner;
 mod scheduler;
 pub mod script;

@@ -1,5 +1,7 @@
 //! A distributed lock manager with VMS semantics: six modes on named resources, value blocks and fencing tokens.
 //!
+//! The entry point is [`Handle`]:
+//!
 //! ```
 //! use dlm::{Flags, Handle, Mode, Name};
 //!
@@ -22,6 +24,7 @@
 
 pub mod client;
 mod compat;
+#[doc(hidden)]
 pub mod deadlock;
 mod error;
 mod event;
@@ -31,17 +34,22 @@ mod handle;
 mod key;
 mod lock;
 mod message;
+#[doc(hidden)]
 pub mod mode;
 mod name;
+#[doc(hidden)]
 pub mod node;
 mod policy;
+#[doc(hidden)]
 pub mod posix;
 mod queue;
 mod resource;
 mod runtime;
 pub mod server;
 mod slab;
+#[doc(hidden)]
 pub mod table;
+#[doc(hidden)]
 pub mod wire;
 
 pub use error::Error;

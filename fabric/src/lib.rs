@@ -1,5 +1,7 @@
 //! RPC and one-sided transfers between the nodes of a cluster, over shared memory, RDMA or TCP.
 //!
+//! Entry points: [`Endpoint`] makes calls and transfers, and a [`Service`] answers them.
+//!
 //! ```
 //! use base::NodeId;
 //! use fabric::{ClusterKey, Config, Endpoint, Message, Peer, Priority, Reply, Role, Service, ServiceId};
@@ -35,24 +37,34 @@
 
 mod compat;
 mod config;
+#[doc(hidden)]
 pub mod decoder;
 mod endpoint;
 mod engine;
 mod error;
+#[doc(hidden)]
 pub mod frame;
 mod key;
 mod peer;
+#[doc(hidden)]
 pub mod provider;
 mod rdma;
+#[doc(hidden)]
 pub mod reactor;
 pub mod region;
 mod services;
+#[doc(hidden)]
 pub mod session;
+#[doc(hidden)]
 pub mod setup;
+#[doc(hidden)]
 pub mod shm;
+#[doc(hidden)]
 pub mod sim;
 mod status;
+#[doc(hidden)]
 pub mod tcp;
+#[doc(hidden)]
 pub mod transfer;
 #[doc(hidden)]
 pub mod verbs;

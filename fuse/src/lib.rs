@@ -12,6 +12,21 @@
 //! Invariants: every request that the kernel waits for is answered exactly once: by the filesystem, or with EIO if its [`Reply`]
 //! is dropped. A mount outlives the daemon that serves it: the next daemon adopts the descriptor, and finds the unanswered
 //! requests in the journal ([`Config::journal`]). A request that does not decode gets EIO, never a panic.
+//!
+//! Entry points: [`mount()`] makes a mount, and a [`Session`] passes its requests to a [`Filesystem`]. This one refuses all:
+//!
+//! ```no_run
+//! struct Refusing;
+//! impl fuse::Filesystem for Refusing {
+//!     fn handle(&self, request: fuse::Request) {
+//!         request.reply.error(fuse::Errno::NOSYS);
+//!     }
+//! }
+//!
+//! fn serve(device: std::os::fd::OwnedFd, config: fuse::Config) -> Result<(), fuse::Error> {
+//!     fuse::Session::adopt(device, None, std::sync::Arc::new(Refusing), config)?.run(4)
+//! }
+//! ```
 
 pub mod abi;
 mod compat;

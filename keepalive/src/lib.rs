@@ -11,6 +11,18 @@
 //!
 //! Invariant: an instance is replaced only after its runner has reported that all its processes are gone, or after its node's
 //! incarnation has ended.
+//!
+//! Entry points: [`start`] in `ssid`, [`runner`] in the node view, and [`client`] for commands. This lists the services:
+//!
+//! ```no_run
+//! use keepalive::wire::{List, Operation};
+//!
+//! let mut client = keepalive::client::Client::open("/run/ssi/admin.sock".as_ref())?;
+//! for service in client.call(Operation::List(List::default()))?.services {
+//!     println!("{}: {} of {} run", service.name, service.running, service.desired);
+//! }
+//! # Ok::<(), keepalive::client::Error>(())
+//! ```
 
 mod change;
 pub mod client;

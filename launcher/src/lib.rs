@@ -10,9 +10,18 @@
 //!
 //! Invariant: when a launch returns, every rank has ended or is being killed. If the launcher dies, the agents kill the ranks
 //! after the session's grace time.
+//!
+//! Entry points: [`hosts`] and [`placement`], then [`LaunchSpec`]; and [`agent`] on each node. This reads a list of hosts:
+//!
+//! ```no_run
+//! fn count(view: &admin::wire::View, here: base::NodeId) -> Result<usize, launcher::hosts::Error> {
+//!     Ok(launcher::hosts::Resolver::new(view, here).list("-hosts", "node1:4,node2:4")?.len())
+//! }
+//! ```
 
 pub mod agent;
 pub mod allocation;
+#[doc(hidden)]
 pub mod arch;
 mod binding;
 mod compat;
@@ -24,11 +33,14 @@ pub mod hosts;
 mod job;
 mod launch;
 mod naming;
+#[doc(hidden)]
 pub mod peer;
 pub mod placement;
+#[doc(hidden)]
 pub mod pmi;
 mod protocol;
 pub mod registry;
+#[doc(hidden)]
 pub mod rpc;
 mod run;
 mod streams;

@@ -11,6 +11,14 @@
 //!                              every 500 ms       |
 //!                                                 +--> loads, fastnode, placement
 //! ```
+//!
+//! Entry points: [`LoadLevel::start`] in `ssid`, which returns the [`Handle`], and [`placement()`] for a job's ranks:
+//!
+//! ```no_run
+//! fn least_loaded(loads: &loadlevel::Handle, here: base::NodeId) -> base::NodeId {
+//!     loads.fastnode().unwrap_or(here)
+//! }
+//! ```
 
 mod compat;
 mod error;

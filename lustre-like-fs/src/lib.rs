@@ -9,6 +9,15 @@
 //! Start a node's [`Servers`], then use a [`Client`] directly or through a [`mount::Mount`]. A mount caches under
 //! locks that the server revokes, so all nodes agree at every moment. Each change of the namespace is one atomic batch and happens once, however often it is sent.
 //! docs/design/filesystem.md describes the protocols and the on-disk format.
+//!
+//! This counts the inodes, without a mount:
+//!
+//! ```no_run
+//! async fn count(client: &lustre_like_fs::Client) -> Result<(), lustre_like_fs::Error> {
+//!     println!("{} inodes", client.statfs().await?.inodes);
+//!     Ok(())
+//! }
+//! ```
 
 pub mod admin;
 mod buffers;

@@ -7,42 +7,71 @@
 //! committed view is never UP again, and its lease expired before it was DOWN.
 //!
 //! [`Core`] is the pure state machine (`handle(now, event) -> effects`); see docs/design/membership.md.
+//!
+//! Entry points: [`init_table`] founds a cluster, [`join`] enters one, and [`Membership`] runs a node's part. Its
+//! [`Handle`] has the [`View`] and the transitions. This prints the live nodes after each change:
+//!
+//! ```no_run
+//! async fn follow(membership: membership::Handle) {
+//!     let mut views = membership.watch();
+//!     while views.changed().await.is_ok() {
+//!         println!("{:?}", Vec::from_iter(membership.view().lives().map(|(node, ..)| node)));
+//!     }
+//! }
+//! ```
 
 mod admission;
 mod bootstrap;
+#[doc(hidden)]
 pub mod candidates;
 mod clock;
+#[doc(hidden)]
 pub mod command;
 mod compat;
+#[doc(hidden)]
 pub mod core;
+#[doc(hidden)]
 pub mod detection;
 mod error;
+#[doc(hidden)]
 pub mod fencing;
 mod handle;
+#[doc(hidden)]
 pub mod heartbeat;
 mod heartbeat_sources;
+#[doc(hidden)]
 pub mod history;
 mod lease;
 mod links;
 mod log_writer;
+#[doc(hidden)]
 pub mod observers;
 mod pace;
 mod path_probe;
 mod peers;
+#[doc(hidden)]
 pub mod ping;
+#[doc(hidden)]
 pub mod quota;
+#[doc(hidden)]
 pub mod ranges;
 mod receiver;
 mod recovery;
+#[doc(hidden)]
 pub mod rpc;
 mod runtime;
 mod service;
+#[doc(hidden)]
 pub mod state_machine;
+#[doc(hidden)]
 pub mod table;
+#[doc(hidden)]
 pub mod table_file;
 mod timeouts;
+#[doc(hidden)]
 pub mod timings;
 pub mod token;
+#[doc(hidden)]
 pub mod transition;
 mod view_follower;
 pub mod wire;

@@ -2,7 +2,16 @@
 //!
 //! Only this crate depends on all others. It holds no protocol logic: it reads configuration, opens sockets, wires the parts
 //! together and provides the user interface.
+//!
+//! Entry points: [`cli::Cli`] is the command line, [`daemon`] the two daemons, and [`supervisor`] the process that keeps them
+//! running. This does what `ssi nodes` does:
+//!
+//! ```no_run
+//! let exit_code = node::cli::Cli::read(vec!["ssi".into(), "nodes".into()]).run()?;
+//! # Ok::<(), node::Error>(())
+//! ```
 
+#[doc(hidden)]
 pub mod capture;
 pub mod cli;
 mod client;
@@ -18,9 +27,11 @@ mod path_test;
 mod programs;
 mod protection;
 pub mod setup;
+#[doc(hidden)]
 pub mod shadow;
 mod stderr;
 pub mod supervisor;
+#[doc(hidden)]
 pub mod sys;
 mod units;
 

@@ -4,7 +4,7 @@
 //!   command (client) ==Unix==> ssid (control) ==fabric==> ssid (control) ==Unix==> ssi-init (init) --> task
 //! ```
 //!
-//! The layers are, from below: [`wire`] and [`sys`]; the pid space ([`filter`], [`procfs`], [`client`] and others);
+//! The layers are, from below: [`wire`] and `sys`; the pid space (`filter`, [`procfs`], [`client`] and others);
 //! images; moves and checkpoints ([`migrate`]); and the two programs that run them, [`init`] and [`daemon`].
 //! docs/design/processes.md describes the design.
 //!
@@ -34,13 +34,14 @@ pub mod init;
 pub mod loans;
 pub mod migrate;
 mod pid_space;
+#[doc(hidden)]
 pub mod sys;
 pub mod wire;
 
 use pid_space::eager;
 #[doc(hidden)]
-pub use pid_space::{batch_job, environment, system_v};
-pub use pid_space::{cgroup, client, cover, filter, link, procfs, rfork, rights};
+pub use pid_space::{batch_job, cgroup, cover, environment, filter, rfork, system_v};
+pub use pid_space::{client, link, procfs, rights};
 
 pub use daemon::process_list::Requester;
 pub use daemon::{Config, Handle, Pm};

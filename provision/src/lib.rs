@@ -1,6 +1,16 @@
 //! What a cluster installs once for all its nodes. docs/design/provision.md describes the design.
 //!
 //! Each part keeps one [`Setting`] in the table of records. Commands change it by compare-and-set, and every `ssid` follows it.
+//!
+//! Entry points: [`start`] in `ssid`, and [`Client`] for commands. This reads the cluster's accounts:
+//!
+//! ```no_run
+//! use provision::accounts::Accounts;
+//!
+//! fn accounts(sockets: admin::SocketPaths) -> Result<Accounts, provision::Error> {
+//!     provision::Client(sockets).get()
+//! }
+//! ```
 
 pub mod accounts;
 mod client;

@@ -5,6 +5,18 @@
 //!
 //! Invariant: a version is never used twice, so a condition on a record fails after any change of it, even if it was deleted
 //! and created again.
+//!
+//! Entry points: [`Table::start`], and then [`Table::read`], [`Table::commit`] and [`Table::watch`]. This writes a record,
+//! unless another node has changed it since the read:
+//!
+//! ```no_run
+//! async fn greet(table: &records::Table) -> Result<(), records::Error> {
+//!     let seen = table.read().await?.version("example/greeting");
+//!     let mut transaction = records::Transaction::default();
+//!     transaction.put("example/greeting", seen, &"hello".to_owned());
+//!     table.commit(transaction).await
+//! }
+//! ```
 
 mod notices;
 mod state;

@@ -6,9 +6,23 @@
 //! the same order, to their state machines.
 //!
 //! [`Core`] is the pure state machine (`handle(now, event) -> effects`); see docs/design/raft.md.
+//!
+//! Entry points: [`create`] makes a log's store, [`start`] runs a member with a [`StateMachine`], and its [`Handle`]
+//! proposes commands and reads the state:
+//!
+//! ```no_run
+//! use replog::{Error, Handle, StateMachine};
+//!
+//! async fn commit<S: StateMachine>(log: &Handle<S>, length: fn(&S) -> usize) -> Result<usize, Error> {
+//!     log.propose(None, "a command".into()).await?;
+//!     // A read sees every command that was committed before it began.
+//!     log.read(length).await
+//! }
+//! ```
 
 mod compat;
 mod config;
+#[doc(hidden)]
 pub mod core;
 mod disk_op;
 mod entry;
@@ -20,8 +34,10 @@ mod message;
 mod progress;
 mod runtime;
 mod session;
+#[doc(hidden)]
 pub mod store;
 mod voters;
+#[doc(hidden)]
 pub mod wire;
 mod write_tracker;
 

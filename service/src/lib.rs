@@ -2,6 +2,19 @@
 //! state machine that is replicated by Raft ([`Group`]). A service gets all three from its daemon's [`Context`].
 //!
 //! `docs/design/services.md` builds one step by step.
+//!
+//! The entry point is [`Context`]. This serves a call that echoes a string, and makes it:
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! const ECHO: fabric::ServiceId = fabric::ServiceId(0x200);
+//!
+//! async fn echo(context: &service::Context, node: base::NodeId) -> Result<String, Box<dyn std::error::Error>> {
+//!     context.serve(ECHO, |_from, text: String| async { text })?;
+//!     Ok(context.call(node, ECHO, &"hello".to_owned(), Duration::from_secs(5)).await?)
+//! }
+//! ```
 
 mod context;
 pub mod group;

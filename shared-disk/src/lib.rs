@@ -4,6 +4,16 @@
 //!
 //! Invariant: a kernel can write to a disk after its node's incarnation has ended. So a machine keeps its locks until it gives
 //! them up, has rebooted, or was switched off by a fencing agent.
+//!
+//! Entry points: [`start`] in `ssid`, and [`client`] for commands. This asks whether GFS2 is enabled:
+//!
+//! ```no_run
+//! use shared_disk::wire::{Feature, Operation};
+//!
+//! let reply = shared_disk::client::call("/run/ssi/admin.sock".as_ref(), Operation::Status(Feature::Gfs2.into()))?;
+//! println!("{}", reply.is_enabled);
+//! # Ok::<(), shared_disk::client::Error>(())
+//! ```
 
 pub mod client;
 mod daemon;

@@ -9,6 +9,15 @@
 //!
 //! Invariant: a loop device writes only through the open file that holds the lock. So the lock outlasts the last write, and no
 //! process has to keep it.
+//!
+//! Entry points: [`create`], [`mount`], [`unmount`], [`resize`] and [`remove`], and [`catalog`] for listings. This mounts a
+//! volume on this node:
+//!
+//! ```no_run
+//! fn open(name: &volume::Name) -> Result<(), volume::Error> {
+//!     volume::mount(name, "/srv/database".as_ref(), None)
+//! }
+//! ```
 
 mod attachment;
 pub mod catalog;

@@ -1,6 +1,15 @@
 //! `libdlm.so.3`: all of `libdlm_lt.so.3`, plus the functions for threaded programs.
 //!
 //! Invariant: once a callback thread is started, callbacks run only on it.
+//!
+//! The entry points are the functions of `<libdlm.h>`. This takes a lock and releases it:
+//!
+//! ```c
+//! int id = 0;
+//! dlm_pthread_init();
+//! lock_resource("name", LKM_EXMODE, 0, &id);
+//! unlock_resource(id);
+//! ```
 
 #![allow(unsafe_code)]
 

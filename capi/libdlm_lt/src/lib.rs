@@ -13,6 +13,14 @@
 //!
 //! Differences from Debian's: the `_wait` functions also work without a callback thread, by dispatching themselves; `parent`
 //! works; locks survive a daemon restart, and if the daemon does not return, pending calls complete with ENOTCONN.
+//!
+//! The entry points are the header's functions. This takes a lock and releases it:
+//!
+//! ```c
+//! struct dlm_lksb lksb = {0};
+//! dlm_lock_wait(LKM_EXMODE, &lksb, 0, "name", 4, 0, NULL, NULL, NULL);
+//! dlm_unlock_wait(lksb.sb_lkid, 0, &lksb);
+//! ```
 
 mod deliver;
 mod dispatch;

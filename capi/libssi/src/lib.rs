@@ -7,6 +7,13 @@
 //! Invariants: the only state is the string that `cluster_name` returns, so every function is safe from any thread and after
 //! fork(2). Output pointers are written only on success, and never beyond the given size. A panic becomes EIO and never unwinds
 //! into the program.
+//!
+//! The entry points are the header's functions:
+//!
+//! ```c
+//! #include <ssi/cluster.h>
+//! printf("node %d of %s\n", (int)clusternode_num(), cluster_name());
+//! ```
 
 mod errno;
 mod image;
