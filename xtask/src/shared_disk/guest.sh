@@ -3,6 +3,8 @@ set -eu
 export PATH=$BUILT:$TOOLS/sbin:$TOOLS/usr/sbin:$PATH:/tmp/lab
 export LD_LIBRARY_PATH=$TOOLS/lib/x86_64-linux-gnu:$TOOLS/usr/lib/x86_64-linux-gnu
 export MODPROBE_OPTIONS="-d $MODULES" SSI_DIR=/tmp/node LVM_SYSTEM_DIR=/tmp/lvm
+# This kernel is older than 6.19, so one machine pretends that its nodes withdraw after a disk error.
+[ "$NUMBER" != 1 ] || export SSI_TEST_GFS2_WITHDRAWS=1
 
 # As systemd does.
 mount --make-rshared /

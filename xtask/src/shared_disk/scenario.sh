@@ -1,7 +1,7 @@
 # LVM and GFS2 on three machines, through restarts of daemons and the loss of a machine.
 ALL='1 2 3'
 if [ "$VOTERS" = 1 ]; then VICTIM=3 SURVIVORS='1 2'; else VICTIM=1 SURVIVORS='2 3'; fi
-MOUNT='mount -t gfs2 /dev/san/gfs /tmp/gfs'
+MOUNT='mount -t gfs2 -o errors=panic /dev/san/gfs /tmp/gfs'
 LOCKED='locked by other host'
 
 cluster $ALL
@@ -43,6 +43,11 @@ passed "an active volume stays locked when its lockspace is dropped"
 
 must 1 'lvcreate -y -asy -L 256M -n gfs san; mkfs.gfs2 -O -K -p lock_dlm -t ssi:data -j 3 -J 8 /dev/san/gfs'
 must '2 3' 'lvchange -asy san/gfs'
+refused 1 'mount -t gfs2 /dev/san/gfs /tmp/gfs' 'mount:'
+must 1 'grep "mount with -o errors=panic" /tmp/node/ssid.log; test ! -e /sys/kernel/config/dlm/cluster/spaces/lvm_ssi-features'
+must 2 'mount -t gfs2 /dev/san/gfs /tmp/gfs; umount /tmp/gfs'
+passed "only a kernel whose nodes withdraw needs errors=panic"
+
 must "$ALL" "$MOUNT"
 must "$ALL" 'lock count /tmp/gfs/counter 20'
 expect 1 'cat /tmp/gfs/counter' 60
