@@ -2,8 +2,8 @@
 //!
 //! Each page shows its range at some log index, never before the copy's own position. The archived entries from that
 //! position on are replayed between the pages. They hold whole rows, so the copy is right once it has passed the index
-//! of its newest page. Its progress is a record of the same database, written with each page, so it resumes after a
-//! crash.
+//! of its newest page. A page from a history that the group has lost is noticed there, by the checksum of its entry.
+//! The progress is a record of the same database, written with each page, so the copy resumes after a crash.
 
 use super::machine::AppliedPosition;
 use super::sources::Sources;
@@ -26,8 +26,9 @@ pub struct FullCopy {
     /// The last entry that was replayed.
     #[prost(message, required, tag = "1")]
     position: AppliedPosition,
-    #[prost(uint64, tag = "2")]
-    newest_page: u64,
+    /// The positions of the stored pages that the replay has yet to reach.
+    #[prost(message, repeated, tag = "4")]
+    pages: Vec<AppliedPosition>,
     /// What remains to be fetched.
     #[prost(message, repeated, tag = "3")]
     ranges: Vec<KeyRange>,
@@ -43,7 +44,7 @@ impl FullCopy {
     /// Starts at the position of another member. The store is incomplete from now on.
     pub fn begin(store: &mut impl Store, position: AppliedPosition) -> Result<FullCopy, Error> {
         let ranges = vec![KeyRange { from: FIRST_KEY.to_vec(), end: None }];
-        let copy = FullCopy { position, newest_page: position.index, ranges };
+        let copy = FullCopy { position, pages: Vec::new(), ranges };
         copy.commit(store, Batch::from([(APPLIED.to_vec(), None)])).map(|()| copy)
     }
 
@@ -52,7 +53,7 @@ impl FullCopy {
         store.commit(rows)
     }
 
-    /// Returns the position of the complete store; `None` if no member has the entries that the copy needs.
+    /// Returns the position of the complete store; `None` if no member has the entries that lead to its pages.
     pub fn finish(
         mut self,
         store: &mut impl Store,
@@ -70,7 +71,8 @@ impl FullCopy {
                 None => sources.pause()?,
             }
         }
-        if !self.replay(store, sources, self.newest_page)? {
+        let newest_page = self.pages.iter().map(|page| page.index).max();
+        if !self.replay(store, sources, newest_page.unwrap_or(0))? {
             return give_up(store);
         }
         self.position.commit(store, Batch::from([(PROGRESS.to_vec(), None)]))?;
@@ -92,8 +94,11 @@ impl FullCopy {
         let turn = members.iter().copied().cycle().skip(round % members.len().max(1));
         let mut indices = Vec::new();
         for (range, answer) in asked.iter().cloned().zip(sources.ask(turn.zip(calls).collect())?) {
-            if let Ok(page @ GroupResponse { index: Some(index), .. }) = answer {
-                self.newest_page = self.newest_page.max(index);
+            if let Ok(page @ GroupResponse { index: Some(index), checksum, .. }) = answer {
+                let position = AppliedPosition { generation, index, checksum };
+                if position != self.position && !self.pages.contains(&position) {
+                    self.pages.push(position);
+                }
                 self.store_page(store, range, page)?;
                 indices.push(index);
             }
@@ -122,7 +127,7 @@ impl FullCopy {
         self.commit(store, rows.map(|row| (row.key, row.value)).collect())
     }
 
-    /// False if a member has passed `target`, and none has the next entry.
+    /// False if a member has passed `target` and none has the next entry, or if the entries do not lead to a page.
     fn replay(&mut self, store: &mut impl Store, sources: &dyn Sources, target: u64) -> Result<bool, Error> {
         while self.position.index < target {
             let (start, mut is_gone) = (self.position.index, false);
@@ -132,6 +137,7 @@ impl FullCopy {
                 for next in reply.entries.iter().take_while(|next| next.index <= target) {
                     if self.position.is_followed_by(next) {
                         let rows = self.position.step(Index(next.index), &next.entry)?;
+                        self.pages.retain(|page| *page != self.position);
                         self.commit(store, rows.unwrap_or_default())?;
                     }
                 }
@@ -146,7 +152,7 @@ impl FullCopy {
                 false => sources.pause()?,
             }
         }
-        Ok(true)
+        Ok(self.pages.iter().all(|page| page.index > self.position.index))
     }
 }
 

@@ -126,10 +126,10 @@ pub fn serve_archive(disk: &DiskStore, archive: &Archive, cursor: ArchiveCursor)
 
 pub fn serve_range(disk: &DiskStore, cursor: &RangeCursor, page_bytes: usize) -> Answer {
     let (snapshot, KeyRange { from, end }) = (disk.snapshot(), &cursor.range);
-    let index = Some(position_in(&snapshot, cursor.generation, cursor.index)?.index);
+    let AppliedPosition { index, checksum, .. } = position_in(&snapshot, cursor.generation, cursor.index)?;
     let rows = snapshot.page(from, end.as_deref(), page_bytes)?;
     let last_key = snapshot.last_key(from, end.as_deref())?;
     let last_key = last_key.filter(|last| rows.last().is_some_and(|(key, _)| key < last));
     let rows = rows.into_iter().map(|(key, value)| MetadataRow { key, value: Some(value) }).collect();
-    Ok(GroupResponse { rows, index, last_key, ..GroupResponse::default() })
+    Ok(GroupResponse { rows, index: Some(index), checksum, last_key, ..GroupResponse::default() })
 }

@@ -37,6 +37,8 @@ struct World {
     /// The member is closed at the call that finds this at zero.
     calls_left: u64,
     is_old: bool,
+    /// It serves the first page.
+    deposed: Option<MemberCopy>,
     traffic: Traffic,
 }
 
@@ -51,6 +53,7 @@ impl World {
             members,
             calls_left: u64::MAX,
             is_old: false,
+            deposed: None,
             traffic,
         }
     }
@@ -84,7 +87,9 @@ impl World {
             _ if self.is_old => Err(Errno::NOSYS.into()),
             _ if self.prng.below(20) == 0 => Err(Errno::TIMEDOUT.into()),
             GroupCall::ReadArchive(cursor) => serve_archive(&copy.disk, &copy.archive, cursor),
-            GroupCall::ReadRange(cursor) => serve_range(&copy.disk, &cursor, 200),
+            GroupCall::ReadRange(cursor) => {
+                serve_range(&self.deposed.take().as_ref().unwrap_or(copy).disk, &cursor, 200)
+            }
             _ => unreachable!(),
         }?;
         self.traffic.rows += reply.rows.len();
@@ -195,5 +200,20 @@ fn members_without_archives_and_a_history_that_the_group_has_lost_still_give_an_
         }
         world.write(100);
         assert!(catch_up(world, copy, false).0.rows > 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn pages_from_a_history_that_the_group_has_lost_do_not_end_up_in_a_copy() {
+    for seed in 0..4 {
+        let top = tempfile::tempdir().unwrap();
+        let (mut world, copy) = (World::new(&top, seed, 1 << 20), member(&top, "c", 1 << 20, false));
+        world.write(100);
+        let mut deposed = member(&top, "deposed", 1 << 20, true);
+        follow(&mut deposed, &world.log);
+        let rows = vec![MetadataRow { key: b"b lost".into(), value: Some(Vec::new()) }];
+        deposed.apply(Index(220), LogEntry { previous: 200, rows }.encode_to_vec().into()).unwrap();
+        world.deposed = Some(deposed);
+        catch_up(world, copy, false);
     }
 }
