@@ -128,6 +128,11 @@ impl RebuildStatus {
 }
 
 impl Health {
+    /// Whether the leader runs a release that has one store for each node and no index of their objects.
+    pub fn is_from_older_leader(&self) -> bool {
+        self.rebuild.is_none()
+    }
+
     /// Derives the health from a survey, for a daemon that is too old to give a verdict.
     pub fn of_older_build(
         SurveyFindings { files, degraded, unavailable, problems, .. }: SurveyFindings,

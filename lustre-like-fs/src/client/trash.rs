@@ -62,14 +62,7 @@ impl TrashListing<'_> {
         let (directories, mut files): (Vec<_>, Vec<_>) = all.into_iter().partition(may_stay);
         client.discard(files.iter().map(|file| file.entry.clone()).collect()).await?;
         for directory in directories {
-            let place = Some(EntryName { parent: directory.entry.ino, name: Vec::new() });
-            if client
-                .call_trash(TrashCall::List(TrashCursor { place, from: Vec::new() }))
-                .await?
-                .entries
-                .is_empty()
-            {
-                client.discard(vec![directory.entry.clone()]).await?;
+            if client.discard_if_empty(&directory.entry).await? {
                 files.push(directory);
             }
         }
@@ -85,6 +78,16 @@ impl Client {
 
     async fn discard(&self, entries: Vec<TrashEntry>) -> Result<(), Error> {
         self.call_trash(TrashCall::Discard(TrashEntries { entries, targets: Vec::new() })).await.map(drop)
+    }
+
+    /// Discards the entry of a directory, unless it is the way to entries below it. True if it did.
+    async fn discard_if_empty(&self, directory: &TrashEntry) -> Result<bool, Error> {
+        let place = Some(EntryName { parent: directory.ino, name: Vec::new() });
+        let below = self.call_trash(TrashCall::List(TrashCursor { place, from: Vec::new() })).await?;
+        if below.entries.is_empty() {
+            self.discard(vec![directory.clone()]).await?;
+        }
+        Ok(below.entries.is_empty())
     }
 
     /// Lists what has been removed so far at or below a path.

@@ -1,7 +1,7 @@
 //! The requests of the commands for backups.
 
 use super::Response;
-use super::server::{Session, send_partial};
+use super::server::{Session, send_partial, with_progress};
 use crate::admin::{Call, MetadataRole, Request};
 use crate::client::changes::ChangesOrder;
 use crate::error::Error;
@@ -13,7 +13,6 @@ use std::time::Duration;
 /// A response ends once its paths have this size.
 const PAGE_BYTES: usize = 256 << 10;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Session<'_> {
     /// Streams one state of the leader's database, which has all that any node had changed before.
@@ -41,14 +40,8 @@ impl Session<'_> {
     }
 
     pub async fn changed(&mut self, order: &ChangesOrder) -> Result<(), Error> {
-        let mut work = Box::pin(self.client.changed_paths(self.user, order));
-        let mut paths = loop {
-            match tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
-                Ok(paths) => break paths?.peekable(),
-                // This also ends the work if the command has gone.
-                Err(_) => send_partial(self.connection, Response::default()).await?,
-            }
-        };
+        let work = Box::pin(self.client.changed_paths(self.user, order));
+        let mut paths = with_progress(self.connection, work, Response::default).await?.peekable();
         while paths.peek().is_some() {
             let (mut changed, mut bytes) = (Vec::new(), 0);
             while let Some(path) = paths.next_if(|_| bytes < PAGE_BYTES) {

@@ -21,6 +21,7 @@ use tokio::net::unix::UCred;
 
 /// A client sends its request together with its hello.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 pub struct LocalFileService {
@@ -41,6 +42,20 @@ pub(super) struct Session<'a> {
 /// Sends a response that another follows. It fails once the command has gone, which ends the work.
 pub(super) async fn send_partial(connection: &mut Connection, response: Response) -> Result<(), Error> {
     Ok(connection.send(&Response { is_partial: true, ..response }).await.map_err(|_| Errno::PIPE)?)
+}
+
+/// Sends the `progress` of long work from time to time, and ends the work if the command has gone.
+pub(super) async fn with_progress<T>(
+    connection: &mut Connection,
+    mut work: impl Future<Output = Result<T, Error>> + Unpin,
+    progress: impl Fn() -> Response,
+) -> Result<T, Error> {
+    loop {
+        match tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
+            Ok(result) => return result,
+            Err(_) => send_partial(connection, progress()).await?,
+        }
+    }
 }
 
 impl LocalFileService {

@@ -1,13 +1,10 @@
 //! The requests of `ssi fs trash`.
 
 use super::Response;
-use super::server::{Session, send_partial};
+use super::server::{Session, send_partial, with_progress};
 use crate::client::trash::{RestoreOrder, RestoreReport};
 use crate::error::Error;
 use parking_lot::Mutex;
-use std::time::Duration;
-
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Session<'_> {
     pub async fn list_trash(&mut self, below: &[u8], discards: bool) -> Result<(), Error> {
@@ -23,14 +20,9 @@ impl Session<'_> {
 
     pub async fn restore(&mut self, order: &RestoreOrder) -> Result<RestoreReport, Error> {
         let report = Mutex::default();
-        let mut work = Box::pin(self.client.restore(self.user, order, &report));
-        loop {
-            let ended = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await;
-            let restored = report.lock().clone();
-            match ended {
-                Ok(result) => return result.map(|()| restored),
-                Err(_) => send_partial(self.connection, Response { restored, ..Response::default() }).await?,
-            }
-        }
+        let work = Box::pin(self.client.restore(self.user, order, &report));
+        let progress = || Response { restored: report.lock().clone(), ..Response::default() };
+        with_progress(self.connection, work, progress).await?;
+        Ok(report.into_inner())
     }
 }

@@ -13,7 +13,7 @@ use ssi_tests::{Cluster, sleep_for, wait_until};
 use std::time::{Duration, Instant};
 
 pub const ROWS: [&str; 5] = ["placement", "rebuild", "missed", "growth", "cold"];
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const FILES_PER_DIRECTORY: u64 = 10_000;
 
 pub fn compare(
@@ -46,15 +46,15 @@ pub fn rebuild() -> Result<(), Error> {
         let cluster = cluster(6, &["--no-shm", "--disks", disks, "--failure-timeout", "5s"])?;
         let fill = "head -c 600M /dev/zero | tr '\\0' x | split -a3 -b256K; ssi fs sync";
         cluster.ok(1, &format!("cd /ssi; ssi fs config --store-rebuild-rate 2; ssi fs status --wait; ssi fs setstripe -c 1 .; {fill}"));
-        wait_until("the sizes are recorded", PATIENCE, || status(&cluster)["unconfirmed"] == 0);
+        wait_until("the sizes are recorded", TIMEOUT, || status(&cluster)["unconfirmed"] == 0);
         let all = status(&cluster)["disks"].as_array().cloned().ok_or("no disks")?;
         let bytes: f64 =
             all.iter().filter(|disk| disk["node"] == 6).filter_map(|disk| disk["bytes"].as_f64()).sum();
         cluster.kill_node(6);
-        wait_until("the files lack a copy", PATIENCE, || status(&cluster)["degraded"].as_u64() > Some(0));
+        wait_until("the files lack a copy", TIMEOUT, || status(&cluster)["degraded"].as_u64() > Some(0));
         let started = Instant::now();
         cluster.ok(1, "ssi fs config --rebuild-delay 0");
-        wait_until("they are rebuilt", PATIENCE, || status(&cluster)["degraded"] == 0);
+        wait_until("they are rebuilt", TIMEOUT, || status(&cluster)["degraded"] == 0);
         Ok::<_, Error>(vec![bytes / super::MIB as f64 / started.elapsed().as_secs_f64()])
     };
     compare("fs.rebuild.24_stores", rate("4")?, ("6_stores", rate("1")?), Unit::MibPerSecond, AtLeast(3.0));
@@ -72,9 +72,9 @@ fn small_objects() -> Result<(), Error> {
             "cd /ssi; ssi fs config --metadata-copies 1 --metadata-nodes 1; ssi fs status --wait; {fill}"
         ),
     );
-    wait_until("the sizes are recorded", PATIENCE, || status(&cluster)["unconfirmed"] == 0);
+    wait_until("the sizes are recorded", TIMEOUT, || status(&cluster)["unconfirmed"] == 0);
     cluster.kill_node(4);
-    wait_until("the files lack a copy", PATIENCE, || status(&cluster)["degraded"].as_u64() > Some(0));
+    wait_until("the files lack a copy", TIMEOUT, || status(&cluster)["degraded"].as_u64() > Some(0));
     let copies = status(&cluster)["degraded"].as_f64().ok_or("no status")?;
     let (started, before) = (Instant::now(), leader_micros(&cluster)?);
     cluster.ok(1, "ssi fs config --rebuild-delay 0; ssi fs status --wait");
@@ -200,14 +200,14 @@ pub fn fill(cluster: &Cluster, directories: &mut u64, files: u64) -> Result<(), 
 fn restart_costs(cluster: &Cluster) -> Result<Vec<f64>, Error> {
     let used = || leader_micros(cluster);
     // The creates leave compactions behind, and locks that their client gives back.
-    wait_until("the leader is idle", PATIENCE, || {
+    wait_until("the leader is idle", TIMEOUT, || {
         let before = used().unwrap_or(0.0);
         sleep_for(Duration::from_secs(3));
         used().is_ok_and(|now| now - before <= 50_000.0)
     });
     let once = |_| {
         let before = used()?;
-        restart(cluster, 3, || _ = cluster.wait_state(1, 3, "DOWN", PATIENCE));
+        restart(cluster, 3, || _ = cluster.wait_state(1, 3, "DOWN", TIMEOUT));
         Ok(used()? - before)
     };
     (0..3).map(once).collect()
@@ -239,9 +239,9 @@ pub fn cold() -> Result<(), Error> {
     restart(cluster, 2, || ());
     let network = cluster.network(1);
     cluster.kill_node(1);
-    wait_until("the node has ended", PATIENCE, || cluster.pids(1).is_empty());
+    wait_until("the node has ended", TIMEOUT, || cluster.pids(1).is_empty());
     cluster.start_node_of(&network, &wrapper);
-    wait_until("the node is back", PATIENCE, || cluster.sh(1, "ssi fs status --wait").code == 0);
+    wait_until("the node is back", TIMEOUT, || cluster.sh(1, "ssi fs status --wait").code == 0);
     let (clients, mut directory): ([ClientMount; 2], u64) = (super::clients(cluster), 0);
     let mut rate = |processes: usize| {
         let mut task = |client| {

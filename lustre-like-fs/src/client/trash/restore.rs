@@ -239,14 +239,7 @@ impl Restoration<'_> {
                     };
                     if_present(self.client.ask(NamespaceOp::Setattr(set)).await)?;
                 }
-                // Its entry is the way to any that are left below it.
-                let left = TrashCursor {
-                    place: Some(EntryName { parent: entry.ino, name: Vec::new() }),
-                    from: Vec::new(),
-                };
-                if self.client.call_trash(TrashCall::List(left)).await?.entries.is_empty() {
-                    self.client.discard(vec![entry]).await?;
-                }
+                self.client.discard_if_empty(&entry).await?;
             }
             Ok(())
         })

@@ -43,6 +43,12 @@ pub struct SnapshotIndex {
 }
 
 impl SnapshotIndex {
+    /// Each with the directory that it is of.
+    pub fn in_state(&self, state: SnapshotState) -> Vec<(SnapshotId, u64)> {
+        let all = self.all.iter().filter(|(_, snapshot)| snapshot.state() == state);
+        all.map(|(id, snapshot)| (*id, snapshot.root)).collect()
+    }
+
     pub fn follow(&mut self, key: &[u8], value: Option<&[u8]>) {
         let word = |at: usize| key[1..].as_chunks().0.get(at).copied().map_or(0, u64::from_be_bytes);
         match &key[..1] {
@@ -121,15 +127,8 @@ impl<S: Store> Namespace<S> {
 
     /// Removes the snapshots that an earlier leader has not finished.
     pub(crate) fn abandon_snapshots(&mut self) -> Result<(), Error> {
-        let pending = self
-            .index
-            .snapshots
-            .all
-            .iter()
-            .filter(|(_, snapshot)| snapshot.state() == SnapshotState::Pending);
-        Vec::from_iter(pending.map(|(id, _)| *id))
-            .into_iter()
-            .try_for_each(|id| self.set_snapshot_state(id, SnapshotState::Removed))
+        let pending = self.index.snapshots.in_state(SnapshotState::Pending);
+        pending.into_iter().try_for_each(|(id, _)| self.set_snapshot_state(id, SnapshotState::Removed))
     }
 
     /// The rows that drop and add saved records, with their counters. Nothing else may be committed before them.

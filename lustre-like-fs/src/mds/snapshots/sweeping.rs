@@ -49,15 +49,8 @@ pub async fn run(server: &MetadataServer) {
 
 /// False if there was nothing to do.
 async fn sweep_all(server: &MetadataServer) -> Result<bool, Error> {
-    let removed = server.namespace(|namespace| {
-        let all = namespace
-            .index
-            .snapshots
-            .all
-            .iter()
-            .filter(|(_, snapshot)| snapshot.state() == SnapshotState::Removed);
-        Ok(Vec::from_iter(all.map(|(id, snapshot)| (*id, snapshot.root))))
-    })?;
+    let removed =
+        server.namespace(|namespace| Ok(namespace.index.snapshots.in_state(SnapshotState::Removed)))?;
     for &(id, root) in &removed {
         // Nothing is added to the list of a removed snapshot, so it is complete once all batches are committed.
         server.sync().await?;

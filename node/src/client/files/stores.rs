@@ -31,7 +31,9 @@ impl StoreSelection {
         };
         match health.stores.iter().filter(|store| store.node == node).rfind(is_named) {
             Some(store) => Ok(StoreSelection { node, disk: Some(store.store().disk()) }),
-            None if health.rebuild.is_none() && health.format != 0 => Err(FilesError::OlderDaemon.into()),
+            None if health.is_from_older_leader() && health.format != 0 => {
+                Err(FilesError::OlderDaemon.into())
+            }
             None => Err(FilesError::NoSuchDisk { node, disk: name.into() }.into()),
         }
     }
@@ -70,7 +72,7 @@ pub fn survey_stores(
     stores: Vec<StoreNumber>,
     node: u32,
 ) -> Result<SurveyFindings, Error> {
-    if health.rebuild.is_none() {
+    if health.is_from_older_leader() {
         return survey(sockets, SurveyDepth::Count, node);
     }
     let (mut findings, mut progress, mut next) =

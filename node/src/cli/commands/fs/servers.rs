@@ -177,7 +177,7 @@ impl Remainder {
     ) -> Result<Remainder, Error> {
         let own = || health.stores.iter().filter(|store| place.contains(store));
         let (serving, out): (Vec<_>, Vec<_>) = own().partition(|store| store.state() == StoreState::Up);
-        if health.rebuild.is_none() {
+        if health.is_from_older_leader() {
             let (findings, serves) = (place.survey(sockets, health)?, node.store() == StoreState::Up);
             let stuck = if serves { 0 } else { findings.only_on_node };
             return Ok(Remainder {
