@@ -5,6 +5,7 @@ use super::{peak_rss_kib, tcp_cluster};
 use crate::Error;
 use ssi_benches::{BenchmarkResult, PerformanceGoal, Unit};
 use ssi_tests::Cluster;
+use std::ops::RangeFrom;
 
 /// The size of a small file, as in IO500's mdtest-hard.
 pub const SMALL_BYTES: u64 = 3_901;
@@ -53,9 +54,10 @@ pub fn tree([one, other]: &[ClientMount; 2]) -> Result<Vec<f64>, Error> {
 }
 
 /// Compares the create rate of an empty filesystem with that at a million files, 100,000 of them in the same directory.
-/// Also prints the daemons' memory.
+/// The two take turns, because a machine's speed drifts while the files are made. Also prints the daemons' memory.
 pub fn million() -> Result<(), Error> {
-    const TIMED: u64 = 20_000;
+    const TIMED: u64 = 4_000;
+    const BLOCKS: usize = 9;
     let cluster = tcp_cluster(3, "authenticated")?;
     let [client, _] = &super::clients(&cluster);
     let create = |prefixes: &[String], files: u64| {
@@ -63,17 +65,24 @@ pub fn million() -> Result<(), Error> {
             prefixes.iter().map(|prefix| (client, format!("create {prefix} {files} 0"))).collect();
         per_second(files * prefixes.len() as u64, &tasks)
     };
-    client.shell("mkdir empty large $(seq 18)")?;
+    client.shell("mkdir large $(seq 18)")?;
     create(&["first".into()], 1_000)?;
     let status_of_few = status_times(&cluster);
-    let empty = create(&["empty/".into()], TIMED)?;
     create(&["large/".into()], 100_000)?;
     for pair in 0..9 {
         create(&[1, 2].map(|dir| format!("{}/", 2 * pair + dir)), 50_000)?;
         eprintln!("ssi-benches: {} files", (pair + 2) * 100_000);
     }
-    let full = create(&["large/more".into()], TIMED)?;
-    let rates = ssi_benches::BlockMeasurements { ours: vec![full], peer: vec![empty] };
+    let (fresh, mut full_block, mut empty_block) = (tcp_cluster(3, "authenticated")?, 0.., 0..);
+    let [fresh_client, _] = &super::clients(&fresh);
+    let block = |client, name: &str, numbers: &mut RangeFrom<u32>| {
+        per_second(TIMED, &[(client, format!("create {name}{}- {TIMED} 0", numbers.next().unwrap_or(0)))])
+    };
+    let rates = ssi_benches::alternate(
+        BLOCKS,
+        || block(client, "large/", &mut full_block),
+        || block(fresh_client, "", &mut empty_block),
+    )?;
     crate::areas::print("fs.million.create", &rates, "empty", Unit::PerSecond, PerformanceGoal::AtLeast(0.8));
     let times = ssi_benches::BlockMeasurements { ours: status_times(&cluster), peer: status_of_few };
     crate::areas::print("fs.million.status", &times, "thousand", Unit::Micros, PerformanceGoal::AtMost(2.0));
