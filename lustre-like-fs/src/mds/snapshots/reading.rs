@@ -168,9 +168,9 @@ impl<S: Store> Namespace<S> {
         let layout = inode.layout.as_ref().ok_or(Errno::INVAL)?;
         let end =
             extent.offset.saturating_add(extent.length.min(TRANSFER_BYTES_MAX as u64)).min(inode.attr().size);
-        // With a lost object, the file may also have been longer than its record says.
+        // With a lost object, the file may also have been longer than its record says. So no read finds its end.
         let mut objects = inode.objects.iter().flat_map(|map| &map.objects);
-        if extent.offset >= end && objects.any(|object| object.stat.state() == ObjectState::Lost) {
+        if end == inode.attr().size && objects.any(|object| object.stat.state() == ObjectState::Lost) {
             return Err(Errno::IO.into());
         }
         if extent.offset < inode.inline().length {
