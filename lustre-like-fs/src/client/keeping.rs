@@ -6,7 +6,6 @@
 
 use super::file::{File, ObjectIo};
 use super::{Client, must_retry};
-use crate::buffers::WritePayload;
 use crate::checksum;
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
@@ -188,13 +187,13 @@ impl Client {
         let (object, checksums) = (keeper.object(0).ok_or(Errno::IO)?, checksum::of_range(offset, &bytes));
         let request =
             ObjectRequest { checksums, syncs: true, ..ObjectRequest::new(object, ObjectCall::Write(offset)) };
-        let payload = WritePayload::from(bytes);
+        let payload = self.read_buffers.share(bytes);
         let (exposure, mut has_moved) = (payload.expose(), false);
         loop {
             let io = ObjectIo {
                 request: request.clone(),
                 bulk: payload.bytes.clone(),
-                buffer: None,
+                buffer: Some(0..payload.bytes.len()),
                 exposure: &exposure,
                 skip: 0,
             };
