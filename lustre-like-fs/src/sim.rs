@@ -290,9 +290,10 @@ fn old_data_that_outlasts_its_snapshots_is_caught() {
 
 /// Regression seeds. 47 and 111: a disk dies with the only good copy of a block. 2737: a read hits a disk that has just failed a sync.
 /// 1069 and 10405: a snapshot has a file whose length was lost with its object.
+/// 11776: both ends of a broken path report it.
 #[test]
 fn seeds_that_have_found_faults_pass() {
-    for seed in [47, 111, 1_069, 2_737, 10_405] {
+    for seed in [47, 111, 1_069, 2_737, 10_405, 11_776] {
         run(seed, None).unwrap_or_else(|output| panic!("seed {seed}: {output}"));
     }
 }

@@ -143,7 +143,10 @@ impl MetadataServer {
     /// service. They keep their copies, and serve the nodes that can reach them.
     pub(super) async fn accuse(&self, accuser: ClientId, accused: NodeId) -> Result<(), Error> {
         self.require_alive(accuser)?;
-        if self.serving_stores_of(accused)?.is_empty() {
+        // One end of a broken path is enough. The other may have the only current copies by now.
+        let own = self.namespace(|namespace| Ok(namespace.stores_of(accuser.node)))?;
+        let is_blamed = own.iter().any(|store| self.reports.must_reach(*store).contains(&accused));
+        if is_blamed || self.serving_stores_of(accused)?.is_empty() {
             return Ok(());
         }
         let ping = |node| self.peers.ping(node, PING_TIMEOUT);
