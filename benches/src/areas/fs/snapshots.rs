@@ -24,7 +24,7 @@ fn micros(client: &ClientMount, task: String) -> Result<f64, Error> {
 
 /// Deletes of files of 3,901 bytes, as in mdtest-hard, by the node that has made them and by another.
 pub fn trash() -> Result<(), Error> {
-    const FILES: u64 = 3_000;
+    const FILES: u64 = 10_000;
     let (with, without) = (cluster()?, cluster()?);
     with.ok(1, "ssi fs config --trash 1d");
     for (name, remover) in [("fs.trash.unlink", 0), ("fs.trash.unlink.other_node", 1)] {
