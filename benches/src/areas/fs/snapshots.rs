@@ -24,7 +24,7 @@ fn micros(client: &ClientMount, task: String) -> Result<f64, Error> {
 
 /// Deletes of files of 3,901 bytes, as in mdtest-hard, by the node that has made them and by another.
 pub fn trash() -> Result<(), Error> {
-    const FILES: u64 = 10_000;
+    const FILES: u64 = 5_000;
     let (with, without) = (cluster()?, cluster()?);
     with.ok(1, "ssi fs config --trash 1d");
     for (name, remover) in [("fs.trash.unlink", 0), ("fs.trash.unlink.other_node", 1)] {
@@ -32,7 +32,9 @@ pub fn trash() -> Result<(), Error> {
             let clients = clients(cluster);
             let dir = clients[0].scratch()?;
             run_workers(&[(&clients[0], format!("create {dir}/ {FILES} 3901"))])?;
-            per_second(FILES, &[(&clients[remover], format!("unlink {dir}/ {FILES} 0"))])
+            let rate = per_second(FILES, &[(&clients[remover], format!("unlink {dir}/ {FILES} 0"))])?;
+            // Otherwise only one of the two databases would grow from round to round.
+            clients[0].shell("ssi fs trash empty").map(|()| rate)
         };
         print(
             name,
