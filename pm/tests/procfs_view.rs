@@ -91,6 +91,8 @@ impl ProcessTable for FakeRemoteNode {
     }
 
     fn row(&self, pid: u32, _uid: u32, _gid: u32) -> BoxFuture<'static, Result<ProcessRow, Errno>> {
+        // A kernel answers for the id of a thread too.
+        let pid = if pid == FOREIGN + 1 { FOREIGN } else { pid };
         unless_silent(self.rows.iter().find(|row| row.pid == pid).cloned().ok_or(Errno::SRCH))
     }
 
@@ -307,6 +309,8 @@ fn files_of_proc_read_as_ever() {
             &format!("/\n/mnt\n'{foreign}/cwd' -> '/mnt'"),
         );
         inside.works(&format!("ls -lR {foreign} > /dev/null"));
+        // On a busy machine, `ls` finds the attributes from its listing expired.
+        inside.works(&format!("stat --cached=never {foreign}/task/{}/fd > /dev/null", FOREIGN + 1));
     });
 }
 
