@@ -119,7 +119,7 @@ impl Client {
             credits: Arc::default(),
             waits_for_stores: true,
             // Start from the clock, so that sequence numbers exceed those of an earlier daemon of the same incarnation.
-            sequence: Arc::new(AtomicU64::new(now_ns().unsigned_abs())),
+            sequence: Arc::new(AtomicU64::new(now_ns().unsigned_abs().max(options.first_sequence))),
             files: Arc::default(),
             kept: Arc::default(),
             groups: None,
@@ -265,6 +265,17 @@ impl Client {
             Some(cache) => Box::pin(cache.io_alone(self, ino)).await,
             None => Ok(None),
         }
+    }
+
+    /// Closes the files that an earlier daemon of this node had opened for its own work when it died. Nothing else
+    /// would before the node restarts.
+    #[doc(hidden)]
+    pub async fn close_abandoned_handles(self) {
+        // The journal may still have some of them.
+        if let Some(cache) = self.cache() {
+            cache.until_resumed().await;
+        }
+        while must_retry(&self.call(MetadataCall::CloseAbandoned(self.options.first_sequence)).await).await {}
     }
 
     /// Runs `work` with the file open and locked for writing, under the number of the caller's operation.

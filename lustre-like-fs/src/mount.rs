@@ -229,6 +229,7 @@ impl Filesystem for Mount {
 
     fn agreed(&self, agreed: &fuse::NegotiatedParams) {
         self.tasks.lock().push(self.runtime.spawn(self.shared.locks.clone().take_over()));
+        self.tasks.lock().push(self.runtime.spawn(self.shared.client.clone().close_abandoned_handles()));
         self.shared.maps_direct_files.store(agreed.flags & init_flags::DIRECT_IO_ALLOW_MMAP != 0, Relaxed);
         self.shared.judges_acls.store(agreed.flags & init_flags::SETXATTR_EXT != 0, Relaxed);
     }

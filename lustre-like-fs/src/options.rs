@@ -1,5 +1,6 @@
 //! Settings of a node's client and servers.
 
+use crate::clock::now_ns;
 use crate::waits::SlowWaitTracker;
 use base::Incarnation;
 use std::path::PathBuf;
@@ -36,6 +37,8 @@ pub struct Options {
     pub lease: Option<membership::Lease>,
     /// The clients and servers that are made from clones of one value report their slow requests together.
     pub(crate) waits: Arc<SlowWaitTracker>,
+    /// They also count as one daemon, whose own operations have no number below this one.
+    pub(crate) first_sequence: u64,
 }
 
 impl Options {
@@ -70,6 +73,7 @@ impl Default for Options {
             incarnation: None,
             lease: None,
             waits: Arc::default(),
+            first_sequence: now_ns().unsigned_abs(),
         }
     }
 }

@@ -9,10 +9,11 @@ use crate::admin::StoreState;
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::rpc::{
-    self, Callback, MovedDirectories, ObjectCall, ObjectId, ObjectList, ObjectStat, ObjectState,
+    self, Callback, ClientId, MovedDirectories, ObjectCall, ObjectId, ObjectList, ObjectStat, ObjectState,
     VERSIONS_FORMAT,
 };
 use crate::store_number::StoreNumber;
+use crate::wire::Handle;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -101,19 +102,37 @@ async fn close_handles(server: &MetadataServer) {
             }
             Ok(handles)
         }));
-        for handles in handles.chunks(FILES_PER_BATCH) {
-            logged(
-                server
-                    .run(|change| handles.iter().try_for_each(|handle| change.close(handle).map(drop)))
-                    .await,
-            );
-        }
+        logged(close_all(server, &handles).await);
         view_changed = tokio::select! {
             Ok(()) = views.changed() => true,
             // Whatever failed is tried again.
             () = sleep(HANDLE_CHECK_INTERVAL) => !handles.is_empty(),
         };
     }
+}
+
+/// Closes the handles that a client's earlier daemons have opened for themselves, for operations before `first`.
+pub(super) async fn close_abandoned(
+    server: &MetadataServer,
+    client: ClientId,
+    first: u64,
+) -> Result<(), Error> {
+    let mut handles = server.namespace(|namespace| {
+        Ok(namespace.ended_handles(|node, incarnation| ClientId { node, incarnation } == client))
+    })?;
+    handles.retain(|handle| rpc::own_operation_of(handle.handle).is_some_and(|number| number < first));
+    close_all(server, &handles).await
+}
+
+/// It goes on after an error.
+async fn close_all(server: &MetadataServer, handles: &[Handle]) -> Result<(), Error> {
+    let mut result = Ok(());
+    for handles in handles.chunks(FILES_PER_BATCH) {
+        let closed =
+            server.run(|change| handles.iter().try_for_each(|handle| change.close(handle).map(drop)));
+        result = result.and(closed.await);
+    }
+    result
 }
 
 /// Tells the caching clients of renamed directories.

@@ -449,6 +449,9 @@ impl MetadataServer {
             MetadataCall::HeldLocks(()) => {
                 response.held = self.namespace(|namespace| namespace.locks_of(from))?
             }
+            MetadataCall::CloseAbandoned(first) => {
+                Box::pin(super::background::close_abandoned(self, client, first)).await?
+            }
             MetadataCall::Register(registration) | MetadataCall::RegisterDisk(registration) => {
                 response.standing = Some(Box::pin(self.register(client, registration)).await?)
             }

@@ -18,6 +18,13 @@ pub const EXECUTING_HANDLE: u64 = 1 << 61;
 /// Set in the number of a caching client's handle that is open for reading, if its node takes [`Callback::Grown`] also while it
 /// writes the file. Older builds do not, since they would overwrite the last byte of a mapping.
 pub const READING_HANDLE: u64 = 1 << 58;
+
+/// The number of the operation for which a daemon has opened this handle itself; `None` if the kernel has asked for it.
+/// A daemon's numbers are nanoseconds since 1970, and the kernel counts its requests from zero.
+pub(crate) fn own_operation_of(handle: u64) -> Option<u64> {
+    Some(handle & (EXECUTING_HANDLE - 1)).filter(|number| *number >= 2 * READING_HANDLE)
+}
+
 /// How long the kernel may use a name or attributes without asking.
 pub const KERNEL_VALID: Duration = Duration::from_secs(2);
 /// The kernel starts [`KERNEL_VALID`] only when the calling thread next runs. This much is allowed for that delay.

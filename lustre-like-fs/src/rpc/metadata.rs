@@ -20,7 +20,7 @@ pub struct MetadataRequest {
     pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80, 81"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80, 81, 82"
     )]
     pub call: Option<MetadataCall>,
     /// The cache protocol's part of a request from a caching client.
@@ -137,6 +137,9 @@ pub enum MetadataCall {
     Describe(u64),
     #[prost(message, tag = "81")]
     Snapshot(super::SnapshotRequest),
+    /// Close the handles that daemons of the sender's node have opened for operations of their own below this number.
+    #[prost(uint64, tag = "82")]
+    CloseAbandoned(u64),
 }
 
 /// Gives a FIFO the host `to` if its host is `from`. The reply has the attributes either way.

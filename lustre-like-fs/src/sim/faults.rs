@@ -148,6 +148,9 @@ pub async fn run(seed: u64) -> u64 {
     if seed % 16 == 4 {
         within("a first write", run.cut_power_during_first_write()).await;
     }
+    if seed % 16 == 7 {
+        within("a daemon's own handle", run.crash_with_own_handle()).await;
+    }
     if super::has_smallest_table() && !is_strict {
         within("a loss beyond the table", run.lose_write_beyond_table()).await;
     }
@@ -391,12 +394,12 @@ impl FaultRun {
             Fault::DaemonCrash => {
                 world.kill_daemon(node);
                 sleep(time.min(Duration::from_secs(2))).await;
-                world.start_daemon(node);
+                world.restart_daemon(node);
             }
             Fault::DaemonHang => {
                 link.set_paused(true);
                 sleep(time.min(FAILURE_TIMEOUT)).await;
-                if time < FAILURE_TIMEOUT { link.set_paused(false) } else { world.start_daemon(node) }
+                if time < FAILURE_TIMEOUT { link.set_paused(false) } else { world.restart_daemon(node) }
             }
             Fault::Isolation => {
                 world.silence(node);
@@ -431,7 +434,7 @@ impl FaultRun {
                 disk.0.lock().condition = DiskCondition::Good;
                 disk.drop_caches();
                 if !world.machine(node).daemon.as_ref().unwrap().has_stores[at] {
-                    world.start_daemon(node);
+                    world.restart_daemon(node);
                 }
             }
             Fault::Rot => {

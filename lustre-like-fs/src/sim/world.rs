@@ -183,7 +183,15 @@ impl World {
         self.machine(node).daemon.take().inspect(|daemon| daemon.link.kill());
     }
 
-    pub fn start_daemon(self: &Arc<Self>, node: NodeId) {
+    /// Replaces the daemon within the node's incarnation.
+    pub fn restart_daemon(self: &Arc<Self>, node: NodeId) {
+        self.start_daemon(node);
+        let machine = self.machine(node);
+        let Daemon { link, client, .. } = machine.daemon.as_ref().unwrap();
+        link.spawn(client.clone().close_abandoned_handles());
+    }
+
+    fn start_daemon(self: &Arc<Self>, node: NodeId) {
         self.kill_daemon(node);
         let (incarnation, mut machine) =
             (self.view.lock().node(node).unwrap().incarnation, self.machine(node));

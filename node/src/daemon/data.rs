@@ -92,6 +92,10 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     let mount = mount
         .map(|mount| serve_mount(&state, &config, mount, &welcome.fuse_state, &client, link))
         .transpose()?;
+    if mount.is_none() {
+        // A mount does this itself, after it has taken over the journal.
+        tokio::spawn(client.clone().close_abandoned_handles());
+    }
     let listener = listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
     let files = Arc::new(LocalFileService { node: config.node_id(), started, client, servers, mount });
     tokio::spawn(restart_when_replaced(files.clone()));

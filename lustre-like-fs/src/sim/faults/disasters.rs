@@ -2,7 +2,8 @@
 
 use super::{FaultRun, until};
 use crate::health::HealthProblemKind;
-use crate::mds::record::ROOT;
+use crate::mds::record::{self, ROOT};
+use crate::mds::store::Store;
 use crate::rpc::MetadataCall;
 use crate::sim::disk::{DiskCondition, DurableImage};
 use crate::sim::world::STORAGE_NODES;
@@ -59,6 +60,23 @@ impl FaultRun {
         }
         self.set_other_disks(store, DiskCondition::Good).await;
         self.check_the_end().await;
+    }
+
+    /// A daemon dies with one handle of its own and one of a program. The next must close the first, and only that.
+    pub(super) async fn crash_with_own_handle(&self) {
+        let (world, node, ino) = (&self.world, NodeId(1), self.program(0).ino);
+        let client = world.machine(node).daemon.as_ref().unwrap().client.clone();
+        let [own, of_program] =
+            [client.handle_number(client.caller(0, 0)), 3].map(|number| client.handle(ino, number));
+        for handle in [&own, &of_program] {
+            client.call(MetadataCall::OpenForWriting(handle.clone())).await.unwrap();
+        }
+        sleep(Duration::from_secs(1)).await;
+        world.restart_daemon(node);
+        let is_open = |handle| world.group.read(&record::open_key(handle)).unwrap().is_some();
+        until(async || !is_open(&own)).await;
+        assert!(is_open(&of_program), "a program's file is closed under it");
+        self.client.call(MetadataCall::Close(of_program.clone())).await.unwrap();
     }
 
     /// The primary loses power when an object's first write has reached no other copy, and the writer dies with it.

@@ -146,12 +146,13 @@ impl FaultRun {
             record::SNAPSHOTS,
             record::TRASH,
             record::TRASH_NAMES,
+            record::OPENS,
         ];
         let rows = Vec::from_iter(
             prefixes.iter().flat_map(|prefix| self.world.group.scan(prefix, prefix, 1).unwrap()),
         );
-        let inos = Vec::from_iter(self.inodes().iter().map(|inode| inode.ino).filter(|ino| *ino != ROOT));
-        assert!(rows.is_empty() && inos.is_empty(), "space leaks: inodes {inos:?}, rows {rows:?}");
+        let inodes = Vec::from_iter(self.inodes().into_iter().filter(|inode| inode.ino != ROOT));
+        assert!(rows.is_empty() && inodes.is_empty(), "space leaks: inodes {inodes:?}, rows {rows:?}");
         let root = client.resolve("", 0, 0).await.unwrap().attr.unwrap();
         assert_eq!(
             client.getattr(SnapshotId(1).number_of(root.ino).unwrap()).await.err().map(|error| error.errno()),
