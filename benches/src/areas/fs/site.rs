@@ -196,15 +196,19 @@ pub fn fill(cluster: &Cluster, directories: &mut u64, files: u64) -> Result<(), 
     Ok(())
 }
 
+/// Creates leave compactions behind, and locks that their client gives back.
+pub fn await_idle_leader(cluster: &Cluster) {
+    wait_until("the leader is idle", TIMEOUT, || {
+        let before = leader_micros(cluster).unwrap_or(0.0);
+        sleep_for(Duration::from_secs(3));
+        leader_micros(cluster).is_ok_and(|now| now - before <= 50_000.0)
+    });
+}
+
 /// The leader's processor time in microseconds, for each of three restarts of node 3.
 fn restart_costs(cluster: &Cluster) -> Result<Vec<f64>, Error> {
     let used = || leader_micros(cluster);
-    // The creates leave compactions behind, and locks that their client gives back.
-    wait_until("the leader is idle", TIMEOUT, || {
-        let before = used().unwrap_or(0.0);
-        sleep_for(Duration::from_secs(3));
-        used().is_ok_and(|now| now - before <= 50_000.0)
-    });
+    await_idle_leader(cluster);
     let once = |_| {
         let before = used()?;
         restart(cluster, 3, || _ = cluster.wait_state(1, 3, "DOWN", TIMEOUT));

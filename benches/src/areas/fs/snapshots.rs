@@ -2,7 +2,7 @@
 
 use super::client::{ClientMount, mib_per_second, per_second, run_workers};
 use super::copies::replicated;
-use super::site::{compare, fill};
+use super::site::{await_idle_leader, compare, fill};
 use super::{FILE_MIB, MIB, clients};
 use crate::Error;
 use crate::areas::print;
@@ -103,8 +103,10 @@ pub fn growth() -> Result<(), Error> {
     add("", 1_000)?;
     let create_few = repeat(&create)?;
     add("more", 9_000)?;
+    await_idle_leader(&cluster);
     let changed_few = repeat(&changed)?;
     fill(&cluster, &mut directories, 1_000_000)?;
+    await_idle_leader(&cluster);
     compare("fs.snapshots.create", repeat(&create)?, ("1000_files", create_few), Unit::Micros, AtMost(2.0));
     compare(
         "fs.snapshots.changed",
