@@ -13,11 +13,7 @@ use slab::Slab;
 use std::collections::VecDeque;
 
 /// The quantum (byte budget): bytes that bulk links move in each direction before all links are checked again.
-const BULK_BYTES: u64 = 128 << 10;
-/// The bulk links' byte budget while urgent links are active: about 10 µs of copying and encrypting.
-const BULK_BYTES_BESIDE_URGENT: u64 = 16 << 10;
-/// Event loop iterations for which urgent links count as active after their last traffic.
-const URGENT_TURNS: u32 = 64;
+pub const BULK_BYTES: u64 = 128 << 10;
 
 /// Which end dialled a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,8 +79,6 @@ pub struct Links {
     received: u64,
     /// Bytes that bulk links sent since the last full event loop iteration.
     sent: u64,
-    /// Remaining event loop iterations for which urgent links count as active.
-    urgent_turns: u32,
     /// The links that most recently received data or sent a request.
     pub poll_set: PollSet,
     disarmed: Vec<LinkId>,
@@ -120,26 +114,20 @@ impl Links {
         }
     }
 
-    /// Bytes that bulk links may move per event loop iteration in each direction: fewer while urgent links are active, so as not to delay those.
-    pub fn quantum(&self) -> u64 {
-        if self.urgent_turns > 0 { BULK_BYTES_BESIDE_URGENT } else { BULK_BYTES }
-    }
-
     /// Bytes that bulk links may still receive in this event loop iteration.
     pub fn may_receive(&self) -> u64 {
-        self.quantum().saturating_sub(self.received)
+        BULK_BYTES.saturating_sub(self.received)
     }
 
     /// Bytes that bulk links may still send in this event loop iteration.
     pub fn may_send(&self) -> u64 {
-        self.quantum().saturating_sub(self.sent)
+        BULK_BYTES.saturating_sub(self.sent)
     }
 
     /// Resets the bulk links' byte budget at the start of a full event loop iteration.
     pub fn begin_turn(&mut self) {
         (self.received, self.sent) = (0, 0);
         self.poll_set.full_turn();
-        self.urgent_turns = self.urgent_turns.saturating_sub(1);
     }
 
     /// Accounts for the bytes that a link has moved since `take` removed it from the table.
@@ -148,13 +136,9 @@ impl Links {
         let TrafficCounters { bytes_sent, bytes_received, .. } = link.traffic();
         let sent = bytes_sent - std::mem::replace(&mut linked.bytes_sent, bytes_sent);
         let received = bytes_received - std::mem::replace(&mut linked.bytes_received, bytes_received);
-        match linked.lane {
-            Lane::Urgent if sent + received > 0 => self.urgent_turns = URGENT_TURNS,
-            Lane::Urgent => {}
-            Lane::Bulk => {
-                self.sent += sent;
-                self.received += received;
-            }
+        if linked.lane == Lane::Bulk {
+            self.sent += sent;
+            self.received += received;
         }
     }
 

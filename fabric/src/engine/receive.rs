@@ -3,7 +3,7 @@
 //! Invariant: a link that was reported ready is either read until it is empty, or stays in the receive queue.
 
 use super::dispatch::{InboundSink, OutboundSink};
-use super::links::{LinkEntry, LinkOwner};
+use super::links::{BULK_BYTES, LinkEntry, LinkOwner};
 use super::poll_set::PollSet;
 use super::{Engine, IncomingRequest};
 use crate::provider::LinkError;
@@ -15,7 +15,7 @@ impl Engine {
     pub(super) fn receive(&mut self, id: LinkId, now: Time) -> bool {
         let Some((mut link, side, lane)) = self.links.take(id) else { return false };
         let full = link.room() == 0;
-        let most = if lane == Lane::Bulk { self.links.quantum() as usize } else { usize::MAX };
+        let most = if lane == Lane::Bulk { BULK_BYTES as usize } else { usize::MAX };
         let (mut had_input, mut goodbye) = (false, false);
         let outcome = match side {
             LinkOwner::Outbound(at) => {

@@ -5,7 +5,7 @@
 
 use super::Engine;
 use super::inbound::InboundPeer;
-use super::links::{LinkEntry, LinkOwner};
+use super::links::{BULK_BYTES, LinkEntry, LinkOwner};
 use super::outbound::OutboundPeer;
 use crate::provider::{Link, LinkError};
 use crate::session::{Lane, LinkId};
@@ -33,7 +33,7 @@ impl Engine {
     /// Pushes one batch of frames into a link and flushes it.
     fn fill(&mut self, id: LinkId, now: Time) {
         let Some((mut link, side, lane)) = self.links.take(id) else { return };
-        let most = self.links.quantum();
+        let most = BULK_BYTES;
         let filled = match side {
             LinkOwner::Outbound(at) => fill_out(&mut *link, &mut self.outbound[at], lane, id, most),
             LinkOwner::Inbound(at) => {
