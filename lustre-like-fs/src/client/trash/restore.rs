@@ -231,7 +231,9 @@ impl Restoration<'_> {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             for (entry, below, path) in self.put_back(&entries, directory, path).await? {
-                if let Some(at) = self.fill(entry.ino, &below, &path).await? {
+                // A directory that has other contents is not the old one, and its time must not go back.
+                let was_empty = self.client.entries_after(below.ino, 0).await?.is_empty();
+                if let Some(at) = self.fill(entry.ino, &below, &path).await?.filter(|_| was_empty) {
                     let set = Setattr {
                         ino: below.ino,
                         mtime: Some(SetTime { now: false, at }),

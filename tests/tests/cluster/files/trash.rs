@@ -58,6 +58,10 @@ fn a_removed_tree_and_a_replaced_file_come_back_until_they_expire() {
         "1 2 3"
     );
 
+    let into_newer = "cd /ssi; mkdir d; : > d/old; touch -d 2001-01-01 d; rm -r d; mkdir d; : > d/new; \
+        ssi fs trash restore d >&2; ls d | xargs; find d -maxdepth 0 -newermt 2002-01-01";
+    assert_eq!(cluster.ok(1, into_newer), "new old\nd");
+
     cluster.ok(1, "rm /ssi/f; ssi fs config --trash 1s");
     wait_until("the entry expires", PATIENCE, || paths(&cluster, LIST).is_empty());
     assert_fails(&cluster, 2, "ssi fs trash restore /ssi/f", "the trash has nothing there");
