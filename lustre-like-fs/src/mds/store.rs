@@ -22,6 +22,8 @@ pub(crate) const CACHE_BYTES_DEFAULT: u64 = 32 << 20;
 /// fjall's first worker only flushes, and spins while a compaction waits for one of the others. With its default of one
 /// for each core, that costs a small machine a whole core during each compaction.
 const WORKER_THREADS: usize = 4;
+/// The write buffer takes nearly twice this much memory, and a second one fills while it is flushed.
+const WRITE_BUFFER_BYTES: u64 = 32 << 20;
 
 /// The records to write (`Some`) and to remove (`None`) together.
 pub type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -95,6 +97,7 @@ pub struct SyncHandle {
 /// again once they outgrow the cache. A database keeps the options that it was created with.
 fn keyspace_options() -> fjall::KeyspaceCreateOptions {
     fjall::KeyspaceCreateOptions::default()
+        .max_memtable_size(WRITE_BUFFER_BYTES)
         .filter_block_partitioning_policy(PartitioningPolicy::all(true))
         .index_block_partitioning_policy(PartitioningPolicy::all(true))
 }
