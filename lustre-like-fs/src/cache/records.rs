@@ -266,14 +266,15 @@ impl CachedInode {
 
 #[derive(Default)]
 pub struct InodeCache {
-    pub entries: HashMap<u64, CachedInode>,
+    /// Boxed, because a table under constant change grows to several slots for each entry.
+    pub entries: HashMap<u64, Box<CachedInode>>,
     /// The numbers for new inodes.
     pub inos: Range<u64>,
 }
 
 impl InodeCache {
     pub fn cached(&self, ino: u64) -> Option<&CachedInode> {
-        self.entries.get(&ino).filter(|entry| entry.caches())
+        self.entries.get(&ino).map(Box::as_ref).filter(|entry| entry.caches())
     }
 
     fn covering(&self, key: &[u8]) -> Result<&CachedInode, Error> {

@@ -255,7 +255,7 @@ impl CacheState {
         self.extent_versions += 1;
         let entry = prepare(CachedInode::new(mode, now, self.extent_versions));
         self.bytes += entry.bytes;
-        self.records.entries.insert(ino, entry);
+        self.records.entries.insert(ino, Box::new(entry));
     }
 
     fn commit(&mut self, writes: Batch, reply: Option<StoredReply>) {

@@ -29,7 +29,11 @@ pub(super) fn attributes_of(entry: &CachedInode, inode: &Inode) -> Option<Attr> 
 
 impl CacheState {
     pub(super) fn lasting(&mut self, ino: u64) -> Option<&mut CachedInode> {
-        self.records.entries.get_mut(&ino).filter(|entry| entry.caches() && !entry.is_being_revoked)
+        self.records
+            .entries
+            .get_mut(&ino)
+            .map(Box::as_mut)
+            .filter(|entry| entry.caches() && !entry.is_being_revoked)
     }
 
     /// The inode's attributes; `None` unless all of them are cached.

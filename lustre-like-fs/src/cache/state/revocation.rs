@@ -55,7 +55,7 @@ impl CacheState {
     pub fn begin_revoking_all(&mut self, only_caching: bool) -> Vec<u64> {
         self.requests.values_mut().for_each(|voided| voided.all = true);
         let entries = self.records.entries.iter_mut().filter(|(_, entry)| !only_caching || entry.caches());
-        let begin = |(ino, entry): (&u64, &mut CachedInode)| {
+        let begin = |(ino, entry): (&u64, &mut Box<CachedInode>)| {
             entry.is_being_revoked = true;
             *ino
         };
@@ -158,6 +158,6 @@ impl CacheState {
         if self.log.contents.page_locks.contains_key(&ino) {
             self.log.append(Record { page_locks: [(ino, 0)].into(), ..Record::default() });
         }
-        self.records.entries.remove(&ino).inspect(|entry| self.bytes -= entry.bytes)
+        self.records.entries.remove(&ino).map(|entry| *entry).inspect(|entry| self.bytes -= entry.bytes)
     }
 }
