@@ -293,7 +293,7 @@ fn old_data_that_outlasts_its_snapshots_is_caught() {
 /// 11776: both ends of a broken path report it.
 #[test]
 fn seeds_that_have_found_faults_pass() {
-    for seed in [47, 111, 1_069, 2_737, 10_405, 11_776] {
+    for seed in [47, 111, 1_069, 2_737, 10_405, 11_776, 28_613] {
         run(seed, None).unwrap_or_else(|output| panic!("seed {seed}: {output}"));
     }
 }

@@ -230,7 +230,10 @@ impl MetadataServer {
     ) -> Result<Option<ObjectResponse>, Error> {
         let (copies, history) =
             self.read(|namespace| Ok((namespace.copies_of(object)?, namespace.history(object)?))).await?;
-        let Some(copies) = copies else { return Ok(None) };
+        let Some(copies) = copies else {
+            // An object whose first write has failed is dropped when its file is closed.
+            return self.namespace(|namespace| namespace.clear_damage(object, 0..u64::MAX)).map(|()| None);
+        };
         let Some(&source) = copies.current.iter().find(|store| self.store_state(**store) == StoreState::Up)
         else {
             return Ok(None);
