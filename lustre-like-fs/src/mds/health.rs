@@ -35,7 +35,7 @@ impl MetadataServer {
     /// Counts the files that lack copies. Where the counters do not tell that, or to name files, it goes on with the
     /// scan of the stores that are out of service.
     async fn shortfall(&self, with_sole: bool) -> Result<Shortfall, Error> {
-        let started = Instant::now();
+        let (started, mut turn) = (Instant::now(), None);
         loop {
             let stores = self.stores()?;
             let (outage, shortfall, is_indexed) = self.namespace(|namespace| {
@@ -55,15 +55,15 @@ impl MetadataServer {
             if !is_indexed {
                 self.read(|namespace| namespace.index_more()).await?;
                 self.sync().await?;
-            } else if let Ok(_alone) = self.counting.try_lock() {
+            } else if let Some(_alone) = turn.take() {
                 let first = self.namespace(|namespace| Ok(namespace.begin_outage_page(&outage)))?;
                 self.sync().await?;
                 let mut walk = ListWalk::on_stores(outage.stores, first);
                 let inos = self.next_listed(&mut walk).await?.unwrap_or_default();
                 self.read(|namespace| namespace.end_outage_page(&inos, walk.next)).await?;
             } else {
-                // Another request is scanning, and its page may be the last.
-                drop(self.counting.lock().await);
+                // Another request may scan the last page meanwhile, so the counts are looked at once more.
+                turn = Some(self.counting.lock().await);
             }
         }
     }
