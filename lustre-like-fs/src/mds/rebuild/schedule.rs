@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The most objects that are under way, however many stores there are.
 const OBJECTS_MAX: usize = 2_048;
@@ -160,7 +160,11 @@ async fn feed_lists(server: &MetadataServer, objects: &mpsc::Sender<ObjectId>) {
     let (repairs, mut retry_at, mut pause) = (&server.repairs, Instant::now(), RETRY[0]);
     loop {
         repairs.due.lock().all = false;
-        let stores = logged(server.stores());
+        let Some(stores) = logged(server.stores().map(Some)) else {
+            // The server has stopped. This task can be dropped only while it waits.
+            sleep(IDLE_CHECK).await;
+            continue;
+        };
         let (mut walk, mut has_ended) = (pin!(server.walk_lists(&stores, objects)), false);
         while !repairs.due.lock().all {
             tokio::select! {
