@@ -16,6 +16,7 @@ mod world;
 pub use disk::DiskQueue;
 pub use network::Link;
 
+use rustix::process::{Resource, Rlimit, setrlimit};
 use std::cell::Cell;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -24,6 +25,8 @@ use tokio::time::Instant;
 
 /// In a run's own process: its seed, and the index of its canary if it has one.
 const RUN: &str = "FS_SIM_RUN";
+/// A run that takes more processor time than this is killed.
+const RUN_CPU_S: u64 = 120;
 const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
 /// A deliberately injected bug, to prove that the checks can fail.
@@ -127,7 +130,7 @@ fn run(seed: u64, canary: Option<CanaryBug>) -> Result<String, String> {
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let trace = text.lines().find_map(|line| line.split_once("trace ")).map(|(_, hash)| hash.to_owned());
-    trace.filter(|_| output.status.success()).ok_or(text)
+    trace.filter(|_| output.status.success()).ok_or_else(|| format!("{text}{}", output.status))
 }
 
 fn start_log() {
@@ -148,6 +151,8 @@ fn run_here(seed: u64, canary: Option<CanaryBug>) {
         println!("at {:?}: {panic}", now().unwrap_or(EPOCH) - EPOCH);
         std::process::exit(1)
     }));
+    // Virtual time stands still while a task spins, so no timeout of the run would notice.
+    setrlimit(Resource::Cpu, Rlimit { current: Some(RUN_CPU_S), maximum: Some(RUN_CPU_S) }).unwrap();
     if number("FS_SEED").is_some() {
         // Start logging on another thread: its hash maps would consume this thread's seeded random keys, and so change the run.
         std::thread::spawn(start_log).join().unwrap();
@@ -293,7 +298,7 @@ fn old_data_that_outlasts_its_snapshots_is_caught() {
 /// 11776: both ends of a broken path report it.
 #[test]
 fn seeds_that_have_found_faults_pass() {
-    for seed in [47, 111, 1_069, 2_737, 10_405, 11_776, 28_613] {
+    for seed in [47, 111, 1_069, 2_737, 10_405, 11_776, 26_829, 28_613, 28_970] {
         run(seed, None).unwrap_or_else(|output| panic!("seed {seed}: {output}"));
     }
 }
