@@ -297,10 +297,10 @@ fn old_data_that_outlasts_its_snapshots_is_caught() {
 /// 1069 and 10405: a snapshot has a file whose length was lost with its object.
 /// 11776: both ends of a broken path report it.
 /// 26829: a leader is deposed while it walks the lists. 28613: an object is dropped after its first write has failed.
-/// 28970: several requests wait to scan for the health verdict.
+/// 28970: several requests wait to scan for the health verdict. 30530: two objects of a file cannot be repaired yet.
 #[test]
 fn seeds_that_have_found_faults_pass() {
-    for seed in [47, 111, 1_069, 2_737, 10_405, 11_776, 26_829, 28_613, 28_970] {
+    for seed in [47, 111, 1_069, 2_737, 10_405, 11_776, 26_829, 28_613, 28_970, 30_530] {
         run(seed, None).unwrap_or_else(|output| panic!("seed {seed}: {output}"));
     }
 }

@@ -120,6 +120,7 @@ pub async fn run(server: &MetadataServer) {
 
 async fn work(server: &MetadataServer, mut objects: mpsc::Receiver<ObjectId>) {
     let (repairs, mut running) = (&server.repairs, FuturesUnordered::new());
+    let repair = |object: ObjectId| async move { (object, logged(server.repair(object).await)) };
     loop {
         tokio::select! {
             biased;
@@ -129,12 +130,14 @@ async fn work(server: &MetadataServer, mut objects: mpsc::Receiver<ObjectId>) {
                 if !is_done {
                     repairs.failed.lock().add(object.ino);
                 } else if is_due_again {
-                    repairs.add(object.ino);
+                    // Only this object: two of one file would otherwise keep making each other due.
+                    repairs.running.lock().insert(object, false);
+                    running.push(repair(object));
                 }
             }
             Some(object) = objects.recv(), if running.len() < server.tracked.latest().objects_at_once() => {
                 if !*repairs.running.lock().entry(object).and_modify(|again| *again = true).or_default() {
-                    running.push(async move { (object, logged(server.repair(object).await)) });
+                    running.push(repair(object));
                 }
             }
         }
