@@ -382,8 +382,9 @@ fn record_version(
             namespace.update_history(object, |history| {
                 (history.version, history.former_version) = (history.version.max(version), None);
                 history.is_contested &= !is_final;
-                history.may_differ |=
-                    is_final && seen.iter().any(|other| other.stamp.sequence != seen[0].stamp.sequence);
+                history.doubt_if(
+                    is_final && seen.iter().any(|other| other.stamp.sequence != seen[0].stamp.sequence),
+                );
             })?;
         }
         Ok(true)

@@ -279,6 +279,16 @@ pub(crate) struct ObjectHistory {
     /// change.
     #[prost(uint32, optional, tag = "6")]
     pub unchanged_on: Option<u32>,
+    /// How often `may_differ` has been set. A comparison clears it only if this has not changed meanwhile.
+    #[prost(uint64, tag = "7")]
+    pub doubts: u64,
+}
+
+impl ObjectHistory {
+    pub fn doubt_if(&mut self, may_differ: bool) {
+        self.may_differ |= may_differ;
+        self.doubts += u64::from(may_differ);
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

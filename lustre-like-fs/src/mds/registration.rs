@@ -268,7 +268,7 @@ impl MetadataServer {
     async fn note_interrupted(&self, store: StoreNumber) -> Result<(), Error> {
         for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
             for copies in self.copies_on(store, &self.load(inos).await?)? {
-                let note = |history: &mut ObjectHistory| history.may_differ |= copies.current.len() > 1;
+                let note = |history: &mut ObjectHistory| history.doubt_if(copies.current.len() > 1);
                 self.namespace(|namespace| namespace.update_history(copies.object.into(), note))?;
             }
             self.sync().await?;

@@ -185,15 +185,10 @@ impl MetadataServer {
         self.load(&[object.ino]).await?;
         let (mut offset, mut damage) = (Some(0), Vec::new());
         let is_complete = || {
-            let (copies, is_written) = self.namespace(|namespace| {
-                Ok((namespace.copies_of(object)?, namespace.index.unsynced.contains(object.ino)))
-            })?;
-            Ok::<_, Error>(
-                !is_written
-                    && copies.is_some_and(|copies| {
-                        copies.current.iter().all(|store| self.store_state(*store) == StoreState::Up)
-                    }),
-            )
+            let copies = self.namespace(|namespace| namespace.copies_of(object))?;
+            Ok::<_, Error>(copies.is_some_and(|copies| {
+                copies.current.iter().all(|store| self.store_state(*store) == StoreState::Up)
+            }))
         };
         let (before, mut covers_all) =
             (self.namespace(|namespace| namespace.history(object))?, is_complete()?);
@@ -206,7 +201,8 @@ impl MetadataServer {
         }
         if covers_all && damage.is_empty() {
             self.namespace(|namespace| {
-                namespace.update_history(object, |history| history.may_differ &= *history != before)
+                namespace
+                    .update_history(object, |history| history.may_differ &= history.doubts != before.doubts)
             })?;
         }
         Ok(damage)

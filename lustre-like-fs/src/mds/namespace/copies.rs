@@ -59,7 +59,7 @@ impl<S: Store> Namespace<S> {
         let is_orphaned = stores.contains(&current[0])
             && current.iter().filter(|store| !stores.contains(store)).count() > 1;
         if is_orphaned && self.index.unsynced.contains(object.ino) {
-            self.update_history(object, |history| history.may_differ = true)?;
+            self.update_history(object, |history| history.doubt_if(true))?;
         }
         if let Some(store) = stores.iter().find(|store| current.contains(store)) {
             let unchanged_on = (!self.index.unsynced.contains(object.ino)).then_some(store.0);

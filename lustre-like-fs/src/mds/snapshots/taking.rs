@@ -12,7 +12,7 @@
 use crate::admin::StoreState;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::mds::background::ask;
+use crate::mds::background::{ask, logged};
 use crate::mds::change::check_name;
 use crate::mds::copies::{CopyObservation, StoreReplies};
 use crate::mds::namespace::{Namespace, ObjectCopies};
@@ -64,6 +64,8 @@ enum Obstacle {
     Unavailable(String),
     #[error("a store has lost writes meanwhile")]
     LostWrites,
+    #[error("a daemon has died during writes, and their copies could not be compared")]
+    Uncompared(Vec<ObjectId>),
     #[error(transparent)]
     Final(#[from] Error),
 }
@@ -160,7 +162,14 @@ impl MetadataServer {
             match self.attempt_snapshot(&wanted, limit, &mut next).await {
                 Ok(snapshot) => return Ok(taken(snapshot)),
                 Err(Obstacle::Final(error)) => return Err(error),
-                Err(obstacle) => failure = obstacle.to_string(),
+                Err(obstacle) => {
+                    failure = obstacle.to_string();
+                    if let Obstacle::Uncompared(objects) = obstacle {
+                        for object in objects {
+                            logged(self.scrub_object(object).await);
+                        }
+                    }
+                }
             }
             tracing::warn!(wanted.name, "an attempt at a snapshot has failed: {failure}");
             sleep(RETRY_PAUSE).await;
@@ -280,7 +289,7 @@ impl MetadataServer {
     }
 
     async fn measure(&self, id: SnapshotId, inos: &[u64]) -> Result<Measured, Obstacle> {
-        let mut measured = Measured::new();
+        let (mut measured, mut uncompared) = (Measured::new(), Vec::new());
         for inos in inos.chunks(FILES_PER_PAGE) {
             let mut inodes = self.load(inos).await?;
             self.namespace(|namespace| {
@@ -300,6 +309,7 @@ impl MetadataServer {
                 let mut stats = Vec::new();
                 for copies in self.namespace(|namespace| namespace.copies_in(inode))? {
                     let (object, stat) = (copies.object.into(), self.agree(inode, &copies, &answers).await?);
+                    uncompared.extend(self.needs_comparison(object).await?.then_some(object));
                     measured
                         .extend((stat.state() == ObjectState::Present).then(|| (object, losses[&object])));
                     stats.push(stat);
@@ -307,11 +317,20 @@ impl MetadataServer {
                 self.read(|namespace| namespace.save_measured(id, inode.ino, &stats)).await?;
             }
         }
-        Ok(measured)
+        if uncompared.is_empty() { Ok(measured) } else { Err(Obstacle::Uncompared(uncompared)) }
     }
 
-    /// Leaves only such copies of an object current as are known to be the same, and returns their stat. They can
-    /// differ by a write that was never acknowledged, and the snapshot would then change with the copy that is read.
+    /// Copies can differ by a write that was never acknowledged, and the snapshot would then change with the copy that
+    /// is read. A comparison takes too long for the fence, so it is made between two attempts.
+    async fn needs_comparison(&self, object: ObjectId) -> Result<bool, Error> {
+        self.read(|namespace| {
+            let (copies, history) = (namespace.copies_of(object)?, namespace.history(object)?);
+            Ok(history.may_differ && copies.is_some_and(|copies| copies.current.len() > 1))
+        })
+        .await
+    }
+
+    /// Leaves only such copies of an object current as have taken the same changes, and returns their stat.
     async fn agree(
         &self,
         inode: &Inode,
@@ -332,7 +351,10 @@ impl MetadataServer {
                 None => Err(self.unavailable(inode).await),
             };
         };
-        let may_differ = self.namespace(|namespace| Ok(namespace.history(object)?.may_differ))?;
+        // No comparison can show that damaged copies are the same.
+        let may_differ = self.namespace(|namespace| {
+            Ok(namespace.history(object)?.may_differ && namespace.index.damaged.contains_key(&object))
+        })?;
         let is_same = |other: CopyObservation| {
             !may_differ
                 && (other.stat.state, other.stat.length, other.stamp.sequence)
