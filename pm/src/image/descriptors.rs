@@ -54,12 +54,12 @@ pub struct OpenDescriptor {
     pub path: Vec<u8>,
     pub metadata: Metadata,
     pub flags: OFlags,
-    offset: u64,
+    pub offset: u64,
     pub info: StatusFile,
 }
 
 impl OpenDescriptor {
-    fn read(process: Process, number: u32) -> Result<OpenDescriptor, Error> {
+    pub fn read(process: Process, number: u32) -> Result<OpenDescriptor, Error> {
         let name = format!("fd/{number}");
         let info = StatusFile(process.text(&format!("fdinfo/{number}"))?);
         Ok(OpenDescriptor {
@@ -75,6 +75,12 @@ impl OpenDescriptor {
 
     pub fn access(&self) -> OFlags {
         self.flags & OFlags::RWMODE
+    }
+
+    /// The path of the device, if it is one of [`DEVICES`].
+    pub fn stateless_device(&self) -> Option<&'static str> {
+        let number = minor(self.device().filter(|device| major(*device) == 1)?);
+        DEVICES.iter().find(|known| known.0 == number).map(|known| known.1)
     }
 
     fn device(&self) -> Option<u64> {
@@ -239,8 +245,7 @@ impl DescriptorClassifier {
         if files::is_of_kernel(&open.path) {
             return Err(Error::refused("a file that describes this node"));
         }
-        let stateless = open.device().filter(|device| major(*device) == 1);
-        if let Some((_, path)) = DEVICES.iter().find(|known| stateless.map(minor) == Some(known.0)) {
+        if let Some(path) = open.stateless_device() {
             return Ok(device(path));
         }
         let is_terminal =

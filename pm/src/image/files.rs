@@ -207,7 +207,7 @@ pub fn as_user<T>(user: &Credentials, work: impl FnOnce() -> T) -> T {
     outcome
 }
 
-fn modified_ns(metadata: &Metadata) -> i64 {
+pub fn modified_ns(metadata: &Metadata) -> i64 {
     metadata.mtime().wrapping_mul(1_000_000_000).wrapping_add(metadata.mtime_nsec())
 }
 

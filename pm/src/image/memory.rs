@@ -4,6 +4,7 @@ pub mod file_use;
 pub mod rebuild;
 pub mod shared_memory;
 pub mod tracking;
+pub mod vdso;
 
 use super::arch::{ADDRESSES_END, PAGE};
 use super::files::FileResolver;

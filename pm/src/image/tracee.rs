@@ -203,6 +203,35 @@ impl Tracee {
         Ok(())
     }
 
+    /// Steps the threads out of the vDSO, whose code cannot go on under another kernel. A thread may stay in it if its
+    /// reading of the clock is overtaken again and again.
+    pub fn leave_vdso(&mut self) -> Result<(), Error> {
+        const STEPS_MAX: usize = 10_000;
+        let (special, status) = (super::memory::special(self.process)?, self.process.status()?);
+        // A step would reset an ignored SIGTRAP, and swallow a pending one. Such a process is refused anyway.
+        let has_trap = ["SigIgn", "ShdPnd"].iter().any(|set| status.number(set, 16) & !ALL_BUT_TRAP != 0);
+        let is_inside = |registers: &Registers| {
+            special.iter().any(|mapping| (mapping.start..mapping.end).contains(&registers.instruction()))
+        };
+        let inside = self.threads.iter_mut().filter(|(_, saved)| is_inside(&saved.registers));
+        for (&tid, saved) in inside.filter(|_| !has_trap && !self.is_stopped) {
+            traced("block signals", ptrace::set_mask(tid, ALL_BUT_TRAP))?;
+            for _ in 0..STEPS_MAX {
+                traced("step the process", ptrace::step(tid))?;
+                if next_stop(tid, STOP_WITHIN)? == PtraceStop::Signal(libc::SIGSTOP) {
+                    self.deferred.push(libc::SIGSTOP);
+                    continue;
+                }
+                saved.registers = registers(tid)?;
+                if !is_inside(&saved.registers) {
+                    break;
+                }
+            }
+            traced("restore a signal mask", ptrace::set_mask(tid, saved.blocked))?;
+        }
+        Ok(())
+    }
+
     pub fn leader(&self) -> u32 {
         self.process.0
     }
@@ -232,6 +261,12 @@ impl Tracee {
         let extra = if kills { libc::PTRACE_O_EXITKILL | libc::PTRACE_O_TRACECLONE } else { 0 };
         let set = ptrace::set_options(self.leader(), OPTIONS | extra);
         traced("set trace options", set)
+    }
+
+    /// Has the kernel kill the process if this tracer dies, before it lets any of the threads run.
+    pub fn kill_all_on_exit(&self) -> Result<(), Error> {
+        let set = |tid: &u32| ptrace::set_options(*tid, OPTIONS | libc::PTRACE_O_EXITKILL);
+        traced("set trace options", self.threads.keys().try_for_each(set))
     }
 
     /// Prepares for injected calls, with an instruction of the vDSO at `vdso`. Blocks the process's signals.

@@ -9,6 +9,7 @@
 //! Invariant: all of this runs as the user, so the kernel checks every access. The helper of a restart has one capability more, and
 //! gives it up before the stub gets any memory or register of the image.
 
+pub mod container;
 mod disk;
 mod format;
 pub mod helper;

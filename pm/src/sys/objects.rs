@@ -51,7 +51,11 @@ pub fn is_epoll_target(pid: u32, epoll: u32, target: u32) -> bool {
 
 /// True if a socket has output that its peer has not taken.
 pub fn has_unsent(socket: &OwnedFd) -> bool {
-    ioctl(socket, libc::TIOCOUTQ as u32, &[]).is_ok_and(|bytes| bytes > 0)
+    unacknowledged_bytes(socket).is_ok_and(|bytes| bytes > 0)
+}
+
+pub fn unacknowledged_bytes(socket: &OwnedFd) -> Result<u32> {
+    ioctl(socket, libc::TIOCOUTQ as u32, &[])
 }
 
 pub fn socket_option(socket: &OwnedFd, (level, name): (i32, i32)) -> Result<Vec<u8>> {
@@ -109,6 +113,14 @@ pub fn enter_private_network(addresses: [IpAddr; 2]) -> Result<()> {
 /// Enters a copy of the mount namespace that passes no mounts back.
 pub fn copy_mount_namespace() -> std::io::Result<()> {
     if super::mount::copy_namespace() == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+}
+
+/// Enters new mount, network, IPC and UTS namespaces. The next child is pid 1 of a new pid namespace.
+pub fn enter_container_namespaces() -> std::io::Result<()> {
+    let flags = libc::CLONE_NEWNET | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS | libc::CLONE_NEWPID;
+    // SAFETY: a plain number.
+    unsafe { call(libc::SYS_unshare, [flags as u64, 0, 0, 0, 0]) }?;
+    copy_mount_namespace()
 }
 
 /// F_OFD_SETLK, or with `is_test` F_OFD_GETLK.

@@ -88,6 +88,11 @@ pub(crate) fn proceed_to_call(pid: u32, signal: i32) -> io::Result<()> {
     native::ptrace(libc::PTRACE_SYSCALL as _, pid, signal as u64)
 }
 
+/// As [`proceed`], for one instruction.
+pub(crate) fn step(pid: u32) -> io::Result<()> {
+    native::ptrace(libc::PTRACE_SINGLESTEP as _, pid, 0)
+}
+
 /// Resumes the stopped tracee, delivering `signal` (0: none).
 ///
 /// # Errors

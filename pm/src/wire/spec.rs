@@ -130,6 +130,9 @@ pub struct TaskSpec {
     /// The task will be checkpointed, so it should not get the ids that its node hands out first after a reboot.
     #[prost(bool, tag = "202")]
     pub avoids_early_pids: bool,
+    /// The task is the keeper of a job's container, whatever program it names.
+    #[prost(bool, tag = "203")]
+    pub keeps_container: bool,
     /// Signals ignored at the start, bit n-1 for signal n (nohup, `trap ''`).
     #[prost(fixed64, tag = "13")]
     pub ignored_signals: u64,

@@ -15,8 +15,8 @@ const OPTIONS: [(i32, i32); 6] = [
     (libc::SOL_SOCKET, libc::SO_KEEPALIVE),
     (libc::IPPROTO_TCP, libc::TCP_NODELAY),
 ];
-const PEEK_OFFSET: (i32, i32) = (libc::SOL_SOCKET, libc::SO_PEEK_OFF);
-const MESSAGE_BYTES_MAX: usize = 2 << 20;
+pub const PEEK_OFFSET: (i32, i32) = (libc::SOL_SOCKET, libc::SO_PEEK_OFF);
+pub const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
 /// The values of `OPTIONS`; empty where one does not apply.
 pub fn options(socket: &OwnedFd) -> Vec<Vec<u8>> {

@@ -52,6 +52,15 @@ pub fn list(file: &OwnedFd) -> Result<Vec<Lock>, Error> {
     Ok(locks)
 }
 
+/// Takes a lock for the open file description, without waiting.
+pub fn take(file: &OwnedFd, lock: &Lock) -> rustix::io::Result<()> {
+    match (lock.kind(), lock.mode) {
+        (LockKind::Flock, libc::F_RDLCK) => rustix::fs::flock(file, FlockOperation::NonBlockingLockShared),
+        (LockKind::Flock, _) => rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive),
+        (_, mode) => range_lock(file, mode, lock.start, lock.length, false).map(drop),
+    }
+}
+
 /// The locked files of one side of a move.
 #[derive(Debug, Default)]
 pub struct LockedFiles {
@@ -74,16 +83,7 @@ impl LockedFiles {
             let Some(file) = file.as_ref().filter(|_| !description.locks.is_empty()) else { continue };
             let bridge = files::reopen(file, OFlags::from_bits_retain(description.flags) & OFlags::RWMODE)?;
             for lock in &description.locks {
-                match (lock.kind(), lock.mode) {
-                    (LockKind::Flock, libc::F_RDLCK) => {
-                        rustix::fs::flock(file, FlockOperation::NonBlockingLockShared)?
-                    }
-                    (LockKind::Flock, _) => {
-                        rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)?
-                    }
-                    (LockKind::OpenFile, mode) => _ = range_lock(file, mode, lock.start, lock.length, false)?,
-                    (LockKind::Posix, mode) => _ = range_lock(&bridge, mode, lock.start, lock.length, false)?,
-                }
+                take(if lock.kind() == LockKind::Posix { &bridge } else { file }, lock)?;
             }
             self.files.push(file.try_clone()?);
             self.bridges.push(bridge);

@@ -105,6 +105,11 @@ fn go_program(process: Process) -> Option<Vec<u8>> {
     inject::find_bytes(&head, GO_NOTE).and_then(|_| process.link("exe").ok())
 }
 
+/// The sites in code that has no hooks yet, and will lie at `base`.
+pub fn in_fresh_code(code: &[u8], base: u64) -> Vec<CallSite> {
+    search(code, base, |_| None)
+}
+
 /// The sites in `code`, which lies at `base`. `read_hook` returns the bytes that a jump leads to.
 fn search(code: &[u8], base: u64, read_hook: impl Fn(u64) -> Option<[u8; CODE_OFFSET]>) -> Vec<CallSite> {
     let site_at = |start: usize, end: usize| {

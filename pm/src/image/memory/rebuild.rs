@@ -1,5 +1,6 @@
 //! Replaces the address space of a stub by that of a moving process.
 
+use super::vdso::RedirectedVdso;
 use crate::image::arch::{ADDRESSES_END, PAGE};
 use crate::image::process::Process;
 use crate::image::tracee::{SCRATCH_BYTES, SyscallBatch, Tracee};
@@ -21,6 +22,8 @@ const RSEQ_UNREGISTER: u64 = 1;
 #[derive(Debug)]
 pub struct TracedStub {
     pub tracee: Tracee,
+    /// For a checkpoint of another kernel.
+    pub old_vdso: Option<RedirectedVdso>,
     scratch: Range,
     special: Vec<Mapping>,
     /// Memory that pre-copy has filled.
@@ -69,7 +72,7 @@ impl TracedStub {
             return Err(Error::refused("the stub lacks a standard stream"));
         }
         tracee.vdso_moved(memory::vdso(special)?.start.wrapping_sub(memory::vdso(&own)?.start));
-        Ok(TracedStub { tracee, scratch, special: special.to_vec(), staged: Vec::new() })
+        Ok(TracedStub { tracee, old_vdso: None, scratch, special: special.to_vec(), staged: Vec::new() })
     }
 
     /// Maps anonymous memory for pre-copy.
@@ -145,7 +148,8 @@ impl TracedStub {
                 &[guard.start, guard.len(), MADV_GUARD_INSTALL],
             );
         }
-        self.tracee.run(self.tracee.leader(), &calls).map(drop)
+        self.tracee.run(self.tracee.leader(), &calls)?;
+        self.old_vdso.iter().try_for_each(|old| self.tracee.write(old.address, &old.code))
     }
 
     /// The private pages that the stub has in these mappings.

@@ -144,8 +144,14 @@ fn named_file(area: &MemoryArea, path: &[u8], files: &mut FileResolver) -> Resul
     Ok(is_coherent.then(|| files.identify(path)).flatten().filter(|file| file.inode == area.inode))
 }
 
-fn mapped_file(process: Process, area: &MemoryArea) -> std::path::PathBuf {
+pub fn mapped_file(process: Process, area: &MemoryArea) -> std::path::PathBuf {
     process.path(&format!("map_files/{:x}-{:x}", area.range.start, area.range.end))
+}
+
+/// True if the path of a shared mapping is that of a removed file, or of anonymous memory.
+pub fn has_no_name(area: &MemoryArea) -> bool {
+    (area.path.ends_with(DELETED) || area.path.starts_with(b"[anon_shmem:"))
+        && !OF_KERNEL.iter().any(|prefix| area.path.starts_with(prefix))
 }
 
 fn is_nameless(
@@ -154,16 +160,14 @@ fn is_nameless(
     files: &FileResolver,
     open: &HashMap<ObjectId, (u32, bool)>,
 ) -> bool {
-    let path = &area.path;
-    (path.ends_with(DELETED) || path.starts_with(b"[anon_shmem:") || open.contains_key(&area.object()))
-        && !OF_KERNEL.iter().any(|prefix| path.starts_with(prefix))
+    (has_no_name(area) || open.contains_key(&area.object()))
         && files.device() != Some(area.device)
         // Only the machine's root may follow this link.
         && !mapped_file(process, area).metadata().is_ok_and(|file| file.nlink() > 0)
 }
 
 /// The pages that are no holes. Only tmpfs knows that of a file with dirty pages.
-fn data_of(file: Option<&File>, size: u64) -> Vec<Range> {
+pub fn data_of(file: Option<&File>, size: u64) -> Vec<Range> {
     let Some(file) =
         file.filter(|file| fs::fstatfs(file).is_ok_and(|found| found.f_type == libc::TMPFS_MAGIC))
     else {

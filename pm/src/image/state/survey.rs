@@ -5,7 +5,7 @@ use crate::image::files::{FileResolver, PathLookupError};
 use crate::image::lender::{children, namespace};
 use crate::image::memory::{MemoryArea, shared_memory};
 use crate::image::process::{Process, credentials_in, shown};
-use crate::image::{Error, ErrorContext, arch, memory};
+use crate::image::{Error, arch, memory};
 use crate::pid_space::clock;
 use crate::rights::{MovePolicy, Right, Rights};
 use crate::sys::{inject, signal};
@@ -13,11 +13,17 @@ use crate::wire::migration::Obstacle;
 use crate::wire::process_image::{DescriptionKind, FileId, Image, MachineFeatures};
 use base::status::StatusFile;
 use rustix::fs::Access;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 
 pub const THREADS_MAX: usize = 1_024;
 /// Relayed streams, children and lent open files together.
 const LOANS_MAX: usize = 256;
+/// Flags of /proc/cpuinfo that come and go with the kernel's version and its mitigations, and that stand for no
+/// instruction which a process can use.
+const KERNEL_FLAGS: &str = "pti ibrs ibpb stibp ibrs_enhanced ssbd virt_ssbd amd_ssbd md_clear flush_l1d invpcid_single \
+                            arch_capabilities tpr_shadow vnmi flexpriority ept vpid ept_ad split_lock_detect bus_lock_detect \
+                            tsc_known_freq rep_good nopl xtopology cpuid cpuid_fault extd_apicid amd_dcm hwp_notify intel_ppin \
+                            amd_ppin sme sev sev_es";
 const NAMESPACES: [&str; 7] = ["pid", "pid_for_children", "net", "user", "ipc", "uts", "cgroup"];
 
 /// The part of an image that procfs shows.
@@ -43,12 +49,8 @@ pub fn survey(
     if status.field("State").starts_with('Z') {
         return Err(Error::refused("its main thread has exited"));
     }
-    let mut image = Image {
-        credentials: Some(credentials_in(&status)),
-        limits: crate::sys::limits::in_text(&process.text("limits")?),
-        umask: status.number("Umask", 8) as u32,
-        ..Image::default()
-    };
+    let mut image = Image::default();
+    read_attributes(process, &status, &mut image)?;
     let mut reasons = Vec::new();
     let is_forbidden = !classifier.is_for_checkpoint() && check_placement(process, &image, &mut reasons)?;
     check_process(process, &status, is_frozen, &mut reasons)?;
@@ -90,6 +92,22 @@ pub fn survey(
         (false, false) => Obstacle::Other,
     };
     Ok(ProcessSurvey { image, areas, status, threads, reasons, obstacle })
+}
+
+fn read_attributes(process: Process, status: &StatusFile, image: &mut Image) -> Result<(), Error> {
+    image.credentials = Some(credentials_in(status));
+    image.limits = crate::sys::limits::in_text(&process.text("limits")?);
+    image.umask = status.number("Umask", 8) as u32;
+    Ok(())
+}
+
+/// The part of a survey that concerns neither memory nor files, for a frozen process. Returns the obstacles.
+pub fn survey_attributes(process: Process, image: &mut Image) -> Result<Vec<String>, Error> {
+    let (status, mut reasons) = (process.status()?, Vec::new());
+    read_attributes(process, &status, image)?;
+    check_process(process, &status, true, &mut reasons)?;
+    check_threads(process, &process.list("task")?, image, &mut reasons)?;
+    Ok(reasons)
 }
 
 fn is_pmix_client(process: Process, areas: &[MemoryArea]) -> bool {
@@ -222,15 +240,11 @@ pub fn machine() -> Result<MachineFeatures, Error> {
     if std::path::Path::new(crate::pid_space::startup::PENDING).exists() {
         return Err(Error::refused("the node has no root or mounts yet"));
     }
-    let range = memory::vdso(&memory::special(Process::own())?)?;
-    let mut vdso = vec![0; range.len() as usize];
-    let memory = std::fs::File::open(Process::own().path("mem"));
-    memory.and_then(|memory| memory.read_exact_at(&mut vdso, range.start)).context("read the vDSO")?;
     Ok(MachineFeatures {
         boot_id: clock::boot_id(),
         processor: crate::procfs::processor(),
         extended_bytes: arch::extended_bytes(),
-        vdso,
+        vdso: memory::vdso::own()?,
         root: crate::pid_space::root::name(),
     })
 }
@@ -252,6 +266,13 @@ pub fn incompatibilities(source: &MachineFeatures, target: &MachineFeatures) -> 
     checks.into_iter().filter(|check| check.0).map(|check| check.1).collect()
 }
 
+/// Why a checkpoint from `source` cannot be restarted on `target`. Unlike a move, that works under another kernel.
+pub fn obstacles_to_restart(source: &MachineFeatures, target: &MachineFeatures) -> Vec<String> {
+    let is_usable = |flag: &&str| !KERNEL_FLAGS.split(' ').any(|own| own == *flag);
+    let processor = source.processor.split(' ').filter(is_usable).collect::<Vec<_>>().join(" ");
+    incompatibilities(&MachineFeatures { processor, vdso: target.vdso.clone(), ..source.clone() }, target)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -267,6 +288,7 @@ mod tests {
         assert!(incompatibilities(&machine("sse avx", 832, 1), &machine("sse avx fma", 832, 1)).is_empty());
         let reasons = incompatibilities(&machine("sse avx avx2", 832, 1), &machine("sse avx2", 576, 2));
         assert_eq!((reasons.len(), &reasons[0][..]), (3, "the processor lacks avx"));
+        assert!(obstacles_to_restart(&machine("sse pti", 832, 1), &machine("sse", 832, 2)).is_empty());
         let reasons = incompatibilities(&machine("sse avx", 832, 1), &machine("", 0, 2));
         assert!(reasons.len() == 1 && reasons[0].contains("another architecture"), "{reasons:?}");
     }

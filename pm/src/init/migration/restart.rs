@@ -1,7 +1,7 @@
 //! `ssi-init`'s part of a restart from a checkpoint: it keeps the thread ids available until the task has taken them.
 
 use crate::init::server::Server;
-use crate::migrate::checkpoint::helper;
+use crate::migrate::checkpoint::{container, helper};
 use crate::wire::TaskSpec;
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,9 @@ impl Server {
     pub(in crate::init) fn prepare_ids(&mut self, spec: TaskSpec) -> TaskSpec {
         if spec.avoids_early_pids {
             self.cursor.skip_early_pids();
+        }
+        if spec.keeps_container {
+            return container::keeper_task(spec);
         }
         if spec.restored_ids.is_empty() {
             return spec;

@@ -222,6 +222,11 @@ impl Writer {
         self.append(&mut record[..(1 + hashes.len()) * PAGE], &hashes)
     }
 
+    /// Frees the hashes of the stored pages, so that none counts as stored.
+    pub fn forget_pages(&mut self) {
+        self.stored.clear();
+    }
+
     fn append(&mut self, record: &mut [u8], hashes: &[u128]) -> io::Result<()> {
         set_word(record, 0, record_checksum(record, hashes, self.end));
         disk::write(&self.file, record, self.end)?;

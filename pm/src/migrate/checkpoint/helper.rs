@@ -40,7 +40,7 @@ pub const ARGUMENT: &str = "checkpoint-helper";
 pub const CHANNEL_VARIABLE: &str = "SSI_CHECKPOINT_CHANNEL";
 /// The exit code of a process that could not be started or restarted.
 pub const FAILED: u8 = 125;
-const PROGRAM: &str = "/run/ssi/bin/ssi";
+pub(super) const PROGRAM: &str = "/run/ssi/bin/ssi";
 /// The longest wait after a save has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
@@ -216,11 +216,12 @@ fn assist(
 
 fn restore(
     process: Process,
-    checkpoint: Checkpoint,
+    mut checkpoint: Checkpoint,
     policy: FilePolicy,
     channel: &mut Channel,
 ) -> Result<(), Error> {
-    let mut stub = restart::take_stub(process, &checkpoint)?;
+    let saved = &mut checkpoint.manifest;
+    let mut stub = restart::take_stub(process, &mut saved.image, &saved.machine.vdso, saved.scratch)?;
     match restart::rebuild(&mut stub, checkpoint, policy) {
         Ok(warnings) => warnings.into_iter().for_each(|warning| channel.send(Notice::Warning(warning))),
         Err(error) => {

@@ -122,6 +122,23 @@ fn is_page_set(set: &[Range]) -> bool {
     set.iter().all(is_valid) && set.is_sorted_by(|one, next| one.end <= next.start)
 }
 
+/// Checks what the restorer relies on in a process. `address` is that of its scratch memory.
+pub fn is_restorable(image: &Image, address: u64) -> bool {
+    let mapped: Vec<Range> = image.mappings.iter().map(Mapping::range).collect();
+    let scratch = [Range { start: address, end: address.saturating_add(2 * SCRATCH_BYTES) }];
+    let is_site = |site: &CallSite| site.address.max(site.hook) < ADDRESSES_END;
+    [&mapped[..], &scratch].into_iter().all(is_page_set)
+        && address.trailing_zeros() >= 32
+        && ranges::intersect(&scratch, &mapped).is_empty()
+        && (1..=THREADS_MAX).contains(&image.threads.len())
+        && image.descriptors.is_sorted_by(|one, next| one.number < next.number)
+        && image.descriptors.iter().all(|open| open.number < DESCRIPTORS_MAX)
+        && image.timers.iter().all(|timer| timer.id < i32::MAX as u32)
+        && image.hooks.iter().flat_map(|hooks| &hooks.sites).all(is_site)
+        && image.credentials.as_ref().is_some_and(|ids| ids.uids.len() == 4 && ids.capabilities.len() == 5)
+        && image.layout.len() == 11
+}
+
 impl Manifest {
     /// Decodes a manifest, and checks what the restorer relies on. The kernel checks the rest.
     pub fn parse(bytes: &[u8]) -> Option<Manifest> {
@@ -131,22 +148,9 @@ impl Manifest {
     fn is_valid(&self) -> bool {
         let image = &self.image;
         let mapped: Vec<Range> = image.mappings.iter().map(Mapping::range).collect();
-        let scratch = [Range { start: self.scratch, end: self.scratch.saturating_add(2 * SCRATCH_BYTES) }];
-        let is_site = |site: &CallSite| site.address.max(site.hook) < ADDRESSES_END;
-        [&mapped[..], &self.pages, &scratch].into_iter().all(is_page_set)
-            && self.scratch.trailing_zeros() >= 32
-            && ranges::intersect(&scratch, &mapped).is_empty()
+        is_restorable(image, self.scratch)
+            && is_page_set(&self.pages)
             && ranges::subtract(&self.pages, &mapped).is_empty()
-            && (1..=THREADS_MAX).contains(&image.threads.len())
-            && image.descriptors.is_sorted_by(|one, next| one.number < next.number)
-            && image.descriptors.iter().all(|open| open.number < DESCRIPTORS_MAX)
-            && image.timers.iter().all(|timer| timer.id < i32::MAX as u32)
-            && image.hooks.iter().flat_map(|hooks| &hooks.sites).all(is_site)
-            && image
-                .credentials
-                .as_ref()
-                .is_some_and(|ids| ids.uids.len() == 4 && ids.capabilities.len() == 5)
-            && image.layout.len() == 11
             && obstacles(image).is_empty()
     }
 

@@ -8,7 +8,7 @@ use crate::image::process::Process;
 use crate::image::state::restore::SPARE_DESCRIPTORS;
 use crate::image::state::{restore, survey};
 use crate::image::tracee::Tracee;
-use crate::image::{Error, ErrorContext, refuse_if_any};
+use crate::image::{Error, ErrorContext, memory, refuse_if_any};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, limits};
 use crate::wire::process_image::{Image, Mapping, ThreadCredentials};
@@ -24,7 +24,7 @@ const MARKS: [u32; 2] = [libc::RLIMIT_LOCKS, libc::RLIMIT_RTTIME];
 
 /// Refuses a process that this node cannot run.
 pub fn check_node(Checkpoint { manifest, .. }: &Checkpoint) -> Result<(), Error> {
-    let mut reasons = survey::incompatibilities(&manifest.machine, &survey::machine()?);
+    let mut reasons = survey::obstacles_to_restart(&manifest.machine, &survey::machine()?);
     let meminfo = StatusFile(std::fs::read_to_string(format!("{LOCAL_PROC}/meminfo")).unwrap_or_default());
     let (needed, available) =
         (ranges::bytes(&manifest.pages) >> 20, meminfo.number("MemAvailable", 10) >> 10);
@@ -39,10 +39,27 @@ pub fn check_node(Checkpoint { manifest, .. }: &Checkpoint) -> Result<(), Error>
     refuse_if_any(reasons)
 }
 
-/// Stops the stub and empties its address space.
-pub fn take_stub(process: Process, Checkpoint { manifest, .. }: &Checkpoint) -> Result<TracedStub, Error> {
-    let special = manifest.image.mappings.iter().filter(|mapping| !mapping.special.is_empty());
-    TracedStub::clear(process, manifest.scratch, &special.cloned().collect::<Vec<Mapping>>())
+/// Stops the stub and empties its address space. `vdso` is that of the kernel under which the image was saved.
+pub fn take_stub(
+    process: Process,
+    image: &mut Image,
+    vdso: &[u8],
+    scratch: u64,
+) -> Result<TracedStub, Error> {
+    let old_vdso = memory::vdso::adapt(image, vdso, scratch)?;
+    let special = image.mappings.iter().filter(|mapping| !mapping.special.is_empty());
+    let mut stub = TracedStub::clear(process, scratch, &special.cloned().collect::<Vec<Mapping>>())?;
+    stub.old_vdso = old_vdso;
+    Ok(stub)
+}
+
+pub fn write_pages(tracee: &Tracee, start: u64, content: &[u8]) -> Result<(), Error> {
+    let range = Range { start, end: start + content.len() as u64 };
+    // Only the slower way can write to protected pages.
+    if content.len() < 64 << 10 || inject::write_memory(tracee.leader(), &[range], content) < content.len() {
+        tracee.write(start, content)?;
+    }
+    Ok(())
 }
 
 /// Leaves the process stopped, ready to be released, and returns warnings. No file changes unless all else has succeeded.
@@ -53,6 +70,7 @@ pub fn rebuild(
 ) -> Result<Vec<String>, Error> {
     let Checkpoint { mut reader, mut manifest, .. } = checkpoint;
     assume_identity(&mut stub.tracee, &manifest.image)?;
+    drop_capabilities(vec![&mut stub.tracee])?;
     let mut files = open_files::resolver();
     let repairs = open_files::compare(&mut manifest, &mut files, policy)?;
     let mut image = manifest.image;
@@ -63,14 +81,8 @@ pub fn rebuild(
     let mut filled = Vec::new();
     while let Some(record) = reader.next_record()? {
         for (start, content) in record.runs(&manifest.pages) {
-            let range = Range { start, end: start + content.len() as u64 };
-            // Only the slower way can write to protected pages.
-            if content.len() < 64 << 10
-                || inject::write_memory(stub.tracee.leader(), &[range], content) < content.len()
-            {
-                stub.tracee.write(start, content)?;
-            }
-            filled.push(range);
+            write_pages(&stub.tracee, start, content)?;
+            filled.push(Range { start, end: start + content.len() as u64 });
         }
     }
     if let Some(missing) = ranges::subtract(&manifest.pages, &ranges::union(&filled, &[])).first() {
@@ -82,8 +94,8 @@ pub fn rebuild(
     Ok(repairs.warnings)
 }
 
-/// Gives the stub the process's program file and thread ids. Then it and this process drop the capability for that.
-fn assume_identity(tracee: &mut Tracee, image: &Image) -> Result<(), Error> {
+/// Gives the stub the process's program file and thread ids.
+pub fn assume_identity(tracee: &mut Tracee, image: &Image) -> Result<(), Error> {
     let mut calls = tracee.calls();
     let path = image.program.as_ref().map(|file| as_path(&file.path)).filter(|path| path.is_file());
     let program = path.and_then(|path| File::open(path).ok());
@@ -100,6 +112,11 @@ fn assume_identity(tracee: &mut Tracee, image: &Image) -> Result<(), Error> {
         tracee.run(tracee.leader(), &calls)?;
         tracee.adopt(thread.id)?;
     }
+    Ok(())
+}
+
+/// Has the stubs, and then this process, drop the capability that [`assume_identity`] needs.
+pub fn drop_capabilities(mut stubs: Vec<&mut Tracee>) -> Result<(), Error> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
@@ -108,19 +125,22 @@ fn assume_identity(tracee: &mut Tracee, image: &Image) -> Result<(), Error> {
         let arguments = [libc::PR_SET_DUMPABLE as u64, is_on.into(), 0, 0, 0, 0];
         tracee.call("protect the stub", libc::SYS_prctl, arguments).map(drop)
     };
-    set_dumpable(tracee, false)?;
-    let mut calls = tracee.calls();
-    let arguments = [calls.words(&[restore::CAPABILITY_VERSION_3]), calls.buffer(24)];
-    calls.must("drop capabilities", libc::SYS_capset, &arguments);
-    image.threads.iter().try_for_each(|thread| tracee.run(thread.id, &calls).map(drop))?;
+    for tracee in &mut stubs {
+        set_dumpable(tracee, false)?;
+        let mut calls = tracee.calls();
+        let arguments = [calls.words(&[restore::CAPABILITY_VERSION_3]), calls.buffer(24)];
+        calls.must("drop capabilities", libc::SYS_capset, &arguments);
+        let threads: Vec<u32> = tracee.threads.keys().copied().collect();
+        threads.into_iter().try_for_each(|thread| tracee.run(thread, &calls).map(drop))?;
+    }
     let none = CapabilitySet::empty();
     set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })
         .context("drop capabilities")?;
-    set_dumpable(tracee, true)
+    stubs.into_iter().try_for_each(|tracee| set_dumpable(tracee, true))
 }
 
 /// Replaces the saved credentials and marks by the caller's. What the process had given up, it does not regain.
-fn confine(image: &mut Image) -> Result<(), Error> {
+pub fn confine(image: &mut Image) -> Result<(), Error> {
     const BOUNDING: usize = 3;
     let (own, saved) = (Process::own().credentials()?, image.credentials.take().unwrap_or_default());
     let mut capabilities: Vec<u64> =

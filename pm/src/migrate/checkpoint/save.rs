@@ -204,7 +204,7 @@ impl Saver {
             preparation.tracker.iter_mut().try_for_each(|tracker| copier.precopy(tracker))?;
         }
         let began = Instant::now();
-        let (mut tracee, registers) = self.freeze()?;
+        let (mut tracee, registers) = freeze(self.process)?;
         let snapshot = self.snapshot(&mut tracee, &registers, &mut preparation, &mut copier);
         let mut held = Some(tracee);
         held.take_if(|_| !kill).into_iter().for_each(Tracee::release);
@@ -267,32 +267,6 @@ impl Saver {
         Ok((Preparation { files, streams, classifier, sites, searched, vdso, tracker: None }, survey))
     }
 
-    /// Stops the process, and returns the registers for its image. The process keeps its own, or else every checkpoint would start
-    /// its timeouts again.
-    fn freeze(&self) -> Result<(Tracee, BTreeMap<u32, Registers>), Error> {
-        for _ in 0..FREEZES_MAX {
-            let wait_channel = |tid| (tid, Process(tid).text("wchan").unwrap_or_default());
-            let channels: BTreeMap<u32, String> =
-                self.process.list("task")?.into_iter().map(wait_channel).collect();
-            let mut tracee = Tracee::stop(self.process, true)?;
-            let mut portable = BTreeMap::new();
-            for (tid, saved) in &mut tracee.threads {
-                let mut registers = saved.registers;
-                if registers.detach_from_restart_block(channels.get(tid).map_or("", String::as_str)) {
-                    portable.insert(*tid, registers);
-                }
-                saved.registers.repeat_endless_wait();
-            }
-            tracee.apply_registers()?;
-            if portable.len() == tracee.threads.len() {
-                return Ok((tracee, portable));
-            }
-            tracee.release();
-            let _ = poll(&mut [], Some(&FREEZE_AGAIN_AFTER));
-        }
-        Err(Error::refused("a thread is in a system call that cannot be continued"))
-    }
-
     fn snapshot(
         &mut self,
         tracee: &mut Tracee,
@@ -340,6 +314,55 @@ impl Saver {
     }
 }
 
+/// Stops the process, and returns the registers for its image. The process keeps its own, or else every checkpoint
+/// would start its timeouts again.
+pub(super) fn freeze(process: Process) -> Result<(Tracee, BTreeMap<u32, Registers>), Error> {
+    for _ in 0..FREEZES_MAX {
+        let wait_channel = |tid| (tid, Process(tid).text("wchan").unwrap_or_default());
+        let channels: BTreeMap<u32, String> = process.list("task")?.into_iter().map(wait_channel).collect();
+        let mut tracee = Tracee::stop(process, true)?;
+        tracee.leave_vdso()?;
+        let mut portable = BTreeMap::new();
+        for (tid, saved) in &mut tracee.threads {
+            let mut registers = saved.registers;
+            if registers.detach_from_restart_block(channels.get(tid).map_or("", String::as_str)) {
+                portable.insert(*tid, registers);
+            }
+            saved.registers.repeat_endless_wait();
+        }
+        tracee.apply_registers()?;
+        if portable.len() == tracee.threads.len() {
+            return Ok((tracee, portable));
+        }
+        tracee.release();
+        let _ = poll(&mut [], Some(&FREEZE_AGAIN_AFTER));
+    }
+    Err(Error::refused("a thread is in a system call that cannot be continued"))
+}
+
+/// Fills `record` as [`Writer::add_pages`] takes it. `memory` is the process's file of that name.
+pub(super) fn read_pages(
+    process: Process,
+    memory: &File,
+    pages: &[Range],
+    record: &mut Vec<u8>,
+) -> std::io::Result<()> {
+    let length = ranges::bytes(pages) as usize;
+    record.resize(PAGE, 0);
+    record.reserve(length);
+    inject::read_memory(process.0, pages, record);
+    if record.len() == PAGE + length {
+        return Ok(());
+    }
+    // The file is slower, but ignores page protection.
+    record.resize(PAGE + length, 0);
+    let mut end = PAGE;
+    pages.iter().try_for_each(|range| {
+        end += range.len() as usize;
+        memory.read_exact_at(&mut record[end - range.len() as usize..end], range.start)
+    })
+}
+
 /// Copies pages from the process to its image.
 struct PageCopier<'a> {
     process: Process,
@@ -356,23 +379,9 @@ fn batches(pages: &[Range]) -> Vec<Vec<Range>> {
 }
 
 impl PageCopier<'_> {
-    /// Fills `record` as [`Writer::add_pages`] takes it.
     fn read(&mut self, pages: &[Range], record: &mut Vec<u8>) -> std::io::Result<()> {
-        let length = ranges::bytes(pages) as usize;
-        self.progress.read_bytes += length as u64;
-        record.resize(PAGE, 0);
-        record.reserve(length);
-        inject::read_memory(self.process.0, pages, record);
-        if record.len() == PAGE + length {
-            return Ok(());
-        }
-        // The file is slower, but ignores page protection.
-        record.resize(PAGE + length, 0);
-        let mut end = PAGE;
-        pages.iter().try_for_each(|range| {
-            end += range.len() as usize;
-            self.memory.read_exact_at(&mut record[end - range.len() as usize..end], range.start)
-        })
+        self.progress.read_bytes += ranges::bytes(pages);
+        read_pages(self.process, &self.memory, pages, record)
     }
 
     fn write(&mut self, pages: &[Range], record: &mut [u8]) -> Result<(), Error> {

@@ -67,6 +67,7 @@ impl TaskSpec {
             restored_ids: Vec::new(),
             id_conflict: None,
             avoids_early_pids: false,
+            keeps_container: false,
             ignored_signals: signals(&status, "SigIgn"),
             program: Vec::new(),
             allowance: None,

@@ -81,6 +81,24 @@ impl LineMux {
         output
     }
 
+    /// What a saved job must keep: the source whose unfinished line ends the output, and the bytes held back for each.
+    #[doc(hidden)]
+    pub fn unfinished(&self) -> (Option<u32>, BTreeMap<u32, Vec<u8>>) {
+        let held = self.sources.iter().filter(|(_, entry)| !entry.held.is_empty());
+        let open = self.open.filter(|open| !self.sources[open].has_ended);
+        (open, held.map(|(source, entry)| (*source, entry.held.clone())).collect())
+    }
+
+    /// Continues from the result of [`LineMux::unfinished`], in place of the present state.
+    #[doc(hidden)]
+    pub fn continue_from(&mut self, open: Option<u32>, mut held: BTreeMap<u32, Vec<u8>>) {
+        held.keys().chain(&open).for_each(|source| _ = self.sources.entry(*source).or_default());
+        (self.open, self.waiting) = (open, held.keys().copied().collect());
+        self.sources
+            .iter_mut()
+            .for_each(|(source, entry)| entry.held = held.remove(source).unwrap_or_default());
+    }
+
     /// A warning for the user, if a newline was added in the middle of a line.
     pub fn split_warning(&self) -> Option<&'static str> {
         self.has_split_line

@@ -41,12 +41,13 @@ fn needs_capability(params: &ExecParams) -> bool {
 /// Sets the attributes that a change of user would reset, or that would obstruct it.
 pub(super) fn apply_after_setuid(params: &ExecParams) -> Result<(), LaunchFailure> {
     if needs_capability(params) {
-        let only = CapabilitySet::CHECKPOINT_RESTORE;
+        let mut only = CapabilitySet::CHECKPOINT_RESTORE;
+        only.set(CapabilitySet::SYS_ADMIN | CapabilitySet::NET_ADMIN, params.may_contain);
         thread::set_capabilities(
             None,
             CapabilitySets { effective: only, permitted: only, inheritable: only },
         )
-        .and_then(|()| thread::configure_capability_in_ambient_set(only, true))
+        .and_then(|()| only.iter().try_for_each(|one| thread::configure_capability_in_ambient_set(one, true)))
         .map_err(|errno| (LaunchStep::User, errno.raw_os_error()))?;
     }
     // SAFETY: plain numbers.

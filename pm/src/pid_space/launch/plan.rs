@@ -40,6 +40,9 @@ pub struct ExecParams {
     /// The program gets CAP_CHECKPOINT_RESTORE.
     #[prost(bool, tag = "200")]
     pub may_restore: bool,
+    /// The program also gets CAP_SYS_ADMIN and CAP_NET_ADMIN, to make a job's container.
+    #[prost(bool, tag = "201")]
+    pub may_contain: bool,
     /// Limits to set.
     #[prost(message, repeated, tag = "6")]
     pub limits: Vec<ResourceLimit>,

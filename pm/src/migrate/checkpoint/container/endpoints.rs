@@ -1,0 +1,197 @@
+//! The sockets of a container that are no socket pairs: TCP sockets, and Unix sockets without a peer.
+
+use super::manifest::{Connection, Datagram, Endpoint};
+use super::{ContainerError, tcp};
+use crate::image::descriptors::sockets::{MESSAGE_BYTES_MAX, PEEK_OFFSET, has_event};
+use crate::image::{Error, ErrorContext};
+use crate::sys::objects::{set_socket_option, socket_option};
+use libc::{IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET};
+use rustix::event::PollFlags;
+use rustix::io::Errno;
+use rustix::net::{
+    self, AddressFamily, RecvFlags, SendFlags, SocketAddrAny, SocketAddrUnix, SocketFlags, SocketType,
+    sockopt,
+};
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+
+/// Images store the values in this order.
+const OPTIONS: [(i32, i32); 16] = [
+    (IPPROTO_IPV6, libc::IPV6_V6ONLY),
+    (SOL_SOCKET, libc::SO_REUSEADDR),
+    (SOL_SOCKET, libc::SO_REUSEPORT),
+    (SOL_SOCKET, libc::SO_RCVTIMEO),
+    (SOL_SOCKET, libc::SO_SNDTIMEO),
+    (SOL_SOCKET, libc::SO_RCVLOWAT),
+    (SOL_SOCKET, libc::SO_LINGER),
+    (SOL_SOCKET, libc::SO_PASSCRED),
+    (SOL_SOCKET, libc::SO_KEEPALIVE),
+    (IPPROTO_TCP, libc::TCP_KEEPIDLE),
+    (IPPROTO_TCP, libc::TCP_KEEPINTVL),
+    (IPPROTO_TCP, libc::TCP_KEEPCNT),
+    (IPPROTO_TCP, libc::TCP_NODELAY),
+    (IPPROTO_TCP, libc::TCP_CORK),
+    (IPPROTO_TCP, libc::TCP_SYNCNT),
+    (IPPROTO_TCP, libc::TCP_USER_TIMEOUT),
+];
+
+pub fn is_tcp(socket: &OwnedFd) -> bool {
+    matches!(sockopt::socket_domain(socket), Ok(AddressFamily::INET | AddressFamily::INET6))
+        && sockopt::socket_protocol(socket) == Ok(Some(net::ipproto::TCP))
+}
+
+fn internet(address: Option<SocketAddrAny>) -> io::Result<SocketAddr> {
+    Ok(SocketAddr::try_from(address.ok_or(io::ErrorKind::NotConnected)?)?)
+}
+
+/// Both ends print an address alike, also if one of them is an IPv6 socket.
+fn canonical(address: SocketAddr) -> String {
+    SocketAddr::new(address.ip().to_canonical(), address.port()).to_string()
+}
+
+/// Leaves the socket as it was.
+fn peek_datagrams(socket: &OwnedFd) -> io::Result<Vec<Datagram>> {
+    let (offset, mut all, mut buffer) =
+        (socket_option(socket, PEEK_OFFSET)?, Vec::new(), vec![0; MESSAGE_BYTES_MAX]);
+    set_socket_option(socket, PEEK_OFFSET, &[0; 4])?;
+    let end = loop {
+        match net::recvfrom(socket, &mut buffer[..], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
+            Ok((length, _, sender)) => {
+                let sender = sender.and_then(|sender| SocketAddrUnix::try_from(sender).ok());
+                let sender = sender.as_ref().and_then(SocketAddrUnix::abstract_name).map(<[u8]>::to_vec);
+                all.push(Datagram { sender, content: buffer[..length].to_vec() });
+            }
+            Err(errno) => break errno,
+        }
+    };
+    set_socket_option(socket, PEEK_OFFSET, &offset)?;
+    if end == Errno::AGAIN { Ok(all) } else { Err(end.into()) }
+}
+
+/// Sends the unread datagrams again, each from the socket that has its sender's name.
+pub fn deliver_datagrams(endpoints: &[Endpoint], sockets: &[OwnedFd]) -> io::Result<()> {
+    for receiver in endpoints {
+        for Datagram { sender, content } in &receiver.datagrams {
+            let wanted =
+                Endpoint { name: sender.clone(), socket_type: receiver.socket_type, ..Endpoint::default() };
+            let is_it = |other: &Endpoint| {
+                sender.is_some() && (&other.name, other.socket_type) == (sender, wanted.socket_type)
+            };
+            let socket = match endpoints.iter().position(is_it) {
+                Some(index) => sockets[index].try_clone()?,
+                None => wanted.create()?,
+            };
+            let address = SocketAddrUnix::new_abstract_name(receiver.name())?;
+            net::sendto(&socket, content, SendFlags::DONTWAIT, &address)?;
+        }
+    }
+    Ok(())
+}
+
+impl Endpoint {
+    fn of(socket: &OwnedFd) -> Result<Endpoint, Error> {
+        Ok(Endpoint {
+            socket_type: sockopt::socket_type(socket).context("inspect a socket")?.as_raw(),
+            options: OPTIONS.map(|option| socket_option(socket, option).unwrap_or_default()).into(),
+            ..Endpoint::default()
+        })
+    }
+
+    /// `sent` is its send queue at the freeze, if it was connected then. That is all in `undelivered`, until it is cut
+    /// down.
+    pub(super) fn of_tcp(
+        socket: &OwnedFd,
+        sent: Option<tcp::Queue>,
+    ) -> Result<(Endpoint, Option<Connection>), ContainerError> {
+        const READING: &str = "read a TCP socket";
+        let status = tcp::status(socket).context(READING)?;
+        let address = internet(Some(net::getsockname(socket).context(READING)?)).context(READING)?;
+        let endpoint = Endpoint { address: address.to_string(), ..Endpoint::of(socket)? };
+        let busy = |what| Err(ContainerError::Busy(format!("a connection at {address} is {what}")));
+        match (status.state, sent) {
+            (tcp::LISTENING, _) if status.waiting > 0 => busy("not accepted yet"),
+            (tcp::LISTENING, _) => Ok((Endpoint { backlog: Some(status.backlog), ..endpoint }, None)),
+            (tcp::CLOSED, _) if !has_event(socket, PollFlags::RDHUP) => Ok((endpoint, None)),
+            (tcp::ESTABLISHED, Some(sent)) => {
+                let peer = internet(net::getpeername(socket).context(READING)?).context(READING)?;
+                let received = tcp::receive_queue(socket).context(READING)?;
+                let connection = Connection {
+                    address: canonical(address),
+                    peer: canonical(peer),
+                    written: sent.end,
+                    retained: sent.bytes.len() as u32,
+                    received: received.end,
+                };
+                let (peer, unread, undelivered) = (peer.to_string(), received.bytes, sent.bytes);
+                Ok((Endpoint { peer, unread, undelivered, ..endpoint }, Some(connection)))
+            }
+            _ => busy("half open or half closed"),
+        }
+    }
+
+    pub(super) fn of_unix(socket: &OwnedFd) -> Result<Endpoint, ContainerError> {
+        let address =
+            net::getsockname(socket).and_then(SocketAddrUnix::try_from).context("inspect a socket")?;
+        if address.abstract_name().is_none() && address.path_bytes().is_some_and(|path| !path.is_empty()) {
+            return Err(Error::refused("a socket that is bound to a file").into());
+        }
+        let has_datagrams = sockopt::socket_type(socket) == Ok(SocketType::DGRAM);
+        if !has_datagrams && has_event(socket, PollFlags::IN) {
+            return Err(ContainerError::Busy("a connection to a Unix socket is not accepted yet".into()));
+        }
+        Ok(Endpoint {
+            datagrams: if has_datagrams {
+                peek_datagrams(socket).context("read a socket")?
+            } else {
+                Vec::new()
+            },
+            name: address.abstract_name().map(<[u8]>::to_vec),
+            backlog: (sockopt::socket_acceptconn(socket) == Ok(true)).then_some(libc::SOMAXCONN as u32),
+            ..Endpoint::of(socket)?
+        })
+    }
+
+    /// A connection is not usable before [`Endpoint::resume`].
+    pub(super) fn create(&self) -> io::Result<OwnedFd> {
+        let (address, peer) = (self.address.parse::<SocketAddr>().ok(), self.peer.parse().ok());
+        let (family, socket_type) = match address {
+            Some(SocketAddr::V4(_)) => (AddressFamily::INET, SocketType::STREAM),
+            Some(SocketAddr::V6(_)) => (AddressFamily::INET6, SocketType::STREAM),
+            None => (AddressFamily::UNIX, SocketType::from_raw(self.socket_type)),
+        };
+        let socket = net::socket_with(family, socket_type, SocketFlags::CLOEXEC, None)?;
+        if let Some((address, peer)) = address.zip(peer) {
+            tcp::rebuild(&socket, address, peer, &self.unread)?;
+            return Ok(socket);
+        }
+        self.set_options(&socket, 0)?;
+        if let Some(address) = address.filter(|address| address.port() != 0) {
+            net::bind(&socket, &address)?;
+        } else if let Some(name) = &self.name {
+            net::bind(&socket, &SocketAddrUnix::new_abstract_name(name)?)?;
+        }
+        self.backlog.into_iter().try_for_each(|backlog| net::listen(&socket, backlog.cast_signed()))?;
+        Ok(socket)
+    }
+
+    /// The options come last, because a keepalive probe must not reach a node that lacks the peer.
+    pub(super) fn resume(&self, socket: &OwnedFd) -> io::Result<()> {
+        if self.peer.is_empty() {
+            return Ok(());
+        }
+        tcp::resume(socket, &self.undelivered)?;
+        // The first option cannot be set on a socket that is bound.
+        self.set_options(socket, 1)
+    }
+
+    fn set_options(&self, socket: &OwnedFd, first: usize) -> io::Result<()> {
+        for (option, value) in OPTIONS.into_iter().zip(&self.options).skip(first) {
+            // Some kernels report options of a Unix socket that they refuse to set.
+            if !value.is_empty() && socket_option(socket, option).ok().as_ref() != Some(value) {
+                set_socket_option(socket, option, value)?;
+            }
+        }
+        Ok(())
+    }
+}

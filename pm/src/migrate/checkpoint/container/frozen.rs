@@ -1,0 +1,397 @@
+//! Saves a container in three steps. All containers of the job must finish each step before any begins the next.
+//!
+//! 1. [`FrozenContainer::freeze`] stops the processes, syncs their files, and copies the TCP send queues.
+//! 2. [`FrozenContainer::inspect`] describes all the rest, or refuses.
+//! 3. [`FrozenContainer::write`] writes the image.
+
+use super::super::format::{PAGE, RECORD_PAGES_MAX, Writer};
+use super::super::{disk, open_files, save};
+use super::descriptors::{Findings, Holder, OpenFileTable};
+use super::manifest::{Connection, ContainerManifest, PROCESSES_MAX, SavedProcess, memory_key};
+use super::storage::Storage;
+use super::{ContainerError, endpoints, namespaces, tcp};
+use crate::image::arch::Registers;
+use crate::image::files::{Digests, FileResolver, as_path};
+use crate::image::hooks::{self, call_sites, device};
+use crate::image::memory::{self, MemoryArea, shared_memory};
+use crate::image::process::{Process, shown};
+use crate::image::state::{capture, survey};
+use crate::image::tracee::Tracee;
+use crate::image::{Error, ErrorContext, refuse_if_any};
+use crate::pid_space::clock;
+use crate::procfs::LOCAL_PROC;
+use crate::procfs::stat::{GROUP, PARENT, SESSION};
+use crate::sys::signal;
+use crate::wire::ProcessClocks;
+use crate::wire::process_image::{FileId, Image};
+use crate::wire::ranges::{self, Range};
+use prost::Message;
+use rustix::fs::OFlags;
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+const EXIT_STATUS: usize = 52;
+const RECORD_BYTES: u64 = (RECORD_PAGES_MAX * PAGE) as u64;
+
+/// The digests of node-local files, which one attempt at a save keeps for the next.
+#[derive(Debug, Default)]
+pub struct FileDigests(Digests);
+
+/// A process that is stopped.
+struct Stopped {
+    tracee: Tracee,
+    /// The registers for its image.
+    registers: BTreeMap<u32, Registers>,
+    /// Its index in the manifest.
+    index: usize,
+    pages: Vec<Range>,
+}
+
+/// The stopped processes of the caller's container. Dropping this kills them, because a save may have been committed.
+///
+/// It must stay on one thread, which should end afterwards. That releases any process that failed to stop in time.
+pub struct FrozenContainer {
+    stopped: Vec<Stopped>,
+    holders: Vec<Holder>,
+    sent: HashMap<u64, tcp::Queue>,
+    manifest: ContainerManifest,
+    storage: Storage,
+    /// The connections to other containers, each with the index of its endpoint.
+    connections: Vec<(usize, Connection)>,
+    clocks: ProcessClocks,
+}
+
+impl Drop for FrozenContainer {
+    fn drop(&mut self) {
+        self.stopped.iter().for_each(|process| signal::kill(process.tracee.pidfd.as_fd()));
+    }
+}
+
+/// The kernel also calls a file of the cluster filesystem deleted if it has only dropped its name from the cache.
+fn last_name(path: &[u8]) -> &[u8] {
+    path.strip_suffix(b" (deleted)").unwrap_or(path)
+}
+
+fn name_of(process: Process) -> String {
+    let name = shown(process.read("comm").unwrap_or_default().trim_ascii_end());
+    match process.variable("PMI_RANK") {
+        Some(rank) => format!("rank {} ({name})", shown(&rank)),
+        None => name,
+    }
+}
+
+impl FrozenContainer {
+    /// Stops all processes but the caller, which is pid 1. `first` is the one that it has started.
+    ///
+    /// # Errors
+    /// The processes then run on.
+    pub fn freeze(first: u32) -> Result<FrozenContainer, ContainerError> {
+        let mut frozen = FrozenContainer {
+            stopped: Vec::new(),
+            holders: Vec::new(),
+            sent: HashMap::new(),
+            manifest: ContainerManifest::default(),
+            storage: Storage::default(),
+            connections: Vec::new(),
+            clocks: ProcessClocks::default(),
+        };
+        match frozen.stop_all(first).and_then(|()| frozen.settle()) {
+            Ok(()) => Ok(frozen),
+            Err(error) => {
+                frozen.release();
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Lets the processes run on.
+    pub fn release(mut self) {
+        self.stopped.drain(..).for_each(|process| process.tracee.release());
+    }
+
+    /// The container's monotonic clocks at the freeze.
+    pub fn clocks(&self) -> ProcessClocks {
+        // Without a boot id the clocks continue from these values, on the same machine too.
+        ProcessClocks { boot_id: String::new(), ..self.clocks.clone() }
+    }
+
+    /// Stops parents before their children, because a parent in vfork(2) cannot stop until its child has gone on.
+    fn stop_all(&mut self, first: u32) -> Result<(), Error> {
+        let mut next = vec![first];
+        while !next.is_empty() {
+            next.into_iter().try_for_each(|pid| self.stop(Process(pid)))?;
+            let is_known =
+                |pid: u32| pid == 1 || self.manifest.processes.iter().any(|known| known.pid == pid);
+            let others: Vec<u32> = Process::all().into_iter().filter(|pid| !is_known(*pid)).collect();
+            next = others.clone();
+            next.retain(|pid| Process(*pid).stat([PARENT]).is_ok_and(|[parent]| is_known(parent as u32)));
+            if next.is_empty() && !others.is_empty() {
+                return Err(Error::Ended);
+            }
+        }
+        self.clocks = clock::read(1);
+        Ok(())
+    }
+
+    fn stop(&mut self, process: Process) -> Result<(), Error> {
+        let index = self.manifest.processes.len();
+        if index == PROCESSES_MAX {
+            return Err(Error::refused(format!("it has more than {PROCESSES_MAX} processes on one node")));
+        }
+        if !process.status()?.field("State").starts_with('Z') || process.list("task")?.len() > 1 {
+            let (tracee, registers) = save::freeze(process)?;
+            self.stopped.push(Stopped { tracee, registers, index, pages: Vec::new() });
+        }
+        self.manifest.processes.push(SavedProcess { pid: process.0, ..SavedProcess::default() });
+        Ok(())
+    }
+
+    /// Does what the other containers' inspections rely on.
+    fn settle(&mut self) -> Result<(), Error> {
+        let files = open_files::resolver();
+        for process in self.stopped.iter().map(|stopped| stopped.tracee.process) {
+            let holder = Holder::read(process)?;
+            for open in holder.sockets() {
+                let socket = process.descriptor(open.number)?;
+                if endpoints::is_tcp(&socket)
+                    && tcp::status(&socket).is_ok_and(|found| found.state == tcp::ESTABLISHED)
+                {
+                    self.sent
+                        .insert(open.metadata.ino(), tcp::send_queue(&socket).context("read a TCP socket")?);
+                }
+            }
+            let written =
+                holder.open.iter().filter(|open| open.metadata.is_file() && open.access() != OFlags::RDONLY);
+            for open in written.filter(|open| files.is_shared(&open.path)) {
+                rustix::fs::fdatasync(process.descriptor(open.number)?)
+                    .context(format!("sync {}", shown(&open.path)))?;
+            }
+            for area in
+                memory::areas(process)?.iter().filter(|area| area.is_shared() && files.is_shared(&area.path))
+            {
+                // One that cannot be opened by its path is refused in the next step.
+                let synced =
+                    File::open(as_path(last_name(&area.path))).map_or(Ok(()), |file| file.sync_data());
+                synced.context(format!("sync {}", shown(&area.path)))?;
+            }
+            self.holders.push(holder);
+        }
+        // Files that the job has closed must survive the restart of this node too.
+        let mount = crate::procfs::shared_mount().and_then(|mount| File::open(mount).ok());
+        mount.map_or(Ok(()), rustix::fs::syncfs).context("sync the cluster filesystem")
+    }
+
+    /// Describes the container, and returns its TCP connections to others. `link` is the caller's connection to the
+    /// first process.
+    ///
+    /// # Errors
+    /// It has something that no image holds.
+    pub fn inspect(
+        &mut self,
+        link: &OwnedFd,
+        digests: &mut FileDigests,
+    ) -> Result<Vec<Connection>, ContainerError> {
+        let mut files = open_files::resolver();
+        files.digests = std::mem::take(&mut digests.0);
+        let described = self.describe(link, &mut files);
+        digests.0 = files.digests;
+        described?;
+        self.manifest.machine = survey::machine()?;
+        self.manifest.last_pid = namespaces::last_pid();
+        Ok(self.connections.iter().map(|(_, connection)| connection.clone()).collect())
+    }
+
+    fn describe(&mut self, link: &OwnedFd, files: &mut FileResolver) -> Result<(), ContainerError> {
+        self.storage = Storage::scan()?;
+        let (manifest, storage, sent) =
+            (&mut self.manifest, &mut self.storage, std::mem::take(&mut self.sent));
+        let mut table = OpenFileTable { manifest, storage, files, sent, found: Findings::default() };
+        table.begin(&self.holders, link)?;
+        let mut images = Vec::new();
+        for (stopped, holder) in self.stopped.iter().zip(&self.holders) {
+            let mut image = Image::default();
+            table.manifest.processes[stopped.index].open =
+                table.add(holder, &name_of(holder.process), &mut image)?;
+            images.push(image);
+        }
+        let Findings { connections, mut reasons, .. } = table.found;
+        self.describe_family(&mut reasons)?;
+        for kind in ["shm", "sem", "msg"] {
+            let objects = std::fs::read_to_string(format!("{LOCAL_PROC}/sysvipc/{kind}")).unwrap_or_default();
+            reasons
+                .extend((objects.lines().count() > 1).then(|| format!("it has System V objects ({kind})")));
+        }
+        for (stopped, mut image) in self.stopped.iter_mut().zip(images) {
+            let (saved, name) =
+                (&mut self.manifest.processes[stopped.index], name_of(stopped.tracee.process));
+            match stopped.describe(&mut image, files, &mut self.storage) {
+                Ok(scratch) => (saved.scratch, saved.image) = (scratch, Some(image)),
+                Err(Error::Refused(own)) => {
+                    reasons.extend(own.iter().map(|reason| format!("{name}: {reason}")))
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        refuse_if_any(reasons)?;
+        self.pair_connections(connections)
+    }
+
+    fn describe_family(&mut self, reasons: &mut Vec<String>) -> Result<(), Error> {
+        for saved in &mut self.manifest.processes {
+            let process = Process(saved.pid);
+            let [parent, group, session, status] = process.stat([PARENT, GROUP, SESSION, EXIT_STATUS])?;
+            let [parents_group, parents_session] = Process(parent as u32).stat([GROUP, SESSION])?;
+            (saved.parent, saved.status) = (parent as u32, status as u32);
+            (saved.leads_group, saved.leads_session) =
+                (group == saved.pid.into(), session == saved.pid.into());
+            if !(saved.leads_group || group == parents_group)
+                || !(saved.leads_session || session == parents_session)
+            {
+                reasons.push(format!(
+                    "{} is in a process group that is neither its own nor its parent's",
+                    name_of(process)
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Settles the connections within the container, and keeps the others.
+    fn pair_connections(&mut self, all: Vec<(usize, Connection)>) -> Result<(), ContainerError> {
+        let ends: HashMap<_, _> = all.iter().map(|(_, end)| ((&end.address, &end.peer), end)).collect();
+        for (index, own) in &all {
+            match ends.get(&(&own.peer, &own.address)).and_then(|other| own.undelivered(other)) {
+                Some(bytes) => self.keep_undelivered(*index, bytes),
+                None if own.peer.starts_with("127.") || own.peer.starts_with("[::1]") => {
+                    return Err(ContainerError::Busy(format!(
+                        "a connection to {} is half open or half closed",
+                        own.peer
+                    )));
+                }
+                None => self.connections.push((*index, own.clone())),
+            }
+        }
+        Ok(())
+    }
+
+    fn keep_undelivered(&mut self, endpoint: usize, bytes: u32) {
+        let queue = &mut self.manifest.endpoints[endpoint].undelivered;
+        queue.drain(..queue.len().saturating_sub(bytes as usize));
+    }
+
+    /// Writes the image to a new file, durably, and returns its size. `undelivered` has the result of
+    /// [`Connection::undelivered`] for each connection that the inspection has returned.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn write(&mut self, path: &Path, undelivered: &[u32]) -> Result<u64, ContainerError> {
+        if undelivered.len() != self.connections.len() || self.manifest.machine.vdso.is_empty() {
+            return Err(Error::refused("the steps of the save are out of order").into());
+        }
+        for ((endpoint, _), bytes) in std::mem::take(&mut self.connections).into_iter().zip(undelivered) {
+            self.keep_undelivered(endpoint, *bytes);
+        }
+        // Once the image is whole, the save may be committed without our knowledge.
+        self.stopped.iter().try_for_each(|process| process.tracee.kill_all_on_exit())?;
+        let writing = format!("write {}", path.display());
+        let (mut writer, mut record) = (super::create(path).context(&writing)?, Vec::new());
+        self.storage.copy(RECORD_BYTES, |key, content| {
+            record.resize(PAGE, 0);
+            record.extend_from_slice(content);
+            append(&mut writer, &[Range { start: key, end: key + content.len() as u64 }], &mut record)
+                .context(&writing)
+        })?;
+        for Stopped { tracee, index, pages, .. } in &self.stopped {
+            let memory = File::open(tracee.process.path("mem")).context("open the process's memory")?;
+            for batch in ranges::batches(pages, RECORD_BYTES, RECORD_PAGES_MAX) {
+                save::read_pages(tracee.process, &memory, &batch, &mut record)
+                    .context("read a process's memory")?;
+                let key = |address| memory_key(*index, address);
+                let keys: Vec<Range> =
+                    batch.iter().map(|run| Range { start: key(run.start), end: key(run.end) }).collect();
+                append(&mut writer, &keys, &mut record).context(&writing)?;
+            }
+        }
+        self.manifest.files = std::mem::take(&mut self.storage.files);
+        writer
+            .commit(&self.manifest.encode_to_vec())
+            .and_then(|()| disk::sync_name(path))
+            .context(&writing)?;
+        Ok(writer.len())
+    }
+}
+
+fn append(writer: &mut Writer, keys: &[Range], record: &mut [u8]) -> std::io::Result<()> {
+    // No page is written twice, and the hashes of a large job would take much memory.
+    writer.forget_pages();
+    writer.add_pages(keys, record)
+}
+
+impl Stopped {
+    /// Completes an image that has only its descriptors, and returns an address for scratch memory.
+    fn describe(
+        &mut self,
+        image: &mut Image,
+        files: &mut FileResolver,
+        storage: &mut Storage,
+    ) -> Result<u64, Error> {
+        let process = self.tracee.process;
+        let mut reasons = survey::survey_attributes(process, image)?;
+        reasons.extend(self.tracee.is_stopped.then(|| "it is stopped; continue it first".into()));
+        reasons.extend(
+            (!self.registers.values().all(Registers::is_native)).then(|| "it is a 32-bit program".into()),
+        );
+        let directory = std::fs::metadata(process.path("cwd")).context("find its working directory")?;
+        match files.locate(&process.link("cwd")?, &directory) {
+            Ok(directory) => image.directory = Some(directory),
+            Err(what) => reasons.push(format!("its working directory was {what}")),
+        }
+        image.program = Some(FileId { path: last_name(&process.link("exe")?).into(), ..FileId::default() });
+        let areas = memory::areas(process)?;
+        image.mappings = memory::mappings(&areas, files, &[], &mut reasons);
+        for (area, mapping) in
+            areas.iter().zip(&mut image.mappings).filter(|(area, _)| area.obstacle().is_none())
+        {
+            match mapped_file(process, area, files, storage) {
+                Ok(file) => mapping.file = file.or(mapping.file.take()),
+                Err(what) => reasons.push(format!("it has mapped {what}: {}", shown(&area.path))),
+            }
+        }
+        let sites = call_sites::find(process, &areas)?;
+        reasons.extend(device::obstacle(image, &areas, &sites));
+        refuse_if_any(reasons)?;
+        capture::capture(&mut self.tracee, image, &sites, files.device())?;
+        image.threads.iter_mut().for_each(|thread| thread.registers = self.registers[&thread.id].0.into());
+        let pages = memory::pages(process, &areas, &image.mappings)?;
+        for mapping in &mut image.mappings {
+            (mapping.guards, mapping.tracked) = (ranges::intersect(&[mapping.range()], &pages.guards), false);
+        }
+        self.pages = pages.all;
+        hooks::place(image)?;
+        memory::free_address(&areas)
+    }
+}
+
+/// The file of a mapping that is shared, or is of a stored file.
+fn mapped_file(
+    process: Process,
+    area: &MemoryArea,
+    files: &mut FileResolver,
+    storage: &mut Storage,
+) -> Result<Option<FileId>, Error> {
+    let is_shared_file = files.is_shared(&area.path);
+    let index = match storage.find(area.object()) {
+        None if !area.is_shared() => return Ok(None),
+        Some(index) if !area.is_shared() => index,
+        None if is_shared_file || !shared_memory::has_no_name(area) => {
+            let file = files.identify(last_name(&area.path)).filter(|file| file.inode == area.inode);
+            let file = file.filter(|_| is_shared_file || !area.mapping().may_write);
+            return file.map(Some).ok_or_else(|| Error::refused("shared memory that others can reach"));
+        }
+        _ => storage.add_mapped(process, area)?,
+    };
+    Ok(Some(FileId { path: format!("segment {index}").into(), segment: Some(index), ..FileId::default() }))
+}

@@ -1,0 +1,221 @@
+//! All of a container's image but its pages. These messages are stored: their tags never change.
+//!
+//! The image is one file in the format of a checkpoint. The address of a page in it is a *key*: the number of a
+//! *space*, and an address in that. Space 0 has the content of the stored files, and space n + 1 the memory of process
+//! n.
+
+use super::FileMark;
+use crate::wire::process_image::{FileDescription, Image, MachineFeatures, Pipe, SocketPair};
+use prost::{Enumeration, Message, Oneof};
+
+const SPACE_SHIFT: u32 = 47;
+/// Keys have 63 bits.
+pub const PROCESSES_MAX: usize = (1 << (63 - SPACE_SHIFT)) - 1;
+
+pub fn memory_key(process: usize, address: u64) -> u64 {
+    (process as u64 + 1) << SPACE_SHIFT | address
+}
+
+/// The process whose memory has this key, if any, and the address in its space.
+pub fn split_key(key: u64) -> (Option<usize>, u64) {
+    (((key >> SPACE_SHIFT) as usize).checked_sub(1), key & ((1 << SPACE_SHIFT) - 1))
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ContainerManifest {
+    #[prost(message, required, tag = "1")]
+    pub machine: MachineFeatures,
+    /// Parents come before their children, and the first process of the container before all.
+    #[prost(message, repeated, tag = "2")]
+    pub processes: Vec<SavedProcess>,
+    /// Directories come before their entries.
+    #[prost(message, repeated, tag = "3")]
+    pub files: Vec<StoredFile>,
+    /// The open file descriptions of all processes.
+    #[prost(message, repeated, tag = "4")]
+    pub open: Vec<OpenFile>,
+    #[prost(message, repeated, tag = "5")]
+    pub pipes: Vec<Pipe>,
+    #[prost(message, repeated, tag = "6")]
+    pub socket_pairs: Vec<SocketPair>,
+    #[prost(message, repeated, tag = "7")]
+    pub endpoints: Vec<Endpoint>,
+    /// The connection between the keeper, which has the first end, and the first process.
+    #[prost(message, required, tag = "8")]
+    pub link: SocketPair,
+    #[prost(uint32, tag = "9")]
+    pub last_pid: u32,
+    /// The files on the cluster filesystem that are open only for appending.
+    #[prost(message, repeated, tag = "10")]
+    pub appended: Vec<FileMark>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SavedProcess {
+    #[prost(uint32, tag = "1")]
+    pub pid: u32,
+    #[prost(uint32, tag = "2")]
+    pub parent: u32,
+    /// Otherwise it is in its parent's group. The same holds for the session.
+    #[prost(bool, tag = "3")]
+    pub leads_group: bool,
+    #[prost(bool, tag = "4")]
+    pub leads_session: bool,
+    /// The wait status of a zombie.
+    #[prost(uint32, tag = "5")]
+    pub status: u32,
+    /// Absent for a zombie.
+    #[prost(message, optional, tag = "6")]
+    pub image: Option<Image>,
+    /// For each description of the image, its index into [`ContainerManifest::open`].
+    #[prost(uint32, repeated, tag = "7")]
+    pub open: Vec<u32>,
+    /// A free address for the restorer's scratch memory.
+    #[prost(uint64, tag = "8")]
+    pub scratch: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum StoredKind {
+    Regular = 0,
+    Directory = 1,
+    Link = 2,
+    Fifo = 3,
+}
+
+/// A file that the image holds whole: an entry of a private directory, a removed file, or shared memory.
+#[derive(Clone, PartialEq, Message)]
+pub struct StoredFile {
+    #[prost(enumeration = "StoredKind", tag = "1")]
+    pub kind: i32,
+    /// Its hard links. One without any is restored as a memfd.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub paths: Vec<Vec<u8>>,
+    #[prost(uint32, tag = "3")]
+    pub mode: u32,
+    #[prost(uint64, tag = "4")]
+    pub size: u64,
+    #[prost(sint64, tag = "5")]
+    pub modified_ns: i64,
+    /// The key of its first page.
+    #[prost(uint64, tag = "6")]
+    pub base: u64,
+    #[prost(uint32, tag = "7")]
+    pub seals: u32,
+    /// The target of a symbolic link.
+    #[prost(bytes = "vec", tag = "8")]
+    pub target: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct OpenFile {
+    /// With an `object`, only its flags, offset and locks count.
+    #[prost(message, required, tag = "1")]
+    pub description: FileDescription,
+    #[prost(oneof = "Object", tags = "2, 3, 4")]
+    pub object: Option<Object>,
+}
+
+/// What only the processes of a container can have open.
+#[derive(Clone, Copy, PartialEq, Oneof)]
+pub enum Object {
+    /// An index into [`ContainerManifest::files`].
+    #[prost(uint32, tag = "2")]
+    Stored(u32),
+    /// An index into [`ContainerManifest::endpoints`].
+    #[prost(uint32, tag = "3")]
+    Endpoint(u32),
+    /// The second end of [`ContainerManifest::link`].
+    #[prost(message, tag = "4")]
+    Link(()),
+}
+
+/// A TCP socket, or a Unix socket without a peer.
+#[derive(Clone, PartialEq, Message)]
+pub struct Endpoint {
+    #[prost(uint32, tag = "1")]
+    pub socket_type: u32,
+    /// The address of a TCP socket; empty for a Unix socket.
+    #[prost(string, tag = "2")]
+    pub address: String,
+    /// The abstract name of a Unix socket.
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub name: Option<Vec<u8>>,
+    /// Set if it listens.
+    #[prost(uint32, optional, tag = "4")]
+    pub backlog: Option<u32>,
+    /// The address of a TCP connection's other end.
+    #[prost(string, tag = "5")]
+    pub peer: String,
+    /// What has arrived, and was not read.
+    #[prost(bytes = "vec", tag = "6")]
+    pub unread: Vec<u8>,
+    /// What was written, and is not in the peer's `unread`.
+    #[prost(bytes = "vec", tag = "7")]
+    pub undelivered: Vec<u8>,
+    /// The values of `endpoints::OPTIONS`; empty where one does not apply.
+    #[prost(bytes = "vec", repeated, tag = "8")]
+    pub options: Vec<Vec<u8>>,
+    /// What a Unix datagram socket has not read. UCX leaves its wake-up messages there.
+    #[prost(message, repeated, tag = "9")]
+    pub datagrams: Vec<Datagram>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Datagram {
+    /// The abstract name of the socket that has sent it.
+    #[prost(bytes = "vec", optional, tag = "1")]
+    pub sender: Option<Vec<u8>>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub content: Vec<u8>,
+}
+
+/// One end of a TCP connection of a frozen container, with its sequence numbers.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Connection {
+    /// The address and port of this end.
+    #[prost(string, tag = "1")]
+    pub address: String,
+    /// Those of the other end.
+    #[prost(string, tag = "2")]
+    pub peer: String,
+    /// The number of the next byte that the process would write.
+    #[prost(uint32, tag = "3")]
+    pub written: u32,
+    /// How many bytes before that one were copied from the send queue.
+    #[prost(uint32, tag = "4")]
+    pub retained: u32,
+    /// The number of the next byte to arrive.
+    #[prost(uint32, tag = "5")]
+    pub received: u32,
+}
+
+impl Connection {
+    /// How many of the written bytes `other`, the peer, lacks. `None` if the two ends are not of one connection.
+    pub fn undelivered(&self, other: &Connection) -> Option<u32> {
+        let is_mirror = (&self.address, &self.peer) == (&other.peer, &other.address);
+        Some(self.written.wrapping_sub(other.received)).filter(|bytes| is_mirror && *bytes <= self.retained)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undelivered_bytes_are_counted_across_the_wrap_and_only_within_the_copy() {
+        let end = |address: &str, peer: &str, received| Connection {
+            address: address.into(),
+            peer: peer.into(),
+            written: 5,
+            retained: 10,
+            received,
+        };
+        let lacks = |received| end("a", "b", 0).undelivered(&end("b", "a", received));
+        assert_eq!(
+            [5, 0, u32::MAX - 4, u32::MAX - 5, 6].map(lacks),
+            [Some(0), Some(5), Some(10), None, None]
+        );
+        assert_eq!(end("a", "b", 0).undelivered(&end("b", "c", 5)), None);
+    }
+}

@@ -1,0 +1,335 @@
+//! Restores a container from its image, in three steps. All containers of the job must finish each before any begins
+//! the next.
+//!
+//! 1. [`RestoredContainer::restore`] rebuilds the sockets, files and processes, and leaves them stopped.
+//! 2. [`RestoredContainer::connect`] lets the TCP connections send.
+//! 3. [`RestoredContainer::run`] releases the processes. Until then, nothing outside the container has changed.
+//!
+//! The keeper makes the sockets, which needs CAP_NET_ADMIN. A fork of it, the *restorer*, does the rest without that.
+
+use super::super::format::Reader;
+use super::super::{open_files, restart};
+use super::manifest::{ContainerManifest, Object, SavedProcess, split_key};
+use super::storage::RestoredFiles;
+use super::{ContainerError, endpoints, malformed, namespaces, tcp};
+use crate::image::files::{FileResolver, as_path, locks, reopen};
+use crate::image::memory::rebuild::TracedStub;
+use crate::image::process::{Process, shown};
+use crate::image::state::restore::{self, OpenedFiles};
+use crate::image::state::survey;
+use crate::image::{Error, ErrorContext, refuse_if_any};
+use crate::sys::clone::{exit_at_once, fork};
+use crate::sys::{inject, signal, wait};
+use crate::wire::process_image::{DescriptionKind, FileDescription, FileId, Image, LockKind};
+use crate::wire::ranges::Range;
+use crate::wire::{Credentials, ProcessClocks};
+use prost::Message;
+use rustix::fs::{OFlags, SeekFrom};
+use rustix::process::{PTracer, Resource, Rlimit};
+use rustix::thread::CapabilitySet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, PipeWriter, Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+const RESTORER_PID: u32 = 2;
+/// The restorer's report of success; anything else is the text of an error.
+const READY: u8 = 0;
+
+/// The stopped processes of the caller's container. They are killed if this is dropped.
+pub struct RestoredContainer {
+    manifest: ContainerManifest,
+    sockets: Vec<OwnedFd>,
+    link: OwnedFd,
+    restorer: UnixStream,
+}
+
+impl RestoredContainer {
+    /// Fills the caller's new container from the image at `path`. The caller must have one thread.
+    ///
+    /// # Errors
+    /// The image is damaged, or does not suit this node, or one of its files has changed.
+    pub fn restore(path: &Path) -> Result<RestoredContainer, ContainerError> {
+        let mut reader = super::open(path)?;
+        let manifest = ContainerManifest::decode(reader.manifest().map_err(Error::from)?).ok();
+        let mut manifest = manifest.filter(ContainerManifest::is_valid).ok_or_else(malformed)?;
+        refuse_if_any(survey::obstacles_to_restart(&manifest.machine, &survey::machine()?))?;
+        let maximum = rustix::process::getrlimit(Resource::Nofile).maximum;
+        let _ = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+        let sockets = create_sockets(&manifest).context("restore a socket")?;
+        let [link, inner_link] = manifest.link.create().context("restore a socket pair")?;
+        let (mut restorer, mut keeper) = UnixStream::pair().context("start the restorer")?;
+        namespaces::set_last_pid(manifest.last_pid)?;
+        if fork(0, Some(RESTORER_PID)).context("start the restorer")? == 0 {
+            drop(restorer);
+            let mut stubs = Vec::new();
+            match rebuild(&mut manifest, &mut reader, &sockets, &inner_link, &mut stubs) {
+                Ok(()) if keeper.write_all(&[READY]).and_then(|()| keeper.read_exact(&mut [0])).is_ok() => {
+                    stubs.into_iter().flatten().for_each(|stub| stub.tracee.release());
+                }
+                Ok(()) => {}
+                Err(error) => _ = keeper.write_all(error.to_string().as_bytes()),
+            }
+            exit_at_once(0);
+        }
+        drop(keeper);
+        let mut report = vec![0; 16 << 10];
+        let length = restorer.read(&mut report).context("wait for the restorer")?;
+        match &report[..length] {
+            [READY] => Ok(RestoredContainer { manifest, sockets, link, restorer }),
+            [] => Err(Error::refused("the restorer was killed; the node may lack the memory").into()),
+            text => Err(Error::refused(String::from_utf8_lossy(text)).into()),
+        }
+    }
+
+    /// Sends what was under way at the save.
+    ///
+    /// # Errors
+    /// A connection was reset, or the node lacks the memory.
+    pub fn connect(&mut self) -> Result<(), ContainerError> {
+        let mut all = self.manifest.endpoints.iter().zip(std::mem::take(&mut self.sockets));
+        Ok(all.try_for_each(|(endpoint, socket)| endpoint.resume(&socket)).context("resume a connection")?)
+    }
+
+    /// Releases the processes. Returns the pid of the first, and the caller's connection to it.
+    ///
+    /// # Errors
+    /// The restorer was killed.
+    pub fn run(mut self) -> Result<(u32, OwnedFd), ContainerError> {
+        self.restorer.write_all(&[READY]).context("release the processes")?;
+        // Its children become ours.
+        wait::end(RESTORER_PID);
+        Ok((self.manifest.processes[0].pid, self.link))
+    }
+}
+
+impl ContainerManifest {
+    /// Checks what the restorer relies on. The kernel checks the rest.
+    fn is_valid(&self) -> bool {
+        let mut earlier = BTreeSet::from([1]);
+        !self.processes.is_empty()
+            && self.processes.iter().all(|saved| {
+                earlier.contains(&saved.parent)
+                    && earlier.insert(saved.pid)
+                    && saved.open.iter().all(|index| (*index as usize) < self.open.len())
+                    && saved.image.iter().all(|image| {
+                        super::super::manifest::is_restorable(image, saved.scratch)
+                            && image.threads[0].id == saved.pid
+                            && image.descriptions.len() == saved.open.len()
+                    })
+            })
+    }
+
+    fn images(&self) -> impl Iterator<Item = &Image> {
+        self.processes.iter().flat_map(|saved| &saved.image)
+    }
+}
+
+/// Listeners come first, because only a connection can be bound to a port that is in use.
+fn create_sockets(manifest: &ContainerManifest) -> io::Result<Vec<OwnedFd>> {
+    let mut order: Vec<_> = manifest.endpoints.iter().enumerate().collect();
+    order.sort_by_key(|(_, endpoint)| !endpoint.peer.is_empty());
+    let mut sockets = BTreeMap::new();
+    for (index, endpoint) in order {
+        let bytes = endpoint.unread.len().max(endpoint.undelivered.len());
+        sockets.insert(index, tcp::with_buffers(bytes, || endpoint.create())?);
+    }
+    let sockets: Vec<OwnedFd> = sockets.into_values().collect();
+    endpoints::deliver_datagrams(&manifest.endpoints, &sockets).map(|()| sockets)
+}
+
+/// Forks the stubs of the children of `parent`, which fork their own. Each writes a byte to `ready` once it has.
+fn fork_stubs(all: &[SavedProcess], parent: u32, ready: PipeWriter) -> io::Result<()> {
+    for saved in all.iter().filter(|saved| saved.parent == parent) {
+        if fork(0, Some(saved.pid))? != 0 {
+            continue;
+        }
+        let placed = match saved {
+            SavedProcess { leads_session: true, .. } => rustix::process::setsid().map(drop),
+            SavedProcess { leads_group: true, .. } => rustix::process::setpgid(None, None),
+            _ => Ok(()),
+        };
+        if placed.is_err() || fork_stubs(all, saved.pid, ready).is_err() {
+            exit_at_once(1);
+        }
+        // The keeper must see the end of the restorer, and the restorer that of this pipe.
+        inject::close_from(3);
+        while saved.image.is_some() {
+            let _ = rustix::event::poll(&mut [], None);
+        }
+        if saved.status & 0x7f != 0 {
+            let _ = rustix::process::setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
+            signal::queue_only((saved.status & 0x7f) as i32);
+            signal::block_only(0);
+        }
+        exit_at_once((saved.status >> 8) as i32);
+    }
+    (&ready).write_all(&[READY])
+}
+
+/// The work of the restorer. `stubs` gets an entry for each process, which is `None` for a zombie.
+fn rebuild(
+    manifest: &mut ContainerManifest,
+    reader: &mut Reader,
+    sockets: &[OwnedFd],
+    link: &OwnedFd,
+    stubs: &mut Vec<Option<TracedStub>>,
+) -> Result<(), Error> {
+    namespaces::keep_only(CapabilitySet::CHECKPOINT_RESTORE)?;
+    // The stubs take descriptors from the restorer. Only kernels with Yama need and know this.
+    let _ = rustix::process::set_ptracer(PTracer::Any);
+    take_stubs(manifest, stubs)?;
+    let (mut files, stored) = (open_files::resolver(), RestoredFiles::create(&manifest.files)?);
+    check_files(manifest, &mut files)?;
+    let user = Credentials { uid: rustix::process::geteuid().as_raw(), ..Credentials::default() };
+    let open = open_table(manifest, &mut files, &user, &stored, sockets, link)?;
+    for (image, stub) in manifest.images().zip(stubs.iter_mut().flatten()) {
+        let mut mapped = BTreeMap::new();
+        let mut mappings = Vec::from_iter(&image.mappings);
+        // The mappings of a path share one open file, which must suit the most demanding.
+        mappings.sort_by_key(|mapping| !mapping.may_write);
+        for mapping in mappings {
+            let Some(file) = mapping.file.as_ref().filter(|file| !mapped.contains_key(&file.path)) else {
+                continue;
+            };
+            let opened = match file.segment {
+                Some(index) => stored.open(index as usize, OFlags::RDWR)?,
+                None => {
+                    files.open(file, if mapping.may_write { OFlags::RDWR } else { OFlags::RDONLY }, &user)?
+                }
+            };
+            mapped.insert(file.path.clone(), opened);
+        }
+        stub.lay_out(&image.mappings, &[], &mapped)?;
+    }
+    while let Some(record) = reader.next_record()? {
+        for (key, content) in record.runs(&[Range { start: 0, end: u64::MAX }]) {
+            match split_key(key) {
+                (None, _) => stored.fill(key, content)?,
+                (Some(index), address) => {
+                    let stub = stubs.get(index).and_then(Option::as_ref).ok_or_else(malformed)?;
+                    restart::write_pages(&stub.tracee, address, content)?;
+                }
+            }
+        }
+    }
+    for (saved, stub) in manifest.processes.iter().zip(stubs) {
+        let (Some(mut image), Some(stub)) = (saved.image.clone(), stub) else { continue };
+        restart::confine(&mut image)?;
+        let copy = |index: &u32| open[*index as usize].as_ref().map(OwnedFd::try_clone).transpose();
+        let opened = OpenedFiles {
+            descriptions: saved
+                .open
+                .iter()
+                .map(copy)
+                .collect::<Result<_, _>>()
+                .context("copy a descriptor")?,
+            directory: files.open_directory(&image.directory.clone().unwrap_or_default(), &user)?,
+            program: None,
+            device: files.device(),
+            lent_devices: Default::default(),
+        };
+        // MPI libraries let their peers read their memory, and that permission cannot be queried. It fails without
+        // Yama.
+        let _ = stub.tracee.call("", libc::SYS_prctl, [libc::PR_SET_PTRACER as u64, 1, 0, 0, 0, 0]);
+        // `ssi-init` has set the clocks.
+        restore::restore(&mut stub.tracee, &image, &opened, &ProcessClocks::default(), false)?;
+        stub.tracee.kill_all_on_exit()?;
+    }
+    stored.finish()
+}
+
+/// Starts and empties the stubs, and gives them their threads. Then they and the restorer have no capability left.
+fn take_stubs(manifest: &mut ContainerManifest, stubs: &mut Vec<Option<TracedStub>>) -> Result<(), Error> {
+    const STARTING: &str = "start the processes";
+    let ((mut ready, writer), mut reports) = (io::pipe().context(STARTING)?, Vec::new());
+    fork_stubs(&manifest.processes, 1, writer)
+        .and_then(|()| ready.read_to_end(&mut reports))
+        .context(STARTING)?;
+    if reports.len() != manifest.processes.len() + 1 {
+        return Err(Error::refused("not all of its processes could be started"));
+    }
+    for SavedProcess { pid, image, scratch, .. } in &mut manifest.processes {
+        let take = |image: &mut Image| {
+            let mut stub = restart::take_stub(Process(*pid), image, &manifest.machine.vdso, *scratch)?;
+            restart::assume_identity(&mut stub.tracee, image).map(|()| stub)
+        };
+        stubs.push(image.as_mut().map(take).transpose()?);
+    }
+    restart::drop_capabilities(stubs.iter_mut().flatten().map(|stub| &mut stub.tracee).collect())
+}
+
+/// Refuses a job whose files have changed since the save. The job has ended there, so nothing is rolled back.
+fn check_files(manifest: &ContainerManifest, files: &mut FileResolver) -> Result<(), Error> {
+    let mut reasons = BTreeSet::new();
+    let open = manifest
+        .open
+        .iter()
+        .map(|open| &open.description)
+        .filter(|open| open.kind() == DescriptionKind::File);
+    let mapped = manifest.images().flat_map(|image| &image.mappings).flat_map(|mapping| &mapping.file);
+    for then in open.flat_map(|open| &open.file).chain(mapped).filter(|file| file.segment.is_none()) {
+        let mark = manifest.appended.iter().find(|mark| mark.path() == as_path(&then.path));
+        let is_same = |now: &FileId| match mark {
+            _ if !then.shared => now.digest == then.digest,
+            _ if now.inode != then.inode => false,
+            Some(mark) => mark.holds(),
+            None => then.is_directory || (now.size, now.modified_ns) == (then.size, then.modified_ns),
+        };
+        match files.identify(&then.path) {
+            Some(now) if is_same(&now) => {}
+            Some(_) => _ = reasons.insert(format!("{} has changed since the save", shown(&then.path))),
+            None => _ = reasons.insert(format!("{} is missing, or you may not read it", shown(&then.path))),
+        }
+    }
+    refuse_if_any(reasons.into_iter().collect())
+}
+
+/// Opens every entry of the table but the standard streams, and takes the locks that belong to descriptions.
+fn open_table(
+    manifest: &ContainerManifest,
+    files: &mut FileResolver,
+    user: &Credentials,
+    stored: &RestoredFiles<'_>,
+    sockets: &[OwnedFd],
+    link: &OwnedFd,
+) -> Result<Vec<Option<OwnedFd>>, Error> {
+    let skipped = FileDescription { kind: DescriptionKind::Stream.into(), ..FileDescription::default() };
+    let ordinary =
+        manifest.open.iter().map(|open| if open.object.is_none() { &open.description } else { &skipped });
+    let all = Image {
+        descriptions: ordinary.cloned().collect(),
+        pipes: manifest.pipes.clone(),
+        socket_pairs: manifest.socket_pairs.clone(),
+        directory: Some(FileId { path: "/".into(), ..FileId::default() }),
+        ..Image::default()
+    };
+    let mut table = reopen::open_all(&all, files, user)?.0.descriptions;
+    for (open, entry) in manifest.open.iter().zip(&mut table) {
+        let (FileDescription { offset, locks, file, .. }, flags) =
+            (&open.description, OFlags::from_bits_retain(open.description.flags));
+        let adopt = |socket: &OwnedFd| {
+            rustix::fs::fcntl_setfl(socket, flags).context("restore a socket")?;
+            socket.try_clone().context("copy a descriptor")
+        };
+        match open.object {
+            Some(Object::Stored(index)) => {
+                let opened = entry.insert(stored.open(index as usize, flags)?);
+                if *offset != 0 {
+                    rustix::fs::seek(opened, SeekFrom::Start(*offset)).context("restore an offset")?;
+                }
+            }
+            Some(Object::Endpoint(index)) => {
+                *entry = Some(adopt(sockets.get(index as usize).ok_or_else(malformed)?)?)
+            }
+            Some(Object::Link(())) => *entry = Some(adopt(link)?),
+            None => {}
+        }
+        for lock in locks.iter().filter(|lock| lock.kind() != LockKind::Posix) {
+            let name = file.as_ref().map_or("a temporary file".into(), |file| shown(&file.path));
+            locks::take(entry.as_ref().ok_or_else(malformed)?, lock).context(format!("lock {name} again"))?;
+        }
+    }
+    Ok(table)
+}

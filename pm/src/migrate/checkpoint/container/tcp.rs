@@ -1,0 +1,149 @@
+//! Reads and rebuilds TCP connections with `TCP_REPAIR`, which consumes nothing.
+//!
+//! While both processes are stopped, the bytes under way are fixed, and only move from the sender's queue to the
+//! receiver's. So every send queue is read before any receive queue: the two copies may then overlap, but leave no gap.
+//! That needs no packet filter. A restored connection starts with new sequence numbers, and its sender writes what the
+//! receiver lacks.
+
+use crate::procfs::LOCAL_PROC;
+use crate::sys::objects::{set_socket_option, socket_option, unacknowledged_bytes};
+use rustix::io::{Errno, Result, ioctl_fionread};
+use rustix::net::{self, RecvFlags, SendFlags, sockopt};
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+
+pub const ESTABLISHED: u8 = 1;
+pub const CLOSED: u8 = 7;
+pub const LISTENING: u8 = 10;
+
+const RECEIVE_QUEUE: u32 = 1;
+const SEND_QUEUE: u32 = 2;
+const REPAIR_OFF_WITHOUT_PROBE: u32 = u32::MAX;
+/// The send queue's first buffer may still have bytes that are acknowledged.
+const SEND_SLACK_BYTES: usize = 1 << 20;
+/// The number of the next byte in both directions of a restored connection.
+const FIRST_NUMBER: u32 = 1 << 30;
+/// The window of a restored connection, until the peer has announced its own.
+const FIRST_WINDOW: u32 = 32 << 10;
+/// Pairs of a TCP option's kind and value: the largest segment, which the MTU cuts down; window scales of 8; selective
+/// acknowledgements; and time stamps.
+const NEGOTIATED: [u32; 8] = [2, 65_483, 3, 8 << 16 | 8, 4, 0, 8, 0];
+
+fn set(socket: &OwnedFd, option: i32, words: &[u32]) -> Result<()> {
+    let value: Vec<u8> = words.iter().flat_map(|word| word.to_ne_bytes()).collect();
+    set_socket_option(socket, (libc::IPPROTO_TCP, option), &value)
+}
+
+/// A part of `struct tcp_info`.
+pub struct Status {
+    pub state: u8,
+    /// Of a listener: the connections that wait for accept(2), and their limit.
+    pub waiting: u32,
+    pub backlog: u32,
+}
+
+pub fn status(socket: &OwnedFd) -> Result<Status> {
+    let info = socket_option(socket, (libc::IPPROTO_TCP, libc::TCP_INFO))?;
+    let word = |index| crate::image::word(&info, index);
+    Ok(Status { state: *info.first().ok_or(Errno::INVAL)?, waiting: word(6), backlog: word(7) })
+}
+
+/// Runs `work` with one queue selected, and leaves the socket as it was.
+fn in_repair<T>(socket: &OwnedFd, queue: u32, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    let reuses_address = sockopt::socket_reuseaddr(socket)?;
+    set(socket, libc::TCP_REPAIR, &[1])?;
+    let outcome = set(socket, libc::TCP_REPAIR_QUEUE, &[queue]).and_then(|()| work());
+    set(socket, libc::TCP_REPAIR, &[REPAIR_OFF_WITHOUT_PROBE])?;
+    sockopt::set_socket_reuseaddr(socket, reuses_address).and(outcome)
+}
+
+fn queue_end(socket: &OwnedFd) -> Result<u32> {
+    socket_option(socket, (libc::IPPROTO_TCP, libc::TCP_QUEUE_SEQ)).map(|value| crate::image::word(&value, 0))
+}
+
+fn peek(socket: &OwnedFd, bytes_max: usize) -> Result<Vec<u8>> {
+    if bytes_max == 0 {
+        return Ok(Vec::new());
+    }
+    let mut buffer = vec![0; bytes_max];
+    let (length, _) = net::recv(socket, &mut buffer[..], RecvFlags::PEEK | RecvFlags::DONTWAIT)?;
+    buffer.truncate(length);
+    buffer.shrink_to_fit();
+    Ok(buffer)
+}
+
+/// A copy of a queue, and the sequence number that follows its last byte.
+pub struct Queue {
+    pub bytes: Vec<u8>,
+    pub end: u32,
+}
+
+pub fn send_queue(socket: &OwnedFd) -> Result<Queue> {
+    let length = unacknowledged_bytes(socket)? as usize;
+    let room = if length == 0 { 0 } else { length + SEND_SLACK_BYTES };
+    in_repair(socket, SEND_QUEUE, || Ok(Queue { bytes: peek(socket, room)?, end: queue_end(socket)? }))
+}
+
+pub fn receive_queue(socket: &OwnedFd) -> Result<Queue> {
+    // This ends because the sender is stopped, so that only its queue can still arrive.
+    let (end, length) = in_repair(socket, RECEIVE_QUEUE, || {
+        loop {
+            let (end, length) = (queue_end(socket)?, ioctl_fionread(socket)? as usize);
+            if queue_end(socket)? == end {
+                return Ok((end, length));
+            }
+        }
+    })?;
+    let bytes = peek(socket, length)?;
+    if bytes.len() == length { Ok(Queue { bytes, end }) } else { Err(Errno::IO) }
+}
+
+/// Runs `work` while new sockets of this network namespace have buffers for queues of `bytes`. Unlike `SO_RCVBUF`, that
+/// has no upper limit, and leaves the kernel's tuning on.
+pub fn with_buffers<T>(bytes: usize, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    let mut before = Vec::new();
+    for name in ["tcp_rmem", "tcp_wmem"].into_iter().filter(|_| bytes > 0) {
+        let path = format!("{LOCAL_PROC}/sys/net/ipv4/{name}");
+        let limits = std::fs::read_to_string(&path)?;
+        // The kernel counts its own overhead against a buffer.
+        let size = 2 * bytes + 8 * FIRST_WINDOW as usize;
+        let most = limits.split_ascii_whitespace().last().and_then(|most| most.parse().ok()).unwrap_or(0);
+        std::fs::write(&path, format!("4096 {size} {}", size.max(most)))?;
+        before.push((path, limits));
+    }
+    let outcome = work();
+    before.into_iter().try_for_each(|(path, limits)| std::fs::write(path, limits)).and(outcome)
+}
+
+fn send_all(socket: &OwnedFd, mut bytes: &[u8]) -> Result<()> {
+    while !bytes.is_empty() {
+        bytes = &bytes[net::send(socket, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?..];
+    }
+    Ok(())
+}
+
+/// Connects a new socket without a packet. It stays silent until [`resume`].
+pub fn rebuild(socket: &OwnedFd, address: SocketAddr, peer: SocketAddr, unread: &[u8]) -> Result<()> {
+    set(socket, libc::TCP_REPAIR, &[1])?;
+    let first_unread = FIRST_NUMBER.wrapping_sub(unread.len() as u32);
+    for (queue, number) in [(SEND_QUEUE, FIRST_NUMBER), (RECEIVE_QUEUE, first_unread)] {
+        set(socket, libc::TCP_REPAIR_QUEUE, &[queue])?;
+        set(socket, libc::TCP_QUEUE_SEQ, &[number])?;
+    }
+    net::bind(socket, &address)?;
+    net::connect(socket, &peer)?;
+    set(socket, libc::TCP_REPAIR_OPTIONS, &NEGOTIATED)?;
+    send_all(socket, unread)?;
+    set(
+        socket,
+        libc::TCP_REPAIR_WINDOW,
+        &[FIRST_NUMBER, FIRST_WINDOW, FIRST_WINDOW, FIRST_WINDOW, FIRST_NUMBER],
+    )
+}
+
+/// The peer must have been rebuilt, or its kernel would reset the connection.
+pub fn resume(socket: &OwnedFd, undelivered: &[u8]) -> Result<()> {
+    set(socket, libc::TCP_REPAIR, &[0])?;
+    send_all(socket, undelivered)
+}
