@@ -9,7 +9,9 @@ mod environment;
 mod gpus;
 mod hwloc;
 mod io;
+pub mod keeper;
 mod master_port;
+mod membership;
 mod moved;
 mod pmix;
 mod python;
@@ -20,8 +22,9 @@ mod stdio;
 mod wireup;
 
 use crate::KILL_GRACE;
+use crate::protocol::saving::Step;
 use crate::protocol::{
-    AgentCommand, AgentCommandFrame, AgentReport, Decoder, LaunchPlan, PmiMode, ReportFrame,
+    AgentCommand, AgentCommandFrame, AgentReport, Decoder, LaunchPlan, OutputChunk, PmiMode, ReportFrame,
 };
 use affinity::Affinity;
 use base::limits::shrinkable;
@@ -88,6 +91,12 @@ enum Error {
     Daemon(#[from] crate::rpc::Error),
     #[error(transparent)]
     Tasks(#[from] pm::client::Error),
+    #[error(transparent)]
+    Container(#[from] pm::migrate::checkpoint::container::ContainerError),
+    #[error("the job has GPUs, whose state cannot be saved; leave out --checkpoint")]
+    SavesGpus,
+    #[error("the checkpoint directory {} is not on the cluster filesystem; name one below /ssi", .0.display())]
+    LocalCheckpoint(std::path::PathBuf),
     #[error("malformed message from ssirun: {0}")]
     Malformed(#[from] prost::DecodeError),
     #[error("ssirun is gone")]
@@ -217,24 +226,6 @@ impl Agent {
         served.map(|()| self.first_failure)
     }
 
-    fn join_slurm_step(&mut self) -> Result<(), Error> {
-        let own = &mut self.plan.nodes[self.node as usize];
-        let Some(task) = own.step_task else { return Ok(()) };
-        let client = crate::registry::Client::connect(ADMIN_SOCKET.as_ref());
-        let joined = client.and_then(|mut client| client.join_step(task));
-        match joined.map_err(crate::allocation::OutsideSlurm::because) {
-            Ok(()) => {
-                // A variable that `env` lacks is one that the user has set.
-                own.step_env.retain(|pair| pm::environment::has(&own.env, pair));
-                pm::environment::replace(&mut own.env, std::mem::take(&mut own.step_env));
-            }
-            Err(outside) if self.plan.requires_step => return Err(outside.into()),
-            Err(outside) => self.report(AgentReport::Warning(outside.warning())),
-        }
-        self.report(AgentReport::StepHandled(()));
-        Ok(())
-    }
-
     fn choose_master_port(&mut self) -> Result<Option<MasterPort>, Error> {
         let is_ours = self.plan.for_torch && self.ranks.local(0).is_some();
         let port = is_ours.then(|| MasterPort::choose(self.plan.job)).transpose()?;
@@ -254,7 +245,7 @@ impl Agent {
         let LaunchPlan { ignored_signals, blocked_signals, .. } = self.plan;
         let inherited =
             InheritedAttributes { ignored_signals, blocked_signals, open_files: raise(Resource::Nofile) };
-        self.join_batch_job()?;
+        membership::join_batch_job(&self.plan)?.into_iter().for_each(|report| self.report(report));
         let count = self.ranks.numbers.len();
         let affinity = Affinity::choose(&self.plan, self.node, count)?;
         if self.plan.report_bindings {
@@ -263,7 +254,9 @@ impl Agent {
             }
         }
         // This follows the choice of processors, because hwloc would number only those of the step's cpuset.
-        self.join_slurm_step()?;
+        membership::join_slurm_step(&mut self.plan, self.node)?
+            .into_iter()
+            .for_each(|report| self.report(report));
         let gpus = gpus::RankGpus::choose(&mut self.plan, self.node, &self.ranks.numbers)?;
         let has_pmix = matches!(self.plan.mpi(), PmiMode::Auto | PmiMode::Pmix);
         let mut added = Vec::new();
@@ -294,23 +287,6 @@ impl Agent {
         })
     }
 
-    /// Adds the agent's session to the PBS job. Called before any rank starts.
-    fn join_batch_job(&mut self) -> Result<(), Error> {
-        if self.plan.attach.is_empty() && !self.plan.report_host_pid {
-            return Ok(());
-        }
-        let pid = crate::registry::Client::connect(ADMIN_SOCKET.as_ref())?.host_pid()?;
-        match self.plan.attach.split_first() {
-            Some((program, arguments)) => {
-                crate::allocation::output_of(
-                    std::process::Command::new(program).args(arguments).arg(pid.to_string()),
-                )?;
-            }
-            None => self.report(AgentReport::HostPid(pid)),
-        }
-        Ok(())
-    }
-
     fn serve(&mut self, starter: &mut Option<RankStarter>) -> Result<(), Error> {
         loop {
             while let Some(AgentCommandFrame { order }) = self.orders.pop()? {
@@ -324,7 +300,12 @@ impl Agent {
             self.flush(now).map_err(|_| Error::Abandoned)?;
             let is_clean = self.abort.is_none() || !self.has_children;
             let is_sent = self.output.sender.queue.is_empty() && self.channel.queue.is_empty();
-            if self.is_finishing && is_clean && is_sent && !self.output.has_open_pipes() {
+            if self.is_finishing
+                && is_clean
+                && is_sent
+                && !self.channel.is_holding()
+                && !self.output.has_open_pipes()
+            {
                 return Ok(());
             }
             self.wait(now)?;
@@ -480,6 +461,17 @@ impl Agent {
             AgentCommand::Finish(()) => {
                 self.is_finishing = true;
                 self.output.last_activity = Instant::now();
+            }
+            AgentCommand::Step(order) if order.step() == Step::Pause => {
+                self.report_wireup();
+                self.report(AgentReport::Step(order.reply()));
+                self.output
+                    .sender
+                    .send(&OutputChunk { pause: Some(order.attempt), ..OutputChunk::default() });
+                [&mut self.channel, &mut self.output.sender].into_iter().for_each(FrameWriter::hold);
+            }
+            AgentCommand::Step(_) => {
+                [&mut self.channel, &mut self.output.sender].into_iter().for_each(FrameWriter::release)
             }
             AgentCommand::MasterPort(port) => self.plan.master_port = Some(port),
             AgentCommand::Fence(fence) => self.wireup.complete(fence, &mut self.ranks),

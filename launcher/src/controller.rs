@@ -6,6 +6,7 @@ mod fences;
 mod input;
 mod output;
 mod requests;
+mod saving;
 mod slots;
 mod spawn;
 mod tree;
@@ -28,6 +29,7 @@ use pm::client::{CaughtSignals, PollEntry, TaskEvent, TaskEventKind, TaskOutcome
 use pm::wire::{CHANNEL, STDERR, STDOUT, StatusChange, TaskSpec};
 use requests::WaitingSpawn;
 use rustix::event::PollFlags;
+use saving::Saving;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
@@ -61,6 +63,8 @@ pub(crate) struct Controller<'a> {
     signals: CaughtSignals,
     registration: Registration,
     attachment: Option<BatchAttachment<'a>>,
+    /// Set for a job with `--checkpoint`.
+    saving: Option<Saving<'a>>,
     start: Instant,
     wake: Option<Instant>,
     timeout: Option<Instant>,
@@ -106,7 +110,10 @@ impl<'a> Controller<'a> {
         direct_max: usize,
     ) -> Result<Self, Error> {
         let here = TaskSpec::from_here(Vec::new())?;
-        let (plan, nodes) = launch.plan(&here)?;
+        let (mut plan, mut nodes) = launch.plan(&here)?;
+        launch.checkpoint.iter().for_each(|checkpoint| checkpoint.contain(&mut plan, &mut nodes));
+        let saving = launch.checkpoint.as_ref().map(|checkpoint| Saving::new(checkpoint, &plan));
+        let node_of = |index: &u32| (nodes[*index as usize], plan.nodes[*index as usize].name.clone());
         // Catch signals before the first rank starts, so that ^C always shuts the job down cleanly.
         let signals =
             CaughtSignals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;
@@ -120,12 +127,13 @@ impl<'a> Controller<'a> {
             is_batch_script: launch.batch_script.is_some(),
             batch_job: launch.allocation.as_ref().map(|allocation| allocation.job.clone()),
             started: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(),
+            save_status: saving.as_ref().map(Saving::status),
             ..JobInfo::default()
         };
         let start = Instant::now();
         let mut controller = Controller {
             job: Job::new(Config {
-                placement: launch.placement().cloned().collect(),
+                placement: plan.placement.iter().map(node_of).collect(),
                 grace: plan.kill_grace(),
             }),
             fences: FenceTracker::default(),
@@ -157,12 +165,14 @@ impl<'a> Controller<'a> {
             agents,
             signals,
             attachment,
+            saving,
             start,
         };
         if launch.kill_on_bad_exit {
             controller.job.kill_on_bad_exit();
         }
         controller.start_world(plan, &nodes)?;
+        controller.begin_saving();
         Ok(controller)
     }
 
@@ -188,6 +198,7 @@ impl<'a> Controller<'a> {
         while !self.agents.alive.is_empty() || self.output.outputs.is_waiting() {
             self.step()?;
         }
+        let saved = self.saving_exit_code();
         if self.launch.verbose {
             let (nodes, fences, messages) = (self.plan.nodes.len(), self.fences.completed, self.messages);
             self.output.outputs.say(&format!(
@@ -205,11 +216,16 @@ impl<'a> Controller<'a> {
         }
         self.agents.tasks.flush(FLUSH_TIMEOUT);
         self.end_slurm_step();
-        Ok(if self.has_lost_output {
-            1
-        } else {
-            self.code.unwrap_or(u8::MAX).max(self.has_lost_input.into())
-        })
+        let code = saved.unwrap_or(match self.has_lost_output {
+            true => 1,
+            false => self.code.unwrap_or(u8::MAX).max(self.has_lost_input.into()),
+        });
+        self.record_end(code);
+        Ok(code)
+    }
+
+    fn holds_output(&self) -> bool {
+        self.saving.as_ref().is_some_and(Saving::holds_output)
     }
 
     /// Waits until Slurm has recorded what the ranks have used, unless the job has been aborted or a signal comes.
@@ -232,7 +248,8 @@ impl<'a> Controller<'a> {
             self.timeout,
             self.slot_check,
             self.give_up_at(),
-            self.output.deadline(),
+            self.output.deadline().filter(|_| !self.holds_output()),
+            self.saving_deadline(),
             self.registration.deadline(),
             self.request_deadline(),
             batch,
@@ -264,6 +281,9 @@ impl<'a> Controller<'a> {
         for control in self.registration.poll(&ready) {
             match control {
                 JobControl::Kill(()) => self.fail(128 + SIGTERM as u8, "the job was cancelled".into()),
+                JobControl::SAVE => _ = self.request_save(false, false),
+                JobControl::SAVE_AND_REQUEUE => _ = self.request_save(false, true),
+                JobControl::CHECK_SAVE => _ = self.request_save(true, false),
                 JobControl::Signal(number) => self.forward(number),
             }
         }
@@ -313,8 +333,11 @@ impl<'a> Controller<'a> {
             self.check_slots();
         }
         self.tick_requests(now);
-        let written = self.output.tick(now);
-        self.check_written(written);
+        self.tick_saving();
+        if !self.holds_output() {
+            let written = self.output.tick(now);
+            self.check_written(written);
+        }
         if self.give_up_at().is_some_and(|at| at <= now) {
             // After a signal, stop waiting for a blocked reader of our output too.
             self.output.outputs = pm::client::OutputQueues::here();
@@ -384,6 +407,9 @@ impl<'a> Controller<'a> {
     }
 
     fn on_signal(&mut self, number: i32) {
+        if number == SIGTERM && self.request_save(false, false) {
+            return;
+        }
         match number {
             SIGCONT | SIGUSR1 | SIGUSR2 => self.forward(number),
             SIGTSTP => {
@@ -415,7 +441,10 @@ impl<'a> Controller<'a> {
     }
 
     fn on_task(&mut self, TaskEvent { index: node, news }: TaskEvent) {
-        let name = &self.agents.links[node as usize].name;
+        let AgentLink { name, ranks, .. } = &self.agents.links[node as usize];
+        if let (TaskEventKind::Failed(_), Some(saving)) = (&news, &mut self.saving) {
+            saving.note_unstarted(ranks.len());
+        }
         match news {
             TaskEventKind::Started(started) => self.input.started(node, &started),
             TaskEventKind::Output { stream: STDERR, data } => self.output.outputs.push(STDERR, data, None),
@@ -454,7 +483,9 @@ impl<'a> Controller<'a> {
                 if failed.errno == libc::ENOENT as u32
                     && failed.failure_kind() == pm::wire::FailureKind::Exec =>
             {
-                let message = format!("{name} has no job agent; upgrade that node and restart it");
+                let lack =
+                    if self.saving.is_some() { "is too old for --checkpoint" } else { "has no job agent" };
+                let message = format!("{name} {lack}; upgrade that node and restart it");
                 self.lose_agent(node, &TaskOutcome::NotStarted { code: 255, message });
             }
             TaskEventKind::Failed(failed) => self.lose_agent(node, &TaskOutcome::not_started(&failed, name)),
@@ -470,6 +501,10 @@ impl<'a> Controller<'a> {
             link.chunks.push(data);
         }
         while let Some(mut chunk) = self.agents.links[node as usize].chunks.pop::<OutputChunk>()? {
+            if let Some(attempt) = chunk.pause {
+                self.on_pause_marker(node, attempt);
+                continue;
+            }
             chunk.rank += self.agents.links[node as usize].first_rank;
             let written = self.output.push(chunk);
             self.check_written(written);
@@ -505,6 +540,9 @@ impl<'a> Controller<'a> {
     /// Drops an agent that has not exited cleanly, and writes its ranks' partial lines.
     fn drop_agent(&mut self, node: u32) {
         self.agents.forget(node);
+        if self.saving.as_ref().is_some_and(Saving::is_resuming) {
+            return;
+        }
         for rank in self.agents.links[node as usize].ranks.clone() {
             for stderr in [false, true] {
                 let written =
@@ -523,6 +561,7 @@ impl<'a> Controller<'a> {
 
     fn on_report(&mut self, node: u32, mut report: AgentReport) {
         let AgentLink { world, first_rank, .. } = self.agents.links[node as usize];
+        self.saving.iter_mut().for_each(|saving| saving.note(node, &report, self.fences.has_open()));
         if let AgentReport::Exited(event)
         | AgentReport::NotStarted(event)
         | AgentReport::Aborted(event)
@@ -537,12 +576,16 @@ impl<'a> Controller<'a> {
         {
             self.handle(Event::Started(event.rank, event.pid));
         }
-        if matches!(report, AgentReport::Exited(_)) && self.agents.links[node as usize].is_outside_step {
+        if matches!(report, AgentReport::Exited(_))
+            && self.agents.links[node as usize].is_outside_step
+            && !self.agents.is_muted
+        {
             self.warn(node, "its ranks were outside Slurm's cgroups; upgrade and restart this node".into());
         }
         let name = &self.agents.links[node as usize].name;
         match report {
             AgentReport::StepHandled(()) => self.agents.links[node as usize].is_outside_step = false,
+            AgentReport::Step(reply) => self.on_step_reply(node, reply),
             AgentReport::MasterPort(port) => {
                 let is_of_world = |agent: &u32| self.agents.links[*agent as usize].world == world;
                 let agents: Vec<u32> = self.agents.alive.iter().copied().filter(is_of_world).collect();

@@ -1,6 +1,7 @@
 //! A job as the user describes it, and the plan that the agents get from that.
 
 use crate::allocation::{Allocation, BatchAttachment};
+use crate::checkpoint::Checkpoint;
 use crate::controller::Controller;
 use crate::protocol::{LaunchPlan, PlanApp, PlanNode};
 use crate::{Binding, Error, PmiMode, RANKS_MAX, Universe, registry};
@@ -90,6 +91,8 @@ pub struct LaunchSpec {
     pub allocation: Option<Allocation>,
     /// The batch job's name, if this launch runs its script. Processes that a script leaves running are killed.
     pub batch_script: Option<String>,
+    /// Where the job is saved, and is resumed from.
+    pub checkpoint: Option<Checkpoint>,
 }
 
 impl LaunchSpec {
@@ -105,12 +108,34 @@ impl LaunchSpec {
             eprintln!("ssirun: {error}");
             255
         };
-        match self.allocation.as_ref().map(BatchAttachment::new).transpose() {
-            Ok(attachment) => Controller::start(self, socket, reservation, attachment, direct_max)
-                .and_then(Controller::run)
-                .unwrap_or_else(|error| fail(&error)),
-            Err(error) => fail(&error),
+        if let Some(checkpoint) = &self.checkpoint {
+            match checkpoint.admit(self) {
+                Ok(None) => {}
+                Ok(Some(code)) => {
+                    let directory = checkpoint.path.display();
+                    eprintln!(
+                        "ssirun: the job of {directory} has ended with code {code}; remove that directory to run it again"
+                    );
+                    return code;
+                }
+                Err(error) => {
+                    eprintln!("ssirun: {error}");
+                    return 1;
+                }
+            }
         }
+        let started = match self.allocation.as_ref().map(BatchAttachment::new).transpose() {
+            Ok(attachment) => Controller::start(self, socket, reservation, attachment, direct_max)
+                .map_err(|error| fail(&error)),
+            Err(error) => Err(fail(&error)),
+        };
+        if let (Err(_), Some(checkpoint @ Checkpoint { record: None, .. })) = (&started, &self.checkpoint) {
+            // No keeper has got its plan, so the command may be tried again.
+            let _ = checkpoint.forget();
+        }
+        started
+            .and_then(|controller| controller.run().map_err(|error| fail(&error)))
+            .unwrap_or_else(|code| code)
     }
 
     pub(crate) fn placement(&self) -> impl Iterator<Item = &(NodeId, String)> {

@@ -24,6 +24,7 @@ pub mod allocation;
 #[doc(hidden)]
 pub mod arch;
 mod binding;
+pub mod checkpoint;
 mod compat;
 mod controller;
 mod error;

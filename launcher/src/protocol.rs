@@ -6,6 +6,7 @@
 
 pub mod relay;
 mod requests;
+pub mod saving;
 
 pub use requests::{
     KeyValue, Lookup, Operation, Publish, PublishedValue, Reply, Request, ResultCode, Spawn, SpawnApp,
@@ -103,6 +104,9 @@ pub struct LaunchPlan {
     /// An agent that cannot join the cgroups of [`PlanNode::step_task`] fails, instead of warning.
     #[prost(bool, tag = "25")]
     pub requires_step: bool,
+    /// Set for a job that can be saved.
+    #[prost(message, optional, tag = "26")]
+    pub container: Option<saving::ContainerPlan>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -230,11 +234,14 @@ pub enum AgentCommand {
     /// The port of [`AgentReport::MasterPort`]. With [`LaunchPlan::for_torch`], no rank starts before it is known.
     #[prost(uint32, tag = "11")]
     MasterPort(u32),
+    /// For the keeper, which passes `Pause` and `Continue` on.
+    #[prost(message, tag = "12")]
+    Step(saving::StepOrder),
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct AgentCommandFrame {
-    #[prost(oneof = "AgentCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "AgentCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub order: Option<AgentCommand>,
 }
 
@@ -284,11 +291,13 @@ pub enum AgentReport {
     /// The agent has joined the cgroups of [`PlanNode::step_task`], or has warned. One of release 0.2 does neither.
     #[prost(message, tag = "16")]
     StepHandled(()),
+    #[prost(message, tag = "17")]
+    Step(saving::StepReply),
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportFrame {
-    #[prost(oneof = "AgentReport", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
+    #[prost(oneof = "AgentReport", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
     pub report: Option<AgentReport>,
 }
 
@@ -381,6 +390,9 @@ pub struct OutputChunk {
     pub data: Bytes,
     #[prost(bool, tag = "4")]
     pub end: bool,
+    /// Instead of all the above: the agent has paused for this attempt at a save.
+    #[prost(uint64, optional, tag = "5")]
+    pub pause: Option<u64>,
 }
 
 /// The frame of a message.

@@ -16,7 +16,7 @@ mod wire;
 pub use client::Client;
 pub(crate) use client::Registration;
 pub use server::Registry;
-pub use wire::{JobControl, JobInfo, JobListing, NodeShare, Query};
+pub use wire::{JobControl, JobInfo, JobListing, NodeShare, Query, SaveStatus};
 
 #[doc(hidden)]
 pub use crate::compat::registry::*;

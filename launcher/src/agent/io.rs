@@ -11,16 +11,31 @@ use std::os::fd::{AsFd, OwnedFd};
 pub struct FrameWriter {
     pub fd: OwnedFd,
     pub queue: Rope,
+    /// The frames that are held back while the job is being saved.
+    held: Option<Rope>,
 }
 
 impl FrameWriter {
     pub fn new(fd: OwnedFd) -> Result<FrameWriter> {
         ioctl_fionbio(&fd, true)?;
-        Ok(FrameWriter { fd, queue: Rope::default() })
+        Ok(FrameWriter { fd, queue: Rope::default(), held: None })
     }
 
     pub fn send(&mut self, message: &impl prost::Message) {
-        self.queue.push(frame(message));
+        self.held.as_mut().unwrap_or(&mut self.queue).push(frame(message));
+    }
+
+    /// Holds back later frames until [`FrameWriter::release`].
+    pub fn hold(&mut self) {
+        self.held.get_or_insert_default();
+    }
+
+    pub fn is_holding(&self) -> bool {
+        self.held.is_some()
+    }
+
+    pub fn release(&mut self) {
+        self.queue.append(self.held.take().unwrap_or_default());
     }
 
     /// Writes as much as the descriptor takes.

@@ -6,14 +6,19 @@ use super::gpus::RankGpus;
 use super::master_port::{self, MasterPort};
 use super::spawn::{InheritedAttributes, Program, StartFailure, c_string};
 use super::stdio::OutputCollector;
+use crate::checkpoint::directory::INPUT;
 use crate::pmi::RankPhase;
 use crate::protocol::{LaunchPlan, RankEvent};
+use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 /// The processes of this node's ranks. Methods take a local rank, which is an index into `numbers`.
 pub struct RankProcesses {
@@ -94,8 +99,9 @@ impl RankStarter {
     ) -> Result<Pid, StartFailure> {
         let stdin = self.stdin(plan, rank).map_err(StartFailure::Fork)?;
         let program = &self.programs[&plan.app_of(rank)];
-        let stdout =
-            output.pipe(rank, false, plan.unbuffered || program.uses_mpi4py).map_err(StartFailure::Fork)?;
+        // A terminal cannot be saved.
+        let wants_terminal = (plan.unbuffered || program.uses_mpi4py) && plan.container.is_none();
+        let stdout = output.pipe(rank, false, wants_terminal).map_err(StartFailure::Fork)?;
         let stderr =
             (!plan.merged).then(|| output.pipe(rank, true, false)).transpose().map_err(StartFailure::Fork)?;
         let streams = [
@@ -115,6 +121,13 @@ impl RankStarter {
     }
 
     fn stdin(&mut self, plan: &LaunchPlan, rank: u32) -> Result<Option<OwnedFd>, Errno> {
+        if let Some(container) = &plan.container {
+            let copy = Path::new(OsStr::from_bytes(&container.directory)).join(INPUT);
+            let reads = container.has_input && (plan.stdin_to_all || plan.stdin_rank == Some(rank));
+            return reads
+                .then(|| rustix::fs::open(copy, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()))
+                .transpose();
+        }
         if plan.stdin_to_all {
             let (theirs, ours) = pipe_with(PipeFlags::CLOEXEC)?;
             self.inputs.push(ours.into());

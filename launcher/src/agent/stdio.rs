@@ -76,7 +76,7 @@ impl OutputCollector {
     }
 
     pub fn has_room(&self) -> bool {
-        self.sender.queue.len() < QUEUE_BYTES_MAX
+        self.sender.queue.len() < QUEUE_BYTES_MAX && !self.sender.is_holding()
     }
 
     pub fn has_open_pipes(&self) -> bool {

@@ -38,6 +38,8 @@ pub struct Agents {
     pub tasks: TaskClient,
     pub links: Vec<AgentLink>,
     pub alive: BTreeSet<u32>,
+    /// Orders are dropped.
+    pub is_muted: bool,
     tree: Tree,
     /// A world with more nodes than this starts through relays.
     direct_max: usize,
@@ -51,6 +53,7 @@ impl Agents {
             tasks: TaskClient::open(socket)?,
             links: Vec::new(),
             alive: BTreeSet::new(),
+            is_muted: false,
             tree: Tree::default(),
             direct_max,
             here,
@@ -86,8 +89,10 @@ impl Agents {
                 .chain(&[base::limits::MINIMUM_BOUNDS_VARIABLE])
                 .any(|prefix| pair.starts_with(prefix.as_bytes()))
         };
+        // A container also has the task outside, the keeper, and its thread or its restorer.
+        let ours = if plan.container.is_some() { 4 } else { 1 };
         let with_agent = |given: CgroupLimits| CgroupLimits {
-            processes: given.processes.saturating_add(given.processes.min(1)),
+            processes: given.processes.saturating_add(given.processes.min(1) * ours),
             ..given
         };
         let common = TaskSpec {
@@ -126,6 +131,11 @@ impl Agents {
                 agent: Some(JobAgent { launcher: 0, ranks: link.ranks.len() as u32 }),
                 ..common.clone()
             };
+            if let Some(checkpoint) = &launch.checkpoint {
+                // Only a node of an older release, which ignores the flag, looks for this program.
+                (spec.keeps_container, spec.program) = (true, "/a/release/with/saved/jobs".into());
+                spec.clocks = checkpoint.saved().and_then(|saved| saved.clocks.get(index as usize).cloned());
+            }
             input.describe(first as u32 + index, &mut spec);
             let (agent, spawn) = (first as u32 + index, Spawn { node: link.node.0, spec: Some(spec) });
             if is_direct || input.feeds(agent) {
@@ -135,6 +145,8 @@ impl Agents {
                 relayed.push((agent, spawn));
             }
         }
+        let mut plan = plan.clone();
+        plan.container.iter_mut().for_each(|container| container.agent_env.clone_from(&common.env));
         let relay = TaskSpec {
             argv: vec![agent::NAME.into(), plan.job.to_string().into(), relay::ARGUMENT.into()],
             agent: Some(JobAgent { launcher: 0, ranks: 0 }),
@@ -144,12 +156,14 @@ impl Agents {
             self.tree.start_group(&mut self.tasks, relay.clone(), group)?;
             self.alive.extend(group.iter().map(|(agent, _)| agent));
         }
-        self.tree.send(first as u32..self.links.len() as u32, &frame(plan));
+        self.tree.send(first as u32..self.links.len() as u32, &frame(&plan));
         Ok(())
     }
 
     pub fn send(&mut self, nodes: impl IntoIterator<Item = u32>, order: AgentCommand) {
-        self.tree.send(nodes, &frame(&AgentCommandFrame { order: Some(order) }));
+        if !self.is_muted {
+            self.tree.send(nodes, &frame(&AgentCommandFrame { order: Some(order) }));
+        }
     }
 
     pub fn broadcast(&mut self, order: AgentCommand) {

@@ -26,6 +26,10 @@ pub struct FenceTracker {
 }
 
 impl FenceTracker {
+    pub fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// Records an agent's contribution to a fence. After the last one, returns the completed fence and the agents that
     /// wait for it.
     pub fn contribute(

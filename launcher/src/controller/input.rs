@@ -19,10 +19,12 @@ pub struct StdinForwarder {
 
 impl StdinForwarder {
     pub fn new(plan: &LaunchPlan) -> StdinForwarder {
-        let others =
-            (1..plan.nodes.len() as u32).filter(|_| plan.stdin_to_all).map(|node| (node, Bytes::new()));
         let first =
             plan.stdin_rank.map(|rank| plan.placement[rank as usize]).or(plan.stdin_to_all.then_some(0));
+        // The ranks of a job that can be saved read a copy in its directory.
+        let first = first.filter(|_| plan.container.is_none());
+        let others = (1..plan.nodes.len() as u32).filter(|_| plan.stdin_to_all && first.is_some());
+        let others = others.map(|node| (node, Bytes::new()));
         StdinForwarder {
             input: InputSource::here(false),
             first,

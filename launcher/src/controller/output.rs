@@ -1,13 +1,19 @@
 //! Merges the ranks' output line by line into our stdout and stderr, or into files.
 
 use crate::LaunchSpec;
+use crate::checkpoint::Checkpoint;
+use crate::checkpoint::directory::{SavedOutput, UnfinishedLines};
 use crate::protocol::{LaunchPlan, OutputChunk};
 use base::limits::shrinkable;
 use pm::client::{LineMux, OutputQueues};
+use pm::migrate::checkpoint::container::FileMark;
 use pm::wire::{STDERR, STDOUT};
 use std::collections::HashMap;
-use std::fs::File;
+use std::ffi::OsStr;
+use std::fs::{File, Metadata};
 use std::io::{self, IsTerminal, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -72,16 +78,38 @@ fn create(path: &Path) -> io::Result<File> {
     File::create(path)
 }
 
+/// The path of one of our standard streams, if that is a file on the filesystem of `directory`.
+fn shared_file(stream: u32, directory: &Path) -> Result<Option<PathBuf>, FileError> {
+    let link = PathBuf::from(format!("/proc/self/fd/{stream}"));
+    let is_shared = |file: &Metadata| directory.metadata().is_ok_and(|found| found.dev() == file.dev());
+    let Some(file) =
+        link.metadata().ok().filter(|file| file.is_file() && file.nlink() > 0 && is_shared(file))
+    else {
+        return Ok(None);
+    };
+    let shown = link.read_link().map_err(|source| FileError { path: link, source })?;
+    // The kernel also calls a file deleted if it has only dropped its name from the cache.
+    let plain = shown
+        .as_os_str()
+        .as_bytes()
+        .strip_suffix(b" (deleted)")
+        .map(|path| PathBuf::from(OsStr::from_bytes(path)));
+    let is_it = |path: &PathBuf| path.metadata().is_ok_and(|found| found.ino() == file.ino());
+    let source = io::Error::other("it was renamed, so a resume could not check it");
+    plain.into_iter().chain([shown.clone()]).find(is_it).map(Some).ok_or(FileError { path: shown, source })
+}
+
 impl OutputMerger {
     pub fn new(launch: &LaunchSpec, plan: &LaunchPlan) -> OutputMerger {
         let job =
             launch.allocation.as_ref().map_or(plan.job.to_string(), |allocation| allocation.job.clone());
+        let saved = launch.checkpoint.as_ref().and_then(Checkpoint::saved);
         OutputMerger {
             outputs: OutputQueues::here(),
             sinks: vec![Sink::default(), Sink::default()],
             routes: Vec::new(),
             label: launch.label,
-            job,
+            job: saved.map_or(job, |saved| saved.output.job.clone()),
             by_path: HashMap::new(),
             files: HashMap::new(),
             blocked: HashMap::new(),
@@ -93,7 +121,9 @@ impl OutputMerger {
         let OutputMerger { sinks, routes, by_path, job, .. } = self;
         let known = sinks.len();
         for (rank, node) in (routes.len() as u32 / 2..).zip(&plan.placement) {
-            let node = &plan.nodes[*node as usize].name;
+            let first_name =
+                plan.container.as_ref().map(|container| &container.network.members[*node as usize].name);
+            let node = first_name.unwrap_or(&plan.nodes[*node as usize].name);
             for (stream, pattern) in launch.output_files.iter().enumerate() {
                 let sink = pattern.as_ref().filter(|_| !plan.dry_run).map_or(stream, |pattern| {
                     *by_path.entry(expand(pattern, rank, node, job)).or_insert_with_key(|path| {
@@ -107,6 +137,12 @@ impl OutputMerger {
                 }
                 routes.push(sink);
             }
+        }
+        if let Some(saved) = launch.checkpoint.as_ref().and_then(Checkpoint::saved) {
+            for (sink, lines) in sinks.iter_mut().zip(&saved.output.lines) {
+                sink.lines.continue_from(lines.open, lines.held.clone());
+            }
+            return Ok(());
         }
         let mut paths = sinks[known..].iter().filter_map(|sink| sink.path.clone());
         paths.try_for_each(|path| create(&path).map(drop).map_err(|source| FileError { path, source }))
@@ -131,6 +167,35 @@ impl OutputMerger {
             _ => {}
         }
         self.write(index, ready)
+    }
+
+    /// Syncs the output files, and returns what a resume needs. Our own streams are checked only if they are files on
+    /// the filesystem of `directory`, because a batch system may move others away.
+    pub fn save(&self, directory: &Path) -> Result<SavedOutput, FileError> {
+        let own: Vec<_> =
+            [1, 2].into_iter().map(|stream| shared_file(stream, directory)).collect::<Result<_, _>>()?;
+        let own = own.into_iter().flatten().map(|path| (path, true));
+        let files = self.sinks.iter().filter_map(|sink| std::path::absolute(sink.path.as_ref()?).ok());
+        let all = own.chain(files.map(|path| (path, false))).filter(|(path, _)| path.is_file());
+        let marks = all.map(|(path, may_grow)| {
+            FileMark::of(&path, may_grow).map_err(|source| FileError { path, source })
+        });
+        let lines = self
+            .sinks
+            .iter()
+            .map(|sink| sink.lines.unfinished())
+            .map(|(open, held)| UnfinishedLines { open, held });
+        Ok(SavedOutput {
+            job: self.job.clone(),
+            lines: lines.collect(),
+            marks: marks.collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Drops the partial lines, which a resume will write.
+    pub fn forget_unfinished(&mut self) {
+        self.blocked.clear();
+        self.sinks.iter_mut().for_each(|sink| sink.lines.continue_from(None, Default::default()));
     }
 
     /// A warning for the user, if a line was split in output that is kept. A terminal shows the split itself.

@@ -52,6 +52,11 @@ impl Controller<'_> {
                     self.reply(caller, reply);
                 }
             }
+            Some(Operation::Spawn(_)) if self.saving.is_some() => self.refuse(
+                caller,
+                "cannot spawn",
+                "spawned processes cannot be saved; leave out --checkpoint",
+            ),
             Some(Operation::Spawn(request)) => {
                 let hints = request.apps.iter().flat_map(|app| &app.hints);
                 for hint in hints.filter(|hint| !HINTS.contains(&hint.key.as_str())) {

@@ -113,6 +113,11 @@ impl Registration {
         self.register();
     }
 
+    pub fn set_save_status(&mut self, status: super::SaveStatus) {
+        self.info.save_status = Some(status);
+        self.register();
+    }
+
     pub fn set_stopped(&mut self, stopped: bool) {
         self.info.stopped = stopped;
         self.register();

@@ -36,6 +36,26 @@ pub struct JobInfo {
     /// This job is the script of a batch job in the cluster's own queue.
     #[prost(bool, tag = "10")]
     pub is_batch_script: bool,
+    /// Set if the job can be saved.
+    #[prost(message, optional, tag = "11")]
+    pub save_status: Option<SaveStatus>,
+}
+
+/// What a job with `--checkpoint` tells of its saves.
+#[derive(Clone, PartialEq, Message)]
+pub struct SaveStatus {
+    /// The absolute path of its checkpoint directory.
+    #[prost(bytes = "vec", tag = "1")]
+    pub directory: Vec<u8>,
+    /// How often it was saved before this run.
+    #[prost(uint64, tag = "2")]
+    pub saves: u64,
+    /// The number of checks and of failed saves in this run.
+    #[prost(uint64, tag = "3")]
+    pub answers: u64,
+    /// Why the last of those has failed.
+    #[prost(string, optional, tag = "4")]
+    pub obstacle: Option<String>,
 }
 
 /// A job's ranks and cores on one node.
@@ -61,6 +81,17 @@ pub enum JobControl {
     /// Send this signal to the job's ranks.
     #[prost(int32, tag = "111")]
     Signal(i32),
+}
+
+/// The requests for a job with [`JobInfo::save_status`]. They are numbers that no signal has, so daemons of all
+/// releases pass them on, and an older `ssirun` ignores them.
+impl JobControl {
+    /// Save the job, and end it.
+    pub const SAVE: JobControl = JobControl::Signal(-1);
+    /// The same; then requeue its batch job, if that is in the cluster's own queue.
+    pub const SAVE_AND_REQUEUE: JobControl = JobControl::Signal(-2);
+    /// Find out whether the job can be saved.
+    pub const CHECK_SAVE: JobControl = JobControl::Signal(-3);
 }
 
 /// Selects jobs, and optionally acts on them.

@@ -1,0 +1,338 @@
+//! The keeper: pid 1 of a container, in which the agent and the ranks of a job with `--checkpoint` run.
+//!
+//! It passes the agent's channel through, and carries out the steps of a save and of a resume. The agent is saved like
+//! any other process, so PMI-1, PMIx and the ranks' pipes need no code here.
+//!
+//! Invariant: stopped processes run again only at the order of `ssirun`. If that is gone, they are killed.
+
+use super::io::FrameWriter;
+use super::{Error, NAME, USAGE_ERROR, membership, receive, spawn};
+use crate::checkpoint::directory::image_path;
+use crate::protocol::saving::{ContainerPlan, Obstacle, Step, StepOrder, StepReply};
+use crate::protocol::{
+    AgentCommand, AgentCommandFrame, AgentReport, Decoder, LaunchPlan, RankEvent, ReportFrame,
+};
+use pm::migrate::checkpoint::container::{
+    self, ContainerError, FileDigests, FrozenContainer, RestoredContainer,
+};
+use pm::sys::restorer::{inherited_descriptor, rename_descriptor};
+use pm::sys::signal;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::process::{Pid, Resource, WaitOptions};
+use std::ffi::{OsStr, OsString};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+
+const FAILED: u8 = 255;
+/// The descriptor on which the agent expects its channel.
+const CHANNEL_FD: i32 = 3;
+/// These replace the user's own settings. They keep the MPI libraries to TCP and POSIX shared memory, and temporary
+/// files to the directory that is saved.
+const VARIABLES: [&str; 14] = [
+    "TMPDIR=/tmp",
+    "UCX_TLS=tcp,posix,cma,self",
+    "UCX_NET_DEVICES=eth0",
+    "UCX_VFS_ENABLE=n",
+    "FI_PROVIDER=tcp",
+    "FI_TCP_IFACE=eth0",
+    "OMPI_MCA_pml=ob1",
+    "OMPI_MCA_btl=^openib,ofi,uct,usnic,smcuda",
+    "OMPI_MCA_btl_tcp_if_include=eth0",
+    "OMPI_MCA_mtl=^ofi,psm,psm2",
+    "OMPI_MCA_osc=^ucx",
+    "OMPI_MCA_coll=^hcoll,ucc",
+    "OMPI_MCA_shmem=mmap",
+    "PYTHONUNBUFFERED=1",
+];
+
+/// Runs the keeper. The arguments are the agent's: the job and the node index.
+pub fn main(arguments: &[OsString]) -> u8 {
+    let index = |word: &OsString| word.to_str()?.trim_start_matches(super::NEW_AGENT_PREFIX).parse().ok();
+    let Some(node) = arguments.get(1).and_then(index) else {
+        eprintln!("{NAME}: only ssirun starts this program");
+        return USAGE_ERROR;
+    };
+    let _ = rustix::thread::set_name(c"ssi-job-keeper");
+    Keeper::new(node).and_then(|keeper| keeper.run(arguments)).unwrap_or_else(|error| {
+        if !matches!(error, Error::Abandoned) {
+            eprintln!("{NAME}: {error}");
+        }
+        FAILED
+    })
+}
+
+/// One end of a connection that carries frames.
+struct Link {
+    sender: FrameWriter,
+    frames: Decoder,
+}
+
+impl Link {
+    fn new(fd: OwnedFd) -> Result<Link, Error> {
+        Ok(Link { sender: FrameWriter::new(fd)?, frames: Decoder::default() })
+    }
+
+    fn watch(&self) -> PollFd<'_> {
+        let out = if self.sender.queue.is_empty() { PollFlags::empty() } else { PollFlags::OUT };
+        PollFd::new(&self.sender.fd, PollFlags::IN | out)
+    }
+
+    /// Receives and sends as much as is possible without waiting.
+    fn exchange(&mut self) -> Result<(), Error> {
+        receive(&self.sender.fd, &mut self.frames)?;
+        if self.sender.flush().is_err() {
+            // The other end has gone. What it has sent is still to be read.
+            self.sender.queue = Default::default();
+        }
+        Ok(())
+    }
+
+    fn wait(&mut self) -> Result<(), Error> {
+        rustix::io::retry_on_intr(|| poll(&mut [self.watch()], None))?;
+        self.exchange()
+    }
+
+    fn drain(&mut self) -> Result<(), Error> {
+        while !self.sender.queue.is_empty() {
+            self.wait()?;
+        }
+        Ok(())
+    }
+}
+
+/// The agent, which is the container's first process.
+struct Child {
+    pid: u32,
+    link: Link,
+}
+
+struct Keeper {
+    plan: LaunchPlan,
+    node: u32,
+    channel: Link,
+    /// Orders for the agent that came while it was stopped.
+    held: Vec<AgentCommand>,
+    digests: FileDigests,
+}
+
+impl Keeper {
+    fn new(node: u32) -> Result<Keeper, Error> {
+        container::drop_inheritance()?;
+        let mut channel = Link::new(spawn::channel()?)?;
+        let plan = loop {
+            match channel.frames.pop()? {
+                Some(plan) => break plan,
+                None => channel.wait()?,
+            }
+        };
+        Ok(Keeper { plan, node, channel, held: Vec::new(), digests: FileDigests::default() })
+    }
+
+    fn run(mut self, arguments: &[OsString]) -> Result<u8, Error> {
+        let container = self.plan.container.clone().unwrap_or_default();
+        let child = self.enter(&container).and_then(|()| match container.is_resumed {
+            true => self.resume(),
+            false => self.start_agent(&container, arguments).map(Some),
+        });
+        match child {
+            Ok(Some(child)) => self.serve(child),
+            Ok(None) => Ok(0),
+            Err(Error::Abandoned) => Err(Error::Abandoned),
+            Err(error) => {
+                for rank in self.plan.ranks_of(self.node) {
+                    let (code, text) = (FAILED.into(), error.to_string());
+                    self.report(AgentReport::NotStarted(RankEvent {
+                        rank,
+                        code,
+                        text,
+                        ..RankEvent::default()
+                    }));
+                }
+                self.channel.drain().map(|()| FAILED)
+            }
+        }
+    }
+
+    fn directory(&self) -> &Path {
+        Path::new(OsStr::from_bytes(
+            self.plan.container.as_ref().map_or(&[], |container| &container.directory),
+        ))
+    }
+
+    fn image(&self, order: &StepOrder) -> PathBuf {
+        image_path(self.directory(), order.attempt, self.node)
+    }
+
+    fn report(&mut self, report: AgentReport) {
+        self.channel.sender.send(&ReportFrame { report: Some(report) });
+    }
+
+    /// Joins the batch job, as the agent would, but again after each resume. Then returns in a new container.
+    fn enter(&mut self, container: &ContainerPlan) -> Result<(), Error> {
+        let own = self.plan.nodes.get(self.node as usize).ok_or(Error::Abandoned)?;
+        let gpu_file = Path::new(&self.plan.gpu_file);
+        if !own.env.is_empty()
+            || !self.plan.gpu_file.is_empty() && !pm::environment::read(gpu_file)?.is_empty()
+        {
+            return Err(Error::SavesGpus);
+        }
+        if !pm::migrate::checkpoint::is_shared(self.directory()) || !self.directory().is_dir() {
+            return Err(Error::LocalCheckpoint(self.directory().into()));
+        }
+        let joined = membership::join_batch_job(&self.plan)?;
+        let stepped = membership::join_slurm_step(&mut self.plan, self.node)?;
+        let own = &mut self.plan.nodes[self.node as usize];
+        if own.step_task.take().is_some() && stepped.len() == 1 {
+            // The step's cpuset binds the ranks. Within it, hwloc would number the processors differently.
+            own.cpus.clear();
+        }
+        own.env.extend(VARIABLES.map(String::from));
+        (self.plan.attach, self.plan.report_host_pid) = Default::default();
+        joined.into_iter().chain(stepped).for_each(|report| self.report(report));
+        Ok(container::enter(&container.network, self.node as usize)?)
+    }
+
+    fn start_agent(&mut self, container: &ContainerPlan, arguments: &[OsString]) -> Result<Child, Error> {
+        let (ours, theirs) = UnixStream::pair()?;
+        rename_descriptor(theirs.into(), CHANNEL_FD as u32, 0)?;
+        let mut command = std::process::Command::new(format!("/run/ssi/bin/{NAME}"));
+        // The first of two equal names counts, as for getenv(3).
+        let variables = container.agent_env.iter().rev().filter_map(|pair| {
+            let (name, value) = pair.split_at(pair.iter().position(|byte| *byte == b'=')?);
+            Some((OsStr::from_bytes(name), OsStr::from_bytes(&value[1..])))
+        });
+        let started = command.arg0(NAME).args(arguments).env_clear().envs(variables).spawn();
+        drop(inherited_descriptor(CHANNEL_FD));
+        super::raise(Resource::Nofile);
+        let mut link = Link::new(ours.into())?;
+        link.sender.send(&self.plan);
+        Ok(Child { pid: started?.id(), link })
+    }
+
+    /// Relays between `ssirun` and the agent until that ends, and returns its exit code.
+    fn serve(&mut self, mut child: Child) -> Result<u8, Error> {
+        let (signals, mut status) = (signal::listen()?, None);
+        loop {
+            while let Some(AgentCommandFrame { order }) = self.channel.frames.pop()? {
+                match order {
+                    Some(AgentCommand::Step(order)) if order.step() == Step::End => return Ok(0),
+                    Some(AgentCommand::Step(order)) if order.step() == Step::Freeze => {
+                        if !self.save_on_thread(&mut child, order)? {
+                            return Ok(0);
+                        }
+                    }
+                    order => self.held.extend(order),
+                }
+                self.pass_on(&mut child);
+            }
+            self.pass_on(&mut child);
+            let mut ready = [self.channel.watch(), child.link.watch(), PollFd::new(&signals, PollFlags::IN)];
+            rustix::io::retry_on_intr(|| poll(&mut ready, None))?;
+            while signal::next(signals.as_fd()).is_some() {}
+            while let Ok(Some((pid, ended))) = rustix::process::wait(WaitOptions::NOHANG) {
+                status = status.or((pid.as_raw_pid() as u32 == child.pid).then_some(ended));
+            }
+            self.channel.exchange()?;
+            let is_open = child.link.exchange().is_ok();
+            while let Some(ReportFrame { report }) = child.link.frames.pop()? {
+                report.into_iter().for_each(|report| self.report(report));
+            }
+            if !is_open {
+                self.channel.drain()?;
+                let wait = || rustix::process::waitpid(Pid::from_raw(child.pid as i32), WaitOptions::empty());
+                let status = status.or_else(|| Some(wait().ok()??.1));
+                let code = status
+                    .and_then(|status| status.exit_status().or(Some(128 + status.terminating_signal()?)));
+                return Ok(code.map_or(FAILED, |code| code as u8));
+            }
+        }
+    }
+
+    fn pass_on(&mut self, child: &mut Child) {
+        self.held
+            .drain(..)
+            .for_each(|order| child.link.sender.send(&AgentCommandFrame { order: Some(order) }));
+    }
+
+    /// Sends the reply to a step, if there is one, and waits for the next step.
+    fn next_step(&mut self, reply: Option<StepReply>) -> Result<StepOrder, Error> {
+        reply.into_iter().for_each(|reply| self.report(AgentReport::Step(reply)));
+        loop {
+            match self.channel.frames.pop()? {
+                Some(AgentCommandFrame { order: Some(AgentCommand::Step(order)) }) => return Ok(order),
+                Some(AgentCommandFrame { order }) => self.held.extend(order),
+                None => self.channel.wait()?,
+            }
+        }
+    }
+
+    /// The end of the tracing thread releases any process that failed to stop in time.
+    fn save_on_thread(&mut self, child: &mut Child, order: StepOrder) -> Result<bool, Error> {
+        std::thread::scope(|scope| {
+            let tracer = std::thread::Builder::new().spawn_scoped(scope, || self.save(child, order))?;
+            tracer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
+    /// Carries out the steps from `Freeze` on. Returns true if the job runs on.
+    fn save(&mut self, child: &mut Child, mut order: StepOrder) -> Result<bool, Error> {
+        let mut frozen: Option<FrozenContainer> = None;
+        loop {
+            let mut reply = order.reply();
+            let outcome = match (order.step(), &mut frozen) {
+                // What is in the socket is saved with it, but what is still in our queue would be lost.
+                (Step::Freeze, None)
+                    if child.link.sender.flush().is_err() || !child.link.sender.queue.is_empty() =>
+                {
+                    Err(ContainerError::Busy("its job agent has not read its orders".into()))
+                }
+                (Step::Freeze, None) => {
+                    FrozenContainer::freeze(child.pid).map(|stopped| frozen = Some(stopped))
+                }
+                (Step::Inspect, Some(frozen)) => frozen
+                    .inspect(&child.link.sender.fd, &mut self.digests)
+                    .map(|all| reply.connections = all),
+                (Step::Write, Some(frozen)) => {
+                    reply.clocks = Some(frozen.clocks());
+                    frozen
+                        .write(&self.image(&order), &order.undelivered)
+                        .map(|bytes| reply.image_bytes = bytes)
+                }
+                (Step::Continue, _) => {
+                    frozen.into_iter().for_each(FrozenContainer::release);
+                    self.held.insert(0, AgentCommand::Step(order));
+                    return Ok(true);
+                }
+                _ => return Ok(false),
+            };
+            order = self.next_step(Some(StepReply { obstacle: outcome.err().map(obstacle), ..reply }))?;
+        }
+    }
+
+    /// Carries out the steps of a resume. Returns the agent if the job runs.
+    fn resume(&mut self) -> Result<Option<Child>, Error> {
+        let (mut restored, mut reply): (Option<RestoredContainer>, _) = (None, None);
+        loop {
+            let order = self.next_step(reply)?;
+            let outcome = match (order.step(), restored.take()) {
+                (Step::Restore, None) => RestoredContainer::restore(&self.image(&order)),
+                (Step::Connect, Some(mut container)) => container.connect().map(|()| container),
+                (Step::Continue, Some(container)) => {
+                    let (pid, link) = container.run()?;
+                    self.held.insert(0, AgentCommand::Step(order));
+                    return Ok(Some(Child { pid, link: Link::new(link)? }));
+                }
+                _ => return Ok(None),
+            };
+            let outcome = outcome.map(|container| restored = Some(container));
+            reply = Some(StepReply { obstacle: outcome.err().map(obstacle), ..order.reply() });
+        }
+    }
+}
+
+fn obstacle(error: ContainerError) -> Obstacle {
+    Obstacle { text: error.to_string(), is_transient: matches!(error, ContainerError::Busy(_)) }
+}

@@ -1,0 +1,185 @@
+//! A job's checkpoint directory. The messages here are stored: their tags never change.
+//!
+//! | file | content |
+//! |---|---|
+//! | `ssi-lock` | nothing; the job's `ssirun` holds a `flock` on it |
+//! | `ssi-job` | the [`JobRecord`] |
+//! | `ssi-input` | a copy of the standard input |
+//! | `ssi-image-ATTEMPT-N` | the image of container N |
+
+use super::CheckpointError;
+use crate::protocol::ReportFrame;
+use base::NodeId;
+use pm::migrate::checkpoint::container::{self, FileMark, StoreError};
+use pm::wire::ProcessClocks;
+use prost::{Enumeration, Message};
+use rustix::fs::FlockOperation;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const LOCK: &str = "ssi-lock";
+const RECORD: &str = "ssi-job";
+const IMAGE_PREFIX: &str = "ssi-image-";
+pub const INPUT: &str = "ssi-input";
+
+pub fn image_path(directory: &Path, attempt: u64, container: u32) -> PathBuf {
+    directory.join(format!("{IMAGE_PREFIX}{attempt:x}-{container}"))
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum JobState {
+    Running = 0,
+    Saved = 1,
+    Finished = 2,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct JobRecord {
+    #[prost(enumeration = "JobState", tag = "1")]
+    pub state: i32,
+    /// The words that a resume must repeat.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub command: Vec<Vec<u8>>,
+    /// How often the job has been saved.
+    #[prost(uint64, tag = "3")]
+    pub saves: u64,
+    /// The exit code of a finished job.
+    #[prost(uint32, tag = "4")]
+    pub code: u32,
+    #[prost(message, optional, tag = "5")]
+    pub saved: Option<SavedJob>,
+}
+
+/// What `ssirun` itself knows of a saved job.
+#[derive(Clone, PartialEq, Message)]
+pub struct SavedJob {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    /// The attempt whose images were committed.
+    #[prost(uint64, tag = "2")]
+    pub attempt: u64,
+    /// The container of each rank.
+    #[prost(uint32, repeated, tag = "3")]
+    pub placement: Vec<u32>,
+    /// The host name of each container.
+    #[prost(string, repeated, tag = "4")]
+    pub names: Vec<String>,
+    #[prost(message, repeated, tag = "5")]
+    pub clocks: Vec<ProcessClocks>,
+    /// The reports from which the controller's state follows.
+    #[prost(message, repeated, tag = "6")]
+    pub history: Vec<PastReport>,
+    #[prost(message, required, tag = "7")]
+    pub output: SavedOutput,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct PastReport {
+    #[prost(uint32, tag = "1")]
+    pub agent: u32,
+    #[prost(message, required, tag = "2")]
+    pub frame: ReportFrame,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SavedOutput {
+    /// What `%j` stands for in the names of output files.
+    #[prost(string, tag = "1")]
+    pub job: String,
+    /// One for each destination.
+    #[prost(message, repeated, tag = "2")]
+    pub lines: Vec<UnfinishedLines>,
+    #[prost(message, repeated, tag = "3")]
+    pub marks: Vec<FileMark>,
+}
+
+/// The state of a `LineMux`.
+#[derive(Clone, PartialEq, Message)]
+pub struct UnfinishedLines {
+    #[prost(uint32, optional, tag = "1")]
+    pub open: Option<u32>,
+    #[prost(btree_map = "uint32, bytes", tag = "2")]
+    pub held: BTreeMap<u32, Vec<u8>>,
+}
+
+/// The locked checkpoint directory of a job, for [`crate::LaunchSpec::checkpoint`].
+#[derive(Debug)]
+pub struct Checkpoint {
+    pub(crate) path: PathBuf,
+    /// The record as it was found.
+    pub(crate) record: Option<JobRecord>,
+    pub(crate) addresses: BTreeMap<NodeId, IpAddr>,
+    pub(crate) wants_requeue: AtomicBool,
+    _lock: File,
+}
+
+fn load(directory: &Path) -> Result<Option<JobRecord>, CheckpointError> {
+    let Some(bytes) = container::load_record(&directory.join(RECORD))? else { return Ok(None) };
+    let record = JobRecord::decode(&bytes[..]).ok().filter(|record| JobState::try_from(record.state).is_ok());
+    record.map(Some).ok_or_else(|| CheckpointError::Newer(directory.into()))
+}
+
+impl Checkpoint {
+    /// Creates the directory if it is missing, locks it, and reads its record. `addresses` are those of the cluster's
+    /// nodes.
+    ///
+    /// # Errors
+    /// It cannot be written, is in use, or has a damaged record.
+    pub fn open(path: &Path, addresses: BTreeMap<NodeId, IpAddr>) -> Result<Checkpoint, CheckpointError> {
+        let lock = || {
+            std::fs::create_dir_all(path)?;
+            let lock = File::options().append(true).create(true).mode(0o600).open(path.join(LOCK))?;
+            rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
+            io::Result::Ok((path.canonicalize()?, lock))
+        };
+        let (path, _lock) = lock().map_err(|source| match source.kind() {
+            io::ErrorKind::WouldBlock => CheckpointError::InUse(path.into()),
+            _ => CheckpointError::Directory { path: path.into(), source },
+        })?;
+        Ok(Checkpoint { record: load(&path)?, path, addresses, wants_requeue: AtomicBool::new(false), _lock })
+    }
+
+    /// How often the job of a directory has been saved; `None` if the caller cannot tell.
+    pub fn saves_in(directory: &Path) -> Option<u64> {
+        let bytes = container::peek_record(&directory.join(RECORD))?;
+        JobRecord::decode(&bytes[..]).ok().map(|record| record.saves)
+    }
+
+    pub(crate) fn saved(&self) -> Option<&SavedJob> {
+        self.record.as_ref().filter(|record| record.state() == JobState::Saved)?.saved.as_ref()
+    }
+
+    /// On how many nodes the saved job ran, if there is one. Ranks that shared a node stay together.
+    pub fn saved_nodes(&self) -> Option<u32> {
+        self.saved().map(|saved| saved.names.len() as u32)
+    }
+
+    /// True after a launch that was saved for the time limit of its batch job, or for a drain.
+    pub fn wants_requeue(&self) -> bool {
+        self.wants_requeue.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn store(&self, record: &JobRecord) -> Result<(), StoreError> {
+        container::store_record(&self.path.join(RECORD), &record.encode_to_vec())
+    }
+
+    /// Only frees space, so errors are ignored.
+    pub(crate) fn discard_images(&self) {
+        for entry in self.path.read_dir().into_iter().flatten().flatten() {
+            if entry.file_name().as_encoded_bytes().starts_with(IMAGE_PREFIX.as_bytes()) {
+                let _ = std::fs::remove_file(entry.path());
+            }
+        }
+    }
+
+    /// Lets the same command start afresh.
+    pub(crate) fn forget(&self) -> io::Result<()> {
+        std::fs::remove_file(self.path.join(RECORD))
+    }
+}

@@ -1,0 +1,298 @@
+//! The state machine that saves and resumes a job. Does no I/O.
+//!
+//! ```text
+//!  Restore -> Connect -> claim -> running -> Pause -> Freeze -> Inspect -> Write -> commit -> End
+//!                                    ^---------'--------'---------'---------'--------'  Continue
+//! ```
+//!
+//! Each step is a barrier over all containers. The *claim* and the *commit* replace the job's record.
+//!
+//! Invariant: `Continue` is ordered only while the record is known to say that the job runs. So if a commit fails in a
+//! way that may have taken effect, the job is claimed again first, and is ended if that fails too.
+
+use crate::protocol::saving::{Obstacle, Step, StepOrder, StepReply};
+use base::Time;
+use pm::migrate::checkpoint::container::Connection;
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+/// How long a save is tried again while its obstacle is one that usually passes.
+const TRANSIENT_PATIENCE: Duration = Duration::from_secs(30);
+/// The same for any other obstacle. A library may have a file of /proc open just then, for example.
+const PATIENCE: Duration = Duration::from_secs(2);
+const RETRY_MIN: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Debug)]
+pub enum Event {
+    /// Save the job, or with `is_check` only find out whether that would work.
+    Request {
+        is_check: bool,
+    },
+    Reply(u32, StepReply),
+    /// The outcome of [`Effect::Commit`] or [`Effect::Claim`], which must be the next event.
+    Stored(Result<(), StoreFailure>),
+    /// The job has finished or is being aborted, for example because a container is lost.
+    Ending,
+    Tick,
+}
+
+#[derive(Clone, Debug)]
+pub struct StoreFailure {
+    pub text: String,
+    /// The record may have been replaced nevertheless.
+    pub is_undecided: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Effect {
+    Order(u32, StepOrder),
+    /// Record that the job is saved in the images of this attempt.
+    Commit(u64),
+    /// Record that the job runs.
+    Claim,
+    DiscardImages,
+    /// A request is done with, and the job runs on: the check has succeeded, or this is the obstacle.
+    Answer(Result<(), String>),
+    /// The containers have been told to end.
+    Over(Outcome),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Saved,
+    /// A request came during the resume, so the job stays saved.
+    StillSaved,
+    /// No rank has run. The reason is absent if it is that of [`Event::Ending`].
+    NotResumed(Option<String>),
+    /// Nobody knows whether the commit has taken effect.
+    Undecided(String),
+}
+
+#[derive(Debug)]
+enum State {
+    Running,
+    Awaiting(Step, BTreeMap<u32, StepReply>),
+    Committing,
+    /// The commit has failed for this reason, and the claim undoes it.
+    Reclaiming(String),
+    Claiming,
+    /// The claim of a resume has failed for this reason, and a commit undoes it.
+    Unclaiming(String),
+    Over,
+}
+
+#[derive(Debug)]
+struct Request {
+    is_check: bool,
+    began: Time,
+    /// When to begin the next attempt, while the job runs.
+    retry: Time,
+}
+
+#[derive(Debug)]
+pub struct SaveMachine {
+    /// The node of each container, for messages.
+    names: Vec<String>,
+    state: State,
+    request: Option<Request>,
+    attempt: u64,
+}
+
+impl SaveMachine {
+    /// For a job that starts afresh. Its attempts follow `attempt`, which should be random.
+    pub fn new(names: Vec<String>, attempt: u64) -> SaveMachine {
+        SaveMachine { names, state: State::Running, request: None, attempt }
+    }
+
+    /// Begins to resume the job from the images of `attempt`.
+    pub fn resume(names: Vec<String>, attempt: u64) -> (SaveMachine, Vec<Effect>) {
+        let mut machine = SaveMachine::new(names, attempt);
+        let effects = machine.begin(Step::Restore);
+        (machine, effects)
+    }
+
+    /// False while the ranks' output stands still.
+    pub fn is_running(&self) -> bool {
+        matches!(self.state, State::Running)
+    }
+
+    pub fn is_resuming(&self) -> bool {
+        matches!(self.state, State::Awaiting(Step::Restore | Step::Connect, _))
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        match (&self.state, self.request.as_ref()?) {
+            (State::Running, request) => Some(request.retry),
+            (State::Awaiting(Step::Pause, _), request) => Some(request.retry + TRANSIENT_PATIENCE),
+            _ => None,
+        }
+    }
+
+    pub fn handle(&mut self, now: Time, event: Event) -> Vec<Effect> {
+        let is_resuming = self.is_resuming();
+        match (event, &mut self.state) {
+            (_, State::Over) => Vec::new(),
+            (Event::Request { is_check: false }, _) if is_resuming => self.end(Outcome::StillSaved),
+            (Event::Request { is_check }, _) => {
+                self.request.get_or_insert(Request { is_check, began: now, retry: now }).is_check &= is_check;
+                self.tick(now)
+            }
+            (Event::Tick, _) => self.tick(now),
+            (Event::Ending, _) if is_resuming => self.end(Outcome::NotResumed(None)),
+            (Event::Ending, _) => {
+                self.request = None;
+                if self.is_running() { Vec::new() } else { self.run_on() }
+            }
+            (Event::Reply(container, reply), State::Awaiting(step, replies))
+                if (reply.step(), reply.attempt) == (*step, self.attempt) =>
+            {
+                replies.insert(container, reply);
+                if replies.len() < self.names.len() {
+                    return Vec::new();
+                }
+                let (step, replies) = (*step, std::mem::take(replies));
+                self.finish_step(now, step, &Vec::from_iter(replies.into_values()))
+            }
+            (Event::Reply(..), _) => Vec::new(),
+            (Event::Stored(result), _) => self.stored(result),
+        }
+    }
+
+    fn tick(&mut self, now: Time) -> Vec<Effect> {
+        match self.deadline() {
+            Some(deadline) if deadline <= now && self.is_running() => {
+                self.attempt = self.attempt.wrapping_add(1);
+                self.begin(Step::Pause)
+            }
+            Some(deadline) if deadline <= now => {
+                self.give_up("its output is not being read, or a node is stalled".into())
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn order_all(&self, step: Step) -> Vec<Effect> {
+        (0..self.names.len() as u32)
+            .map(|index| Effect::Order(index, StepOrder::new(step, self.attempt)))
+            .collect()
+    }
+
+    fn begin(&mut self, step: Step) -> Vec<Effect> {
+        self.state = State::Awaiting(step, BTreeMap::new());
+        self.order_all(step)
+    }
+
+    fn run_on(&mut self) -> Vec<Effect> {
+        self.state = State::Running;
+        self.order_all(Step::Continue)
+    }
+
+    fn end(&mut self, outcome: Outcome) -> Vec<Effect> {
+        self.state = State::Over;
+        [self.order_all(Step::End), vec![Effect::Over(outcome)]].concat()
+    }
+
+    fn answer(&mut self, answer: Result<(), String>) -> Vec<Effect> {
+        self.request = None;
+        [self.run_on(), vec![Effect::DiscardImages, Effect::Answer(answer)]].concat()
+    }
+
+    fn give_up(&mut self, why: String) -> Vec<Effect> {
+        self.answer(Err(why))
+    }
+
+    fn retry(&mut self, now: Time, obstacle: Obstacle) -> Vec<Effect> {
+        let patience = if obstacle.is_transient { TRANSIENT_PATIENCE } else { PATIENCE };
+        match &mut self.request {
+            Some(request) if now.since(request.began) < patience => {
+                request.retry = now + RETRY_MIN.max(now.since(request.began) / 4);
+                self.run_on()
+            }
+            _ => self.give_up(obstacle.text),
+        }
+    }
+
+    fn finish_step(&mut self, now: Time, step: Step, replies: &[StepReply]) -> Vec<Effect> {
+        let obstacles =
+            replies.iter().zip(&self.names).filter_map(|(reply, name)| Some((reply.obstacle.clone()?, name)));
+        let worst = obstacles.min_by_key(|(obstacle, _)| obstacle.is_transient);
+        let worst =
+            worst.map(|(obstacle, name)| Obstacle { text: format!("{name}: {}", obstacle.text), ..obstacle });
+        match (step, worst) {
+            (Step::Restore | Step::Connect, Some(obstacle)) => {
+                self.end(Outcome::NotResumed(Some(obstacle.text)))
+            }
+            (Step::Write, Some(obstacle)) => self.give_up(obstacle.text),
+            (_, Some(obstacle)) => self.retry(now, obstacle),
+            (Step::Pause, None) => self.begin(Step::Freeze),
+            (Step::Freeze, None) => self.begin(Step::Inspect),
+            (Step::Inspect, None) => match pair_connections(replies) {
+                Err(obstacle) => self.retry(now, obstacle),
+                Ok(_) if self.request.as_ref().is_some_and(|request| request.is_check) => self.answer(Ok(())),
+                Ok(all) => {
+                    self.state = State::Awaiting(Step::Write, BTreeMap::new());
+                    let order =
+                        |undelivered| StepOrder { undelivered, ..StepOrder::new(Step::Write, self.attempt) };
+                    (0..)
+                        .zip(all)
+                        .map(|(index, undelivered)| Effect::Order(index, order(undelivered)))
+                        .collect()
+                }
+            },
+            (Step::Write, None) => {
+                self.state = State::Committing;
+                vec![Effect::Commit(self.attempt)]
+            }
+            (Step::Restore, None) => self.begin(Step::Connect),
+            (Step::Connect, None) => {
+                self.state = State::Claiming;
+                vec![Effect::Claim]
+            }
+            (Step::Continue | Step::End, None) => Vec::new(),
+        }
+    }
+
+    fn stored(&mut self, result: Result<(), StoreFailure>) -> Vec<Effect> {
+        match (std::mem::replace(&mut self.state, State::Over), result) {
+            (State::Committing, Ok(())) => self.end(Outcome::Saved),
+            (State::Committing, Err(failure)) if failure.is_undecided => {
+                self.state = State::Reclaiming(failure.text);
+                vec![Effect::Claim]
+            }
+            (State::Committing, Err(StoreFailure { text, .. })) | (State::Reclaiming(text), Ok(())) => {
+                self.give_up(text)
+            }
+            (State::Reclaiming(text), Err(_)) => self.end(Outcome::Undecided(text)),
+            (State::Claiming, Ok(())) => [self.run_on(), vec![Effect::DiscardImages]].concat(),
+            (State::Claiming, Err(failure)) if failure.is_undecided => {
+                self.state = State::Unclaiming(failure.text);
+                vec![Effect::Commit(self.attempt)]
+            }
+            (State::Claiming, Err(StoreFailure { text, .. })) | (State::Unclaiming(text), _) => {
+                self.end(Outcome::NotResumed(Some(text)))
+            }
+            (state, _) => {
+                self.state = state;
+                Vec::new()
+            }
+        }
+    }
+}
+
+/// For each container and each of its connections, how many bytes the peer lacks.
+fn pair_connections(replies: &[StepReply]) -> Result<Vec<Vec<u32>>, Obstacle> {
+    let all = replies.iter().flat_map(|reply| &reply.connections);
+    let ends: HashMap<_, _> = all.map(|end| ((&end.address, &end.peer), end)).collect();
+    let undelivered = |own: &Connection| {
+        ends.get(&(&own.peer, &own.address)).and_then(|other| own.undelivered(other)).ok_or_else(|| {
+            Obstacle {
+                text: format!(
+                    "the connection from {} to {} is not accepted yet, or is half closed",
+                    own.address, own.peer
+                ),
+                is_transient: true,
+            }
+        })
+    };
+    replies.iter().map(|reply| reply.connections.iter().map(undelivered).collect()).collect()
+}

@@ -1,0 +1,161 @@
+//! Decides whether a launch with `--checkpoint` starts, resumes or is refused, and plans its containers.
+
+use super::directory::{INPUT, JobRecord, JobState, SavedJob};
+use super::{Checkpoint, CheckpointError};
+use crate::protocol::saving::ContainerPlan;
+use crate::protocol::{LaunchPlan, PlanNode};
+use crate::{LaunchSpec, StdinTarget};
+use base::NodeId;
+use pm::migrate::checkpoint::container::{Member, Network};
+use rustix::fs::{FileType, OFlags};
+use rustix::stdio::{stderr, stdin, stdout};
+use std::cmp::Reverse;
+use std::fs::File;
+use std::os::fd::BorrowedFd;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::OpenOptionsExt;
+
+pub fn random() -> u64 {
+    use std::hash::BuildHasher;
+    std::hash::RandomState::new().hash_one(0)
+}
+
+fn kind_of(stream: BorrowedFd<'_>) -> Option<FileType> {
+    rustix::fs::fstat(stream).ok().map(|found| FileType::from_raw_mode(found.st_mode))
+}
+
+/// What a resume must repeat: the programs, their rank counts and directories, and the form of the output. The nodes
+/// and the environment may differ, since a batch system changes them.
+pub fn command_of(launch: &LaunchSpec) -> Vec<Vec<u8>> {
+    let (mut words, here) = (Vec::<Vec<u8>>::new(), std::env::current_dir().unwrap_or_default());
+    words.extend(launch.label.then(|| "--label".into()));
+    for (option, pattern) in ["--outfile-pattern", "--error"].iter().zip(&launch.output_files) {
+        words.extend(pattern.as_ref().map(|pattern| format!("{option}={pattern}").into()));
+    }
+    for (index, app) in launch.apps.iter().enumerate() {
+        let directory = app.wdir.as_ref().map_or(here.clone(), |wdir| here.join(wdir));
+        words.extend((index > 0).then(|| ":".into()));
+        words.extend(["-n".into(), app.placement.len().to_string().into(), "--wdir".into()]);
+        words.push(directory.into_os_string().into_vec());
+        words.extend(app.command.iter().map(|word| word.as_bytes().to_vec()));
+    }
+    words
+}
+
+/// The node for each container, whose numbers of ranks are `sizes`. `slots` has the number of ranks that each node may
+/// get.
+fn assign(sizes: &[usize], slots: &[usize]) -> Vec<usize> {
+    let (mut nodes, mut free) =
+        (vec![0; sizes.len()], Vec::from_iter(slots.iter().map(|slots| *slots as i64)));
+    let mut order = Vec::from_iter(0..sizes.len());
+    order.sort_by_key(|container| Reverse(sizes[*container]));
+    for container in order {
+        nodes[container] = (0..free.len()).min_by_key(|node| Reverse(free[*node])).unwrap_or(0);
+        free[nodes[container]] -= sizes[container] as i64;
+    }
+    nodes
+}
+
+impl Checkpoint {
+    /// Checks the launch. Returns the exit code if its job has finished already.
+    pub(crate) fn admit(&self, launch: &LaunchSpec) -> Result<Option<u8>, CheckpointError> {
+        let options = [
+            (launch.gpus_per_rank.is_some(), "--gpus-per-task, because the state of a GPU cannot be saved"),
+            (launch.unbuffered, "--unbuffered, because a terminal cannot be saved"),
+            (launch.dry_run, "--dry-run"),
+        ];
+        if let Some((_, option)) = options.into_iter().find(|option| option.0) {
+            return Err(CheckpointError::Unsupported(option));
+        }
+        match &self.record {
+            Some(record) if record.command != command_of(launch) => {
+                let command = String::from_utf8_lossy(&record.command.join(&b' ')).into_owned();
+                return Err(CheckpointError::OtherCommand { path: self.path.clone(), command });
+            }
+            Some(record) if record.state() == JobState::Finished => return Ok(Some(record.code as u8)),
+            Some(_) if self.saved().is_none() => return Err(CheckpointError::Lost(self.path.clone())),
+            _ => {}
+        }
+        let streams = [(stdout(), "standard output"), (stderr(), "standard error")];
+        for ((stream, name), _) in
+            streams.into_iter().zip(&launch.output_files).filter(|(_, own)| own.is_none())
+        {
+            let appends = rustix::fs::fcntl_getfl(stream).is_ok_and(|flags| flags.contains(OFlags::APPEND));
+            if kind_of(stream) == Some(FileType::RegularFile) && !appends {
+                return Err(CheckpointError::Truncating(name));
+            }
+        }
+        match self.saved() {
+            Some(saved) => match saved.output.marks.iter().find(|mark| !mark.holds()) {
+                Some(mark) => Err(CheckpointError::OutputChanged(mark.path().into())),
+                None => Ok(None),
+            },
+            None => self.begin(launch).map(|()| None),
+        }
+    }
+
+    /// Copies the standard input, and records that the job runs.
+    fn begin(&self, launch: &LaunchSpec) -> Result<(), CheckpointError> {
+        let failed = |source| CheckpointError::Directory { path: self.path.clone(), source };
+        let copy = self.path.join(INPUT);
+        let _ = std::fs::remove_file(&copy);
+        match kind_of(stdin()).filter(|_| launch.stdin != StdinTarget::None) {
+            Some(FileType::Fifo | FileType::Socket) => return Err(CheckpointError::PipedInput),
+            Some(FileType::RegularFile) => {
+                let mut file =
+                    File::options().write(true).create_new(true).mode(0o600).open(copy).map_err(failed)?;
+                std::io::copy(&mut std::io::stdin(), &mut file)
+                    .and_then(|_| file.sync_all())
+                    .map_err(failed)?;
+            }
+            _ => {}
+        }
+        let record = JobRecord { command: command_of(launch), ..JobRecord::default() };
+        self.store(&record).map_err(|error| failed(error.source))
+    }
+
+    /// Makes each node of the plan a container. Those of a saved job are dealt out to the plan's `nodes`.
+    pub(crate) fn contain(&self, plan: &mut LaunchPlan, nodes: &mut Vec<NodeId>) {
+        let mut names: Vec<String> = plan.nodes.iter().map(|node| node.name.clone()).collect();
+        if let Some(SavedJob { job, placement, names: saved_names, .. }) = self.saved() {
+            let count = |placement: &[u32], nodes: usize| {
+                let mut ranks = vec![0; nodes];
+                placement.iter().for_each(|node| ranks[*node as usize] += 1);
+                ranks
+            };
+            let chosen = assign(&count(placement, saved_names.len()), &count(&plan.placement, nodes.len()));
+            plan.nodes = chosen
+                .iter()
+                .map(|node| PlanNode { name: names[*node].clone(), ..PlanNode::default() })
+                .collect();
+            *nodes = chosen.iter().map(|node| nodes[*node]).collect();
+            (plan.job, plan.placement, names) = (*job, placement.clone(), saved_names.clone());
+        }
+        let member = |(name, node): (String, &NodeId)| Member {
+            name,
+            node_address: self.addresses.get(node).map(ToString::to_string).unwrap_or_default(),
+        };
+        plan.container = Some(ContainerPlan {
+            network: Network {
+                first_id: random() as u32,
+                members: names.into_iter().zip(&*nodes).map(member).collect(),
+            },
+            directory: self.path.as_os_str().as_bytes().into(),
+            agent_env: Vec::new(),
+            has_input: self.path.join(INPUT).exists(),
+            is_resumed: self.saved().is_some(),
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::assign;
+
+    #[test]
+    fn the_largest_containers_get_the_most_slots_and_may_share_a_node() {
+        assert_eq!(assign(&[1, 4, 2], &[2, 1, 4]), [1, 2, 0]);
+        assert_eq!(assign(&[2, 2, 2], &[4, 2]), [0, 0, 1]);
+        assert_eq!(assign(&[3], &[1, 1, 1]), [0]);
+    }
+}
