@@ -112,6 +112,7 @@ pub fn main() -> u8 {
         Some(Allocation { system: BatchSystem::Ssi, job: job.full_id().to_string(), hosts: Vec::new() });
     let start = Instant::now();
     time_limit::warn_in_time(job, start);
+    time_limit::save_in_time(job, start);
     let code = launch.run("admin.sock".as_ref(), None);
     println!("{code}");
     let reason = match (code, launch.timeout.and(time_limit::current(job))) {

@@ -144,6 +144,9 @@ pub enum Error {
     /// A request to the job registry or the batch queue failed.
     #[error(transparent)]
     JobRequest(#[from] launcher::rpc::Error),
+    /// The checkpoint directory of a job cannot be used.
+    #[error(transparent)]
+    JobCheckpoint(#[from] launcher::checkpoint::CheckpointError),
     /// No build of a program suits the nodes.
     #[error(transparent)]
     Architecture(#[from] launcher::arch::Error),

@@ -45,6 +45,9 @@ fn run() -> u8 {
     if arguments.get(1).is_some_and(|word| word == pm::migrate::checkpoint::helper::ARGUMENT) {
         return node::cli::commands::process::checkpoint::helper_main(&arguments[2..]);
     }
+    if arguments.get(1).is_some_and(|word| word == pm::migrate::checkpoint::container::ARGUMENT) {
+        return launcher::agent::keeper::main(&arguments[2..]);
+    }
     if let Some(tool) = TracingTool::called(&arguments) {
         return quick::exit_code(tool.name, tool.run(arguments));
     }

@@ -1,7 +1,8 @@
-//! A running job's time limit, and the warning signal before it.
+//! A running job's time limit, and the warning signal and the saves before it.
 
 use crate::job::{Job, TimeWarning};
 use launcher::registry::{Client, JobControl, Query};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,10 @@ pub(crate) const FILE: &str = "time-limit";
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval between checks for a raised limit, once the warning has been sent.
 const RAISE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Launches with `--checkpoint` are saved when a tenth of the time is left, within these bounds.
+const SAVE_TIME_MIN: Duration = Duration::from_secs(10);
+const SAVE_TIME_MAX: Duration = Duration::from_secs(30 * 60);
 
 pub fn path(job: &Job) -> PathBuf {
     Path::new(&super::spool_path(job.id())).join(FILE)
@@ -52,6 +57,42 @@ pub fn warn_in_time(job: &Job, start: Instant) {
                 continue;
             }
             std::thread::park_timeout(if left.is_zero() { RETRY_INTERVAL } else { left });
+        }
+    });
+}
+
+/// Asks the job's launches with `--checkpoint` to save themselves and to requeue the job, except those in `asked`.
+fn request_saves(job: &Job, asked: &mut BTreeSet<u64>) -> Result<(), launcher::rpc::Error> {
+    let mut registry = Client::connect("admin.sock".as_ref())?;
+    let mut query = |id: String, control| registry.query(Query { uid: Some(job.uid), id: Some(id), control });
+    for launch in query(job.full_id().to_string(), None)?.jobs {
+        if launch.save_status.is_some() && !asked.contains(&launch.id) {
+            query(launch.id.to_string(), Some(JobControl::SAVE_AND_REQUEUE))?;
+            asked.insert(launch.id);
+        }
+    }
+    Ok(())
+}
+
+/// Starts a thread that has the job's launches saved before its time limit, if it has one.
+pub fn save_in_time(job: &Job, start: Instant) {
+    if job.walltime.is_none() {
+        return;
+    }
+    let job = job.clone();
+    std::thread::spawn(move || {
+        pm::sys::signal::block_all();
+        let mut asked = BTreeSet::new();
+        while let Some(limit) = current(&job) {
+            let save_time = (limit / 10).clamp(SAVE_TIME_MIN, SAVE_TIME_MAX).min(limit / 2);
+            let left = limit.saturating_sub(save_time + start.elapsed());
+            if left.is_zero() {
+                // The script may start further launches, and `ssid` may be restarting, so this is repeated.
+                let _ = request_saves(&job, &mut asked);
+            } else {
+                asked.clear();
+            }
+            std::thread::park_timeout(if left.is_zero() { RAISE_INTERVAL } else { left });
         }
     });
 }

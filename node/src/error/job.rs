@@ -18,6 +18,10 @@ pub enum JobError {
     UnknownGroup { name: String },
     #[error("job {id} has ended, and the queue no longer remembers how")]
     Forgotten { id: batch::Id },
+    #[error("job {id} cannot be saved, because it was not started with ssirun --checkpoint DIR")]
+    NoCheckpoint { id: u64 },
+    #[error("job {id} cannot be saved: {why}")]
+    NotSaved { id: u64, why: String },
     #[error("no node of batch job {job} is UP")]
     NoNodeUp { job: String },
 }

@@ -6,6 +6,7 @@ pub mod pbs;
 pub(super) mod requeue;
 pub mod resource_limits;
 pub mod rsh;
+pub(super) mod save;
 mod settings;
 pub mod ssirun;
 mod submit;
@@ -55,6 +56,8 @@ pub enum Job {
     Release(BatchJobIds),
     /// End running jobs that are rerunnable (-r y), and queue them again.
     Requeue(requeue::Requeue),
+    /// Save jobs that were started with `ssirun --checkpoint`, and end them.
+    Save(save::Save),
     /// Show or set how many jobs and cores a user may have running in the queue.
     Limit(settings::Limit),
     /// Show or change the queue's settings.
@@ -159,6 +162,7 @@ impl Job {
             Job::Hold(ids) => return ids.set_held(dir, true),
             Job::Release(ids) => return ids.set_held(dir, false),
             Job::Requeue(requeue) => return requeue.run(dir),
+            Job::Save(save) => return save.run(dir),
             Job::Limit(limit) => return limit.run(dir),
             Job::Config(config) => return config.run(dir),
             Job::Show(JobArg { job, json }) => (vec![job], json, None),

@@ -1,7 +1,7 @@
 //! `ssi node drain`: keeps new work off a node, and may move its processes away.
 
 use super::members::{NodeArg, drain};
-use crate::cli::commands::jobs::requeue;
+use crate::cli::commands::jobs::{requeue, save};
 use crate::cli::commands::process::migrate::{run_move, warn};
 use crate::cli::commands::{CommandResult, find_node, print_json, print_table};
 use crate::client::view;
@@ -22,7 +22,8 @@ const TARGETS_MAX: usize = 8;
 pub struct Drain {
     #[command(flatten)]
     named: NodeArg,
-    /// Also move every process that can move, and list the rest. Exits 1 if any stays.
+    /// Also save the jobs of `ssirun --checkpoint`, move every process that can move, and list the rest. Exits 1 if any
+    /// stays.
     #[arg(long)]
     migrate: bool,
     /// Also end the node's rerunnable batch jobs (qsub -r y), and queue them again.
@@ -57,6 +58,7 @@ impl Drain {
         let node = find_node(&table, &self.named.node)?.id;
         crate::cli::commands::change(&sockets, TableChange::Drain(DrainRequest { node, drain: true }))?;
         crate::cli::commands::services::await_drain(&sockets, node);
+        save::off_node(&sockets, node)?;
         if self.requeue {
             requeue::off_node(&sockets, &self.named.node)?;
         }

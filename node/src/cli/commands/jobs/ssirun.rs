@@ -7,6 +7,7 @@ mod values;
 pub use mpiexec_syntax::normalize;
 pub use options::Ssirun;
 
+use super::save;
 use crate::cli::commands::CommandResult;
 use crate::client::view;
 use crate::error::UsageError;
@@ -14,14 +15,16 @@ use crate::note;
 use admin::SocketPaths;
 use admin::wire::{NodeState, View};
 use base::NodeId;
-use launcher::allocation::Allocation;
+use launcher::allocation::{Allocation, BatchSystem};
 use launcher::arch::{self, ProgramBuilds};
+use launcher::checkpoint::Checkpoint;
 use launcher::hosts::{Host, Resolver};
 use launcher::placement::{PlacementOptions, ProgramDemand};
 use launcher::{App, Binding, LaunchSpec, StdinTarget, TopologyLevel, Universe, registry};
 use options::ProgramArgs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
+use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -36,6 +39,11 @@ impl Ssirun {
         let mut resolver = Resolver::new(&table, NodeId(local));
         let mut launch = self.launch();
         launch.allocation = Allocation::from_environment(&mut resolver)?;
+        let address = |node: &admin::wire::Node| {
+            Some((node.node_id(), node.control_address.parse::<SocketAddr>().ok()?.ip()))
+        };
+        let open = |path: &Path| Checkpoint::open(path, table.nodes.iter().filter_map(address).collect());
+        launch.checkpoint = self.checkpoint.as_deref().map(open).transpose()?;
         let mut parts: Vec<ProgramDemand> =
             programs.iter().map(|program| program.part(&mut resolver)).collect::<Result<_, _>>()?;
         let cores_per_rank = launch.binding.map_or(1, |binding| binding.width);
@@ -49,7 +57,7 @@ impl Ssirun {
             view: &table,
             allocation: launch.allocation.as_ref(),
             per_node: self.ppn.filter(|count| *count > 0).or(map_by.per_node).or(self.pernode.then_some(1)),
-            nodes: self.nodes,
+            nodes: self.nodes.or_else(|| self.saved_nodes(&launch, &table, &parts)),
             cores_per_rank,
             cyclic: map_by.cyclic,
             oversubscribe: self.oversubscribe || map_by.oversubscribe,
@@ -87,7 +95,29 @@ impl Ssirun {
                 placement: nodes.into_iter().map(|node| (node, table.name_of(node.0))).collect(),
             });
         }
-        Ok(launch.run(&sockets.admin_socket(), Some(registry)))
+        let queued = launch.allocation.as_ref().filter(|allocation| allocation.system == BatchSystem::Ssi);
+        let queued = queued.filter(|_| launch.checkpoint.is_some()).map(|allocation| allocation.job.clone());
+        queued.iter().for_each(|job| save::check_rerunnable(&sockets, job));
+        let code = launch.run(&sockets.admin_socket(), Some(registry));
+        // The next run needs the directory's lock.
+        let wants_requeue = launch.checkpoint.take().is_some_and(|checkpoint| checkpoint.wants_requeue());
+        if let Some(Err(error)) =
+            queued.filter(|_| wants_requeue).map(|job| save::requeue_own(&sockets, &job))
+        {
+            note!("ssirun: the batch job is not requeued: {error}");
+        }
+        Ok(code)
+    }
+
+    /// A saved job that is placed by load gets as many nodes as it had, if there are so many.
+    fn saved_nodes(&self, launch: &LaunchSpec, table: &View, parts: &[ProgramDemand]) -> Option<u32> {
+        let is_by_load = launch.allocation.is_none()
+            && (self.ppn, self.map_by.and_then(|map_by| map_by.per_node), self.pernode)
+                == (None, None, false)
+            && matches!(parts, [only] if only.hosts.is_empty() && only.ranks.is_some());
+        let up =
+            table.nodes.iter().filter(|node| node.state() == NodeState::Up && !node.draining).count() as u32;
+        launch.checkpoint.as_ref()?.saved_nodes().filter(|_| is_by_load && up > 0).map(|saved| saved.min(up))
     }
 
     fn launch(&self) -> LaunchSpec {

@@ -23,7 +23,7 @@ const PROGRAM: &str = "For each program";
     after_help = "Long options also work with one dash, as in mpiexec. After `--`, a colon is an ordinary argument. \
 Inside a PBS or Slurm job, the allocation gives the nodes and the rank count.\n\n\
 Examples:\n  ssirun -n 6 ./solver\n  ssirun -hostfile hosts --bind-to core python3 model.py\n  ssirun -n 1 ./ocean : -n 8 ./air\n\n\
-Exit code: that of the first rank that failed; 128 + n after signal n; 124 time limit; 126, 127 the program cannot be run; \
+Exit code: that of the first rank that failed; 128 + n after signal n; 75 the job was saved; 124 time limit; 126, 127 the program cannot be run; \
 255 a node was lost or could not start its ranks; 1 the job was refused; 2 usage."
 )]
 pub struct Ssirun {
@@ -37,6 +37,9 @@ pub struct Ssirun {
     #[arg(short = 'K', long, value_name = "0|1", num_args = 0..=1, require_equals = true, default_missing_value = "1",
         value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
     pub(super) kill_on_bad_exit: Option<bool>,
+    /// Save the job to this directory on /ssi at SIGTERM or `ssi job save`, and resume it if it is saved there.
+    #[arg(long, value_name = "DIR")]
+    pub(super) checkpoint: Option<PathBuf>,
     /// Give the ranks their node's real /proc, as container runtimes need.
     #[arg(long)]
     pub(super) localview: bool,

@@ -1,0 +1,168 @@
+//! `ssi job save`, and what else saves the jobs of `ssirun --checkpoint`: a drain, and the return to the queue.
+
+use super::{for_each, no_such_job};
+use crate::cli::commands::CommandResult;
+use crate::client::jobs::{connect, printable};
+use crate::error::JobError;
+use crate::{Error, note, say};
+use admin::SocketPaths;
+use clap::Args;
+use launcher::checkpoint::Checkpoint;
+use launcher::registry::{Client, JobControl, JobInfo, Query};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Arguments of `ssi job save`.
+#[derive(Debug, Args)]
+pub struct Save {
+    /// Their ids in `ssi jobs`, or those of the batch jobs they belong to.
+    #[arg(required = true, value_name = "JOB")]
+    jobs: Vec<String>,
+    /// Only tell whether the jobs could be saved now. They stop for a moment, and run on.
+    #[arg(long)]
+    check: bool,
+}
+
+fn pause() {
+    #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
+    std::thread::sleep(POLL_INTERVAL);
+}
+
+/// The launches that `id` means, without the scripts of batch jobs.
+fn launches(registry: &mut Client, id: Option<String>) -> Result<Vec<JobInfo>, Error> {
+    let mut jobs = registry.query(Query { uid: None, id, control: None })?.jobs;
+    jobs.retain(|job| !job.is_batch_script);
+    Ok(jobs)
+}
+
+fn send(registry: &mut Client, job: &JobInfo, control: JobControl) -> Result<(), Error> {
+    if job.save_status.is_none() {
+        return Err(JobError::NoCheckpoint { id: job.id }.into());
+    }
+    if job.stopped {
+        return Err(JobError::NotSaved { id: job.id, why: "it is stopped; continue it first".into() }.into());
+    }
+    registry.query(Query { uid: None, id: Some(job.id.to_string()), control: Some(control) })?;
+    Ok(())
+}
+
+/// Waits until a job has answered a request, or has ended, and returns what has become of it.
+fn await_answer(registry: &mut Client, job: &JobInfo, is_check: bool) -> Result<String, Error> {
+    let (id, before) = (job.id, job.save_status.clone().unwrap_or_default());
+    let directory = Path::new(OsStr::from_bytes(&before.directory));
+    loop {
+        let listing = registry.query(Query { uid: None, id: Some(id.to_string()), control: None })?;
+        // A job keeps its id when it is resumed.
+        let statuses = listing.jobs.into_iter().filter(|now| now.id == id).filter_map(|now| now.save_status);
+        match statuses.into_iter().find(|now| now.saves == before.saves) {
+            Some(now) if now.answers > before.answers => match now.obstacle {
+                Some(why) => return Err(JobError::NotSaved { id, why: printable(&why) }.into()),
+                None if is_check => return Ok(format!("job {id} can be saved")),
+                None => {}
+            },
+            Some(_) => {}
+            None if listing.incomplete.contains(&job.home) => {}
+            None => {
+                let shown = printable(&directory.to_string_lossy());
+                return match Checkpoint::saves_in(directory) {
+                    Some(saves) if saves > before.saves => Ok(format!("job {id} is saved in {shown}")),
+                    Some(_) => Err(JobError::NotSaved { id, why: "it has ended meanwhile".into() }.into()),
+                    None => {
+                        Ok(format!("job {id} has ended; its ssirun tells whether it is saved in {shown}"))
+                    }
+                };
+            }
+        }
+        pause();
+    }
+}
+
+impl Save {
+    pub(super) fn run(self, dir: Option<&Path>) -> CommandResult {
+        let sockets = SocketPaths::find(dir)?;
+        let mut registry = Client::connect(&sockets.admin_socket())?;
+        Ok(for_each(&self.jobs, |id| {
+            let mut jobs = launches(&mut registry, Some(id.into()))?;
+            if jobs.is_empty() {
+                for queued in connect(&sockets)?.select(id).unwrap_or_default() {
+                    jobs.extend(launches(&mut registry, Some(queued.full_id().to_string()))?);
+                }
+            }
+            if jobs.is_empty() {
+                return Err(no_such_job(id));
+            }
+            let control = if self.check { JobControl::CHECK_SAVE } else { JobControl::SAVE };
+            jobs.iter().try_for_each(|job| send(&mut registry, job, control))?;
+            for job in &jobs {
+                say!("{}", await_answer(&mut registry, job, self.check)?)?;
+            }
+            Ok(())
+        }))
+    }
+}
+
+/// Saves the jobs with `--checkpoint` that have ranks on a drained node, and waits until their batch jobs are requeued.
+pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
+    let mut registry = Client::connect(&sockets.admin_socket())?;
+    let mut jobs = launches(&mut registry, None)?;
+    jobs.retain(|job| job.save_status.is_some() && job.shares.iter().any(|share| share.node == node));
+    let queued = |job: &JobInfo| connect(sockets).ok()?.find(job.batch_job.as_ref()?.parse().ok()?).ok()?;
+    let runs: Vec<_> = jobs.iter().map(|job| queued(job).filter(|run| run.rerunnable)).collect();
+    let sent: Vec<_> =
+        jobs.iter().map(|job| send(&mut registry, job, JobControl::SAVE_AND_REQUEUE)).collect();
+    let mut awaited = Vec::new();
+    for ((job, run), sent) in jobs.iter().zip(runs).zip(sent) {
+        match sent.and_then(|()| await_answer(&mut registry, job, false)) {
+            Ok(outcome) => {
+                note!("{outcome}");
+                awaited.extend(run.map(|run| (job, run.restarts)));
+            }
+            Err(error) => note!("ssi: {error}"),
+        }
+    }
+    for (job, restarts) in awaited {
+        // A launch that could not be saved keeps its batch job running.
+        while queued(job).is_some_and(|now| now.restarts == restarts && now.state().is_active())
+            && launches(&mut registry, job.batch_job.clone())?.is_empty()
+        {
+            pause();
+        }
+    }
+    Ok(())
+}
+
+/// Warns if the cluster's queue could not run this batch job again.
+pub(super) fn check_rerunnable(sockets: &SocketPaths, id: &str) {
+    let job = || connect(sockets).ok()?.find(id.parse().ok()?).ok()?;
+    if job().is_some_and(|job| !job.rerunnable) {
+        note!(
+            "ssirun: job {id} will be saved at its time limit or a drain, but not requeued; submit it with -r y"
+        );
+    }
+}
+
+/// Requeues the batch job of a saved launch. Unless that fails, this waits to be ended with the job, so that the script
+/// does not go on as if the launch had finished.
+pub(super) fn requeue_own(sockets: &SocketPaths, id: &str) -> Result<(), Error> {
+    let (mut registry, mut queue) = (Client::connect(&sockets.admin_socket())?, connect(sockets)?);
+    let job =
+        id.parse().ok().map(|id| queue.find(id)).transpose()?.flatten().ok_or_else(|| no_such_job(id))?;
+    // The requeue would kill the job's other launches before they are saved.
+    let own = Some(id.to_owned());
+    while job.rerunnable
+        && launches(&mut registry, own.clone())?.iter().any(|other| other.save_status.is_some())
+    {
+        pause();
+    }
+    queue.requeue(job.id(), "requeued after its checkpoint", false)?;
+    // The launch has left its handlers in place.
+    pm::sys::isolation::reset_signals();
+    while queue.job(job.id())?.is_some_and(|now| now.restarts == job.restarts && now.state().is_active()) {
+        pause();
+    }
+    Ok(())
+}
