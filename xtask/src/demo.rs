@@ -4,6 +4,7 @@
 
 mod build;
 mod checkpoint;
+mod drain;
 mod failover;
 mod job;
 mod levelling;
@@ -140,6 +141,10 @@ fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path, keep: bool) -
     show(5, "the files on every node", step(5, "the files", || results::files(cluster, &printed, out))?);
     let (restarted, checksum) = step(5, "the checkpoint", || checkpoint::write_and_restart(cluster))?;
     show(5, "MPI-IO to one shared file, and a restart from it with another rank count", restarted);
+    if crate::sys::is_root() {
+        let drained = step(5, "the drain", || drain::save_and_resume(cluster, steps, &printed))?;
+        show(5, "a node is drained under the MPI job", drained);
+    }
     show(6, "the least loaded node", step(6, "the least loaded node", || results::loads(cluster, nodes))?);
     let spread = step(6, "load levelling", || levelling::spread(cluster, nodes))?;
     show(6, "load levelling: running programs move, and keep their pids", spread);

@@ -5,6 +5,7 @@ mod dynamic;
 mod life_cycle;
 mod mpi;
 mod pmix;
+mod saved;
 mod slurm;
 mod tree;
 

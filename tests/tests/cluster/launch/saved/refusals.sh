@@ -1,0 +1,41 @@
+# What cannot be saved is refused by name, and a job never runs twice.
+refused 1 ">>" "ssirun --checkpoint saved true >file"
+refused 1 "--stdin none" "echo | ssirun --checkpoint saved true"
+refused 1 "GPU" "ssirun --checkpoint saved --gpus-per-task 1 true"
+refused 255 "not on the cluster filesystem" "ssirun --checkpoint /dev/shm/saved true"
+refused 127 "absent" "ssirun --checkpoint saved ./absent"
+
+cat >job.py <<'JOB'
+import os, socket, time
+outside = socket.socket(socket.AF_UNIX)
+outside.connect("/run/ssi/admin.sock")
+datagrams = socket.socket(type=socket.SOCK_DGRAM)
+print("open", flush=True)
+while not os.path.exists("close"):
+    time.sleep(0.05)
+outside.close(), datagrams.close()
+while True:
+    print("closed", flush=True)
+    time.sleep(0.1)
+JOB
+start -H node2 /usr/bin/python3 job.py
+progress 1
+refused 1 "a connection to a process outside the job" "ssi job save --check $(job_id)"
+refused 1 "neither TCP nor Unix" "ssi job save $(job_id)"
+touch close
+progress 2
+: >err
+save
+
+image=$(echo saved/ssi-image-*)
+cp $image kept
+printf damage | dd of=$image bs=1 seek=50000 conv=notrunc status=none
+refused 255 "damaged" "ssirun --checkpoint saved /usr/bin/python3 job.py"
+cat kept >$image
+
+start -H node3 /usr/bin/python3 job.py
+progress 1
+kill -KILL $launcher
+ends_with 137
+refused 1 "was lost while it ran" "ssirun --checkpoint saved /usr/bin/python3 job.py"
+await '! ps -e -o args | grep -qx "/usr/bin/python3 job.py"'

@@ -1,0 +1,38 @@
+# A script with children, input, temporary files and an unfinished line continues exactly. $1 is a command that changes the user.
+as=$1 input=input
+seq 3 >input
+cat >job <<'JOB'
+read -r first
+mkdir -p /tmp/a/b; echo kept >/tmp/a/b/file; ln /tmp/a/b/file /tmp/hard; ln -s a/b /tmp/link; chmod 500 /tmp/a
+exec 5>/dev/shm/removed 6</dev/shm/removed; rm /dev/shm/removed; echo gone >&5
+identity="$$ $(hostname)"
+echo started
+printf 'half of '
+(until [ -e go ]; do sleep 0.1; done; echo piped) | cat >/tmp/piped
+read -r second
+[ "$identity" = "$$ $(hostname)" ] && [ /tmp/hard -ef /tmp/link/file ] || exit 1
+echo a line $first $second $(cat /tmp/hard /tmp/piped - <&6) $(stat -c %a /tmp/a) $(grep CapPrm /proc/$$/status)
+exit 7
+JOB
+start -l -H node2 bash job
+progress 1
+ps -e -o args | grep -qx 'bash job' || fail "ps lacks the rank"
+refused 1 "another ssirun" "ssirun --checkpoint saved -l bash job"
+refused 0 "can be saved" "ssi job save --check $(job_id)"
+refused 0 "is saved in $PWD/saved" "ssi job save $(job_id)"
+ends_with 75
+ps -e -o args | grep -qx 'bash job' && fail "the rank still runs"
+
+refused 1 "another command line" "$as ssirun --checkpoint saved -l bash job other"
+cp out kept; : >out
+refused 1 "out has changed" "$as ssirun --checkpoint saved -l bash job"
+cat kept >>out; cp -p job kept; echo >>job
+refused 255 "job has changed" "$as ssirun --checkpoint saved -l bash job"
+cp -p kept job
+
+touch go
+start -l -H node3 bash job
+ends_with 7
+printf '[0] started\n[0] half of a line 1 2 kept piped gone 500 %s\n' "$($as grep CapPrm /proc/self/status | xargs)" |
+    cmp - out || fail "wrong output"
+refused 7 "has ended with code 7" "$as ssirun --checkpoint saved -l bash job"
