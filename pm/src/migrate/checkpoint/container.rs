@@ -17,6 +17,8 @@ mod manifest;
 mod marks;
 mod namespaces;
 mod network;
+mod program;
+mod queues;
 mod restorer;
 mod storage;
 mod tcp;
@@ -26,12 +28,14 @@ pub use manifest::Connection;
 pub use marks::FileMark;
 pub use namespaces::{drop_inheritance, enter};
 pub use network::{Member, Network};
+pub use program::PROGRAM_PREFIX;
 pub use restorer::RestoredContainer;
 
 use super::format::{Reader, Writer};
 use super::{CheckpointError, disk};
 use crate::image::{Error, ErrorContext};
 use crate::wire::TaskSpec;
+use crate::wire::ranges::Range;
 use bytes::Bytes;
 use std::fs::File;
 use std::io;
@@ -84,8 +88,14 @@ fn create(path: &Path) -> io::Result<Writer> {
     File::options().write(true).create_new(true).mode(0o600).open(path).map(Writer::new)
 }
 
+fn append(writer: &mut Writer, keys: &[Range], record: &mut [u8]) -> io::Result<()> {
+    // No page is written twice, and the hashes of a large job would take much memory.
+    writer.forget_pages();
+    writer.add_pages(keys, record)
+}
+
 /// Like a program, an image runs any code that is in it. So only the caller may have written it.
-fn open(path: &Path) -> Result<Reader, Error> {
+fn open_own(path: &Path) -> Result<File, Error> {
     let opening = format!("open {}", path.display());
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path).context(&opening)?;
     let found = file.metadata().context(&opening)?;
@@ -93,7 +103,11 @@ fn open(path: &Path) -> Result<Reader, Error> {
         let path = path.display();
         return Err(Error::refused(format!("{path} belongs to another user, or others can write it")));
     }
-    Reader::open(file).map_err(|error| Error::refused(format!("{}: {error}", path.display())))
+    Ok(file)
+}
+
+fn open(path: &Path) -> Result<Reader, Error> {
+    Reader::open(open_own(path)?).map_err(|error| Error::refused(format!("{}: {error}", path.display())))
 }
 
 /// Why [`store_record`] has failed.

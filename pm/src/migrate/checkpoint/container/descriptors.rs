@@ -3,9 +3,10 @@
 //! Whatever is not recognised here is refused.
 
 use super::endpoints::is_tcp;
-use super::manifest::{Connection, ContainerManifest, Endpoint, Object, OpenFile};
+use super::manifest::{ContainerManifest, Endpoint, Object, OpenFile};
+use super::queues::{OpenConnection, SentBytes};
 use super::storage::{Storage, object_of};
-use super::{ContainerError, FileMark, tcp};
+use super::{ContainerError, FileMark};
 use crate::image::descriptors::{OpenDescriptor, events, sockets};
 use crate::image::files::{self, FileResolver, as_path, locks};
 use crate::image::process::{Process, shown};
@@ -55,14 +56,14 @@ pub struct OpenFileTable<'a> {
     pub storage: &'a mut Storage,
     pub files: &'a mut FileResolver,
     /// The send queues at the freeze, by inode.
-    pub sent: HashMap<u64, tcp::Queue>,
+    pub sent: HashMap<u64, SentBytes>,
     pub found: Findings,
 }
 
 #[derive(Default)]
 pub struct Findings {
-    /// The TCP connections, each with the index of its endpoint.
-    pub connections: Vec<(usize, Connection)>,
+    /// In the order of their endpoints.
+    pub connections: Vec<OpenConnection>,
     pub reasons: Vec<String>,
     /// A holder and descriptor for each socket, by inode.
     sockets: HashMap<u64, (Process, u32)>,
@@ -241,8 +242,11 @@ impl OpenFileTable<'_> {
                 return Err(ContainerError::Busy("a socket has descriptors in transit".into()));
             }
             _ if is_tcp(&socket) => {
-                let (endpoint, connection) = Endpoint::of_tcp(&socket, self.sent.remove(&inode))?;
-                self.found.connections.extend(connection.map(|connection| (index, connection)));
+                let (sent, holder) = (self.sent.remove(&inode), (process, open.number));
+                let (endpoint, connection) = Endpoint::of_tcp(&socket, sent)?;
+                self.found.connections.extend(connection.zip(sent).map(|(connection, sent)| {
+                    OpenConnection { endpoint: index, connection, holder, spooled: sent.place }
+                }));
                 endpoint
             }
             AddressFamily::UNIX if rustix::net::getpeername(&socket).is_err() => Endpoint::of_unix(&socket)?,

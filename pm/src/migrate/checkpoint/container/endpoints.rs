@@ -1,6 +1,7 @@
 //! The sockets of a container that are no socket pairs: TCP sockets, and Unix sockets without a peer.
 
 use super::manifest::{Connection, Datagram, Endpoint};
+use super::queues::SentBytes;
 use super::{ContainerError, tcp};
 use crate::image::descriptors::sockets::{MESSAGE_BYTES_MAX, PEEK_OFFSET, has_event};
 use crate::image::{Error, ErrorContext};
@@ -80,7 +81,7 @@ pub fn deliver_datagrams(endpoints: &[Endpoint], sockets: &[OwnedFd]) -> io::Res
             };
             let socket = match endpoints.iter().position(is_it) {
                 Some(index) => sockets[index].try_clone()?,
-                None => wanted.create()?,
+                None => wanted.create(&[])?,
             };
             let address = SocketAddrUnix::new_abstract_name(receiver.name())?;
             net::sendto(&socket, content, SendFlags::DONTWAIT, &address)?;
@@ -98,11 +99,10 @@ impl Endpoint {
         })
     }
 
-    /// `sent` is its send queue at the freeze, if it was connected then. That is all in `undelivered`, until it is cut
-    /// down.
+    /// `sent` is its send queue at the freeze, if it was connected then.
     pub(super) fn of_tcp(
         socket: &OwnedFd,
-        sent: Option<tcp::Queue>,
+        sent: Option<SentBytes>,
     ) -> Result<(Endpoint, Option<Connection>), ContainerError> {
         const READING: &str = "read a TCP socket";
         let status = tcp::status(socket).context(READING)?;
@@ -113,18 +113,18 @@ impl Endpoint {
             (tcp::LISTENING, _) if status.waiting > 0 => busy("not accepted yet"),
             (tcp::LISTENING, _) => Ok((Endpoint { backlog: Some(status.backlog), ..endpoint }, None)),
             (tcp::CLOSED, _) if !has_event(socket, PollFlags::RDHUP) => Ok((endpoint, None)),
+            _ if has_event(socket, PollFlags::PRI) => busy("holding urgent data"),
             (tcp::ESTABLISHED, Some(sent)) => {
                 let peer = internet(net::getpeername(socket).context(READING)?).context(READING)?;
-                let received = tcp::receive_queue(socket).context(READING)?;
+                let (unread_bytes, received) = tcp::receive_queue(socket).context(READING)?;
                 let connection = Connection {
                     address: canonical(address),
                     peer: canonical(peer),
                     written: sent.end,
-                    retained: sent.bytes.len() as u32,
-                    received: received.end,
+                    retained: sent.place.len() as u32,
+                    received,
                 };
-                let (peer, unread, undelivered) = (peer.to_string(), received.bytes, sent.bytes);
-                Ok((Endpoint { peer, unread, undelivered, ..endpoint }, Some(connection)))
+                Ok((Endpoint { peer: peer.to_string(), unread_bytes, ..endpoint }, Some(connection)))
             }
             _ => busy("half open or half closed"),
         }
@@ -153,7 +153,7 @@ impl Endpoint {
     }
 
     /// A connection is not usable before [`Endpoint::resume`].
-    pub(super) fn create(&self) -> io::Result<OwnedFd> {
+    pub(super) fn create(&self, unread: &[u8]) -> io::Result<OwnedFd> {
         let (address, peer) = (self.address.parse::<SocketAddr>().ok(), self.peer.parse().ok());
         let (family, socket_type) = match address {
             Some(SocketAddr::V4(_)) => (AddressFamily::INET, SocketType::STREAM),
@@ -162,7 +162,7 @@ impl Endpoint {
         };
         let socket = net::socket_with(family, socket_type, SocketFlags::CLOEXEC, None)?;
         if let Some((address, peer)) = address.zip(peer) {
-            tcp::rebuild(&socket, address, peer, &self.unread)?;
+            tcp::rebuild(&socket, address, peer, unread)?;
             return Ok(socket);
         }
         self.set_options(&socket, 0)?;
@@ -176,11 +176,11 @@ impl Endpoint {
     }
 
     /// The options come last, because a keepalive probe must not reach a node that lacks the peer.
-    pub(super) fn resume(&self, socket: &OwnedFd) -> io::Result<()> {
+    pub(super) fn resume(&self, socket: &OwnedFd, undelivered: &[u8]) -> io::Result<()> {
         if self.peer.is_empty() {
             return Ok(());
         }
-        tcp::resume(socket, &self.undelivered)?;
+        tcp::resume(socket, undelivered)?;
         // The first option cannot be set on a socket that is bound.
         self.set_options(socket, 1)
     }

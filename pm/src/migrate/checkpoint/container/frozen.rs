@@ -4,12 +4,13 @@
 //! 2. [`FrozenContainer::inspect`] describes all the rest, or refuses.
 //! 3. [`FrozenContainer::write`] writes the image.
 
-use super::super::format::{PAGE, RECORD_PAGES_MAX, Writer};
+use super::super::format::{PAGE, RECORD_PAGES_MAX};
 use super::super::{disk, open_files, save};
 use super::descriptors::{Findings, Holder, OpenFileTable};
 use super::manifest::{Connection, ContainerManifest, PROCESSES_MAX, SavedProcess, memory_key};
+use super::queues::{OpenConnection, Spool};
 use super::storage::Storage;
-use super::{ContainerError, endpoints, namespaces, tcp};
+use super::{ContainerError, append, endpoints, namespaces, program, tcp};
 use crate::image::arch::Registers;
 use crate::image::files::{Digests, FileResolver, as_path};
 use crate::image::hooks::{self, call_sites, device};
@@ -56,11 +57,12 @@ struct Stopped {
 pub struct FrozenContainer {
     stopped: Vec<Stopped>,
     holders: Vec<Holder>,
-    sent: HashMap<u64, tcp::Queue>,
+    spool: Spool,
     manifest: ContainerManifest,
     storage: Storage,
-    /// The connections to other containers, each with the index of its endpoint.
-    connections: Vec<(usize, Connection)>,
+    connections: Vec<OpenConnection>,
+    /// The indices of the connections to other containers.
+    outward: Vec<usize>,
     clocks: ProcessClocks,
 }
 
@@ -92,10 +94,11 @@ impl FrozenContainer {
         let mut frozen = FrozenContainer {
             stopped: Vec::new(),
             holders: Vec::new(),
-            sent: HashMap::new(),
+            spool: Spool::default(),
             manifest: ContainerManifest::default(),
             storage: Storage::default(),
             connections: Vec::new(),
+            outward: Vec::new(),
             clocks: ProcessClocks::default(),
         };
         match frozen.stop_all(first).and_then(|()| frozen.settle()) {
@@ -159,8 +162,7 @@ impl FrozenContainer {
                 if endpoints::is_tcp(&socket)
                     && tcp::status(&socket).is_ok_and(|found| found.state == tcp::ESTABLISHED)
                 {
-                    self.sent
-                        .insert(open.metadata.ino(), tcp::send_queue(&socket).context("read a TCP socket")?);
+                    self.spool.add(open.metadata.ino(), &socket)?;
                 }
             }
             let written =
@@ -201,13 +203,13 @@ impl FrozenContainer {
         described?;
         self.manifest.machine = survey::machine()?;
         self.manifest.last_pid = namespaces::last_pid();
-        Ok(self.connections.iter().map(|(_, connection)| connection.clone()).collect())
+        Ok(self.outward.iter().map(|index| self.connections[*index].connection.clone()).collect())
     }
 
     fn describe(&mut self, link: &OwnedFd, files: &mut FileResolver) -> Result<(), ContainerError> {
         self.storage = Storage::scan()?;
         let (manifest, storage, sent) =
-            (&mut self.manifest, &mut self.storage, std::mem::take(&mut self.sent));
+            (&mut self.manifest, &mut self.storage, std::mem::take(&mut self.spool.copies));
         let mut table = OpenFileTable { manifest, storage, files, sent, found: Findings::default() };
         table.begin(&self.holders, link)?;
         let mut images = Vec::new();
@@ -236,7 +238,8 @@ impl FrozenContainer {
             }
         }
         refuse_if_any(reasons)?;
-        self.pair_connections(connections)
+        self.connections = connections;
+        self.pair_connections()
     }
 
     fn describe_family(&mut self, reasons: &mut Vec<String>) -> Result<(), Error> {
@@ -260,26 +263,22 @@ impl FrozenContainer {
     }
 
     /// Settles the connections within the container, and keeps the others.
-    fn pair_connections(&mut self, all: Vec<(usize, Connection)>) -> Result<(), ContainerError> {
-        let ends: HashMap<_, _> = all.iter().map(|(_, end)| ((&end.address, &end.peer), end)).collect();
-        for (index, own) in &all {
+    fn pair_connections(&mut self) -> Result<(), ContainerError> {
+        let all = self.connections.iter().map(|open| &open.connection);
+        let ends: HashMap<_, _> = all.map(|end| ((&end.address, &end.peer), end)).collect();
+        for (index, OpenConnection { endpoint, connection: own, .. }) in self.connections.iter().enumerate() {
             match ends.get(&(&own.peer, &own.address)).and_then(|other| own.undelivered(other)) {
-                Some(bytes) => self.keep_undelivered(*index, bytes),
+                Some(bytes) => self.manifest.endpoints[*endpoint].undelivered_bytes = bytes,
                 None if own.peer.starts_with("127.") || own.peer.starts_with("[::1]") => {
                     return Err(ContainerError::Busy(format!(
                         "a connection to {} is half open or half closed",
                         own.peer
                     )));
                 }
-                None => self.connections.push((*index, own.clone())),
+                None => self.outward.push(index),
             }
         }
         Ok(())
-    }
-
-    fn keep_undelivered(&mut self, endpoint: usize, bytes: u32) {
-        let queue = &mut self.manifest.endpoints[endpoint].undelivered;
-        queue.drain(..queue.len().saturating_sub(bytes as usize));
     }
 
     /// Writes the image to a new file, durably, and returns its size. `undelivered` has the result of
@@ -288,16 +287,20 @@ impl FrozenContainer {
     /// # Errors
     /// The file cannot be written.
     pub fn write(&mut self, path: &Path, undelivered: &[u32]) -> Result<u64, ContainerError> {
-        if undelivered.len() != self.connections.len() || self.manifest.machine.vdso.is_empty() {
+        if undelivered.len() != self.outward.len() || self.manifest.machine.vdso.is_empty() {
             return Err(Error::refused("the steps of the save are out of order").into());
         }
-        for ((endpoint, _), bytes) in std::mem::take(&mut self.connections).into_iter().zip(undelivered) {
-            self.keep_undelivered(endpoint, *bytes);
+        for (open, bytes) in self.outward.iter().map(|index| &self.connections[*index]).zip(undelivered) {
+            self.manifest.endpoints[open.endpoint].undelivered_bytes = open.connection.retained.min(*bytes);
         }
         // Once the image is whole, the save may be committed without our knowledge.
         self.stopped.iter().try_for_each(|process| process.tracee.kill_all_on_exit())?;
         let writing = format!("write {}", path.display());
         let (mut writer, mut record) = (super::create(path).context(&writing)?, Vec::new());
+        for open in &self.connections {
+            self.spool.write(open, &self.manifest.endpoints[open.endpoint], &mut writer)?;
+        }
+        program::keep(&self.manifest, path)?;
         self.storage.copy(RECORD_BYTES, |key, content| {
             record.resize(PAGE, 0);
             record.extend_from_slice(content);
@@ -322,12 +325,6 @@ impl FrozenContainer {
             .context(&writing)?;
         Ok(writer.len())
     }
-}
-
-fn append(writer: &mut Writer, keys: &[Range], record: &mut [u8]) -> std::io::Result<()> {
-    // No page is written twice, and the hashes of a large job would take much memory.
-    writer.forget_pages();
-    writer.add_pages(keys, record)
 }
 
 impl Stopped {

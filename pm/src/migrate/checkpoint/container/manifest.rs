@@ -147,12 +147,12 @@ pub struct Endpoint {
     /// The address of a TCP connection's other end.
     #[prost(string, tag = "5")]
     pub peer: String,
-    /// What has arrived, and was not read.
-    #[prost(bytes = "vec", tag = "6")]
-    pub unread: Vec<u8>,
-    /// What was written, and is not in the peer's `unread`.
-    #[prost(bytes = "vec", tag = "7")]
-    pub undelivered: Vec<u8>,
+    /// How much has arrived, and was not read. The bytes themselves are in the image's first records.
+    #[prost(uint32, tag = "6")]
+    pub unread_bytes: u32,
+    /// How much was written, and has not arrived at the peer.
+    #[prost(uint32, tag = "7")]
+    pub undelivered_bytes: u32,
     /// The values of `endpoints::OPTIONS`; empty where one does not apply.
     #[prost(bytes = "vec", repeated, tag = "8")]
     pub options: Vec<Vec<u8>>,

@@ -7,8 +7,9 @@ use crate::procfs::LOCAL_PROC;
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netdevice, sockopt};
 use std::fs::File;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
 
 /// The UDP port of all jobs' VXLAN devices.
 const PORT: u16 = 7_103;
@@ -113,6 +114,15 @@ fn tunnel_mtu(node: IpAddr) -> u32 {
 impl Network {
     fn id(&self, member: usize) -> [u8; 4] {
         (self.first_id.wrapping_add(member as u32) & 0xff_ffff).to_ne_bytes()
+    }
+
+    /// True if the container after `own` answers within `limit`, which shows that the tunnel works both ways.
+    pub fn reaches_next(&self, own: usize, limit: Duration) -> bool {
+        // No job listens on this port, so the answer is a refusal.
+        let next = (address((own + 1) % self.members.len()), 1).into();
+        TcpStream::connect_timeout(&next, limit)
+            .err()
+            .is_none_or(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     /// The lines of /etc/hosts that lead the containers' names to their addresses.

@@ -11,7 +11,7 @@ use super::super::format::Reader;
 use super::super::{open_files, restart};
 use super::manifest::{ContainerManifest, Object, SavedProcess, split_key};
 use super::storage::RestoredFiles;
-use super::{ContainerError, endpoints, malformed, namespaces, tcp};
+use super::{ContainerError, endpoints, malformed, namespaces, program, queues, tcp};
 use crate::image::files::{FileResolver, as_path, locks, reopen};
 use crate::image::memory::rebuild::TracedStub;
 use crate::image::process::{Process, shown};
@@ -41,6 +41,8 @@ const READY: u8 = 0;
 pub struct RestoredContainer {
     manifest: ContainerManifest,
     sockets: Vec<OwnedFd>,
+    /// For each socket, what its peer lacks.
+    undelivered: Vec<Vec<u8>>,
     link: OwnedFd,
     restorer: UnixStream,
 }
@@ -57,14 +59,19 @@ impl RestoredContainer {
         refuse_if_any(survey::obstacles_to_restart(&manifest.machine, &survey::machine()?))?;
         let maximum = rustix::process::getrlimit(Resource::Nofile).maximum;
         let _ = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-        let sockets = create_sockets(&manifest).context("restore a socket")?;
+        let (mut unread, mut undelivered) = (Vec::new(), Vec::new());
+        for endpoint in &manifest.endpoints {
+            unread.push(queues::read(&mut reader, endpoint.unread_bytes)?);
+            undelivered.push(queues::read(&mut reader, endpoint.undelivered_bytes)?);
+        }
+        let sockets = create_sockets(&manifest, unread).context("restore a socket")?;
         let [link, inner_link] = manifest.link.create().context("restore a socket pair")?;
         let (mut restorer, mut keeper) = UnixStream::pair().context("start the restorer")?;
         namespaces::set_last_pid(manifest.last_pid)?;
         if fork(0, Some(RESTORER_PID)).context("start the restorer")? == 0 {
             drop(restorer);
             let mut stubs = Vec::new();
-            match rebuild(&mut manifest, &mut reader, &sockets, &inner_link, &mut stubs) {
+            match rebuild(&mut manifest, path, &mut reader, &sockets, &inner_link, &mut stubs) {
                 Ok(()) if keeper.write_all(&[READY]).and_then(|()| keeper.read_exact(&mut [0])).is_ok() => {
                     stubs.into_iter().flatten().for_each(|stub| stub.tracee.release());
                 }
@@ -77,7 +84,7 @@ impl RestoredContainer {
         let mut report = vec![0; 16 << 10];
         let length = restorer.read(&mut report).context("wait for the restorer")?;
         match &report[..length] {
-            [READY] => Ok(RestoredContainer { manifest, sockets, link, restorer }),
+            [READY] => Ok(RestoredContainer { manifest, sockets, undelivered, link, restorer }),
             [] => Err(Error::refused("the restorer was killed; the node may lack the memory").into()),
             text => Err(Error::refused(String::from_utf8_lossy(text)).into()),
         }
@@ -88,8 +95,11 @@ impl RestoredContainer {
     /// # Errors
     /// A connection was reset, or the node lacks the memory.
     pub fn connect(&mut self) -> Result<(), ContainerError> {
-        let mut all = self.manifest.endpoints.iter().zip(std::mem::take(&mut self.sockets));
-        Ok(all.try_for_each(|(endpoint, socket)| endpoint.resume(&socket)).context("resume a connection")?)
+        let sockets = self.sockets.drain(..).zip(self.undelivered.drain(..));
+        let mut all = self.manifest.endpoints.iter().zip(sockets);
+        Ok(all
+            .try_for_each(|(endpoint, (socket, bytes))| endpoint.resume(&socket, &bytes))
+            .context("resume a connection")?)
     }
 
     /// Releases the processes. Returns the pid of the first, and the caller's connection to it.
@@ -127,13 +137,13 @@ impl ContainerManifest {
 }
 
 /// Listeners come first, because only a connection can be bound to a port that is in use.
-fn create_sockets(manifest: &ContainerManifest) -> io::Result<Vec<OwnedFd>> {
+fn create_sockets(manifest: &ContainerManifest, unread: Vec<Vec<u8>>) -> io::Result<Vec<OwnedFd>> {
     let mut order: Vec<_> = manifest.endpoints.iter().enumerate().collect();
     order.sort_by_key(|(_, endpoint)| !endpoint.peer.is_empty());
     let mut sockets = BTreeMap::new();
     for (index, endpoint) in order {
-        let bytes = endpoint.unread.len().max(endpoint.undelivered.len());
-        sockets.insert(index, tcp::with_buffers(bytes, || endpoint.create())?);
+        let bytes = endpoint.unread_bytes.max(endpoint.undelivered_bytes) as usize;
+        sockets.insert(index, tcp::with_buffers(bytes, || endpoint.create(&unread[index]))?);
     }
     let sockets: Vec<OwnedFd> = sockets.into_values().collect();
     endpoints::deliver_datagrams(&manifest.endpoints, &sockets).map(|()| sockets)
@@ -171,6 +181,7 @@ fn fork_stubs(all: &[SavedProcess], parent: u32, ready: PipeWriter) -> io::Resul
 /// The work of the restorer. `stubs` gets an entry for each process, which is `None` for a zombie.
 fn rebuild(
     manifest: &mut ContainerManifest,
+    path: &Path,
     reader: &mut Reader,
     sockets: &[OwnedFd],
     link: &OwnedFd,
@@ -180,7 +191,9 @@ fn rebuild(
     // The stubs take descriptors from the restorer. Only kernels with Yama need and know this.
     let _ = rustix::process::set_ptracer(PTracer::Any);
     take_stubs(manifest, stubs)?;
-    let (mut files, stored) = (open_files::resolver(), RestoredFiles::create(&manifest.files)?);
+    let mut files = open_files::resolver();
+    program::substitute(manifest, path, &mut files)?;
+    let stored = RestoredFiles::create(&manifest.files)?;
     check_files(manifest, &mut files)?;
     let user = Credentials { uid: rustix::process::geteuid().as_raw(), ..Credentials::default() };
     let open = open_table(manifest, &mut files, &user, &stored, sockets, link)?;

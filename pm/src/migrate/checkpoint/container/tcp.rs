@@ -69,34 +69,32 @@ fn peek(socket: &OwnedFd, bytes_max: usize) -> Result<Vec<u8>> {
     let mut buffer = vec![0; bytes_max];
     let (length, _) = net::recv(socket, &mut buffer[..], RecvFlags::PEEK | RecvFlags::DONTWAIT)?;
     buffer.truncate(length);
-    buffer.shrink_to_fit();
     Ok(buffer)
 }
 
-/// A copy of a queue, and the sequence number that follows its last byte.
-pub struct Queue {
-    pub bytes: Vec<u8>,
-    pub end: u32,
-}
-
-pub fn send_queue(socket: &OwnedFd) -> Result<Queue> {
+/// A copy of the send queue, and the sequence number that follows its last byte.
+pub fn send_queue(socket: &OwnedFd) -> Result<(Vec<u8>, u32)> {
     let length = unacknowledged_bytes(socket)? as usize;
     let room = if length == 0 { 0 } else { length + SEND_SLACK_BYTES };
-    in_repair(socket, SEND_QUEUE, || Ok(Queue { bytes: peek(socket, room)?, end: queue_end(socket)? }))
+    in_repair(socket, SEND_QUEUE, || Ok((peek(socket, room)?, queue_end(socket)?)))
 }
 
-pub fn receive_queue(socket: &OwnedFd) -> Result<Queue> {
+/// The length of the receive queue, and the sequence number that follows its last byte.
+pub fn receive_queue(socket: &OwnedFd) -> Result<(u32, u32)> {
     // This ends because the sender is stopped, so that only its queue can still arrive.
-    let (end, length) = in_repair(socket, RECEIVE_QUEUE, || {
+    in_repair(socket, RECEIVE_QUEUE, || {
         loop {
-            let (end, length) = (queue_end(socket)?, ioctl_fionread(socket)? as usize);
+            let (end, length) = (queue_end(socket)?, ioctl_fionread(socket)? as u32);
             if queue_end(socket)? == end {
-                return Ok((end, length));
+                return Ok((length, end));
             }
         }
-    })?;
-    let bytes = peek(socket, length)?;
-    if bytes.len() == length { Ok(Queue { bytes, end }) } else { Err(Errno::IO) }
+    })
+}
+
+/// The first bytes of the receive queue.
+pub fn unread(socket: &OwnedFd, length: usize) -> Result<Vec<u8>> {
+    Some(peek(socket, length)?).filter(|bytes| bytes.len() == length).ok_or(Errno::IO)
 }
 
 /// Runs `work` while new sockets of this network namespace have buffers for queues of `bytes`. Unlike `SO_RCVBUF`, that
