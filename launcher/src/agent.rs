@@ -97,6 +97,8 @@ enum Error {
     SavesGpus,
     #[error("the checkpoint directory {} is not on the cluster filesystem; name one below /ssi", .0.display())]
     LocalCheckpoint(std::path::PathBuf),
+    #[error("the job's network does not reach {0}; allow UDP port 7103 between all nodes")]
+    NoTunnel(String),
     #[error("malformed message from ssirun: {0}")]
     Malformed(#[from] prost::DecodeError),
     #[error("ssirun is gone")]

@@ -50,7 +50,16 @@ impl Affinity {
     }
 
     pub fn mask(&self, local: usize) -> Option<CpuSet> {
-        let cpus = self.cpus.get(local).filter(|_| self.is_real)?;
+        self.mask_of(self.cpus.get(local)?)
+    }
+
+    /// The processors of all local ranks.
+    pub fn union(&self) -> Option<CpuSet> {
+        self.mask_of(&self.cpus.iter().flatten().copied().collect())
+    }
+
+    fn mask_of(&self, cpus: &Cpus) -> Option<CpuSet> {
+        let cpus = Some(cpus).filter(|cpus| self.is_real && !cpus.is_empty())?;
         let mut mask = CpuSet::new();
         cpus.range(..CpuSet::MAX_CPU as u32).for_each(|cpu| mask.set(*cpu as usize));
         Some(mask)

@@ -5,6 +5,7 @@
 //!
 //! Invariant: stopped processes run again only at the order of `ssirun`. If that is gone, they are killed.
 
+use super::affinity::Affinity;
 use super::io::FrameWriter;
 use super::{Error, NAME, USAGE_ERROR, membership, receive, spawn};
 use crate::checkpoint::directory::image_path;
@@ -19,16 +20,21 @@ use pm::sys::restorer::{inherited_descriptor, rename_descriptor};
 use pm::sys::signal;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, Resource, WaitOptions};
+use rustix::thread::sched_setaffinity;
 use std::ffi::{OsStr, OsString};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 const FAILED: u8 = 255;
 /// The descriptor on which the agent expects its channel.
 const CHANNEL_FD: i32 = 3;
+/// How long the next container has to answer. At a first start, its node may be slow to make it.
+const REACH_TIMEOUT: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 /// These replace the user's own settings. They keep the MPI libraries to TCP and POSIX shared memory, and temporary
 /// files to the directory that is saved.
 const VARIABLES: [&str; 14] = [
@@ -116,6 +122,8 @@ struct Keeper {
     /// Orders for the agent that came while it was stopped.
     held: Vec<AgentCommand>,
     digests: FileDigests,
+    /// Holds the ranks' processors against other jobs, which the agent cannot do from its private network.
+    affinity: Affinity,
 }
 
 impl Keeper {
@@ -128,7 +136,14 @@ impl Keeper {
                 None => channel.wait()?,
             }
         };
-        Ok(Keeper { plan, node, channel, held: Vec::new(), digests: FileDigests::default() })
+        Ok(Keeper {
+            plan,
+            node,
+            channel,
+            held: Vec::new(),
+            digests: FileDigests::default(),
+            affinity: Affinity::default(),
+        })
     }
 
     fn run(mut self, arguments: &[OsString]) -> Result<u8, Error> {
@@ -183,10 +198,14 @@ impl Keeper {
             return Err(Error::LocalCheckpoint(self.directory().into()));
         }
         let joined = membership::join_batch_job(&self.plan)?;
+        // If this fails at a first start, so does the agent, with the reason. A resumed job makes do with fewer cores.
+        let ranks = self.plan.ranks_of(self.node).len();
+        self.affinity = Affinity::choose(&self.plan, self.node, ranks).unwrap_or_default();
         let stepped = membership::join_slurm_step(&mut self.plan, self.node)?;
         let own = &mut self.plan.nodes[self.node as usize];
-        if own.step_task.take().is_some() && stepped.len() == 1 {
-            // The step's cpuset binds the ranks. Within it, hwloc would number the processors differently.
+        let is_confined = self.affinity.union().is_some_and(|mask| sched_setaffinity(None, &mask).is_ok());
+        if own.step_task.take().is_some() && stepped.len() == 1 || is_confined {
+            // The agent and the restorer choose among our processors.
             own.cpus.clear();
         }
         own.env.extend(VARIABLES.map(String::from));
@@ -195,7 +214,29 @@ impl Keeper {
         Ok(container::enter(&container.network, self.node as usize)?)
     }
 
+    /// Without this check, a firewall would make the ranks wait for each other for good.
+    fn await_network(&mut self) -> Result<(), Error> {
+        let network = self.plan.container.clone().unwrap_or_default().network;
+        let (own, began) = (self.node as usize, Instant::now());
+        while !network.reaches_next(own, PROBE_TIMEOUT_MIN.max(began.elapsed() / 4)) {
+            self.channel.exchange()?;
+            while let Some(AgentCommandFrame { order }) = self.channel.frames.pop()? {
+                self.held.extend(order);
+            }
+            match self.held.last() {
+                Some(AgentCommand::Step(order)) if order.step() == Step::End => return Err(Error::Abandoned),
+                _ if self.held.iter().any(|order| matches!(order, AgentCommand::Abort(_))) => break,
+                _ => {}
+            }
+            if began.elapsed() > REACH_TIMEOUT {
+                return Err(Error::NoTunnel(self.plan.nodes[(own + 1) % self.plan.nodes.len()].name.clone()));
+            }
+        }
+        Ok(())
+    }
+
     fn start_agent(&mut self, container: &ContainerPlan, arguments: &[OsString]) -> Result<Child, Error> {
+        self.await_network()?;
         let (ours, theirs) = UnixStream::pair()?;
         rename_descriptor(theirs.into(), CHANNEL_FD as u32, 0)?;
         let mut command = std::process::Command::new(format!("/run/ssi/bin/{NAME}"));
@@ -319,7 +360,10 @@ impl Keeper {
             let order = self.next_step(reply)?;
             let outcome = match (order.step(), restored.take()) {
                 (Step::Restore, None) => RestoredContainer::restore(&self.image(&order)),
-                (Step::Connect, Some(mut container)) => container.connect().map(|()| container),
+                (Step::Connect, Some(mut container)) => match self.await_network() {
+                    Err(error @ Error::NoTunnel(_)) => Err(ContainerError::Busy(error.to_string())),
+                    reached => reached.map(|()| container.connect().map(|()| container))?,
+                },
                 (Step::Continue, Some(container)) => {
                     let (pid, link) = container.run()?;
                     self.held.insert(0, AgentCommand::Step(order));

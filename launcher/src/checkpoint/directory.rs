@@ -6,11 +6,12 @@
 //! | `ssi-job` | the [`JobRecord`] |
 //! | `ssi-input` | a copy of the standard input |
 //! | `ssi-image-ATTEMPT-N` | the image of container N |
+//! | `ssi-program-DIGEST` | a copy of the program that the agents run |
 
 use super::CheckpointError;
 use crate::protocol::ReportFrame;
 use base::NodeId;
-use pm::migrate::checkpoint::container::{self, FileMark, StoreError};
+use pm::migrate::checkpoint::container::{self, FileMark, PROGRAM_PREFIX, StoreError};
 use pm::wire::ProcessClocks;
 use prost::{Enumeration, Message};
 use rustix::fs::FlockOperation;
@@ -119,6 +120,12 @@ pub struct Checkpoint {
     _lock: File,
 }
 
+fn entries(directory: &Path, prefix: &str) -> impl Iterator<Item = PathBuf> {
+    let all = directory.read_dir().into_iter().flatten().flatten();
+    all.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()))
+        .map(|entry| entry.path())
+}
+
 fn load(directory: &Path) -> Result<Option<JobRecord>, CheckpointError> {
     let Some(bytes) = container::load_record(&directory.join(RECORD))? else { return Ok(None) };
     let record = JobRecord::decode(&bytes[..]).ok().filter(|record| JobState::try_from(record.state).is_ok());
@@ -169,13 +176,23 @@ impl Checkpoint {
         container::store_record(&self.path.join(RECORD), &record.encode_to_vec())
     }
 
+    /// How much of a save has been written to a directory.
+    pub fn image_bytes_in(directory: &Path) -> u64 {
+        entries(directory, IMAGE_PREFIX)
+            .filter_map(|path| path.metadata().ok())
+            .map(|found| found.len())
+            .sum()
+    }
+
     /// Only frees space, so errors are ignored.
     pub(crate) fn discard_images(&self) {
-        for entry in self.path.read_dir().into_iter().flatten().flatten() {
-            if entry.file_name().as_encoded_bytes().starts_with(IMAGE_PREFIX.as_bytes()) {
-                let _ = std::fs::remove_file(entry.path());
-            }
-        }
+        entries(&self.path, IMAGE_PREFIX).for_each(|path| _ = std::fs::remove_file(path));
+    }
+
+    /// The same, for a job that will not be resumed.
+    pub(crate) fn discard_all(&self) {
+        self.discard_images();
+        entries(&self.path, PROGRAM_PREFIX).for_each(|path| _ = std::fs::remove_file(path));
     }
 
     /// Lets the same command start afresh.

@@ -99,6 +99,8 @@ impl Checkpoint {
         let failed = |source| CheckpointError::Directory { path: self.path.clone(), source };
         let copy = self.path.join(INPUT);
         let _ = std::fs::remove_file(&copy);
+        // An earlier job whose record was removed may have left half a copy of the program.
+        self.discard_all();
         match kind_of(stdin()).filter(|_| launch.stdin != StdinTarget::None) {
             Some(FileType::Fifo | FileType::Socket) => return Err(CheckpointError::PipedInput),
             Some(FileType::RegularFile) => {
@@ -126,7 +128,11 @@ impl Checkpoint {
             let chosen = assign(&count(placement, saved_names.len()), &count(&plan.placement, nodes.len()));
             plan.nodes = chosen
                 .iter()
-                .map(|node| PlanNode { name: names[*node].clone(), ..PlanNode::default() })
+                .map(|node| PlanNode {
+                    name: names[*node].clone(),
+                    cpus: plan.nodes[*node].cpus.clone(),
+                    ..PlanNode::default()
+                })
                 .collect();
             *nodes = chosen.iter().map(|node| nodes[*node]).collect();
             (plan.job, plan.placement, names) = (*job, placement.clone(), saved_names.clone());

@@ -10,7 +10,7 @@ use crate::protocol::saving::{Obstacle, Step, StepOrder, StepReply};
 use crate::protocol::{AgentCommand, AgentReport, CollectiveKind, LaunchPlan, Operation, ReportFrame};
 use crate::registry::SaveStatus;
 use base::Time;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -25,7 +25,7 @@ pub struct Saving<'a> {
     /// The ranks have used the name service, whose waits and timeouts a replay would not repeat.
     uses_names: bool,
     /// How many of its two pause markers have come, by agent and attempt.
-    markers: BTreeMap<(u32, u64), u8>,
+    markers: HashMap<(u32, u64), u8>,
     /// The agents' replies to [`Step::Write`].
     images: BTreeMap<u32, StepReply>,
     unstarted_ranks: usize,
@@ -53,7 +53,7 @@ impl<'a> Saving<'a> {
             first_effects,
             history: Vec::new(),
             uses_names: false,
-            markers: BTreeMap::new(),
+            markers: HashMap::new(),
             images: BTreeMap::new(),
             unstarted_ranks: 0,
             status,
@@ -161,7 +161,7 @@ impl Controller<'_> {
     pub(super) fn tick_saving(&mut self) {
         let Some(saving) = &mut self.saving else { return };
         let is_written = !self.output.outputs.is_waiting();
-        let paused: Vec<_> = saving.markers.extract_if(.., |_, count| is_written && *count == 2).collect();
+        let paused: Vec<_> = saving.markers.extract_if(|_, count| is_written && *count == 2).collect();
         let text = "it has published or looked up names, as MPI_Comm_connect and MPI_Comm_accept do";
         let obstacle = saving.uses_names.then(|| Obstacle { text: text.into(), is_transient: false });
         for ((agent, attempt), _) in paused {
@@ -287,7 +287,7 @@ impl Controller<'_> {
     /// Records the exit code of a job that has run to its end. One whose ranks never started may be tried again.
     pub(super) fn record_end(&self, code: u8) {
         let Some(saving) = self.saving.as_ref().filter(|saving| saving.outcome.is_none()) else { return };
-        saving.checkpoint.discard_images();
+        saving.checkpoint.discard_all();
         let recorded = match saving.unstarted_ranks >= self.plan.placement.len() && saving.status.saves == 0 {
             true => saving.checkpoint.forget().map_err(|error| error.to_string()),
             false => self
