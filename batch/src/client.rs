@@ -150,8 +150,16 @@ impl Client {
 
     /// Has a running job that is rerunnable killed, and queued again. With `holds`, it then waits for its release.
     pub fn requeue(&mut self, id: JobNumber, reason: &str, holds: bool) -> Result<(), Error> {
-        let rerun = Rerun { reason: reason.into(), cause: EndCause::Requeued.into(), run: None, holds };
+        let rerun =
+            Rerun { reason: reason.into(), cause: EndCause::Requeued.into(), holds, ..Rerun::default() };
         self.call(id.0, Operation::Rerun(rerun)).map(drop)
+    }
+
+    /// The same for a job whose launches have been saved. It need not be rerunnable, unless it has `-r n`.
+    pub fn requeue_saved(&mut self, id: JobNumber) -> Result<(), Error> {
+        let (reason, cause) = ("requeued after its checkpoint".into(), EndCause::Requeued.into());
+        self.call(id.0, Operation::Rerun(Rerun { reason, cause, is_saved: true, ..Rerun::default() }))
+            .map(drop)
     }
 
     /// Changes a job to what [`crate::script::Script::altered`] has made of it.

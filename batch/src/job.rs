@@ -420,6 +420,9 @@ pub struct Job {
     /// When a queued job is expected to start. Set only in detailed listings.
     #[prost(uint64, optional, tag = "42")]
     pub estimated_start: Option<u64>,
+    /// `qsub -r n` was given, so not even `ssirun --checkpoint` requeues the job.
+    #[prost(bool, tag = "43")]
+    pub forbids_rerun: bool,
 }
 
 impl Job {

@@ -497,6 +497,7 @@ impl Queue {
             checkpoint_ms: job.checkpoint_ms,
             account: if self.has_version_2() { job.account.clone() } else { String::new() },
             rerunnable: job.rerunnable,
+            forbids_rerun: job.forbids_rerun && self.has_version_2(),
             warning: job.warning,
             interactive: job.interactive,
             submitted: time,

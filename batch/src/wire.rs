@@ -247,6 +247,9 @@ pub struct Rerun {
     /// The job is then held, as by [`Operation::SetHeld`].
     #[prost(bool, tag = "4")]
     pub holds: bool,
+    /// The job's launches have been saved, so it is requeued unless it has [`Job::forbids_rerun`].
+    #[prost(bool, tag = "5")]
+    pub is_saved: bool,
 }
 
 /// A list of job marks, the ids by which a job's processes are found; see [`crate::mark`].

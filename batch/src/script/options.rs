@@ -146,7 +146,7 @@ impl Script<'_> {
                 return Err(expected(value, "a printable account of at most 64 bytes"));
             }
             ('A', _) => self.job.account = value.into(),
-            ('r', "y" | "n") => self.job.rerunnable = value == "y",
+            ('r', "y" | "n") => (self.job.rerunnable, self.job.forbids_rerun) = (value == "y", value == "n"),
             ('r', _) => return Err(expected(value, "y or n")),
             // These ask for what happens anyway.
             ('f', _) | ('c' | 'm' | 'k', "n") | ('p', "0") => {}

@@ -58,7 +58,7 @@ fn handle_loss(job: &Job, view: &View, version: u32) -> Option<Operation> {
     if !is_lost(view, first.node, job.incarnation) {
         let lost = others.iter().find(|slot| job.rerunnable && is_lost(view, slot.node, slot.incarnation));
         let reason = format!("node {} went down", lost.filter(|_| !is_cancelled)?.node);
-        return Some(Operation::Rerun(Rerun { reason, cause, run, holds: false }));
+        return Some(Operation::Rerun(Rerun { reason, cause, run, ..Rerun::default() }));
     }
     let requeues = (job.checkpoint_ms.is_some() || job.rerunnable) && !is_cancelled;
     if requeues && version < 2 {

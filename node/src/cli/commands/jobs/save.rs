@@ -4,6 +4,7 @@ use super::{for_each, no_such_job};
 use crate::cli::commands::CommandResult;
 use crate::client::jobs::{connect, printable};
 use crate::error::JobError;
+use crate::units::format_bytes;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::Args;
@@ -12,9 +13,10 @@ use launcher::registry::{Client, JobControl, JobInfo, Query};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const PROGRESS_EVERY: Duration = Duration::from_secs(3);
 
 /// Arguments of `ssi job save`.
 #[derive(Debug, Args)]
@@ -54,7 +56,15 @@ fn send(registry: &mut Client, job: &JobInfo, control: JobControl) -> Result<(),
 fn await_answer(registry: &mut Client, job: &JobInfo, is_check: bool) -> Result<String, Error> {
     let (id, before) = (job.id, job.save_status.clone().unwrap_or_default());
     let directory = Path::new(OsStr::from_bytes(&before.directory));
+    let mut shown = Instant::now();
     loop {
+        if shown.elapsed() >= PROGRESS_EVERY {
+            shown = Instant::now();
+            match Checkpoint::image_bytes_in(directory) {
+                0 => note!("job {id}: waiting for its ranks"),
+                bytes => note!("job {id}: {} saved", format_bytes(bytes)),
+            }
+        }
         let listing = registry.query(Query { uid: None, id: Some(id.to_string()), control: None })?;
         // A job keeps its id when it is resumed.
         let statuses = listing.jobs.into_iter().filter(|now| now.id == id).filter_map(|now| now.save_status);
@@ -111,7 +121,7 @@ pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
     let mut jobs = launches(&mut registry, None)?;
     jobs.retain(|job| job.save_status.is_some() && job.shares.iter().any(|share| share.node == node));
     let queued = |job: &JobInfo| connect(sockets).ok()?.find(job.batch_job.as_ref()?.parse().ok()?).ok()?;
-    let runs: Vec<_> = jobs.iter().map(|job| queued(job).filter(|run| run.rerunnable)).collect();
+    let runs: Vec<_> = jobs.iter().map(|job| queued(job).filter(|run| !run.forbids_rerun)).collect();
     let sent: Vec<_> =
         jobs.iter().map(|job| send(&mut registry, job, JobControl::SAVE_AND_REQUEUE)).collect();
     let mut awaited = Vec::new();
@@ -138,9 +148,9 @@ pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
 /// Warns if the cluster's queue could not run this batch job again.
 pub(super) fn check_rerunnable(sockets: &SocketPaths, id: &str) {
     let job = || connect(sockets).ok()?.find(id.parse().ok()?).ok()?;
-    if job().is_some_and(|job| !job.rerunnable) {
+    if job().is_some_and(|job| job.forbids_rerun) {
         note!(
-            "ssirun: job {id} will be saved at its time limit or a drain, but not requeued; submit it with -r y"
+            "ssirun: job {id} will be saved at its time limit or a drain, but not requeued, because of -r n"
         );
     }
 }
@@ -153,12 +163,12 @@ pub(super) fn requeue_own(sockets: &SocketPaths, id: &str) -> Result<(), Error> 
         id.parse().ok().map(|id| queue.find(id)).transpose()?.flatten().ok_or_else(|| no_such_job(id))?;
     // The requeue would kill the job's other launches before they are saved.
     let own = Some(id.to_owned());
-    while job.rerunnable
+    while !job.forbids_rerun
         && launches(&mut registry, own.clone())?.iter().any(|other| other.save_status.is_some())
     {
         pause();
     }
-    queue.requeue(job.id(), "requeued after its checkpoint", false)?;
+    queue.requeue_saved(job.id())?;
     // The launch has left its handlers in place.
     pm::sys::isolation::reset_signals();
     while queue.job(job.id())?.is_some_and(|now| now.restarts == job.restarts && now.state().is_active()) {
