@@ -37,11 +37,13 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 /// These replace the user's own settings. They keep the MPI libraries to TCP and POSIX shared memory, and temporary
 /// files to the directory that is saved.
-const VARIABLES: [&str; 14] = [
+const VARIABLES: [&str; 16] = [
     "TMPDIR=/tmp",
     "UCX_TLS=tcp,posix,cma,self",
     "UCX_NET_DEVICES=eth0",
     "UCX_VFS_ENABLE=n",
+    "UCX_TCP_BRIDGE_ENABLE=y",
+    "UCX_WARN_UNUSED_ENV_VARS=n",
     "FI_PROVIDER=tcp",
     "FI_TCP_IFACE=eth0",
     "OMPI_MCA_pml=ob1",

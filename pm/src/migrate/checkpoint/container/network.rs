@@ -4,7 +4,7 @@
 
 use crate::image::{Error, ErrorContext};
 use crate::procfs::LOCAL_PROC;
-use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netdevice, sockopt};
+use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, sockopt};
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream, UdpSocket};
@@ -14,6 +14,9 @@ use std::time::Duration;
 /// The UDP port of all jobs' VXLAN devices.
 const PORT: u16 = 7_103;
 const DEVICE: &str = "eth0";
+/// The device's index is the same in every run, because UCX keeps the routes by it. It fits the 15 bits that Open MPI
+/// has for it, and is unlikely to be taken outside, where older kernels look too.
+const DEVICE_INDEX: u32 = 32_000;
 const SUBNET: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 0);
 const PREFIX_BITS: u8 = 16;
 const LOOPBACK_INDEX: u32 = 1;
@@ -144,14 +147,24 @@ impl Network {
         unshare().context("create the job's namespaces")?;
         // Without IPv6 in the kernel there is nothing to switch off.
         let _ = std::fs::write(format!("{LOCAL_PROC}/sys/net/ipv6/conf/default/disable_ipv6"), "1");
-        let name = self
-            .create_device(&outside, own, nodes[own], mtu)
+        // Between two devices of one node the kernel takes a short cut, on which a packet keeps its sender's route and
+        // is dropped. A bridge above the device removes that route.
+        let is_bridged = nodes.iter().filter(|node| **node == nodes[own]).count() > 1;
+        let tunnel = DEVICE_INDEX + u32::from(is_bridged);
+        self.create_device(&outside, tunnel, own, nodes[own], mtu)
             .context("create a VXLAN device, which needs the kernel module vxlan and UDP port 7103")?;
-        self.configure(&name, own, &nodes).context("configure the job's network")
+        self.configure(tunnel, own, &nodes).context("configure the job's network")
     }
 
     /// The device's socket stays outside. Its first name must be free there too.
-    fn create_device(&self, outside: &Routing, own: usize, node: IpAddr, mtu: u32) -> io::Result<String> {
+    fn create_device(
+        &self,
+        outside: &Routing,
+        index: u32,
+        own: usize,
+        node: IpAddr,
+        mtu: u32,
+    ) -> io::Result<()> {
         let name = format!("ssi-job{:x}", u32::from_ne_bytes(self.id(own)));
         let namespace = File::open(format!("{LOCAL_PROC}/self/ns/net"))?;
         let mut tunnel = vec![
@@ -163,28 +176,35 @@ impl Network {
         let kind =
             [attribute(libc::IFLA_INFO_KIND, b"vxlan"), attribute(libc::IFLA_INFO_DATA, &tunnel.concat())];
         let parts = [
-            link_header(0, 0),
+            link_header(index, 0),
             attribute(libc::IFLA_IFNAME, format!("{name}\0").as_bytes()),
             attribute(libc::IFLA_ADDRESS, &mac_address(own)),
             attribute(libc::IFLA_MTU, &mtu.to_ne_bytes()),
             attribute(libc::IFLA_NET_NS_FD, &namespace.as_raw_fd().to_ne_bytes()),
             attribute(libc::IFLA_LINKINFO, &kind.concat()),
         ];
-        outside.request(libc::RTM_NEWLINK, NEW, &parts).map(|()| name)
+        outside.request(libc::RTM_NEWLINK, NEW, &parts)
     }
 
-    fn configure(&self, name: &str, own: usize, nodes: &[IpAddr]) -> io::Result<()> {
-        let inside = Routing::open()?;
-        let device = netdevice::name_to_index(&inside.0, name)?;
-        let renamed = attribute(libc::IFLA_IFNAME, format!("{DEVICE}\0").as_bytes());
-        inside.request(libc::RTM_SETLINK, 0, &[link_header(device, 0), renamed])?;
+    fn configure(&self, tunnel: u32, own: usize, nodes: &[IpAddr]) -> io::Result<()> {
+        let (inside, device) = (Routing::open()?, DEVICE_INDEX);
+        let named = attribute(libc::IFLA_IFNAME, format!("{DEVICE}\0").as_bytes());
+        let change = if tunnel == device {
+            named
+        } else {
+            let kind = attribute(libc::IFLA_LINKINFO, &attribute(libc::IFLA_INFO_KIND, b"bridge"));
+            let mac = attribute(libc::IFLA_ADDRESS, &mac_address(own));
+            inside.request(libc::RTM_NEWLINK, NEW, &[link_header(device, 0), named, mac, kind])?;
+            attribute(libc::IFLA_MASTER, &device.to_ne_bytes())
+        };
+        inside.request(libc::RTM_SETLINK, 0, &[link_header(tunnel, 0), change])?;
         let header = [[libc::AF_INET as u8, PREFIX_BITS, 0, 0], device.to_ne_bytes()].concat();
         inside.request(
             libc::RTM_NEWADDR,
             NEW,
             &[header, attribute(libc::IFA_LOCAL, &address(own).octets())],
         )?;
-        for index in [LOOPBACK_INDEX, device] {
+        for index in [LOOPBACK_INDEX, tunnel, device] {
             inside.request(libc::RTM_SETLINK, 0, &[link_header(index, libc::IFF_UP as u32)])?;
         }
         for (member, node) in nodes.iter().enumerate().filter(|(member, _)| *member != own) {
@@ -194,7 +214,7 @@ impl Network {
                 IpAddr::V6(node) => node.octets().to_vec(),
             };
             let forwarding = [
-                neighbour_header(libc::AF_BRIDGE, device, libc::NTF_SELF),
+                neighbour_header(libc::AF_BRIDGE, tunnel, libc::NTF_SELF),
                 mac.clone(),
                 attribute(libc::NDA_DST, &node),
                 attribute(NDA_VNI, &self.id(member)),
