@@ -26,7 +26,7 @@ mod tcp;
 pub use frozen::{FileDigests, FrozenContainer};
 pub use manifest::Connection;
 pub use marks::FileMark;
-pub use namespaces::{drop_inheritance, enter};
+pub use namespaces::{PRIVATE_DIRECTORIES, drop_inheritance, enter};
 pub use network::{Member, Network};
 pub use program::PROGRAM_PREFIX;
 pub use restorer::RestoredContainer;

@@ -250,11 +250,11 @@ impl FrozenContainer {
             (saved.parent, saved.status) = (parent as u32, status as u32);
             (saved.leads_group, saved.leads_session) =
                 (group == saved.pid.into(), session == saved.pid.into());
-            if !(saved.leads_group || group == parents_group)
-                || !(saved.leads_session || session == parents_session)
-            {
+            let is_led = Process(group as u32).stat([GROUP]).is_ok_and(|[own]| own == group);
+            saved.joined_group = (is_led && !saved.leads_group).then_some(group as u32);
+            if !(is_led || group == parents_group) || !(saved.leads_session || session == parents_session) {
                 reasons.push(format!(
-                    "{} is in a process group that is neither its own nor its parent's",
+                    "{} has outlived the leader of its process group, or is outside its parent's session",
                     name_of(process)
                 ));
             }

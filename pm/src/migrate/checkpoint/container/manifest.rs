@@ -73,6 +73,9 @@ pub struct SavedProcess {
     /// A free address for the restorer's scratch memory.
     #[prost(uint64, tag = "8")]
     pub scratch: u64,
+    /// The group that it has joined, if another process of the container leads that.
+    #[prost(uint32, optional, tag = "9")]
+    pub joined_group: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -105,6 +108,22 @@ pub struct StoredFile {
     /// The target of a symbolic link.
     #[prost(bytes = "vec", tag = "8")]
     pub target: Vec<u8>,
+    /// Its extended attributes, ACLs included.
+    #[prost(message, repeated, tag = "9")]
+    pub attributes: Vec<Attribute>,
+    /// Its user and group, each unless it is the job's.
+    #[prost(uint32, optional, tag = "10")]
+    pub uid: Option<u32>,
+    #[prost(uint32, optional, tag = "11")]
+    pub gid: Option<u32>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Attribute {
+    #[prost(bytes = "vec", tag = "1")]
+    pub name: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub value: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]

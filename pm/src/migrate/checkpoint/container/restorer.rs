@@ -270,6 +270,11 @@ fn take_stubs(manifest: &mut ContainerManifest, stubs: &mut Vec<Option<TracedStu
         };
         stubs.push(image.as_mut().map(take).transpose()?);
     }
+    for (saved, stub) in manifest.processes.iter().zip(&mut *stubs) {
+        if let Some((group, stub)) = saved.joined_group.zip(stub.as_mut()) {
+            stub.tracee.call("join a process group", libc::SYS_setpgid, [0, group.into(), 0, 0, 0, 0])?;
+        }
+    }
     restart::drop_capabilities(stubs.iter_mut().flatten().map(|stub| &mut stub.tracee).collect())
 }
 

@@ -1,7 +1,7 @@
 //! The files that a container's image holds whole: its private directories, removed files and shared memory.
 
 use super::malformed;
-use super::manifest::{StoredFile, StoredKind};
+use super::manifest::{Attribute, StoredFile, StoredKind};
 use super::namespaces::PRIVATE_DIRECTORIES;
 use crate::image::arch::PAGE;
 use crate::image::files::{as_path, modified_ns, reopen};
@@ -21,9 +21,26 @@ use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 const SECOND: i64 = 1_000_000_000;
+/// The kernel's limit on the list of a file's attributes, and on each value.
+const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
 pub fn object_of(metadata: &Metadata) -> ObjectId {
     ObjectId { device: metadata.dev(), number: metadata.ino() }
+}
+
+/// Leaves out the security labels, which the next node gives anew.
+fn attributes_of(path: &Path) -> io::Result<Vec<Attribute>> {
+    if matches!(fs::llistxattr(path, &mut [0u8; 0]), Ok(0) | Err(rustix::io::Errno::OPNOTSUPP)) {
+        return Ok(Vec::new());
+    }
+    let (mut names, mut value) = (vec![0u8; ATTRIBUTE_BYTES_MAX], vec![0u8; ATTRIBUTE_BYTES_MAX]);
+    let length = fs::llistxattr(path, &mut names[..])?;
+    let names = names[..length].split(|byte| *byte == 0);
+    let read = |name: &[u8]| {
+        let length = fs::lgetxattr(path, name, &mut value[..])?;
+        Ok(Attribute { name: name.into(), value: value[..length].into() })
+    };
+    names.filter(|name| !name.is_empty() && !name.starts_with(b"security.")).map(read).collect()
 }
 
 /// Where the content of a stored file is read.
@@ -68,6 +85,9 @@ impl Storage {
             // The file of a socket is of no use without it, and a socket that is bound to a file is refused.
             return Ok(());
         }
+        file.attributes = attributes_of(path)?;
+        file.uid = Some(metadata.uid()).filter(|uid| *uid != rustix::process::geteuid().as_raw());
+        file.gid = Some(metadata.gid()).filter(|gid| *gid != rustix::process::getegid().as_raw());
         let index = self.find(object_of(&metadata)).unwrap_or_else(|| self.add_file(file, path, &metadata));
         self.files[index as usize].paths.push(path.as_os_str().as_bytes().into());
         Ok(())
@@ -223,7 +243,7 @@ impl RestoredFiles<'_> {
         file.write_all_at(&content[..length as usize], offset).context("restore a temporary file")
     }
 
-    /// Sets the times and modes, of entries before their directories.
+    /// Sets the owners, attributes, times and modes, of entries before their directories.
     pub fn finish(&self) -> Result<(), Error> {
         for (file, path) in self.files.iter().rev().filter_map(|file| Some((file, file.paths.first()?))) {
             let time = Timespec {
@@ -234,6 +254,12 @@ impl RestoredFiles<'_> {
                 Timestamps { last_access: time, last_modification: time },
                 format!("restore {}", shown(path)),
             );
+            if file.uid.or(file.gid).is_some() {
+                std::os::unix::fs::lchown(as_path(path), file.uid, file.gid).context(&what)?;
+            }
+            for Attribute { name, value } in &file.attributes {
+                fs::lsetxattr(as_path(path), &name[..], value, fs::XattrFlags::empty()).context(&what)?;
+            }
             fs::utimensat(CWD, as_path(path), &times, AtFlags::SYMLINK_NOFOLLOW).context(&what)?;
             if file.kind() != StoredKind::Link {
                 fs::chmod(as_path(path), Mode::from_raw_mode(file.mode)).context(&what)?;
