@@ -35,10 +35,14 @@ pub enum CheckpointError {
     #[error("{} belongs to another command line: {command}; repeat that, or name another directory", path.display())]
     OtherCommand { path: PathBuf, command: String },
     #[error(
-        "the job of {} was lost while it ran, and to resume it would repeat its output; remove the directory to start afresh",
+        "the job of {} was lost while it ran, and to resume it would repeat its output; remove its ssi-job to start afresh",
         .0.display()
     )]
     Lost(PathBuf),
+    #[error("{} is a copy of a saved job, which could then run twice; resume the original", .0.display())]
+    Copied(PathBuf),
+    #[error("the job would not find {}, because it gets an empty /tmp and /dev/shm; move that to /ssi", .0.display())]
+    Hidden(PathBuf),
     #[error("the output {} has changed since the job was saved; put the earlier one back", .0.display())]
     OutputChanged(PathBuf),
     #[error(

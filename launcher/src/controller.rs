@@ -407,7 +407,7 @@ impl<'a> Controller<'a> {
     }
 
     fn on_signal(&mut self, number: i32) {
-        if number == SIGTERM && self.request_save(false, false) {
+        if number == SIGTERM && self.request_save(false, false) || number == SIGHUP && self.defer_hangup() {
             return;
         }
         match number {

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -78,6 +78,9 @@ pub struct SavedJob {
     pub history: Vec<PastReport>,
     #[prost(message, required, tag = "7")]
     pub output: SavedOutput,
+    /// The inode of the first image. A resume removes that, so no copy of the directory has it.
+    #[prost(uint64, tag = "8")]
+    pub image_inode: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -170,6 +173,10 @@ impl Checkpoint {
     /// True after a launch that was saved for the time limit of its batch job, or for a drain.
     pub fn wants_requeue(&self) -> bool {
         self.wants_requeue.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn image_inode(&self, attempt: u64) -> io::Result<u64> {
+        image_path(&self.path, attempt, 0).metadata().map(|found| found.ino())
     }
 
     pub(crate) fn store(&self, record: &JobRecord) -> Result<(), StoreError> {

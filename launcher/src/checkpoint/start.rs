@@ -6,7 +6,7 @@ use crate::protocol::saving::ContainerPlan;
 use crate::protocol::{LaunchPlan, PlanNode};
 use crate::{LaunchSpec, StdinTarget};
 use base::NodeId;
-use pm::migrate::checkpoint::container::{Member, Network};
+use pm::migrate::checkpoint::container::{Member, Network, PRIVATE_DIRECTORIES};
 use rustix::fs::{FileType, OFlags};
 use rustix::stdio::{stderr, stdin, stdout};
 use std::cmp::Reverse;
@@ -14,6 +14,7 @@ use std::fs::File;
 use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
 
 pub fn random() -> u64 {
     use std::hash::BuildHasher;
@@ -67,6 +68,18 @@ impl Checkpoint {
         if let Some((_, option)) = options.into_iter().find(|option| option.0) {
             return Err(CheckpointError::Unsupported(option));
         }
+        let here = std::env::current_dir().unwrap_or_default();
+        for app in &launch.apps {
+            let directory = app.wdir.as_ref().map_or(here.clone(), |wdir| here.join(wdir));
+            let program = app.command.first().map(PathBuf::from).filter(|program| program.is_absolute());
+            let is_hidden = |path: &PathBuf| {
+                path.parent()
+                    .is_some_and(|parent| PRIVATE_DIRECTORIES.iter().any(|own| parent.starts_with(own)))
+            };
+            if let Some(path) = program.into_iter().chain([directory]).find(is_hidden) {
+                return Err(CheckpointError::Hidden(path));
+            }
+        }
         match &self.record {
             Some(record) if record.command != command_of(launch) => {
                 let command = String::from_utf8_lossy(&record.command.join(&b' ')).into_owned();
@@ -86,6 +99,9 @@ impl Checkpoint {
             }
         }
         match self.saved() {
+            Some(saved) if self.image_inode(saved.attempt).is_ok_and(|inode| inode != saved.image_inode) => {
+                Err(CheckpointError::Copied(self.path.clone()))
+            }
             Some(saved) => match saved.output.marks.iter().find(|mark| !mark.holds()) {
                 Some(mark) => Err(CheckpointError::OutputChanged(mark.path().into())),
                 None => Ok(None),

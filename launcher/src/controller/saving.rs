@@ -31,6 +31,8 @@ pub struct Saving<'a> {
     unstarted_ranks: usize,
     status: SaveStatus,
     is_asked_to_save: bool,
+    /// SIGHUP has come during a save.
+    is_hung_up: bool,
     wants_requeue: bool,
     outcome: Option<Outcome>,
 }
@@ -58,6 +60,7 @@ impl<'a> Saving<'a> {
             unstarted_ranks: 0,
             status,
             is_asked_to_save: false,
+            is_hung_up: false,
             wants_requeue: false,
             outcome: None,
         }
@@ -140,6 +143,12 @@ impl Controller<'_> {
         true
     }
 
+    /// Returns true if a save is under way. The end of a session sends SIGHUP right after SIGTERM.
+    pub(super) fn defer_hangup(&mut self) -> bool {
+        let saving = self.saving.as_mut().filter(|saving| saving.is_asked_to_save);
+        saving.map(|saving| saving.is_hung_up = true).is_some()
+    }
+
     pub(super) fn on_pause_marker(&mut self, agent: u32, attempt: u64) {
         self.saving.iter_mut().for_each(|saving| *saving.markers.entry((agent, attempt)).or_default() += 1);
     }
@@ -204,8 +213,12 @@ impl Controller<'_> {
                         (saving.status.answers + 1, answer.clone().err());
                     self.registration.set_save_status(saving.status());
                     saving.wants_requeue = false;
+                    let is_hung_up = std::mem::take(&mut saving.is_hung_up);
                     if let (true, Err(why)) = (std::mem::take(&mut saving.is_asked_to_save), answer) {
                         self.say(&format!("the job cannot be saved, and runs on: {why}"));
+                    }
+                    if is_hung_up {
+                        self.on_signal(libc::SIGHUP);
                     }
                 }
                 Effect::Over(outcome) => {
@@ -243,6 +256,10 @@ impl Controller<'_> {
             names: container.network.members.iter().map(|member| member.name.clone()).collect(),
             clocks: saving.images.values().map(|reply| reply.clocks.clone().unwrap_or_default()).collect(),
             history: saving.history.clone(),
+            image_inode: saving
+                .checkpoint
+                .image_inode(attempt)
+                .map_err(|error| failed(format!("cannot find the image: {error}")))?,
             output: self.output.save(&saving.checkpoint.path).map_err(|error| failed(error.to_string()))?,
         };
         Ok(JobRecord { saves: saving.status.saves + 1, saved: Some(saved), ..self.record(JobState::Saved) })

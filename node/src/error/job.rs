@@ -20,6 +20,10 @@ pub enum JobError {
     Forgotten { id: batch::Id },
     #[error("job {id} cannot be saved, because it was not started with ssirun --checkpoint DIR")]
     NoCheckpoint { id: u64 },
+    #[error(
+        "a requeue would cut off the output that is in a pipe; with --checkpoint, redirect it to a file with >>"
+    )]
+    PipedSave,
     #[error("job {id} cannot be saved: {why}")]
     NotSaved { id: u64, why: String },
     #[error("no node of batch job {job} is UP")]

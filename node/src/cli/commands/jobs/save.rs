@@ -8,8 +8,11 @@ use crate::units::format_bytes;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::Args;
+use launcher::LaunchSpec;
 use launcher::checkpoint::Checkpoint;
 use launcher::registry::{Client, JobControl, JobInfo, Query};
+use rustix::fs::FileType;
+use rustix::stdio::{stderr, stdout};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -121,7 +124,7 @@ pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
     let mut jobs = launches(&mut registry, None)?;
     jobs.retain(|job| job.save_status.is_some() && job.shares.iter().any(|share| share.node == node));
     let queued = |job: &JobInfo| connect(sockets).ok()?.find(job.batch_job.as_ref()?.parse().ok()?).ok()?;
-    let runs: Vec<_> = jobs.iter().map(|job| queued(job).filter(|run| !run.forbids_rerun)).collect();
+    let runs: Vec<_> = jobs.iter().map(|job| queued(job).filter(may_be_requeued)).collect();
     let sent: Vec<_> =
         jobs.iter().map(|job| send(&mut registry, job, JobControl::SAVE_AND_REQUEUE)).collect();
     let mut awaited = Vec::new();
@@ -145,13 +148,24 @@ pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
     Ok(())
 }
 
-/// Warns if the cluster's queue could not run this batch job again.
-pub(super) fn check_rerunnable(sockets: &SocketPaths, id: &str) {
+fn may_be_requeued(job: &batch::Job) -> bool {
+    !job.forbids_rerun && !job.interactive
+}
+
+/// Checks a launch in the cluster's queue. A requeue ends the script's other programs, with what they have buffered.
+pub(super) fn check_queued(sockets: &SocketPaths, id: &str, launch: &LaunchSpec) -> Result<(), Error> {
     let job = || connect(sockets).ok()?.find(id.parse().ok()?).ok()?;
-    if job().is_some_and(|job| job.forbids_rerun) {
-        note!(
-            "ssirun: job {id} will be saved at its time limit or a drain, but not requeued, because of -r n"
-        );
+    if job().is_some_and(|job| !may_be_requeued(&job)) {
+        note!("ssirun: job {id} will be saved at its time limit or a drain, but it cannot be requeued");
+        return Ok(());
+    }
+    let is_piped = |(stream, file): (_, &Option<_>)| {
+        let kind = rustix::fs::fstat(stream).map(|found| FileType::from_raw_mode(found.st_mode));
+        file.is_none() && matches!(kind, Ok(FileType::Fifo | FileType::Socket))
+    };
+    match [stdout(), stderr()].into_iter().zip(&launch.output_files).any(is_piped) {
+        true => Err(JobError::PipedSave.into()),
+        false => Ok(()),
     }
 }
 
@@ -163,7 +177,7 @@ pub(super) fn requeue_own(sockets: &SocketPaths, id: &str) -> Result<(), Error> 
         id.parse().ok().map(|id| queue.find(id)).transpose()?.flatten().ok_or_else(|| no_such_job(id))?;
     // The requeue would kill the job's other launches before they are saved.
     let own = Some(id.to_owned());
-    while !job.forbids_rerun
+    while may_be_requeued(&job)
         && launches(&mut registry, own.clone())?.iter().any(|other| other.save_status.is_some())
     {
         pause();

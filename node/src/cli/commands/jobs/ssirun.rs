@@ -97,7 +97,7 @@ impl Ssirun {
         }
         let queued = launch.allocation.as_ref().filter(|allocation| allocation.system == BatchSystem::Ssi);
         let queued = queued.filter(|_| launch.checkpoint.is_some()).map(|allocation| allocation.job.clone());
-        queued.iter().for_each(|job| save::check_rerunnable(&sockets, job));
+        queued.iter().try_for_each(|job| save::check_queued(&sockets, job, &launch))?;
         let code = launch.run(&sockets.admin_socket(), Some(registry));
         // The next run needs the directory's lock.
         let wants_requeue = launch.checkpoint.take().is_some_and(|checkpoint| checkpoint.wants_requeue());
