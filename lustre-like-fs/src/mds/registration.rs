@@ -30,6 +30,7 @@ struct StoreRestart {
     store: StoreNumber,
     /// The `run` of the store's new registration.
     run: u64,
+    is_running: bool,
     /// Synced writes may be gone.
     is_rolled_back: bool,
     /// Unsynced writes may be gone.
@@ -139,8 +140,16 @@ impl MetadataServer {
             || old.has_lost_writes
             || is_replaced
             || is_rolled_back;
-        if !(has_restarted || has_lost_writes || old.has_failed) {
-            return if was_dirty && new.format != 0 { self.note_interrupted(store).await } else { Ok(()) };
+        let is_clean = !has_lost_writes && !old.has_failed;
+        let is_running = new.run != 0 && !new.has_failed;
+        let absence =
+            StoreRestart { store, run: new.run, is_running, is_rolled_back, has_lost_writes, is_clean };
+        if is_clean && !has_restarted {
+            if was_dirty && new.format != 0 {
+                self.note_interrupted(store).await?;
+            }
+            // Another store may have returned while this daemon was away, and could not be compared with it.
+            return self.review_unsynced(absence, |history| history.is_contested).await;
         }
         self.placements.cancel_rebuilds_on(store);
         if is_rolled_back {
@@ -153,13 +162,24 @@ impl MetadataServer {
         if (old.rolled_back_from..old.rolled_back_at).contains(&new.generation) {
             self.trust_again(store)?;
         }
-        let is_clean = !has_lost_writes && !old.has_failed;
-        let absence = StoreRestart { store, run: new.run, is_rolled_back, has_lost_writes, is_clean };
+        self.review_unsynced(absence, |_| true).await
+    }
+
+    /// Reviews the store's copies of those unsynced objects whose history `is_wanted`.
+    async fn review_unsynced(
+        &self,
+        absence: StoreRestart,
+        is_wanted: fn(ObjectHistory) -> bool,
+    ) -> Result<(), Error> {
         let (inos, mut running) =
             (self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?, BTreeMap::new());
-        running.insert(store, new.run != 0 && !new.has_failed);
+        running.insert(absence.store, absence.is_running);
         for inos in inos.chunks(FILES_PER_PAGE) {
-            let objects = self.copies_on(store, &self.load(inos).await?)?;
+            let mut objects = Vec::new();
+            for copies in self.copies_on(absence.store, &self.load(inos).await?)? {
+                let history = self.read(|namespace| namespace.history(copies.object.into())).await?;
+                objects.extend(is_wanted(history).then_some(copies));
+            }
             let answers = self.look_at(&objects, absence, &mut running).await?;
             for copies in &objects {
                 self.review_object(copies, absence, &answers).await?;
