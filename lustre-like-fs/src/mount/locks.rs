@@ -12,7 +12,7 @@ const WRITE: u32 = libc::F_WRLCK as u32;
 const UNLOCK: u32 = libc::F_UNLCK as u32;
 /// A process that is exiting cannot be killed again, so its unlock goes on without it after this time.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
-/// Root's F_OFD_GETLK at an offset with these top 16 bits is a command of `pm::migrate::locks`. No other request names both the
+/// An F_OFD_GETLK at an offset with these top 16 bits is a command of `pm::migrate::locks`. No other request names both the
 /// handle and its lock owner. The next 16 bits are the command, and the rest of the offset and the length less 1 its arguments.
 const MIGRATION_COMMAND: u64 = 0x7551;
 const LIST_FLOCK: u16 = 0;
@@ -38,7 +38,9 @@ impl RequestTask {
 
     pub(super) async fn get_lock(&self, wanted: FileLock) -> ReplyResult {
         let mut found = fuse::Lock { start: 0, end: 0, kind: UNLOCK, pid: 0 };
-        let held = match wanted.first >> 48 == MIGRATION_COMMAND && self.header.uid == 0 {
+        // Anybody may list the locks of a file that they have open, as the save of a job does.
+        let is_allowed = self.header.uid == 0 || (wanted.first >> 32) as u16 <= LIST_POSIX;
+        let held = match wanted.first >> 48 == MIGRATION_COMMAND && is_allowed {
             true => self.migration_command(wanted).await?,
             false => self.mount.locks.attempt(LockAction::Test, wanted).await?,
         };
