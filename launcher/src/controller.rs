@@ -224,6 +224,10 @@ impl<'a> Controller<'a> {
         Ok(code)
     }
 
+    fn cancel(&mut self) {
+        self.fail(128 + SIGTERM as u8, "the job was cancelled".into())
+    }
+
     fn holds_output(&self) -> bool {
         self.saving.as_ref().is_some_and(Saving::holds_output)
     }
@@ -280,7 +284,8 @@ impl<'a> Controller<'a> {
         }
         for control in self.registration.poll(&ready) {
             match control {
-                JobControl::Kill(()) => self.fail(128 + SIGTERM as u8, "the job was cancelled".into()),
+                JobControl::SAVE_OR_KILL if self.save_before_end() => {}
+                JobControl::Kill(()) | JobControl::SAVE_OR_KILL => self.cancel(),
                 JobControl::SAVE => _ = self.request_save(false, false),
                 JobControl::SAVE_AND_REQUEUE => _ = self.request_save(false, true),
                 JobControl::CHECK_SAVE => _ = self.request_save(true, false),

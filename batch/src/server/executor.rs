@@ -165,6 +165,10 @@ impl Executor {
             _ if !is_running => {
                 return Some(JobExit { is_unstarted: !entry.has_started(), ..entry.outcome() });
             }
+            State::Cancelling if job.requeues && self.is_saving(job).await => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                self.wake();
+            }
             State::Cancelling => {
                 entry.set_reason(job);
                 self.control(job, id, Some(JobControl::Kill(()))).await;
@@ -364,6 +368,18 @@ impl Executor {
         for launch in running.iter().filter(|launch| launch.is_batch_script != has_inner) {
             self.control(job, launch.id, Some(JobControl::Signal(libc::SIGSTOP))).await;
         }
+    }
+
+    /// Has the launches with `--checkpoint` saved, which the next run resumes. False once none is left.
+    async fn is_saving(&self, job: &Job) -> bool {
+        let mut launches = self.control(job, job.full_id(), None).await;
+        launches.retain(|launch| launch.save_status.is_some());
+        for launch in &launches {
+            let control =
+                if launch.stopped { JobControl::Signal(libc::SIGCONT) } else { JobControl::SAVE_OR_KILL };
+            self.control(job, launch.id, Some(control)).await;
+        }
+        !launches.is_empty()
     }
 
     async fn control(&self, job: &Job, id: impl ToString, control: Option<JobControl>) -> Vec<JobInfo> {

@@ -33,6 +33,8 @@ pub struct Saving<'a> {
     is_asked_to_save: bool,
     /// SIGHUP has come during a save.
     is_hung_up: bool,
+    /// The job may not run on if the save fails.
+    must_end: bool,
     wants_requeue: bool,
     outcome: Option<Outcome>,
 }
@@ -61,6 +63,7 @@ impl<'a> Saving<'a> {
             status,
             is_asked_to_save: false,
             is_hung_up: false,
+            must_end: false,
             wants_requeue: false,
             outcome: None,
         }
@@ -143,6 +146,12 @@ impl Controller<'_> {
         true
     }
 
+    /// As [`Controller::request_save`], but a failure cancels the job.
+    pub(super) fn save_before_end(&mut self) -> bool {
+        self.saving.iter_mut().for_each(|saving| saving.must_end = true);
+        self.request_save(false, true)
+    }
+
     /// Returns true if a save is under way. The end of a session sends SIGHUP right after SIGTERM.
     pub(super) fn defer_hangup(&mut self) -> bool {
         let saving = self.saving.as_mut().filter(|saving| saving.is_asked_to_save);
@@ -213,11 +222,14 @@ impl Controller<'_> {
                         (saving.status.answers + 1, answer.clone().err());
                     self.registration.set_save_status(saving.status());
                     saving.wants_requeue = false;
-                    let is_hung_up = std::mem::take(&mut saving.is_hung_up);
+                    let (is_hung_up, must_end) = (std::mem::take(&mut saving.is_hung_up), saving.must_end);
                     if let (true, Err(why)) = (std::mem::take(&mut saving.is_asked_to_save), answer) {
-                        self.say(&format!("the job cannot be saved, and runs on: {why}"));
+                        let sequel = if is_hung_up || must_end { "" } else { ", and runs on" };
+                        self.say(&format!("the job cannot be saved{sequel}: {why}"));
                     }
-                    if is_hung_up {
+                    if must_end {
+                        self.cancel();
+                    } else if is_hung_up {
                         self.on_signal(libc::SIGHUP);
                     }
                 }

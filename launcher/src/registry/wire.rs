@@ -92,6 +92,8 @@ impl JobControl {
     pub const SAVE_AND_REQUEUE: JobControl = JobControl::Signal(-2);
     /// Find out whether the job can be saved.
     pub const CHECK_SAVE: JobControl = JobControl::Signal(-3);
+    /// Its batch job is being requeued: save the job, or else cancel it.
+    pub const SAVE_OR_KILL: JobControl = JobControl::Signal(-4);
 }
 
 /// Selects jobs, and optionally acts on them.

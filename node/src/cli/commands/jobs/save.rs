@@ -172,17 +172,16 @@ pub(super) fn check_queued(sockets: &SocketPaths, id: &str, launch: &LaunchSpec)
 /// Requeues the batch job of a saved launch. Unless that fails, this waits to be ended with the job, so that the script
 /// does not go on as if the launch had finished.
 pub(super) fn requeue_own(sockets: &SocketPaths, id: &str) -> Result<(), Error> {
-    let (mut registry, mut queue) = (Client::connect(&sockets.admin_socket())?, connect(sockets)?);
+    let mut queue = connect(sockets)?;
     let job =
         id.parse().ok().map(|id| queue.find(id)).transpose()?.flatten().ok_or_else(|| no_such_job(id))?;
-    // The requeue would kill the job's other launches before they are saved.
-    let own = Some(id.to_owned());
-    while may_be_requeued(&job)
-        && launches(&mut registry, own.clone())?.iter().any(|other| other.save_status.is_some())
+    if !job.requeues
+        && let Err(error) = queue.requeue_saved(job.id())
+        // Another of its launches may have been quicker.
+        && !queue.job(job.id())?.is_some_and(|now| now.requeues)
     {
-        pause();
+        return Err(error.into());
     }
-    queue.requeue_saved(job.id())?;
     // The launch has left its handlers in place.
     pm::sys::isolation::reset_signals();
     while queue.job(job.id())?.is_some_and(|now| now.restarts == job.restarts && now.state().is_active()) {
