@@ -9,6 +9,7 @@ use super::storage::{Storage, object_of};
 use super::{ContainerError, FileMark};
 use crate::image::descriptors::{OpenDescriptor, events, sockets};
 use crate::image::files::{self, FileResolver, as_path, locks};
+use crate::image::lender::access_of;
 use crate::image::process::{Process, shown};
 use crate::image::{Error, ErrorContext};
 use crate::sys::inject;
@@ -86,7 +87,13 @@ impl OpenFileTable<'_> {
         }
         let own = |number| OpenDescriptor::read(Process::own(), number).map(|open| object_of(&open.metadata));
         self.found.streams = (0..3).map(own).collect::<Result<_, _>>()?;
-        self.found.link = sockets::peer_of(own(link.as_raw_fd() as u32)?.number).unwrap_or(0);
+        self.found.link =
+            sockets::peer_of(own(link.as_raw_fd() as u32)?.number).ok_or_else(
+                || match sockets::has_event(link, PollFlags::HUP) {
+                    true => Error::Ended,
+                    false => Error::refused("its node lacks the kernel module unix_diag"),
+                },
+            )?;
         let (process, number) = self.found.sockets.get(&self.found.link).ok_or(Error::Ended)?;
         let ends = [link.try_clone().context("copy a descriptor")?, process.descriptor(*number)?];
         self.manifest.link = SocketPair::capture(&ends).context("read a socket pair")?;
@@ -222,6 +229,9 @@ impl OpenFileTable<'_> {
         }
         let file = self.files.locate(&open.path, &open.metadata);
         let file = file.map_err(|what| Error::refused(format!("a file that was {what}")))?;
+        if rustix::fs::access(as_path(&file.path), access_of(open.flags)).is_err() {
+            return Err(Error::refused("a file whose mode would keep a resume from opening it,"));
+        }
         if open.access() == OFlags::WRONLY && open.flags.contains(OFlags::APPEND) {
             let mark =
                 FileMark::of(as_path(&file.path), true).context(format!("read {}", shown(&file.path)))?;

@@ -221,9 +221,10 @@ impl Network {
             ];
             inside.request(libc::RTM_NEWNEIGH, NEW, &forwarding)?;
             let destination = attribute(libc::NDA_DST, &address(member).octets());
+            // A packet of that member may have made the kernel begin an entry of its own.
             inside.request(
                 libc::RTM_NEWNEIGH,
-                NEW,
+                (libc::NLM_F_CREATE | libc::NLM_F_REPLACE) as u16,
                 &[neighbour_header(libc::AF_INET, device, 0), mac, destination],
             )?;
         }

@@ -216,7 +216,9 @@ fn rebuild(
         }
         stub.lay_out(&image.mappings, &[], &mapped)?;
     }
-    while let Some(record) = reader.next_record()? {
+    while let Some(record) =
+        reader.next_record().map_err(|error| Error::refused(format!("{}: {error}", path.display())))?
+    {
         for (key, content) in record.runs(&[Range { start: 0, end: u64::MAX }]) {
             match split_key(key) {
                 (None, _) => stored.fill(key, content)?,

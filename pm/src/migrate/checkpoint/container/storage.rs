@@ -30,7 +30,7 @@ pub fn object_of(metadata: &Metadata) -> ObjectId {
 
 /// Leaves out the security labels, which the next node gives anew.
 fn attributes_of(path: &Path) -> io::Result<Vec<Attribute>> {
-    if matches!(fs::llistxattr(path, &mut [0u8; 0]), Ok(0) | Err(rustix::io::Errno::OPNOTSUPP)) {
+    if matches!(fs::llistxattr_query(path), Ok(0) | Err(rustix::io::Errno::OPNOTSUPP)) {
         return Ok(Vec::new());
     }
     let (mut names, mut value) = (vec![0u8; ATTRIBUTE_BYTES_MAX], vec![0u8; ATTRIBUTE_BYTES_MAX]);
