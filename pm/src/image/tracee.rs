@@ -203,10 +203,10 @@ impl Tracee {
         Ok(())
     }
 
-    /// Steps the threads out of the vDSO, whose code cannot go on under another kernel. A thread may stay in it if its
-    /// reading of the clock is overtaken again and again.
-    pub fn leave_vdso(&mut self) -> Result<(), Error> {
-        const STEPS_MAX: usize = 10_000;
+    /// Steps the threads out of the vDSO, whose code cannot go on under another kernel. Returns false if one stays: where
+    /// steps are slow, the kernel's ticks overtake its reading of the clock again and again.
+    pub fn leave_vdso(&mut self) -> Result<bool, Error> {
+        const STEPS_MAX: usize = 400;
         let (special, status) = (super::memory::special(self.process)?, self.process.status()?);
         // A step would reset an ignored SIGTRAP, and swallow a pending one. Such a process is refused anyway.
         let has_trap = ["SigIgn", "ShdPnd"].iter().any(|set| status.number(set, 16) & !ALL_BUT_TRAP != 0);
@@ -229,7 +229,7 @@ impl Tracee {
             }
             traced("restore a signal mask", ptrace::set_mask(tid, saved.blocked))?;
         }
-        Ok(())
+        Ok(self.is_stopped || !self.threads.values().any(|saved| is_inside(&saved.registers)))
     }
 
     pub fn leader(&self) -> u32 {

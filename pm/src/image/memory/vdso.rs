@@ -14,6 +14,7 @@ use crate::wire::ranges::{self, Range};
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 
+const KERNELS_MAX: u64 = 1_000;
 const SYMBOL_TABLE: u64 = 11;
 const SECTION_BYTES: usize = 64;
 const SYMBOL_BYTES: usize = 24;
@@ -96,16 +97,20 @@ pub fn adapt(image: &mut Image, saved: &[u8], scratch: u64) -> Result<Option<Red
     if registers.any(|registers| (old.start..old.end).contains(&registers.instruction())) {
         return Err(refused("the process was saved while it read the clock"));
     }
-    let mut special = memory::special(Process::own())?;
-    let distance = (scratch + 4 * SCRATCH_BYTES).wrapping_sub(special[0].start);
-    for mapping in &mut special {
-        (mapping.start, mapping.end) =
-            (mapping.start.wrapping_add(distance), mapping.end.wrapping_add(distance));
-    }
+    let own = memory::special(Process::own())?;
     let used = |mappings: &[Mapping]| Vec::from_iter(mappings.iter().map(Mapping::range));
-    if !ranges::intersect(&used(&special), &used(&image.mappings)).is_empty() {
-        return Err(refused("the process has no room for a second vDSO"));
-    }
+    let moved_to = |start: u64| {
+        let moved = |address: u64| address - own[0].start + start;
+        Vec::from_iter(own.iter().map(|mapping| Mapping {
+            start: moved(mapping.start),
+            end: moved(mapping.end),
+            ..mapping.clone()
+        }))
+    };
+    // Each earlier change of the kernel has taken one of these places.
+    let mut places = (4..4 + KERNELS_MAX).map(|place| moved_to(scratch + place * SCRATCH_BYTES));
+    let special = places.find(|place| ranges::intersect(&used(place), &used(&image.mappings)).is_empty());
+    let special = special.ok_or_else(|| refused("the process has no room for another vDSO"))?;
     let Range { start: address, .. } = memory::vdso(&special)?;
     let code = redirect(saved, &new, address).filter(|code| code.len() as u64 == old.len());
     let code = code.ok_or_else(|| refused("its vDSO has an unknown form"))?;

@@ -37,6 +37,8 @@ const ROUNDS_MAX: usize = 8;
 const BUFFERED_BYTES_MAX: u64 = 16 << 20;
 /// A thread that is caught just as it resumes a timed wait does not show which call that is, so the freeze is repeated.
 const FREEZES_MAX: usize = 10;
+/// So it is for a thread that stays in the vDSO. In the end that is saved as it is, and restarts only under this kernel.
+const VDSO_FREEZES_MAX: usize = 30;
 const FREEZE_AGAIN_AFTER: Timespec = Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
 /// A process that is exiting fails a save in many ways.
 const EXIT_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
@@ -317,11 +319,11 @@ impl Saver {
 /// Stops the process, and returns the registers for its image. The process keeps its own, or else every checkpoint
 /// would start its timeouts again.
 pub(super) fn freeze(process: Process) -> Result<(Tracee, BTreeMap<u32, Registers>), Error> {
-    for _ in 0..FREEZES_MAX {
+    for attempt in 1..=VDSO_FREEZES_MAX + FREEZES_MAX {
         let wait_channel = |tid| (tid, Process(tid).text("wchan").unwrap_or_default());
         let channels: BTreeMap<u32, String> = process.list("task")?.into_iter().map(wait_channel).collect();
         let mut tracee = Tracee::stop(process, true)?;
-        tracee.leave_vdso()?;
+        let may_stay = tracee.leave_vdso()? || attempt > VDSO_FREEZES_MAX;
         let mut portable = BTreeMap::new();
         for (tid, saved) in &mut tracee.threads {
             let mut registers = saved.registers;
@@ -331,7 +333,7 @@ pub(super) fn freeze(process: Process) -> Result<(Tracee, BTreeMap<u32, Register
             saved.registers.repeat_endless_wait();
         }
         tracee.apply_registers()?;
-        if portable.len() == tracee.threads.len() {
+        if may_stay && portable.len() == tracee.threads.len() {
             return Ok((tracee, portable));
         }
         tracee.release();
