@@ -300,9 +300,12 @@ fn old_data_that_outlasts_its_snapshots_is_caught() {
 /// 28970: several requests wait to scan for the health verdict. 30530: two objects of a file cannot be repaired yet.
 /// 35774: a node fails right after a snapshot of an object whose copies may differ.
 /// 40801: after a power cut, one store returns while the daemon of the other is restarting.
+/// 52732: a node restarts at the moment of the periodic check of handles.
 #[test]
 fn seeds_that_have_found_faults_pass() {
-    for seed in [47, 111, 1_069, 2_737, 10_405, 11_776, 26_829, 28_613, 28_970, 30_530, 35_774, 40_801] {
+    for seed in
+        [47, 111, 1_069, 2_737, 10_405, 11_776, 26_829, 28_613, 28_970, 30_530, 35_774, 40_801, 52_732]
+    {
         run(seed, None).unwrap_or_else(|output| panic!("seed {seed}: {output}"));
     }
 }

@@ -90,7 +90,12 @@ async fn expire_clients(server: &MetadataServer) {
 async fn close_handles(server: &MetadataServer) {
     let (mut views, mut view_changed) = (server.peers.watch(), true);
     loop {
-        let view = views.borrow_and_update().clone();
+        let view = {
+            let latest = views.borrow_and_update();
+            // The view may also have changed just as the interval ended.
+            view_changed |= latest.has_changed();
+            latest.clone()
+        };
         let handles = logged(server.with(|core| {
             let mut handles = core.coordinator.namespace.expired_handles(now_ns());
             if view_changed {
