@@ -145,7 +145,9 @@ impl<'a> ForegroundRun<'a> {
             // Block signals until the task runs: they are meant for it, and some could not reach it yet.
             block_all();
         }
-        spec.clocks = image_sender.as_ref().map(|_| crate::pid_space::clock::read(std::process::id()));
+        if image_sender.is_some() {
+            spec.clocks = Some(crate::pid_space::clock::read(std::process::id()));
+        }
         let index = match tasks.begun() {
             Some(index) => index,
             None => tasks.spawn(node, spec)?,

@@ -49,6 +49,20 @@ fn a_process_is_restarted_with_all_its_state_and_can_move_on() {
     super::assert_ran_once(&cluster, "/ssi/log");
 }
 
+#[test]
+fn the_monotonic_clock_goes_on_from_the_checkpoint() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(1);
+    let (shell, pid) = start_shell(&cluster, "", "true");
+    cluster.ok(1, &format!("ssi checkpoint {pid} /ssi/image --kill"));
+    drop(shell);
+    // It is behind the machine's, by the time for which the process was saved.
+    let is_behind = "grep -q ^monotonic.*- /proc/self/timens_offsets";
+    assert_eq!(cluster.ok(1, &format!("cd /; echo '{is_behind}' | ssi restart /ssi/image")), "status 0");
+}
+
 /// The origin holds the pid for a moment after the process has ended on another node.
 #[test]
 #[ignore = "long"]
