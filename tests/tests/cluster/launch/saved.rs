@@ -1,7 +1,8 @@
 //! Jobs that are saved and resumed: `ssirun --checkpoint`. The scenarios are the scripts in `saved/`.
 
 use super::{OTHER_USER, file};
-use ssi_tests::{Cluster, cluster};
+use ssi_tests::slurm::Slurm;
+use ssi_tests::{Cluster, cluster, ssi_binary};
 
 const MPICH: &str = "mpicc.mpich";
 const OPEN_MPI: &str = "mpicc.openmpi";
@@ -55,4 +56,43 @@ fn obstacles_are_named_and_no_job_runs_twice() {
 fn a_drain_and_the_time_limit_save_and_requeue_a_batch_job() {
     let cluster = cluster!(4);
     play(&cluster, include_str!("saved/queue.sh"), &format!("{} 40", build_traffic(&cluster, MPICH)));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_job_passes_three_requeues_under_slurm() {
+    let cluster = cluster!(3);
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: needs root");
+    }
+    // This mount is in the cluster's own namespace.
+    cluster.ok(1, "mkdir /ssi/work");
+    cluster
+        .inside_ok(None, &format!("{} --dir {} mount /media", ssi_binary().display(), cluster.dir.display()));
+    let slurm = match Slurm::with_cgroups(&cluster).or_else(|_| Slurm::start(&cluster)) {
+        Ok(slurm) => slurm,
+        Err(missing) => return println!("{missing}"),
+    };
+    let program = build_traffic(&cluster, OPEN_MPI);
+    let scenario = [include_str!("saved/prelude.sh"), include_str!("saved/slurm.sh")].concat();
+    let child = slurm
+        .command(&format!("cd /media/work && exec bash {} {program}", file(&cluster, "scenario", &scenario)));
+    let ran = ssi_tests::run(child);
+    assert_eq!(ran.code, 0, "{}{}", ran.out, ran.err);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_saved_job_outlives_an_upgrade_of_ssi() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: needs root");
+    }
+    let cluster = cluster!(3);
+    play(&cluster, include_str!("saved/upgrade.sh"), &file(&cluster, "newer", ""));
+}
+
+#[test]
+#[ignore = "long"]
+fn full_tcp_queues_are_saved_with_little_memory() {
+    play(&cluster!(2), include_str!("saved/queues.sh"), "");
 }

@@ -17,7 +17,8 @@ await() {
 
 # Starts `ssirun --checkpoint saved ARGUMENTS` in the background, as $launcher.
 start() {
-    lines=$(cat out 2>/dev/null | wc -l)
+    $as touch out
+    lines=$(wc -l <out)
     $as ssirun --checkpoint saved "$@" >>out 2>>err <"${input:-/dev/null}" &
     launcher=$!
 }
@@ -36,6 +37,7 @@ ends_with() {
 
 save() {
     kill -TERM $launcher
+    [ -z "$1" ] || { await "ls saved/ssi-image-* >/dev/null 2>&1"; kill -$1 $launcher; }
     await "! kill -0 $launcher 2>/dev/null || grep -q 'cannot be saved' err"
     kill -0 $launcher 2>/dev/null && fail "the save was refused"
     ends_with 75

@@ -3,6 +3,7 @@ refused 1 ">>" "ssirun --checkpoint saved true >file"
 refused 1 "--stdin none" "echo | ssirun --checkpoint saved true"
 refused 1 "GPU" "ssirun --checkpoint saved --gpus-per-task 1 true"
 refused 255 "not on the cluster filesystem" "ssirun --checkpoint /dev/shm/saved true"
+refused 1 "gets an empty /tmp" "ssirun --checkpoint saved /tmp/program"
 refused 127 "absent" "ssirun --checkpoint saved ./absent"
 
 cat >job.py <<'JOB'
@@ -25,13 +26,15 @@ refused 1 "neither TCP nor Unix" "ssi job save $(job_id)"
 touch close
 progress 2
 : >err
-save
+save HUP
 
 image=$(echo saved/ssi-image-*)
 cp $image kept
 printf damage | dd of=$image bs=1 seek=50000 conv=notrunc status=none
 refused 255 "damaged" "ssirun --checkpoint saved /usr/bin/python3 job.py"
 cat kept >$image
+cp -a saved copied
+refused 1 "is a copy" "ssirun --checkpoint copied /usr/bin/python3 job.py"
 
 start -H node3 /usr/bin/python3 job.py
 progress 1

@@ -4,13 +4,21 @@ seq 3 >input
 cat >job <<'JOB'
 read -r first
 mkdir -p /tmp/a/b; echo kept >/tmp/a/b/file; ln /tmp/a/b/file /tmp/hard; ln -s a/b /tmp/link; chmod 500 /tmp/a
+# Only Linux 6.6 and later have such attributes in a tmpfs.
+/usr/bin/python3 -c 'import os; os.setxattr("/tmp/hard", "user.a", b"b")' && touch /tmp/marked
 exec 5>/dev/shm/removed 6</dev/shm/removed; rm /dev/shm/removed; echo gone >&5
+exec 7>locked; flock 7
 identity="$$ $(hostname)"
+orphan=$(sleep 1000 >/dev/null 2>&1 & echo $!)
 echo started
 printf 'half of '
 (until [ -e go ]; do sleep 0.1; done; echo piped) | cat >/tmp/piped
 read -r second
 [ "$identity" = "$$ $(hostname)" ] && [ /tmp/hard -ef /tmp/link/file ] || exit 1
+[ $(cut -d" " -f5 /proc/$orphan/stat) = $(cut -d" " -f5 /proc/$$/stat) ] && kill $orphan || exit 2
+/usr/bin/python3 -c 'import os; assert os.getxattr("/tmp/hard", "user.a") == b"b"' || [ ! -e /tmp/marked ] || exit 3
+flock -n locked true && exit 4
+grep -q "^monotonic.*-" /proc/self/timens_offsets || exit 5
 echo a line $first $second $(cat /tmp/hard /tmp/piped - <&6) $(stat -c %a /tmp/a) $(grep CapPrm /proc/$$/status)
 exit 7
 JOB
@@ -29,6 +37,8 @@ refused 1 "out has changed" "$as ssirun --checkpoint saved -l bash job"
 cat kept >>out; cp -p job kept; echo >>job
 refused 255 "job has changed" "$as ssirun --checkpoint saved -l bash job"
 cp -p kept job
+
+refused 255 "lock $PWD/locked again" "flock locked $as ssirun --checkpoint saved -l bash job"
 
 touch go
 start -l -H node3 bash job
