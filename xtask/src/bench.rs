@@ -78,7 +78,9 @@ fn set_up(area: &str) -> Result<(), Error> {
         "pm" => setup::ready_for(Prerequisites::Mpi)
             .and_then(|()| peers::IPERF.provide())
             .and_then(|()| setup::postgresql()),
-        "migrate" => setup::ready_for(Prerequisites::Cluster).and_then(|()| peers::IPERF.provide()),
+        "migrate" => setup::ready_for(Prerequisites::Mpi)
+            .and_then(|()| peers::IPERF.provide())
+            .and_then(|()| peers::LAMMPS.provide()),
         "fs" => setup::ready_for(Prerequisites::BenchFs)
             .and_then(|()| peers::MOOSEFS.provide())
             .and_then(|()| crate::provision::debian()),

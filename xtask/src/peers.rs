@@ -35,6 +35,8 @@ pub const COROSYNC: PeerPackages =
     PeerPackages { directory: "corosync", packages: &["corosync"], programs: &["corosync"] };
 pub const KEEPALIVED: PeerPackages =
     PeerPackages { directory: "keepalived", packages: &["keepalived"], programs: &["keepalived"] };
+pub const LAMMPS: PeerPackages =
+    PeerPackages { directory: "lammps", packages: &["lammps"], programs: &["lmp"] };
 pub const CEPH: PeerPackages = PeerPackages {
     directory: "ceph",
     packages: &["ceph-mon", "ceph-osd", "ceph-mds", "ceph-fuse"],

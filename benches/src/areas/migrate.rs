@@ -1,5 +1,7 @@
 //! Migration: a process's freeze time, the transfer rate of its memory, checkpoints, and automatic load levelling against manual placement.
 
+mod saved_jobs;
+
 use super::cluster::cluster;
 use super::fabric::peers::iperf;
 use super::{own_path, print, print_alone};
@@ -21,12 +23,13 @@ const JOB_SECONDS: f64 = 10.0;
 /// Measures and prints the groups of results that have `part` in their name.
 pub fn run(part: &str) -> Result<(), Error> {
     type BenchmarkGroup = fn() -> Result<(), Error>;
-    let groups: [(&str, BenchmarkGroup); 6] = [
+    let groups: [(&str, BenchmarkGroup); 7] = [
         ("small", small),
         ("large", large),
         ("home", home),
         ("checkpoint", checkpoint),
-        ("job", saved_job),
+        ("job", saved_jobs::save_and_resume),
+        ("lammps", saved_jobs::lammps),
         ("level", level),
     ];
     groups.iter().filter(|(name, _)| name.contains(part)).try_for_each(|(_, measure)| measure())
@@ -180,55 +183,6 @@ fn home() -> Result<(), Error> {
     let frozen = |route: &[u32]| measure(&cluster, 1_024, 10, route, "").map(|found| found.frozen_us);
     let blocks = alternate(3, || frozen(&[2, 1]), || frozen(&[2]))?;
     print("migrate.freeze.1GiB.home", &blocks, "outwards", Unit::Micros, PerformanceGoal::AtMost(3.0));
-    Ok(())
-}
-
-/// The save and the resume of a job with 1 GiB. The targets' 2 s are added to the peers' times.
-fn saved_job() -> Result<(), Error> {
-    const HOLDER: &str = "import signal; memory = b'x' * (1 << 30); signal.signal(signal.SIGUSR1, lambda *_: print(flush=True))\n\
-                          print(flush=True)\nwhile True: signal.pause()";
-    let cluster = cluster(2, &TCP)?;
-    let timed = |node: u32, command: &str| {
-        let began = Instant::now();
-        cluster.ok(node, command);
-        began.elapsed().as_secs_f64() * 1e6
-    };
-    let [mut saves, mut resumes] = [(); 2].map(|()| BlockMeasurements { ours: Vec::new(), peer: Vec::new() });
-    let job = "$(ssi jobs | awk 'NR == 2 { print $1 }')";
-    for round in 0..4 {
-        // The nodes take turns, so that no image or file is read from the cache of its writer.
-        let (node, began) = (1 + round % 2, Instant::now());
-        let words = [
-            "ssirun",
-            "--checkpoint=/ssi/job",
-            "--wdir=/",
-            &format!("-H{node}"),
-            "/usr/bin/python3",
-            "-c",
-            HOLDER,
-        ];
-        let mut launcher = cluster
-            .command(1, &words)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()?;
-        if round > 0 {
-            cluster.ok(1, &format!("until [ -n \"{job}\" ]; do :; done; ssi job signal {job} USR1"));
-        }
-        let mut lines = BufReader::new(launcher.stdout.take().ok_or("no output")?).lines();
-        lines.next().ok_or("the job does not run")??;
-        if round > 0 {
-            resumes.ours.push(began.elapsed().as_secs_f64() * 1e6);
-            resumes.peer.push(timed(node, "dd if=/ssi/file of=/dev/null bs=1M") + 1e6);
-        }
-        saves.ours.push(timed(1, &format!("ssi job save {job}")));
-        launcher.wait()?;
-        cluster.ok(1, "rm -f /ssi/file");
-        saves.peer.push(timed(node, "dd if=/dev/zero of=/ssi/file bs=1M count=1024 conv=fsync") + 2e6 / 1.5);
-    }
-    print("job.save.1GiB", &saves, "dd+1.33s", Unit::Micros, PerformanceGoal::AtMost(1.5));
-    print("job.resume.1GiB", &resumes, "dd+1s", Unit::Micros, PerformanceGoal::AtMost(2.0));
     Ok(())
 }
 
