@@ -4,7 +4,8 @@ use clap::{Parser, Subcommand};
 
 use crate::error::Error;
 use crate::{
-    audit, bench, demo, dist, fuzz, install, lint, low_memory, mixed, setup, shared_disk, sim, test, verbs,
+    audit, bench, demo, dist, fuzz, install, kernel_update, lint, low_memory, mixed, setup, shared_disk, sim,
+    test, verbs,
 };
 
 /// Development tasks.
@@ -57,6 +58,10 @@ pub enum Task {
     ///
     /// Part of `test --long`. The last line is `N passed, N failed, N skipped`.
     TestLowMemory,
+    /// Save a process and a job under Linux 6.1, and continue them under 6.12, in a virtual machine
+    ///
+    /// Part of `test --long`. The last line is `N passed, N failed, N skipped`.
+    TestKernelUpdate,
     /// Boot a diskless virtual machine by PXE, in a closed network
     ///
     /// Part of `test --long`; needs root. The last line is `N passed, N failed, N skipped`.
@@ -103,6 +108,7 @@ impl Task {
             Self::TestMixed => mixed::command(),
             Self::TestSharedDisk(options) => shared_disk::command(options),
             Self::TestLowMemory => low_memory::command(),
+            Self::TestKernelUpdate => kernel_update::command(),
             Self::TestNetboot => test::netboot(),
             Self::Lint => lint::command(),
             Self::Bench(options) => bench::command(options),

@@ -52,10 +52,9 @@ fn run(directory: &Path) -> Result<TestSummary, Error> {
         quoted(config.module_root()),
         quoted(paths::root().join("xtask/src/low_memory/guest.sh")),
     );
-    let drive = format!("file={},format=raw,if=virtio,cache=unsafe", disk.display());
-    let arguments = ["-m", MEMORY_MIB, "-drive", &drive, "-serial", &format!("file:{}", log.display())];
+    let arguments = ["-m", MEMORY_MIB, "-serial", &format!("file:{}", log.display())];
     let script = GuestScript { title: TITLE.into(), line, timeout: TIMEOUT };
-    let mut machine = config.start(script, &arguments.map(str::to_owned))?;
+    let mut machine = config.with_disk(&disk).start(script, &arguments.map(str::to_owned))?;
     let (deadline, mut printed) = (Instant::now() + TIMEOUT, 0);
     while Instant::now() < deadline {
         // Waiting for a command notices ^C.

@@ -15,6 +15,7 @@ mod dist;
 mod error;
 mod fuzz;
 mod install;
+mod kernel_update;
 mod layers;
 mod leftovers;
 mod lint;

@@ -13,7 +13,7 @@ use crate::paths::{self, cargo, root};
 use crate::setup::{self, Prerequisites};
 use crate::summary::TestSummary;
 use crate::workspace::{self, Package};
-use crate::{dist, layers, lint, low_memory, mixed, shared_disk, verbs};
+use crate::{dist, kernel_update, layers, lint, low_memory, mixed, shared_disk, verbs};
 pub use runner::names;
 use runner::{RunLength, Test};
 
@@ -135,6 +135,7 @@ fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<Tes
         all +=
             dist::test(&dist::build(&target.join("debug"), &target.join("package/debug"), dist::SUPPORTED)?)?;
         all += low_memory::test()?;
+        all += kernel_update::test()?;
         all += mixed::test()?;
         all += shared_disk::test(&shared_disk::Options::default())?;
     }

@@ -37,20 +37,20 @@ const MODULES: [&str; 14] = [
 ];
 
 /// The modules that a script can load with `modprobe -d DIRECTORY`.
-const OPTIONAL_MODULES: [&str; 8] =
-    ["virtio_blk", "crc32c_generic", "dm_mod", "dlm", "gfs2", "loop", "ext4", "xfs"];
+const OPTIONAL_MODULES: [&str; 10] =
+    ["vxlan", "unix_diag", "virtio_blk", "crc32c_generic", "dm_mod", "dlm", "gfs2", "loop", "ext4", "xfs"];
 
 /// Returns the directory with `vmlinux`, `busybox`, the modules, and `order`, which lists them in loading order. Downloads them
 /// on first use.
-pub fn ready(cache: &Path, arch: Arch) -> Result<PathBuf, Error> {
+pub fn ready(cache: &Path, arch: Arch, package: &str) -> Result<PathBuf, Error> {
     // Raise the number in this name whenever a list of modules changes.
-    let kernel = cache.join(format!("kernel-3-{}", arch.name()));
+    let kernel = cache.join(format!("kernel-4-{package}"));
     if kernel.join("order").exists() {
         return Ok(kernel);
     }
     let stage = cache.join(format!("stage.{}", std::process::id()));
     fs::create_dir_all(&stage).map_err(Error::io(format!("make {}", stage.display())))?;
-    let outcome = fetch(&stage, arch).and_then(|whole| match fs::rename(&whole, &kernel) {
+    let outcome = fetch(&stage, arch, package).and_then(|whole| match fs::rename(&whole, &kernel) {
         // A concurrent run created the directory first.
         Err(_) if kernel.join("order").exists() => Ok(()),
         other => other.map_err(Error::io(format!("make {}", kernel.display()))),
@@ -60,8 +60,8 @@ pub fn ready(cache: &Path, arch: Arch) -> Result<PathBuf, Error> {
 }
 
 /// Downloads and unpacks in `stage`, and returns the directory of the needed files.
-fn fetch(stage: &Path, arch: Arch) -> Result<PathBuf, Error> {
-    let kernel = downloaded(stage, arch)?;
+fn fetch(stage: &Path, arch: Arch, package: &str) -> Result<PathBuf, Error> {
+    let kernel = download_retrying(stage, arch, package)?;
     let (tree, whole) = (stage.join("tree"), stage.join("whole"));
     fs::create_dir(&whole).map_err(Error::io("make a directory"))?;
     apt::unpack(stage, &tree)?;
@@ -90,8 +90,12 @@ pub fn depmod(root: &Path, version: &str) -> Result<(), Error> {
 
 /// Downloads the packages and returns the kernel package's name. A failure is `Error::Missing`, so the tests are skipped.
 pub fn downloaded(stage: &Path, arch: Arch) -> Result<String, Error> {
+    download_retrying(stage, arch, arch.kernel_package())
+}
+
+fn download_retrying(stage: &Path, arch: Arch, package: &str) -> Result<String, Error> {
     let index = arch.index()?;
-    index.retrying(|| download(&index, arch.kernel_package(), stage)).map_err(|error| match error {
+    index.retrying(|| download(&index, package, stage)).map_err(|error| match error {
         Error::Interrupted => error,
         error => Error::Missing(format!("cannot get a kernel: {error}")),
     })

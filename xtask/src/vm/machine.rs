@@ -46,6 +46,7 @@ pub struct MachineConfig {
     arch: Arch,
     root: PathBuf,
     plug: Option<CableEnd>,
+    disk: Option<PathBuf>,
     qemu: Vec<String>,
     kernel: PathBuf,
     cache: PathBuf,
@@ -70,19 +71,30 @@ impl MachineConfig {
         Ok(Self {
             arch,
             root: root.to_owned(),
-            kernel: kernel::ready(&cache, arch)?,
+            kernel: kernel::ready(&cache, arch, arch.kernel_package())?,
             qemu: super::qemu(arch)?,
             cache,
             accelerator: EMULATED,
             nodes: 0,
             processors: 2,
             plug: None,
+            disk: None,
         })
     }
 
     /// The same machine with a network card.
     pub fn plugged(&self, plug: CableEnd) -> Self {
         Self { plug: Some(plug), ..self.clone() }
+    }
+
+    /// The same machine with this file as its `/dev/vda`.
+    pub fn with_disk(&self, disk: &Path) -> Self {
+        Self { disk: Some(disk.to_owned()), ..self.clone() }
+    }
+
+    /// The same machine with the newest kernel of another metapackage.
+    pub fn with_kernel(&self, package: &str) -> Result<Self, Error> {
+        Ok(Self { kernel: kernel::ready(&self.cache, self.arch, package)?, ..self.clone() })
     }
 
     /// The accelerator's name: `kvm`, `tcg`, or `tcg, counting instructions`.
@@ -243,7 +255,10 @@ impl MachineConfig {
         let clock: &[&str] = if counts { &["-icount", "shift=0"] } else { &[] };
         // QEMU is killed if this process dies.
         let run = Cmd::line("setpriv --pdeathsig KILL").args(&self.qemu).args(words);
-        let run = run.args(self.arch.board()).args(clock);
+        let drive = |disk: &PathBuf| {
+            ["-drive".into(), format!("file={},format=raw,if=virtio,cache=unsafe", disk.display())]
+        };
+        let run = run.args(self.arch.board()).args(clock).args(self.disk.iter().flat_map(drive));
         match &self.plug {
             Some(plug) => run.args(plug.arguments()).directory(&plug.directory),
             None => run,
@@ -358,6 +373,7 @@ mod tests {
             arch: Arch::X86_64,
             root: "/".into(),
             plug: None,
+            disk: None,
             qemu: vec!["qemu".into()],
             kernel: cache.join("kernel"),
             cache: cache.to_owned(),
