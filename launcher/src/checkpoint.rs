@@ -35,7 +35,8 @@ pub enum CheckpointError {
     #[error("{} belongs to another command line: {command}; repeat that, or name another directory", path.display())]
     OtherCommand { path: PathBuf, command: String },
     #[error(
-        "the job of {} was lost while it ran, and to resume it would repeat its output; remove its ssi-job to start afresh",
+        "the job of {} was lost while it ran, and to resume it would repeat its output; \
+         remove its ssi-job to start afresh",
         .0.display()
     )]
     Lost(PathBuf),

@@ -114,7 +114,8 @@ impl LaunchSpec {
                 Ok(Some(code)) => {
                     let directory = checkpoint.path.display();
                     eprintln!(
-                        "ssirun: the job of {directory} has ended with code {code}; remove {directory}/ssi-job to run it again"
+                        "ssirun: the job of {directory} has ended with code {code}; \
+                         remove {directory}/ssi-job to run it again"
                     );
                     return code;
                 }

@@ -117,7 +117,10 @@ impl Controller<'_> {
         let Some(saving) = &mut self.saving else { return };
         let (checkpoint, effects) = (saving.checkpoint, std::mem::take(&mut saving.first_effects));
         let Some(saved) = checkpoint.saved() else {
-            return self.say("--checkpoint: the ranks use TCP and shared memory, and have a network and a /tmp of their own");
+            return self.say(
+                "--checkpoint: the ranks use TCP and shared memory, \
+                             and have a network and a /tmp of their own",
+            );
         };
         // The agents have had their answers.
         self.agents.is_muted = true;

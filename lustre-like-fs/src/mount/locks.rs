@@ -12,8 +12,9 @@ const WRITE: u32 = libc::F_WRLCK as u32;
 const UNLOCK: u32 = libc::F_UNLCK as u32;
 /// A process that is exiting cannot be killed again, so its unlock goes on without it after this time.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
-/// An F_OFD_GETLK at an offset with these top 16 bits is a command of `pm::migrate::locks`. No other request names both the
-/// handle and its lock owner. The next 16 bits are the command, and the rest of the offset and the length less 1 its arguments.
+/// An F_OFD_GETLK at an offset with these top 16 bits is a command of `pm::migrate::locks`. No other request names both
+/// the handle and its lock owner. The next 16 bits are the command, and the rest of the offset and the length less 1
+/// its arguments.
 const MIGRATION_COMMAND: u64 = 0x7551;
 const LIST_FLOCK: u16 = 0;
 const LIST_OFD: u16 = 1;

@@ -203,8 +203,8 @@ impl Tracee {
         Ok(())
     }
 
-    /// Steps the threads out of the vDSO, whose code cannot go on under another kernel. Returns false if one stays: where
-    /// steps are slow, the kernel's ticks overtake its reading of the clock again and again.
+    /// Steps the threads out of the vDSO, whose code cannot go on under another kernel. Returns false if one stays:
+    /// where steps are slow, the kernel's ticks overtake its reading of the clock again and again.
     pub fn leave_vdso(&mut self) -> Result<bool, Error> {
         const STEPS_MAX: usize = 400;
         let (special, status) = (super::memory::special(self.process)?, self.process.status()?);

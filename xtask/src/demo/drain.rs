@@ -15,7 +15,8 @@ pub fn save_and_resume(cluster: &Cluster, steps: u32, undisturbed: &str) -> Resu
     let script = format!(
         r#"cd {JOB_DIR}; : >drained.out
         run() {{
-            ssirun --checkpoint saved -n {ranks} "$@" ./heat -s {steps} -k {every} -o drained plate.pgm </dev/null >>drained.out 2>&1
+            ssirun --checkpoint saved -n {ranks} "$@" ./heat -s {steps} -k {every} -o drained plate.pgm \
+                </dev/null >>drained.out 2>&1
         }}
         run -ppn {RANKS_PER_NODE} &
         until grep -q ^step drained.out || ! kill -0 $!; do sleep 0.05; done

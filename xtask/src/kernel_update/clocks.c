@@ -26,7 +26,8 @@ int main(void) {
         if (now - printed < 100000000) continue;
         printed = now;
         assert(now <= nanoseconds(CLOCK_MONOTONIC, 1));
-        long long before = nanoseconds(CLOCK_REALTIME, 1) / 1000000000, spent = nanoseconds(CLOCK_PROCESS_CPUTIME_ID, 0);
+        long long before = nanoseconds(CLOCK_REALTIME, 1) / 1000000000;
+        long long spent = nanoseconds(CLOCK_PROCESS_CPUTIME_ID, 0);
         struct timeval day;
         assert(gettimeofday(&day, NULL) == 0 && day.tv_sec >= before && time(NULL) >= before - 1 && spent >= used);
         used = spent;

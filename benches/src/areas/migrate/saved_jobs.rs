@@ -36,7 +36,8 @@ pub fn lammps() -> Result<(), Error> {
 
 /// The save and the resume of a job with 1 GiB. The targets' 2 s are added to the peers' times.
 pub fn save_and_resume() -> Result<(), Error> {
-    const HOLDER: &str = "import signal; memory = b'x' * (1 << 30); signal.signal(signal.SIGUSR1, lambda *_: print(flush=True))\n\
+    const HOLDER: &str = "import signal; memory = b'x' * (1 << 30)\n\
+                          signal.signal(signal.SIGUSR1, lambda *_: print(flush=True))\n\
                           print(flush=True)\nwhile True: signal.pause()";
     let cluster = cluster(2, &TCP)?;
     let timed = |node: u32, command: &str| {

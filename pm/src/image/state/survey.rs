@@ -20,10 +20,10 @@ pub const THREADS_MAX: usize = 1_024;
 const LOANS_MAX: usize = 256;
 /// Flags of /proc/cpuinfo that come and go with the kernel's version and its mitigations, and that stand for no
 /// instruction which a process can use.
-const KERNEL_FLAGS: &str = "pti ibrs ibpb stibp ibrs_enhanced ssbd virt_ssbd amd_ssbd md_clear flush_l1d invpcid_single \
-                            arch_capabilities tpr_shadow vnmi flexpriority ept vpid ept_ad split_lock_detect bus_lock_detect \
-                            tsc_known_freq rep_good nopl xtopology cpuid cpuid_fault extd_apicid amd_dcm hwp_notify intel_ppin \
-                            amd_ppin sme sev sev_es";
+const KERNEL_FLAGS: &str = "\
+    pti ibrs ibpb stibp ibrs_enhanced ssbd virt_ssbd amd_ssbd md_clear flush_l1d invpcid_single arch_capabilities \
+    tpr_shadow vnmi flexpriority ept vpid ept_ad split_lock_detect bus_lock_detect tsc_known_freq rep_good nopl \
+    xtopology cpuid cpuid_fault extd_apicid amd_dcm hwp_notify intel_ppin amd_ppin sme sev sev_es";
 const NAMESPACES: [&str; 7] = ["pid", "pid_for_children", "net", "user", "ipc", "uts", "cgroup"];
 
 /// The part of an image that procfs shows.

@@ -37,7 +37,8 @@ const ROUNDS_MAX: usize = 8;
 const BUFFERED_BYTES_MAX: u64 = 16 << 20;
 /// A thread that is caught just as it resumes a timed wait does not show which call that is, so the freeze is repeated.
 const FREEZES_MAX: usize = 10;
-/// So it is for a thread that stays in the vDSO. In the end that is saved as it is, and restarts only under this kernel.
+/// How often the freeze is repeated for a thread that stays in the vDSO. After that it is saved as it is, and restarts
+/// only under this kernel.
 const VDSO_FREEZES_MAX: usize = 30;
 const FREEZE_AGAIN_AFTER: Timespec = Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
 /// A process that is exiting fails a save in many ways.

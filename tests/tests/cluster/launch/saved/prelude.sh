@@ -58,5 +58,6 @@ refused() {
 # The output of traffic.c must have every round once.
 check_rounds() {
     local rounds=$(sed -n 's/^done after \(.*\) rounds/\1/p' out)
-    [ -n "$rounds" ] && seq -f 'round %.0f' 0 $((rounds - 1)) | cmp - <(grep ^round out) || fail "lines are lost or repeated"
+    [ -n "$rounds" ] && seq -f 'round %.0f' 0 $((rounds - 1)) | cmp - <(grep ^round out) ||
+        fail "lines are lost or repeated"
 }

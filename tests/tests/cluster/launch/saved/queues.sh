@@ -33,12 +33,14 @@ JOB
 start -H node1,node2 /usr/bin/python3 job.py
 progress 2
 refused 0 "can be saved" "ssi job save --check $(job_id)"
-peak=$(localview sh -c 'cat $(pgrep -f "ssi job-[k]eeper" | sed "s,.*,/proc/&/status,")' | awk '/^VmHWM/ { print $2 }' | sort -n | tail -n 1)
+peak=$(localview sh -c 'cat $(pgrep -f "ssi job-[k]eeper" | sed "s,.*,/proc/&/status,")' |
+    awk '/^VmHWM/ { print $2 }' | sort -n | tail -n 1)
 [ "$peak" -lt $((64 << 10)) ] || fail "the keeper has used $peak KiB"
 save
 touch go
 start -H node2,node1 /usr/bin/python3 job.py
 ends_with 0
 amounts() { sed -n "s/^$1 //p" out | sort -n | xargs; }
-[ "$(amounts sent)" = "$(amounts received)" ] && [ "$(amounts sent | cut -d' ' -f1)" -gt $((16 << 20)) ] || fail "bytes are lost"
+[ "$(amounts sent)" = "$(amounts received)" ] && [ "$(amounts sent | cut -d' ' -f1)" -gt $((16 << 20)) ] ||
+    fail "bytes are lost"
 echo "sent $(amounts sent), peak $peak KiB"

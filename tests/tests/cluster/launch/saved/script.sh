@@ -1,4 +1,5 @@
-# A script with children, input, temporary files and an unfinished line continues exactly. $1 is a command that changes the user.
+# A script with children, input, temporary files and an unfinished line continues exactly.
+# $1 is a command that changes the user.
 as=$1 input=input
 seq 3 >input
 cat >job <<'JOB'
