@@ -5,14 +5,17 @@ use crate::wire::JobAssignment;
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// Starts the hook only after a line of input, which comes once its process is recorded. If the daemon dies before
+/// that, its successor could not end the hook.
+const GATED_START: &str = r#"read -r _ && exec "$0" </dev/null"#;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Hook {
@@ -121,8 +124,10 @@ impl Hook {
         check_program(program)?;
         let log = format!("{}.log", self.name());
         let output = entry.replace(&log, b"", 0o600)?;
-        let mut command = Command::new(program);
-        command.env_clear().current_dir("/").stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        let (gate, mut opener) = io::pipe()?;
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", GATED_START, program]);
+        command.env_clear().current_dir("/").stdin(gate).stdout(output.try_clone()?).stderr(output);
         command.envs(entry.gpu_variables()?.iter().filter_map(|pair| pair.split_once('=')));
         command.env("PBS_NODEFILE", entry.file("nodes")).envs([
             ("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"),
@@ -140,6 +145,7 @@ impl Hook {
         if let Err(error) = entry.replace(&self.process_file(), process.as_bytes(), 0o600) {
             tracing::warn!("cannot record the process of the {}: {error}", self.name());
         }
+        opener.write_all(b"\n")?;
         let status = tokio::select! {
             biased;
             status = child.wait() => status,
