@@ -17,9 +17,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 /// How long a save is tried again while its obstacle is one that usually passes.
-const TRANSIENT_PATIENCE: Duration = Duration::from_secs(30);
+const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same for any other obstacle. A library may have a file of /proc open just then, for example.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug)]
@@ -123,7 +123,7 @@ impl SaveMachine {
     pub fn deadline(&self) -> Option<Time> {
         match (&self.state, self.request.as_ref()?) {
             (State::Running, request) => Some(request.retry),
-            (State::Awaiting(Step::Pause, _), request) => Some(request.retry + TRANSIENT_PATIENCE),
+            (State::Awaiting(Step::Pause, _), request) => Some(request.retry + TRANSIENT_TIMEOUT),
             _ => None,
         }
     }
@@ -202,9 +202,9 @@ impl SaveMachine {
     }
 
     fn retry(&mut self, now: Time, obstacle: Obstacle) -> Vec<Effect> {
-        let patience = if obstacle.is_transient { TRANSIENT_PATIENCE } else { PATIENCE };
+        let timeout = if obstacle.is_transient { TRANSIENT_TIMEOUT } else { RETRY_TIMEOUT };
         match &mut self.request {
-            Some(request) if now.since(request.began) < patience => {
+            Some(request) if now.since(request.began) < timeout => {
                 request.retry = now + RETRY_MIN.max(now.since(request.began) / 4);
                 self.run_on()
             }

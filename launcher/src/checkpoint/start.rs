@@ -4,7 +4,7 @@ use super::directory::{INPUT, JobRecord, JobState, SavedJob};
 use super::{Checkpoint, CheckpointError};
 use crate::protocol::saving::ContainerPlan;
 use crate::protocol::{LaunchPlan, PlanNode};
-use crate::{LaunchSpec, StdinTarget};
+use crate::{App, LaunchSpec, StdinTarget};
 use base::NodeId;
 use pm::migrate::checkpoint::container::{Member, Network, PRIVATE_DIRECTORIES};
 use rustix::fs::{FileType, OFlags};
@@ -25,19 +25,23 @@ fn kind_of(stream: BorrowedFd<'_>) -> Option<FileType> {
     rustix::fs::fstat(stream).ok().map(|found| FileType::from_raw_mode(found.st_mode))
 }
 
+fn directory_of(app: &App) -> PathBuf {
+    let here = std::env::current_dir().unwrap_or_default();
+    app.wdir.as_ref().map_or(here.clone(), |wdir| here.join(wdir))
+}
+
 /// What a resume must repeat: the programs, their rank counts and directories, and the form of the output. The nodes
 /// and the environment may differ, since a batch system changes them.
 pub fn command_of(launch: &LaunchSpec) -> Vec<Vec<u8>> {
-    let (mut words, here) = (Vec::<Vec<u8>>::new(), std::env::current_dir().unwrap_or_default());
+    let mut words = Vec::<Vec<u8>>::new();
     words.extend(launch.label.then(|| "--label".into()));
     for (option, pattern) in ["--outfile-pattern", "--error"].iter().zip(&launch.output_files) {
         words.extend(pattern.as_ref().map(|pattern| format!("{option}={pattern}").into()));
     }
     for (index, app) in launch.apps.iter().enumerate() {
-        let directory = app.wdir.as_ref().map_or(here.clone(), |wdir| here.join(wdir));
         words.extend((index > 0).then(|| ":".into()));
         words.extend(["-n".into(), app.placement.len().to_string().into(), "--wdir".into()]);
-        words.push(directory.into_os_string().into_vec());
+        words.push(directory_of(app).into_os_string().into_vec());
         words.extend(app.command.iter().map(|word| word.as_bytes().to_vec()));
     }
     words
@@ -68,15 +72,13 @@ impl Checkpoint {
         if let Some((_, option)) = options.into_iter().find(|option| option.0) {
             return Err(CheckpointError::Unsupported(option));
         }
-        let here = std::env::current_dir().unwrap_or_default();
         for app in &launch.apps {
-            let directory = app.wdir.as_ref().map_or(here.clone(), |wdir| here.join(wdir));
             let program = app.command.first().map(PathBuf::from).filter(|program| program.is_absolute());
             let is_hidden = |path: &PathBuf| {
                 path.parent()
                     .is_some_and(|parent| PRIVATE_DIRECTORIES.iter().any(|own| parent.starts_with(own)))
             };
-            if let Some(path) = program.into_iter().chain([directory]).find(is_hidden) {
+            if let Some(path) = program.into_iter().chain([directory_of(app)]).find(is_hidden) {
                 return Err(CheckpointError::Hidden(path));
             }
         }

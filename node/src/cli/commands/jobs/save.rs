@@ -123,7 +123,7 @@ pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
     let mut registry = Client::connect(&sockets.admin_socket())?;
     let mut jobs = launches(&mut registry, None)?;
     jobs.retain(|job| job.save_status.is_some() && job.shares.iter().any(|share| share.node == node));
-    let queued = |job: &JobInfo| connect(sockets).ok()?.find(job.batch_job.as_ref()?.parse().ok()?).ok()?;
+    let queued = |job: &JobInfo| batch_job(sockets, job.batch_job.as_ref()?);
     let runs: Vec<_> = jobs.iter().map(|job| queued(job).filter(may_be_requeued)).collect();
     let sent: Vec<_> =
         jobs.iter().map(|job| send(&mut registry, job, JobControl::SAVE_AND_REQUEUE)).collect();
@@ -148,14 +148,17 @@ pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
     Ok(())
 }
 
+fn batch_job(sockets: &SocketPaths, id: &str) -> Option<batch::Job> {
+    connect(sockets).ok()?.find(id.parse().ok()?).ok()?
+}
+
 fn may_be_requeued(job: &batch::Job) -> bool {
     !job.forbids_rerun && !job.interactive
 }
 
 /// Checks a launch in the cluster's queue. A requeue ends the script's other programs, with what they have buffered.
 pub(super) fn check_queued(sockets: &SocketPaths, id: &str, launch: &LaunchSpec) -> Result<(), Error> {
-    let job = || connect(sockets).ok()?.find(id.parse().ok()?).ok()?;
-    if job().is_some_and(|job| !may_be_requeued(&job)) {
+    if batch_job(sockets, id).is_some_and(|job| !may_be_requeued(&job)) {
         note!("ssirun: job {id} will be saved at its time limit or a drain, but it cannot be requeued");
         return Ok(());
     }

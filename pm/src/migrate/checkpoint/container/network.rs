@@ -14,8 +14,8 @@ use std::time::Duration;
 /// The UDP port of all jobs' VXLAN devices.
 const PORT: u16 = 7_103;
 const DEVICE: &str = "eth0";
-/// The device's index is the same in every run, because UCX keeps the routes by it. It fits the 15 bits that Open MPI
-/// has for it, and is unlikely to be taken outside, where older kernels look too.
+/// The device's index is the same in every run, because UCX keeps the routes by it. It fits a library's 16-bit field,
+/// and is unlikely to be taken outside, where older kernels look too.
 const DEVICE_INDEX: u32 = 32_000;
 const SUBNET: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 0);
 const PREFIX_BITS: u8 = 16;
