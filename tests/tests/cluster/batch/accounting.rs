@@ -9,8 +9,9 @@ use ssi_tests::{cluster, wait_until};
 #[test]
 fn records_count_all_nodes_and_outlive_the_cluster() {
     let cluster = cluster!(3, "--cpus", "2");
-    // Each rank spins until the kernel ends it after one second of processor time.
-    let script = "ssirun sh -c '(ulimit -t 1; while :; do :; done); dd if=/dev/zero of=/dev/null bs=50M count=1'; exit 3";
+    // Each rank uses one second of processor time by the exact clock; `ulimit -t` only counts samples.
+    let spin = "/usr/bin/python3 -c \"import time\nwhile time.process_time() < 1: pass\"";
+    let script = &format!("ssirun sh -c '{spin}; dd if=/dev/zero of=/dev/null bs=50M count=1'; exit 3");
     let busy = submit(&cluster, "-A physics -N busy -l nodes=2", script);
     let late = submit(&cluster, "-A physics -l walltime=1", "sleep 1000");
     let cancelled = submit(&cluster, "-l nodes=1:ppn=2", "sleep 1000");
@@ -42,7 +43,7 @@ fn records_count_all_nodes_and_outlive_the_cluster() {
     assert!(usage("--until 2020-01-01").is_empty());
     assert_eq!(sums[1]["partial"], !contains_jobs());
     if contains_jobs() {
-        assert!((1_900_000..4_000_000).contains(&of_busy["cpu_us"].as_u64().unwrap()), "{of_busy}");
+        assert!((2_000_000..4_000_000).contains(&of_busy["cpu_us"].as_u64().unwrap()), "{of_busy}");
         assert!(of_busy["peak_memory_bytes"].as_u64().unwrap() >= 100 << 20, "{of_busy}");
         assert_eq!(show(&cluster, &busy)["cpu_us"], of_busy["cpu_us"]);
         assert_contains(
