@@ -2,7 +2,8 @@
 
 use super::{OTHER_USER, file};
 use ssi_tests::slurm::Slurm;
-use ssi_tests::{Cluster, cluster, ssi_binary};
+use ssi_tests::{Cluster, cluster, ssi_binary, time_limit};
+use std::time::Duration;
 
 const MPICH: &str = "mpicc.mpich";
 const OPEN_MPI: &str = "mpicc.openmpi";
@@ -24,7 +25,8 @@ fn build_traffic(cluster: &Cluster, compiler: &str) -> String {
 }
 
 fn save_traffic(cluster: &Cluster, compiler: &str, saves: u32) {
-    play(cluster, include_str!("saved/traffic.sh"), &format!("{} {saves}", build_traffic(cluster, compiler)));
+    let (program, limit) = (build_traffic(cluster, compiler), time_limit(Duration::from_secs(10)).as_secs());
+    play(cluster, include_str!("saved/traffic.sh"), &format!("{program} {saves} {limit}"));
 }
 
 #[test]

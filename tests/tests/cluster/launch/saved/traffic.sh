@@ -1,5 +1,6 @@
 # Saves the MPI program $1 at $2 random moments, and resumes it on other nodes each time.
-program=$1 saves=$2 slow=0
+# At most one save in a hundred may take over $3 seconds.
+program=$1 saves=$2 limit=$3 slow=0
 hosts=(node2:2,node3:1,node4:1 node4:2,node1:1,node2:1 node3:3,node1:1 node1:2,node4:1,node3:1)
 RANDOM=65
 # All nodes share the cores of one machine.
@@ -11,7 +12,7 @@ for ((count = 0; count < saves; count++)); do
     sleep 0.0$((RANDOM % 100))
     began=$SECONDS
     save
-    [ $((SECONDS - began)) -le 10 ] || slow=$((slow + 1))
+    [ $((SECONDS - began)) -le $limit ] || slow=$((slow + 1))
     touch late
 done
 start -H node1:4 $program stop late
@@ -20,6 +21,6 @@ flock -n count.0 true && fail "the lock is not held again"
 touch stop
 ends_with 0
 check_rounds
-[ $((100 * slow)) -le $saves ] || fail "$slow saves took over 10 s"
+[ $((100 * slow)) -le $saves ] || fail "$slow saves took over $limit s"
 refused 0 "has ended with code 0" "ssirun --checkpoint saved -n 4 $program stop late"
 [ "$(ls saved | xargs)" = "ssi-job ssi-lock" ] || fail "left behind: $(ls saved)"
