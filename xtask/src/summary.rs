@@ -63,6 +63,23 @@ impl TestSummary {
         lines.concat()
     }
 
+    /// Each failed test's name and the beginning of its message. It ends the output, so that a cut log names them all.
+    pub fn recap(&self) -> String {
+        const SHOWN_LINES: usize = 3;
+        const SHOWN_CHARACTERS: usize = 400;
+        let mut recap = String::new();
+        for (name, output) in &self.failures {
+            recap += &format!("failed: {name}\n");
+            let lines: Vec<&str> = output.lines().filter(|line| !line.is_empty()).collect();
+            let panic = lines.iter().position(|line| line.contains(" panicked at "));
+            let first = panic.unwrap_or(lines.len().saturating_sub(SHOWN_LINES));
+            for line in lines[first..].iter().take(SHOWN_LINES) {
+                recap += &format!("    {line:.SHOWN_CHARACTERS$}\n");
+            }
+        }
+        recap
+    }
+
     /// Parses libtest's output. `None` if it has no result line.
     pub fn from_libtest(text: &str) -> Option<Self> {
         let results: Vec<&str> = text.lines().filter(|line| line.starts_with("test result: ")).collect();
@@ -154,6 +171,17 @@ mod tests {
         let report = TestSummary::failure("a", &format!("panicked\n{}last\n", "log\n".repeat(1000))).report();
         assert!(report.starts_with("FAILED a\n    panicked\n") && report.ends_with("    last\n"), "{report}");
         assert_eq!(report.lines().count(), 242);
+    }
+
+    #[test]
+    fn the_recap_has_the_message_of_every_failure() {
+        let mut summary =
+            TestSummary::failure("a", "running\n\nthread 'a' panicked at a.rs\nwrong\n\n1\n2\n");
+        summary += TestSummary::failure("b", "1\n2\n3\nnot finished");
+        assert_eq!(
+            summary.recap(),
+            "failed: a\n    thread 'a' panicked at a.rs\n    wrong\n    1\nfailed: b\n    2\n    3\n    not finished\n"
+        );
     }
 
     const LIBTEST: &str = "
