@@ -426,8 +426,11 @@ impl<'a> Controller<'a> {
             _ if std::mem::replace(&mut self.was_interrupted, true) => self.abort(KillMode::Kill),
             _ if self.aborted.is_some() => {}
             _ => {
+                // A job that is being resumed ends without a verdict of its ranks.
+                let is_resuming = self.saving.as_ref().is_some_and(Saving::is_resuming);
                 self.code = self
                     .code
+                    .or(is_resuming.then_some(0))
                     .map(|code| if number == SIGPIPE && code != 0 { code } else { 128 + number as u8 });
                 self.abort(KillMode::Terminate);
                 self.handle(Event::Interrupted(number as u8));

@@ -42,3 +42,15 @@ kill -KILL $launcher
 ends_with 137
 refused 1 "was lost while it ran" "ssirun --checkpoint saved /usr/bin/python3 job.py"
 await '! ps -e -o args | grep -qx "/usr/bin/python3 job.py"'
+
+# A signal gives the usual exit code during a resume too, which the job's memory makes last.
+rm -r saved
+: >err
+large='import time; memory = b"x" * (300 << 20); print("ready", flush=True); time.sleep(1000)'
+start -H node2 /usr/bin/python3 -c "$large"
+progress 1
+save
+start -H node3 /usr/bin/python3 -c "$large"
+await '[ -n "$(job_id)" ]'
+kill -HUP $launcher
+ends_with 129
