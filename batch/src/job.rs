@@ -431,6 +431,11 @@ impl Job {
         JobNumber(self.number)
     }
 
+    /// True if the job returns to the queue once its launches with `--checkpoint` are saved.
+    pub fn may_requeue_when_saved(&self) -> bool {
+        !self.forbids_rerun && !self.interactive
+    }
+
     /// The job's id as users see it, which differs from [`Job::id`] for arrays and subjobs.
     pub fn full_id(&self) -> Id {
         match (self.subjob, &self.array) {

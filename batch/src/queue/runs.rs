@@ -63,7 +63,7 @@ impl Queue {
     /// Has a running job killed, and queued again when it has ended.
     pub(super) fn rerun(&mut self, number: u64, rerun: Rerun, time: u64) -> Result<(), Refusal> {
         let job = self.job_mut(number);
-        if !job.rerunnable && (!rerun.is_saved || job.forbids_rerun || job.interactive) {
+        if !(job.rerunnable || rerun.is_saved && job.may_requeue_when_saved()) {
             return Err(Refusal::NotRerunnable(job.full_id()));
         }
         if rerun.run.is_some_and(|run| run != job.runs) {

@@ -124,7 +124,8 @@ pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
     let mut jobs = launches(&mut registry, None)?;
     jobs.retain(|job| job.save_status.is_some() && job.shares.iter().any(|share| share.node == node));
     let queued = |job: &JobInfo| batch_job(sockets, job.batch_job.as_ref()?);
-    let runs: Vec<_> = jobs.iter().map(|job| queued(job).filter(may_be_requeued)).collect();
+    let runs: Vec<_> =
+        jobs.iter().map(|job| queued(job).filter(batch::Job::may_requeue_when_saved)).collect();
     let sent: Vec<_> =
         jobs.iter().map(|job| send(&mut registry, job, JobControl::SAVE_AND_REQUEUE)).collect();
     let mut awaited = Vec::new();
@@ -152,13 +153,9 @@ fn batch_job(sockets: &SocketPaths, id: &str) -> Option<batch::Job> {
     connect(sockets).ok()?.find(id.parse().ok()?).ok()?
 }
 
-fn may_be_requeued(job: &batch::Job) -> bool {
-    !job.forbids_rerun && !job.interactive
-}
-
 /// Checks a launch in the cluster's queue. A requeue ends the script's other programs, with what they have buffered.
 pub(super) fn check_queued(sockets: &SocketPaths, id: &str, launch: &LaunchSpec) -> Result<(), Error> {
-    if batch_job(sockets, id).is_some_and(|job| !may_be_requeued(&job)) {
+    if batch_job(sockets, id).is_some_and(|job| !job.may_requeue_when_saved()) {
         note!("ssirun: job {id} will be saved at its time limit or a drain, but it cannot be requeued");
         return Ok(());
     }
