@@ -6,7 +6,7 @@ use dlm::server;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 const HEADER: &str = "/usr/include/libdlm.h";
 
@@ -17,12 +17,7 @@ struct Fixture {
 
 impl Fixture {
     /// Returns `None`, and prints why, if the header or the compiler is missing.
-    fn get() -> Option<&'static Fixture> {
-        static BENCH: OnceLock<Option<Fixture>> = OnceLock::new();
-        BENCH.get_or_init(Fixture::make).as_ref()
-    }
-
-    fn make() -> Option<Fixture> {
+    fn get() -> Option<Fixture> {
         if !Path::new(HEADER).exists() {
             eprintln!("skipped: {HEADER} is not there (package libdlm-dev)");
             return None;
