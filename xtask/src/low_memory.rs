@@ -13,39 +13,23 @@ use crate::{paths, verbs};
 
 const TITLE: &str = "vm volumes are filled with 320 MiB of memory";
 const MEMORY_MIB: &str = "320";
-const DISK_BYTES: u64 = 4 << 30;
 const TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// Runs `cargo xtask test-low-memory`.
 pub fn command() -> Result<(), Error> {
-    let summary = test()?;
-    println!("{}{}", summary.report(), summary.line());
-    if summary.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
+    test()?.conclude()
 }
 
 /// Counts as one test, which is skipped if a prerequisite is unavailable.
 pub fn test() -> Result<TestSummary, Error> {
-    if !cfg!(target_arch = "x86_64") {
-        return Ok(verbs::skipped(TITLE, "the virtual machine needs an x86-64 host"));
-    }
-    let directory = paths::target()?.join("low-memory");
-    let _ = fs::remove_dir_all(&directory);
-    let result = run(&directory);
-    let _ = fs::remove_dir_all(&directory);
-    match result {
-        Err(Error::Missing(why)) => Ok(verbs::skipped(TITLE, &why)),
-        result => result,
-    }
+    verbs::test_with_disk(TITLE, "low-memory", run)
 }
 
-fn run(directory: &Path) -> Result<TestSummary, Error> {
+fn run(directory: &Path, disk: &Path) -> Result<TestSummary, Error> {
     setup::packages_for(Prerequisites::LowMemory)?;
     let config = MachineConfig::ready(0)?.uniprocessor();
     paths::build("build --workspace --bins --test cluster")?;
-    let (disk, log) = (directory.join("disk"), directory.join("log"));
-    fs::create_dir(directory)
-        .and_then(|()| fs::File::create(&disk)?.set_len(DISK_BYTES))
-        .map_err(Error::io("create the machine's disk"))?;
+    let log = directory.join("log");
     let line = format!(
         "BUILT={} MODULES={} exec bash {} > /dev/ttyS1 2>&1",
         quoted(paths::built("")?),
@@ -54,7 +38,7 @@ fn run(directory: &Path) -> Result<TestSummary, Error> {
     );
     let arguments = ["-m", MEMORY_MIB, "-serial", &format!("file:{}", log.display())];
     let script = GuestScript { title: TITLE.into(), line, timeout: TIMEOUT };
-    let mut machine = config.with_disk(&disk).start(script, &arguments.map(str::to_owned))?;
+    let mut machine = config.with_disk(disk).start(script, &arguments.map(str::to_owned))?;
     let (deadline, mut printed) = (Instant::now() + TIMEOUT, 0);
     while Instant::now() < deadline {
         // Waiting for a command notices ^C.

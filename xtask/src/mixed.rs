@@ -22,10 +22,7 @@ const PROGRAMS: [&str; 2] = ["exchange", "hello"];
 
 /// Runs `cargo xtask test-mixed`.
 pub fn command() -> Result<(), Error> {
-    let summary = test()?;
-    print!("{}", summary.report());
-    println!("{}", summary.line());
-    if summary.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
+    test()?.conclude()
 }
 
 /// Counts as one test, which is skipped if a prerequisite is unavailable.

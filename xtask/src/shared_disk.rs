@@ -34,9 +34,7 @@ pub struct Options {
 
 /// Runs `cargo xtask test-shared-disk`.
 pub fn command(options: &Options) -> Result<(), Error> {
-    let summary = test(options)?;
-    println!("{}{}", summary.report(), summary.line());
-    if summary.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
+    test(options)?.conclude()
 }
 
 /// Counts as one test, which is skipped if a prerequisite is unavailable.

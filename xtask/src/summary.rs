@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
+use crate::error::Error;
+
 /// The combined results of test runs.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct TestSummary {
@@ -32,6 +34,12 @@ impl TestSummary {
     /// The summary line that ends every test run.
     pub fn line(&self) -> String {
         format!("{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped)
+    }
+
+    /// Prints the report and the summary line, and fails if a test has.
+    pub fn conclude(&self) -> Result<(), Error> {
+        println!("{}{}", self.report(), self.line());
+        if self.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
     }
 
     /// One failure, for a run that produced no usable result.

@@ -93,8 +93,7 @@ pub fn netboot() -> Result<(), Error> {
         "test --workspace --test cluster -- --ignored --nocapture --test-threads=1 provision::netboot::",
     );
     let summary = runner::outcome("netboot", &run.env("SSI_TEST_LONG", "1"), TIMEOUT)?;
-    println!("{}{}", summary.report(), summary.line());
-    if summary.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
+    summary.conclude()
 }
 
 fn selected_packages(options: &Options) -> Result<Vec<Package>, Error> {

@@ -6,6 +6,8 @@ mod cluster_test;
 mod perftest;
 mod suite;
 
+use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
@@ -107,6 +109,30 @@ fn machine(nodes: u32) -> Result<Result<MachineConfig, String>, Error> {
 /// One skipped test.
 pub fn skipped(name: &str, why: &str) -> TestSummary {
     TestSummary { skipped: 1, reasons: [(name.to_owned(), why.to_owned())].into(), ..TestSummary::default() }
+}
+
+/// Runs a test in a virtual machine. `run` gets the directory `target/NAME` and an empty disk in it, which are removed
+/// afterwards. The test is skipped if a prerequisite is unavailable.
+pub fn test_with_disk(
+    title: &str,
+    name: &str,
+    run: fn(&Path, &Path) -> Result<TestSummary, Error>,
+) -> Result<TestSummary, Error> {
+    const DISK_BYTES: u64 = 4 << 30;
+    if !cfg!(target_arch = "x86_64") {
+        return Ok(skipped(title, "the virtual machine needs an x86-64 host"));
+    }
+    let directory = paths::target()?.join(name);
+    let disk = directory.join("disk");
+    let _ = fs::remove_dir_all(&directory);
+    let created = fs::create_dir(&directory).and_then(|()| fs::File::create(&disk)?.set_len(DISK_BYTES));
+    let result =
+        created.map_err(Error::io("create the machine's disk")).and_then(|()| run(&directory, &disk));
+    let _ = fs::remove_dir_all(&directory);
+    match result {
+        Err(Error::Missing(why)) => Ok(skipped(title, &why)),
+        result => result,
+    }
 }
 
 /// Counts an error of the whole machine as one failed test. An interruption stays an error.
