@@ -179,7 +179,13 @@ impl ProcessControl {
             return Err(failed(Errno::TOOBIG, what, here));
         }
         if spec.keep_pid != 0 && spec.keep_pid != session.client_pid {
-            let what = format!("pid {} is not the caller's own ({})", spec.keep_pid, session.client_pid);
+            let what = match session.client_pid {
+                0 => {
+                    "a process with pids of its own, as under ssirun --checkpoint, cannot start one elsewhere"
+                        .into()
+                }
+                own => format!("pid {} is not the caller's own ({own})", spec.keep_pid),
+            };
             return Err(failed(Errno::PERM, what, here));
         }
         spec.id_conflict.take().map_or(Ok(spec), Err)

@@ -16,6 +16,11 @@ fn play(cluster: &Cluster, scenario: &str, arguments: &str) {
     assert_eq!(ran.code, 0, "{}{}", ran.out, ran.err);
 }
 
+/// The quoted command that changes the user. It is empty unless the test runs as root.
+fn other_user() -> String {
+    format!("'{}'", if rustix::process::geteuid().is_root() { OTHER_USER } else { "" })
+}
+
 /// Returns the path of the program.
 fn build_traffic(cluster: &Cluster, compiler: &str) -> String {
     let (source, program) =
@@ -43,14 +48,13 @@ fn a_hundred_saves_under_each_mpi_library_are_right() {
 
 #[test]
 fn a_script_continues_exactly_and_gains_no_capability() {
-    let user = if rustix::process::geteuid().is_root() { OTHER_USER } else { "" };
-    play(&cluster!(3), include_str!("saved/script.sh"), &format!("'{user}'"));
+    play(&cluster!(3), include_str!("saved/script.sh"), &other_user());
 }
 
 #[test]
 #[ignore = "long"]
 fn obstacles_are_named_and_no_job_runs_twice() {
-    play(&cluster!(3), include_str!("saved/refusals.sh"), "");
+    play(&cluster!(3), include_str!("saved/refusals.sh"), &other_user());
 }
 
 #[test]

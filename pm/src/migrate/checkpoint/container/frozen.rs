@@ -85,6 +85,18 @@ fn name_of(process: Process) -> String {
     }
 }
 
+/// Names the process that could not be stopped.
+fn not_stopped(process: Process, error: Error) -> Error {
+    let reason = match error {
+        Error::Ended => return error,
+        Error::System { source, .. } if source.raw_os_error() == Some(libc::EPERM) => {
+            "it has switched PR_SET_DUMPABLE off, or a debugger traces it".into()
+        }
+        error => error.to_string(),
+    };
+    Error::refused(format!("{}: {reason}", name_of(process)))
+}
+
 impl FrozenContainer {
     /// Stops all processes but the caller, which is pid 1. `first` is the one that it has started.
     ///
@@ -145,7 +157,7 @@ impl FrozenContainer {
             return Err(Error::refused(format!("it has more than {PROCESSES_MAX} processes on one node")));
         }
         if !process.status()?.field("State").starts_with('Z') || process.list("task")?.len() > 1 {
-            let (tracee, registers) = save::freeze(process)?;
+            let (tracee, registers) = save::freeze(process).map_err(|error| not_stopped(process, error))?;
             self.stopped.push(Stopped { tracee, registers, index, pages: Vec::new() });
         }
         self.manifest.processes.push(SavedProcess { pid: process.0, ..SavedProcess::default() });

@@ -1,10 +1,12 @@
 # What cannot be saved is refused by name, and a job never runs twice.
+# $1 is a command that changes the user.
 refused 1 ">>" "ssirun --checkpoint saved true >file"
 refused 1 "--stdin none" "echo | ssirun --checkpoint saved true"
 refused 1 "GPU" "ssirun --checkpoint saved --gpus-per-task 1 true"
 refused 255 "not on the cluster filesystem" "ssirun --checkpoint /dev/shm/saved true"
 refused 1 "gets an empty /tmp" "ssirun --checkpoint saved /tmp/program"
 refused 127 "absent" "ssirun --checkpoint saved ./absent"
+refused 255 "cannot start one elsewhere" "ssirun --checkpoint remote onnode 3 true"
 
 cat >job.py <<'JOB'
 import os, socket, time
@@ -52,5 +54,16 @@ progress 1
 save
 start -H node3 /usr/bin/python3 -c "$large"
 await '[ -n "$(job_id)" ]'
+kill -HUP $launcher
+ends_with 129
+
+# Only root can trace a process that has switched PR_SET_DUMPABLE (4) off.
+[ -n "$1" ] || exit 0
+as=$1
+rm -r saved out
+hidden='import ctypes, time; ctypes.CDLL(None).prctl(4, 0); print("ready", flush=True); time.sleep(1000)'
+start -H node2 /usr/bin/python3 -c "$hidden"
+progress 1
+refused 1 "python3: it has switched PR_SET_DUMPABLE off" "ssi job save $(job_id)"
 kill -HUP $launcher
 ends_with 129
