@@ -113,7 +113,7 @@ async fn announce_gpus(membership: membership::Handle, count: usize) {
 impl Server {
     /// Starts the server, which runs as long as the daemon. Needs a tokio runtime.
     pub fn start(context: &Context, config: Config) -> Result<(), Duplicate> {
-        let group = Group::start(context)?;
+        let group = Group::new(context)?;
         let router = Arc::new(Router(group.clone()));
         let sweeper = LeftoverProcessSweeper::start(config.procfs.clone(), router.clone());
         tokio::spawn(announce_gpus(config.membership.clone(), config.gpus.len()));
@@ -128,6 +128,7 @@ impl Server {
             }
             _ => Err(request),
         });
+        group.serve()?;
         group.while_leading(move |leader| leader::run(leader, router.clone()));
         context
             .local

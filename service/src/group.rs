@@ -138,8 +138,17 @@ impl<M: Replicated> Group<M> {
     /// # Errors
     /// The service's name or number is in use.
     pub fn start(context: &Context) -> Result<Group<M>, Duplicate> {
+        let group = Group::new(context)?;
+        group.serve().map(|()| group)
+    }
+
+    /// As [`Group::start`], but this node answers no request before [`Group::serve`].
+    ///
+    /// # Errors
+    /// The service's name is in use.
+    pub fn new(context: &Context) -> Result<Group<M>, Duplicate> {
         context.claim(Duplicate::Directory(M::NAME))?;
-        let group = Group(Arc::new(GroupState {
+        Ok(Group(Arc::new(GroupState {
             context: context.clone(),
             search: LeaderSearch::default(),
             member: SetOnce::new(),
@@ -149,14 +158,21 @@ impl<M: Replicated> Group<M> {
             changed: Notify::new(),
             proposing: Notify::new(),
             interceptor: OnceLock::new(),
-        }));
-        let server = group.clone();
+        })))
+    }
+
+    /// Starts a group that was made with [`Group::new`].
+    ///
+    /// # Errors
+    /// The service's number is in use.
+    pub fn serve(&self) -> Result<(), Duplicate> {
+        let (context, server) = (self.context(), self.clone());
         context.serve_raw(M::NUMBER, move |_, request| Box::pin(server.clone().handle(request)))?;
         context.groups.lock().push((M::NAME, M::NUMBER));
-        if group.store().exists() {
-            tokio::spawn(group.clone().open(None));
+        if self.store().exists() {
+            tokio::spawn(self.clone().open(None));
         }
-        Ok(group)
+        Ok(())
     }
 
     /// The daemon's context.
@@ -166,6 +182,9 @@ impl<M: Replicated> Group<M> {
 
     /// Lets a service with [`Replicated::IS_FLAT`] handle requests on the node that receives them. The `interceptor`
     /// gives back the requests that are for the leader.
+    ///
+    /// Call this between [`Group::new`] and [`Group::serve`]. A request that arrives earlier is not executed, and its
+    /// sender cannot tell the reply from an empty one of the service.
     pub fn intercept(
         &self,
         interceptor: impl Fn(M::Request) -> Result<BoxFuture<'static, M::Reply>, M::Request>
