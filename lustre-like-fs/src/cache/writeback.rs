@@ -5,7 +5,7 @@ use super::{Cache, IoGuard, now};
 use crate::buffers::WritePayload;
 use crate::client::Client;
 use crate::error::Error;
-use crate::rpc::{GrantRequest, ObjectRequest, TRANSFER_BYTES_MAX};
+use crate::rpc::{ObjectRequest, TRANSFER_BYTES_MAX};
 use crate::unmappings::Unmappings;
 use fuse::RetainedWrite;
 use parking_lot::Mutex;
@@ -257,11 +257,9 @@ impl Cache {
         tokio::spawn(async move {
             let (slot, bytes) = buffer.write.data();
             let payload = WritePayload::in_slot(client.peers.endpoint(), &slot, bytes);
-            let bytes = (client.options.writeback_buffers() * TRANSFER_BYTES_MAX) as u64;
-            let grant = GrantRequest { node: client.peers.local().0, bytes, is_buffered: !waits };
             let request = ObjectRequest {
                 time: buffer.write.time(),
-                grant: Some(grant),
+                grant: Some(client.grant_request(!waits)),
                 syncs,
                 ..ObjectRequest::default()
             };

@@ -185,8 +185,13 @@ impl Client {
     /// Returns when all copies of the keeper have the bytes durably.
     async fn write_keeper(&self, keeper: &File, offset: u64, bytes: Bytes) -> Result<(), Error> {
         let (object, checksums) = (keeper.object(0).ok_or(Errno::IO)?, checksum::of_range(offset, &bytes));
-        let request =
-            ObjectRequest { checksums, syncs: true, ..ObjectRequest::new(object, ObjectCall::Write(offset)) };
+        let request = ObjectRequest {
+            checksums,
+            syncs: true,
+            grant: Some(self.grant_request(false)),
+            may_lack_room: !self.has_room_in(keeper, 0),
+            ..ObjectRequest::new(object, ObjectCall::Write(offset))
+        };
         let payload = self.read_buffers.share(bytes);
         let (exposure, mut has_moved) = (payload.expose(), false);
         loop {
@@ -197,13 +202,13 @@ impl Client {
                 exposure: &exposure,
                 skip: 0,
             };
-            match Box::pin(self.call_object(keeper, io)).await {
+            match Box::pin(self.call_noting_room(keeper, io)).await {
                 Err(Error::Errno(Errno::NOSPC))
                     if !has_moved && timeout(MOVE_TIMEOUT, self.make_room(object.ino)).await == Ok(true) =>
                 {
                     has_moved = true
                 }
-                result => return Ok(result?.1.is_synced.then_some(()).ok_or(Errno::IO)?),
+                result => return Ok(result?.is_synced.then_some(()).ok_or(Errno::IO)?),
             }
         }
     }

@@ -9,8 +9,8 @@ use crate::checksum;
 use crate::error::Error;
 use crate::layout::{FILE_BYTES_MAX, ObjectExtent};
 use crate::rpc::{
-    Allocate, AllocateMode, Callback, ClientId, Extent, InlineIo, MetadataCall, ObjectCall, ObjectRef,
-    ObjectRequest, TRANSFER_BYTES_MAX,
+    Allocate, AllocateMode, Callback, ClientId, Extent, GrantRequest, InlineIo, MetadataCall, ObjectCall,
+    ObjectRef, ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX,
 };
 use crate::wire::NamespaceOp;
 use base::NodeId;
@@ -158,12 +158,41 @@ impl Client {
     /// Whether the servers keep room for a write to `range`, so that it may be answered before it is stored.
     pub(crate) async fn has_room_for(&self, ino: u64, range: &Range<u64>) -> Result<bool, Error> {
         let file = self.file(ino).await?;
-        let has_room = |piece: &ObjectExtent| {
-            let (stores, has_room) = (self.future_copies_of(&file, piece.stripe), self.has_room.lock());
-            let is_valid = |asked: &Instant| asked.elapsed() < shrinkable(ROOM_VALID, Duration::ZERO);
-            !stores.is_empty() && stores.iter().all(|store| has_room.get(store).is_some_and(is_valid))
-        };
+        let has_room = |piece: &ObjectExtent| self.has_room_in(&file, piece.stripe);
         Ok(file.layout.pieces(range.start, range.end - range.start).iter().all(has_room))
+    }
+
+    /// Whether all copies of an object keep room for this client.
+    pub(super) fn has_room_in(&self, file: &File, stripe: u32) -> bool {
+        let (stores, has_room) = (self.future_copies_of(file, stripe), self.has_room.lock());
+        let is_valid = |asked: &Instant| asked.elapsed() < shrinkable(ROOM_VALID, Duration::ZERO);
+        !stores.is_empty() && stores.iter().all(|store| has_room.get(store).is_some_and(is_valid))
+    }
+
+    /// Asks for as much room as this client may buffer.
+    pub(crate) fn grant_request(&self, is_buffered: bool) -> GrantRequest {
+        let bytes = (self.options.writeback_buffers() * TRANSFER_BYTES_MAX) as u64;
+        GrantRequest { node: self.peers.local().0, bytes, is_buffered }
+    }
+
+    /// Sends a write, and notes whether its servers have granted the room that it asks for.
+    pub(super) async fn call_noting_room(
+        &self,
+        file: &File,
+        io: ObjectIo<'_>,
+    ) -> Result<ObjectResponse, Error> {
+        let (asked, stripe) = (io.request.grant.map(|_| Instant::now()), io.request.object.stripe);
+        let result = self.call_object(file, io).await.map(|(_, response, _)| response);
+        if let Some(asked) = asked {
+            let (stores, mut has_room) = (self.copies_of(file, stripe), self.has_room.lock());
+            match &result {
+                Ok(response) if response.has_room => {
+                    has_room.extend(stores.iter().map(|store| (*store, asked)))
+                }
+                _ => has_room.retain(|store, _| !stores.contains(store)),
+            }
+        }
+        result
     }
 
     /// Writes at the end of the file, wherever that is when its turn comes; returns how many bytes were written.
@@ -236,19 +265,8 @@ impl Client {
             &bulk,
         );
         request.object = file.object(stripe).ok_or(Errno::IO)?;
-        let asked = request.grant.map(|_| Instant::now());
-        let result =
-            self.call_object(file, ObjectIo { request, bulk, buffer: Some(range), exposure, skip: 0 }).await;
-        if let Some(asked) = asked {
-            let (stores, mut has_room) = (self.copies_of(file, stripe), self.has_room.lock());
-            match &result {
-                Ok((_, response, _)) if response.has_room => {
-                    has_room.extend(stores.iter().map(|store| (*store, asked)))
-                }
-                _ => has_room.retain(|store, _| !stores.contains(store)),
-            }
-        }
-        Ok(result?.1.length)
+        let io = ObjectIo { request, bulk, buffer: Some(range), exposure, skip: 0 };
+        Ok(self.call_noting_room(file, io).await?.length)
     }
 
     /// Makes sure that the metadata server knows of an object before it is created.

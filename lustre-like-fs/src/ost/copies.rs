@@ -115,7 +115,8 @@ impl ObjectReplicator {
         let (mut outcomes, mut own_claim) = (Vec::<CopyReply>::new(), None);
         // A full disk should refuse a write, and not cost a copy. So this copy changes only after the others, unless
         // the space is granted, as for a write that was buffered or comes with a sync: then all disks work at once.
-        let is_granted = request.syncs || request.grant.is_some_and(|grant| grant.is_buffered);
+        let is_granted =
+            request.syncs && !request.may_lack_room || request.grant.is_some_and(|grant| grant.is_buffered);
         if needs_space && !is_granted && !others.is_empty() {
             let claim = match self.store.get_or_create(placement.reference(object)).await {
                 Ok(open) => self.store.claim(&open, range, false).await,

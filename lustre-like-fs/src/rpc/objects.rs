@@ -39,7 +39,8 @@ pub struct ObjectRequest {
     /// A write of whole blocks that are bad or stale. If a crash tears it, they are repaired again.
     #[prost(bool, tag = "68")]
     pub is_repair: bool,
-    /// Sync the object after this write, for which space was granted. A server of format 2 ignores this.
+    /// Sync the object after this write, for which space was granted unless it `may_lack_room`. A server of format 2
+    /// ignores this.
     #[prost(bool, tag = "69")]
     pub syncs: bool,
     /// The disk of the store that is called.
@@ -51,6 +52,9 @@ pub struct ObjectRequest {
     /// What the change overwrites has been kept for all snapshots up to this one.
     #[prost(uint64, optional, tag = "72")]
     pub epoch: Option<u64>,
+    /// The write `syncs`, but its client has no grant of space from all the copies.
+    #[prost(bool, tag = "74")]
+    pub may_lack_room: bool,
     /// An earlier attempt may have reached a server.
     #[prost(bool, tag = "100")]
     pub is_resent: bool,

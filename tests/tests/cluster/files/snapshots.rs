@@ -231,6 +231,17 @@ fn an_overwrite_fails_when_the_stores_have_no_room_for_the_old_data() {
 }
 
 #[test]
+fn old_data_loses_no_copy_when_one_store_fills_first() {
+    let cluster = cluster!(2, "--ost-mib", "32");
+    let fill = "set -e; ssi fs status --wait; cd /ssi; mkdir one; ssi fs setstripe -c 1 --copies 1 one; \
+        yes a | head -c 8M > one/f; yes a | head -c 14M > f; sync f one/f; ssi fs snapshot create . s";
+    cluster.ok(1, fill);
+    let overwrite = "yes b | dd of=/ssi/f bs=1M count=14 iflag=fullblock conv=notrunc,fsync";
+    assert_fails(&cluster, 1, overwrite, "No space left");
+    cluster.ok(2, "yes a | head -c 14M | cmp - /ssi/.snapshots/s/f && ssi fs status --wait");
+}
+
+#[test]
 fn a_schedule_keeps_its_latest_snapshots_and_all_others() {
     let cluster = cluster!(1);
     cluster.ok(1, "ssi fs snapshot create /ssi mine && ssi fs snapshot schedule /ssi --every 1s --keep 2");
