@@ -78,18 +78,12 @@ impl Locks {
         self.files.is_locked(ino) || self.held.lock().as_ref().is_none_or(|held| held.contains_key(&ino))
     }
 
-    /// The locks that were taken through a handle.
-    pub async fn of_handle(&self, ino: u64, handle: u64) -> Result<Vec<FileLock>, Error> {
+    /// This node's locks on a file.
+    pub async fn of_file(&self, ino: u64) -> Result<Vec<FileLock>, Error> {
         let _turn = self.files.lock(ino).await;
         self.fetch().await?;
         let held = self.held.lock();
-        Ok(held
-            .iter()
-            .filter_map(|files| files.get(&ino))
-            .flatten()
-            .filter(|lock| lock.handle == handle)
-            .copied()
-            .collect())
+        Ok(held.iter().filter_map(|files| files.get(&ino)).flatten().copied().collect())
     }
 
     /// `Test` or `Try`, without waiting. Returns the conflicting lock.

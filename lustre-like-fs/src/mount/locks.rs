@@ -20,6 +20,8 @@ const LIST_FLOCK: u16 = 0;
 const LIST_OFD: u16 = 1;
 const LIST_POSIX: u16 = 2;
 const SET_HEIR: u16 = 3;
+/// Finds a lock of this node on the file, through any handle. The argument is the pid that has taken it, or 0 for any.
+const FIND_ANY: u16 = 4;
 
 impl RequestTask {
     pub(super) fn file_lock(&self, handle: u64, owner: u64, lock: fuse::Lock, flock: bool) -> FileLock {
@@ -40,7 +42,7 @@ impl RequestTask {
     pub(super) async fn get_lock(&self, wanted: FileLock) -> ReplyResult {
         let mut found = fuse::Lock { start: 0, end: 0, kind: UNLOCK, pid: 0 };
         // Anybody may list the locks of a file that they have open, as the save of a job does.
-        let is_allowed = self.header.uid == 0 || (wanted.first >> 32) as u16 <= LIST_POSIX;
+        let is_allowed = self.header.uid == 0 || (wanted.first >> 32) as u16 != SET_HEIR;
         let held = match wanted.first >> 48 == MIGRATION_COMMAND && is_allowed {
             true => self.migration_command(wanted).await?,
             false => self.mount.locks.attempt(LockAction::Test, wanted).await?,
@@ -66,7 +68,11 @@ impl RequestTask {
             false if held.owner.id == request.owner.id => LIST_OFD,
             false => LIST_POSIX,
         };
-        let mut held = self.mount.locks.of_handle(request.ino, request.handle).await?;
+        let mut held = self.mount.locks.of_file(request.ino).await?;
+        if command == FIND_ANY {
+            return Ok(held.into_iter().find(|held| argument == 0 || argument == held.pid));
+        }
+        held.retain(|held| held.handle == request.handle);
         held.sort_by_key(|held| held.first);
         Ok(held.into_iter().filter(|held| list_of(held) == command).nth(argument as usize))
     }

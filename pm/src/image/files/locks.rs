@@ -5,18 +5,22 @@
 //! it runs. Only the process itself can take a POSIX lock, and on a return home it exists too late, so the mover bridges each with
 //! an open file description lock.
 
-use crate::image::process::Process;
+use crate::image::memory::MemoryArea;
+use crate::image::process::{Process, shown};
 use crate::image::tracee::SyscallBatch;
 use crate::image::{Error, ErrorContext, files};
 use crate::sys::objects::range_lock;
 use crate::wire::process_image::{Image, Lock, LockKind};
 use rustix::fs::{FlockOperation, OFlags};
+use std::collections::BTreeSet;
+use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 
 /// The filesystem's `mount::locks` defines these commands. Each [`LockKind`] is the one that lists such locks.
 const MIGRATION_COMMAND: u64 = 0x7551 << 48;
 const SET_HEIR: u64 = 3;
+const FIND_ANY: u64 = 4;
 const LOCKS_MAX: u32 = 256;
 
 fn command(file: &OwnedFd, command: u64, first: u32, second: u32) -> io::Result<libc::flock> {
@@ -50,6 +54,26 @@ pub fn list(file: &OwnedFd) -> Result<Vec<Lock>, Error> {
         }
     }
     Ok(locks)
+}
+
+/// True if `taker`, or without one any process of this node, has a lock on the file of the cluster filesystem.
+pub fn is_held_here(file: &OwnedFd, taker: Option<Process>) -> bool {
+    let found = command(file, FIND_ANY, taker.map_or(0, |taker| taker.0), 0);
+    found.is_ok_and(|found| i32::from(found.l_type) != libc::F_UNLCK)
+}
+
+/// A mapping keeps its file's flock and OFD locks after the last close, and then they cannot be listed. `closed` has
+/// the mappings of the files for which there is no descriptor.
+pub fn mapping_obstacles<'a>(
+    closed: impl Iterator<Item = &'a MemoryArea>,
+    is_locked: impl Fn(&OwnedFd) -> bool,
+) -> Vec<String> {
+    let paths = BTreeSet::from_iter(closed.filter(|area| area.is_shared()).map(|area| &area.path));
+    let is_locked =
+        |path: &&Vec<u8>| File::open(files::as_path(path)).is_ok_and(|file| is_locked(&file.into()));
+    let reason =
+        |path: &Vec<u8>| format!("it has closed a file that is still mapped and locked: {}", shown(path));
+    paths.into_iter().filter(is_locked).map(reason).collect()
 }
 
 /// Takes a lock for the open file description, without waiting.

@@ -1,7 +1,7 @@
 //! Inspects a process through procfs alone: what it consists of, and everything that prevents a move.
 
 use crate::image::descriptors::DescriptorClassifier;
-use crate::image::files::{FileResolver, PathLookupError};
+use crate::image::files::{FileResolver, PathLookupError, locks};
 use crate::image::lender::{children, namespace};
 use crate::image::memory::{MemoryArea, shared_memory};
 use crate::image::process::{Process, credentials_in, shown};
@@ -79,6 +79,9 @@ pub fn survey(
     image.children = children::survey(process, files.lender.as_ref(), is_frozen, &mut reasons)?;
     classifier.classify(files, is_frozen, &mut image, &mut reasons)?;
     check_loans(&image, &mut reasons);
+    let open = Vec::from_iter(image.descriptions.iter().flat_map(|open| &open.file).map(|file| file.inode));
+    let closed = areas.iter().filter(|area| files.is_shared(&area.path) && !open.contains(&area.inode));
+    reasons.extend(locks::mapping_obstacles(closed, |file| locks::is_held_here(file, Some(process))));
     let inode = std::fs::metadata(process.path("exe")).ok().map(|program| program.ino());
     let program = process.link("exe").ok().and_then(|path| files.identify(&path));
     image.program =

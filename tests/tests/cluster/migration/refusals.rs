@@ -17,6 +17,10 @@ if os.fork() == 0:
     os.read(held[4], 8)
 held[0] = tempfile.NamedTemporaryFile(dir="/dev/shm"); ctypes.CDLL(None).inotify_init()
 fcntl.lockf(held[0], fcntl.LOCK_EX); fcntl.flock(held[1], fcntl.LOCK_SH)
+fcntl.flock(os.open("/ssi", os.O_RDONLY), fcntl.LOCK_SH)
+with open("/ssi/mapped", "w+") as file:
+    file.truncate(4096), fcntl.flock(file, fcntl.LOCK_EX)
+    ctypes.CDLL(None).mmap(None, 4096, 1, 1, file.fileno(), ctypes.c_long(0))
 print(os.getpid(), flush=True)
 print(input(), os.uname().nodename)"#;
     let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 -c '{program}'; true"));
@@ -35,6 +39,8 @@ print(input(), os.uname().nodename)"#;
         "a node-local file with a record lock",
         "a file whose lock is shared with process",
         "a file that describes this node",
+        "a locked file: /ssi\n",
+        "still mapped and locked: /ssi/mapped",
     ];
     expected.iter().for_each(|reason| assert!(check.out.contains(reason), "{reason}: {}", check.out));
     let refused = cluster.sh(2, &format!("migrate {pid} 2"));
