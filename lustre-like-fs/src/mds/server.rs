@@ -472,7 +472,8 @@ impl MetadataServer {
                 return Box::pin(self.read(|namespace| namespace.execute_in_snapshot(&call))).await;
             }
             MetadataCall::Describe(ino) => {
-                let inode = self.read(|namespace| namespace.describe(ino));
+                let inode = self
+                    .read(|namespace| namespace.require_inside(ino).and_then(|()| namespace.describe(ino)));
                 response.inode = Some(Box::pin(inode).await?.into())
             }
             MetadataCall::MakeRoom(ino) => Box::pin(self.make_room(ino)).await?,

@@ -45,6 +45,16 @@ impl<S: Store> Namespace<S> {
         Ok(inode)
     }
 
+    /// ENOENT for an inode that a snapshot lacks because it was in another directory then. A comparison of snapshots
+    /// asks for such inodes, and no name leads to them.
+    pub(crate) fn require_inside(&self, number: u64) -> Result<(), Error> {
+        let Some((id, ino)) = SnapshotId::split(number).filter(|(id, _)| *id != SnapshotId::NONE) else {
+            return Ok(());
+        };
+        let scope = Scope::of(&self.in_snapshot(id, |view| view.inode(ino))?);
+        Ok((self.latest_snapshot(scope, id) == Some(id)).then_some(()).ok_or(Errno::NOENT)?)
+    }
+
     /// An inode by a number of either kind. In a snapshot, the numbers that it refers to are of that snapshot too.
     pub(crate) fn describe(&mut self, number: u64) -> Result<Inode, Error> {
         let Some((id, ino)) = SnapshotId::split(number) else {
@@ -82,6 +92,9 @@ impl<S: Store> Namespace<S> {
 
     /// Executes a call whose subject is in a snapshot, or is the directory that lists them.
     pub(crate) fn execute_in_snapshot(&mut self, call: &MetadataCall) -> Result<MetadataResponse, Error> {
+        if let Some(NamespaceOp::Lookup(place)) = call.verb() {
+            self.require_inside(place.parent)?;
+        }
         let subject = self.describe(call.subject())?;
         let (id, ino) = SnapshotId::split(subject.ino).ok_or(Errno::INVAL)?;
         let plain = |place: &EntryName| EntryName { parent: ino, name: place.name.clone() };
