@@ -64,6 +64,8 @@ struct Comparison<'a> {
     found: BTreeMap<Vec<u8>, [bool; 2]>,
     /// Those of them that are directories in the later state.
     directories: BTreeSet<Vec<u8>>,
+    /// The directories in which a name stands for another file than before.
+    relinked: BTreeSet<u64>,
     /// Changed files that may have other names than the one that they record.
     unplaced: BTreeSet<u64>,
 }
@@ -76,10 +78,12 @@ fn present_number(number: u64) -> u64 {
     SnapshotId::split(number).map_or(number, |(_, ino)| ino)
 }
 
-/// A directory's times change with its entries, which are listed themselves.
-fn differ(old: &Attr, new: &Attr) -> bool {
-    let times =
-        |attr: &Attr| (attr.mode & KIND_MASK != DIRECTORY).then_some((attr.size, attr.mtime, attr.ctime));
+/// A directory's time is left out if it `has_listed_entries`, because a copy of those sets it.
+fn differ(old: &Attr, new: &Attr, has_listed_entries: bool) -> bool {
+    let times = |attr: &Attr| {
+        let is_file = attr.mode & KIND_MASK != DIRECTORY;
+        ((!has_listed_entries).then_some(attr.mtime), is_file.then_some((attr.size, attr.ctime)))
+    };
     (old.mode, old.uid, old.gid, times(old)) != (new.mode, new.uid, new.gid, times(new))
 }
 
@@ -109,6 +113,7 @@ impl Client {
             paths,
             found: BTreeMap::new(),
             directories: BTreeSet::new(),
+            relinked: BTreeSet::new(),
             unplaced: BTreeSet::new(),
         };
         comparison.run(ChangesCursor { since: since.0, to: to.map(|to| to.0), from: Vec::new() }).await?;
@@ -176,6 +181,7 @@ impl Comparison<'_> {
 
     async fn add_name(&mut self, directory: u64, name: &[u8], links: [Option<Attr>; 2]) -> Result<(), Error> {
         let [old, new] = links.each_ref().map(|link| link.as_ref().map(|attr| present_number(attr.ino)));
+        self.relinked.extend((old != new).then_some(directory));
         for (side, link) in links.into_iter().enumerate().filter(|_| old != new) {
             let Some(attr) = link else { continue };
             let Some(above) = self.paths[side].path_of(number_in(self.states[side], directory)?).await?
@@ -205,7 +211,7 @@ impl Comparison<'_> {
         let Some(old) = client.describe(old?).await? else { return Ok(None) };
         let is_open = new.objects.as_ref().is_some_and(|map| map.stale) && self.states[NEW].is_none();
         let attr = if is_open { if_present(client.getattr(new.ino).await)? } else { Some(new.attr()) };
-        if !is_written && attr.is_none_or(|attr| !differ(&old.attr(), &attr)) {
+        if !is_written && attr.is_none_or(|attr| !differ(&old.attr(), &attr, self.relinked.contains(&ino))) {
             return Ok(None);
         }
         let is_named = match new.last_name.as_ref().filter(|_| new.nlink == 1) {
