@@ -40,6 +40,14 @@ fn the_nightly_backup_follows_every_kind_of_change_and_is_restored() {
         cluster.ok(1, &format!("bash {} /ssi {target}", script.display()));
         assert_eq!(describe(&format!("{target}/files")), describe("/ssi"), "after {night}");
     }
+    // One run fails in its copy, and the next completes it.
+    let failing = format!("rsync() {{ false; }}; export -f rsync; bash {} /ssi {target}", script.display());
+    cluster.ok(2, "echo late > /ssi/late");
+    assert_eq!(cluster.sh(1, &format!("bash -c '{failing}'")).code, 1);
+    for _ in 0..2 {
+        cluster.ok(1, &format!("bash {} /ssi {target}", script.display()));
+        assert_eq!(describe(&format!("{target}/files")), describe("/ssi"));
+    }
     assert_eq!(cluster.ok(1, &format!("ls /ssi/.snapshots | wc -l; cat {target}/changed")), "1");
     let before = describe("/ssi");
     cluster.ok(2, "rm -r /ssi/*");
@@ -57,24 +65,44 @@ fn the_changed_paths_are_exact_and_fit_tar() {
     let cluster = cluster!(2);
     cluster.ok(
         1,
-        "cd /ssi; mkdir d same; seq 99999 | tee d/written d/gone same/f > d/read; \
+        "cd /ssi; mkdir d same dated; seq 99999 | tee d/written d/gone same/f > d/read; \
         ssi fs snapshot create . mon",
     );
     cluster.ok(
         2,
         "cd /ssi; echo 1<> d/written; rm d/gone; cat d/read; echo > ./-C; : > d/brief; rm d/brief; \
-        ssi fs snapshot create . tue; : > $'d/two\\nlines'",
+        touch -d 2021-01-01 dated; ssi fs snapshot create . tue; : > $'d/two\\nlines'",
     );
-    assert_eq!(cluster.ok(1, "ssi fs changed /ssi --since mon --to tue"), "./-C\n./d/gone\n./d/written");
+    assert_eq!(
+        cluster.ok(1, "ssi fs changed /ssi --since mon --to tue"),
+        "./-C\n./d/gone\n./d/written\n./dated"
+    );
     let archive = example("ssi fs changed");
     assert_eq!(
         cluster.ok(1, &format!("cd /dev/shm; {archive} tar tf tue.tar; tr '\\0' . < tue.removed")),
-        "./-C\n./d/written\n./d/gone."
+        "./-C\n./d/written\n./dated/\n./d/gone."
     );
     assert_fails(&cluster, 1, "ssi fs changed /ssi --since tue", "pass -0");
     assert_eq!(cluster.ok(1, "ssi fs changed /ssi --since tue -0"), "./d/two\nlines\0");
     assert_fails(&cluster, 1, "ssi fs changed /ssi --since tue --to mon", "swap");
     assert_fails(&cluster, 1, "ssi fs changed /ssi --since wed", "no snapshot");
+}
+
+#[test]
+fn changes_in_other_quota_directories_are_left_out() {
+    let cluster = cluster!(1);
+    let quota = "ssi fs quota set --dir";
+    let steps = format!(
+        "set -e; cd /ssi; mkdir home; {quota} home; ssi fs snapshot create home mon; \
+        mkdir linked; echo > linked/f; ln linked/f linked/g; {quota} linked; rm linked/f; \
+        mkdir -p outer/inner; echo > outer/inner/f; {quota} outer; {quota} outer/inner; \
+        ssi fs snapshot create outer s; ssi fs quota remove --dir outer/inner; echo > outer/inner/g; \
+        echo > home/f; ssi fs snapshot create home tue"
+    );
+    cluster.ok(1, &steps);
+    for to in ["--to tue", ""] {
+        assert_eq!(cluster.ok(1, &format!("ssi fs changed /ssi/home --since mon {to}")), "./f");
+    }
 }
 
 #[test]
