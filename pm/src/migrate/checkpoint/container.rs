@@ -13,6 +13,7 @@
 mod descriptors;
 mod endpoints;
 mod frozen;
+mod identities;
 mod manifest;
 mod marks;
 mod namespaces;

@@ -199,6 +199,10 @@ impl OpenFileTable<'_> {
                 refused("a kernel object")
             }
             () if files::is_of_kernel(&open.path) => refused("a file that describes this node"),
+            // A restored directory has other offsets and another identity, so a walk would repeat or miss entries.
+            () if kind.is_dir() && open.offset != 0 && self.storage.find(object).is_some() => {
+                Err(ContainerError::Busy(format!("the directory {} is being read", shown(&open.path))))
+            }
             () => Ok(self.file(process, open)?),
         }
     }
@@ -216,9 +220,10 @@ impl OpenFileTable<'_> {
             }
             known => known,
         };
-        if !is_shared {
+        // The kernel itself keeps the locks on a directory of the cluster filesystem.
+        if !is_shared || !is_file {
             description.locks = local_locks(open);
-        } else if is_file && !open.flags.contains(OFlags::PATH) {
+        } else if !open.flags.contains(OFlags::PATH) {
             description.locks = locks::list(&process.descriptor(open.number)?)?;
         }
         if let Some(index) = stored {

@@ -9,10 +9,10 @@ use super::super::{disk, open_files, save};
 use super::descriptors::{Findings, Holder, OpenFileTable};
 use super::manifest::{Connection, ContainerManifest, PROCESSES_MAX, SavedProcess, memory_key};
 use super::queues::{OpenConnection, Spool};
-use super::storage::Storage;
-use super::{ContainerError, append, endpoints, namespaces, program, tcp};
+use super::storage::{Storage, object_of};
+use super::{ContainerError, append, endpoints, identities, namespaces, program, tcp};
 use crate::image::arch::Registers;
-use crate::image::files::{Digests, FileResolver, as_path};
+use crate::image::files::{Digests, FileResolver, as_path, locks};
 use crate::image::hooks::{self, call_sites, device};
 use crate::image::memory::{self, MemoryArea, shared_memory};
 use crate::image::process::{Process, shown};
@@ -22,13 +22,14 @@ use crate::image::{Error, ErrorContext, refuse_if_any};
 use crate::pid_space::clock;
 use crate::procfs::LOCAL_PROC;
 use crate::procfs::stat::{GROUP, PARENT, SESSION};
-use crate::sys::signal;
+use crate::sys::{inject, signal};
 use crate::wire::ProcessClocks;
+use crate::wire::migration::DeviceMap;
 use crate::wire::process_image::{FileId, Image};
 use crate::wire::ranges::{self, Range};
 use prost::Message;
-use rustix::fs::OFlags;
-use std::collections::{BTreeMap, HashMap};
+use rustix::fs::{FlockOperation, OFlags};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
@@ -113,11 +114,11 @@ impl FrozenContainer {
             outward: Vec::new(),
             clocks: ProcessClocks::default(),
         };
-        match frozen.stop_all(first).and_then(|()| frozen.settle()) {
+        match frozen.stop_all(first).and_then(|()| Ok(frozen.settle()?)) {
             Ok(()) => Ok(frozen),
             Err(error) => {
                 frozen.release();
-                Err(error.into())
+                Err(error)
             }
         }
     }
@@ -134,7 +135,7 @@ impl FrozenContainer {
     }
 
     /// Stops parents before their children, because a parent in vfork(2) cannot stop until its child has gone on.
-    fn stop_all(&mut self, first: u32) -> Result<(), Error> {
+    fn stop_all(&mut self, first: u32) -> Result<(), ContainerError> {
         let mut next = vec![first];
         while !next.is_empty() {
             next.into_iter().try_for_each(|pid| self.stop(Process(pid)))?;
@@ -144,19 +145,25 @@ impl FrozenContainer {
             next = others.clone();
             next.retain(|pid| Process(*pid).stat([PARENT]).is_ok_and(|[parent]| is_known(parent as u32)));
             if next.is_empty() && !others.is_empty() {
-                return Err(Error::Ended);
+                return Err(Error::Ended.into());
             }
         }
         self.clocks = clock::read(1);
         Ok(())
     }
 
-    fn stop(&mut self, process: Process) -> Result<(), Error> {
+    fn stop(&mut self, process: Process) -> Result<(), ContainerError> {
         let index = self.manifest.processes.len();
         if index == PROCESSES_MAX {
-            return Err(Error::refused(format!("it has more than {PROCESSES_MAX} processes on one node")));
+            return Err(
+                Error::refused(format!("it has more than {PROCESSES_MAX} processes on one node")).into()
+            );
         }
-        if !process.status()?.field("State").starts_with('Z') || process.list("task")?.len() > 1 {
+        let is_zombie = process.status()?.field("State").starts_with('Z');
+        if is_zombie && process.list("task")?.len() > 1 {
+            return Err(ContainerError::Busy(format!("the main thread of {} has exited", name_of(process))));
+        }
+        if !is_zombie {
             let (tracee, registers) = save::freeze(process).map_err(|error| not_stopped(process, error))?;
             self.stopped.push(Stopped { tracee, registers, index, pages: Vec::new() });
         }
@@ -238,20 +245,41 @@ impl FrozenContainer {
             reasons
                 .extend((objects.lines().count() > 1).then(|| format!("it has System V objects ({kind})")));
         }
+        reasons.extend(namespaces::has_message_queues().then(|| "it has POSIX message queues".into()));
+        self.check_mapped_locks(files, &mut reasons)?;
         for (stopped, mut image) in self.stopped.iter_mut().zip(images) {
             let (saved, name) =
                 (&mut self.manifest.processes[stopped.index], name_of(stopped.tracee.process));
-            match stopped.describe(&mut image, files, &mut self.storage) {
-                Ok(scratch) => (saved.scratch, saved.image) = (scratch, Some(image)),
+            match stopped.describe(&mut image, saved, files, &mut self.storage) {
+                Ok(()) => saved.image = Some(image),
                 Err(Error::Refused(own)) => {
                     reasons.extend(own.iter().map(|reason| format!("{name}: {reason}")))
                 }
                 Err(error) => return Err(error.into()),
             }
         }
+        reasons.extend(identities::obstacle(&self.storage.files));
         refuse_if_any(reasons)?;
         self.connections = connections;
         self.pair_connections()
+    }
+
+    fn check_mapped_locks(&self, files: &FileResolver, reasons: &mut Vec<String>) -> Result<(), Error> {
+        let open = self.holders.iter().flat_map(|holder| &holder.open).map(|open| object_of(&open.metadata));
+        let (open, mut closed) = (HashSet::<_>::from_iter(open), Vec::new());
+        for holder in &self.holders {
+            let areas = memory::areas(holder.process)?.into_iter();
+            closed.extend(areas.filter(|area| area.is_shared() && !open.contains(&area.object())));
+        }
+        let shared = closed.iter().filter(|area| files.is_shared(&area.path));
+        reasons.extend(locks::mapping_obstacles(shared, |file| locks::is_held_here(file, None)));
+        // Only the stopped processes can reach a private file, so the attempt to lock it disturbs nobody.
+        let private = closed.iter().filter(|area| self.storage.find(area.object()).is_some());
+        reasons.extend(locks::mapping_obstacles(private, |file| {
+            inject::has_record_lock(file.as_fd()).unwrap_or(true)
+                || rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive).is_err()
+        }));
+        Ok(())
     }
 
     fn describe_family(&mut self, reasons: &mut Vec<String>) -> Result<(), Error> {
@@ -340,13 +368,14 @@ impl FrozenContainer {
 }
 
 impl Stopped {
-    /// Completes an image that has only its descriptors, and returns an address for scratch memory.
+    /// Completes an image that has only its descriptors, and what `saved` has beside that.
     fn describe(
         &mut self,
         image: &mut Image,
+        saved: &mut SavedProcess,
         files: &mut FileResolver,
         storage: &mut Storage,
-    ) -> Result<u64, Error> {
+    ) -> Result<(), Error> {
         let process = self.tracee.process;
         let mut reasons = survey::survey_attributes(process, image)?;
         reasons.extend(self.tracee.is_stopped.then(|| "it is stopped; continue it first".into()));
@@ -380,7 +409,9 @@ impl Stopped {
         }
         self.pages = pages.all;
         hooks::place(image)?;
-        memory::free_address(&areas)
+        saved.private_devices = storage.devices.seen(&DeviceMap::read(process, &sites)?);
+        saved.scratch = memory::free_address(&areas)?;
+        Ok(())
     }
 }
 

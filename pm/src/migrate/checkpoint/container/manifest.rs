@@ -76,6 +76,9 @@ pub struct SavedProcess {
     /// The group that it has joined, if another process of the container leads that.
     #[prost(uint32, optional, tag = "9")]
     pub joined_group: Option<u32>,
+    /// The device numbers that it sees for the private directories.
+    #[prost(uint64, repeated, tag = "10")]
+    pub private_devices: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -116,6 +119,18 @@ pub struct StoredFile {
     pub uid: Option<u32>,
     #[prost(uint32, optional, tag = "11")]
     pub gid: Option<u32>,
+    /// Set if it was created in a private directory.
+    #[prost(message, optional, tag = "12")]
+    pub number: Option<PrivateInode>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct PrivateInode {
+    /// An index into [`super::PRIVATE_DIRECTORIES`].
+    #[prost(uint32, tag = "1")]
+    pub directory: u32,
+    #[prost(uint64, tag = "2")]
+    pub inode: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

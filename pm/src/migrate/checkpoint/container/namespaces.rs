@@ -9,15 +9,20 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, unmount};
 use rustix::process::{Pid, Signal, WaitOptions};
 use rustix::thread::{self, CapabilitySet, CapabilitySets};
+use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
+use std::sync::OnceLock;
 
 /// The directories that each container has for itself, and that its image holds.
 pub const PRIVATE_DIRECTORIES: [&str; 2] = ["/tmp", "/dev/shm"];
 /// Lower pids are kept for the keeper and the restorer. The kernel does not return to them.
 const FIRST_PID: u32 = 300;
 const FAILED: i32 = 255;
+
+/// In the keeper, the root of a detached mount that lists the container's POSIX message queues.
+static MESSAGE_QUEUES: OnceLock<File> = OnceLock::new();
 
 /// Keeps this process's capabilities from the programs that it starts.
 ///
@@ -35,6 +40,11 @@ pub fn keep_only(kept: CapabilitySet) -> Result<(), Error> {
     }
     let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
     thread::set_capabilities(None, sets).context("drop capabilities")
+}
+
+pub fn has_message_queues() -> bool {
+    let entries = MESSAGE_QUEUES.get().and_then(|root| rustix::fs::Dir::read_from(root).ok());
+    entries.into_iter().flatten().flatten().any(|entry| entry.file_type().is_file())
 }
 
 fn last_pid_file() -> String {
@@ -100,6 +110,11 @@ fn mount_private(network: &Network) -> io::Result<()> {
         mount_bind(staged.join(directory), Path::new("/sys").join(directory))?;
     }
     unmount(staged, UnmountFlags::DETACH)?;
+    // This fails in a kernel without such queues.
+    if mount("mqueue", staged, "mqueue", plain | MountFlags::NOEXEC, None).is_ok() {
+        let _ = MESSAGE_QUEUES.set(File::open(staged)?);
+        unmount(staged, UnmountFlags::DETACH)?;
+    }
     std::fs::remove_dir(staged)?;
     if let Ok(others) = std::fs::read("/etc/hosts") {
         std::fs::write(staged, [network.hosts().as_bytes(), &others].concat())?;

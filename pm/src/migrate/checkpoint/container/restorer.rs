@@ -9,6 +9,7 @@
 
 use super::super::format::Reader;
 use super::super::{open_files, restart};
+use super::identities::PrivateDevices;
 use super::manifest::{ContainerManifest, Object, SavedProcess, split_key};
 use super::storage::RestoredFiles;
 use super::{ContainerError, endpoints, malformed, namespaces, program, queues, tcp};
@@ -243,7 +244,7 @@ fn rebuild(
             directory: files.open_directory(&image.directory.clone().unwrap_or_default(), &user)?,
             program: None,
             device: files.device(),
-            lent_devices: Default::default(),
+            lent_devices: PrivateDevices::read()?.map_to(&saved.private_devices),
         };
         // MPI libraries let their peers read their memory, and that permission cannot be queried. It fails without
         // Yama.

@@ -1,5 +1,6 @@
 //! The files that a container's image holds whole: its private directories, removed files and shared memory.
 
+use super::identities::{self, PrivateDevices};
 use super::malformed;
 use super::manifest::{Attribute, StoredFile, StoredKind};
 use super::namespaces::PRIVATE_DIRECTORIES;
@@ -55,6 +56,7 @@ enum Source {
 #[derive(Default)]
 pub struct Storage {
     pub files: Vec<StoredFile>,
+    pub devices: PrivateDevices,
     sources: Vec<Source>,
     indices: HashMap<ObjectId, u32>,
 }
@@ -62,7 +64,7 @@ pub struct Storage {
 impl Storage {
     /// Begins with all that is in the private directories.
     pub fn scan() -> Result<Storage, Error> {
-        let mut storage = Storage::default();
+        let mut storage = Storage { devices: PrivateDevices::read()?, ..Storage::default() };
         let mut paths = Vec::from(PRIVATE_DIRECTORIES.map(PathBuf::from));
         while let Some(path) = paths.pop() {
             storage.visit(&path, &mut paths).context(format!("read {}", path.display()))?;
@@ -98,7 +100,7 @@ impl Storage {
     }
 
     fn add(&mut self, object: ObjectId, file: StoredFile, source: Source) -> u32 {
-        self.files.push(file);
+        self.files.push(StoredFile { number: self.devices.number_of(object), ..file });
         self.sources.push(source);
         *self.indices.entry(object).or_insert(self.files.len() as u32 - 1)
     }
@@ -201,12 +203,9 @@ pub struct RestoredFiles<'a> {
 impl RestoredFiles<'_> {
     /// Creates the files with their sizes. They stay accessible until [`RestoredFiles::finish`].
     pub fn create(files: &[StoredFile]) -> Result<RestoredFiles<'_>, Error> {
+        identities::restore(files, StoredFile::create_at)?;
         let mut nameless = HashMap::new();
-        for (index, file) in files.iter().enumerate() {
-            if let Some(path) = file.paths.first() {
-                file.create_at(as_path(path)).context(format!("restore {}", shown(path)))?;
-                continue;
-            }
+        for (index, file) in files.iter().enumerate().filter(|(_, file)| file.paths.is_empty()) {
             let made = fs::memfd_create("restored", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING);
             let made = made.context("restore shared memory")?;
             fs::ftruncate(&made, file.size).context("restore shared memory")?;
@@ -272,7 +271,6 @@ impl RestoredFiles<'_> {
 impl StoredFile {
     fn create_at(&self, path: &Path) -> io::Result<()> {
         match self.kind() {
-            StoredKind::Directory if PRIVATE_DIRECTORIES.map(Path::new).contains(&path) => Ok(()),
             StoredKind::Directory => std::fs::create_dir(path),
             StoredKind::Link => std::os::unix::fs::symlink(as_path(&self.target), path),
             StoredKind::Fifo => Ok(fs::mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?),

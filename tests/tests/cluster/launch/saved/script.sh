@@ -8,17 +8,19 @@ mkdir -p /tmp/a/b; echo kept >/tmp/a/b/file; ln /tmp/a/b/file /tmp/hard; ln -s a
 # Only Linux 6.6 and later have such attributes in a tmpfs.
 /usr/bin/python3 -c 'import os; os.setxattr("/tmp/hard", "user.a", b"b")' && touch /tmp/marked
 exec 5>/dev/shm/removed 6</dev/shm/removed; rm /dev/shm/removed; echo gone >&5
-exec 7>locked; flock 7
-identity="$$ $(hostname)"
+exec 7>locked; flock 7; mkdir held; exec 8<held; flock 8
+touch /tmp/early /tmp/gap{1,2,3}; mkdir /tmp/late; mv /tmp/early /tmp/late; rm /tmp/gap*
+identity="$$ $(hostname) $(stat -c %i /tmp/hard /tmp/link /tmp/late /tmp/late/early)"
 orphan=$(sleep 1000 >/dev/null 2>&1 & echo $!)
 echo started
 printf 'half of '
 (until [ -e go ]; do sleep 0.1; done; echo piped) | cat >/tmp/piped
 read -r second
-[ "$identity" = "$$ $(hostname)" ] && [ /tmp/hard -ef /tmp/link/file ] || exit 1
+[ "$identity" = "$$ $(hostname) $(stat -c %i /tmp/hard /tmp/link /tmp/late /tmp/late/early)" ] || exit 1
+[ /tmp/hard -ef /tmp/link/file ] || exit 1
 [ $(cut -d" " -f5 /proc/$orphan/stat) = $(cut -d" " -f5 /proc/$$/stat) ] && kill $orphan || exit 2
 /usr/bin/python3 -c 'import os; assert os.getxattr("/tmp/hard", "user.a") == b"b"' || [ ! -e /tmp/marked ] || exit 3
-flock -n locked true && exit 4
+flock -n locked true || flock -n held true && exit 4
 grep -q "^monotonic.*-" /proc/self/timens_offsets || exit 5
 echo a line $first $second $(cat /tmp/hard /tmp/piped - <&6) $(stat -c %a /tmp/a) $(grep CapPrm /proc/$$/status)
 exit 7
