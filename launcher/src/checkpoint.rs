@@ -40,8 +40,14 @@ pub enum CheckpointError {
         .0.display()
     )]
     Lost(PathBuf),
-    #[error("{} is a copy of a saved job, which could then run twice; resume the original", .0.display())]
+    #[error(
+        "{} is a copy of a saved job, which could then run twice; \
+         resume the original, or give --resume-copy if that was removed without a resume",
+        .0.display()
+    )]
     Copied(PathBuf),
+    #[error("the job of {} has gone on from this save already; remove its ssi-job to start afresh", .0.display())]
+    Spent(PathBuf),
     #[error("the job would not find {}, because it gets an empty /tmp and /dev/shm; move that to /ssi", .0.display())]
     Hidden(PathBuf),
     #[error("the output {} has changed since the job was saved; put the earlier one back", .0.display())]

@@ -220,8 +220,7 @@ impl<'a> Controller<'a> {
             true => 1,
             false => self.code.unwrap_or(u8::MAX).max(self.has_lost_input.into()),
         });
-        self.record_end(code);
-        Ok(code)
+        Ok(self.record_end(code))
     }
 
     fn cancel(&mut self) {

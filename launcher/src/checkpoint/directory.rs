@@ -19,13 +19,15 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 const LOCK: &str = "ssi-lock";
 const RECORD: &str = "ssi-job";
 const IMAGE_PREFIX: &str = "ssi-image-";
+/// What an image begins with once it must not be resumed. A hard link or the trash may still have it.
+const SPENT: [u8; 8] = *b"ssispent";
 pub const INPUT: &str = "ssi-input";
 
 pub fn image_path(directory: &Path, attempt: u64, container: u32) -> PathBuf {
@@ -120,6 +122,7 @@ pub struct Checkpoint {
     pub(crate) record: Option<JobRecord>,
     pub(crate) addresses: BTreeMap<NodeId, IpAddr>,
     pub(crate) wants_requeue: AtomicBool,
+    pub(crate) may_be_copy: bool,
     _lock: File,
 }
 
@@ -152,7 +155,19 @@ impl Checkpoint {
             io::ErrorKind::WouldBlock => CheckpointError::InUse(path.into()),
             _ => CheckpointError::Directory { path: path.into(), source },
         })?;
-        Ok(Checkpoint { record: load(&path)?, path, addresses, wants_requeue: AtomicBool::new(false), _lock })
+        Ok(Checkpoint {
+            record: load(&path)?,
+            path,
+            addresses,
+            wants_requeue: AtomicBool::new(false),
+            may_be_copy: false,
+            _lock,
+        })
+    }
+
+    /// With `is_allowed`, a copy of a saved job is resumed too. The caller vouches that no other copy ever is.
+    pub fn allowing_copy(self, is_allowed: bool) -> Checkpoint {
+        Checkpoint { may_be_copy: is_allowed, ..self }
     }
 
     /// How often the job of a directory has been saved; `None` if the caller cannot tell.
@@ -191,15 +206,26 @@ impl Checkpoint {
             .sum()
     }
 
-    /// Only frees space, so errors are ignored.
-    pub(crate) fn discard_images(&self) {
-        entries(&self.path, IMAGE_PREFIX).for_each(|path| _ = std::fs::remove_file(path));
+    /// True if the job has gone on from this image already.
+    pub(crate) fn is_spent(&self, attempt: u64) -> bool {
+        let (mut start, image) = ([0; SPENT.len()], File::open(image_path(&self.path, attempt, 0)));
+        image.and_then(|image| image.read_exact_at(&mut start, 0)).is_ok() && start == SPENT
     }
 
-    /// The same, for a job that will not be resumed.
+    /// For a job that runs on. The record says so already, so errors are ignored.
+    pub(crate) fn spend_images(&self) {
+        for path in entries(&self.path, IMAGE_PREFIX) {
+            let image =
+                File::options().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&path);
+            let _ = image.and_then(|image| image.write_all_at(&SPENT, 0));
+            let _ = std::fs::remove_file(path);
+        }
+    }
+
+    /// For a job that will not be resumed. It only frees space, so errors are ignored.
     pub(crate) fn discard_all(&self) {
-        self.discard_images();
-        entries(&self.path, PROGRAM_PREFIX).for_each(|path| _ = std::fs::remove_file(path));
+        let files = entries(&self.path, IMAGE_PREFIX).chain(entries(&self.path, PROGRAM_PREFIX));
+        files.for_each(|path| _ = std::fs::remove_file(path));
     }
 
     /// Lets the same command start afresh.

@@ -101,7 +101,11 @@ impl Checkpoint {
             }
         }
         match self.saved() {
-            Some(saved) if self.image_inode(saved.attempt).is_ok_and(|inode| inode != saved.image_inode) => {
+            Some(saved) if self.is_spent(saved.attempt) => Err(CheckpointError::Spent(self.path.clone())),
+            Some(saved)
+                if !self.may_be_copy
+                    && self.image_inode(saved.attempt).is_ok_and(|inode| inode != saved.image_inode) =>
+            {
                 Err(CheckpointError::Copied(self.path.clone()))
             }
             Some(saved) => match saved.output.marks.iter().find(|mark| !mark.holds()) {

@@ -218,7 +218,7 @@ impl Controller<'_> {
                     // Removing large files takes a while, and the ranks need not wait for it.
                     self.agents.flush(false);
                     self.agents.tasks.flush(super::FLUSH_TIMEOUT);
-                    saving.checkpoint.discard_images();
+                    saving.checkpoint.spend_images();
                 }
                 Effect::Answer(answer) => {
                     (saving.status.answers, saving.status.obstacle) =
@@ -316,9 +316,19 @@ impl Controller<'_> {
         Some(if is_saved { SAVED } else { u8::MAX })
     }
 
-    /// Records the exit code of a job that has run to its end. One whose ranks never started may be tried again.
-    pub(super) fn record_end(&self, code: u8) {
-        let Some(saving) = self.saving.as_ref().filter(|saving| saving.outcome.is_none()) else { return };
+    /// Records the exit code of a job that has run to its end, and returns ours. One whose ranks never started may be
+    /// tried again.
+    pub(super) fn record_end(&self, mut code: u8) -> u8 {
+        let Some(saving) = self.saving.as_ref().filter(|saving| saving.outcome.is_none()) else {
+            return code;
+        };
+        if code == SAVED {
+            // A batch script would requeue it for ever.
+            eprintln!(
+                "ssirun: the job has ended with code {SAVED}, which stands for a save here, so the code is 1"
+            );
+            code = 1;
+        }
         saving.checkpoint.discard_all();
         let recorded = match saving.unstarted_ranks >= self.plan.placement.len() && saving.status.saves == 0 {
             true => saving.checkpoint.forget().map_err(|error| error.to_string()),
@@ -329,5 +339,6 @@ impl Controller<'_> {
         if let Err(why) = recorded {
             eprintln!("ssirun: the job's end is not recorded: {why}");
         }
+        code
     }
 }

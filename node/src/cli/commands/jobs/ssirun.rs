@@ -43,7 +43,8 @@ impl Ssirun {
             Some((node.node_id(), node.control_address.parse::<SocketAddr>().ok()?.ip()))
         };
         let open = |path: &Path| Checkpoint::open(path, table.nodes.iter().filter_map(address).collect());
-        launch.checkpoint = self.checkpoint.as_deref().map(open).transpose()?;
+        launch.checkpoint =
+            self.checkpoint.as_deref().map(open).transpose()?.map(|own| own.allowing_copy(self.resume_copy));
         let mut parts: Vec<ProgramDemand> =
             programs.iter().map(|program| program.part(&mut resolver)).collect::<Result<_, _>>()?;
         let cores_per_rank = launch.binding.map_or(1, |binding| binding.width);

@@ -6,6 +6,7 @@ refused 1 "GPU" "ssirun --checkpoint saved --gpus-per-task 1 true"
 refused 255 "not on the cluster filesystem" "ssirun --checkpoint /dev/shm/saved true"
 refused 1 "gets an empty /tmp" "ssirun --checkpoint saved /tmp/program"
 refused 127 "absent" "ssirun --checkpoint saved ./absent"
+refused 1 "ended with code 75" "ssirun --checkpoint own sh -c 'exit 75'"
 refused 255 "cannot start one elsewhere" "ssirun --checkpoint remote onnode 3 true"
 
 cat >job.py <<'JOB'
@@ -37,13 +38,68 @@ refused 255 "damaged" "ssirun --checkpoint saved /usr/bin/python3 job.py"
 cat kept >$image
 cp -a saved copied
 refused 1 "is a copy" "ssirun --checkpoint copied /usr/bin/python3 job.py"
+rm -r saved
+mv copied saved
+cp -al saved linked
 
-start -H node3 /usr/bin/python3 job.py
+start -H node3 --resume-copy /usr/bin/python3 job.py
 progress 1
+await '! ls saved/ssi-image-* 2>/dev/null'
 kill -KILL $launcher
 ends_with 137
 refused 1 "was lost while it ran" "ssirun --checkpoint saved /usr/bin/python3 job.py"
+refused 1 "has gone on from this save" "ssirun --checkpoint linked /usr/bin/python3 job.py"
 await '! ps -e -o args | grep -qx "/usr/bin/python3 job.py"'
+
+# These would be lost in silence.
+cat >hidden.py <<'JOB'
+import ctypes, fcntl, os, time
+libc = ctypes.CDLL(None)
+for path in "/tmp/mapped", "mapped":
+    with open(path, "w+") as file:
+        file.truncate(4096), fcntl.flock(file, fcntl.LOCK_EX)
+        libc.mmap(None, 4096, 1, 1, file.fileno(), ctypes.c_long(0))
+os.close(libc.mq_open(b"/queue", os.O_CREAT, 0o600, None))
+print("open", flush=True)
+time.sleep(1000)
+JOB
+rm -r saved
+start -H node2 /usr/bin/python3 hidden.py
+progress 1
+for text in "mapped and locked: /tmp/mapped" "mapped and locked: $PWD/mapped" "POSIX message queues"; do
+    refused 1 "$text" "ssi job save --check $(job_id)"
+done
+kill -HUP $launcher
+ends_with 129
+
+# A save waits for the end of a walk through /tmp, and no entry comes twice.
+cat >walk.py <<'JOB'
+import os, time
+for name in range(3000):
+    open(f"/tmp/{name}", "w").close()
+for name in range(0, 3000, 3):
+    os.remove(f"/tmp/{name}")
+names = []
+for entry in os.scandir("/tmp"):
+    names.append(entry.name)
+    if len(names) == 1:
+        print("walking", flush=True)
+    while not os.path.exists("walk"):
+        time.sleep(0.05)
+while not os.path.exists("end"):
+    time.sleep(0.05)
+exit(len(names) != 2000)
+JOB
+rm -r saved
+start -H node2 /usr/bin/python3 walk.py
+progress 1
+refused 1 "/tmp is being read" "ssi job save --check $(job_id)"
+touch walk
+: >err
+save
+touch end
+start -H node3 /usr/bin/python3 walk.py
+ends_with 0
 
 # A signal gives the usual exit code during a resume too, which the job's memory makes last.
 rm -r saved

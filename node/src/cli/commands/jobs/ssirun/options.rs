@@ -40,6 +40,9 @@ pub struct Ssirun {
     /// Save the job to this directory on /ssi at SIGTERM or `ssi job save`, and resume it if it is saved there.
     #[arg(long, value_name = "DIR")]
     pub(super) checkpoint: Option<PathBuf>,
+    /// Resume the saved job although its directory is a copy. The original must never be resumed too.
+    #[arg(long, requires = "checkpoint")]
+    pub(super) resume_copy: bool,
     /// Give the ranks their node's real /proc, as container runtimes need.
     #[arg(long)]
     pub(super) localview: bool,
