@@ -11,8 +11,8 @@ pub use crate::client::changes::{ChangedPath, ChangesOrder};
 pub use crate::client::trash::{RemovedFile, RestoreOrder, RestoreReport};
 pub use crate::mds::replica::dump::{DumpWriter, RestoreTarget, restore_dump};
 pub use crate::rpc::{
-    NodeList, SNAPSHOTS_MAX, Snapshot, SnapshotPolicy, SnapshotResponse, StorageChanges, StoreSpace,
-    StoresCall, StoresRequest, StoresSurvey,
+    NodeList, OWNER_SNAPSHOTS_MAX, SNAPSHOTS_MAX, Snapshot, SnapshotPolicy, SnapshotResponse, StorageChanges,
+    StoreSpace, StoresCall, StoresRequest, StoresSurvey,
 };
 pub use crate::store_number::{DiskNumber, StoreNumber};
 pub use crate::topology::calculate_imbalance;

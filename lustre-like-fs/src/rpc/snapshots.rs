@@ -12,6 +12,8 @@ pub const SHARED: Errno = Errno::XFULL;
 pub const CHUNK_BYTES: u64 = 256 << 10;
 /// The most snapshots of the whole filesystem.
 pub const SNAPSHOTS_MAX: usize = 4_096;
+/// The most snapshots of a directory whose owner may take them. As many are kept free for the other directories.
+pub const OWNER_SNAPSHOTS_MAX: usize = 1_024;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SnapshotRequest {

@@ -79,6 +79,11 @@ pub enum FilesError {
     #[error("the filesystem has {most} snapshots, which is the limit; remove some")]
     TooManySnapshots { most: usize },
     #[error(
+        "{path} can have no more snapshots: a directory whose owner may take them has at most {most}, \
+         and none of the filesystem's last {most}; remove some"
+    )]
+    TooManyOwnerSnapshots { path: PathBuf, most: usize },
+    #[error(
         "the filesystem has used up the numbers that snapshots need: 4 million snapshots, or 2^40 inodes in its life"
     )]
     SnapshotNumbersUsedUp,

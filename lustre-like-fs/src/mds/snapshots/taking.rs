@@ -21,8 +21,8 @@ use crate::mds::saved::{self, Saved, Scope};
 use crate::mds::server::MetadataServer;
 use crate::mds::store::{Batch, Store};
 use crate::rpc::{
-    Callback, ClientId, DISKS_FORMAT, Fence, Freeze, ObjectCall, ObjectId, ObjectStat, ObjectState,
-    SNAPSHOTS_MAX, Snapshot, SnapshotResponse, SnapshotState,
+    Callback, ClientId, DISKS_FORMAT, Fence, Freeze, OWNER_SNAPSHOTS_MAX, ObjectCall, ObjectId, ObjectStat,
+    ObjectState, SNAPSHOTS_MAX, Snapshot, SnapshotPolicy, SnapshotResponse, SnapshotState,
 };
 use crate::snapshot_id::SnapshotId;
 use crate::store_number::StoreNumber;
@@ -79,16 +79,19 @@ impl<S: Store> Namespace<S> {
         let next_ino = self.change(0, |change| change.counters())?.next_ino;
         let index = &self.index.snapshots;
         check_name(wanted.name.as_bytes())?;
+        let total = index.all.values().filter(|other| other.state() != SnapshotState::Removed).count();
         let errno = match index.ready_in(wanted.root).find(|other| other.name == wanted.name) {
             Some(same) if same.request == wanted.request => return Ok(Some(same.clone())),
             Some(_) => Errno::EXIST,
             None if matches!(&wanted.name[..], "." | "..") => Errno::INVAL,
             None if self.index.format < DISKS_FORMAT => Errno::NOSYS,
             None if !self.is_snapshot_root(wanted.root) => Errno::OPNOTSUPP,
-            None if index.all.values().filter(|other| other.state() != SnapshotState::Removed).count()
-                >= SNAPSHOTS_MAX =>
+            None if total >= SNAPSHOTS_MAX => Errno::MLINK,
+            None if index.policies.get(&wanted.root).is_some_and(SnapshotPolicy::owner_may)
+                && (index.ready_in(wanted.root).count() >= OWNER_SNAPSHOTS_MAX
+                    || total >= SNAPSHOTS_MAX - OWNER_SNAPSHOTS_MAX) =>
             {
-                Errno::MLINK
+                Errno::USERS
             }
             None if index.epoch >= SnapshotId::MAX || next_ino >= SnapshotId::INODES_MAX => Errno::OVERFLOW,
             None => return Ok(None),

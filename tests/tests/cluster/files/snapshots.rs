@@ -242,6 +242,16 @@ fn old_data_loses_no_copy_when_one_store_fills_first() {
 }
 
 #[test]
+#[ignore = "long"]
+fn an_owner_cannot_use_up_the_snapshots() {
+    let cluster = cluster!(1);
+    cluster.ok(1, "mkdir /ssi/p && ssi fs quota set --dir /ssi/p && ssi fs snapshot allow /ssi/p");
+    cluster.ok(1, "seq 1024 | xargs -n 1 ssi fs snapshot create /ssi/p");
+    assert_fails(&cluster, 1, "ssi fs snapshot create /ssi/p more", "at most 1024");
+    cluster.ok(1, "ssi fs snapshot create /ssi more");
+}
+
+#[test]
 fn a_schedule_keeps_its_latest_snapshots_and_all_others() {
     let cluster = cluster!(1);
     cluster.ok(1, "ssi fs snapshot create /ssi mine && ssi fs snapshot schedule /ssi --every 1s --keep 2");

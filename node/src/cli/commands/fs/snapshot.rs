@@ -11,7 +11,8 @@ use crate::{Error, say};
 use admin::SocketPaths;
 use clap::{Subcommand, value_parser};
 use lustre_like_fs::local::{
-    self as files, Call, CallError, SNAPSHOTS_MAX, SnapshotName, SnapshotPolicy, SnapshotResponse,
+    self as files, Call, CallError, OWNER_SNAPSHOTS_MAX, SNAPSHOTS_MAX, SnapshotName, SnapshotPolicy,
+    SnapshotResponse,
 };
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -55,7 +56,7 @@ pub enum Snapshot {
         every: Duration,
         /// How many scheduled snapshots are kept.
         #[arg(long, value_name = "N", default_value_t = 24)]
-        #[arg(value_parser = value_parser!(u32).range(1..SNAPSHOTS_MAX as i64))]
+        #[arg(value_parser = value_parser!(u32).range(1..=SNAPSHOTS_MAX as i64 - 1))]
         keep: u32,
     },
     /// Let a directory's owner take, remove and schedule its snapshots.
@@ -88,6 +89,9 @@ pub fn explained(directory: &Path, name: &str, error: CallError) -> Error {
         CallError::Failed { errno: libc::ESTALE, .. } => FilesError::NoSuchSnapshot { path, name }.into(),
         CallError::Failed { errno: libc::EMLINK, .. } => {
             FilesError::TooManySnapshots { most: SNAPSHOTS_MAX }.into()
+        }
+        CallError::Failed { errno: libc::EUSERS, .. } => {
+            FilesError::TooManyOwnerSnapshots { path, most: OWNER_SNAPSHOTS_MAX }.into()
         }
         CallError::Failed { errno: libc::EOVERFLOW, .. } => FilesError::SnapshotNumbersUsedUp.into(),
         error => about(directory, error),
