@@ -7,7 +7,7 @@ refused 255 "not on the cluster filesystem" "ssirun --checkpoint /dev/shm/saved 
 refused 1 "gets an empty /tmp" "ssirun --checkpoint saved /tmp/program"
 refused 127 "absent" "ssirun --checkpoint saved ./absent"
 refused 1 "ended with code 75" "ssirun --checkpoint own sh -c 'exit 75'"
-refused 255 "cannot start one elsewhere" "ssirun --checkpoint remote onnode 3 true"
+refused 255 "cannot start one elsewhere" "ssirun --checkpoint remote -H node2 onnode 3 true"
 
 cat >job.py <<'JOB'
 import os, socket, time
