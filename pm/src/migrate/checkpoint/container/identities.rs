@@ -4,6 +4,7 @@
 //! out anew. A tmpfs counts its inodes upwards, so the files are created in their old order, and each gap is filled
 //! with files that are dropped at once. The hooks of [`crate::image::hooks::device`] keep the device numbers.
 
+use super::malformed;
 use super::manifest::{PrivateInode, StoredFile};
 use super::namespaces::PRIVATE_DIRECTORIES;
 use crate::image::files::as_path;
@@ -12,9 +13,12 @@ use crate::image::{Error, ErrorContext};
 use crate::wire::loans::ObjectId;
 use crate::wire::migration::DeviceMap;
 use rustix::fs::{self, Dev, Mode, OFlags};
+use std::collections::HashMap;
+use std::fs::File;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// A resume needs some microseconds for each file that was ever created.
 const INODE_MAX: u64 = 100_000_000;
@@ -83,35 +87,36 @@ fn create_numbered(path: &Path, inode: u64, create: impl Fn(&Path) -> io::Result
     }
 }
 
-/// Has `create` make the named files with their old numbers, in the empty private directories, and puts each at its
-/// first path. The numbers of removed files are left unused.
+/// Has `create` make the files of the private directories, which are empty, with their old numbers. Each gets its first
+/// path. Returns those that have none, by their indices.
 pub fn restore(
     files: &[StoredFile],
     create: impl Fn(&StoredFile, &Path) -> io::Result<()>,
-) -> Result<(), Error> {
-    let directory_of =
-        |number: PrivateInode| PRIVATE_DIRECTORIES.get(number.directory as usize).map(Path::new);
-    let is_root = |file: &StoredFile| PRIVATE_DIRECTORIES.iter().any(|root| file.paths == [root.as_bytes()]);
-    let place = |file: &'_ StoredFile| Some((file.number?.inode, directory_of(file.number?)?));
-    let staged =
-        |inode: u64, directory: &Path| -> PathBuf { directory.join(format!(".ssi-restored-{inode}")) };
-    let placed = Vec::from_iter(
-        files.iter().filter(|file| !is_root(file)).filter_map(|file| Some((place(file)?, file))),
-    );
-    let mut by_number = placed.clone();
-    by_number.sort_by_key(|(place, _)| *place);
-    for ((inode, directory), file) in by_number {
-        match file.paths.is_empty() {
-            true => skip_until(directory, inode),
-            false => create_numbered(&staged(inode, directory), inode, |path| create(file, path)),
-        }
-        .context(format!("restore a file in {}", directory.display()))?;
-    }
-    for ((inode, directory), file) in placed {
-        if let Some(path) = file.paths.first() {
-            std::fs::rename(staged(inode, directory), as_path(path))
-                .context(format!("restore {}", shown(path)))?;
+) -> Result<HashMap<usize, OwnedFd>, Error> {
+    // Each file with its number, its index, and the name that it has until its directory exists.
+    let mut staged = Vec::new();
+    for (index, file) in files.iter().enumerate() {
+        let Some(PrivateInode { directory, inode }) = file.number else { continue };
+        let root = PRIVATE_DIRECTORIES.get(directory as usize).ok_or_else(malformed)?;
+        if file.paths != [root.as_bytes()] {
+            staged.push((inode, index, Path::new(root).join(format!(".ssi-restored-{inode}"))));
         }
     }
-    Ok(())
+    staged.sort();
+    for (inode, index, path) in &staged {
+        create_numbered(path, *inode, |path| create(&files[*index], path))
+            .context("restore a temporary file")?;
+    }
+    staged.sort_by_key(|(_, index, _)| *index);
+    let mut removed = HashMap::new();
+    for (_, index, path) in staged {
+        match files[index].paths.first() {
+            Some(own) => std::fs::rename(path, as_path(own)).context(format!("restore {}", shown(own)))?,
+            None => {
+                let file = File::open(&path).and_then(|file| std::fs::remove_file(path).map(|()| file));
+                removed.insert(index, file.context("restore a removed file")?.into());
+            }
+        }
+    }
+    Ok(removed)
 }

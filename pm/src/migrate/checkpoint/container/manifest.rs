@@ -94,7 +94,7 @@ pub enum StoredKind {
 pub struct StoredFile {
     #[prost(enumeration = "StoredKind", tag = "1")]
     pub kind: i32,
-    /// Its hard links. One without any is restored as a memfd.
+    /// Its hard links. One without any and without a `number` is restored as a memfd.
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub paths: Vec<Vec<u8>>,
     #[prost(uint32, tag = "3")]

@@ -203,9 +203,8 @@ pub struct RestoredFiles<'a> {
 impl RestoredFiles<'_> {
     /// Creates the files with their sizes. They stay accessible until [`RestoredFiles::finish`].
     pub fn create(files: &[StoredFile]) -> Result<RestoredFiles<'_>, Error> {
-        identities::restore(files, StoredFile::create_at)?;
-        let mut nameless = HashMap::new();
-        for (index, file) in files.iter().enumerate().filter(|(_, file)| file.paths.is_empty()) {
+        let mut nameless = identities::restore(files, StoredFile::create_at)?;
+        for (index, file) in files.iter().enumerate().filter(|(_, file)| file.number.is_none()) {
             let made = fs::memfd_create("restored", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING);
             let made = made.context("restore shared memory")?;
             fs::ftruncate(&made, file.size).context("restore shared memory")?;

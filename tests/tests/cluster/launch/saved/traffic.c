@@ -45,8 +45,8 @@ int main(int argc, char **argv) {
     files[1] = open(name, O_RDWR | O_CREAT | O_TRUNC, 0600);
     CHECK(flock(files[0], LOCK_EX | LOCK_NB) == 0 && lockf(files[1], F_TLOCK, 0) == 0);
     pid_t pid = getpid();
-    struct stat first, now;
-    CHECK(stat(name, &first) == 0);
+    struct stat first[3], now;
+    for (int i = 0; i < 3; i++) CHECK(fstat(files[i], &first[i]) == 0);
     double time = MPI_Wtime();
     for (int asked[2] = {0, 0}; !asked[0]; step++) {
         long words = 1L << step % 21;
@@ -62,8 +62,10 @@ int main(int argc, char **argv) {
         MPI_Allreduce(&step, &sum, 1, MPI_LONG, MPI_SUM, MPI_COMM_WORLD);
         CHECK(sum == step * size && getpid() == pid && MPI_Wtime() >= time);
         time = MPI_Wtime();
-        CHECK(stat(name, &now) == 0 && now.st_dev == first.st_dev && now.st_ino == first.st_ino);
-        for (int i = 0; i < 3; i++) count(files[i]);
+        for (int i = 0; i < 3; i++) {
+            count(files[i]);
+            CHECK(fstat(files[i], &now) == 0 && now.st_dev == first[i].st_dev && now.st_ino == first[i].st_ino);
+        }
         if (rank == 0) {
             asked[0] = access(argv[1], F_OK) == 0;
             asked[1] = argc > 2 && access(argv[2], F_OK) == 0;
