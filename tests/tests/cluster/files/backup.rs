@@ -33,6 +33,7 @@ fn the_nightly_backup_follows_every_kind_of_change_and_is_restored() {
         "mv a was; mv moved a; mv was moved; rm -r moved/small; ln -s /nowhere moved/small; python3 -c 'import os; \
             os.removexattr(\"a\", \"user.kind\")'",
         "mv a renamed",
+        "chmod 751 .",
         ":",
     ];
     for night in nights {
@@ -40,6 +41,10 @@ fn the_nightly_backup_follows_every_kind_of_change_and_is_restored() {
         cluster.ok(1, &format!("bash {} /ssi {target}", script.display()));
         assert_eq!(describe(&format!("{target}/files")), describe("/ssi"), "after {night}");
     }
+    assert_eq!(
+        cluster.ok(1, &format!("stat -c %a {target}/files; stat -c %h {target}/files/third")),
+        "751\n3"
+    );
     // One run fails in its copy, and the next completes it.
     let failing = format!("rsync() {{ false; }}; export -f rsync; bash {} /ssi {target}", script.display());
     cluster.ok(2, "echo late > /ssi/late");

@@ -17,10 +17,11 @@ use std::path::PathBuf;
 #[command(
     after_help = "Lists what was added, changed or removed. A removed directory stands for all below it, \
 except with --removed and --json. Paths begin with ./ and are \
-relative to DIR. A directory is not listed just because its entries have changed. \
+relative to DIR. A directory is not listed just because entries of it are. \
 A user gets the paths in the directories \
 that it may list.\n\nExamples:\n  \
-ssi fs changed /ssi --since mon --to tue -0 | rsync -aHAXI --from0 --files-from=- --delete-missing-args --force \
+ssi fs changed /ssi --since mon --to tue -0 | sed -z '/^[.]$/d' | \
+rsync -aHAXI --from0 --files-from=- --delete-missing-args --force \
 /ssi/.snapshots/tue /backup\n  \
 ssi fs changed /ssi --since mon --to tue -0 --existing | tar -C /ssi/.snapshots/tue --null --no-recursion -T - -cf \
 tue.tar"
