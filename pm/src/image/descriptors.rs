@@ -20,7 +20,7 @@ use crate::wire::migration::StreamPipe;
 use crate::wire::process_image::{DescriptionKind, Descriptor, FileDescription, FileId, Image, Lock, Pipe};
 use base::status::StatusFile;
 use channels::Channels;
-use rustix::fs::{FlockOperation, OFlags, major, makedev, minor};
+use rustix::fs::{OFlags, major, makedev, minor};
 use rustix::pipe::{SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size};
 use sharers::Sharers;
 use std::fs::{File, Metadata};
@@ -426,10 +426,5 @@ fn open_again(process: Process, open: &OpenDescriptor) -> std::io::Result<File> 
 
 /// The kernel does not know who holds a lock on the cluster filesystem, so any lock on the file counts.
 fn is_locked_in_cluster(process: Process, open: &OpenDescriptor) -> bool {
-    let Ok(file) = open_again(process, open) else { return false };
-    if open.metadata.is_file() && inject::has_record_lock(file.as_fd()).unwrap_or(true) {
-        return true;
-    }
-    let probe = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive);
-    probe.and_then(|()| rustix::fs::flock(&file, FlockOperation::Unlock)).is_err()
+    open_again(process, open).is_ok_and(|file| locks::probe(file.as_fd(), open.metadata.is_file()))
 }

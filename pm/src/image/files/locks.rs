@@ -9,13 +9,14 @@ use crate::image::memory::MemoryArea;
 use crate::image::process::{Process, shown};
 use crate::image::tracee::SyscallBatch;
 use crate::image::{Error, ErrorContext, files};
+use crate::sys::inject;
 use crate::sys::objects::range_lock;
 use crate::wire::process_image::{Image, Lock, LockKind};
 use rustix::fs::{FlockOperation, OFlags};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 
 /// The filesystem's `mount::locks` defines these commands. Each [`LockKind`] is the one that lists such locks.
 const MIGRATION_COMMAND: u64 = 0x7551 << 48;
@@ -54,6 +55,15 @@ pub fn list(file: &OwnedFd) -> Result<Vec<Lock>, Error> {
         }
     }
     Ok(locks)
+}
+
+/// Tries whether a file or directory that was just opened is locked. It may hold an flock itself for a moment.
+pub fn probe(file: BorrowedFd<'_>, is_file: bool) -> bool {
+    if is_file && inject::has_record_lock(file).unwrap_or(true) {
+        return true;
+    }
+    let taken = rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive);
+    taken.and_then(|()| rustix::fs::flock(file, FlockOperation::Unlock)).is_err()
 }
 
 /// True if `taker`, or without one any process of this node, has a lock on the file of the cluster filesystem.

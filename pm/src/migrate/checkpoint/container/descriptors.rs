@@ -199,7 +199,7 @@ impl OpenFileTable<'_> {
                 refused("a kernel object")
             }
             () if files::is_of_kernel(&open.path) => refused("a file that describes this node"),
-            // A restored directory has other offsets and another identity, so a walk would repeat or miss entries.
+            // A restored directory has other offsets, so a walk would repeat or miss entries.
             () if kind.is_dir() && open.offset != 0 && self.storage.find(object).is_some() => {
                 Err(ContainerError::Busy(format!("the directory {} is being read", shown(&open.path))))
             }

@@ -22,13 +22,13 @@ use crate::image::{Error, ErrorContext, refuse_if_any};
 use crate::pid_space::clock;
 use crate::procfs::LOCAL_PROC;
 use crate::procfs::stat::{GROUP, PARENT, SESSION};
-use crate::sys::{inject, signal};
+use crate::sys::signal;
 use crate::wire::ProcessClocks;
 use crate::wire::migration::DeviceMap;
 use crate::wire::process_image::{FileId, Image};
 use crate::wire::ranges::{self, Range};
 use prost::Message;
-use rustix::fs::{FlockOperation, OFlags};
+use rustix::fs::OFlags;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
@@ -246,11 +246,13 @@ impl FrozenContainer {
                 .extend((objects.lines().count() > 1).then(|| format!("it has System V objects ({kind})")));
         }
         reasons.extend(namespaces::has_message_queues().then(|| "it has POSIX message queues".into()));
-        self.check_mapped_locks(files, &mut reasons)?;
-        for (stopped, mut image) in self.stopped.iter_mut().zip(images) {
+        let areas = self.holders.iter().map(|holder| memory::areas(holder.process));
+        let areas: Vec<Vec<MemoryArea>> = areas.collect::<Result<_, _>>()?;
+        reasons.extend(self.mapped_locks(&areas, files));
+        for ((stopped, mut image), areas) in self.stopped.iter_mut().zip(images).zip(&areas) {
             let (saved, name) =
                 (&mut self.manifest.processes[stopped.index], name_of(stopped.tracee.process));
-            match stopped.describe(&mut image, saved, files, &mut self.storage) {
+            match stopped.describe(&mut image, saved, areas, files, &mut self.storage) {
                 Ok(()) => saved.image = Some(image),
                 Err(Error::Refused(own)) => {
                     reasons.extend(own.iter().map(|reason| format!("{name}: {reason}")))
@@ -264,22 +266,17 @@ impl FrozenContainer {
         self.pair_connections()
     }
 
-    fn check_mapped_locks(&self, files: &FileResolver, reasons: &mut Vec<String>) -> Result<(), Error> {
+    /// The obstacles among the `areas` of all processes.
+    fn mapped_locks(&self, areas: &[Vec<MemoryArea>], files: &FileResolver) -> Vec<String> {
         let open = self.holders.iter().flat_map(|holder| &holder.open).map(|open| object_of(&open.metadata));
-        let (open, mut closed) = (HashSet::<_>::from_iter(open), Vec::new());
-        for holder in &self.holders {
-            let areas = memory::areas(holder.process)?.into_iter();
-            closed.extend(areas.filter(|area| area.is_shared() && !open.contains(&area.object())));
-        }
-        let shared = closed.iter().filter(|area| files.is_shared(&area.path));
-        reasons.extend(locks::mapping_obstacles(shared, |file| locks::is_held_here(file, None)));
+        let open: HashSet<_> = open.collect();
+        let closed = || areas.iter().flatten().filter(|area| !open.contains(&area.object()));
+        let shared = closed().filter(|area| files.is_shared(&area.path));
         // Only the stopped processes can reach a private file, so the attempt to lock it disturbs nobody.
-        let private = closed.iter().filter(|area| self.storage.find(area.object()).is_some());
-        reasons.extend(locks::mapping_obstacles(private, |file| {
-            inject::has_record_lock(file.as_fd()).unwrap_or(true)
-                || rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive).is_err()
-        }));
-        Ok(())
+        let private = closed().filter(|area| self.storage.find(area.object()).is_some());
+        let mut reasons = locks::mapping_obstacles(shared, |file| locks::is_held_here(file, None));
+        reasons.extend(locks::mapping_obstacles(private, |file| locks::probe(file.as_fd(), true)));
+        reasons
     }
 
     fn describe_family(&mut self, reasons: &mut Vec<String>) -> Result<(), Error> {
@@ -373,6 +370,7 @@ impl Stopped {
         &mut self,
         image: &mut Image,
         saved: &mut SavedProcess,
+        areas: &[MemoryArea],
         files: &mut FileResolver,
         storage: &mut Storage,
     ) -> Result<(), Error> {
@@ -388,8 +386,7 @@ impl Stopped {
             Err(what) => reasons.push(format!("its working directory was {what}")),
         }
         image.program = Some(FileId { path: last_name(&process.link("exe")?).into(), ..FileId::default() });
-        let areas = memory::areas(process)?;
-        image.mappings = memory::mappings(&areas, files, &[], &mut reasons);
+        image.mappings = memory::mappings(areas, files, &[], &mut reasons);
         for (area, mapping) in
             areas.iter().zip(&mut image.mappings).filter(|(area, _)| area.obstacle().is_none())
         {
@@ -398,19 +395,19 @@ impl Stopped {
                 Err(what) => reasons.push(format!("it has mapped {what}: {}", shown(&area.path))),
             }
         }
-        let sites = call_sites::find(process, &areas)?;
-        reasons.extend(device::obstacle(image, &areas, &sites));
+        let sites = call_sites::find(process, areas)?;
+        reasons.extend(device::obstacle(image, areas, &sites));
         refuse_if_any(reasons)?;
         capture::capture(&mut self.tracee, image, &sites, files.device())?;
         image.threads.iter_mut().for_each(|thread| thread.registers = self.registers[&thread.id].0.into());
-        let pages = memory::pages(process, &areas, &image.mappings)?;
+        let pages = memory::pages(process, areas, &image.mappings)?;
         for mapping in &mut image.mappings {
             (mapping.guards, mapping.tracked) = (ranges::intersect(&[mapping.range()], &pages.guards), false);
         }
         self.pages = pages.all;
         hooks::place(image)?;
         saved.private_devices = storage.devices.seen(&DeviceMap::read(process, &sites)?);
-        saved.scratch = memory::free_address(&areas)?;
+        saved.scratch = memory::free_address(areas)?;
         Ok(())
     }
 }
