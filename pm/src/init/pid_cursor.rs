@@ -125,10 +125,24 @@ impl PidCursor {
         }
     }
 
+    /// True if fewer allocations than a quarter of the range may reach `pid`, also by way of a rewind.
+    pub(in crate::init) fn is_near(&self, pid: u32) -> bool {
+        let Ok(last) = read_number(&self.last_pid) else { return true };
+        self.range.contains(&pid) && distance(&self.range, last, pid) < self.range.len() as u32 / 4
+    }
+
+    /// Makes the kernel allocate a free `pid` last, if it is near.
+    pub(in crate::init) fn pass(&self, pid: u32) {
+        if self.is_near(pid) {
+            self.margins_left.set(1);
+            let _ = write_number(&self.last_pid, pid);
+        }
+    }
+
     /// Rewinds the cursor to the start of the range if it has left it or is about to; true if so. The kernel skips pids in use,
     /// and falls back to the node-local region if all are.
     pub fn rewind_if_needed(&self) -> bool {
-        let margin = self.range.len() as u32 / 8;
+        let margin = margin(&self.range);
         let Ok(last) = read_number(&self.last_pid) else { return false };
         if last >= self.range.end {
             // ssi-init has no log of its own; its standard error is the supervisor's.
@@ -167,6 +181,20 @@ impl PidCursor {
     }
 }
 
+/// The cursor is rewound when only so many pids of the range are left.
+fn margin(range: &Range<u32>) -> u32 {
+    range.len() as u32 / 8
+}
+
+/// How far the cursor has to go from `last` to a `pid` of the range, if it is rewound as early as it can be.
+fn distance(range: &Range<u32>, last: u32, pid: u32) -> u32 {
+    if pid > last {
+        pid - last.max(range.start - 1)
+    } else {
+        (range.end - margin(range)).saturating_sub(last) + (pid - range.start)
+    }
+}
+
 /// pid_max is one per pid namespace from Linux 6.14 on.
 fn has_own_pid_max() -> bool {
     let name = rustix::system::uname();
@@ -185,4 +213,17 @@ fn read_number(file: &OwnedFd) -> io::Result<u32> {
 fn write_number(file: &OwnedFd, number: u32) -> io::Result<()> {
     rustix::io::pwrite(file, number.to_string().as_bytes(), 0)?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_distance_to_a_pid_counts_the_rewind() {
+        // The cursor is rewound from 1,700 on.
+        let from = |last, pid| distance(&(1_000..1_800), last, pid);
+        assert_eq!([from(1_100, 1_101), from(1_100, 1_100), from(1_100, 1_050)], [1, 700, 650]);
+        assert_eq!([from(1_690, 1_010), from(1_790, 1_010), from(400, 1_010)], [20, 10, 11]);
+    }
 }

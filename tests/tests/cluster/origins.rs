@@ -90,6 +90,36 @@ fn the_number_of_a_group_is_not_given_out_while_it_has_members_elsewhere() {
     wait_until("the number is free again", WAIT_LIMIT, || forks().lines().any(|line| line == group));
 }
 
+/// zsh's `wait PID` probes the pid that it has just reaped, and hangs if a process seems to have it.
+#[test]
+fn a_reaped_leader_stays_gone_although_its_group_is_reserved() {
+    const PROBE: &str = r#"
+import os, signal, subprocess, sys, time
+leader = ["onnode", "2", "sh", "-c", "sleep 1000 < /dev/null > /dev/null 2>&1 & echo; cat"]
+job = subprocess.Popen(leader, stdin=subprocess.PIPE, stdout=subprocess.PIPE, preexec_fn=os.setpgrp)
+job.stdout.readline()
+if sys.argv[1] == "old":
+    with open("/run/ssi/localproc/sys/kernel/ns_last_pid", "w") as cursor:
+        cursor.write(str(job.pid - 100))
+until, found = time.monotonic() + 0.9, 0
+job.communicate()
+while time.monotonic() < until:
+    try:
+        os.kill(job.pid, 0)
+        found += time.monotonic() < until
+    except ProcessLookupError:
+        pass
+os.killpg(job.pid, signal.SIGKILL)
+print(found)
+"#;
+    let cluster = cluster!(2);
+    // The kernel has come round to an old pid again, and would allocate it soon.
+    for age in ["new", "old"] {
+        let probed = cluster.on(1, &["python3", "-c", PROBE, age]);
+        assert_eq!(probed.out, "0\n", "{age}: {}", probed.err);
+    }
+}
+
 /// Parses each process's output: its pid, and two times in microseconds between which it was alive.
 fn lifetimes(said: &str) -> impl Iterator<Item = (u32, u64, u64)> + '_ {
     let number = |word: &str| word.replace(['.', ','], "").parse::<u64>().unwrap();

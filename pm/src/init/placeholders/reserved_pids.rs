@@ -9,6 +9,10 @@
 //! ```
 //!
 //! The member counts as a placeholder: it is hidden and receives no signals.
+//!
+//! The leader cannot be hidden from kill(2), and a parent may probe the pid that it has just reaped: zsh's `wait` then
+//! hangs. So a pid that has become free is first kept from reuse by the cursor, and is reserved only after `DELAY`, or
+//! when the cursor comes near it. Most groups have ended by then.
 
 use crate::init::server::Server;
 use crate::sys::{native, placeholder, signal};
@@ -17,11 +21,14 @@ use rustix::process::{getpid, setsid};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
+use std::time::{Duration, Instant};
 
 /// Most reserved pids.
 const KEPT_MAX: usize = 1_024;
 /// Most pids tried per round; some may be in use locally.
 const TRIED_MAX: usize = 16;
+/// How long a pid stays free before it is reserved, if the cursor keeps away from it.
+const DELAY: Duration = Duration::from_secs(1);
 
 /// The pids to reserve, and the processes that reserve them.
 #[derive(Debug, Default)]
@@ -29,6 +36,8 @@ pub(in crate::init) struct ReservedPids {
     wanted: BTreeSet<u32>,
     /// The member's pid for each reserved id.
     members: BTreeMap<u32, u32>,
+    /// When each wanted id without a member was first found free.
+    free_since: BTreeMap<u32, Instant>,
 }
 
 impl ReservedPids {
@@ -65,7 +74,7 @@ impl Server {
         }
     }
 
-    /// Reserves wanted pids that have become free locally.
+    /// Keeps the kernel from allocating wanted pids that have become free locally.
     pub(in crate::init) fn reserve_free_pids(&mut self) {
         let placeholders = &self.placeholders;
         self.reserved_pids.members.retain(|_, pid| placeholders.contains(*pid));
@@ -75,8 +84,20 @@ impl Server {
                 && !self.moves.awaits_thread(**number)
                 && self.procfs.stat(**number).is_none()
         };
-        let free: Vec<u32> = wanted.iter().filter(free).take(TRIED_MAX).copied().collect();
-        for number in free {
+        let (now, mut free_since) = (Instant::now(), BTreeMap::new());
+        for &number in wanted.iter().filter(free) {
+            let since = self.reserved_pids.free_since.get(&number).copied();
+            if since.is_none() {
+                self.cursor.pass(number);
+            }
+            free_since.insert(number, since.unwrap_or(now));
+        }
+        let due = free_since
+            .iter()
+            .filter(|(number, since)| now - **since >= DELAY || self.cursor.is_near(**number));
+        let due: Vec<u32> = due.map(|(number, _)| *number).take(TRIED_MAX).collect();
+        self.reserved_pids.free_since = free_since;
+        for number in due {
             // This fails if a local group uses the id.
             if let Ok(pid) = self.cursor.with_room_for(number, || member_of(number)) {
                 self.reserved_pids.members.insert(number, pid);
