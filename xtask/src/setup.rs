@@ -124,6 +124,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("/usr/include/infiniband/verbs.h", "libibverbs-dev", Prerequisites::Tests),
     ("/usr/lib/python3/dist-packages/mpi4py", "python3-mpi4py", Prerequisites::Tests),
     ("mpirun.openmpi", "openmpi-bin", Prerequisites::Tests),
+    ("/usr/share/doc/libopenmpi-dev", "libopenmpi-dev", Prerequisites::Tests),
     ("/usr/share/doc/libpmix-dev", "libpmix-dev", Prerequisites::Tests),
     ("pkg-config", "pkg-config", Prerequisites::Tests),
     ("xz", "xz-utils", Prerequisites::Tests),
