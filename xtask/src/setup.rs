@@ -104,6 +104,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("git", "git", Prerequisites::Tests),
     ("fuser", "psmisc", Prerequisites::Tests),
     ("htop", "htop", Prerequisites::Tests),
+    ("vim", "vim", Prerequisites::Tests),
     ("lsof", "lsof", Prerequisites::Tests),
     ("gdb", "gdb", Prerequisites::Tests),
     ("strace", "strace", Prerequisites::Tests),

@@ -34,6 +34,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("tmux", "tmux"),
     ("uidmap", "shadow-utils"),
     ("util-linux", "util-linux"),
+    ("vim", "vim-enhanced"),
     ("xfsprogs", "xfsprogs"),
     ("xz-utils", "xz"),
     ("zsh", "zsh"),
