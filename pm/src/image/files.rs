@@ -12,6 +12,7 @@ use crate::sys::inject;
 use crate::wire::Credentials;
 use crate::wire::process_image::FileId;
 use rustix::fs::{AtFlags, CWD, Dev, Mode, OFlags, StatxFlags, makedev, statx};
+use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -54,6 +55,8 @@ pub enum PathLookupError {
     Deleted,
     #[error("renamed on another node (list its new path on this node first)")]
     Renamed,
+    #[error("opened through a directory that its user may not search now")]
+    Unsearchable,
 }
 
 #[derive(Debug, Default)]
@@ -99,6 +102,10 @@ impl FileResolver {
         if let Some(file) = candidates.find_map(|path| self.identify(path).filter(|file| file.inode == inode))
         {
             return Ok(file);
+        }
+        if metadata.nlink() > 0 && rustix::fs::stat(as_path(path)).is_err_and(|errno| errno == Errno::ACCESS)
+        {
+            return Err(PathLookupError::Unsearchable);
         }
         let mount = self
             .mount

@@ -123,3 +123,10 @@ progress 1
 refused 1 "python3: it has switched PR_SET_DUMPABLE off" "ssi job save $(job_id)"
 kill -HUP $launcher
 ends_with 129
+
+rm -r saved
+start -H node2 sh -c 'mkdir closed; exec 3>closed/file; chmod 0 closed; echo ready; exec sleep 1000'
+progress 1
+refused 1 "a directory that its user may not search" "ssi job save --check $(job_id)"
+kill -HUP $launcher
+ends_with 129
