@@ -21,6 +21,7 @@ mod protocol;
 mod relay;
 mod replay;
 mod restart;
+mod samples;
 mod save;
 mod store;
 mod streams;

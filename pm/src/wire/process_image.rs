@@ -20,7 +20,8 @@ pub struct FileId {
     pub size: u64,
     #[prost(sint64, tag = "6")]
     pub modified_ns: i64,
-    /// SHA-256 of a node-local file, if the target is another machine.
+    /// SHA-256 of a node-local file, if the target is another machine. In a checkpoint, an open shared file has the
+    /// hash of a sample here.
     #[prost(bytes = "vec", tag = "7")]
     pub digest: Vec<u8>,
     #[prost(bool, tag = "20")]

@@ -1,6 +1,7 @@
 //! What a checkpoint records of the process's files, and what a restart does about later changes.
 
 use super::manifest::{Manifest, WrittenFile};
+use super::samples;
 use crate::image::files::{FileResolver, as_path, reopen};
 use crate::image::lender::access_of;
 use crate::image::process::shown;
@@ -78,6 +79,15 @@ pub fn record(tracee: &Tracee, image: &Image, exclusive: &[u64]) -> Result<Vec<(
     Ok(all)
 }
 
+/// Records a sample of each shared file that the frozen process has open only for reading.
+pub fn sample_inputs(image: &mut Image) {
+    let is_input = |open: &&mut FileDescription| {
+        open.kind() == DescriptionKind::File
+            && !OFlags::from_bits_retain(open.flags).intersects(OFlags::RWMODE)
+    };
+    image.descriptions.iter_mut().filter(is_input).flat_map(|open| &mut open.file).for_each(samples::record);
+}
+
 /// Warns of open files that the user could not open again.
 pub fn access_warnings(image: &Image) -> Vec<String> {
     let warn = |open: &FileDescription| {
@@ -139,7 +149,7 @@ pub fn compare(
             _ if then.is_directory || manifest.written.iter().any(|known| is_same(&known.file, then)) => true,
             // Files from one archive often agree in size and time.
             true if !is_mapped && now.inode != then.inode => false,
-            true => (now.size, now.modified_ns) == (then.size, then.modified_ns),
+            true => samples::is_unchanged(then, &now),
             false => now.digest == then.digest,
         };
         if !is_unchanged && is_mapped {

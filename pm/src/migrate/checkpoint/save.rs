@@ -302,6 +302,7 @@ impl Saver {
         hooks::place(&mut image)?;
         let rest = preparation.tracker.as_ref().map(|tracker| tracker.remainder(&pages).0);
         let buffered = copier.copy_frozen(rest.as_ref().unwrap_or(&pages.all))?;
+        open_files::sample_inputs(&mut image);
         let (written, outputs) = open_files::record(tracee, &image, &self.exclusive)?.into_iter().unzip();
         let manifest = Manifest {
             local_copies: local_copies::record(tracee, &image)?,

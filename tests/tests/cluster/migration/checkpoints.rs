@@ -111,6 +111,8 @@ fn a_restart_notices_changed_files_and_undoes_only_what_it_may() {
         125,
         "the input /ssi/in has changed",
     );
+    let rewrite = "touch -r in.kept in; ssi restart --roll-back image";
+    assert_fails(&cluster, rewrite, 125, "the input /ssi/in has changed");
     let replace = "mv in in.first; echo IN >in; touch -r in.kept in; ssi restart --roll-back image";
     assert_fails(&cluster, replace, 125, "the input /ssi/in has changed");
     assert_eq!(files("mv in.first in; cp -p in.kept in"), "1 later 1 later new");

@@ -2,6 +2,7 @@
 //!
 //! Whatever is not recognised here is refused.
 
+use super::super::samples;
 use super::endpoints::is_tcp;
 use super::manifest::{ContainerManifest, Endpoint, Object, OpenFile};
 use super::queues::{OpenConnection, SentBytes};
@@ -233,7 +234,7 @@ impl OpenFileTable<'_> {
             return Err(Error::refused("a node-local directory or output outside /tmp and /dev/shm"));
         }
         let file = self.files.locate(&open.path, &open.metadata);
-        let file = file.map_err(|what| Error::refused(format!("a file that was {what}")))?;
+        let mut file = file.map_err(|what| Error::refused(format!("a file that was {what}")))?;
         if rustix::fs::access(as_path(&file.path), access_of(open.flags)).is_err() {
             return Err(Error::refused("a file whose mode would keep a resume from opening it,"));
         }
@@ -241,6 +242,8 @@ impl OpenFileTable<'_> {
             let mark =
                 FileMark::of(as_path(&file.path), true).context(format!("read {}", shown(&file.path)))?;
             self.manifest.appended.push(mark);
+        } else {
+            samples::record(&mut file);
         }
         Ok(plain(FileDescription { file: Some(file), ..description }))
     }

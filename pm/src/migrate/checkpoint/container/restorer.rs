@@ -8,7 +8,7 @@
 //! The keeper makes the sockets, which needs CAP_NET_ADMIN. A fork of it, the *restorer*, does the rest without that.
 
 use super::super::format::Reader;
-use super::super::{open_files, restart};
+use super::super::{open_files, restart, samples};
 use super::identities::PrivateDevices;
 use super::manifest::{ContainerManifest, Object, SavedProcess, split_key};
 use super::storage::RestoredFiles;
@@ -296,7 +296,7 @@ fn check_files(manifest: &ContainerManifest, files: &mut FileResolver) -> Result
             _ if !then.shared => now.digest == then.digest,
             _ if now.inode != then.inode => false,
             Some(mark) => mark.holds(),
-            None => then.is_directory || (now.size, now.modified_ns) == (then.size, then.modified_ns),
+            None => then.is_directory || samples::is_unchanged(then, now),
         };
         match files.identify(&then.path) {
             Some(now) if is_same(&now) => {}

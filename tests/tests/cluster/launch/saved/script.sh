@@ -39,6 +39,8 @@ cp out kept; : >out
 refused 1 "out has changed" "$as ssirun --checkpoint saved -l bash job"
 cat kept >>out; cp -p job kept; echo >>job
 refused 255 "job has changed" "$as ssirun --checkpoint saved -l bash job"
+sed 's/exit 7/exit 8/' kept >job; touch -r kept job
+refused 255 "job has changed" "$as ssirun --checkpoint saved -l bash job"
 cp -p kept job
 
 refused 255 "lock $PWD/locked again" "flock locked $as ssirun --checkpoint saved -l bash job"
