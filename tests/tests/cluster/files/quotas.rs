@@ -192,7 +192,8 @@ pub fn check_mapped_stores(cluster: &Cluster) {
 
     let (code, stored) = fill_mapping(cluster, "/ssi/d/full", 32 * MIB, 4096);
     assert_eq!(code, 128 + libc::SIGBUS);
-    assert!((3 * MIB..6 * MIB).contains(&(stored * 4096)), "{stored} pages");
+    // The reads that are in flight during a recall get credit too. The kernel's read-ahead has up to 8 MiB of them.
+    assert!((3 * MIB..=(4 + 8) * MIB).contains(&(stored * 4096)), "{stored} pages");
 
     // The second descriptor of a mapped file reads through the page cache.
     let mut python = Python::on(cluster, 1, "d/sparse");
