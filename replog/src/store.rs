@@ -150,7 +150,7 @@ impl<D: Disk> Store<D> {
     /// [`Error::Disk`]; the store is then unusable.
     pub fn commit(&mut self) -> Result<(), Error> {
         self.flush()?;
-        self.sync()
+        self.guarded(Self::sync_last)
     }
 
     /// Writes the buffered records without syncing them.
@@ -158,9 +158,7 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// [`Error::Disk`]; the store is then unusable.
     pub fn flush(&mut self) -> Result<(), Error> {
-        self.check_usable()?;
-        let outcome = self.flush_frame();
-        self.record_failure(outcome)
+        self.guarded(Self::flush_frame)
     }
 
     fn flush_frame(&mut self) -> Result<(), Error> {
@@ -197,12 +195,6 @@ impl<D: Disk> Store<D> {
         Ok(())
     }
 
-    fn sync(&mut self) -> Result<(), Error> {
-        self.check_usable()?;
-        let outcome = self.sync_last();
-        self.record_failure(outcome)
-    }
-
     fn sync_last(&mut self) -> Result<(), Error> {
         if let Some(last) = self.segments.back().filter(|_| self.unsynced) {
             let name = Segment::name_of(last.number);
@@ -215,7 +207,7 @@ impl<D: Disk> Store<D> {
     /// Stores a chunk of an incoming snapshot. Offset 0 starts a new snapshot; an out-of-order chunk is ignored.
     ///
     /// # Errors
-    /// [`Error::Disk`].
+    /// [`Error::Disk`]; the store is then unusable.
     pub fn take_chunk(
         &mut self,
         meta: &SnapshotMeta,
@@ -223,7 +215,16 @@ impl<D: Disk> Store<D> {
         bytes: &[u8],
         size: u64,
     ) -> Result<(), Error> {
-        self.check_usable()?;
+        self.guarded(|store| store.append_chunk(meta, offset, bytes, size))
+    }
+
+    fn append_chunk(
+        &mut self,
+        meta: &SnapshotMeta,
+        offset: u64,
+        bytes: &[u8],
+        size: u64,
+    ) -> Result<(), Error> {
         let fault = |source| failed("write to", INCOMING, source);
         if offset == 0 {
             self.disk.create(INCOMING).map_err(fault)?;
@@ -242,7 +243,7 @@ impl<D: Disk> Store<D> {
     /// Makes the received snapshot the newest, and empties the log.
     ///
     /// # Errors
-    /// [`Error::Malformed`] if the snapshot is incomplete; [`Error::Disk`].
+    /// [`Error::Malformed`] if the snapshot is incomplete; [`Error::Disk`], and the store is then unusable.
     pub fn install(&mut self, meta: &SnapshotMeta) -> Result<(), Error> {
         self.commit()?;
         let whole =
@@ -250,10 +251,12 @@ impl<D: Disk> Store<D> {
         let Some(incoming) = self.incoming.take().filter(whole) else {
             return Err(Error::Malformed(format!("the received snapshot {:?} is incomplete", meta.stamp)));
         };
-        let sum = incoming.sum.to_le_bytes();
-        let made = self.disk.append(INCOMING, &sum).and_then(|()| self.disk.sync(INCOMING));
-        made.map_err(|source| failed("write to", INCOMING, source))?;
-        self.adopt(INCOMING, SnapshotFile::written(meta.clone(), incoming.size))?;
+        self.guarded(|store| {
+            let sum = incoming.sum.to_le_bytes();
+            let made = store.disk.append(INCOMING, &sum).and_then(|()| store.disk.sync(INCOMING));
+            made.map_err(|source| failed("write to", INCOMING, source))?;
+            store.adopt(INCOMING, SnapshotFile::written(meta.clone(), incoming.size))
+        })?;
         self.put(&Record::Reset(meta.stamp));
         self.commit()
     }
@@ -288,9 +291,12 @@ impl<D: Disk> Store<D> {
     /// Deletes the segments that hold no entry after `upto`, which a snapshot must cover.
     ///
     /// # Errors
-    /// [`Error::Disk`].
+    /// [`Error::Disk`]; the store is then unusable.
     pub fn trim(&mut self, upto: Index) -> Result<(), Error> {
-        self.check_usable()?;
+        self.guarded(|store| store.remove_segments(upto))
+    }
+
+    fn remove_segments(&mut self, upto: Index) -> Result<(), Error> {
         while self.segments.len() > 1 && self.segments.front().is_some_and(|first| first.last <= upto) {
             let Some(first) = self.segments.pop_front() else { break };
             let name = Segment::name_of(first.number);
@@ -341,11 +347,11 @@ impl<D: Disk> Store<D> {
         }
     }
 
-    fn record_failure(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
-        if let Err(error) = &outcome {
-            self.broken = Some(error.to_string());
-        }
-        outcome
+    /// Makes a change on which later ones depend. If it fails, the store refuses them: entries that follow a snapshot
+    /// which was not installed would leave a gap in the log.
+    fn guarded<T>(&mut self, change: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
+        self.check_usable()?;
+        change(self).inspect_err(|error| _ = self.broken.get_or_insert_with(|| error.to_string()))
     }
 }
 

@@ -41,6 +41,10 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// The disk has failed, and the store must not be used again.
     pub fn obey(&mut self, op: DiskOp, me: Member, chunk_bytes: usize) -> Result<DiskOutcome, Error> {
+        self.guarded(|store| store.execute(op, me, chunk_bytes))
+    }
+
+    fn execute(&mut self, op: DiskOp, me: Member, chunk_bytes: usize) -> Result<DiskOutcome, Error> {
         Ok(match op {
             DiskOp::Write(write) => {
                 self.write(&write);

@@ -208,6 +208,24 @@ fn a_snapshot_comes_in_by_pieces_and_takes_the_place_of_the_log() {
 }
 
 #[test]
+fn after_a_failed_installation_no_entry_leaves_a_gap_in_the_log() {
+    let meta = SnapshotMeta { stamp: entry(40, 1).stamp, voters: voters() };
+    for is_complete in [true, false] {
+        let mut store = fresh();
+        store.take_chunk(&meta, 0, b"state", if is_complete { 5 } else { 9 }).unwrap();
+        store.disk.failing.set(is_complete);
+        let me = Member { node: NodeId(1), disk: ID };
+        let install = crate::DiskOp::Install { ticket: WriteId(1), meta: meta.clone() };
+        assert!(store.obey(install, me, 0).is_err());
+        store.disk.failing.set(false);
+        store.write(&write(41, 42, 1));
+        assert!(matches!(store.commit(), Err(Error::Ended(_))));
+        let (_, recovered) = reopen(store);
+        assert_eq!((recovered.snapshot.stamp.index, indices(&recovered)), (Index(0), vec![]));
+    }
+}
+
+#[test]
 fn a_log_that_the_snapshot_does_not_fit_to_is_left_behind() {
     // The crash falls between renaming the snapshot and emptying the log.
     let mut store = fresh();

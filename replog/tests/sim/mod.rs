@@ -75,6 +75,12 @@ fn storms_with_changing_voters_lose_nothing_and_end_in_peace() {
 }
 
 #[test]
+fn seeds_that_have_found_faults_pass() {
+    // An installation of a snapshot fails, and entries that follow the snapshot are queued behind it.
+    check_seed(1_004_569, 1, FaultMix::Changes);
+}
+
+#[test]
 fn a_seed_is_a_run() {
     for seed in [3, 14] {
         let run = || {
