@@ -24,6 +24,7 @@ mod races;
 mod readers;
 mod reads;
 mod reservations;
+mod size_changes;
 mod sizes;
 mod snapshots;
 mod submounts;
@@ -121,6 +122,7 @@ struct MountState {
     reservations: reservations::Reservations,
     refusals: reservations::Refusals,
     announcements: sizes::Announcements,
+    size_changes: size_changes::SizeChanges,
     moves: moves::PendingMoves,
     listings: listings::ListingEndCookies,
     retries: races::SyscallRetries,
@@ -157,6 +159,7 @@ impl Mount {
             reservations: Default::default(),
             refusals: Default::default(),
             announcements: Default::default(),
+            size_changes: Default::default(),
             moves: Default::default(),
             listings: Default::default(),
             retries: Default::default(),
@@ -247,6 +250,11 @@ impl Filesystem for Mount {
             mount.forget_handle(header.nodeid, fh);
         }
         mount.idle_writers.note(header.nodeid, &operation);
+        if let Some(cache) = mount.client.cache()
+            && mount.size_changes.must_invalidate(&header, &operation)
+        {
+            let _ = cache.notifier().invalidate_attributes(header.nodeid);
+        }
         match operation {
             Operation::Forget { forgotten } => {
                 if let Some(mut state) = mount.client.cache().map(|cache| cache.state()) {

@@ -41,9 +41,9 @@ impl RequestTask {
         if let Some(cache) = client.cache().filter(|_| attr.mode & KIND_MASK == REGULAR) {
             cache.make_up_size(client, &attr).await?;
         }
-        let is_unstable = client.cache().is_some_and(|cache| cache.state().has_unstable_size(now(), ino));
         let awaits_move = attr.mode & KIND_MASK == DIRECTORY && self.mount.moves.concern(ino);
-        self.attributes(attr, if is_unstable || awaits_move { Duration::ZERO } else { valid })
+        let is_cached = !valid.is_zero() && !awaits_move && self.may_cache_size(ino);
+        self.attributes(attr, if is_cached { valid } else { Duration::ZERO })
     }
 
     fn attributes(&self, mut attr: Attr, valid: Duration) -> ReplyResult {

@@ -39,8 +39,8 @@ impl RequestTask {
                 state.sightings.add(attr.ino, place, now.steady + KERNEL_DELAY, thread);
             }
             if let Some(attr) = state.give_attributes(now.steady, attr.ino)
-                && !state.has_unstable_size(now, attr.ino)
                 && !awaits_move
+                && self.may_cache_size(attr.ino)
             {
                 (entry.attr, entry.attr_valid) = (fuse_attr(&attr), KERNEL_VALID);
             }

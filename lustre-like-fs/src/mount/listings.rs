@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
 
 /// Cookies of the two names that every directory has.
 const SELF_COOKIE: u64 = 1;
@@ -110,7 +111,8 @@ impl RequestTask {
                 state.inodes.found_in(entry.ino, place.parent);
             }
             let attr = fuse_attr(&attr);
-            Some(EntryOut { nodeid: entry.ino, generation: 0, entry_valid, attr_valid: KERNEL_VALID, attr })
+            let attr_valid = if self.may_cache_size(entry.ino) { KERNEL_VALID } else { Duration::ZERO };
+            Some(EntryOut { nodeid: entry.ino, generation: 0, entry_valid, attr_valid, attr })
         };
         let attr = fuse::Attr { ino: entry.ino, mode: entry.kind, ..fuse::Attr::default() };
         cached().map_or(EntryOut { attr, ..EntryOut::default() }, |entry| self.limit_caching(entry))

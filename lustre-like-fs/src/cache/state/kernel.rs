@@ -171,17 +171,6 @@ impl CacheState {
         self.log.append(record);
     }
 
-    /// Whether this node has just written a file of which the kernel has pages. Their invalidation makes the kernel drop some replies
-    /// and keep older ones, so a size that it cached could be less than one that it has reported.
-    pub fn has_unstable_size(&self, now: RequestTime, ino: u64) -> bool {
-        let extent = self
-            .records
-            .cached(ino)
-            .filter(|entry| entry.mode == dlm::Mode::EX && entry.pages.is_some() && !entry.is_unwritten())
-            .and_then(|entry| entry.extent);
-        extent.is_some_and(|extent| Duration::from_nanos(extent.ctime.abs_diff(now.wall)) < KERNEL_VALID)
-    }
-
     /// Whether the kernel may have pages in `range`.
     pub fn has_pages(&self, ino: u64, range: &Range<u64>) -> bool {
         self.records.entries.get(&ino).is_some_and(|entry| {
@@ -205,12 +194,13 @@ impl CacheState {
         self.records.cached(ino).map(|entry| entry.extent_version)
     }
 
-    /// Keeps what the object servers said, unless the file has changed since `version` was taken.
+    /// Keeps what the object servers said, unless the file has changed since `version` was taken. Of several answers the
+    /// first stands, because the later one may be the older and lack a write in progress.
     pub fn remember_extent(&mut self, attr: &Attr, version: Option<u64>) {
         if let Some(entry) =
             self.records.entries.get_mut(&attr.ino).filter(|entry| Some(entry.extent_version) == version)
         {
-            entry.extent = Some(SizeAndMtime::of(attr));
+            entry.extent.get_or_insert(SizeAndMtime::of(attr));
         }
     }
 

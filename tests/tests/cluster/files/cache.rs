@@ -444,6 +444,40 @@ fn the_size_of_a_growing_file_never_falls_beside_cached_reads() {
 }
 
 #[test]
+fn the_size_of_a_file_never_falls_while_a_write_extends_it() {
+    // The write's last buffer is a page that userfaultfd(2) withholds, so the call stays in progress after its first
+    // requests. The kernel meanwhile reports the size in a reply, but does not store it.
+    const PROGRAM: &str = r#"import ctypes, fcntl, mmap, os, struct, sys, threading
+UFFDIO_API, UFFDIO_REGISTER, AT_EMPTY_PATH, AT_STATX_FORCE_SYNC = 0xC018AA3F, 0xC020AA00, 0x1000, 0x2000
+libc = ctypes.CDLL(None)
+gate = libc.syscall(int(sys.argv[1]), 0)
+if gate < 0: sys.exit(77)
+page = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE)
+address = ctypes.addressof(ctypes.c_char.from_buffer(page))
+fcntl.ioctl(gate, UFFDIO_API, struct.pack("3Q", 0xAA, 0, 0))
+fcntl.ioctl(gate, UFFDIO_REGISTER, struct.pack("4Q", address, len(page), 1, 0))
+f = os.open("/ssi/f", os.O_RDWR | os.O_CREAT | os.O_TRUNC)
+def size(flags):
+    status = ctypes.create_string_buffer(256)
+    assert libc.statx(f, b"", AT_EMPTY_PATH | flags, 0x7FF, status) == 0
+    return struct.unpack_from("Q", status, 40)[0]
+print(size(0))
+writer = threading.Thread(target=os.writev, args=(f, [bytes(4 << 20), page]))
+writer.start()
+os.read(gate, 32)
+print(size(AT_STATX_FORCE_SYNC), size(0))
+os.close(gate)
+writer.join()
+print(size(0) - len(page))"#;
+    let ran = cluster!(1).on(1, &["python3", "-c", PROGRAM, &libc::SYS_userfaultfd.to_string()]);
+    if ran.code == 77 {
+        return println!("skipped: needs userfaultfd for faults in the kernel");
+    }
+    let sizes: Vec<u64> = ran.out.split_whitespace().map(|size| size.parse().unwrap()).collect();
+    assert!(matches!(sizes[..], [0, (1..), _, 0x40_0000]) && sizes.is_sorted(), "{sizes:?} {}", ran.err);
+}
+
+#[test]
 fn a_node_with_a_cached_directory_uses_a_new_number_of_copies_at_once() {
     let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
     cluster.ok(2, "ssi fs status --wait; mkdir /ssi/d; touch /ssi/d/first; ssi fs sync");
