@@ -52,12 +52,12 @@ impl PendingCall {
     fn decode(place: u32, slot: &[u8]) -> Option<PendingCall> {
         let u64_at = |at: usize| Some(u64::from_le_bytes(*slot.get(at..)?.first_chunk()?));
         let u32_at = |at: usize| Some(u32::from_le_bytes(*slot.get(at..)?.first_chunk()?));
+        let id = u64_at(0).filter(|id| *id != 0)?;
         let mut args = [0; 6];
         for (n, arg) in args.iter_mut().enumerate() {
             *arg = u64_at(16 + 8 * n)?;
         }
-        let entry = PendingCall { slot: place, id: u64_at(0)?, nr: u32_at(8)?, pid: u32_at(12)?, args };
-        (entry.id != 0).then_some(entry)
+        Some(PendingCall { slot: place, id, nr: u32_at(8)?, pid: u32_at(12)?, args })
     }
 }
 
