@@ -236,14 +236,13 @@ impl Cli {
     /// Parses the arguments. Exits the process on `--help` or a usage error.
     pub fn read(arguments: Vec<OsString>) -> Cli {
         let variable = std::env::var_os(DIR_VARIABLE);
-        let definition = definition(variable.as_deref());
-        let matches = definition.clone().try_get_matches_from(&arguments);
+        let definition = || definition(variable.as_deref());
+        let matches = definition().try_get_matches_from(&arguments);
         let read = matches.and_then(|matches| Cli::from_arg_matches(&matches));
         read.unwrap_or_else(|error| {
             // Grouping the help takes time, so a command line that runs something does not wait for it.
-            let error =
-                groups::add(definition.clone()).try_get_matches_from(&arguments).err().unwrap_or(error);
-            let command = definition.ignore_errors(true).try_get_matches_from(arguments);
+            let error = groups::add(definition()).try_get_matches_from(&arguments).err().unwrap_or(error);
+            let command = definition().ignore_errors(true).try_get_matches_from(arguments);
             let is_lock = command.is_ok_and(|matches| matches.subcommand_name() == Some("lock"));
             if error.use_stderr() && is_lock {
                 // Exit as flock(1) does, because 2 could be the wrapped command's exit code.
