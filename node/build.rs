@@ -3,6 +3,9 @@
 //! rustc supports static linking only for a whole build (`+crt-static`), and passes the C library's shared objects to the linker.
 //! For this one program, linker scripts redirect those names to the static archives. Without the archives it is linked
 //! dynamically.
+//!
+//! A development build of `ssi` is linked at a fixed address. Unoptimised, it has over 300,000 relocations, which took
+//! half of its start-up time, and the tests start it 15,000 times.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,6 +14,9 @@ const PROGRAM: &str = "cargo:rustc-link-arg-bin=ssi-quick=";
 
 fn main() -> std::io::Result<()> {
     println!("cargo:rerun-if-changed=build.rs");
+    if std::env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
+        println!("cargo:rustc-link-arg-bin=ssi=-no-pie");
+    }
     let archives = ["libc.a", "libm.a", "libgcc_eh.a", "libgcc.a"];
     let native = std::env::var("HOST") == std::env::var("TARGET");
     if !native || !archives.iter().all(|archive| is_installed(archive)) {

@@ -96,10 +96,7 @@ impl CacheState {
     /// Opening the handle has passed the check of the credit, and the rest of the work must not stop halfway.
     fn execute_for_time(&mut self, now: RequestTime, call: &MetadataCall) {
         let attempt = self.execute_with_credit(now, call, u64::MAX);
-        debug_assert!(
-            matches!(attempt, CacheAttempt::Done(Ok(_))),
-            "{call:?} failed under an exclusive lock"
-        );
+        assert!(matches!(attempt, CacheAttempt::Done(Ok(_))), "{call:?} failed under an exclusive lock");
     }
 
     fn log_time(&mut self, ino: u64, pending: PendingTime) {
