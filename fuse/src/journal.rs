@@ -10,22 +10,28 @@
 //!
 //! Requests are neither copied nor marked as answered: the kernel knows which of them it still waits for.
 //!
+//! A request is read only into a *resident* slot, all of whose pages are mapped. The kernel takes no page fault for a
+//! reader that is being killed, and fails the request with EIO instead.
+//!
 //! Invariant: a slot is reused only when its request is answered and no reference to its bytes remains.
 #![allow(unsafe_code)]
 
+use crate::abi;
 use crate::error::Error;
 use crate::retained::SlotTrailer;
 use bytes::Bytes;
-use memmap2::{MmapMut, MmapOptions, MmapRaw};
+use memmap2::{Advice, MmapMut, MmapOptions, MmapRaw};
 use parking_lot::{Condvar, Mutex};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags};
 use std::any::Any;
 use std::io;
+use std::mem::offset_of;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicUsize, fence};
 
-/// The distance between slots, which must be the same in all builds. Only the pages that a request has filled use memory.
+/// The distance between slots, which must be the same in all builds. Only its first pages use memory.
 const SLOT_BYTES: u64 = 32 << 20;
 /// Maximum requests read and not yet answered; more wait in the kernel. Each is a mapping, of which a process may have 65,530.
 const SLOTS_MAX: u64 = 16_384;
@@ -60,12 +66,23 @@ pub(crate) struct Journal {
     returned: Condvar,
     /// [`Slot::prepare_idle_slots`] has been called.
     is_prepared: AtomicBool,
+    /// The number of resident slots, free or in use.
+    residents: AtomicUsize,
+}
+
+/// A free slot that is still mapped.
+#[derive(Debug)]
+struct WarmSlot {
+    slot: u64,
+    buffer: MmapRaw,
+    attachment: Option<SlotAttachment>,
+    is_resident: bool,
 }
 
 #[derive(Debug, Default)]
 struct SlotPool {
     /// Free slots that are still mapped, most recently used last.
-    warm: Vec<(u64, MmapRaw, Option<SlotAttachment>)>,
+    warm: Vec<WarmSlot>,
     /// Free slots that are unmapped and whose pages were released.
     cold: Vec<u64>,
     /// The total number of slots, free or in use.
@@ -90,20 +107,63 @@ impl Journal {
             pool,
             returned: Condvar::new(),
             is_prepared: false.into(),
+            residents: 0.into(),
         });
         let left = (0..count).map(|slot| journal.map(slot)).collect::<Result<_, _>>()?;
         Ok((journal, left))
     }
 
-    /// Takes a free slot to read a request into. Blocks while all slots are in use.
+    /// Takes a free slot. Blocks while all slots are in use.
     pub(crate) fn lease(self: &Arc<Self>) -> Result<SlotLease, Error> {
+        self.lease_by(|warm| warm.len().checked_sub(1))
+    }
+
+    /// Takes a resident slot to read a request into.
+    pub(crate) fn lease_resident(self: &Arc<Self>) -> Result<SlotLease, Error> {
+        let choose =
+            |warm: &[WarmSlot]| warm.iter().rposition(|free| free.is_resident).or(warm.len().checked_sub(1));
+        let mut lease = self.lease_by(choose)?;
+        if !std::mem::replace(lease.is_resident.get_mut(), true) {
+            self.residents.fetch_add(1, Relaxed);
+            // If this fails, as before Linux 5.14, the read faults the pages in.
+            let _ = lease.buffer.as_ref().map(|buffer| buffer.advise(Advice::PopulateWrite));
+        }
+        Ok(lease)
+    }
+
+    /// Returns the slot in which a request of `length` bytes is to stay. In a burst, one that leaves most of its slot
+    /// empty moves to a slot that is not resident, so that the memory stays bounded.
+    pub(crate) fn settle(self: &Arc<Self>, mut read: SlotLease, length: usize) -> Result<SlotLease, Error> {
+        const ID: std::ops::Range<usize> =
+            offset_of!(abi::InHeader, unique)..offset_of!(abi::InHeader, nodeid);
+        if self.residents.load(Relaxed) <= self.warm_max || !(ID.end..self.buffer_bytes / 2).contains(&length)
+        {
+            return Ok(read);
+        }
+        let mut moved = self.lease_by(|warm| warm.iter().rposition(|free| !free.is_resident))?;
+        let (from, to) = (read.as_mut(), moved.as_mut());
+        // The next session finds a request by its id, so that moves last.
+        to[..ID.start].copy_from_slice(&from[..ID.start]);
+        to[ID.end..length].copy_from_slice(&from[ID.end..length]);
+        fence(Release);
+        to[ID].copy_from_slice(&from[ID]);
+        fence(Release);
+        from[ID].fill(0);
+        Ok(moved)
+    }
+
+    /// Takes the warm slot that `choose` names, or else any other.
+    fn lease_by(self: &Arc<Self>, choose: impl Fn(&[WarmSlot]) -> Option<usize>) -> Result<SlotLease, Error> {
         let mut pool = self.pool.lock();
         loop {
-            if let Some((slot, buffer, attachment)) = pool.warm.pop() {
+            let is_exhausted = pool.cold.is_empty() && pool.count >= SLOTS_MAX;
+            if let Some(at) = choose(&pool.warm).or(pool.warm.len().checked_sub(1).filter(|_| is_exhausted)) {
+                let WarmSlot { slot, buffer, attachment, is_resident } = pool.warm.remove(at);
                 return Ok(SlotLease {
                     slot,
                     buffer: Some(buffer),
                     attachment: Mutex::new(attachment),
+                    is_resident: is_resident.into(),
                     journal: self.clone(),
                 });
             }
@@ -126,6 +186,7 @@ impl Journal {
             slot,
             buffer: Some(mapped.map_err(failed)?),
             attachment: Mutex::default(),
+            is_resident: false.into(),
             journal: self.clone(),
         })
     }
@@ -171,6 +232,7 @@ pub(crate) struct SlotLease {
     /// The slot's mapping; `None` only during drop.
     buffer: Option<MmapRaw>,
     attachment: Mutex<Option<SlotAttachment>>,
+    is_resident: AtomicBool,
     journal: Arc<Journal>,
 }
 
@@ -214,6 +276,7 @@ impl SlotLease {
     fn free_from(&self, offset: u64) {
         let attachment = self.attachment.lock().take();
         drop(attachment);
+        self.journal.residents.fetch_sub(self.is_resident.swap(false, Relaxed).into(), Relaxed);
         let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         // A failure is harmless: the slot just keeps its memory.
         let _ = rustix::fs::fallocate(
@@ -321,7 +384,8 @@ impl Drop for SlotLease {
         let Journal { pool, returned, warm_max, .. } = &*self.journal;
         let mut pool = pool.lock();
         if let Some(buffer) = self.buffer.take().filter(|_| pool.warm.len() < *warm_max) {
-            pool.warm.push((self.slot, buffer, self.attachment.get_mut().take()));
+            let (attachment, is_resident) = (self.attachment.get_mut().take(), *self.is_resident.get_mut());
+            pool.warm.push(WarmSlot { slot: self.slot, buffer, attachment, is_resident });
         } else {
             // Dropping the attachment runs the filesystem's code, which may return other slots.
             parking_lot::MutexGuard::unlocked(&mut pool, || self.free_from(0));
@@ -402,6 +466,31 @@ mod tests {
         assert_eq!(write.data().1, "one");
         write.finish();
         assert_eq!(second.lease().unwrap().slot, 0);
+    }
+
+    fn is_mapped(lease: &SlotLease) -> bool {
+        use std::os::unix::fs::FileExt;
+        let (page, map) = (rustix::param::page_size(), std::fs::File::open("/proc/self/pagemap").unwrap());
+        let mut entries = vec![0; BYTES / page * 8];
+        map.read_exact_at(&mut entries, (lease.start().addr() / page * 8) as u64).unwrap();
+        entries.chunks(8).all(|entry| u64::from_ne_bytes(entry.try_into().unwrap()) >> 63 == 1)
+    }
+
+    #[test]
+    fn every_request_is_read_into_mapped_pages_and_a_burst_of_small_ones_takes_little_memory() {
+        let journal = journal();
+        let read = |number: u8| {
+            let mut lease = journal.lease_resident().unwrap();
+            assert!(is_mapped(&lease), "request {number}");
+            lease.as_mut()[..100].fill(number);
+            journal.settle(lease, 100).unwrap().hand_on(0, 100).1
+        };
+        for _ in 0..2 {
+            let burst = Vec::from_iter((1..=200).map(read));
+            assert!((1..=200).zip(&burst).all(|(number, slot)| slot.as_ref() == [number; 100]));
+            assert_eq!(journal.residents.load(Relaxed), WARM_MAX + 1);
+            burst[..3].iter().for_each(Slot::shrink);
+        }
     }
 
     #[test]

@@ -241,10 +241,13 @@ impl Session {
         if self.replay()? {
             return Ok(ReceiveOutcome::Request);
         }
-        let mut lease = self.journal.lease()?;
+        let mut lease = self.journal.lease_resident()?;
         loop {
             match rustix::io::read(&*self.device, lease.as_mut()) {
-                Ok(length) => return self.take(lease, length).map(|()| ReceiveOutcome::Request),
+                Ok(length) => {
+                    let lease = self.journal.settle(lease, length)?;
+                    return self.take(lease, length).map(|()| ReceiveOutcome::Request);
+                }
                 Err(Errno::AGAIN) => return Ok(ReceiveOutcome::Nothing),
                 // The kernel withdrew the request, or a signal interrupted the read: try again.
                 Err(Errno::INTR | Errno::NOENT) => {}
