@@ -138,6 +138,7 @@ mod tests {
             "demo --keep --nodes 8 --dir d",
             "demo --rdma --nodes=3",
             "test one --changed --since HEAD~1 two --long --rounds 3 --no-lint",
+            "test ssi-tests --starve --rounds 2",
             "sim replog dlm --seeds 10 --nodes 100000 --seed 4294967295",
             "test-verbs --bench --count --nodes 2 --long -- ls -l",
             "test-mixed",
@@ -175,6 +176,7 @@ mod tests {
             "demo --rdma --keep",
             "demo --rdma --dir d",
             "test --rounds 0",
+            "test --long --starve",
         ] {
             assert_eq!(parse(line), Err(2), "{line}");
         }

@@ -1,4 +1,4 @@
-//! The system calls that the standard library lacks: signals, poll and pidfd.
+//! The system calls that the standard library lacks: signals, poll, pidfd and processors.
 //!
 //! Invariant: after `catch_interrupts`, SIGINT, SIGTERM and SIGHUP no longer terminate this process. They make the descriptor of
 //! `interruption` permanently readable instead. Children start with the default dispositions.
@@ -122,6 +122,44 @@ pub fn send(recipient: SignalTarget, signal: Signal) {
 pub fn is_root() -> bool {
     // SAFETY: geteuid takes nothing and cannot fail.
     unsafe { libc::geteuid() == 0 }
+}
+
+/// A processor, by the kernel's number.
+#[derive(Clone, Copy)]
+pub struct Processor(usize);
+
+/// The processors on which this thread may run.
+pub fn processors() -> io::Result<Vec<Processor>> {
+    // SAFETY: an all-zero set is valid, the call gets its size, and the numbers stay within it.
+    unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        if libc::sched_getaffinity(0, size_of_val(&set), &mut set) != 0 {
+            return Err(io::Error::last_os_error());
+        }
+        Ok((0..8 * size_of_val(&set))
+            .filter(|number| libc::CPU_ISSET(*number, &set))
+            .map(Processor)
+            .collect())
+    }
+}
+
+/// Lets this thread run on one processor only.
+pub fn bind_thread(Processor(number): Processor) -> io::Result<()> {
+    // SAFETY: an all-zero set is valid, the call gets its size, and the number comes from such a set.
+    let outcome = unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        libc::CPU_SET(number, &mut set);
+        libc::sched_setaffinity(0, size_of_val(&set), &set)
+    };
+    if outcome < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// The processor time that this thread has used.
+pub fn thread_time() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` outlives the call, which cannot fail for this clock.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod changed;
 mod runner;
+mod starvation;
 mod tmpfs;
 
 use std::hash::{BuildHasher as _, RandomState};
@@ -43,6 +44,9 @@ pub struct Options {
     /// Run each test N times, and the simulations once [default: 1; with --long: 20]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: Option<u32>,
+    /// Leave the tests half of each processor's time, and keep their disk busy with syncs
+    #[arg(long, conflicts_with = "long")]
+    starve: bool,
     /// Skip the layer check, rustfmt and clippy
     #[arg(long)]
     no_lint: bool,
@@ -74,7 +78,14 @@ pub fn command(options: &Options) -> Result<(), Error> {
     let prepared = begin.elapsed().as_secs();
     let built = paths::build(BUILD)?.as_secs();
     let begin = Instant::now();
-    let all = run_tests(options, &packages, rounds)?;
+    let run = || run_tests(options, &packages, rounds);
+    let all = if options.starve {
+        let (all, load) = starvation::beside_load(run)?;
+        println!("{}", load.line());
+        all?
+    } else {
+        run()?
+    };
     if all == TestSummary::default() {
         return Err(Error::Usage(format!("no test matches `{}`", options.filters.join(" "))));
     }
