@@ -333,7 +333,7 @@ impl Cluster {
 /// Runs a command to completion, killing it after a timeout.
 pub fn run(mut command: Command) -> CommandOutput {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the command starts");
+    let (start, mut child) = (Instant::now(), command.spawn().expect("the command starts"));
     let pid = child.id() as i32;
     let (done, ended) = std::sync::mpsc::channel::<()>();
     let watch = std::thread::spawn(move || {
@@ -344,6 +344,8 @@ pub fn run(mut command: Command) -> CommandOutput {
     let output = output_until_exit(&mut child).expect("the command ends");
     drop(done);
     let _ = watch.join();
+    let last_argument = command.get_args().last().unwrap_or(command.get_program());
+    timing::report_if_near(timing::command_timeout(), start.elapsed(), &format!("{last_argument:?}"));
     CommandOutput::of(&output)
 }
 

@@ -36,6 +36,18 @@ pub(crate) fn command_timeout() -> Duration {
     Duration::from_secs(scaled(180, 600))
 }
 
+/// Tells the test runner of a wait that has used over a third of its limit. The long run's limits are exact, so it may
+/// come near them.
+pub(crate) fn report_if_near(limit: Duration, waited: Duration, what: &str) {
+    if waited > limit / 3 && !is_long() {
+        println!(
+            "near its limit: {:.1} of {:.1} s for {what:.100}",
+            waited.as_secs_f32(),
+            limit.as_secs_f32()
+        );
+    }
+}
+
 /// The lease of a cluster whose test sets no timeout.
 pub fn lease() -> Duration {
     Duration::from_millis(scaled(2_000, 400))
@@ -65,7 +77,7 @@ pub fn wait_until(what: &str, limit: Duration, mut condition: impl FnMut() -> bo
     loop {
         let waited = start.elapsed();
         if condition() {
-            return;
+            return report_if_near(limit, waited, what);
         }
         assert!(waited < limit, "not within {limit:?}: {what}");
         sleep_for((start.elapsed() / 4).clamp(PAUSE_MIN, scaled(PAUSE_MAX, PAUSE_MIN)));

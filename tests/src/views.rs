@@ -170,7 +170,9 @@ impl ViewWatcher {
             })
         };
         let last = seen.into_iter().zip(&self.nodes).map(moment).max().expect("somebody is followed");
-        last.saturating_duration_since(begin)
+        let took = last.saturating_duration_since(begin);
+        timing::report_if_near(limit, took, what);
+        took
     }
 
     /// Waits until all these nodes have a view that satisfies the condition.

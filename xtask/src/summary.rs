@@ -1,11 +1,15 @@
 //! Counts and reports test results.
 //!
-//! A test that passes but prints a line `skipped: REASON` counts as skipped.
+//! A test that passes but prints a line `skipped: REASON` counts as skipped. One that prints `near its limit: TEXT` has
+//! used much of a time limit of its own, such as that of a wait.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
+use std::time::Duration;
 
 use crate::error::Error;
+
+const NEAR_LIMIT: &str = "near its limit: ";
 
 /// The combined results of test runs.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -18,6 +22,8 @@ pub struct TestSummary {
     pub failures: Vec<(String, String)>,
     /// Name and reason of each test that skipped itself.
     pub reasons: BTreeMap<String, String>,
+    /// Each test that has used over a third of a time limit, with how much. It may fail on a slower machine.
+    pub slow: BTreeMap<String, String>,
 }
 
 impl AddAssign<TestSummary> for TestSummary {
@@ -27,6 +33,7 @@ impl AddAssign<TestSummary> for TestSummary {
         self.skipped += other.skipped;
         self.failures.extend(other.failures);
         self.reasons.extend(other.reasons);
+        self.slow.extend(other.slow);
     }
 }
 
@@ -88,6 +95,18 @@ impl TestSummary {
         recap
     }
 
+    /// Records how long a test took, and how long it could have taken.
+    pub fn note_duration(&mut self, name: &str, took: Duration, limit: Duration) {
+        if took > limit / 3 {
+            self.slow.insert(name.to_owned(), format!("{} of {} s", took.as_secs(), limit.as_secs()));
+        }
+    }
+
+    /// One line for each test that has used over a third of a time limit.
+    pub fn near_limits(&self) -> String {
+        self.slow.iter().map(|(name, how)| format!("{NEAR_LIMIT}{name}: {how}\n")).collect()
+    }
+
     /// Parses libtest's output. `None` if it has no result line.
     pub fn from_libtest(text: &str) -> Option<Self> {
         let results: Vec<&str> = text.lines().filter(|line| line.starts_with("test result: ")).collect();
@@ -108,11 +127,14 @@ impl TestSummary {
         Some(summary)
     }
 
-    /// Records one test's output: a failure, or a reason for skipping.
+    /// Records one test's output: a failure, a limit that it came near, or a reason for skipping.
     pub fn note(&mut self, name: &str, body: &str, failed: bool) {
         if failed {
             self.failures.push((name.to_owned(), body.to_owned()));
             return;
+        }
+        if let Some((_, how)) = body.lines().find_map(|line| line.split_once(NEAR_LIMIT)) {
+            self.slow.insert(name.to_owned(), how.to_owned());
         }
         let Some(reason) = body.lines().find_map(|line| line.trim_start().strip_prefix("skipped: ")) else {
             return;
@@ -189,6 +211,19 @@ mod tests {
         assert_eq!(
             summary.recap(),
             "failed: a\n    thread 'a' panicked at a.rs\n    wrong\n    1\nfailed: b\n    2\n    3\n    not finished\n"
+        );
+    }
+
+    #[test]
+    fn tests_that_use_over_a_third_of_a_limit_are_named() {
+        let mut summary = TestSummary::default();
+        for (name, seconds) in [("a", 200), ("b", 201)] {
+            summary.note_duration(name, Duration::from_secs(seconds), Duration::from_secs(600));
+        }
+        summary.note("c", "running\nnear its limit: 11 of 30 s for the election\n", false);
+        assert_eq!(
+            summary.near_limits(),
+            "near its limit: b: 201 of 600 s\nnear its limit: c: 11 of 30 s for the election\n"
         );
     }
 

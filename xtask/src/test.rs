@@ -89,7 +89,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
     if all == TestSummary::default() {
         return Err(Error::Usage(format!("no test matches `{}`", options.filters.join(" "))));
     }
-    print!("{}{}", all.report(), all.recap());
+    print!("{}{}{}", all.report(), all.near_limits(), all.recap());
     println!("set-up and lint {prepared} s, build {built} s, tests {} s", begin.elapsed().as_secs());
     println!("{}", all.line());
     if all.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }

@@ -158,8 +158,9 @@ fn tests(
     std::thread::scope(|scope| {
         let one_node =
             suite.one_node.as_ref().map(|script| scope.spawn(|| on_one_processor(machine, script)));
-        let outcomes = machine.run(&scripts, timeout, &mut |_, line| print(line));
+        let (begin, outcomes) = (Instant::now(), machine.run(&scripts, timeout, &mut |_, line| print(line)));
         let mut all = outcomes.map(|outcomes| suite.count(&scripts, &outcomes)).or_else(as_failure)?;
+        all.note_duration(SUITE_TITLE, begin.elapsed(), timeout);
         if let Some(one_node) = one_node {
             all += one_node.join().expect("running a machine does not panic")?;
         }
@@ -176,9 +177,11 @@ pub fn run_as_test(script: &GuestScript) -> Result<TestSummary, Error> {
 }
 
 fn on_one_processor(machine: &MachineConfig, script: &GuestScript) -> Result<TestSummary, Error> {
-    let timeout = script.timeout + 3 * BOOT_TIMEOUT;
+    let (begin, timeout) = (Instant::now(), script.timeout + 3 * BOOT_TIMEOUT);
     let outcomes = machine.uniprocessor().run(std::slice::from_ref(script), timeout, &mut |_, _| {});
-    outcomes.map(|outcomes| as_one_test(script, &outcomes[0])).or_else(as_failure)
+    let mut summary = outcomes.map(|outcomes| as_one_test(script, &outcomes[0])).or_else(as_failure)?;
+    summary.note_duration(&script.title, begin.elapsed(), script.timeout);
+    Ok(summary)
 }
 
 /// Runs the user's command in the machine.

@@ -2,6 +2,7 @@
 //!
 //! Cluster tests mostly wait and simulations only compute, so the simulations run beside them at the lowest priority.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::thread;
@@ -106,6 +107,7 @@ impl Test {
         };
         let run = run.args(["--exact", &self.name, "--include-ignored", "--nocapture", "--quiet"]);
         let run = run.directory(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
+        let run = if self.package == "ssi-tests" { run.env("PATH", system_programs_first()) } else { run };
         match length {
             RunLength::Quick => outcome(&self.title(), &run, timeout),
             RunLength::Long { first_seed } => {
@@ -116,9 +118,17 @@ impl Test {
     }
 }
 
+/// The cluster tests are to use the programs that set-up has installed. A wrapper such as pyenv's takes 0.2 s for each
+/// start of Python.
+fn system_programs_first() -> OsString {
+    let mut path = OsString::from("/usr/bin:");
+    path.push(std::env::var_os("PATH").unwrap_or_else(|| "/bin".into()));
+    path
+}
+
 /// Runs a test command and counts its result. A crash, a timeout or a missing result is a failure.
 pub fn outcome(title: &str, run: &Cmd, timeout: Duration) -> Result<TestSummary, Error> {
-    let mut running = run.start()?;
+    let (begin, mut running) = (Instant::now(), run.start()?);
     let status = match running.wait(timeout) {
         Err(error @ Error::Command { .. }) => return Ok(TestSummary::failure(title, &error.to_string())),
         other => other?,
@@ -127,6 +137,7 @@ pub fn outcome(title: &str, run: &Cmd, timeout: Duration) -> Result<TestSummary,
     match TestSummary::from_libtest(&text) {
         Some(mut summary) if status.success() && summary.failed == 0 => {
             summary.note(title, &text, false);
+            summary.note_duration(title, begin.elapsed(), timeout);
             Ok(summary)
         }
         _ => Ok(TestSummary::failure(title, &format!("{text}{}", run::ended(status)))),
