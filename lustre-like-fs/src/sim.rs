@@ -175,9 +175,12 @@ fn a_seed_gives_the_same_trace_twice() {
     if let Some((seed, canary)) = run_of_this_process() {
         run_here(seed, canary);
     }
-    let traces = [1, 1, 2, 2]
-        .map(|seed| run(seed, None).unwrap_or_else(|output| panic!("{output}\nfailing seed: {seed}")));
-    assert!(traces[0] == traces[1] && traces[1] != traces[2] && traces[2] == traces[3], "{traces:?}");
+    let trace = |seed| run(seed, None).unwrap_or_else(|output| panic!("{output}\nfailing seed: {seed}"));
+    let traces = [1, 1, 2].map(trace);
+    assert!(traces[0] == traces[1] && traces[1] != traces[2], "{traces:?}");
+    if std::env::var_os("SSI_TEST_LONG").is_some() {
+        assert_eq!(trace(2), traces[2]);
+    }
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn what_fsync_confirmed_is_read_back_and_all_heals() {
     let is_long = std::env::var_os("SSI_TEST_LONG").is_some();
     let (first, count) = (
         number("SSI_TEST_FIRST_SEED").unwrap_or(0),
-        number("FS_SEEDS").unwrap_or(if is_long { 200 } else { 12 }),
+        number("FS_SEEDS").unwrap_or(if is_long { 200 } else { 2 }),
     );
     let seeds = number("FS_SEED").map_or(first..first + count, |seed| seed..seed + 1);
     let (next, failures) = (AtomicU64::new(seeds.start), parking_lot::Mutex::new(Vec::new()));
@@ -293,19 +296,30 @@ fn old_data_that_outlasts_its_snapshots_is_caught() {
     assert_caught(CanaryBug::LeaksKeepers, "space leaks");
 }
 
-/// Regression seeds. 47 and 111: a disk dies with the only good copy of a block. 2737: a read hits a disk that has just failed a sync.
-/// 1069 and 10405: a snapshot has a file whose length was lost with its object.
-/// 11776: both ends of a broken path report it.
-/// 26829: a leader is deposed while it walks the lists. 28613: an object is dropped after its first write has failed.
-/// 28970: several requests wait to scan for the health verdict. 30530: two objects of a file cannot be repaired yet.
-/// 35774: a node fails right after a snapshot of an object whose copies may differ.
-/// 40801: after a power cut, one store returns while the daemon of the other is restarting.
-/// 52732: a node restarts at the moment of the periodic check of handles.
-#[test]
-fn seeds_that_have_found_faults_pass() {
-    for seed in
-        [47, 111, 1_069, 2_737, 10_405, 11_776, 26_829, 28_613, 28_970, 30_530, 35_774, 40_801, 52_732]
-    {
-        run(seed, None).unwrap_or_else(|output| panic!("seed {seed}: {output}"));
+/// The seeds that have found faults. Each is a test of its own, because a run takes seconds.
+mod seeds_that_have_found_faults {
+    macro_rules! seeds {
+        ($($name:ident: $seed:literal,)*) => {$(
+            #[test]
+            fn $name() {
+                super::run($seed, None).unwrap_or_else(|output| panic!("seed {}: {output}", $seed));
+            }
+        )*};
+    }
+
+    seeds! {
+        a_disk_dies_with_the_only_good_copy_of_a_block: 47,
+        another_disk_dies_with_the_only_good_copy_of_a_block: 111,
+        a_snapshot_has_a_file_whose_length_was_lost_with_its_object: 1_069,
+        a_read_hits_a_disk_that_has_just_failed_a_sync: 2_737,
+        another_snapshot_has_a_file_whose_length_was_lost_with_its_object: 10_405,
+        both_ends_of_a_broken_path_report_it: 11_776,
+        a_leader_is_deposed_while_it_walks_the_lists: 26_829,
+        an_object_is_dropped_after_its_first_write_has_failed: 28_613,
+        several_requests_wait_to_scan_for_the_health_verdict: 28_970,
+        two_objects_of_a_file_cannot_be_repaired_yet: 30_530,
+        a_node_fails_right_after_a_snapshot_of_an_object_whose_copies_may_differ: 35_774,
+        after_a_power_cut_one_store_returns_while_the_daemon_of_the_other_is_restarting: 40_801,
+        a_node_restarts_at_the_moment_of_the_periodic_check_of_handles: 52_732,
     }
 }

@@ -130,10 +130,13 @@ mod tests {
     #[test]
     fn the_benchmarks_enable_no_feature_that_the_node_lacks() {
         let features = |packages: &str| {
-            let tree = paths::cargo(&format!(
-                "tree --edges normal,build --prefix none --no-dedupe {packages} --format"
-            ));
-            tree.args(["{p} [{f}]"]).timeout(std::time::Duration::from_secs(600)).checked().unwrap().text()
+            let tree = paths::cargo(&format!("tree --edges normal,build --prefix none {packages} --format"));
+            tree.args(["{p} [{f}]"])
+                .timeout(std::time::Duration::from_secs(600))
+                .checked()
+                .unwrap()
+                .text()
+                .replace(" (*)", "")
         };
         let both = features(BUILD.strip_prefix("build --release ").unwrap());
         let (node, both) = (features("--package node"), std::collections::BTreeSet::from_iter(both.lines()));

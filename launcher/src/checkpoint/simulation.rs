@@ -222,7 +222,8 @@ impl World {
 #[test]
 fn no_job_runs_twice_or_resumes_wrongly() {
     let mut cycles = 0;
-    for seed in 0..10_000 {
+    let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { 10_000 } else { 1_000 };
+    for seed in 0..seeds {
         let mut prng = Prng::new(seed);
         let mut world = World {
             luck: [5, 20, 1_000][prng.below(3) as usize],
@@ -240,5 +241,5 @@ fn no_job_runs_twice_or_resumes_wrongly() {
         }));
         cycles += run.unwrap_or_else(|_| panic!("seed {seed}"));
     }
-    assert!(cycles > 5_000, "only {cycles} jobs were resumed and saved again");
+    assert!(cycles as u64 > seeds / 2, "only {cycles} jobs were resumed and saved again");
 }

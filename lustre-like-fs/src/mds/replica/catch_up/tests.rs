@@ -168,7 +168,7 @@ fn a_member_fetches_only_the_entries_that_it_missed() {
 
 #[test]
 fn a_full_copy_beside_writers_is_exact_and_repeats_little_when_it_is_interrupted() {
-    for seed in 0..12 {
+    for seed in 0..if std::env::var_os("SSI_TEST_LONG").is_some() { 12 } else { 2 } {
         let top = tempfile::tempdir().unwrap();
         let (mut world, mut copy) =
             (World::new(&top, seed, 40_000), member(&top, "c", 40_000, seed % 2 == 0));
