@@ -103,7 +103,7 @@ pub fn restart_daemon(cluster: &Cluster, node: u32, name: &str) {
 #[test]
 fn what_one_node_writes_every_node_reads_at_once() {
     let cluster = cluster!(3);
-    cluster.ok(1, "head -c 5000000 /dev/urandom > /ssi/data; mkdir /ssi/d; ln /ssi/data /ssi/d/link; ln -s ../data /ssi/d/soft");
+    cluster.ok(1, "stdbuf -o1M head -c 5000000 /dev/urandom > /ssi/data; mkdir /ssi/d; ln /ssi/data /ssi/d/link; ln -s ../data /ssi/d/soft");
     let sums = [1, 2, 3]
         .map(|k| cluster.ok(k, "sha256sum < /ssi/data; sha256sum < /ssi/d/link; sha256sum < /ssi/d/soft"));
     assert!(sums.iter().all(|sum| *sum == sums[0]), "{sums:?}");
@@ -157,7 +157,7 @@ fn stripes_can_be_chosen() {
 #[test]
 fn every_fsynced_file_is_whole_after_all_servers_were_killed() {
     let cluster = cluster!(3);
-    let write = "for i in $(seq 6); do head -c 2500000 /dev/urandom > /ssi/f$i; sync -d /ssi/f$i; sync /ssi/f$i; done; cd /ssi; sha256sum f*";
+    let write = "for i in $(seq 6); do stdbuf -o1M head -c 2500000 /dev/urandom > /ssi/f$i; sync -d /ssi/f$i; sync /ssi/f$i; done; cd /ssi; sha256sum f*";
     let before = cluster.ok(1, write);
     for k in 1..=3 {
         cluster.process(k, "ssid-data").into_iter().for_each(kill);

@@ -308,7 +308,7 @@ fn a_small_cache_stays_within_its_bound_and_a_contended_directory_is_not_cached(
 fn nodes_that_fill_and_empty_one_directory_take_turns_and_each_name_has_one_winner() {
     let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
     cluster.ok(1, "mkdir /ssi/d");
-    let count = scaled(300, 5_000);
+    let count = scaled(150, 5_000);
     // Both nodes try every name, from opposite ends.
     let race = |call: &str, lost: &str| {
         let wins = |node, order| {

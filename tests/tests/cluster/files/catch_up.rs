@@ -6,12 +6,12 @@ use ssi_tests::{Cluster, cluster, wait_until};
 
 const FULL_COPY: &str = "fetching a copy of the metadata";
 
-/// Files of 16 KiB are stored with their inodes.
+/// Files of 30 KiB are stored with their inodes.
 fn add_metadata(cluster: &Cluster, node: u32, name: &str, mib: u32) {
     cluster.ok(
         node,
         &format!(
-            "mkdir /ssi/{name}; cd /ssi/{name}; head -c {mib}M /dev/urandom | split -a 4 -b 16K; sync ."
+            "mkdir /ssi/{name}; cd /ssi/{name}; head -c {mib}M /dev/urandom | split -a 4 -b 30K; sync ."
         ),
     );
 }

@@ -212,8 +212,7 @@ fn programs_that_wait_for_a_store_hold_up_no_others_also_when_the_leader_changes
 #[test]
 fn killed_readers_of_a_store_that_is_away_hold_up_nothing() {
     let cluster = cluster!(3);
-    let files =
-        "for i in $(seq 60); do head -c 600K /dev/urandom > away/f$i; done; seq 100000 > here/f; ssi fs sync";
+    let files = "for i in $(seq 60); do stdbuf -o1M head -c 600K /dev/urandom > away/f$i; done; seq 100000 > here/f; ssi fs sync";
     let places = "ssi fs setstripe -c 1 -i 3 --copies 1 away; ssi fs setstripe -c 1 -i 1 --copies 1 here";
     cluster.ok(2, &format!("cd /ssi; ssi fs status --wait; mkdir away here; {places}; {files}"));
     wait_until("the leader has recorded the sizes", PATIENCE, || is_confirmed(&cluster, 3));

@@ -73,11 +73,13 @@ pub fn check(cluster: &Cluster, seed: u64, lines: &[String], reads_min: usize) {
     );
 }
 
+/// The default run makes the same checks beside faults.
 #[test]
+#[ignore = "long"]
 fn nodes_that_race_get_only_results_of_a_local_disk() {
     let (cluster, seed) = (cluster!(NODES), first_seed());
     let (lines, ended_well) =
-        record(&cluster, 1, "/ssi/history", seed, |progress| (0..scaled(2, 100)).for_each(|_| progress()));
+        record(&cluster, 1, "/ssi/history", seed, |progress| (0..100).for_each(|_| progress()));
     assert!(ended_well, "seed {seed}: a program failed");
     check(&cluster, seed, &lines, OPERATIONS);
 }

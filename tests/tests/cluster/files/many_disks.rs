@@ -30,7 +30,7 @@ fn reload(cluster: &Cluster, node: u32) {
     on_host(cluster, &format!("{} node reload --dir node{node}", ssi_tests::ssi_binary().display()));
 }
 
-const FILL: &str = "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 .; for i in $(seq 60); do seq $i 30000 > f$i; done; ssi fs sync";
+const FILL: &str = "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 .; for i in $(seq 60); do stdbuf -o1M seq $i 30000 > f$i; done; ssi fs sync";
 const VERIFY: &str = "cd /ssi; for i in $(seq 60); do seq $i 30000 | cmp - <(dd if=f$i iflag=direct bs=1M status=none) || exit; done";
 
 #[test]
@@ -82,7 +82,7 @@ fn every_disk_takes_copies_and_is_drained_added_and_removed_alone() {
 fn a_lost_disk_is_named_and_rebuilt_at_the_stores_rate_while_its_node_serves() {
     let cluster = cluster!(3, "--disks", "2");
     cluster.ok(1, FILL);
-    cluster.ok(1, "ssi fs config --store-rebuild-rate 1; cd /ssi; for i in $(seq 12); do head -c 3M /dev/zero | tr '\\0' x > g$i; done; ssi fs sync");
+    cluster.ok(1, "ssi fs config --store-rebuild-rate 1; cd /ssi; for i in $(seq 12); do head -c 3M /dev/zero | stdbuf -o1M tr '\\0' x > g$i; done; ssi fs sync");
     reboot(&cluster, &[3], "mv node3/ost1 lost");
     await_state(&cluster, 3, 1, "failed");
     let status = json(&cluster, "status");

@@ -35,7 +35,7 @@ fn assert_refused(cluster: &Cluster, node: u32, script: &str) {
 #[test]
 fn a_directory_counts_old_files_and_inner_trees_and_stops_all_writers() {
     let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
-    cluster.ok(2, "cd /ssi; mkdir -p p/inner p/old; head -c 3M /dev/zero > p/old/f; echo small > p/inner/g; : > outside");
+    cluster.ok(2, "cd /ssi; mkdir -p p/inner p/old; stdbuf -o1M head -c 3M /dev/zero > p/old/f; echo small > p/inner/g; : > outside");
     assert!(cluster.sh(1, "ssi fs du /ssi/p").err.contains("ssi fs quota set --dir /ssi/p"));
     cluster
         .ok(1, "ssi fs quota set --dir /ssi/p/inner; ssi fs quota set --dir /ssi/p --bytes 24M --inodes 20");
@@ -56,7 +56,8 @@ fn a_directory_counts_old_files_and_inner_trees_and_stops_all_writers() {
     assert_refused(&cluster, 3, "cd /ssi/p; for i in $(seq 20); do mkdir d$i || exit; done");
     assert_eq!(usage(&cluster, 1, "du /ssi/p").1, 20);
 
-    cluster.ok(3, "cd /ssi/p; rm -r d* 1 inner/[23]; mv ../outside .; head -c 8M /dev/zero > again");
+    cluster
+        .ok(3, "cd /ssi/p; rm -r d* 1 inner/[23]; mv ../outside .; stdbuf -o1M head -c 8M /dev/zero > again");
     let mut writer = Python::on(&cluster, 2, "p/open");
     writer.eval("os.write(f, bytes(5 << 20)), os.fsync(f)");
     restart_daemon(&cluster, leader(&cluster, 1), "ssid-data");
@@ -176,7 +177,10 @@ fn extended_attributes_count_and_replaced_files_do_not() {
     assert_eq!(usage(&cluster, 1, "du /ssi/d"), (0, 2));
 
     cluster.ok(1, "ssi fs quota set --dir /ssi/d --bytes 8M");
-    cluster.ok(2, "cd /ssi/d; for _ in $(seq 6); do head -c 3M /dev/zero > new && mv new f || exit; done");
+    cluster.ok(
+        2,
+        "cd /ssi/d; for _ in $(seq 6); do stdbuf -o1M head -c 3M /dev/zero > new && mv new f || exit; done",
+    );
 }
 
 #[test]
@@ -238,7 +242,7 @@ fn stores_into_pages_that_a_reader_has_filled_are_kept_beyond_a_limit() {
     assert_eq!(python.eval("m.write(b'x' * len(m))"), "4194304");
     // A direct read writes the pages back first, and would fail with them.
     assert_eq!(python.eval("os.pread(r, 4 << 20, 0).count(b'x')"), "4194304");
-    assert_eq!(cluster.ok(1, "tr -dc x < /ssi/d/f | wc -c"), "4194304");
+    assert_eq!(cluster.ok(1, "dd if=/ssi/d/f bs=4M status=none | tr -dc x | wc -c"), "4194304");
     assert_eq!(python.eval("os.pwrite(f, bytes(1 << 20), 4 << 20)"), "EDQUOT");
     python.ok("os.close(f)");
 }
@@ -282,7 +286,10 @@ for offset in range(len(m) - 4096, -1, -4096): m[offset] = 120; os.write(1, b"x"
     let ran = cluster.on(1, &["python3", "-c", program]);
     assert_eq!(ran.code, 128 + libc::SIGBUS, "{}", ran.err);
     assert!(ran.out.len() as u64 * 4096 <= 20 * MIB, "{} pages", ran.out.len());
-    assert_eq!(cluster.ok(2, "tr -dc x < /ssi/d/f | wc -c"), ran.out.len().to_string());
+    assert_eq!(
+        cluster.ok(2, "dd if=/ssi/d/f bs=4M status=none | tr -dc x | wc -c"),
+        ran.out.len().to_string()
+    );
 }
 
 #[test]
@@ -300,7 +307,10 @@ for offset in range(0, len(m), 4096): m[offset] = 120 + r[offset]; os.write(1, b
     assert_eq!(ran.code, 128 + libc::SIGBUS, "{}", ran.err);
     assert!(ran.out.len() as u64 * 4096 <= 48 * MIB, "{} pages", ran.out.len());
     assert_eq!(holder.eval("os.pread(f, 1 << 20, 100 << 20) == bytes(1 << 20)"), "True");
-    assert_eq!(cluster.ok(2, "tr -dc x < /ssi/d/f | wc -c"), ran.out.len().to_string());
+    assert_eq!(
+        cluster.ok(2, "dd if=/ssi/d/f bs=4M status=none | tr -dc x | wc -c"),
+        ran.out.len().to_string()
+    );
     assert_eq!(cluster.ok(1, "tail -c 1M /ssi/d/f | tr -d '\\0' | wc -c"), "0");
 }
 
@@ -314,7 +324,10 @@ fn mapped_stores_are_kept_when_a_restart_has_lost_their_reservation() {
     // This uses up the quota, unless the kernel has written the pages back already.
     let other = cluster.sh(1, "head -c 1M /dev/zero > /ssi/d/other");
     assert!(other.code == 0 || other.err.contains("quota exceeded"), "{other:?}");
-    assert_eq!(cluster.ok(1, "tr -dc x < /ssi/d/f | wc -c"), (2304 << 10).to_string());
+    assert_eq!(
+        cluster.ok(1, "dd if=/ssi/d/f bs=4M status=none | tr -dc x | wc -c"),
+        (2304 << 10).to_string()
+    );
     python.ok("os.close(f)");
 }
 

@@ -24,7 +24,7 @@ fn a_large_file_is_fetched_once_in_large_pieces_in_any_open_mode() {
     let cluster = cluster!(3);
     store_on_node_3(&cluster);
     let sum =
-        cluster.ok(1, "cd /ssi; head -c 20M /dev/urandom | tee read updated appended | md5sum | cut -c-32");
+        cluster.ok(1, "cd /ssi; stdbuf -o1M head -c 20M /dev/urandom > read; cp read updated; cp read appended; md5sum < read | cut -c-32");
     // The kernel releases the writer's handles after its exit, and until then a second writer gets no caching lock.
     cluster.ok(1, "ssi fs sync");
     wait_until("the files are closed and confirmed", PATIENCE, || super::stores::is_confirmed(&cluster, 3));
@@ -60,7 +60,7 @@ fn what_was_read_ahead_gives_way_to_every_change() {
     {
         for is_remote in [false, true] {
             let name = format!("{number}{is_remote}");
-            cluster.ok(1, &format!("head -c 6M /dev/zero | tr '\\0' x > /ssi/{name}"));
+            cluster.ok(1, &format!("head -c 6M /dev/zero | stdbuf -o1M tr '\\0' x > /ssi/{name}"));
             here.eval(&format!("(f := os.open('/ssi/{name}', {mode}))"));
             assert_eq!(here.eval("sum(len(os.read(f, 65536)) for _ in range(48)) >> 20"), "3");
             let writer = if is_remote { &mut there } else { &mut here };
@@ -90,17 +90,18 @@ for name in ['/dev/shm/f', '/ssi/f']:
 fn writes_through_the_page_cache_reach_mappings_whose_pages_come_and_go() {
     let cluster = cluster!(2);
     cluster.ok(1, "head -c 64K /dev/zero > /ssi/f");
-    let program = "import mmap, os, subprocess, threading
+    let program = "import mmap, os, subprocess, sys, threading
 f = os.open('/ssi/f', os.O_RDWR); m = mmap.mmap(f, 0); done = False
 def disturb():
     while not done: os.fstat(f); m[40960]
 other = subprocess.Popen(['onnode', '2', 'sh', '-c', 'until test -e /ssi/stop; do cat /ssi/f; done > /dev/null'])
 thread = threading.Thread(target=disturb); thread.start()
 stale = 0
-for value in range(1, 600):
+for value in range(1, int(sys.argv[1])):
     os.pwrite(f, bytes([value % 256]) * 4096, 40960); stale += m[40960] != value % 256
 done = True; open('/ssi/stop', 'w'); other.wait(); print(stale)";
-    let ran = cluster.command(1, &["python3", "-c", program]).output().unwrap();
+    let ran =
+        cluster.command(1, &["python3", "-c", program, ssi_tests::scaled("150", "600")]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&ran.stdout), "0\n", "{ran:?}");
 }
 

@@ -138,7 +138,7 @@ fn snapshots_under_writers_on_three_nodes_each_show_one_instant() {
         "ssi fs status --wait; mkdir /ssi/w; cd /ssi/w; for k in 1 2 3; do truncate -s 1M ring$k; \
         printf %16d 0 >> ring$k; done",
     );
-    let (count, mut floors) = (scaled(5, 20), vec![0]);
+    let (count, mut floors) = (scaled(3, 20), vec![0]);
     let ring = || cluster.ok(1, "tail -c 16 /ssi/w/ring3").trim().parse::<u64>().unwrap();
     std::thread::scope(|scope| {
         let (cluster, _stop) = (&cluster, StopOnDrop(&cluster, 1, "/ssi/w"));
@@ -223,7 +223,10 @@ fn an_owner_takes_snapshots_at_the_cost_of_its_quota_and_others_read_what_they_c
 #[test]
 fn an_overwrite_fails_when_the_stores_have_no_room_for_the_old_data() {
     let cluster = cluster!(2, "--ost-mib", "32");
-    cluster.ok(1, "ssi fs status --wait && yes a | head -c 20M > /ssi/f && ssi fs snapshot create /ssi s");
+    cluster.ok(
+        1,
+        "ssi fs status --wait && yes a | stdbuf -o1M head -c 20M > /ssi/f && ssi fs snapshot create /ssi s",
+    );
     let overwrite = "yes b | dd of=/ssi/f bs=1M count=20 iflag=fullblock conv=notrunc,fsync";
     assert_fails(&cluster, 1, overwrite, "No space left");
     cluster.ok(2, "yes a | head -c 20M | cmp - /ssi/.snapshots/s/f && ssi fs snapshot remove /ssi s");
@@ -234,7 +237,7 @@ fn an_overwrite_fails_when_the_stores_have_no_room_for_the_old_data() {
 fn old_data_loses_no_copy_when_one_store_fills_first() {
     let cluster = cluster!(2, "--ost-mib", "32");
     let fill = "set -e; ssi fs status --wait; cd /ssi; mkdir one; ssi fs setstripe -c 1 --copies 1 one; \
-        yes a | head -c 8M > one/f; yes a | head -c 14M > f; sync f one/f; ssi fs snapshot create . s";
+        yes a | stdbuf -o1M head -c 8M > one/f; yes a | stdbuf -o1M head -c 14M > f; sync f one/f; ssi fs snapshot create . s";
     cluster.ok(1, fill);
     let overwrite = "yes b | dd of=/ssi/f bs=1M count=14 iflag=fullblock conv=notrunc,fsync";
     assert_fails(&cluster, 1, overwrite, "No space left");

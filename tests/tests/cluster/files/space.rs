@@ -83,7 +83,7 @@ fn copies_go_to_different_racks() {
     let cluster = cluster!(4);
     cluster.ok(
         1,
-        "cd /ssi; ssi fs status --wait; for i in $(seq 20); do head -c 4M /dev/zero > old$i; done; sync old*",
+        "cd /ssi; ssi fs status --wait; for i in $(seq 20); do stdbuf -o1M head -c 4M /dev/zero > old$i; done; sync old*",
     );
     cluster.ok(1, "for node in 1 2 3 4; do ssi node describe $node rack=r$(((node + 1) / 2)); done");
     let shared =
@@ -93,7 +93,8 @@ fn copies_go_to_different_racks() {
         cluster.ok(2, &format!("ssi fs rebalance >&2; {}", shared("old"))) == "0"
     });
     assert_eq!(
-        cluster.ok(2, &format!("head -c 4M /dev/zero > /ssi/new; sync /ssi/new; {}", shared("new"))),
+        cluster
+            .ok(2, &format!("stdbuf -o1M head -c 4M /dev/zero > /ssi/new; sync /ssi/new; {}", shared("new"))),
         "0"
     );
 }
@@ -106,7 +107,10 @@ fn a_store_without_inodes_counts_as_full() {
     wait_until("the operator is told", PATIENCE, || {
         cluster.sh(2, "ssi fs status").out.contains("node 1 has only 0 MiB")
     });
-    cluster.ok(2, "cd /ssi; for i in 1 2 3 4; do head -c 3M /dev/zero > f$i && sync f$i || exit; done");
+    cluster.ok(
+        2,
+        "cd /ssi; for i in 1 2 3 4; do stdbuf -o1M head -c 3M /dev/zero > f$i && sync f$i || exit; done",
+    );
 }
 
 #[test]
@@ -185,7 +189,7 @@ fn mapped_stores_without_a_reservation_fail_the_close_and_never_read_back_as_zer
     let cluster = cluster!(3);
     use_small_disks(&cluster, [16, 16, 16]);
     // The file is small, because a page that the kernel reclaims before the store would get SIGBUS instead.
-    cluster.ok(1, "truncate -s 8M /ssi/f; ! head -c 50M /dev/zero > /ssi/filler");
+    cluster.ok(1, "truncate -s 8M /ssi/f; ! stdbuf -o1M head -c 50M /dev/zero > /ssi/filler");
     let mut python = Python::on(&cluster, 2, "f");
     python.eval("(r := os.open('/ssi/f', os.O_RDONLY), m := mmap.mmap(f, 0))");
     python.eval("mmap.mmap(r, 0, prot=mmap.PROT_READ)[:].count(0)");

@@ -121,14 +121,14 @@ fn a_user_sees_restores_and_discards_only_its_own_files() {
 #[test]
 fn the_oldest_entries_give_way_to_writes() {
     let cluster = cluster!(2, "--ost-mib", "64");
-    let fill = "for i in $(seq 8); do yes $i | head -c 10M > f$i; sync f$i; rm f$i; done";
+    let fill = "for i in $(seq 8); do yes $i | stdbuf -o1M head -c 10M > f$i; sync f$i; rm f$i; done";
     cluster.ok(1, &format!("set -e; ssi fs status --wait; ssi fs config --trash 1d; cd /ssi; {fill}"));
     let left = paths(&cluster, LIST);
     assert!((1..7).contains(&left.len()), "{left:?}");
     assert_eq!(left, Vec::from_iter((9 - left.len()..9).map(|number| format!("/ssi/f{number}"))));
     cluster.ok(
         2,
-        "cd /ssi; ssi fs trash restore f8 && yes 8 | head -c 10M | cmp - f8 && yes | head -c 40M > large && \
+        "cd /ssi; ssi fs trash restore f8 && yes 8 | head -c 10M | cmp - f8 && yes | stdbuf -o1M head -c 40M > large && \
         sync large",
     );
     assert_fails(
