@@ -8,10 +8,10 @@
 //!
 //! The unused end of slot 0 is the [`StateArea`].
 //!
-//! Requests are neither copied nor marked as answered: the kernel knows which of them it still waits for.
+//! Requests are not marked as answered: the kernel knows which of them it still waits for.
 //!
-//! A request is read only into a *resident* slot, all of whose pages are mapped. The kernel takes no page fault for a
-//! reader that is being killed, and fails the request with EIO instead.
+//! A session that can have a successor reads requests only into *resident* slots, all of whose pages it has mapped. The
+//! kernel takes no page fault for a reader that is being killed, and fails the request with EIO instead.
 //!
 //! Invariant: a slot is reused only when its request is answered and no reference to its bytes remains.
 #![allow(unsafe_code)]
@@ -28,8 +28,8 @@ use std::any::Any;
 use std::io;
 use std::mem::offset_of;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicUsize, fence};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 /// The distance between slots, which must be the same in all builds. Only its first pages use memory.
 const SLOT_BYTES: u64 = 32 << 20;
@@ -40,6 +40,8 @@ const REQUEST_BYTES_MAX: u64 = 16 << 20;
 /// The default number of unused slots that keep their memory.
 pub(crate) const WARM_MAX: usize = 16;
 const PAGE_BYTES: usize = 4_096;
+/// Where a request's header has its id.
+const ID_OFFSET: usize = offset_of!(abi::InHeader, unique);
 /// Payloads up to this many bytes are copied, so that a file name that the filesystem keeps does not pin a slot.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
@@ -55,6 +57,8 @@ pub fn new_journal() -> io::Result<OwnedFd> {
 }
 
 type SlotAttachment = Arc<dyn Any + Send + Sync>;
+/// Picks one of the warm slots, by its index.
+type ChooseSlot = fn(&[WarmSlot]) -> Option<usize>;
 
 /// One session's access to the journal and its pool of slots.
 #[derive(Debug)]
@@ -133,50 +137,53 @@ impl Journal {
 
     /// Returns the slot in which a request of `length` bytes is to stay. In a burst, one that leaves most of its slot
     /// empty moves to a slot that is not resident, so that the memory stays bounded.
-    pub(crate) fn settle(self: &Arc<Self>, mut read: SlotLease, length: usize) -> Result<SlotLease, Error> {
-        const ID: std::ops::Range<usize> =
-            offset_of!(abi::InHeader, unique)..offset_of!(abi::InHeader, nodeid);
-        if self.residents.load(Relaxed) <= self.warm_max || !(ID.end..self.buffer_bytes / 2).contains(&length)
+    pub(crate) fn settle(self: &Arc<Self>, mut read: SlotLease, length: usize) -> SlotLease {
+        const ID_END: usize = ID_OFFSET + size_of::<u64>();
+        if self.residents.load(Relaxed) <= self.warm_max || !(ID_END..self.buffer_bytes / 2).contains(&length)
         {
-            return Ok(read);
+            return read;
         }
-        let mut moved = self.lease_by(|warm| warm.iter().rposition(|free| !free.is_resident))?;
-        let (from, to) = (read.as_mut(), moved.as_mut());
-        // The next session finds a request by its id, so that moves last.
-        to[..ID.start].copy_from_slice(&from[..ID.start]);
-        to[ID.end..length].copy_from_slice(&from[ID.end..length]);
-        fence(Release);
-        to[ID].copy_from_slice(&from[ID]);
-        fence(Release);
-        from[ID].fill(0);
-        Ok(moved)
+        // It must not wait for a slot: this request may be the one that frees the others.
+        let free = self.take(&mut self.pool.lock(), |warm| warm.iter().rposition(|free| !free.is_resident));
+        let Ok(Some(mut moved)) = free else { return read };
+        // The next session finds a request by its id, so a slot has one only while its request is whole.
+        moved.id().store(0, SeqCst);
+        for part in [0..ID_OFFSET, ID_END..length] {
+            moved.as_mut()[part.clone()].copy_from_slice(&read.as_ref()[part]);
+        }
+        moved.id().store(read.id().load(SeqCst), SeqCst);
+        read.id().store(0, SeqCst);
+        moved
     }
 
-    /// Takes the warm slot that `choose` names, or else any other.
-    fn lease_by(self: &Arc<Self>, choose: impl Fn(&[WarmSlot]) -> Option<usize>) -> Result<SlotLease, Error> {
+    fn lease_by(self: &Arc<Self>, choose: ChooseSlot) -> Result<SlotLease, Error> {
         let mut pool = self.pool.lock();
         loop {
-            let is_exhausted = pool.cold.is_empty() && pool.count >= SLOTS_MAX;
-            if let Some(at) = choose(&pool.warm).or(pool.warm.len().checked_sub(1).filter(|_| is_exhausted)) {
-                let WarmSlot { slot, buffer, attachment, is_resident } = pool.warm.remove(at);
-                return Ok(SlotLease {
-                    slot,
-                    buffer: Some(buffer),
-                    attachment: Mutex::new(attachment),
-                    is_resident: is_resident.into(),
-                    journal: self.clone(),
-                });
-            }
-            if let Some(slot) = pool.cold.pop() {
-                return self.map(slot);
-            }
-            if pool.count < SLOTS_MAX {
-                rustix::fs::ftruncate(&self.memory, (pool.count + 1) * SLOT_BYTES).map_err(failed)?;
-                pool.count += 1;
-                return self.map(pool.count - 1);
+            if let Some(lease) = self.take(&mut pool, choose)? {
+                return Ok(lease);
             }
             self.returned.wait(&mut pool);
         }
+    }
+
+    /// Takes the warm slot that `choose` names, or else one without pages. `None` if there is neither.
+    fn take(self: &Arc<Self>, pool: &mut SlotPool, choose: ChooseSlot) -> Result<Option<SlotLease>, Error> {
+        if let Some(at) = choose(&pool.warm) {
+            let WarmSlot { slot, buffer, attachment, is_resident } = pool.warm.remove(at);
+            return Ok(Some(SlotLease {
+                slot,
+                buffer: Some(buffer),
+                attachment: Mutex::new(attachment),
+                is_resident: is_resident.into(),
+                journal: self.clone(),
+            }));
+        }
+        if pool.cold.is_empty() && pool.count < SLOTS_MAX {
+            rustix::fs::ftruncate(&self.memory, (pool.count + 1) * SLOT_BYTES).map_err(failed)?;
+            pool.cold.push(pool.count);
+            pool.count += 1;
+        }
+        pool.cold.pop().map(|slot| self.map(slot)).transpose()
     }
 
     fn map(self: &Arc<Self>, slot: u64) -> Result<SlotLease, Error> {
@@ -249,6 +256,12 @@ impl SlotLease {
 
     pub(crate) fn start(&self) -> *mut u8 {
         self.buffer.as_ref().expect("taken only on drop").as_mut_ptr()
+    }
+
+    /// The id of the slot's request, for changes that the death of this process cannot tear.
+    fn id(&mut self) -> &AtomicU64 {
+        // SAFETY: the address is aligned and inside the mapping, and the lease is not shared.
+        unsafe { AtomicU64::from_ptr(self.start().add(ID_OFFSET).cast()) }
     }
 
     /// The maximum size of a WRITE's data.
@@ -483,7 +496,7 @@ mod tests {
             let mut lease = journal.lease_resident().unwrap();
             assert!(is_mapped(&lease), "request {number}");
             lease.as_mut()[..100].fill(number);
-            journal.settle(lease, 100).unwrap().hand_on(0, 100).1
+            journal.settle(lease, 100).hand_on(0, 100).1
         };
         for _ in 0..2 {
             let burst = Vec::from_iter((1..=200).map(read));

@@ -241,11 +241,12 @@ impl Session {
         if self.replay()? {
             return Ok(ReceiveOutcome::Request);
         }
-        let mut lease = self.journal.lease_resident()?;
+        let has_successor = self.config.journal.is_some();
+        let mut lease = if has_successor { self.journal.lease_resident() } else { self.journal.lease() }?;
         loop {
             match rustix::io::read(&*self.device, lease.as_mut()) {
                 Ok(length) => {
-                    let lease = self.journal.settle(lease, length)?;
+                    let lease = self.journal.settle(lease, length);
                     return self.take(lease, length).map(|()| ReceiveOutcome::Request);
                 }
                 Err(Errno::AGAIN) => return Ok(ReceiveOutcome::Nothing),
