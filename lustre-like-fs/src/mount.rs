@@ -250,10 +250,9 @@ impl Filesystem for Mount {
             mount.forget_handle(header.nodeid, fh);
         }
         mount.idle_writers.note(header.nodeid, &operation);
-        if let Some(cache) = mount.client.cache()
-            && mount.size_changes.must_invalidate(&header, &operation)
-        {
-            let _ = cache.notifier().invalidate_attributes(header.nodeid);
+        if let Some(cache) = mount.client.cache() {
+            let invalidate = || _ = cache.notifier().invalidate_attributes(header.nodeid);
+            mount.size_changes.note(&header, &operation, invalidate);
         }
         match operation {
             Operation::Forget { forgotten } => {

@@ -22,7 +22,7 @@ struct LatestWrite {
 }
 
 impl LatestWrite {
-    /// A thread that makes another system call has returned from its write.
+    /// A thread that makes another system call has returned from its write. One that extends a file is never asynchronous.
     fn is_by(&self, thread: u32) -> bool {
         self.thread.is_some_and(|own| own.get() == thread)
     }
@@ -33,18 +33,22 @@ impl LatestWrite {
 pub struct SizeChanges(Mutex<HashMap<u64, LatestWrite>>);
 
 impl SizeChanges {
-    /// Called for every request. True if the file's attributes must be invalidated before it is executed.
-    pub fn must_invalidate(&self, header: &Header, operation: &Operation) -> bool {
+    /// Called for every request, before it is executed. `invalidate` drops the kernel's attributes of the file.
+    pub fn note(&self, header: &Header, operation: &Operation, invalidate: impl FnOnce()) {
         let ino = header.nodeid;
         match *operation {
             // The write-back of a mapping stays within the size.
             Operation::Write { fh, lock_owner, cached: false, .. } => {
                 let (thread, is_paged) = (NonZeroU32::new(header.pid), lock_owner.is_none());
-                return self.0.lock().insert(ino, LatestWrite { handle: fh, thread, is_paged }).is_none();
+                // The lock makes the other pieces of an asynchronous write wait for the invalidation.
+                let mut writes = self.0.lock();
+                if writes.insert(ino, LatestWrite { handle: fh, thread, is_paged }).is_none() {
+                    invalidate();
+                }
             }
             // The kernel discards all replies until these return.
             Operation::SetAttr(fuse::SetAttr { size: Some(_), .. }) | Operation::Fallocate { .. } => {
-                return true;
+                invalidate()
             }
             Operation::Flush { .. } | Operation::Fsync { .. } => {
                 self.end(ino, |write| write.is_by(header.pid));
@@ -52,7 +56,6 @@ impl SizeChanges {
             Operation::Release { fh, .. } => _ = self.end(ino, |write| write.handle == fh),
             _ => {}
         }
-        false
     }
 
     /// Forgets the file's latest write if `has_ended` says so. False if one remains.
@@ -85,7 +88,9 @@ mod tests {
     const INO: u64 = 7;
 
     fn request(changes: &SizeChanges, pid: u32, operation: Operation) -> bool {
-        changes.must_invalidate(&Header { unique: 1, nodeid: INO, uid: 0, gid: 0, pid }, &operation)
+        let (header, mut is_invalidated) = (Header { unique: 1, nodeid: INO, uid: 0, gid: 0, pid }, false);
+        changes.note(&header, &operation, || is_invalidated = true);
+        is_invalidated
     }
 
     fn write(lock_owner: Option<u64>) -> Operation {
