@@ -353,7 +353,7 @@ impl World {
 
 #[test]
 fn no_service_runs_twice_and_all_recover() {
-    for seed in simkit::seeds::sweep("KEEPALIVE", 0, 30) {
+    for seed in simkit::seeds::sweep("KEEPALIVE", 0, 60) {
         assert_eq!(World::new(seed, None).run(), Ok(()));
     }
 }

@@ -31,10 +31,10 @@ use fault_test::{ClusterKind, check_seed, run_with_faults};
 use simkit::seeds;
 use world::World;
 
-/// The default run takes a quarter of `count`, but at least three: some scenarios choose a variant by the seed.
+/// The default run takes a quarter of `count`, but at least four: some scenarios choose a variant by the seed.
 fn seeds(first: u64, count: u64) -> seeds::SeedSweep {
     let is_long = std::env::var_os("SSI_TEST_LONG").is_some();
-    let count = if is_long { count } else { count.div_ceil(4).max(count.min(3)) };
+    let count = if is_long { count } else { count.div_ceil(4).max(count.min(4)) };
     seeds::sweep("MEMBERSHIP", first, count)
 }
 
