@@ -154,6 +154,12 @@ pub fn bind_thread(Processor(number): Processor) -> io::Result<()> {
     if outcome < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
+/// Gives this thread the highest priority of ordinary threads, if this user may.
+pub fn favour_thread() {
+    // SAFETY: setpriority takes no pointer. On Linux it concerns only the calling thread.
+    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, -20) };
+}
+
 /// The processor time that this thread has used.
 pub fn thread_time() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };

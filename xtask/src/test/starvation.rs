@@ -78,6 +78,8 @@ fn unnamed_file() -> Result<File, Error> {
 /// Returns the processor time that it has taken.
 fn spin(processor: Processor, stop: &AtomicBool) -> io::Result<Duration> {
     sys::bind_thread(processor)?;
+    // Root's daemons raise their own priority, and would leave the spinners only a third of the time.
+    sys::favour_thread();
     let begin = Instant::now();
     loop {
         let due = (begin.elapsed() + PERIOD) / (2 * SPINNERS_PER_PROCESSOR);
