@@ -96,7 +96,9 @@ impl MetadataServer {
                 let is_unused =
                     subjects.iter().all(|subject| ledger.pending(*subject) == ledger.unrecorded(*subject));
                 let is_exact = has_settled || (settled_at >= arrived && is_unused);
-                let is_recent = now < settled_at + SETTLED_VALID && !self.quotas.may_have_freed.load(SeqCst);
+                let is_recent = now < settled_at + SETTLED_VALID
+                    && !self.quotas.may_have_freed.load(SeqCst)
+                    && ledger.has_settled_with(&self.live_clients()?);
                 if is_exact || (is_recent && !at_most.covers(reserve.needed)) {
                     return Err(Errno::DQUOT.into());
                 }

@@ -5,7 +5,7 @@
 
 use crate::quota::{Subject, Usage};
 use crate::rpc::{CREDIT_VALID, ClientId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The most that a client gets beyond its need.
@@ -26,11 +26,18 @@ pub struct Ledger {
     unrecorded: UsageBySubject,
     /// When the last settlement began.
     pub settled_at: Option<Duration>,
+    /// The clients that took part in it.
+    answered: BTreeSet<ClientId>,
 }
 
 impl Ledger {
     pub fn clients(&self) -> impl Iterator<Item = ClientId> {
         self.holders.keys().copied()
+    }
+
+    /// Whether all these clients took part in the last settlement. Only such clients report what they have freed since.
+    pub fn has_settled_with(&self, clients: &[ClientId]) -> bool {
+        clients.iter().all(|client| self.answered.contains(client))
     }
 
     pub fn unrecorded(&self, subject: Subject) -> Usage {
@@ -71,6 +78,7 @@ impl Ledger {
         for client in answered {
             self.holders.entry(*client).and_modify(|holder| holder.granted.clear());
         }
+        self.answered = answered.iter().copied().collect();
         (self.unrecorded, self.settled_at) = (unrecorded, Some(began));
     }
 }

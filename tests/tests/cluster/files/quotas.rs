@@ -140,8 +140,13 @@ fn what_one_node_frees_right_after_a_refusal_is_available_to_another() {
     let cluster = cluster!(3);
     cluster.ok(1, "mkdir -p /ssi/d/2 /ssi/d/3; ssi fs quota set --dir /ssi/d --inodes 4");
     let [mut freeing, mut creating] = [2, 3].map(|node| Python::on(&cluster, node, "outside"));
-    for _ in 0..5 {
+    for round in 0..5 {
         freeing.ok("os.mkdir('/ssi/d/2/x')");
+        // The leader can then refuse by its last recall of credit, which in the first round came before node 2's first
+        // request.
+        if round % 2 == 0 {
+            freeing.ok("os.fsync(os.open('/ssi/d/2', os.O_RDONLY))");
+        }
         assert_eq!(creating.eval("os.mkdir('/ssi/d/3/x')"), "EDQUOT");
         freeing.ok("os.rmdir('/ssi/d/2/x')");
         creating.ok("os.mkdir('/ssi/d/3/x')");
