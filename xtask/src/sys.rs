@@ -154,10 +154,11 @@ pub fn bind_thread(Processor(number): Processor) -> io::Result<()> {
     if outcome < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Gives this thread the highest priority of ordinary threads, if this user may.
+/// Puts this thread before all ordinary ones, if this user may. A nice value would count only within its own session,
+/// where the kernel groups threads by session (autogroup).
 pub fn favour_thread() {
-    // SAFETY: setpriority takes no pointer. On Linux it concerns only the calling thread.
-    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, -20) };
+    // SAFETY: the parameter outlives the call. On Linux the call concerns only the calling thread.
+    unsafe { libc::sched_setscheduler(0, libc::SCHED_RR, &libc::sched_param { sched_priority: 1 }) };
 }
 
 /// The processor time that this thread has used.

@@ -14,7 +14,7 @@ use crate::run::{self, Cmd};
 use crate::summary::TestSummary;
 
 /// Prefixes of `PACKAGE TEST` for tests that saturate the machine or need it idle.
-const ALONE: &[&str] = &["ssi-tests storms::on_a_machine_with_every_core_busy"];
+const ALONE: &[&str] = &["ssi-tests storms::on_a_machine_with_every_core_busy", "xtask test::starvation::"];
 /// Further prefixes that run alone with `--long`, where clusters are large and latency limits exact.
 const ALONE_IF_LONG: &[&str] = &["ssi-tests ", "fabric load::", "fabric storm::"];
 /// Prefixes of tests in virtual time, which no delay can disturb. They run at the lowest priority.
@@ -118,8 +118,8 @@ impl Test {
     }
 }
 
-/// The cluster tests are to use the programs that set-up has installed. A wrapper such as pyenv's takes 0.2 s for each
-/// start of Python.
+/// The cluster tests are to use the programs that set-up has installed. A wrapper such as pyenv's slows each start
+/// of Python.
 fn system_programs_first() -> OsString {
     let mut path = OsString::from("/usr/bin:");
     path.push(std::env::var_os("PATH").unwrap_or_else(|| "/bin".into()));

@@ -15,7 +15,7 @@ use crate::sys::{self, Processor};
 /// The scheduler shares a processor among threads. So many get their half of it beside as many busy ones of the tests.
 const SPINNERS_PER_PROCESSOR: u32 = 8;
 /// A spinner takes its time in one burst for each of these.
-const PERIOD: Duration = Duration::from_millis(100);
+const PERIOD: Duration = Duration::from_millis(20);
 /// The writer overwrites a file of this many blocks again and again, and syncs after each block.
 const BLOCKS: u64 = 64;
 const BLOCK_BYTES: usize = 1 << 20;
@@ -103,7 +103,7 @@ fn keep_syncing(file: &File, stop: &AtomicBool) -> io::Result<u64> {
             return Ok(syncs);
         }
         // Leave the processors to the spinners if the disk is fast.
-        thread::park_timeout(PERIOD / 10);
+        thread::park_timeout(PERIOD / 2);
     }
 }
 
@@ -115,7 +115,7 @@ mod tests {
     fn the_load_runs_beside_the_work_and_takes_no_more_than_its_half() {
         let work = || {
             let begin = Instant::now();
-            while let Some(left) = (10 * PERIOD).checked_sub(begin.elapsed()) {
+            while let Some(left) = (25 * PERIOD).checked_sub(begin.elapsed()) {
                 thread::park_timeout(left);
             }
             7
