@@ -156,7 +156,8 @@ fn a_cluster_that_has_lost_all_metadata_is_restored_from_a_dump() {
     wait_until("the files are served", 2 * PATIENCE, || {
         (1..=3).all(|node| cluster.sh(node, "timeout 5 ls /ssi/t").code == 0)
     });
-    assert!(cluster.sh(1, "ssi fs replace 1 3").out.contains("the metadata has its copies"));
+    let replaced = cluster.sh(1, "ssi fs replace 1 3");
+    assert!(replaced.out.contains("the metadata has its copies"), "{replaced:?}");
     assert_eq!(cluster.ok(3, &describe), before);
     let checked = cluster.sh(1, "ssi fs check");
     assert!(

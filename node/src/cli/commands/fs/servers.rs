@@ -252,6 +252,19 @@ fn drain(sockets: &SocketPaths, place: StoreSelection) -> Result<u64, Error> {
     })
 }
 
+/// Waits for a data daemon that has started after `since`. The old one may end in the middle of any request.
+fn await_restart(sockets: &SocketPaths, since: Instant) -> Result<(), Error> {
+    wait(|| {
+        let passed = since.elapsed();
+        let stats = try_call(sockets, files::Call::Stats(()), WAITING);
+        Ok(match stats {
+            Ok(Ok(response)) if Duration::from_millis(response.stats.uptime_ms) < passed => Ok(()),
+            Err(error) if passed > LEADER_TIMEOUT => return Err(error),
+            _ => Err("the data daemon restarts".into()),
+        })
+    })
+}
+
 impl Replace {
     /// Replaces the missing stores, unless that would lose data. False if none is missing. The inner error is what to
     /// wait for.
@@ -287,7 +300,11 @@ impl Replace {
         let replace = place
             .store()
             .map_or(files::Call::ReplaceStores(node), |store| files::Call::ReplaceStore(store.0));
+        let (own, asked) = (call(sockets, files::Call::Stats(()), WAITING)?.stats.node, Instant::now());
         Ok(match try_call(sockets, replace, "waiting for the node")? {
+            Ok(response) if response.replaced && node == own && place.disk.is_none() => {
+                Ok(await_restart(sockets, asked).map(|()| true)?)
+            }
             Err(CallError::Failed { errno: libc::EBUSY, .. }) => {
                 Err(format!("taking {place} out of service"))
             }
