@@ -36,6 +36,9 @@ impl Cache {
         if has_predecessor && let Err(error) = self.resume(&client, writes).await {
             return tracing::error!(%error, "cannot take over the file cache of the last daemon");
         }
+        if has_predecessor {
+            client.credits.note_restart();
+        }
         let _ = self.resumed.set(());
         let release = async {
             if has_predecessor {

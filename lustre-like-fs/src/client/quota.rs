@@ -82,6 +82,11 @@ impl Credits {
         Some(QuotaCharge { _use: held.uses.subscribe() })
     }
 
+    /// The last daemon may just have taken part in a settlement, so the leader has to hear of what this one frees.
+    pub fn note_restart(&self) {
+        self.held.lock().settled_at = Some(Instant::now());
+    }
+
     /// Gives up all credit, and returns when the creates and writes already charged have ended.
     pub async fn revoke(&self, round: Round) {
         let new = HeldCredit { round, settled_at: Some(Instant::now()), ..HeldCredit::default() };

@@ -96,7 +96,11 @@ impl CacheState {
     /// Opening the handle has passed the check of the credit, and the rest of the work must not stop halfway.
     fn execute_for_time(&mut self, now: RequestTime, call: &MetadataCall) {
         let attempt = self.execute_with_credit(now, call, u64::MAX);
-        assert!(matches!(attempt, CacheAttempt::Done(Ok(_))), "{call:?} failed under an exclusive lock");
+        let has_failed = !matches!(attempt, CacheAttempt::Done(Ok(_)));
+        assert!(!(has_failed && cfg!(test)), "{call:?} failed under an exclusive lock");
+        if has_failed {
+            tracing::error!(?call, "a file's time could not be recorded under its exclusive lock");
+        }
     }
 
     fn log_time(&mut self, ino: u64, pending: PendingTime) {
