@@ -4,8 +4,8 @@
 //! For this one program, linker scripts redirect those names to the static archives. Without the archives it is linked
 //! dynamically.
 //!
-//! A development build of `ssi` is linked at a fixed address. Unoptimised, it has over 300,000 relocations, which took
-//! half of its start-up time, and the tests start it 15,000 times.
+//! A development build of `ssi` is linked at a fixed address. Unoptimised, it has over 300,000 relocations, which cause
+//! half of its page faults at start-up, and the tests start it 15,000 times.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -180,7 +180,7 @@ impl Storage {
                             // The read ends early, or fails, at pages beyond the end of the file.
                             let length =
                                 memory.read_at(&mut buffer[..run.len() as usize], address).unwrap_or(0);
-                            if !is_zero(&buffer[..length]) {
+                            if buffer[..length].iter().any(|byte| *byte != 0) {
                                 write(file.base + run.start, &buffer[..length])?;
                             }
                         }
@@ -191,12 +191,6 @@ impl Storage {
         }
         Ok(())
     }
-}
-
-/// Compares whole pages, which is fast in any build.
-fn is_zero(bytes: &[u8]) -> bool {
-    const ZEROS: &[u8] = &[0; 4096];
-    bytes.chunks(ZEROS.len()).all(|page| *page == ZEROS[..page.len()])
 }
 
 /// The stored files of a container that is being restored.
