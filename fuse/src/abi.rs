@@ -173,6 +173,7 @@ pub mod opcode {
     pub const DESTROY: u32 = 38;
     pub const IOCTL: u32 = 39;
     pub const POLL: u32 = 40;
+    pub(crate) const NOTIFY_REPLY: u32 = 41;
     pub const BATCH_FORGET: u32 = 42;
     pub const FALLOCATE: u32 = 43;
     pub const READDIRPLUS: u32 = 44;
@@ -235,6 +236,8 @@ pub const NOTIFY_INVAL_INODE: i32 = 2;
 pub const NOTIFY_INVAL_ENTRY: i32 = 3;
 /// Notification: put data into the page cache, and extend the file to the end of that data.
 pub const NOTIFY_STORE: i32 = 4;
+/// Notification: send the cached data of a range back, in a request that needs no reply.
+pub(crate) const NOTIFY_RETRIEVE: i32 = 5;
 /// Notification: resend every request that the daemon has read and not replied to.
 pub const NOTIFY_RESEND: i32 = 7;
 /// Set in `InHeader.unique` of a resent request. The reply must carry the bit too.

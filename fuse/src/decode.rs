@@ -45,7 +45,7 @@ impl Operation {
 
 /// True if the kernel expects no reply to this opcode.
 pub(crate) fn is_silent(opcode: u32) -> bool {
-    matches!(opcode, opcode::FORGET | opcode::BATCH_FORGET | opcode::INTERRUPT)
+    matches!(opcode, opcode::FORGET | opcode::BATCH_FORGET | opcode::INTERRUPT | opcode::NOTIFY_REPLY)
 }
 
 /// Decodes a request's arguments. `body` is exactly the bytes after the header.

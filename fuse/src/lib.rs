@@ -35,6 +35,7 @@ mod directory;
 mod error;
 mod handshake;
 mod journal;
+mod markers;
 mod mounting;
 mod notify;
 mod operation;

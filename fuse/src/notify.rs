@@ -5,24 +5,39 @@
 #![allow(unsafe_code)]
 
 use crate::abi;
+use crate::markers::Markers;
 use rustix::fd::{AsRawFd, OwnedFd};
 use rustix::io::Errno;
 use std::ffi::{c_int, c_void};
 use std::num::NonZeroU64;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use zerocopy::IntoBytes;
 
 const CHILD_STACK_BYTES: usize = 64 << 10;
 
 /// Sends notifications to the kernel. All fail with ENOENT if the kernel does not have the inode or the name.
 #[derive(Clone, Debug)]
-pub struct Notifier(pub(crate) Arc<OwnedFd>);
+pub struct Notifier(pub(crate) Arc<OwnedFd>, pub(crate) Weak<Markers>);
 
 impl Notifier {
     /// A notifier for the mount of `device`.
     pub fn new(device: Arc<OwnedFd>) -> Notifier {
-        Notifier(device)
+        Notifier(device, Weak::new())
+    }
+
+    /// Calls `then` once the filesystem has been passed all requests that the kernel has queued so far. It is dropped
+    /// instead if the session ends first. Never blocks.
+    ///
+    /// # Errors
+    /// The kernel rejects the notification. ENODEV unless this notifier belongs to a session that still exists.
+    #[doc(hidden)]
+    pub fn after_queued_requests(&self, ino: u64, then: impl FnOnce() + Send + 'static) -> Result<(), Errno> {
+        let markers = self.1.upgrade().ok_or(Errno::NODEV)?;
+        let id = markers.add(Box::new(then));
+        // The fields of `fuse_notify_retrieve_out`: its id, the inode, the offset, and the size with its padding.
+        let retrieve = [id.0, ino, 0, 0];
+        self.send(&message(abi::NOTIFY_RETRIEVE, &[retrieve.as_bytes()])).inspect_err(|_| markers.cancel(id))
     }
 
     /// Wakes those who poll the file for which POLL gave the handle `kh`. Never blocks.

@@ -12,6 +12,7 @@ use crate::decode::{self, DecodedRequest, MalformedRequest};
 use crate::error::Error;
 use crate::handshake::{Config, NegotiatedParams};
 use crate::journal::{Journal, SlotLease, StateArea, WARM_MAX, new_journal};
+use crate::markers::{MarkerId, Markers};
 use crate::notify::Notifier;
 use crate::operation::{Header, Operation};
 use crate::reply::Reply;
@@ -108,6 +109,7 @@ pub struct Session {
     filesystem: Arc<dyn Filesystem>,
     config: Config,
     journal: Arc<Journal>,
+    markers: Arc<Markers>,
     /// The requests that the previous session read and did not answer, oldest last.
     inherited: Mutex<Vec<(abi::InHeader, SlotLease)>>,
 }
@@ -166,17 +168,17 @@ impl Session {
         {
             tracing::debug!("the kernel does not resend FUSE requests: {errno}");
         }
-        let (device, stop) = (Arc::new(device), Arc::new(stop));
+        let (device, stop, markers) = (Arc::new(device), Arc::new(stop), Arc::new(Markers::new()));
         if config.journal.is_some() {
             filesystem.inherit(InheritedState {
-                notifier: Notifier(device.clone()),
+                notifier: Notifier(device.clone(), Arc::downgrade(&markers)),
                 state: StateArea::of(&journal)?,
                 writes: retained.into_iter().map(RetainedWrite::inherit).collect(),
                 unanswered: inherited.iter().map(|(header, _)| header.unique).collect(),
             });
         }
         agreed.iter().for_each(|agreed| filesystem.agreed(agreed));
-        Ok(Session { device, stop, filesystem, config, journal, inherited: Mutex::new(inherited) })
+        Ok(Session { device, stop, filesystem, config, journal, markers, inherited: Mutex::new(inherited) })
     }
 
     /// A handle that ends [`Session::run`].
@@ -238,6 +240,7 @@ impl Session {
     /// # Errors
     /// As [`Session::run`].
     pub fn receive(&self) -> Result<ReceiveOutcome, Error> {
+        let passing = self.markers.begin_passing();
         if self.replay()? {
             return Ok(ReceiveOutcome::Request);
         }
@@ -247,12 +250,21 @@ impl Session {
             match rustix::io::read(&*self.device, lease.as_mut()) {
                 Ok(length) => {
                     let lease = self.journal.settle(lease, length);
-                    return self.take(lease, length).map(|()| ReceiveOutcome::Request);
+                    match decode::decode_header(&lease.as_ref()[..length]) {
+                        Some(abi::InHeader { opcode: abi::opcode::NOTIFY_REPLY, unique, .. }) => {
+                            self.markers.arrive(MarkerId(unique), passing)
+                        }
+                        _ => self.take(lease, length)?,
+                    }
+                    return Ok(ReceiveOutcome::Request);
                 }
                 Err(Errno::AGAIN) => return Ok(ReceiveOutcome::Nothing),
                 // The kernel withdrew the request, or a signal interrupted the read: try again.
                 Err(Errno::INTR | Errno::NOENT) => {}
-                Err(Errno::NODEV | Errno::CONNABORTED) => return Ok(ReceiveOutcome::Unmounted),
+                Err(Errno::NODEV | Errno::CONNABORTED) => {
+                    self.markers.cancel_all();
+                    return Ok(ReceiveOutcome::Unmounted);
+                }
                 Err(errno) => return Err(Error::Call { call: "read", errno }),
             }
         }

@@ -1,0 +1,60 @@
+//! Markers in the kernel's queue of requests. When one comes back, all requests that were queued before it have been
+//! passed to the filesystem.
+//!
+//! A marker is the kernel's answer to a notification that retrieves no bytes of a file's pages.
+
+use rustix::time::{ClockId, clock_gettime};
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+
+pub(crate) type OnArrival = Box<dyn FnOnce() + Send>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct MarkerId(pub u64);
+
+pub(crate) struct Markers {
+    /// Held for reading by each thread from before it reads a request until the filesystem has it.
+    passing: RwLock<()>,
+    waiting: Mutex<HashMap<MarkerId, OnArrival>>,
+    next: AtomicU64,
+}
+
+impl Markers {
+    /// The numbers begin above those of an earlier daemon, whose markers may still be queued.
+    pub fn new() -> Markers {
+        let now = clock_gettime(ClockId::Monotonic);
+        let first = now.tv_sec.unsigned_abs() * 1_000_000_000 + now.tv_nsec.unsigned_abs();
+        Markers { passing: RwLock::default(), waiting: Mutex::default(), next: first.into() }
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, HashMap<MarkerId, OnArrival>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn add(&self, on_arrival: OnArrival) -> MarkerId {
+        let id = MarkerId(self.next.fetch_add(1, Relaxed));
+        self.waiting().insert(id, on_arrival);
+        id
+    }
+
+    pub fn cancel(&self, id: MarkerId) {
+        self.waiting().remove(&id);
+    }
+
+    pub fn cancel_all(&self) {
+        self.waiting().clear();
+    }
+
+    pub fn begin_passing(&self) -> RwLockReadGuard<'_, ()> {
+        self.passing.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes the calling thread's guard, and waits for the other threads, which may have read earlier requests.
+    pub fn arrive(&self, id: MarkerId, own: RwLockReadGuard<'_, ()>) {
+        drop(own);
+        drop(self.passing.write());
+        let on_arrival = self.waiting().remove(&id);
+        on_arrival.into_iter().for_each(|on_arrival| on_arrival());
+    }
+}
