@@ -14,6 +14,7 @@ mod listings;
 mod lock_ahead;
 mod log;
 mod names;
+mod queued_pages;
 mod read_ahead;
 mod records;
 mod revoke;
@@ -26,6 +27,7 @@ mod times;
 mod writeback;
 
 pub use io::IoGuard;
+pub use queued_pages::{BACKGROUND_MAX, BackgroundRequest};
 pub use read_ahead::{ReadAhead, StreamRead};
 pub use state::{LockDemand, OpenPurpose};
 pub use writeback::Write;
@@ -115,6 +117,7 @@ pub struct Cache {
     moved: Mutex<Vec<MovedDirectory>>,
     has_moved: Notify,
     gate: freeze::ChangeGate,
+    background: queued_pages::BackgroundRequests,
     counters: Counters,
 }
 
@@ -174,6 +177,7 @@ impl Cache {
             moved: Mutex::default(),
             has_moved: Notify::new(),
             gate: Default::default(),
+            background: Default::default(),
             counters: Counters::default(),
         }
     }

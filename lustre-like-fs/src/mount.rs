@@ -34,7 +34,7 @@ mod written_pages;
 pub use processes::ProcessAccess;
 
 use crate::buffers::ONE_SIDED_BYTES_MIN;
-use crate::cache::{Cache, CacheStats};
+use crate::cache::{BACKGROUND_MAX, BackgroundRequest, Cache, CacheStats};
 use crate::client::locks::Locks;
 use crate::client::{CallerContext, Client};
 use crate::error::Error;
@@ -65,8 +65,6 @@ const WHOLE_SLOTS_MAX: usize = 4;
 const EXIT_CHECK_MAX: Duration = Duration::from_secs(1);
 /// After this time, any signal interrupts a caller outside the mount's pid namespace. It is longer than a daemon's restart.
 const UNSEEN_CALLER_WAIT: Duration = Duration::from_secs(3);
-/// A revocation waits for read-ahead and write-back, so these must not queue behind requests that wait for locks.
-const BACKGROUND_MAX: u16 = 4_096;
 /// The preferred I/O size: one stripe.
 const BLOCK_BYTES: u32 = 1 << 20;
 const NANOS: i64 = 1_000_000_000;
@@ -257,7 +255,7 @@ impl Filesystem for Mount {
         match operation {
             Operation::Forget { forgotten } => {
                 if let Some(mut state) = mount.client.cache().map(|cache| cache.state()) {
-                    forgotten.iter().for_each(|inode| state.inodes.forget(inode.nodeid, inode.nlookup));
+                    forgotten.iter().for_each(|inode| state.forget_inode(inode.nodeid, inode.nlookup));
                 }
             }
             Operation::Interrupt { unique } => mount.requests.interrupt(unique),
@@ -283,12 +281,15 @@ impl Filesystem for Mount {
                 let is_large = slot.as_ref().len() >= ONE_SIDED_BYTES_MIN;
                 let pending = mount.requests.add(header.unique, is_large);
                 let caller = mount.client.mounted(&header);
+                let background =
+                    mount.client.cache().and_then(|cache| cache.note_request(header.nodeid, &operation));
                 let task = RequestTask {
                     mount: mount.clone(),
                     caller,
                     header,
                     slot,
                     pending,
+                    _background: background,
                     clears_set_id,
                     opened: OnceLock::new(),
                 };
@@ -330,6 +331,7 @@ struct RequestTask {
     header: Header,
     slot: fuse::Slot,
     pending: PendingRequest,
+    _background: Option<BackgroundRequest>,
     clears_set_id: bool,
     /// The inode and number of the handle that the request has opened.
     opened: OnceLock<(u64, u64)>,

@@ -77,6 +77,7 @@ pub struct CacheState {
     pub records: InodeCache,
     listings: RetainedListings,
     retained_pages: pages::RetainedPages,
+    pub regained_pages: pages::RegainedPages,
     /// By inode, for the files that this node has open for writing.
     read_turns: HashMap<u64, read_turns::ReadTurns>,
     pub log: Log,
@@ -123,6 +124,7 @@ impl CacheState {
             records: InodeCache::default(),
             listings: RetainedListings::default(),
             retained_pages: Default::default(),
+            regained_pages: Default::default(),
             read_turns: HashMap::new(),
             topology: Topology::default(),
             topology_digest: 0,

@@ -1,7 +1,6 @@
 //! Writes and write-backs, buffered or sent through, under the file's cache lock.
 
 use super::open::opened_by;
-use super::written_pages::drop_pages;
 use super::{ReplyResult, RequestTask};
 use crate::buffers::WritePayload;
 use crate::cache::{Cache, IoGuard, LockDemand, Write, now};
@@ -31,6 +30,8 @@ impl RequestTask {
         if is_write_back {
             self.mount.mappings.note_writable_pages(ino, handle);
             client.cache().inspect(|cache| drop(cache.unmappings().note()));
+        } else if let Some(cache) = client.cache().filter(|_| is_paged) {
+            cache.state().regained_pages.add(ino, offset..offset + data.len() as u64);
         }
         // The kernel writes nothing back beyond the size that it knows, so no write-back overlaps an append.
         let may_overlap = !is_write_back && flags & libc::O_APPEND == 0;
@@ -62,7 +63,7 @@ impl RequestTask {
             if let Some((cache, lock)) = client.cache().zip(lock).filter(|_| !is_write_back) {
                 match is_paged {
                     true => self.check_written_pages(cache, lock, offset, written.clone()).await,
-                    false => drop_pages(cache, lock, written.clone()).await,
+                    false => self.drop_pages(cache, lock, written.clone()).await,
                 }
             }
             Ok::<_, Error>((written.end - written.start) as usize)
@@ -118,6 +119,12 @@ impl RequestTask {
     ) -> Result<(Option<IoGuard>, Range<u64>), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
         let (lock, urgent) = (self.lock(need).await?, need.is_urgent);
+        let is_late =
+            |cache: &Arc<Cache>| cache.state().regained_pages.is_late(ino, &(offset..offset + length));
+        if urgent && client.cache().is_some_and(is_late) {
+            tracing::error!(ino, offset, "the kernel has written a page back after its lock was given up");
+            return Err(Errno::IO.into());
+        }
         // Writing back a mapping does not clear set-id bits or capabilities.
         if !urgent {
             self.drop_privileges(clears_set_id).await?;

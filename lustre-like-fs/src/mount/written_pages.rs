@@ -26,7 +26,9 @@ impl RequestTask {
                 return;
             }
         } else {
-            cache.state().inodes.note_pages(ino);
+            let mut state = cache.state();
+            state.inodes.note_pages(ino);
+            state.regained_pages.add(ino, copied.clone());
         }
         // The invalidation may wait for a read that needs another lock.
         drop(lock);
@@ -37,6 +39,7 @@ impl RequestTask {
             _ => whole_end,
         };
         if copied.start < last_start {
+            let _parked = self.pending.park();
             Box::pin(cache.invalidate_pages(ino, copied.start..last_start)).await;
         }
         if has_pages && last_start < copied.end {
@@ -55,15 +58,16 @@ impl RequestTask {
         }
         state.set_failure(ino, Some(errno));
     }
-}
 
-/// Invalidates the kernel's pages after a direct write.
-pub(super) async fn drop_pages(cache: &Cache, lock: IoGuard, written: Range<u64>) {
-    let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
-    let pages = written.start / page * page..written.end.next_multiple_of(page);
-    if !written.is_empty() && cache.state().has_pages(ino, &pages) {
-        // The invalidation may wait for a read that needs another lock.
-        drop(lock);
-        Box::pin(cache.invalidate_pages(ino, written)).await;
+    /// Invalidates the kernel's pages after a direct write.
+    pub(super) async fn drop_pages(&self, cache: &Cache, lock: IoGuard, written: Range<u64>) {
+        let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
+        let pages = written.start / page * page..written.end.next_multiple_of(page);
+        if !written.is_empty() && cache.state().has_pages(ino, &pages) {
+            // The invalidation may wait for a read that needs another lock, and for requests that are still unread.
+            drop(lock);
+            let _parked = self.pending.park();
+            Box::pin(cache.invalidate_pages(ino, written)).await;
+        }
     }
 }

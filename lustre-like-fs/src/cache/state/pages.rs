@@ -7,6 +7,7 @@ use crate::mds::record::Inode;
 use crate::rpc::TRANSFER_BYTES_MAX;
 use base::limits::shrinkable;
 use dlm::Mode;
+use rangemap::RangeSet;
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -85,6 +86,34 @@ impl RetainedPages {
     }
 }
 
+/// By inode, the pages that have been given to the kernel since it lost an exclusive lock under which a mapping could store.
+///
+/// The write-back of any other page comes too late. An old kernel can hide one from the revocation while an `fsync` or a
+/// truncation suspends the file's write-back. It fills no page before that page's write-back has ended.
+#[derive(Default)]
+pub struct RegainedPages(HashMap<u64, RangeSet<u64>>);
+
+impl RegainedPages {
+    pub fn lose_all(&mut self, ino: u64) {
+        self.0.insert(ino, RangeSet::new());
+    }
+
+    pub fn add(&mut self, ino: u64, range: Range<u64>) {
+        if let Some(pages) = self.0.get_mut(&ino).filter(|_| !range.is_empty()) {
+            pages.insert(range);
+        }
+    }
+
+    pub fn forget(&mut self, ino: u64) {
+        self.0.remove(&ino);
+    }
+
+    /// Whether a write-back of `range` is from under a lock that is gone, and so may overwrite another node's write.
+    pub fn is_late(&self, ino: u64, range: &Range<u64>) -> bool {
+        self.0.get(&ino).is_some_and(|pages| !pages.overlaps(range))
+    }
+}
+
 fn hull(one: Range<u64>, other: Range<u64>) -> Range<u64> {
     one.start.min(other.start)..one.end.max(other.end)
 }
@@ -127,9 +156,24 @@ impl CacheState {
         PageCachePolicy { is_paged, keep: keep || is_empty }
     }
 
+    /// Whether a mapping may have stored into the file's pages under the lock that is here.
+    pub fn may_have_written_back(&self, ino: u64) -> bool {
+        let entry = self.records.entries.get(&ino).filter(|entry| entry.mode != Mode::PR);
+        entry.is_some_and(|entry| entry.inode(ino).is_none_or(|inode| inode.writers > 0))
+    }
+
+    /// The kernel has dropped so many of its references to an inode.
+    pub fn forget_inode(&mut self, ino: u64, lookups: u64) {
+        self.inodes.forget(ino, lookups);
+        if !self.inodes.contains(ino) {
+            self.regained_pages.forget(ino);
+        }
+    }
+
     /// The kernel is about to get pages of a file whose lock is in use.
     pub fn add_pages(&mut self, ino: u64, range: Range<u64>) {
         self.inodes.note_pages(ino);
+        self.regained_pages.add(ino, range.clone());
         if let Some(entry) = self.records.entries.get_mut(&ino) {
             entry.has_paged_users =
                 entry.has_paged_users || entry.inode(ino).is_some_and(|inode| inode.writers > 0);

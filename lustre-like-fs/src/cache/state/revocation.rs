@@ -133,6 +133,9 @@ impl CacheState {
         }
         if let Some((entry, inode)) = self.remove(ino).zip(inode) {
             self.names.lock_lost(ino, inode.names_version());
+            if entry.mode == Mode::EX && entry.invalidations.1 > 0 && inode.writers > 0 {
+                self.regained_pages.lose_all(ino);
+            }
             if !tell {
                 self.listings.retain(&inode, entry);
             }
