@@ -175,8 +175,7 @@ impl MetadataServer {
             );
         }
         if self.namespace(|namespace| Ok(namespace.node(node).format))? < FORMAT && self.format()? < FORMAT {
-            let what =
-                format!("format {FORMAT}, which allows several disks on a node, waits for node {node}");
+            let what = format!("format {FORMAT} of the filesystem waits for node {node}");
             health.add(
                 HealthProblemKind::OldFormat,
                 node.0,

@@ -6,11 +6,13 @@ use crate::wire::DiskSpace;
 use base::NodeId;
 
 /// The on-disk format that this build can keep. It takes effect once every node has registered with it.
-pub const FORMAT: u32 = 4;
+pub const FORMAT: u32 = 5;
 /// The format that brought versions of objects, range locks, quotas and the scrub.
 pub const VERSIONS_FORMAT: u32 = 3;
 /// The format that brought several disks on a node.
 pub const DISKS_FORMAT: u32 = 4;
+/// The format that brought former quota trees, and records of the holes and the damage in snapshots.
+pub const CUTS_FORMAT: u32 = 5;
 
 /// An object server and its store.
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -205,7 +205,7 @@ fn state_of_format_2_opens_whole_and_gets_the_newest_format() {
         ),
     );
     wait_until("older builds are kept away", PATIENCE, || {
-        on_host(&cluster, "cat node?/?[sd]t/identity | cut -d' ' -f3- | uniq -c | xargs") == "6 format 4\n"
+        on_host(&cluster, "cat node?/?[sd]t/identity | cut -d' ' -f3- | uniq -c | xargs") == "6 format 5\n"
     });
 }
 
@@ -227,7 +227,7 @@ fn state_of_format_3_opens_whole_and_is_indexed() {
     cluster.ok(3, &format!("set -e; {compare}; ssi fs status --wait; ssi fs check; {compare}"));
     let json = |command| serde_json::from_str::<serde_json::Value>(&cluster.ok(2, command)).unwrap();
     let (status, config) = (json("ssi fs status --json"), json("ssi fs config --json"));
-    assert!(status["files"] == 6 && status["format"] == 4, "{status}");
+    assert!(status["files"] == 6 && status["format"] == 5, "{status}");
     assert!(
         status["disks"].as_array().unwrap().iter().all(|disk| disk["files"].as_u64() > Some(0)),
         "{status}"
