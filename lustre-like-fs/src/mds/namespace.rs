@@ -3,6 +3,7 @@
 //! Invariants: each request is one batch, so a crash leaves all of it or nothing; a change that carries an
 //! [`OperationId`] happens once, however often it is asked, because its reply is kept in the same batch.
 
+mod accounting;
 mod copies;
 mod index;
 pub(super) mod outage;

@@ -61,7 +61,7 @@ impl MetadataServer {
             }
             QuotaCall::Above(tree) => {
                 let trees: Vec<Subject> =
-                    self.namespace(|namespace| Ok(namespace.trees_from(tree).collect()))?;
+                    self.namespace(|namespace| Ok(namespace.index.trees_from(tree).collect()))?;
                 trees.into_iter().map(|tree| self.recorded_quota(tree)).collect::<Result<_, _>>()?
             }
         };
@@ -75,7 +75,7 @@ impl MetadataServer {
             let is_limited = |subject: &Subject| {
                 quotas.get(subject).is_some_and(|quota| quota.limits != Limits::default())
             };
-            Ok((!quotas.is_empty(), namespace.subjects_of(reserve.owner).iter().any(is_limited)))
+            Ok((!quotas.is_empty(), namespace.index.subjects_of(reserve.owner).iter().any(is_limited)))
         })?;
         if !is_limited {
             return Ok(QuotaResponse {
@@ -112,9 +112,9 @@ impl MetadataServer {
         self.namespace(|namespace| {
             let mut room =
                 QuotaHeadroom { subjects: Vec::new(), at_most: Usage::UNLIMITED, at_least: Usage::UNLIMITED };
-            for subject in namespace.subjects_of(reserve.owner) {
+            for subject in namespace.index.subjects_of(reserve.owner) {
                 let Some(QuotaRecord { limits, .. }) = namespace.index.quotas.get(&subject) else { continue };
-                let mut recorded = namespace.recorded_usage(subject);
+                let mut recorded = namespace.index.recorded_usage(subject);
                 // The files that are kept for some seconds after a rename has replaced them must not cause a refusal.
                 if !limits.left(recorded.plus(ledger.pending(subject))).covers(reserve.needed) {
                     recorded = recorded.minus(namespace.replaced_usage(subject)?);
@@ -171,7 +171,7 @@ impl MetadataServer {
                 let Some(inode) = namespace.inode(ino)?.filter(|inode| !namespace.is_abandoned(inode)) else {
                     continue;
                 };
-                for subject in namespace.subjects_of(inode.owner()) {
+                for subject in namespace.index.subjects_of(inode.owner()) {
                     let total = totals.entry(subject).or_default();
                     *total = total.plus(usage.minus(inode.usage()));
                 }
@@ -285,7 +285,7 @@ impl MetadataServer {
     fn recorded_quota(&self, subject: Subject) -> Result<Quota, Error> {
         self.namespace(|namespace| {
             let limits = namespace.index.quotas.get(&subject).map(|quota| quota.limits).unwrap_or_default();
-            Ok(Quota { subject, usage: namespace.recorded_usage(subject), limits, path: Vec::new() })
+            Ok(Quota { subject, usage: namespace.index.recorded_usage(subject), limits, path: Vec::new() })
         })
     }
 }

@@ -25,6 +25,7 @@
 //!  'P' kind:1 number:4                                -> FileCounters     of such a list, a node, or all files
 //!  'I'                                                -> StoreIndexState
 //!  'Q' id:8 kind:1                                    -> QuotaRecord
+//!  'O' directory:8                                    -> FormerTree       where a removed quota tree was
 //!  'U' id:8 kind:1                                    -> Usage            of the inodes counted; a tree's own
 //!  'A'                                                -> varint           the inodes below this number are counted
 //!  't' removed:8 ino:8 serial:4                       -> TrashEntry       the trash, oldest first
@@ -168,6 +169,17 @@ pub(crate) struct QuotaRecord {
     /// The quota is being removed: the inodes get the `outer` tree, and then this record is deleted.
     #[prost(bool, tag = "4")]
     pub is_removed: bool,
+}
+
+/// A directory quota that has been removed, alone or with its directory.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct FormerTree {
+    /// Its [`QuotaRecord::outer`].
+    #[prost(uint64, tag = "1")]
+    pub outer: u64,
+    /// The latest snapshot that was taken before its removal.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
 }
 
 /// The copies that a removed file has left. Its first two fields are a [`Layout`], which is all that format 1 has.
@@ -520,6 +532,7 @@ pub(crate) const LOCKS: &[u8] = b"l";
 pub(crate) const NODES: &[u8] = b"n";
 pub(crate) const REFRESHES: &[u8] = b"u";
 pub(crate) const QUOTAS: &[u8] = b"Q";
+pub(crate) const FORMER_TREES: &[u8] = b"O";
 pub(crate) const USAGE: &[u8] = b"U";
 pub(crate) const COUNTED: &[u8] = b"A";
 pub(crate) const STORE_SCRUBS: &[u8] = b"W";

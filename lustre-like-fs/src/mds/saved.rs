@@ -28,16 +28,26 @@ const ROWS_PER_SCAN: usize = 256;
 /// A zero byte, which no name has, and the start of the interval.
 const SUFFIX_BYTES: usize = 9;
 
-/// Tells which snapshots have an inode: those of its quota tree, of the trees around that, and of the root.
+/// An inode's quota tree. It tells who pays for old data, and which snapshots have the inode: those of the tree, of the
+/// trees around that, and of the root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Scope(pub u64);
 
 impl Scope {
-    /// All snapshots may have the inode.
-    pub const ANY: Scope = Scope(u64::MAX);
+    /// Format 4 set all other bits with this one, which names no tree.
+    const SPANS_TREES: u64 = 1 << 63;
 
     pub fn of(inode: &Inode) -> Scope {
-        if inode.spans_trees { Scope::ANY } else { Scope(inode.tree) }
+        Scope(inode.tree | if inode.spans_trees { Scope::SPANS_TREES } else { 0 })
+    }
+
+    pub fn tree(self) -> u64 {
+        self.0 & !Scope::SPANS_TREES
+    }
+
+    /// Whether any other snapshot may have the inode too.
+    pub fn spans_trees(self) -> bool {
+        self.0 & Scope::SPANS_TREES != 0
     }
 }
 

@@ -4,7 +4,8 @@ use crate::admin::Settings;
 use crate::mds::file_groups::{FileCounters, FileGroup};
 use crate::mds::queue::InodeWorkQueue;
 use crate::mds::record::{
-    self, DamageRecord, InodeCounters, NodeRecord, QuotaRecord, ScrubRecord, StorageSettings, StoreIndexState,
+    self, DamageRecord, FormerTree, InodeCounters, NodeRecord, QuotaRecord, ScrubRecord, StorageSettings,
+    StoreIndexState,
 };
 use crate::quota::{Subject, Usage};
 use crate::rpc::ObjectId;
@@ -39,6 +40,7 @@ pub struct Index {
     pub format: u32,
     pub scrub: ScrubRecord,
     pub quotas: BTreeMap<Subject, QuotaRecord>,
+    pub former_trees: BTreeMap<u64, FormerTree>,
     pub usage: BTreeMap<Subject, Usage>,
     /// The inodes below this number are in `usage`.
     pub counted: u64,
@@ -48,7 +50,7 @@ pub struct Index {
 }
 
 impl Index {
-    pub const PREFIXES: [&[u8]; 21] = [
+    pub const PREFIXES: [&[u8]; 22] = [
         record::PURGES,
         record::REFRESHES,
         record::LOCKS,
@@ -63,6 +65,7 @@ impl Index {
         record::FORMAT,
         record::SCRUB,
         record::QUOTAS,
+        record::FORMER_TREES,
         record::USAGE,
         record::COUNTED,
         record::AUDIT,
@@ -143,6 +146,7 @@ impl Index {
             record::FORMAT => self.format = u32::decode(value.unwrap_or_default()).unwrap_or_default(),
             record::SCRUB => self.scrub = ScrubRecord::decode(value.unwrap_or_default()).unwrap_or_default(),
             record::QUOTAS => store(&mut self.quotas, subject(), value),
+            record::FORMER_TREES => store(&mut self.former_trees, number, value),
             record::USAGE => store(&mut self.usage, subject(), value),
             record::COUNTED => self.counted = u64::decode(value.unwrap_or_default()).unwrap_or_default(),
             record::EPOCH | record::SNAPSHOTS | record::SNAPSHOT_POLICIES | record::KEPT_BYTES => {

@@ -5,7 +5,6 @@ use crate::error::Error;
 use crate::mds::record::{self, ROOT};
 use crate::mds::saved::{Saved, Scope};
 use crate::mds::store::{Batch, Store};
-use crate::quota::{Subject, SubjectKind};
 use crate::rpc::{Snapshot, SnapshotPolicy, SnapshotState};
 use crate::snapshot_id::SnapshotId;
 use prost::Message;
@@ -14,14 +13,14 @@ use std::ops::Bound;
 
 /// The saved records that the same snapshots need.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Interval {
-    scope: Scope,
-    until: SnapshotId,
-    after: SnapshotId,
+pub(super) struct Interval {
+    pub scope: Scope,
+    pub until: SnapshotId,
+    pub after: SnapshotId,
 }
 
 impl Interval {
-    fn key(self) -> Vec<u8> {
+    pub fn key(self) -> Vec<u8> {
         [record::KEPT_BYTES, [self.scope.0, self.until.0, self.after.0].map(u64::to_be_bytes).as_flattened()]
             .concat()
     }
@@ -37,7 +36,7 @@ pub struct SnapshotIndex {
     /// Those that are not removed, by their root.
     by_root: BTreeMap<u64, BTreeSet<SnapshotId>>,
     pub policies: BTreeMap<u64, SnapshotPolicy>,
-    kept_bytes: BTreeMap<Interval, u64>,
+    pub(super) kept_bytes: BTreeMap<Interval, u64>,
     /// The leader is taking the snapshot `epoch`, and no object may be overwritten. It is in memory only.
     pub is_fenced: bool,
 }
@@ -93,22 +92,25 @@ impl SnapshotIndex {
         self.by_root.contains_key(&root)
     }
 
-    fn latest_of(&self, roots: impl Iterator<Item = u64>, up_to: SnapshotId) -> Option<SnapshotId> {
+    pub(super) fn latest_of(
+        &self,
+        roots: impl IntoIterator<Item = u64>,
+        up_to: SnapshotId,
+    ) -> Option<SnapshotId> {
         let bounds = (Bound::Unbounded, Bound::Included(up_to));
-        roots.filter_map(|root| self.by_root.get(&root)?.range(bounds).next_back().copied()).max()
+        roots.into_iter().filter_map(|root| self.by_root.get(&root)?.range(bounds).next_back().copied()).max()
     }
 }
 
 impl<S: Store> Namespace<S> {
     /// The latest snapshot up to this one that has the inodes of a scope.
     pub(crate) fn latest_snapshot(&self, scope: Scope, up_to: SnapshotId) -> Option<SnapshotId> {
-        let snapshots = &self.index.snapshots;
-        let outermost =
-            self.trees_from(scope.0).last().map_or(scope.0, |tree| self.index.quotas[&tree].outer);
-        // If a tree is gone, nothing tells any more which others lay around it.
-        match outermost {
-            0 => snapshots.latest_of(self.trees_from(scope.0).map(|tree| tree.id).chain([ROOT]), up_to),
-            _ => snapshots.latest_of(snapshots.by_root.keys().copied(), up_to),
+        let (index, snapshots) = (&self.index, &self.index.snapshots);
+        match !scope.spans_trees() && index.knows_trees_around(scope.tree()) {
+            true => {
+                snapshots.latest_of(index.trees_from(scope.tree()).map(|tree| tree.id).chain([ROOT]), up_to)
+            }
+            false => snapshots.latest_of(snapshots.by_root.keys().copied(), up_to),
         }
     }
 
@@ -163,30 +165,5 @@ impl<S: Store> Namespace<S> {
             }
         }
         own
-    }
-
-    /// The data that the snapshots of a directory with a quota keep, and those of the directories in it. What only the
-    /// snapshots of a directory around it keep is not its owner's doing.
-    pub(crate) fn kept_bytes(&self, tree: Subject) -> u64 {
-        let snapshots = &self.index.snapshots;
-        let counts = |Interval { scope, until, after }: &Interval| {
-            let mut roots: Vec<u64> = self.trees_from(scope.0).map(|tree| tree.id).collect();
-            match roots.iter().position(|root| *root == tree.id) {
-                Some(at) => roots.truncate(at + 1),
-                // It is not known where such a file was, so each directory whose snapshots need it pays.
-                None if roots.is_empty() && scope.0 != 0 => roots.push(tree.id),
-                None => return false,
-            }
-            snapshots.latest_of(roots.into_iter(), *until).is_some_and(|id| id > *after)
-        };
-        match tree.kind() {
-            SubjectKind::Directory => snapshots
-                .kept_bytes
-                .iter()
-                .filter(|(interval, _)| counts(interval))
-                .map(|(_, bytes)| bytes)
-                .sum(),
-            _ => 0,
-        }
     }
 }

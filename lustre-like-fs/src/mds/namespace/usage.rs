@@ -2,34 +2,20 @@
 //! Counting starts when it is first needed, with one walk over the inodes.
 
 use super::Namespace;
+use super::accounting::{own_subjects, tree_subject};
 use crate::error::Error;
-use crate::mds::record::{self, Inode, QuotaRecord};
+use crate::mds::record::{self, FormerTree, Inode, QuotaRecord};
 use crate::mds::store::{Batch, Store};
 use crate::quota::{Subject, SubjectKind, Usage};
-use crate::rpc::QuotaOwner;
+use crate::rpc::CUTS_FORMAT;
+use crate::snapshot_id::SnapshotId;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Extended attributes up to this size count as a part of their inode.
-const FREE_XATTR_BYTES: u64 = 4_096;
+const FORMER_TREES_PER_BATCH: usize = 16_384;
 
-impl Inode {
-    pub(crate) fn owner(&self) -> QuotaOwner {
-        QuotaOwner { uid: self.uid, gid: self.gid, tree: self.tree }
-    }
-
-    pub(crate) fn usage(&self) -> Usage {
-        // A file in the trash counts only while it can still grow. What snapshots keep is counted apart.
-        if self.is_for_snapshots() || (self.nlink == 0 && self.is_wanted() && self.writers == 0) {
-            return Usage::default();
-        }
-        Usage { bytes: self.data_bytes() + self.xattr_bytes.saturating_sub(FREE_XATTR_BYTES), inodes: 1 }
-    }
-}
-
-fn own_subjects(QuotaOwner { uid, gid, tree }: QuotaOwner) -> impl Iterator<Item = Subject> {
-    let tree = (tree != 0).then(|| Subject::new(SubjectKind::Directory, tree));
-    [Subject::new(SubjectKind::User, uid), Subject::new(SubjectKind::Group, gid)].into_iter().chain(tree)
+fn former_tree_key(tree: u64) -> Vec<u8> {
+    record::key(record::FORMER_TREES[0], tree, &[])
 }
 
 impl<S: Store> Namespace<S> {
@@ -46,20 +32,17 @@ impl<S: Store> Namespace<S> {
                     .iter()
                     .flat_map(|inode| own_subjects(inode.owner()).map(move |subject| (inode, subject)))
                 {
-                    let total = totals.entry(subject).or_insert_with(|| self.own_usage(subject));
+                    let total = totals.entry(subject).or_insert_with(|| self.index.own_usage(subject));
                     *total = apply(*total, inode.usage());
                 }
             }
             if let Some(root) = old.filter(|old| old.tree == old.ino && new.is_none_or(|new| new.nlink == 0))
             {
-                batch.insert(
-                    record::subject_key(record::QUOTAS, Subject::new(SubjectKind::Directory, root.ino)),
-                    None,
-                );
+                batch.extend(self.quota_rows(tree_subject(root.ino), None));
             }
         }
         for (subject, total) in
-            totals.into_iter().filter(|(subject, total)| *total != self.own_usage(*subject))
+            totals.into_iter().filter(|(subject, total)| *total != self.index.own_usage(*subject))
         {
             batch.insert(
                 record::subject_key(record::USAGE, subject),
@@ -80,38 +63,6 @@ impl<S: Store> Namespace<S> {
         Ok(self.index.counted == u64::MAX)
     }
 
-    fn own_usage(&self, subject: Subject) -> Usage {
-        self.index.usage.get(&subject).copied().unwrap_or_default()
-    }
-
-    /// The usage according to the inodes, which lack the writes to open files.
-    pub(crate) fn recorded_usage(&self, subject: Subject) -> Usage {
-        if subject.kind() != SubjectKind::Directory {
-            return self.own_usage(subject);
-        }
-        let trees =
-            self.index.quotas.range(Subject::new(SubjectKind::Directory, 0u64)..).map(|(tree, _)| *tree);
-        let inner = trees.filter(|tree| self.trees_from(tree.id).any(|outer| outer == subject));
-        inner.fold(Usage { bytes: self.kept_bytes(subject), inodes: 0 }, |sum, tree| {
-            sum.plus(self.own_usage(tree))
-        })
-    }
-
-    /// A tree and those that contain it.
-    pub(crate) fn trees_from(&self, tree: u64) -> impl Iterator<Item = Subject> {
-        let existing = |tree: u64| {
-            Some(Subject::new(SubjectKind::Directory, tree))
-                .filter(|tree| self.index.quotas.contains_key(tree))
-        };
-        std::iter::successors(existing(tree), move |tree| existing(self.index.quotas[tree].outer))
-            .take(self.index.quotas.len())
-    }
-
-    /// The quota subjects that a file of this owner is charged to.
-    pub(crate) fn subjects_of(&self, owner: QuotaOwner) -> Vec<Subject> {
-        own_subjects(QuotaOwner { tree: 0, ..owner }).chain(self.trees_from(owner.tree)).collect()
-    }
-
     /// Whether a file has no name, and no client has it open.
     pub(crate) fn is_abandoned(&self, inode: &Inode) -> bool {
         inode.nlink == 0 && self.index.handles_of(inode.ino).next().is_none()
@@ -122,7 +73,9 @@ impl<S: Store> Namespace<S> {
         let mut total = Usage::default();
         for ino in self.index.replaced.iter().map(|(_, ino)| *ino).collect::<BTreeSet<_>>() {
             let inode = self.inode(ino)?.filter(|inode| self.is_abandoned(inode));
-            if let Some(inode) = inode.filter(|inode| self.subjects_of(inode.owner()).contains(&subject)) {
+            if let Some(inode) =
+                inode.filter(|inode| self.index.subjects_of(inode.owner()).contains(&subject))
+            {
                 total = total.plus(inode.usage());
             }
         }
@@ -130,7 +83,39 @@ impl<S: Store> Namespace<S> {
     }
 
     pub(crate) fn put_quota(&mut self, subject: Subject, quota: Option<QuotaRecord>) -> Result<(), Error> {
-        let row = (record::subject_key(record::QUOTAS, subject), quota.map(|quota| quota.encode_to_vec()));
-        self.commit(Batch::from([row]))
+        self.commit(self.quota_rows(subject, quota))
+    }
+
+    /// A tree that goes leaves a record of where it was, for the files and the saved records that still name it.
+    fn quota_rows(&self, subject: Subject, quota: Option<QuotaRecord>) -> Batch {
+        let (index, value) = (&self.index, quota.map(|quota| quota.encode_to_vec()));
+        let mut rows = Batch::from([(record::subject_key(record::QUOTAS, subject), value)]);
+        if subject.kind() == SubjectKind::Directory && index.format >= CUTS_FORMAT {
+            match (index.quotas.get(&subject), quota) {
+                (Some(&QuotaRecord { outer, .. }), None) => {
+                    let former = FormerTree { outer, epoch: index.snapshots.epoch.0 };
+                    rows.insert(former_tree_key(subject.id), Some(former.encode_to_vec()));
+                }
+                (None, Some(_)) => _ = rows.insert(former_tree_key(subject.id), None),
+                _ => {}
+            }
+        }
+        rows
+    }
+
+    /// Drops the records of former trees that nothing depends on any more.
+    pub(crate) fn forget_former_trees(&mut self) -> Result<(), Error> {
+        let index = &self.index;
+        let oldest = index.snapshots.all.keys().next();
+        let outers = index.former_trees.values().map(|former| former.outer);
+        let outers: BTreeSet<u64> = outers.chain(index.quotas.values().map(|quota| quota.outer)).collect();
+        let unused = index.former_trees.iter().filter(|(tree, former)| {
+            oldest.is_none_or(|oldest| *oldest > SnapshotId(former.epoch))
+                && !index.usage.contains_key(&tree_subject(**tree))
+                && !outers.contains(tree)
+        });
+        self.commit(
+            unused.take(FORMER_TREES_PER_BATCH).map(|(tree, _)| (former_tree_key(*tree), None)).collect(),
+        )
     }
 }

@@ -75,22 +75,25 @@ impl<S: Store> MetadataTransaction<'_, S> {
         }
         let mut inode = if entry.is_directory() {
             directory.nlink = directory.nlink.checked_add(1).ok_or(Errno::MLINK)?;
-            Inode { parent: directory.ino, ..self.successor_of(entry.ino)? }
+            Inode { parent: directory.ino, tree: directory.tree, ..self.successor_of(entry.ino)? }
         } else {
-            // As with link(2), a file that has another name stays in its quota tree.
+            // As with link(2), a file that has another name stays in its quota tree, and gets no name in a further one.
             let is_elsewhere =
                 |inode: Inode| inode.nlink > 0 && !inode.spans_trees && inode.tree != directory.tree;
-            if self.record(&record::inode_key(entry.ino))?.is_some_and(is_elsewhere) {
+            if self.record(&record::inode_key(entry.ino))?.is_some_and(is_elsewhere)
+                && self.stored_inode(entry.place.parent)?.is_none_or(|former| former.tree != directory.tree)
+            {
                 return Err(Errno::XDEV.into());
             }
             let inode = self.take_from_trash(entry)?.ok_or(Errno::NOENT)?;
             Inode {
                 nlink: inode.nlink + 1,
+                tree: if inode.nlink > 0 { inode.tree } else { directory.tree },
                 spans_trees: inode.spans_trees || inode.tree != directory.tree,
                 ..inode
             }
         };
-        (inode.tree, inode.last_name, inode.ctime) = (directory.tree, Some(to.clone()), self.now);
+        (inode.last_name, inode.ctime) = (Some(to.clone()), self.now);
         self.add_name(&mut directory, &to.name, inode.ino, inode.kind());
         self.put(&directory);
         self.put(&inode);

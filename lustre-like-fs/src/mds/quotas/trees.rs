@@ -16,6 +16,13 @@ const INODES_PER_BATCH: u32 = 32;
 const BATCHES_PER_COMMIT: u64 = 64;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+/// The tree that a walk expects to find in the inodes, and the one that it gives them.
+#[derive(Clone, Copy)]
+struct TreeChange {
+    from: u64,
+    to: u64,
+}
+
 /// Assigns inodes to directory trees whose quota is added or removed, until it is dropped.
 pub async fn run(server: &MetadataServer) {
     loop {
@@ -39,7 +46,8 @@ pub async fn run(server: &MetadataServer) {
 
 async fn finish(server: &MetadataServer, tree: Subject, quota: QuotaRecord) -> Result<(), Error> {
     // Repeat until a walk changes nothing, because a walk may miss inodes that are renamed meanwhile.
-    while walk(server, tree.id, if quota.is_removed { quota.outer } else { tree.id }).await? {}
+    let (from, to) = if quota.is_removed { (tree.id, quota.outer) } else { (quota.outer, tree.id) };
+    while walk(server, tree.id, TreeChange { from, to }).await? {}
     server.namespace(|namespace| match namespace.index.quotas.get(&tree).copied() {
         Some(now) if (now.is_removed, now.outer) == (quota.is_removed, quota.outer) => {
             let stays = !now.is_removed && namespace.inode(tree.id)?.is_some();
@@ -49,9 +57,9 @@ async fn finish(server: &MetadataServer, tree: Subject, quota: QuotaRecord) -> R
     })
 }
 
-/// Assigns `root` and the inodes below it to `tree`, except directories with quotas of their own and their contents.
+/// Assigns `root` and the inodes below it to their tree, except directories with quotas of their own and their contents.
 /// True if it has changed an inode. A directory comes before its entries, so that new files inherit the tree.
-async fn walk(server: &MetadataServer, root: u64, tree: u64) -> Result<bool, Error> {
+async fn walk(server: &MetadataServer, root: u64, tree: TreeChange) -> Result<bool, Error> {
     let (mut has_changed, mut directories) =
         (server.run(|change| change.set_tree(&[root], tree)).await?, vec![root]);
     let mut batches = 0;
@@ -64,7 +72,7 @@ async fn walk(server: &MetadataServer, root: u64, tree: u64) -> Result<bool, Err
             };
             let Some(last) = entries.last() else { break };
             page.after = last.cookie;
-            skip_inner_trees(server, &mut entries, tree)?;
+            skip_inner_trees(server, &mut entries, tree.to)?;
             let inos: Vec<u64> = entries.iter().map(|entry| entry.ino).collect();
             has_changed |= server.run(|change| change.set_tree(&inos, tree)).await?;
             directories.extend(
@@ -98,15 +106,16 @@ fn skip_inner_trees(server: &MetadataServer, entries: &mut Vec<Entry>, outer: u6
 }
 
 impl<S: Store> MetadataTransaction<'_, S> {
-    /// Assigns the inodes to `tree`. True if one of them was in another tree.
-    fn set_tree(&mut self, inos: &[u64], tree: u64) -> Result<bool, Error> {
+    /// Assigns the inodes to their tree. True if one of them was in another tree.
+    fn set_tree(&mut self, inos: &[u64], TreeChange { from, to: tree }: TreeChange) -> Result<bool, Error> {
         let mut has_changed = false;
         for &ino in inos {
             if let Some(inode) =
                 self.record::<Inode>(&record::inode_key(ino))?.filter(|inode| inode.tree != tree)
             {
-                let has_other_names = !inode.is_directory() && inode.nlink > 1;
-                self.put(&Inode { tree, spans_trees: inode.spans_trees || has_other_names, ..inode });
+                // Of the two trees one lies in the other, so the snapshots that have any of its names still cover it.
+                let is_elsewhere_too = !inode.is_directory() && inode.nlink > 1 && inode.tree != from;
+                self.put(&Inode { tree, spans_trees: inode.spans_trees || is_elsewhere_too, ..inode });
                 has_changed = true;
             }
         }

@@ -99,13 +99,7 @@ impl<S: Store> Namespace<S> {
 
     /// EDQUOT if a directory that pays for what its snapshots keep has reached its limit.
     fn require_quota(&self, shared: &SharedObject) -> Result<(), Error> {
-        let paying =
-            self.trees_from(shared.file.tree).skip_while(|tree| !self.index.snapshots.has_any(tree.id));
-        let mut limits = paying.filter_map(|tree| Some((tree, self.index.quotas[&tree].limits.bytes?)));
-        Ok(limits
-            .all(|(tree, limit)| self.recorded_usage(tree).bytes < limit)
-            .then_some(())
-            .ok_or(Errno::DQUOT)?)
+        Ok((self.index.room_for_old_data(shared.file.tree) > 0).then_some(()).ok_or(Errno::DQUOT)?)
     }
 
     pub(super) fn open_keeper(&mut self, chunks: &Chunks) -> Result<SnapshotResponse, Error> {

@@ -33,6 +33,7 @@ pub async fn run(server: &MetadataServer) {
             if logged(sweep_all(server).await) {
                 chunks_due.notify_one();
             }
+            logged(server.namespace(|namespace| namespace.forget_former_trees()));
             let _ = timeout(RETRY_INTERVAL, removed.notified()).await;
         }
     };
