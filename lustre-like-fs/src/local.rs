@@ -4,15 +4,17 @@
 #![allow(missing_docs, reason = "only the `ssi` command uses it")]
 
 mod backup;
+mod records;
 mod server;
 mod trash;
+mod usage;
 
 pub use crate::client::changes::{ChangedPath, ChangesOrder};
 pub use crate::client::trash::{RemovedFile, RestoreOrder, RestoreReport};
 pub use crate::mds::replica::dump::{DumpWriter, RestoreTarget, restore_dump};
 pub use crate::rpc::{
-    NodeList, OWNER_SNAPSHOTS_MAX, SNAPSHOTS_MAX, Snapshot, SnapshotPolicy, SnapshotResponse, StorageChanges,
-    StoreSpace, StoresCall, StoresRequest, StoresSurvey,
+    Miscount, NodeList, OWNER_SNAPSHOTS_MAX, SNAPSHOTS_MAX, Snapshot, SnapshotPolicy, SnapshotResponse,
+    StorageChanges, StoreSpace, StoresCall, StoresRequest, StoresSurvey,
 };
 pub use crate::store_number::{DiskNumber, StoreNumber};
 pub use crate::topology::calculate_imbalance;
@@ -31,7 +33,7 @@ pub const SERVICE: &str = "files";
 pub struct Request {
     #[prost(
         oneof = "Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36"
     )]
     pub call: Option<Call>,
 }
@@ -118,6 +120,9 @@ pub enum Call {
     /// All records of the metadata, in partial responses. ESTALE if their source has given up.
     #[prost(message, tag = "35")]
     Dump(()),
+    /// Compare the counters of the usage with a recount. True: correct them. Empty partial responses come meanwhile.
+    #[prost(bool, tag = "36")]
+    CheckUsage(bool),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -242,6 +247,8 @@ pub struct Response {
     pub changed: Vec<ChangedPath>,
     #[prost(message, repeated, tag = "116")]
     pub rows: Vec<crate::rpc::MetadataRow>,
+    #[prost(message, repeated, tag = "117")]
+    pub miscounts: Vec<Miscount>,
 }
 
 /// This node's object server traffic ([`crate::TrafficCounters`]) and cache counters ([`crate::CacheStats`]).

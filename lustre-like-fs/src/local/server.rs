@@ -169,11 +169,15 @@ impl LocalFileService {
             Call::SetSnapshotPolicy(policy) => session.client.set_snapshot_policy(user, policy).await?,
             Call::Changed(order) => session.changed(&order).await?,
             Call::Dump(()) if is_owner => session.dump().await?,
+            Call::CheckUsage(repairs) if is_owner => {
+                response.miscounts = session.check_usage(repairs).await?
+            }
             Call::ListTrash(below) => session.list_trash(&below, false).await?,
             Call::EmptyTrash(below) => session.list_trash(&below, true).await?,
             Call::Restore(order) => response.restored = session.restore(&order).await?,
             Call::Admin(_)
             | Call::Dump(())
+            | Call::CheckUsage(_)
             | Call::SetTrashRetention(_)
             | Call::SetQuota(_)
             | Call::Rebalance(_)

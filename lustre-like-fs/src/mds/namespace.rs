@@ -7,6 +7,7 @@ mod accounting;
 mod copies;
 mod index;
 pub(super) mod outage;
+pub(crate) mod recount;
 mod removals;
 mod replies;
 mod saving;

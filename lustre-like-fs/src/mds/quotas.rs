@@ -59,6 +59,11 @@ impl MetadataServer {
                 self.quotas.may_have_freed.store(true, SeqCst);
                 Vec::new()
             }
+            QuotaCall::Correct(corrections) => {
+                self.read(|namespace| namespace.correct_usage(&corrections)).await?;
+                self.quotas.may_have_freed.store(true, SeqCst);
+                Vec::new()
+            }
             QuotaCall::Above(tree) => {
                 let trees: Vec<Subject> =
                     self.namespace(|namespace| Ok(namespace.index.trees_from(tree).collect()))?;

@@ -28,6 +28,7 @@
 //!  'O' directory:8                                    -> FormerTree       where a removed quota tree was
 //!  'U' id:8 kind:1                                    -> Usage            of the inodes counted; a tree's own
 //!  'A'                                                -> varint           the inodes below this number are counted
+//!  'C'                                                -> varint           how often the usage has been corrected
 //!  't' removed:8 ino:8 serial:4                       -> TrashEntry       the trash, oldest first
 //!  'T' directory:8 name 0 !removed:8 ino:8 serial:4   -> TrashEntry       the same entry, by its name
 //!  'E'                                                -> varint           the number of the latest snapshot
@@ -535,6 +536,7 @@ pub(crate) const QUOTAS: &[u8] = b"Q";
 pub(crate) const FORMER_TREES: &[u8] = b"O";
 pub(crate) const USAGE: &[u8] = b"U";
 pub(crate) const COUNTED: &[u8] = b"A";
+pub(crate) const CORRECTIONS: &[u8] = b"C";
 pub(crate) const STORE_SCRUBS: &[u8] = b"W";
 pub(crate) const STORAGE_SETTINGS: &[u8] = b"G";
 pub(crate) const FILE_LISTS: &[u8] = b"p";

@@ -211,6 +211,7 @@ impl MetadataServer {
         let Ok(stores) = self.stores() else { return };
         let _ = self.namespace(|namespace| {
             namespace.assert_index_is_right();
+            assert_eq!(namespace.recount().miscounts, [], "the usage is miscounted");
             namespace.assert_outage_is_counted(&stores);
             Ok(())
         });

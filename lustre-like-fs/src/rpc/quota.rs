@@ -27,7 +27,7 @@ pub struct QuotaOwner {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct QuotaRequest {
-    #[prost(oneof = "QuotaCall", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "QuotaCall", tags = "1, 2, 3, 4, 5, 6")]
     pub call: Option<QuotaCall>,
 }
 
@@ -47,6 +47,39 @@ pub enum QuotaCall {
     /// Since the last settlement, the sender has cached a change that may lower the usage.
     #[prost(message, tag = "5")]
     Freed(()),
+    /// Idempotent.
+    #[prost(message, tag = "6")]
+    Correct(Corrections),
+}
+
+/// A counter of usage that differs from the records which it counts.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Miscount {
+    /// The counter's key in the metadata.
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    /// The user, the group or the tree of the files that it counts.
+    #[prost(message, required, tag = "2")]
+    pub subject: Subject,
+    /// What the counter says.
+    #[prost(message, required, tag = "3")]
+    pub recorded: Usage,
+    /// What it should say.
+    #[prost(message, required, tag = "4")]
+    pub recounted: Usage,
+    /// In a report to a user: the path of the tree, if it exists.
+    #[prost(bytes = "vec", optional, tag = "5")]
+    pub path: Option<Vec<u8>>,
+}
+
+/// The result of a recount.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Corrections {
+    /// How often the counters had been corrected before.
+    #[prost(uint64, tag = "1")]
+    pub earlier: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub miscounts: Vec<Miscount>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
