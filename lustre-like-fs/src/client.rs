@@ -28,6 +28,7 @@ use crate::buffers::Pool;
 use crate::cache::{Cache, IoGuard, LockDemand};
 use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
+use crate::file_mutex::FileMutex;
 use crate::layout::Layout;
 use crate::options::Options;
 use crate::peers::Peers;
@@ -82,7 +83,9 @@ pub struct Client {
     waits_for_stores: bool,
     sequence: Arc<AtomicU64>,
     files: Arc<FileCache>,
-    kept: Arc<keeping::KeptChunks>,
+    pub(crate) kept: Arc<keeping::KeptChunks>,
+    /// Spares the changes of this node to copy the same old data twice.
+    keeping: Arc<FileMutex>,
     read_buffers: Arc<Pool>,
     /// See [`Client::in_groups`].
     groups: Option<Arc<[u32]>>,
@@ -122,6 +125,7 @@ impl Client {
             sequence: Arc::new(AtomicU64::new(now_ns().unsigned_abs().max(options.first_sequence))),
             files: Arc::default(),
             kept: Arc::default(),
+            keeping: Arc::default(),
             groups: None,
         }
     }

@@ -450,6 +450,7 @@ impl RequestTask {
             operation if self.is_synthetic(&operation) => Box::pin(self.synthetic(operation)),
             operation if self.is_in_snapshot(&operation) => Box::pin(self.in_snapshot(operation)),
             operation if snapshots::is_change(&operation) => Box::pin(async {
+                self.keep_ahead(&operation).await?;
                 let _admitted = self.admit_change().await;
                 self.dispatch(operation).await
             }),

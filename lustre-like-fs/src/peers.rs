@@ -234,7 +234,14 @@ impl Peers {
             MetadataCall::Flush(_) | MetadataCall::Resume(_) => Priority::Data,
             // A revocation may be waiting for the write that needs these.
             MetadataCall::Snapshot(rpc::SnapshotRequest {
-                call: Some(SnapshotCall::Unkept(_) | SnapshotCall::OpenKeeper(_) | SnapshotCall::Kept(_)),
+                call:
+                    Some(
+                        SnapshotCall::Unkept(_)
+                        | SnapshotCall::OpenKeeper(_)
+                        | SnapshotCall::Kept(_)
+                        | SnapshotCall::Cut(_)
+                        | SnapshotCall::HasAllCopies(_),
+                    ),
             }) => Priority::Lock,
             // Requests that wait for a revocation may depend on these calls, so these must not queue behind them.
             MetadataCall::Placement(_)

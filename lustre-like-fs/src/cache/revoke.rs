@@ -79,7 +79,10 @@ impl CallbackService {
             }
             Callback::Freeze(freeze) => cache.freeze(client, freeze).await?,
             Callback::FlushMetadata(()) => cache.flush().await?,
-            Callback::Thaw(attempt) => cache.thaw(attempt)?,
+            Callback::Thaw(attempt) => {
+                client.kept.outdate();
+                cache.thaw(attempt)?
+            }
             Callback::FlushFile(ino) => {
                 cache.drain(client, ino).await;
                 client.forget_file(ino);
@@ -92,6 +95,7 @@ impl CallbackService {
             Callback::Settle(round) => {
                 // No lock covers what a shared file's writer knows of it, and the file may be in a new quota tree.
                 client.forget_files();
+                client.kept.forget_room();
                 client.credits.revoke(round).await;
                 cache.drain_all(client).await;
                 cache.flush().await?

@@ -141,7 +141,9 @@ impl Comparison<'_> {
                         _ = names.insert((ino, key[record::name_key(ino, &[]).len()..].to_vec()))
                     }
                     record::INODES => _ = inodes.entry(ino).or_default(),
-                    record::XATTRS | record::INLINE | saved::CHUNKS => _ = inodes.insert(ino, true),
+                    record::XATTRS | record::INLINE | saved::CHUNKS | saved::CUTS => {
+                        _ = inodes.insert(ino, true)
+                    }
                     _ => {}
                 }
             }

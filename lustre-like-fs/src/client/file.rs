@@ -1,6 +1,7 @@
 //! A regular file as the client sees it, and RPCs about its objects.
 
 use super::Client;
+use super::keeping::{OldData, Replacement, Stage};
 use crate::buffers::RemoteAccessGuard;
 use crate::checksum::BLOCK;
 use crate::error::Error;
@@ -187,8 +188,9 @@ impl Client {
             if let Some(range) =
                 overwritten.clone().filter(|_| is_refused || self.kept.is_shared(object.into()))
             {
-                io.request.epoch =
-                    Some(Box::pin(self.keep_old_data(file, object, range, is_refused)).await?.0);
+                let replacement = io.request.call.as_ref().map_or(Replacement::Data, Replacement::of);
+                let old = OldData { object, range, replacement, stage: Stage::Accepted };
+                io.request.epoch = Some(Box::pin(self.keep_old_data(file, old, is_refused)).await?.0);
             }
             match self.call_servers(file, &io).await {
                 Err(Error::Errno(rpc::SHARED)) => is_refused = true,

@@ -3,121 +3,258 @@
 //! Any number of clients may do that at once, without a lock. Each reads the chunks, and then hears from the leader
 //! that they are still unkept. So nobody has overwritten them, and all write the same bytes. Nothing here waits for a
 //! cache lock, because a revocation may be waiting for the change.
+//!
+//! A quota refuses old data only to a call that can still report that. Such a call keeps it before it changes anything.
 
-use super::file::{File, ObjectIo};
-use super::{Client, must_retry};
-use crate::checksum;
+mod copying;
+mod knowledge;
+
+pub use knowledge::KeptChunks;
+
+use super::Client;
+use super::file::File;
 use crate::error::Error;
-use crate::file_mutex::FileMutex;
-use crate::rpc::{
-    CHUNK_BYTES, Chunks, Extent, ObjectCall, ObjectId, ObjectRef, ObjectRequest, SnapshotCall,
-    SnapshotResponse, TRANSFER_BYTES_MAX,
-};
+use crate::layout::FILE_BYTES_MAX;
+use crate::rpc::{CHUNK_BYTES, Chunks, Cut, ObjectCall, ObjectRef, SnapshotCall, TRANSFER_BYTES_MAX};
 use crate::snapshot_id::SnapshotId;
-use bytes::Bytes;
-use parking_lot::Mutex;
-use rangemap::RangeSet;
+use knowledge::Remainder;
 use rustix::io::Errno;
-use std::collections::HashMap;
 use std::ops::Range;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// The chunks of one step are read and written together.
 const STEP_BYTES: u64 = TRANSFER_BYTES_MAX as u64;
-/// Forgetting an object only costs a refused change.
-const OBJECTS_MAX: usize = 16_384;
 /// The pause while a snapshot is being taken.
 const RETRY_PAUSE: Duration = Duration::from_millis(3);
-/// Moving a keeper waits for a new leader's revocations, which may be waiting for this change.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Less old data is kept quickly enough for a snapshot to wait.
+const AHEAD_BYTES_MIN: u64 = 8 << 20;
+/// Keeping ahead of a change gives up when the file has got so many new snapshots meanwhile.
+const RESTARTS_MAX: u32 = 1;
 
-/// What this client knows of the objects for which a primary has refused a change.
-#[derive(Default)]
-pub struct KeptChunks {
-    objects: Mutex<HashMap<ObjectId, FreeBytes>>,
-    /// Spares the changes of this node to copy the same step twice.
-    steps: FileMutex,
+/// What takes the place of old bytes.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Replacement {
+    Data,
+    /// The holes among them stay as they are, so they need no keeping.
+    Hole,
+    /// Nothing: the object is to end before them. One record stands for all their holes.
+    End,
 }
 
-/// The bytes of an object that no snapshot up to `epoch` needs.
-#[derive(Default)]
-struct FreeBytes {
-    epoch: SnapshotId,
-    ranges: RangeSet<u64>,
+/// How far the change has come.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Stage {
+    /// Snapshots can still be taken before it.
+    Ahead,
+    /// It can still fail without having changed anything.
+    Admitted,
+    /// It is being sent to the stores.
+    Accepted,
 }
 
-impl KeptChunks {
-    pub fn is_shared(&self, object: ObjectId) -> bool {
-        self.objects.lock().contains_key(&object)
-    }
+/// The old data of one change of an object.
+pub struct OldData {
+    pub object: ObjectRef,
+    pub range: Range<u64>,
+    pub replacement: Replacement,
+    pub stage: Stage,
+}
 
-    /// The epoch for which all of the range is free, or else the first bytes that are not known to be.
-    fn check(&self, object: ObjectId, range: &Range<u64>) -> Result<SnapshotId, Range<u64>> {
-        let objects = self.objects.lock();
-        let known = objects.get(&object).ok_or(range.clone())?;
-        known.ranges.gaps(range).next().map_or(Ok(known.epoch), Err)
+impl Replacement {
+    pub fn of(call: &ObjectCall) -> Replacement {
+        match call {
+            ObjectCall::Truncate(_) => Replacement::End,
+            ObjectCall::Allocate(_) => Replacement::Hole,
+            _ => Replacement::Data,
+        }
     }
+}
 
-    /// Takes the leader's reply about the `asked` chunks. What a later snapshot says replaces what an earlier one has.
-    fn learn(&self, asked: &Chunks, reply: &SnapshotResponse) {
-        let mut objects = self.objects.lock();
-        if objects.len() >= base::limits::shrinkable(OBJECTS_MAX, 64) {
-            objects.clear();
-        }
-        let (known, epoch) = (objects.entry(asked.object.into()).or_default(), SnapshotId(reply.epoch));
-        if known.epoch < epoch {
-            *known = FreeBytes { epoch, ranges: RangeSet::new() };
-        }
-        if known.epoch == epoch {
-            known.ranges.insert(reply.length..u64::MAX);
-            let free = asked.numbers.iter().filter(|number| !reply.unkept.numbers.contains(number));
-            known.ranges.extend(free.map(|number| number * CHUNK_BYTES..(number + 1) * CHUNK_BYTES));
-        }
-    }
+/// How far a range has been kept.
+struct Progress {
+    /// See [`KeptChunks::remainder`].
+    since: Option<SnapshotId>,
+    rest: Range<u64>,
+    /// The first chunk that was skipped as a hole.
+    first_hole: Option<u64>,
 }
 
 impl Client {
-    /// Returns the snapshot up to which none needs these bytes of the object any more. `is_refused`: there is a later
+    /// Returns the snapshot up to which none needs these bytes of the object any more. `must_ask`: there may be a later
     /// one than this client has known.
     pub(super) async fn keep_old_data(
         &self,
         file: &File,
-        object: ObjectRef,
-        range: Range<u64>,
-        is_refused: bool,
+        old: OldData,
+        mut must_ask: bool,
     ) -> Result<SnapshotId, Error> {
-        let (mut must_ask, range) = (is_refused, range.start..range.end.max(range.start.saturating_add(1)));
+        let OldData { object, range, mut replacement, stage } = old;
+        let range = range.start..range.end.max(range.start.saturating_add(1));
+        let start = |since| Progress { since, rest: range.clone(), first_hole: None };
+        let (mut progress, mut restarts) = (start(None), 0);
         loop {
-            let gap = match self.kept.check(object.into(), &range) {
-                Ok(epoch) if !must_ask => return Ok(epoch),
-                Ok(_) => range.clone(),
-                Err(gap) => gap,
+            let remainder = match must_ask {
+                true => Remainder::Unknown,
+                false => self.kept.remainder(object.into(), progress.since, &progress.rest),
             };
-            let step = gap.start / STEP_BYTES;
-            let _turn = self.kept.steps.lock(object.ino ^ u64::from(object.stripe) << 48 ^ step << 24).await;
-            let gap = gap.start..gap.end.min((step + 1).saturating_mul(STEP_BYTES));
-            if must_ask || self.kept.check(object.into(), &gap).is_err() {
-                let numbers = (gap.start / CHUNK_BYTES..gap.end.div_ceil(CHUNK_BYTES)).collect();
-                match self.keep_step(file, Chunks { object, numbers, ..Chunks::default() }).await {
-                    Err(Error::Errno(Errno::AGAIN)) => sleep(RETRY_PAUSE).await,
-                    result => must_ask = result.map(|()| false)?,
+            let step = match remainder {
+                Remainder::Unknown => {
+                    let first = progress.rest.start.min(range.end - 1);
+                    self.keep_gap(file, object, first..range.end, None, stage).await
                 }
-            }
+                Remainder::Restart(since) => {
+                    restarts += u32::from(progress.since.is_some());
+                    if stage == Stage::Ahead && restarts > RESTARTS_MAX {
+                        return Ok(SnapshotId::NONE);
+                    }
+                    progress = start(Some(since));
+                    Ok(())
+                }
+                Remainder::Gap(gap) => match self.hole_at(file, object, &gap, replacement).await? {
+                    Some(end) => {
+                        progress.first_hole.get_or_insert(gap.start / CHUNK_BYTES);
+                        progress.rest.start = end;
+                        Ok(())
+                    }
+                    None => self.keep_gap(file, object, gap, progress.since, stage).await,
+                },
+                Remainder::Free(epoch) => match progress
+                    .first_hole
+                    .filter(|_| replacement == Replacement::End)
+                {
+                    None => return Ok(epoch),
+                    Some(first) => match self.record_cut(file, Cut { object, first, epoch: epoch.0 }).await {
+                        Ok(()) => return Ok(epoch),
+                        // Before format 5 each hole needs a record.
+                        Err(Error::Errno(Errno::NOSYS)) => {
+                            (progress, replacement) = (start(progress.since), Replacement::Data);
+                            Ok(())
+                        }
+                        failed => failed,
+                    },
+                },
+            };
+            must_ask = match step {
+                Err(Error::Errno(Errno::AGAIN)) => {
+                    sleep(RETRY_PAUSE).await;
+                    true
+                }
+                step => step.map(|()| false)?,
+            };
         }
+    }
+
+    /// Keeps the beginning of `gap`. With the object's `since`, it asks the leader only if another change of this node has
+    /// not kept that meanwhile.
+    async fn keep_gap(
+        &self,
+        file: &File,
+        object: ObjectRef,
+        gap: Range<u64>,
+        since: Option<SnapshotId>,
+        stage: Stage,
+    ) -> Result<(), Error> {
+        let step = gap.start / STEP_BYTES;
+        let _turn = self.keeping.lock(object.ino ^ u64::from(object.stripe) << 48 ^ step << 24).await;
+        let gap = gap.start..gap.end.min((step + 1).saturating_mul(STEP_BYTES));
+        if matches!(self.kept.remainder(object.into(), since, &gap), Remainder::Free(_)) {
+            return Ok(());
+        }
+        let numbers = (gap.start / CHUNK_BYTES..gap.end.div_ceil(CHUNK_BYTES)).collect();
+        let is_accepted = stage == Stage::Accepted;
+        self.keep_step(file, Chunks { object, numbers, is_accepted, ..Chunks::default() }).await
+    }
+
+    /// The end of the whole chunks of hole with which `gap` begins, if they are many and need no keeping.
+    async fn hole_at(
+        &self,
+        file: &File,
+        object: ObjectRef,
+        gap: &Range<u64>,
+        replacement: Replacement,
+    ) -> Result<Option<u64>, Error> {
+        if replacement == Replacement::Data
+            || !gap.start.is_multiple_of(CHUNK_BYTES)
+            || gap.end - gap.start <= STEP_BYTES
+        {
+            return Ok(None);
+        }
+        let seek =
+            |other: ObjectRef| (other.stripe == object.stripe).then_some(ObjectCall::SeekData(gap.start));
+        let data = match Box::pin(self.call_objects(&file.clone().for_old_data(), seek)).await {
+            Ok(mut replies) => replies.pop().ok_or(Errno::IO)?.1.offset,
+            // Reading a damaged object tells what is left of it.
+            Err(Error::Errno(Errno::IO)) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let end = data.map_or(gap.end, |data| gap.end.min(data / CHUNK_BYTES * CHUNK_BYTES));
+        Ok((end >= gap.start + STEP_BYTES).then_some(end))
+    }
+
+    async fn record_cut(&self, file: &File, cut: Cut) -> Result<(), Error> {
+        let reply = self.call_snapshots(SnapshotCall::Cut(cut)).await?;
+        self.kept.learn(file.tree, &Chunks { object: cut.object, ..Chunks::default() }, &reply);
+        Ok(())
+    }
+
+    /// False if this mount has never heard of a snapshot.
+    pub(crate) fn may_have_snapshots(&self) -> bool {
+        self.cache().is_none_or(|cache| cache.state().may_have_snapshots)
     }
 
     /// For a change that takes several requests to remove these bytes of a file: if there is no room for the old data,
     /// it must fail before the first.
     pub(super) async fn keep_before_removal(&self, file: &File, range: Range<u64>) -> Result<(), Error> {
-        if self.cache().is_some_and(|cache| !cache.state().may_have_snapshots) {
+        self.keep_range(file, range.clone(), removal_of(&range), Stage::Admitted).await
+    }
+
+    /// The file, if removing this range may take long under a snapshot. The caller holds its cache lock.
+    pub(crate) async fn file_to_keep_ahead(
+        &self,
+        ino: u64,
+        range: &Range<u64>,
+    ) -> Result<Option<File>, Error> {
+        let size = Box::pin(self.getattr(ino)).await?.size;
+        match range.end.min(size).saturating_sub(range.start) < AHEAD_BYTES_MIN {
+            true => Ok(None),
+            false => self.fetch(ino).await.map(Some),
+        }
+    }
+
+    /// Does most of the work of [`Client::keep_before_removal`] while the change does not hold up snapshots yet.
+    pub(crate) async fn keep_ahead(&self, file: &File, range: Range<u64>) -> Result<(), Error> {
+        self.keep_range(file, range.clone(), removal_of(&range), Stage::Ahead).await
+    }
+
+    /// For a program's write, before it is accepted: EDQUOT if a quota has no room for its old data.
+    pub(crate) async fn keep_near_quota(&self, ino: u64, range: Range<u64>) -> Result<(), Error> {
+        if !self.may_have_snapshots() || self.is_unlimited() {
+            return Ok(());
+        }
+        let file = self.file(ino).await?;
+        match file.tree == 0 || self.kept.is_roomy(file.tree) {
+            true => Ok(()),
+            false => Box::pin(self.keep_range(&file, range, Replacement::Data, Stage::Admitted)).await,
+        }
+    }
+
+    async fn keep_range(
+        &self,
+        file: &File,
+        range: Range<u64>,
+        replacement: Replacement,
+        stage: Stage,
+    ) -> Result<(), Error> {
+        if !self.may_have_snapshots() {
             return Ok(());
         }
         for record in &file.map.objects {
             let object = record.reference(file.attr.ino);
             let range = file.layout.object_range(object.stripe, range.clone());
             if !range.is_empty() {
-                match self.keep_old_data(file, object, range, true).await {
+                let old = OldData { object, range, replacement, stage };
+                match self.keep_old_data(file, old, replacement != Replacement::Data).await {
                     // The leader is of a release without snapshots.
                     Err(Error::Errno(Errno::NOSYS)) => break,
                     kept => _ = kept?,
@@ -126,90 +263,8 @@ impl Client {
         }
         Ok(())
     }
+}
 
-    /// Asks which of the chunks are unkept, and keeps the first run of those.
-    async fn keep_step(&self, file: &File, asked: Chunks) -> Result<(), Error> {
-        let reply = self.call_snapshots(SnapshotCall::Unkept(asked.clone())).await?;
-        self.kept.learn(&asked, &reply);
-        let Some(numbers) = reply.unkept.numbers.chunk_by(|one, next| one + 1 == *next).next() else {
-            return Ok(());
-        };
-        let mut chunks = Chunks { numbers: numbers.to_vec(), snapshot: reply.unkept.snapshot, ..asked };
-        let offset = numbers[0] * CHUNK_BYTES;
-        let extent =
-            Extent { offset, length: (numbers.len() as u64 * CHUNK_BYTES).min(reply.length - offset) };
-        let bytes = match self.read_exactly(&file.clone().for_old_data(), chunks.object.stripe, extent).await
-        {
-            Ok(bytes) => bytes,
-            Err(error) => {
-                // Another client may have kept and truncated them meanwhile, or the snapshot was abandoned.
-                let now = self.call_snapshots(SnapshotCall::Unkept(chunks.clone())).await?.unkept;
-                return Err(if (now.snapshot, &now.numbers) == (chunks.snapshot, &chunks.numbers) {
-                    error
-                } else {
-                    Errno::AGAIN.into()
-                });
-            }
-        };
-        let mut written = Ok(());
-        if bytes.chunks(checksum::ZEROS.len()).any(|block| *block != checksum::ZEROS[..block.len()]) {
-            let number = self.caller(0, 0).operation.sequence;
-            chunks.handle = Some(self.handle(0, number));
-            let keeper = self
-                .call_snapshots(SnapshotCall::OpenKeeper(chunks.clone()))
-                .await?
-                .inodes
-                .pop()
-                .ok_or(Errno::IO)?;
-            chunks.handle = Some(self.handle(keeper.ino, number));
-            written = self.write_keeper(&File::of_inode(keeper)?, offset, bytes).await;
-        }
-        let recorded = Chunks {
-            numbers: if written.is_ok() { chunks.numbers.clone() } else { Vec::new() },
-            ..chunks.clone()
-        };
-        let reply = loop {
-            let reply = self.call_snapshots(SnapshotCall::Kept(recorded.clone())).await;
-            if !must_retry(&reply).await {
-                break reply?;
-            }
-        };
-        self.kept.learn(&recorded, &reply);
-        match written {
-            // The keeper is destroyed with its snapshot.
-            Err(_) if reply.unkept.snapshot != chunks.snapshot => Err(Errno::AGAIN.into()),
-            written => written,
-        }
-    }
-
-    /// Returns when all copies of the keeper have the bytes durably.
-    async fn write_keeper(&self, keeper: &File, offset: u64, bytes: Bytes) -> Result<(), Error> {
-        let (object, checksums) = (keeper.object(0).ok_or(Errno::IO)?, checksum::of_range(offset, &bytes));
-        let request = ObjectRequest {
-            checksums,
-            syncs: true,
-            grant: Some(self.grant_request(false)),
-            may_lack_room: !self.has_room_in(keeper, 0),
-            ..ObjectRequest::new(object, ObjectCall::Write(offset))
-        };
-        let payload = self.read_buffers.share(bytes);
-        let (exposure, mut has_moved) = (payload.expose(), false);
-        loop {
-            let io = ObjectIo {
-                request: request.clone(),
-                bulk: payload.bytes.clone(),
-                buffer: Some(0..payload.bytes.len()),
-                exposure: &exposure,
-                skip: 0,
-            };
-            match Box::pin(self.call_noting_room(keeper, io)).await {
-                Err(Error::Errno(Errno::NOSPC))
-                    if !has_moved && timeout(MOVE_TIMEOUT, self.make_room(object.ino)).await == Ok(true) =>
-                {
-                    has_moved = true
-                }
-                result => return Ok(result?.is_synced.then_some(()).ok_or(Errno::IO)?),
-            }
-        }
-    }
+fn removal_of(range: &Range<u64>) -> Replacement {
+    if range.end >= FILE_BYTES_MAX { Replacement::End } else { Replacement::Hole }
 }

@@ -2,11 +2,12 @@
 //!
 //! A snapshot copies nothing. The first change of a record after a snapshot *saves* its old value, for the snapshots
 //! *after* those of the previous saved value and *until* the latest. A snapshot reads the saved value whose interval
-//! holds it, and else the present one. File data is saved in the same way, under three kinds of key that have no
+//! holds it, and else the present one. File data is saved in the same way, under four kinds of key that have no
 //! present value:
 //!
 //! ```text
-//!  'z' ino:8 stripe:4 chunk:8   the keeper that has an overwritten chunk; absent: it was zeros
+//!  'z' ino:8 stripe:4 chunk:8   a `KeptChunk`, for a chunk that was overwritten; absent: it was zeros
+//!  'X' ino:8 stripe:4 chunk:8   a *cut*: from this chunk on, those without a saved value of their own were holes
 //!  'y' ino:8 stripe:4           the keeper that takes the object's chunks for the latest snapshot
 //!  'Z' ino:8                    keeps the objects of a file that is gone
 //! ```
@@ -22,6 +23,7 @@ use prost::Message;
 use std::collections::BTreeMap;
 
 pub const CHUNKS: &[u8] = b"z";
+pub const CUTS: &[u8] = b"X";
 pub const KEEPERS: &[u8] = b"y";
 pub const OBJECTS: &[u8] = b"Z";
 const ROWS_PER_SCAN: usize = 256;
@@ -61,6 +63,40 @@ struct SavedValue {
     bytes: u64,
     #[prost(bytes = "vec", optional, tag = "4")]
     value: Option<Vec<u8>>,
+}
+
+/// The value at a [`chunk_key`]. Format 4 has only the first field.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct KeptChunk {
+    /// The inode that has the chunk; 0: it was zeros.
+    #[prost(uint64, tag = "1")]
+    pub keeper: u64,
+    /// See [`crate::rpc::Chunks::lost_blocks`].
+    #[prost(fixed64, tag = "2")]
+    pub lost_blocks: u64,
+}
+
+/// The cuts of one object.
+pub struct Cuts(Vec<Saved>);
+
+impl Cuts {
+    pub fn of(store: &impl Store, object: ObjectId) -> Result<Cuts, Error> {
+        let prefix = [SAVED, &record::object_key(CUTS, object)].concat();
+        let rows = store.scan(&prefix, &prefix, usize::MAX)?;
+        rows.iter().map(|(key, value)| Saved::decode(key, value)).collect::<Result<_, _>>().map(Cuts)
+    }
+
+    /// The chunk from which a snapshot has nothing of the present object.
+    pub fn first_in(&self, snapshot: SnapshotId) -> Option<u64> {
+        let own = self.0.iter().filter(|cut| cut.after < snapshot && snapshot <= cut.until);
+        own.map(|cut| record::cookie_of(&cut.key)).min()
+    }
+
+    /// The last snapshot for which a chunk has been cut off.
+    pub fn last_without(&self, chunk: u64) -> SnapshotId {
+        let before = self.0.iter().filter(|cut| record::cookie_of(&cut.key) <= chunk);
+        before.map(|cut| cut.until).max().unwrap_or(SnapshotId::NONE)
+    }
 }
 
 /// A record's value, or its absence, in some snapshots.
@@ -136,6 +172,10 @@ pub fn owner_of(key: &[u8]) -> u64 {
 
 pub fn chunk_key(object: ObjectId, chunk: u64) -> Vec<u8> {
     [&record::object_key(CHUNKS, object)[..], &chunk.to_be_bytes()].concat()
+}
+
+pub fn cut_key(object: ObjectId, chunk: u64) -> Vec<u8> {
+    [&record::object_key(CUTS, object)[..], &chunk.to_be_bytes()].concat()
 }
 
 pub fn objects_key(ino: u64) -> Vec<u8> {

@@ -13,11 +13,12 @@ use super::record::{self, ROOT};
 use super::saved::{self, Scope};
 use super::server::MetadataServer;
 use super::store::{Batch, Store};
+use crate::admin::StoreState;
 use crate::error::Error;
 use crate::quota::{Subject, SubjectKind};
 use crate::rpc::{
-    ChangesCursor, ClientId, DISKS_FORMAT, Snapshot, SnapshotCall, SnapshotPolicy, SnapshotResponse,
-    SnapshotState,
+    CUTS_FORMAT, ChangesCursor, ClientId, DISKS_FORMAT, Snapshot, SnapshotCall, SnapshotPolicy,
+    SnapshotResponse, SnapshotState,
 };
 use crate::snapshot_id::SnapshotId;
 use prost::Message;
@@ -123,6 +124,15 @@ impl MetadataServer {
                 self.read(|namespace| namespace.open_keeper(&chunks)).await
             }
             SnapshotCall::Kept(chunks) => self.read(|namespace| namespace.record_kept(&chunks)).await,
+            SnapshotCall::Cut(cut) => self.read(|namespace| namespace.record_cut(cut)).await,
+            SnapshotCall::HasAllCopies(object) => {
+                (self.format()? >= CUTS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
+                let copies =
+                    self.read(|namespace| namespace.copies_of(object.into())).await?.ok_or(Errno::IO)?;
+                let serves =
+                    |store| copies.current.contains(store) && self.store_state(*store) == StoreState::Up;
+                Ok(copies.listed.iter().all(serves).then(SnapshotResponse::default).ok_or(Errno::IO)?)
+            }
         }
     }
 

@@ -3,7 +3,8 @@
 
 use super::{ReplyResult, RequestTask, empty_answer, fuse_attr};
 use crate::error::Error;
-use crate::rpc::{KERNEL_VALID, TRANSFER_BYTES_MAX};
+use crate::layout::FILE_BYTES_MAX;
+use crate::rpc::{IoAccessMode, KERNEL_VALID, TRANSFER_BYTES_MAX};
 use crate::snapshot_id::{SnapshotId, is_in_snapshot};
 use crate::wire::{Attr, EntryName};
 use fuse::{EntryOut, Operation, open_flags};
@@ -52,6 +53,33 @@ fn entry_of(parent: u64, attr: &Attr) -> EntryOut {
 impl RequestTask {
     pub(super) async fn admit_change(&self) -> Option<RwLockReadGuard<'_, ()>> {
         Some(self.client().cache()?.admit_change().await)
+    }
+
+    /// Keeps the old data of a large truncation or hole before the change is admitted, so that it holds up no snapshot.
+    pub(super) async fn keep_ahead(&self, operation: &Operation) -> Result<(), Error> {
+        const REMOVES: u32 = (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE).cast_unsigned();
+        let (client, ino) = (self.client(), self.header.nodeid);
+        let (range, access) = match *operation {
+            Operation::SetAttr(fuse::SetAttr { size: Some(size), .. }) => {
+                (size..FILE_BYTES_MAX, IoAccessMode::Exclusive)
+            }
+            Operation::Fallocate { offset, length, mode, .. } if mode & REMOVES != 0 => {
+                (offset..offset.saturating_add(length).min(FILE_BYTES_MAX), IoAccessMode::Write)
+            }
+            _ => return Ok(()),
+        };
+        if !client.may_have_snapshots() {
+            return Ok(());
+        }
+        // As for the truncation itself, the lock comes before any other call. The change reports what fails here.
+        let file = async {
+            let _lock = client.io(ino, access).await?;
+            client.file_to_keep_ahead(ino, &range).await
+        };
+        match Box::pin(file).await {
+            Ok(Some(file)) => Box::pin(client.keep_ahead(&file, range)).await,
+            _ => Ok(()),
+        }
     }
 
     /// The reply for a missing name that may stand for the directory's snapshots. The kernel must not cache it either

@@ -143,6 +143,9 @@ impl RequestTask {
             }
             charge => charge?,
         };
+        if let Some(offset) = at.filter(|_| !urgent && !was_executed) {
+            client.keep_near_quota(ino, offset..offset.saturating_add(length).min(FILE_BYTES_MAX)).await?;
+        }
         let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.may_buffer()) {
             _ if was_executed => offset..offset + length,
             Some((cache, lock)) => {

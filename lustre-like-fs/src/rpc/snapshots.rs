@@ -17,7 +17,7 @@ pub const OWNER_SNAPSHOTS_MAX: usize = 1_024;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SnapshotRequest {
-    #[prost(oneof = "SnapshotCall", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "SnapshotCall", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub call: Option<SnapshotCall>,
 }
 
@@ -52,6 +52,12 @@ pub enum SnapshotCall {
     /// Records that the keeper has these chunks durably, or without a handle that they are zeros. Closes the handle.
     #[prost(message, tag = "10")]
     Kept(Chunks),
+    /// The reply is that of `Unkept`. EAGAIN if the object has a later snapshot. This and the next need format 5.
+    #[prost(message, tag = "11")]
+    Cut(Cut),
+    /// EIO unless every copy of the object is current and in service, so that what none can read is lost for good.
+    #[prost(message, tag = "12")]
+    HasAllCopies(ObjectRef),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
@@ -150,6 +156,24 @@ pub struct Chunks {
     /// The sender's handle of the keeper.
     #[prost(message, optional, tag = "4")]
     pub handle: Option<Handle>,
+    /// The change can no longer report an error to its program, so no quota may refuse its old data.
+    #[prost(bool, tag = "5")]
+    pub is_accepted: bool,
+    /// For a single chunk: a bit for each block that no copy had. It reads as an error in the snapshots.
+    #[prost(fixed64, tag = "6")]
+    pub lost_blocks: u64,
+}
+
+/// Says that an object's chunks from `first` on are holes, unless they have been kept.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Cut {
+    #[prost(message, required, tag = "1")]
+    pub object: ObjectRef,
+    #[prost(uint64, tag = "2")]
+    pub first: u64,
+    /// It holds for the snapshots up to this one.
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
 }
 
 /// A run of a file's bytes in a snapshot.
@@ -196,6 +220,9 @@ pub struct SnapshotResponse {
     /// After `Create`: why it has failed, if no errno tells that.
     #[prost(string, tag = "11")]
     pub failure: String,
+    /// After `Unkept`: how much more old data the quotas allow in the file's tree, if the leader knows the file.
+    #[prost(uint64, optional, tag = "12")]
+    pub room: Option<u64>,
 }
 
 /// Has a mount hold back its programs' changes, once those that have begun are with the servers.

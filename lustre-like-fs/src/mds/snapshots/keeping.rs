@@ -11,9 +11,9 @@ use crate::mds::change::decode;
 use crate::mds::namespace::Namespace;
 use crate::mds::reads::read_all;
 use crate::mds::record::{self, Inode, REGULAR};
-use crate::mds::saved::{self, Saved, Scope};
+use crate::mds::saved::{self, Cuts, KeptChunk, Saved, Scope};
 use crate::mds::store::Store;
-use crate::rpc::{CHUNK_BYTES, Chunks, ObjectId, ObjectMap, SnapshotResponse};
+use crate::rpc::{CHUNK_BYTES, CUTS_FORMAT, Chunks, Cut, ObjectId, ObjectMap, SnapshotResponse};
 use crate::snapshot_id::SnapshotId;
 use crate::wire::Handle;
 use prost::Message;
@@ -27,8 +27,9 @@ struct SharedObject {
     object: ObjectId,
     file: Inode,
     snapshot: SnapshotId,
-    /// Its length in that snapshot. An earlier one that has more has had the rest kept by the truncation.
+    /// Its length in that snapshot, or up to a cut. An earlier one that has more has had the rest kept by the truncation.
     length: u64,
+    cuts: Cuts,
 }
 
 impl SharedObject {
@@ -51,7 +52,12 @@ impl<S: Store> Namespace<S> {
             .map(|value| decode::<Inode>(&key, &value))
             .transpose()?;
         let length = then.map_or(0, |then| then.object_length(object.stripe));
-        Ok((length > 0).then_some(SharedObject { object, file, snapshot, length }))
+        if length == 0 {
+            return Ok(None);
+        }
+        let cuts = Cuts::of(self.store(), object)?;
+        let length = cuts.first_in(snapshot).map_or(length, |first| length.min(first * CHUNK_BYTES));
+        Ok((length > 0).then_some(SharedObject { object, file, snapshot, length, cuts }))
     }
 
     /// The latest snapshot that may need an object's data.
@@ -68,7 +74,8 @@ impl<S: Store> Namespace<S> {
         let needed = numbers.iter().copied().filter(|number| *number < shared.length.div_ceil(CHUNK_BYTES));
         let until = |number| {
             let latest = saved::versions(self.store(), &saved::chunk_key(shared.object, number), 1)?.pop();
-            Ok((number, latest.map_or(SnapshotId::NONE, |latest| latest.until)))
+            let until = latest.map_or(SnapshotId::NONE, |latest| latest.until);
+            Ok((number, until.max(shared.cuts.last_without(number))))
         };
         Ok(read_all(needed.map(until))?.into_iter().filter(|(_, until)| *until < shared.snapshot).collect())
     }
@@ -76,13 +83,41 @@ impl<S: Store> Namespace<S> {
     pub(super) fn unkept(&self, chunks: &Chunks) -> Result<SnapshotResponse, Error> {
         let index = &self.index.snapshots;
         (!index.is_fenced).then_some(()).ok_or(Errno::AGAIN)?;
-        let mut response = SnapshotResponse { epoch: index.epoch.0, ..SnapshotResponse::default() };
+        let room = self.inode(chunks.object.ino)?.map(|file| self.index.room_for_old_data(file.tree));
+        let mut response = SnapshotResponse { epoch: index.epoch.0, room, ..SnapshotResponse::default() };
         if let Some(shared) = self.shared(chunks.object.into())? {
             response.unkept.numbers =
                 self.unkept_among(&shared, &chunks.numbers)?.into_iter().map(|(number, _)| number).collect();
             (response.unkept.snapshot, response.length) = (shared.snapshot.0, shared.length);
         }
         Ok(response)
+    }
+
+    pub(super) fn record_cut(
+        &mut self,
+        Cut { object, first, epoch }: Cut,
+    ) -> Result<SnapshotResponse, Error> {
+        (self.index.format >= CUTS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
+        let (shared, is_fenced) = (self.shared(object.into())?, self.index.snapshots.is_fenced);
+        if is_fenced || shared.as_ref().is_some_and(|shared| shared.snapshot.0 > epoch) {
+            return Err(Errno::AGAIN.into());
+        }
+        if let Some(shared) = shared.filter(|shared| first < shared.length.div_ceil(CHUNK_BYTES)) {
+            let key = saved::cut_key(shared.object, first);
+            let (previous, born_after) =
+                (saved::versions(self.store(), &key, 1), saved::born_after(self.store(), object.ino)?);
+            let after = previous?.pop().map_or(born_after, |previous| previous.until);
+            let cut = Saved {
+                key,
+                after,
+                until: shared.snapshot,
+                scope: Scope::of(&shared.file),
+                bytes: 0,
+                value: None,
+            };
+            self.commit(self.saved_rows(&[], &[cut]))?;
+        }
+        self.unkept(&Chunks { object, ..Chunks::default() })
     }
 
     /// The object, if the snapshot that the client works for is still its latest.
@@ -97,16 +132,14 @@ impl<S: Store> Namespace<S> {
         Ok(ino.map(|ino| self.inode(ino)).transpose()?.flatten())
     }
 
-    /// EDQUOT if a directory that pays for what its snapshots keep has reached its limit.
-    fn require_quota(&self, shared: &SharedObject) -> Result<(), Error> {
-        Ok((self.index.room_for_old_data(shared.file.tree) > 0).then_some(()).ok_or(Errno::DQUOT)?)
-    }
-
+    /// EDQUOT if a directory that pays for what its snapshots keep has reached its limit, unless the change is accepted.
     pub(super) fn open_keeper(&mut self, chunks: &Chunks) -> Result<SnapshotResponse, Error> {
         let (shared, handle) = self.still_shared(chunks)?.zip(chunks.handle.as_ref()).ok_or(Errno::AGAIN)?;
         let (known, unkept) = (self.keeper_of(&shared), self.unkept_among(&shared, &chunks.numbers)?);
         (unkept.len() == chunks.numbers.len()).then_some(()).ok_or(Errno::AGAIN)?;
-        self.require_quota(&shared)?;
+        (chunks.is_accepted || self.index.room_for_old_data(shared.file.tree) > 0)
+            .then_some(())
+            .ok_or(Errno::DQUOT)?;
         let (known, file) = (known?, &shared.file);
         let is_new = known.is_none();
         let (opened, _, mut batch) = self.attempt(now_ns(), |change| {
@@ -152,14 +185,10 @@ impl<S: Store> Namespace<S> {
         self.commit(batch).map(|()| SnapshotResponse { inodes: vec![keeper], ..SnapshotResponse::default() })
     }
 
-    /// It only closes the handle if the snapshots have changed or the quota has filled meanwhile. The reply is that of
-    /// [`Namespace::unkept`].
+    /// It only closes the handle if the snapshots have changed meanwhile. The reply is that of [`Namespace::unkept`].
     pub(super) fn record_kept(&mut self, chunks: &Chunks) -> Result<SnapshotResponse, Error> {
         let (mut added, keeper) = (Vec::new(), chunks.handle.as_ref().map(|handle| handle.ino));
-        let shared = self.still_shared(chunks)?;
-        let fits =
-            shared.as_ref().filter(|_| keeper.is_some()).map_or(Ok(()), |shared| self.require_quota(shared));
-        if let Some(shared) = shared.filter(|_| fits.is_ok()) {
+        if let Some(shared) = self.still_shared(chunks)? {
             let SharedObject { object, snapshot: until, length, .. } = shared;
             let versions = saved::versions(self.store(), &record::inode_key(object.ino), VERSIONS_MAX);
             let (born_after, unkept) =
@@ -177,7 +206,9 @@ impl<S: Store> Namespace<S> {
                     .iter()
                     .find(|(last, length)| *last < until && *length <= start)
                     .map_or(born_after, |(last, _)| *last);
-                let (key, value) = (saved::chunk_key(object, number), keeper.map(|ino| ino.encode_to_vec()));
+                let kept = KeptChunk { keeper: keeper.unwrap_or(0), lost_blocks: chunks.lost_blocks };
+                let key = saved::chunk_key(object, number);
+                let value = (kept != KeptChunk::default()).then(|| kept.encode_to_vec());
                 let bytes = keeper.map_or(0, |_| CHUNK_BYTES.min(length - start));
                 added.push(Saved {
                     key,

@@ -1,11 +1,12 @@
 //! Answers requests about the inodes in snapshots. They take no cache locks, because nothing of them changes.
 
+use crate::checksum::{self, BLOCK};
 use crate::error::Error;
 use crate::mds::change::MetadataTransaction;
 use crate::mds::namespace::Namespace;
 use crate::mds::reads::read_all;
 use crate::mds::record::{self, COOKIE_FIRST, DIRECTORY, Inode};
-use crate::mds::saved::{self, Scope};
+use crate::mds::saved::{self, Cuts, KeptChunk, Scope};
 use crate::mds::store::{MemoryStore, Store};
 use crate::rpc::{
     CHUNK_BYTES, Extent, FileRange, InlineIo, MetadataCall, MetadataResponse, ObjectId, ObjectState,
@@ -201,6 +202,7 @@ impl<S: Store> Namespace<S> {
             if end > stored && record.is_some_and(|record| record.stat.state() == ObjectState::Lost) {
                 return Err(Errno::IO.into());
             }
+            let cut = Cuts::of(self.store(), object)?.first_in(id);
             while offset < end {
                 let next = if offset < stored {
                     (offset + 1).next_multiple_of(CHUNK_BYTES).min(stored).min(end)
@@ -208,7 +210,7 @@ impl<S: Store> Namespace<S> {
                     end
                 };
                 let zeros = SourceRun { ino: 0, stripe: 0, extent: Extent { offset, length: next - offset } };
-                runs.push(if offset < stored { self.run_in(id, object, zeros) } else { Ok(zeros) });
+                runs.push(if offset < stored { self.run_in(id, object, cut, zeros) } else { Ok(zeros) });
                 offset = next;
             }
         }
@@ -228,25 +230,39 @@ impl<S: Store> Namespace<S> {
         Ok(response)
     }
 
-    /// Gives a run within one chunk its source.
-    fn run_in(&self, id: SnapshotId, object: ObjectId, run: SourceRun) -> Result<SourceRun, Error> {
-        match saved::version_in(self.store(), &saved::chunk_key(object, run.extent.offset / CHUNK_BYTES), id)?
-        {
-            None => Ok(SourceRun { ino: object.ino, stripe: object.stripe, ..run }),
-            // After a restore from a dump, a chunk may have been kept from data that had changed already.
-            Some(saved) if self.inode(object.ino)?.is_some() => {
-                self.source(id, object.ino)?;
-                Ok(SourceRun { ino: saved.decoded()?.unwrap_or(0), ..run })
-            }
-            Some(saved) => Ok(SourceRun { ino: saved.decoded()?.unwrap_or(0), ..run }),
+    /// Gives a run within one chunk its source. `cut` is that of the object in this snapshot.
+    fn run_in(
+        &self,
+        id: SnapshotId,
+        object: ObjectId,
+        cut: Option<u64>,
+        run: SourceRun,
+    ) -> Result<SourceRun, Error> {
+        let Extent { offset, length } = run.extent;
+        let number = offset / CHUNK_BYTES;
+        let kept: KeptChunk = match saved::version_in(self.store(), &saved::chunk_key(object, number), id)? {
+            Some(saved) => saved.decoded()?.unwrap_or_default(),
+            None if cut.is_some_and(|first| first <= number) => KeptChunk::default(),
+            None => return Ok(SourceRun { ino: object.ino, stripe: object.stripe, ..run }),
+        };
+        // After a restore from a dump, a chunk may have been kept from data that had changed already.
+        if self.inode(object.ino)?.is_some() {
+            self.source(id, object.ino)?;
+        }
+        let is_lost = |block: u64| kept.lost_blocks >> (block % (CHUNK_BYTES / BLOCK)) & 1 != 0;
+        match checksum::blocks(&(offset..offset + length)).any(is_lost) {
+            true => Err(Errno::IO.into()),
+            false => Ok(SourceRun { ino: kept.keeper, ..run }),
         }
     }
 
     pub(super) fn unchanged(&self, number: u64) -> Result<SnapshotResponse, Error> {
         let (id, ino) = SnapshotId::split(number).ok_or(Errno::INVAL)?;
-        let (then, prefix) =
-            (self.inode_in(id, ino)?, [record::SAVED, &record::key(saved::CHUNKS[0], ino, &[])].concat());
-        let has_chunks = !self.store().scan(&prefix, &prefix, 1)?.is_empty();
+        let (then, mut has_chunks) = (self.inode_in(id, ino)?, false);
+        for kind in [saved::CHUNKS, saved::CUTS] {
+            let prefix = [record::SAVED, &record::key(kind[0], ino, &[])].concat();
+            has_chunks |= !self.store().scan(&prefix, &prefix, 1)?.is_empty();
+        }
         let is_like =
             |now: &Inode| now.attr().size == then.attr().size && now.inline().length == then.inline().length;
         let now = self.inode(ino)?.filter(|now| !has_chunks && !now.is_retained && is_like(now));
