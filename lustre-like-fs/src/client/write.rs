@@ -310,7 +310,7 @@ impl Client {
         Ok(())
     }
 
-    /// fallocate(2) on a range of the file: plain, KEEP_SIZE, or PUNCH_HOLE with KEEP_SIZE.
+    /// fallocate(2) on a range of the file: plain or ZERO_RANGE, each with or without KEEP_SIZE, or PUNCH_HOLE with it.
     ///
     /// # Errors
     /// EFBIG, EOPNOTSUPP, ENOSPC; a server's errno, or it cannot be reached.
@@ -326,7 +326,16 @@ impl Client {
         offset: u64,
         length: u64,
     ) -> Result<(), Error> {
-        let mode = AllocateMode::try_from(mode.cast_signed()).map_err(|_| Errno::OPNOTSUPP)?;
+        let zeros = mode.cast_signed() & libc::FALLOC_FL_ZERO_RANGE;
+        let mode = AllocateMode::try_from(mode.cast_signed() & !zeros).map_err(|_| Errno::OPNOTSUPP)?;
+        if zeros != 0 {
+            (mode != AllocateMode::PunchHole).then_some(()).ok_or(Errno::OPNOTSUPP)?;
+            Box::pin(self.allocate_as(ino, AllocateMode::PunchHole, offset, length)).await?;
+        }
+        self.allocate_as(ino, mode, offset, length).await
+    }
+
+    async fn allocate_as(&self, ino: u64, mode: AllocateMode, offset: u64, length: u64) -> Result<(), Error> {
         self.drain(ino).await;
         let (end, mut file) = (end_of(offset, length)?, Arc::new(self.fetch(ino).await?));
         if mode == AllocateMode::PunchHole {
