@@ -14,6 +14,7 @@ pub(crate) mod paths;
 mod privileges;
 mod quota;
 mod read;
+mod room;
 pub(crate) mod snapshots;
 pub mod stripes;
 pub(crate) mod trash;
@@ -86,6 +87,7 @@ pub struct Client {
     pub(crate) kept: Arc<keeping::KeptChunks>,
     /// Spares the changes of this node to copy the same old data twice.
     keeping: Arc<FileMutex>,
+    stuck: Arc<room::StuckFiles>,
     read_buffers: Arc<Pool>,
     /// See [`Client::in_groups`].
     groups: Option<Arc<[u32]>>,
@@ -126,6 +128,7 @@ impl Client {
             files: Arc::default(),
             kept: Arc::default(),
             keeping: Arc::default(),
+            stuck: Arc::default(),
             groups: None,
         }
     }

@@ -37,6 +37,7 @@ pub(crate) mod watchdog;
 pub use disks::Disks;
 pub use server::{ObjectServer, TrafficCounters};
 pub use service::StoreSetting;
+pub use space::reserve as reserve_bytes;
 pub use store::Store;
 #[cfg(test)]
 pub(crate) use store::file_names;

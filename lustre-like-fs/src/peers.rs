@@ -248,7 +248,9 @@ impl Peers {
             | MetadataCall::Register(_)
             | MetadataCall::RegisterDisk(_)
             | MetadataCall::Accuse(_)
-            | MetadataCall::Trash(rpc::TrashRequest { call: Some(rpc::TrashCall::GiveWay(_)) })
+            | MetadataCall::Trash(rpc::TrashRequest {
+                call: Some(rpc::TrashCall::GiveWay(_) | rpc::TrashCall::GiveWayTo(_)),
+            })
             | MetadataCall::Quota(_) => Priority::Lock,
             MetadataCall::Report(_)
             | MetadataCall::ReportDisk(_)

@@ -170,7 +170,9 @@ impl Client {
                 if bytes.len() as u64 != length {
                     return Err(Errno::BUSY.into());
                 }
-                if self.write_open(to, offset, &bytes.into()).await? != length {
+                let payload = bytes.into();
+                let write = || Box::pin(self.write_open(to, offset, &payload));
+                if self.completing(to, self.making_room(to, write).await?, length, write).await? != length {
                     return Err(Errno::NOSPC.into());
                 }
                 offset += length;

@@ -184,6 +184,7 @@ impl Client {
         }
         let (object, overwritten, mut is_refused) =
             (io.request.object, io.request.overwritten(io.bulk.len() as u64), false);
+        let mut repeats = 0;
         loop {
             if let Some(range) =
                 overwritten.clone().filter(|_| is_refused || self.kept.is_shared(object.into()))
@@ -194,7 +195,8 @@ impl Client {
             }
             match self.call_servers(file, &io).await {
                 Err(Error::Errno(rpc::SHARED)) => is_refused = true,
-                Err(Error::Errno(Errno::NOSPC)) if Box::pin(self.trash_gives_way(&io)).await => {}
+                Err(Error::Errno(Errno::NOSPC))
+                    if Box::pin(self.trash_gives_way(&io, &mut repeats)).await => {}
                 result => return result,
             }
         }

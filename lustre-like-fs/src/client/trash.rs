@@ -6,12 +6,11 @@ pub use restore::{RestoreOrder, RestoreReport};
 
 use super::Client;
 use super::access::SEARCH;
-use super::file::ObjectIo;
 use super::paths::{PathFinder, User, components, joined};
 use crate::error::Error;
 use crate::mds::record::ROOT;
 use crate::rpc::{
-    MetadataCall, ObjectCall, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashRequest, TrashResponse,
+    MetadataCall, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashRequest, TrashResponse,
 };
 use crate::wire::EntryName;
 
@@ -96,16 +95,5 @@ impl Client {
         let below = components(below).into_iter().fold(Vec::new(), |path, name| joined(&path, name));
         let paths = PathFinder::new(self, user, SEARCH, ROOT);
         Ok(TrashListing { client: self, user, below, paths, next: Some(Vec::new()) })
-    }
-
-    /// For a change that has found a store full. True if the trash has made some room.
-    pub(super) async fn trash_gives_way(&self, io: &ObjectIo<'_>) -> bool {
-        let bytes = match io.request.call {
-            Some(ObjectCall::Allocate(allocate)) => allocate.extent.length,
-            // The server that orders an append has tried this already.
-            Some(ObjectCall::Append(_)) => return false,
-            _ => io.bulk.len() as u64,
-        };
-        self.call_trash(TrashCall::GiveWay(bytes)).await.is_ok()
     }
 }

@@ -25,7 +25,6 @@ use tokio::time::Instant;
 
 /// How long a server's grant of space for buffered writes is trusted.
 const ROOM_VALID: Duration = Duration::from_secs(5);
-const MOVES_MAX: usize = 2;
 
 impl Client {
     /// Writes at `offset`; returns how many bytes were written, all of them unless a disk is full.
@@ -33,32 +32,11 @@ impl Client {
     /// # Errors
     /// Nothing was written: a server's errno, or it cannot be reached.
     pub async fn write(&self, ino: u64, offset: u64, bytes: Bytes) -> Result<u64, Error> {
-        let payload = bytes.into();
-        self.making_room(ino, || {
+        let (length, payload) = (bytes.len() as u64, bytes.into());
+        let write = || {
             self.while_open(self.caller(0, 0), ino, None, Box::pin(self.write_open(ino, offset, &payload)))
-        })
-        .await
-    }
-
-    /// Repeats a write that has found a store full, if the file's copies can be moved off it. That changes the inode, so the
-    /// caller must hold no lock on it between the attempts.
-    pub(crate) async fn making_room<T, Write: Future<Output = Result<T, Error>>>(
-        &self,
-        ino: u64,
-        write: impl Fn() -> Write,
-    ) -> Result<T, Error> {
-        for _ in 0..MOVES_MAX {
-            match write().await {
-                Err(Error::Errno(Errno::NOSPC)) if self.make_room(ino).await => {}
-                result => return result,
-            }
-        }
-        write().await
-    }
-
-    /// False if a copy of the file has to stay on a full store.
-    pub(crate) async fn make_room(&self, ino: u64) -> bool {
-        Box::pin(self.peers.metadata(MetadataCall::MakeRoom(ino))).await.is_ok()
+        };
+        self.completing(ino, self.making_room(ino, write).await?, length, write).await
     }
 
     pub(crate) async fn write_open(
@@ -219,19 +197,10 @@ impl Client {
         }
         self.assign(&mut file, 0).await?;
         let is_resent = self.cache().is_some_and(|cache| cache.is_repeated(caller.operation.sequence));
-        self.send(
-            &file,
-            0,
-            ObjectRequest {
-                call: Some(ObjectCall::Append(caller.operation)),
-                is_resent,
-                ..ObjectRequest::default()
-            },
-            payload,
-            0..payload.bytes.len(),
-            &payload.expose(),
-        )
-        .await
+        let mut request =
+            ObjectRequest::new(file.object(0).ok_or(Errno::IO)?, ObjectCall::Append(caller.operation));
+        (request.is_resent, request.may_move) = (is_resent, self.may_move(&request));
+        self.send(&file, 0, request, payload, 0..payload.bytes.len(), &payload.expose()).await
     }
 
     /// Where an earlier [`Client::append_open`] of this caller was placed.
@@ -315,8 +284,8 @@ impl Client {
     /// # Errors
     /// EFBIG, EOPNOTSUPP, ENOSPC; a server's errno, or it cannot be reached.
     pub async fn allocate(&self, ino: u64, mode: u32, offset: u64, length: u64) -> Result<(), Error> {
-        self.while_open(self.caller(0, 0), ino, None, Box::pin(self.allocate_open(ino, mode, offset, length)))
-            .await
+        let allocate = || Box::pin(self.allocate_open(ino, mode, offset, length));
+        self.making_room(ino, || self.while_open(self.caller(0, 0), ino, None, allocate())).await
     }
 
     pub(crate) async fn allocate_open(

@@ -527,7 +527,7 @@ impl MetadataServer {
         is_resent: bool,
     ) -> Result<(MetadataResponse, BatchNumber), Error> {
         while call.grows() && self.spare_bytes() == 0 {
-            Box::pin(self.give_way()).await?.then_some(()).ok_or(Errno::NOSPC)?;
+            Box::pin(self.give_way_to_metadata()).await?;
         }
         let served = self.when_clear(|core, now| {
             // Checked again at the commit: a handle recorded after its node was cleaned up would stay.

@@ -1,6 +1,10 @@
-//! The leader's part in the trash: its requests, its expiry, and giving way when space runs short.
+//! The leader's part in the trash: its requests, its expiry, and [`giving_way`] when space runs short.
 
-use super::background::{self, logged};
+mod giving_way;
+
+pub use giving_way::TrashState;
+
+use super::background::logged;
 use super::change::decode;
 use super::ops::trash::names_prefix;
 use super::reads::read_all;
@@ -9,16 +13,11 @@ use super::server::MetadataServer;
 use super::store::Batch;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{
-    self, Callback, DISKS_FORMAT, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashResponse,
-};
-use crate::store_number::distinct_nodes;
-use futures_util::future::join_all;
+use crate::rpc::{self, DISKS_FORMAT, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashResponse};
 use prost::Message;
 use rustix::io::Errno;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 const ENTRIES_PER_PAGE: usize = 256;
 /// This many inodes of maximum size fit into one Raft log entry.
@@ -27,20 +26,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The expiry goes on where it has stopped, to keep clear of the database's records of removals. An entry can be
 /// flushed behind that place, so it starts over now and then.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
-/// Each time that the trash gives way, it frees so many bytes, or else so many pages of entries.
-const STEP_BYTES: u64 = 16 << 20;
-const STEP_PAGES: usize = 16;
-/// A write that waits for space may hold up the revocation of a lock that giving way needs.
-const STEP_TIMEOUT: Duration = Duration::from_secs(20);
-/// With less room for the metadata, the trash gives way.
-const METADATA_LOW_BYTES: u64 = 1 << 20;
-
-#[derive(Default)]
-pub struct TrashState {
-    giving_way: tokio::sync::Mutex<()>,
-    /// How often the trash has given way.
-    steps: AtomicU64,
-}
 
 /// Discards the entries whose time is over, and older ones while space is short, until it is dropped.
 pub async fn run(server: &MetadataServer) {
@@ -54,8 +39,8 @@ pub async fn run(server: &MetadataServer) {
         if retention_s > 0 || may_have_entries {
             may_have_entries = logged(server.expire_trash(&mut from).await) || retention_s > 0;
         }
-        if retention_s > 0 && logged(server.is_short_of_space()) {
-            logged(server.give_way().await);
+        if retention_s > 0 {
+            logged(server.give_way_to_new_files().await);
         }
     }
 }
@@ -69,30 +54,14 @@ impl MetadataServer {
             TrashCall::List(cursor) => response = self.trash_page(cursor).await?,
             TrashCall::Restore(entries) => response.errnos = self.restore(&entries).await?,
             TrashCall::Discard(TrashEntries { entries, .. }) => _ = self.discard(&entries).await?,
-            TrashCall::GiveWay(bytes) => {
-                // An allocation that no disk could hold must not empty the trash.
-                let stores = self.tracked.latest();
-                let could_fit = stores
-                    .health
-                    .keys()
-                    .any(|store| self.reports.space(*store).is_some_and(|space| bytes <= space.total));
-                (could_fit && self.give_way().await?).then_some(()).ok_or(Errno::NOSPC)?
-            }
+            TrashCall::GiveWay(bytes) => self.give_way_on_full_stores(bytes).await?,
+            TrashCall::GiveWayTo(shortage) => self.give_way_to(shortage).await?,
         }
         Ok(TrashResponse { retention_s: self.retention_s()?, ..response })
     }
 
     fn retention_s(&self) -> Result<u64, Error> {
         self.namespace(|namespace| Ok(namespace.index.storage.trash_s))
-    }
-
-    /// Whether new files or their metadata are about to find no room. One full store among many holds up neither.
-    fn is_short_of_space(&self) -> Result<bool, Error> {
-        let (stores, copies) =
-            (self.tracked.latest(), self.namespace(|namespace| Ok(namespace.index.settings.copies()))?);
-        let with_room = distinct_nodes(stores.eligible.stores().filter(|store| !stores.full.contains(store)));
-        Ok((!stores.full.is_empty() && with_room < stores.possible(copies as usize))
-            || self.spare_bytes() < METADATA_LOW_BYTES)
     }
 
     /// Returns when all clients have the new setting.
@@ -164,55 +133,5 @@ impl MetadataServer {
                 return Ok(!left.is_empty());
             }
         }
-    }
-
-    /// Discards some of the oldest entries, and returns when their space is free. False if there are none.
-    pub(super) async fn give_way(&self) -> Result<bool, Error> {
-        let before = self.trash.steps.load(SeqCst);
-        let step = async {
-            let _alone = self.trash.giving_way.lock().await;
-            // Many writers find a store full at once, and one step may do for all.
-            if self.trash.steps.load(SeqCst) != before {
-                return Ok(true);
-            }
-            let mut has_discarded = self.discard_oldest().await?;
-            if !has_discarded && self.retention_s()? > 0 {
-                let flush = |client| self.peers.callback(client, Callback::FlushMetadata(()));
-                join_all(self.live_clients()?.into_iter().map(flush)).await;
-                has_discarded = self.discard_oldest().await?;
-            }
-            if has_discarded {
-                background::await_purges(self).await?;
-                self.spaces().await?;
-                self.trash.steps.fetch_add(1, SeqCst);
-            }
-            Ok(has_discarded)
-        };
-        timeout(STEP_TIMEOUT, step).await.unwrap_or(Ok(false))
-    }
-
-    async fn discard_oldest(&self) -> Result<bool, Error> {
-        let (mut next, mut freed, mut count) = (Some(Vec::new()), 0, 0);
-        while let Some(from) = next.filter(|_| freed < STEP_BYTES && count < STEP_PAGES * ENTRIES_PER_PAGE) {
-            let TrashResponse { mut entries, next: rest, .. } =
-                self.trash_page(TrashCursor { place: None, from }).await?;
-            // An open file frees nothing, and may be the one whose writer is waiting for space under its lock.
-            self.namespace(|namespace| {
-                entries.retain(|entry| namespace.index.handles_of(entry.ino).next().is_none());
-                Ok(())
-            })?;
-            let mut expected = freed;
-            let is_needed = |entry: &&TrashEntry| {
-                expected += entry.bytes;
-                expected - entry.bytes < STEP_BYTES
-            };
-            let (needed, left) = entries.split_at(entries.iter().take_while(is_needed).count());
-            (freed, count) = (freed + self.discard(needed).await?, count + needed.len());
-            next = left.first().map(TrashEntry::key).or(rest);
-        }
-        if count > 0 {
-            tracing::warn!(count, freed, "space is short, so the oldest entries of the trash were discarded");
-        }
-        Ok(count > 0)
     }
 }

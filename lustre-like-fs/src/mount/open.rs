@@ -100,18 +100,22 @@ impl RequestTask {
             Operation::Fsync { fh, .. } => Box::pin(self.sync(fh)).await?,
             Operation::FsyncDir { .. } => Box::pin(client.sync_metadata()).await?,
             Operation::Fallocate { offset, length, mode, .. } => {
-                let _lock = client.io(ino, IoAccessMode::Write).await?;
-                self.drop_privileges(self.caller.uid != 0).await?;
-                let takes_space = mode & libc::FALLOC_FL_PUNCH_HOLE.cast_unsigned() == 0;
-                let _charge =
-                    client.charge_write(ino, Some(offset), if takes_space { length } else { 0 }).await?;
-                let allocated = Box::pin(client.allocate_open(ino, mode, offset, length)).await;
-                self.mount.announcements.outdate(ino);
-                allocated?
+                client.making_room(ino, || Box::pin(self.allocate(mode, offset, length))).await?
             }
             _ => return unknown(),
         }
         empty_answer()
+    }
+
+    async fn allocate(&self, mode: u32, offset: u64, length: u64) -> Result<(), Error> {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        let _lock = client.io(ino, IoAccessMode::Write).await?;
+        self.drop_privileges(self.caller.uid != 0).await?;
+        let takes_space = mode & libc::FALLOC_FL_PUNCH_HOLE.cast_unsigned() == 0;
+        let _charge = client.charge_write(ino, Some(offset), if takes_space { length } else { 0 }).await?;
+        let allocated = Box::pin(client.allocate_open(ino, mode, offset, length)).await;
+        self.mount.announcements.outdate(ino);
+        allocated
     }
 
     /// fsync(2). Reports a lost write to this handle and clears the error; a close reports it without clearing it.

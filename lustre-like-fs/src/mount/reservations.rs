@@ -109,6 +109,8 @@ impl RequestTask {
             && self.may_be_page_fault(handle).await
         {
             let mode = i32::from(AllocateMode::KeepSize).cast_unsigned();
+            // A revocation may be waiting for these pages, so the file cannot move.
+            let _stuck = client.stuck(ino);
             client.allocate_open(ino, mode, filled.start, filled.end - filled.start).await?;
         }
         Ok(Reserved::Done)

@@ -57,7 +57,10 @@ impl RequestTask {
         let store = || async {
             // A revocation may be waiting for the write-back, and moving a copy would wait for that revocation.
             let (lock, written) = match is_write_back {
-                true => attempt().await.inspect_err(|error| self.record_lost_pages(error))?,
+                true => {
+                    let _stuck = client.stuck(ino);
+                    attempt().await.inspect_err(|error| self.record_lost_pages(error))?
+                }
                 false => client.making_room(ino, attempt).await?,
             };
             if let Some((cache, lock)) = client.cache().zip(lock).filter(|_| !is_write_back) {
@@ -66,15 +69,11 @@ impl RequestTask {
                     false => self.drop_pages(cache, lock, written.clone()).await,
                 }
             }
-            Ok::<_, Error>((written.end - written.start) as usize)
+            Ok::<_, Error>(written.end - written.start)
         };
         let mut length = store().await?;
-        // The store of a later stripe may be full, and many programs take a short write for a full disk.
-        if length < data.len() && flags & libc::O_APPEND == 0 && client.make_room(ino).await {
-            length = match Box::pin(store()).await {
-                Err(Error::Stopped) => return Err(Error::Stopped),
-                again => length.max(again.unwrap_or(0)),
-            };
+        if flags & libc::O_APPEND == 0 {
+            length = client.completing(ino, length, data.len() as u64, store).await?;
         }
         drop((in_flight, admitted));
         // A write-back stays within the file's size.
@@ -85,7 +84,7 @@ impl RequestTask {
         if flags & libc::O_DSYNC != 0 {
             Box::pin(self.sync(handle)).await?;
         }
-        if !is_write_back && !is_paged && length == data.len() && self.pending.is_crowded() {
+        if !is_write_back && !is_paged && length == data.len() as u64 && self.pending.is_crowded() {
             drop(data);
             Box::pin(self.pace()).await;
         }

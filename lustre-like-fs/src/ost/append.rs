@@ -53,8 +53,10 @@ struct AppendHistory {
 }
 
 impl AppendHistory {
+    /// An append that a full store has refused has no place: later ones may have taken it.
     fn offset_of(&self, operation: OperationId) -> Option<u64> {
-        self.records.iter().find(|record| record.operation == operation).map(|record| record.offset)
+        let placed = self.records.iter().find(|record| record.operation == operation && record.length > 0);
+        placed.map(|record| record.offset)
     }
 
     fn end(&self) -> u64 {
@@ -197,7 +199,18 @@ impl AppendSequencer {
         let length = payload.bytes.len() as u64;
         history.record(operation, offset, length);
         history.save(copies, object).await?;
-        let result = self.client.write_in_order(object.ino, offset, payload).await;
+        let write = async |is_stuck: bool| {
+            let _stuck = is_stuck.then(|| self.client.stuck(object.ino));
+            Box::pin(self.client.write_in_order(object.ino, offset, payload)).await
+        };
+        let result = match write(!request.may_move).await {
+            // Half an append is not sent again.
+            Ok(written) if written < length && request.may_move => match write(true).await {
+                Err(Error::Stopped) => Err(Error::Stopped),
+                again => Ok(written.max(again.unwrap_or(0))),
+            },
+            result => result,
+        };
         // If the first stripes were lost before the last was written, the client sends the append again.
         let verifiers = self.client.take_unsynced(object.ino).ok_or(MISDIRECTED)?;
         let written = *result.as_ref().unwrap_or(&0);
@@ -250,6 +263,7 @@ mod tests {
         history.record(operation(3), 30, 0);
         let incomplete = [0, 9, 10, 19, 20].map(|size| history.incomplete(size).map(|found| found.node));
         assert_eq!(incomplete, [Some(1), Some(1), Some(2), Some(2), None]);
+        assert_eq!([2, 3].map(|node| history.offset_of(operation(node))), [Some(10), None]);
     }
 
     #[test]

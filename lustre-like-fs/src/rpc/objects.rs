@@ -55,6 +55,9 @@ pub struct ObjectRequest {
     /// The write `syncs`, but its client has no grant of space from all the copies.
     #[prost(bool, tag = "74")]
     pub may_lack_room: bool,
+    /// If a store is full, the sender of this append moves the file and sends it again. So the trash need not give way.
+    #[prost(bool, tag = "75")]
+    pub may_move: bool,
     /// An earlier attempt may have reached a server.
     #[prost(bool, tag = "100")]
     pub is_resent: bool,

@@ -1,5 +1,6 @@
 //! The trash: its entries, and the requests about them. The sender has checked the user's rights.
 
+use super::ObjectRef;
 use crate::wire::EntryName;
 
 /// A name that was removed or replaced while the trash was on.
@@ -38,7 +39,7 @@ impl TrashEntry {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TrashRequest {
-    #[prost(oneof = "TrashCall", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "TrashCall", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub call: Option<TrashCall>,
 }
 
@@ -57,9 +58,21 @@ pub enum TrashCall {
     Restore(TrashEntries),
     #[prost(message, tag = "5")]
     Discard(TrashEntries),
-    /// A change that needs so many bytes has found a store full. ENOSPC if the trash has nothing to give.
+    /// As `GiveWayTo`, from a release that names only the bytes.
     #[prost(uint64, tag = "6")]
     GiveWay(u64),
+    /// ENOSPC if the trash cannot make that room, and EAGAIN if the stores have it already.
+    #[prost(message, tag = "7")]
+    GiveWayTo(Shortage),
+}
+
+/// A change of this object needs so many bytes, and has found one of its stores full.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Shortage {
+    #[prost(message, required, tag = "1")]
+    pub object: ObjectRef,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -132,7 +132,7 @@ impl Client {
             ..ObjectRequest::new(object, ObjectCall::Write(offset))
         };
         let payload = self.read_buffers.share(bytes);
-        let (exposure, mut has_moved) = (payload.expose(), false);
+        let (exposure, mut has_moved, mut stuck) = (payload.expose(), false, None);
         loop {
             let io = ObjectIo {
                 request: request.clone(),
@@ -146,6 +146,9 @@ impl Client {
                     if !has_moved && timeout(MOVE_TIMEOUT, self.make_room(object.ino)).await == Ok(true) =>
                 {
                     has_moved = true
+                }
+                Err(Error::Errno(Errno::NOSPC)) if stuck.is_none() => {
+                    (has_moved, stuck) = (true, Some(self.stuck(object.ino)))
                 }
                 result => return Ok(result?.is_synced.then_some(()).ok_or(Errno::IO)?),
             }

@@ -139,6 +139,16 @@ impl<S: Store> Namespace<S> {
         Ok(())
     }
 
+    /// Whether the objects of a file that has lost its names would stay for a snapshot.
+    pub(crate) fn snapshots_need_objects(&self, ino: u64) -> Result<bool, Error> {
+        if self.index.snapshots.all.is_empty() {
+            return Ok(false);
+        }
+        Ok(self
+            .latest_with_objects(saved::versions(&self.store, &record::inode_key(ino), usize::MAX)?)?
+            .is_some())
+    }
+
     /// The latest snapshot in which a file has a name and objects, by the saved values of its inode.
     fn latest_with_objects(&self, versions: Vec<Saved>) -> Result<Option<SnapshotId>, Error> {
         for saved in versions {

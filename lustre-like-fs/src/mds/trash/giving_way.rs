@@ -1,0 +1,218 @@
+//! Discards entries before their time, when that makes room where it is needed.
+
+use super::ENTRIES_PER_PAGE;
+use crate::error::Error;
+use crate::mds::background;
+use crate::mds::namespace::Namespace;
+use crate::mds::reads::read_all;
+use crate::mds::reports::is_full;
+use crate::mds::server::MetadataServer;
+use crate::mds::store::Store;
+use crate::rpc::{Callback, Shortage, TrashCursor, TrashEntry, TrashResponse};
+use crate::store_number::{StoreNumber, distinct_nodes};
+use crate::wire::DiskSpace;
+use futures_util::future::join_all;
+use rustix::io::Errno;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Each time that the trash gives way, it frees so many bytes, or else so many entries, if it can.
+const STEP_BYTES: u64 = 16 << 20;
+const STEP_ENTRIES: usize = 16 * ENTRIES_PER_PAGE;
+/// Even a change without data needs some blocks of its store.
+const CHANGE_BYTES_MIN: u64 = 64 << 10;
+/// A write that waits for space may hold up the revocation of a lock that giving way needs.
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+/// With less room for the metadata, the trash gives way.
+const METADATA_LOW_BYTES: u64 = 1 << 20;
+
+#[derive(Default)]
+pub struct TrashState {
+    /// Held while the trash gives way. For each store, it has the key at which the next search begins.
+    searches: tokio::sync::Mutex<BTreeMap<StoreNumber, Vec<u8>>>,
+}
+
+/// What a file in the trash frees on one store.
+#[derive(Clone, Copy)]
+struct Gain {
+    /// `None` if its size has not been recorded yet.
+    bytes: Option<u64>,
+    /// It goes only with all its entries.
+    entries: usize,
+}
+
+/// How much has to be freed before a store takes `bytes` more. Other programs may have filled its reserve too.
+fn deficit(space: &DiskSpace, bytes: u64) -> u64 {
+    let below_reserve = crate::ost::reserve_bytes(space.total).saturating_sub(space.free);
+    bytes.saturating_sub(space.available).saturating_add(below_reserve).max(1)
+}
+
+impl<S: Store> Namespace<S> {
+    /// `None` if the file has no copy there, or if a name, a handle or a snapshot would keep it.
+    fn gain_on(&self, store: StoreNumber, ino: u64) -> Result<Option<Gain>, Error> {
+        let Some(inode) = self.inode(ino)?.filter(|inode| inode.nlink == 0) else { return Ok(None) };
+        let (Some(map), Some(layout)) = (&inode.objects, &inode.layout) else { return Ok(None) };
+        let copies = map.objects.iter().filter(|object| object.stores(layout).contains(&store));
+        let bytes: Option<u64> = copies.map(|object| object.stat.blocks * 512).reduce(u64::saturating_add);
+        let is_free = bytes.is_some_and(|bytes| bytes > 0 || map.stale)
+            && self.index.all_handles_of(ino).next().is_none()
+            && !self.snapshots_need_objects(ino)?;
+        Ok(is_free.then(|| Gain { bytes: bytes.filter(|_| !map.stale), entries: inode.trashed as usize }))
+    }
+}
+
+impl MetadataServer {
+    /// See [`crate::rpc::TrashCall::GiveWayTo`].
+    pub(super) async fn give_way_to(&self, Shortage { object, bytes }: Shortage) -> Result<(), Error> {
+        let bytes = bytes.max(CHANGE_BYTES_MIN);
+        self.step(async |searches| {
+            let copies =
+                self.read(|namespace| namespace.copies_of(object.into())).await?.ok_or(Errno::NOSPC)?;
+            // Many writers find a store full at once, and one step may do for all.
+            let (mut rooms, mut entries) = (self.spaces().await?.rooms, Vec::new());
+            rooms.retain(|store, space| copies.current.contains(store) && space.available < bytes);
+            (!rooms.is_empty()).then_some(()).ok_or(Errno::AGAIN)?;
+            for (store, space) in rooms {
+                entries
+                    .extend(self.choose(searches, store, deficit(&space, bytes)).await?.ok_or(Errno::NOSPC)?);
+            }
+            self.discard_for_space(&entries).await
+        })
+        .await
+    }
+
+    /// Makes room for so many bytes on the stores that are full. ENOSPC if it can on none.
+    pub(super) async fn give_way_on_full_stores(&self, bytes: u64) -> Result<(), Error> {
+        self.step(async |searches| {
+            let (mut rooms, mut entries) = (self.spaces().await?.rooms, Vec::new());
+            rooms.retain(|_, space| is_full(space) || space.available < bytes);
+            for (store, space) in rooms {
+                entries
+                    .extend(self.choose(searches, store, deficit(&space, bytes)).await?.unwrap_or_default());
+            }
+            self.discard_for_space(&entries).await
+        })
+        .await
+    }
+
+    /// Discards some of the oldest entries, since each takes room in the metadata. ENOSPC if there are none.
+    pub(in crate::mds) async fn give_way_to_metadata(&self) -> Result<(), Error> {
+        self.step(async |_| {
+            if self.spare_bytes() >= METADATA_LOW_BYTES {
+                return Ok(());
+            }
+            let mut entries = self.oldest_closed().await?;
+            if entries.is_empty() {
+                self.flush_removals().await?;
+                entries = self.oldest_closed().await?;
+            }
+            self.discard_for_space(&entries).await
+        })
+        .await
+    }
+
+    /// Gives way if new files or their metadata are about to find no room. One full store among many holds up neither.
+    pub(super) async fn give_way_to_new_files(&self) -> Result<(), Error> {
+        let (stores, copies) =
+            (self.tracked.latest(), self.namespace(|namespace| Ok(namespace.index.settings.copies()))?);
+        let with_room = distinct_nodes(stores.eligible.stores().filter(|store| !stores.full.contains(store)));
+        let result = if self.spare_bytes() < METADATA_LOW_BYTES {
+            self.give_way_to_metadata().await
+        } else if !stores.full.is_empty() && with_room < stores.possible(copies as usize) {
+            self.give_way_on_full_stores(0).await
+        } else {
+            Ok(())
+        };
+        if matches!(result, Err(Error::Errno(Errno::NOSPC))) { Ok(()) } else { result }
+    }
+
+    async fn step(
+        &self,
+        work: impl AsyncFnOnce(&mut BTreeMap<StoreNumber, Vec<u8>>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        (self.retention_s()? > 0).then_some(()).ok_or(Errno::NOSPC)?;
+        let step = async { work(&mut *self.trash.searches.lock().await).await };
+        timeout(STEP_TIMEOUT, step).await.map_err(|_| Errno::NOSPC)?
+    }
+
+    async fn flush_removals(&self) -> Result<(), Error> {
+        let flush = |client| self.peers.callback(client, Callback::FlushMetadata(()));
+        join_all(self.live_clients()?.into_iter().map(flush)).await;
+        Ok(())
+    }
+
+    /// Old entries that free at least `needed` bytes on a store; `None` if all of the trash would not.
+    async fn choose(
+        &self,
+        searches: &mut BTreeMap<StoreNumber, Vec<u8>>,
+        store: StoreNumber,
+        needed: u64,
+    ) -> Result<Option<Vec<TrashEntry>>, Error> {
+        let mut chosen = self.search(searches.remove(&store).unwrap_or_default(), store, needed).await?;
+        if chosen.is_none() {
+            self.flush_removals().await?;
+            chosen = self.search(Vec::new(), store, needed).await?;
+        }
+        searches.extend(chosen.iter().flatten().last().map(|last| (store, last.key())));
+        Ok(chosen)
+    }
+
+    async fn search(
+        &self,
+        from: Vec<u8>,
+        store: StoreNumber,
+        needed: u64,
+    ) -> Result<Option<Vec<TrashEntry>>, Error> {
+        let (mut next, mut chosen, mut freed) = (Some(from), Vec::new(), 0u64);
+        let mut by_file: BTreeMap<u64, Vec<TrashEntry>> = BTreeMap::new();
+        while let Some(from) = next {
+            let TrashResponse { entries, next: rest, .. } =
+                self.trash_page(TrashCursor { place: None, from }).await?;
+            let gains = self
+                .read(|namespace| read_all(entries.iter().map(|entry| namespace.gain_on(store, entry.ino))));
+            for (gain, entry) in gains.await?.into_iter().zip(entries) {
+                let Some(gain) = gain else { continue };
+                let names = by_file.entry(entry.ino).or_default();
+                names.push(entry);
+                if names.len() >= gain.entries {
+                    chosen.append(names);
+                    freed = freed.saturating_add(gain.bytes.unwrap_or(STEP_BYTES));
+                }
+                if freed >= needed && (freed >= STEP_BYTES || chosen.len() >= STEP_ENTRIES) {
+                    return Ok(Some(chosen));
+                }
+            }
+            next = rest;
+        }
+        Ok((freed >= needed).then_some(chosen))
+    }
+
+    /// An open file frees nothing, and may be the one whose writer is waiting for space under its lock.
+    async fn oldest_closed(&self) -> Result<Vec<TrashEntry>, Error> {
+        let (mut next, mut chosen) = (Some(Vec::new()), Vec::new());
+        while let Some(from) = next.filter(|_| chosen.len() < STEP_ENTRIES) {
+            let page = self.trash_page(TrashCursor { place: None, from }).await?;
+            self.namespace(|namespace| {
+                let is_closed = |entry: &TrashEntry| namespace.index.handles_of(entry.ino).next().is_none();
+                chosen.extend(page.entries.into_iter().filter(is_closed));
+                Ok(())
+            })?;
+            next = page.next;
+        }
+        Ok(chosen)
+    }
+
+    /// Returns when their space is free. ENOSPC if there are none.
+    async fn discard_for_space(&self, entries: &[TrashEntry]) -> Result<(), Error> {
+        (!entries.is_empty()).then_some(()).ok_or(Errno::NOSPC)?;
+        let freed = self.discard(entries).await?;
+        tracing::warn!(
+            count = entries.len(),
+            freed,
+            "space is short, so old entries of the trash were discarded"
+        );
+        background::await_purges(self).await?;
+        self.spaces().await.map(drop)
+    }
+}
