@@ -84,7 +84,9 @@ impl MetadataServer {
                 let entry: TrashEntry = decode(key, value)?;
                 let key = record::inode_key(entry.ino);
                 let inode = store.read(&key)?.map(|value| decode::<Inode>(&key, &value)).transpose()?;
-                entries.push(TrashEntry { bytes: inode.map_or(0, |inode| inode.data_bytes()), ..entry });
+                let (bytes, has_name) =
+                    inode.map_or((0, false), |inode| (inode.data_bytes(), inode.nlink > 0));
+                entries.push(TrashEntry { bytes, has_name, ..entry });
             }
             let next = rows.get(ENTRIES_PER_PAGE - 1).map(|(key, _)| [&key[..], &[0]].concat());
             Ok(TrashResponse { entries, next, ..TrashResponse::default() })

@@ -29,6 +29,9 @@ pub struct TrashEntry {
     /// The space of one copy. It is not stored, but filled in for a listing.
     #[prost(uint64, tag = "9")]
     pub bytes: u64,
+    /// The file has another name, so its space counts already. It is filled in for a listing too.
+    #[prost(bool, tag = "10")]
+    pub has_name: bool,
 }
 
 impl TrashEntry {

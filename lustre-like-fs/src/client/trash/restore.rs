@@ -13,6 +13,7 @@ use crate::wire::{Attr, EntryName, NamespaceOp, SetTime, Setattr};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::io::Errno;
+use std::collections::HashSet;
 
 /// How many of the paths that were left out a report names.
 const NAMED_MAX: usize = 20;
@@ -314,8 +315,11 @@ impl Restoration<'_> {
         for entries in list.entries.chunk_by(|one, other| (one.uid, one.gid) == (other.uid, other.gid)) {
             let (mut needed, targets) =
                 (Usage::default(), list.targets[errnos.len()..][..entries.len()].to_vec());
-            for (entry, to) in entries.iter().zip(&targets).filter(|_| !client.is_unlimited()) {
-                if client.find(to.parent, &to.name).await?.is_none() {
+            let mut charged = HashSet::new();
+            for (entry, to) in
+                entries.iter().zip(&targets).filter(|(entry, _)| !entry.has_name && !client.is_unlimited())
+            {
+                if client.find(to.parent, &to.name).await?.is_none() && charged.insert(entry.ino) {
                     needed = needed.plus(Usage { bytes: entry.bytes, inodes: 1 });
                 }
             }

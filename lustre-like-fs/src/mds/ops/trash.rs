@@ -40,8 +40,17 @@ impl<S: Store> MetadataTransaction<'_, S> {
         let &mut Inode { ino, mode, uid, gid, trashed: serial, .. } = inode;
         let (place, parent_mtime) =
             (EntryName { parent: directory.ino, name: name.to_vec() }, directory.mtime);
-        let entry =
-            TrashEntry { removed: self.now, ino, serial, place, mode, uid, gid, parent_mtime, bytes: 0 };
+        let entry = TrashEntry {
+            removed: self.now,
+            ino,
+            serial,
+            place,
+            mode,
+            uid,
+            gid,
+            parent_mtime,
+            ..TrashEntry::default()
+        };
         let value = entry.encode_to_vec();
         self.write(entry.key(), value.clone());
         self.write(entry.name_key(), value);
