@@ -67,6 +67,14 @@ struct Route {
     entries: Vec<TrashEntry>,
 }
 
+/// Whose entry a route may end at.
+#[derive(Clone, Copy, PartialEq)]
+enum Destination {
+    Own,
+    /// Also another user's directory, which may have files of this one.
+    AnyDirectory,
+}
+
 fn is_directory(attr: &Attr) -> bool {
     attr.mode & KIND_MASK == DIRECTORY
 }
@@ -94,7 +102,7 @@ impl Restoration<'_> {
         if names.contains(&&b".."[..]) {
             return Err(Errno::INVAL.into());
         }
-        let route = self.route(&names).await?;
+        let mut route = self.route(&names, Destination::Own).await?;
         if let Some(to) = self.order.to.as_deref().map(components) {
             (!to.iter().any(|name| is_snapshots_name(name))).then_some(()).ok_or(Errno::ROFS)?;
             let entry = route.and_then(|mut route| route.entries.pop()).ok_or(Errno::NOENT)?;
@@ -103,6 +111,9 @@ impl Restoration<'_> {
             return self.restore_all(vec![(entry, name.to_vec())], &directory, &path_of(above)).await;
         }
         let present = if_present(client.resolve_for(self.user, &names).await)?.filter(is_directory);
+        if route.is_none() {
+            route = self.route(&names, Destination::AnyDirectory).await?;
+        }
         match route {
             Some(route) => self.follow(route, &names).await?,
             None if present.is_some() && self.order.removed.is_none() => {}
@@ -115,12 +126,12 @@ impl Restoration<'_> {
     }
 
     /// Finds the latest entry for a path, whose directories may have been removed too, or removed and made again.
-    async fn route(&self, names: &[&[u8]]) -> Result<Option<Route>, Error> {
+    async fn route(&self, names: &[&[u8]], end: Destination) -> Result<Option<Route>, Error> {
         let (mut start, mut latest) = (self.client.getattr(ROOT).await?, None::<Route>);
         for (depth, name) in names.iter().enumerate() {
             self.client.check_access(SEARCH, &start, self.user.uid, self.user.gid).await?;
             let time = |entries: &[TrashEntry]| entries.last().map(|entry| entry.removed);
-            if let Some(entries) = self.entries_to(start.ino, &names[depth..]).await?
+            if let Some(entries) = self.entries_to(start.ino, &names[depth..], end).await?
                 && latest.as_ref().is_none_or(|latest| time(&latest.entries) < time(&entries))
             {
                 latest = Some(Route { start: start.clone(), depth, entries });
@@ -135,6 +146,7 @@ impl Restoration<'_> {
         &'a self,
         parent: u64,
         names: &'a [&'a [u8]],
+        end: Destination,
     ) -> BoxFuture<'a, Result<Option<Vec<TrashEntry>>, Error>> {
         Box::pin(async move {
             let Some((name, rest)) = names.split_first() else { return Ok(Some(Vec::new())) };
@@ -147,10 +159,11 @@ impl Restoration<'_> {
                 for entry in page.entries {
                     let is_chosen =
                         !rest.is_empty() || self.order.removed.is_none_or(|time| time == entry.removed);
+                    let may_pass = !rest.is_empty() || end == Destination::AnyDirectory;
                     if is_chosen
                         && entry.removed >= self.order.since
-                        && self.user.is_root_or(entry.uid)
-                        && let Some(below) = self.entries_to(entry.ino, rest).await?
+                        && (self.user.is_root_or(entry.uid) || (may_pass && self.may_enter(&entry).await?))
+                        && let Some(below) = self.entries_to(entry.ino, rest, end).await?
                     {
                         return Ok(Some([vec![entry], below].concat()));
                     }
@@ -159,6 +172,13 @@ impl Restoration<'_> {
             }
             Ok(None)
         })
+    }
+
+    /// Whether the entry is of a directory that the user could enter.
+    async fn may_enter(&self, entry: &TrashEntry) -> Result<bool, Error> {
+        let directory = if entry.is_directory() { self.client.describe(entry.ino).await? } else { None };
+        let Some(directory) = directory else { return Ok(false) };
+        self.client.allows(self.user, SEARCH, &directory.attr()).await
     }
 
     /// Restores the directories on the way, without their other contents, and then all of the last entry.
@@ -233,7 +253,8 @@ impl Restoration<'_> {
         Box::pin(async move {
             for (entry, below, path) in self.put_back(&entries, directory, path).await? {
                 // A directory that has other contents is not the old one, and its time must not go back.
-                let was_empty = self.client.entries_after(below.ino, 0).await?.is_empty();
+                let was_empty = self.user.is_root_or(below.uid)
+                    && self.client.entries_after(below.ino, 0).await?.is_empty();
                 if let Some(at) = self.fill(entry.ino, &below, &path).await?.filter(|_| was_empty) {
                     let set = Setattr {
                         ino: below.ino,
@@ -260,11 +281,25 @@ impl Restoration<'_> {
         let may_write =
             user.is_root_or(directory.uid) || client.allows(user, WRITE | SEARCH, directory).await?;
         let (mut list, mut directories) = (TrashEntries::default(), Vec::new());
-        for (entry, name) in all.iter().filter(|(entry, _)| may_write && user.is_root_or(entry.uid)) {
-            list.entries.push(entry.clone());
-            list.targets.push(EntryName { parent: directory.ino, name: name.clone() });
+        for (entry, name) in all {
+            if may_write && user.is_root_or(entry.uid) {
+                list.entries.push(entry.clone());
+                list.targets.push(EntryName { parent: directory.ino, name: name.clone() });
+                continue;
+            }
+            // A directory that another user has restored may get this user's files.
+            let found =
+                if self.may_enter(entry).await? { client.find(directory.ino, name).await? } else { None };
+            match found {
+                Some(found)
+                    if self.stands_for(&found, entry).await?
+                        && client.allows(user, SEARCH, &found).await? =>
+                {
+                    directories.push((entry.clone(), found, joined(path, name)))
+                }
+                _ => self.report.lock().denied += 1,
+            }
         }
-        self.report.lock().denied += (all.len() - list.entries.len()) as u64;
         let errnos = self.within_quota(&list, directory.ino).await?;
         for ((entry, to), errno) in list.entries.into_iter().zip(list.targets).zip(errnos) {
             let (path, is_new) = (joined(path, &to.name), errno == 0);
