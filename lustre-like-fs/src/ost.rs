@@ -26,6 +26,7 @@ mod scrub;
 mod server;
 mod service;
 pub mod space;
+mod speculation;
 mod store;
 mod streams;
 mod summary;

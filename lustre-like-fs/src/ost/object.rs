@@ -75,11 +75,25 @@ struct ObjectMetadata {
     marks: u64,
     /// A sync has failed and data may be lost. The kernel reports that only once.
     sync_error: Option<ObjectError>,
+    /// On a filesystem that allocates on speculation: what the file has grown by, without a write, since it was last counted.
+    gaps: Option<RangeSet<u64>>,
 }
 
 impl ObjectMetadata {
     fn is_verified(&self, block: u64) -> bool {
         !self.unverified.iter().any(|range| range.contains(&block))
+    }
+
+    /// To be called before the length grows to `end`.
+    fn note_growth(&mut self, end: u64) {
+        if let Some(gaps) = self.gaps.as_mut().filter(|_| self.length < end) {
+            gaps.insert(self.length..end);
+        }
+    }
+
+    /// To be called for each write of the data file, also for one that has failed.
+    fn note_written(&mut self, range: Range<u64>) {
+        self.gaps.iter_mut().filter(|_| !range.is_empty()).for_each(|gaps| gaps.remove(range.clone()));
     }
 
     fn changed_from(&mut self, offset: u64) {
@@ -136,6 +150,7 @@ impl Object {
             mtime: timed.mtime,
             written_stamp: timed,
             synced_stamp: timed,
+            gaps: data.speculates().then(RangeSet::new),
             ..ObjectMetadata::default()
         });
         Ok(Object {
@@ -203,6 +218,7 @@ impl Object {
             self.store_header_durably(&mut state, header).await?;
         }
         state.changed_from(length);
+        state.note_growth(length);
         self.set_lengths(length).await?;
         state.length = length;
         if length == 0 {
@@ -270,15 +286,28 @@ impl Object {
 
     pub async fn stat(&self, stripe: u32) -> Result<ObjectStat, ObjectError> {
         let mut state = self.state.write().await;
+        let own_blocks = self.count_own_blocks(&mut state).await?;
         self.store_time(&mut state).await?;
         let stat = self.data.stat()?;
         Ok(ObjectStat {
             stripe,
             state: ObjectState::Present.into(),
             length: state.length,
-            blocks: stat.blocks,
+            blocks: own_blocks.unwrap_or(stat.blocks),
             mtime: stat.mtime,
         })
+    }
+
+    /// `None` if the filesystem's own count is right.
+    async fn count_own_blocks(&self, state: &mut ObjectMetadata) -> Result<Option<u64>, ObjectError> {
+        let Some(gaps) = state.gaps.as_mut().map(|gaps| Vec::from_iter(std::mem::take(gaps))) else {
+            return Ok(None);
+        };
+        if !gaps.is_empty() && state.changed_at.is_none() {
+            state.changed_at = Some(self.data.stat()?.mtime);
+        }
+        let data = self.data.clone();
+        self.disk.run_as(SyscallKind::Long, move || Ok(Some(data.own_blocks(&gaps)?))).await
     }
 
     /// Records the time and sequence number of a change other than a write.

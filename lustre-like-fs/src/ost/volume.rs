@@ -71,6 +71,14 @@ pub trait StoredFile: Send + Sync {
     fn extents(&self, _range: Range<u64>) -> Result<Option<RangeSet<u64>>, Errno> {
         Ok(None)
     }
+    /// Whether [`FileStat::blocks`] may include blocks that the filesystem has allocated on speculation.
+    fn speculates(&self) -> bool {
+        false
+    }
+    /// The blocks without those, for a file to whose `gaps` nothing has been written. It may change the mtime.
+    fn own_blocks(&self, _gaps: &[Range<u64>]) -> Result<u64, Errno> {
+        Ok(self.stat()?.blocks)
+    }
     /// SEEK_DATA or SEEK_HOLE; `None` if there is none before the end.
     fn find(&self, from: SeekFrom) -> Result<Option<u64>, Errno>;
     fn set_mtime(&self, nanos: i64) -> Result<(), Errno>;
@@ -224,6 +232,14 @@ impl StoredFile for File {
 
     fn extents(&self, range: Range<u64>) -> Result<Option<RangeSet<u64>>, Errno> {
         super::extents::overlapping(self, range)
+    }
+
+    fn speculates(&self) -> bool {
+        super::speculation::is_on_xfs(self)
+    }
+
+    fn own_blocks(&self, gaps: &[Range<u64>]) -> Result<u64, Errno> {
+        super::speculation::own_blocks(self, gaps)
     }
 
     fn find(&self, from: SeekFrom) -> Result<Option<u64>, Errno> {

@@ -89,6 +89,8 @@ impl Object {
         if has_checksums && self.data.stat()?.length < state.length {
             self.set_lengths(state.length).await?;
         }
+        state.note_growth(end);
+        state.note_written(offset..end);
         self.disk.write(&self.data, offset, bytes).await?;
         state.length = state.length.max(end);
         self.store_checksums(offset / BLOCK, &checksums).await

@@ -137,6 +137,8 @@ impl Object {
         writes: Vec<BlockWrite>,
     ) -> Vec<Result<(), ObjectError>> {
         let ranges: Vec<_> = writes.iter().map(BlockWrite::range).collect();
+        state.note_growth(ranges.iter().map(|range| range.end).max().unwrap_or(0));
+        ranges.iter().for_each(|range| state.note_written(range.clone()));
         let (data, sums) = (self.data.clone(), self.checksums.clone());
         let store = move |BlockWrite { offset, bytes, checksums }| -> Result<(), ObjectError> {
             data.write_fully(offset, &bytes)?;

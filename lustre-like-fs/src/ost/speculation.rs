@@ -1,0 +1,59 @@
+//! XFS allocates blocks behind the end of a growing file, in case that it grows further. They are no part of the file.
+//!
+//! Those behind the end are left out of the count. Those that a later write has jumped over would stay for good, so they
+//! are punched out. A file that fallocate(2) has been used on keeps all its blocks, and they all count.
+
+use super::extents;
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
+use rustix::ioctl::{Getter, Opcode, ioctl, opcode};
+use std::fs::File;
+use std::ops::Range;
+
+const FS_IOC_FSGETXATTR: Opcode = opcode::read::<Attributes>(b'X', 31);
+const FS_XFLAG_PREALLOC: u32 = 2;
+
+/// Linux's `struct fsxattr`.
+#[repr(C)]
+struct Attributes {
+    flags: u32,
+    others: [u32; 6],
+}
+
+pub fn is_on_xfs(file: &File) -> bool {
+    rustix::fs::fstatfs(file).is_ok_and(|stat| stat.f_type == libc::XFS_SUPER_MAGIC)
+}
+
+#[expect(unsafe_code, reason = "rustix lacks this ioctl")]
+fn has_been_allocated(file: &File) -> Result<bool, Errno> {
+    // SAFETY: the kernel fills a structure of this layout, and every value of it is valid.
+    let attributes = unsafe { ioctl(file, Getter::<FS_IOC_FSGETXATTR, Attributes>::new()) }?;
+    Ok(attributes.flags & FS_XFLAG_PREALLOC != 0)
+}
+
+/// The blocks of 512 bytes that a file on XFS really has. Nothing has been written to its `gaps`. Blocks.
+pub fn own_blocks(file: &File, gaps: &[Range<u64>]) -> Result<u64, Errno> {
+    if has_been_allocated(file)? {
+        return Ok(rustix::fs::fstat(file)?.st_blocks.unsigned_abs());
+    }
+    let block = rustix::fs::fstatvfs(file)?.f_frsize.max(512);
+    for gap in gaps {
+        let (start, end) = (gap.start.next_multiple_of(block), gap.end / block * block);
+        if start < end {
+            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            // A full disk may refuse this, and the blocks then count.
+            let _ = rustix::fs::fallocate(file, punch, start, end - start);
+        }
+    }
+    // XFS may free the blocks behind the end at any time.
+    loop {
+        let stat = rustix::fs::fstat(file)?;
+        let behind = stat.st_size.unsigned_abs().next_multiple_of(block)..i64::MAX.unsigned_abs();
+        let found = extents::overlapping(file, behind.clone())?.unwrap_or_default();
+        let bytes: u64 =
+            found.overlapping(&behind).map(|extent| extent.end - extent.start.max(behind.start)).sum();
+        if rustix::fs::fstat(file)?.st_blocks == stat.st_blocks {
+            return Ok(stat.st_blocks.unsigned_abs().saturating_sub(bytes / 512));
+        }
+    }
+}
