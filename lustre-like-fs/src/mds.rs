@@ -11,6 +11,7 @@
 mod administration;
 mod audit;
 pub(crate) mod background;
+mod block_counts;
 pub(crate) mod change;
 mod contention;
 pub(crate) mod coordinator;

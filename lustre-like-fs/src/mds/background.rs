@@ -45,6 +45,7 @@ async fn maintain(server: &MetadataServer) {
         super::scrubber::run(server),
         super::file_lists::build_index(server),
         super::quotas::trees::run(server),
+        super::block_counts::run(server),
         super::trash::run(server),
         super::snapshots::run(server),
         announce_moves(server),

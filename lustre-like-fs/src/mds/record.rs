@@ -28,6 +28,7 @@
 //!  'O' directory:8                                    -> FormerTree       where a removed quota tree was
 //!  'U' id:8 kind:1                                    -> Usage            of the inodes counted; a tree's own
 //!  'A'                                                -> varint           the inodes below this number are counted
+//!  'B'                                                -> varint           the inodes below have true block counts
 //!  'C'                                                -> varint           how often the usage has been corrected
 //!  't' removed:8 ino:8 serial:4                       -> TrashEntry       the trash, oldest first
 //!  'T' directory:8 name 0 !removed:8 ino:8 serial:4   -> TrashEntry       the same entry, by its name
@@ -536,6 +537,7 @@ pub(crate) const QUOTAS: &[u8] = b"Q";
 pub(crate) const FORMER_TREES: &[u8] = b"O";
 pub(crate) const USAGE: &[u8] = b"U";
 pub(crate) const COUNTED: &[u8] = b"A";
+pub(crate) const BLOCK_COUNTS: &[u8] = b"B";
 pub(crate) const CORRECTIONS: &[u8] = b"C";
 pub(crate) const STORE_SCRUBS: &[u8] = b"W";
 pub(crate) const STORAGE_SETTINGS: &[u8] = b"G";
