@@ -49,7 +49,7 @@ exec >>"$1"
 if [ "$1" = "$3" ]; then exec 2>&1; else [ "$4" = append ] || [ -s "$7" ] || : >"$3"; exec 2>>"$3"; fi
 [ -z "$6" ] || echo >"$6"
 [ -z "$5" ] || cd "$5" || exit
-if [ -u . ] && [ -k . ] && [ "$(command -p stat -f -c %T:%b .)" = tmpfs:1 ]; then
+if [ -u . ] && [ -k . ] && [ "$(command -p stat -f -c %T:%b . 2>/dev/null || echo tmpfs:1)" = tmpfs:1 ]; then
     echo "ssi: the job cannot start in $PWD, where a cluster mount has failed (see \`ssi mounts\`)" >&2; exit 1
 fi
 shift 7

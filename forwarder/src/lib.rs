@@ -24,6 +24,7 @@
 mod busy_poll;
 mod cluster_dir;
 mod control;
+mod cover;
 mod daemon;
 pub mod extension;
 mod ioctls;

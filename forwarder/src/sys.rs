@@ -139,11 +139,19 @@ pub fn reopen_in_isolation(
     flags: rustix::fs::OFlags,
     before: impl FnOnce(u32) + Send,
 ) -> Result<()> {
-    let run = || {
+    in_isolation(|| {
         before(rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned());
+        crate::server::reopen(file, flags).map(drop)
+    })
+}
+
+/// Runs `work` on a new thread that has no descriptor, so `work` must use none. If it waits for a mount that this process
+/// serves, it does not keep that mount's device open when the process is killed.
+pub fn in_isolation(work: impl FnOnce() -> Result<()> + Send) -> Result<()> {
+    let run = || {
         // SAFETY: the other threads keep their descriptors, and this one uses none of them afterwards. /proc/self is the leader's.
         checked(unsafe { libc::syscall(libc::SYS_close_range, 0, u32::MAX, libc::CLOSE_RANGE_UNSHARE) })?;
-        crate::server::reopen(file, flags).map(drop)
+        work()
     };
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, run).map_err(|_| Errno::AGAIN)?;

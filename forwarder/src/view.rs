@@ -103,6 +103,15 @@ impl NodeView {
             .await
     }
 
+    /// Mounts a [cover](pm::cover) on a directory.
+    ///
+    /// # Errors
+    /// The mount has failed, or the view is gone.
+    #[doc(hidden)]
+    pub async fn cover(self, path: PathBuf, source: &'static str) -> io::Result<()> {
+        self.enter(move || crate::cover::mount(&path, source)).await
+    }
+
     /// The FUSE device and the root of a mount that is attached nowhere. `kind` is the root's file type.
     pub(crate) async fn mount_detached(
         self,

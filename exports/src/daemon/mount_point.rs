@@ -1,19 +1,21 @@
 //! An entry's mount point in this node's view.
 //!
-//! Invariant: while an entry is not mounted, an empty read-only tmpfs, the *cover*, keeps programs from the directory
-//! underneath. The mount is made on top of the cover, so that there is no moment without either.
+//! Invariant: while an entry is not mounted, a [cover](pm::cover) keeps programs from the directory
+//! underneath. The mount is put on top of the cover, so that there is no moment without either.
 
 use super::{Daemon, storage};
 use crate::error::Error;
 use crate::record::{Definition, Entry, Kind, Stored};
 use forwarder::TreeId;
 use prost::Message;
-use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
+use rustix::mount::{MountPropagationFlags, UnmountFlags};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// In the view, so that the notes end with its mounts.
 const NOTES: &str = "/run/ssi/mounts";
+/// mount(8) works below this directory, because some of its helpers list their mount point.
+const STAGING: &str = "/run/ssi/mounting";
 const RESERVED: [&str; 5] = ["/proc", "/sys", "/dev", "/run/ssi", "/cluster"];
 /// The cover's source in the mount table.
 const COVER: &str = "ssi-not-mounted";
@@ -117,9 +119,21 @@ impl MountNote {
         };
         let path = view.edit(create).await.map_err(Error::at(&text))?;
         let path = path.ok_or_else(|| Error::PathInUse(text.clone(), "it leads through a symbolic link"))?;
-        let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-        let mount = move || Ok(rustix::mount::mount(COVER, path, "tmpfs", flags, pm::cover::OPTIONS)?);
-        view.enter(mount).await.map_err(Error::at(&text))
+        view.cover(path, COVER).await.map_err(Error::at(&text))
+    }
+
+    fn staging(&self) -> String {
+        format!("{STAGING}/{}", self.id)
+    }
+
+    /// Also removes what an interrupted attempt has mounted there.
+    async fn clear_staging(&self, daemon: &Daemon) -> io::Result<()> {
+        let (view, staging) = (daemon.config.view, self.staging());
+        while !mounts_at(daemon, &staging)?.is_empty() {
+            view.unmount(staging.as_ref()).await?;
+        }
+        let _ = fs::remove_dir(view.path(&staging));
+        Ok(())
     }
 }
 
@@ -199,13 +213,16 @@ pub async fn mount(daemon: &Daemon, note: &MountNote, entry: &Entry) -> Result<(
     let (definition, path) = (entry.definition.clone(), entry.definition.path.clone());
     // A dead mount is covered, not replaced, so that no program reaches the directory underneath meanwhile.
     if !note.is_mounted(daemon)? {
-        check_below(daemon, entry, note.is_covered(daemon)?).await?;
-        daemon
-            .config
-            .view
-            .edit(move || fs::create_dir_all(path))
-            .await
-            .map_err(Error::at(&definition.path))?;
+        let is_covered = note.is_covered(daemon)?;
+        check_below(daemon, entry, is_covered).await?;
+        if !is_covered {
+            daemon
+                .config
+                .view
+                .edit(move || fs::create_dir_all(path))
+                .await
+                .map_err(Error::at(&definition.path))?;
+        }
     } else if !is_dead(daemon, note).await? {
         return Ok(());
     }
@@ -213,17 +230,32 @@ pub async fn mount(daemon: &Daemon, note: &MountNote, entry: &Entry) -> Result<(
         let label = definition.label(&daemon.context.view());
         return Ok(daemon.config.forwarder.mount(note.id(), definition.path.as_ref(), &label).await?);
     }
+    note.clear_staging(daemon).await?;
+    let (view, staging, path) = (daemon.config.view, note.staging(), definition.path.clone());
+    fs::create_dir_all(view.path(&staging))?;
     // As a process of the view, like the helpers and FUSE daemons that it starts.
     let (socket, node) = (daemon.config.socket.clone(), daemon.context.node);
     let run = move || {
-        let Definition { source, path, filesystem, options, .. } = &definition;
+        let Definition { source, filesystem, options, .. } = &definition;
         let mut command =
-            vec![pm::init::startup::MOUNT_PROGRAM, "--no-mtab", "--source", source, "--target", path];
+            vec![pm::init::startup::MOUNT_PROGRAM, "--no-mtab", "--source", source, "--target", &staging];
         command.extend(if filesystem == "bind" { ["-o", "bind"] } else { ["-t", filesystem] });
         command.extend(["-o", options].into_iter().filter(|_| !options.is_empty()));
         keepalive::task::run(&socket, node, &command, None)
     };
-    Ok(tokio::task::spawn_blocking(run).await.map_err(io::Error::other)??)
+    let mounted = async {
+        tokio::task::spawn_blocking(run).await.map_err(io::Error::other)??;
+        let (staging, target) = (note.staging(), path.clone());
+        // With `nofail`, mount(8) succeeds without a mount.
+        if mounts_at(daemon, &staging)?.is_empty() {
+            return Err(Error::at(&path)(io::Error::other("mount(8) has succeeded, but mounted nothing")));
+        }
+        view.enter(move || Ok(rustix::mount::mount_bind_recursive(staging, target)?))
+            .await
+            .map_err(Error::at(&path))
+    };
+    let mounted = mounted.await;
+    mounted.and(note.clear_staging(daemon).await.map_err(Error::from))
 }
 
 pub async fn unmount(daemon: &Daemon, note: &MountNote) -> Result<(), Error> {
@@ -231,7 +263,7 @@ pub async fn unmount(daemon: &Daemon, note: &MountNote) -> Result<(), Error> {
     while note.is_mounted(daemon)? || note.is_covered(daemon)? {
         daemon.config.view.unmount(path.as_ref()).await.map_err(Error::at(path))?;
     }
-    Ok(())
+    Ok(note.clear_staging(daemon).await?)
 }
 
 /// True for an export whose mount, if it has one, was left by an earlier forwarder.

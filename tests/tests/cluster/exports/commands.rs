@@ -86,13 +86,19 @@ fn nothing_is_written_below_a_mount_that_has_failed() {
         ),
     );
     assert!(cluster.ok(1, state).contains("failed on node2"));
-    assert!(cluster.sh(2, &write).err.contains("Read-only file system"));
+    assert!(cluster.sh(2, &write).err.contains("not connected"));
     assert_eq!(point.read_dir().unwrap().count(), 0);
+    // Not even root may take the directory for empty, and mirror that.
+    for list in ["ls", "find", "python3 -c 'import os, sys; os.listdir(sys.argv[1])'"] {
+        let listed = cluster.sh(2, &format!("{list} {}", point.display()));
+        assert!(listed.code != 0 && listed.err.contains("not connected"), "{listed:?}");
+    }
+    assert_eq!(cluster.ok(2, &format!("stat -c %F {}", point.display())), "directory");
 
     // The cover does not hide from the check that the mount would hide a file.
     std::fs::write(point.join("own"), "").unwrap();
     wait_until("it is refused", LIMIT, || cluster.sh(1, "ssi mounts 2>&1").out.contains("it is not empty"));
-    assert!(cluster.sh(2, &write).err.contains("Read-only file system"));
+    assert!(cluster.sh(2, &write).err.contains("not connected"));
     std::fs::remove_file(point.join("own")).unwrap();
     cluster.ok(2, "mkdir /dev/shm/source");
     wait_until("node 2 has it", LIMIT, || cluster.sh(2, &write).code == 0);
