@@ -12,9 +12,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// A request is admitted under a lock that is being revoked once the page invalidation has written nothing back for this
-/// long. The period doubles with each extra invalidation pass that such requests cause.
+/// long. The period doubles with each extra invalidation pass that such requests cause, until it outlasts the stalls of a
+/// busy machine. Each stall would otherwise admit a page fault, and so cause another pass.
 const GRACE: Duration = Duration::from_millis(1);
-const GRACE_DOUBLINGS_MAX: u32 = 4;
+const GRACE_DOUBLINGS_MAX: u32 = 10;
 /// Unrelated write-back also restarts the grace period, so a request waits for at most this many periods.
 const GRACES_MAX: u32 = 500;
 /// A revocation leaves newly filled pages in the page cache for as long as it took to fill them, within these bounds.
