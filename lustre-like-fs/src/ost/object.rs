@@ -24,6 +24,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::RwLock;
 
+/// A seek reads the checksums of so many blocks at a time.
+const SEEK_BLOCKS: u64 = 1024;
+
 pub struct Object {
     pub data: SharedFile,
     pub checksums: SharedFile,
@@ -278,10 +281,42 @@ impl Object {
     /// SEEK_DATA or SEEK_HOLE; `None` if there is none before the end.
     pub async fn seek(&self, from: SeekFrom) -> Result<Option<u64>, ObjectError> {
         let state = self.state.read().await;
-        match self.data.stat()?.length < state.length {
-            true => Err(ObjectError::Truncated),
-            false => self.seek_in(&self.data, from).await,
+        if self.data.stat()?.length < state.length {
+            return Err(ObjectError::Truncated);
         }
+        // A block that this copy has lost is a hole of the data file too, but must be read so that it gives its error.
+        let mut found = self.seek_in(&self.data, from).await?;
+        if let SeekFrom::Data(start) = from {
+            let end = found.map_or(state.length.div_ceil(BLOCK), |data| data / BLOCK);
+            let lost = self.first_with_checksum(start / BLOCK..end).await?;
+            return Ok(lost.map(|block| start.max(block * BLOCK)).filter(|at| *at < state.length).or(found));
+        }
+        while let Some(hole) = found.filter(|hole| *hole < state.length) {
+            let blocks = hole / BLOCK..state.length.div_ceil(BLOCK).min(hole / BLOCK + SEEK_BLOCKS);
+            let lost =
+                self.stored_checksums(&blocks).await?.iter().take_while(|sum| **sum != 0).count() as u64;
+            if lost == 0 {
+                break;
+            }
+            let next = state.length.min((blocks.start + lost) * BLOCK);
+            found = self.seek_in(&self.data, SeekFrom::Hole(next)).await?.or(Some(next));
+        }
+        Ok(found)
+    }
+
+    /// The first of `blocks` whose checksum is not that of zeros.
+    async fn first_with_checksum(&self, mut blocks: Range<u64>) -> Result<Option<u64>, ObjectError> {
+        while !blocks.is_empty() {
+            let from = SeekFrom::Data(header::position(blocks.start));
+            let Some(stored) = self.seek_in(&self.checksums, from).await? else { break };
+            let first = blocks.end.min((stored - header::position(0)) / 4);
+            let page = first..blocks.end.min(first + SEEK_BLOCKS);
+            if let Some(index) = self.stored_checksums(&page).await?.iter().position(|sum| *sum != 0) {
+                return Ok(Some(first + index as u64));
+            }
+            blocks.start = page.end;
+        }
+        Ok(None)
     }
 
     pub async fn stat(&self, stripe: u32) -> Result<ObjectStat, ObjectError> {
