@@ -72,11 +72,9 @@ impl RequestTask {
             return Ok(());
         }
         // As for the truncation itself, the lock comes before any other call. The change reports what fails here.
-        let file = async {
-            let _lock = client.io(ino, access).await?;
-            client.file_to_keep_ahead(ino, &range).await
-        };
-        match Box::pin(file).await {
+        let Ok(_lock) = Box::pin(client.io(ino, access)).await else { return Ok(()) };
+        // The lock stays, because the kernel writes no page back during a truncation, and a revocation would need that.
+        match Box::pin(client.file_to_keep_ahead(ino, &range)).await {
             Ok(Some(file)) => Box::pin(client.keep_ahead(&file, range)).await,
             _ => Ok(()),
         }
