@@ -25,13 +25,12 @@ impl RequestTask {
     ) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
+        let _paged = self.note_paged_write(offset..offset + data.len() as u64, is_paged && !is_write_back);
         // A revocation may be waiting for a write-back, so a snapshot does not hold that up.
         let admitted = if is_write_back { None } else { self.admit_change().await };
         if is_write_back {
             self.mount.mappings.note_writable_pages(ino, handle);
             client.cache().inspect(|cache| drop(cache.unmappings().note()));
-        } else if let Some(cache) = client.cache().filter(|_| is_paged) {
-            cache.state().regained_pages.add(ino, offset..offset + data.len() as u64);
         }
         // The kernel writes nothing back beyond the size that it knows, so no write-back overlaps an append.
         let may_overlap = !is_write_back && flags & libc::O_APPEND == 0;

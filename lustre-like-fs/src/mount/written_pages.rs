@@ -6,7 +6,25 @@ use crate::error::Error;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// Until this is dropped, a write-back of the write's pages does not count as late.
+pub(super) struct PagedWrite<'a> {
+    cache: &'a Cache,
+    request: u64,
+}
+
+impl Drop for PagedWrite<'_> {
+    fn drop(&mut self) {
+        self.cache.state().regained_pages.end_write(self.request);
+    }
+}
+
 impl RequestTask {
+    pub(super) fn note_paged_write(&self, range: Range<u64>, is_paged: bool) -> Option<PagedWrite<'_>> {
+        let (cache, request) = (self.client().cache().filter(|_| is_paged)?, self.header.unique);
+        cache.state().regained_pages.begin_write(request, self.header.nodeid, range);
+        Some(PagedWrite { cache, request })
+    }
+
     /// After a write that the kernel has copied into its pages at `offset`: records those pages, or drops them if they
     /// may differ from the file.
     pub(super) async fn check_written_pages(
@@ -26,9 +44,7 @@ impl RequestTask {
                 return;
             }
         } else {
-            let mut state = cache.state();
-            state.inodes.note_pages(ino);
-            state.regained_pages.add(ino, copied.clone());
+            cache.state().inodes.note_pages(ino);
         }
         // The invalidation may wait for a read that needs another lock.
         drop(lock);

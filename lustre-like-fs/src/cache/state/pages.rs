@@ -91,26 +91,44 @@ impl RetainedPages {
 /// The write-back of any other page comes too late. An old kernel can hide one from the revocation while an `fsync` or a
 /// truncation suspends the file's write-back. It fills no page before that page's write-back has ended.
 #[derive(Default)]
-pub struct RegainedPages(HashMap<u64, RangeSet<u64>>);
+pub struct RegainedPages {
+    by_file: HashMap<u64, RangeSet<u64>>,
+    /// By request, the writes whose data the kernel has put into its pages already. They outlast a revocation.
+    writing: HashMap<u64, (u64, Range<u64>)>,
+}
 
 impl RegainedPages {
     pub fn lose_all(&mut self, ino: u64) {
-        self.0.insert(ino, RangeSet::new());
+        self.by_file.insert(ino, RangeSet::new());
     }
 
     pub fn add(&mut self, ino: u64, range: Range<u64>) {
-        if let Some(pages) = self.0.get_mut(&ino).filter(|_| !range.is_empty()) {
+        if let Some(pages) = self.by_file.get_mut(&ino).filter(|_| !range.is_empty()) {
             pages.insert(range);
         }
     }
 
+    pub fn begin_write(&mut self, request: u64, ino: u64, range: Range<u64>) {
+        self.writing.insert(request, (ino, range));
+    }
+
+    pub fn end_write(&mut self, request: u64) {
+        if let Some((ino, range)) = self.writing.remove(&request) {
+            self.add(ino, range);
+        }
+    }
+
     pub fn forget(&mut self, ino: u64) {
-        self.0.remove(&ino);
+        self.by_file.remove(&ino);
     }
 
     /// Whether a write-back of `range` is from under a lock that is gone, and so may overwrite another node's write.
     pub fn is_late(&self, ino: u64, range: &Range<u64>) -> bool {
-        self.0.get(&ino).is_some_and(|pages| !pages.overlaps(range))
+        let overlaps = |(file, other): &(u64, Range<u64>)| {
+            *file == ino && other.start < range.end && range.start < other.end
+        };
+        self.by_file.get(&ino).is_some_and(|pages| !pages.overlaps(range))
+            && !self.writing.values().any(overlaps)
     }
 }
 
