@@ -6,6 +6,7 @@
 use super::Cache;
 use parking_lot::Mutex;
 use rustix::io::Errno;
+use rustix::thread::CapabilitySet;
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -23,8 +24,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(1);
 /// With this many background requests under way, the kernel holds further ones back behind a marker. It has a limit of
 /// its own for a daemon without privileges.
 static BACKGROUND_LIMIT: LazyLock<u64> = LazyLock::new(|| {
-    let text = std::fs::read_to_string("/sys/module/fuse/parameters/max_user_bgreq").unwrap_or_default();
-    text.trim().parse().unwrap_or(u64::MAX).clamp(1, BACKGROUND_MAX.into())
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let has_all_users = read("/proc/self/uid_map").split_whitespace().eq(["0", "0", "4294967295"]);
+    let is_admin = rustix::thread::capabilities(None)
+        .is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN));
+    let limit = read("/sys/module/fuse/parameters/max_user_bgreq").trim().parse().ok();
+    limit.filter(|_| !(has_all_users && is_admin)).unwrap_or(u64::MAX).clamp(1, BACKGROUND_MAX.into())
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
