@@ -26,10 +26,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The expiry goes on where it has stopped, to keep clear of the database's records of removals. An entry can be
 /// flushed behind that place, so it starts over now and then.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
+/// A trash that cannot make room is searched for at most a twentieth of the time.
+const PAUSE_PER_VAIN_SEARCH: u32 = 19;
 
 /// Discards the entries whose time is over, and older ones while space is short, until it is dropped.
 pub async fn run(server: &MetadataServer) {
     let (mut from, mut rescanned, mut may_have_entries) = (Vec::new(), Instant::now(), true);
+    let mut next_search = Instant::now();
     loop {
         sleep(CHECK_INTERVAL).await;
         let retention_s = logged(server.retention_s());
@@ -39,8 +42,9 @@ pub async fn run(server: &MetadataServer) {
         if retention_s > 0 || may_have_entries {
             may_have_entries = logged(server.expire_trash(&mut from).await) || retention_s > 0;
         }
-        if retention_s > 0 {
-            logged(server.give_way_to_new_files().await);
+        let begun = Instant::now();
+        if retention_s > 0 && begun >= next_search && logged(server.give_way_to_new_files().await) {
+            next_search = Instant::now() + begun.elapsed() * PAUSE_PER_VAIN_SEARCH;
         }
     }
 }

@@ -113,7 +113,8 @@ impl MetadataServer {
     }
 
     /// Gives way if new files or their metadata are about to find no room. One full store among many holds up neither.
-    pub(super) async fn give_way_to_new_files(&self) -> Result<(), Error> {
+    /// True if the trash was searched in vain.
+    pub(super) async fn give_way_to_new_files(&self) -> Result<bool, Error> {
         let (stores, copies) =
             (self.tracked.latest(), self.namespace(|namespace| Ok(namespace.index.settings.copies()))?);
         let with_room = distinct_nodes(stores.eligible.stores().filter(|store| !stores.full.contains(store)));
@@ -124,7 +125,7 @@ impl MetadataServer {
         } else {
             Ok(())
         };
-        if matches!(result, Err(Error::Errno(Errno::NOSPC))) { Ok(()) } else { result }
+        if matches!(result, Err(Error::Errno(Errno::NOSPC))) { Ok(true) } else { result.map(|()| false) }
     }
 
     async fn step(
@@ -149,24 +150,30 @@ impl MetadataServer {
         store: StoreNumber,
         needed: u64,
     ) -> Result<Option<Vec<TrashEntry>>, Error> {
-        let mut chosen = self.search(searches.remove(&store).unwrap_or_default(), store, needed).await?;
+        let cursor = searches.entry(store).or_default();
+        let mut chosen = self.search(cursor, store, needed).await?;
         if chosen.is_none() {
+            cursor.clear();
             self.flush_removals().await?;
-            chosen = self.search(Vec::new(), store, needed).await?;
+            chosen = self.search(cursor, store, needed).await?;
         }
-        searches.extend(chosen.iter().flatten().last().map(|last| (store, last.key())));
+        *cursor = chosen.iter().flatten().last().map(TrashEntry::key).unwrap_or_default();
         Ok(chosen)
     }
 
+    /// Moves `cursor` past the first entries if they free nothing, so that a search which runs out of time is not in vain.
     async fn search(
         &self,
-        from: Vec<u8>,
+        cursor: &mut Vec<u8>,
         store: StoreNumber,
         needed: u64,
     ) -> Result<Option<Vec<TrashEntry>>, Error> {
-        let (mut next, mut chosen, mut freed) = (Some(from), Vec::new(), 0u64);
+        let (mut next, mut chosen, mut freed) = (Some(cursor.clone()), Vec::new(), 0u64);
         let mut by_file: BTreeMap<u64, Vec<TrashEntry>> = BTreeMap::new();
         while let Some(from) = next {
+            if by_file.is_empty() {
+                cursor.clone_from(&from);
+            }
             let TrashResponse { entries, next: rest, .. } =
                 self.trash_page(TrashCursor { place: None, from }).await?;
             let gains = self
