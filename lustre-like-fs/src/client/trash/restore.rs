@@ -263,7 +263,9 @@ impl Restoration<'_> {
                     };
                     if_present(self.client.ask(NamespaceOp::Setattr(set)).await)?;
                 }
-                self.client.discard_if_empty(&entry).await?;
+                if self.user.is_root_or(entry.uid) {
+                    self.client.discard_if_empty(&entry).await?;
+                }
             }
             Ok(())
         })
