@@ -20,6 +20,7 @@ mod reading;
 mod snapshots;
 mod space;
 pub mod stores;
+mod together;
 mod trash;
 mod trees;
 mod unfit_nodes;

@@ -291,6 +291,9 @@ impl World {
                 pages[page] = Page::Clean(self.objects[page]);
             }
             KernelRequestKind::WriteBack(page, value) => {
+                if state.regained_pages.is_late(ino, &(page as u64..page as u64 + 1)) {
+                    return Err(format!("the write-back of page {page} is refused although it is in time"));
+                }
                 (self.objects[page], pages[page]) = (value, Page::Clean(value))
             }
             KernelRequestKind::Direct(Operation::Write(page), _) if state.has_range_lock(ino) => {

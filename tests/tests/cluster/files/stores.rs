@@ -240,3 +240,31 @@ fn state_of_format_3_opens_whole_and_is_indexed() {
     );
     assert!(cluster.ok(2, "ssi service list").contains("kept"));
 }
+
+#[test]
+fn state_of_format_4_opens_whole_and_its_usage_is_corrected() {
+    let cluster = cluster!(3);
+    let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files");
+    let unpack = format!(
+        "rm -r node1 node2 node3; tar xzf {fixtures}/format4.tar.gz; mkdir expected; cd expected; \
+         sh {fixtures}/format1.sh; yes grown | head -c 9600K > grown; mkdir bob; yes old | head -c 2M > bob/data; \
+         cp -a . ../backup; mkdir ../backup/ann; yes ann | head -c 6M > ../backup/ann/data; \
+         yes new | head -c 1M 1<> bob/data"
+    );
+    reboot(&cluster, &[1, 2, 3], &unpack);
+    let compare = format!(
+        "cd {}; diff -r /ssi expected && diff -r /ssi/.snapshots/backup backup && diff -r /ssi/bob/.snapshots/daily backup/bob",
+        cluster.dir.display()
+    );
+    cluster.ok(3, &compare);
+    wait_until("the usage is corrected", PATIENCE, || {
+        let usage = "du -k /ssi/grown | cut -f1; ssi fs quota --dir /ssi/bob | awk 'NR == 2 { print $3 }'";
+        cluster.ok(2, usage) == "9600\n3.0M"
+    });
+    cluster.ok(1, &format!("ssi fs status --wait && ssi fs check && {compare}"));
+    cluster.ok(
+        2,
+        "set -e; cd /ssi; ssi fs trash restore removed; yes removed | head -c 100000 | cmp - removed; \
+         head -c 1M /dev/zero > bob/fits; sync bob/fits; ssi fs snapshot remove . backup; ssi fs check",
+    );
+}

@@ -1,0 +1,266 @@
+//! Where mappings, quotas, snapshots and the trash meet.
+
+use super::python::Python;
+use super::stores::on_host;
+use super::{PATIENCE, as_user, assert_fails, is_root};
+use ssi_tests::{Cluster, cluster, run, ssi_binary, wait_until};
+use std::process::Command;
+
+const MIB: u64 = 1 << 20;
+
+fn json(cluster: &Cluster, command: &str) -> serde_json::Value {
+    serde_json::from_str(&cluster.ok(1, &format!("ssi fs sync; ssi fs {command} --json"))).unwrap()
+}
+
+/// Waits until each directory's quota is charged so many whole MiB. Old data is counted in the background.
+#[track_caller]
+fn await_charges(cluster: &Cluster, expected: &[(&str, u64)]) {
+    wait_until(&format!("the charges are {expected:?}"), PATIENCE, || {
+        expected.iter().all(|(path, mib)| {
+            let row = &json(cluster, &format!("quota --dir /ssi/{path}"))[0];
+            println!("{row}");
+            row["bytes"].as_u64().unwrap() / MIB == *mib
+        })
+    });
+    assert_eq!(json(cluster, "check")["miscounts"], serde_json::json!([]));
+}
+
+/// This can fail only on kernels before 6.16, so `cargo xtask test-verbs --long` runs it too.
+#[test]
+fn a_write_back_that_the_kernel_has_begun_lands_before_another_node_gets_the_file() {
+    let cluster = cluster!(3, "--lease=10s", "--failure-timeout=60s");
+    let mut command = Command::new("python3");
+    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files/late_write_back.py"));
+    command.args([1, 2, 3].map(|node| cluster.process(node, "ssid-data")[0].to_string()));
+    let shell = |node| {
+        format!("'{}' --dir '{}' shell --node {node} --", ssi_binary().display(), cluster.dir.display())
+    };
+    command.args([1, 2, 3].map(shell));
+    let ran = run(command);
+    assert_eq!(ran.code, 0, "{ran:?}");
+}
+
+#[test]
+fn at_a_quota_under_a_snapshot_no_accepted_store_or_write_is_lost() {
+    let cluster = cluster!(3);
+    cluster.ok(
+        1,
+        "set -e; mkdir /ssi/mapped /ssi/written; for d in /ssi/mapped /ssi/written; do \
+         ssi fs quota set --dir $d --bytes 10M; head -c 8M /dev/zero | tr '\\0' o > $d/f; \
+         ssi fs snapshot create $d s; done",
+    );
+    let count = |path: &str, byte: char| -> u64 {
+        cluster.ok(3, &format!("tr -dc {byte} < /ssi/{path} | wc -c")).parse().unwrap()
+    };
+
+    // The pages are loaded first, so no store asks the daemon.
+    let store = "import mmap, os\nm = mmap.mmap(os.open('/ssi/mapped/f', os.O_RDWR), 0)\nassert m.find(b'x') < 0\n\
+        m[:] = b'n' * len(m)";
+    assert_eq!(cluster.on(2, &["python3", "-c", store]).code, 0);
+    assert_eq!((count("mapped/f", 'n'), count("mapped/.snapshots/s/f", 'o')), (8 * MIB, 8 * MIB));
+    assert_fails(&cluster, 2, "head -c 1M /dev/zero > /ssi/mapped/more", "Disk quota exceeded");
+
+    let mut writer = Python::on(&cluster, 2, "written/f");
+    let results =
+        Vec::from_iter((0..128).map(|at| writer.eval(&format!("os.pwrite(f, b'n' * 65536, {at} << 16)"))));
+    writer.ok("os.fsync(f)");
+    let accepted = results.iter().filter(|result| *result == "65536").count() as u64;
+    assert!((16..=64).contains(&accepted) && results[127] == "EDQUOT", "{results:?}");
+    assert_eq!((count("written/f", 'n'), count("written/.snapshots/s/f", 'o')), (accepted << 16, 8 * MIB));
+}
+
+#[test]
+fn old_data_is_charged_only_to_the_trees_that_it_was_in() {
+    let cluster = cluster!(2);
+    cluster.ok(
+        1,
+        "set -e; cd /ssi; mkdir -p outer/ann bob; for d in outer outer/ann bob; do ssi fs quota set --dir $d; done; \
+         ssi fs quota set --dir bob --bytes 3M; head -c 6M /dev/urandom > outer/ann/data; echo hello > bob/note; \
+         head -c 4M /dev/urandom > outside; ln outside twin; \
+         for d in bob outer .; do ssi fs snapshot create $d s; done",
+    );
+    await_charges(&cluster, &[("outer", 6), ("outer/ann", 6), ("bob", 0)]);
+    cluster.ok(2, "cd /ssi; rm outer/ann/data outside twin");
+    await_charges(&cluster, &[("outer", 6), ("outer/ann", 0), ("bob", 0)]);
+    cluster.ok(2, "rmdir /ssi/outer/ann");
+    await_charges(&cluster, &[("outer", 6), ("bob", 0)]);
+    cluster.ok(1, "head -c 2M /dev/urandom > /ssi/bob/new; sync /ssi/bob/new");
+
+    cluster.ok(1, "ssi fs snapshot remove /ssi/outer s");
+    await_charges(&cluster, &[("outer", 0), ("bob", 2)]);
+    // Bob's snapshot is as old as the others, and must keep nothing that was not his.
+    cluster.ok(1, "rm /ssi/bob/new; ssi fs snapshot remove /ssi s");
+    wait_until("the space is free", PATIENCE, || {
+        on_host(&cluster, "find node*/ost/objects -type f -size +0").is_empty()
+    });
+    assert_eq!(cluster.ok(2, "cat /ssi/bob/.snapshots/s/note"), "hello");
+}
+
+/// Defines `parts FILE`, which prints the size, and a sum of the 3 MiB around each place that the test writes to.
+const PARTS: &str = "parts() { stat -c %s $1; for at in 0 1000 524288 1048570; do \
+    dd if=$1 bs=1M skip=$at count=3 status=none | md5sum; done; }";
+
+#[test]
+fn cutting_a_sparse_file_under_snapshots_costs_what_it_holds_and_changes_none() {
+    let cluster = cluster!(3);
+    let put = "put() { head -c $2 /dev/urandom | dd of=image bs=1M seek=$1 conv=notrunc iflag=fullblock status=none; }";
+    cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d");
+    let changes = [
+        "for at in 1 1001 524289 1048571; do put $at 1M; done; truncate -s 1T image",
+        "fallocate -p -o 2G -l 900G image; put 524288 100000",
+        "truncate -s 1049700000 image; truncate -s 1T image; put 1048572 5000",
+        ": > image; put 1002 1M; put 524290 70000",
+        "fallocate -z -o 1002M -l 5000 image; truncate -s 0 image",
+    ];
+    let mut states = Vec::new();
+    for (number, change) in (0..).zip(changes) {
+        let script = format!("set -e; cd /ssi/d; {put}; {PARTS}; {change}; parts image");
+        states.push(cluster.ok(number % 3 + 1, &script));
+        cluster.ok(1, &format!("ssi fs snapshot create /ssi/d s{number}"));
+    }
+    let verify = |numbers: &[usize]| {
+        for number in numbers {
+            let kept = cluster.ok(2, &format!("{PARTS}; parts /ssi/d/.snapshots/s{number}/image"));
+            assert_eq!(kept, states[*number], "snapshot {number}");
+        }
+    };
+    verify(&[0, 1, 2, 3, 4]);
+    let charged = json(&cluster, "quota --dir /ssi/d")[0]["bytes"].as_u64().unwrap();
+    assert!((5 * MIB..12 * MIB).contains(&charged), "{charged}");
+    cluster.ok(1, "set -e; ssi fs snapshot remove /ssi/d s2; ssi fs snapshot remove /ssi/d s1; ssi fs check");
+    verify(&[0, 3, 4]);
+}
+
+#[test]
+fn a_damaged_file_can_be_overwritten_and_its_snapshot_stays_damaged() {
+    let cluster = cluster!(2);
+    let files = "set -e; ssi fs status --wait >&2; cd /ssi; ssi fs setstripe -c 1 .; seq 300000 | tee over > replaced; \
+        ssi fs sync; ssi fs snapshot create . s >&2; stat -c %i over replaced | xargs";
+    let inos = cluster.ok(1, files);
+    on_host(
+        &cluster,
+        &format!(
+            "for ino in {inos}; do for copy in node?/ost/objects/*/$(printf %016x $ino).0; do \
+             echo rot | dd of=$copy bs=1 seek=1200000 conv=notrunc status=none; done; done"
+        ),
+    );
+    let read = |path: &str| format!("dd if=/ssi/{path} of=/dev/null iflag=direct bs=64K");
+    assert_fails(&cluster, 2, &read("over"), "Input/output error");
+    cluster.ok(
+        2,
+        "set -e; cd /ssi; seq 2 300009 | dd of=over bs=1M iflag=fullblock conv=notrunc,fsync; seq 2 300009 > replaced",
+    );
+    for name in ["over", "replaced"] {
+        cluster.ok(1, &format!("seq 2 300009 | cmp - /ssi/{name}"));
+        assert_fails(&cluster, 1, &read(&format!(".snapshots/s/{name}")), "Input/output error");
+        let differing = format!(
+            "dd if=/ssi/.snapshots/s/{name} iflag=direct bs=4K conv=noerror,sync 2> /dev/null | \
+             cmp -l - <(seq 300000) 2> /dev/null | awk '{{ print int(($1 - 1) / 4096) }}' | uniq"
+        );
+        assert_eq!(cluster.ok(1, &differing), (1_200_000 / 4096).to_string());
+    }
+}
+
+#[test]
+fn a_file_with_many_names_comes_back_from_the_trash_within_its_quota() {
+    let cluster = cluster!(2);
+    cluster.ok(
+        1,
+        "set -e; mkdir -p /ssi/d/env; cd /ssi/d; ssi fs quota set --dir . --bytes 5M; ssi fs config --trash 1d; \
+         head -c 3M /dev/urandom > env/tool; for i in 1 2 3; do ln env/tool env/tool$i; done; ssi fs sync; rm -r env",
+    );
+    assert_eq!(
+        cluster.ok(2, "cd /ssi/d; ssi fs trash restore env >&2 && stat -c %h env/* | xargs"),
+        "4 4 4 4"
+    );
+    await_charges(&cluster, &[("d", 3)]);
+}
+
+#[test]
+fn users_restore_their_files_from_a_directory_that_another_has_removed() {
+    if !is_root() {
+        return println!("skipped: needs root");
+    }
+    let cluster = cluster!(2);
+    cluster.ok(1, "ssi fs config --trash 1d; cd /ssi; mkdir -m 777 project home");
+    let user = |uid, script| as_user(uid, &format!("cd /ssi; umask 0; {script}"));
+    cluster.ok(1, &user(4002, "mkdir project/run; echo secret > project/run/theirs"));
+    cluster.ok(2, &user(4001, "seq 99999 | tee project/run/one > project/run/two"));
+    cluster.ok(1, &user(4002, "rm -r project/run"));
+
+    assert_eq!(
+        cluster.ok(2, &user(4001, "ssi fs trash list project | grep -o \"run/.*\" | sort | xargs")),
+        "run/one run/two"
+    );
+    cluster
+        .ok(2, &user(4001, "ssi fs trash restore project/run/one --to home/one; seq 99999 | cmp - home/one"));
+    assert_ne!(
+        cluster.sh(2, &user(4001, "ssi fs trash restore project/run/theirs --to home/theirs")).code,
+        0
+    );
+    assert_fails(&cluster, 1, &user(4002, "ssi fs trash restore project/run"), "1 stay in the trash");
+    cluster.ok(2, &user(4001, "ssi fs trash restore project/run/two; seq 99999 | cmp - project/run/two"));
+    assert_eq!(cluster.ok(1, "cd /ssi; ls home project/run | xargs"), "home: one project/run: theirs two");
+}
+
+#[test]
+fn a_full_disk_takes_from_the_trash_only_what_lies_on_it_and_only_if_nothing_can_move() {
+    let cluster = cluster!(2, "--ost-mib", "32");
+    let trash = || cluster.ok(1, "ssi fs trash list | grep -o '/ssi/.*' | sort | xargs");
+    cluster.ok(
+        1,
+        "set -e; ssi fs status --wait; ssi fs config --trash 1d --copies 1; cd /ssi; echo small > inline; \
+         for node in 1 2; do ssi fs setstripe -c 1 -i $node on$node; head -c 2M /dev/urandom >> on$node; done; \
+         ssi fs setstripe -c 1 -i 1 most; head -c 20M /dev/urandom >> most; ssi fs sync; rm inline on1 on2",
+    );
+    let write = |name: &str, node: u32, mib: u32| {
+        format!(
+            "cd /ssi; ssi fs setstripe -c 1 -i {node} {name}; dd if=/dev/zero of={name} bs=1M count={mib} conv=notrunc,fsync"
+        )
+    };
+    cluster.ok(2, &write("moves", 1, 16));
+    assert_eq!(trash(), "/ssi/inline /ssi/on1 /ssi/on2");
+    assert_fails(&cluster, 2, &write("endless", 2, 64), "No space left");
+    assert_eq!(trash(), "/ssi/inline /ssi/on1");
+}
+
+#[test]
+fn zeroing_a_range_is_seen_at_once_and_leaves_the_snapshot() {
+    let cluster = cluster!(3);
+    let local = cluster.dir.join("expected").display().to_string();
+    for bytes in [900, 3_000_000] {
+        let data = format!("seq 500000 | head -c {bytes}");
+        cluster.ok(1, &format!("{data} | tee {local} > /ssi/f; ssi fs snapshot create /ssi s{bytes}"));
+        for (keep, offset, length) in [("", 5, 100), ("-n", 700, 1_200_000), ("", bytes - 10, 70_000)] {
+            cluster.ok(3, "cat /ssi/f > /dev/null");
+            cluster.ok(2, &format!("fallocate -z {keep} -o {offset} -l {length} /ssi/f"));
+            let count = if keep.is_empty() { length } else { length.min(bytes - offset) };
+            let zero = format!(
+                "head -c {count} /dev/zero | dd of={local} oflag=seek_bytes seek={offset} conv=notrunc"
+            );
+            cluster.ok(3, &format!("{zero} && cmp {local} /ssi/f"));
+        }
+        cluster.ok(3, &format!("{data} | cmp - /ssi/.snapshots/s{bytes}/f"));
+    }
+}
+
+#[test]
+fn a_lost_block_among_holes_is_never_taken_for_one() {
+    let cluster = cluster!(2);
+    let ino = cluster.ok(
+        1,
+        "set -e; ssi fs status --wait >&2; cd /ssi; ssi fs setstripe -c 1 f; truncate -s 64M f; \
+         for at in 20 63; do echo data | dd of=f bs=1M seek=$at conv=notrunc; done; \
+         ssi fs sync; ssi fs snapshot create . s >&2; stat -c %i f",
+    );
+    on_host(
+        &cluster,
+        &format!(
+            "for copy in node?/ost/objects/*/$(printf %016x {ino}).0; do fallocate -p -o 20M -l 4K $copy; done"
+        ),
+    );
+    let found = "os.lseek(f, 0, os.SEEK_DATA), os.lseek(f, 20 << 20, os.SEEK_HOLE)";
+    assert_eq!(Python::on(&cluster, 2, "f").eval(found), format!("({}, {})", 20 * MIB, 20 * MIB + 4096));
+    cluster.ok(2, ": > /ssi/f");
+    assert_fails(&cluster, 1, "cat /ssi/.snapshots/s/f > /dev/null", "Input/output error");
+}
