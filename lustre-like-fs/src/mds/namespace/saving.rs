@@ -3,6 +3,7 @@
 
 use super::{ChangedInode, Namespace};
 use crate::error::Error;
+use crate::mds::change::decode;
 use crate::mds::reads::read_all;
 use crate::mds::record::{self, Inode};
 use crate::mds::saved::{self, Saved, Scope};
@@ -91,7 +92,16 @@ impl<S: Store> Namespace<S> {
             return Ok(());
         }
         let first_added = savings.added.len();
-        read_all(rows.iter().map(|(key, value)| self.save_record(key, value, coverage, savings)))?;
+        read_all(rows.iter().map(|(key, value)| {
+            // Inline data costs its tree, so it is saved only for the snapshots that can show it.
+            let latest = match key.starts_with(record::INLINE) {
+                true => self.latest_with_name(old)?.map(|(latest, _)| latest),
+                false => Some(latest),
+            };
+            latest.map_or(Ok(()), |latest| {
+                self.save_record(key, value, Coverage { latest, ..coverage }, savings)
+            })
+        }))?;
         if new.is_none() && old.placed_objects().next().is_some() {
             let just_saved = savings.added[first_added..].iter().filter(|saved| saved.key == key).cloned();
             let versions = just_saved.chain(saved::versions(&self.store, &key, usize::MAX)?).collect();
@@ -147,6 +157,24 @@ impl<S: Store> Namespace<S> {
         Ok(self
             .latest_with_objects(saved::versions(&self.store, &record::inode_key(ino), usize::MAX)?)?
             .is_some())
+    }
+
+    /// The latest snapshot in which a file has a name, and its inode there.
+    pub(crate) fn latest_with_name(&self, file: &Inode) -> Result<Option<(SnapshotId, Inode)>, Error> {
+        let (key, scope) = (record::inode_key(file.ino), Scope::of(file));
+        let Some(latest) = self.latest_snapshot(scope, SnapshotId::MAX) else { return Ok(None) };
+        let Some(then) = saved::read_in(&self.store, &key, latest)? else { return Ok(None) };
+        let then: Inode = decode(&key, &then)?;
+        if then.nlink > 0 {
+            return Ok(Some((latest, then)));
+        }
+        for saved in saved::versions(&self.store, &key, usize::MAX)? {
+            let latest = self.latest_snapshot(scope, saved.until).filter(|latest| *latest > saved.after);
+            if let Some(found) = latest.zip(saved.decoded::<Inode>()?.filter(|then| then.nlink > 0)) {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
     }
 
     /// The latest snapshot in which a file has a name and objects, by the saved values of its inode.

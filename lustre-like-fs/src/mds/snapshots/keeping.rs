@@ -43,15 +43,11 @@ impl<S: Store> Namespace<S> {
         if self.index.snapshots.all.is_empty() {
             return Ok(None);
         }
-        let key = record::inode_key(object.ino);
         let Some(file) = self.inode(object.ino)?.filter(|file| file.keeps == 0 && !file.is_spare()) else {
             return Ok(None);
         };
-        let Some(snapshot) = self.latest_snapshot(Scope::of(&file), SnapshotId::MAX) else { return Ok(None) };
-        let then = saved::read_in(self.store(), &key, snapshot)?
-            .map(|value| decode::<Inode>(&key, &value))
-            .transpose()?;
-        let length = then.map_or(0, |then| then.object_length(object.stripe));
+        let Some((snapshot, then)) = self.latest_with_name(&file)? else { return Ok(None) };
+        let length = then.object_length(object.stripe);
         if length == 0 {
             return Ok(None);
         }

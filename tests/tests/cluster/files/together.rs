@@ -264,3 +264,28 @@ fn a_lost_block_among_holes_is_never_taken_for_one() {
     cluster.ok(2, ": > /ssi/f");
     assert_fails(&cluster, 1, "cat /ssi/.snapshots/s/f > /dev/null", "Input/output error");
 }
+
+#[test]
+fn a_snapshot_keeps_nothing_of_a_file_that_has_no_name_in_it() {
+    let cluster = cluster!(2);
+    let bytes = || json(&cluster, "quota --dir /ssi/d")[0]["bytes"].as_u64().unwrap();
+    let rewrite = "head -c 1M /dev/urandom 1<> /dev/fd/3";
+    cluster.ok(
+        1,
+        &format!(
+            "set -e; mkdir /ssi/d; cd /ssi/d; ssi fs quota set --dir .; exec 3<> scratch; {rewrite}; rm scratch; \
+             ssi fs config --trash 1d; seq 999 > small; sync small; rm small; \
+             ssi fs snapshot create . s; {rewrite}; exec 3>&-; ssi fs trash empty"
+        ),
+    );
+    wait_until("nothing is charged", PATIENCE, || bytes() == 0);
+    cluster.ok(
+        2,
+        &format!(
+            "set -e; cd /ssi/d; seq 200000 > f; exec 3<> f; ssi fs snapshot create . named; rm f; \
+             ssi fs snapshot create . nameless; {rewrite}; exec 3>&-; ssi fs trash empty"
+        ),
+    );
+    cluster.ok(1, "seq 200000 | cmp - /ssi/d/.snapshots/named/f && ssi fs snapshot remove /ssi/d named");
+    wait_until("nothing is charged again", PATIENCE, || bytes() == 0);
+}
