@@ -4,8 +4,8 @@ use clap::{Parser, Subcommand};
 
 use crate::error::Error;
 use crate::{
-    audit, bench, demo, dist, fuzz, install, kernel_update, lint, low_memory, mixed, setup, shared_disk, sim,
-    test, verbs,
+    audit, bench, book, demo, dist, fuzz, install, kernel_update, lint, low_memory, mixed, setup,
+    shared_disk, sim, test, verbs,
 };
 
 /// Development tasks.
@@ -73,6 +73,11 @@ pub enum Task {
     /// Prints one line per result; `short` marks a missed target. Peers run in the same run on the same nodes. `fabric` runs on
     /// Soft-RoCE, in a virtual machine.
     Bench(bench::Options),
+    /// Render the manual as a book, with contents and search, in target/book
+    ///
+    /// Checks the links first. Unless mdBook 0.5 is installed, the first run builds it in target/mdbook, which needs the
+    /// network. Not part of `test`.
+    Book,
     /// Build and install programs, libraries, headers and man pages
     ///
     /// libdlm.so.3 and libdlm_lt.so.3 go to PREFIX/lib/ssi, so that they do not replace the distribution's.
@@ -112,6 +117,7 @@ impl Task {
             Self::TestNetboot => test::netboot(),
             Self::Lint => lint::command(),
             Self::Bench(options) => bench::command(options),
+            Self::Book => book::command(),
             Self::Install(options) => install::command(options),
             Self::Package(options) => dist::command(options),
             Self::Fuzz(options) => fuzz::command(options),
@@ -145,6 +151,7 @@ mod tests {
             "test-shared-disk --script s --no-build",
             "lint",
             "bench fs launch --only stream,rdma",
+            "book",
             "install --prefix p --from f",
             "package --from f --test --max-glibc 2.39",
             "fuzz token wiki --seconds 5",

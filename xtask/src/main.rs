@@ -8,6 +8,7 @@
 mod apt;
 mod audit;
 mod bench;
+mod book;
 mod cli;
 mod cluster;
 mod demo;
