@@ -188,11 +188,14 @@ for offset in range(0, len(m), 4096): m[offset] = 120; os.write(1, b"x")"#;
 fn mapped_stores_without_a_reservation_fail_the_close_and_never_read_back_as_zeros() {
     let cluster = cluster!(3);
     use_small_disks(&cluster, [16, 16, 16]);
-    // The file is small, because a page that the kernel reclaims before the store would get SIGBUS instead.
     cluster.ok(1, "truncate -s 8M /ssi/f; ! stdbuf -o1M head -c 50M /dev/zero > /ssi/filler");
     let mut python = Python::on(&cluster, 2, "f");
     python.eval("(r := os.open('/ssi/f', os.O_RDONLY), m := mmap.mmap(f, 0))");
-    python.eval("mmap.mmap(r, 0, prot=mmap.PROT_READ)[:].count(0)");
+    // A page that the kernel reclaims before the store would get SIGBUS instead. Root can lock the pages as they come.
+    let flags = libc::MCL_CURRENT | libc::MCL_ONFAULT;
+    python.eval("(held := mmap.mmap(r, 0, prot=mmap.PROT_READ))");
+    python.eval(&format!("__import__('ctypes').CDLL(None).mlockall({flags})"));
+    python.eval("held[:].count(0)");
     assert_eq!(python.eval("m.write(b'x' * len(m)) >> 20"), "8");
     cluster.ok(1, "cat /ssi/f > /dev/null");
     let reader = "os.waitstatus_to_exitcode(os.waitpid(os.fork() or os._exit(m[:].count(0) > 0), 0)[1])";
