@@ -158,6 +158,20 @@ pub mod sys_memory {
     pub use crate::sys::memory::trim_heap as give_back;
 }
 
+pub mod sys_mount {
+    use std::ffi::CStr;
+
+    /// Forks a child that binds `from` over `to`, once a daemon serves the filesystem that holds `to`.
+    ///
+    /// Must be called from a single-threaded process.
+    ///
+    /// # Errors
+    /// clone3(2): EAGAIN if there are too many processes.
+    pub fn bind_once_served(from: &CStr, to: &CStr) -> std::io::Result<()> {
+        crate::sys::mount::bind_all_once_served(&[[from, to]])
+    }
+}
+
 pub mod sys_pending_calls {
     pub use crate::sys::pending_calls::PendingCall as Entry;
     pub use crate::sys::pending_calls::PendingCalls as Ledger;
@@ -323,4 +337,11 @@ pub mod system_v {
 
 pub mod checkpoint {
     pub use crate::migrate::checkpoint::CheckpointSupervisor as Supervisor;
+}
+
+#[doc(hidden)]
+impl Default for crate::wire::FlowWindow {
+    fn default() -> Self {
+        Self::NARROW
+    }
 }

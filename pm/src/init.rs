@@ -147,7 +147,7 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     let limits = raise_own_limits();
     crate::sys::signal::set_realtime_priority();
     if config.cluster_proc {
-        crate::sys::mount::bind_once_served(&crate::procfs::BOUND)
+        crate::sys::mount::bind_all_once_served(&crate::procfs::BOUND)
             .map_err(starting("bind parts of /proc"))?;
     }
     let pending_calls = PendingCalls::create().map_err(starting("make the in-flight ledger"))?;

@@ -4,6 +4,9 @@
 use std::ffi::CStr;
 use std::io;
 
+#[doc(hidden)]
+pub use crate::compat::sys_mount::*;
+
 /// Binds `from` over `to`: 0, or -1 with errno. Async-signal-safe.
 pub(crate) fn bind(from: &CStr, to: &CStr) -> libc::c_int {
     // SAFETY: both strings are live; the others may be null for a bind.
@@ -30,7 +33,7 @@ pub(crate) fn copy_namespace() -> libc::c_int {
 ///
 /// # Errors
 /// clone3(2): EAGAIN if there are too many processes.
-pub fn bind_once_served(pairs: &[[&CStr; 2]]) -> io::Result<()> {
+pub(crate) fn bind_all_once_served(pairs: &[[&CStr; 2]]) -> io::Result<()> {
     if super::clone::fork(0, None)? > 0 {
         return Ok(());
     }
