@@ -3,7 +3,7 @@
 //! Invariant: both sides have the same number of blocks, at least [`BLOCKS_MIN`], and the side that goes first alternates.
 
 #[doc(hidden)]
-pub use crate::compat::Spread;
+pub use crate::compat::{Blocks, Spread};
 
 /// The minimum number of blocks for each side.
 pub const BLOCKS_MIN: usize = 5;

@@ -11,5 +11,5 @@ pub mod result;
 
 pub use blocks::{BLOCKS_MIN, BlockMeasurements, MedianAndRange, alternate};
 #[doc(hidden)]
-pub use compat::{Figure, Spread, Target, figure};
+pub use compat::{Blocks, Figure, Spread, Target, figure};
 pub use result::{BenchmarkResult, PerformanceGoal, Unit};

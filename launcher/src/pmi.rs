@@ -26,7 +26,8 @@ mod spawn;
 pub use mapping::process_mapping;
 pub(crate) use names::ServiceNameTable;
 pub use server::{LINGER, RankPhase};
-pub(crate) use server::{Server, ServerAction};
+#[doc(hidden)]
+pub use server::{Server, ServerAction};
 
 #[doc(hidden)]
 pub use crate::compat::pmi::*;

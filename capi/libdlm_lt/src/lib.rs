@@ -22,6 +22,7 @@
 //! dlm_unlock_wait(lksb.sb_lkid, 0, &lksb);
 //! ```
 
+mod compat;
 mod deliver;
 mod dispatch;
 mod errno;
@@ -34,6 +35,8 @@ mod space;
 mod space_calls;
 mod wait_result;
 
+#[doc(hidden)]
+pub use compat::Space;
 pub use errno::{fail, set as set_errno};
 pub use lksb::Lksb;
 pub use lock::{dlm_lock_wait, dlm_unlock_wait};
