@@ -29,6 +29,10 @@ pub mod layout {
     pub use crate::layout::StripePattern as Pattern;
 }
 
+pub mod mds_change {
+    pub use crate::mds::change::MetadataTransaction as Change;
+}
+
 pub mod mds_record {
     pub use crate::mds::record::DentryRecord as Link;
     pub use crate::mds::record::InodeCounters as Counters;
@@ -45,7 +49,24 @@ pub mod mount {
     pub use crate::mount::ProcessAccess as Processes;
 }
 
+pub mod ost {
+    /// What remains of the object store of format 1.
+    pub mod objects {
+        pub use crate::ost::space::reserve;
+        pub use crate::rpc::ObjectId as ObjectName;
+    }
+}
+
+pub mod ost_append {
+    pub use crate::ost::append::AppendSequencer as Appends;
+}
+
+pub mod peers {
+    pub use crate::rpc::errno_of;
+}
+
 pub mod wire {
+    pub use crate::rpc::Extent as Run;
     pub use crate::wire::DiskSpace as Space;
     pub use crate::wire::EntryName as Place;
     pub use crate::wire::NamespaceOp as MetaVerb;

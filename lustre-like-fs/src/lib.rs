@@ -37,16 +37,20 @@ pub mod local;
 pub mod mds;
 pub mod mount;
 mod options;
-mod ost;
-mod peers;
+#[doc(hidden)]
+pub mod ost;
+#[doc(hidden)]
+pub mod peers;
 pub mod quota;
 mod racks;
+#[allow(missing_docs, reason = "only hidden aliases export it")]
 mod rpc;
 pub mod servers;
 #[cfg(test)]
 mod sim;
 mod snapshot_id;
 mod store_number;
+#[allow(missing_docs, reason = "only hidden aliases export it")]
 mod suspects;
 mod topology;
 mod transport;

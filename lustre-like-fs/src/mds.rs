@@ -11,7 +11,8 @@
 mod administration;
 mod audit;
 pub(crate) mod background;
-pub(crate) mod change;
+#[doc(hidden)]
+pub mod change;
 mod contention;
 pub(crate) mod coordinator;
 mod copies;
@@ -33,7 +34,8 @@ pub(crate) mod replica;
 mod reports;
 pub(crate) mod saved;
 mod scrubber;
-pub(crate) mod server;
+#[doc(hidden)]
+pub mod server;
 mod snapshots;
 pub mod store;
 mod stores;

@@ -9,7 +9,7 @@
 //! [`streams`] tells which pages to write back early, and which to free. [`fence`] protects the data of snapshots.
 
 mod activity;
-mod append;
+pub mod append;
 mod copies;
 pub(crate) mod disk;
 mod disks;
@@ -23,7 +23,7 @@ mod rebuild;
 mod reconcile;
 mod ring;
 mod scrub;
-mod server;
+pub mod server;
 mod service;
 pub mod space;
 mod store;
@@ -34,6 +34,8 @@ mod upgrade;
 pub(crate) mod volume;
 pub(crate) mod watchdog;
 
+#[doc(hidden)]
+pub use crate::compat::ost::*;
 pub use disks::Disks;
 pub use server::{ObjectServer, TrafficCounters};
 pub use service::StoreSetting;

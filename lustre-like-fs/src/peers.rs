@@ -28,6 +28,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+#[doc(hidden)]
+pub use crate::compat::peers::*;
+
 /// The least timeout of a request that waits for a disk to write back its cache, or for a scan.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(120);
 /// One attempt of a request that waits without limit.

@@ -12,6 +12,9 @@ use prost::Message;
 use rustix::io::Errno;
 use std::cell::RefCell;
 
+#[doc(hidden)]
+pub use crate::compat::mds_change::*;
+
 /// The longest name of a directory entry or an extended attribute, in bytes (NAME_MAX).
 pub const NAME_BYTES_MAX: usize = 255;
 

@@ -24,6 +24,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
+#[doc(hidden)]
+pub use crate::compat::ost_append::*;
+
 /// A node's kernel sends one append to a file at a time, so other nodes' appends must not push its record out.
 const RECORDS_PER_NODE: usize = 2;
 /// This many records fit into the 4 KiB that ext4 has for extended attributes.
