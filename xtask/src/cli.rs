@@ -66,8 +66,13 @@ pub enum Task {
     ///
     /// Part of `test --long`; needs root. The last line is `N passed, N failed, N skipped`.
     TestNetboot,
-    /// Check the layers and the minimum Rust version, and run rustfmt and clippy, with warnings as errors
+    /// Check the layers, the minimum Rust version and what releases offered, and run rustfmt and clippy
     Lint,
+    /// Record what a release offers, so that the lint guards it
+    ///
+    /// Writes the Rust items that its documentation shows, its JSON fields, configuration keys and metrics to
+    /// xtask/released/COMMIT.txt, except those that are recorded already. It checks the commit in target/released.
+    RecordRelease(crate::promise::Options),
     /// Benchmark against peers: launch, pm, migrate, fs, membership, dlm, scale, services, volumes, exports, fabric
     ///
     /// Prints one line per result; `short` marks a missed target. Peers run in the same run on the same nodes. `fabric` runs on
@@ -111,6 +116,7 @@ impl Task {
             Self::TestKernelUpdate => kernel_update::command(),
             Self::TestNetboot => test::netboot(),
             Self::Lint => lint::command(),
+            Self::RecordRelease(options) => crate::promise::record_release(options),
             Self::Bench(options) => bench::command(options),
             Self::Install(options) => install::command(options),
             Self::Package(options) => dist::command(options),
@@ -144,6 +150,7 @@ mod tests {
             "test-mixed",
             "test-shared-disk --script s --no-build",
             "lint",
+            "record-release 8ba218d",
             "bench fs launch --only stream,rdma",
             "install --prefix p --from f",
             "package --from f --test --max-glibc 2.39",

@@ -1,13 +1,14 @@
-//! `cargo xtask lint`: the checks of the layers and the Rust version, rustfmt and clippy, with warnings as errors.
+//! `cargo xtask lint`: the checks of the layers and the Rust version, rustfmt and clippy, with warnings as errors, and
+//! the check of what releases offered.
 
 use crate::error::Error;
 use crate::paths::cargo;
 use crate::run::Cmd;
-use crate::{layers, rust_version};
+use crate::{layers, promise, rust_version};
 
+const CLIPPY: &str = "--workspace --all-targets -- -D warnings";
 /// The rustup component, its cargo subcommand and the arguments.
-const CHECKS: [(&str, &str, &str); 2] =
-    [("rustfmt", "fmt", "--all --check"), ("clippy", "clippy", "--workspace --all-targets -- -D warnings")];
+const CHECKS: [(&str, &str, &str); 2] = [("rustfmt", "fmt", "--all --check"), ("clippy", "clippy", CLIPPY)];
 
 /// Runs all checks, installing a missing tool through rustup.
 pub fn command() -> Result<(), Error> {
@@ -20,7 +21,7 @@ pub fn command() -> Result<(), Error> {
         println!("lint: $ cargo {subcommand} {arguments}");
         cargo(&format!("{subcommand} {arguments}")).on_terminal()?;
     }
-    Ok(())
+    promise::check(cargo(&format!("clippy --message-format=json {CLIPPY}")))
 }
 
 fn install(component: &str) -> Result<(), Error> {

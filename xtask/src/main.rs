@@ -24,6 +24,7 @@ mod mixed;
 mod paths;
 mod peers;
 mod picture;
+mod promise;
 mod provision;
 mod run;
 mod rust_version;

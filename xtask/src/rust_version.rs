@@ -29,8 +29,7 @@ pub fn check() -> Result<(), Error> {
 
 /// A line for each package in cargo's metadata that needs a newer Rust than `declared`.
 ///
-/// This scans the text, because a JSON library would lengthen the build that precedes every task. Quotes inside strings are
-/// escaped, so the patterns match only keys.
+/// This scans the text. Quotes inside strings are escaped, so the patterns match only keys.
 fn too_new(metadata: &str, declared: &str) -> Result<Vec<String>, Error> {
     const KEY: &str = r#""rust_version":""#;
     if !metadata.contains(KEY) {

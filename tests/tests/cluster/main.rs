@@ -37,7 +37,6 @@ mod pipelines;
 mod proc;
 mod processes;
 mod provision;
-mod released_api;
 mod released_wire;
 mod remote;
 mod restarts;
