@@ -12,7 +12,8 @@ mod administration;
 mod audit;
 pub(crate) mod background;
 mod block_counts;
-pub(crate) mod change;
+#[doc(hidden)]
+pub mod change;
 mod contention;
 pub(crate) mod coordinator;
 mod copies;
@@ -34,7 +35,8 @@ pub(crate) mod replica;
 mod reports;
 pub(crate) mod saved;
 mod scrubber;
-pub(crate) mod server;
+#[doc(hidden)]
+pub mod server;
 mod snapshots;
 pub mod store;
 mod stores;
