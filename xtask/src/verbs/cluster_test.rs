@@ -25,7 +25,7 @@ pub fn script() -> Result<GuestScript, Error> {
     setup::packages_for(Prerequisites::Mpi)?;
     setup::packages_for(Prerequisites::Python)?;
     paths::build(crate::bench::BUILD)?;
-    let history = root().join("tests/tests/cluster/files/history.py");
+    let history = root().join("tests/soak/history.py");
     with_heat(TITLE, &format!("HISTORY={}\n{SCRIPT}", quoted(&history)))
 }
 

@@ -9,7 +9,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-const PROGRAM: &str = include_str!("history.py");
+const PROGRAM: &str = include_str!("../../../soak/history.py");
 const NODES: u32 = 3;
 /// Operations between two faults, summed over all nodes.
 const OPERATIONS: usize = 300;
