@@ -160,7 +160,7 @@ class Model:
             # A full store can lose bytes that were accepted. That is why the plan syncs each write then.
             old, agent = slot.file.read_bytes(), self.agents[op.node]
             self.twins[op.node].value(op)
-            agent.value(Operation("forget_errors", op.node))
+            agent.value(Operation("forget_loss", op.node, slot=op.slot))
             self.reference.adopt(slot.file, old, cast(bytes, agent.value(Operation("contents", op.node, slot=op.slot))))
         elif found.accepted and op.kind != "load":
             self.twins[op.node].value(dataclasses.replace(op, length=found.accepted))

@@ -61,6 +61,11 @@ class OpenFile:
     descriptor: int
     mapping: int | None = None
 
+    def unmap(self) -> None:
+        if self.mapping is not None:
+            _checked(libc.munmap(self.mapping, FILE_BYTES_MAX))
+            self.mapping = None
+
 
 class Sigbus(Exception):
     """A page of a mapping was refused."""
@@ -104,8 +109,7 @@ class Executor:
         try:
             os.close(file.descriptor)
         finally:
-            if file.mapping is not None:
-                _checked(libc.munmap(file.mapping, FILE_BYTES_MAX))
+            file.unmap()
 
     def fsync(self, op: Operation) -> None:
         if not self.is_reference:
@@ -217,11 +221,13 @@ class Executor:
     def contents(self, op: Operation) -> bytes:
         return os.pread(self.descriptor(op), os.fstat(self.descriptor(op)).st_size + 1, 0)
 
-    def forget_errors(self, _: Operation) -> None:
-        """Each descriptor reports a lost write once."""
+    def forget_loss(self, op: Operation) -> None:
+        """Each descriptor reports a lost write once. As on a local disk, its bytes stay in the page cache."""
         for file in self.files.values():
+            file.unmap()
             with contextlib.suppress(OSError):
                 os.fsync(file.descriptor)
+        os.posix_fadvise(self.descriptor(op), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def inode(self, op: Operation) -> int:
         return os.lstat(op.path).st_ino
