@@ -12,6 +12,7 @@ pub mod terminal;
 mod timing;
 pub mod views;
 pub mod wiki;
+mod xfs;
 
 pub use timing::{QUICK_DETECTION, is_long, lease, scaled, sleep_for, time_limit, wait_until};
 
@@ -37,6 +38,8 @@ pub struct Cluster {
     guard_pipe: Option<ChildStdin>,
     /// The nsenter processes of restarted nodes.
     restarted: Mutex<Vec<Child>>,
+    /// The filesystem of the state directory, if it has one of its own.
+    _disk: Option<xfs::XfsDisk>,
 }
 
 /// A command's output and exit code.
@@ -125,7 +128,10 @@ impl Cluster {
 
     /// As [`Cluster::start_of`], with the product's default timeouts.
     pub fn start_exactly(binary: &Path, nodes: u32, flags: &[&str]) -> Cluster {
-        let dir = tempfile::Builder::new().prefix("ssi-t").tempdir().expect("a temporary directory").keep();
+        let disk = xfs::XfsDisk::if_wanted();
+        let parent = disk.as_ref().map_or_else(std::env::temp_dir, |disk| disk.path().to_owned());
+        let dir = tempfile::Builder::new().prefix("ssi-t").tempdir_in(parent);
+        let dir = dir.expect("a temporary directory").keep();
         let mut command = Command::new(binary);
         command.args(["cluster", "up", "--foreground", "--nodes", &nodes.to_string()]).args(flags);
         // SSI_TEST_SHM=off runs the same tests without shared memory between the nodes.
@@ -139,7 +145,7 @@ impl Cluster {
         let mut line = String::new();
         let mut out = BufReader::new(foreground.stdout.take().expect("piped"));
         out.read_line(&mut line).expect("ssi says something");
-        let mut cluster = Cluster { dir, foreground, guard_pipe, restarted: Mutex::default() };
+        let mut cluster = Cluster { dir, foreground, guard_pipe, restarted: Mutex::default(), _disk: disk };
         if !line.contains("UP") {
             let mut why = String::new();
             let _ = cluster.foreground.stderr.take().expect("piped").read_to_string(&mut why);
