@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 use crate::error::Error;
 use crate::{
     audit, bench, demo, dist, fuzz, install, kernel_update, lint, low_memory, mixed, setup, shared_disk, sim,
-    test, verbs,
+    soak, test, verbs,
 };
 
 /// Development tasks.
@@ -37,6 +37,11 @@ pub enum Task {
     ///
     /// A failure prints its seed and the command that replays it. SSI_TEST_FIRST_SEED shifts a sweep.
     Sim(sim::Options),
+    /// Check the filesystem against a model, with quotas, trash and snapshots on, while nodes and disks fail
+    ///
+    /// Needs root and loop devices, except with --kernel. It prints one line for each round, and `soak ok` at the end. A
+    /// failure prints the daemons' logs, the latest steps and the seed.
+    Soak(soak::Options),
     /// Run the fabric's tests on Soft-RoCE, in a virtual machine
     ///
     /// The machine runs the host's files, read-only, under Debian's kernel, which is downloaded once and never installed. Node K
@@ -104,6 +109,7 @@ impl Task {
             Self::Demo(options) => demo::command(options),
             Self::Test(options) => test::command(options),
             Self::Sim(options) => sim::command(options),
+            Self::Soak(options) => soak::command(options),
             Self::TestVerbs(options) => verbs::command(options),
             Self::TestMixed => mixed::command(),
             Self::TestSharedDisk(options) => shared_disk::command(options),
@@ -141,6 +147,7 @@ mod tests {
             "test ssi-tests --starve --rounds 2",
             "sim replog dlm --seeds 10 --nodes 100000 --seed 4294967295",
             "test-verbs --bench --count --nodes 2 --long -- ls -l",
+            "soak --store xfs --kernel 6.12 --seed 7 --seconds 5 --without store,drain --program p",
             "test-mixed",
             "test-shared-disk --script s --no-build",
             "lint",

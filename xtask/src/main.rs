@@ -30,6 +30,7 @@ mod rust_version;
 mod setup;
 mod shared_disk;
 mod sim;
+mod soak;
 mod summary;
 mod sys;
 mod test;

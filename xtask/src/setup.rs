@@ -48,6 +48,8 @@ pub enum Prerequisites {
     Addresses,
     /// Volumes.
     Volumes,
+    /// The filesystem's soak.
+    Soak,
     /// A Debian system as a shared root.
     SharedRoot,
     /// `bench launch`.
@@ -77,7 +79,8 @@ impl Prerequisites {
             Self::BenchLaunch | Self::SharedRoot | Self::PackageTest | Self::Mixed => &[Self::Mpi],
             Self::VerbsObservers => &[Self::Verbs],
             Self::BenchFs => &[Self::Python],
-            Self::Tests => &[Self::Mpi, Self::Python, Self::Addresses, Self::Volumes],
+            Self::Soak => &[Self::Python, Self::Volumes],
+            Self::Tests => &[Self::Mpi, Self::Addresses, Self::Soak],
             Self::LowMemory => &[Self::Verbs, Self::Volumes],
             Self::LongTests => &[Self::Tests],
         }
@@ -130,7 +133,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("pkg-config", "pkg-config", Prerequisites::Tests),
     ("xz", "xz-utils", Prerequisites::Tests),
     ("zstd", "zstd", Prerequisites::Tests),
-    ("/sbin/mkfs.xfs", "xfsprogs", Prerequisites::LongTests),
+    ("/sbin/mkfs.xfs", "xfsprogs", Prerequisites::Soak),
     ("hpcc", "hpcc", Prerequisites::LongTests),
     ("/usr/share/doc/python3-h5py-mpi", "python3-h5py-mpi", Prerequisites::LongTests),
     ("/usr/share/doc/python3-venv", "python3-venv", Prerequisites::LongTests),

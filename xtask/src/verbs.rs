@@ -116,7 +116,7 @@ pub fn skipped(name: &str, why: &str) -> TestSummary {
 pub fn test_with_disk(
     title: &str,
     name: &str,
-    run: fn(&Path, &Path) -> Result<TestSummary, Error>,
+    run: impl FnOnce(&Path, &Path) -> Result<TestSummary, Error>,
 ) -> Result<TestSummary, Error> {
     const DISK_BYTES: u64 = 4 << 30;
     if !cfg!(target_arch = "x86_64") {
