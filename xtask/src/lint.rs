@@ -13,6 +13,7 @@ const CHECKS: [(&str, &str, &str); 2] = [("rustfmt", "fmt", "--all --check"), ("
 /// Runs all checks, installing a missing tool through rustup.
 pub fn command() -> Result<(), Error> {
     layers::check()?;
+    crate::book::check_links()?;
     rust_version::check()?;
     for (component, subcommand, arguments) in CHECKS {
         if cargo(subcommand).args(["--version"]).checked().is_err() {
