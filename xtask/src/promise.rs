@@ -44,7 +44,7 @@ pub fn check(clippy: Cmd) -> Result<(), Error> {
     let found = violations(&entries, &compiler, &root())?;
     if !found.is_empty() {
         let why = format!(
-            "released programs would break in {} ways; keep what they use, as CONTRIBUTING.md describes",
+            "released programs would break (failed facts: {}); keep what they use, as CONTRIBUTING.md says",
             found.len()
         );
         return Err(Error::check(why, found.join("\n")));
