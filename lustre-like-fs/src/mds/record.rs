@@ -582,7 +582,8 @@ pub(crate) fn inline_key(ino: u64) -> Vec<u8> {
     key(INLINE[0], ino, &[])
 }
 
-pub(crate) fn opens_prefix(ino: u64) -> Vec<u8> {
+#[doc(hidden)]
+pub fn opens_prefix(ino: u64) -> Vec<u8> {
     key(OPENS[0], ino, &[])
 }
 
