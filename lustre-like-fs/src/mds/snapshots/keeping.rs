@@ -7,7 +7,6 @@
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::layout::StripePattern;
-use crate::mds::change::decode;
 use crate::mds::namespace::Namespace;
 use crate::mds::reads::read_all;
 use crate::mds::record::{self, Inode, REGULAR};
