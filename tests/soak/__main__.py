@@ -39,10 +39,12 @@ class Soak:
             print(self.history[-1])
 
     def run(self) -> None:
+        print("soak: the disks are ready; starting the nodes")
         self.cluster.create()
         model = Model(self.cluster, self.note)
         administrator, auditor = Administrator(model), Auditor(model)
         begin = time.monotonic()
+        print(f"soak: the nodes are up after {begin - self.start:.0f} s")
         for planned in plan.rounds(self.options.seed, self.options.without):
             node = planned.fault.node
             if planned.number % plan.ROUNDS_PER_EPOCH == 0:

@@ -43,7 +43,9 @@ def eventually(seconds: float, check: Callable[[], object]) -> None:
         except Violation as violation:
             if waited > seconds:
                 raise Violation(f"still after {waited:.0f} s: {violation}") from None
-        time.sleep(min(0.1 + waited / 4, 2))
+        # Checks start processes, and without a pause as long as themselves they would starve an emulated machine.
+        took = time.monotonic() - start - waited
+        time.sleep(max(min(0.1 + waited / 4, 2), min(took, 10)))
 
 
 def is_within(path: str, directory: str) -> bool:

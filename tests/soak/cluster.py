@@ -36,7 +36,7 @@ class Cluster:
                 ip -n n{node} link set eth0 up; ip -n n{node} link set lo up"""
         subprocess.run(["sh", "-ec", script], check=True)
         for node in NODES:
-            machine = f"--address 10.0.0.{node} --name node{node}"
+            machine = f"--address 10.0.0.{node} --name node{node} --security authenticated"
             if node == NODES[0]:
                 timeouts = f"--failure-timeout {self.failure_timeout}s --lease {self.failure_timeout * 500}ms"
                 self.on_host(node, f"cluster init {machine} {timeouts}")
@@ -47,7 +47,9 @@ class Cluster:
             for store in stores:
                 store.mkdir()
             settings = self._state(node) / "node.toml"
-            settings.write_text(f"ost_dirs = {json.dumps(list(map(str, stores)))}\n{settings.read_text()}")
+            # These nodes could share memory, but machines could not.
+            text = re.sub(r"providers = .*", 'providers = ["tcp"]', settings.read_text())
+            settings.write_text(f"ost_dirs = {json.dumps(list(map(str, stores)))}\n{text}")
             self.start([node])
         self.await_health()
 

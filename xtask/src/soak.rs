@@ -15,7 +15,7 @@ use crate::{paths, verbs};
 const TITLE: &str = "vm soak";
 const NEWER_KERNEL: &str = "linux-image-6.12-amd64";
 /// An emulated machine can keep a node waiting for many seconds.
-const GUEST_FAILURE_TIMEOUT: &str = "--failure-timeout=30";
+const GUEST_FAILURE_TIMEOUT: &str = "--failure-timeout=60";
 /// The time for starting the cluster, for the last round, and for a failure to show.
 const GUEST_EXTRA_TIME: Duration = Duration::from_secs(3_600);
 
@@ -85,7 +85,7 @@ fn soak(options: &Options) -> Result<Cmd, Error> {
 }
 
 fn run_in_machine(kernel: Kernel, disk: &Path, soak: &Cmd, timeout: Duration) -> Result<TestSummary, Error> {
-    let older = MachineConfig::ready(0)?.uniprocessor().with_disk(disk);
+    let older = MachineConfig::ready(0)?.with_disk(disk);
     let machine = match kernel {
         Kernel::Older => older,
         Kernel::Newer => older.with_kernel(NEWER_KERNEL)?,
