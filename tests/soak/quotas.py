@@ -94,14 +94,13 @@ class Quotas:
             for subject in self.subjects(path, entry.uid, entry.gid):
                 live[subject].bytes += entry.allocated if entry.is_file() else 0
                 live[subject].inodes += 1
-        usage = self.reported(node)
+        usage, complaints = self.reported(node), []
         for subject in sorted(live.keys() | usage.keys()):
             used, counted = usage[subject], live[subject]
             least, most = kept(subject.name) if subject.kind == "dir" else (0, 0)
-            require(used.inodes == counted.inodes, f"{subject} pays for {used.inodes} inodes, but has {counted.inodes}")
-            require(
-                least <= used.bytes - counted.bytes <= most,
-                f"{subject} pays for {used.bytes} bytes, but its files have {counted.bytes}, "
-                f"and its snapshots keep {least} to {most}",
-            )
+            if used.inodes != counted.inodes or not least <= used.bytes - counted.bytes <= most:
+                complaints.append(
+                    f"{subject} pays for {used}, but has {counted}, and its snapshots keep {least} to {most} bytes"
+                )
+        require(not complaints, "\n".join(complaints))
         return usage
