@@ -45,6 +45,7 @@ mod services;
 mod shadows;
 mod shared_disks;
 mod shells;
+mod soak;
 mod ssh;
 mod storms;
 mod streams;

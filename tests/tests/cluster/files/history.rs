@@ -1,7 +1,7 @@
-//! Random concurrent operations on the mounts of three nodes, checked against a model, while daemons, nodes, links and the
-//! power fail.
+//! Random concurrent operations on the mounts of three nodes, checked against a model, while daemons, nodes and
+//! links fail. The soak runs the same programs beside its own faults, and through a power cut.
 
-use super::stores::{cut_power, halt, use_loop_devices};
+use super::stores::halt;
 use super::{PATIENCE, StopOnDrop, restart_daemon};
 use ssi_tests::{Cluster, cluster, scaled, wait_until};
 use std::fs::File;
@@ -73,17 +73,6 @@ pub fn check(cluster: &Cluster, seed: u64, lines: &[String], reads_min: usize) {
     );
 }
 
-/// The default run makes the same checks beside faults.
-#[test]
-#[ignore = "long"]
-fn nodes_that_race_get_only_results_of_a_local_disk() {
-    let (cluster, seed) = (cluster!(NODES), first_seed());
-    let (lines, ended_well) =
-        record(&cluster, 1, "/ssi/history", seed, |progress| (0..100).for_each(|_| progress()));
-    assert!(ended_well, "seed {seed}: a program failed");
-    check(&cluster, seed, &lines, OPERATIONS);
-}
-
 /// The programs run on three nodes. A fourth, which stores copies and is the first metadata leader, dies or is cut off.
 #[test]
 fn no_node_sees_a_stale_result_while_daemons_and_nodes_fail() {
@@ -116,33 +105,6 @@ fn no_node_sees_a_stale_result_while_daemons_and_nodes_fail() {
     });
     assert!(ended_well, "seed {seed}: a program failed");
     check(&cluster, seed, &lines, OPERATIONS);
-}
-
-#[test]
-#[ignore = "long"]
-fn a_power_cut_of_all_nodes_keeps_what_was_synced_and_leaves_equal_copies() {
-    let cluster = cluster!(NODES, "--lease=2s", "--failure-timeout=4s");
-    if !use_loop_devices(&cluster) {
-        return;
-    }
-    for seed in first_seed()..first_seed() + 8 {
-        let (directory, mut later) = (format!("/ssi/{seed}"), Vec::new());
-        let mut run = |node, arguments: &[&str]| {
-            let ran = cluster.command(node, &["python3", "-c", PROGRAM]).args(arguments).output().unwrap();
-            assert!(ran.status.success(), "seed {seed}: {}", String::from_utf8_lossy(&ran.stderr));
-            later.extend(String::from_utf8_lossy(&ran.stdout).lines().map(String::from));
-        };
-        let (mut lines, _) = record(&cluster, 1, &directory, seed, |progress| {
-            progress();
-            run(seed as u32 % NODES + 1, &["sync"]);
-            (0..seed % 2).for_each(|_| progress());
-            cut_power(&cluster, &[1, 2, 3]);
-        });
-        (1..=NODES).for_each(|node| run(node, &["find", &directory, &NODES.to_string()]));
-        lines.extend(later);
-        check(&cluster, seed, &lines, OPERATIONS / 2);
-        cluster.ok(1, "ssi fs status --wait; ssi fs check");
-    }
 }
 
 #[test]
