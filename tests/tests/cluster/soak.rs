@@ -35,3 +35,8 @@ fn a_power_cut_of_all_nodes_keeps_synced_data_snapshots_and_usage() {
         assert!(said.contains("round 1 (power-cut)"), "{said}");
     }
 }
+
+#[test]
+fn all_features_together_give_the_results_of_the_model_on_xfs() {
+    soak("xfs", scaled(60, 900), "");
+}
