@@ -53,6 +53,8 @@ class Model:
         self.trouble: Trouble | None = None
         self.operations = self.refusals = 0
         self.slots: dict[tuple[NodeId, int | None], Slot] = {}
+        # The files whose pages a node may have stored into and not written back.
+        self.dirty: set[tuple[NodeId, FileId]] = set()
         self.agents: dict[NodeId, Agent] = {}
         self.twins: dict[NodeId, Agent] = {}
         self.library = cluster.directory / "pages.so"
@@ -74,6 +76,7 @@ class Model:
     def close_all(self) -> None:
         for node, slot in list(self.slots):
             self.apply(Operation("close", node, slot=slot))
+        self.dirty.clear()
 
     def apply(self, op: Operation) -> str | None:
         """Returns the error, if any. An operation on a file that could not be opened is left out."""
@@ -83,6 +86,10 @@ class Model:
         self.operations += 1
         self.note(f"{op} ({slot.path})" if slot else str(op))
         self._touch(op, slot)
+        if slot and op.kind == "store":
+            self.dirty.add((op.node, identity(slot.file)))
+        elif slot and op.kind == "fsync":
+            self.dirty.discard((op.node, identity(slot.file)))
         found = self.agents[op.node].call(op)
         if found.error:
             self.note(f"    {found.error}" + (f" after {found.accepted} bytes" if found.accepted else ""))
@@ -156,7 +163,9 @@ class Model:
         else:
             is_explained = found.error in ("EDQUOT", "SIGBUS") and self._is_at_quota(op, slot)
             require(is_explained, f"{op}: gives {found.error}, although it needs no room or has enough")
-        if lacks_space and slot and op.kind not in ("load", "truncate"):
+        # The kernel copies a write into the pages before it asks, and the dirty ones are written back all the same.
+        may_land = slot and op.kind == "write" and (op.node, identity(slot.file)) in self.dirty
+        if slot and (may_land or (lacks_space and op.kind not in ("load", "truncate"))):
             # A full store can lose bytes that were accepted. That is why the plan syncs each write then.
             old, agent = slot.file.read_bytes(), self.agents[op.node]
             self.twins[op.node].value(op)

@@ -70,10 +70,18 @@ impl RequestTask {
             }
             Ok::<_, Error>(written.end - written.start)
         };
-        let mut length = store().await?;
-        if flags & libc::O_APPEND == 0 {
-            length = client.completing(ino, length, data.len() as u64, store).await?;
+        let length = match store().await {
+            Ok(length) if flags & libc::O_APPEND == 0 => {
+                client.completing(ino, length, data.len() as u64, store).await
+            }
+            stored => stored,
+        };
+        let refused = offset + length.as_ref().unwrap_or(&0)..offset + data.len() as u64;
+        if let Some(cache) = client.cache().filter(|_| is_paged && !is_write_back && !refused.is_empty()) {
+            // The kernel has put these bytes into its pages, where a mapping would show them and write them back.
+            self.drop_copied_pages(cache, refused, true).await;
         }
+        let length = length?;
         drop((in_flight, admitted));
         // A write-back stays within the file's size.
         if !is_write_back {

@@ -34,7 +34,7 @@ impl RequestTask {
         offset: u64,
         written: Range<u64>,
     ) {
-        let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
+        let ino = lock.ino();
         let copied = offset..offset + (written.end - written.start);
         let has_pages = lock.is_exclusive();
         if has_pages {
@@ -48,6 +48,12 @@ impl RequestTask {
         }
         // The invalidation may wait for a read that needs another lock.
         drop(lock);
+        self.drop_copied_pages(cache, copied, has_pages).await
+    }
+
+    /// Invalidates the pages that this write has been copied into. The caller holds no lock.
+    pub(super) async fn drop_copied_pages(&self, cache: &Arc<Cache>, copied: Range<u64>, with_last: bool) {
+        let (ino, page) = (self.header.nodeid, rustix::param::page_size() as u64);
         // The kernel may keep a partly written last page locked until the reply, so the reply cannot wait for that one.
         let whole_end = copied.end / page * page;
         let last_start = match whole_end.checked_sub(page) {
@@ -58,7 +64,7 @@ impl RequestTask {
             let _parked = self.pending.park();
             Box::pin(cache.invalidate_pages(ino, copied.start..last_start)).await;
         }
-        if has_pages && last_start < copied.end {
+        if with_last && last_start < copied.end {
             let cache = cache.clone();
             tokio::spawn(async move { cache.invalidate_pages(ino, last_start..copied.end).await });
         }

@@ -289,3 +289,15 @@ fn a_snapshot_keeps_nothing_of_a_file_that_has_no_name_in_it() {
     cluster.ok(1, "seq 200000 | cmp - /ssi/d/.snapshots/named/f && ssi fs snapshot remove /ssi/d named");
     wait_until("nothing is charged again", PATIENCE, || bytes() == 0);
 }
+
+#[test]
+fn a_mapping_neither_shows_nor_writes_back_a_write_that_was_refused() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/d; head -c 64K /dev/zero | tr '\\0' o > /ssi/d/f; ssi fs quota set --dir /ssi/d --bytes 64K");
+    let mut python = Python::on(&cluster, 2, "d/f");
+    assert_eq!(python.eval("(m := mmap.mmap(f, 0))[:].count(b'o')"), "65536");
+    assert_eq!(python.eval("os.pwrite(f, b'n' * (512 << 10), 100)"), "EDQUOT");
+    assert_eq!(python.eval("m[:].count(b'o')"), "65536");
+    python.ok("m.__setitem__(0, ord('s')) or m.flush()");
+    assert_eq!(cluster.ok(1, "tr -d o < /ssi/d/f"), "s");
+}
