@@ -1,13 +1,14 @@
 //! Charging creates and writes against quota credit from the leader, and administering quotas.
 
+use super::file::File;
 use super::{CallerContext, Client, idempotent};
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
 use crate::mds::record::SETGID;
 use crate::quota::{Limits, Quota, Subject, Usage};
 use crate::rpc::{
-    CREDIT_VALID, MetadataResponse, QuotaCall, QuotaOwner, QuotaResponse, ReserveCredit, Round,
-    SETTLED_VALID, SetQuota, Subjects,
+    CREDIT_VALID, MetadataResponse, ObjectCall, ObjectRef, QuotaCall, QuotaOwner, QuotaResponse,
+    ReserveCredit, Round, SETTLED_VALID, SetQuota, Subjects,
 };
 use crate::wire::{Attr, NamespaceOp};
 use futures_util::future::join_all;
@@ -208,8 +209,29 @@ impl Client {
             return Ok(None);
         }
         let bytes = (end.div_ceil(BLOCK) - start.max(filled) / BLOCK).saturating_mul(BLOCK);
-        self.charge(QuotaOwner { uid: attr.uid, gid: attr.gid, tree: file.tree }, Usage { bytes, inodes: 0 })
-            .await
+        let owner = QuotaOwner { uid: attr.uid, gid: attr.gid, tree: file.tree };
+        match self.charge(owner, Usage { bytes, inodes: 0 }).await {
+            // The attributes tell neither where the holes are, nor what other nodes have written since they opened the file.
+            Err(Error::Errno(Errno::DQUOT))
+                if offset.is_some() && Box::pin(self.is_stored(&file, start..end)).await =>
+            {
+                Ok(None)
+            }
+            charged => charged,
+        }
+    }
+
+    /// Whether the stores have blocks for all of `range`. It asks only them, so a write-back may wait for it.
+    async fn is_stored(&self, file: &File, range: Range<u64>) -> bool {
+        let range = range.start.max(file.map.inline.length).min(range.end)..range.end;
+        let part =
+            |stripe| Some(file.layout.object_range(stripe, range.clone())).filter(|part| !part.is_empty());
+        let seek = |object: ObjectRef| part(object.stripe).map(|part| ObjectCall::SeekHole(part.start));
+        let Ok(holes) = self.call_objects(file, seek).await else { return false };
+        (0..file.layout.count()).all(|stripe| {
+            let hole = holes.iter().find(|(other, _)| *other == stripe).and_then(|(_, reply)| reply.offset);
+            part(stripe).is_none_or(|part| hole >= Some(part.end))
+        })
     }
 
     /// The attributes and the owner of a file, if it has holes.

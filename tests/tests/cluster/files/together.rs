@@ -301,3 +301,16 @@ fn a_mapping_neither_shows_nor_writes_back_a_write_that_was_refused() {
     python.ok("m.__setitem__(0, ord('s')) or m.flush()");
     assert_eq!(cluster.ok(1, "tr -d o < /ssi/d/f"), "s");
 }
+
+#[test]
+fn at_a_quota_stored_bytes_can_be_overwritten_whoever_has_the_file_open() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d");
+    let mut first = Python::on(&cluster, 1, "d/f");
+    let mut second = Python::on(&cluster, 2, "d/f");
+    first.ok("os.write(f, b'o' * (3 << 20)) and os.pwrite(f, b'o', 9 << 20) and os.fsync(f)");
+    cluster.ok(1, "ssi fs quota set --dir /ssi/d --bytes 3M");
+    assert_eq!(second.eval("os.pwrite(f, b'n' * 900000, 700000)"), "900000");
+    assert_eq!(second.eval("os.pwrite(f, b'n' * 8192, (3 << 20) - 4096)"), "EDQUOT");
+    assert_eq!(first.eval("os.pread(f, 10 << 20, 0).count(b'n')"), "900000");
+}
