@@ -49,7 +49,7 @@ pub enum Stage {
     Ahead,
     /// It can still fail without having changed anything.
     Admitted,
-    /// It is being sent to the stores.
+    /// No quota may refuse it any more.
     Accepted,
 }
 
@@ -237,6 +237,12 @@ impl Client {
             true => Ok(()),
             false => Box::pin(self.keep_range(&file, range, Replacement::Data, Stage::Admitted)).await,
         }
+    }
+
+    /// For pages that a mapping is about to get. No quota refuses their old data.
+    pub(crate) async fn keep_before_stores(&self, ino: u64, range: Range<u64>) -> Result<(), Error> {
+        let file = self.file(ino).await?;
+        self.keep_range(&file, range, Replacement::Data, Stage::Accepted).await
     }
 
     async fn keep_range(

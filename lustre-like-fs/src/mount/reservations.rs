@@ -44,7 +44,8 @@ impl RequestTask {
         !is_first || attr.map_or_else(|| self.client().is_unlimited(), |attr| attr.blocks * 512 >= attr.size)
     }
 
-    /// For a read that fills the pages of `range` with `pieces`, under its lock. EDQUOT or ENOSPC only for a hole.
+    /// For a read that fills the pages of `range` with `pieces`, under its lock. EDQUOT only for a hole, and ENOSPC also
+    /// for old data.
     pub(super) async fn reserve(
         &self,
         handle: u64,
@@ -61,9 +62,22 @@ impl RequestTask {
             reserved => reserved?,
         };
         if matches!(reserved, Reserved::Done) {
+            self.reserve_old_data(handle, &filled).await?;
             reservations.end_fill(ino, range);
         }
         Ok(reserved)
+    }
+
+    /// On a store that is nearly full, keeps what snapshots need of these pages while a fault can still be refused.
+    async fn reserve_old_data(&self, handle: u64, filled: &Range<u64>) -> Result<(), Error> {
+        let (client, ino) = (self.client(), self.header.nodeid);
+        if client.may_have_snapshots()
+            && self.may_be_page_fault(handle).await
+            && client.is_short_of_space(ino, filled).await?
+        {
+            Box::pin(client.keep_before_stores(ino, filled.clone())).await?;
+        }
+        Ok(())
     }
 
     /// Takes each block of zeros in a sparse file for a hole, which saves asking the stores.

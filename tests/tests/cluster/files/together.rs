@@ -1,8 +1,9 @@
 //! Where mappings, quotas, snapshots and the trash meet.
 
+use super::mappings::fill_mapping;
 use super::python::Python;
 use super::stores::on_host;
-use super::{PATIENCE, as_user, assert_fails, is_root};
+use super::{PATIENCE, as_user, assert_fails, data_log, is_root};
 use ssi_tests::{Cluster, cluster, run, ssi_binary, wait_until};
 use std::process::Command;
 
@@ -313,4 +314,19 @@ fn at_a_quota_stored_bytes_can_be_overwritten_whoever_has_the_file_open() {
     assert_eq!(second.eval("os.pwrite(f, b'n' * 900000, 700000)"), "900000");
     assert_eq!(second.eval("os.pwrite(f, b'n' * 8192, (3 << 20) - 4096)"), "EDQUOT");
     assert_eq!(first.eval("os.pread(f, 10 << 20, 0).count(b'n')"), "900000");
+}
+
+#[test]
+fn a_store_whose_old_data_finds_no_room_gets_sigbus_and_no_earlier_one_is_lost() {
+    let cluster = cluster!(2, "--ost-mib", "32");
+    cluster.ok(
+        1,
+        "set -e; ssi fs status --wait; cd /ssi; head -c 12M /dev/zero | tr '\\0' o > f; ssi fs snapshot create . s; \
+         head -c 14M /dev/zero > filler; sync filler",
+    );
+    let (code, found) = fill_mapping(&cluster, "/ssi/f", 12 * MIB, 4096);
+    let count = "tr -dc o < /ssi/.snapshots/s/f | wc -c";
+    assert_eq!((code, cluster.ok(2, count)), (128 + libc::SIGBUS, (12 * MIB).to_string()));
+    assert!((1..12 * MIB / 4096).contains(&found), "{found}");
+    assert!(!data_log(&cluster, 1).contains("stores into a mapping are lost"));
 }
