@@ -238,6 +238,11 @@ impl Object {
         }
         let length = state.length;
         state.changed_from(length);
+        // Speculative blocks before the range can be told from allocated ones only until now.
+        state.note_growth(range.start);
+        if state.gaps.as_ref().is_some_and(|gaps| !gaps.is_empty()) {
+            self.count_own_blocks(&mut state).await?;
+        }
         // The size is set afterwards: a failed call may have allocated a part.
         self.fallocate(&self.data, FallocateFlags::KEEP_SIZE, range.clone()).await?;
         if self.extents(range.start..range.start + 1).await?.is_none() {

@@ -223,10 +223,13 @@ impl StoredFile for File {
     }
 
     fn resize(&self, length: u64) -> Result<(), Errno> {
-        self.set_len(length).map_err(errno)
+        super::speculation::truncate(self, length)
     }
 
     fn allocate(&self, flags: FallocateFlags, range: Range<u64>) -> Result<(), Errno> {
+        if !flags.contains(FallocateFlags::PUNCH_HOLE) {
+            super::speculation::note_allocation(self, range.end)?;
+        }
         rustix::io::retry_on_intr(|| rustix::fs::fallocate(self, flags, range.start, range.end - range.start))
     }
 

@@ -2,7 +2,7 @@
 
 use super::mappings::fill_mapping;
 use super::python::Python;
-use super::stores::on_host;
+use super::stores::{on_host, reboot};
 use super::{PATIENCE, as_user, assert_fails, data_log, is_root};
 use ssi_tests::{Cluster, cluster, run, ssi_binary, wait_until};
 use std::process::Command;
@@ -329,4 +329,32 @@ fn a_store_whose_old_data_finds_no_room_gets_sigbus_and_no_earlier_one_is_lost()
     assert_eq!((code, cluster.ok(2, count)), (128 + libc::SIGBUS, (12 * MIB).to_string()));
     assert!((1..12 * MIB / 4096).contains(&found), "{found}");
     assert!(!data_log(&cluster, 1).contains("stores into a mapping are lost"));
+}
+
+#[test]
+fn on_xfs_a_file_counts_what_was_written_or_allocated() {
+    if !is_root() || !std::path::Path::new("/dev/loop-control").exists() {
+        return println!("skipped: needs root and loop devices");
+    }
+    let cluster = cluster!(3);
+    cluster.ok(1, "ssi fs status --wait");
+    let onto_xfs = "truncate -s 8G image; /sbin/mkfs.xfs -q image; mkdir xfs; mount -o loop image xfs; \
+        for k in 1 2 3; do mv node$k/ost xfs/$k; ln -s ../xfs/$k node$k/ost; done";
+    reboot(&cluster, &[1, 2, 3], onto_xfs);
+    cluster.ok(1, "ssi fs status --wait; ssi fs setstripe -c 1 /ssi");
+    let put = "put() { dd if=/dev/urandom of=f bs=1M seek=$1 count=$2 conv=notrunc,fsync status=none; }";
+    for (script, mib) in [
+        ("put 0 7", 7),
+        ("put 0 7; put 9 1", 8),
+        ("put 0 7; fallocate -l 7M f", 7),
+        ("put 0 7; fallocate -z -l 1M f", 7),
+        ("fallocate -l 1M f; put 0 7", 7),
+        ("put 0 7; fallocate -n -o 9M -l 2M f; put 20 1", 10),
+        ("fallocate -l 30M f; : > f; put 0 7", 7),
+    ] {
+        cluster.ok(1, &format!("set -e; cd /ssi; rm -f f; {put}; {script}"));
+        let kib: u64 = cluster.ok(2, "du -k /ssi/f | cut -f1").parse().unwrap();
+        // The first 32 KiB may be inline as well.
+        assert!(kib.abs_diff(mib << 10) <= 32, "{script}: {kib} KiB");
+    }
 }
