@@ -3,8 +3,9 @@
 use crate::client::snapshots::is_snapshots_name;
 use crate::error::Error;
 use crate::mds::change::{MetadataTransaction, named};
-use crate::mds::record::{self, Inode, TRASH, TRASH_NAMES};
+use crate::mds::record::{self, FormerTree, Inode, QuotaRecord, TRASH, TRASH_NAMES};
 use crate::mds::store::Store;
+use crate::quota::{Subject, SubjectKind};
 use crate::rpc::TrashEntry;
 use crate::wire::EntryName;
 use prost::Message;
@@ -86,27 +87,54 @@ impl<S: Store> MetadataTransaction<'_, S> {
             directory.nlink = directory.nlink.checked_add(1).ok_or(Errno::MLINK)?;
             Inode { parent: directory.ino, tree: directory.tree, ..self.successor_of(entry.ino)? }
         } else {
-            // As with link(2), a file that has another name stays in its quota tree, and gets no name in a further one.
-            let is_elsewhere =
-                |inode: Inode| inode.nlink > 0 && !inode.spans_trees && inode.tree != directory.tree;
-            if self.record(&record::inode_key(entry.ino))?.is_some_and(is_elsewhere)
-                && self.stored_inode(entry.place.parent)?.is_none_or(|former| former.tree != directory.tree)
-            {
-                return Err(Errno::XDEV.into());
-            }
+            let stored: Inode = self.record(&record::inode_key(entry.ino))?.ok_or(Errno::NOENT)?;
+            let tree = self.tree_after_restore(&stored, entry, directory.tree)?;
             let inode = self.take_from_trash(entry)?.ok_or(Errno::NOENT)?;
-            Inode {
-                nlink: inode.nlink + 1,
-                tree: if inode.nlink > 0 { inode.tree } else { directory.tree },
-                spans_trees: inode.spans_trees || inode.tree != directory.tree,
-                ..inode
-            }
+            let spans_trees = inode.spans_trees || inode.tree != directory.tree;
+            Inode { nlink: inode.nlink + 1, tree, spans_trees, ..inode }
         };
         (inode.last_name, inode.ctime) = (Some(to.clone()), self.now);
         self.add_name(&mut directory, &to.name, inode.ino, inode.kind());
         self.put(&directory);
         self.put(&inode);
         Ok(())
+    }
+
+    /// As with link(2), a file that has another name gets none in a further quota tree: EXDEV. It may get back one that
+    /// it had on the other side of a boundary, and then counts for the inner tree, so that both pay.
+    fn tree_after_restore(&mut self, inode: &Inode, entry: &TrashEntry, target: u64) -> Result<u64, Error> {
+        let (own, around_target) = (self.trees_from(inode.tree)?, self.trees_from(target)?);
+        if inode.nlink == 0 || own == around_target {
+            return Ok(target);
+        }
+        let had_it = inode.spans_trees
+            || self.stored_inode(entry.place.parent)?.is_some_and(|former| former.tree == target);
+        match (had_it, own.ends_with(&around_target), around_target.ends_with(&own)) {
+            (true, true, _) => Ok(inode.tree),
+            (true, _, true) => Ok(target),
+            _ => Err(Errno::XDEV.into()),
+        }
+    }
+
+    /// A quota tree and those around it, as far as they still exist.
+    fn trees_from(&mut self, mut tree: u64) -> Result<Vec<u64>, Error> {
+        let (mut seen, mut present) = (Vec::new(), Vec::new());
+        while tree != 0 && !seen.contains(&tree) {
+            seen.push(tree);
+            let key = record::subject_key(record::QUOTAS, Subject::new(SubjectKind::Directory, tree));
+            tree = match self.record::<QuotaRecord>(&key)? {
+                Some(quota) => {
+                    present.push(tree);
+                    quota.outer
+                }
+                None => {
+                    let former =
+                        self.record::<FormerTree>(&record::key(record::FORMER_TREES[0], tree, &[]))?;
+                    former.map_or(0, |former| former.outer)
+                }
+            };
+        }
+        Ok(present)
     }
 
     /// An empty directory with the attributes of a removed one. That one cannot return itself: a kernel in which a

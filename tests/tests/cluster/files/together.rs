@@ -358,3 +358,20 @@ fn on_xfs_a_file_counts_what_was_written_or_allocated() {
         assert!(kib.abs_diff(mib << 10) <= 32, "{script}: {kib} KiB");
     }
 }
+
+#[test]
+fn no_restore_takes_a_file_out_of_a_quota_that_has_one_of_its_names() {
+    let cluster = cluster!(2);
+    cluster.ok(
+        1,
+        "set -e; cd /ssi; ssi fs config --trash 1d; mkdir a b; for d in a b; do ssi fs quota set --dir $d; done; \
+         head -c 2M /dev/urandom > a/x; ln a/x a/y; ln a/x a/z; rm a/?; ssi fs trash restore a/y --to b/y",
+    );
+    assert_fails(&cluster, 2, "ssi fs trash restore /ssi/a/x", "cross-device");
+    await_charges(&cluster, &[("a", 0), ("b", 2)]);
+    cluster.ok(
+        2,
+        "set -e; cd /ssi; rm b/y; ssi fs trash restore a/z --to z; ssi fs trash restore a/x; test z -ef a/x",
+    );
+    await_charges(&cluster, &[("a", 2), ("b", 0)]);
+}
