@@ -43,6 +43,12 @@ impl Scope {
         Scope(inode.tree | if inode.spans_trees { Scope::SPANS_TREES } else { 0 })
     }
 
+    /// For old data of this scope's inode, which was in `tree` when the snapshot was taken. A restore from the trash may
+    /// have moved it since, and that tree still pays.
+    pub fn as_it_was_in(self, tree: u64) -> Scope {
+        if self.spans_trees() { Scope(tree | Scope::SPANS_TREES) } else { self }
+    }
+
     pub fn tree(self) -> u64 {
         self.0 & !Scope::SPANS_TREES
     }

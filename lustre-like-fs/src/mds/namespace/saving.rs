@@ -94,18 +94,21 @@ impl<S: Store> Namespace<S> {
         let first_added = savings.added.len();
         read_all(rows.iter().map(|(key, value)| {
             // Inline data costs its tree, so it is saved only for the snapshots that can show it.
-            let latest = match key.starts_with(record::INLINE) {
-                true => self.latest_with_name(old)?.map(|(latest, _)| latest),
-                false => Some(latest),
+            let coverage = match key.starts_with(record::INLINE) {
+                true => self.latest_with_name(old)?.map(|(latest, then)| Coverage {
+                    latest,
+                    scope: scope.as_it_was_in(then.tree),
+                    ..coverage
+                }),
+                false => Some(coverage),
             };
-            latest.map_or(Ok(()), |latest| {
-                self.save_record(key, value, Coverage { latest, ..coverage }, savings)
-            })
+            coverage.map_or(Ok(()), |coverage| self.save_record(key, value, coverage, savings))
         }))?;
         if new.is_none() && old.placed_objects().next().is_some() {
             let just_saved = savings.added[first_added..].iter().filter(|saved| saved.key == key).cloned();
             let versions = just_saved.chain(saved::versions(&self.store, &key, usize::MAX)?).collect();
-            if let Some(until) = self.latest_with_objects(versions)? {
+            if let Some((until, then)) = self.latest_with_objects(versions)? {
+                let scope = scope.as_it_was_in(then.tree());
                 let (key, after) = (saved::objects_key(old.ino), coverage.born_after);
                 savings.added.push(Saved { key, after, until, scope, bytes: old.data_bytes(), value: None });
                 let mut retained =
@@ -177,8 +180,8 @@ impl<S: Store> Namespace<S> {
         Ok(None)
     }
 
-    /// The latest snapshot in which a file has a name and objects, by the saved values of its inode.
-    fn latest_with_objects(&self, versions: Vec<Saved>) -> Result<Option<SnapshotId>, Error> {
+    /// The latest snapshot in which a file has a name and objects, and its scope there, by the saved values of its inode.
+    fn latest_with_objects(&self, versions: Vec<Saved>) -> Result<Option<(SnapshotId, Scope)>, Error> {
         for saved in versions {
             let has_objects = saved
                 .decoded::<Inode>()?
@@ -186,7 +189,7 @@ impl<S: Store> Namespace<S> {
             let latest =
                 self.latest_snapshot(saved.scope, saved.until).filter(|latest| *latest > saved.after);
             if has_objects && latest.is_some() {
-                return Ok(latest);
+                return Ok(latest.zip(Some(saved.scope)));
             }
         }
         Ok(None)

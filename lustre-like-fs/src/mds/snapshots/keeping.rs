@@ -29,6 +29,8 @@ struct SharedObject {
     /// Its length in that snapshot, or up to a cut. An earlier one that has more has had the rest kept by the truncation.
     length: u64,
     cuts: Cuts,
+    /// Who pays for its old data.
+    scope: Scope,
 }
 
 impl SharedObject {
@@ -52,7 +54,8 @@ impl<S: Store> Namespace<S> {
         }
         let cuts = Cuts::of(self.store(), object)?;
         let length = cuts.first_in(snapshot).map_or(length, |first| length.min(first * CHUNK_BYTES));
-        Ok((length > 0).then_some(SharedObject { object, file, snapshot, length, cuts }))
+        let scope = Scope::of(&file).as_it_was_in(then.tree);
+        Ok((length > 0).then_some(SharedObject { object, file, snapshot, length, cuts, scope }))
     }
 
     /// The latest snapshot that may need an object's data.
@@ -209,7 +212,7 @@ impl<S: Store> Namespace<S> {
                     key,
                     after: earlier.max(shorter),
                     until,
-                    scope: Scope::of(&shared.file),
+                    scope: shared.scope,
                     bytes,
                     value,
                 });

@@ -375,3 +375,16 @@ fn no_restore_takes_a_file_out_of_a_quota_that_has_one_of_its_names() {
     );
     await_charges(&cluster, &[("a", 2), ("b", 0)]);
 }
+
+#[test]
+fn old_data_stays_with_its_snapshots_directory_when_the_file_is_restored_elsewhere() {
+    let cluster = cluster!(2);
+    cluster.ok(
+        1,
+        "set -e; cd /ssi; ssi fs config --trash 1d; mkdir a b; for d in a b; do ssi fs quota set --dir $d; done; \
+         for f in p q; do head -c 2200K /dev/urandom > a/$f; done; ssi fs snapshot create a s; rm a/?; \
+         for f in p q; do ssi fs trash restore a/$f --to b/$f; done; head -c 2200K /dev/urandom 1<> b/p; rm b/q; \
+         ssi fs trash empty",
+    );
+    await_charges(&cluster, &[("a", 4), ("b", 2)]);
+}
