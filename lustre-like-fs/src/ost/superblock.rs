@@ -166,6 +166,11 @@ impl Superblock {
         let (file, watchdog) = (self.file.clone(), self.disk.watchdog.clone());
         // Where an overwrite needs space, a full disk is still not a failed one.
         let write = move || match file.write_durably(0, &contents.encode()) {
+            // Somebody has emptied the store's directory.
+            Ok(()) if file.stat().is_ok_and(|stat| !stat.is_linked) => {
+                watchdog.fail(Errno::NOENT);
+                Err(Errno::NOENT.into())
+            }
             Err(errno) if errno != Errno::NOSPC => Err(errno).inspect_err(|_| watchdog.fail(errno))?,
             written => Ok(written?),
         };

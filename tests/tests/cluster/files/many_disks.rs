@@ -79,6 +79,17 @@ fn every_disk_takes_copies_and_is_drained_added_and_removed_alone() {
 }
 
 #[test]
+fn a_store_that_is_emptied_under_its_daemon_leaves_the_service_and_can_be_replaced() {
+    let cluster = cluster!(3, "--disks", "2");
+    cluster.ok(1, FILL);
+    on_host(&cluster, "find node3/ost1 -mindepth 1 -delete");
+    await_state(&cluster, 3, 1, "failed");
+    assert_ne!(cluster.sh(1, "ssi node ok-to-stop 2").code, 0);
+    cluster.ok(1, "ssi fs replace 3:1");
+    cluster.ok(2, &format!("ssi fs check && {VERIFY}"));
+}
+
+#[test]
 fn a_lost_disk_is_named_and_rebuilt_at_the_stores_rate_while_its_node_serves() {
     let cluster = cluster!(3, "--disks", "2");
     cluster.ok(1, FILL);
