@@ -48,10 +48,11 @@ unset OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE SSI_RANK0_HOST
 exec >>"$1"
 if [ "$1" = "$3" ]; then exec 2>&1; else [ "$4" = append ] || [ -s "$7" ] || : >"$3"; exec 2>>"$3"; fi
 [ -z "$6" ] || echo >"$6"
-[ -z "$5" ] || cd "$5" || exit
-if [ -u . ] && [ -k . ] && [ "$(command -p stat -f -c %T:%b . 2>/dev/null || echo tmpfs:1)" = tmpfs:1 ]; then
-    echo "ssi: the job cannot start in $PWD, where a cluster mount has failed (see \`ssi mounts\`)" >&2; exit 1
+if [ -u "${5:-$HOME}" ] && [ -k "${5:-$HOME}" ] &&
+    [ "$(command -p stat -f -c %T:%b -- "${5:-$HOME}" 2>/dev/null || echo tmpfs:1)" = tmpfs:1 ]; then
+    echo "ssi: the job cannot start in ${5:-$HOME}, where a cluster mount has failed (see \`ssi mounts\`)" >&2; exit 1
 fi
+[ -z "$5" ] || cd "$5" || exit
 shift 7
 exec "$@""#;
 

@@ -1,6 +1,7 @@
 //! Makes a [cover](pm::cover): a FUSE mount whose server has gone, after giving the kernel its root's attributes for good.
 //!
-//! So the directory can be looked at and mounted on, but listing it or using a name in it fails with ENOTCONN, even for root.
+//! So the directory can be looked at and mounted on, but entering or listing it, or using a name in it, fails with
+//! ENOTCONN, even for root.
 
 use crate::sys;
 use fuse::{Attr, Filesystem, Operation, Request, Session};
@@ -31,7 +32,7 @@ impl Filesystem for EmptyRoot {
 pub fn mount(path: &Path, source: &str) -> io::Result<()> {
     let options = fuse::MountOptions {
         allow_other: true,
-        default_permissions: true,
+        default_permissions: false,
         nosuid: true,
         nodev: true,
         noexec: true,

@@ -9,7 +9,8 @@ use std::path::Path;
 pub use crate::task::Error as ProbeError;
 
 /// Looks for a program as execvp(3) does. The arguments are the directory, the program and the search path.
-const PROBE: &str = r#"cd -- "$1" 2>/dev/null || { printf 'cannot enter the directory %s' "$1"; exit 1; }
+/// A directory with the mode of a [cover](pm::cover) passes, because the start explains that failure.
+const PROBE: &str = r#"cd -- "$1" 2>/dev/null || { [ -u "$1" ] && [ -k "$1" ] && exit; printf 'cannot enter the directory %s' "$1"; exit 1; }
 case $2 in */*) [ -f "$2" ] && [ -x "$2" ] && exit; printf '%s is not an executable file' "$2"; exit 1; esac
 set -f; IFS=:
 for directory in $3; do [ -f "$directory/$2" ] && [ -x "$directory/$2" ] && exit; done

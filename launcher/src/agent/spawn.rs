@@ -164,10 +164,12 @@ impl ChildArguments<'_> {
             sched_setaffinity(None, cpus).map_err(StartFailure::Bind)?;
         }
         if !self.program.cwd.is_empty() {
-            process::chdir(self.program.cwd.as_c_str()).map_err(StartFailure::Chdir)?;
-            if pm::cover::is_at(c".") {
+            let directory = self.program.cwd.as_c_str();
+            let entered = process::chdir(directory);
+            if pm::cover::is_at(if entered.is_ok() { c"." } else { directory }) {
                 return Err(StartFailure::Chdir(pm::cover::ERRNO));
             }
+            entered.map_err(StartFailure::Chdir)?;
         }
         signal::ignore_only(self.inherited.ignored_signals);
         signal::block_only(self.inherited.blocked_signals);

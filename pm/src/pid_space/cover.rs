@@ -16,7 +16,7 @@ pub const ERRNO: Errno = Errno::NOMEDIUM;
 /// Follows the directory's name in a message.
 pub const EXPLANATION: &str = "where a cluster mount has failed (see `ssi mounts`)";
 
-/// True if `path` is a cover. For `c"."` it allocates nothing and asks no file server, so it may run before an exec.
+/// True if `path` is a cover. For a `&CStr` it allocates nothing, so it may run before an exec.
 pub fn is_at(path: impl Arg + Copy) -> bool {
     let status = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::MODE);
     status.is_ok_and(|status| status.stx_mode & 0o7777 == MODE)

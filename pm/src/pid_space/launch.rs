@@ -353,10 +353,11 @@ fn enter_directory(params: &ExecParams) -> Result<(), LaunchFailure> {
     unsafe {
         libc::umask(params.umask as libc::mode_t);
         if let Some(directory) = strings(&params.cwd).next().filter(|directory| !directory.is_empty()) {
-            checked(LaunchStep::Chdir, libc::chdir(directory.as_ptr()).into())?;
-            if crate::cover::is_at(c".") {
+            let entered = checked(LaunchStep::Chdir, libc::chdir(directory.as_ptr()).into());
+            if crate::cover::is_at(if entered.is_ok() { c"." } else { directory }) {
                 return Err((LaunchStep::Chdir, crate::cover::ERRNO.raw_os_error()));
             }
+            entered?;
         }
     }
     Ok(())

@@ -89,7 +89,7 @@ fn nothing_is_written_below_a_mount_that_has_failed() {
     assert!(cluster.sh(2, &write).err.contains("not connected"));
     assert_eq!(point.read_dir().unwrap().count(), 0);
     // Not even root may take the directory for empty, and mirror that.
-    for list in ["ls", "find", "python3 -c 'import os, sys; os.listdir(sys.argv[1])'"] {
+    for list in ["ls", "cd", "find", "python3 -c 'import os, sys; os.listdir(sys.argv[1])'"] {
         let listed = cluster.sh(2, &format!("{list} {}", point.display()));
         assert!(listed.code != 0 && listed.err.contains("not connected"), "{listed:?}");
     }
