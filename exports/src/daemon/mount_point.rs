@@ -8,9 +8,13 @@ use crate::error::Error;
 use crate::record::{Definition, Entry, Kind, Stored};
 use forwarder::TreeId;
 use prost::Message;
+use rustix::io::Errno;
 use rustix::mount::{MountPropagationFlags, UnmountFlags};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{fs, io};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 /// In the view, so that the notes end with its mounts.
 const NOTES: &str = "/run/ssi/mounts";
@@ -19,6 +23,8 @@ const STAGING: &str = "/run/ssi/mounting";
 const RESERVED: [&str; 5] = ["/proc", "/sys", "/dev", "/run/ssi", "/cluster"];
 /// The cover's source in the mount table.
 const COVER: &str = "ssi-not-mounted";
+/// A source that does not answer in this time is looked at again in the next round.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the next daemon needs to undo an entry. It is written before anything is mounted.
 #[derive(Clone, PartialEq, Message)]
@@ -96,6 +102,32 @@ impl MountNote {
             Kind::Mount => layers.len() > usize::from(self.has_cover),
             _ => layers.iter().any(|kind| kind == forwarder::MOUNT_TYPE),
         })
+    }
+
+    /// Whether it is a bind mount of a directory that has been removed, which lists as empty.
+    async fn has_lost_source(&self, daemon: &Daemon) -> io::Result<bool> {
+        /// While the shared filesystem hangs, only one thread waits for it.
+        static ASKING: Semaphore = Semaphore::const_new(1);
+        let path = PathBuf::from(&self.definition.path);
+        if self.definition.filesystem != "bind" || !self.is_mounted(daemon)? {
+            return Ok(false);
+        }
+        let top = daemon.config.view.mounts()?.into_iter().rfind(|mount| mount.point == path);
+        let is_deleted = top.is_some_and(|mount| mount.root.ends_with("//deleted"));
+        if is_deleted || !Path::new(&self.definition.source).starts_with(&daemon.config.shared) {
+            return Ok(is_deleted);
+        }
+        // The kernel does not know what another node has removed.
+        let ask = async {
+            let asking = ASKING.acquire().await;
+            let look = move || {
+                let _asking = asking;
+                Ok(rustix::fs::stat(&path).map(|stat| stat.st_nlink))
+            };
+            daemon.config.view.enter(look).await
+        };
+        let links = timeout(SOURCE_TIMEOUT, ask).await;
+        Ok(matches!(links, Ok(Ok(Ok(0) | Err(Errno::NOENT | Errno::STALE)))))
     }
 
     fn is_covered(&self, daemon: &Daemon) -> io::Result<bool> {
@@ -211,6 +243,9 @@ async fn check_below(daemon: &Daemon, entry: &Entry, is_covered: bool) -> Result
 
 pub async fn mount(daemon: &Daemon, note: &MountNote, entry: &Entry) -> Result<(), Error> {
     let (definition, path) = (entry.definition.clone(), entry.definition.path.clone());
+    if note.has_lost_source(daemon).await? {
+        daemon.config.view.unmount(path.as_ref()).await.map_err(Error::at(&path))?;
+    }
     // A dead mount is covered, not replaced, so that no program reaches the directory underneath meanwhile.
     if !note.is_mounted(daemon)? {
         let is_covered = note.is_covered(daemon)?;

@@ -54,7 +54,10 @@ impl Tree {
         fs::seek(&directory.fd, SeekFrom::Start(offset))?;
         let (mut space, mut listing) = (Vec::with_capacity(size as usize), DirBuffer::new(size));
         let mut entries = RawDir::new(&directory.fd, space.spare_capacity_mut());
-        while let Some(entry) = entries.next().transpose()? {
+        // The C library takes the ENOENT of a removed directory for its end, so the whole export would look empty.
+        let is_root = directory.inode.identity == self.inodes.root.identity;
+        let told = |errno| if is_root && errno == Errno::NOENT { Errno::STALE } else { errno };
+        while let Some(entry) = entries.next().transpose().map_err(told)? {
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             let kind = match self.kind {
                 _ if self.is_hidden(&directory.inode, name) => None,

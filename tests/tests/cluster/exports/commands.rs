@@ -149,3 +149,19 @@ fn no_job_starts_in_a_mount_that_has_failed() {
         format!("ssi: the job cannot start in {point}, where a cluster mount has failed (see `ssi mounts`)")
     );
 }
+
+#[test]
+fn a_mount_whose_source_was_removed_does_not_stay_empty() {
+    let cluster = root_cluster!(2);
+    export_directory(&cluster);
+    cluster.ok(1, "mkdir /ssi/apps; ssi mounts add /ssi/apps /apps -t bind");
+    cluster.ok(2, "rm -r /dev/shm/own /ssi/apps");
+    refused(&cluster, "ls /exported", "Stale file handle");
+    for node in [1, 2] {
+        wait_until("the bind mount has failed", LIMIT, || {
+            cluster.sh(node, "ls /apps").err.contains("not connected")
+        });
+    }
+    cluster.ok(2, "mkdir /ssi/apps; touch /ssi/apps/new");
+    wait_until("it has the new directory", LIMIT, || cluster.sh(1, "ls /apps").out == "new\n");
+}
