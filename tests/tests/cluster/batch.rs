@@ -55,3 +55,13 @@ fn read(cluster: &Cluster, name: &str) -> String {
 fn assert_contains(text: &str, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(text.contains(part), "{part:?} is not in:\n{text}"));
 }
+
+#[test]
+fn a_single_word_is_queued_as_a_command_unless_it_names_a_script() {
+    let cluster = ssi_tests::cluster!(1);
+    cluster.ok(1, "cd /ssi; cp /bin/uname solver; echo 'echo scripted' > job");
+    for (word, output) in [("uname", "Linux"), ("./solver", "Linux"), ("job", "scripted")] {
+        let submit = format!("cd /ssi; ssi job submit -z -W block=true -d . -o out -- {word} && cat out");
+        assert_eq!(cluster.ok(1, &submit), output);
+    }
+}

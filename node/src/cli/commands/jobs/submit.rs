@@ -9,7 +9,8 @@ use batch::script::Script;
 use batch::{Id, Subscript};
 use clap::Args;
 use launcher::hosts::Resolver;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -129,11 +130,29 @@ fn script_of(command: &[OsString]) -> Vec<u8> {
     b"#!/bin/sh\nexec".iter().copied().chain(command.iter().flat_map(quoted)).collect()
 }
 
+/// False for a word that names no file here, a directory, or a compiled program.
+fn is_script(word: &OsStr) -> bool {
+    let mut start = [0; 4];
+    match std::fs::metadata(word) {
+        Ok(found) if found.is_file() => {
+            std::fs::File::open(word).and_then(|mut file| file.read_exact(&mut start)).is_err()
+                || start != *b"\x7fELF"
+        }
+        Ok(found) => !found.is_dir(),
+        // A mistyped path is reported at once.
+        Err(_) => word == "-" || word.as_bytes().contains(&b'/'),
+    }
+}
+
 impl Submit {
-    /// The entry point of `ssi job submit`. Unlike qsub it requires a script, treats a single word after `--` as the script, and
-    /// prints help for a lone `-h`.
+    /// The entry point of `ssi job submit`. Unlike qsub it requires a script, treats a single word after `--` that names a
+    /// script as that, and prints help for a lone `-h`.
     pub fn run_with_script(mut self, dir: Option<&Path>) -> CommandResult {
-        if self.script.is_none() && self.command.len() == 1 && !self.interactive {
+        if self.script.is_none()
+            && self.command.len() == 1
+            && !self.interactive
+            && is_script(&self.command[0])
+        {
             self.script = self.command.pop().map(PathBuf::from);
         }
         if self.script.is_some() || !self.command.is_empty() || self.interactive {
