@@ -20,7 +20,7 @@ from basics import NODES, NodeId, area_of, eventually, require
 from cluster import Cluster
 from operations import Operation, Outcome
 from quotas import Amount, Quotas, Subject
-from reference import Reference, identity
+from reference import FileId, Reference, identity
 from snapshots import Snapshots
 from trash import Trash
 
