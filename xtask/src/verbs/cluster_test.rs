@@ -26,7 +26,8 @@ pub fn script() -> Result<GuestScript, Error> {
     setup::packages_for(Prerequisites::Python)?;
     paths::build(crate::bench::BUILD)?;
     let history = root().join("tests/soak/history.py");
-    with_heat(TITLE, &format!("HISTORY={}\n{SCRIPT}", quoted(&history)))
+    let late = root().join("tests/tests/cluster/files/late_write_back.py");
+    with_heat(TITLE, &format!("HISTORY={}\nLATE_WRITE_BACK={}\n{SCRIPT}", quoted(&history), quoted(&late)))
 }
 
 /// A script that runs on a fresh cluster in the machine. The release build of `ssi` must exist.

@@ -1,5 +1,5 @@
 # Follows cluster.sh: files, processes and an MPI job across the nodes. At the end, `ssi fabric status` must show that verbs carried
-# the traffic. $HEAT and $HISTORY are set.
+# the traffic. $HEAT, $HISTORY and $LATE_WRITE_BACK are set.
 progress "$nodes nodes are UP"
 
 # --- one file system
@@ -96,6 +96,15 @@ ip link set p2b mtu 4200
 [ "$(grep -c ' verbs  *ok .*10.77.0' /tmp/paths)" = 2 ] && [ "$(grep -c 'verbs 10.78.0.*MTU of 4096' /tmp/paths)" = 2 ] ||
     fail "the wrong paths or causes: $(cat /tmp/paths)"
 progress "ssi fabric test found the rail with the small MTU"
+
+# --- This kernel calls a page clean as soon as its write-back has begun.
+if [ "$nodes" = 3 ]; then
+    # shellcheck disable=SC2046 # one pid for each node
+    /usr/bin/python3 "$LATE_WRITE_BACK" $(for k in 1 2 3; do pgrep -P "$(cat /tmp/pid$k)" -x ssid-data; done) \
+        "$SSI --dir /tmp/n1 shell --" "$SSI --dir /tmp/n2 shell --" "$SSI --dir /tmp/n3 shell --" ||
+        fail "a write-back came after its lock was given up"
+    progress "a write-back that had begun was not late"
+fi
 
 # --- shutdown
 for node in $(seq "$nodes"); do "$SSI" --dir "/tmp/n$node" node stop; done
