@@ -9,7 +9,7 @@ use crate::mds::reports::is_full;
 use crate::mds::server::MetadataServer;
 use crate::mds::store::Store;
 use crate::rpc::{Callback, Shortage, TrashCursor, TrashEntry, TrashResponse};
-use crate::store_number::{StoreNumber, distinct_nodes};
+use crate::store_number::StoreNumber;
 use crate::wire::DiskSpace;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -112,20 +112,15 @@ impl MetadataServer {
         .await
     }
 
-    /// Gives way if new files or their metadata are about to find no room. One full store among many holds up neither.
-    /// True if the trash was searched in vain.
+    /// Gives way if the metadata is about to find no room. True if the trash was searched in vain.
     pub(super) async fn give_way_to_new_files(&self) -> Result<bool, Error> {
-        let (stores, copies) =
-            (self.tracked.latest(), self.namespace(|namespace| Ok(namespace.index.settings.copies()))?);
-        let with_room = distinct_nodes(stores.eligible.stores().filter(|store| !stores.full.contains(store)));
-        let result = if self.spare_bytes() < METADATA_LOW_BYTES {
-            self.give_way_to_metadata().await
-        } else if !stores.full.is_empty() && with_room < stores.possible(copies as usize) {
-            self.give_way_on_full_stores(0).await
-        } else {
-            Ok(())
-        };
-        if matches!(result, Err(Error::Errno(Errno::NOSPC))) { Ok(true) } else { result.map(|()| false) }
+        if self.spare_bytes() >= METADATA_LOW_BYTES {
+            return Ok(false);
+        }
+        match self.give_way_to_metadata().await {
+            Err(Error::Errno(Errno::NOSPC)) => Ok(true),
+            result => result.map(|()| false),
+        }
     }
 
     async fn step(

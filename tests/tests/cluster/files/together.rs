@@ -226,6 +226,20 @@ fn a_full_disk_takes_from_the_trash_only_what_lies_on_it_and_only_if_nothing_can
 }
 
 #[test]
+fn a_file_that_is_removed_on_full_stores_stays_in_the_trash_until_a_write_needs_its_room() {
+    let cluster = cluster!(2, "--ost-mib", "32");
+    cluster.ok(
+        1,
+        "set -e; ssi fs status --wait; ssi fs config --trash 1d; seq 400000 > /ssi/thesis; ssi fs sync",
+    );
+    assert_fails(&cluster, 1, "dd if=/dev/zero of=/ssi/filler bs=1M count=40 conv=fsync", "No space left");
+    cluster.ok(2, "rm /ssi/thesis; ssi fs sync");
+    // Nothing may happen, although the leader looks at the trash each second.
+    ssi_tests::sleep_for(std::time::Duration::from_secs(3));
+    cluster.ok(1, "ssi fs trash restore /ssi/thesis && seq 400000 | cmp - /ssi/thesis");
+}
+
+#[test]
 fn zeroing_a_range_is_seen_at_once_and_leaves_the_snapshot() {
     let cluster = cluster!(3);
     let local = cluster.dir.join("expected").display().to_string();
