@@ -78,6 +78,8 @@ pub struct CacheState {
     listings: RetainedListings,
     retained_pages: pages::RetainedPages,
     pub regained_pages: pages::RegainedPages,
+    /// For a file that has lost a write, the first descriptor that was opened after so many losses.
+    opened_after_failure: HashMap<u64, (failures::FailureCount, u64)>,
     /// By inode, for the files that this node has open for writing.
     read_turns: HashMap<u64, read_turns::ReadTurns>,
     pub log: Log,
@@ -125,6 +127,7 @@ impl CacheState {
             listings: RetainedListings::default(),
             retained_pages: Default::default(),
             regained_pages: Default::default(),
+            opened_after_failure: HashMap::new(),
             read_turns: HashMap::new(),
             topology: Topology::default(),
             topology_digest: 0,

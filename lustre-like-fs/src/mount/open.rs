@@ -169,6 +169,7 @@ impl RequestTask {
         if is_paged && handle & WRITING_HANDLE != 0 {
             self.mount.mappings.note_writable_pages(ino, handle);
         }
+        self.client().cache().inspect(|cache| cache.state().note_opening(ino, opened_by(handle)));
         let may_keep = self.may_keep_pages(ino, handle);
         (if is_paged { 0 } else { open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES })
             | (if cacheable.keep && may_keep { open_flags::KEEP_CACHE } else { 0 })

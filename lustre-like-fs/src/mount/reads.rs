@@ -76,7 +76,8 @@ impl RequestTask {
         let lock = self.lock(&need).await?;
         if let Some(cache) = client.cache().filter(|_| paged) {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
-            self.mount.write_error(ino, handle)?;
+            let failure = cache.state().failure_while_open(ino, super::open::opened_by(handle));
+            failure.filter(|_| handle & WRITING_HANDLE != 0).map_or(Ok(()), Err)?;
             cache.state().fill_pages(ino, rest.clone(), self.thread());
         }
         // The version is taken first: it covers only those writes that the drain waits for.

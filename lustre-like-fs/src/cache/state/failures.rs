@@ -40,6 +40,23 @@ impl CacheState {
         self.log.contents.failures.get(&ino).copied().filter(|_| is_due).map(rpc::errno_of)
     }
 
+    /// To be called for each descriptor that is being opened.
+    pub fn note_opening(&mut self, ino: u64, opened: u64) {
+        let count = self.failure_count();
+        if !self.log.contents.failures.contains_key(&ino) {
+            self.opened_after_failure.remove(&ino);
+        } else if self.opened_after_failure.get(&ino).is_none_or(|(known, _)| *known != count) {
+            self.opened_after_failure.insert(ino, (count, opened));
+        }
+    }
+
+    /// Like [`CacheState::failure`], unless the descriptor is known to be younger than the loss.
+    pub fn failure_while_open(&self, ino: u64, opened: u64) -> Option<Errno> {
+        let is_younger =
+            |(count, first): &(FailureCount, u64)| *count == self.failure_count() && opened >= *first;
+        self.failure(ino, opened).filter(|_| !self.opened_after_failure.get(&ino).is_some_and(is_younger))
+    }
+
     /// Like [`CacheState::failure`], and marks the error as reported to that descriptor by FUSE request number `request`.
     pub fn take_failure(&mut self, ino: u64, opened: u64, request: u64) -> Option<Errno> {
         let contents = &self.log.contents;

@@ -203,4 +203,11 @@ fn mapped_stores_without_a_reservation_fail_the_close_and_never_read_back_as_zer
     // The kernel may report the failed write first, with its own error code.
     assert!(["ENOSPC", "EIO"].contains(&&*python.eval("os.close(os.dup(f))")));
     assert_eq!(python.eval("os.close(f)"), "ENOSPC");
+
+    // A later program has stored nothing that could be lost, although no fsync has reported the loss yet.
+    drop(python);
+    cluster.ok(1, "rm /ssi/filler");
+    let store = "import mmap, os; mmap.mmap(os.open(\"/ssi/f\", os.O_RDWR), 0)[-1] = 121; os._exit(0)";
+    wait_until("there is room again", PATIENCE, || cluster.sh(2, &format!("python3 -c '{store}'")).code == 0);
+    assert_eq!(cluster.ok(1, "tail -c 1 /ssi/f"), "y");
 }
