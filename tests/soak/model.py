@@ -180,6 +180,9 @@ class Model:
             parent = named.parent.stat()
             gid = parent.st_gid if parent.st_mode & 0o2000 else op.user
             return self.quotas.explains(op.node, self.quotas.subjects(op.path, op.user, gid), Amount(inodes=1))
+        if op.kind == "setxattr":
+            owners = self.quotas.subjects(op.path, named.stat().st_uid, named.stat().st_gid)
+            return self.quotas.explains(op.node, owners, Amount(op.length))
         if op.kind == "chgrp":
             return self.quotas.explains(op.node, [Subject("group", str(op.number))], Amount(named.stat().st_size, 1))
         empties = op.kind == "open" and op.number & os.O_TRUNC
