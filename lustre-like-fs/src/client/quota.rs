@@ -7,7 +7,7 @@ use crate::file_mutex::FileMutex;
 use crate::mds::record::SETGID;
 use crate::quota::{Limits, Quota, Subject, Usage};
 use crate::rpc::{
-    CREDIT_VALID, MetadataResponse, ObjectCall, ObjectRef, QuotaCall, QuotaOwner, QuotaResponse,
+    CREDIT_VALID, Extent, MetadataResponse, ObjectCall, ObjectRef, QuotaCall, QuotaOwner, QuotaResponse,
     ReserveCredit, Round, SETTLED_VALID, SetQuota, Subjects,
 };
 use crate::wire::{Attr, NamespaceOp};
@@ -190,7 +190,7 @@ impl Client {
         self.charge(QuotaOwner { uid: caller.uid, gid, tree }, Usage { bytes: 0, inodes: 1 }).await
     }
 
-    /// Charges a write at `offset`, or else at the end. Overwriting a file without holes is free.
+    /// Charges a write at `offset`, or else at the end. Bytes that have their blocks already are free.
     pub(crate) async fn charge_write(
         &self,
         ino: u64,
@@ -211,27 +211,34 @@ impl Client {
         let bytes = (end.div_ceil(BLOCK) - start.max(filled) / BLOCK).saturating_mul(BLOCK);
         let owner = QuotaOwner { uid: attr.uid, gid: attr.gid, tree: file.tree };
         match self.charge(owner, Usage { bytes, inodes: 0 }).await {
-            // The attributes tell neither where the holes are, nor what other nodes have written since they opened the file.
-            Err(Error::Errno(Errno::DQUOT))
-                if offset.is_some() && Box::pin(self.is_stored(&file, start..end)).await =>
-            {
-                Ok(None)
+            // The attributes do not tell where the holes are, or what other nodes have written since their open.
+            Err(Error::Errno(Errno::DQUOT)) if offset.is_some() => {
+                match Box::pin(self.unallocated(&file, start..end)).await.next_multiple_of(BLOCK) {
+                    0 => Ok(None),
+                    fewer if fewer < bytes => {
+                        Box::pin(self.charge(owner, Usage { bytes: fewer, inodes: 0 })).await
+                    }
+                    _ => Err(Errno::DQUOT.into()),
+                }
             }
             charged => charged,
         }
     }
 
-    /// Whether the stores have blocks for all of `range`. It asks only them, so a write-back may wait for it.
-    async fn is_stored(&self, file: &File, range: Range<u64>) -> bool {
+    /// The bytes of `range` that may have no blocks yet. It asks only the stores, so a write-back may wait for it.
+    pub(super) async fn unallocated(&self, file: &File, range: Range<u64>) -> u64 {
         let range = range.start.max(file.map.inline.length).min(range.end)..range.end;
-        let part =
-            |stripe| Some(file.layout.object_range(stripe, range.clone())).filter(|part| !part.is_empty());
-        let seek = |object: ObjectRef| part(object.stripe).map(|part| ObjectCall::SeekHole(part.start));
-        let Ok(holes) = self.call_objects(file, seek).await else { return false };
-        (0..file.layout.count()).all(|stripe| {
-            let hole = holes.iter().find(|(other, _)| *other == stripe).and_then(|(_, reply)| reply.offset);
-            part(stripe).is_none_or(|part| hole >= Some(part.end))
-        })
+        let extent = |stripe| {
+            let part = file.layout.object_range(stripe, range.clone());
+            Extent { offset: part.start, length: part.end.saturating_sub(part.start) }
+        };
+        let ask = |object: ObjectRef| {
+            Some(extent(object.stripe)).filter(|extent| extent.length > 0).map(ObjectCall::Unallocated)
+        };
+        let replies = self.call_objects(file, ask).await.unwrap_or_default();
+        let allocated =
+            replies.iter().map(|(stripe, reply)| extent(*stripe).length.saturating_sub(reply.unallocated));
+        (range.end - range.start).saturating_sub(allocated.sum())
     }
 
     /// The attributes and the owner of a file, if it has holes.

@@ -220,8 +220,12 @@ impl Client {
 
     /// Whether a part of `range`, which is within the file, has no storage. Inline data has storage also for its zeros.
     pub(crate) async fn has_hole(&self, ino: u64, range: &Range<u64>) -> Result<bool, Error> {
-        let start = range.start.max(self.current(ino).await?.map.inline.length);
-        Ok(start < range.end && self.seek(ino, start, true).await? < range.end)
+        let file = self.current(ino).await?;
+        let start = range.start.max(file.map.inline.length);
+        // A seek takes what fallocate(2) has allocated for a hole too.
+        Ok(start < range.end
+            && self.seek(ino, start, true).await? < range.end
+            && self.unallocated(&file, start..range.end).await > 0)
     }
 }
 

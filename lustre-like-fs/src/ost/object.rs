@@ -400,6 +400,15 @@ impl Object {
         Ok(())
     }
 
+    /// By how much filling `range` would raise the object's usage. Speculative blocks are no part of that yet.
+    pub async fn unallocated(&self, range: Range<u64>) -> Result<u64, ObjectError> {
+        self.count_own_blocks(&mut *self.state.write().await).await?;
+        let data = self.data.clone();
+        let end = self.disk.run(move || Ok(data.own_end()?)).await?.clamp(range.start, range.end);
+        let within = if range.start < end { self.space_for(range.start..end).await? } else { 0 };
+        Ok(within + (range.end - end))
+    }
+
     /// The space that filling `range` takes, at most.
     pub async fn space_for(&self, range: Range<u64>) -> Result<u64, ObjectError> {
         if let Some(extents) = self.extents(range.clone()).await? {

@@ -334,6 +334,13 @@ impl ObjectServer {
         match request.call.clone().ok_or(Errno::NOSYS)? {
             ObjectCall::SeekData(offset) => response.offset = seek(SeekFrom::Data(offset)).await?,
             ObjectCall::SeekHole(offset) => response.offset = seek(SeekFrom::Hole(offset)).await?,
+            ObjectCall::Unallocated(extent) => {
+                let range = extent.offset..extent.offset.saturating_add(extent.length);
+                response.unallocated = match store.get(object).await? {
+                    Some(open) => open.unallocated(range).await?,
+                    None => extent.length,
+                }
+            }
             ObjectCall::FindAppend(operation) => {
                 self.appends.until_idle(object.ino).await;
                 if let Some(first) = store.get(object).await? {

@@ -49,6 +49,15 @@ fn allocated_end(file: &File) -> Result<Option<u64>, Errno> {
     if has_been_allocated(file)? { recorded_end(file) } else { Ok(Some(0)) }
 }
 
+/// Any blocks from here on may be speculative.
+pub fn own_end(file: &File) -> Result<u64, Errno> {
+    if !is_on_xfs(file) {
+        return Ok(u64::MAX);
+    }
+    let end = rustix::fs::fstat(file)?.st_size.unsigned_abs().max(allocated_end(file)?.unwrap_or(0));
+    Ok(end.next_multiple_of(crate::checksum::BLOCK))
+}
+
 /// To be called before fallocate(2) allocates up to `end`.
 pub fn note_allocation(file: &File, end: u64) -> Result<(), Errno> {
     match is_on_xfs(file) && allocated_end(file)?.is_some_and(|known| known < end) {

@@ -79,6 +79,10 @@ pub trait StoredFile: Send + Sync {
     fn own_blocks(&self, _gaps: &[Range<u64>]) -> Result<u64, Errno> {
         Ok(self.stat()?.blocks)
     }
+    /// Any blocks from here on are speculative.
+    fn own_end(&self) -> Result<u64, Errno> {
+        Ok(u64::MAX)
+    }
     /// SEEK_DATA or SEEK_HOLE; `None` if there is none before the end.
     fn find(&self, from: SeekFrom) -> Result<Option<u64>, Errno>;
     fn set_mtime(&self, nanos: i64) -> Result<(), Errno>;
@@ -243,6 +247,10 @@ impl StoredFile for File {
 
     fn own_blocks(&self, gaps: &[Range<u64>]) -> Result<u64, Errno> {
         super::speculation::own_blocks(self, gaps)
+    }
+
+    fn own_end(&self) -> Result<u64, Errno> {
+        super::speculation::own_end(self)
     }
 
     fn find(&self, from: SeekFrom) -> Result<Option<u64>, Errno> {

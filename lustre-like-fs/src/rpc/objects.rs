@@ -63,7 +63,7 @@ pub struct ObjectRequest {
     pub is_resent: bool,
     #[prost(
         oneof = "ObjectCall",
-        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 73"
+        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 73, 76"
     )]
     pub call: Option<ObjectCall>,
 }
@@ -167,13 +167,16 @@ pub enum ObjectCall {
     /// Move these objects, which no inode knows, to the store's directory `orphans`.
     #[prost(message, tag = "73")]
     SetAside(ObjectList),
+    /// Returns how many of these bytes have no blocks yet.
+    #[prost(message, tag = "76")]
+    Unallocated(Extent),
 }
 
 impl ObjectCall {
     /// Whether any current copy can answer this call.
     pub fn is_read_only(&self) -> bool {
-        use ObjectCall::{FindAppend, Read, SeekData, SeekHole, Stat};
-        matches!(self, Read(_) | SeekData(_) | SeekHole(_) | Stat(_) | FindAppend(_))
+        use ObjectCall::{FindAppend, Read, SeekData, SeekHole, Stat, Unallocated};
+        matches!(self, Read(_) | SeekData(_) | SeekHole(_) | Stat(_) | FindAppend(_) | Unallocated(_))
     }
 
     /// Whether a client's call changes the object. A sync does not, but goes to all copies.
@@ -364,6 +367,9 @@ pub struct ObjectResponse {
     /// After `Inventory`.
     #[prost(message, repeated, tag = "51")]
     pub objects: Vec<ObjectRef>,
+    /// After `Unallocated`.
+    #[prost(uint64, tag = "52")]
+    pub unallocated: u64,
 }
 
 impl Response for ObjectResponse {

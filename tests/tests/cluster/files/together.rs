@@ -402,3 +402,18 @@ fn old_data_stays_with_its_snapshots_directory_when_the_file_is_restored_elsewhe
     );
     await_charges(&cluster, &[("a", 4), ("b", 2)]);
 }
+
+#[test]
+fn space_that_fallocate_has_paid_for_is_not_demanded_again() {
+    let cluster = cluster!(2);
+    let fill = "fill() { dd if=/dev/urandom of=$1 bs=1M count=$2 conv=notrunc,fsync status=none; }";
+    cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d --bytes 7M");
+    for script in [
+        ": > f; fallocate -n -l 4M f; fill other 2; refused fallocate -l 2M more; fill f 4",
+        "fill f 5; truncate -s 20M f; fallocate -z -l 5M f; fallocate -l 6M f; refused fallocate -l 8M f",
+        "fallocate -l 5M f; truncate -s 20M f; fill other 1; fill f 5",
+    ] {
+        cluster.ok(2, &format!("set -e; cd /ssi/d; {fill}; refused() {{ ! \"$@\"; }}; {script}; rm ./*"));
+        await_charges(&cluster, &[("d", 0)]);
+    }
+}
