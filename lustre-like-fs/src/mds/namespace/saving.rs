@@ -19,7 +19,7 @@ const SAVED_BYTES_MAX: usize = 256 << 10;
 #[derive(Default)]
 pub(super) struct Savings {
     added: Vec<Saved>,
-    /// Saved absences of records that are absent again.
+    /// Saved absences of records that are absent again, and values that `added` replaces.
     cancelled: Vec<Saved>,
     /// The files that the batch destroys, and whose objects have to stay.
     retained: Vec<Inode>,
@@ -67,6 +67,9 @@ impl<S: Store> Namespace<S> {
     ) -> Result<(), Error> {
         let [old, new] =
             [&inode.old, &inode.new].map(|inode| inode.as_ref().filter(|inode| !inode.is_spare()));
+        if let Some((old, new)) = old.zip(new).filter(|(old, _)| old.is_retained) {
+            return self.follow_retained(old, new, savings);
+        }
         let Some(scope) = old.or(new).filter(|inode| !inode.is_for_snapshots()).map(Scope::of) else {
             return Ok(());
         };
@@ -110,13 +113,31 @@ impl<S: Store> Namespace<S> {
             if let Some((until, then)) = self.latest_with_objects(versions)? {
                 let scope = scope.as_it_was_in(then.tree());
                 let (key, after) = (saved::objects_key(old.ino), coverage.born_after);
-                savings.added.push(Saved { key, after, until, scope, bytes: old.data_bytes(), value: None });
                 let mut retained =
                     Inode { nlink: 0, trashed: 0, writers: 0, is_retained: true, ..old.clone() };
                 retained.objects.iter_mut().for_each(|map| map.inline.length = 0);
+                savings.added.push(Saved {
+                    key,
+                    after,
+                    until,
+                    scope,
+                    bytes: retained.data_bytes(),
+                    value: None,
+                });
                 savings.retained.push(retained.clone());
                 inode.new = Some(retained);
             }
+        }
+        Ok(())
+    }
+
+    /// A file that was open for writing until it was destroyed gets its true size only afterwards.
+    fn follow_retained(&self, old: &Inode, new: &Inode, savings: &mut Savings) -> Result<(), Error> {
+        if old.data_bytes() != new.data_bytes()
+            && let Some(saved) = saved::versions(&self.store, &saved::objects_key(old.ino), 1)?.pop()
+        {
+            savings.added.push(Saved { bytes: new.data_bytes(), ..saved.clone() });
+            savings.cancelled.push(saved);
         }
         Ok(())
     }

@@ -417,3 +417,14 @@ fn space_that_fallocate_has_paid_for_is_not_demanded_again() {
         await_charges(&cluster, &[("d", 0)]);
     }
 }
+
+#[test]
+fn a_file_that_was_open_until_its_end_counts_in_full_for_its_snapshot() {
+    let cluster = cluster!(2);
+    cluster.ok(
+        1,
+        "set -e; mkdir /ssi/d; cd /ssi/d; ssi fs quota set --dir .; exec 3> f; head -c 3200K /dev/urandom >&3; \
+         ssi fs snapshot create . s; onnode 2 rm f",
+    );
+    await_charges(&cluster, &[("d", 3)]);
+}
