@@ -66,9 +66,18 @@ class Trash:
         self.is_on = is_on
 
     def empty(self, node: NodeId, user: Uid = ROOT) -> None:
+        before = [] if user == ROOT else self.verify(node)
         self.cluster.fs(node, "trash empty", user)
+        # A directory stays while it has entries of other users, who need it to restore those.
+        left = {row["id"]: row["path"] for row in self.cluster.query(node, "trash list")} if before else {}
+        needed = [
+            listed.entry
+            for listed in before
+            if listed.id in left and any(path.startswith(f"{left[listed.id]}/") for path in left.values())
+        ]
         for entry in self._of(user):
-            self.entries.remove(entry)
+            if entry.kind != "directory" or entry not in needed:
+                self.entries.remove(entry)
             if entry.holder:
                 entry.holder.unlink()
 
