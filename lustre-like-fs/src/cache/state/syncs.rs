@@ -59,7 +59,10 @@ impl CacheState {
     /// The files of which the kernel may have dirty pages: those with pages that are open for writing.
     pub fn files_with_writable_pages(&self) -> Vec<u64> {
         let entries = self.records.entries.iter();
-        let paged = entries.filter(|(_, entry)| entry.pages.is_some() && entry.mode != Mode::PR);
+        // A revocation forgets the pages when it begins, and may need seconds to write them back.
+        let paged = entries.filter(|(_, entry)| {
+            (entry.pages.is_some() || entry.invalidations.0 > 0) && entry.mode != Mode::PR
+        });
         let written = paged.filter(|(ino, entry)| entry.inode(**ino).is_none_or(|inode| inode.writers > 0));
         written.map(|(ino, _)| *ino).collect()
     }

@@ -428,3 +428,15 @@ fn a_file_that_was_open_until_its_end_counts_in_full_for_its_snapshot() {
     );
     await_charges(&cluster, &[("d", 3)]);
 }
+
+#[test]
+fn a_snapshot_has_the_stores_that_a_revocation_is_still_writing_back() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "head -c 8M /dev/zero > /ssi/f; sync /ssi/f");
+    let [mut mapper, mut reader] = [1, 2].map(|node| Python::on(&cluster, node, "f"));
+    assert_eq!(mapper.eval("(m := mmap.mmap(f, 0)).write(b'x' * len(m)) >> 20"), "8");
+    reader.start("os.pread(f, 1, 0)");
+    cluster.ok(2, "ssi fs snapshot create /ssi s");
+    assert_eq!(reader.result(), "b'x'");
+    assert_eq!(cluster.ok(2, "tr -d x < /ssi/.snapshots/s/f | wc -c"), "0");
+}
