@@ -12,6 +12,7 @@ mod inodes;
 mod io;
 mod listings;
 mod lock_ahead;
+mod locked_pages;
 mod log;
 mod names;
 mod queued_pages;
@@ -118,6 +119,7 @@ pub struct Cache {
     has_moved: Notify,
     gate: freeze::ChangeGate,
     background: queued_pages::BackgroundRequests,
+    locked_pages: locked_pages::LockedPages,
     counters: Counters,
 }
 
@@ -178,6 +180,7 @@ impl Cache {
             has_moved: Notify::new(),
             gate: Default::default(),
             background: Default::default(),
+            locked_pages: Default::default(),
             counters: Counters::default(),
         }
     }

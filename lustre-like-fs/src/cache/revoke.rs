@@ -267,8 +267,8 @@ impl Cache {
         }
     }
 
-    /// Returns when the pages are gone, and the write-backs of their stores are answered.
-    pub async fn invalidate_pages(&self, ino: u64, range: Range<u64>) {
+    /// As [`Cache::invalidate_pages`], but it also waits for a page that a write keeps locked while its file moves.
+    pub(super) async fn invalidate_all_of(&self, ino: u64, range: Range<u64>) {
         let _unmapping = self.unmappings().begin().await;
         self.notify_blocking(move |notifier| notifier.invalidate_pages(ino, range.clone())).await;
         if self.state().may_have_written_back(ino) {

@@ -52,7 +52,21 @@ impl RequestTask {
         };
         // The kernel does not tell whether the caller of a paged write may keep set-id bits.
         let clears_set_id = self.clears_set_id || (is_paged && self.caller.uid != 0);
-        let attempt = || self.write_locked(handle, offset, &data, flags, clears_set_id, &need);
+        let locked_page = tokio::sync::OnceCell::new();
+        let prepare_move = || async {
+            if let Some(cache) = client.cache().filter(|_| is_paged && !is_write_back) {
+                locked_page
+                    .get_or_init(|| cache.note_locked_page(ino, offset..offset + data.len() as u64))
+                    .await;
+            }
+        };
+        let attempt = || async {
+            let result = self.write_locked(handle, offset, &data, flags, clears_set_id, &need).await;
+            if matches!(result, Err(Error::Errno(Errno::NOSPC))) {
+                Box::pin(prepare_move()).await;
+            }
+            result
+        };
         let store = || async {
             // A revocation may be waiting for the write-back, and moving a copy would wait for that revocation.
             let (lock, written) = match is_write_back {
@@ -71,11 +85,13 @@ impl RequestTask {
             Ok::<_, Error>(written.end - written.start)
         };
         let length = match store().await {
-            Ok(length) if flags & libc::O_APPEND == 0 => {
+            Ok(length) if flags & libc::O_APPEND == 0 && length < data.len() as u64 => {
+                Box::pin(prepare_move()).await;
                 client.completing(ino, length, data.len() as u64, store).await
             }
             stored => stored,
         };
+        drop(locked_page);
         let refused = offset + length.as_ref().unwrap_or(&0)..offset + data.len() as u64;
         if let Some(cache) = client.cache().filter(|_| is_paged && !is_write_back && !refused.is_empty()) {
             // The kernel has put these bytes into its pages, where a mapping would show them and write them back.

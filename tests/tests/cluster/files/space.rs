@@ -154,6 +154,19 @@ fn writers_of_a_shared_file_all_wait_for_it_to_leave_a_full_store() {
 }
 
 #[test]
+fn a_write_of_part_of_a_page_between_cached_ones_waits_for_its_file_to_leave_a_full_store() {
+    let cluster = cluster!(3);
+    use_small_disks(&cluster, [200, 32, 200]);
+    cluster.ok(1, "cd /ssi; ssi fs setstripe -c 1 -i 2 f; truncate -s 19M f; seq 20000 >> f; sync f");
+    let mut writer = Python::on(&cluster, 1, "f");
+    writer.eval("os.pread(f, 1, 0), os.pread(f, 1, 19 << 20)");
+    on_host(&cluster, "head -c 32M /dev/zero > m2/filler 2>&1 || true");
+    assert_eq!(writer.eval("os.pwrite(f, b'x' * 99, (9 << 20) + 5) and os.fsync(f)"), "ok");
+    assert_eq!(writer.eval("os.pread(f, 200, 9 << 20).count(b'x')"), "99");
+    assert_eq!(cluster.ok(3, "tr -cd x < /ssi/f | wc -c"), "99");
+}
+
+#[test]
 fn a_mapped_store_on_a_full_disk_kills_its_program() {
     let cluster = cluster!(3);
     use_small_disks(&cluster, [16, 16, 16]);
