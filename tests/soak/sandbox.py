@@ -8,6 +8,7 @@ import contextlib
 import ctypes
 import glob
 import os
+import re
 import select
 import shutil
 import signal
@@ -73,10 +74,25 @@ def _supervise(work: Callable[[Path], int], directory: Path, stop_reader: int) -
                 disks.thaw(point)
         if has_ended:
             return code
+        _abort_mounts(directory)
         time.sleep(0.05)
 
 
+def _abort_mounts(directory: Path) -> None:
+    """A killed daemon of a deadlocked mount cannot exit. Only newer kernels name the connection that it holds."""
+    control = directory / "fusectl"
+    if not control.exists():
+        control.mkdir()
+        libc.mount(b"none", bytes(control), b"fusectl", ctypes.c_ulong(0), None)
+    for info in map(Path, glob.glob("/proc/[0-9]*/fdinfo/*")):
+        with contextlib.suppress(OSError):
+            found = re.search(r"^fuse_connection:\s*(\d+)", info.read_text(), re.MULTILINE)
+            if found and (info.parents[1] / "exe").readlink().is_relative_to(directory):
+                (control / found[1] / "abort").write_text("1")
+
+
 def _remove(directory: Path) -> None:
+    libc.umount2(bytes(directory / "fusectl"), MNT_DETACH)
     # Each loop device goes with its mount.
     for point in disks.mount_points(directory):
         libc.umount2(bytes(point), MNT_DETACH)
