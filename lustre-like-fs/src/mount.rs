@@ -16,6 +16,7 @@ mod mapped_buffers;
 mod moves;
 mod names;
 mod open;
+mod ownership;
 mod pending;
 mod prefetch;
 mod privileges;

@@ -108,7 +108,14 @@ impl RequestTask {
         self.attributes(attr, Duration::ZERO)
     }
 
-    async fn change_attributes(&self, mut change: Setattr) -> Result<Attr, Error> {
+    async fn change_attributes(&self, change: Setattr) -> Result<Attr, Error> {
+        match self.caller.uid {
+            0 => self.apply_attributes(change).await,
+            _ => Box::pin(self.as_owner(&change, self.apply_attributes(change.clone()))).await,
+        }
+    }
+
+    async fn apply_attributes(&self, mut change: Setattr) -> Result<Attr, Error> {
         let mut _charge = None;
         if change.uid.is_some() || change.gid.is_some() {
             if let Some(gid) = change.gid.filter(|_| self.caller.uid != 0) {

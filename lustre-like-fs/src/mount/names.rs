@@ -191,6 +191,7 @@ impl RequestTask {
         let ino = self.header.nodeid;
         let (value, size) = match operation {
             Operation::SetXattr { name, value, flags } => {
+                self.check_acl_owner(name.as_encoded_bytes()).await?;
                 // ACLs are not charged, so that permissions can be changed beyond a quota's limit.
                 let _charge = match name.as_encoded_bytes().starts_with(b"system.") {
                     true => None,
@@ -214,6 +215,7 @@ impl RequestTask {
                 return empty_answer();
             }
             Operation::RemoveXattr { name } => {
+                self.check_acl_owner(name.as_encoded_bytes()).await?;
                 return self.done(NamespaceOp::Removexattr(self.place(name))).await;
             }
             Operation::GetXattr { name, size } => {

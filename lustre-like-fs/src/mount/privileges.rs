@@ -49,7 +49,7 @@ impl RequestTask {
     }
 
     /// The attributes that the metadata server has, which lack the size of a file that is being written.
-    async fn stored_attributes(&self) -> Result<Attr, Error> {
+    pub(super) async fn stored_attributes(&self) -> Result<Attr, Error> {
         let response = self.client().call(idempotent(NamespaceOp::Getattr(self.header.nodeid))).await?;
         Ok(response.reply.attr.ok_or(Errno::IO)?)
     }

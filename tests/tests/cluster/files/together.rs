@@ -440,3 +440,28 @@ fn a_snapshot_has_the_stores_that_a_revocation_is_still_writing_back() {
     assert_eq!(reader.result(), "b'x'");
     assert_eq!(cluster.ok(2, "tr -d x < /ssi/.snapshots/s/f | wc -c"), "0");
 }
+
+#[test]
+fn the_former_owner_cannot_change_a_file_that_another_node_has_given_away() {
+    if !is_root() {
+        return println!("skipped: needs root");
+    }
+    let cluster = cluster!(2);
+    let mut python = Python::on(&cluster, 1, "f");
+    let acl = "struct.pack('<I' + 'HHi' * 3, 2, 1, 7, -1, 4, 7, -1, 32, 7, -1)";
+    for call in [
+        "os.fchmod(f, 0o4777)",
+        "os.fchown(f, -1, 4001)",
+        "os.utime(f, (1, 1))",
+        &format!("os.setxattr(f, 'system.posix_acl_access', {acl})"),
+    ] {
+        python.eval(
+            "os.seteuid(0), os.setegid(4001), os.fchown(f, 4001, 5), os.fchmod(f, 0o640), os.seteuid(4001)",
+        );
+        cluster.ok(2, "chown 4002 /ssi/f");
+        assert_eq!(python.eval(call), "EPERM", "{call}");
+        assert_eq!(cluster.ok(2, "find /ssi/f -newermt 2001-01-01 -printf '%U %G %m'"), "4002 5 640");
+    }
+    let with_right = "setpriv --reuid 4001 --inh-caps +fowner --ambient-caps +fowner chmod 600 /ssi/f";
+    assert_eq!(cluster.ok(1, &format!("{with_right} && stat -c %a /ssi/f")), "600");
+}
