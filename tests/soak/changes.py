@@ -144,7 +144,8 @@ class Administrator:
         if not file.is_file():
             return
         ask, old = Operation("inode", change.node, path=change.path), file.stat()
-        is_in_use = old.st_nlink > 1 or any(identity(slot.file) == identity(file) for slot in self.model.slots.values())
+        names = old.st_nlink - sum(holder.samefile(file) for holder in self.trash.files())
+        is_in_use = names > 1 or any(identity(slot.file) == identity(file) for slot in self.model.slots.values())
         before = agent.value(ask)
         words = f"migrate {STRIPINGS[change.number % len(STRIPINGS)]} {MOUNT}/{change.path}"
         ran = self.cluster.run(self.cluster.fs_command(change.node, words))
