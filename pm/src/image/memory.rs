@@ -1,6 +1,7 @@
 //! The address space of a process: its mappings, and which pages must travel.
 
 pub mod file_use;
+pub mod reader;
 pub mod rebuild;
 pub mod shared_memory;
 pub mod tracking;
@@ -16,8 +17,7 @@ use crate::wire::process_image::Mapping;
 use crate::wire::ranges;
 use crate::wire::ranges::Range;
 use file_use::FileUse;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
+use reader::{EXCLUSIVE, PageReader};
 
 /// Flags of `smaps` that madvise(2) sets.
 const ADVICE: [(&str, i32); 8] = [
@@ -84,6 +84,11 @@ impl MemoryArea {
     pub fn is_libc(&self) -> bool {
         let name = self.path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
         [&b"libc.so"[..], b"libc-2.", b"ld-musl"].iter().any(|prefix| name.starts_with(prefix))
+    }
+
+    /// True if its pages begin as zeros.
+    fn is_anonymous(&self) -> bool {
+        self.inode == 0 || self.path == b"/dev/zero" && !self.is_shared()
     }
 
     fn may_have_guards(&self) -> bool {
@@ -257,6 +262,8 @@ pub fn free_address(areas: &[MemoryArea]) -> Result<u64, Error> {
 #[derive(Debug, Default)]
 pub struct PrivatePages {
     pub all: Vec<Range>,
+    /// The pages that another process may have too, as a result of fork(2).
+    pub shared: Vec<Range>,
     /// The pages not written since they were last write-protected.
     pub clean: Vec<Range>,
     /// Guard pages, which have no content.
@@ -269,41 +276,49 @@ pub fn pages(process: Process, areas: &[MemoryArea], mappings: &[Mapping]) -> Re
     const OF_FILE: u64 = 1 << 61;
     const GUARD: u64 = 1 << 58;
     const PROTECTED: u64 = 1 << 57;
-    let pagemap = File::open(process.path("pagemap")).context("open the page map")?;
-    let memory = File::open(process.path("mem")).context("open the process's memory")?;
-    let (mut pages, mut entries) = (PrivatePages::default(), vec![0; 128 << 10]);
+    let (reader, mut pages, mut zeros) = (PageReader::of(process)?, PrivatePages::default(), Vec::new());
     for (area, mapping) in areas.iter().zip(mappings).filter(|(area, _)| !area.is_special()) {
         mapping.content.iter().for_each(|range| ranges::push(&mut pages.all, *range));
-        if area.inode != 0 && mapping.file.is_none() {
+        if !area.is_anonymous() && mapping.file.is_none() {
             // Pages beyond the end of the file cannot be read.
+            let ends_before =
+                |end| reader.read_shared(&[Range { start: end - PAGE, end }], &mut Vec::new()).is_err();
             let mut copied = area.range;
-            while copied.len() > 0 && memory.read_exact_at(&mut [0], copied.end - PAGE).is_err() {
+            while copied.len() > 0 && ends_before(copied.end) {
                 copied.end -= PAGE;
             }
             ranges::push(&mut pages.all, copied);
+            ranges::push(&mut pages.shared, copied);
             continue;
         }
-        let mut address = area.range.start;
-        let is_searched =
-            (area.private_bytes > 0 || area.may_have_guards()) && !area.has("dp") && !area.is_shared();
-        while is_searched && address < area.range.end {
-            let length = ((area.range.end - address) / PAGE * 8).min(entries.len() as u64) as usize;
-            pagemap.read_exact_at(&mut entries[..length], address / PAGE * 8).context("read the page map")?;
-            // Group consecutive pages with equal flags, which are in the last byte of a `pagemap` entry.
-            for run in entries[..length].as_chunks::<8>().0.chunk_by(|one, other| one[7] == other[7]) {
-                let (entry, end) = (u64::from_le_bytes(run[0]), address + run.len() as u64 * PAGE);
-                if entry & GUARD != 0 {
-                    ranges::push(&mut pages.guards, Range { start: address, end });
-                } else if entry & PRESENT_OR_SWAPPED != 0 && (area.inode == 0 || entry & OF_FILE == 0) {
-                    ranges::push(&mut pages.all, Range { start: address, end });
-                    if mapping.tracked && entry & PROTECTED != 0 {
-                        ranges::push(&mut pages.clean, Range { start: address, end });
-                    }
+        if area.private_bytes == 0 && !area.may_have_guards() || area.has("dp") || area.is_shared() {
+            continue;
+        }
+        let mut found_bytes = 0;
+        let sort = |run: Range, entry: u64| {
+            if entry & GUARD != 0 {
+                ranges::push(&mut pages.guards, run);
+            } else if entry & PRESENT_OR_SWAPPED != 0 && (area.inode == 0 || entry & OF_FILE == 0) {
+                found_bytes += run.len();
+                ranges::push(&mut pages.all, run);
+                if entry & EXCLUSIVE == 0 {
+                    ranges::push(&mut pages.shared, run);
                 }
-                address = end;
+                if mapping.tracked && entry & PROTECTED != 0 {
+                    ranges::push(&mut pages.clean, run);
+                }
             }
+        };
+        reader.visit_runs(area.range, sort).context("read the page map")?;
+        // The page map shows a page that was only read as present, but `smaps` does not count it.
+        if area.is_anonymous() && found_bytes > area.private_bytes {
+            let shared = ranges::intersect(&[area.range], &pages.shared);
+            let found = reader.zero_pages(area.range, &shared, found_bytes - area.private_bytes);
+            zeros.extend(found.context("read the process's memory")?);
         }
     }
+    pages.all = ranges::subtract(&pages.all, &zeros);
+    pages.shared = ranges::subtract(&pages.shared, &zeros);
     Ok(pages)
 }
 

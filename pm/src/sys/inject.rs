@@ -85,27 +85,48 @@ pub(crate) fn track(tracker: BorrowedFd<'_>, range: Range) -> io::Result<()> {
     .map(drop)
 }
 
+/// The category of PAGEMAP_SCAN for the kernel's page of zeros.
+const ZERO_PAGE: u64 = 1 << 5;
+
 /// Lists the tracked pages of `range` that were written, and protects them again.
-pub(crate) fn take_written(pagemap: BorrowedFd<'_>, mut range: Range) -> io::Result<Vec<Range>> {
+pub(crate) fn take_written(pagemap: BorrowedFd<'_>, range: Range) -> io::Result<Vec<Range>> {
+    const PROTECT_MATCHING: u64 = 1;
     const TRACKED_AND_WRITTEN: u64 = 0b11;
+    // Any page without protection counts as written, also one that was only read.
+    scan_pages(pagemap, range, PROTECT_MATCHING, TRACKED_AND_WRITTEN, ZERO_PAGE)
+}
+
+/// Lists the pages of `range` at which the kernel has mapped its page of zeros.
+pub(crate) fn zero_pages(pagemap: BorrowedFd<'_>, range: Range) -> io::Result<Vec<Range>> {
+    scan_pages(pagemap, range, 0, ZERO_PAGE, 0)
+}
+
+/// Lists the pages that have all `wanted` categories, and no `unwanted` one (Linux 6.7).
+fn scan_pages(
+    pagemap: BorrowedFd<'_>,
+    mut range: Range,
+    flags: u64,
+    wanted: u64,
+    unwanted: u64,
+) -> io::Result<Vec<Range>> {
     const PRESENT_OR_SWAPPED: u64 = 0b11 << 3;
     let (mut all, mut found) = (Vec::new(), vec![[0u64; 3]; 1_024]);
     while range.len() > 0 {
         let (vector, room) = (found.as_mut_ptr() as u64, found.len() as u64);
-        // struct pm_scan_arg, with PM_SCAN_WP_MATCHING.
+        // struct pm_scan_arg.
         let mut scan = [
             96,
-            1,
+            flags,
             range.start,
             range.end,
             0,
             vector,
             room,
             0,
-            0,
-            TRACKED_AND_WRITTEN,
+            unwanted,
+            wanted | unwanted,
             PRESENT_OR_SWAPPED,
-            2,
+            wanted,
         ];
         let arguments = [pagemap.as_raw_fd() as u64, 0xc060_6610, scan.as_mut_ptr() as u64, 0, 0];
         // SAFETY: PAGEMAP_SCAN reads and writes `scan`, and writes at most `room` entries to `found`.

@@ -1,10 +1,10 @@
 //! The daemon's direct access to the memory of a moving process, so that pages do not pass through `ssi-init`.
 
 use crate::daemon::RuntimeState;
+use crate::image::memory::reader::PageReader;
 use crate::sys::inject;
 use crate::sys::kernel_file::read_text;
 use crate::wire::placeholder::PlaceholderOp;
-use crate::wire::ranges;
 use crate::wire::ranges::Range;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fs::File;
@@ -17,8 +17,9 @@ pub struct ProcessMemory {
     /// The process's pid in the daemon's pid namespace.
     pub pid: u32,
     pidfd: OwnedFd,
-    /// `/proc/PID/mem`, which is slower than process_vm_readv(2) but ignores page protection.
+    /// `/proc/PID/mem`, which is slower than process_vm_writev(2) but ignores page protection.
     file: File,
+    reader: PageReader,
 }
 
 impl ProcessMemory {
@@ -28,8 +29,9 @@ impl ProcessMemory {
         let info = read_text(format!("/proc/self/fdinfo/{}", pidfd.as_raw_fd()))?;
         let pid = info.lines().find_map(|line| line.strip_prefix("Pid:")?.trim().parse().ok());
         let pid: u32 = pid.ok_or(rustix::io::Errno::SRCH)?;
-        let file = File::options().read(true).write(true).open(format!("/proc/{pid}/mem"))?;
-        Ok(ProcessMemory { pid, pidfd, file })
+        let file = File::options().write(true).open(format!("/proc/{pid}/mem"))?;
+        let reader = PageReader::open(pid, format!("/proc/{pid}").as_ref())?;
+        Ok(ProcessMemory { pid, pidfd, file, reader })
     }
 
     /// True while the process is alive, which proves that its pid has not been reused.
@@ -38,16 +40,9 @@ impl ProcessMemory {
     }
 
     pub fn read(&self, pages: &[Range]) -> io::Result<Vec<u8>> {
-        let total = ranges::bytes(pages) as usize;
-        let mut bytes = Vec::with_capacity(total);
-        inject::read_memory(self.pid, pages, &mut bytes);
-        if bytes.len() < total || !self.is_alive() {
-            bytes.resize(total, 0);
-            for (address, place) in buffer_ranges(pages) {
-                self.file.read_exact_at(&mut bytes[place], address)?;
-            }
-        }
-        Ok(bytes)
+        let mut bytes = Vec::new();
+        self.reader.read(pages, &mut bytes)?;
+        if self.is_alive() { Ok(bytes) } else { Err(rustix::io::Errno::SRCH.into()) }
     }
 
     pub fn write(&self, pages: &[Range], bytes: &[u8]) -> io::Result<()> {

@@ -9,6 +9,7 @@ use crate::image::arch::Registers;
 use crate::image::descriptors::{DescriptorClassifier, StandardStreams};
 use crate::image::files::{Digests, FileResolver};
 use crate::image::hooks::{call_sites, device};
+use crate::image::memory::reader::PageReader;
 use crate::image::memory::tracking::DirtyPageTracker;
 use crate::image::process::{Process, credentials_in, shown};
 use crate::image::state::survey::ProcessSurvey;
@@ -16,7 +17,7 @@ use crate::image::state::{capture, survey};
 use crate::image::tracee::Tracee;
 use crate::image::{Error, ErrorContext, hooks, memory, refuse_if_any};
 use crate::pid_space::clock;
-use crate::sys::{inject, native, signal};
+use crate::sys::{native, signal};
 use crate::wire::process_image::CallSite;
 use crate::wire::ranges;
 use crate::wire::ranges::Range;
@@ -24,7 +25,6 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -182,7 +182,7 @@ impl Saver {
     }
 
     fn run(&mut self, kill: bool, observer: &mut dyn Observer) -> Result<SaveReport, Error> {
-        let memory = File::open(self.process.path("mem")).map_err(|error| {
+        let memory = PageReader::open(self.process.0, &self.process.path("")).map_err(|error| {
             Error::refused(format!("you need the right to trace it, as for a debugger: {error}"))
         })?;
         let (mut preparation, survey) = self.prepare()?;
@@ -195,7 +195,6 @@ impl Saver {
         let mut destination = destination.context(&writing)?;
         let length = destination.writer.len();
         let mut copier = PageCopier {
-            process: self.process,
             memory,
             writer: &mut destination.writer,
             writing: &writing,
@@ -344,33 +343,9 @@ pub(super) fn freeze(process: Process) -> Result<(Tracee, BTreeMap<u32, Register
     Err(Error::refused("a thread is in a system call that cannot be continued"))
 }
 
-/// Fills `record` as [`Writer::add_pages`] takes it. `memory` is the process's file of that name.
-pub(super) fn read_pages(
-    process: Process,
-    memory: &File,
-    pages: &[Range],
-    record: &mut Vec<u8>,
-) -> std::io::Result<()> {
-    let length = ranges::bytes(pages) as usize;
-    record.resize(PAGE, 0);
-    record.reserve(length);
-    inject::read_memory(process.0, pages, record);
-    if record.len() == PAGE + length {
-        return Ok(());
-    }
-    // The file is slower, but ignores page protection.
-    record.resize(PAGE + length, 0);
-    let mut end = PAGE;
-    pages.iter().try_for_each(|range| {
-        end += range.len() as usize;
-        memory.read_exact_at(&mut record[end - range.len() as usize..end], range.start)
-    })
-}
-
 /// Copies pages from the process to its image.
 struct PageCopier<'a> {
-    process: Process,
-    memory: File,
+    memory: PageReader,
     writer: &'a mut Writer,
     /// Names a write in an error.
     writing: &'a str,
@@ -385,7 +360,8 @@ fn batches(pages: &[Range]) -> Vec<Vec<Range>> {
 impl PageCopier<'_> {
     fn read(&mut self, pages: &[Range], record: &mut Vec<u8>) -> std::io::Result<()> {
         self.progress.read_bytes += ranges::bytes(pages);
-        read_pages(self.process, &self.memory, pages, record)
+        record.resize(PAGE, 0);
+        self.memory.read(pages, record)
     }
 
     fn write(&mut self, pages: &[Range], record: &mut [u8]) -> Result<(), Error> {

@@ -14,6 +14,7 @@ use super::{ContainerError, append, endpoints, identities, namespaces, program, 
 use crate::image::arch::Registers;
 use crate::image::files::{Digests, FileResolver, as_path, locks};
 use crate::image::hooks::{self, call_sites, device};
+use crate::image::memory::reader::PageReader;
 use crate::image::memory::{self, MemoryArea, shared_memory};
 use crate::image::process::{Process, shown};
 use crate::image::state::{capture, survey};
@@ -345,10 +346,10 @@ impl FrozenContainer {
                 .context(&writing)
         })?;
         for Stopped { tracee, index, pages, .. } in &self.stopped {
-            let memory = File::open(tracee.process.path("mem")).context("open the process's memory")?;
+            let memory = PageReader::of(tracee.process)?;
             for batch in ranges::batches(pages, RECORD_BYTES, RECORD_PAGES_MAX) {
-                save::read_pages(tracee.process, &memory, &batch, &mut record)
-                    .context("read a process's memory")?;
+                record.resize(PAGE, 0);
+                memory.read(&batch, &mut record).context("read a process's memory")?;
                 let key = |address| memory_key(*index, address);
                 let keys: Vec<Range> =
                     batch.iter().map(|run| Range { start: key(run.start), end: key(run.end) }).collect();
