@@ -13,6 +13,7 @@ pub mod eager;
 #[doc(hidden)]
 pub mod environment;
 pub mod filter;
+pub(crate) mod instruction_sets;
 pub mod launch;
 pub mod link;
 pub mod procfs;

@@ -7,6 +7,7 @@ use crate::image::memory::{MemoryArea, shared_memory};
 use crate::image::process::{Process, credentials_in, shown};
 use crate::image::{Error, arch, memory};
 use crate::pid_space::clock;
+use crate::pid_space::instruction_sets;
 use crate::rights::{MovePolicy, Right, Rights};
 use crate::sys::{inject, signal};
 use crate::wire::migration::Obstacle;
@@ -18,12 +19,6 @@ use std::os::unix::fs::MetadataExt;
 pub const THREADS_MAX: usize = 1_024;
 /// Relayed streams, children and lent open files together.
 const LOANS_MAX: usize = 256;
-/// Flags of /proc/cpuinfo that come and go with the kernel's version and its mitigations, and that stand for no
-/// instruction which a process can use.
-const KERNEL_FLAGS: &str = "\
-    pti ibrs ibpb stibp ibrs_enhanced ssbd virt_ssbd amd_ssbd md_clear flush_l1d invpcid_single arch_capabilities \
-    tpr_shadow vnmi flexpriority ept vpid ept_ad split_lock_detect bus_lock_detect tsc_known_freq rep_good nopl \
-    xtopology cpuid cpuid_fault extd_apicid amd_dcm hwp_notify intel_ppin amd_ppin sme sev sev_es";
 const NAMESPACES: [&str; 7] = ["pid", "pid_for_children", "net", "user", "ipc", "uts", "cgroup"];
 
 /// The part of an image that procfs shows.
@@ -258,8 +253,7 @@ pub fn incompatibilities(source: &MachineFeatures, target: &MachineFeatures) -> 
     if source.extended_bytes != 0 && target.extended_bytes == 0 {
         return vec!["the node has another architecture; only x86-64 processes can move".into()];
     }
-    let lacks = |flag: &&str| !target.processor.split(' ').any(|own| own == *flag);
-    let lacking: Vec<&str> = source.processor.split(' ').filter(lacks).collect();
+    let lacking = instruction_sets::lacking(&source.processor, &target.processor);
     let checks = [
         (!lacking.is_empty(), format!("the processor lacks {}", lacking.join(" "))),
         (source.extended_bytes != target.extended_bytes, "the processor has other vector registers".into()),
@@ -271,9 +265,7 @@ pub fn incompatibilities(source: &MachineFeatures, target: &MachineFeatures) -> 
 
 /// Why a checkpoint from `source` cannot be restarted on `target`. Unlike a move, that works under another kernel.
 pub fn obstacles_to_restart(source: &MachineFeatures, target: &MachineFeatures) -> Vec<String> {
-    let is_usable = |flag: &&str| !KERNEL_FLAGS.split(' ').any(|own| own == *flag);
-    let processor = source.processor.split(' ').filter(is_usable).collect::<Vec<_>>().join(" ");
-    incompatibilities(&MachineFeatures { processor, vdso: target.vdso.clone(), ..source.clone() }, target)
+    incompatibilities(&MachineFeatures { vdso: target.vdso.clone(), ..source.clone() }, target)
 }
 
 #[cfg(test)]

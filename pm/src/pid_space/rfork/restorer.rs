@@ -121,7 +121,7 @@ fn check_compatible(image: &Image, own: &[Mapping]) -> Result<(), Errno> {
     let part = |name: &str, parts: &[Mapping]| parts.iter().find(|part| part.kernel == name).cloned();
     let same_code = image.vdso == own_vdso()?;
     let here = crate::procfs::processor();
-    let able = image.processor.split(' ').all(|flag| here.split(' ').any(|own| own == flag));
+    let able = crate::pid_space::instruction_sets::lacking(&image.processor, &here).is_empty();
     let moved = image.mappings.iter().filter(|part| !part.kernel.is_empty());
     let same_parts =
         moved.clone().all(|wanted| part(&wanted.kernel, own).is_some_and(|own| own.length == wanted.length));
