@@ -33,6 +33,7 @@ pub(crate) mod seek_hook;
 pub mod session;
 pub mod signal;
 pub mod socket;
+pub(crate) mod staging;
 pub(crate) mod stat_hook;
 pub mod stream;
 pub(crate) mod userfault;

@@ -81,8 +81,12 @@ impl<'a> TargetMover<'a> {
                 let process = Process(order.stub);
                 let pidfd = native::pidfd_open(process.0).context("open the stub")?;
                 await_stub(process, &pidfd, Some(Instant::now() + STUB_WITHIN))?;
-                let stub =
-                    self.stub.insert(TracedStub::clear(process, self.offer.scratch, &self.offer.special)?);
+                let stub = self.stub.insert(TracedStub::clear(
+                    process,
+                    self.offer.scratch,
+                    &self.offer.special,
+                    Default::default(),
+                )?);
                 stub.stage(&order.mappings)?;
                 return Ok(StepReply { stub: process.0, ..StepReply::default() });
             }
@@ -268,7 +272,8 @@ impl<'a> TargetMover<'a> {
         let pages = holder.pages(&self.image.mappings);
         // The shadow first writes all output, which takes as long as its reader likes.
         let replaced = await_stub(process, &shadow, None).and_then(|()| {
-            let mut stub = TracedStub::clear(process, self.offer.scratch, &self.offer.special)?;
+            let mut stub =
+                TracedStub::clear(process, self.offer.scratch, &self.offer.special, Default::default())?;
             stub.lay_out(&self.image.mappings, &[], &self.mapped)?;
             let pages = pages?;
             let lazy = PostCopy::prepare(&mut stub.tracee, &mut holder.tracee, &self.image, &pages)?;

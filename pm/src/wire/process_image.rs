@@ -80,6 +80,10 @@ impl Mapping {
         self.file.as_ref().is_some_and(|file| file.segment.is_some())
     }
 
+    pub fn wants_huge_pages(&self) -> bool {
+        self.advice.contains(&(libc::MADV_HUGEPAGE as u32))
+    }
+
     pub fn range(&self) -> Range {
         Range { start: self.start, end: self.end }
     }

@@ -17,6 +17,28 @@ pub const MOVER: u64 = 3;
 const FILES_AT_ONCE: usize = 256;
 const MADV_GUARD_INSTALL: u64 = 102;
 const RSEQ_UNREGISTER: u64 = 1;
+const MOVE_TO: u64 = (libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED) as u64;
+pub const HUGE_PAGE: u64 = 2 << 20;
+
+/// One of `pages` in each huge page that they fill only in part.
+///
+/// The first write there could allocate the whole huge page, which would multiply the memory of a sparse array. So each
+/// of these is touched while huge pages are off, and the kernel then keeps to small ones around it.
+pub fn sparse_pages(pages: &[Range]) -> Vec<u64> {
+    let edges = pages.iter().flat_map(|range| [(range.start, range.start), (range.end, range.end - PAGE)]);
+    let mut found = Vec::from_iter(edges.filter(|(edge, _)| edge % HUGE_PAGE != 0).map(|(_, page)| page));
+    found.dedup_by_key(|page| *page / HUGE_PAGE);
+    found
+}
+
+/// Mappings that a stub has at other addresses already, with pages that it shares with other stubs.
+#[derive(Debug, Default)]
+pub struct InheritedMemory {
+    /// Where each is now, by its final start.
+    pub sources: BTreeMap<u64, Range>,
+    /// The final addresses of the pages that it must drop.
+    pub surplus: Vec<Range>,
+}
 
 /// A traced stub process whose address space is being rebuilt.
 #[derive(Debug)]
@@ -28,11 +50,17 @@ pub struct TracedStub {
     special: Vec<Mapping>,
     /// Memory that pre-copy has filled.
     staged: Vec<Range>,
+    inherited: InheritedMemory,
 }
 
 impl TracedStub {
     /// Stops the stub, empties its address space and moves the kernel's mappings to where `special` has them.
-    pub fn clear(process: Process, scratch: u64, special: &[Mapping]) -> Result<TracedStub, Error> {
+    pub fn clear(
+        process: Process,
+        scratch: u64,
+        special: &[Mapping],
+        inherited: InheritedMemory,
+    ) -> Result<TracedStub, Error> {
         let mut tracee = Tracee::stop(process, false)?;
         let own = memory::special(process)?;
         tracee.take_control(memory::vdso(&own)?)?;
@@ -52,7 +80,8 @@ impl TracedStub {
         }
         calls.must("close descriptors", libc::SYS_close_range, &[MOVER, u32::MAX.into(), 0]);
         let mover = calls.must("open the mover", libc::SYS_pidfd_open, &[std::process::id().into(), 0]);
-        let kept = ranges::union(&own.iter().map(Mapping::range).collect::<Vec<_>>(), &[scratch]);
+        let kept = own.iter().map(Mapping::range).chain(inherited.sources.values().copied());
+        let kept = ranges::union(&Vec::from_iter(kept), &[scratch]);
         unmap(&mut calls, &ranges::subtract(&[Range { start: 0, end: ADDRESSES_END }], &kept));
         // Move through spare addresses, since one mapping's new address may be another's old one.
         let (mut spare, mut moves) = (scratch.start + SCRATCH_BYTES, [Vec::new(), Vec::new()]);
@@ -65,14 +94,20 @@ impl TracedStub {
             spare += wanted.range().len() + PAGE;
         }
         for [from, length, to] in moves.concat() {
-            let flags = (libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED) as u64;
-            calls.must("move the vDSO", libc::SYS_mremap, &[from, length, length, flags, to]);
+            calls.must("move the vDSO", libc::SYS_mremap, &[from, length, length, MOVE_TO, to]);
         }
         if tracee.run(process.0, &calls)?[mover] != MOVER {
             return Err(Error::refused("the stub lacks a standard stream"));
         }
         tracee.vdso_moved(memory::vdso(special)?.start.wrapping_sub(memory::vdso(&own)?.start));
-        Ok(TracedStub { tracee, old_vdso: None, scratch, special: special.to_vec(), staged: Vec::new() })
+        Ok(TracedStub {
+            tracee,
+            old_vdso: None,
+            scratch,
+            special: special.to_vec(),
+            staged: Vec::new(),
+            inherited,
+        })
     }
 
     /// Maps anonymous memory for pre-copy.
@@ -112,14 +147,32 @@ impl TracedStub {
         let reused = ranges::intersect(&self.staged, &tracked);
         let mut calls = self.tracee.calls();
         unmap(&mut calls, &ranges::subtract(&self.staged, &reused));
-        for range in ranges::intersect(discard, &reused) {
+        let mut fresh = Vec::new();
+        for mapping in &plain {
+            let Some(source) = self.inherited.sources.get(&mapping.start) else {
+                fresh.push(mapping);
+                continue;
+            };
+            let length = mapping.range().len();
+            calls.must(
+                "move memory",
+                libc::SYS_mremap,
+                &[source.start, length, length, MOVE_TO, mapping.start],
+            );
+            calls.must(
+                "protect memory",
+                libc::SYS_mprotect,
+                &[mapping.start, length, mapping.protection.into()],
+            );
+        }
+        for range in ranges::intersect(discard, &reused).iter().chain(&self.inherited.surplus) {
             calls.must(
                 "discard pages",
                 libc::SYS_madvise,
                 &[range.start, range.len(), libc::MADV_DONTNEED as u64],
             );
         }
-        for mapping in plain.iter().filter(|mapping| mapping.file.is_none()) {
+        for mapping in fresh.iter().filter(|mapping| mapping.file.is_none()) {
             for range in ranges::subtract(&[mapping.range()], &reused) {
                 map(&mut calls, mapping, range, None);
             }
@@ -131,7 +184,7 @@ impl TracedStub {
         for group in files.iter().collect::<Vec<_>>().chunks(FILES_AT_ONCE) {
             for (number, (path, file)) in (MOVER + 1..).zip(group) {
                 calls.must("take a mapped file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
-                for mapping in plain
+                for mapping in fresh
                     .iter()
                     .filter(|mapping| mapping.file.as_ref().is_some_and(|file| file.path == **path))
                 {
@@ -150,6 +203,17 @@ impl TracedStub {
         }
         self.tracee.run(self.tracee.leader(), &calls)?;
         self.old_vdso.iter().try_for_each(|old| self.tracee.write(old.address, &old.code))
+    }
+
+    /// Touches the [`sparse_pages`] of those that are about to be written.
+    pub fn keep_sparse(&mut self, pages: &[u64]) -> Result<(), Error> {
+        let switch_off = |tracee: &mut Tracee, is_off: bool| {
+            let arguments = [libc::PR_SET_THP_DISABLE as u64, is_off.into(), 0, 0, 0, 0];
+            tracee.call("switch huge pages", libc::SYS_prctl, arguments).map(drop)
+        };
+        switch_off(&mut self.tracee, true)?;
+        pages.iter().try_for_each(|page| self.tracee.write(*page, &[0]))?;
+        switch_off(&mut self.tracee, false)
     }
 
     /// The private pages that the stub has in these mappings.

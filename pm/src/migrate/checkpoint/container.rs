@@ -8,7 +8,7 @@
 //! docs/design/saved-jobs.md has the design. The launcher's keeper calls this module, and decides nothing itself.
 //!
 //! Invariant: all of this runs as the user. The keeper has capabilities that no process of the job ever gets, and no
-//! process with a capability is given memory or registers from an image.
+//! process with a capability is given code or registers from an image, or memory at an address that its code uses.
 
 mod descriptors;
 mod endpoints;
@@ -18,9 +18,12 @@ mod manifest;
 mod marks;
 mod namespaces;
 mod network;
+mod pages;
 mod program;
 mod queues;
 mod restorer;
+mod sharing;
+mod staging;
 mod storage;
 mod tcp;
 

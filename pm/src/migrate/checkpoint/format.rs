@@ -15,9 +15,11 @@ pub mod fuzz;
 use super::disk;
 use crate::wire::ranges;
 use crate::wire::ranges::Range;
+use rustix::fs::{Advice, fadvise};
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
+use std::num::NonZero;
 use std::os::unix::fs::FileExt;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
@@ -27,6 +29,10 @@ pub const RECORD_PAGES_MAX: usize = 255;
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 const MAGIC: [u8; 8] = *b"SSICKPT\n";
 const VERSION: u64 = 1;
+/// The same layout, with a manifest that release 0.3 would misread.
+const EXTENDED_VERSION: u64 = 2;
+/// How much of a section is read before its pages are dropped from the page cache.
+const CACHED_BYTES_MAX: u64 = 4 << 20;
 /// The words of a record's head before its addresses.
 const HEAD_WORDS: usize = 3;
 
@@ -34,7 +40,9 @@ const HEAD_WORDS: usize = 3;
 pub enum FormatError {
     #[error("it is not a checkpoint")]
     Foreign,
-    #[error("it has format {0}, and this release reads format {VERSION}; restart it with a newer release")]
+    #[error(
+        "it has format {0}, and this release reads up to {EXTENDED_VERSION}; restart it with a newer release"
+    )]
     Version(u64),
     #[error("it is truncated: {found} of {expected} bytes are left")]
     Truncated { found: u64, expected: u64 },
@@ -92,7 +100,10 @@ pub struct Reader {
     file: File,
     manifest: u64,
     end: u64,
-    position: u64,
+    /// The offsets of the records that are yet to be read.
+    unread: Range,
+    /// In a section, the offset up to which the page cache has been dropped.
+    dropped: Option<u64>,
     record: Record,
 }
 
@@ -112,11 +123,22 @@ impl Reader {
         if checksum != xxh3_64_with_seed(&header[24..], version) {
             return Err(FormatError::Damaged(0));
         }
-        if version != VERSION {
+        if ![VERSION, EXTENDED_VERSION].contains(&version) {
             return Err(FormatError::Version(version));
         }
         require(end)?;
-        Ok(Reader { file, manifest, end, position: PAGE as u64, record: Record::default() })
+        let unread = Range { start: PAGE as u64, end: manifest };
+        Ok(Reader { file, manifest, end, unread, dropped: None, record: Record::default() })
+    }
+
+    pub fn unread(&self) -> Range {
+        self.unread
+    }
+
+    /// A reader of the records at these offsets. It leaves little in the page cache, which counts as a job's memory.
+    pub fn section(&self, unread: Range) -> Result<Reader, FormatError> {
+        let (file, record) = (self.file.try_clone()?, Record::default());
+        Ok(Reader { file, unread, dropped: Some(unread.start), record, ..*self })
     }
 
     pub fn len(&self) -> u64 {
@@ -132,10 +154,17 @@ impl Reader {
 
     /// The next record, oldest first.
     pub fn next_record(&mut self) -> Result<Option<&Record>, FormatError> {
-        if self.position >= self.manifest {
+        if self.unread.len() == 0 {
             return Ok(None);
         }
-        self.position = self.read(self.position)?;
+        self.unread.start = self.read(self.unread.start)?;
+        if let Some(dropped) = &mut self.dropped
+            && (self.unread.start - *dropped >= CACHED_BYTES_MAX || self.unread.len() == 0)
+        {
+            // The ranges overlap, because the kernel keeps a large folio of which only a part is named.
+            let start = std::mem::replace(dropped, self.unread.start).saturating_sub(CACHED_BYTES_MAX);
+            let _ = fadvise(&self.file, start, NonZero::new(self.unread.start - start), Advice::DontNeed);
+        }
         Ok(Some(&self.record))
     }
 
@@ -168,6 +197,7 @@ impl Reader {
 #[derive(Debug)]
 pub struct Writer {
     file: File,
+    version: u64,
     committed: u64,
     end: u64,
     /// The hash of the latest stored version of each page, by address.
@@ -177,7 +207,7 @@ pub struct Writer {
 impl Writer {
     /// Starts a log in an empty file.
     pub fn new(file: File) -> Writer {
-        Writer { file, committed: 0, end: PAGE as u64, stored: HashMap::new() }
+        Writer { file, version: VERSION, committed: 0, end: PAGE as u64, stored: HashMap::new() }
     }
 
     /// Continues a log, after verifying all of it: the next checkpoint will depend on its pages.
@@ -187,7 +217,12 @@ impl Writer {
             stored.extend(record.addresses.iter().copied().zip(record.hashes.iter().copied()));
         }
         reader.file.set_len(reader.end)?;
-        Ok(Writer { file: reader.file, committed: reader.end, end: reader.end, stored })
+        Ok(Writer { file: reader.file, version: VERSION, committed: reader.end, end: reader.end, stored })
+    }
+
+    /// Has release 0.3 refuse the image.
+    pub fn mark_extended(&mut self) {
+        self.version = EXTENDED_VERSION;
     }
 
     pub fn file(&self) -> &File {
@@ -247,7 +282,7 @@ impl Writer {
         disk::sync(&self.file)?;
         // A write that fails may still have taken effect, so the records must stay from here on.
         self.committed = self.end;
-        disk::write(&self.file, &header(VERSION, offset, self.end), 0)?;
+        disk::write(&self.file, &header(self.version, offset, self.end), 0)?;
         disk::sync(&self.file)
     }
 }
@@ -346,7 +381,7 @@ mod tests {
         let (whole, _) = sample(&mut prng);
         let (manifest, end) = (word(&whole, 3), word(&whole, 4));
         let with_header = |header: [u8; PAGE]| load(&[&header, &whole[PAGE..]].concat());
-        assert!(matches!(with_header(header(2, manifest, end)), Err(FormatError::Version(2))));
+        assert!(matches!(with_header(header(3, manifest, end)), Err(FormatError::Version(3))));
         let first = &whole[2 * PAGE..][..word(&whole[PAGE..], 1) as usize];
         let hashes: Vec<u128> = first.chunks(PAGE).map(xxh3_128).collect();
         for _ in 0..300 {

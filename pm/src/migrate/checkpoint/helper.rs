@@ -221,7 +221,13 @@ fn restore(
     channel: &mut Channel,
 ) -> Result<(), Error> {
     let saved = &mut checkpoint.manifest;
-    let mut stub = restart::take_stub(process, &mut saved.image, &saved.machine.vdso, saved.scratch)?;
+    let mut stub = restart::take_stub(
+        process,
+        &mut saved.image,
+        &saved.machine.vdso,
+        saved.scratch,
+        Default::default(),
+    )?;
     match restart::rebuild(&mut stub, checkpoint, policy) {
         Ok(warnings) => warnings.into_iter().for_each(|warning| channel.send(Notice::Warning(warning))),
         Err(error) => {

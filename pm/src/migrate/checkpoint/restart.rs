@@ -3,7 +3,7 @@
 use super::open_files::{self, FilePolicy};
 use super::store::Checkpoint;
 use crate::image::files::{as_path, reopen};
-use crate::image::memory::rebuild::{MOVER, TracedStub};
+use crate::image::memory::rebuild::{InheritedMemory, MOVER, TracedStub, sparse_pages};
 use crate::image::process::Process;
 use crate::image::state::restore::SPARE_DESCRIPTORS;
 use crate::image::state::{restore, survey};
@@ -45,10 +45,12 @@ pub fn take_stub(
     image: &mut Image,
     vdso: &[u8],
     scratch: u64,
+    inherited: InheritedMemory,
 ) -> Result<TracedStub, Error> {
     let old_vdso = memory::vdso::adapt(image, vdso, scratch)?;
     let special = image.mappings.iter().filter(|mapping| !mapping.special.is_empty());
-    let mut stub = TracedStub::clear(process, scratch, &special.cloned().collect::<Vec<Mapping>>())?;
+    let mut stub =
+        TracedStub::clear(process, scratch, &special.cloned().collect::<Vec<Mapping>>(), inherited)?;
     stub.old_vdso = old_vdso;
     Ok(stub)
 }
@@ -78,6 +80,7 @@ pub fn rebuild(
     let user = crate::wire::Credentials { uid: rustix::process::geteuid().as_raw(), ..Default::default() };
     let (opened, mapped) = reopen::open_all(&image, &mut files, &user)?;
     stub.lay_out(&image.mappings, &[], &mapped)?;
+    stub.keep_sparse(&sparse_pages(&manifest.pages))?;
     let mut filled = Vec::new();
     while let Some(record) = reader.next_record()? {
         for (start, content) in record.runs(&manifest.pages) {

@@ -4,18 +4,18 @@
 //! 2. [`FrozenContainer::inspect`] describes all the rest, or refuses.
 //! 3. [`FrozenContainer::write`] writes the image.
 
-use super::super::format::{PAGE, RECORD_PAGES_MAX};
+use super::super::format::PAGE;
 use super::super::{disk, open_files, save};
 use super::descriptors::{Findings, Holder, OpenFileTable};
-use super::manifest::{Connection, ContainerManifest, PROCESSES_MAX, SavedProcess, memory_key};
+use super::manifest::{Connection, ContainerManifest, PROCESSES_MAX, SavedProcess};
+use super::pages::{self, RECORD_BYTES};
 use super::queues::{OpenConnection, Spool};
 use super::storage::{Storage, object_of};
 use super::{ContainerError, append, endpoints, identities, namespaces, program, tcp};
 use crate::image::arch::Registers;
 use crate::image::files::{Digests, FileResolver, as_path, locks};
 use crate::image::hooks::{self, call_sites, device};
-use crate::image::memory::reader::PageReader;
-use crate::image::memory::{self, MemoryArea, shared_memory};
+use crate::image::memory::{self, MemoryArea, PrivatePages, shared_memory};
 use crate::image::process::{Process, shown};
 use crate::image::state::{capture, survey};
 use crate::image::tracee::Tracee;
@@ -37,7 +37,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 const EXIT_STATUS: usize = 52;
-const RECORD_BYTES: u64 = (RECORD_PAGES_MAX * PAGE) as u64;
 
 /// The digests of node-local files, which one attempt at a save keeps for the next.
 #[derive(Debug, Default)]
@@ -50,7 +49,7 @@ struct Stopped {
     registers: BTreeMap<u32, Registers>,
     /// Its index in the manifest.
     index: usize,
-    pages: Vec<Range>,
+    pages: PrivatePages,
 }
 
 /// The stopped processes of the caller's container. Dropping this kills them, because a save may have been committed.
@@ -166,7 +165,7 @@ impl FrozenContainer {
         }
         if !is_zombie {
             let (tracee, registers) = save::freeze(process).map_err(|error| not_stopped(process, error))?;
-            self.stopped.push(Stopped { tracee, registers, index, pages: Vec::new() });
+            self.stopped.push(Stopped { tracee, registers, index, pages: PrivatePages::default() });
         }
         self.manifest.processes.push(SavedProcess { pid: process.0, ..SavedProcess::default() });
         Ok(())
@@ -345,18 +344,12 @@ impl FrozenContainer {
             append(&mut writer, &[Range { start: key, end: key + content.len() as u64 }], &mut record)
                 .context(&writing)
         })?;
-        for Stopped { tracee, index, pages, .. } in &self.stopped {
-            let memory = PageReader::of(tracee.process)?;
-            for batch in ranges::batches(pages, RECORD_BYTES, RECORD_PAGES_MAX) {
-                record.resize(PAGE, 0);
-                memory.read(&batch, &mut record).context("read a process's memory")?;
-                let key = |address| memory_key(*index, address);
-                let keys: Vec<Range> =
-                    batch.iter().map(|run| Range { start: key(run.start), end: key(run.end) }).collect();
-                append(&mut writer, &keys, &mut record).context(&writing)?;
-            }
-        }
+        let private = self.stopped.iter().map(|process| (process.index, &process.pages)).collect();
+        pages::write(&mut self.manifest, &private, &mut writer, &writing)?;
         self.manifest.files = std::mem::take(&mut self.storage.files);
+        if self.manifest.is_extended() {
+            writer.mark_extended();
+        }
         writer
             .commit(&self.manifest.encode_to_vec())
             .and_then(|()| disk::sync_name(path))
@@ -405,7 +398,7 @@ impl Stopped {
         for mapping in &mut image.mappings {
             (mapping.guards, mapping.tracked) = (ranges::intersect(&[mapping.range()], &pages.guards), false);
         }
-        self.pages = pages.all;
+        self.pages = pages;
         hooks::place(image)?;
         saved.private_devices = storage.devices.seen(&DeviceMap::read(process, &sites)?);
         saved.scratch = memory::free_address(areas)?;

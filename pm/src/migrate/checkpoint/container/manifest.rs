@@ -2,10 +2,11 @@
 //!
 //! The image is one file in the format of a checkpoint. The address of a page in it is a *key*: the number of a
 //! *space*, and an address in that. Space 0 has the content of the stored files, and space n + 1 the memory of process
-//! n.
+//! n. The records of [`StagedPages`] come last, and have plain addresses.
 
 use super::FileMark;
-use crate::wire::process_image::{FileDescription, Image, MachineFeatures, Pipe, SocketPair};
+use crate::wire::process_image::{FileDescription, Image, MachineFeatures, Mapping, Pipe, SocketPair};
+use crate::wire::ranges::Range;
 use prost::{Enumeration, Message, Oneof};
 
 const SPACE_SHIFT: u32 = 47;
@@ -48,6 +49,16 @@ pub struct ContainerManifest {
     /// The files on the cluster filesystem that are open only for appending.
     #[prost(message, repeated, tag = "10")]
     pub appended: Vec<FileMark>,
+    /// Each region spans the overlapping mappings in which some processes share pages.
+    #[prost(message, repeated, tag = "11")]
+    pub regions: Vec<Mapping>,
+}
+
+impl ContainerManifest {
+    /// True if release 0.3 would resume it wrongly, by ignoring the fields that it does not know.
+    pub fn is_extended(&self) -> bool {
+        !self.regions.is_empty()
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -79,6 +90,41 @@ pub struct SavedProcess {
     /// The device numbers that it sees for the private directories.
     #[prost(uint64, repeated, tag = "10")]
     pub private_devices: Vec<u64>,
+    /// What its parent stages before it forks this process.
+    #[prost(message, repeated, tag = "11")]
+    pub staged: Vec<StagedPages>,
+    #[prost(message, repeated, tag = "12")]
+    pub inherited: Vec<Inheritance>,
+    /// The `sparse_pages` of its own records.
+    #[prost(uint64, repeated, tag = "13")]
+    pub sparse: Vec<u64>,
+}
+
+/// Pages that several processes inherit.
+#[derive(Clone, PartialEq, Message)]
+pub struct StagedPages {
+    /// An index into [`ContainerManifest::regions`].
+    #[prost(uint32, tag = "1")]
+    pub region: u32,
+    /// The offsets of their records in the image.
+    #[prost(message, required, tag = "2")]
+    pub records: Range,
+    /// Their `sparse_pages`.
+    #[prost(uint64, repeated, tag = "3")]
+    pub sparse: Vec<u64>,
+}
+
+/// The mappings that a process takes from a region. Its own records then replace some of the pages.
+#[derive(Clone, PartialEq, Message)]
+pub struct Inheritance {
+    /// An index into [`ContainerManifest::regions`].
+    #[prost(uint32, tag = "1")]
+    pub region: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub mappings: Vec<Range>,
+    /// The staged pages in them that the process did not have.
+    #[prost(message, repeated, tag = "3")]
+    pub surplus: Vec<Range>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]

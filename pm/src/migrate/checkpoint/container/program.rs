@@ -72,7 +72,10 @@ pub fn substitute(
         files.identify(path.as_os_str().as_bytes()).filter(|copy| copy.inode == inode && copy.size >= length);
     let copy = copy.ok_or_else(|| Error::refused(format!("{} is truncated", path.display())))?;
     let images = manifest.processes.iter_mut().flat_map(|saved| &mut saved.image);
-    let mapped = images.flat_map(|image| &mut image.mappings).flat_map(|mapping| &mut mapping.file);
+    let mapped = images
+        .flat_map(|image| &mut image.mappings)
+        .chain(&mut manifest.regions)
+        .flat_map(|mapping| &mut mapping.file);
     mapped.filter(|file| file.digest == program.digest).for_each(|file| file.clone_from(&copy));
     Ok(())
 }

@@ -11,6 +11,7 @@ use super::super::format::Reader;
 use super::super::{open_files, restart, samples};
 use super::identities::PrivateDevices;
 use super::manifest::{ContainerManifest, Object, SavedProcess, split_key};
+use super::staging::{self, Staging};
 use super::storage::RestoredFiles;
 use super::{ContainerError, endpoints, malformed, namespaces, program, queues, tcp};
 use crate::image::files::{FileResolver, as_path, locks, reopen};
@@ -37,6 +38,7 @@ use std::path::Path;
 const RESTORER_PID: u32 = 2;
 /// The restorer's report of success; anything else is the text of an error.
 const READY: u8 = 0;
+const STARTING: &str = "start the processes";
 
 /// The stopped processes of the caller's container. They are killed if this is dropped.
 pub struct RestoredContainer {
@@ -72,7 +74,7 @@ impl RestoredContainer {
         if fork(0, Some(RESTORER_PID)).context("start the restorer")? == 0 {
             drop(restorer);
             let mut stubs = Vec::new();
-            match rebuild(&mut manifest, path, &mut reader, &sockets, &inner_link, &mut stubs) {
+            match rebuild(&mut manifest, path, &reader, &sockets, &inner_link, &mut stubs) {
                 Ok(()) if keeper.write_all(&[READY]).and_then(|()| keeper.read_exact(&mut [0])).is_ok() => {
                     stubs.into_iter().flatten().for_each(|stub| stub.tracee.release());
                 }
@@ -150,10 +152,16 @@ fn create_sockets(manifest: &ContainerManifest, unread: Vec<Vec<u8>>) -> io::Res
     endpoints::deliver_datagrams(&manifest.endpoints, &sockets).map(|()| sockets)
 }
 
-/// Forks the stubs of the children of `parent`, which fork their own. Each writes a byte to `ready` once it has.
-fn fork_stubs(all: &[SavedProcess], parent: u32, ready: PipeWriter) -> io::Result<()> {
+/// Forks the stubs of the children of `parent`, which fork their own. Each writes `READY` or an error to `ready`.
+fn fork_stubs(
+    all: &[SavedProcess],
+    parent: u32,
+    staging: &mut Staging<'_>,
+    mut ready: &PipeWriter,
+) -> Result<(), Error> {
     for saved in all.iter().filter(|saved| saved.parent == parent) {
-        if fork(0, Some(saved.pid))? != 0 {
+        staging.prepare_fork(saved)?;
+        if fork(0, Some(saved.pid)).context(STARTING)? != 0 {
             continue;
         }
         let placed = match saved {
@@ -161,7 +169,9 @@ fn fork_stubs(all: &[SavedProcess], parent: u32, ready: PipeWriter) -> io::Resul
             SavedProcess { leads_group: true, .. } => rustix::process::setpgid(None, None),
             _ => Ok(()),
         };
-        if placed.is_err() || fork_stubs(all, saved.pid, ready).is_err() {
+        if let Err(error) = placed.context(STARTING).and_then(|()| fork_stubs(all, saved.pid, staging, ready))
+        {
+            let _ = ready.write_all(format!("{error}\n").as_bytes());
             exit_at_once(1);
         }
         // The keeper must see the end of the restorer, and the restorer that of this pipe.
@@ -176,14 +186,14 @@ fn fork_stubs(all: &[SavedProcess], parent: u32, ready: PipeWriter) -> io::Resul
         }
         exit_at_once((saved.status >> 8) as i32);
     }
-    (&ready).write_all(&[READY])
+    ready.write_all(&[READY]).context(STARTING)
 }
 
 /// The work of the restorer. `stubs` gets an entry for each process, which is `None` for a zombie.
 fn rebuild(
     manifest: &mut ContainerManifest,
     path: &Path,
-    reader: &mut Reader,
+    reader: &Reader,
     sockets: &[OwnedFd],
     link: &OwnedFd,
     stubs: &mut Vec<Option<TracedStub>>,
@@ -191,14 +201,17 @@ fn rebuild(
     namespaces::keep_only(CapabilitySet::CHECKPOINT_RESTORE)?;
     // The stubs take descriptors from the restorer. Only kernels with Yama need and know this.
     let _ = rustix::process::set_ptracer(PTracer::Any);
-    take_stubs(manifest, stubs)?;
     let mut files = open_files::resolver();
     program::substitute(manifest, path, &mut files)?;
-    let stored = RestoredFiles::create(&manifest.files)?;
+    let stored = std::mem::take(&mut manifest.files);
+    let stored = RestoredFiles::create(&stored)?;
     check_files(manifest, &mut files)?;
+    let regions = staging::place(manifest)?;
+    take_stubs(manifest, Staging { image: reader, files: &mut files, stored: &stored, regions }, stubs)?;
     let user = Credentials { uid: rustix::process::geteuid().as_raw(), ..Credentials::default() };
     let open = open_table(manifest, &mut files, &user, &stored, sockets, link)?;
-    for (image, stub) in manifest.images().zip(stubs.iter_mut().flatten()) {
+    for (saved, stub) in manifest.processes.iter().zip(&mut *stubs) {
+        let (Some(image), Some(stub)) = (&saved.image, stub) else { continue };
         let mut mapped = BTreeMap::new();
         let mut mappings = Vec::from_iter(&image.mappings);
         // The mappings of a path share one open file, which must suit the most demanding.
@@ -216,7 +229,11 @@ fn rebuild(
             mapped.insert(file.path.clone(), opened);
         }
         stub.lay_out(&image.mappings, &[], &mapped)?;
+        stub.keep_sparse(&saved.sparse)?;
     }
+    let staged = manifest.processes.iter().flat_map(|saved| &saved.staged);
+    let end = staged.map(|staged| staged.records.start).fold(reader.unread().end, u64::min);
+    let mut reader = reader.section(Range { end, ..reader.unread() })?;
     while let Some(record) =
         reader.next_record().map_err(|error| Error::refused(format!("{}: {error}", path.display())))?
     {
@@ -257,18 +274,27 @@ fn rebuild(
 }
 
 /// Starts and empties the stubs, and gives them their threads. Then they and the restorer have no capability left.
-fn take_stubs(manifest: &mut ContainerManifest, stubs: &mut Vec<Option<TracedStub>>) -> Result<(), Error> {
-    const STARTING: &str = "start the processes";
+fn take_stubs(
+    manifest: &mut ContainerManifest,
+    mut staging: Staging<'_>,
+    stubs: &mut Vec<Option<TracedStub>>,
+) -> Result<(), Error> {
     let ((mut ready, writer), mut reports) = (io::pipe().context(STARTING)?, Vec::new());
-    fork_stubs(&manifest.processes, 1, writer)
-        .and_then(|()| ready.read_to_end(&mut reports))
-        .context(STARTING)?;
+    fork_stubs(&manifest.processes, 1, &mut staging, &writer)?;
+    drop(writer);
+    ready.read_to_end(&mut reports).context(STARTING)?;
+    refuse_if_any(
+        String::from_utf8_lossy(&reports).replace(char::from(READY), "").lines().map(String::from).collect(),
+    )?;
     if reports.len() != manifest.processes.len() + 1 {
         return Err(Error::refused("not all of its processes could be started"));
     }
-    for SavedProcess { pid, image, scratch, .. } in &mut manifest.processes {
+    for saved in &mut manifest.processes {
+        let inherited = staging.inherited_by(saved)?;
+        let SavedProcess { pid, image, scratch, .. } = saved;
         let take = |image: &mut Image| {
-            let mut stub = restart::take_stub(Process(*pid), image, &manifest.machine.vdso, *scratch)?;
+            let mut stub =
+                restart::take_stub(Process(*pid), image, &manifest.machine.vdso, *scratch, inherited)?;
             restart::assume_identity(&mut stub.tracee, image).map(|()| stub)
         };
         stubs.push(image.as_mut().map(take).transpose()?);
