@@ -89,8 +89,27 @@ impl Spool {
     }
 }
 
-/// Reads the next queue of an image.
-pub fn read(reader: &mut Reader, length: u32) -> Result<Vec<u8>, Error> {
+/// The place of a queue in an image.
+#[derive(Clone, Copy)]
+pub struct StoredQueue {
+    records: Range,
+    length: u32,
+}
+
+impl StoredQueue {
+    /// Verifies the next queue of an image, and passes over it.
+    pub fn next(reader: &mut Reader, length: u32) -> Result<StoredQueue, Error> {
+        let start = reader.unread().start;
+        read(reader, length)?;
+        Ok(StoredQueue { records: Range { start, end: reader.unread().start }, length })
+    }
+
+    pub fn read(self, image: &Reader) -> Result<Vec<u8>, Error> {
+        read(&mut image.section(self.records)?, self.length)
+    }
+}
+
+fn read(reader: &mut Reader, length: u32) -> Result<Vec<u8>, Error> {
     let mut queue = Vec::new();
     while queue.len() < length as usize {
         let record = reader.next_record()?.ok_or_else(malformed)?;

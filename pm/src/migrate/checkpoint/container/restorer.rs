@@ -11,9 +11,10 @@ use super::super::format::Reader;
 use super::super::{open_files, restart, samples};
 use super::identities::PrivateDevices;
 use super::manifest::{ContainerManifest, Object, SavedProcess, split_key};
+use super::queues::StoredQueue;
 use super::staging::{self, Staging};
 use super::storage::RestoredFiles;
-use super::{ContainerError, endpoints, malformed, namespaces, program, queues, tcp};
+use super::{ContainerError, endpoints, malformed, namespaces, program, tcp};
 use crate::image::files::{FileResolver, as_path, locks, reopen};
 use crate::image::memory::rebuild::TracedStub;
 use crate::image::process::{Process, shown};
@@ -45,7 +46,8 @@ pub struct RestoredContainer {
     manifest: ContainerManifest,
     sockets: Vec<OwnedFd>,
     /// For each socket, what its peer lacks.
-    undelivered: Vec<Vec<u8>>,
+    undelivered: Vec<StoredQueue>,
+    reader: Reader,
     link: OwnedFd,
     restorer: UnixStream,
 }
@@ -62,12 +64,13 @@ impl RestoredContainer {
         refuse_if_any(survey::obstacles_to_restart(&manifest.machine, &survey::machine()?))?;
         let maximum = rustix::process::getrlimit(Resource::Nofile).maximum;
         let _ = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+        reader = reader.section(reader.unread()).map_err(Error::from)?;
         let (mut unread, mut undelivered) = (Vec::new(), Vec::new());
         for endpoint in &manifest.endpoints {
-            unread.push(queues::read(&mut reader, endpoint.unread_bytes)?);
-            undelivered.push(queues::read(&mut reader, endpoint.undelivered_bytes)?);
+            unread.push(StoredQueue::next(&mut reader, endpoint.unread_bytes)?);
+            undelivered.push(StoredQueue::next(&mut reader, endpoint.undelivered_bytes)?);
         }
-        let sockets = create_sockets(&manifest, unread).context("restore a socket")?;
+        let sockets = create_sockets(&manifest, &reader, &unread)?;
         let [link, inner_link] = manifest.link.create().context("restore a socket pair")?;
         let (mut restorer, mut keeper) = UnixStream::pair().context("start the restorer")?;
         namespaces::set_last_pid(manifest.last_pid)?;
@@ -87,7 +90,7 @@ impl RestoredContainer {
         let mut report = vec![0; 16 << 10];
         let length = restorer.read(&mut report).context("wait for the restorer")?;
         match &report[..length] {
-            [READY] => Ok(RestoredContainer { manifest, sockets, undelivered, link, restorer }),
+            [READY] => Ok(RestoredContainer { manifest, sockets, undelivered, reader, link, restorer }),
             [] => Err(Error::refused("the restorer was killed; the node may lack the memory").into()),
             text => Err(Error::refused(String::from_utf8_lossy(text)).into()),
         }
@@ -99,10 +102,10 @@ impl RestoredContainer {
     /// A connection was reset, or the node lacks the memory.
     pub fn connect(&mut self) -> Result<(), ContainerError> {
         let sockets = self.sockets.drain(..).zip(self.undelivered.drain(..));
-        let mut all = self.manifest.endpoints.iter().zip(sockets);
-        Ok(all
-            .try_for_each(|(endpoint, (socket, bytes))| endpoint.resume(&socket, &bytes))
-            .context("resume a connection")?)
+        for (endpoint, (socket, queue)) in self.manifest.endpoints.iter().zip(sockets) {
+            endpoint.resume(&socket, &queue.read(&self.reader)?).context("resume a connection")?;
+        }
+        Ok(())
     }
 
     /// Releases the processes. Returns the pid of the first, and the caller's connection to it.
@@ -140,16 +143,22 @@ impl ContainerManifest {
 }
 
 /// Listeners come first, because only a connection can be bound to a port that is in use.
-fn create_sockets(manifest: &ContainerManifest, unread: Vec<Vec<u8>>) -> io::Result<Vec<OwnedFd>> {
+fn create_sockets(
+    manifest: &ContainerManifest,
+    image: &Reader,
+    unread: &[StoredQueue],
+) -> Result<Vec<OwnedFd>, Error> {
+    const RESTORING: &str = "restore a socket";
     let mut order: Vec<_> = manifest.endpoints.iter().enumerate().collect();
     order.sort_by_key(|(_, endpoint)| !endpoint.peer.is_empty());
     let mut sockets = BTreeMap::new();
     for (index, endpoint) in order {
         let bytes = endpoint.unread_bytes.max(endpoint.undelivered_bytes) as usize;
-        sockets.insert(index, tcp::with_buffers(bytes, || endpoint.create(&unread[index]))?);
+        let unread = unread[index].read(image)?;
+        sockets.insert(index, tcp::with_buffers(bytes, || endpoint.create(&unread)).context(RESTORING)?);
     }
     let sockets: Vec<OwnedFd> = sockets.into_values().collect();
-    endpoints::deliver_datagrams(&manifest.endpoints, &sockets).map(|()| sockets)
+    endpoints::deliver_datagrams(&manifest.endpoints, &sockets).context(RESTORING).map(|()| sockets)
 }
 
 /// Forks the stubs of the children of `parent`, which fork their own. Each writes `READY` or an error to `ready`.
