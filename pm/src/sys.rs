@@ -4,6 +4,7 @@
 //! Invariant: no function here has a contract that a safe caller could break, and each `unsafe` block states why it is sound.
 //! This module holds no policy.
 
+pub(crate) mod affinity_hook;
 pub(crate) mod clock_hook;
 pub mod clone;
 pub mod credential_helper;

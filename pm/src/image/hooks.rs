@@ -4,6 +4,7 @@
 
 pub mod call_sites;
 pub mod cpu_clocks;
+pub mod cpu_numbers;
 pub mod device;
 
 use super::Error;

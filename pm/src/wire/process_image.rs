@@ -296,6 +296,29 @@ pub struct Image {
     pub relayed: Vec<RelayedStream>,
     #[prost(message, repeated, tag = "33")]
     pub children: Vec<Child>,
+    /// Only in a checkpoint or a saved job.
+    #[prost(message, optional, tag = "34")]
+    pub cpu_numbers: Option<CpuNumbers>,
+}
+
+/// The cores of a process's job, or else of its node.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CpuNumbers {
+    /// Those to which a thread is bound come first.
+    #[prost(message, repeated, tag = "1")]
+    pub cores: Vec<CpuNumber>,
+    /// The address of the hook that translates them, if the process has one.
+    #[prost(uint64, optional, tag = "2")]
+    pub hook: Option<u64>,
+}
+
+/// What the process calls a core, and what the kernel called it at the save.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct CpuNumber {
+    #[prost(uint32, tag = "1")]
+    pub seen: u32,
+    #[prost(uint32, tag = "2")]
+    pub real: u32,
 }
 
 impl Image {

@@ -33,13 +33,16 @@ const WRAPPERS: [(&[u8], &[u8]); 2] = [
 /// The type and name of the note with a Go program's build id.
 const GO_NOTE: &[u8] = b"\x04\0\0\0Go\0\0";
 
-const CMP_EAX: u8 = 0x3d;
-const JE: u8 = 0x74;
-const MOV_EAX: u8 = 0xb8;
+pub const CMP_EAX: u8 = 0x3d;
+pub const JE: u8 = 0x74;
+pub const MOV_EAX: u8 = 0xb8;
 const CALL: u8 = 0xe8;
-const JMP: u8 = 0xe9;
+pub const JMP: u8 = 0xe9;
+/// lea rsp, [rsp - 128] and back: the interrupted function may keep data below its stack pointer.
+pub const SKIP_RED_ZONE: [u8; 5] = [0x48, 0x8d, 0x64, 0x24, 0x80];
+pub const UNDO_SKIP: [u8; 8] = [0x48, 0x8d, 0xa4, 0x24, 0x80, 0, 0, 0];
 /// The length of the `mov eax`, `call` and `jmp` instructions.
-const PATCH_BYTES: usize = 5;
+pub const PATCH_BYTES: usize = 5;
 /// The most bytes from the start of a site to its `syscall`.
 const PREFIX_BYTES_MAX: usize = 24;
 /// The offset of `MARK`, which identifies a hook. The call site's own instructions precede it, and the code common to all hooks follows.
@@ -52,7 +55,7 @@ const SEEK_MARK: [u8; 8] = *b"ssi-seek";
 /// Limits for a process without a shared C library, all of whose code is searched.
 const SEARCHED_BYTES_MAX: u64 = 256 << 20;
 const SITES_MAX: usize = 64;
-const CHUNK_BYTES: u64 = 128 << 10;
+pub const CHUNK_BYTES: u64 = 128 << 10;
 
 /// The sites in the vDSO, the C library and a Go program, patched or not. A search that is incomplete refuses the process.
 pub fn find(process: Process, areas: &[MemoryArea]) -> Result<Vec<CallSite>, Error> {
@@ -148,7 +151,7 @@ fn is_hooked(number: u32) -> bool {
 }
 
 /// True if `code` consists of `mov`, `movsxd` and `xor` instructions that work at any address.
-fn are_moves(mut code: &[u8]) -> bool {
+pub fn are_moves(mut code: &[u8]) -> bool {
     while !code.is_empty() {
         let rex = usize::from(code[0] & 0xf0 == 0x40);
         let Some(&[opcode, operands]) = code.get(rex..rex + 2) else { return false };
@@ -169,7 +172,7 @@ fn are_moves(mut code: &[u8]) -> bool {
 }
 
 /// A `call` or `jmp` at `from`.
-fn branch(opcode: u8, from: u64, to: u64) -> [u8; PATCH_BYTES] {
+pub fn branch(opcode: u8, from: u64, to: u64) -> [u8; PATCH_BYTES] {
     let [a, b, c, d] = (to.wrapping_sub(from + PATCH_BYTES as u64) as u32).to_le_bytes();
     [opcode, a, b, c, d]
 }
@@ -198,6 +201,11 @@ impl CallSite {
         (self.hook != 0).then(|| self.hook + TABLE_OFFSET as u64)
     }
 
+    /// True if `instruction` is in the part of the hook that leads to its common code or back to the site.
+    pub fn dispatches_at(&self, instruction: u64) -> bool {
+        instruction.wrapping_sub(self.hook) < MARK_OFFSET as u64
+    }
+
     /// The bytes that replace the site's first instruction.
     pub fn patch(&self) -> [u8; PATCH_BYTES] {
         branch(JMP, self.address, self.hook)
@@ -210,9 +218,6 @@ impl CallSite {
 
     /// The hook's bytes up to its table.
     pub fn hook_code(&self) -> Vec<u8> {
-        // lea rsp, [rsp - 128] and back: the interrupted function may keep data below its stack pointer.
-        const SKIP_RED_ZONE: [u8; 5] = [0x48, 0x8d, 0x64, 0x24, 0x80];
-        const UNDO_SKIP: [u8; 8] = [0x48, 0x8d, 0xa4, 0x24, 0x80, 0, 0, 0];
         let behind_site = self.address + (self.code.len() + SYSCALL.len()) as u64;
         let mut bytes = self.code.clone();
         if self.is_wrapper() {

@@ -4,7 +4,7 @@ use crate::image::process::Process;
 use crate::image::tracee::SyscallBatch;
 use std::collections::{BTreeMap, BTreeSet};
 
-fn allowed(thread: Process) -> Vec<u32> {
+pub fn allowed(thread: Process) -> Vec<u32> {
     let Ok(status) = thread.status() else { return Vec::new() };
     let digits = status.field("Cpus_allowed").chars().rev().filter_map(|digit| digit.to_digit(16));
     let bits = digits.flat_map(|digit| [1, 2, 4, 8].map(|bit| digit & bit != 0));
@@ -18,8 +18,9 @@ pub fn of(thread: Process) -> Vec<u32> {
 
 #[derive(Debug)]
 pub struct CoreMap {
-    available: Vec<u32>,
-    chosen: BTreeMap<u32, u32>,
+    pub available: Vec<u32>,
+    /// Pairs of an earlier core and one that replaces it.
+    pub chosen: Vec<(u32, u32)>,
 }
 
 impl CoreMap {
@@ -48,7 +49,7 @@ impl CoreMap {
     pub fn bind(&self, calls: &mut SyscallBatch, cpus: &[u32]) {
         let mut mask = vec![0u64; self.available.last().map_or(0, |last| *last as usize / 64) + 1];
         let all = self.available.iter().filter(|_| cpus.is_empty());
-        for cpu in cpus.iter().filter_map(|cpu| self.chosen.get(cpu)).chain(all) {
+        for cpu in self.chosen.iter().filter(|(old, _)| cpus.contains(old)).map(|(_, new)| new).chain(all) {
             mask[*cpu as usize / 64] |= 1 << (cpu % 64);
         }
         let arguments = [0, 8 * mask.len() as u64, calls.words(&mask)];
@@ -64,7 +65,11 @@ mod tests {
     fn cores_stay_distinct_and_avoid_bound_threads_as_far_as_the_target_allows() {
         let chosen = |available: &[u32], users: &[(u32, u32)]| -> Vec<u32> {
             let users = users.iter().copied().collect();
-            CoreMap::new(&[2, 3, 40].into(), available.into(), &users).chosen.into_values().collect()
+            CoreMap::new(&[2, 3, 40].into(), available.into(), &users)
+                .chosen
+                .into_iter()
+                .map(|(_, new)| new)
+                .collect()
         };
         assert_eq!(chosen(&[0, 1, 2, 3, 40], &[]), [2, 3, 40]);
         assert_eq!(chosen(&[0, 1, 2, 3], &[(2, 1)]), [0, 1, 3]);

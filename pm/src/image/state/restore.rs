@@ -9,6 +9,7 @@ use crate::image::descriptors::events;
 use crate::image::files::locks;
 use crate::image::hooks::UncorrectedValues;
 use crate::image::hooks::cpu_clocks::ClockQuery;
+use crate::image::hooks::cpu_numbers::CpuTranslation;
 use crate::image::memory::rebuild::MOVER;
 use crate::image::memory::shared_memory;
 use crate::image::process::Process;
@@ -73,10 +74,14 @@ pub fn restore(
     tracee.run(leader, &calls)?;
     let current = tracee.process.credentials()?;
     let mut times = Vec::new();
-    let cores = CoreMap::choose(
-        tracee.process,
-        image.threads.iter().flat_map(|thread| thread.cpus.clone()).collect(),
-    );
+    let translation = image.cpu_numbers.as_ref().map(|numbers| CpuTranslation::new(numbers, tracee.process));
+    let cores = match &translation {
+        Some(translation) => translation.core_map(),
+        None => CoreMap::choose(
+            tracee.process,
+            image.threads.iter().flat_map(|thread| thread.cpus.clone()).collect(),
+        ),
+    };
     for thread in &image.threads {
         if !tracee.threads.contains_key(&thread.id) {
             tracee.adopt(thread.id)?;
@@ -113,6 +118,7 @@ pub fn restore(
         .iter()
         .try_for_each(|hooks| hooks::restore(tracee, hooks, &native, opened.lent_devices.clone()))?;
     image.threads.iter().try_for_each(|thread| set_registers(tracee, thread))?;
+    translation.iter().try_for_each(|translation| translation.install(tracee, image))?;
     tracee.restore_threads()
 }
 

@@ -136,6 +136,7 @@ pub fn is_restorable(image: &Image, address: u64) -> bool {
         && image.timers.iter().all(|timer| timer.id < i32::MAX as u32)
         && image.hooks.iter().flat_map(|hooks| &hooks.sites).all(is_site)
         && image.credentials.as_ref().is_some_and(|ids| ids.uids.len() == 4 && ids.capabilities.len() == 5)
+        && image.cpu_numbers.iter().all(|numbers| numbers.is_valid())
         && image.layout.len() == 11
 }
 

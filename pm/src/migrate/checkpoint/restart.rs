@@ -77,6 +77,8 @@ pub fn rebuild(
     let repairs = open_files::compare(&mut manifest, &mut files, policy)?;
     let mut image = manifest.image;
     confine(&mut image)?;
+    // With all its cores at hand, a single process gets the least used ones, as in a move.
+    image.cpu_numbers.take_if(|numbers| numbers.are_native_in(stub.tracee.process));
     let user = crate::wire::Credentials { uid: rustix::process::geteuid().as_raw(), ..Default::default() };
     let (opened, mapped) = reopen::open_all(&image, &mut files, &user)?;
     stub.lay_out(&image.mappings, &[], &mapped)?;

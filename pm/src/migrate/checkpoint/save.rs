@@ -8,7 +8,7 @@ use super::{CheckpointError, local_copies, open_files};
 use crate::image::arch::Registers;
 use crate::image::descriptors::{DescriptorClassifier, StandardStreams};
 use crate::image::files::{Digests, FileResolver};
-use crate::image::hooks::{call_sites, device};
+use crate::image::hooks::{call_sites, cpu_numbers, device};
 use crate::image::memory::reader::PageReader;
 use crate::image::memory::tracking::DirtyPageTracker;
 use crate::image::process::{Process, credentials_in, shown};
@@ -298,6 +298,8 @@ impl Saver {
         for mapping in &mut image.mappings {
             (mapping.guards, mapping.tracked) = (ranges::intersect(&[mapping.range()], &pages.guards), false);
         }
+        image.cpu_numbers =
+            Some(cpu_numbers::capture(tracee, &areas, &cpu_numbers::bound_cores([&*tracee]))?);
         hooks::place(&mut image)?;
         let rest = preparation.tracker.as_ref().map(|tracker| tracker.remainder(&pages).0);
         let buffered = copier.copy_frozen(rest.as_ref().unwrap_or(&pages.all))?;

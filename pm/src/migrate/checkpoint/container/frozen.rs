@@ -14,7 +14,7 @@ use super::storage::{Storage, object_of};
 use super::{ContainerError, append, endpoints, identities, namespaces, program, tcp};
 use crate::image::arch::Registers;
 use crate::image::files::{Digests, FileResolver, as_path, locks};
-use crate::image::hooks::{self, call_sites, device};
+use crate::image::hooks::{self, call_sites, cpu_numbers, device};
 use crate::image::memory::{self, MemoryArea, PrivatePages, shared_memory};
 use crate::image::process::{Process, shown};
 use crate::image::state::{capture, survey};
@@ -249,9 +249,11 @@ impl FrozenContainer {
         let areas = self.holders.iter().map(|holder| memory::areas(holder.process));
         let areas: Vec<Vec<MemoryArea>> = areas.collect::<Result<_, _>>()?;
         reasons.extend(self.mapped_locks(&areas, files));
+        let bound = cpu_numbers::bound_cores(self.stopped.iter().map(|stopped| &stopped.tracee));
         for ((stopped, mut image), areas) in self.stopped.iter_mut().zip(images).zip(&areas) {
             let (saved, name) =
                 (&mut self.manifest.processes[stopped.index], name_of(stopped.tracee.process));
+            image.cpu_numbers = Some(cpu_numbers::capture(&stopped.tracee, areas, &bound)?);
             match stopped.describe(&mut image, saved, areas, files, &mut self.storage) {
                 Ok(()) => saved.image = Some(image),
                 Err(Error::Refused(own)) => {
