@@ -31,7 +31,23 @@ pub struct Instruction {
 /// the kernel does not accept.
 pub fn install(program: &[Instruction]) -> io::Result<OwnedFd> {
     let killable = if has_killable_wait() { FLAG_WAIT_KILLABLE_RECV } else { 0 };
-    set_filter(program, FLAG_NEW_LISTENER | killable)
+    let listener = set_filter(program, FLAG_NEW_LISTENER | killable)?;
+    // SAFETY: with NEW_LISTENER a result that is no error is a new descriptor, which is ours alone.
+    Ok(unsafe { OwnedFd::from_raw_fd(listener) })
+}
+
+/// Makes a system call fail with ENOSYS, in this thread and all that it starts. The call must have this number on all
+/// architectures.
+pub(crate) fn hide_call(number: libc::c_long) -> io::Result<()> {
+    let step =
+        |code: u32, when_false, operand| Instruction { code: code as u16, when_true: 0, when_false, operand };
+    let program = [
+        step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        step(libc::BPF_JMP | libc::BPF_JEQ, 1, number as u32),
+        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32),
+        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+    ];
+    set_filter(&program, 0).map(drop)
 }
 
 /// True if only a fatal signal ends the wait for a trapped call that we have received (Linux 5.19). Otherwise any signal
@@ -48,7 +64,7 @@ pub fn has_killable_wait() -> bool {
     *PROBED
 }
 
-fn set_filter(program: &[Instruction], flags: libc::c_ulong) -> io::Result<OwnedFd> {
+fn set_filter(program: &[Instruction], flags: libc::c_ulong) -> io::Result<RawFd> {
     let mut filter: Vec<libc::sock_filter> = program
         .iter()
         .map(|i| libc::sock_filter { code: i.code, jt: i.when_true, jf: i.when_false, k: i.operand })
@@ -64,9 +80,5 @@ fn set_filter(program: &[Instruction], flags: libc::c_ulong) -> io::Result<Owned
             &raw const bpf,
         )
     };
-    if result < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: with NEW_LISTENER a result that is no error is a new descriptor, which is ours alone.
-    Ok(unsafe { OwnedFd::from_raw_fd(result as RawFd) })
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result as RawFd) }
 }

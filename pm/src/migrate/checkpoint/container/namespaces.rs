@@ -4,7 +4,7 @@ use super::{ContainerError, Network};
 use crate::image::{Error, ErrorContext};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::clone::{exit_at_once, fork_whole};
-use crate::sys::{inject, native, objects, signal};
+use crate::sys::{inject, native, objects, seccomp, signal};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, unmount};
 use rustix::process::{Pid, Signal, WaitOptions};
@@ -68,6 +68,8 @@ pub fn enter(network: &Network, own: usize) -> Result<(), ContainerError> {
     signal::block_all();
     // The user chooses the names, and owns the private directories. No set-user-id program may rely on those.
     thread::set_no_new_privs(true).context("give up new privileges")?;
+    // No image holds a ring. libuv makes one wherever it can, and like other runtimes does without it otherwise.
+    seccomp::hide_call(libc::SYS_io_uring_setup).context("switch io_uring off")?;
     network.join(own, objects::enter_container_namespaces)?;
     if let Some(keeper) = fork_whole().context("start the job's first process")? {
         exit_at_once(await_keeper(keeper).unwrap_or(FAILED));
