@@ -1,6 +1,7 @@
 //! Socket pairs that belong to one process, and the options of any socket that moves.
 
 use crate::sys::objects::{set_socket_option, socket_option};
+use crate::wire::loans::ObjectId;
 use crate::wire::process_image::{SocketEnd, SocketPair};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, Result};
@@ -33,19 +34,32 @@ pub fn has_event(fd: &OwnedFd, event: PollFlags) -> bool {
     poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents().contains(event)
 }
 
-/// The inode of a Unix socket's peer, by sock_diag(7).
+/// The inode of a Unix socket's peer.
 pub fn peer_of(inode: u64) -> Option<u64> {
-    const REQUEST_BY_FAMILY: u32 = 1 << 16 | 20;
     const SHOW_PEER: u32 = 4;
     const PEER_ATTRIBUTE: u32 = 2 << 16 | 8;
+    attribute_of(inode, SHOW_PEER, PEER_ATTRIBUTE).map(|[peer, _]| peer.into())
+}
+
+/// The file to which a Unix socket is bound.
+pub fn file_of(inode: u64) -> Option<ObjectId> {
+    const SHOW_FILE: u32 = 2;
+    const FILE_ATTRIBUTE: u32 = 1 << 16 | 12;
+    let [number, device] = attribute_of(inode, SHOW_FILE, FILE_ATTRIBUTE)?;
+    Some(ObjectId { device: rustix::fs::makedev(device >> 20, device & 0xf_ffff), number: number.into() })
+}
+
+/// Asks sock_diag(7) to `show` one attribute of a Unix socket, which begins with `header`.
+fn attribute_of(inode: u64, show: u32, header: u32) -> Option<[u32; 2]> {
+    const REQUEST_BY_FAMILY: u32 = 1 << 16 | 20;
     let netlink = net::socket(AddressFamily::NETLINK, SocketType::RAW, Some(net::netlink::SOCK_DIAG)).ok()?;
     // struct nlmsghdr and struct unix_diag_req.
-    let request = [40, REQUEST_BY_FAMILY, 0, 0, libc::AF_UNIX as u32, !0, inode as u32, SHOW_PEER, !0, !0];
+    let request = [40, REQUEST_BY_FAMILY, 0, 0, libc::AF_UNIX as u32, !0, inode as u32, show, !0, !0];
     net::send(&netlink, request.map(u32::to_ne_bytes).as_flattened(), SendFlags::empty()).ok()?;
     let mut reply = [0; 128];
     net::recv(&netlink, &mut reply, RecvFlags::DONTWAIT).ok()?;
     let word = |index| crate::image::word(&reply, index);
-    (word(5) == inode as u32 && word(8) == PEER_ATTRIBUTE).then(|| word(9).into())
+    (word(5) == inode as u32 && word(8) == header).then(|| [word(9), word(10)])
 }
 
 impl SocketPair {

@@ -267,7 +267,10 @@ impl OpenFileTable<'_> {
                 }));
                 endpoint
             }
-            AddressFamily::UNIX if rustix::net::getpeername(&socket).is_err() => Endpoint::of_unix(&socket)?,
+            AddressFamily::UNIX if rustix::net::getpeername(&socket).is_err() => Endpoint::of_unix(
+                &socket,
+                sockets::file_of(inode).and_then(|file| self.storage.only_path(file)),
+            )?,
             AddressFamily::UNIX => {
                 let index = self.pair(socket, object_of(&open.metadata))?;
                 return Ok(plain(FileDescription { index, ..description }));

@@ -130,13 +130,20 @@ impl Endpoint {
         }
     }
 
-    pub(super) fn of_unix(socket: &OwnedFd) -> Result<Endpoint, ContainerError> {
+    /// `stored` is the path of its file, if the image holds that.
+    pub(super) fn of_unix(socket: &OwnedFd, stored: Option<&[u8]>) -> Result<Endpoint, ContainerError> {
         let address =
             net::getsockname(socket).and_then(SocketAddrUnix::try_from).context("inspect a socket")?;
-        if address.abstract_name().is_none() && address.path_bytes().is_some_and(|path| !path.is_empty()) {
-            return Err(Error::refused("a socket that is bound to a file").into());
-        }
         let has_datagrams = sockopt::socket_type(socket) == Ok(SocketType::DGRAM);
+        let path =
+            stored.filter(|path| !has_datagrams && SocketAddrUnix::new(*path).is_ok()).map(<[u8]>::to_vec);
+        if path.is_none()
+            && address.abstract_name().is_none()
+            && address.path_bytes().is_some_and(|path| !path.is_empty())
+        {
+            let what = "a socket that is bound to a file, other than a stream socket in /tmp or /dev/shm,";
+            return Err(Error::refused(what).into());
+        }
         if !has_datagrams && has_event(socket, PollFlags::IN) {
             return Err(ContainerError::Busy("a connection to a Unix socket is not accepted yet".into()));
         }
@@ -146,13 +153,14 @@ impl Endpoint {
             } else {
                 Vec::new()
             },
+            path,
             name: address.abstract_name().map(<[u8]>::to_vec),
             backlog: (sockopt::socket_acceptconn(socket) == Ok(true)).then_some(libc::SOMAXCONN as u32),
             ..Endpoint::of(socket)?
         })
     }
 
-    /// A connection is not usable before [`Endpoint::resume`].
+    /// A connection is not usable before [`Endpoint::resume`], nor a socket with a file before [`Endpoint::bind_file`].
     pub(super) fn create(&self, unread: &[u8]) -> io::Result<OwnedFd> {
         let (address, peer) = (self.address.parse::<SocketAddr>().ok(), self.peer.parse().ok());
         let (family, socket_type) = match address {
@@ -171,8 +179,22 @@ impl Endpoint {
         } else if let Some(name) = &self.name {
             net::bind(&socket, &SocketAddrUnix::new_abstract_name(name)?)?;
         }
-        self.backlog.into_iter().try_for_each(|backlog| net::listen(&socket, backlog.cast_signed()))?;
+        if self.path.is_none() {
+            self.listen(&socket)?;
+        }
         Ok(socket)
+    }
+
+    fn listen(&self, socket: &OwnedFd) -> io::Result<()> {
+        Ok(self.backlog.into_iter().try_for_each(|backlog| net::listen(socket, backlog.cast_signed()))?)
+    }
+
+    /// Replaces the restored file, because a socket can only be bound to a new one.
+    pub(super) fn bind_file(&self, socket: &OwnedFd) -> io::Result<()> {
+        let Some(path) = self.path.as_deref() else { return Ok(()) };
+        rustix::fs::unlink(path)?;
+        net::bind(socket, &SocketAddrUnix::new(path)?)?;
+        self.listen(socket)
     }
 
     /// The options come last, because a keepalive probe must not reach a node that lacks the peer.

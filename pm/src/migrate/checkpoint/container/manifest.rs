@@ -57,7 +57,7 @@ pub struct ContainerManifest {
 impl ContainerManifest {
     /// True if release 0.3 would resume it wrongly, by ignoring the fields that it does not know.
     pub fn is_extended(&self) -> bool {
-        !self.regions.is_empty()
+        !self.regions.is_empty() || self.files.iter().any(|file| file.kind() == StoredKind::Socket)
     }
 }
 
@@ -133,6 +133,7 @@ pub enum StoredKind {
     Directory = 1,
     Link = 2,
     Fifo = 3,
+    Socket = 4,
 }
 
 /// A file that the image holds whole: an entry of a private directory, a removed file, or shared memory.
@@ -239,6 +240,9 @@ pub struct Endpoint {
     /// What a Unix datagram socket has not read. UCX leaves its wake-up messages there.
     #[prost(message, repeated, tag = "9")]
     pub datagrams: Vec<Datagram>,
+    /// The stored file to which a Unix socket is bound.
+    #[prost(bytes = "vec", optional, tag = "10")]
+    pub path: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -217,6 +217,9 @@ fn rebuild(
     check_files(manifest, &mut files)?;
     let regions = staging::place(manifest)?;
     take_stubs(manifest, Staging { image: reader, files: &mut files, stored: &stored, regions }, stubs)?;
+    for (endpoint, socket) in manifest.endpoints.iter().zip(sockets) {
+        endpoint.bind_file(socket).context(format!("restore the socket {}", shown(endpoint.path())))?;
+    }
     let user = Credentials { uid: rustix::process::geteuid().as_raw(), ..Credentials::default() };
     let open = open_table(manifest, &mut files, &user, &stored, sockets, link)?;
     for (saved, stub) in manifest.processes.iter().zip(&mut *stubs) {

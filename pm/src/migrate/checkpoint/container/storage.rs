@@ -83,8 +83,9 @@ impl Storage {
             file.target = path.read_link()?.into_os_string().into_vec();
         } else if kind.is_fifo() {
             file.set_kind(StoredKind::Fifo);
+        } else if kind.is_socket() {
+            file.set_kind(StoredKind::Socket);
         } else if !kind.is_file() {
-            // The file of a socket is of no use without it, and a socket that is bound to a file is refused.
             return Ok(());
         }
         file.attributes = attributes_of(path)?;
@@ -97,6 +98,12 @@ impl Storage {
 
     pub fn find(&self, object: ObjectId) -> Option<u32> {
         self.indices.get(&object).copied()
+    }
+
+    /// The path of a file in a private directory, if it has exactly one.
+    pub fn only_path(&self, object: ObjectId) -> Option<&[u8]> {
+        let [path] = &self.files[self.find(object)? as usize].paths[..] else { return None };
+        Some(path)
     }
 
     fn add(&mut self, object: ObjectId, file: StoredFile, source: Source) -> u32 {
@@ -273,6 +280,7 @@ impl StoredFile {
             StoredKind::Directory => std::fs::create_dir(path),
             StoredKind::Link => std::os::unix::fs::symlink(as_path(&self.target), path),
             StoredKind::Fifo => Ok(fs::mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?),
+            StoredKind::Socket => Ok(fs::mknodat(CWD, path, FileType::Socket, Mode::RUSR | Mode::WUSR, 0)?),
             StoredKind::Regular => File::create_new(path)?.set_len(self.size),
         }
     }
