@@ -16,7 +16,7 @@ use rustix::fs::{FlockOperation, OFlags};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The filesystem's `mount::locks` defines these commands. Each [`LockKind`] is the one that lists such locks.
 const MIGRATION_COMMAND: u64 = 0x7551 << 48;
@@ -64,6 +64,16 @@ pub fn probe(file: BorrowedFd<'_>, is_file: bool) -> bool {
     }
     let taken = rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive);
     taken.and_then(|()| rustix::fs::flock(file, FlockOperation::Unlock)).is_err()
+}
+
+/// The flock that others have on a file that was just opened, if it has no other kind of lock.
+pub fn probe_flock(file: File) -> Option<Lock> {
+    if inject::has_record_lock(file.as_fd()).unwrap_or(true) || !probe(file.as_fd(), false) {
+        return None;
+    }
+    let is_shared = rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared).is_ok();
+    let mode = if is_shared { libc::F_RDLCK } else { libc::F_WRLCK };
+    Some(Lock { kind: LockKind::Flock.into(), mode, ..Lock::default() })
 }
 
 /// True if `taker`, or without one any process of this node, has a lock on the file of the cluster filesystem.

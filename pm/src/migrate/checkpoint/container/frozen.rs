@@ -268,16 +268,30 @@ impl FrozenContainer {
         self.pair_connections()
     }
 
-    /// The obstacles among the `areas` of all processes.
-    fn mapped_locks(&self, areas: &[Vec<MemoryArea>], files: &FileResolver) -> Vec<String> {
+    /// Records the locks that only the `areas` of the processes hold, as in Java, and returns those that are obstacles.
+    fn mapped_locks(&mut self, areas: &[Vec<MemoryArea>], files: &FileResolver) -> Vec<String> {
         let open = self.holders.iter().flat_map(|holder| &holder.open).map(|open| object_of(&open.metadata));
         let open: HashSet<_> = open.collect();
         let closed = || areas.iter().flatten().filter(|area| !open.contains(&area.object()));
         let shared = closed().filter(|area| files.is_shared(&area.path));
         // Only the stopped processes can reach a private file, so the attempt to lock it disturbs nobody.
-        let private = closed().filter(|area| self.storage.find(area.object()).is_some());
+        let mut private = Vec::new();
+        for (stopped, own) in self.stopped.iter().zip(areas) {
+            for area in own.iter().filter(|area| area.is_shared() && !open.contains(&area.object())) {
+                let Some(index) = self.storage.find(area.object()) else { continue };
+                let lock = File::open(as_path(&area.path)).ok().and_then(locks::probe_flock);
+                // Among several processes, nothing tells which one has the lock.
+                let users =
+                    areas.iter().filter(|all| all.iter().any(|other| other.object() == area.object()));
+                match lock.filter(|_| users.count() == 1) {
+                    Some(lock) => _ = self.manifest.processes[stopped.index].mapped_locks.insert(index, lock),
+                    None => private.push(area),
+                }
+            }
+        }
         let mut reasons = locks::mapping_obstacles(shared, |file| locks::is_held_here(file, None));
-        reasons.extend(locks::mapping_obstacles(private, |file| locks::probe(file.as_fd(), true)));
+        reasons
+            .extend(locks::mapping_obstacles(private.into_iter(), |file| locks::probe(file.as_fd(), true)));
         reasons
     }
 

@@ -5,9 +5,10 @@
 //! n. The records of [`StagedPages`] come last, and have plain addresses.
 
 use super::FileMark;
-use crate::wire::process_image::{FileDescription, Image, MachineFeatures, Mapping, Pipe, SocketPair};
+use crate::wire::process_image::{FileDescription, Image, Lock, MachineFeatures, Mapping, Pipe, SocketPair};
 use crate::wire::ranges::Range;
 use prost::{Enumeration, Message, Oneof};
+use std::collections::BTreeMap;
 
 const SPACE_SHIFT: u32 = 47;
 /// Keys have 63 bits.
@@ -57,7 +58,9 @@ pub struct ContainerManifest {
 impl ContainerManifest {
     /// True if release 0.3 would resume it wrongly, by ignoring the fields that it does not know.
     pub fn is_extended(&self) -> bool {
-        !self.regions.is_empty() || self.files.iter().any(|file| file.kind() == StoredKind::Socket)
+        !self.regions.is_empty()
+            || self.files.iter().any(|file| file.kind() == StoredKind::Socket)
+            || self.processes.iter().any(|saved| !saved.mapped_locks.is_empty())
     }
 }
 
@@ -98,6 +101,9 @@ pub struct SavedProcess {
     /// The `sparse_pages` of its own records.
     #[prost(uint64, repeated, tag = "13")]
     pub sparse: Vec<u64>,
+    /// The flocks that it holds through a mapping alone, by the index of the stored file.
+    #[prost(btree_map = "uint32, message", tag = "14")]
+    pub mapped_locks: BTreeMap<u32, Lock>,
 }
 
 /// Pages that several processes inherit.

@@ -238,6 +238,9 @@ fn rebuild(
                     files.open(file, if mapping.may_write { OFlags::RDWR } else { OFlags::RDONLY }, &user)?
                 }
             };
+            if let Some(lock) = file.segment.and_then(|index| saved.mapped_locks.get(&index)) {
+                locks::take(&opened, lock).context("lock a temporary file again")?;
+            }
             mapped.insert(file.path.clone(), opened);
         }
         stub.lay_out(&image.mappings, &[], &mapped)?;

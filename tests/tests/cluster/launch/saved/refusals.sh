@@ -60,7 +60,8 @@ for path in "/tmp/mapped", "mapped":
         file.truncate(4096), fcntl.flock(file, fcntl.LOCK_EX)
         libc.mmap(None, 4096, 1, 1, file.fileno(), ctypes.c_long(0))
 os.close(libc.mq_open(b"/queue", os.O_CREAT, 0o600, None))
-print("open", flush=True)
+if os.fork():
+    print("open", flush=True)
 time.sleep(1000)
 JOB
 rm -r saved
