@@ -5,6 +5,8 @@
 //!
 //! Invariant: stopped processes run again only at the order of `ssirun`. If that is gone, they are killed.
 
+mod settings;
+
 use super::affinity::Affinity;
 use super::io::FrameWriter;
 use super::{Error, NAME, USAGE_ERROR, membership, receive, spawn};
@@ -35,26 +37,6 @@ const CHANNEL_FD: i32 = 3;
 /// How long the next container has to answer. At a first start, its node may be slow to make it.
 const REACH_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
-/// These replace the user's own settings. They keep the MPI libraries to TCP and POSIX shared memory, and temporary
-/// files to the directory that is saved.
-const VARIABLES: [&str; 16] = [
-    "TMPDIR=/tmp",
-    "UCX_TLS=tcp,posix,cma,self",
-    "UCX_NET_DEVICES=eth0",
-    "UCX_VFS_ENABLE=n",
-    "UCX_TCP_BRIDGE_ENABLE=y",
-    "UCX_WARN_UNUSED_ENV_VARS=n",
-    "FI_PROVIDER=tcp",
-    "FI_TCP_IFACE=eth0",
-    "OMPI_MCA_pml=ob1",
-    "OMPI_MCA_btl=^openib,ofi,uct,usnic,smcuda",
-    "OMPI_MCA_btl_tcp_if_include=eth0",
-    "OMPI_MCA_mtl=^ofi,psm,psm2",
-    "OMPI_MCA_osc=^ucx",
-    "OMPI_MCA_coll=^hcoll,ucc",
-    "OMPI_MCA_shmem=mmap",
-    "PYTHONUNBUFFERED=1",
-];
 
 /// Runs the keeper. The arguments are the agent's: the job and the node index.
 pub fn main(arguments: &[OsString]) -> u8 {
@@ -210,7 +192,6 @@ impl Keeper {
             // The agent and the restorer choose among our processors.
             own.cpus.clear();
         }
-        own.env.extend(VARIABLES.map(String::from));
         (self.plan.attach, self.plan.report_host_pid) = Default::default();
         joined.into_iter().chain(stepped).for_each(|report| self.report(report));
         Ok(container::enter(&container.network, self.node as usize)?)
@@ -238,16 +219,17 @@ impl Keeper {
     }
 
     fn start_agent(&mut self, container: &ContainerPlan, arguments: &[OsString]) -> Result<Child, Error> {
+        self.plan
+            .apps
+            .iter_mut()
+            .for_each(|app| settings::apply(&mut app.env, Path::new(OsStr::from_bytes(&app.cwd))));
         self.await_network()?;
         let (ours, theirs) = UnixStream::pair()?;
         rename_descriptor(theirs.into(), CHANNEL_FD as u32, 0)?;
-        let mut command = std::process::Command::new(format!("/run/ssi/bin/{NAME}"));
-        // The first of two equal names counts, as for getenv(3).
-        let variables = container.agent_env.iter().rev().filter_map(|pair| {
-            let (name, value) = pair.split_at(pair.iter().position(|byte| *byte == b'=')?);
-            Some((OsStr::from_bytes(name), OsStr::from_bytes(&value[1..])))
-        });
-        let started = command.arg0(NAME).args(arguments).env_clear().envs(variables).spawn();
+        let started = settings::command(&format!("/run/ssi/bin/{NAME}"), &container.agent_env)
+            .arg0(NAME)
+            .args(arguments)
+            .spawn();
         drop(inherited_descriptor(CHANNEL_FD));
         super::raise(Resource::Nofile);
         let mut link = Link::new(ours.into())?;
