@@ -173,8 +173,12 @@ impl Keeper {
     fn enter(&mut self, container: &ContainerPlan) -> Result<(), Error> {
         let own = self.plan.nodes.get(self.node as usize).ok_or(Error::Abandoned)?;
         let gpu_file = Path::new(&self.plan.gpu_file);
+        // On a node with GPUs, a job without any has the variables too, with empty lists.
+        let names_gpus = |env: &[String]| {
+            env.iter().any(|pair| pair.strip_prefix("SSI_JOB_GPUS=").is_some_and(|list| !list.is_empty()))
+        };
         if !own.env.is_empty()
-            || !self.plan.gpu_file.is_empty() && !pm::environment::read(gpu_file)?.is_empty()
+            || !self.plan.gpu_file.is_empty() && names_gpus(&pm::environment::read(gpu_file)?)
         {
             return Err(Error::SavesGpus);
         }
