@@ -1,5 +1,6 @@
 //! Migration: a process's freeze time, the transfer rate of its memory, checkpoints, and automatic load levelling against manual placement.
 
+mod job_memory;
 mod saved_jobs;
 
 use super::cluster::cluster;
@@ -23,12 +24,13 @@ const JOB_SECONDS: f64 = 10.0;
 /// Measures and prints the groups of results that have `part` in their name.
 pub fn run(part: &str) -> Result<(), Error> {
     type BenchmarkGroup = fn() -> Result<(), Error>;
-    let groups: [(&str, BenchmarkGroup); 7] = [
+    let groups: [(&str, BenchmarkGroup); 8] = [
         ("small", small),
         ("large", large),
         ("home", home),
         ("checkpoint", checkpoint),
         ("job", saved_jobs::save_and_resume),
+        ("sizes", job_memory::sizes),
         ("lammps", saved_jobs::lammps),
         ("level", level),
     ];
