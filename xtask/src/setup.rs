@@ -133,6 +133,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("pkg-config", "pkg-config", Prerequisites::Tests),
     ("xz", "xz-utils", Prerequisites::Tests),
     ("zstd", "zstd", Prerequisites::Tests),
+    ("xxhsum", "xxhash", Prerequisites::Tests),
     ("/sbin/mkfs.xfs", "xfsprogs", Prerequisites::Soak),
     ("hpcc", "hpcc", Prerequisites::LongTests),
     ("/usr/share/doc/python3-h5py-mpi", "python3-h5py-mpi", Prerequisites::LongTests),

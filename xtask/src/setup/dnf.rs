@@ -36,6 +36,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("util-linux", "util-linux"),
     ("vim", "vim-enhanced"),
     ("xfsprogs", "xfsprogs"),
+    ("xxhash", "xxhash"),
     ("xz-utils", "xz"),
     ("zsh", "zsh"),
     ("zstd", "zstd"),

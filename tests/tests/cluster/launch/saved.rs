@@ -51,6 +51,45 @@ fn a_script_continues_exactly_and_gains_no_capability() {
     play(&cluster!(3), include_str!("saved/script.sh"), &other_user());
 }
 
+/// Returns the path of the program.
+fn build(cluster: &Cluster, name: &str, source: &str) -> String {
+    cluster.ok(1, &format!("cc -O1 -pthread -o /ssi/{name} {}", file(cluster, "program.c", source)));
+    format!("/ssi/{name}")
+}
+
+#[test]
+fn shared_pages_stay_shared_and_unwritten_ones_are_not_saved() {
+    let cluster = cluster!(2);
+    let program = build(&cluster, "forks", include_str!("saved/forks.c"));
+    play(&cluster, include_str!("saved/forks.sh"), &format!("{program} {}", other_user()));
+}
+
+#[test]
+fn a_job_keeps_its_cpu_numbers_on_other_cores() {
+    if rustix::thread::sched_getaffinity(None).unwrap().count() < 2 {
+        return println!("skipped: needs two processors");
+    }
+    let cluster = cluster!(1);
+    play(&cluster, include_str!("saved/cores.sh"), &build(&cluster, "cores", include_str!("saved/cores.c")));
+}
+
+#[test]
+fn the_sockets_and_locks_of_ordinary_runtimes_are_saved() {
+    play(&cluster!(2), include_str!("saved/runtimes.sh"), &other_user());
+}
+
+#[test]
+#[ignore = "long"]
+fn a_java_program_is_saved_as_it_comes() {
+    play(&cluster!(2), include_str!("saved/java.sh"), "");
+}
+
+#[test]
+fn a_job_that_release_0_3_has_saved_is_resumed() {
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/launch/saved/released");
+    play(&cluster!(1), include_str!("saved/released.sh"), fixture);
+}
+
 #[test]
 #[ignore = "long"]
 fn obstacles_are_named_and_no_job_runs_twice() {

@@ -5,6 +5,9 @@ hosts=(node2:2,node3:1,node4:1 node4:2,node1:1,node2:1 node3:3,node1:1 node1:2,n
 RANDOM=65
 # All nodes share the cores of one machine.
 export OMPI_MCA_mpi_yield_when_idle=1
+# The site's settings exclude the name that the job's interface has.
+mkdir .openmpi; echo 'btl_tcp_if_exclude = lo,eth0' >.openmpi/mca-params.conf
+export HOME=$PWD
 for ((count = 0; count < saves; count++)); do
     start -H ${hosts[count % 4]} $program stop late
     # The first save comes before the late pairs have talked.
