@@ -339,7 +339,8 @@ pub struct Job {
     /// Why the job ended, unless its script exited by itself.
     #[prost(string, tag = "15")]
     pub message: String,
-    /// An external scheduler started the job, and enforces its time limit.
+    /// An external scheduler started the job. In a detailed listing of a running job, it is set only if that scheduler
+    /// must also enforce the time limit, because an older release runs the script.
     #[prost(bool, tag = "16")]
     pub external: bool,
     /// Set if the job is an array. It then has no slots, and its subjobs have the numbers that follow its own.

@@ -105,7 +105,7 @@ pub fn main() -> u8 {
         arguments.push(path_in_view(job, "script").into());
     }
     let mut launch = shell_launch(job, WRAPPER, arguments, env);
-    launch.timeout = job.walltime.filter(|_| !job.external).map(Duration::from_secs);
+    launch.timeout = job.walltime.map(Duration::from_secs);
     launch.raised_timeout = Some(time_limit::path(job));
     launch.allowance = (assignment.memory_limit > 0)
         .then(|| CgroupLimits { memory: assignment.memory_limit, ..CgroupLimits::default() });
@@ -116,10 +116,10 @@ pub fn main() -> u8 {
     time_limit::save_in_time(job, start);
     let code = launch.run("admin.sock".as_ref(), None);
     println!("{code}");
-    let reason = match (code, launch.timeout.and(time_limit::current(job))) {
-        (TIMED_OUT, Some(limit)) if start.elapsed() >= limit => {
+    let reason = match (code, time_limit::current(job, start)) {
+        (TIMED_OUT, Some(time)) if time.is_used_up() => {
             println!("{TIME_LIMIT_LINE}");
-            Some(format!("the job exceeded its time limit of {} s", limit.as_secs()))
+            Some(format!("the job exceeded its time limit of {} s", time.limit.as_secs()))
         }
         _ => std::fs::read_to_string(format!("{}/{REASON_FILE}", spool_path(job.id()))).ok(),
     };

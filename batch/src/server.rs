@@ -183,7 +183,10 @@ impl Server {
                     .await;
             }
             Operation::Release(run) => return reply_in_time(shares.release(number, run)).await,
-            Operation::Measure(()) => return shares.measure().await,
+            Operation::Measure(()) => {
+                let timed = spool::timed_jobs(&shares.config.run_dir);
+                return Reply { timed, ..shares.measure().await };
+            }
             Operation::Environment(run) => return interactive::environment(&shares.entry(number), run),
             _ => {}
         }

@@ -397,6 +397,9 @@ pub struct Reply {
     /// For `Measure`: the jobs whose killed processes on that node have not exited.
     #[prost(uint64, repeated, tag = "128")]
     pub lingering: Vec<u64>,
+    /// For `Measure`: the jobs whose time limit that node enforces, if it runs their script.
+    #[prost(uint64, repeated, tag = "129")]
+    pub timed: Vec<u64>,
 }
 
 impl Reply {

@@ -17,6 +17,7 @@ use crate::job::{Config, Effect, Event, Job, KillMode, ranges};
 use crate::pmi::{RankPhase, ServiceNameTable};
 use crate::protocol::{AgentCommand, AgentReport, LaunchPlan, Modex, OutputChunk, RankEvent, ReportFrame};
 use crate::registry::{self, JobControl, JobInfo, NodeShare, Registration};
+use crate::time_limit::TimeLimit;
 use crate::{Error, KILL_GRACE, LaunchSpec};
 use agents::{AgentLink, Agents};
 use base::{NodeId, Time};
@@ -315,17 +316,15 @@ impl<'a> Controller<'a> {
         if self.wake.take_if(|wake| *wake <= now).is_some() {
             self.handle(Event::Tick);
         }
-        if self.timeout.is_some_and(|timeout| timeout <= now)
-            && let Some(path) = &self.launch.raised_timeout
-            && let Some(seconds) = std::fs::read_to_string(path).ok().and_then(|text| text.parse().ok())
-        {
-            self.timeout = self.timeout.max(self.start.checked_add(Duration::from_secs(seconds)));
-        }
-        if let Some(timeout) = self.timeout.take_if(|timeout| *timeout <= now) {
-            self.fail(
-                TIMED_OUT,
-                format!("the job exceeded its time limit of {} s", (timeout - self.start).as_secs_f64()),
-            );
+        if let Some(first) = self.timeout.take_if(|timeout| *timeout <= now).and(self.launch.timeout) {
+            let time = TimeLimit::read(first, self.start, self.launch.raised_timeout.as_deref());
+            match time.until(Duration::ZERO) {
+                Duration::ZERO => self.fail(
+                    TIMED_OUT,
+                    format!("the job exceeded its time limit of {} s", time.limit.as_secs_f64()),
+                ),
+                left => self.timeout = now.checked_add(left),
+            }
         }
         for notice in self.attachment.as_mut().map(|attachment| attachment.check(now)).unwrap_or_default() {
             match notice {

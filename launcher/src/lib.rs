@@ -45,6 +45,8 @@ pub mod registry;
 pub mod rpc;
 mod run;
 mod streams;
+#[doc(hidden)]
+pub mod time_limit;
 mod universe;
 
 pub use binding::{Binding, TopologyLevel};

@@ -2,6 +2,7 @@
 
 use crate::job::{Job, TimeWarning};
 use launcher::registry::{Client, JobControl, Query};
+use launcher::time_limit::TimeLimit;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -22,9 +23,8 @@ pub fn path(job: &Job) -> PathBuf {
 }
 
 /// The limit that is in force now.
-pub fn current(job: &Job) -> Option<Duration> {
-    let raised = std::fs::read_to_string(path(job)).ok().and_then(|text| text.parse().ok());
-    job.walltime.map(|seconds| Duration::from_secs(raised.unwrap_or(0).max(seconds)))
+pub fn current(job: &Job, start: Instant) -> Option<TimeLimit> {
+    job.walltime.map(|seconds| TimeLimit::read(Duration::from_secs(seconds), start, Some(&path(job))))
 }
 
 /// Sends the warning to the job's ranks, or to its script. False if the script's launch is not registered.
@@ -48,10 +48,10 @@ pub fn warn_in_time(job: &Job, start: Instant) {
     std::thread::spawn(move || {
         // The runner's own signals are for its main thread.
         pm::sys::signal::block_all();
-        while let Some(limit) = current(&job) {
-            let left = limit.saturating_sub(Duration::from_secs(warning.seconds) + start.elapsed());
+        while let Some(time) = current(&job, start) {
+            let left = time.until(Duration::from_secs(warning.seconds));
             if left.is_zero() && send(&job, warning).unwrap_or(false) {
-                while current(&job) <= Some(limit) {
+                while current(&job, start).is_some_and(|now| now.limit <= time.limit) {
                     std::thread::park_timeout(RAISE_INTERVAL);
                 }
                 continue;
@@ -83,9 +83,9 @@ pub fn save_in_time(job: &Job, start: Instant) {
     std::thread::spawn(move || {
         pm::sys::signal::block_all();
         let mut asked = BTreeSet::new();
-        while let Some(limit) = current(&job) {
+        while let Some(time @ TimeLimit { limit, .. }) = current(&job, start) {
             let save_time = (limit / 10).clamp(SAVE_TIME_MIN, SAVE_TIME_MAX).min(limit / 2);
-            let left = limit.saturating_sub(save_time + start.elapsed());
+            let left = time.until(save_time);
             if left.is_zero() {
                 // The script may start further launches, and `ssid` may be restarting, so this is repeated.
                 let _ = request_saves(&job, &mut asked);

@@ -247,6 +247,8 @@ impl Executor {
             if assignment.is_memory_limited { 0 } else { self.launch_memory_limit(&job) };
         assignment.gpu_variables = entry.gpu_variables().map_err(|error| failure(error.to_string()))?;
         assignment.submission.payload = payload;
+        // This runner enforces the time limit under any scheduler; see `spool::timed_jobs`.
+        assignment.submission.job.external = false;
         let spawned = spawn_blocking(move || entry.spawn_runner(&assignment)).await;
         let spawned = spawned.unwrap_or_else(|error| Err(error.into()));
         let (mut runner, this) = (spawned.map_err(|error| failure(error.to_string()))?, self.clone());

@@ -67,6 +67,9 @@ impl Router {
             let shares =
                 job.slots.iter().map(|slot| replies[&slot.node].as_ref()?.used.get(&job.number).copied());
             job.used = Some(ResourcesUsed::sum(shares));
+            let first = job.slots.first().and_then(|slot| replies[&slot.node].as_ref());
+            job.external &= first
+                .is_some_and(|own| own.used.contains_key(&job.number) && !own.timed.contains(&job.number));
             let lingers =
                 |node: &u32| replies[node].as_ref().is_some_and(|own| own.lingering.contains(&job.number));
             if let Some(node) = job.slots.iter().map(|slot| slot.node).find(lingers) {

@@ -11,6 +11,7 @@ use crate::runner::environment::{GPU_LIST_FILE, SLOTS_FILE};
 use crate::wire::{JobAssignment, JobExit};
 use crate::{mark, runner};
 use launcher::allocation::{CORES_FILE, KILL_DELAY_VARIABLE, THREADS_FILE};
+use launcher::time_limit::{SUSPENSIONS_FILE, Suspensions};
 use prost::Message;
 use rustix::fs::{CWD, FallocateFlags, FlockOperation, Mode, fallocate, flock, mkfifoat};
 use rustix::process::{Gid, Uid};
@@ -28,6 +29,14 @@ const MESSAGE_BYTES_MAX: u64 = 512;
 pub fn numbers(run_dir: &Path) -> Vec<JobNumber> {
     let entries = fs::read_dir(run_dir.join("spool")).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+}
+
+/// The jobs whose time limit this node enforces. A runner of release 0.3 leaves that of Maui's jobs to Maui.
+pub fn timed_jobs(run_dir: &Path) -> Vec<u64> {
+    let is_timed = |number: &JobNumber| {
+        SpoolDirectory::of(run_dir, *number).assignment().is_none_or(|run| !run.submission.job.external)
+    };
+    numbers(run_dir).into_iter().filter(is_timed).map(|number| number.0).collect()
 }
 
 /// Removes the files of all jobs of a node that has ended for good, with their temporary directories.
@@ -294,6 +303,17 @@ impl SpoolDirectory {
     }
 
     pub fn set_suspended(&self, suspended: bool) {
+        let before = Suspensions::read(&self.file(SUSPENSIONS_FILE));
+        let after = before.with_state(suspended);
+        if after != before
+            && let Err(error) = self.replace(SUSPENSIONS_FILE, after.to_string().as_bytes(), 0o644)
+        {
+            tracing::warn!("cannot record a suspension in {}: {error}", self.path.display());
+            if !suspended {
+                // The job's clock would stand still for ever. The mark stays, so that the next round tries again.
+                return;
+            }
+        }
         let mark = self.path.join("suspended");
         if let Err(error) = if suspended { fs::write(&mark, "") } else { fs::remove_file(&mark) } {
             tracing::warn!("{}: {error}", mark.display());

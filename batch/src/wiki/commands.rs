@@ -67,6 +67,10 @@ pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
         }
         "CANCELJOB" => {
             let is_late = matches!(field("TYPE"), Ok("WALLCLOCK"));
+            queue.request_details();
+            if is_late && queue.job(id()?)?.is_some_and(|job| ends_by_itself(&job)) {
+                return Ok(format!("SC=0 RESPONSE=the queue keeps the time limit of job {}", id()?.0));
+            }
             (
                 Operation::Cancel(
                     if is_late { TIME_LIMIT_MESSAGE } else { "cancelled by the scheduler" }.into(),
@@ -79,6 +83,14 @@ pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
         _ => return Err(Error::Field("CMD")),
     };
     Ok(format!("SC=0 RESPONSE=job {} {done}", queue.call(id()?.0, operation)?.job))
+}
+
+/// True if Maui's cancellation for lack of time must be ignored, so that the job ends as it would without Maui. One
+/// that comes before the job's own limit is a policy of Maui's.
+fn ends_by_itself(job: &Job) -> bool {
+    let limit = job.walltime.unwrap_or(records::NO_LIMIT_SECONDS);
+    let is_due = job.started.is_some_and(|started| now() >= started.saturating_add(limit));
+    !matches!(job.state(), State::Running | State::Suspended) || is_due && !job.external
 }
 
 /// The records that a query asks for: `TIME:ALL` or `TIME:id:id`.

@@ -5,7 +5,7 @@ use crate::job::{Job, State};
 use admin::wire::{Node, NodeState, View};
 
 /// The limit reported for a job without one: Maui needs a number to plan with.
-const NO_LIMIT_SECONDS: u64 = 99 * 86_400;
+pub const NO_LIMIT_SECONDS: u64 = 99 * 86_400;
 /// WIKI has no attribute for a job's generic resources, so GPUs are reported as disk space, which Maui allocates to tasks
 /// in the same way. A GPU has more units than a node has cores, so rounding a task's share down never frees a whole GPU.
 const DISK_PER_GPU: u64 = 10_000;
