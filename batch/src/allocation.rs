@@ -1,6 +1,7 @@
 //! Finds cores, memory and GPUs on the nodes for the chunks of one job. Does no I/O.
 
 use crate::job::{Job, NodeAllocation};
+use base::NodeId;
 use membership::{Node, NodeState, View};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,6 +15,21 @@ pub(crate) const CLASS_PROPERTY: &str = "class";
 pub fn gpus_of(node: &admin::wire::Node) -> u32 {
     let property = node.info.iter().find(|property| property.key == GPUS_PROPERTY);
     property.and_then(|property| property.value.parse().ok()).unwrap_or(0)
+}
+
+/// The value of a node's property; empty if it has none.
+pub fn property<'a>(node: &'a Node, key: &str) -> &'a str {
+    node.info.iter().find(|own| own.key == key).map_or("", |own| &own.value)
+}
+
+/// The number of GPUs of a node, as the cluster table has it.
+pub fn gpus_in_table(node: &Node) -> u32 {
+    property(node, GPUS_PROPERTY).parse().unwrap_or(0)
+}
+
+/// True if the node takes new jobs.
+pub fn is_usable(node: &Node) -> bool {
+    node.state() == NodeState::Up && !node.drained
 }
 
 /// The classes in the value of a property, or of a chunk's request.
@@ -120,10 +136,9 @@ pub struct NeverRuns {
 impl<'a> Room<'a> {
     fn of_idle(nodes: impl Iterator<Item = &'a Node>) -> Room<'a> {
         let room = |node: &'a Node| {
-            let property = |key| node.info.iter().find(|own| own.key == key).map_or("", |own| &own.value[..]);
-            let gpus = property(GPUS_PROPERTY).parse().unwrap_or(0);
+            let gpus = gpus_in_table(node).into();
             let total = Resources { cores: node.cpus.into(), memory: node.memory_bytes, gpus };
-            NodeRoom { id: node.id, classes: property(CLASS_PROPERTY), total, ..NodeRoom::default() }
+            NodeRoom { id: node.id, classes: property(node, CLASS_PROPERTY), total, ..NodeRoom::default() }
         };
         let mut rooms: Vec<_> = nodes.map(room).collect();
         rooms.sort_by_key(|node| node.id);
@@ -132,12 +147,17 @@ impl<'a> Room<'a> {
 
     /// The nodes that are UP and not drained, without any job.
     pub fn usable(view: &'a View) -> Room<'a> {
-        Room::of_idle(view.nodes.iter().filter(|node| node.state() == NodeState::Up && !node.drained))
+        Room::of_idle(view.nodes.iter().filter(|node| is_usable(node)))
+    }
+
+    /// All nodes of the cluster, without any job.
+    pub fn whole(view: &'a View) -> Room<'a> {
+        Room::of_idle(view.nodes.iter())
     }
 
     /// Checks that the job fits on all nodes of the cluster together.
     pub fn check_size(view: &View, job: &Job) -> Result<(), NeverRuns> {
-        let all = Room::of_idle(view.nodes.iter());
+        let all = Room::whole(view);
         if all.allocate(job).is_some() {
             return Ok(());
         }
@@ -211,8 +231,25 @@ impl<'a> Room<'a> {
 
     /// Finds free resources for all of a job's chunks; `None` if they do not fit.
     pub fn allocate(&self, job: &Job) -> Option<Vec<NodeAllocation>> {
+        self.allocate_within(job, 0, |_, _| u64::MAX)
+    }
+
+    /// As [`Room::allocate`], but takes at most `most(node, its free memory)` cores of a node, and begins the search
+    /// `turn` nodes further on.
+    pub fn allocate_within(
+        &self,
+        job: &Job,
+        turn: usize,
+        most: impl Fn(NodeId, u64) -> u64,
+    ) -> Option<Vec<NodeAllocation>> {
         let is_open = |node: &&NodeRoom<'_>| node.free().cores > 0 && !(job.exclusive && node.jobs > 0);
         let mut open: Vec<NodeRoom<'_>> = self.0.iter().filter(is_open).copied().collect();
+        for node in &mut open {
+            let most = most(NodeId(node.id), node.free().memory);
+            node.total.cores = node.total.cores.min(node.used.cores.saturating_add(most));
+        }
+        let first = turn.checked_rem(open.len())?;
+        open.rotate_left(first);
         // The cores beside GPUs are given out last, so that they stay free for the jobs that need those GPUs.
         open.sort_by_key(|node| node.total.gpus > 0);
         if job.pack { open.into_iter().find_map(|node| spread(job, vec![node])) } else { spread(job, open) }

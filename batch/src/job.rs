@@ -516,6 +516,13 @@ impl Job {
         self.begin = other.begin;
     }
 
+    /// Bytes that are equal for two jobs if the same nodes suit them.
+    pub(crate) fn placement_key(&self) -> Vec<u8> {
+        let mut request = Job::default();
+        request.copy_placement(self);
+        Job { begin: None, ..request }.encode_to_vec()
+    }
+
     fn total(&self, each: fn(&ResourceChunk) -> u32) -> u32 {
         self.chunks.iter().map(|chunk| chunk.count.saturating_mul(each(chunk))).fold(0, u32::saturating_add)
     }

@@ -90,6 +90,14 @@ pub struct Queue {
 }
 
 impl Queue {
+    /// A copy for reading, from a complete listing. It has no scripts.
+    pub fn of_listing(jobs: Vec<Job>, settings: Settings) -> Queue {
+        let mut queue =
+            Queue { stored: PersistentState { settings, ..PersistentState::default() }, ..Queue::default() };
+        jobs.into_iter().for_each(|job| queue.insert(Submission { job, ..Submission::default() }));
+        queue
+    }
+
     pub fn is_external(&self) -> bool {
         self.stored.external
     }

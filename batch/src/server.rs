@@ -91,6 +91,8 @@ pub struct Server {
     executor: Arc<Executor>,
     sweeper: Arc<LeftoverProcessSweeper>,
     shares: Arc<Shares>,
+    /// The nodes of which Maui was last told that their disks are full.
+    full: tokio::sync::Mutex<full_disks::FullNodes>,
 }
 
 /// Keeps the number of this node's GPUs in its row of the cluster table.
@@ -119,7 +121,8 @@ impl Server {
         tokio::spawn(announce_gpus(config.membership.clone(), config.gpus.len()));
         let shares = Shares::new(config, router.clone(), sweeper.clone());
         let executor = Executor::start(shares.clone(), router.clone());
-        let server = Arc::new(Server { router: router.clone(), executor, sweeper, shares });
+        let server =
+            Arc::new(Server { router: router.clone(), executor, sweeper, shares, full: Default::default() });
         let for_peers = server.clone();
         #[expect(clippy::result_large_err, reason = "the interceptor gives a request back as it is")]
         group.intercept(move |request: Request| match request.operation {
@@ -154,6 +157,9 @@ impl Server {
     async fn execute(&self, mut request: Request, client: &mut InteractiveClient<'_>) -> Reply {
         if request.operation == Some(Operation::Enter(())) {
             return client.enter(JobNumber(request.job)).await;
+        }
+        if let Some(Operation::CheckRoom(tmpdir)) = &request.operation {
+            return self.full.lock().await.survey(&self.router, tmpdir).await;
         }
         let submission = request.operation.as_mut().and_then(Operation::submission_mut);
         let (is_interactive, with_details) =
@@ -249,11 +255,12 @@ impl Server {
                 Operation::List(_) | Operation::Cancel(_) | Operation::Settings(()) | Operation::Usage(()),
             ) => Ok(()),
             Some(Operation::SetHeld(_) | Operation::Enter(())) => Ok(()),
-            Some(Operation::Start(_) | Operation::SetSuspended(_) | Operation::SetExternal(_))
-                if request.uid.is_none() =>
-            {
-                Ok(())
-            }
+            Some(
+                Operation::Start(_)
+                | Operation::SetSuspended(_)
+                | Operation::SetExternal(_)
+                | Operation::CheckRoom(_),
+            ) if request.uid.is_none() => Ok(()),
             _ => Err(Refusal::NotPermitted),
         }
     }

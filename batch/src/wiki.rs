@@ -2,13 +2,18 @@
 
 mod commands;
 mod frame;
+mod offers;
 mod records;
+mod session;
+pub(crate) mod tasks;
 
 #[cfg(fuzzing)]
 pub use commands::fuzz;
 
 use launcher::peer::tcp_peer_uid;
+use parking_lot::Mutex;
 use service::local::is_administrator;
+use session::Session;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
@@ -36,11 +41,12 @@ pub struct Server {
 impl Server {
     /// Serves for ever, and logs refusals to stderr.
     pub fn run(&self, listener: &TcpListener) {
+        let session = Mutex::default();
         std::thread::scope(|scope| {
             for _ in 0..THREADS {
                 scope.spawn(|| {
                     for stream in listener.incoming() {
-                        if let Err(error) = stream.and_then(|stream| self.serve(&stream)) {
+                        if let Err(error) = stream.and_then(|stream| self.serve(&stream, &session)) {
                             log(&error);
                         }
                     }
@@ -59,7 +65,7 @@ impl Server {
         }
     }
 
-    fn serve(&self, mut stream: &TcpStream) -> std::io::Result<()> {
+    fn serve(&self, mut stream: &TcpStream, session: &Mutex<Session>) -> std::io::Result<()> {
         stream.set_read_timeout(Some(IO_TIMEOUT))?;
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
         let request = if self.admits(stream) {
@@ -67,10 +73,12 @@ impl Server {
         } else {
             Err(commands::Error::NotPermitted)
         };
-        let reply = request.and_then(|request| commands::execute(self, &request)).unwrap_or_else(|error| {
-            log(&error);
-            format!("SC=-1 RESPONSE={error}")
-        });
+        let reply = request
+            .and_then(|request| commands::execute(self, &mut session.lock(), &request))
+            .unwrap_or_else(|error| {
+                log(&error);
+                format!("SC=-1 RESPONSE={error}")
+            });
         stream.write_all(frame::encode(&reply, self.key, crate::now()).as_bytes())?;
         // Closing with a refused request unread would reset the connection before the reply is seen.
         let _ = stream.shutdown(Shutdown::Write);

@@ -119,7 +119,8 @@ pub enum Operation {
     /// To any node: jobs have ended, so kill their leftover processes.
     #[prost(message, tag = "35")]
     Sweep(()),
-    /// To any node: refused if its spool, or this directory for TMPDIRs, has no room for a job.
+    /// To any node: refused if its spool, or this directory for TMPDIRs, has no room for a job. From a client:
+    /// asks all usable nodes that.
     #[prost(string, tag = "37")]
     CheckRoom(String),
     /// A `Submit` that a node with protocol version 1 must refuse.
@@ -400,6 +401,9 @@ pub struct Reply {
     /// For `Measure`: the jobs whose time limit that node enforces, if it runs their script.
     #[prost(uint64, repeated, tag = "129")]
     pub timed: Vec<u64>,
+    /// For a client's `CheckRoom`: the nodes that have no room for a job.
+    #[prost(uint32, repeated, tag = "130")]
+    pub full_nodes: Vec<u32>,
 }
 
 impl Reply {

@@ -1,6 +1,7 @@
 //! Keeps jobs off nodes whose disks are full. Such a node would fail each job at once, and so be given the whole queue.
 
 use super::router::Router;
+use crate::allocation::is_usable;
 use crate::job::SUBMISSION_BYTES_MAX;
 use crate::wire::{Operation, Reply, Request};
 use base::NodeId;
@@ -63,6 +64,14 @@ impl FullNodes {
             }
         }
         !self.0.is_disjoint(&nodes)
+    }
+
+    /// Asks all usable nodes, for an external scheduler.
+    pub async fn survey(&mut self, router: &Router, tmpdir: &str) -> Reply {
+        let usable =
+            router.view().nodes.iter().filter(|node| is_usable(node)).map(|node| node.node_id()).collect();
+        self.ask(router, usable, tmpdir).await;
+        Reply { full_nodes: self.0.iter().map(|node| node.0).collect(), ..Reply::default() }
     }
 
     /// Forgets those that have room again.

@@ -7,6 +7,7 @@ use super::router::stamp;
 use crate::allocation::{NeverRuns, Room};
 use crate::job::Job;
 use crate::queue::Queue;
+use crate::wiki::tasks::{self, Unsupported};
 use crate::wire::{JobExit, JobMarks, NotUpgraded, Operation, Reply, Request, VERSION};
 use crate::{listing, mark};
 use fabric::ServiceId;
@@ -45,6 +46,9 @@ impl Replicated for Queue {
         if let Operation::Alter(wanted) = operation
             && let Err(refusal) = complete_altered(leader, request.job, wanted).await?
         {
+            return Ok(Reply::refusal(refusal));
+        }
+        if let Err(refusal) = check_for_maui(leader, request.job, operation).await? {
             return Ok(Reply::refusal(refusal));
         }
         leader.propose(id, &request).await
@@ -100,6 +104,25 @@ async fn complete_altered(
     let size = |job: &Job| (job.chunks.clone(), job.chunk_memory.clone(), job.exclusive);
     let present = leader.read(move |queue| queue.job(number).map(size)).await?;
     if present == Some(size(wanted)) { Ok(Ok(())) } else { complete(leader, wanted).await }
+}
+
+/// Refuses a new or changed request that Maui could never start, if Maui schedules the queue.
+async fn check_for_maui(
+    leader: &Leader<Queue>,
+    number: u64,
+    operation: &mut Operation,
+) -> Result<Result<(), Unsupported>, NotLeader> {
+    let job = match operation {
+        Operation::Alter(wanted) => Some(&**wanted),
+        other => other.submission_mut().map(|submission| &submission.job),
+    };
+    let Some(Err(refusal)) = job.map(|job| tasks::check(job, &Room::whole(&leader.context().view()))) else {
+        return Ok(Ok(()));
+    };
+    let wanted = job.map(Job::placement_key);
+    let applies =
+        move |queue: &Queue| queue.is_external() && queue.job(number).map(Job::placement_key) != wanted;
+    Ok(if leader.read(applies).await? { Err(refusal) } else { Ok(()) })
 }
 
 /// Raises the queue's version, if it is below `wanted`, to the highest that its voters and all live nodes understand.

@@ -3,16 +3,16 @@
 #[cfg(fuzzing)]
 pub mod fuzz;
 
-use super::{Server, frame, records};
-use crate::allocation::{gpus_of, has_classes};
-use crate::job::{Job, JobNumber, NodeAllocation, State, TIME_LIMIT_MESSAGE};
-use crate::wire::{JobStart, NodeUsage, Operation};
-use crate::{Client, now};
-use admin::wire::{NodeState, RequestKind, View};
-use std::collections::{BTreeMap, HashMap};
-
-/// A finished job is reported for this many seconds, so that Maui sees how it ended.
-const FINISHED_SECONDS: u64 = 600;
+use super::records::{self, Owner};
+use super::session::{BadStart, RecordFilter, Session};
+use super::{Server, frame};
+use crate::job::{Job, JobNumber, State, TIME_LIMIT_MESSAGE};
+use crate::queue::Queue;
+use crate::wire::Operation;
+use crate::{Client, ListingFilter, now};
+use admin::wire::RequestKind;
+use membership::{Node, NodeState, Property, View};
+use std::collections::HashMap;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -28,14 +28,10 @@ pub enum Error {
     Field(&'static str),
     #[error("there is no job {0}")]
     NoSuchJob(JobNumber),
-    #[error("{0} is not a node that is UP and takes work")]
-    Node(String),
-    #[error("the job needs {needed} tasks, but TASKLIST has {given}")]
-    TaskCount { needed: u32, given: usize },
-    #[error("{0} lacks a class that the job names")]
-    Class(String),
-    #[error("the tasks on {0} stand for a fraction of a GPU, or for more GPUs than are free there")]
-    Gpus(String),
+    #[error(transparent)]
+    Start(#[from] BadStart),
+    #[error("job {0} has its nodes exclusively, so no other job could use them while it is suspended")]
+    Exclusive(JobNumber),
 }
 
 /// The value of the word `NAME=value` in a request.
@@ -46,24 +42,22 @@ fn field<'a>(request: &'a str, name: &'static str) -> Result<&'a str, Error> {
         .ok_or(Error::Field(name))
 }
 
-pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
+pub fn execute(server: &Server, session: &mut Session, request: &str) -> Result<String, Error> {
     let field = |name| field(request, name);
     let (command, argument) = (field("CMD")?, field("ARG")?);
     let mut queue = Client::connect(&server.place.admin_socket())?;
-    let view = server.place.ask(RequestKind::Nodes(()))?.view.unwrap_or_default();
+    let filter = || RecordFilter::parse(argument).ok_or(Error::Field("ARG"));
     let id = || argument.parse::<JobNumber>().map_err(|_| Error::Field("ARG"));
     let (operation, done) = match command {
-        "GETNODES" => return Ok(listing(nodes(&RecordFilter::parse(argument)?, &queue.jobs()?, &view))),
-        "GETJOBS" => {
-            return Ok(listing(jobs(server, &RecordFilter::parse(argument)?, &queue.jobs()?, &view)));
-        }
+        "GETNODES" => return nodes(server, session, &mut queue, &filter()?).map(listing),
+        "GETJOBS" => return jobs(server, session, &mut queue, &filter()?).map(listing),
         "STARTJOB" => {
-            let job = queue.job(id()?)?.ok_or(Error::NoSuchJob(id()?))?;
-            let mut start = start(&job, field("TASKLIST")?, &view)?;
-            if job.gpus() > 0 {
-                share_gpus(&job, &mut start, &queue.usage()?, &view)?;
+            let id = id()?;
+            if let Err(error) = start(server, session, &mut queue, id, field("TASKLIST")?) {
+                session.note_refusal(id.0);
+                return Err(error);
             }
-            (Operation::Start(start), "started")
+            return Ok(format!("SC=0 RESPONSE=job {} started", id.0));
         }
         "CANCELJOB" => {
             let is_late = matches!(field("TYPE"), Ok("WALLCLOCK"));
@@ -77,6 +71,9 @@ pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
                 ),
                 "cancelled",
             )
+        }
+        "SUSPENDJOB" if queue.job(id()?)?.is_some_and(|job| job.exclusive) => {
+            return Err(Error::Exclusive(id()?));
         }
         "SUSPENDJOB" => (Operation::SetSuspended(true), "suspended"),
         "RESUMEJOB" => (Operation::SetSuspended(false), "resumed"),
@@ -93,117 +90,79 @@ fn ends_by_itself(job: &Job) -> bool {
     !matches!(job.state(), State::Running | State::Suspended) || is_due && !job.external
 }
 
-/// The records that a query asks for: `TIME:ALL` or `TIME:id:id`.
-struct RecordFilter<'a> {
-    since: u64,
-    ids: &'a str,
-}
-
-impl RecordFilter<'_> {
-    fn parse(argument: &str) -> Result<RecordFilter<'_>, Error> {
-        argument
-            .split_once(':')
-            .and_then(|(since, ids)| Some(RecordFilter { since: since.parse().ok()?, ids }))
-            .ok_or(Error::Field("ARG"))
-    }
-
-    fn includes(&self, id: &impl ToString) -> bool {
-        self.ids == "ALL" || self.ids.split(':').any(|wanted| wanted == id.to_string())
-    }
-}
-
 fn listing(records: Vec<String>) -> String {
     format!("SC=0 ARG={}{}", records.len(), if records.is_empty() { "#".into() } else { records.concat() })
 }
 
-fn nodes(selection: &RecordFilter<'_>, jobs: &[Job], view: &View) -> Vec<String> {
-    let mut used: HashMap<u32, u32> = HashMap::new();
-    for job in jobs.iter().filter(|job| matches!(job.state(), State::Running | State::Cancelling)) {
-        for slot in &job.slots {
-            let whole = view.node(base::NodeId(slot.node)).filter(|_| job.exclusive);
-            *used.entry(slot.node).or_default() += whole.map_or(slot.cores, |node| node.cpus);
+/// The nodes in the form that the queue's own scheduler uses.
+fn table_of(view: admin::wire::View) -> View {
+    let row = |node: admin::wire::Node| Node {
+        state: match node.state() {
+            admin::wire::NodeState::Up => NodeState::Up,
+            admin::wire::NodeState::Down | admin::wire::NodeState::Fenced => NodeState::Down,
+            admin::wire::NodeState::Stalled => NodeState::Stalled,
         }
-    }
-    let mut gpus: HashMap<u32, u32> = HashMap::new();
-    for slot in jobs.iter().filter(|job| job.state().is_active()).flat_map(|job| &job.slots) {
-        *gpus.entry(slot.node).or_default() += slot.gpus;
-    }
-    let nodes = view.nodes.iter().filter(|node| selection.includes(&node.name));
-    let count = |counts: &HashMap<u32, u32>, node: u32| counts.get(&node).copied().unwrap_or(0);
-    nodes.map(|node| records::node(node, count(&used, node.id), count(&gpus, node.id), now())).collect()
+        .into(),
+        id: node.id,
+        name: node.name,
+        arch: node.arch,
+        cpus: node.cpus,
+        memory_bytes: node.memory_bytes,
+        incarnation: node.incarnation,
+        drained: node.draining,
+        info: node.info.into_iter().map(|own| Property { key: own.key, value: own.value }).collect(),
+        ..Node::default()
+    };
+    View { nodes: view.nodes.into_iter().map(row).collect(), ..View::default() }
 }
 
-fn jobs(server: &Server, selection: &RecordFilter<'_>, jobs: &[Job], view: &View) -> Vec<String> {
-    let since = selection.since.max(now().saturating_sub(FINISHED_SECONDS));
-    let (mut users, mut groups) = (HashMap::new(), HashMap::new());
+fn view(server: &Server) -> Result<View, Error> {
+    Ok(table_of(server.place.ask(RequestKind::Nodes(()))?.view.unwrap_or_default()))
+}
+
+fn nodes(
+    server: &Server,
+    session: &mut Session,
+    queue: &mut Client,
+    filter: &RecordFilter<'_>,
+) -> Result<Vec<String>, Error> {
+    // The `ssid` of release 0.3 refuses this question.
+    let full = queue.settings().and_then(|all| queue.call(0, Operation::CheckRoom(all.tmpdir_root().into())));
+    let (full, mut view) = (full.unwrap_or_default().full_nodes, view(server)?);
+    view.nodes.iter_mut().for_each(|node| node.drained |= full.contains(&node.id));
+    Ok(session.nodes(filter, &queue.list(ListingFilter { ended: false, subjobs: true })?, &view, now()))
+}
+
+fn jobs(
+    server: &Server,
+    session: &mut Session,
+    queue: &mut Client,
+    filter: &RecordFilter<'_>,
+) -> Result<Vec<String>, Error> {
     let name = |id: u32, look_up: fn(u32) -> Option<String>| {
         records::escape(&look_up(id).unwrap_or_else(|| id.to_string()))
     };
-    let record = |job: &Job| {
-        let user = users.entry(job.uid).or_insert_with(|| name(job.uid, server.user_name));
-        let group = groups.entry(job.gid).or_insert_with(|| name(job.gid, server.group_name));
-        records::job(job, user, group, view)
+    let mut owners = HashMap::new();
+    let owner = |job: &Job| {
+        let look_up =
+            || Owner { user: name(job.uid, server.user_name), group: name(job.gid, server.group_name) };
+        owners.entry((job.uid, job.gid)).or_insert_with(look_up).clone()
     };
-    jobs.iter()
-        .filter(|job| job.array.is_none())
-        .filter(|job| selection.includes(&job.number) && (!job.state().is_final() || job.updated >= since))
-        .map(record)
-        .collect()
+    // A leader with protocol version 0 has no settings.
+    let copy = Queue::of_listing(queue.jobs()?, queue.settings().unwrap_or_default());
+    let records = session.jobs(filter, &copy, view(server)?, now(), owner);
+    Ok(records)
 }
 
-fn start(job: &Job, tasks: &str, view: &View) -> Result<JobStart, Error> {
-    let (needed, given) = (job.cores(), tasks.split(':').count());
-    if needed as usize != given {
-        return Err(Error::TaskCount { needed, given });
-    }
-    let mut start = JobStart { external: true, ..JobStart::default() };
-    for name in tasks.split(':') {
-        let node = view
-            .nodes
-            .iter()
-            .find(|node| node.name == name && node.state() == NodeState::Up && !node.draining);
-        let node = node.ok_or_else(|| Error::Node(records::escape(name).chars().take(64).collect()))?;
-        if !has_classes(records::classes_of(node), &job.chunk_classes.join(",")) {
-            return Err(Error::Class(node.name.clone()));
-        }
-        if start.slots.is_empty() {
-            start.incarnation = node.incarnation;
-        }
-        match start.slots.iter_mut().rfind(|slot| slot.node == node.id) {
-            Some(slot) => slot.cores += 1,
-            None => start.slots.push(NodeAllocation {
-                node: node.id,
-                cores: 1,
-                incarnation: node.incarnation,
-                ..NodeAllocation::default()
-            }),
-        }
-    }
-    // The ranks and the memory are shared out in proportion to the cores.
-    let (mut ranks, mut cores) = (u64::from(job.ranks()), u64::from(needed));
-    for slot in &mut start.slots {
-        slot.memory = job.memory().div_ceil(needed.into()).saturating_mul(slot.cores.into());
-        let share = (ranks * u64::from(slot.cores)).div_ceil(cores);
-        (slot.ranks, ranks, cores) = (share as u32, ranks - share, cores - u64::from(slot.cores));
-    }
-    Ok(start)
-}
-
-/// Shares the job's GPUs out in proportion to its cores.
-fn share_gpus(
-    job: &Job,
-    start: &mut JobStart,
-    usage: &BTreeMap<u32, NodeUsage>,
-    view: &View,
+fn start(
+    server: &Server,
+    session: &Session,
+    queue: &mut Client,
+    id: JobNumber,
+    tasks: &str,
 ) -> Result<(), Error> {
-    for slot in &mut start.slots {
-        let (share, cores) = (u64::from(job.gpus()) * u64::from(slot.cores), u64::from(job.cores()));
-        let all = view.node(base::NodeId(slot.node)).map_or(0, gpus_of);
-        let free = all.saturating_sub(usage.get(&slot.node).map_or(0, |used| used.gpus));
-        if !share.is_multiple_of(cores) || share / cores > free.into() {
-            return Err(Error::Gpus(view.name_of(slot.node)));
-        }
-        slot.gpus = (share / cores) as u32;
-    }
+    let job = queue.job(id)?.ok_or(Error::NoSuchJob(id))?;
+    let usage = if job.gpus() > 0 { queue.usage()? } else { Default::default() };
+    queue.call(id.0, Operation::Start(session.start(&job, tasks, &usage, &view(server)?)?))?;
     Ok(())
 }
