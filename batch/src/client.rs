@@ -5,7 +5,7 @@ use crate::array::Array;
 use crate::interactive::Session;
 use crate::job::{Id, Job, JobNumber, Submission};
 use crate::settings::{Settings, SettingsChange};
-use crate::wire::{NodeUsage, NotUpgraded, Operation, Reply, Request, Rerun};
+use crate::wire::{MauiNews, NodeUsage, NotUpgraded, Operation, Reply, Request, Rerun};
 use launcher::rpc::Error;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -49,6 +49,11 @@ impl Client {
 
     pub(crate) fn call(&mut self, job: u64, operation: Operation) -> Result<Reply, Error> {
         self.request(Request::new(job, operation))
+    }
+
+    /// Only explanations in listings depend on this, so a failure is ignored.
+    pub(crate) fn tell_of_maui(&mut self, job: u64, news: MauiNews) {
+        let _ = self.request(Request { maui: Some(news), ..Request::new(job, Operation::List(0)) });
     }
 
     fn request(&mut self, request: Request) -> Result<Reply, Error> {

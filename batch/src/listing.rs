@@ -4,16 +4,25 @@ use crate::allocation::Room;
 use crate::job::{Job, State, WaitReason};
 use crate::queue::Queue;
 use crate::scheduler;
+use crate::wiki::tasks;
 use crate::wire::Request;
 use membership::View;
 use prost::Message;
 use std::cell::LazyCell;
+use std::collections::HashMap;
 
 const PAGE_BYTES: usize = 1 << 20;
 
-/// At most `most` of the jobs that the request selects.
-pub fn page(queue: &Queue, view: &View, request: &Request, most: u32) -> Vec<Job> {
+/// At most `most` of the jobs that the request selects. `explain` adds what is known of Maui to those that wait under it.
+pub fn page(
+    queue: &Queue,
+    view: &View,
+    request: &Request,
+    most: u32,
+    explain: impl Fn(&mut Job),
+) -> Vec<Job> {
     let usable = LazyCell::new(|| Room::usable(view));
+    let whole = LazyCell::new(|| Room::whole(view));
     let next = LazyCell::new(|| scheduler::plan(queue, view, request.time, usize::MAX).next);
     let estimates = LazyCell::new(|| scheduler::estimates(queue, view, request.time));
     // An array waits for what its first queued subjob waits for.
@@ -24,14 +33,31 @@ pub fn page(queue: &Queue, view: &View, request: &Request, most: u32) -> Vec<Job
     let estimate = |job: &Job| {
         waiting(job).filter(|_| request.with_details).and_then(|job| estimates.get(&job.number).copied())
     };
-    let reason = |job: &Job| {
-        let job = waiting(job)?;
-        Some(queue.obstacle(job, request.time, &Default::default()).unwrap_or_else(|| match job {
-            _ if queue.is_external() => WaitReason::Scheduler,
-            _ if usable.allocate(job).is_none() => WaitReason::Nodes,
-            _ if next.is_some_and(|next| next < job.number) => WaitReason::Order,
-            _ => WaitReason::Resources,
-        }))
+    // For each request: whether it fits on the usable nodes, and why Maui cannot schedule it.
+    let mut requests = HashMap::new();
+    let complete = |job: &Job| {
+        let mut listed = Job { estimated_start: estimate(job), ..job.clone() };
+        let Some(job) = waiting(job) else { return listed };
+        let (fits, unsupported) = requests.entry(job.placement_key()).or_insert_with(|| {
+            (
+                usable.allocate(job).is_some(),
+                queue.is_external().then(|| tasks::check(job, &whole).err()).flatten(),
+            )
+        });
+        listed.set_reason(queue.obstacle(job, request.time, &Default::default()).unwrap_or_else(
+            || match job {
+                _ if !*fits => WaitReason::Nodes,
+                _ if queue.is_external() => WaitReason::Scheduler,
+                _ if next.is_some_and(|next| next < job.number) => WaitReason::Order,
+                _ => WaitReason::Resources,
+            },
+        ));
+        match unsupported {
+            Some(why) => listed.message = format!("it will not start until qalter changes it, because {why}"),
+            None if queue.is_external() => explain(&mut listed),
+            None => {}
+        }
+        listed
     };
     let is_wanted = |job: &&Job| {
         request.uid.is_none_or(|uid| uid == job.uid)
@@ -39,11 +65,15 @@ pub fn page(queue: &Queue, view: &View, request: &Request, most: u32) -> Vec<Job
             && !(request.without_subjobs && job.subjob.is_some())
     };
     let mut bytes = 0;
-    let fits = |job: &&Job| {
+    let fits = |job: &Job| {
         bytes += job.encoded_len();
         bytes <= PAGE_BYTES
     };
-    let jobs = queue.jobs_from(request.job).filter(is_wanted).take(most as usize).take_while(fits);
-    jobs.map(|job| Job { reason: reason(job).map(i32::from), estimated_start: estimate(job), ..job.clone() })
+    queue
+        .jobs_from(request.job)
+        .filter(is_wanted)
+        .take(most as usize)
+        .map(complete)
+        .take_while(fits)
         .collect()
 }

@@ -5,6 +5,7 @@ mod full_disks;
 mod hooks;
 mod interactive;
 mod leader;
+mod maui_status;
 mod replica;
 mod router;
 mod shares;
@@ -203,6 +204,7 @@ impl Server {
         let peer = stream.peer_cred()?;
         request.uid = Some(peer.uid()).filter(|uid| !is_administrator(*uid));
         match &mut request.operation {
+            _ if request.maui.is_some() && request.uid.is_some() => Err(Refusal::NotPermitted),
             Some(
                 Operation::Submit(_)
                 | Operation::SubmitExtended(_)

@@ -39,6 +39,23 @@ pub struct Request {
     /// A listing has start estimates, and what the running jobs have used.
     #[prost(bool, tag = "27")]
     pub with_details: bool,
+    /// It comes with a read, so that an older leader ignores it.
+    #[prost(message, optional, tag = "28")]
+    pub maui: Option<MauiNews>,
+}
+
+/// For how many jobs the leader learns why they are withheld from Maui, or why their start was refused.
+pub const MAUI_NOTES_MAX: usize = 1_000;
+
+/// Maui has polled, or has tried in vain to start the request's job.
+#[derive(Clone, PartialEq, Message)]
+pub struct MauiNews {
+    /// For a start: why it was refused.
+    #[prost(string, optional, tag = "1")]
+    pub refusal: Option<String>,
+    /// For a poll: the [`crate::WaitReason`] of jobs that were not offered, although no hold or limit stops each alone.
+    #[prost(btree_map = "uint64, int32", tag = "2")]
+    pub withheld: std::collections::BTreeMap<u64, i32>,
 }
 
 impl Request {

@@ -2,6 +2,7 @@
 //! sweepers.
 
 use super::full_disks::FullNodes;
+use super::maui_status::{MAUI, MauiStatus};
 use super::replica;
 use super::router::{Router, is_lost, stamp};
 use crate::accounting::{EndCause, ResourcesUsed};
@@ -31,6 +32,7 @@ const REQUESTS_MAX: usize = 64;
 
 /// Runs for as long as this node leads.
 pub async fn run(leader: Leader<Queue>, router: Arc<Router>) {
+    *MAUI.lock() = MauiStatus::new(crate::now());
     let ended = Notify::new();
     let is_upgraded = async || loop {
         match replica::upgrade(&leader, VERSION).await {

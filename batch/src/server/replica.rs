@@ -3,6 +3,7 @@
 //! Replicas must apply the log alike. So newer operations are refused until the log holds an `Upgrade` to their version, which the leader
 //! proposes once all voters understand them. From then on no older node becomes a voter.
 
+use super::maui_status::{MAUI, MauiStatus};
 use super::router::stamp;
 use crate::allocation::{NeverRuns, Room};
 use crate::job::Job;
@@ -30,6 +31,12 @@ impl Replicated for Queue {
     ) -> Result<Reply, NotLeader> {
         let operation =
             request.operation.as_mut().filter(|operation| !operation.is_for_node()).ok_or(NotLeader)?;
+        if let Some(news) = request.maui.take() {
+            MAUI.lock().note(request.job, news, crate::now());
+        }
+        if *operation == Operation::SetExternal(true) && !leader.read(Queue::is_external).await? {
+            *MAUI.lock() = MauiStatus::new(crate::now());
+        }
         if operation.is_read() {
             return read(leader, request).await;
         }
@@ -152,7 +159,12 @@ async fn read(leader: &Leader<Queue>, request: Request) -> Result<Reply, NotLead
     let read = move |queue: &Queue| {
         let mut reply = Reply::default();
         match request.operation {
-            Some(Operation::List(most)) => reply.jobs = listing::page(queue, &view, &request, most),
+            Some(Operation::List(most)) => {
+                let maui = MAUI.lock();
+                let silence = maui.silence(crate::now());
+                let explain = |job: &mut Job| maui.explain(job, silence.as_deref());
+                reply.jobs = listing::page(queue, &view, &request, most, explain);
+            }
             Some(Operation::ActiveOn(node)) => {
                 reply.jobs = queue
                     .active()

@@ -8,7 +8,7 @@ use super::session::{BadStart, RecordFilter, Session};
 use super::{Server, frame};
 use crate::job::{Job, JobNumber, State, TIME_LIMIT_MESSAGE};
 use crate::queue::Queue;
-use crate::wire::Operation;
+use crate::wire::{MAUI_NOTES_MAX, MauiNews, Operation};
 use crate::{Client, ListingFilter, now};
 use admin::wire::RequestKind;
 use membership::{Node, NodeState, Property, View};
@@ -55,6 +55,8 @@ pub fn execute(server: &Server, session: &mut Session, request: &str) -> Result<
             let id = id()?;
             if let Err(error) = start(server, session, &mut queue, id, field("TASKLIST")?) {
                 session.note_refusal(id.0);
+                queue
+                    .tell_of_maui(id.0, MauiNews { refusal: Some(error.to_string()), ..MauiNews::default() });
                 return Err(error);
             }
             return Ok(format!("SC=0 RESPONSE=job {} started", id.0));
@@ -151,6 +153,14 @@ fn jobs(
     // A leader with protocol version 0 has no settings.
     let copy = Queue::of_listing(queue.jobs()?, queue.settings().unwrap_or_default());
     let records = session.jobs(filter, &copy, view(server)?, now(), owner);
+    if filter.is_poll() {
+        let unexplained =
+            copy.jobs_from(0).filter(|job| copy.obstacle(job, now(), &Default::default()).is_none());
+        let withheld = unexplained.filter_map(|job| {
+            Some((job.number, i32::from(*session.offers.get(&job.number)?.as_ref().err()?)))
+        });
+        queue.tell_of_maui(0, MauiNews { refusal: None, withheld: withheld.take(MAUI_NOTES_MAX).collect() });
+    }
     Ok(records)
 }
 

@@ -165,7 +165,7 @@ impl JobRow {
             .last_mut()
             .zip(self.reason.as_ref())
             .into_iter()
-            .for_each(|(command, reason)| *command += &format!(" ({reason})"));
+            .for_each(|(command, reason)| *command += &format!(" ({})", printable(reason)));
         cells
     }
 
@@ -190,7 +190,12 @@ impl JobRow {
             ("ARRAY", self.array.as_ref().map(progress)),
             ("HOME", self.home.clone()),
             ("EXIT", self.exit_code.map(|code| code.to_string())),
-            ("MESSAGE", self.message.clone()),
+            (
+                "MESSAGE",
+                self.message
+                    .clone()
+                    .filter(|text| !self.reason.as_ref().is_some_and(|why| why.ends_with(text))),
+            ),
         ];
         let more = more.into_iter().filter_map(|(name, value)| Some((name, printable(&value?))));
         JobRow::HEAD.into_iter().zip(self.cells()).chain(more).collect()
