@@ -6,6 +6,8 @@ mod offers;
 mod records;
 mod session;
 pub(crate) mod tasks;
+#[cfg(test)]
+mod tests;
 
 #[cfg(fuzzing)]
 pub use commands::fuzz;
