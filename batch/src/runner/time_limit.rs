@@ -3,7 +3,7 @@
 use crate::job::{Job, TimeWarning};
 use launcher::registry::{Client, JobControl, Query};
 use launcher::time_limit::TimeLimit;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -61,14 +61,24 @@ pub fn warn_in_time(job: &Job, start: Instant) {
     });
 }
 
-/// Asks the job's launches with `--checkpoint` to save themselves and to requeue the job, except those in `asked`.
-fn request_saves(job: &Job, asked: &mut BTreeSet<u64>) -> Result<(), launcher::rpc::Error> {
+/// Asks the job's launches with `--checkpoint` to save themselves and to requeue the job. An attempt stops the ranks,
+/// so a launch is asked again only after `pause`. `asked` has the last time for each.
+fn request_saves(
+    job: &Job,
+    asked: &mut BTreeMap<u64, Instant>,
+    pause: Duration,
+) -> Result<(), launcher::rpc::Error> {
     let mut registry = Client::connect("admin.sock".as_ref())?;
     let mut query = |id: String, control| registry.query(Query { uid: Some(job.uid), id: Some(id), control });
-    for launch in query(job.full_id().to_string(), None)?.jobs {
-        if launch.save_status.is_some() && !asked.contains(&launch.id) {
+    let launches = query(job.full_id().to_string(), None)?.jobs;
+    for launch in &launches {
+        if launch.save_status.is_some() && asked.get(&launch.id).is_none_or(|last| last.elapsed() >= pause) {
+            // Its `ssirun` may be stopped, as a part of the script.
+            for script in launches.iter().filter(|launch| launch.is_batch_script) {
+                query(script.id.to_string(), Some(JobControl::Signal(libc::SIGCONT)))?;
+            }
             query(launch.id.to_string(), Some(JobControl::SAVE_AND_REQUEUE))?;
-            asked.insert(launch.id);
+            asked.insert(launch.id, Instant::now());
         }
     }
     Ok(())
@@ -82,13 +92,13 @@ pub fn save_in_time(job: &Job, start: Instant) {
     let job = job.clone();
     std::thread::spawn(move || {
         pm::sys::signal::block_all();
-        let mut asked = BTreeSet::new();
+        let mut asked = BTreeMap::new();
         while let Some(time @ TimeLimit { limit, .. }) = current(&job, start) {
             let save_time = (limit / 10).clamp(SAVE_TIME_MIN, SAVE_TIME_MAX).min(limit / 2);
             let left = time.until(save_time);
-            if left.is_zero() {
+            if left.is_zero() && !time.is_used_up() {
                 // The script may start further launches, and `ssid` may be restarting, so this is repeated.
-                let _ = request_saves(&job, &mut asked);
+                let _ = request_saves(&job, &mut asked, time.until(Duration::ZERO) / 10);
             } else {
                 asked.clear();
             }

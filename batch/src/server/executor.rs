@@ -374,14 +374,17 @@ impl Executor {
 
     /// Has the launches with `--checkpoint` saved, which the next run resumes. False once none is left.
     async fn is_saving(&self, job: &Job) -> bool {
-        let mut launches = self.control(job, job.full_id(), None).await;
-        launches.retain(|launch| launch.save_status.is_some());
-        for launch in &launches {
-            let control =
-                if launch.stopped { JobControl::Signal(libc::SIGCONT) } else { JobControl::SAVE_OR_KILL };
-            self.control(job, launch.id, Some(control)).await;
+        let launches = self.control(job, job.full_id(), None).await;
+        let is_saving = launches.iter().any(|launch| launch.save_status.is_some());
+        for launch in launches.iter().filter(|_| is_saving) {
+            // An `ssirun` that is stopped with its script would never answer.
+            if launch.is_batch_script || launch.stopped {
+                self.control(job, launch.id, Some(JobControl::Signal(libc::SIGCONT))).await;
+            } else if launch.save_status.is_some() {
+                self.control(job, launch.id, Some(JobControl::SAVE_OR_KILL)).await;
+            }
         }
-        !launches.is_empty()
+        is_saving
     }
 
     async fn control(&self, job: &Job, id: impl ToString, control: Option<JobControl>) -> Vec<JobInfo> {

@@ -21,6 +21,7 @@ const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same for any other obstacle. A library may have a file of /proc open just then, for example.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_millis(50);
+const PERSISTENT_RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub enum Event {
@@ -96,12 +97,14 @@ pub struct SaveMachine {
     state: State,
     request: Option<Request>,
     attempt: u64,
+    /// Until then, a save is tried again whatever its obstacle is.
+    persists_until: Time,
 }
 
 impl SaveMachine {
     /// For a job that starts afresh. Its attempts follow `attempt`, which should be random.
     pub fn new(names: Vec<String>, attempt: u64) -> SaveMachine {
-        SaveMachine { names, state: State::Running, request: None, attempt }
+        SaveMachine { names, state: State::Running, request: None, attempt, persists_until: Time(0) }
     }
 
     /// Begins to resume the job from the images of `attempt`.
@@ -109,6 +112,11 @@ impl SaveMachine {
         let mut machine = SaveMachine::new(names, attempt);
         let effects = machine.begin(Step::Restore);
         (machine, effects)
+    }
+
+    /// Keeps a save from being given up for an obstacle before `time`.
+    pub fn persist_until(&mut self, time: Time) {
+        self.persists_until = time;
     }
 
     /// False while the ranks' output stands still.
@@ -206,6 +214,10 @@ impl SaveMachine {
         match &mut self.request {
             Some(request) if now.since(request.began) < timeout => {
                 request.retry = now + RETRY_MIN.max(now.since(request.began) / 4);
+                self.run_on()
+            }
+            Some(request) if !request.is_check && now < self.persists_until => {
+                request.retry = self.persists_until.min(now + PERSISTENT_RETRY);
                 self.run_on()
             }
             _ => self.give_up(obstacle.text),

@@ -36,6 +36,8 @@ pub struct Saving<'a> {
     /// The job may not run on if the save fails.
     must_end: bool,
     wants_requeue: bool,
+    /// The last obstacle that was printed.
+    told: Option<String>,
     outcome: Option<Outcome>,
 }
 
@@ -65,6 +67,7 @@ impl<'a> Saving<'a> {
             is_hung_up: false,
             must_end: false,
             wants_requeue: false,
+            told: None,
             outcome: None,
         }
     }
@@ -138,13 +141,19 @@ impl Controller<'_> {
 
     /// Returns false if the job has no checkpoint directory, or is ending anyway.
     pub(super) fn request_save(&mut self, is_check: bool, wants_requeue: bool) -> bool {
-        let is_ending = self.aborted.is_some() || self.code.is_some();
+        let (now, is_ending) = (self.now(), self.aborted.is_some() || self.code.is_some());
         let Some(saving) = self.saving.as_mut().filter(|saving| !is_ending || saving.outcome.is_some())
         else {
             return false;
         };
         saving.is_asked_to_save |= !is_check;
-        saving.wants_requeue |= wants_requeue;
+        if wants_requeue && !std::mem::replace(&mut saving.wants_requeue, true) {
+            saving.machine.persist_until(now + self.plan.kill_grace());
+            // Stopped ranks cannot be saved, and this job has no time to wait for whoever has stopped them.
+            if saving.machine.is_running() {
+                self.forward(libc::SIGCONT);
+            }
+        }
         self.drive_saving(Event::Request { is_check });
         true
     }
@@ -221,12 +230,19 @@ impl Controller<'_> {
                     saving.checkpoint.spend_images();
                 }
                 Effect::Answer(answer) => {
+                    // The queue asks again and again before a time limit.
+                    let is_known = saving.wants_requeue
+                        && !saving.must_end
+                        && saving.told.as_ref() == answer.as_ref().err();
                     (saving.status.answers, saving.status.obstacle) =
                         (saving.status.answers + 1, answer.clone().err());
                     self.registration.set_save_status(saving.status());
                     saving.wants_requeue = false;
                     let (is_hung_up, must_end) = (std::mem::take(&mut saving.is_hung_up), saving.must_end);
-                    if let (true, Err(why)) = (std::mem::take(&mut saving.is_asked_to_save), answer) {
+                    if let (true, Err(why)) =
+                        (std::mem::take(&mut saving.is_asked_to_save) && !is_known, answer)
+                    {
+                        saving.told = Some(why.clone());
                         let sequel = if is_hung_up || must_end { "" } else { ", and runs on" };
                         self.say(&format!("the job cannot be saved{sequel}: {why}"));
                     }

@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PROGRESS_EVERY: Duration = Duration::from_secs(3);
+/// An `ssirun` that was stopped in a terminal does not answer at all.
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `ssi job save`.
 #[derive(Debug, Args)]
@@ -48,7 +50,7 @@ fn send(registry: &mut Client, job: &JobInfo, control: JobControl) -> Result<(),
     if job.save_status.is_none() {
         return Err(JobError::NoCheckpoint { id: job.id }.into());
     }
-    if job.stopped {
+    if job.stopped && control != JobControl::SAVE_AND_REQUEUE {
         return Err(JobError::NotSaved { id: job.id, why: "it is stopped; continue it first".into() }.into());
     }
     registry.query(Query { uid: None, id: Some(job.id.to_string()), control: Some(control) })?;
@@ -118,6 +120,31 @@ impl Save {
     }
 }
 
+/// Continues a stopped launch, and the script that its `ssirun` may be stopped with.
+fn continue_stopped(registry: &mut Client, job: &JobInfo) -> Result<(), Error> {
+    if !job.stopped {
+        return Ok(());
+    }
+    let (id, began) = (job.id.to_string(), Instant::now());
+    let whole = job.batch_job.clone().unwrap_or(id.clone());
+    registry.query(Query {
+        uid: Some(job.uid),
+        id: Some(whole),
+        control: Some(JobControl::Signal(libc::SIGCONT)),
+    })?;
+    while launches(registry, Some(id.clone()))?.iter().any(|now| now.stopped) {
+        if began.elapsed() > CONTINUE_TIMEOUT {
+            return Err(JobError::NotSaved {
+                id: job.id,
+                why: "its ssirun is stopped; continue that first".into(),
+            }
+            .into());
+        }
+        pause();
+    }
+    Ok(())
+}
+
 /// Saves the jobs with `--checkpoint` that have ranks on a drained node, and waits until their batch jobs are requeued.
 pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
     let mut registry = Client::connect(&sockets.admin_socket())?;
@@ -126,8 +153,13 @@ pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
     let queued = |job: &JobInfo| batch_job(sockets, job.batch_job.as_ref()?);
     let runs: Vec<_> =
         jobs.iter().map(|job| queued(job).filter(batch::Job::may_requeue_when_saved)).collect();
-    let sent: Vec<_> =
-        jobs.iter().map(|job| send(&mut registry, job, JobControl::SAVE_AND_REQUEUE)).collect();
+    let request = |(job, run): (&JobInfo, &Option<batch::Job>)| match run {
+        // The queue would stop it again. It saves a job that it is told to requeue.
+        Some(run) if run.state() == batch::State::Suspended => Ok(connect(sockets)?.requeue_saved(run.id())?),
+        _ => continue_stopped(&mut registry, job)
+            .and_then(|()| send(&mut registry, job, JobControl::SAVE_AND_REQUEUE)),
+    };
+    let sent: Vec<_> = jobs.iter().zip(&runs).map(request).collect();
     let mut awaited = Vec::new();
     for ((job, run), sent) in jobs.iter().zip(runs).zip(sent) {
         match sent.and_then(|()| await_answer(&mut registry, job, false)) {
