@@ -7,6 +7,7 @@
 
 pub(crate) mod directory;
 pub(crate) mod machine;
+mod owner;
 #[cfg(test)]
 mod simulation;
 pub(crate) mod start;
@@ -60,4 +61,10 @@ pub enum CheckpointError {
     PipedInput,
     #[error("--checkpoint cannot be combined with {0}")]
     Unsupported(&'static str),
+    #[error(
+        "{} belongs to {owner}; give each job and subjob a directory of its own, as with $PBS_ARRAY_INDEX in its name, \
+         or remove its ssi-job to start afresh",
+        path.display()
+    )]
+    OtherJob { path: PathBuf, owner: String },
 }

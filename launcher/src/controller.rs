@@ -225,6 +225,7 @@ impl<'a> Controller<'a> {
     }
 
     fn cancel(&mut self) {
+        self.saving.iter_mut().for_each(|saving| saving.is_cut_short = true);
         self.fail(128 + SIGTERM as u8, "the job was cancelled".into())
     }
 
@@ -537,6 +538,7 @@ impl<'a> Controller<'a> {
     }
 
     fn lose_agent(&mut self, node: u32, ending: &TaskOutcome) {
+        self.saving.iter_mut().for_each(|saving| saving.is_cut_short = true);
         self.drop_agent(node);
         for rank in self.agents.links[node as usize].ranks.clone() {
             self.handle(Event::Ended(rank, ending.clone(), RankPhase::Fresh));

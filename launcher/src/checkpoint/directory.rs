@@ -9,6 +9,7 @@
 //! | `ssi-program-DIGEST` | a copy of the program that the agents run |
 
 use super::CheckpointError;
+use super::owner::Owner;
 use crate::protocol::ReportFrame;
 use base::NodeId;
 use pm::migrate::checkpoint::container::{self, FileMark, PROGRAM_PREFIX, StoreError};
@@ -57,6 +58,12 @@ pub struct JobRecord {
     pub code: u32,
     #[prost(message, optional, tag = "5")]
     pub saved: Option<SavedJob>,
+    /// Release 0.3 has recorded none.
+    #[prost(message, optional, tag = "6")]
+    pub owner: Option<Owner>,
+    /// A finished job was cancelled or has lost a node, so its exit code is not its program's result.
+    #[prost(bool, tag = "7")]
+    pub was_cut_short: bool,
 }
 
 /// What `ssirun` itself knows of a saved job.
@@ -118,8 +125,11 @@ pub struct UnfinishedLines {
 #[derive(Debug)]
 pub struct Checkpoint {
     pub(crate) path: PathBuf,
-    /// The record as it was found.
+    /// The record as it was found, unless that is `abandoned`.
     pub(crate) record: Option<JobRecord>,
+    /// The record of an earlier run of the caller's batch job, which was neither saved nor completed.
+    pub(crate) abandoned: Option<JobRecord>,
+    pub(crate) caller: Owner,
     pub(crate) addresses: BTreeMap<NodeId, IpAddr>,
     pub(crate) wants_requeue: AtomicBool,
     pub(crate) may_be_copy: bool,
@@ -136,6 +146,10 @@ fn load(directory: &Path) -> Result<Option<JobRecord>, CheckpointError> {
     let Some(bytes) = container::load_record(&directory.join(RECORD))? else { return Ok(None) };
     let record = JobRecord::decode(&bytes[..]).ok().filter(|record| JobState::try_from(record.state).is_ok());
     record.map(Some).ok_or_else(|| CheckpointError::Newer(directory.into()))
+}
+
+fn peek(directory: &Path) -> Option<JobRecord> {
+    JobRecord::decode(&container::peek_record(&directory.join(RECORD))?[..]).ok()
 }
 
 impl Checkpoint {
@@ -155,8 +169,15 @@ impl Checkpoint {
             io::ErrorKind::WouldBlock => CheckpointError::InUse(path.into()),
             _ => CheckpointError::Directory { path: path.into(), source },
         })?;
+        let (mut record, caller) = (load(&path)?, Owner::of_caller());
+        let abandoned = record.take_if(|record| {
+            (record.state() == JobState::Running || record.was_cut_short)
+                && record.owner.as_ref().is_some_and(|owner| caller.is_rerun_of(owner))
+        });
         Ok(Checkpoint {
-            record: load(&path)?,
+            record,
+            abandoned,
+            caller,
             path,
             addresses,
             wants_requeue: AtomicBool::new(false),
@@ -172,8 +193,36 @@ impl Checkpoint {
 
     /// How often the job of a directory has been saved; `None` if the caller cannot tell.
     pub fn saves_in(directory: &Path) -> Option<u64> {
-        let bytes = container::peek_record(&directory.join(RECORD))?;
-        JobRecord::decode(&bytes[..]).ok().map(|record| record.saves)
+        peek(directory).map(|record| record.saves)
+    }
+
+    pub(crate) fn owner(&self) -> Option<&Owner> {
+        self.record.as_ref()?.owner.as_ref()
+    }
+
+    /// The owner to record from now on.
+    pub(crate) fn next_owner(&self) -> Owner {
+        self.caller.succeeding(self.owner().unwrap_or(&self.caller))
+    }
+
+    /// True if a directory beside this one holds a saved launch of the same batch job.
+    pub(crate) fn has_saved_sibling(&self, owner: &Owner) -> bool {
+        let siblings = entries(self.path.parent().unwrap_or(&self.path), "").filter_map(|path| peek(&path));
+        let mut owners =
+            siblings.filter(|record| record.state() == JobState::Saved).filter_map(|record| record.owner);
+        owners.any(|other| other.has_job_of(owner))
+    }
+
+    /// Refuses a directory to which another job of the cluster's queue will return. `returns` tells that from the job's
+    /// id, and from how often it had been run again when it last had the directory.
+    #[doc(hidden)]
+    pub fn check_unclaimed(&self, returns: impl FnOnce(&str, u32) -> bool) -> Result<(), CheckpointError> {
+        match self.owner().filter(|owner| owner.job() != self.caller.job()) {
+            Some(owner) if owner.restarts.is_some_and(|restarts| returns(owner.job(), restarts)) => {
+                Err(CheckpointError::OtherJob { path: self.path.clone(), owner: owner.name() })
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn saved(&self) -> Option<&SavedJob> {

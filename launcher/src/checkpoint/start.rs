@@ -82,11 +82,14 @@ impl Checkpoint {
                 return Err(CheckpointError::Hidden(path));
             }
         }
+        if let Some(record) =
+            self.record.iter().chain(&self.abandoned).find(|own| own.command != command_of(launch))
+        {
+            let command = String::from_utf8_lossy(&record.command.join(&b' ')).into_owned();
+            return Err(CheckpointError::OtherCommand { path: self.path.clone(), command });
+        }
+        self.check_owner()?;
         match &self.record {
-            Some(record) if record.command != command_of(launch) => {
-                let command = String::from_utf8_lossy(&record.command.join(&b' ')).into_owned();
-                return Err(CheckpointError::OtherCommand { path: self.path.clone(), command });
-            }
             Some(record) if record.state() == JobState::Finished => return Ok(Some(record.code as u8)),
             Some(_) if self.saved().is_none() => return Err(CheckpointError::Lost(self.path.clone())),
             _ => {}
@@ -116,6 +119,22 @@ impl Checkpoint {
         }
     }
 
+    /// Refuses the directory of another subjob, and the exit code of another job. A script that is submitted again
+    /// passes its finished steps on the way to the saved one, and takes them over.
+    fn check_owner(&self) -> Result<(), CheckpointError> {
+        let Some((record, owner)) = self.record.as_ref().zip(self.owner()) else { return Ok(()) };
+        let is_others_result = record.state() == JobState::Finished && owner.job() != self.caller.job();
+        if self.caller.is_other_subjob(owner) || is_others_result && !self.has_saved_sibling(owner) {
+            return Err(CheckpointError::OtherJob { path: self.path.clone(), owner: owner.name() });
+        }
+        if is_others_result {
+            self.store(&JobRecord { owner: Some(self.next_owner()), ..record.clone() }).map_err(|error| {
+                CheckpointError::Directory { path: self.path.clone(), source: error.source }
+            })?;
+        }
+        Ok(())
+    }
+
     /// Copies the standard input, and records that the job runs.
     fn begin(&self, launch: &LaunchSpec) -> Result<(), CheckpointError> {
         let failed = |source| CheckpointError::Directory { path: self.path.clone(), source };
@@ -134,7 +153,14 @@ impl Checkpoint {
             }
             _ => {}
         }
-        let record = JobRecord { command: command_of(launch), ..JobRecord::default() };
+        if self.abandoned.is_some() {
+            eprintln!(
+                "ssirun: the job of {} was not saved in its last run, so it starts afresh",
+                self.path.display()
+            );
+        }
+        let record =
+            JobRecord { command: command_of(launch), owner: Some(self.next_owner()), ..JobRecord::default() };
         self.store(&record).map_err(|error| failed(error.source))
     }
 

@@ -36,6 +36,8 @@ pub struct Saving<'a> {
     /// The job may not run on if the save fails.
     must_end: bool,
     wants_requeue: bool,
+    /// The job has been cancelled, or has lost an agent.
+    pub is_cut_short: bool,
     /// The last obstacle that was printed.
     told: Option<String>,
     outcome: Option<Outcome>,
@@ -67,6 +69,7 @@ impl<'a> Saving<'a> {
             is_hung_up: false,
             must_end: false,
             wants_requeue: false,
+            is_cut_short: false,
             told: None,
             outcome: None,
         }
@@ -267,6 +270,7 @@ impl Controller<'_> {
             state: state.into(),
             command: start::command_of(self.launch),
             saves,
+            owner: self.saving.as_ref().map(|saving| saving.checkpoint.next_owner()),
             ..JobRecord::default()
         }
     }
@@ -349,7 +353,11 @@ impl Controller<'_> {
         let recorded = match saving.unstarted_ranks >= self.plan.placement.len() && saving.status.saves == 0 {
             true => saving.checkpoint.forget().map_err(|error| error.to_string()),
             false => self
-                .store(JobRecord { code: code.into(), ..self.record(JobState::Finished) })
+                .store(JobRecord {
+                    code: code.into(),
+                    was_cut_short: saving.is_cut_short && code != 0,
+                    ..self.record(JobState::Finished)
+                })
                 .map_err(|error| error.text),
         };
         if let Err(why) = recorded {

@@ -187,6 +187,11 @@ fn batch_job(sockets: &SocketPaths, id: &str) -> Option<batch::Job> {
 
 /// Checks a launch in the cluster's queue. A requeue ends the script's other programs, with what they have buffered.
 pub(super) fn check_queued(sockets: &SocketPaths, id: &str, launch: &LaunchSpec) -> Result<(), Error> {
+    let returns = |owner: &str, restarts| {
+        batch_job(sockets, owner)
+            .is_some_and(|job| !job.state().is_final() && (job.requeues || job.restarts > restarts))
+    };
+    launch.checkpoint.iter().try_for_each(|checkpoint| checkpoint.check_unclaimed(returns))?;
     if batch_job(sockets, id).is_some_and(|job| !job.may_requeue_when_saved()) {
         note!("ssirun: job {id} will be saved at its time limit or a drain, but it cannot be requeued");
         return Ok(());
