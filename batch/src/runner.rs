@@ -3,6 +3,7 @@
 //! It runs on the host as the submitter, in the directory of the admin socket, and outlives a restart of `ssid`. It reads the
 //! job from stdin and writes the exit code to stdout.
 
+pub(crate) mod closing;
 pub(crate) mod environment;
 pub(crate) mod time_limit;
 
@@ -14,6 +15,7 @@ use launcher::allocation::{Allocation, BatchSystem};
 use launcher::{App, LaunchSpec, PmiMode, StdinTarget};
 use pm::wire::CgroupLimits;
 use prost::Message;
+use rustix::process::{Gid, Uid};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
@@ -22,20 +24,13 @@ use std::time::{Duration, Instant};
 
 /// The name under which the `ssi` binary acts as a runner.
 pub const NAME: &str = "ssi-job-runner";
-/// A file in the job's spool directory that holds the reason once the job is being cancelled.
-pub(crate) const REASON_FILE: &str = "reason";
 /// A file in the spool directory of a subjob that [`Job::truncates`]. It is not empty once the output is truncated.
 pub(crate) const TRUNCATED_FILE: &str = "truncated";
 /// The line that follows the exit code in the runner's output if the job has reached its time limit.
 pub(crate) const TIME_LIMIT_LINE: &str = "time limit";
 /// The placeholder for the subjob's index in an output path.
 pub(crate) const INDEX_PATTERN: &str = "^array_index^";
-const UNLIMITED_MEMORY: &str =
-    "the job's memory was reserved but not limited; that needs the memory cgroup, and a size for every chunk";
 const TIMED_OUT: u8 = 124;
-const KILLED: u8 = 128 + libc::SIGKILL as u8;
-/// The timeout for writing a message to the job's error file, whose filesystem may hang.
-const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens the output files inside the node view and runs the script, which is no rank of an MPI job. The arguments are
 /// stdout and stderr, each with its mode, the directory, a file to write to once they are open, the job's checkpoint, and the command. The files are opened for appending,
@@ -76,6 +71,9 @@ pub fn main() -> u8 {
     };
     let Submission { job, payload } = &assignment.submission;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(payload.umask));
+    if std::env::args_os().nth(1).is_some_and(|word| word == closing::ARGUMENT) {
+        return closing::main(&assignment.submission);
+    }
     if let Some(Err(error)) = assignment.limit_mark().map(crate::mark::set_limit) {
         eprintln!(
             "what it leaves running cannot be found, because ssid has a limit of real-time CPU use: {error}"
@@ -85,11 +83,7 @@ pub fn main() -> u8 {
     // qalter may have changed `rerunnable` since the last run.
     let is_rerun = job.restarts > 0 && (job.rerunnable || job.checkpoint_ms.is_none());
     let continues = restarts_checkpoint(&payload.script) || is_rerun && !job.truncates;
-    let (stdout, stderr) =
-        (output(job, &payload.stdout, 'o', continues), output(job, &payload.stderr, 'e', continues));
-    let [stdout, stderr] =
-        [stdout.clone().or(stderr.clone()), stderr.or(stdout)].map(Option::unwrap_or_default);
-    let mut arguments = [stdout, stderr.clone()].concat();
+    let mut arguments = outputs(&assignment.submission, continues).concat();
     arguments.push(OsStr::from_bytes(&payload.directory).into());
     arguments.push(if job.truncates { path_in_view(job, TRUNCATED_FILE).into() } else { OsString::new() });
     let (image, saver) = checkpoints(job, payload, &mut env).unwrap_or_default();
@@ -116,25 +110,23 @@ pub fn main() -> u8 {
     time_limit::save_in_time(job, start);
     let code = launch.run("admin.sock".as_ref(), None);
     println!("{code}");
-    let reason = match (code, time_limit::current(job, start)) {
-        (TIMED_OUT, Some(time)) if time.is_used_up() => {
-            println!("{TIME_LIMIT_LINE}");
-            Some(format!("the job exceeded its time limit of {} s", time.limit.as_secs()))
-        }
-        _ => std::fs::read_to_string(format!("{}/{REASON_FILE}", spool_path(job.id()))).ok(),
-    };
-    let is_limited = assignment.is_memory_limited || assignment.memory_limit > 0;
-    let reason = reason
-        .or((code == KILLED && is_limited).then(|| "SIGKILL; it may have exceeded its memory limit".into()));
-    let is_unlimited = !is_limited && job.chunk_memory.iter().any(|bytes| *bytes > 0);
-    let warning = is_unlimited.then(|| format!("=>> PBS: {UNLIMITED_MEMORY}"));
-    for note in warning.into_iter().chain(reason.map(|reason| format!("=>> PBS: job killed: {reason}"))) {
-        let (path, note) = (stderr[0].clone(), note.into());
-        let mut launch = shell_launch(job, r#"printf '%s\n' "$2" >>"$1""#, vec![path, note], BTreeMap::new());
-        launch.timeout = Some(NOTE_TIMEOUT);
-        launch.run("admin.sock".as_ref(), None);
+    if code == TIMED_OUT && time_limit::current(job, start).is_some_and(|time| time.is_used_up()) {
+        println!("{TIME_LIMIT_LINE}");
     }
     0
+}
+
+/// Gives a process with one thread these credentials. It only makes system calls.
+pub(crate) fn set_credentials(uid: Uid, gid: Gid, groups: &[Gid]) -> std::io::Result<()> {
+    pm::sys::isolation::new_session_keyring(uid.as_raw())?;
+    // A user namespace with a single user forbids setgroups, and has nothing to drop.
+    if let Err(errno) = rustix::thread::set_thread_groups(groups)
+        && uid != rustix::process::geteuid()
+    {
+        return Err(errno.into());
+    }
+    rustix::thread::set_thread_res_gid(gid, gid, gid)?;
+    Ok(rustix::thread::set_thread_res_uid(uid, uid, uid)?)
 }
 
 /// For a checkpointed job: its image, and the command that starts or continues the script.
@@ -203,6 +195,13 @@ fn restarts_checkpoint(script: &[u8]) -> bool {
     let words: Vec<&str> =
         lines.flat_map(|line| line.split(is_separator)).filter(|word| !word.is_empty()).collect();
     words.windows(2).any(|pair| pair[0].rsplit('/').next() == Some("ssi") && pair[1] == "restart")
+}
+
+/// The [`output`] for stdout and for stderr. They are the same if the streams are joined.
+fn outputs(Submission { job, payload }: &Submission, continues: bool) -> [[OsString; 2]; 2] {
+    let (stdout, stderr) =
+        (output(job, &payload.stdout, 'o', continues), output(job, &payload.stderr, 'e', continues));
+    [stdout.clone().or(stderr.clone()), stderr.or(stdout)].map(Option::unwrap_or_default)
 }
 
 /// An output file's path and mode. Subjobs that share a file append to it, once the first has emptied it. So does a job

@@ -7,6 +7,7 @@ use super::spool::{self, SpoolDirectory};
 use crate::accounting::{EndCause, ResourcesUsed};
 use crate::job::{Job, JobNumber, JobPayload, NodeAllocation, State, Submission};
 use crate::mark::MarkStorage;
+use crate::runner::closing;
 use crate::wire::{JobAssignment, JobExit, JobMarks, Operation, Reply, Request, RunId};
 use base::NodeId;
 use futures_util::future::join_all;
@@ -29,6 +30,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a job's start waits for a node that is alive but does not reply, as during a restart of its daemon.
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a job's end waits for the last work on its output files, whose filesystem may hang.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The exit code of a launch that has lost its job agent.
 const AGENT_LOST: u32 = 255;
 const KILLED: u32 = 128 + libc::SIGKILL as u32;
@@ -170,7 +173,6 @@ impl Executor {
                 self.wake();
             }
             State::Cancelling => {
-                entry.set_reason(job);
                 self.control(job, id, Some(JobControl::Kill(()))).await;
             }
             State::Suspended => {
@@ -340,26 +342,39 @@ impl Executor {
             return None;
         } else if let Some(slot) = lost.filter(|_| exit.exit_code == Some(0)) {
             exit.message = format!("node {} went down, but the script exited with 0", slot.node);
-        } else if used.memory_kills > 0 && (has_failed || exit.exit_code == Some(0)) {
-            let cause = if job.states_all_memory() {
-                "the job exceeded its memory limit"
-            } else {
-                "a node ran out of memory"
-            };
+        } else if used.memory_kills > 0 && has_exited {
             // If the memory is held by files, as in /dev/shm, the kernel may choose the script's agent.
             if exit.exit_code == Some(AGENT_LOST) && !exit.message.is_empty() {
                 exit.exit_code = Some(KILLED);
             }
-            exit.message = format!("{cause}, and the kernel killed {} of its processes", used.memory_kills);
-            if has_failed {
-                exit.set_cause(EndCause::MemoryLimit);
-            }
+            exit.message = closing::memory_message(job, used.memory_kills);
+            exit.set_cause(EndCause::MemoryLimit);
         }
         if exit.requeues || job.requeues {
             // The sweepers would take what this run has left on other nodes for a part of the next run.
             self.router.to_live_nodes(&kill).await;
         }
-        Some(JobExit { run: Some(job.runs), used: Some(used), ..exit })
+        let exit = JobExit { run: Some(job.runs), used: Some(used), ..exit };
+        if let Err(error) = self.close_output(job, &exit).await {
+            tracing::warn!("cannot complete the output files of job {}: {error}", job.full_id());
+        }
+        Some(exit)
+    }
+
+    /// Does the work of [`closing`], if there is any.
+    async fn close_output(&self, job: &Job, exit: &JobExit) -> std::io::Result<()> {
+        let (entry, procfs) = (self.shares.entry(job.id()), self.shares.config.procfs.clone());
+        let Some(run) = entry.assignment() else { return Ok(()) };
+        let notes = closing::notes(job, &run, exit);
+        if notes.is_empty() || !entry.begins_closing() {
+            return Ok(());
+        }
+        let close =
+            async { spawn_blocking(move || entry.spawn_closer(&procfs, &notes)).await??.wait().await };
+        match tokio::time::timeout(CLOSING_TIMEOUT, close).await??.code() {
+            Some(0) => Ok(()),
+            code => Err(std::io::Error::from_raw_os_error(code.unwrap_or(libc::EINTR))),
+        }
     }
 
     /// The script is stopped last, because its `ssirun` must still be running to stop the ranks.

@@ -1,7 +1,7 @@
 //! A started job's files on a node: `spool/NUMBER/` beside the admin socket.
 //!
-//! The directory belongs to the daemon, and `run` in it says which run of the job it is for. The host files, `script` and
-//! `reason` belong to the submitter, and so does the job's TMPDIR, to which `tmpdir` links. The runner gets `job`, `status`
+//! The directory belongs to the daemon, and `run` in it says which run of the job it is for. The host files and
+//! `script` belong to the submitter, and so does the job's TMPDIR, to which `tmpdir` links. The runner gets `job`, `status`
 //! and `log` as its standard streams, and with `status` a lock that lasts as long as it lives.
 #![allow(unsafe_code)]
 
@@ -13,10 +13,11 @@ use crate::{mark, runner};
 use launcher::allocation::{CORES_FILE, KILL_DELAY_VARIABLE, THREADS_FILE};
 use launcher::time_limit::{SUSPENSIONS_FILE, Suspensions};
 use prost::Message;
-use rustix::fs::{CWD, FallocateFlags, FlockOperation, Mode, fallocate, flock, mkfifoat};
+use rustix::fs::{CWD, FallocateFlags, FlockOperation, Mode, OFlags, fallocate, flock, mkfifoat, openat};
 use rustix::process::{Gid, Uid};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{
     DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown, symlink,
 };
@@ -195,15 +196,18 @@ impl SpoolDirectory {
         symlink(path, self.path.join("tmpdir")).or_else(allow_existing)
     }
 
-    /// Tells the runner why the job is being killed.
-    pub fn set_reason(&self, job: &Job) {
-        if let Err(error) = self
-            .write(runner::REASON_FILE, job.message.as_bytes(), Some(job.uid))
-            .map(drop)
-            .or_else(allow_existing)
-        {
-            tracing::warn!("cannot tell job {} why it ends: {error}", job.full_id());
-        }
+    /// Starts the process of [`runner::closing`]. `procfs` is that of the node view.
+    pub fn spawn_closer(&self, procfs: &OwnedFd, notes: &[String]) -> io::Result<Child> {
+        let root = openat(procfs, "1/root", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0(runner::NAME).arg(runner::closing::ARGUMENT).args(notes).env_clear();
+        command.stdin(File::open(self.file("job"))?).stdout(root).stderr(std::process::Stdio::null());
+        apart_from_daemon(&mut command).spawn()
+    }
+
+    /// True only the first time, because the report of a run's end may have to be repeated.
+    pub fn begins_closing(&self) -> bool {
+        !self.write("closed", b"", None).is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
     }
 
     pub fn spawn_runner(&self, assignment: &JobAssignment) -> io::Result<Child> {
@@ -241,17 +245,7 @@ impl SpoolDirectory {
         let groups = payload.groups.iter().copied().filter(|gid| !mark::is_mark((*gid).into()));
         let own = assignment.mark.filter(|_| assignment.has_mark_group).and_then(|mark| mark.try_into().ok());
         let groups: Vec<Gid> = groups.chain(own).map(Gid::from_raw).collect();
-        let become_submitter = move || {
-            pm::sys::isolation::new_session_keyring(uid.as_raw())?;
-            // A user namespace with a single user forbids setgroups, and has nothing to drop.
-            if let Err(errno) = rustix::thread::set_thread_groups(&groups)
-                && uid != rustix::process::geteuid()
-            {
-                return Err(errno.into());
-            }
-            rustix::thread::set_thread_res_gid(gid, gid, gid)?;
-            Ok(rustix::thread::set_thread_res_uid(uid, uid, uid)?)
-        };
+        let become_submitter = move || runner::set_credentials(uid, gid, &groups);
         let command = apart_from_daemon(&mut command);
         // SAFETY: between fork and exec the closure only makes system calls.
         unsafe { command.pre_exec(become_submitter) }.spawn()

@@ -25,14 +25,18 @@ fn a_job_keeps_to_its_cores_and_its_memory_on_every_node() {
     assert!(a.len() == 2 && a[0] != b[0] && a[1] != b[1], "{a:?} {b:?}");
     cluster.ok(1, &format!("ssi job kill {}", ids.join(" ")));
 
-    let moved =
-        format!("sh -c 'migrate $$ 2; localview hostname; grep -c /job- /proc/self/cgroup; {HOG}'; echo $?");
+    let moved = format!(
+        "sh -c 'migrate $$ 2 2>/dev/null; localview hostname; grep -c /job- /proc/self/cgroup; {HOG}'; echo $?"
+    );
     let seen = output_of(
         &cluster,
         "-l select=host=node1:mem=300mb+host=node2:mem=50mb",
         &format!("{HOG}; echo $?; {moved}"),
     );
-    assert!(seen.starts_with("0\nnode2\n") && seen.ends_with("137"), "{seen}");
+    assert!(
+        seen.starts_with("0\nnode2\n") && seen.contains("\n137\n=>> PBS: the job exceeded its memory"),
+        "{seen}"
+    );
 
     assert_eq!(output_of(&cluster, "", &format!("{HOG}; echo $?")), "0");
     cluster.ok(1, "ssi job config --memory-per-core 40M");
@@ -42,8 +46,10 @@ fn a_job_keeps_to_its_cores_and_its_memory_on_every_node() {
     let resized = submit(&cluster, "-h", HOG);
     cluster.ok(1, &format!("ssi pbs qalter -l nodes=1:ppn=2 {resized} && ssi pbs qrls {resized}"));
     assert_eq!(wait_for(&cluster, &resized, "completed")["cause"], "memory-limit");
-    let ignored = wait_for(&cluster, &submit(&cluster, "", &format!("{HOG}; true")), "completed");
+    let ignored = wait_for(&cluster, &submit(&cluster, "-e err", &format!("{HOG}; true")), "completed");
     assert_eq!(ignored["exit_code"], 0);
+    assert_contains(&read(&cluster, "err"), &["=>> PBS: the job exceeded its memory limit"]);
+    assert_contains(&cluster.ok(1, "ssi usage --jobs | tail -n 1 | xargs"), &[" 0 memory-limit "]);
     assert_eq!(
         ignored["message"],
         "the job exceeded its memory limit, and the kernel killed 1 of its processes"

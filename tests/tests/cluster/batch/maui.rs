@@ -60,7 +60,7 @@ fn the_queue_keeps_the_time_limit_and_does_not_count_a_suspension() {
     wait_until("it is suspended", TIMEOUT, || spool.join("suspended").exists());
     let suspended = Instant::now();
 
-    let other = submit(&cluster, "-l walltime=6", "sleep 1000");
+    let other = submit(&cluster, "-N overdue -l walltime=6", "sleep 1000");
     call("STARTJOB ARG=2 TASKLIST=node1");
     assert_eq!(wait_for(&cluster, &other, "completed")["exit_code"], 124);
     // After a restart, Maui does not know of the suspension.
@@ -71,4 +71,5 @@ fn the_queue_keeps_the_time_limit_and_does_not_count_a_suspension() {
     assert!(started.elapsed() >= suspension + Duration::from_secs(6));
     assert_eq!((&ended["exit_code"], &ended["cause"]), (&124.into(), &"time-limit".into()));
     assert_contains(&read(&cluster, "out"), &["job killed: the job exceeded its time limit of 6 s"]);
+    assert_eq!(cluster.ok(1, "ssi usage | grep -c 'overdue$'"), "1");
 }

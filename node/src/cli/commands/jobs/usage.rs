@@ -5,7 +5,7 @@ use crate::cli::commands::{CommandResult, print_json, print_table};
 use crate::client::jobs::{connect, printable, user};
 use crate::units::format_bytes;
 use admin::SocketPaths;
-use batch::accounting::{DAY_SECONDS, DailyUsage, RunRecord, UsageFilter, UsageSum};
+use batch::accounting::{DAY_SECONDS, DailyUsage, EndCause, RunRecord, UsageFilter, UsageSum};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -108,7 +108,7 @@ fn print_records(records: &[RunRecord], json: bool) -> CommandResult {
                 "account": run.account, "ended": run.ended, "waited_s": run.waited, "elapsed_s": run.elapsed,
                 "nodes": run.nodes, "cores": run.cores, "gpus": run.gpus, "cpu_us": run.used.cpu_us,
                 "peak_memory_bytes": run.used.peak_memory, "partial": run.used.is_partial,
-                "exit_code": run.exit_code, "cause": run.cause().name(),
+                "exit_code": run.exit_code, "cause": run.cause().name(), "memory_kills": run.used.memory_kills,
             })
         };
         return print_json(&records.iter().map(object).collect());
@@ -127,7 +127,10 @@ fn print_records(records: &[RunRecord], json: bool) -> CommandResult {
             run.used.cpu_us.map_or("-".into(), |us| duration(us / 1_000_000) + more),
             run.used.peak_memory.map_or("-".into(), |bytes| format_bytes(bytes) + more),
             run.exit_code.map_or("-".into(), |code| code.to_string()),
-            run.cause().name().into(),
+            match run.cause() {
+                cause if cause == EndCause::MemoryLimit || run.used.memory_kills == 0 => cause.name().into(),
+                cause => format!("{},{}", cause.name(), EndCause::MemoryLimit.name()),
+            },
             printable(&run.name),
         ]
     };
