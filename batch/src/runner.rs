@@ -13,6 +13,7 @@ use base::NodeId;
 use environment::carry_past_shell;
 use launcher::allocation::{Allocation, BatchSystem};
 use launcher::{App, LaunchSpec, PmiMode, StdinTarget};
+use pm::migrate::checkpoint::job_logs;
 use pm::wire::CgroupLimits;
 use prost::Message;
 use rustix::process::{Gid, Uid};
@@ -35,13 +36,29 @@ const TIMED_OUT: u8 = 124;
 /// Opens the output files inside the node view and runs the script, which is no rank of an MPI job. The arguments are
 /// stdout and stderr, each with its mode, the directory, a file to write to once they are open, the job's checkpoint, and the command. The files are opened for appending,
 /// because a program that shares a file offset with its parent must write through its home after a move.
-/// The test of the directory is that of `pm::cover::is_at`.
+/// The test of the directory is that of `pm::cover::is_at`. `prepare` empties a file, or keeps it as [`job_logs`]
+/// describes. The checkpoints of release 0.3's jobs have made no claims, so each counts as one. The old content of a file
+/// that subjobs share is never cut off, because they write at any time.
 const WRAPPER: &str = r#"cd 2>/dev/null
 unset PMI_RANK PMI_SIZE MPI_LOCALNRANKS MPI_LOCALRANKID OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE
 unset OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE SSI_RANK0_HOST
-[ "$2" = append ] || [ -s "$7" ] || : >"$1"
+prepare() (
+    [ "$2" = append ] || [ -s "$3" ] && exit
+    claims=${1%/*}/.${1##*/}.ssi-keep PATH=/usr/bin:/bin
+    [ -s "$1" ] && for claim in "$claims" "$PBS_O_WORKDIR"/job*.*.checkpoint; do
+        [ -f "$claim" ] || continue
+        [ ! -L "$claims" ] && echo + >>"$claims" && [ -z "$4" ] || exit 0
+        (while read -r image; do [ ! -e "$image" ] || exit 0; done; exit 1) <"$claims" ||
+            echo "=>> PBS: the output above was kept for a checkpoint; job $PBS_JOBID follows" >>"$1"
+        echo "=$(wc -c <"$1") $(tail -c 64 "$1" | od -An -v -tx1 | tr -d ' \n')" >>"$claims"
+        exit 0
+    done
+    [ ! -f "$claims" ] || rm -f "$claims"
+    : >"$1"
+)
+prepare "$1" "$2" "$7" "$6" || exit
 exec >>"$1"
-if [ "$1" = "$3" ]; then exec 2>&1; else [ "$4" = append ] || [ -s "$7" ] || : >"$3"; exec 2>>"$3"; fi
+if [ "$1" = "$3" ]; then exec 2>&1; else prepare "$3" "$4" "$7" "$6" || exit; exec 2>>"$3"; fi
 [ -z "$6" ] || echo >"$6"
 if [ -u "${5:-$HOME}" ] && [ -k "${5:-$HOME}" ] &&
     [ "$(command -p stat -f -c %T:%b -- "${5:-$HOME}" 2>/dev/null || echo tmpfs:1)" = tmpfs:1 ]; then
@@ -80,9 +97,13 @@ pub fn main() -> u8 {
         );
     }
     let mut env = environment::of_script(&assignment);
+    for (name, log) in job_logs::VARIABLES.into_iter().zip(reusable_logs(&assignment.submission)) {
+        env.remove(OsStr::new(name));
+        env.extend(log.map(|path| (name.into(), path)));
+    }
     // qalter may have changed `rerunnable` since the last run.
     let is_rerun = job.restarts > 0 && (job.rerunnable || job.checkpoint_ms.is_none());
-    let continues = restarts_checkpoint(&payload.script) || is_rerun && !job.truncates;
+    let continues = is_rerun && !job.truncates;
     let mut arguments = outputs(&assignment.submission, continues).concat();
     arguments.push(OsStr::from_bytes(&payload.directory).into());
     arguments.push(if job.truncates { path_in_view(job, TRUNCATED_FILE).into() } else { OsString::new() });
@@ -187,14 +208,13 @@ fn interpreter(payload: &JobPayload, env: &BTreeMap<OsString, OsString>) -> Vec<
     }
 }
 
-/// True if the script has the command `ssi restart`. The output files may then be those of the checkpointed process.
-fn restarts_checkpoint(script: &[u8]) -> bool {
-    let script = String::from_utf8_lossy(script);
-    let lines = script.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let is_separator = |letter: char| letter.is_whitespace() || "'\"\\;&|(`".contains(letter);
-    let words: Vec<&str> =
-        lines.flat_map(|line| line.split(is_separator)).filter(|word| !word.is_empty()).collect();
-    words.windows(2).any(|pair| pair[0].rsplit('/').next() == Some("ssi") && pair[1] == "restart")
+/// The job's output files, as far as a later job can have the same ones. A default name has the job's number.
+pub(crate) fn reusable_logs(Submission { job, payload }: &Submission) -> [Option<OsString>; 2] {
+    let has_id = |path: &[u8]| String::from_utf8_lossy(path).contains("PBS_JOBID");
+    [&payload.stdout, &payload.stderr].map(|given| {
+        let [path, _] = output(job, given, 'o', false)?;
+        (!given.ends_with(b"/") && !has_id(given) && given != b"/dev/null").then_some(path)
+    })
 }
 
 /// The [`output`] for stdout and for stderr. They are the same if the streams are joined.
@@ -205,7 +225,7 @@ fn outputs(Submission { job, payload }: &Submission, continues: bool) -> [[OsStr
 }
 
 /// An output file's path and mode. Subjobs that share a file append to it, once the first has emptied it. So does a job
-/// that `continues` a checkpoint or an earlier run.
+/// that `continues` an earlier run.
 fn output(job: &Job, given: &[u8], letter: char, continues: bool) -> Option<[OsString; 2]> {
     let (name, id) = (job.name.replace('/', "_"), job.full_id());
     let index = id.index().map(|index| index.to_string());

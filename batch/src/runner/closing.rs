@@ -1,18 +1,20 @@
-//! The last work on a run's output files, once its processes are gone: the queue's notes in the error file.
+//! The last work on a run's output files, once its processes are gone: the queue's notes in the error file, and
+//! after a success the release of old content that was kept for a resume.
 //!
 //! A child of `ssid` does it as the submitter, in the files of the node view. It is no task of the job, so it has no usage
 //! record, and the job's memory limit cannot kill it.
 
-use super::outputs;
+use super::{outputs, reusable_logs};
 use crate::accounting::EndCause;
 use crate::job::{Job, State, Submission};
 use crate::wire::{JobAssignment, JobExit};
+use pm::migrate::checkpoint::job_logs;
 use rustix::process::{Gid, Uid};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 
-/// The runner's first argument for this work. The notes follow.
+/// The runner's first argument for this work. The next says whether the logs are released, and the notes follow.
 pub const ARGUMENT: &str = "--close";
 const UNLIMITED_MEMORY: &str =
     "the job's memory was reserved but not limited; that needs the memory cgroup, and a size for every chunk";
@@ -60,18 +62,26 @@ fn become_submitter(Submission { job, payload }: &Submission) -> io::Result<()> 
     super::set_credentials(Uid::from_raw(job.uid), Gid::from_raw(job.gid), &groups)
 }
 
-fn close(submission: &Submission, notes: &str) -> io::Result<()> {
+fn close(submission: &Submission, releases: bool, notes: &str) -> io::Result<()> {
     become_submitter(submission)?;
     let [_, [stderr, _]] = outputs(submission, false);
-    if notes.is_empty() {
-        return Ok(());
+    if !notes.is_empty() {
+        let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
+        File::options()
+            .append(true)
+            .create(true)
+            .custom_flags(flags)
+            .open(stderr)?
+            .write_all(notes.as_bytes())?;
     }
-    let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
-    File::options().append(true).create(true).custom_flags(flags).open(stderr)?.write_all(notes.as_bytes())
+    let mut logs = reusable_logs(submission).into_iter().flatten().filter(|_| releases);
+    logs.try_for_each(|log| job_logs::release_log(log.as_ref(), None))
 }
 
 /// Returns the exit code, which is the number of the error, if any.
 pub fn main(submission: &Submission) -> u8 {
-    let notes: String = std::env::args().skip(2).collect();
-    close(submission, &notes).map_or_else(|error| error.raw_os_error().unwrap_or(libc::EIO) as u8, |()| 0)
+    let mut words = std::env::args().skip(2);
+    let (releases, notes) = (words.next().is_some_and(|word| word == "true"), words.collect::<String>());
+    close(submission, releases, &notes)
+        .map_or_else(|error| error.raw_os_error().unwrap_or(libc::EIO) as u8, |()| 0)
 }

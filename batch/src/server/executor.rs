@@ -7,7 +7,7 @@ use super::spool::{self, SpoolDirectory};
 use crate::accounting::{EndCause, ResourcesUsed};
 use crate::job::{Job, JobNumber, JobPayload, NodeAllocation, State, Submission};
 use crate::mark::MarkStorage;
-use crate::runner::closing;
+use crate::runner::{closing, reusable_logs};
 use crate::wire::{JobAssignment, JobExit, JobMarks, Operation, Reply, Request, RunId};
 use base::NodeId;
 use futures_util::future::join_all;
@@ -366,11 +366,14 @@ impl Executor {
         let (entry, procfs) = (self.shares.entry(job.id()), self.shares.config.procfs.clone());
         let Some(run) = entry.assignment() else { return Ok(()) };
         let notes = closing::notes(job, &run, exit);
-        if notes.is_empty() || !entry.begins_closing() {
+        let has_succeeded = exit.exit_code == Some(0) && job.state() != State::Cancelling;
+        let releases = has_succeeded && reusable_logs(&run.submission) != [None, None];
+        if notes.is_empty() && !releases || !entry.begins_closing() {
             return Ok(());
         }
-        let close =
-            async { spawn_blocking(move || entry.spawn_closer(&procfs, &notes)).await??.wait().await };
+        let close = async {
+            spawn_blocking(move || entry.spawn_closer(&procfs, releases, &notes)).await??.wait().await
+        };
         match tokio::time::timeout(CLOSING_TIMEOUT, close).await??.code() {
             Some(0) => Ok(()),
             code => Err(std::io::Error::from_raw_os_error(code.unwrap_or(libc::EINTR))),

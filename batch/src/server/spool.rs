@@ -197,10 +197,15 @@ impl SpoolDirectory {
     }
 
     /// Starts the process of [`runner::closing`]. `procfs` is that of the node view.
-    pub fn spawn_closer(&self, procfs: &OwnedFd, notes: &[String]) -> io::Result<Child> {
+    pub fn spawn_closer(&self, procfs: &OwnedFd, releases: bool, notes: &[String]) -> io::Result<Child> {
         let root = openat(procfs, "1/root", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let mut command = Command::new("/proc/self/exe");
-        command.arg0(runner::NAME).arg(runner::closing::ARGUMENT).args(notes).env_clear();
+        command
+            .arg0(runner::NAME)
+            .arg(runner::closing::ARGUMENT)
+            .arg(releases.to_string())
+            .args(notes)
+            .env_clear();
         command.stdin(File::open(self.file("job"))?).stdout(root).stderr(std::process::Stdio::null());
         apart_from_daemon(&mut command).spawn()
     }

@@ -239,6 +239,11 @@ impl Checkpoint {
         self.wants_requeue.load(Ordering::Relaxed)
     }
 
+    /// Keeps the next batch job from emptying the output files of this one, while the images of `attempt` exist.
+    pub(crate) fn claim_logs(&self, attempt: u64) {
+        pm::migrate::checkpoint::job_logs::claim(&image_path(&self.path, attempt, 0));
+    }
+
     pub(crate) fn image_inode(&self, attempt: u64) -> io::Result<u64> {
         image_path(&self.path, attempt, 0).metadata().map(|found| found.ino())
     }

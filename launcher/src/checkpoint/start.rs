@@ -6,7 +6,7 @@ use crate::protocol::saving::ContainerPlan;
 use crate::protocol::{LaunchPlan, PlanNode};
 use crate::{App, LaunchSpec, StdinTarget};
 use base::NodeId;
-use pm::migrate::checkpoint::container::{Member, Network, PRIVATE_DIRECTORIES};
+use pm::migrate::checkpoint::container::{FileMark, Member, Network, PRIVATE_DIRECTORIES};
 use rustix::fs::{FileType, OFlags};
 use rustix::stdio::{stderr, stdin, stdout};
 use std::cmp::Reverse;
@@ -47,6 +47,17 @@ pub fn command_of(launch: &LaunchSpec) -> Vec<Vec<u8>> {
     words
 }
 
+/// True if the ranks' output will go to this file again. Only our own streams may grow, and they may be other files now.
+fn is_continued(mark: &FileMark, launch: &LaunchSpec) -> bool {
+    let identity = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);
+    let is_file = |stream| {
+        rustix::fs::stat(mark.path())
+            .is_ok_and(|file| rustix::fs::fstat(stream).map(identity) == Ok(identity(file)))
+    };
+    let mut streams = [stdout(), stderr()].into_iter().zip(&launch.output_files);
+    !mark.may_grow() || streams.any(|(stream, pattern)| pattern.is_none() && is_file(stream))
+}
+
 /// The node for each container, whose numbers of ranks are `sizes`. `slots` has the number of ranks that each node may
 /// get.
 fn assign(sizes: &[usize], slots: &[usize]) -> Vec<usize> {
@@ -64,6 +75,10 @@ fn assign(sizes: &[usize], slots: &[usize]) -> Vec<usize> {
 impl Checkpoint {
     /// Checks the launch. Returns the exit code if its job has finished already.
     pub(crate) fn admit(&self, launch: &LaunchSpec) -> Result<Option<u8>, CheckpointError> {
+        // Also if it is refused, so that a later attempt finds the output as it was.
+        if let Some(saved) = self.saved() {
+            self.claim_logs(saved.attempt);
+        }
         let options = [
             (launch.gpus_per_rank.is_some(), "--gpus-per-task, because the state of a GPU cannot be saved"),
             (launch.unbuffered, "--unbuffered, because a terminal cannot be saved"),
@@ -111,10 +126,12 @@ impl Checkpoint {
             {
                 Err(CheckpointError::Copied(self.path.clone()))
             }
-            Some(saved) => match saved.output.marks.iter().find(|mark| !mark.holds()) {
-                Some(mark) => Err(CheckpointError::OutputChanged(mark.path().into())),
-                None => Ok(None),
-            },
+            Some(saved) => {
+                match saved.output.marks.iter().find(|mark| is_continued(mark, launch) && !mark.holds()) {
+                    Some(mark) => Err(CheckpointError::OutputChanged(mark.path().into())),
+                    None => Ok(None),
+                }
+            }
             None => self.begin(launch).map(|()| None),
         }
     }
@@ -142,6 +159,7 @@ impl Checkpoint {
         let _ = std::fs::remove_file(&copy);
         // An earlier job whose record was removed may have left half a copy of the program.
         self.discard_all();
+        pm::migrate::checkpoint::job_logs::release(None);
         match kind_of(stdin()).filter(|_| launch.stdin != StdinTarget::None) {
             Some(FileType::Fifo | FileType::Socket) => return Err(CheckpointError::PipedInput),
             Some(FileType::RegularFile) => {

@@ -219,6 +219,7 @@ impl Controller<'_> {
             match effect {
                 Effect::Order(agent, order) => self.agents.send([agent], AgentCommand::Step(order)),
                 Effect::Commit(attempt) => {
+                    saving.checkpoint.claim_logs(attempt);
                     let stored = self.saved_record(attempt).and_then(|record| self.store(record));
                     self.drive_saving(Event::Stored(stored));
                 }
@@ -350,6 +351,7 @@ impl Controller<'_> {
             code = 1;
         }
         saving.checkpoint.discard_all();
+        pm::migrate::checkpoint::job_logs::release(None);
         let recorded = match saving.unstarted_ranks >= self.plan.placement.len() && saving.status.saves == 0 {
             true => saving.checkpoint.forget().map_err(|error| error.to_string()),
             false => self

@@ -14,6 +14,8 @@ mod disk;
 mod format;
 pub mod helper;
 mod input;
+#[doc(hidden)]
+pub mod job_logs;
 mod local_copies;
 mod manifest;
 mod open_files;

@@ -86,6 +86,7 @@ impl Checkpoint {
             let spec = pm::wire::TaskSpec { cwd: "/".into(), ..spec(&sockets, command)? };
             return run_spec("ssi", tasks(&sockets)?, (node, &format!("node {node}")), spec, true);
         }
+        checkpoint::job_logs::claim_for(pid, &path);
         let began = Instant::now();
         let mut shown = began;
         let show = |Progress { read_bytes, memory_bytes }| {

@@ -13,7 +13,7 @@ use base::NodeId;
 use clap::{Args, ValueEnum};
 use pm::client::{ForegroundOptions, TaskOutcome, foreground};
 use pm::migrate::checkpoint::{
-    Attempt, Checkpoint, CheckpointSupervisor, FilePolicy, Schedule, helper, is_shared,
+    Attempt, Checkpoint, CheckpointSupervisor, FilePolicy, Schedule, helper, is_shared, job_logs,
 };
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -114,6 +114,7 @@ impl Restart {
         let (sockets, policy) = (sockets_in_view(dir)?, self.options.policy());
         let (first, path) = (self.options.first_node(&sockets)?, resolve(&self.file)?);
         let run = Continuation { sockets, path, policy, role: None, first };
+        job_logs::claim(&run.path);
         let checkpoint = Checkpoint::open(&run.path).map_err(|error| run.failure(error))?;
         let node = first.unwrap_or(run.own_node());
         if !is_shared(&run.path) && (node != run.own_node() || self.options.every.is_some()) {
@@ -136,6 +137,9 @@ impl Restart {
             TaskOutcome::NotStarted { message, .. } => Err(run.failure(message)),
             outcome => {
                 outcome.message().into_iter().for_each(|message| note!("ssi: {message}"));
+                if outcome == TaskOutcome::Exited(0) {
+                    job_logs::release(Some(&run.path));
+                }
                 outcome.imitate()
             }
         }
@@ -188,6 +192,10 @@ impl Continuation {
 
     /// Runs `command`, or continues the image, until the process ends; then ends the same way.
     pub fn supervise(mut self, command: Vec<OsString>, interval: Duration) -> CommandResult {
+        if self.is_empty() {
+            job_logs::release(Some(&self.path));
+        }
+        job_logs::claim(&self.path);
         let ended = self.follow(command, interval);
         let is_over = match ended {
             Ok((TaskOutcome::Exited(code), was_interrupted)) => {
@@ -201,6 +209,7 @@ impl Continuation {
         };
         if is_over || self.is_empty() {
             let _ = Checkpoint::remove(&self.path);
+            job_logs::release(None);
         } else if ended.is_ok() {
             note!("ssi: its last checkpoint stays in {}", self.path.display());
         }

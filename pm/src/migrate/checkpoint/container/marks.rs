@@ -52,6 +52,12 @@ impl FileMark {
         as_path(&self.path)
     }
 
+    /// True if others may append to the file.
+    #[doc(hidden)]
+    pub fn may_grow(&self) -> bool {
+        self.may_grow
+    }
+
     /// True if the file ends as it did, apart from what others may have appended.
     pub fn holds(&self) -> bool {
         File::open(self.path()).is_ok_and(|file| {

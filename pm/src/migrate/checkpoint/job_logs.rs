@@ -1,0 +1,119 @@
+//! Keeps the output files of a batch job for as long as a checkpoint may continue them.
+//!
+//! The queue empties such a file at the start of a job, unless it has a *claim file*, `.NAME.ssi-keep`. Each line of that
+//! is the path of an image that continues the log. When the queue keeps a log, it adds the line `=SIZE TAIL`, with the
+//! log's last 64 bytes in hexadecimal. While that is the last line, nobody has said that the new job continues the log.
+//! If no image is left, the queue first adds a line with the job's id to the log. So the tail cannot match again if the
+//! job empties the file itself and repeats the old output.
+//!
+//! Invariant: the old content is dropped only if no claiming image exists, and the new job has started afresh or has
+//! succeeded without a resume. So it survives a job that fails before its resume, and a checkpoint that was moved.
+
+use crate::image::files::as_path;
+use crate::image::process::Process;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// The variables in which the queue names a job's output files, if a later job could have the same.
+pub const VARIABLES: [&str; 2] = ["SSI_JOB_STDOUT", "SSI_JOB_STDERR"];
+const TAIL_BYTES: u64 = 64;
+/// The old content stays if more than this has followed it, all of which would have to be moved.
+const MOVED_BYTES_MAX: u64 = 64 << 20;
+
+/// The path of a log's claim file.
+pub fn claim_file(log: &Path) -> PathBuf {
+    log.with_file_name(OsString::from_iter([
+        ".".as_ref(),
+        log.file_name().unwrap_or_default(),
+        ".ssi-keep".as_ref(),
+    ]))
+}
+
+fn own_logs() -> impl Iterator<Item = PathBuf> {
+    VARIABLES.iter().filter_map(std::env::var_os).map(PathBuf::from)
+}
+
+/// A failure must not stop a save or a start, so it is only printed.
+fn for_each(logs: impl Iterator<Item = PathBuf>, action: impl Fn(&Path) -> io::Result<()>) {
+    for log in logs.filter(|log| log.is_file()) {
+        if let Err(error) = action(&log) {
+            let path = claim_file(&log);
+            eprintln!(
+                "ssi: warning: cannot update {}: {error}; give the next job another output file",
+                path.display()
+            );
+        }
+    }
+}
+
+/// Says that the image at this absolute path continues the logs of the caller's job.
+pub fn claim(image: &Path) {
+    claim_logs(own_logs(), image);
+}
+
+/// The same for the job of a process on this node. Another user's process cannot make the caller create files.
+pub fn claim_for(pid: u32, image: &Path) {
+    let path = Process(pid).path("environ");
+    let is_own = path.metadata().is_ok_and(|found| found.uid() == rustix::process::geteuid().as_raw());
+    let environment = std::fs::read(path).ok().filter(|_| is_own).unwrap_or_default();
+    let log = |pair: &[u8]| {
+        let value = VARIABLES.iter().find_map(|name| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
+        value.map(|path| as_path(path).to_owned())
+    };
+    claim_logs(environment.split(|byte| *byte == 0).filter_map(log), image);
+}
+
+fn claim_logs(logs: impl Iterator<Item = PathBuf>, image: &Path) {
+    for_each(logs, |log| {
+        let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+        let mut file = File::options().append(true).create(true).custom_flags(flags).open(claim_file(log))?;
+        file.write_all(&[image.as_os_str().as_bytes(), b"\n"].concat())?;
+        file.sync_data()
+    });
+}
+
+/// Says that the caller's job has no use for the old content of its logs, nor for the image `spent`.
+pub fn release(spent: Option<&Path>) {
+    for_each(own_logs(), |log| release_log(log, spent));
+}
+
+/// Drops a log's claim file, and what the queue has kept in vain, unless an image other than `spent` needs them.
+pub fn release_log(log: &Path, spent: Option<&Path>) -> io::Result<()> {
+    let path = claim_file(log);
+    let Some(Ok(text)) = path.is_file().then(|| std::fs::read(&path)) else { return Ok(()) };
+    let mut lines = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+    let is_needed =
+        |image: &Path| image.is_absolute() && Some(image) != spent && image.try_exists().unwrap_or(true);
+    if lines.clone().map(as_path).any(is_needed) {
+        return Ok(());
+    }
+    // Of several launches that start at once, only the one that removes the file goes on.
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        removed => removed?,
+    }
+    let kept =
+        lines.next_back().and_then(|line| str::from_utf8(line).ok()?.strip_prefix('=')?.split_once(' '));
+    kept.and_then(|(size, tail)| Some(cut_head(log, size.parse().ok()?, tail))).unwrap_or(Ok(()))
+}
+
+/// Removes the first `size` bytes, if they still end with `tail`. The file stays the same, because the job has it open.
+fn cut_head(log: &Path, size: u64, tail: &str) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(log)?;
+    let mut buffer = vec![0; size.min(TAIL_BYTES) as usize];
+    let is_intact = file.read_exact_at(&mut buffer, size.saturating_sub(TAIL_BYTES)).is_ok()
+        && buffer.iter().map(|byte| format!("{byte:02x}")).collect::<String>() == tail;
+    if !is_intact || file.metadata()?.len() > size.saturating_add(MOVED_BYTES_MAX) {
+        return Ok(());
+    }
+    let (mut buffer, mut moved) = (vec![0; 1 << 20], 0);
+    while let count @ 1.. = file.read_at(&mut buffer, size + moved)? {
+        file.write_all_at(&buffer[..count], moved)?;
+        moved += count as u64;
+    }
+    file.set_len(moved)
+}
