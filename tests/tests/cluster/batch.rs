@@ -15,6 +15,7 @@ mod interactive;
 mod maui;
 mod queue;
 mod reruns;
+mod saves;
 
 use crate::launch::TIMEOUT;
 use serde_json::Value;
