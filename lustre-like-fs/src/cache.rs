@@ -25,24 +25,23 @@ mod sim;
 mod sole_writer;
 mod state;
 mod times;
+pub mod unmappings;
 mod writeback;
 
 pub use io::IoGuard;
 pub use queued_pages::{BACKGROUND_MAX, BackgroundRequest};
 pub use read_ahead::{ReadAhead, StreamRead};
+pub use records::UntrackedChanges;
 pub use state::{LockDemand, OpenPurpose};
 pub use writeback::Write;
 
-use crate::clock::{now_ns, steady_now};
-use crate::error::Error;
-use crate::file_mutex::FileMutex;
-use crate::mds::coordinator::RequestTime;
-use crate::options::Options;
-use crate::peers::Peers;
+use crate::host::{FileMutex, RequestTime, now_ns, steady_now};
+use crate::model::Error;
+use crate::peers::{Options, Peers};
+use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
     self, CacheRequest, LockRef, MetadataCall, MetadataResponse, MovedDirectory, RequestNumber,
 };
-use crate::wire::NamespaceOp;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 use state::{CacheAttempt, CacheState};
@@ -416,7 +415,7 @@ impl CacheState {
             .filter(|_| matches!(call.verb(), Some(NamespaceOp::Lookup(_))));
         // The server's attributes may lack this node's unflushed changes, so prefer the cached ones.
         if let Some(ino) = found.map(|attr| attr.ino) {
-            match self.execute(now, &crate::client::idempotent(NamespaceOp::Getattr(ino))) {
+            match self.execute(now, &crate::rpc::idempotent(NamespaceOp::Getattr(ino))) {
                 CacheAttempt::Done(result) => return Some(result.map(|response| *response)),
                 _ if reply.ignored.iter().any(|lock| lock.ino == ino) => return None,
                 _ => {}

@@ -21,41 +21,30 @@ pub(crate) mod trash;
 mod unsynced;
 mod write;
 
-pub(crate) use unsynced::UntrackedChanges;
-
 pub(crate) use quota::QuotaCharge;
 
-use crate::buffers::Pool;
 use crate::cache::{Cache, IoGuard, LockDemand};
-use crate::clock::{now_ns, steady_now};
-use crate::error::Error;
-use crate::file_mutex::FileMutex;
-use crate::layout::Layout;
-use crate::options::Options;
-use crate::peers::Peers;
-use crate::rpc::{CACHING_HANDLE, IoAccessMode, MetadataCall, MetadataResponse};
-use crate::store_number::StoreNumber;
-use crate::transport::Transport;
-use crate::wire::{Handle, MetaReply, MetaRequest, NamespaceOp, OperationId};
+use crate::host::{FileMutex, now_ns, steady_now};
+use crate::model::layout::Layout;
+use crate::model::{Error, Handle, OperationId, StoreNumber};
+use crate::peers::buffers::Pool;
+use crate::peers::{Options, Peers, Transport, must_retry};
+use crate::rpc::wire::{MetaReply, MetaRequest, NamespaceOp};
+use crate::rpc::{CACHING_HANDLE, IoAccessMode, MetadataCall, MetadataResponse, idempotent};
 use base::Incarnation;
 use fabric::Endpoint;
 use file::{File, FileCache};
 use membership::View;
 use parking_lot::Mutex;
-use rustix::io::Errno;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use unsynced::UnsyncedWrites;
 
 #[doc(hidden)]
 pub use crate::compat::client::*;
-
-/// The pause between attempts at a release or an unlock, which must not be lost.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// The credentials of a request, and the id by which the server recognises a repeat.
 #[derive(Clone, Copy, Debug)]
@@ -137,11 +126,6 @@ impl Client {
     pub fn under(mut self, lease: membership::Lease) -> Client {
         Arc::make_mut(&mut self.peers).lease = Some(lease);
         self
-    }
-
-    /// What a FUSE session serves. Must be called inside the tokio runtime that shall do the work.
-    pub fn filesystem(&self) -> Arc<dyn fuse::Filesystem> {
-        Arc::new(crate::mount::Mount::new(self.clone(), tokio::runtime::Handle::current()))
     }
 
     /// A copy that can be given a cache of its own.
@@ -321,20 +305,6 @@ impl Drop for ReleaseOnDrop<'_> {
             });
         }
     }
-}
-
-/// Whether a request must be sent again because the metadata server did not execute it. Pauses before it returns true.
-pub(crate) async fn must_retry<T>(result: &Result<T, Error>) -> bool {
-    let failed =
-        matches!(result, Err(Error::Down { .. } | Error::Unreachable { .. } | Error::Errno(Errno::IO)));
-    if failed {
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
-    failed
-}
-
-pub(crate) fn idempotent(verb: NamespaceOp) -> MetadataCall {
-    MetadataCall::Namespace(MetaRequest { verb: Some(verb), ..MetaRequest::default() })
 }
 
 pub(crate) fn once(CallerContext { uid, gid, operation }: CallerContext, verb: NamespaceOp) -> MetadataCall {

@@ -8,11 +8,11 @@ pub mod root {
 }
 
 pub mod admin {
-    pub use crate::admin::FileProblem as Problem;
-    pub use crate::admin::SurveyCursor as Cursor;
-    pub use crate::admin::SurveyDepth as Depth;
-    pub use crate::admin::SurveyFindings as Findings;
-    pub use crate::admin::SurveyRequest as Survey;
+    pub use crate::model::SurveyCursor as Cursor;
+    pub use crate::rpc::admin::FileProblem as Problem;
+    pub use crate::rpc::admin::SurveyDepth as Depth;
+    pub use crate::rpc::admin::SurveyFindings as Findings;
+    pub use crate::rpc::admin::SurveyRequest as Survey;
 }
 
 pub mod client {
@@ -25,24 +25,33 @@ pub mod client_stripes {
 }
 
 pub mod layout {
-    pub use crate::layout::ObjectExtent as Piece;
-    pub use crate::layout::StripePattern as Pattern;
+    pub use crate::model::layout::ObjectExtent as Piece;
+    pub use crate::model::layout::StripePattern as Pattern;
+}
+
+pub mod mds {
+    pub use crate::namespace::change;
+
+    /// The former place of [`crate::mds::Namespace`].
+    pub mod namespace {
+        pub use crate::namespace::{Namespace, REPLIES_PER_SOURCE_MAX};
+    }
 }
 
 pub mod mds_change {
-    pub use crate::mds::change::MetadataTransaction as Change;
+    pub use crate::namespace::MetadataTransaction as Change;
 }
 
 pub mod mds_record {
-    pub use crate::mds::record::DentryRecord as Link;
-    pub use crate::mds::record::InodeCounters as Counters;
-    pub use crate::mds::record::ListingRecord as Listed;
+    pub use crate::model::record::DentryRecord as Link;
+    pub use crate::model::record::InodeCounters as Counters;
+    pub use crate::model::record::ListingRecord as Listed;
 }
 
 pub mod mds_store {
     pub use crate::mds::store::DiskStore as Disk;
-    pub use crate::mds::store::MemoryStore as Memory;
     pub use crate::mds::store::SyncHandle as Persist;
+    pub use crate::namespace::MemoryStore as Memory;
 }
 
 pub mod mount {
@@ -52,8 +61,8 @@ pub mod mount {
 pub mod ost {
     /// What remains of the object store of format 1.
     pub mod objects {
-        pub use crate::ost::space::reserve;
-        pub use crate::rpc::ObjectId as ObjectName;
+        pub use crate::host::space::reserve;
+        pub use crate::model::ObjectId as ObjectName;
     }
 }
 
@@ -66,11 +75,11 @@ pub mod peers {
 }
 
 pub mod wire {
-    pub use crate::rpc::Extent as Run;
-    pub use crate::wire::DiskSpace as Space;
-    pub use crate::wire::EntryName as Place;
-    pub use crate::wire::NamespaceOp as MetaVerb;
-    pub use crate::wire::OperationId as Operation;
+    pub use crate::model::DiskSpace as Space;
+    pub use crate::model::EntryName as Place;
+    pub use crate::model::Extent as Run;
+    pub use crate::model::OperationId as Operation;
+    pub use crate::rpc::wire::NamespaceOp as MetaVerb;
 }
 
 impl crate::local::LocalFileService {
@@ -86,13 +95,14 @@ impl crate::local::LocalFileService {
 impl crate::StripePattern {
     /// The layout of file `ino` over `servers` that have one disk each; `None` when there is no server.
     pub fn layout(&self, ino: u64, servers: &[base::NodeId]) -> Option<crate::Layout> {
-        crate::topology::Topology::of_nodes(servers.iter().copied(), Default::default()).layout(ino, self)
+        crate::model::topology::Topology::of_nodes(servers.iter().copied(), Default::default())
+            .layout(ino, self)
     }
 }
 
-impl<S: crate::mds::store::Store> crate::mds::Namespace<S> {
+impl<S: crate::namespace::Store> crate::namespace::Namespace<S> {
     /// The object servers that new files may be laid out over, each with one disk.
     pub fn set_servers(&mut self, servers: Vec<base::NodeId>) {
-        self.set_topology(crate::topology::Topology::of_nodes(servers, Default::default()));
+        self.set_topology(crate::model::topology::Topology::of_nodes(servers, Default::default()));
     }
 }

@@ -19,55 +19,37 @@
 //! }
 //! ```
 
-pub mod admin;
-mod buffers;
 mod cache;
-mod checksum;
 pub mod client;
-mod clock;
 mod compat;
-pub mod error;
-mod file_mutex;
-pub mod health;
-mod identity;
-pub mod layout;
-mod leader;
+mod host;
 #[doc(hidden)]
 pub mod local;
 pub mod mds;
+mod model;
 pub mod mount;
-mod options;
+mod namespace;
 #[doc(hidden)]
 pub mod ost;
 #[doc(hidden)]
 pub mod peers;
-pub mod quota;
-mod racks;
 #[allow(missing_docs, reason = "only hidden aliases export it")]
 mod rpc;
 pub mod servers;
 #[cfg(test)]
 mod sim;
-mod snapshot_id;
-mod store_number;
-#[allow(missing_docs, reason = "only hidden aliases export it")]
-mod suspects;
-mod topology;
-mod transport;
-mod unmappings;
-mod waits;
-pub mod wire;
 
 pub use cache::CacheStats;
 pub use client::Client;
 pub use client::stripes::{CopyStatus, FilesystemUsage, ServerSpace, Striping};
-pub use error::Error;
-pub use identity::forbid_new_metadata_store;
-pub use layout::{Layout, StripePattern};
+pub use host::identity::forbid_new_metadata_store;
 pub use mds::replica::recover_metadata;
+pub use model::layout::{Layout, StripePattern};
+pub use model::{Error, error, layout, quota};
 pub use mount::{fuse_config, mount_options};
-pub use options::Options;
 pub use ost::TrafficCounters;
+pub use peers::Options;
+pub use rpc::{admin, health, wire};
 pub use servers::{Config, Servers};
 
 #[doc(hidden)]

@@ -12,28 +12,20 @@ mod administration;
 mod audit;
 pub(crate) mod background;
 mod block_counts;
-#[doc(hidden)]
-pub mod change;
 mod contention;
 pub(crate) mod coordinator;
 mod copies;
 mod departures;
-mod file_groups;
 mod file_lists;
 mod health;
 mod lock_table;
 pub(crate) mod log;
-pub mod namespace;
 mod overlay;
-mod queue;
 mod quotas;
-pub(crate) mod reads;
-mod rebuild;
-pub mod record;
+pub(crate) mod rebuild;
 mod registration;
 pub(crate) mod replica;
 mod reports;
-pub(crate) mod saved;
 mod scrubber;
 #[doc(hidden)]
 pub mod server;
@@ -47,22 +39,7 @@ mod upgrade;
 mod wait_queue;
 mod waiters;
 
-pub(crate) mod ops {
-    pub mod acl;
-    mod attributes;
-    mod copies;
-    mod create;
-    mod execute;
-    mod inline;
-    pub mod locks;
-    mod lookup;
-    mod objects;
-    mod open;
-    mod remove;
-    pub mod rename;
-    mod spare;
-    pub mod trash;
-    mod xattr;
-}
-
-pub use namespace::Namespace;
+#[doc(hidden)]
+pub use crate::compat::mds::*;
+pub use crate::model::record;
+pub use crate::namespace::Namespace;

@@ -34,13 +34,11 @@ mod written_pages;
 
 pub use processes::ProcessAccess;
 
-use crate::buffers::ONE_SIDED_BYTES_MIN;
 use crate::cache::{BACKGROUND_MAX, BackgroundRequest, Cache, CacheStats};
 use crate::client::locks::Locks;
 use crate::client::{CallerContext, Client};
-use crate::error::Error;
-use crate::snapshot_id::is_in_snapshot;
-use crate::wire::Attr;
+use crate::model::{Attr, Error, is_in_snapshot};
+use crate::peers::buffers::ONE_SIDED_BYTES_MIN;
 use fuse::{Filesystem, Header, Operation, Reply, Request, init_flags};
 use futures_util::future::BoxFuture;
 use pending::{PendingRequest, PendingRequests};
@@ -542,4 +540,11 @@ fn fuse_attr(attr: &Attr) -> fuse::Attr {
 /// An operation that this filesystem does not know; the kernel does not ask for it again.
 fn unknown() -> ReplyResult {
     Err(Errno::NOSYS.into())
+}
+
+impl Client {
+    /// What a FUSE session serves. Must be called inside the tokio runtime that shall do the work.
+    pub fn filesystem(&self) -> Arc<dyn fuse::Filesystem> {
+        Arc::new(Mount::new(self.clone(), tokio::runtime::Handle::current()))
+    }
 }

@@ -25,7 +25,6 @@ mod ring;
 mod scrub;
 pub mod server;
 mod service;
-pub mod space;
 mod speculation;
 mod store;
 mod streams;
@@ -38,14 +37,12 @@ pub(crate) mod watchdog;
 #[doc(hidden)]
 pub use crate::compat::ost::*;
 pub use disks::Disks;
-pub use server::{ObjectServer, TrafficCounters};
-pub use service::StoreSetting;
-pub use space::reserve as reserve_bytes;
+pub use server::{ObjectServer, StoreSetting, TrafficCounters};
 pub use store::Store;
 #[cfg(test)]
 pub(crate) use store::file_names;
 
-use crate::error::Error;
+use crate::model::Error;
 use rustix::io::Errno;
 
 /// Why an operation on an object failed.

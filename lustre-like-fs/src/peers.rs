@@ -1,23 +1,26 @@
 //! Sends RPCs and retries them. A server that is restarting is waited for until the I/O timeout; one whose node is DOWN is
 //! not. Metadata requests follow the leader. A node without its lease sends nothing and waits without limit.
 
-use crate::buffers::RemoteAccessGuard;
-use crate::error::Error;
-use crate::leader::Leader;
-use crate::options::Options;
+pub(crate) mod buffers;
+mod leader;
+mod options;
+#[allow(missing_docs, reason = "only hidden aliases export it")]
+mod suspects;
+mod transport;
+mod waits;
+
+use crate::model::{DiskNumber, Error, ObjectRef, StoreNumber};
 use crate::rpc::{
     self, CALLBACKS, CacheRequest, Callback, CallbackRequest, CallbackResponse, ClientId, GROUP, GroupCall,
     GroupRequest, GroupResponse, LockAction, MetadataCall, MetadataRequest, MetadataResponse, ObjectCall,
-    ObjectRef, ObjectRequest, ObjectResponse, PROTOCOL, Placement, PlacementRequest, QuotaCall, QuotaRequest,
-    Response, SenderInfo, SnapshotCall, StoresCall, StoresRequest,
+    ObjectRequest, ObjectResponse, PROTOCOL, Placement, PlacementRequest, QuotaCall, QuotaRequest, Response,
+    SenderInfo, SnapshotCall, StoresCall, StoresRequest,
 };
-use crate::store_number::{DiskNumber, StoreNumber};
-use crate::suspects::SuspectedServers;
-use crate::transport::Transport;
-use crate::waits::SlowWaitTracker;
 use base::{Incarnation, NodeId};
+use buffers::RemoteAccessGuard;
 use bytes::Bytes;
 use fabric::{Endpoint, Message, Peer, Priority, Refusal, Role, ServiceId, service};
+use leader::Leader;
 use membership::{Lease, View};
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -25,11 +28,16 @@ use rustix::io::Errno;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
+use suspects::SuspectedServers;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use waits::SlowWaitTracker;
 
 #[doc(hidden)]
 pub use crate::compat::peers::*;
+pub(crate) use options::CACHE_BYTES_DEFAULT;
+pub use options::Options;
+pub(crate) use transport::Transport;
 
 /// The least timeout of a request that waits for a disk to write back its cache, or for a scan.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(120);
@@ -552,4 +560,16 @@ fn is_transient(error: &fabric::Error) -> bool {
         }
         _ => false,
     }
+}
+
+/// The pause between attempts at a release or an unlock, which must not be lost.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Whether a request must be sent again because the metadata server did not execute it. Pauses before it returns true.
+pub(crate) async fn must_retry<T>(result: &Result<T, Error>) -> bool {
+    let failed =
+        matches!(result, Err(Error::Down { .. } | Error::Unreachable { .. } | Error::Errno(Errno::IO)));
+    if failed {
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    failed
 }

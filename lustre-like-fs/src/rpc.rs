@@ -1,12 +1,17 @@
 //! The RPCs between clients and servers. Every request may be sent twice: it is idempotent, or carries an
-//! [`OperationId`](crate::wire::OperationId) by which the server recognises it.
+//! [`OperationId`](crate::model::OperationId) by which the server recognises it.
 //!
 //! The outer messages use tags from 32 on, which protocol 1 ignores, and the errno has tag 1 in both. So a daemon of either
 //! protocol refuses the other's requests without executing them.
 
+#[warn(missing_docs)]
+pub mod admin;
 mod administration;
 mod cache;
 mod group;
+#[warn(missing_docs)]
+pub mod health;
+pub mod local;
 mod metadata;
 mod objects;
 mod quota;
@@ -15,6 +20,8 @@ mod repair;
 mod snapshots;
 mod stores;
 mod trash;
+#[warn(missing_docs)]
+pub mod wire;
 
 pub use administration::*;
 pub use cache::*;
@@ -28,7 +35,7 @@ pub use snapshots::*;
 pub use stores::*;
 pub use trash::*;
 
-use crate::error::Error;
+use crate::model::Error;
 use base::NodeId;
 use rustix::io::Errno;
 

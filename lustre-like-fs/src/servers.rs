@@ -2,14 +2,11 @@
 
 mod disks;
 
-use crate::error::Error;
-use crate::identity::{SetupStage, StoreKind, StoreRegistry};
+use crate::host::identity::{SetupStage, StoreKind, StoreRegistry};
 use crate::mds::replica::Replica;
-use crate::options::Options;
+use crate::model::{DiskNumber, Error};
 use crate::ost::TrafficCounters;
-use crate::peers::Peers;
-use crate::store_number::DiskNumber;
-use crate::transport::Transport;
+use crate::peers::{Options, Peers, Transport};
 use base::NodeId;
 use disks::DiskKeeper;
 use fabric::{Endpoint, service};

@@ -3,12 +3,12 @@
 use super::revoke::CallbackService;
 use super::state::{CacheState, LockDemand};
 use super::{Cache, InstalledReply, checked, now};
-use crate::client::{Client, must_retry};
-use crate::error::Error;
+use crate::client::Client;
+use crate::model::{Error, StoreNumber};
+use crate::peers::must_retry;
 use crate::rpc::{
     CALLBACKS, CacheRequest, IoAccessMode, MetadataCall, ObjectCall, ObjectList, RequestNumber,
 };
-use crate::store_number::StoreNumber;
 use base::limits::shrinkable;
 use fuse::RetainedWrite;
 use rustix::io::Errno;

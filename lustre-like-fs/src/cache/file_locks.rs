@@ -2,7 +2,7 @@
 
 use super::state::{CacheAttempt, CacheState};
 use super::{Cache, DELEGATIONS_MAX, InstalledReply, checked, now};
-use crate::error::Error;
+use crate::model::Error;
 use crate::rpc::{CacheRequest, LockAction, LockRequest, MetadataCall, MetadataResponse};
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;

@@ -2,8 +2,8 @@
 
 use super::Cache;
 use crate::client::Client;
-use crate::error::Error;
-use crate::layout::FILE_BYTES_MAX;
+use crate::model::Error;
+use crate::model::layout::FILE_BYTES_MAX;
 use crate::rpc::Freeze;
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -3,7 +3,7 @@
 //! The servers keep only regular files that are open. What else a program still holds after its removal, such as a FIFO, a
 //! working directory or an `O_PATH` descriptor, is answered from here.
 
-use crate::wire::Attr;
+use crate::model::Attr;
 use std::collections::HashMap;
 
 #[derive(Clone, Copy, Default)]

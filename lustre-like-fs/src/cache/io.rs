@@ -3,7 +3,7 @@
 use super::state::{CacheState, LockAdmission, LockDemand};
 use super::{Cache, InstalledReply, checked, now};
 use crate::client::Client;
-use crate::error::Error;
+use crate::model::Error;
 use crate::rpc::{IoAccessMode, LockRef, RequestNumber};
 use dlm::Mode;
 use std::ops::Range;

@@ -1,6 +1,6 @@
 //! Predicts a descriptor's next writes to a shared file, and decides when to ask for a range lock on them. Pure.
 
-use super::sole_writer::ExclusiveAttempts;
+use super::sole_writer::{ExclusiveAttempts, USEFUL_WRITES, WritePermission};
 use crate::rpc::StridedRange;
 use std::ops::Range;
 
@@ -8,18 +8,8 @@ use std::ops::Range;
 const RUN_MIN: u64 = 4;
 /// How many writes are locked ahead: at least, and at most.
 const WINDOW: [u64; 2] = [256, 4_096];
-/// A lock has paid for itself after this many writes.
-pub const USEFUL_WRITES: u64 = 32;
 /// How many locks may be wasted each time that the descriptor's number of writes doubles.
 const ATTEMPTS: u32 = 4;
-
-/// What the node's lock allows a write.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum WritePermission {
-    Buffered,
-    Through,
-    None,
-}
 
 #[derive(Default)]
 pub struct WritePattern {

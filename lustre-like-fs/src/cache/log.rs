@@ -8,10 +8,11 @@
 //!
 //! A record is committed once the length in the first word includes it. When one half is full, the state is compacted into the other.
 
-use crate::mds::record::FileLocksRecord;
-use crate::mds::store::Batch;
-use crate::rpc::{FileLock, MetadataRow, ObjectId};
-use crate::wire::{Handle, MetaReply};
+use crate::model::record::FileLocksRecord;
+use crate::model::{FileLock, Handle, ObjectId};
+use crate::namespace::Batch;
+use crate::rpc::MetadataRow;
+use crate::rpc::wire::MetaReply;
 use base::limits::shrinkable;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
@@ -112,7 +113,7 @@ pub struct FailureReports {
     pub handles: Vec<u64>,
     /// For [`ANY_FILE`]: who has heard of the error. There, `first` is a time like theirs, and `handles` has the calls' ids.
     #[prost(message, repeated, tag = "3")]
-    pub callers: Vec<crate::local::SyncCaller>,
+    pub callers: Vec<crate::rpc::local::SyncCaller>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -4,7 +4,8 @@
 //! server. It drops the directory's attributes instead. The kernel fetches those before it uses any name in the directory,
 //! and that request is answered only when the names that have changed meanwhile are gone.
 
-use crate::rpc::{KERNEL_DELAY, NamesVersion};
+use crate::model::NamesVersion;
+use crate::rpc::KERNEL_DELAY;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 

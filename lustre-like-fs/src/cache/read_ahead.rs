@@ -5,7 +5,7 @@
 //! Invariant: a chunk is served only while the file has the [`DataVersion`] that it had before the chunk was fetched.
 //! So a chunk needs no lock of its own, and never holds up a revocation.
 
-use super::state::DataVersion;
+use super::records::DataVersion;
 use rangemap::RangeSet;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;

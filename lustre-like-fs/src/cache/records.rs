@@ -1,13 +1,10 @@
 //! The metadata records that a client holds under locks. They are a [`Store`] that fails with [`Error::Uncached`] where it
 //! does not know, so the server's operations run on them unchanged.
 
-use super::state::RecentFills;
-use crate::client::UntrackedChanges;
-use crate::error::Error;
-use crate::mds::record::{self, DentryRecord, Inode, InodeCounters, ListingRecord};
-use crate::mds::store::{Batch, Row, Store};
+use crate::model::record::{self, DentryRecord, Inode, InodeCounters, ListingRecord};
+use crate::model::{Attr, Error};
+use crate::namespace::{Batch, Row, Store};
 use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, LockGrant, StridedRange};
-use crate::wire::Attr;
 use dlm::Mode;
 use prost::Message;
 use std::collections::{BTreeMap, HashMap};
@@ -312,3 +309,22 @@ impl Store for InodeCache {
         Err(Error::Uncached)
     }
 }
+
+/// Changes whenever a file's data may have changed: with each write on this node, and with each new lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct DataVersion(pub u64);
+
+/// The pages that have been filled since the last write through the page cache.
+pub struct RecentFills {
+    /// `None` if several threads have asked for them, or an unknown one.
+    pub thread: Option<u32>,
+    pub range: Range<u64>,
+}
+
+impl RecentFills {
+    pub const UNKNOWN: RecentFills = RecentFills { thread: None, range: 0..u64::MAX };
+}
+
+/// Counts the changes that may be unsynced and are not in the client's table of unsynced writes.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub struct UntrackedChanges(pub u64);

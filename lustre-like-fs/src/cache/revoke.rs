@@ -5,13 +5,14 @@ mod sizes;
 use super::names::KernelDentry;
 use super::state::RevocationStep;
 use super::{Cache, now};
-use crate::client::{Client, idempotent, must_retry};
-use crate::error::Error;
+use crate::client::Client;
+use crate::model::{EntryName, Error, NamesVersion};
+use crate::peers::must_retry;
+use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
-    self, Callback, CallbackRequest, CallbackResponse, KeptLock, LockRef, MetadataCall, NamesVersion,
-    PROTOCOL, RemovedSince,
+    self, Callback, CallbackRequest, CallbackResponse, KeptLock, LockRef, MetadataCall, PROTOCOL,
+    RemovedSince, idempotent,
 };
-use crate::wire::{EntryName, NamespaceOp};
 use base::limits::shrinkable;
 use fabric::{Message, Peer, Reply, Service};
 use prost::Message as _;

@@ -1,6 +1,6 @@
 //! The name under which the kernel has lately found each inode, for as long as a system call may be relying on it. Pure.
 
-use crate::wire::EntryName;
+use crate::model::EntryName;
 use std::collections::HashMap;
 use std::time::Duration;
 

@@ -13,15 +13,16 @@ mod times;
 
 use super::InstalledReply;
 use super::state::{CacheAttempt, CacheState, RevocationStep};
-use crate::client::idempotent;
-use crate::mds::Namespace;
-use crate::mds::coordinator::{Coordinator, RequestTime};
-use crate::mds::record::{self, DentryRecord, Inode, REGULAR, ROOT};
-use crate::mds::store::{Batch, MemoryStore, Store};
+use crate::host::RequestTime;
+use crate::mds::coordinator::Coordinator;
+use crate::model::record::{self, DentryRecord, Inode, REGULAR, ROOT};
+use crate::model::{EntryName, OperationId};
+use crate::namespace::{Batch, MemoryStore, Namespace, Store};
+use crate::rpc::wire::{Create, MetaRequest, NamespaceOp, Readdir, Rename, Setattr};
 use crate::rpc::{
     self, CacheRequest, Callback, ClientId, KERNEL_VALID, MetadataCall, MetadataResponse, MountCreate,
+    idempotent,
 };
-use crate::wire::{Create, EntryName, MetaRequest, NamespaceOp, OperationId, Readdir, Rename, Setattr};
 use base::{NodeId, Prng};
 use prost::Message;
 use std::collections::{BTreeMap, HashMap};

@@ -1,8 +1,6 @@
 //! Decides when a descriptor that writes through asks for the exclusive lock, which a file's only writer gets even
 //! while other nodes have the file open. It then buffers until one of them looks.
 
-use super::lock_ahead::{USEFUL_WRITES, WritePermission};
-
 /// How many writes go through before an attempt: at least, and at most. They give a reader time to finish.
 const PAUSE: [u64; 2] = [4, 4_096];
 /// The pause of a new descriptor, so that a program that writes a few lines and ends takes no lock from the readers.
@@ -40,6 +38,16 @@ impl ExclusiveAttempts {
         }
         is_due
     }
+}
+
+/// A lock has paid for itself after this many writes.
+pub const USEFUL_WRITES: u64 = 32;
+/// What the node's lock allows a write.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum WritePermission {
+    Buffered,
+    Through,
+    None,
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ mod syncs;
 mod times;
 mod usage;
 
-pub use pages::{DataVersion, OpenPurpose, RecentFills};
+pub use pages::OpenPurpose;
 pub use revocation::RevocationStep;
 pub use usage::{LockAdmission, LockDemand};
 
@@ -25,19 +25,16 @@ use super::log::{Log, LogMemory, RANGE_LOCK, Record, StoredReply, rows_of};
 use super::names::KernelDentries;
 use super::records::{CachedInode, InodeCache};
 use super::sightings::RecentLookups;
-use crate::client::idempotent;
-use crate::error::Error;
-use crate::mds::change::MetadataTransaction;
-use crate::mds::coordinator::RequestTime;
-use crate::mds::record::{self, DentryRecord, InodeCounters};
-use crate::mds::store::Batch;
+use crate::host::RequestTime;
+use crate::model::record::{self, DentryRecord, InodeCounters};
+use crate::model::topology::Topology;
+use crate::model::{Error, Extent, ObjectId, ObjectMap, StoreNumber};
+use crate::namespace::{Batch, MetadataTransaction};
+use crate::rpc::wire::{MetaReply, NamespaceOp};
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Flush, LockGrant, LockRef, MetadataCall, MetadataResponse,
-    MetadataRow, RequestNumber,
+    MetadataRow, RequestNumber, idempotent,
 };
-use crate::store_number::StoreNumber;
-use crate::topology::Topology;
-use crate::wire::{MetaReply, NamespaceOp};
 use base::NodeId;
 use dlm::Mode;
 use prost::Message;
@@ -110,7 +107,7 @@ pub struct CacheState {
     requests: BTreeMap<RequestNumber, VoidedGrants>,
     last_number: RequestNumber,
     released: Vec<LockRef>,
-    spare_inos: Option<rpc::Extent>,
+    spare_inos: Option<Extent>,
     spares: spares::SpareFiles,
     extent_versions: u64,
     /// Until this time a listing is taken for a part of a recursive removal.
@@ -175,9 +172,9 @@ impl CacheState {
     /// The stores that an object would get if it were assigned now. `copies` is the file's own number, or 0.
     pub fn stores_for(
         &self,
-        object: rpc::ObjectId,
+        object: ObjectId,
         layout: &crate::Layout,
-        map: &rpc::ObjectMap,
+        map: &ObjectMap,
         copies: u32,
     ) -> Vec<StoreNumber> {
         self.topology.copies_in(object, layout, map, if copies == 0 { self.copies } else { copies } as usize)
@@ -245,7 +242,7 @@ impl CacheState {
         if matches!(call.verb(), Some(NamespaceOp::Rmdir(_))) {
             self.removes_tree_until = now.steady + RMDIR_GAP_MAX;
         }
-        let stored = |operation: &crate::wire::OperationId| StoredReply {
+        let stored = |operation: &crate::model::OperationId| StoredReply {
             sequence: operation.sequence,
             reply: response.reply.clone(),
         };

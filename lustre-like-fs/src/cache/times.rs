@@ -2,8 +2,8 @@
 
 use super::{Cache, now};
 use crate::client::Client;
-use crate::error::Error;
-use crate::wire::{Attr, Handle, Setattr};
+use crate::model::{Attr, Error, Handle};
+use crate::rpc::wire::Setattr;
 use std::sync::Arc;
 
 impl Cache {

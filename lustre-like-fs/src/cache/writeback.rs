@@ -1,12 +1,12 @@
 //! Write-back under an exclusive lock or a range lock. A write is answered once it is retained in the FUSE journal; small consecutive
 //! writes are gathered there. The buffers of a file never overlap, so they can be sent in any order.
 
+use super::unmappings::Unmappings;
 use super::{Cache, IoGuard, now};
-use crate::buffers::WritePayload;
 use crate::client::Client;
-use crate::error::Error;
+use crate::model::Error;
+use crate::peers::buffers::WritePayload;
 use crate::rpc::{ObjectRequest, TRANSFER_BYTES_MAX};
-use crate::unmappings::Unmappings;
 use fuse::RetainedWrite;
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -1,9 +1,9 @@
 //! Checks a user's permissions on directories for `ssi fs`, whose paths do not go through the kernel.
 
 use super::Client;
-use crate::error::Error;
-use crate::mds::ops::acl::{self, Acl};
-use crate::wire::{Attr, EntryName, NamespaceOp};
+use crate::model::{Attr, EntryName, Error};
+use crate::namespace::ops::acl::{self, Acl};
+use crate::rpc::wire::NamespaceOp;
 use rustix::io::Errno;
 
 /// The permission bit for listing a directory.

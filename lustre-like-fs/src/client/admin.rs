@@ -1,17 +1,16 @@
 //! Administrative operations. The caller checks permissions.
 
 use super::{Client, ReleaseOnDrop, once};
-use crate::admin::{Call, Request, Response, SurveyFindings, SurveyRequest};
-use crate::error::Error;
-use crate::health::{Health, HealthProblemKind, RebalanceProgress};
-use crate::layout::StripePattern;
-use crate::mds::record::REGULAR;
+use crate::model::layout::StripePattern;
+use crate::model::record::REGULAR;
+use crate::model::{EntryName, Error, StoreNumber};
+use crate::rpc::admin::{Call, Request, Response, SurveyFindings, SurveyRequest};
+use crate::rpc::health::{Health, HealthProblemKind, RebalanceProgress};
+use crate::rpc::wire::{Create, NamespaceOp};
 use crate::rpc::{
     MetadataCall, MetadataResponse, MountCreate, ObjectCall, ReplaceFile, SetCopies, StoresCall,
     StoresRequest, TRANSFER_BYTES_MAX,
 };
-use crate::store_number::StoreNumber;
-use crate::wire::{Create, EntryName, NamespaceOp};
 use base::NodeId;
 use bytes::Bytes;
 use rustix::io::Errno;
@@ -95,7 +94,7 @@ impl Client {
     /// and removed in the background.
     ///
     /// # Errors
-    /// EPERM unless `uid` is root or the owner, EINVAL for more than [`crate::admin::COPIES_MAX`].
+    /// EPERM unless `uid` is root or the owner, EINVAL for more than [`crate::rpc::admin::COPIES_MAX`].
     pub async fn set_copies_of(&self, ino: u64, copies: u32, uid: u32) -> Result<(), Error> {
         self.call(MetadataCall::SetCopies(SetCopies { ino, copies, uid })).await.map(drop)
     }
@@ -119,7 +118,7 @@ impl Client {
     /// # Errors
     /// EBUSY if it is open or changes meanwhile, EMLINK if it has several names, EINVAL if it is no regular file; ENOSPC.
     pub async fn restripe(&self, place: EntryName, pattern: StripePattern) -> Result<(), Error> {
-        let found = self.call(super::idempotent(NamespaceOp::Lookup(place.clone()))).await?;
+        let found = self.call(crate::rpc::idempotent(NamespaceOp::Lookup(place.clone()))).await?;
         let old = self.current(super::File::of(&found)?.attr.ino).await?;
         if old.attr.nlink > 1 {
             return Err(Errno::MLINK.into());
@@ -147,7 +146,7 @@ impl Client {
         self.sync(new).await?;
         // The attributes are the old file's, so the copying must not count as a write.
         let stats = self.current(new).await?.map.objects.iter().map(|object| object.stat).collect();
-        let set = crate::wire::Setattr { ino: new, ..Default::default() };
+        let set = crate::rpc::wire::Setattr { ino: new, ..Default::default() };
         self.call(MetadataCall::SetTimes(crate::rpc::SetTimes { set, stats })).await?;
         let (version, mtime) = (old.map.version, old.attr.mtime);
         self.call(MetadataCall::Substitute(ReplaceFile { place, old: old.attr.ino, version, mtime, new }))

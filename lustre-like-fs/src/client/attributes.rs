@@ -1,11 +1,11 @@
 //! Attributes. The metadata server has all of them, except size and mtime of a file that is being written.
 
 use super::file::File;
-use super::{CallerContext, Client, idempotent};
+use super::{CallerContext, Client};
 use crate::cache::{Cache, IoGuard};
-use crate::error::Error;
-use crate::rpc::{MetadataCall, MetadataResponse, ObjectCall, ObjectList, ObjectStat, SetTimes};
-use crate::wire::{Attr, EntryName, NamespaceOp, Setattr};
+use crate::model::{Attr, EntryName, Error, ObjectStat};
+use crate::rpc::wire::{NamespaceOp, Setattr};
+use crate::rpc::{MetadataCall, MetadataResponse, ObjectCall, ObjectList, SetTimes, idempotent};
 use rustix::io::Errno;
 use std::sync::Arc;
 

@@ -7,48 +7,17 @@ use super::Client;
 use super::access::{READ, SEARCH};
 use super::paths::{PathFinder, User, if_present, joined};
 use super::snapshots::named;
-use crate::error::Error;
-use crate::mds::record::{self, DIRECTORY, Inode, KIND_MASK};
-use crate::mds::saved;
+use crate::model::record::{self, DIRECTORY, Inode, KIND_MASK};
+use crate::model::{Attr, Error, SnapshotId};
+use crate::namespace::saved;
+use crate::rpc::local::{ChangedPath, ChangesOrder};
+use crate::rpc::wire::Entry;
 use crate::rpc::{ChangesCursor, MetadataCall, SnapshotCall};
-use crate::snapshot_id::SnapshotId;
-use crate::wire::{Attr, Entry};
 use futures_util::future::try_join_all;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 
 const REQUESTS_AT_ONCE: usize = 32;
-
-/// Asks for the paths that differ in a directory.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct ChangesOrder {
-    /// The directory, below the mount.
-    #[prost(bytes = "vec", tag = "1")]
-    pub path: Vec<u8>,
-    /// The name of the earlier snapshot.
-    #[prost(string, tag = "2")]
-    pub since: String,
-    /// The name of the later one; absent: the present.
-    #[prost(string, optional, tag = "3")]
-    pub to: Option<String>,
-}
-
-/// A path that differs.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct ChangedPath {
-    /// It is relative to the directory, and begins with a slash unless it is empty.
-    #[prost(bytes = "vec", tag = "1")]
-    pub path: Vec<u8>,
-    /// The earlier state has it.
-    #[prost(bool, tag = "2")]
-    pub existed: bool,
-    /// The later state has it.
-    #[prost(bool, tag = "3")]
-    pub exists: bool,
-    /// The later state lacks even its directory.
-    #[prost(bool, tag = "4")]
-    pub is_below_removed: bool,
-}
 
 const OLD: usize = 0;
 const NEW: usize = 1;

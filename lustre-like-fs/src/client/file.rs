@@ -1,21 +1,17 @@
 //! A regular file as the client sees it, and RPCs about its objects.
 
 use super::Client;
-use super::keeping::{OldData, Replacement, Stage};
-use crate::buffers::RemoteAccessGuard;
-use crate::checksum::BLOCK;
-use crate::error::Error;
-use crate::layout::{Layout, ObjectExtent};
-use crate::mds::change::MetadataTransaction;
-use crate::mds::record::Inode;
-use crate::mds::store::MemoryStore;
+use crate::model::checksum::BLOCK;
+use crate::model::layout::{Layout, ObjectExtent};
+use crate::model::record::Inode;
+use crate::model::{Attr, Error, Extent, ObjectId, ObjectMap, ObjectRef, StoreNumber};
+use crate::namespace::{MemoryStore, MetadataTransaction};
 use crate::peers::BACKOFF;
+use crate::peers::buffers::RemoteAccessGuard;
 use crate::rpc::{
-    self, Extent, MISDIRECTED, MetadataCall, MetadataResponse, ObjectCall, ObjectId, ObjectMap, ObjectRef,
-    ObjectRequest, ObjectResponse, Placement, PlacementRequest, Scrub,
+    self, MISDIRECTED, MetadataCall, MetadataResponse, ObjectCall, ObjectRequest, ObjectResponse, Placement,
+    PlacementRequest, Scrub,
 };
-use crate::store_number::StoreNumber;
-use crate::wire::Attr;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -421,5 +417,44 @@ impl Client {
             String::from_utf8_lossy(&path)
         );
         Errno::IO.into()
+    }
+}
+
+/// What takes the place of old bytes.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Replacement {
+    Data,
+    /// The holes among them stay as they are, so they need no keeping.
+    Hole,
+    /// Nothing: the object is to end before them. One record stands for all their holes.
+    End,
+}
+
+/// How far the change has come.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Stage {
+    /// Snapshots can still be taken before it.
+    Ahead,
+    /// It can still fail without having changed anything.
+    Admitted,
+    /// No quota may refuse it any more.
+    Accepted,
+}
+
+/// The old data of one change of an object.
+pub struct OldData {
+    pub object: ObjectRef,
+    pub range: Range<u64>,
+    pub replacement: Replacement,
+    pub stage: Stage,
+}
+
+impl Replacement {
+    pub fn of(call: &ObjectCall) -> Replacement {
+        match call {
+            ObjectCall::Truncate(_) => Replacement::End,
+            ObjectCall::Allocate(_) => Replacement::Hole,
+            _ => Replacement::Data,
+        }
     }
 }

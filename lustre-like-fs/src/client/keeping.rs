@@ -12,11 +12,10 @@ mod knowledge;
 pub use knowledge::KeptChunks;
 
 use super::Client;
-use super::file::File;
-use crate::error::Error;
-use crate::layout::FILE_BYTES_MAX;
-use crate::rpc::{CHUNK_BYTES, Chunks, Cut, ObjectCall, ObjectRef, SnapshotCall, TRANSFER_BYTES_MAX};
-use crate::snapshot_id::SnapshotId;
+use super::file::{File, OldData, Replacement, Stage};
+use crate::model::layout::FILE_BYTES_MAX;
+use crate::model::{Error, ObjectRef, SnapshotId};
+use crate::rpc::{CHUNK_BYTES, Chunks, Cut, ObjectCall, SnapshotCall, TRANSFER_BYTES_MAX};
 use knowledge::Remainder;
 use rustix::io::Errno;
 use std::ops::Range;
@@ -31,45 +30,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(3);
 const AHEAD_BYTES_MIN: u64 = 8 << 20;
 /// Keeping ahead of a change gives up when the file has got so many new snapshots meanwhile.
 const RESTARTS_MAX: u32 = 1;
-
-/// What takes the place of old bytes.
-#[derive(Clone, Copy, PartialEq)]
-pub enum Replacement {
-    Data,
-    /// The holes among them stay as they are, so they need no keeping.
-    Hole,
-    /// Nothing: the object is to end before them. One record stands for all their holes.
-    End,
-}
-
-/// How far the change has come.
-#[derive(Clone, Copy, PartialEq)]
-pub enum Stage {
-    /// Snapshots can still be taken before it.
-    Ahead,
-    /// It can still fail without having changed anything.
-    Admitted,
-    /// No quota may refuse it any more.
-    Accepted,
-}
-
-/// The old data of one change of an object.
-pub struct OldData {
-    pub object: ObjectRef,
-    pub range: Range<u64>,
-    pub replacement: Replacement,
-    pub stage: Stage,
-}
-
-impl Replacement {
-    pub fn of(call: &ObjectCall) -> Replacement {
-        match call {
-            ObjectCall::Truncate(_) => Replacement::End,
-            ObjectCall::Allocate(_) => Replacement::Hole,
-            _ => Replacement::Data,
-        }
-    }
-}
 
 /// How far a range has been kept.
 struct Progress {

@@ -1,12 +1,11 @@
 //! The file locks of one node. The metadata server decides, or the cache under a delegation. The copy kept here saves a
 //! request when an unlocked file is closed.
 
-use super::{Client, must_retry};
-use crate::error::Error;
-use crate::file_mutex::FileMutex;
-use crate::rpc::{
-    FileLock, LockAction, LockOwner, LockRequest, MetadataCall, MetadataResponse, WRITING_HANDLE,
-};
+use super::Client;
+use crate::host::FileMutex;
+use crate::model::{Error, FileLock, LockOwner};
+use crate::peers::must_retry;
+use crate::rpc::{LockAction, LockRequest, MetadataCall, MetadataResponse, WRITING_HANDLE};
 use base::NodeId;
 use parking_lot::Mutex;
 use rustix::io::Errno;

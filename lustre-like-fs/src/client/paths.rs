@@ -2,10 +2,10 @@
 
 use super::Client;
 use super::access::SEARCH;
-use crate::error::Error;
-use crate::mds::record::{Inode, ROOT};
+use crate::model::record::{Inode, ROOT};
+use crate::model::{Attr, EntryName, Error};
 use crate::rpc::MetadataCall;
-use crate::wire::{Attr, Entry, EntryName, NamespaceOp, Readdir};
+use crate::rpc::wire::{Entry, NamespaceOp, Readdir};
 use rustix::io::Errno;
 use std::collections::HashMap;
 

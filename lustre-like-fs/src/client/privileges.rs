@@ -1,9 +1,9 @@
 //! Clears a file's capabilities and set-id bits when it is written.
 
 use super::Client;
-use crate::error::Error;
-use crate::mds::ops::acl::CAPABILITIES;
-use crate::wire::{Attr, EntryName, NamespaceOp, Setattr};
+use crate::model::{Attr, EntryName, Error};
+use crate::namespace::ops::acl::CAPABILITIES;
+use crate::rpc::wire::{NamespaceOp, Setattr};
 use base::limits::shrinkable;
 use parking_lot::Mutex;
 use rustix::io::Errno;

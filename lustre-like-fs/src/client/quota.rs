@@ -1,16 +1,16 @@
 //! Charging creates and writes against quota credit from the leader, and administering quotas.
 
 use super::file::File;
-use super::{CallerContext, Client, idempotent};
-use crate::error::Error;
-use crate::file_mutex::FileMutex;
-use crate::mds::record::SETGID;
-use crate::quota::{Limits, Quota, Subject, Usage};
+use super::{CallerContext, Client};
+use crate::host::FileMutex;
+use crate::model::quota::{Limits, Quota, Subject, Usage};
+use crate::model::record::SETGID;
+use crate::model::{Attr, Error, Extent, ObjectRef};
+use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
-    CREDIT_VALID, Extent, MetadataResponse, ObjectCall, ObjectRef, QuotaCall, QuotaOwner, QuotaResponse,
-    ReserveCredit, Round, SETTLED_VALID, SetQuota, Subjects,
+    CREDIT_VALID, MetadataResponse, ObjectCall, QuotaCall, QuotaOwner, QuotaResponse, ReserveCredit, Round,
+    SETTLED_VALID, SetQuota, Subjects, idempotent,
 };
-use crate::wire::{Attr, NamespaceOp};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -2,14 +2,10 @@
 
 use super::Client;
 use super::file::{File, ObjectIo};
-use crate::buffers::{Buffer, ONE_SIDED_BYTES_MIN, RemoteAccessGuard};
-use crate::checksum;
-use crate::error::Error;
-use crate::layout::ObjectExtent;
-use crate::rpc::{
-    Extent, InlineIo, MetadataCall, ObjectCall, ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX,
-};
-use crate::store_number::StoreNumber;
+use crate::model::layout::ObjectExtent;
+use crate::model::{Error, Extent, StoreNumber, checksum};
+use crate::peers::buffers::{Buffer, ONE_SIDED_BYTES_MIN, RemoteAccessGuard};
+use crate::rpc::{InlineIo, MetadataCall, ObjectCall, ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -46,7 +42,7 @@ impl Client {
 
     /// Like [`Client::read`] for one transfer, without a copy. The result holds pooled buffers, so it must be dropped soon.
     pub(crate) async fn read_pooled(&self, ino: u64, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
-        if crate::snapshot_id::is_in_snapshot(ino) {
+        if crate::model::is_in_snapshot(ino) {
             return Box::pin(self.read_in_snapshot(ino, Extent { offset, length: size.into() })).await;
         }
         let file = self.file(ino).await?;

@@ -2,7 +2,7 @@
 
 use super::Client;
 use super::file::ObjectIo;
-use crate::error::Error;
+use crate::model::Error;
 use crate::rpc::{MetadataCall, ObjectCall, ObjectRequest, Shortage, TrashCall};
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -4,28 +4,19 @@ use super::Client;
 use super::access::SEARCH;
 use super::file::File;
 use super::paths::{PathFinder, User, components, if_present};
-use crate::error::Error;
-use crate::mds::record::{DIRECTORY, KIND_MASK, ROOT};
+use crate::model::record::{DIRECTORY, KIND_MASK, ROOT};
+use crate::model::{Attr, EntryName, Error, Extent, SNAPSHOTS_NAME, SnapshotId};
+use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
-    Extent, FileRange, MetadataCall, Snapshot, SnapshotCall, SnapshotPolicy, SnapshotRequest,
-    SnapshotResponse, SnapshotState, SourceRun,
+    FileRange, MetadataCall, Snapshot, SnapshotCall, SnapshotPolicy, SnapshotRequest, SnapshotResponse,
+    SnapshotState, SourceRun,
 };
-use crate::snapshot_id::SnapshotId;
-use crate::wire::{Attr, EntryName, NamespaceOp};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::time::Duration;
 
-/// The unlisted name under which a directory shows its snapshots.
-const SNAPSHOTS_NAME: &str = ".snapshots";
-/// The name that takes its place where a real entry has it.
-const OTHER_SNAPSHOTS_NAME: &str = ".ssi-snapshots";
 const SWEEP_POLL: Duration = Duration::from_millis(50);
-
-pub fn is_snapshots_name(name: &[u8]) -> bool {
-    [SNAPSHOTS_NAME, OTHER_SNAPSHOTS_NAME].iter().any(|known| known.as_bytes() == name)
-}
 
 impl Client {
     pub(crate) async fn call_snapshots(&self, call: SnapshotCall) -> Result<SnapshotResponse, Error> {
@@ -40,7 +31,7 @@ impl Client {
         &self,
         EntryName { parent, name }: &EntryName,
     ) -> Result<Option<Attr>, Error> {
-        let directory = if_present(self.call(super::idempotent(NamespaceOp::Getattr(*parent))).await)?;
+        let directory = if_present(self.call(crate::rpc::idempotent(NamespaceOp::Getattr(*parent))).await)?;
         if !directory.is_some_and(|directory| directory.has_snapshots)
             || (name != SNAPSHOTS_NAME.as_bytes()
                 && self.find(*parent, SNAPSHOTS_NAME.as_bytes()).await?.is_none())

@@ -1,15 +1,14 @@
 //! Queries and settings for `ssi fs`: layouts and copies by path, and free space on the servers.
 
+use super::Client;
 use super::access::{SEARCH, WRITE};
-use super::{Client, idempotent};
-use crate::admin::{Call, Request};
-use crate::error::Error;
-use crate::layout::{Layout, StripePattern};
-use crate::local::SyncMount;
-use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
-use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest, StoreSpace};
-use crate::store_number::StoreNumber;
-use crate::wire::{Create, DiskSpace, EntryName, MetaReply, NamespaceOp, SetPattern};
+use crate::model::layout::{Layout, StripePattern};
+use crate::model::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
+use crate::model::{DiskSpace, EntryName, Error, StoreNumber};
+use crate::rpc::admin::{Call, Request};
+use crate::rpc::local::SyncMount;
+use crate::rpc::wire::{Create, MetaReply, NamespaceOp, SetPattern};
+use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest, StoreSpace, idempotent};
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;

@@ -2,28 +2,15 @@
 
 mod restore;
 
-pub use restore::{RestoreOrder, RestoreReport};
-
 use super::Client;
 use super::access::SEARCH;
 use super::paths::{PathFinder, User, components, joined};
-use crate::error::Error;
-use crate::mds::record::ROOT;
+use crate::model::record::ROOT;
+use crate::model::{EntryName, Error};
+use crate::rpc::local::RemovedFile;
 use crate::rpc::{
     MetadataCall, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashRequest, TrashResponse,
 };
-use crate::wire::EntryName;
-
-/// An entry of the trash, with the path that it would be restored to.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct RemovedFile {
-    /// It begins with a slash, which stands for the root of the filesystem.
-    #[prost(bytes = "vec", tag = "1")]
-    pub path: Vec<u8>,
-    /// The entry.
-    #[prost(message, required, tag = "2")]
-    pub entry: TrashEntry,
-}
 
 /// Goes through the entries that a user may see, oldest first.
 pub struct TrashListing<'a> {

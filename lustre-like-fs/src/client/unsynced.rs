@@ -4,8 +4,9 @@
 mod settle;
 
 use super::Client;
-use crate::error::Error;
-use crate::rpc::{ObjectCall, ObjectId, ObjectList, ObjectRef, WriteVerifier};
+use crate::cache::UntrackedChanges;
+use crate::model::{Error, ObjectId, ObjectRef};
+use crate::rpc::{ObjectCall, ObjectList, WriteVerifier};
 use base::limits::shrinkable;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,10 +20,6 @@ const FRESH: Duration = Duration::from_secs(1);
 /// Orders the replies to writes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteSequence(u64);
-
-/// Counts the changes that may be unsynced and are not in the table.
-#[derive(Clone, Copy, Default, PartialEq)]
-pub struct UntrackedChanges(u64);
 
 struct UnsyncedWrite {
     losses: u64,

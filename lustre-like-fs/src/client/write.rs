@@ -4,15 +4,14 @@
 
 use super::file::{File, ObjectIo};
 use super::{CallerContext, Client};
-use crate::buffers::{RemoteAccessGuard, WritePayload};
-use crate::checksum;
-use crate::error::Error;
-use crate::layout::{FILE_BYTES_MAX, ObjectExtent};
+use crate::model::layout::{FILE_BYTES_MAX, ObjectExtent};
+use crate::model::{Error, Extent, ObjectRef, checksum};
+use crate::peers::buffers::{RemoteAccessGuard, WritePayload};
+use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
-    Allocate, AllocateMode, Callback, ClientId, Extent, GrantRequest, InlineIo, MetadataCall, ObjectCall,
-    ObjectRef, ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX,
+    Allocate, AllocateMode, Callback, ClientId, GrantRequest, InlineIo, MetadataCall, ObjectCall,
+    ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX,
 };
-use crate::wire::NamespaceOp;
 use base::NodeId;
 use base::limits::shrinkable;
 use bytes::Bytes;

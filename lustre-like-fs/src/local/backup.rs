@@ -1,10 +1,9 @@
 //! The requests of the commands for backups.
 
-use super::Response;
 use super::records::RecordPages;
 use super::server::{Session, send_partial, with_progress};
-use crate::client::changes::ChangesOrder;
-use crate::error::Error;
+use crate::model::Error;
+use crate::rpc::local::{ChangesOrder, Response};
 
 /// A response ends once its paths have this size.
 const PAGE_BYTES: usize = 256 << 10;

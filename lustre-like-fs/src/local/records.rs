@@ -1,8 +1,8 @@
 //! Reads one state of the leader's database, page by page.
 
-use crate::admin::{Call, MetadataRole, Request};
 use crate::client::Client;
-use crate::error::Error;
+use crate::model::Error;
+use crate::rpc::admin::{Call, MetadataRole, Request};
 use crate::rpc::{
     ANY_GENERATION, DISKS_FORMAT, GroupCall, GroupResponse, MetadataCall, MetadataRow, SnapshotCursor,
 };

@@ -1,16 +1,17 @@
 //! The data daemon's end of the service `files`.
 
-use super::{
-    Call, CopyNodes, MigrateRequest, QuotaRequest, Request, Response, Stats, StoresCall, StoresRequest,
-};
-use crate::admin::{self, SurveyDepth};
+use super::{StoresCall, StoresRequest};
+use crate::Client;
+use crate::Error;
+use crate::Servers;
 use crate::client::paths::User;
+use crate::model::StoreNumber;
+use crate::model::quota::{Quota, Subject, SubjectKind};
 use crate::mount::Mount;
-use crate::quota::{Quota, Subject, SubjectKind};
 use crate::rpc::TrashCall;
-use crate::store_number::StoreNumber;
-use crate::wire::{NamespaceOp, SetPattern};
-use crate::{Client, Error, Servers};
+use crate::rpc::admin::{self, SurveyDepth};
+use crate::rpc::local::{Call, CopyNodes, MigrateRequest, QuotaRequest, Request, Response, Stats};
+use crate::rpc::wire::{NamespaceOp, SetPattern};
 use base::NodeId;
 use rustix::io::Errno;
 use service::local::{Connection, is_administrator};

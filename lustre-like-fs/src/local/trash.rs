@@ -1,9 +1,8 @@
 //! The requests of `ssi fs trash`.
 
-use super::Response;
 use super::server::{Session, send_partial, with_progress};
-use crate::client::trash::{RestoreOrder, RestoreReport};
-use crate::error::Error;
+use crate::model::Error;
+use crate::rpc::local::{Response, RestoreOrder, RestoreReport};
 use parking_lot::Mutex;
 
 impl Session<'_> {

@@ -1,12 +1,12 @@
 //! The check of the quotas' counters, for `ssi fs check`.
 
-use super::Response;
 use super::records::RecordPages;
 use super::server::{Session, with_progress};
 use crate::client::Client;
-use crate::error::Error;
-use crate::mds::namespace::recount::Recount;
-use crate::quota::SubjectKind;
+use crate::model::Error;
+use crate::model::quota::SubjectKind;
+use crate::namespace::recount::Recount;
+use crate::rpc::local::Response;
 use crate::rpc::{Corrections, MetadataCall, Miscount, QuotaCall};
 use rustix::io::Errno;
 

@@ -1,14 +1,13 @@
 //! The operator's requests: settings, drains, and the overview of the nodes.
 
-use super::file_groups::FileGroup;
-use super::record::{self, NodeRecord, StorageSettings};
 use super::server::MetadataServer;
-use super::store::Batch;
-use crate::admin::{Call, MetadataRole, NodeStatus, Overview, Request, Response, Settings, StoreState};
-use crate::error::Error;
-use crate::health::StoreStatus;
+use crate::model::record::{self, NodeRecord, StorageSettings};
+use crate::model::{Error, StoreNumber};
+use crate::namespace::Batch;
+use crate::namespace::file_groups::FileGroup;
+use crate::rpc::admin::{Call, MetadataRole, NodeStatus, Overview, Request, Response, Settings, StoreState};
+use crate::rpc::health::StoreStatus;
 use crate::rpc::{DISKS_FORMAT, MetadataResponse, StorageChanges, StoresCall, StoresRequest};
-use crate::store_number::StoreNumber;
 use base::NodeId;
 use prost::Message;
 use rustix::io::Errno;

@@ -8,15 +8,13 @@
 
 use super::background::logged;
 use super::copies::StoreReplies;
-use super::namespace::{Namespace, ObjectCopies};
-use super::record::{self, DamageRecord, Inode};
 use super::server::MetadataServer;
-use super::store::{Batch, Store};
-use crate::admin::StoreState;
-use crate::clock::now_ns;
-use crate::error::Error;
-use crate::rpc::{MetadataCall, ObjectCall, ObjectId, ObjectList, ObjectState};
-use crate::store_number::StoreNumber;
+use crate::host::now_ns;
+use crate::model::record::{self, DamageRecord, Inode};
+use crate::model::{Error, ObjectId, ObjectState, StoreNumber};
+use crate::namespace::{Batch, Namespace, ObjectCopies, Store};
+use crate::rpc::admin::StoreState;
+use crate::rpc::{MetadataCall, ObjectCall, ObjectList};
 use prost::Message;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -42,7 +40,7 @@ pub async fn run(server: &MetadataServer) {
 /// Whether a call is answered before the audit has ended. These let the stores register, and the operator see and
 /// replace them.
 pub fn admits(call: &MetadataCall) -> bool {
-    use crate::admin::{Call, Request, SurveyDepth};
+    use crate::rpc::admin::{Call, Request, SurveyDepth};
     use MetadataCall::{Admin, Health, Leave, Path, Register, RegisterDisk, Report, ReportDisk, Stores};
     match call {
         Admin(Request { call: Some(Call::Survey(survey)) }) => survey.depth() == SurveyDepth::Count,

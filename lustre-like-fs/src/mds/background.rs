@@ -1,19 +1,13 @@
 //! The metadata server's background work. Its queues are in the store, so a new leader forgets nothing.
 
 use super::copies::{CopyObservation, StoreCallFailure, StoreReplies};
-use super::namespace::ObjectCopies;
-use super::reads::read_all;
-use super::record::Inode;
 use super::server::MetadataServer;
-use crate::admin::StoreState;
-use crate::clock::now_ns;
-use crate::error::Error;
-use crate::rpc::{
-    self, Callback, ClientId, MovedDirectories, ObjectCall, ObjectId, ObjectList, ObjectStat, ObjectState,
-    VERSIONS_FORMAT,
-};
-use crate::store_number::StoreNumber;
-use crate::wire::Handle;
+use crate::host::now_ns;
+use crate::model::record::Inode;
+use crate::model::{Error, Handle, ObjectId, ObjectStat, ObjectState, StoreNumber};
+use crate::namespace::{ObjectCopies, read_all};
+use crate::rpc::admin::StoreState;
+use crate::rpc::{self, Callback, ClientId, MovedDirectories, ObjectCall, ObjectList, VERSIONS_FORMAT};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

@@ -1,13 +1,12 @@
 //! Corrects the sizes on disk that format 4 has recorded, once. On XFS they included speculative preallocation.
 
 use super::background::{ask, logged};
-use super::change::{MetadataTransaction, decode};
-use super::record::{self, BLOCK_COUNTS, Inode};
 use super::server::MetadataServer;
-use super::store::{Batch, Store};
-use crate::checksum::BLOCK;
-use crate::error::Error;
-use crate::rpc::{CUTS_FORMAT, ObjectCall, ObjectStat, ObjectState};
+use crate::model::checksum::BLOCK;
+use crate::model::record::{self, BLOCK_COUNTS, Inode, decode};
+use crate::model::{Error, ObjectStat, ObjectState};
+use crate::namespace::{Batch, MetadataTransaction, Store};
+use crate::rpc::{CUTS_FORMAT, ObjectCall};
 use prost::Message;
 use std::time::Duration;
 use tokio::time::sleep;

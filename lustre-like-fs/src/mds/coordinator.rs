@@ -14,31 +14,19 @@ mod grants;
 mod prefetch;
 mod ranges;
 
-use super::change::{MetadataTransaction, ReadSet};
 use super::contention::InodeAccess;
 use super::lock_table::{Holder, LockTable};
-use super::namespace::Namespace;
-use super::record;
-use super::store::{Batch, Store};
-use crate::error::Error;
+use crate::host::RequestTime;
+use crate::model::{DiskNumber, Error, Handle, record};
+use crate::namespace::change::ReadSet;
+use crate::namespace::{Batch, MetadataTransaction, Namespace, Store};
+use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataResponse};
-use crate::store_number::DiskNumber;
-use crate::wire::{Handle, NamespaceOp};
 use clients::Session;
 use dlm::Mode;
 use grants::GrantPlan;
 use prefetch::DirectoryScans;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-/// The time of a request.
-#[derive(Clone, Copy)]
-pub struct RequestTime {
-    /// Nanoseconds since 1970.
-    pub wall: i64,
-    /// The time on a monotonic clock.
-    pub steady: Duration,
-}
 
 pub struct Coordinator<S> {
     pub namespace: Namespace<S>,

@@ -3,18 +3,14 @@
 //! A server uses its copy only while it has the object's placement from here. So a placement changes like a cached record:
 //! it is first invalidated on the live servers that may have it, and a dead one has lost its lease.
 
-use super::namespace::Namespace;
-use super::reads::read_all;
 use super::server::MetadataServer;
-use crate::admin::StoreState;
-use crate::clock::now_ns;
-use crate::error::Error;
-use crate::file_mutex::FileMutex;
+use crate::host::{FileMutex, now_ns};
+use crate::model::{DiskNumber, Error, ObjectId, ObjectRef, ObjectStat, ObjectState, StoreNumber};
+use crate::namespace::{Namespace, read_all};
+use crate::rpc::admin::StoreState;
 use crate::rpc::{
-    ClientId, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectStat, ObjectState, Placement,
-    PlacementRequest, RebuildAttempt, VersionStamp, WriteOutcome,
+    ClientId, ObjectCall, ObjectList, Placement, PlacementRequest, RebuildAttempt, VersionStamp, WriteOutcome,
 };
-use crate::store_number::{DiskNumber, StoreNumber};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -1,6 +1,6 @@
 //! When this node saw other nodes end. A new leader then waits for a dead node's kernel cache no longer than the old one would.
 
-use crate::clock::steady_now;
+use crate::host::steady_now;
 use crate::rpc::ClientId;
 use membership::View;
 use parking_lot::Mutex;

@@ -1,11 +1,10 @@
 //! Builds the store index where it is missing, and goes through its lists.
 
 use super::background::logged;
-use super::file_groups::FileGroup;
-use super::record::Inode;
 use super::server::MetadataServer;
-use crate::error::Error;
-use crate::store_number::StoreNumber;
+use crate::model::record::Inode;
+use crate::model::{Error, StoreNumber};
+use crate::namespace::file_groups::FileGroup;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

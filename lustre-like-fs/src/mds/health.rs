@@ -1,17 +1,16 @@
-//! The server's side of [`crate::health`].
+//! The server's side of [`crate::rpc::health`].
 
-use super::file_groups::FileGroup;
 use super::file_lists::ListWalk;
-use super::namespace::outage::{FileCounts, NAMED_MAX, Outage};
 use super::reports::is_full;
 use super::server::MetadataServer;
-use crate::admin::{StoreState, SurveyFindings};
-use crate::error::Error;
-use crate::health::{
+use crate::model::{Error, StoreNumber};
+use crate::namespace::file_groups::FileGroup;
+use crate::namespace::outage::{FileCounts, NAMED_MAX, Outage};
+use crate::rpc::FORMAT;
+use crate::rpc::admin::{StoreState, SurveyFindings};
+use crate::rpc::health::{
     Health, HealthProblem, HealthProblemKind, RebuildStatus, ScrubStatus, SoleCopies, StoreStatus,
 };
-use crate::rpc::FORMAT;
-use crate::store_number::StoreNumber;
 use base::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -240,7 +239,7 @@ impl MetadataServer {
                 add(HealthProblemKind::StoreOut, out(why), remedy)
             }
             (StoreState::Up, _) => {
-                let is_low = |space: &crate::wire::DiskSpace| {
+                let is_low = |space: &crate::model::DiskSpace| {
                     is_full(space) || space.available < (space.total / 10).min(AMPLE_BYTES)
                 };
                 if let Some(space) = report.space.filter(is_low) {

@@ -2,10 +2,9 @@
 //!
 //! So requests need not wait for each other's commits. Their replies wait for the batches that they have seen.
 
-use super::reads::{Read, ReadId, WarmReads};
-use super::record;
-use super::store::{Batch, Row, Store};
-use crate::error::Error;
+use crate::model::{Error, record};
+use crate::namespace::reads::{Read, ReadId, WarmReads};
+use crate::namespace::{Batch, Row, Store};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::cell::Cell;
@@ -166,7 +165,7 @@ impl<S: Store> Store for Overlay<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mds::store::MemoryStore;
+    use crate::namespace::MemoryStore;
     use proptest::prelude::*;
 
     fn batches() -> impl Strategy<Value = Batch> {
@@ -196,7 +195,7 @@ mod tests {
         assert!(matches!(overlay.read(&key), Err(Error::Uncached)));
         assert!(matches!(overlay.commit(Batch::from([(key.clone(), None)])), Err(Error::Uncached)));
         let missed = overlay.warm.lock().release();
-        for made in crate::mds::reads::warm_up(&overlay.applied, missed) {
+        for made in crate::namespace::reads::warm_up(&overlay.applied, missed) {
             overlay.warm.lock().insert(made);
         }
         overlay.warm.lock().restrict();

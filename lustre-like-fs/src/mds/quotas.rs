@@ -5,11 +5,11 @@ mod ledger;
 pub mod trees;
 
 use super::background;
-use super::record::{QuotaRecord, ROOT};
 use super::server::MetadataServer;
-use crate::clock::{now_ns, steady_now};
-use crate::error::Error;
-use crate::quota::{Limits, Quota, Subject, SubjectKind, Usage};
+use crate::host::{now_ns, steady_now};
+use crate::model::Error;
+use crate::model::quota::{Limits, Quota, Subject, SubjectKind, Usage};
+use crate::model::record::{QuotaRecord, ROOT};
 use crate::rpc::{
     Callback, ClientId, ObjectCall, QuotaCall, QuotaResponse, ReserveCredit, Round, SETTLED_VALID, SetQuota,
     VERSIONS_FORMAT,

@@ -10,12 +10,11 @@ mod schedule;
 
 pub use schedule::{RepairSchedule, run};
 
-use super::namespace::ObjectCopies;
 use super::server::MetadataServer;
-use crate::admin::StoreState;
-use crate::error::Error;
-use crate::rpc::{Damage, ObjectCall, ObjectId, ObjectList, RebuildStep};
-use crate::store_number::StoreNumber;
+use crate::model::{Error, ObjectId, StoreNumber};
+use crate::namespace::ObjectCopies;
+use crate::rpc::admin::StoreState;
+use crate::rpc::{Damage, ObjectCall, ObjectList, RebuildStep};
 use plan::{RebuildAction, StoreHealth};
 use rustix::io::Errno;
 use std::collections::BTreeSet;

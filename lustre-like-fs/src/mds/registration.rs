@@ -5,18 +5,14 @@
 
 use super::copies::StoreReplies;
 use super::file_lists::ListWalk;
-use super::namespace::ObjectCopies;
-use super::reads::read_all;
-use super::record::{self, Inode, NodeRecord, ObjectHistory};
 use super::server::MetadataServer;
-use super::store::Batch;
-use crate::clock::now_ns;
-use crate::error::Error;
+use crate::host::now_ns;
+use crate::model::record::{self, Inode, NodeRecord, ObjectHistory};
+use crate::model::{DiskNumber, Error, ObjectId, ObjectState, StoreNumber};
+use crate::namespace::{Batch, ObjectCopies, read_all};
 use crate::rpc::{
-    ClientId, DISKS_FORMAT, FORMAT, ObjectCall, ObjectId, ObjectState, Registration, RegistrationStatus,
-    VersionStamp,
+    ClientId, DISKS_FORMAT, FORMAT, ObjectCall, Registration, RegistrationStatus, VersionStamp,
 };
-use crate::store_number::{DiskNumber, StoreNumber};
 use prost::Message;
 use rustix::io::Errno;
 use std::collections::BTreeMap;

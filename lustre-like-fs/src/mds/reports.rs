@@ -1,12 +1,10 @@
 //! What the leader hears about the object stores while they run: their own reports, and those of nodes that cannot reach them.
 
-use super::record::NodeRecord;
 use super::server::MetadataServer;
-use crate::admin::StoreState;
-use crate::error::Error;
+use crate::model::record::NodeRecord;
+use crate::model::{DiskNumber, DiskSpace, Error, StoreNumber};
+use crate::rpc::admin::StoreState;
 use crate::rpc::{ClientId, RegistrationStatus, StoreReport};
-use crate::store_number::{DiskNumber, StoreNumber};
-use crate::wire::DiskSpace;
 use base::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

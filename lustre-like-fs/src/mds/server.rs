@@ -4,36 +4,31 @@
 mod file_locks;
 mod reading;
 
-use super::change::MetadataTransaction;
-use super::coordinator::{Coordinator, RequestTime};
+use super::coordinator::Coordinator;
 use super::copies::PlacementTracker;
 use super::departures::DepartureTimes;
-use super::log::{LeaderLog, LeaderTerm};
-use super::namespace::Namespace;
+use super::log::{LeaderLog, LeaderTerm, LogEntry};
 use super::overlay::{BatchNumber, Overlay};
 use super::quotas::Quotas;
-use super::reads::{AppliedReader, Read};
 use super::rebuild::RepairSchedule;
-use super::record::{self, Inode};
 use super::replica::group::GroupStatus;
-use super::replica::machine::LogEntry;
 use super::reports::StoreReports;
 use super::scrubber::ScrubberState;
-use super::store::Store;
 use super::stores::StoreTracker;
 use super::throttle::Throttle;
 use super::wait_queue::{Ticket, WaitQueue};
 use super::waiters::LockWaiters;
-use crate::clock::{now_ns, steady_now};
-use crate::error::Error;
-use crate::file_mutex::FileMutex;
+use crate::host::{FileMutex, RequestTime, now_ns, steady_now};
+use crate::model::record::{self, Inode};
+use crate::model::{Error, is_in_snapshot};
+use crate::namespace::reads::{AppliedReader, Read};
+use crate::namespace::{MetadataTransaction, Namespace, Store};
 use crate::peers::Peers;
+use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataRequest, MetadataResponse,
     MetadataRow,
 };
-use crate::snapshot_id::is_in_snapshot;
-use crate::wire::NamespaceOp;
 use base::NodeId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;

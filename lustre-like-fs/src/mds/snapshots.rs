@@ -7,20 +7,17 @@ mod schedule;
 mod sweeping;
 mod taking;
 
-use super::change::decode;
-use super::namespace::Namespace;
-use super::record::{self, ROOT};
-use super::saved::{self, Scope};
 use super::server::MetadataServer;
-use super::store::{Batch, Store};
-use crate::admin::StoreState;
-use crate::error::Error;
-use crate::quota::{Subject, SubjectKind};
+use crate::model::quota::{Subject, SubjectKind};
+use crate::model::record::{self, ROOT, decode};
+use crate::model::{Error, SnapshotId};
+use crate::namespace::saved::{self, Scope};
+use crate::namespace::{Batch, Namespace, Store};
+use crate::rpc::admin::StoreState;
 use crate::rpc::{
     CUTS_FORMAT, ChangesCursor, ClientId, DISKS_FORMAT, Snapshot, SnapshotCall, SnapshotPolicy,
     SnapshotResponse, SnapshotState,
 };
-use crate::snapshot_id::SnapshotId;
 use prost::Message;
 use rustix::io::Errno;
 use std::sync::atomic::Ordering::SeqCst;

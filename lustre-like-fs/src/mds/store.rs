@@ -1,15 +1,13 @@
-//! The metadata store: an ordered map of small records, changed by atomic batches.
-//!
-//! Two of them: [`MemoryStore`] for tests of the core, [`DiskStore`] (fjall) for the server. A batch is in the operating system's
-//! hands when `commit` returns (it survives SIGKILL of the daemon) and on disk after `persist`.
+//! The metadata's database, a [`Store`] on fjall. A batch is in the operating system's hands when `commit` returns (it
+//! survives SIGKILL of the daemon) and on disk after `persist`.
 
 mod journal;
 pub(crate) mod upkeep;
 
-use crate::error::Error;
+use crate::model::Error;
+use crate::peers::CACHE_BYTES_DEFAULT;
 use fjall::Readable;
 use fjall::config::PartitioningPolicy;
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,67 +15,13 @@ use upkeep::WriteActivity;
 
 #[doc(hidden)]
 pub use crate::compat::mds_store::*;
+pub use crate::namespace::{Batch, MemoryStore, Row, Store};
 
-pub(crate) const CACHE_BYTES_DEFAULT: u64 = 32 << 20;
 /// fjall's first worker only flushes, and spins while a compaction waits for one of the others. With its default of one
 /// for each core, that costs a small machine a whole core during each compaction.
 const WORKER_THREADS: usize = 4;
 /// The write buffer takes nearly twice this much memory, and a second one fills while it is flushed.
 const WRITE_BUFFER_BYTES: u64 = 32 << 20;
-
-/// The records to write (`Some`) and to remove (`None`) together.
-pub type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
-
-/// A record as it is read: its key and its value.
-pub type Row = (Vec<u8>, Vec<u8>);
-
-/// An ordered map with atomic batches.
-pub trait Store: Send + 'static {
-    /// The value at `key`.
-    ///
-    /// # Errors
-    /// The store's files cannot be read.
-    fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error>;
-
-    /// At most `limit` rows with this prefix, from key `from` on, in order.
-    ///
-    /// # Errors
-    /// The store's files cannot be read.
-    fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error>;
-
-    /// Writes and removes all of `batch`, or nothing.
-    ///
-    /// # Errors
-    /// The store's files cannot be written; nothing has changed.
-    fn commit(&mut self, batch: Batch) -> Result<(), Error>;
-}
-
-/// A store in memory, for tests.
-#[derive(Debug, Default)]
-pub struct MemoryStore {
-    rows: BTreeMap<Vec<u8>, Vec<u8>>,
-}
-
-impl Store for MemoryStore {
-    fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        Ok(self.rows.get(key).cloned())
-    }
-
-    fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
-        let rows = self.rows.range(from.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
-        Ok(rows.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect())
-    }
-
-    fn commit(&mut self, batch: Batch) -> Result<(), Error> {
-        for (key, value) in batch {
-            match value {
-                Some(value) => self.rows.insert(key, value),
-                None => self.rows.remove(&key),
-            };
-        }
-        Ok(())
-    }
-}
 
 /// A fjall database in a directory of its own.
 #[derive(Clone)]

@@ -1,14 +1,12 @@
 //! The leader's picture of all object stores: which serve, which are expected back, and which take new objects.
 
-use super::namespace::Namespace;
 use super::rebuild::plan::{StoreHealth, StoreStates};
-use super::record::NodeRecord;
 use super::server::{LeaderStore, MetadataServer};
-use crate::admin::StoreState;
-use crate::error::Error;
-use crate::racks::Racks;
-use crate::store_number::{StoreNumber, distinct_nodes};
-use crate::topology::Topology;
+use crate::model::record::NodeRecord;
+use crate::model::topology::Topology;
+use crate::model::{Error, Racks, StoreNumber, distinct_nodes};
+use crate::namespace::Namespace;
+use crate::rpc::admin::StoreState;
 use membership::View;
 use parking_lot::Mutex;
 use std::cmp::Reverse;

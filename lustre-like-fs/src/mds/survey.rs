@@ -2,15 +2,13 @@
 
 use super::copies::StoreReplies;
 use super::file_lists::ListWalk;
-use super::namespace::ObjectCopies;
-use super::reads::read_all;
 use super::rebuild::plan::StoreStates;
-use super::record::Inode;
 use super::server::MetadataServer;
-use crate::admin::{FileProblem, SurveyCursor, SurveyDepth, SurveyFindings, SurveyRequest};
-use crate::error::Error;
+use crate::model::record::Inode;
+use crate::model::{Error, StoreNumber, SurveyCursor};
+use crate::namespace::{ObjectCopies, read_all};
+use crate::rpc::admin::{FileProblem, SurveyDepth, SurveyFindings, SurveyRequest};
 use crate::rpc::{InlineIo, ObjectCall};
-use crate::store_number::StoreNumber;
 use base::NodeId;
 use std::time::Duration;
 use tokio::time::Instant;

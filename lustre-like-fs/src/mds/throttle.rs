@@ -2,9 +2,8 @@
 //! one.
 
 use super::server::MetadataServer;
-use crate::checksum::BLOCK;
-use crate::error::Error;
-use crate::store_number::StoreNumber;
+use crate::model::checksum::BLOCK;
+use crate::model::{Error, StoreNumber};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};

@@ -3,12 +3,9 @@
 //! Format 1 did not know which objects exist. Every file gets all objects of its layout and is marked stale; the ordinary
 //! background refresh then records the sizes, and absent objects as holes.
 
-use super::change::{MetadataTransaction, decode};
-use super::record::{self, DentryRecord, Inode};
-use super::store::{Row, Store};
-use crate::error::Error;
-use crate::rpc::{ObjectMap, ObjectRecord};
-use crate::wire::EntryName;
+use crate::model::record::{self, DentryRecord, Inode, decode};
+use crate::model::{EntryName, Error, ObjectMap, ObjectRecord};
+use crate::namespace::{MetadataTransaction, Row, Store};
 
 const ROWS_PER_BATCH: usize = 1_024;
 
@@ -57,7 +54,7 @@ fn for_each<S: Store>(
         let rows = store.scan(prefix, &from, ROWS_PER_BATCH)?;
         let Some((last, _)) = rows.last() else { return Ok(()) };
         from = [last, &[0][..]].concat();
-        let mut change = MetadataTransaction::new(store, now, (0, 0), &crate::topology::EMPTY);
+        let mut change = MetadataTransaction::new(store, now, (0, 0), &crate::model::topology::EMPTY);
         rows.into_iter().try_for_each(|row| step(&mut change, row))?;
         let batch = change.into_batch();
         store.commit(batch)?;

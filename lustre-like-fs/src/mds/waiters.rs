@@ -1,8 +1,8 @@
 //! Processes that wait for file locks: whom to wake, and deadlock detection. In memory only, because clients renew their
 //! waits every few seconds.
 
-use super::ops::locks::conflict;
-use crate::rpc::{FileLock, LockOwner};
+use crate::model::{FileLock, LockOwner};
+use crate::namespace::ops::locks::conflict;
 use rustix::io::Errno;
 use std::collections::HashMap;
 use tokio::sync::oneshot;

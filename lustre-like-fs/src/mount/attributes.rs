@@ -2,11 +2,10 @@
 
 use super::{NANOS, ReplyResult, RequestTask, fuse_attr, processes};
 use crate::cache::now;
-use crate::client::idempotent;
-use crate::error::Error;
-use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR};
-use crate::rpc::KERNEL_VALID;
-use crate::wire::{Attr, NamespaceOp, SetTime, Setattr};
+use crate::model::record::{DIRECTORY, KIND_MASK, REGULAR};
+use crate::model::{Attr, Error};
+use crate::rpc::wire::{NamespaceOp, SetTime, Setattr};
+use crate::rpc::{KERNEL_VALID, idempotent};
 use rustix::io::Errno;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -185,7 +184,7 @@ impl RequestTask {
             files: figures.inodes.saturating_add(figures.space.available / BLOCK),
             ffree: figures.space.available / BLOCK,
             bsize: BLOCK as u32,
-            namelen: crate::mds::change::NAME_BYTES_MAX as u32,
+            namelen: crate::namespace::change::NAME_BYTES_MAX as u32,
             frsize: BLOCK as u32,
         };
         for quota in quotas.iter().rev() {

@@ -2,11 +2,9 @@
 
 use super::{ReplyResult, RequestTask, fuse_attr};
 use crate::cache::now;
-use crate::client::snapshots::is_snapshots_name;
-use crate::error::Error;
-use crate::mds::record::{DIRECTORY, KIND_MASK};
+use crate::model::record::{DIRECTORY, KIND_MASK};
+use crate::model::{Attr, EntryName, Error, is_snapshots_name};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
-use crate::wire::{Attr, EntryName};
 use fuse::EntryOut;
 use rustix::io::Errno;
 use std::ffi::OsString;

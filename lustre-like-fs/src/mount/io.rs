@@ -2,7 +2,7 @@
 
 use super::RequestTask;
 use crate::cache::{IoGuard, LockDemand};
-use crate::error::Error;
+use crate::model::Error;
 
 impl RequestTask {
     pub(super) async fn lock(&self, need: &LockDemand) -> Result<Option<IoGuard>, Error> {

@@ -10,15 +10,14 @@ mod synthetic;
 mod system_call;
 
 pub use super::mapped_buffers::{deliver, deliver_to_thread};
+pub use super::processes::Relays;
 pub(super) use handover::serve_handovers;
 pub(super) use hosting::FifoState;
 
 use super::RequestTask;
-use crate::error::Error;
-use crate::mds::record::KIND_MASK;
-use crate::wire::Attr;
+use crate::model::record::KIND_MASK;
+use crate::model::{Attr, Error};
 use fuse::EntryOut;
-use futures_util::future::BoxFuture;
 use rustix::io::Errno;
 use std::time::Duration;
 use system_call::SystemCall;
@@ -31,18 +30,6 @@ pub const BIND_PREFIX: &str = "bind-";
 pub const HOST_PREFIX: &str = "user.host-";
 /// The error of an open after [`Relays::redirect_open`]. No program sees it.
 pub const REDIRECTED: Errno = Errno::REMOTE;
-
-/// Carries sockets and FIFOs to their hosts.
-pub trait Relays: Send + Sync {
-    /// Returns when a relay is bound to the socket's inode on this node, or none is because its server is gone.
-    fn relay_socket(&self, socket: &Attr) -> BoxFuture<'_, Result<(), Errno>>;
-
-    /// A path in the node view that opens the FIFO on its host.
-    fn fifo_path(&self, fifo: &Attr) -> BoxFuture<'_, Result<Vec<u8>, Errno>>;
-
-    /// Has a thread open that path when its present open fails with [`REDIRECTED`].
-    fn redirect_open(&self, fifo: &Attr, thread: u32) -> BoxFuture<'_, Result<(), Errno>>;
-}
 
 pub(super) fn has_host(mode: u32) -> bool {
     matches!(mode & KIND_MASK, libc::S_IFSOCK | libc::S_IFIFO)

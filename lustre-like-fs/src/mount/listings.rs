@@ -2,10 +2,10 @@
 
 use super::{MountState, ReplyResult, RequestTask, fuse_attr};
 use crate::cache::now;
-use crate::client::idempotent;
-use crate::mds::record::DIRECTORY;
-use crate::rpc::KERNEL_VALID;
-use crate::wire::{Entry, EntryName, NamespaceOp, Readdir};
+use crate::model::EntryName;
+use crate::model::record::DIRECTORY;
+use crate::rpc::wire::{Entry, NamespaceOp, Readdir};
+use crate::rpc::{KERNEL_VALID, idempotent};
 use fuse::{DirBuffer, EntryOut, FileType, open_flags};
 use parking_lot::Mutex;
 use std::collections::HashMap;

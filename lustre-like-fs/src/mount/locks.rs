@@ -1,8 +1,8 @@
 //! flock, fcntl and OFD locks.
 
 use super::{Ending, ReplyResult, RequestTask, empty_answer};
-use crate::error::Error;
-use crate::rpc::{FileLock, LockAction, LockHeir, LockOwner};
+use crate::model::{Error, FileLock, LockHeir, LockOwner};
+use crate::rpc::LockAction;
 use base::Pid;
 use rustix::io::Errno;
 use std::time::Duration;

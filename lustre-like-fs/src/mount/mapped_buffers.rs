@@ -4,8 +4,8 @@
 //! written back and unmapped, and the reply goes to pages that nobody sees. So such a reader first gets its data by address.
 
 use super::{RequestTask, processes};
-use crate::error::Error;
-use crate::unmappings::{MappedGuard, UnmappingCount};
+use crate::cache::unmappings::{MappedGuard, UnmappingCount};
+use crate::model::Error;
 use base::limits::shrinkable;
 use bytes::{Buf, Bytes};
 use fuse::{CallReader, ThreadCall};

@@ -2,12 +2,11 @@
 
 use super::{ReplyResult, RequestTask, empty_answer, unknown};
 use crate::cache::now;
-use crate::client::{CallerContext, QuotaCharge, idempotent, once};
-use crate::error::Error;
-use crate::mds::ops::rename::{EXCHANGE, WHITEOUT};
-use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, SYMLINK};
-use crate::rpc::{MetadataCall, MountCreate, WRITING_HANDLE};
-use crate::wire::{Attr, Create, EntryName, Link, MetaRequest, NamespaceOp, Rename, Setattr, Setxattr};
+use crate::client::{CallerContext, QuotaCharge, once};
+use crate::model::record::{DIRECTORY, KIND_MASK, REGULAR, SYMLINK};
+use crate::model::{Attr, EntryName, Error};
+use crate::rpc::wire::{Create, Link, MetaRequest, NamespaceOp, Rename, Setattr, Setxattr};
+use crate::rpc::{EXCHANGE, MetadataCall, MountCreate, WHITEOUT, WRITING_HANDLE, idempotent};
 use fuse::Operation;
 use rustix::fs::OFlags;
 use rustix::io::Errno;

@@ -2,12 +2,11 @@
 
 use super::{Ending, MountState, ReplyResult, RequestTask, empty_answer, unknown};
 use crate::cache::{Cache, OpenPurpose};
-use crate::client::idempotent;
-use crate::error::Error;
+use crate::model::Error;
+use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
-    CACHING_HANDLE, EXECUTING_HANDLE, IoAccessMode, MetadataCall, READING_HANDLE, WRITING_HANDLE,
+    CACHING_HANDLE, EXECUTING_HANDLE, IoAccessMode, MetadataCall, READING_HANDLE, WRITING_HANDLE, idempotent,
 };
-use crate::wire::NamespaceOp;
 use fuse::{Operation, open_flags};
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -4,8 +4,8 @@
 //! it would let the former owner change the mode, or even make the file set-user-id for the new one.
 
 use super::RequestTask;
-use crate::error::Error;
-use crate::wire::{Attr, NamespaceOp, Setattr};
+use crate::model::{Attr, Error};
+use crate::rpc::wire::{NamespaceOp, Setattr};
 use rustix::io::Errno;
 use rustix::thread::CapabilitySet;
 use std::fs;

@@ -3,7 +3,7 @@
 use super::RequestTask;
 use crate::cache::{ReadAhead, StreamRead, now};
 use crate::client::Client;
-use crate::options::Options;
+use crate::peers::Options;
 use crate::rpc::TRANSFER_BYTES_MAX;
 use bytes::Bytes;
 use parking_lot::Mutex;

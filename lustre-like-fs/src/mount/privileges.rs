@@ -1,10 +1,10 @@
 //! Clearing set-id bits and file capabilities as ext4 does, where the kernel leaves that to the filesystem.
 
 use super::{RequestTask, processes};
-use crate::client::idempotent;
-use crate::error::Error;
-use crate::mds::record::{DIRECTORY, KIND_MASK};
-use crate::wire::{Attr, NamespaceOp, Setattr};
+use crate::model::record::{DIRECTORY, KIND_MASK};
+use crate::model::{Attr, Error};
+use crate::rpc::idempotent;
+use crate::rpc::wire::{NamespaceOp, Setattr};
 use rustix::io::Errno;
 
 impl RequestTask {

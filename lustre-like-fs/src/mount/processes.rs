@@ -1,11 +1,13 @@
 //! What a mount needs to know about the processes that use it.
 
-use crate::wire::Attr;
+use crate::model::Attr;
 use base::Pid;
 use fuse::{CallReader, ThreadCall, ThreadStatus};
+use futures_util::future::BoxFuture;
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
 use rustix::fs::{AtFlags, CWD, StatxFlags, StatxTimestamp, statx};
+use rustix::io::Errno;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
@@ -21,7 +23,7 @@ pub trait ProcessAccess: Send + Sync {
 
     /// What carries sockets and FIFOs between nodes. Without it they are node-local.
     #[doc(hidden)]
-    fn relays(&self) -> Option<&dyn super::ipc::Relays> {
+    fn relays(&self) -> Option<&dyn Relays> {
         None
     }
 
@@ -109,4 +111,16 @@ pub(super) fn held_attributes(processes: &dyn ProcessAccess, thread: u32, ino: u
         mtime: nanos(stat.stx_mtime),
         ..Attr::default()
     })
+}
+
+/// Carries sockets and FIFOs to their hosts.
+pub trait Relays: Send + Sync {
+    /// Returns when a relay is bound to the socket's inode on this node, or none is because its server is gone.
+    fn relay_socket(&self, socket: &Attr) -> BoxFuture<'_, Result<(), Errno>>;
+
+    /// A path in the node view that opens the FIFO on its host.
+    fn fifo_path(&self, fifo: &Attr) -> BoxFuture<'_, Result<Vec<u8>, Errno>>;
+
+    /// Has a thread open that path when its present open fails with [`super::ipc::REDIRECTED`].
+    fn redirect_open(&self, fifo: &Attr, thread: u32) -> BoxFuture<'_, Result<(), Errno>>;
 }

@@ -3,11 +3,10 @@
 
 use super::{RequestTask, processes, submounts};
 use crate::cache::now;
-use crate::client::idempotent;
-use crate::error::Error;
-use crate::mds::record::{self, DIRECTORY, KIND_MASK, REGULAR};
-use crate::rpc::{KERNEL_VALID, MetadataCall};
-use crate::wire::{Attr, EntryName, NamespaceOp};
+use crate::model::record::{self, DIRECTORY, KIND_MASK, REGULAR};
+use crate::model::{Attr, EntryName, Error};
+use crate::rpc::wire::NamespaceOp;
+use crate::rpc::{KERNEL_VALID, MetadataCall, idempotent};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::{HashMap, HashSet};

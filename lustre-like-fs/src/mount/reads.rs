@@ -3,7 +3,7 @@
 use super::reservations::Reserved;
 use super::{ReplyResult, RequestTask};
 use crate::cache::{IoGuard, LockDemand, now};
-use crate::error::Error;
+use crate::model::Error;
 use crate::rpc::{IoAccessMode, TRANSFER_BYTES_MAX, WRITING_HANDLE};
 use bytes::Bytes;
 

@@ -17,8 +17,8 @@ pub use pages::Reservations;
 pub use refusals::Refusals;
 
 use super::RequestTask;
-use crate::checksum::{BLOCK, ZEROS};
-use crate::error::Error;
+use crate::model::Error;
+use crate::model::checksum::{BLOCK, ZEROS};
 use crate::rpc::{AllocateMode, QuotaOwner, READING_HANDLE, WRITING_HANDLE};
 use bytes::Bytes;
 use rangemap::RangeSet;

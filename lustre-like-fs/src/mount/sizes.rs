@@ -3,7 +3,7 @@
 //! Their kernels use the size that they have, without asking, for sendfile(2), splice(2) and page faults.
 
 use super::MountState;
-use crate::error::Error;
+use crate::model::Error;
 use crate::rpc::WRITING_HANDLE;
 use parking_lot::Mutex;
 use std::collections::HashMap;

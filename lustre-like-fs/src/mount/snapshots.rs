@@ -2,11 +2,9 @@
 //! while one is taken.
 
 use super::{ReplyResult, RequestTask, empty_answer, fuse_attr};
-use crate::error::Error;
-use crate::layout::FILE_BYTES_MAX;
+use crate::model::layout::FILE_BYTES_MAX;
+use crate::model::{Attr, EntryName, Error, SnapshotId, is_in_snapshot};
 use crate::rpc::{IoAccessMode, KERNEL_VALID, TRANSFER_BYTES_MAX};
-use crate::snapshot_id::{SnapshotId, is_in_snapshot};
-use crate::wire::{Attr, EntryName};
 use fuse::{EntryOut, Operation, open_flags};
 use rustix::io::Errno;
 use std::time::Duration;

@@ -2,10 +2,10 @@
 
 use super::open::opened_by;
 use super::{ReplyResult, RequestTask};
-use crate::buffers::WritePayload;
 use crate::cache::{Cache, IoGuard, LockDemand, Write, now};
-use crate::error::Error;
-use crate::layout::FILE_BYTES_MAX;
+use crate::model::Error;
+use crate::model::layout::FILE_BYTES_MAX;
+use crate::peers::buffers::WritePayload;
 use crate::rpc::{InlineIo, IoAccessMode, MetadataCall};
 use bytes::Bytes;
 use rustix::io::Errno;

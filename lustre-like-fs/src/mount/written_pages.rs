@@ -2,7 +2,7 @@
 
 use super::RequestTask;
 use crate::cache::{Cache, IoGuard};
-use crate::error::Error;
+use crate::model::Error;
 use std::ops::Range;
 use std::sync::Arc;
 

@@ -6,14 +6,13 @@
 //! whose record may have been dropped fails, so that it is never written twice.
 
 use super::ObjectError;
-use super::copies::ObjectReplicator;
+use super::copies::{ObjectReplicator, load_history};
 use super::store::{OpenObject, Store};
-use crate::buffers::WritePayload;
 use crate::client::Client;
-use crate::error::Error;
-use crate::file_mutex::FileMutex;
-use crate::rpc::{MISDIRECTED, ObjectCall, ObjectRef, ObjectRequest, ObjectResponse};
-use crate::wire::OperationId;
+use crate::host::FileMutex;
+use crate::model::{Error, ObjectRef, OperationId};
+use crate::peers::buffers::WritePayload;
+use crate::rpc::{MISDIRECTED, ObjectCall, ObjectRequest, ObjectResponse};
 use base::NodeId;
 use base::limits::shrinkable;
 use bytes::Bytes;
@@ -120,17 +119,6 @@ impl AppendHistory {
         let request = ObjectRequest::new(object, ObjectCall::RecordAppends(self.encode_to_vec()));
         copies.change(request, Bytes::new().into()).await.map(drop)
     }
-}
-
-pub async fn load_history(store: &Store, first: &OpenObject) -> Result<Vec<u8>, ObjectError> {
-    let file = first.data.clone();
-    store.disk.run(move || Ok(file.attribute()?)).await
-}
-
-/// On a filesystem without extended attributes nothing is saved, and a resent append fails.
-pub async fn save_history(store: &Store, first: &OpenObject, value: Vec<u8>) -> Result<(), ObjectError> {
-    let file = first.data.clone();
-    store.disk.run(move || Ok(file.set_attribute(&value)?)).await
 }
 
 pub async fn recorded_offset(

@@ -1,19 +1,18 @@
 //! Keeps the copies of an object the same. Its primary orders each change, applies it to all current copies, and has those
 //! that missed it marked stale before the client hears of success.
 
+use super::ObjectError;
 use super::object::ChangeOrder;
 use super::placement::{CachedPlacement, PlacementCache, PlacementEntry};
-use super::store::{SpaceClaim, Store};
+use super::store::{OpenObject, SpaceClaim, Store};
 use super::streams::{Direction, StreamTable};
-use super::{ObjectError, append};
-use crate::buffers::{Pool, WritePayload};
-use crate::layout::FILE_BYTES_MAX;
+use crate::model::layout::FILE_BYTES_MAX;
+use crate::model::{Extent, ObjectId, ObjectRef, StoreNumber};
 use crate::peers::Peers;
+use crate::peers::buffers::{Pool, WritePayload};
 use crate::rpc::{
-    self, AllocateMode, Extent, MISDIRECTED, ObjectCall, ObjectId, ObjectRef, ObjectRequest, ObjectResponse,
-    Placement, PlacementRequest,
+    self, AllocateMode, MISDIRECTED, ObjectCall, ObjectRequest, ObjectResponse, Placement, PlacementRequest,
 };
-use crate::store_number::StoreNumber;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -287,7 +286,7 @@ impl ObjectReplicator {
         let _changing = store.superblock.begin_change().await?;
         let changed = match call {
             ObjectCall::RecordAppends(history) => {
-                return append::save_history(store, &*store.get_or_create(object).await?, history).await;
+                return save_history(store, &*store.get_or_create(object).await?, history).await;
             }
             ObjectCall::Prepare(length) => return store.salvage(object.into()).await?.resize(length).await,
             ObjectCall::MarkLost(lost) => {
@@ -318,7 +317,7 @@ impl ObjectReplicator {
                     }
                     Err(fault) => return Err(fault),
                 };
-                append::save_history(store, &open, Vec::new()).await?;
+                save_history(store, &open, Vec::new()).await?;
                 open.truncate(length).await.map(|()| open)?
             }
             _ => return Err(Errno::NOSYS.into()),
@@ -356,4 +355,15 @@ pub fn checked(response: ObjectResponse) -> Result<ObjectResponse, ObjectError> 
 
 pub fn range_of(Extent { offset, length }: Extent) -> Result<Range<u64>, Errno> {
     Ok(offset..offset.checked_add(length).filter(|end| *end <= FILE_BYTES_MAX).ok_or(Errno::FBIG)?)
+}
+
+pub async fn load_history(store: &Store, first: &OpenObject) -> Result<Vec<u8>, ObjectError> {
+    let file = first.data.clone();
+    store.disk.run(move || Ok(file.attribute()?)).await
+}
+
+/// On a filesystem without extended attributes nothing is saved, and a resent append fails.
+pub async fn save_history(store: &Store, first: &OpenObject, value: Vec<u8>) -> Result<(), ObjectError> {
+    let file = first.data.clone();
+    store.disk.run(move || Ok(file.set_attribute(&value)?)).await
 }

@@ -4,9 +4,9 @@ use super::ObjectError;
 use super::ring::Ring;
 use super::volume::SharedFile;
 use super::watchdog::{SyscallKind, Watchdog};
-use crate::buffers::Buffer;
-use crate::checksum::BLOCK;
-use crate::error::Error;
+use crate::model::Error;
+use crate::model::checksum::BLOCK;
+use crate::peers::buffers::Buffer;
 use bytes::Bytes;
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use std::io::IoSliceMut;
@@ -27,7 +27,7 @@ pub enum IoBackend {
 impl IoBackend {
     /// The best engine for the filesystem of `directory`.
     pub fn for_directory(directory: &Path) -> IoBackend {
-        if super::space::is_in_memory(directory) {
+        if crate::host::space::is_in_memory(directory) {
             return IoBackend::Memory;
         }
         Ring::new().map(IoBackend::Ring).unwrap_or_else(|error| {

@@ -3,10 +3,9 @@
 
 use super::ObjectError;
 use super::server::{ObjectServer, TrafficCounters};
-use crate::error::Error;
+use crate::model::{DiskNumber, Error};
 use crate::peers::Peers;
 use crate::rpc::{ObjectCall, ObjectRequest, ObjectResponse, PROTOCOL, StoreSpace};
-use crate::store_number::DiskNumber;
 use base::NodeId;
 use bytes::Bytes;
 use fabric::{Message, Peer, Reply, Service};

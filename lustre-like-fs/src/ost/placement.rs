@@ -3,9 +3,10 @@
 //! A placement is valid until the metadata server invalidates it.
 
 use super::ObjectError;
-use crate::clock::now_ns;
+use crate::host::now_ns;
+use crate::model::{ObjectId, ObjectRef};
 use crate::peers::Peers;
-use crate::rpc::{MISDIRECTED, ObjectId, ObjectRef, Placement, PlacementRequest};
+use crate::rpc::{MISDIRECTED, Placement, PlacementRequest};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;

@@ -1,15 +1,14 @@
 //! A primary's part in rebuilding a stale copy, in place. The copy gets every change, while it is reconciled with the others
 //! piece by piece under the range lock. So the object stays in use, and the work ends however busy it is.
 
-use super::copies::{ObjectReplicator, WHOLE};
+use super::ObjectError;
+use super::copies::{ObjectReplicator, WHOLE, load_history};
 use super::placement::{CachedPlacement, PlacementEntry};
 use super::reconcile::{PIECE_BYTES, ReconcileTask};
-use super::{ObjectError, append};
+use crate::model::{Extent, ObjectId, ObjectRef, StoreNumber};
 use crate::rpc::{
-    Extent, MISDIRECTED, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectRequest, ObjectResponse,
-    RebuildAttempt, RebuildStep,
+    MISDIRECTED, ObjectCall, ObjectList, ObjectRequest, ObjectResponse, RebuildAttempt, RebuildStep,
 };
-use crate::store_number::StoreNumber;
 use bytes::Bytes;
 use rustix::io::Errno;
 
@@ -96,11 +95,8 @@ impl ObjectReplicator {
         let send = |request| self.apply_on(StoreNumber(rebuild.target), request, &nothing);
         let truncate = ObjectRequest::new(copy, ObjectCall::Truncate(stat.length));
         send(ObjectRequest { time: stat.mtime, sequence: source.stamp().sequence, ..truncate }).await?;
-        send(ObjectRequest::new(
-            copy,
-            ObjectCall::RecordAppends(append::load_history(&self.store, &source).await?),
-        ))
-        .await?;
+        send(ObjectRequest::new(copy, ObjectCall::RecordAppends(load_history(&self.store, &source).await?)))
+            .await?;
         drop(lock);
         send(ObjectRequest::new(copy, ObjectCall::Sync(()))).await.map(drop)
     }

@@ -2,17 +2,17 @@
 //!
 //! Invariant: a block is overwritten only with bytes that are in hand and verified.
 
+use super::ObjectError;
 use super::copies::{ObjectReplicator, checked};
+use super::store::Store;
 use super::summary::{self, BlockVerdict, CopyTrust};
-use super::{ObjectError, store::Store};
-use crate::buffers::RemoteAccessGuard;
-use crate::checksum::{self, BLOCK};
-use crate::error::Error;
+use crate::model::checksum::{self, BLOCK};
+use crate::model::{Error, Extent, ObjectId, ObjectRef, StoreNumber};
+use crate::peers::buffers::RemoteAccessGuard;
 use crate::rpc::{
-    Damage, Extent, ExtentSummary, MarkLost, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectRequest,
-    ObjectResponse, Placement, Summarize, TRANSFER_BYTES_MAX,
+    Damage, ExtentSummary, MarkLost, ObjectCall, ObjectList, ObjectRequest, ObjectResponse, Placement,
+    Summarize, TRANSFER_BYTES_MAX,
 };
-use crate::store_number::StoreNumber;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rustix::io::Errno;

@@ -6,8 +6,9 @@
 
 use super::volume::SharedFile;
 use super::watchdog::SyscallGuard;
-use crate::buffers::Buffer;
-use io_uring::{IoUring, opcode, types::Fd};
+use crate::peers::buffers::Buffer;
+use io_uring::types::Fd;
+use io_uring::{IoUring, opcode};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use slab::Slab;
@@ -15,7 +16,8 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{Interest, unix::AsyncFd};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinHandle;
 

@@ -4,9 +4,9 @@
 use super::ObjectError;
 use super::copies::ObjectReplicator;
 use super::reconcile::{PIECE_BYTES, ReconcileOutcome, ReconcileTask};
-use crate::checksum::BLOCK;
-use crate::rpc::{Damage, Extent, ObjectRef, ObjectResponse, Scrub};
-use crate::store_number::StoreNumber;
+use crate::model::checksum::BLOCK;
+use crate::model::{Extent, ObjectRef, StoreNumber};
+use crate::rpc::{Damage, ObjectResponse, Scrub};
 
 impl ObjectReplicator {
     pub async fn scrub(&self, object: ObjectRef, scrub: Scrub) -> Result<ObjectResponse, ObjectError> {

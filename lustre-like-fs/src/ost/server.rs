@@ -4,21 +4,15 @@ use super::activity::ProgramActivity;
 use super::append::AppendSequencer;
 use super::copies::{ObjectReplicator, range_of};
 use super::object::ReadResult;
-use super::service::{ServingState, StoreSetting};
 use super::store::Store;
 use super::streams::{Direction, StreamTable};
 use super::{ObjectError, reconcile};
-use crate::buffers::{Buffer, ONE_SIDED_BYTES_MIN, Pool, WritePayload};
-use crate::checksum::{self, BLOCK};
 use crate::client::Client;
-use crate::error::Error;
-use crate::options::Options;
-use crate::peers::Peers;
-use crate::rpc::{
-    ObjectCall, ObjectList, ObjectRequest, ObjectResponse, ObjectStat, ObjectState, Registration,
-    TRANSFER_BYTES_MAX,
-};
-use crate::store_number::{DiskNumber, StoreNumber};
+use crate::model::checksum::{self, BLOCK};
+use crate::model::{DiskNumber, Error, ObjectStat, ObjectState, StoreNumber};
+use crate::peers::buffers::{Buffer, ONE_SIDED_BYTES_MIN, Pool, WritePayload};
+use crate::peers::{Options, Peers};
+use crate::rpc::{ObjectCall, ObjectList, ObjectRequest, ObjectResponse, Registration, TRANSFER_BYTES_MAX};
 use base::NodeId;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -199,7 +193,7 @@ impl ObjectServer {
     /// A store that has lost writes and is out of service serves a read only if no other copy can.
     async fn defer_to_others(
         &self,
-        object: crate::rpc::ObjectRef,
+        object: crate::model::ObjectRef,
         placement: &crate::rpc::Placement,
     ) -> Result<(), ObjectError> {
         let Some(refusal) = self.state.borrow().refusal(false) else { return Ok(()) };
@@ -426,4 +420,39 @@ async fn stat(store: &Store, list: &ObjectList, sync: bool) -> Result<ObjectResp
     response.stamps =
         found.iter().map(|open| open.as_ref().map(|open| open.stamp()).unwrap_or_default()).collect();
     Ok(response)
+}
+
+/// What an object server knows of its surroundings.
+pub struct StoreSetting {
+    /// The store's directory, for messages.
+    pub directory: String,
+    /// As [`StoreReport::machine`].
+    pub machine: u64,
+    /// How many disks share the node's buffers.
+    pub disks: usize,
+    /// Records the format that is in effect, in the background, so that builds that do not know it refuse the store.
+    pub adopt_format: Box<dyn Fn(u32) + Send + Sync>,
+}
+
+#[derive(Clone, PartialEq)]
+pub enum ServingState {
+    /// Requests wait: the metadata server may not know yet that copies here are stale.
+    Registering,
+    Serving,
+    /// Out of service, for this reason.
+    Out(String),
+    /// Out of service, but what is on the disk can be read: it may be the last copy.
+    ReadOnly(String),
+}
+
+impl ServingState {
+    pub fn refusal(&self, is_read: bool) -> Option<ObjectError> {
+        match self {
+            ServingState::ReadOnly(_) if is_read => None,
+            ServingState::Out(why) | ServingState::ReadOnly(why) => {
+                Some(ObjectError::OutOfService(format!("its store is out of service: {why}")))
+            }
+            ServingState::Registering | ServingState::Serving => None,
+        }
+    }
 }

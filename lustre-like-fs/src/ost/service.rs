@@ -2,13 +2,12 @@
 //! over as a new daemon would.
 
 use super::ObjectError;
-use super::server::ObjectServer;
+use super::server::{ObjectServer, ServingState};
 use super::store::Store;
 use super::watchdog::DiskFailure;
-use crate::clock::now_ns;
-use crate::error::Error;
+use crate::host::now_ns;
+use crate::model::{DiskNumber, Error};
 use crate::rpc::{Registration, RegistrationStatus, StoreReport, VERSIONS_FORMAT};
-use crate::store_number::DiskNumber;
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -24,41 +23,6 @@ const RETRY: Duration = Duration::from_secs(1);
 const FLAP_PAUSE: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(120)];
 /// After this long in service, a store's next failure no longer counts as a repeated one.
 const STABLE: Duration = Duration::from_secs(600);
-
-/// What an object server knows of its surroundings.
-pub struct StoreSetting {
-    /// The store's directory, for messages.
-    pub directory: String,
-    /// As [`StoreReport::machine`].
-    pub machine: u64,
-    /// How many disks share the node's buffers.
-    pub disks: usize,
-    /// Records the format that is in effect, in the background, so that builds that do not know it refuse the store.
-    pub adopt_format: Box<dyn Fn(u32) + Send + Sync>,
-}
-
-#[derive(Clone, PartialEq)]
-pub enum ServingState {
-    /// Requests wait: the metadata server may not know yet that copies here are stale.
-    Registering,
-    Serving,
-    /// Out of service, for this reason.
-    Out(String),
-    /// Out of service, but what is on the disk can be read: it may be the last copy.
-    ReadOnly(String),
-}
-
-impl ServingState {
-    pub fn refusal(&self, is_read: bool) -> Option<ObjectError> {
-        match self {
-            ServingState::ReadOnly(_) if is_read => None,
-            ServingState::Out(why) | ServingState::ReadOnly(why) => {
-                Some(ObjectError::OutOfService(format!("its store is out of service: {why}")))
-            }
-            ServingState::Registering | ServingState::Serving => None,
-        }
-    }
-}
 
 impl ObjectServer {
     pub fn is_in_service(&self) -> bool {

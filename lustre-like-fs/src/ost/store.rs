@@ -5,6 +5,7 @@
 mod durability;
 mod inventory;
 
+use super::ObjectError;
 use super::disk::{DiskIo, IoBackend};
 use super::grants::SpaceGrants;
 use super::header::HEADER_BYTES;
@@ -12,12 +13,10 @@ use super::object::{Object, read_header};
 use super::superblock::Superblock;
 use super::volume::{DirectoryVolume, Volume};
 use super::watchdog::SyscallKind;
-use super::{ObjectError, space};
-use crate::clock::steady_now;
-use crate::error::Error;
-use crate::identity::{SetupStage, failed};
-use crate::rpc::{GrantRequest, ObjectId, ObjectRef};
-use crate::wire::DiskSpace;
+use crate::host::identity::SetupStage;
+use crate::host::{space, steady_now};
+use crate::model::{DiskSpace, Error, ObjectId, ObjectRef, failed};
+use crate::rpc::GrantRequest;
 use parking_lot::Mutex;
 use rangemap::RangeSet;
 use rustix::io::Errno;

@@ -3,7 +3,7 @@
 //! Freeing them behind the stream lets the kernel reuse a few pages, where it would take new ones from other files. The pieces
 //! of a pass may come in any order. An object that gets a second pass is left to the kernel from then on.
 
-use crate::rpc::ObjectId;
+use crate::model::ObjectId;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 

@@ -1,6 +1,6 @@
 //! Comparing copies by summaries of their blocks, and deciding which has the right one. Pure.
 
-use crate::checksum::{self, ZEROS};
+use crate::model::checksum::{self, ZEROS};
 use crate::rpc::{BlockChecksums, ExtentSummary};
 use ring::digest::{Context, SHA256, digest};
 

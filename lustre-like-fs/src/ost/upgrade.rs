@@ -2,9 +2,8 @@
 
 use super::header::{self, Header};
 use super::volume::StoredFile;
-use crate::checksum::{self, BLOCK};
-use crate::error::Error;
-use crate::identity::failed;
+use crate::model::checksum::{self, BLOCK};
+use crate::model::{Error, failed};
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use std::fs::{self, File};

@@ -1,7 +1,7 @@
 //! The system calls that an object store makes, as two traits, so that the simulator can supply a disk. All of them block.
 
-use super::space;
-use crate::wire::DiskSpace;
+use crate::host::space;
+use crate::model::DiskSpace;
 use rangemap::RangeSet;
 use rustix::fs::{Advice, AtFlags, FallocateFlags, Mode, OFlags, SeekFrom, Timespec, Timestamps, XattrFlags};
 use rustix::io::{Errno, ReadWriteFlags};

@@ -1,8 +1,8 @@
-//! The administrative requests that came after [`crate::admin::Call`], which cannot grow.
+//! The administrative requests that came after [`crate::rpc::admin::Call`], which cannot grow.
 
 #![allow(missing_docs, reason = "only the `ssi` command uses them")]
 
-use crate::admin::SurveyRequest;
+use super::admin::SurveyRequest;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StoresRequest {

@@ -1,7 +1,8 @@
 //! The cache protocol: what a caching client adds to its metadata requests, the locks it gets, and the server's callbacks.
 
-use super::{Extent, NamesVersion, Response, SenderInfo, StridedRange};
-use crate::wire::{EntryName, MetaRequest, OperationId};
+use super::wire::MetaRequest;
+use super::{Response, SenderInfo, StridedRange};
+use crate::model::{EntryName, Extent, NamesVersion, OperationId};
 use base::NodeId;
 use dlm::Mode;
 use fabric::ServiceId;
@@ -148,13 +149,13 @@ pub struct CacheResponse {
     pub inos: Option<Extent>,
     /// The racks of the `servers`.
     #[prost(message, optional, tag = "7")]
-    pub racks: Option<crate::racks::Racks>,
+    pub racks: Option<crate::model::Racks>,
     /// The digest of the leader's topology, which stands for the `servers` and `racks`.
     #[prost(fixed64, optional, tag = "8")]
     pub topology_digest: Option<u64>,
     /// The topology, unless the client has it.
     #[prost(message, optional, boxed, tag = "9")]
-    pub topology: Option<Box<crate::topology::Topology>>,
+    pub topology: Option<Box<crate::model::topology::Topology>>,
     /// Removed names go to the trash. It is valid where `copies` is.
     #[prost(bool, tag = "10")]
     pub has_trash: bool,

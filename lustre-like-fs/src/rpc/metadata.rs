@@ -1,18 +1,15 @@
 //! Requests to the metadata server, and its responses.
 
+use super::health::{Health, RebalanceProgress};
+use super::wire::{MetaReply, MetaRequest, NamespaceOp, Setattr};
 use super::{
-    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MountCreate, ObjectList, ObjectRef, ObjectStat,
-    QuotaRequest, QuotaResponse, Registration, RegistrationStatus, RemovedSince, Response, ResumeLocks,
-    SenderInfo, StoreReport, StoresRequest, WriteOutcome, WriteVerifier,
+    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MountCreate, ObjectList, QuotaCall, QuotaRequest,
+    QuotaResponse, RebuildAttempt, Registration, RegistrationStatus, RemovedSince, Response, ResumeLocks,
+    SenderInfo, StoreReport, StoresRequest, WriteOutcome, WriteVerifier, admin,
 };
-use crate::admin;
-use crate::health::{Health, RebalanceProgress};
-use crate::layout::Layout;
-use crate::store_number::StoreNumber;
-use crate::wire::{EntryName, Handle, MetaReply, MetaRequest, NamespaceOp, OperationId, Setattr};
-
-/// The most bytes of file data that are stored with an inode.
-pub const INLINE_BYTES_MAX: u64 = 32 << 10;
+use crate::model::{
+    EntryName, FileLock, Handle, NamesVersion, ObjectMap, ObjectRef, ObjectStat, OperationId, StoreNumber,
+};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MetadataRequest {
@@ -199,14 +196,15 @@ impl MetadataCall {
             (
                 _,
                 Some(
-                    Create(crate::wire::Create { place, .. }) | Setxattr(crate::wire::Setxattr { place, .. }),
+                    Create(crate::rpc::wire::Create { place, .. })
+                    | Setxattr(crate::rpc::wire::Setxattr { place, .. }),
                 ),
             )
             | (
                 _,
                 Some(
-                    Rename(crate::wire::Rename { from: place, .. })
-                    | Link(crate::wire::Link { to: place, .. }),
+                    Rename(crate::rpc::wire::Rename { from: place, .. })
+                    | Link(crate::rpc::wire::Link { to: place, .. }),
                 ),
             ) => place.as_ref().map_or(0, |place| place.parent),
             _ => 0,
@@ -214,7 +212,7 @@ impl MetadataCall {
     }
 
     pub fn is_cacheable(&self) -> bool {
-        self.subject() != 0 && !crate::snapshot_id::is_in_snapshot(self.subject())
+        self.subject() != 0 && !crate::model::is_in_snapshot(self.subject())
     }
 
     /// Whether it may lower the usage of a user, group or directory.
@@ -230,7 +228,7 @@ impl MetadataCall {
     /// Whether the call uses up an inode number.
     pub fn creates(&self) -> bool {
         match self.verb() {
-            Some(NamespaceOp::Rename(rename)) => rename.flags & crate::mds::ops::rename::WHITEOUT != 0,
+            Some(NamespaceOp::Rename(rename)) => rename.flags & WHITEOUT != 0,
             verb => matches!(verb, Some(NamespaceOp::Create(_))),
         }
     }
@@ -344,15 +342,6 @@ impl Placement {
     }
 }
 
-/// One attempt to bring a copy up to date.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct RebuildAttempt {
-    #[prost(uint32, tag = "1")]
-    pub target: u32,
-    #[prost(sint64, tag = "2")]
-    pub started: i64,
-}
-
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct SetCopies {
     #[prost(uint64, tag = "1")]
@@ -464,16 +453,7 @@ pub struct MetadataResponse {
     pub has_snapshots: bool,
     /// After `Describe`.
     #[prost(message, optional, boxed, tag = "63")]
-    pub inode: Option<Box<crate::mds::record::Inode>>,
-}
-
-/// How many names a directory has gained and lost. Replacing one counts as both.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct NamesVersion {
-    #[prost(uint64, tag = "1")]
-    pub added: u64,
-    #[prost(uint64, tag = "2")]
-    pub removed: u64,
+    pub inode: Option<Box<crate::model::record::Inode>>,
 }
 
 impl From<MetaReply> for MetadataResponse {
@@ -490,178 +470,6 @@ impl Response for MetadataResponse {
     fn errno(&self) -> u32 {
         self.errno
     }
-}
-
-/// The objects of a file that may exist. All others are holes. Stored in the inode.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct ObjectMap {
-    /// The version of map and layout. Grows when an object is assigned, a writer comes or goes, or mtime is set.
-    #[prost(uint64, tag = "1")]
-    pub version: u64,
-    #[prost(message, repeated, tag = "2")]
-    pub objects: Vec<ObjectRecord>,
-    /// The recorded lengths and times may be out of date: the object servers know.
-    #[prost(bool, tag = "3")]
-    pub stale: bool,
-    #[prost(message, required, tag = "4")]
-    pub inline: InlineData,
-    /// The user has chosen the node of the first stripe, so each further copy goes to the next node.
-    #[prost(bool, tag = "5")]
-    pub has_chosen_nodes: bool,
-}
-
-/// The bytes at the start of a file that are stored with its inode.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct InlineData {
-    #[prost(uint64, tag = "1")]
-    pub length: u64,
-    /// The file has never had an object.
-    #[prost(bool, tag = "2")]
-    pub growable: bool,
-    /// When the inline bytes were last written, unless mtime was set since.
-    #[prost(sint64, tag = "3")]
-    pub written: i64,
-}
-
-impl InlineData {
-    /// Whether a file of this size needs no object.
-    pub fn fits(&self, size: u64) -> bool {
-        self.growable && size <= INLINE_BYTES_MAX
-    }
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct ObjectRecord {
-    /// The object's length, blocks and mtime, as last recorded.
-    #[prost(message, required, tag = "1")]
-    pub stat: ObjectStat,
-    /// The object was seen on disk, so its absence is an error. Otherwise it may not have been written yet.
-    #[prost(bool, tag = "2")]
-    pub durable: bool,
-    /// The stores with a copy, besides the one in the layout. The metadata server records separately which copies are
-    /// stale.
-    #[prost(uint32, repeated, tag = "3")]
-    pub replicas: Vec<u32>,
-    /// The version of the map that added it. An object that was never written is dropped, and may be assigned again.
-    #[prost(uint64, tag = "4")]
-    pub assigned: u64,
-}
-
-impl ObjectRecord {
-    pub fn new(stripe: u32) -> ObjectRecord {
-        ObjectRecord { stat: ObjectStat { stripe, ..ObjectStat::default() }, ..ObjectRecord::default() }
-    }
-
-    pub fn reference(&self, ino: u64) -> ObjectRef {
-        ObjectRef {
-            ino,
-            stripe: self.stat.stripe,
-            must_exist: self.durable,
-            assigned: self.assigned,
-            version: 0,
-        }
-    }
-
-    /// The stores with a copy, in order.
-    pub fn stores(&self, layout: &Layout) -> Vec<StoreNumber> {
-        let replicas = self.replicas.iter().copied().map(StoreNumber);
-        std::iter::once(layout.store(self.stat.stripe)).chain(replicas).collect()
-    }
-}
-
-impl ObjectMap {
-    pub fn get(&self, stripe: u32) -> Option<&ObjectRecord> {
-        self.objects.iter().find(|object| object.stat.stripe == stripe)
-    }
-
-    pub fn get_mut(&mut self, stripe: u32) -> Option<&mut ObjectRecord> {
-        self.objects.iter_mut().find(|object| object.stat.stripe == stripe)
-    }
-
-    /// Gives the map a new version. It includes the time, so a version that a power cut has lost is not used again.
-    pub fn advance(&mut self, now: i64) {
-        self.version = (self.version + 1).max(now.unsigned_abs());
-    }
-
-    /// The furthest end of the inline data or an object.
-    pub fn size(&self, layout: &Layout) -> u64 {
-        self.objects
-            .iter()
-            .map(|object| layout.file_end(object.stat.stripe, object.stat.length))
-            .fold(self.inline.length, u64::max)
-    }
-
-    pub fn blocks(&self) -> u64 {
-        self.objects.iter().map(|object| object.stat.blocks).sum::<u64>() + self.inline.length.div_ceil(512)
-    }
-
-    /// Records the objects that are present, and returns the time of the latest write since they were last recorded. An
-    /// object was written if its mtime *differs*, so a time that was set in the future does not hide a write.
-    pub fn update(&mut self, stats: &[ObjectStat]) -> Option<i64> {
-        let mut written = None;
-        for stat in stats.iter().filter(|stat| stat.state() == super::ObjectState::Present) {
-            if let Some(object) = self.get_mut(stat.stripe)
-                && std::mem::replace(&mut object.stat, *stat).mtime != stat.mtime
-            {
-                written = written.max(Some(stat.mtime));
-            }
-        }
-        // The length of a lost object may never have been recorded. One byte of it makes a reader meet the loss.
-        for stat in stats.iter().filter(|stat| stat.state() == super::ObjectState::Lost) {
-            let least = 1 + if stat.stripe == 0 { self.inline.length } else { 0 };
-            if let Some(object) = self.get_mut(stat.stripe) {
-                (object.stat.length, object.stat.state) = (object.stat.length.max(least), stat.state);
-            }
-        }
-        written.map(|written| written.max(self.inline.written))
-    }
-}
-
-/// An flock, fcntl or OFD lock.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct FileLock {
-    #[prost(uint64, tag = "1")]
-    pub ino: u64,
-    #[prost(message, required, tag = "2")]
-    pub owner: LockOwner,
-    /// flock(2), which is independent of the other two kinds.
-    #[prost(bool, tag = "3")]
-    pub flock: bool,
-    #[prost(bool, tag = "4")]
-    pub exclusive: bool,
-    #[prost(uint64, tag = "5")]
-    pub first: u64,
-    #[prost(uint64, tag = "6")]
-    pub last: u64,
-    /// The cluster pid; 0 outside a node view.
-    #[prost(uint32, tag = "7")]
-    pub pid: u32,
-    /// The handle through which it was taken. It ends with that handle at the latest.
-    #[prost(uint64, tag = "8")]
-    pub handle: u64,
-    #[prost(message, optional, tag = "9")]
-    pub heir: Option<LockHeir>,
-}
-
-/// The pids that a lock does not exclude while its process migrates, so that the copy can take it before the original lets go.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct LockHeir {
-    #[prost(uint32, tag = "1")]
-    pub process: u32,
-    /// The helper that locks on the process's behalf.
-    #[prost(uint32, tag = "2")]
-    pub mover: u32,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
-pub struct LockOwner {
-    #[prost(uint32, tag = "1")]
-    pub node: u32,
-    #[prost(uint64, tag = "2")]
-    pub incarnation: u64,
-    /// The kernel's id of the process or open file.
-    #[prost(fixed64, tag = "3")]
-    pub id: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -694,4 +502,34 @@ pub enum LockAction {
     Release = 6,
     /// Set the heir of all that was taken through the handle.
     SetHeir = 7,
+}
+
+/// `renameat2` flag: swap the two names.
+pub(crate) const EXCHANGE: u32 = 2;
+/// `renameat2` flag: leave a whiteout, which is the character device 0, under the old name.
+pub(crate) const WHITEOUT: u32 = 4;
+
+impl From<QuotaCall> for MetadataCall {
+    fn from(call: QuotaCall) -> MetadataCall {
+        MetadataCall::Quota(QuotaRequest { call: Some(call) })
+    }
+}
+
+impl StoreReport {
+    /// As [`Registration::into_call`].
+    pub fn into_call(self) -> MetadataCall {
+        if self.disk == 0 { MetadataCall::Report(self) } else { MetadataCall::ReportDisk(self) }
+    }
+}
+
+impl Registration {
+    /// An older leader would take any store for the node's only one, so it must not understand the call of another
+    /// disk.
+    pub fn into_call(self) -> MetadataCall {
+        if self.disk == 0 { MetadataCall::Register(self) } else { MetadataCall::RegisterDisk(self) }
+    }
+}
+
+pub(crate) fn idempotent(verb: NamespaceOp) -> MetadataCall {
+    MetadataCall::Namespace(MetaRequest { verb: Some(verb), ..MetaRequest::default() })
 }

@@ -4,7 +4,7 @@ use super::{
     ExtentSummary, GrantRequest, MarkLost, RebuildAttempt, Registration, Response, SenderInfo, StoreSpace,
     Summarize, VersionStamp, WriteVerifier,
 };
-use crate::wire::{DiskSpace, OperationId};
+use crate::model::{DiskSpace, Extent, ObjectRef, ObjectStat, OperationId};
 use rustix::io::Errno;
 
 /// The answer of a server whose copy is not current, or that is not the primary for a change. Nothing is promised.
@@ -22,7 +22,7 @@ pub struct ObjectRequest {
     /// Where the payload is, or is to be placed. Without it the payload is the bulk of the message.
     #[prost(message, optional, tag = "34")]
     pub buffer: Option<RemoteBuffer>,
-    /// The checksums of the payload: see [`crate::checksum::of_range`].
+    /// The checksums of the payload: see [`crate::model::checksum::of_range`].
     #[prost(fixed32, repeated, tag = "35")]
     pub checksums: Vec<u32>,
     /// When a buffered write happened, in nanoseconds since 1970; 0: now.
@@ -220,42 +220,6 @@ pub struct Damage {
     pub is_conflict: bool,
 }
 
-/// Identifies an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct ObjectId {
-    pub ino: u64,
-    pub stripe: u32,
-}
-
-impl From<ObjectRef> for ObjectId {
-    fn from(ObjectRef { ino, stripe, .. }: ObjectRef) -> ObjectId {
-        ObjectId { ino, stripe }
-    }
-}
-
-impl From<ObjectId> for ObjectRef {
-    fn from(ObjectId { ino, stripe }: ObjectId) -> ObjectRef {
-        ObjectRef { ino, stripe, ..ObjectRef::default() }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct ObjectRef {
-    #[prost(uint64, tag = "1")]
-    pub ino: u64,
-    #[prost(uint32, tag = "2")]
-    pub stripe: u32,
-    /// If the object is absent, fail instead of creating it or reading a hole.
-    #[prost(bool, tag = "3")]
-    pub must_exist: bool,
-    /// The version of the file's object map that added the object.
-    #[prost(uint64, tag = "4")]
-    pub assigned: u64,
-    /// A copy with a smaller [`VersionStamp::version`] has been rolled back. Servers fill it in.
-    #[prost(uint64, tag = "5")]
-    pub version: u64,
-}
-
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ObjectList {
     #[prost(message, repeated, tag = "1")]
@@ -284,14 +248,6 @@ pub struct RemoteBuffer {
     pub offset: u64,
     #[prost(uint32, tag = "3")]
     pub length: u32,
-}
-
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Extent {
-    #[prost(uint64, tag = "1")]
-    pub offset: u64,
-    #[prost(uint64, tag = "2")]
-    pub length: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -384,29 +340,4 @@ impl Response for ObjectResponse {
     fn transfer_failed(&self) -> bool {
         self.transfer_failed
     }
-}
-
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct ObjectStat {
-    #[prost(uint32, tag = "1")]
-    pub stripe: u32,
-    #[prost(enumeration = "ObjectState", tag = "2")]
-    pub state: i32,
-    #[prost(uint64, tag = "3")]
-    pub length: u64,
-    /// Allocated blocks of 512 bytes.
-    #[prost(uint64, tag = "4")]
-    pub blocks: u64,
-    /// Nanoseconds since 1970.
-    #[prost(sint64, tag = "5")]
-    pub mtime: i64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-pub enum ObjectState {
-    /// The object was never written.
-    Absent = 0,
-    Present = 1,
-    /// The object should exist and cannot be opened, or has been rolled back.
-    Lost = 2,
 }

@@ -1,6 +1,6 @@
 //! The quota protocol. A client takes credit before it creates or writes, and the leader calls all credit back before it refuses.
 
-use crate::quota::{Limits, Quota, Subject, Usage};
+use crate::model::quota::{Limits, Quota, Subject, Usage};
 use std::time::Duration;
 
 /// For how long a client uses credit, from when it asked for it.
@@ -116,10 +116,4 @@ pub struct QuotaResponse {
     pub round: Round,
     #[prost(message, repeated, tag = "3")]
     pub quotas: Vec<Quota>,
-}
-
-impl From<QuotaCall> for super::MetadataCall {
-    fn from(call: QuotaCall) -> super::MetadataCall {
-        super::MetadataCall::Quota(QuotaRequest { call: Some(call) })
-    }
 }

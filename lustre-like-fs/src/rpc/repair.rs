@@ -1,6 +1,6 @@
 //! Between the servers of an object's copies, while they compare and repair them.
 
-use super::Extent;
+use crate::model::Extent;
 
 /// Asks for an [`ExtentSummary`] of whole blocks.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -69,4 +69,13 @@ pub struct MarkLost {
     pub first_block: u64,
     #[prost(fixed32, repeated, tag = "2")]
     pub checksums: Vec<u32>,
+}
+
+/// One attempt to bring a copy up to date.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct RebuildAttempt {
+    #[prost(uint32, tag = "1")]
+    pub target: u32,
+    #[prost(sint64, tag = "2")]
+    pub started: i64,
 }

@@ -1,9 +1,8 @@
 //! Snapshots: managing them, reading their files, and keeping their data before it is overwritten. Fields that name a
-//! snapshot hold a [`crate::snapshot_id::SnapshotId`]. The sender has checked the user's rights.
+//! snapshot hold a [`crate::model::SnapshotId`]. The sender has checked the user's rights.
 
-use super::{Extent, ObjectRef};
-use crate::mds::record::Inode;
-use crate::wire::Handle;
+use crate::model::record::Inode;
+use crate::model::{Extent, Handle, ObjectRef};
 use rustix::io::Errno;
 
 /// The answer of a primary to a change that may overwrite data which a snapshot needs. Nothing has been changed.

@@ -1,8 +1,6 @@
 //! What object servers tell the metadata server about their stores.
 
-use super::MetadataCall;
-use crate::store_number::{DiskNumber, StoreNumber};
-use crate::wire::DiskSpace;
+use crate::model::{DiskNumber, DiskSpace, StoreNumber};
 use base::NodeId;
 
 /// The on-disk format that this build can keep. It takes effect once every node has registered with it.
@@ -58,12 +56,6 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// An older leader would take any store for the node's only one, so it must not understand the call of another
-    /// disk.
-    pub fn into_call(self) -> MetadataCall {
-        if self.disk == 0 { MetadataCall::Register(self) } else { MetadataCall::RegisterDisk(self) }
-    }
-
     pub fn store_on(&self, node: NodeId) -> StoreNumber {
         StoreNumber::of(node, DiskNumber::of_field(self.disk))
     }
@@ -98,13 +90,6 @@ pub struct StoreReport {
     /// Programs keep the store busy, so repairs should yield.
     #[prost(bool, tag = "10")]
     pub is_busy: bool,
-}
-
-impl StoreReport {
-    /// As [`Registration::into_call`].
-    pub fn into_call(self) -> MetadataCall {
-        if self.disk == 0 { MetadataCall::Report(self) } else { MetadataCall::ReportDisk(self) }
-    }
 }
 
 /// The space of one store, as its node tells it.

@@ -1,7 +1,6 @@
 //! The trash: its entries, and the requests about them. The sender has checked the user's rights.
 
-use super::ObjectRef;
-use crate::wire::EntryName;
+use crate::model::{EntryName, ObjectRef};
 
 /// A name that was removed or replaced while the trash was on.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -1,15 +1,13 @@
 //! Opens the object stores of a node, runs a server for each, and replaces those that are lost.
 
 use super::{Config, blocking};
-use crate::error::Error;
-use crate::identity::disks::{self, AssignedDisk, DirectoryProbe, DiskRules};
-use crate::identity::mounts::{self, StoreLocation, StoreLocations};
-use crate::identity::{self, IdentityError, StoreKind, StoreRegistry};
-use crate::options::Options;
+use crate::host::identity::disks::{self, AssignedDisk, DirectoryProbe, DiskRules};
+use crate::host::identity::mounts::{self, StoreLocation, StoreLocations};
+use crate::host::identity::{self, IdentityError, StoreKind, StoreRegistry};
+use crate::model::{DiskNumber, Error};
 use crate::ost::{Disks, ObjectServer, Store, StoreSetting};
-use crate::peers::Peers;
+use crate::peers::{Options, Peers};
 use crate::rpc::{FORMAT, Registration};
-use crate::store_number::DiskNumber;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -1,9 +1,9 @@
 //! A disk with a page cache. Unsynced pages reach it in any order or not at all, and a failed sync drops them as Linux does.
 
 use super::Link;
+use crate::model::DiskSpace;
 use crate::ost::volume::{FileStat, SharedFile, StoredFile, Volume};
 use crate::ost::watchdog::SyscallKind;
-use crate::wire::DiskSpace;
 use base::Prng;
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, SeekFrom};
@@ -269,7 +269,7 @@ impl StoredFile for File {
                     return Err(Errno::IO);
                 }
                 buffer[part].copy_from_slice(
-                    &cached.pages.get(&index).map_or(&crate::checksum::ZEROS[..], |page| page)[inside],
+                    &cached.pages.get(&index).map_or(&crate::model::checksum::ZEROS[..], |page| page)[inside],
                 );
             }
             Ok(length)
@@ -288,7 +288,7 @@ impl StoredFile for File {
                 cached.unreadable.remove(&index);
                 dirty.insert(index);
             }
-            cached.mtime = crate::clock::now_ns();
+            cached.mtime = crate::host::now_ns();
             Ok(())
         })
     }

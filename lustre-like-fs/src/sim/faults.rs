@@ -10,15 +10,15 @@ use super::CanaryBug;
 use super::disk::{Disk, DiskCondition, DurableImage, PAGE};
 use super::workload::{AccessPattern, File, Model, Phase, Program, UNITS};
 use super::world::{FAILURE_TIMEOUT, OBSERVER, STORAGE_NODES, World};
-use crate::admin::{Call, Request, Settings, SurveyDepth, SurveyFindings, SurveyRequest};
-use crate::health::{Health, HealthProblemKind};
-use crate::mds::store::Store;
-use crate::mds::{Namespace, record};
+use crate::Client;
+use crate::StripePattern;
+use crate::model::{EntryName, ObjectId, StoreNumber, record};
+use crate::namespace::{Namespace, Store};
 use crate::ost::header::{self, Header};
-use crate::rpc::{MetadataCall, ObjectId, StoresCall, StoresRequest};
-use crate::store_number::StoreNumber;
-use crate::wire::{EntryName, NamespaceOp};
-use crate::{Client, StripePattern};
+use crate::rpc::admin::{Call, Request, Settings, SurveyDepth, SurveyFindings, SurveyRequest};
+use crate::rpc::health::{Health, HealthProblemKind};
+use crate::rpc::wire::NamespaceOp;
+use crate::rpc::{MetadataCall, StoresCall, StoresRequest};
 use base::NodeId;
 use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
@@ -305,7 +305,7 @@ impl FaultRun {
         let is_calm = self.busy.lock().len() == 1 && !*self.has_destroyed.lock();
         let namespace = Namespace::open(self.world.group.clone(), 0).unwrap();
         let mut objects = self.inodes().into_iter().flat_map(|inode| namespace.copies_in(&inode).unwrap());
-        is_calm && objects.all(|copies| crate::store_number::distinct_nodes(copies.current) >= 2)
+        is_calm && objects.all(|copies| crate::model::distinct_nodes(copies.current) >= 2)
     }
 
     /// Injects one fault and waits for full recovery. Checks that programs stalled only for a bounded time.

@@ -1,12 +1,11 @@
 //! The metadata's group, reduced to what the leader sees of it: a log that commits after a delay, and terms that end.
 
 use super::Link;
-use crate::error::Error;
-use crate::mds::log::{LeaderLog, LeaderTerm};
-use crate::mds::reads::{AppliedReader, ReadWork};
-use crate::mds::replica::machine::LogEntry;
+use crate::mds::log::{LeaderLog, LeaderTerm, LogEntry};
 use crate::mds::server::MetadataServer;
-use crate::mds::store::{Batch, MemoryStore, Row, Store};
+use crate::model::Error;
+use crate::namespace::reads::{AppliedReader, ReadWork};
+use crate::namespace::{Batch, MemoryStore, Row, Store};
 use crate::peers::Peers;
 use crate::rpc::{self, GroupResponse, MetadataRequest, MetadataResponse, PROTOCOL};
 use fabric::{Message, Peer, Reply, Service};
@@ -58,7 +57,7 @@ impl Group {
             self.0
                 .lock()
                 .rows
-                .commit(Batch::from([(crate::mds::record::STORE_INDEX.to_vec(), None)]))
+                .commit(Batch::from([(crate::model::record::STORE_INDEX.to_vec(), None)]))
                 .unwrap();
         }
         let (term, base) = {

@@ -2,9 +2,10 @@
 
 use super::Link;
 use super::world::World;
+use crate::Client;
+use crate::Error;
+use crate::rpc::wire::Setattr;
 use crate::rpc::{AllocateMode, MetadataCall, ObjectRequest};
-use crate::wire::Setattr;
-use crate::{Client, Error};
 use base::NodeId;
 use bytes::Bytes;
 use parking_lot::Mutex;

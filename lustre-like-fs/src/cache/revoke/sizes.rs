@@ -2,9 +2,8 @@
 
 use crate::cache::Cache;
 use crate::client::Client;
-use crate::error::Error;
-use crate::file_mutex::FileMutex;
-use crate::wire::Attr;
+use crate::host::FileMutex;
+use crate::model::{Attr, Error};
 use base::limits::shrinkable;
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -7,13 +7,13 @@ use super::one_file::{self, Delivery, Leader, START};
 use super::{CLIENTS, seeds};
 use crate::cache::sole_writer::ExclusiveAttempts;
 use crate::cache::state::{CacheState, LockAdmission, LockDemand, RevocationStep};
-use crate::client::idempotent;
-use crate::mds::coordinator::RequestTime;
+use crate::host::RequestTime;
+use crate::model::Handle;
+use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
     CACHING_HANDLE, CacheRequest, Callback, ClientId, IoAccessMode, MetadataCall, MetadataResponse,
-    RequestNumber,
+    RequestNumber, idempotent,
 };
-use crate::wire::{Handle, NamespaceOp};
 use base::Prng;
 use dlm::Mode;
 use std::time::Duration;

@@ -8,15 +8,16 @@
 use super::CLIENTS;
 use super::one_file::{self, Delivery, Leader, START};
 use crate::cache::read_ahead::{ReadAhead, StreamRead};
-use crate::cache::state::{CacheAttempt, CacheState, DataVersion, LockAdmission, LockDemand, RevocationStep};
-use crate::client::idempotent;
-use crate::mds::coordinator::RequestTime;
-use crate::mds::ops::acl::CAPABILITIES;
+use crate::cache::records::DataVersion;
+use crate::cache::state::{CacheAttempt, CacheState, LockAdmission, LockDemand, RevocationStep};
+use crate::host::RequestTime;
+use crate::model::{EntryName, Handle, ObjectRef, ObjectStat, ObjectState};
+use crate::namespace::ops::acl::CAPABILITIES;
+use crate::rpc::wire::{NamespaceOp, Setxattr};
 use crate::rpc::{
-    CACHING_HANDLE, Callback, ClientId, FORMAT, IoAccessMode, MetadataCall, ObjectRef, ObjectStat,
-    ObjectState, RequestNumber, StridedRange,
+    CACHING_HANDLE, Callback, ClientId, FORMAT, IoAccessMode, MetadataCall, RequestNumber, StridedRange,
+    idempotent,
 };
-use crate::wire::{EntryName, Handle, NamespaceOp, Setxattr};
 use base::Prng;
 use std::ops::Range;
 use std::time::Duration;

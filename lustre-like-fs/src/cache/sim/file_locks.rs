@@ -6,13 +6,11 @@
 
 use super::{CLIENTS, CallbackId, Packet, seeds, sorted, start_server};
 use crate::cache::state::{CacheAttempt, CacheState, RevocationStep};
-use crate::mds::change::MetadataTransaction;
-use crate::mds::coordinator::{Coordinator, RequestTime};
-use crate::mds::store::{MemoryStore, Store};
-use crate::rpc::{
-    CacheRequest, Callback, ClientId, FileLock, LockAction, LockOwner, LockRequest, MetadataCall,
-    MetadataResponse,
-};
+use crate::host::RequestTime;
+use crate::mds::coordinator::Coordinator;
+use crate::model::{FileLock, LockOwner};
+use crate::namespace::{MemoryStore, MetadataTransaction, Store};
+use crate::rpc::{CacheRequest, Callback, ClientId, LockAction, LockRequest, MetadataCall, MetadataResponse};
 use base::{NodeId, Prng};
 use dlm::Mode;
 use std::collections::BTreeMap;
@@ -73,7 +71,7 @@ fn new_client(id: ClientId) -> Client {
 
 impl World {
     fn change_model<T>(&mut self, work: impl FnOnce(&mut MetadataTransaction<'_, MemoryStore>) -> T) -> T {
-        let mut change = MetadataTransaction::new(&self.model, 0, (0, 0), &crate::topology::EMPTY);
+        let mut change = MetadataTransaction::new(&self.model, 0, (0, 0), &crate::model::topology::EMPTY);
         let (result, batch) = (work(&mut change), change.into_batch());
         self.model.commit(batch).unwrap();
         result

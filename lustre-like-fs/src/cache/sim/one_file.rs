@@ -2,12 +2,15 @@
 
 use super::{CLIENTS, start_server};
 use crate::cache::state::CacheState;
-use crate::client::idempotent;
-use crate::mds::coordinator::{Coordinator, RequestTime};
-use crate::mds::record::{REGULAR, ROOT};
-use crate::mds::store::MemoryStore;
-use crate::rpc::{CacheRequest, Callback, ClientId, MetadataCall, MetadataResponse, RequestNumber};
-use crate::wire::{Create, EntryName, NamespaceOp};
+use crate::host::RequestTime;
+use crate::mds::coordinator::Coordinator;
+use crate::model::EntryName;
+use crate::model::record::{REGULAR, ROOT};
+use crate::namespace::MemoryStore;
+use crate::rpc::wire::{Create, NamespaceOp};
+use crate::rpc::{
+    CacheRequest, Callback, ClientId, MetadataCall, MetadataResponse, RequestNumber, idempotent,
+};
 use base::{NodeId, Prng};
 use std::ops::Range;
 use std::time::Duration;

@@ -5,13 +5,12 @@ use super::CLIENTS;
 use super::one_file::{self, Leader, START};
 use crate::cache::InstalledReply;
 use crate::cache::state::{CacheAttempt, CacheState, LockAdmission, LockDemand, RevocationStep};
-use crate::client::idempotent;
-use crate::mds::coordinator::RequestTime;
+use crate::host::RequestTime;
+use crate::model::{Attr, Handle, ObjectRef, ObjectStat, ObjectState};
+use crate::rpc::wire::{NamespaceOp, SetTime, Setattr};
 use crate::rpc::{
-    CACHING_HANDLE, Callback, ClientId, IoAccessMode, MetadataCall, MetadataResponse, ObjectRef, ObjectStat,
-    ObjectState,
+    CACHING_HANDLE, Callback, ClientId, IoAccessMode, MetadataCall, MetadataResponse, idempotent,
 };
-use crate::wire::{Attr, Handle, NamespaceOp, SetTime, Setattr};
 use base::Prng;
 use std::time::Duration;
 

@@ -3,8 +3,9 @@
 
 use super::CacheState;
 use crate::cache::log::{ANY_FILE, FailureReports, Record, UnsyncedObject};
-use crate::local::SyncCaller;
-use crate::rpc::{self, ObjectId};
+use crate::model::ObjectId;
+use crate::rpc;
+use crate::rpc::local::SyncCaller;
 use base::limits::shrinkable;
 use rustix::io::Errno;
 use rustix::time::{ClockId, clock_gettime};

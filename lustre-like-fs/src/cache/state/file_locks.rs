@@ -5,13 +5,11 @@
 
 use super::{CacheAttempt, CacheState};
 use crate::cache::log::{DelegatedLocks, Record};
-use crate::error::Error;
-use crate::mds::change::MetadataTransaction;
-use crate::mds::coordinator::RequestTime;
-use crate::mds::record::{self, FileLocksRecord};
-use crate::rpc::{
-    CLOSING, DELEGATED_LOCKS_MAX, FileLock, LockRequest, MetadataResponse, MetadataRow, delegation_of,
-};
+use crate::host::RequestTime;
+use crate::model::record::{self, FileLocksRecord};
+use crate::model::{Error, FileLock};
+use crate::namespace::MetadataTransaction;
+use crate::rpc::{CLOSING, DELEGATED_LOCKS_MAX, LockRequest, MetadataResponse, MetadataRow, delegation_of};
 use base::limits::shrinkable;
 use dlm::Mode;
 use std::collections::HashMap;
@@ -70,7 +68,7 @@ impl CacheState {
     ) -> Result<MetadataResponse, Error> {
         let (ino, is_stored_empty) = (request.lock.ino, stored.is_empty());
         let logged = self.log.contents.file_locks.get(&ino);
-        let mut change = MetadataTransaction::new(&self.records, 0, (0, 0), &crate::topology::EMPTY);
+        let mut change = MetadataTransaction::new(&self.records, 0, (0, 0), &crate::model::topology::EMPTY);
         change.put_locks(ino, logged.cloned().unwrap_or(stored));
         let response = change.lock(request)?;
         // Locks that the server has already are logged too: their flush tells it which handles are closing.

@@ -3,10 +3,10 @@
 use super::CacheState;
 use crate::cache::log::{RANGE_LOCK, Record};
 use crate::cache::records::{CachedInode, SizeAndMtime};
-use crate::mds::coordinator::RequestTime;
-use crate::mds::record::{self, DentryRecord, Inode};
+use crate::host::RequestTime;
+use crate::model::record::{self, DentryRecord, Inode};
+use crate::model::{Attr, EntryName};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
-use crate::wire::{Attr, EntryName};
 use base::limits::shrinkable;
 use std::ops::Range;
 use std::time::Duration;

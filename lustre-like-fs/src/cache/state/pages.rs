@@ -2,8 +2,8 @@
 
 use super::CacheState;
 use crate::cache::read_ahead::StreamRead;
-use crate::cache::records::CachedInode;
-use crate::mds::record::Inode;
+use crate::cache::records::{CachedInode, DataVersion, RecentFills};
+use crate::model::record::Inode;
 use crate::rpc::TRANSFER_BYTES_MAX;
 use base::limits::shrinkable;
 use dlm::Mode;
@@ -15,10 +15,6 @@ use std::ops::Range;
 const WINDOW_BYTES: [u64; 2] = [4 << 20, 32 << 20];
 /// The next open drops the pages of a file that has been forgotten.
 const RETAINED_MAX: usize = 65_536;
-
-/// Changes whenever a file's data may have changed: with each write on this node, and with each new lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct DataVersion(pub u64);
 
 /// What a new descriptor of a regular file is for.
 #[derive(Clone, Copy, PartialEq)]
@@ -39,17 +35,6 @@ pub struct PageCachePolicy {
     pub is_paged: bool,
     /// The pages from earlier opens are valid.
     pub keep: bool,
-}
-
-/// The pages that have been filled since the last write through the page cache.
-pub struct RecentFills {
-    /// `None` if several threads have asked for them, or an unknown one.
-    thread: Option<u32>,
-    range: Range<u64>,
-}
-
-impl RecentFills {
-    pub const UNKNOWN: RecentFills = RecentFills { thread: None, range: 0..u64::MAX };
 }
 
 /// The pages that the kernel still has of closed files whose locks have gone, each with the version of its object map.

@@ -1,7 +1,8 @@
 //! Taking over the locks under which the previous daemon left pages or buffered writes.
 
-use super::{CacheState, RecentFills};
+use super::CacheState;
 use crate::cache::log::RANGE_LOCK;
+use crate::cache::records::RecentFills;
 use crate::rpc::{LockGrant, ResumeLocks};
 use dlm::Mode;
 use std::ops::Range;

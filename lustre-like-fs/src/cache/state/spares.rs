@@ -2,10 +2,11 @@
 
 use super::{CacheAttempt, CacheState};
 use crate::cache::records::SizeAndMtime;
-use crate::mds::coordinator::RequestTime;
-use crate::mds::record::Inode;
-use crate::rpc::{INLINE_BYTES_MAX, MetadataCall, MountCreate};
-use crate::wire::{Create, MetaRequest, NamespaceOp};
+use crate::host::RequestTime;
+use crate::model::INLINE_BYTES_MAX;
+use crate::model::record::Inode;
+use crate::rpc::wire::{Create, MetaRequest, NamespaceOp};
+use crate::rpc::{MetadataCall, MountCreate};
 use dlm::Mode;
 use std::collections::VecDeque;
 use std::time::Duration;

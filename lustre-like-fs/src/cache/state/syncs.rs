@@ -3,12 +3,12 @@
 //! Also predicts an fsync, so that the write before it can carry it.
 
 use super::CacheState;
+use crate::cache::UntrackedChanges;
 use crate::cache::records::LockGeneration;
-use crate::client::UntrackedChanges;
-use crate::mds::record;
-use crate::mds::store::Batch;
+use crate::model::record;
+use crate::namespace::Batch;
 use crate::rpc::MetadataCall;
-use crate::wire::NamespaceOp;
+use crate::rpc::wire::NamespaceOp;
 use dlm::Mode;
 use std::collections::HashSet;
 

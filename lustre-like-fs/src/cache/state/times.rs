@@ -7,10 +7,10 @@
 use super::{CacheAttempt, CacheState};
 use crate::cache::log::{PendingTime, Record};
 use crate::cache::records::SizeAndMtime;
-use crate::client::idempotent;
-use crate::mds::coordinator::RequestTime;
-use crate::rpc::{MetadataCall, ObjectStat, SetTimes};
-use crate::wire::{Attr, Handle, NamespaceOp, SetTime, Setattr};
+use crate::host::RequestTime;
+use crate::model::{Attr, Handle, ObjectStat};
+use crate::rpc::wire::{NamespaceOp, SetTime, Setattr};
+use crate::rpc::{MetadataCall, SetTimes, idempotent};
 use base::limits::shrinkable;
 use dlm::Mode;
 

@@ -4,8 +4,8 @@
 //! which a truncation holds up. So such a request must never wait for the end of the revocation, here or at the server.
 
 use super::CacheState;
-use crate::cache::lock_ahead::WritePermission;
-use crate::mds::record;
+use crate::cache::sole_writer::WritePermission;
+use crate::model::record;
 use crate::rpc::{Acquire, IoAccessMode, MetadataCall, StridedRange};
 use dlm::Mode;
 use std::ops::Range;

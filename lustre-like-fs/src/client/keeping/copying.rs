@@ -1,13 +1,12 @@
 //! One step of keeping: reads a run of chunks, writes it to the keeper, and has the leader record that.
 
 use super::STEP_BYTES;
-use crate::checksum::{self, BLOCK};
+use crate::client::Client;
 use crate::client::file::{File, ObjectIo};
-use crate::client::{Client, must_retry};
-use crate::error::Error;
-use crate::rpc::{
-    CHUNK_BYTES, Chunks, Extent, ObjectCall, ObjectList, ObjectRef, ObjectRequest, ObjectState, SnapshotCall,
-};
+use crate::model::checksum::{self, BLOCK};
+use crate::model::{Error, Extent, ObjectRef, ObjectState};
+use crate::peers::must_retry;
+use crate::rpc::{CHUNK_BYTES, Chunks, ObjectCall, ObjectList, ObjectRequest, SnapshotCall};
 use bytes::Bytes;
 use rustix::io::Errno;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! What a client knows of the bytes that snapshots need. Pure.
 
-use crate::rpc::{CHUNK_BYTES, Chunks, ObjectId, SnapshotResponse};
-use crate::snapshot_id::SnapshotId;
+use crate::model::{ObjectId, SnapshotId};
+use crate::rpc::{CHUNK_BYTES, Chunks, SnapshotResponse};
 use parking_lot::Mutex;
 use rangemap::RangeSet;
 use std::collections::{HashMap, HashSet};

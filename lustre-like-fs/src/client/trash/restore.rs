@@ -3,13 +3,13 @@
 use crate::client::Client;
 use crate::client::access::{READ, SEARCH, WRITE};
 use crate::client::paths::{User, components, if_present, joined};
-use crate::client::snapshots::is_snapshots_name;
-use crate::error::Error;
-use crate::mds::ops::acl;
-use crate::mds::record::{DIRECTORY, KIND_MASK, ROOT};
-use crate::quota::Usage;
+use crate::model::quota::Usage;
+use crate::model::record::{DIRECTORY, KIND_MASK, ROOT};
+use crate::model::{Attr, EntryName, Error, is_snapshots_name};
+use crate::namespace::ops::acl;
+use crate::rpc::local::{RestoreOrder, RestoreReport};
+use crate::rpc::wire::{NamespaceOp, SetTime, Setattr};
 use crate::rpc::{self, MetadataCall, QuotaOwner, TrashCall, TrashCursor, TrashEntries, TrashEntry};
-use crate::wire::{Attr, EntryName, NamespaceOp, SetTime, Setattr};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -17,40 +17,6 @@ use std::collections::HashSet;
 
 /// How many of the paths that were left out a report names.
 const NAMED_MAX: usize = 20;
-
-/// What is to be restored. Paths are below the root of the filesystem.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct RestoreOrder {
-    /// Where the file was.
-    #[prost(bytes = "vec", tag = "1")]
-    pub path: Vec<u8>,
-    /// Another path to restore it to.
-    #[prost(bytes = "vec", optional, tag = "2")]
-    pub to: Option<Vec<u8>>,
-    /// The time of the removal, to choose among the entries of `path`. Without it the latest is taken.
-    #[prost(sint64, optional, tag = "3")]
-    pub removed: Option<i64>,
-    /// Leave out what was removed before this time.
-    #[prost(sint64, tag = "4")]
-    pub since: i64,
-}
-
-/// What a restore has done so far.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct RestoreReport {
-    /// Files and directories that are back.
-    #[prost(uint64, tag = "1")]
-    pub restored: u64,
-    /// Entries that stay in the trash because their names are in use.
-    #[prost(uint64, tag = "2")]
-    pub taken: u64,
-    /// Entries that stay in the trash because the user may not restore them.
-    #[prost(uint64, tag = "3")]
-    pub denied: u64,
-    /// Some of the paths whose names are in use.
-    #[prost(bytes = "vec", repeated, tag = "4")]
-    pub taken_paths: Vec<Vec<u8>>,
-}
 
 struct Restoration<'a> {
     client: &'a Client,

@@ -3,8 +3,8 @@
 
 use super::{UnsyncedWrites, WriteSequence};
 use crate::client::Client;
-use crate::error::Error;
-use crate::rpc::{MetadataCall, ObjectCall, ObjectId, ObjectList, ObjectRef, WriteOutcome, WriteVerifier};
+use crate::model::{Error, ObjectId, ObjectRef};
+use crate::rpc::{MetadataCall, ObjectCall, ObjectList, WriteOutcome, WriteVerifier};
 use base::limits::shrinkable;
 use futures_util::future::join_all;
 use parking_lot::MutexGuard;

@@ -4,11 +4,11 @@
 //! client caches records it serves only flushes. Until no client has any lock it grants none; but it executes requests,
 //! because the I/O under those locks may need them.
 
-use super::{Coordinator, RequestTime, changed_directories};
-use crate::error::Error;
-use crate::mds::namespace::Namespace;
-use crate::mds::record::{self, NodeRecord};
-use crate::mds::store::Store;
+use super::{Coordinator, changed_directories};
+use crate::host::RequestTime;
+use crate::model::Error;
+use crate::model::record::{self, NodeRecord};
+use crate::namespace::{Namespace, Store};
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, Flush, KERNEL_DELAY, KERNEL_VALID, KeptLock,
     LockRef, RequestNumber, ResumeLocks,

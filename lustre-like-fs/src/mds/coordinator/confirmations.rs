@@ -4,9 +4,9 @@
 //! version. But it must not write its old copy of the inode back, so its lock is revoked instead of being converted.
 
 use super::Coordinator;
-use crate::error::Error;
-use crate::mds::record::{self, Inode};
-use crate::mds::store::{Batch, Store};
+use crate::model::Error;
+use crate::model::record::{self, Inode};
+use crate::namespace::{Batch, Store};
 use prost::Message;
 
 /// The inode without what a sync of its objects changes.

@@ -8,16 +8,16 @@
 //! | PR | no node has an exclusive file lock | all requests that ask for no exclusive lock |
 //! | EX | no other node has any file lock | all requests |
 
-use super::{Coordinator, RequestTime};
-use crate::error::Error;
-use crate::mds::change::decode;
+use super::Coordinator;
+use crate::host::RequestTime;
 use crate::mds::contention::InodeAccess;
 use crate::mds::lock_table::Holder;
-use crate::mds::record::{self, FileLocksRecord};
-use crate::mds::store::{Batch, Store};
+use crate::model::record::{self, FileLocksRecord, decode};
+use crate::model::{Error, FileLock};
+use crate::namespace::{Batch, Store};
 use crate::rpc::{
-    self, CacheRequest, CacheResponse, ClientId, DELEGATED_LOCKS_MAX, FileLock, LockAction, LockGrant,
-    LockRequest, MetadataResponse, MetadataRow, delegation_of,
+    self, CacheRequest, CacheResponse, ClientId, DELEGATED_LOCKS_MAX, LockAction, LockGrant, LockRequest,
+    MetadataResponse, MetadataRow, delegation_of,
 };
 use dlm::Mode;
 

@@ -1,19 +1,19 @@
 //! Which locks a client gets, and the records that go with them.
 
-use super::{Coordinator, RequestTime, Requester};
-use crate::error::Error;
-use crate::mds::change::ReadSet;
+use super::{Coordinator, Requester};
+use crate::host::RequestTime;
 use crate::mds::contention::InodeAccess;
 use crate::mds::lock_table::Holder;
-use crate::mds::ops::acl;
-use crate::mds::reads::read_all;
-use crate::mds::record::{self, Inode, ListingRecord};
-use crate::mds::store::{Batch, Store};
+use crate::model::record::{self, Inode, ListingRecord};
+use crate::model::{Error, Handle};
+use crate::namespace::change::ReadSet;
+use crate::namespace::ops::acl;
+use crate::namespace::{Batch, Store, read_all};
+use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
     Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, IoAccessMode, ListingUpdate, LockGrant,
     MetadataCall, MetadataResponse, MetadataRow, RetainedListing, VERSIONS_FORMAT,
 };
-use crate::wire::{Handle, NamespaceOp};
 use dlm::Mode;
 use prost::Message;
 use rustix::io::Errno;
@@ -349,7 +349,7 @@ impl<S: Store> Coordinator<S> {
         let from = record::listing_key(directory, cookie.saturating_add(1));
         let rows = self.namespace.store().scan(&record::listing_prefix(directory), &from, limit)?;
         rows.iter()
-            .map(|(key, value)| Ok((record::cookie_of(key), crate::mds::change::decode(key, value)?)))
+            .map(|(key, value)| Ok((record::cookie_of(key), crate::model::record::decode(key, value)?)))
             .collect()
     }
 }

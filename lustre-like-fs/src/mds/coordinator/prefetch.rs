@@ -3,14 +3,14 @@
 //! directory that it empties.
 
 use super::grants::{GrantPlan, SMALL_DIRECTORY};
-use super::{Coordinator, RequestTime, Requester};
-use crate::error::Error;
-use crate::mds::change::ReadSet;
-use crate::mds::reads::read_all;
-use crate::mds::record::{self, DentryRecord, Inode, ListingRecord};
-use crate::mds::store::Store;
+use super::{Coordinator, Requester};
+use crate::host::RequestTime;
+use crate::model::record::{self, DentryRecord, Inode, ListingRecord};
+use crate::model::{EntryName, Error};
+use crate::namespace::change::ReadSet;
+use crate::namespace::{Store, read_all};
+use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{ClientId, MetadataCall};
-use crate::wire::{EntryName, NamespaceOp};
 use dlm::Mode;
 use prost::Message;
 use std::collections::HashMap;

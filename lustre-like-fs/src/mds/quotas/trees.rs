@@ -1,13 +1,12 @@
 //! Assigns the inodes below a directory to the right quota tree when the directory's quota is set or removed. A new leader resumes the work.
 
-use crate::error::Error;
 use crate::mds::background::logged;
-use crate::mds::change::MetadataTransaction;
-use crate::mds::record::{self, Inode, QuotaRecord};
 use crate::mds::server::MetadataServer;
-use crate::mds::store::Store;
-use crate::quota::{Subject, SubjectKind};
-use crate::wire::{Entry, Readdir};
+use crate::model::Error;
+use crate::model::quota::{Subject, SubjectKind};
+use crate::model::record::{self, Inode, QuotaRecord};
+use crate::namespace::{MetadataTransaction, Store};
+use crate::rpc::wire::{Entry, Readdir};
 use rustix::io::Errno;
 use std::time::Duration;
 

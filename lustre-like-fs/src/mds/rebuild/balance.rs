@@ -1,10 +1,8 @@
 //! Decides which copies should move for the sake of space or racks. The topology chooses where to. Pure.
 
 use crate::mds::reports::headroom;
-use crate::rpc::ObjectId;
-use crate::store_number::StoreNumber;
-use crate::topology::Topology;
-use crate::wire::DiskSpace;
+use crate::model::topology::Topology;
+use crate::model::{DiskSpace, ObjectId, StoreNumber};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Stores whose used fractions differ by less than this count as balanced.
@@ -49,7 +47,7 @@ impl StoreCapacities {
         }
         let mut rooms: Vec<u64> = by_node.into_values().collect();
         rooms.sort_unstable();
-        let usable = rooms.iter().rev().skip(crate::admin::COPIES_MAX as usize - 1);
+        let usable = rooms.iter().rev().skip(crate::rpc::admin::COPIES_MAX as usize - 1);
         usable.fold(0, |sum: u64, room| sum.saturating_add(*room)) / 2 >= bytes
     }
 
@@ -101,7 +99,7 @@ impl StoreCapacities {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::racks::Racks;
+    use crate::model::Racks;
 
     const GIB: u64 = 1 << 30;
 

@@ -2,18 +2,16 @@
 
 use super::balance::{MovingObject, StoreCapacities};
 use super::plan::StoreHealth;
-use crate::admin::StoreState;
-use crate::error::Error;
-use crate::health::RebalanceProgress;
-use crate::mds::file_groups::FileGroup;
 use crate::mds::file_lists::ListWalk;
-use crate::mds::namespace::ObjectCopies;
-use crate::mds::record::Inode;
 use crate::mds::reports::is_full;
 use crate::mds::server::MetadataServer;
-use crate::rpc::{ObjectCall, ObjectId, ObjectList};
-use crate::store_number::StoreNumber;
-use crate::wire::DiskSpace;
+use crate::model::record::Inode;
+use crate::model::{DiskSpace, Error, ObjectId, StoreNumber};
+use crate::namespace::ObjectCopies;
+use crate::namespace::file_groups::FileGroup;
+use crate::rpc::admin::StoreState;
+use crate::rpc::health::RebalanceProgress;
+use crate::rpc::{ObjectCall, ObjectList};
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Decides the next step that brings an object to its number of copies. Pure.
 
-use crate::mds::namespace::ObjectCopies;
-use crate::store_number::{StoreNumber, distinct_nodes};
-use crate::topology::Topology;
+use crate::model::topology::Topology;
+use crate::model::{StoreNumber, distinct_nodes};
+use crate::namespace::ObjectCopies;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! How much is left to rebuild, and how fast that goes.
 
 use super::plan::{StoreHealth, StoreStates};
-use crate::mds::file_groups::{FileCounters, FileGroup};
-use crate::rpc::ObjectId;
+use crate::model::ObjectId;
+use crate::namespace::file_groups::{FileCounters, FileGroup};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;

@@ -1,12 +1,11 @@
 //! Makes a stale copy current again when no current copy can be read and the stale one has missed no change. That happens when
 //! a store was started from a snapshot by mistake, and its newer contents are put back.
 
-use crate::admin::StoreState;
-use crate::error::Error;
-use crate::mds::namespace::ObjectCopies;
 use crate::mds::server::MetadataServer;
-use crate::rpc::{ObjectCall, ObjectId};
-use crate::store_number::StoreNumber;
+use crate::model::{Error, ObjectId, StoreNumber};
+use crate::namespace::ObjectCopies;
+use crate::rpc::ObjectCall;
+use crate::rpc::admin::StoreState;
 
 impl MetadataServer {
     /// Makes a stale copy current again, if it has missed no change and no current copy can be read. The caller holds

@@ -4,16 +4,14 @@
 
 use super::plan::{RebuildAction, StoreHealth, StoreStates};
 use super::progress::RepairProgress;
-use crate::error::Error;
-use crate::file_mutex::FileMutex;
+use crate::host::FileMutex;
 use crate::mds::background::logged;
-use crate::mds::file_groups::FileGroup;
 use crate::mds::file_lists::ListWalk;
-use crate::mds::namespace::ObjectCopies;
-use crate::mds::reads::read_all;
 use crate::mds::server::MetadataServer;
 use crate::mds::throttle::COPIES_PER_STORE;
-use crate::rpc::ObjectId;
+use crate::model::{Error, ObjectId};
+use crate::namespace::file_groups::FileGroup;
+use crate::namespace::{ObjectCopies, read_all};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;

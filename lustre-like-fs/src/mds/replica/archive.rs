@@ -3,7 +3,7 @@
 //! A segment is named by the index before its first entry, and holds frames of length, CRC-32C and [`ArchivedEntry`].
 //! Nothing is synced, and segments may overlap or leave gaps: each entry names its predecessor, so a reader notices.
 
-use crate::ost::space;
+use crate::host::space;
 use crate::rpc::ArchivedEntry;
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;

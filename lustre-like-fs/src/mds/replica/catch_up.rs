@@ -3,11 +3,11 @@
 
 use super::archive::Archive;
 use super::full_copy::FullCopy;
-use super::machine::AppliedPosition;
+use super::position::AppliedPosition;
 use super::sources::Sources;
 use super::transfer;
-use crate::error::Error;
 use crate::mds::store::DiskStore;
+use crate::model::Error;
 use crate::rpc::{ArchiveCursor, ArchivedEntry, GroupCall};
 use base::NodeId;
 use bytes::Bytes;

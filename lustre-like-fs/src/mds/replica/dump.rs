@@ -6,15 +6,14 @@
 //!
 //! The first frame names the cluster, and the last has the number of records. All functions block.
 
-use super::machine::AppliedPosition;
+use super::position::AppliedPosition;
 use super::storage::{self, INOS_SKIPPED, refused};
-use crate::error::Error;
-use crate::identity::{StoreKind, StoreRegistry, failed};
-use crate::mds::change::decode;
-use crate::mds::record::{self, InodeCounters, NodeRecord};
-use crate::mds::store::{Batch, DiskStore, Store, upkeep};
+use crate::host::identity::{StoreKind, StoreRegistry};
+use crate::mds::store::{DiskStore, upkeep};
+use crate::model::record::{self, InodeCounters, NodeRecord, decode};
+use crate::model::{DiskNumber, Error, StoreNumber, failed};
+use crate::namespace::{Batch, Store};
 use crate::rpc::{DISKS_FORMAT, FORMAT, MetadataRow};
-use crate::store_number::{DiskNumber, StoreNumber};
 use base::NodeId;
 use prost::Message;
 use std::fs::{self, File};

@@ -5,12 +5,11 @@
 //! of its newest page. A page from a history that the group has lost is noticed there, by the checksum of its entry.
 //! The progress is a record of the same database, written with each page, so the copy resumes after a crash.
 
-use super::machine::AppliedPosition;
+use super::position::AppliedPosition;
 use super::sources::Sources;
-use crate::error::Error;
-use crate::mds::change::decode;
-use crate::mds::record::APPLIED;
-use crate::mds::store::{Batch, Store};
+use crate::model::Error;
+use crate::model::record::{APPLIED, decode};
+use crate::namespace::{Batch, Store};
 use crate::rpc::{ArchiveCursor, GroupCall, GroupResponse, KeyRange, RangeCursor};
 use prost::Message;
 use replog::Index;

@@ -2,13 +2,14 @@
 //! The operator's choice comes first, and a member that is away keeps its place for the rebuild delay.
 
 use super::RunningMember;
-use super::machine::{AppliedPosition, MetadataStateMachine};
+use super::machine::MetadataStateMachine;
+use super::position::AppliedPosition;
 use super::reserve::{self, SpaceBudget, SpaceReserve};
-use crate::admin::MetadataRole;
-use crate::error::Error;
-use crate::mds::record::NodeRecord;
 use crate::mds::server::MetadataServer;
+use crate::model::Error;
+use crate::model::record::NodeRecord;
 use crate::rpc::GroupCall;
+use crate::rpc::admin::MetadataRole;
 use base::NodeId;
 use membership::View;
 use replog::{DiskId, Voters};

@@ -4,80 +4,30 @@
 //! snapshot is only such an index. A member whose database is behind it catches up from the others.
 
 use super::catch_up::MemberCopy;
-use super::sources::GroupSources;
-use crate::error::Error;
-use crate::mds::change::decode;
-use crate::mds::record::APPLIED;
-use crate::mds::store::{Batch, Store};
-use crate::rpc::{ArchivedEntry, MetadataRow};
+use super::position::AppliedPosition;
+use super::sources::{Answer, PAGE_TIMEOUT, Sources};
+use crate::mds::log::LogEntry;
+use crate::model::Error;
+use crate::namespace::Store;
+use crate::peers::Peers;
+use crate::rpc::{GroupCall, MetadataRow};
+use base::NodeId;
 use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
 use prost::Message;
-use replog::{Index, StateMachine};
+use replog::{Handle, Index, StateMachine};
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::runtime;
+use tokio::sync::watch;
 
 /// The outcome of an entry that was applied.
 pub const ACCEPTED: &[u8] = b"y";
 pub const DIVERGED: &str = "this node has synced changes that the other members of the metadata lack, because one of them has returned with older contents. \
     To keep these changes and drop the later ones, stop all nodes and run `ssi cluster recover --metadata` on this one; \
     to drop these, stop this node, move its metadata and object stores away, start it and run `ssi fs replace NODE`";
-
-/// A log entry.
-#[derive(Clone, PartialEq, Message)]
-pub struct LogEntry {
-    /// The index of the entry that the rows were computed on. If another came between, they are dropped.
-    #[prost(uint64, tag = "1")]
-    pub previous: u64,
-    #[prost(message, repeated, tag = "2")]
-    pub rows: Vec<MetadataRow>,
-}
-
-/// The last log entry that a complete database has applied.
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct AppliedPosition {
-    /// The generation of the Raft group. Forced recovery starts a new one, with a new log.
-    #[prost(uint64, tag = "1")]
-    pub generation: u64,
-    #[prost(uint64, tag = "2")]
-    pub index: u64,
-    /// The checksum of the entry at `index`.
-    #[prost(fixed32, optional, tag = "3")]
-    pub checksum: Option<u32>,
-}
-
-impl AppliedPosition {
-    pub fn of(store: &impl Store) -> Result<Option<AppliedPosition>, Error> {
-        store.read(APPLIED)?.map(|value| decode(APPLIED, &value)).transpose()
-    }
-
-    /// Commits this position together with `rows`.
-    pub fn commit(self, store: &mut impl Store, mut rows: Batch) -> Result<(), Error> {
-        rows.insert(APPLIED.to_vec(), Some(self.encode_to_vec()));
-        store.commit(rows)
-    }
-
-    /// Applies the entry at `index`, unless the store has it. True if its rows were written.
-    pub fn advance(&mut self, store: &mut impl Store, index: Index, entry: &[u8]) -> Result<bool, Error> {
-        if index.0 <= self.index {
-            return Ok(false);
-        }
-        let rows = self.step(index, entry)?;
-        let fits = rows.is_some();
-        self.commit(store, rows.unwrap_or_default()).map(|()| fits)
-    }
-
-    /// Moves on to the entry at `index`. Returns its rows, unless they were computed on another entry.
-    pub fn step(&mut self, index: Index, entry: &[u8]) -> Result<Option<Batch>, Error> {
-        self.checksum = Some(crc_fast::crc32_iscsi(entry));
-        let entry: LogEntry = decode(APPLIED, entry)?;
-        let fits = entry.previous == std::mem::replace(&mut self.index, index.0);
-        Ok(fits.then(|| entry.rows.into_iter().map(|row| (row.key, row.value)).collect()))
-    }
-
-    /// Whether `next` comes right after this position, in the same history.
-    pub fn is_followed_by(&self, next: &ArchivedEntry) -> bool {
-        next.prior_index == self.index
-            && self.checksum.zip(next.prior_checksum).is_none_or(|(own, other)| own == other)
-    }
-}
 
 /// Checks that the log still has the last entry that a database has applied. It loses committed entries only if a voter was
 /// rolled back.
@@ -148,10 +98,72 @@ impl StateMachine for MetadataStateMachine {
     }
 }
 
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// What a member's state machine and its owner share.
+#[derive(Default)]
+pub struct MemberLink {
+    pub log: OnceLock<Handle<MetadataStateMachine>>,
+    /// The last leader that asked this node to join. A new member's log does not name it yet.
+    pub leader: Mutex<Option<NodeId>>,
+    /// Present once the log was stopped for a full copy; the error is why that failed.
+    pub left: Mutex<Option<Result<(), String>>>,
+}
+
+pub struct GroupSources {
+    pub peers: Peers,
+    pub runtime: runtime::Handle,
+    pub link: Arc<MemberLink>,
+    /// Wakes when the member is being closed, which cancels all calls.
+    pub open: watch::Receiver<()>,
+}
+
+impl GroupSources {
+    /// The work runs on a task, because it cannot be polled once the runtime has shut down.
+    fn until_closed<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let mut open = self.open.clone();
+        let task = self.runtime.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = open.changed() => None,
+                result = work => Some(result),
+            }
+        });
+        self.runtime.block_on(task).ok().flatten().ok_or(Error::Stopped)
+    }
+}
+
+impl Sources for GroupSources {
+    fn members(&self) -> Vec<NodeId> {
+        let members = self.link.log.wait().voters().borrow().members();
+        let nodes: BTreeSet<_> =
+            members.iter().map(|member| member.node).chain(*self.link.leader.lock()).collect();
+        nodes.into_iter().filter(|node| *node != self.peers.local() && self.peers.is_alive(*node)).collect()
+    }
+
+    fn ask(&self, calls: Vec<(NodeId, GroupCall)>) -> Result<Vec<Answer>, Error> {
+        let peers = self.peers.clone();
+        self.until_closed(async move {
+            join_all(calls.into_iter().map(|(node, call)| peers.group(node, call, PAGE_TIMEOUT))).await
+        })
+    }
+
+    fn pause(&self) -> Result<(), Error> {
+        self.until_closed(async { tokio::time::sleep(RETRY_PAUSE).await })
+    }
+
+    fn leave_group(&self) {
+        self.link.left.lock().get_or_insert(Ok(()));
+        self.link.log.wait().stop();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mds::store::MemoryStore;
+    use crate::namespace::MemoryStore;
 
     #[test]
     fn a_log_that_has_lost_an_applied_entry_is_noticed() {

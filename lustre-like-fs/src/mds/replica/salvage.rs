@@ -1,9 +1,8 @@
 //! Replaces a damaged database by an empty one, which the member then fetches from the others. Its Raft log stays, and with
 //! it its votes. All functions block.
 
-use crate::error::Error;
-use crate::identity::failed;
 use crate::mds::store::{DiskStore, upkeep};
+use crate::model::{Error, failed};
 use base::NodeId;
 use replog::Payload;
 use std::fs::{self, File};

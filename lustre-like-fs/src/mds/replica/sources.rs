@@ -2,28 +2,18 @@
 //! block.
 
 use super::archive::Archive;
-use super::machine::{AppliedPosition, MetadataStateMachine};
-use crate::error::Error;
-use crate::mds::change::decode;
-use crate::mds::record::APPLIED;
+use super::position::AppliedPosition;
 use crate::mds::store::{DiskStore, Snapshot};
-use crate::peers::Peers;
+use crate::model::Error;
+use crate::model::record::{APPLIED, decode};
 use crate::rpc::{
     ANY_GENERATION, ArchiveCursor, GroupCall, GroupResponse, KeyRange, MetadataRow, RangeCursor,
 };
 use base::NodeId;
-use futures_util::future::join_all;
-use parking_lot::Mutex;
-use replog::Handle;
 use rustix::io::Errno;
-use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::runtime;
-use tokio::sync::watch;
 
 pub const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 pub type Answer = Result<GroupResponse, Error>;
 
@@ -39,67 +29,6 @@ pub trait Sources: Send {
 
     fn ask_one(&self, node: NodeId, call: GroupCall) -> Result<Answer, Error> {
         self.ask(vec![(node, call)])?.pop().ok_or(Error::Stopped)
-    }
-}
-
-/// What a member's state machine and its owner share.
-#[derive(Default)]
-pub struct MemberLink {
-    pub log: OnceLock<Handle<MetadataStateMachine>>,
-    /// The last leader that asked this node to join. A new member's log does not name it yet.
-    pub leader: Mutex<Option<NodeId>>,
-    /// Present once the log was stopped for a full copy; the error is why that failed.
-    pub left: Mutex<Option<Result<(), String>>>,
-}
-
-pub struct GroupSources {
-    pub peers: Peers,
-    pub runtime: runtime::Handle,
-    pub link: Arc<MemberLink>,
-    /// Wakes when the member is being closed, which cancels all calls.
-    pub open: watch::Receiver<()>,
-}
-
-impl GroupSources {
-    /// The work runs on a task, because it cannot be polled once the runtime has shut down.
-    fn until_closed<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, Error> {
-        let mut open = self.open.clone();
-        let task = self.runtime.spawn(async move {
-            tokio::select! {
-                biased;
-                _ = open.changed() => None,
-                result = work => Some(result),
-            }
-        });
-        self.runtime.block_on(task).ok().flatten().ok_or(Error::Stopped)
-    }
-}
-
-impl Sources for GroupSources {
-    fn members(&self) -> Vec<NodeId> {
-        let members = self.link.log.wait().voters().borrow().members();
-        let nodes: BTreeSet<_> =
-            members.iter().map(|member| member.node).chain(*self.link.leader.lock()).collect();
-        nodes.into_iter().filter(|node| *node != self.peers.local() && self.peers.is_alive(*node)).collect()
-    }
-
-    fn ask(&self, calls: Vec<(NodeId, GroupCall)>) -> Result<Vec<Answer>, Error> {
-        let peers = self.peers.clone();
-        self.until_closed(async move {
-            join_all(calls.into_iter().map(|(node, call)| peers.group(node, call, PAGE_TIMEOUT))).await
-        })
-    }
-
-    fn pause(&self) -> Result<(), Error> {
-        self.until_closed(async { tokio::time::sleep(RETRY_PAUSE).await })
-    }
-
-    fn leave_group(&self) {
-        self.link.left.lock().get_or_insert(Ok(()));
-        self.link.log.wait().stop();
     }
 }
 

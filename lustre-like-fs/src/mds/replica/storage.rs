@@ -1,14 +1,16 @@
 //! A member's directory: the database, and the Raft log in `raft-GENERATION`. All functions block.
 
-use super::machine::{AppliedPosition, LogEntry, LogReplay};
+use super::machine::LogReplay;
+use super::position::AppliedPosition;
 use super::salvage;
-use crate::clock::now_ns;
-use crate::error::Error;
-use crate::identity::{SetupStage, failed};
-use crate::mds::change::decode;
-use crate::mds::record::{COUNTERS, InodeCounters};
-use crate::mds::store::{Batch, DiskStore, Store, upkeep};
-use crate::mds::{Namespace, upgrade};
+use crate::host::identity::SetupStage;
+use crate::host::now_ns;
+use crate::mds::log::LogEntry;
+use crate::mds::store::{DiskStore, upkeep};
+use crate::mds::upgrade;
+use crate::model::record::{COUNTERS, InodeCounters, decode};
+use crate::model::{Error, failed};
+use crate::namespace::{Batch, Namespace, Store};
 use base::NodeId;
 use prost::Message;
 use replog::{Payload, Voters};

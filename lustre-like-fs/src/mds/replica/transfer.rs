@@ -3,11 +3,12 @@
 //! This needs no archive, so it serves older releases, and members whose disks have no room for one.
 
 use super::full_copy::remove_range;
-use super::machine::AppliedPosition;
+use super::position::AppliedPosition;
 use super::sources::{PAGE_TIMEOUT, Sources, position_in};
-use crate::error::Error;
-use crate::mds::record::APPLIED;
-use crate::mds::store::{Batch, DiskStore, Snapshot, Store};
+use crate::mds::store::{DiskStore, Snapshot};
+use crate::model::Error;
+use crate::model::record::APPLIED;
+use crate::namespace::{Batch, Store};
 use crate::rpc::{GroupCall, GroupResponse, MetadataRow, SnapshotCursor};
 use base::NodeId;
 use parking_lot::Mutex;

@@ -5,8 +5,8 @@
 //! in the store, so the store's is the lower one only after a rollback. A file that is missing or unreadable proves nothing.
 
 use super::storage::refused;
-use crate::error::Error;
-use crate::identity::{StoreId, write_durably};
+use crate::host::identity::{StoreId, write_durably};
+use crate::model::Error;
 use std::path::{Path, PathBuf};
 
 const ROLLED_BACK: &str = "this store has returned with older contents, and does not serve. Put the newer one back; or move \

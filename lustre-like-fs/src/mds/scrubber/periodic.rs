@@ -1,15 +1,11 @@
 //! The periodic scrub. All stores go through their own files at once, and each checks the objects that it serves first.
 
-use crate::admin::{SurveyCursor, SurveyFindings};
-use crate::error::Error;
-use crate::mds::change::decode;
 use crate::mds::file_lists::ListWalk;
-use crate::mds::reads::read_all;
-use crate::mds::record::{self, StoreScrub};
 use crate::mds::server::MetadataServer;
-use crate::mds::store::{Batch, Store};
-use crate::rpc::ObjectId;
-use crate::store_number::StoreNumber;
+use crate::model::record::{self, StoreScrub, decode};
+use crate::model::{Error, ObjectId, StoreNumber, SurveyCursor};
+use crate::namespace::{Batch, Store, read_all};
+use crate::rpc::admin::SurveyFindings;
 use futures_util::future::join_all;
 use prost::Message;
 use std::collections::BTreeSet;

@@ -1,10 +1,8 @@
 //! The leader's handling of file lock requests: their order, waiting processes, and whether locks may be delegated.
 
 use super::{LeaderState, MetadataServer};
-use crate::error::Error;
-use crate::mds::reads::read_all;
-use crate::mds::record;
-use crate::mds::store::Store;
+use crate::model::{Error, record};
+use crate::namespace::{Store, read_all};
 use crate::rpc::{self, CLOSING, CacheRequest, ClientId, LockAction, LockRequest, MetadataResponse};
 use base::NodeId;
 use std::time::Duration;

@@ -1,11 +1,10 @@
-//! Runs work under the leader's lock without letting it wait for the disk; see [`crate::mds::reads`].
+//! Runs work under the leader's lock without letting it wait for the disk; see [`crate::namespace::reads`].
 
 use super::{LeaderState, LeaderStore, MetadataServer};
-use crate::error::Error;
-use crate::mds::namespace::Namespace;
-use crate::mds::reads::{self, Read};
-use crate::mds::record::Inode;
-use crate::mds::store::Store;
+use crate::model::Error;
+use crate::model::record::Inode;
+use crate::namespace::reads::{self, Read};
+use crate::namespace::{Namespace, Store};
 use tokio::sync::oneshot;
 
 /// After this many attempts that lacked reads, work may read the disk under the lock, so that it ends.

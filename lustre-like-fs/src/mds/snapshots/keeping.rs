@@ -4,17 +4,13 @@
 //! checksums, repair and scrub like all data. Invariant: a chunk that a snapshot needs is not overwritten before it is
 //! recorded here, and it is recorded only once its keeper has it durably.
 
-use crate::clock::now_ns;
-use crate::error::Error;
-use crate::layout::StripePattern;
-use crate::mds::namespace::Namespace;
-use crate::mds::reads::read_all;
-use crate::mds::record::{self, Inode, REGULAR};
-use crate::mds::saved::{self, Cuts, KeptChunk, Saved, Scope};
-use crate::mds::store::Store;
-use crate::rpc::{CHUNK_BYTES, CUTS_FORMAT, Chunks, Cut, ObjectId, ObjectMap, SnapshotResponse};
-use crate::snapshot_id::SnapshotId;
-use crate::wire::Handle;
+use crate::host::now_ns;
+use crate::model::layout::StripePattern;
+use crate::model::record::{self, Inode, REGULAR};
+use crate::model::{Error, Handle, ObjectId, ObjectMap, SnapshotId};
+use crate::namespace::saved::{self, Cuts, KeptChunk, Saved, Scope};
+use crate::namespace::{Namespace, Store, read_all};
+use crate::rpc::{CHUNK_BYTES, CUTS_FORMAT, Chunks, Cut, SnapshotResponse};
 use prost::Message;
 use rustix::io::Errno;
 

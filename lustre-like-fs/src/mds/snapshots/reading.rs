@@ -1,19 +1,15 @@
 //! Answers requests about the inodes in snapshots. They take no cache locks, because nothing of them changes.
 
-use crate::checksum::{self, BLOCK};
-use crate::error::Error;
-use crate::mds::change::MetadataTransaction;
-use crate::mds::namespace::Namespace;
-use crate::mds::reads::read_all;
-use crate::mds::record::{self, COOKIE_FIRST, DIRECTORY, Inode};
-use crate::mds::saved::{self, Cuts, KeptChunk, Scope};
-use crate::mds::store::{MemoryStore, Store};
+use crate::model::checksum::{self, BLOCK};
+use crate::model::record::{self, COOKIE_FIRST, DIRECTORY, Inode};
+use crate::model::{EntryName, Error, Extent, ObjectId, ObjectState, SnapshotId};
+use crate::namespace::saved::{self, Cuts, KeptChunk, Scope};
+use crate::namespace::{MemoryStore, MetadataTransaction, Namespace, Store, read_all};
+use crate::rpc::wire::{Entry, MetaReply, NamespaceOp, Readdir};
 use crate::rpc::{
-    CHUNK_BYTES, Extent, FileRange, InlineIo, MetadataCall, MetadataResponse, ObjectId, ObjectState,
-    SnapshotResponse, SourceRun, TRANSFER_BYTES_MAX,
+    CHUNK_BYTES, FileRange, InlineIo, MetadataCall, MetadataResponse, SnapshotResponse, SourceRun,
+    TRANSFER_BYTES_MAX,
 };
-use crate::snapshot_id::SnapshotId;
-use crate::wire::{Entry, EntryName, MetaReply, NamespaceOp, Readdir};
 use rustix::io::Errno;
 
 /// Shorter than a listing of present names, because each name may need a read of its own.
@@ -27,7 +23,7 @@ impl<S: Store> Namespace<S> {
         work: impl FnOnce(&mut MetadataTransaction<'_, S>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.index.snapshots.ready(id).ok_or(Errno::STALE)?;
-        let mut view = MetadataTransaction::new(self.store(), 0, (0, 0), &crate::topology::EMPTY);
+        let mut view = MetadataTransaction::new(self.store(), 0, (0, 0), &crate::model::topology::EMPTY);
         view.snapshot = Some(id);
         work(&mut view)
     }

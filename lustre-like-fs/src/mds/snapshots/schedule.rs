@@ -1,11 +1,10 @@
 //! Takes and removes the snapshots of directories that have a schedule.
 
-use crate::clock::now_ns;
-use crate::error::Error;
+use crate::host::now_ns;
 use crate::mds::background::logged;
 use crate::mds::server::MetadataServer;
+use crate::model::{Error, SnapshotId};
 use crate::rpc::{Snapshot, SnapshotPolicy};
-use crate::snapshot_id::SnapshotId;
 use std::collections::HashMap;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};

@@ -1,19 +1,15 @@
 //! Frees what only removed snapshots have needed. The lists of saved records are the queue, so a new leader goes on.
 
 use crate::client::Client;
-use crate::clock::now_ns;
-use crate::error::Error;
+use crate::host::now_ns;
 use crate::mds::background::logged;
-use crate::mds::change::MetadataTransaction;
-use crate::mds::namespace::Namespace;
-use crate::mds::reads::read_all;
-use crate::mds::record::{self, Inode, UNUSED_CHUNKS};
-use crate::mds::saved::{self, Saved};
 use crate::mds::server::MetadataServer;
-use crate::mds::store::{Batch, Store};
-use crate::options::Options;
+use crate::model::record::{self, Inode, UNUSED_CHUNKS};
+use crate::model::{Error, SnapshotId};
+use crate::namespace::saved::{self, Saved};
+use crate::namespace::{Batch, MetadataTransaction, Namespace, Store, read_all};
+use crate::peers::Options;
 use crate::rpc::{AllocateMode, CHUNK_BYTES, SnapshotState};
-use crate::snapshot_id::SnapshotId;
 use rustix::io::Errno;
 use std::time::Duration;
 use tokio::time::timeout;

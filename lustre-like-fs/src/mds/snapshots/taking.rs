@@ -9,23 +9,20 @@
 //! The freeze makes it one instant, and the fence keeps it from changing, even by a late write of a dead daemon. If
 //! anything fails in between, the snapshot is removed before anybody has seen it.
 
-use crate::admin::StoreState;
-use crate::clock::now_ns;
-use crate::error::Error;
+use crate::host::now_ns;
 use crate::mds::background::{ask, logged};
-use crate::mds::change::check_name;
 use crate::mds::copies::{CopyObservation, StoreReplies};
-use crate::mds::namespace::{Namespace, ObjectCopies};
-use crate::mds::record::{self, Inode};
-use crate::mds::saved::{self, Saved, Scope};
 use crate::mds::server::MetadataServer;
-use crate::mds::store::{Batch, Store};
+use crate::model::record::{self, Inode};
+use crate::model::{Error, ObjectId, ObjectStat, ObjectState, SnapshotId, StoreNumber};
+use crate::namespace::change::check_name;
+use crate::namespace::saved::{self, Saved, Scope};
+use crate::namespace::{Batch, Namespace, ObjectCopies, Store};
+use crate::rpc::admin::StoreState;
 use crate::rpc::{
-    Callback, ClientId, DISKS_FORMAT, Fence, Freeze, OWNER_SNAPSHOTS_MAX, ObjectCall, ObjectId, ObjectStat,
-    ObjectState, SNAPSHOTS_MAX, Snapshot, SnapshotPolicy, SnapshotResponse, SnapshotState,
+    Callback, ClientId, DISKS_FORMAT, Fence, Freeze, OWNER_SNAPSHOTS_MAX, ObjectCall, SNAPSHOTS_MAX,
+    Snapshot, SnapshotPolicy, SnapshotResponse, SnapshotState,
 };
-use crate::snapshot_id::SnapshotId;
-use crate::store_number::StoreNumber;
 use base::NodeId;
 use futures_util::future::join_all;
 use prost::Message;

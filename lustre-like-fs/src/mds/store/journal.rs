@@ -161,7 +161,8 @@ fn rewrite(file: &File, length: u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mds::store::{Batch, DiskStore, Store};
+    use crate::mds::store::DiskStore;
+    use crate::namespace::{Batch, Store};
     use base::Prng;
 
     const BATCHES: usize = 12;

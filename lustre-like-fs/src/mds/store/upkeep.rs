@@ -1,7 +1,8 @@
 //! What a member of the group needs to keep its database sound and small. All functions but the async ones block.
 
-use super::{Batch, DiskStore, journal};
-use crate::error::Error;
+use super::{DiskStore, journal};
+use crate::model::Error;
+use crate::namespace::Batch;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -1,16 +1,12 @@
 //! Discards entries before their time, when that makes room where it is needed.
 
 use super::ENTRIES_PER_PAGE;
-use crate::error::Error;
 use crate::mds::background;
-use crate::mds::namespace::Namespace;
-use crate::mds::reads::read_all;
 use crate::mds::reports::is_full;
 use crate::mds::server::MetadataServer;
-use crate::mds::store::Store;
+use crate::model::{DiskSpace, Error, StoreNumber};
+use crate::namespace::{Namespace, Store, read_all};
 use crate::rpc::{Callback, Shortage, TrashCursor, TrashEntry, TrashResponse};
-use crate::store_number::StoreNumber;
-use crate::wire::DiskSpace;
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -44,7 +40,7 @@ struct Gain {
 
 /// How much has to be freed before a store takes `bytes` more. Other programs may have filled its reserve too.
 fn deficit(space: &DiskSpace, bytes: u64) -> u64 {
-    let below_reserve = crate::ost::reserve_bytes(space.total).saturating_sub(space.free);
+    let below_reserve = crate::host::space::reserve(space.total).saturating_sub(space.free);
     bytes.saturating_sub(space.available).saturating_add(below_reserve).max(1)
 }
 

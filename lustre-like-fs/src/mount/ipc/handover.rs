@@ -3,10 +3,9 @@
 use super::hosting::{FifoState, Hosting};
 use super::synthetic::DIRECTORY_ID;
 use super::system_call::SystemCall;
-use crate::error::Error;
+use crate::model::{Attr, EntryName, Error};
 use crate::mount::{MountState, RequestTask};
 use crate::rpc::{MetadataCall, SetHost};
-use crate::wire::{Attr, EntryName};
 use base::NodeId;
 use fuse::EntryOut;
 use prost::Message;

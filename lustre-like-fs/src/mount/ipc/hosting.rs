@@ -6,9 +6,8 @@
 #[cfg(test)]
 mod simulation;
 
-use crate::error::Error;
+use crate::model::{EntryName, Error};
 use crate::rpc::SetHost;
-use crate::wire::EntryName;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;

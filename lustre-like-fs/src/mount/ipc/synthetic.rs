@@ -3,7 +3,7 @@
 
 use super::hosting::Hosting;
 use super::{BIND_PREFIX, HOST_PREFIX, INODE_DIRECTORY, has_host};
-use crate::error::Error;
+use crate::model::Error;
 use crate::mount::{ReplyResult, RequestTask};
 use fuse::{EntryOut, Operation};
 use rustix::io::Errno;

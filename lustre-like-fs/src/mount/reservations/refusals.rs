@@ -2,7 +2,7 @@
 //!
 //! `MAP_POPULATE` and `mlock` repeat a failed read until it succeeds, and no signal but SIGKILL ends that loop.
 
-use crate::error::Error;
+use crate::model::Error;
 use crate::mount::{ReplyResult, RequestTask};
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -2,8 +2,8 @@
 //! small write.
 
 use super::{ChangeOrder, Object, ObjectMetadata};
-use crate::checksum::{self, BLOCK};
-use crate::error::Error;
+use crate::model::Error;
+use crate::model::checksum::{self, BLOCK};
 use crate::ost::{ObjectError, header};
 use crate::rpc::TRANSFER_BYTES_MAX;
 use bytes::Bytes;

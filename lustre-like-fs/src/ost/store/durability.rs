@@ -1,10 +1,10 @@
 //! Syncing a store's objects: on request, periodically, and after its disk has hung or failed.
 
 use super::{OpenObject, Store, file_names};
+use crate::model::{ObjectId, ObjectRef};
 use crate::ost::ObjectError;
 use crate::ost::superblock::IdleChangeCount;
 use crate::ost::watchdog::SyscallKind;
-use crate::rpc::{ObjectId, ObjectRef};
 use futures_util::future::{join_all, try_join_all};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,10 +1,10 @@
 //! Lists a store's objects and sets unknown ones aside, after the metadata has been restored from a dump.
 
 use super::{Store, TREES};
+use crate::model::{ObjectId, ObjectRef};
 use crate::ost::ObjectError;
 use crate::ost::volume::Volume;
 use crate::ost::watchdog::SyscallKind;
-use crate::rpc::{ObjectId, ObjectRef};
 
 const ORPHANS: &str = "orphans";
 

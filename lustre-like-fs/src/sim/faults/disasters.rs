@@ -1,15 +1,16 @@
 //! Sequences of faults that a random schedule almost never produces. They strike at the end of a run, when all files are closed.
 
 use super::{FaultRun, until};
-use crate::health::HealthProblemKind;
-use crate::mds::record::{self, ROOT};
-use crate::mds::store::Store;
+use crate::Client;
+use crate::StripePattern;
+use crate::model::record::{self, ROOT};
+use crate::model::{EntryName, StoreNumber};
+use crate::namespace::Store;
 use crate::rpc::MetadataCall;
+use crate::rpc::health::HealthProblemKind;
+use crate::rpc::wire::NamespaceOp;
 use crate::sim::disk::{DiskCondition, DurableImage};
 use crate::sim::world::STORAGE_NODES;
-use crate::store_number::StoreNumber;
-use crate::wire::{EntryName, NamespaceOp};
-use crate::{Client, StripePattern};
 use base::NodeId;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -162,7 +163,7 @@ impl FaultRun {
 
     /// For each object, its inode number and whether `store` has a copy, stale or not.
     fn objects_listed_on(&self, store: StoreNumber) -> Vec<(u64, bool)> {
-        let namespace = crate::mds::Namespace::open(self.world.group.clone(), 0).unwrap();
+        let namespace = crate::namespace::Namespace::open(self.world.group.clone(), 0).unwrap();
         let is_listed = |object| namespace.copies_of(object).unwrap().unwrap().listed.contains(&store);
         self.objects().into_iter().map(|(_, object, _)| (object.ino, is_listed(object))).collect()
     }
@@ -173,7 +174,7 @@ impl FaultRun {
         }
         sleep(SETTLE).await;
         if condition == DiskCondition::Good {
-            let is_out = |cause: &crate::health::HealthProblem| {
+            let is_out = |cause: &crate::rpc::health::HealthProblem| {
                 cause.kind() == HealthProblemKind::StoreOut && cause.node != store.node().0
             };
             until(async || !self.health().await.causes.iter().any(is_out)).await;

@@ -4,12 +4,12 @@
 use super::{FaultRun, until, within};
 use crate::Error;
 use crate::client::paths::User;
-use crate::client::trash::RestoreOrder;
-use crate::mds::record::{self, Inode, ROOT};
-use crate::mds::store::Store;
+use crate::model::SnapshotId;
+use crate::model::record::{self, Inode, ROOT};
+use crate::namespace::Store;
+use crate::rpc::local::RestoreOrder;
 use crate::rpc::{SnapshotCall, TrashCall};
 use crate::sim::workload::{Phase, PossibleValues, read_units};
-use crate::snapshot_id::SnapshotId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;

@@ -1,10 +1,10 @@
 //! A seeded group whose members write, lag, drop calls and lose their archives while one catches up and is interrupted.
 
 use super::*;
-use crate::mds::replica::machine::LogEntry;
+use crate::mds::log::LogEntry;
 use crate::mds::replica::sources::{Answer, serve_archive, serve_range};
 use crate::mds::replica::transfer::SnapshotExports;
-use crate::mds::store::{Batch, MemoryStore, Row, Store};
+use crate::namespace::{Batch, MemoryStore, Row, Store};
 use crate::rpc::MetadataRow;
 use base::Prng;
 use parking_lot::Mutex;

@@ -1,0 +1,33 @@
+//! Clock readings for the runtime code. The pure state machines get the time as an argument.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Nanoseconds since 1970.
+pub fn now_ns() -> i64 {
+    #[cfg(test)]
+    if let Some(now) = crate::sim::now() {
+        return now.as_nanos() as i64;
+    }
+    match SystemTime::now().duration_since(UNIX_EPOCH) {
+        Ok(since) => i64::try_from(since.as_nanos()).unwrap_or(i64::MAX),
+        Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |nanos| -nanos),
+    }
+}
+
+/// The time on a clock that never jumps, and goes on while the machine is suspended.
+pub fn steady_now() -> Duration {
+    #[cfg(test)]
+    if let Some(now) = crate::sim::now() {
+        return now;
+    }
+    Duration::from_nanos(membership::now().0)
+}
+
+/// The time of a request.
+#[derive(Clone, Copy)]
+pub struct RequestTime {
+    /// Nanoseconds since 1970.
+    pub wall: i64,
+    /// The time on a monotonic clock.
+    pub steady: Duration,
+}

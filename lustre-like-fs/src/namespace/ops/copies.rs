@@ -1,0 +1,91 @@
+//! Changing where a file's data is: the number of copies, the stores that have them, and the whole layout.
+
+use crate::model::record::{self, Inode};
+use crate::model::{Error, ObjectId, StoreNumber};
+use crate::namespace::{MetadataTransaction, Store};
+use crate::rpc::admin::COPIES_MAX;
+use crate::rpc::wire::MetaReply;
+use crate::rpc::{ReplaceFile, SetCopies};
+use rustix::io::Errno;
+
+impl<S: Store> MetadataTransaction<'_, S> {
+    pub(crate) fn set_copies(&mut self, set: &SetCopies) -> Result<MetaReply, Error> {
+        let mut inode = self.inode(set.ino)?;
+        if set.uid != 0 && set.uid != inode.uid {
+            return Err(Errno::PERM.into());
+        }
+        if set.copies > COPIES_MAX || !(inode.is_regular() || inode.is_directory()) {
+            return Err(Errno::INVAL.into());
+        }
+        inode.copies = set.copies;
+        self.put(&inode);
+        Ok(Self::reply(&inode))
+    }
+
+    /// Takes the stale copy on `store` out of the list. If it `stays` it goes to the end, so the primary never changes
+    /// when a copy becomes current.
+    pub(crate) fn move_stale_copy(
+        &mut self,
+        object: ObjectId,
+        store: StoreNumber,
+        stays: bool,
+    ) -> Result<(), Error> {
+        let before = self.stored_inode(object.ino)?.ok_or(Errno::NOENT)?;
+        let mut inode = before.clone();
+        let (layout, map) = inode.layout.as_mut().zip(inode.objects.as_mut()).ok_or(Errno::NOENT)?;
+        let record = map.get_mut(object.stripe).ok_or(Errno::NOENT)?;
+        let others = record.stores(layout).into_iter().filter(|other| *other != store);
+        let mut stores = others.chain(stays.then_some(store)).map(|store| store.0);
+        layout.osts[object.stripe as usize] = stores.next().ok_or(Errno::INVAL)?;
+        record.replicas = stores.collect();
+        if inode != before {
+            self.put(&inode);
+        }
+        Ok(())
+    }
+
+    /// Replaces a file by its restriped copy. EBUSY if the old file is open or has changed, EMLINK if it has several names.
+    /// Idempotent.
+    pub(crate) fn substitute(&mut self, substitute: &ReplaceFile) -> Result<MetaReply, Error> {
+        let ReplaceFile { place, version, .. } = substitute;
+        let link = self.link_at(place.parent, &place.name)?.ok_or(Errno::NOENT)?;
+        if link.ino == substitute.new {
+            return Ok(MetaReply::default());
+        }
+        let (old, new) = (self.inode(link.ino)?, self.inode(substitute.new)?);
+        let is_unchanged =
+            old.ino == substitute.old && old.objects.as_ref().is_some_and(|map| map.version == *version);
+        if !is_unchanged || !new.awaits_name || self.is_open(old.ino)? {
+            return Err(Errno::BUSY.into());
+        }
+        if old.nlink > 1 {
+            return Err(Errno::MLINK.into());
+        }
+        self.xattrs(&new)?.into_iter().for_each(|(key, _)| self.erase(key));
+        let prefix = record::xattr_key(old.ino, &[]).len();
+        for (key, value) in self.xattrs(&old)? {
+            self.write(record::xattr_key(new.ino, &key[prefix..]), value);
+        }
+        let mut directory = self.directory(place.parent)?;
+        let (mtime, ctime) = (directory.mtime, directory.ctime);
+        self.turn_name(&mut directory, &place.name, &link, new.ino, link.kind);
+        self.put(&Inode { mtime, ctime, ..directory });
+        self.put_if_used(&Inode { nlink: 0, ..old.clone() })?;
+        let Inode { ino, layout, objects, writers, .. } = new;
+        let mtime =
+            if old.objects.as_ref().is_some_and(|map| map.stale) { substitute.mtime } else { old.mtime };
+        let last_name = Some(place.clone());
+        self.put(&Inode {
+            ino,
+            layout,
+            objects,
+            writers,
+            mtime,
+            ctime: self.now,
+            last_name,
+            trashed: 0,
+            ..old
+        });
+        Ok(MetaReply::default())
+    }
+}

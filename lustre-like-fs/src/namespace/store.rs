@@ -1,0 +1,84 @@
+//! What the namespace is kept in: an ordered map of small records, changed by atomic batches.
+
+use crate::model::Error;
+use prost::Message;
+use std::collections::BTreeMap;
+
+/// The records to write (`Some`) and to remove (`None`) together.
+pub type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// A record as it is read: its key and its value.
+pub type Row = (Vec<u8>, Vec<u8>);
+
+/// An ordered map with atomic batches.
+pub trait Store: Send + 'static {
+    /// The value at `key`.
+    ///
+    /// # Errors
+    /// The store's files cannot be read.
+    fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error>;
+
+    /// At most `limit` rows with this prefix, from key `from` on, in order.
+    ///
+    /// # Errors
+    /// The store's files cannot be read.
+    fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error>;
+
+    /// Writes and removes all of `batch`, or nothing.
+    ///
+    /// # Errors
+    /// The store's files cannot be written; nothing has changed.
+    fn commit(&mut self, batch: Batch) -> Result<(), Error>;
+}
+
+/// A store in memory, for tests.
+#[derive(Debug, Default)]
+pub struct MemoryStore {
+    rows: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl Store for MemoryStore {
+    fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        Ok(self.rows.get(key).cloned())
+    }
+
+    fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
+        let rows = self.rows.range(from.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
+        Ok(rows.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect())
+    }
+
+    fn commit(&mut self, batch: Batch) -> Result<(), Error> {
+        for (key, value) in batch {
+            match value {
+                Some(value) => self.rows.insert(key, value),
+                None => self.rows.remove(&key),
+            };
+        }
+        Ok(())
+    }
+}
+
+impl Store for Box<dyn Store> {
+    fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        (**self).read(key)
+    }
+
+    fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
+        (**self).scan(prefix, from, limit)
+    }
+
+    fn commit(&mut self, batch: Batch) -> Result<(), Error> {
+        (**self).commit(batch)
+    }
+}
+
+pub(super) fn store<K: Ord, M: Message + Default>(
+    records: &mut BTreeMap<K, M>,
+    key: K,
+    value: Option<&[u8]>,
+) {
+    match value {
+        Some(value) => records.insert(key, M::decode(value).unwrap_or_default()),
+        None => records.remove(&key),
+    };
+}

@@ -1,0 +1,81 @@
+//! Settings of a node's client and servers.
+
+use super::waits::SlowWaitTracker;
+use crate::host::now_ns;
+use base::Incarnation;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Settings of a node's client and servers. Start from the default and change what differs.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// How long a request waits for a server whose node is not DOWN before it fails with EIO. Zero: the cluster's setting.
+    pub io_timeout: Duration,
+    /// The bound on I/O buffers, in MiB.
+    pub buffer_mib: usize,
+    /// The bound on a mount's cached metadata and small files, in MiB. An inode with its lock counts about 1.5 KiB.
+    pub cache_mib: usize,
+    /// The cache of the metadata store, if this node has one, in MiB. It takes memory only as it fills.
+    pub metadata_cache_mib: usize,
+    /// Whether new objects may be placed on this node. If not, no object store is created.
+    pub storage: bool,
+    /// The directories of the node's object stores, one for each disk. If there are any, [`crate::Config::ost_dir`] is
+    /// not used.
+    pub ost_dirs: Vec<PathBuf>,
+    /// The node is meant to share its machine with others, and its stores their filesystem, as in a local cluster.
+    pub shares_machine: bool,
+    /// Whether the object server frees the cached pages of large objects behind their first write and their first read.
+    pub drop_behind: bool,
+    /// The file that records which stores this node has. It must exist, empty, before a new node's first start.
+    /// `None`: a file beside the object store, created when needed.
+    pub store_registry: Option<PathBuf>,
+    /// The incarnation of the servers' node. `None`: the one in the membership view.
+    pub incarnation: Option<Incarnation>,
+    /// The lease of the servers' node. Without it the object server serves nothing, because its copies may be out of date.
+    pub lease: Option<membership::Lease>,
+    /// The clients and servers that are made from clones of one value report their slow requests together.
+    pub(crate) waits: Arc<SlowWaitTracker>,
+    /// They also count as one daemon, whose own operations have no number below this one.
+    pub(crate) first_sequence: u64,
+}
+
+impl Options {
+    /// The default of [`Options::buffer_mib`].
+    pub const BUFFER_MIB: usize = 256;
+    /// The default of [`Options::cache_mib`].
+    pub const CACHE_MIB: usize = 192;
+
+    /// Buffers of about 1 MiB in each of four pools: FUSE writes, reads, the object server, and its appends and copies
+    /// together. A fifth share is for write-back and idle journal slots, and the rest for small requests.
+    pub(crate) fn buffers_per_pool(&self) -> usize {
+        (self.buffer_mib.saturating_sub(16) / 5).max(2)
+    }
+
+    pub(crate) fn writeback_buffers(&self) -> usize {
+        self.buffers_per_pool().div_ceil(2)
+    }
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            io_timeout: Duration::from_secs(60),
+            buffer_mib: Options::BUFFER_MIB,
+            cache_mib: Options::CACHE_MIB,
+            metadata_cache_mib: (CACHE_BYTES_DEFAULT >> 20) as usize,
+            storage: true,
+            ost_dirs: Vec::new(),
+            shares_machine: false,
+            drop_behind: true,
+            store_registry: None,
+            incarnation: None,
+            lease: None,
+            waits: Arc::default(),
+            first_sequence: now_ns().unsigned_abs(),
+        }
+    }
+}
+
+pub(crate) const CACHE_BYTES_DEFAULT: u64 = 32 << 20;
