@@ -5,6 +5,7 @@
 //! locks for reads and writes, `writeback` buffers writes, `file_locks` executes flock and fcntl, `revoke` gives locks
 //! up, and `background` does the rest.
 
+mod backend;
 mod background;
 mod file_locks;
 mod freeze;
@@ -28,6 +29,7 @@ mod times;
 pub mod unmappings;
 mod writeback;
 
+pub use backend::Backend;
 pub use io::IoGuard;
 pub use queued_pages::{BACKGROUND_MAX, BackgroundRequest};
 pub use read_ahead::{ReadAhead, StreamRead};

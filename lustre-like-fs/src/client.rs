@@ -6,6 +6,7 @@
 mod access;
 mod admin;
 pub mod attributes;
+mod backend;
 pub(crate) mod changes;
 mod file;
 mod keeping;

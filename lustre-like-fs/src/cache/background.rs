@@ -2,8 +2,7 @@
 
 use super::revoke::CallbackService;
 use super::state::{CacheState, LockDemand};
-use super::{Cache, InstalledReply, checked, now};
-use crate::client::Client;
+use super::{Backend, Cache, InstalledReply, checked, now};
 use crate::model::{Error, StoreNumber};
 use crate::peers::must_retry;
 use crate::rpc::{
@@ -24,12 +23,12 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Cache {
     /// Takes over from the last daemon, then works until it is dropped.
-    pub async fn run(self: Arc<Self>, client: Client, writes: Vec<RetainedWrite>) {
+    pub async fn run(self: Arc<Self>, client: impl Backend, writes: Vec<RetainedWrite>) {
         self.peers
             .endpoint()
             .serve(CALLBACKS, Arc::new(CallbackService(client.clone(), self.clone(), Default::default())));
         let unsynced = self.state().log.contents.unsynced.clone();
-        client.resume_unsynced(unsynced);
+        client.inherit_unsynced(unsynced);
         let started = now().steady.as_nanos() as RequestNumber;
         let has_predecessor =
             !self.state().log.is_unused() || !self.inherited_until.is_zero() || !writes.is_empty();
@@ -37,7 +36,7 @@ impl Cache {
             return tracing::error!(%error, "cannot take over the file cache of the last daemon");
         }
         if has_predecessor {
-            client.credits.note_restart();
+            client.on_resumed();
         }
         let _ = self.resumed.set(());
         let release = async {
@@ -51,7 +50,11 @@ impl Cache {
         tokio::join!(release, self.flush_periodically(&client), self.evict(&client), self.keep_spares());
     }
 
-    async fn resume(self: &Arc<Self>, client: &Client, mut writes: Vec<RetainedWrite>) -> Result<(), Error> {
+    async fn resume(
+        self: &Arc<Self>,
+        client: &impl Backend,
+        mut writes: Vec<RetainedWrite>,
+    ) -> Result<(), Error> {
         let buffered: Vec<_> = writes.iter().map(|write| (write.ino(), write.range())).collect();
         let locks = self.state().inherited_locks(&buffered);
         let call = locks.request().map(MetadataCall::Resume);
@@ -90,7 +93,7 @@ impl Cache {
         Ok(())
     }
 
-    async fn flush_periodically(self: &Arc<Self>, client: &Client) {
+    async fn flush_periodically(self: &Arc<Self>, client: &impl Backend) {
         let (mut next_sweep, mut next_writes) = (Duration::ZERO, Duration::ZERO);
         loop {
             self.work_due.notified().await;
@@ -132,7 +135,7 @@ impl Cache {
         }
     }
 
-    async fn evict(self: &Arc<Self>, client: &Client) {
+    async fn evict(self: &Arc<Self>, client: &impl Backend) {
         self.outlive_predecessor().await;
         loop {
             self.too_large.notified().await;
@@ -145,7 +148,7 @@ impl Cache {
     }
 
     /// Sends everything to the servers and gives up all locks for good, so that nobody waits for this node after its end.
-    pub async fn leave(self: &Arc<Self>, client: &Client) -> Result<(), Error> {
+    pub async fn leave(self: &Arc<Self>, client: &impl Backend) -> Result<(), Error> {
         // Only the first call does the work: after it the node may be DOWN already.
         if self.is_leaving.swap(true, Relaxed) {
             return Ok(());

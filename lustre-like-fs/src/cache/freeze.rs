@@ -1,7 +1,6 @@
 //! Holds back the changes of a node's programs while a snapshot is taken, so that it has one instant of all nodes.
 
-use super::Cache;
-use crate::client::Client;
+use super::{Backend, Cache};
 use crate::model::Error;
 use crate::model::layout::FILE_BYTES_MAX;
 use crate::rpc::Freeze;
@@ -46,7 +45,7 @@ impl Cache {
 
     pub(super) async fn freeze(
         self: &Arc<Self>,
-        client: &Client,
+        client: &impl Backend,
         Freeze { attempt, timeout_ms }: Freeze,
     ) -> Result<(), Error> {
         let (cache, client, limit) = (self.clone(), client.clone(), Duration::from_millis(timeout_ms));

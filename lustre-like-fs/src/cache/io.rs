@@ -1,8 +1,7 @@
 //! Holding a file's lock for the duration of a read, a write or a truncation.
 
 use super::state::{CacheState, LockAdmission, LockDemand};
-use super::{Cache, InstalledReply, checked, now};
-use crate::client::Client;
+use super::{Backend, Cache, InstalledReply, checked, now};
 use crate::model::Error;
 use crate::rpc::{IoAccessMode, LockRef, RequestNumber};
 use dlm::Mode;
@@ -89,7 +88,12 @@ impl Cache {
     }
 
     /// For a handle that was open for writing. Gives up a range lock, which costs every `stat` a callback.
-    pub async fn end_writing(self: &Arc<Self>, client: &Client, ino: u64, handle: u64) -> Result<(), Error> {
+    pub async fn end_writing(
+        self: &Arc<Self>,
+        client: &impl Backend,
+        ino: u64,
+        handle: u64,
+    ) -> Result<(), Error> {
         self.patterns.lock().remove(&handle);
         {
             let mut state = self.state();
@@ -170,7 +174,11 @@ impl Cache {
 
     /// Waits until no other read or write of the file is under way on any node, and keeps it so. `None` if the leader runs
     /// a build that cannot grant that.
-    pub async fn io_alone(self: &Arc<Self>, client: &Client, ino: u64) -> Result<Option<IoGuard>, Error> {
+    pub async fn io_alone(
+        self: &Arc<Self>,
+        client: &impl Backend,
+        ino: u64,
+    ) -> Result<Option<IoGuard>, Error> {
         let mut io = self.io(&LockDemand::new(now().steady, ino, IoAccessMode::Exclusive)).await?;
         if !io.is_exclusive() {
             return Ok(None);

@@ -4,8 +4,7 @@ mod sizes;
 
 use super::names::KernelDentry;
 use super::state::RevocationStep;
-use super::{Cache, now};
-use crate::client::Client;
+use super::{Backend, Cache, now};
 use crate::model::{EntryName, Error, NamesVersion};
 use crate::peers::must_retry;
 use crate::rpc::wire::NamespaceOp;
@@ -35,9 +34,9 @@ const TURN_MAX: Duration = Duration::from_millis(50);
 const TURN_IDLE: Duration = Duration::from_millis(2);
 
 /// Handles the callbacks to a client's cache.
-pub struct CallbackService(pub Client, pub Arc<Cache>, pub sizes::SizeUpdates);
+pub struct CallbackService<B>(pub B, pub Arc<Cache>, pub sizes::SizeUpdates);
 
-impl Service for CallbackService {
+impl<B: Backend> Service for CallbackService<B> {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
         Reply::later(async move {
             let (errno, kept) = self
@@ -52,7 +51,7 @@ impl Service for CallbackService {
     }
 }
 
-impl CallbackService {
+impl<B: Backend> CallbackService<B> {
     async fn execute(&self, from: Peer, message: Message) -> Result<Vec<KeptLock>, Error> {
         let CallbackService(client, cache, size_updates) = self;
         let request = CallbackRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
@@ -81,12 +80,12 @@ impl CallbackService {
             Callback::Freeze(freeze) => cache.freeze(client, freeze).await?,
             Callback::FlushMetadata(()) => cache.flush().await?,
             Callback::Thaw(attempt) => {
-                client.kept.outdate();
+                client.on_thaw();
                 cache.thaw(attempt)?
             }
             Callback::FlushFile(ino) => {
                 cache.drain(client, ino).await;
-                client.forget_file(ino);
+                client.on_flushed(ino);
             }
             Callback::Grown(ino) => cache.follow_growth(client, size_updates, ino).await?,
             Callback::Moved(moved) => {
@@ -94,10 +93,7 @@ impl CallbackService {
                 cache.has_moved.notify_one();
             }
             Callback::Settle(round) => {
-                // No lock covers what a shared file's writer knows of it, and the file may be in a new quota tree.
-                client.forget_files();
-                client.kept.forget_room();
-                client.credits.revoke(round).await;
+                client.on_settle(round).await;
                 cache.drain_all(client).await;
                 cache.flush().await?
             }
@@ -120,7 +116,7 @@ impl Cache {
         }
     }
 
-    async fn revoke(self: &Arc<Self>, client: &Client, locks: &[LockRef]) -> Result<(), Error> {
+    async fn revoke(self: &Arc<Self>, client: &impl Backend, locks: &[LockRef]) -> Result<(), Error> {
         self.counters.revocations.fetch_add(locks.len() as u64, Relaxed);
         let has_arrived = || {
             let state = self.state();
@@ -144,7 +140,7 @@ impl Cache {
 
     pub(super) async fn revoke_all(
         self: &Arc<Self>,
-        client: &Client,
+        client: &impl Backend,
         only_caching: bool,
         may_keep: bool,
     ) -> Result<Vec<KeptLock>, Error> {
@@ -186,7 +182,7 @@ impl Cache {
     /// Completes revocations that have begun.
     pub(super) async fn give_up(
         self: &Arc<Self>,
-        client: &Client,
+        client: &impl Backend,
         inos: Vec<u64>,
         tell: bool,
     ) -> Result<(), Error> {
@@ -196,7 +192,7 @@ impl Cache {
     /// Like `give_up`, but keeps and returns the locks that are still in use at `deadline`.
     async fn give_up_by(
         self: &Arc<Self>,
-        client: &Client,
+        client: &impl Backend,
         inos: Vec<u64>,
         tell: bool,
         deadline: Option<Instant>,

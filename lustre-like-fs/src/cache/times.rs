@@ -1,14 +1,18 @@
 //! Asks the object servers for what a pending time needs (see `state::times`), after its program has got the reply.
 
-use super::{Cache, now};
-use crate::client::Client;
+use super::{Backend, Cache, now};
 use crate::model::{Attr, Error, Handle};
 use crate::rpc::wire::Setattr;
 use std::sync::Arc;
 
 impl Cache {
     /// Executes a `set` of mtime at once; `None` if the caller has to do that. `handle` is not in use yet.
-    pub fn defer_time(self: &Arc<Self>, client: &Client, set: &Setattr, handle: Handle) -> Option<Attr> {
+    pub fn defer_time(
+        self: &Arc<Self>,
+        client: &impl Backend,
+        set: &Setattr,
+        handle: Handle,
+    ) -> Option<Attr> {
         let has_buffers = self.has_buffers(set.ino);
         let mut state = self.state_for_kernel()?;
         let is_new = !state.has_pending_time(set.ino);
@@ -21,11 +25,11 @@ impl Cache {
         Some(attr)
     }
 
-    pub(super) fn start_recording_time(self: &Arc<Self>, client: &Client, ino: u64) {
+    pub(super) fn start_recording_time(self: &Arc<Self>, client: &impl Backend, ino: u64) {
         let (cache, client) = (self.clone(), client.clone());
         tokio::spawn(async move {
             cache.drain_buffers(&client, ino).await;
-            match client.object_stats(ino).await {
+            match client.objects(ino).await {
                 Ok(stats) => cache.state().record_time(now(), ino, stats),
                 // This daemon is stopping. The time stays in the log for the next one.
                 Err(Error::Stopped) => return,
@@ -42,7 +46,7 @@ impl Cache {
             cache.changed.notify_waiters();
             cache.work_due.notify_one();
             // The file may have been removed meanwhile.
-            client.report_freed().await;
+            client.on_freed().await;
         });
     }
 }

@@ -2,8 +2,7 @@
 //! writes are gathered there. The buffers of a file never overlap, so they can be sent in any order.
 
 use super::unmappings::Unmappings;
-use super::{Cache, IoGuard, now};
-use crate::client::Client;
+use super::{Backend, Cache, IoGuard, now};
 use crate::model::Error;
 use crate::peers::buffers::WritePayload;
 use crate::rpc::{ObjectRequest, TRANSFER_BYTES_MAX};
@@ -136,7 +135,7 @@ impl Cache {
     /// Returns how many bytes were taken.
     pub async fn write(
         self: &Arc<Self>,
-        client: &Client,
+        client: &impl Backend,
         lock: &IoGuard,
         mut write: Write<'_>,
     ) -> Result<u64, Error> {
@@ -166,7 +165,7 @@ impl Cache {
 
     fn add(
         self: &Arc<Self>,
-        client: &Client,
+        client: &impl Backend,
         lock: &IoGuard,
         write: &Write<'_>,
         permit: &mut Option<OwnedSemaphorePermit>,
@@ -231,7 +230,7 @@ impl Cache {
     }
 
     /// Sends a write that the last daemon had retained.
-    pub(super) fn resend(self: &Arc<Self>, client: &Client, lock: IoGuard, write: RetainedWrite) {
+    pub(super) fn resend(self: &Arc<Self>, client: &impl Backend, lock: IoGuard, write: RetainedWrite) {
         self.state().note_write(write.ino(), &write.range(), write.time());
         self.send(
             client,
@@ -243,7 +242,7 @@ impl Cache {
 
     fn send(
         self: &Arc<Self>,
-        client: &Client,
+        client: &impl Backend,
         files: &mut BuffersByFile,
         buffer: Buffer,
         mode: SendMode,
@@ -256,14 +255,14 @@ impl Cache {
         files.by_ino.entry(ino).or_default().sending.push((number, range.clone()));
         tokio::spawn(async move {
             let (slot, bytes) = buffer.write.data();
-            let payload = WritePayload::in_slot(client.peers.endpoint(), &slot, bytes);
+            let payload = WritePayload::in_slot(cache.peers.endpoint(), &slot, bytes);
             let request = ObjectRequest {
                 time: buffer.write.time(),
                 grant: Some(client.grant_request(!waits)),
                 syncs,
                 ..ObjectRequest::default()
             };
-            let result = client.write_pieces(ino, range.start, &payload, request, usize::MAX).await;
+            let result = client.store(ino, range.start, &payload, request).await;
             let errno = match &result {
                 // This daemon is stopping. The write stays in the journal for the next one.
                 Err(Error::Stopped) => return result,
@@ -292,7 +291,7 @@ impl Cache {
         })
     }
 
-    pub(super) fn start_writes(self: &Arc<Self>, client: &Client, ino: u64) {
+    pub(super) fn start_writes(self: &Arc<Self>, client: &impl Backend, ino: u64) {
         let files = &mut *self.writeback.files.lock();
         let gathered = files.by_ino.get_mut(&ino).map(|file| std::mem::take(&mut file.gathering));
         gathered
@@ -302,7 +301,7 @@ impl Cache {
     }
 
     /// For an fsync: if the file has one buffer, not yet sent, sends it together with the sync. That saves a round trip.
-    pub fn start_synced_write(self: &Arc<Self>, client: &Client, ino: u64) {
+    pub fn start_synced_write(self: &Arc<Self>, client: &impl Backend, ino: u64) {
         self.state().note_fsync(ino);
         let files = &mut *self.writeback.files.lock();
         let file = files.by_ino.get_mut(&ino).filter(|file| file.ranges().count() == 1);
@@ -312,14 +311,14 @@ impl Cache {
     }
 
     /// Returns the files that have buffers.
-    pub(super) fn start_all_writes(self: &Arc<Self>, client: &Client) -> Vec<u64> {
+    pub(super) fn start_all_writes(self: &Arc<Self>, client: &impl Backend) -> Vec<u64> {
         let inos: Vec<u64> = self.writeback.files.lock().by_ino.keys().copied().collect();
         inos.iter().for_each(|&ino| self.start_writes(client, ino));
         inos
     }
 
     /// Returns when the writes that the file has now have ended, and its inode has an mtime that was set after them.
-    pub async fn drain(self: &Arc<Self>, client: &Client, ino: u64) {
+    pub async fn drain(self: &Arc<Self>, client: &impl Backend, ino: u64) {
         self.drain_buffers(client, ino).await;
         if self.state().has_pending_time(ino) {
             Box::pin(self.until(|| !self.state().has_pending_time(ino))).await;
@@ -327,7 +326,7 @@ impl Cache {
     }
 
     /// Returns when the writes that the file has now have ended.
-    pub async fn drain_buffers(self: &Arc<Self>, client: &Client, ino: u64) {
+    pub async fn drain_buffers(self: &Arc<Self>, client: &impl Backend, ino: u64) {
         self.resumed.wait().await;
         if !self.has_buffers(ino) {
             return;
@@ -345,7 +344,7 @@ impl Cache {
         }
     }
 
-    pub(super) async fn drain_all(self: &Arc<Self>, client: &Client) {
+    pub(super) async fn drain_all(self: &Arc<Self>, client: &impl Backend) {
         let times = self.state().files_with_pending_times();
         for ino in self.start_all_writes(client).into_iter().chain(times) {
             self.drain(client, ino).await;

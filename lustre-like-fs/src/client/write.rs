@@ -9,8 +9,8 @@ use crate::model::{Error, Extent, ObjectRef, checksum};
 use crate::peers::buffers::{RemoteAccessGuard, WritePayload};
 use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
-    Allocate, AllocateMode, Callback, ClientId, GrantRequest, InlineIo, MetadataCall, ObjectCall,
-    ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX,
+    Allocate, AllocateMode, Callback, ClientId, InlineIo, MetadataCall, ObjectCall, ObjectRequest,
+    ObjectResponse, TRANSFER_BYTES_MAX,
 };
 use base::NodeId;
 use base::limits::shrinkable;
@@ -144,12 +144,6 @@ impl Client {
         let (stores, has_room) = (self.future_copies_of(file, stripe), self.has_room.lock());
         let is_valid = |asked: &Instant| asked.elapsed() < shrinkable(ROOM_VALID, Duration::ZERO);
         !stores.is_empty() && stores.iter().all(|store| has_room.get(store).is_some_and(is_valid))
-    }
-
-    /// Asks for as much room as this client may buffer.
-    pub(crate) fn grant_request(&self, is_buffered: bool) -> GrantRequest {
-        let bytes = (self.options.writeback_buffers() * TRANSFER_BYTES_MAX) as u64;
-        GrantRequest { node: self.peers.local().0, bytes, is_buffered }
     }
 
     /// Sends a write, and notes whether its servers have granted the room that it asks for.

@@ -1,7 +1,6 @@
 //! Gives the kernel a file's size without waiting to be asked: sendfile(2) and page faults never ask.
 
-use crate::cache::Cache;
-use crate::client::Client;
+use crate::cache::{Backend, Cache};
 use crate::host::FileMutex;
 use crate::model::{Attr, Error};
 use base::limits::shrinkable;
@@ -28,7 +27,7 @@ impl Cache {
     /// Returns when the kernel has the size of a file that another node may have extended.
     pub(super) async fn follow_growth(
         &self,
-        client: &Client,
+        client: &impl Backend,
         updates: &SizeUpdates,
         ino: u64,
     ) -> Result<(), Error> {
@@ -46,8 +45,8 @@ impl Cache {
         result
     }
 
-    async fn update_size(&self, client: &Client, ino: u64) -> Result<(), Error> {
-        let size = match client.getattr(ino).await {
+    async fn update_size(&self, client: &impl Backend, ino: u64) -> Result<(), Error> {
+        let size = match client.attributes(ino).await {
             Err(Error::Errno(Errno::NOENT)) => return Ok(()),
             attr => attr?.size,
         };
@@ -62,16 +61,17 @@ impl Cache {
     /// Called before a revocation invalidates a reader's pages, which makes the kernel ignore the size in the replies that are in
     /// flight. If the servers do not answer, the size of the latest reply replaces those that have been sent, and the
     /// others wait for [`Cache::make_up_size`].
-    pub(super) async fn secure_size(&self, client: &Client, ino: u64) {
-        let size = match timeout(shrinkable(SIZE_WAIT, Duration::ZERO), Box::pin(client.getattr(ino))).await {
-            Ok(Ok(attr)) => attr.size,
-            _ => self.state().inodes.miss_size(ino).unwrap_or(0),
-        };
+    pub(super) async fn secure_size(&self, client: &impl Backend, ino: u64) {
+        let size =
+            match timeout(shrinkable(SIZE_WAIT, Duration::ZERO), Box::pin(client.attributes(ino))).await {
+                Ok(Ok(attr)) => attr.size,
+                _ => self.state().inodes.miss_size(ino).unwrap_or(0),
+            };
         self.raise_size(ino, size).await;
     }
 
     /// Called before a reply with `attr`. Gives the kernel the size that [`Cache::secure_size`] could not get, if any.
-    pub async fn make_up_size(&self, client: &Client, attr: &Attr) -> Result<(), Error> {
+    pub async fn make_up_size(&self, client: &impl Backend, attr: &Attr) -> Result<(), Error> {
         let missed = {
             // An invalidation that comes after this finds the reply's size.
             let inodes = &mut self.state().inodes;

@@ -1,6 +1,7 @@
 //! One step of keeping: reads a run of chunks, writes it to the keeper, and has the leader record that.
 
 use super::STEP_BYTES;
+use crate::cache::Backend;
 use crate::client::Client;
 use crate::client::file::{File, ObjectIo};
 use crate::model::checksum::{self, BLOCK};
