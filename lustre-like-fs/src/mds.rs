@@ -10,34 +10,26 @@
 
 mod administration;
 mod audit;
-pub(crate) mod background;
 mod block_counts;
-mod contention;
 pub(crate) mod coordinator;
-mod copies;
 mod departures;
-mod file_lists;
-mod health;
-mod lock_table;
+mod leader;
 pub(crate) mod log;
 mod overlay;
+mod placements;
+mod purging;
 mod quotas;
-pub(crate) mod rebuild;
+mod rebuild;
 mod registration;
 pub(crate) mod replica;
-mod reports;
 mod scrubber;
 #[doc(hidden)]
 pub mod server;
 mod snapshots;
 pub mod store;
-mod stores;
-mod survey;
-mod throttle;
+pub(crate) mod stores;
 mod trash;
 mod upgrade;
-mod wait_queue;
-mod waiters;
 
 #[doc(hidden)]
 pub use crate::compat::mds::*;

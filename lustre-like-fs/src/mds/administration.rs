@@ -1,5 +1,7 @@
 //! The operator's requests: settings, drains, and the overview of the nodes.
 
+mod health;
+
 use super::server::MetadataServer;
 use crate::model::record::{self, NodeRecord, StorageSettings};
 use crate::model::{Error, StoreNumber};

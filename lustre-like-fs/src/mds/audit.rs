@@ -6,9 +6,9 @@
 //! because its inode and its inline data are older than its objects. Objects that no inode knows are set aside, not
 //! destroyed.
 
-use super::background::logged;
-use super::copies::StoreReplies;
+use super::leader::logged;
 use super::server::MetadataServer;
+use super::stores::calls::StoreReplies;
 use crate::host::now_ns;
 use crate::model::record::{self, DamageRecord, Inode};
 use crate::model::{Error, ObjectId, ObjectState, StoreNumber};

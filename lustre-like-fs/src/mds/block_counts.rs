@@ -1,7 +1,8 @@
 //! Corrects the sizes on disk that format 4 has recorded, once. On XFS they included speculative preallocation.
 
-use super::background::{ask, logged};
+use super::leader::logged;
 use super::server::MetadataServer;
+use super::stores::calls::ask;
 use crate::model::checksum::BLOCK;
 use crate::model::record::{self, BLOCK_COUNTS, Inode, decode};
 use crate::model::{Error, ObjectStat, ObjectState};

@@ -9,13 +9,13 @@
 
 mod clients;
 mod confirmations;
+mod contention;
 mod file_locks;
 mod grants;
+mod lock_table;
 mod prefetch;
 mod ranges;
 
-use super::contention::InodeAccess;
-use super::lock_table::{Holder, LockTable};
 use crate::host::RequestTime;
 use crate::model::{DiskNumber, Error, Handle, record};
 use crate::namespace::change::ReadSet;
@@ -23,8 +23,10 @@ use crate::namespace::{Batch, MetadataTransaction, Namespace, Store};
 use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataResponse};
 use clients::Session;
+use contention::InodeAccess;
 use dlm::Mode;
 use grants::GrantPlan;
+use lock_table::{Holder, LockTable};
 use prefetch::DirectoryScans;
 use std::collections::{BTreeMap, BTreeSet};
 

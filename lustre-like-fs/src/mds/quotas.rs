@@ -4,8 +4,8 @@
 mod ledger;
 pub mod trees;
 
-use super::background;
 use super::server::MetadataServer;
+use super::stores::calls::ask;
 use crate::host::{now_ns, steady_now};
 use crate::model::Error;
 use crate::model::quota::{Limits, Quota, Subject, SubjectKind, Usage};
@@ -158,7 +158,7 @@ impl MetadataServer {
         for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
             let mut inodes = self.load(inos).await?;
             inodes.retain(|inode| inode.objects.as_ref().is_some_and(|map| map.stale));
-            let answers = background::ask(self, &inodes, ObjectCall::Stat).await?;
+            let answers = ask(self, &inodes, ObjectCall::Stat).await?;
             for mut inode in inodes {
                 let seen = inode.placed_objects().filter_map(|(object, nodes)| {
                     let stats = nodes.into_iter().filter_map(|node| answers.get(object.into(), node)?.ok());

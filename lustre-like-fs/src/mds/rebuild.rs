@@ -3,7 +3,6 @@
 
 mod balance;
 mod moves;
-pub mod plan;
 mod progress;
 mod reinstate;
 mod schedule;
@@ -11,11 +10,11 @@ mod schedule;
 pub use schedule::{RepairSchedule, run};
 
 use super::server::MetadataServer;
+use super::stores::plan::{RebuildAction, StoreHealth};
 use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::rpc::admin::StoreState;
 use crate::rpc::{Damage, ObjectCall, ObjectList, RebuildStep};
-use plan::{RebuildAction, StoreHealth};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::time::Duration;

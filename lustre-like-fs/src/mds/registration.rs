@@ -3,17 +3,14 @@
 //! A closed file's copies are synced and have their versions. So only the files that were being written need a look, unless
 //! the store is new or has been rolled back.
 
-use super::copies::StoreReplies;
-use super::file_lists::ListWalk;
+use super::leader::file_lists::ListWalk;
 use super::server::MetadataServer;
+use super::stores::calls::StoreReplies;
 use crate::host::now_ns;
-use crate::model::record::{self, Inode, NodeRecord, ObjectHistory};
-use crate::model::{DiskNumber, Error, ObjectId, ObjectState, StoreNumber};
-use crate::namespace::{Batch, ObjectCopies, read_all};
-use crate::rpc::{
-    ClientId, DISKS_FORMAT, FORMAT, ObjectCall, Registration, RegistrationStatus, VersionStamp,
-};
-use prost::Message;
+use crate::model::record::{NodeRecord, ObjectHistory};
+use crate::model::{Error, ObjectId, ObjectState, StoreNumber};
+use crate::namespace::ObjectCopies;
+use crate::rpc::{ClientId, ObjectCall, Registration, RegistrationStatus, VersionStamp};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -94,30 +91,6 @@ impl MetadataServer {
             self.apply_view()?;
         }
         self.standing(from, store, new.run)
-    }
-
-    /// The newest format takes effect when every node can read it.
-    pub(super) fn adopt_format(&self) -> Result<(), Error> {
-        let view = self.peers.view();
-        self.namespace(|namespace| {
-            let known = view.nodes.iter().map(|row| namespace.node(row.node_id()).format);
-            let format = known.min().unwrap_or(0).min(FORMAT);
-            if format <= namespace.index.format.max(2) {
-                return Ok(());
-            }
-            tracing::info!("all nodes can read format {format} of the filesystem, so it takes effect");
-            namespace.commit(Batch::from([(record::FORMAT.to_vec(), Some(format.encode_to_vec()))]))
-        })
-    }
-
-    /// A node's further disks stay unknown for as long as some node would take their numbers for those of nodes.
-    pub(super) fn require_format_for(&self, store: StoreNumber) -> Result<(), Error> {
-        let is_known = store.disk() == DiskNumber::FIRST || self.format()? >= DISKS_FORMAT;
-        if is_known { Ok(()) } else { Err(Errno::AGAIN.into()) }
-    }
-
-    pub(super) fn format(&self) -> Result<u32, Error> {
-        self.namespace(|namespace| Ok(namespace.index.format.max(2)))
     }
 
     async fn review(
@@ -290,13 +263,6 @@ impl MetadataServer {
             self.sync().await?;
         }
         Ok(())
-    }
-
-    /// The objects in these files of which `store` has a current copy.
-    pub(super) fn copies_on(&self, store: StoreNumber, inodes: &[Inode]) -> Result<Vec<ObjectCopies>, Error> {
-        let copies =
-            self.namespace(|namespace| read_all(inodes.iter().map(|inode| namespace.copies_in(inode))))?;
-        Ok(copies.into_iter().flatten().filter(|copies| copies.current.contains(&store)).collect())
     }
 
     /// Marks all copies on `store` stale, without invalidating placements: the store has none yet, and one that names

@@ -2,14 +2,12 @@
 //!
 //! A member whose disk fails or is full ends, and is opened again until that succeeds. A leader whose disk hangs resigns.
 
-mod archive;
 mod catch_up;
 pub mod dump;
 mod full_copy;
 pub mod group;
 pub mod machine;
 mod position;
-pub mod reserve;
 mod salvage;
 mod sources;
 mod storage;
@@ -20,13 +18,15 @@ mod witness;
 pub use storage::recover_metadata;
 
 use super::departures::DepartureTimes;
-use super::server::{self, MetadataServer};
+use super::leader;
+use super::server::MetadataServer;
 use super::store::DiskStore;
+use super::store::archive::Archive;
+use super::store::reserve::{self, SpaceReserve};
 use crate::host::identity::{StoreKind, StoreRegistry};
 use crate::model::Error;
 use crate::peers::Peers;
 use crate::rpc::{self, GroupCall, GroupRequest, GroupResponse, MetadataRequest, MetadataResponse, PROTOCOL};
-use archive::Archive;
 use base::NodeId;
 use catch_up::MemberCopy;
 use fabric::{Message, Peer, Reply, Service};
@@ -35,7 +35,6 @@ use parking_lot::Mutex;
 use position::AppliedPosition;
 use prost::Message as _;
 use replog::{Handle, Transport};
-use reserve::SpaceReserve;
 use rustix::io::Errno;
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -321,7 +320,7 @@ impl Replica {
     /// Serves as leader for one term. Returns why it could not go on.
     async fn lead(&self, member: &Arc<RunningMember>, term: replog::Term) -> Error {
         if term.0 > 1 {
-            sleep(server::TAKEOVER_DELAY).await;
+            sleep(leader::TAKEOVER_DELAY).await;
         }
         let (peers, departures) = (self.peers.clone(), self.departures.clone());
         let opened = async {
@@ -339,7 +338,7 @@ impl Replica {
         tokio::select! {
             () = server.commit() => {}
             () = group::maintain(&server, member) => {}
-            () = super::background::run(&server) => {}
+            () = super::server::background::run(&server) => {}
         }
         Error::Stopped
     }

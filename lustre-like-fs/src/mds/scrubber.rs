@@ -2,9 +2,10 @@
 //! single objects when there is a reason.
 
 mod periodic;
+mod survey;
 
-use super::background::logged;
-use super::file_lists::ListWalk;
+use super::leader::file_lists::ListWalk;
+use super::leader::logged;
 use super::server::MetadataServer;
 use crate::host::now_ns;
 use crate::model::record::{self, NodeRecord, ScrubRecord};

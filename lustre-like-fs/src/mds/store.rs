@@ -1,7 +1,9 @@
 //! The metadata's database, a [`Store`] on fjall. A batch is in the operating system's hands when `commit` returns (it
 //! survives SIGKILL of the daemon) and on disk after `persist`.
 
+pub(super) mod archive;
 mod journal;
+pub(super) mod reserve;
 pub(crate) mod upkeep;
 
 use crate::model::Error;

@@ -1,7 +1,12 @@
 //! The leader's picture of all object stores: which serve, which are expected back, and which take new objects.
 
-use super::rebuild::plan::{StoreHealth, StoreStates};
-use super::server::{LeaderStore, MetadataServer};
+pub mod calls;
+pub mod plan;
+pub mod reports;
+pub mod throttle;
+
+use super::leader::LeaderStore;
+use super::server::MetadataServer;
 use crate::model::record::NodeRecord;
 use crate::model::topology::Topology;
 use crate::model::{Error, Racks, StoreNumber, distinct_nodes};
@@ -9,6 +14,7 @@ use crate::namespace::Namespace;
 use crate::rpc::admin::StoreState;
 use membership::View;
 use parking_lot::Mutex;
+use plan::{StoreHealth, StoreStates};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -4,7 +4,7 @@ mod giving_way;
 
 pub use giving_way::TrashState;
 
-use super::background::logged;
+use super::leader::logged;
 use super::server::MetadataServer;
 use crate::host::now_ns;
 use crate::model::Error;

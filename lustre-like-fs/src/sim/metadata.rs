@@ -78,7 +78,7 @@ impl Group {
             tokio::select! {
                 () = server.commit() => {}
                 () = server.stopped() => {}
-                () = crate::mds::background::run(&server) => {}
+                () = crate::mds::server::background::run(&server) => {}
             }
         });
     }

@@ -9,9 +9,9 @@
 //! | EX | no other node has any file lock | all requests |
 
 use super::Coordinator;
+use super::contention::InodeAccess;
+use super::lock_table::Holder;
 use crate::host::RequestTime;
-use crate::mds::contention::InodeAccess;
-use crate::mds::lock_table::Holder;
 use crate::model::record::{self, FileLocksRecord, decode};
 use crate::model::{Error, FileLock};
 use crate::namespace::{Batch, Store};

@@ -1,9 +1,9 @@
 //! Which locks a client gets, and the records that go with them.
 
+use super::contention::InodeAccess;
+use super::lock_table::Holder;
 use super::{Coordinator, Requester};
 use crate::host::RequestTime;
-use crate::mds::contention::InodeAccess;
-use crate::mds::lock_table::Holder;
 use crate::model::record::{self, Inode, ListingRecord};
 use crate::model::{Error, Handle};
 use crate::namespace::change::ReadSet;

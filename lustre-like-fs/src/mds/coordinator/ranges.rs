@@ -1,8 +1,8 @@
 //! Range locks, under which several clients buffer writes to one file. One is compatible only with those on other bytes.
 
+use super::lock_table::Holder;
 use super::{Coordinator, Requester};
 use crate::host::RequestTime;
-use crate::mds::lock_table::Holder;
 use crate::namespace::Store;
 use crate::rpc::{CACHING_HANDLE, CacheResponse, LockGrant, MetadataResponse, StridedRange, VERSIONS_FORMAT};
 use dlm::Mode;

@@ -1,6 +1,6 @@
 //! Assigns the inodes below a directory to the right quota tree when the directory's quota is set or removed. A new leader resumes the work.
 
-use crate::mds::background::logged;
+use crate::mds::leader::logged;
 use crate::mds::server::MetadataServer;
 use crate::model::Error;
 use crate::model::quota::{Subject, SubjectKind};

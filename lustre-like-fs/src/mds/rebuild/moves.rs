@@ -1,10 +1,10 @@
 //! Moves copies for the sake of space: off a full store when a write needs that, and all of them for `ssi fs rebalance`.
 
 use super::balance::{MovingObject, StoreCapacities};
-use super::plan::StoreHealth;
-use crate::mds::file_lists::ListWalk;
-use crate::mds::reports::is_full;
+use crate::mds::leader::file_lists::ListWalk;
 use crate::mds::server::MetadataServer;
+use crate::mds::stores::plan::StoreHealth;
+use crate::mds::stores::reports::is_full;
 use crate::model::record::Inode;
 use crate::model::{DiskSpace, Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;

@@ -2,13 +2,13 @@
 //!
 //! The lists of the store index are the queue, so a new leader forgets nothing and no event walks the other files.
 
-use super::plan::{RebuildAction, StoreHealth, StoreStates};
 use super::progress::RepairProgress;
 use crate::host::FileMutex;
-use crate::mds::background::logged;
-use crate::mds::file_lists::ListWalk;
+use crate::mds::leader::file_lists::ListWalk;
+use crate::mds::leader::logged;
 use crate::mds::server::MetadataServer;
-use crate::mds::throttle::COPIES_PER_STORE;
+use crate::mds::stores::plan::{RebuildAction, StoreHealth, StoreStates};
+use crate::mds::stores::throttle::COPIES_PER_STORE;
 use crate::model::{Error, ObjectId};
 use crate::namespace::file_groups::FileGroup;
 use crate::namespace::{ObjectCopies, read_all};

@@ -1,12 +1,12 @@
 //! Brings a database up to an index that its Raft log no longer reaches: from another member's archive if that has the
 //! entries, and by a full copy otherwise. All functions block.
 
-use super::archive::Archive;
 use super::full_copy::FullCopy;
 use super::position::AppliedPosition;
 use super::sources::Sources;
 use super::transfer;
 use crate::mds::store::DiskStore;
+use crate::mds::store::archive::Archive;
 use crate::model::Error;
 use crate::rpc::{ArchiveCursor, ArchivedEntry, GroupCall};
 use base::NodeId;

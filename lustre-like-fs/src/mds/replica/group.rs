@@ -4,8 +4,9 @@
 use super::RunningMember;
 use super::machine::MetadataStateMachine;
 use super::position::AppliedPosition;
-use super::reserve::{self, SpaceBudget, SpaceReserve};
+use crate::mds::leader::group_status::GroupStatus;
 use crate::mds::server::MetadataServer;
+use crate::mds::store::reserve::SpaceBudget;
 use crate::model::Error;
 use crate::model::record::NodeRecord;
 use crate::rpc::GroupCall;
@@ -15,8 +16,7 @@ use membership::View;
 use replog::{DiskId, Voters};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -26,32 +26,6 @@ const PAUSE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(5)]
 /// While a member has fewer spare bytes, the pause is at most [`LOW_SPACE_PAUSE`].
 const LOW_SPACE_BYTES: u64 = 256 << 20;
 const LOW_SPACE_PAUSE: Duration = Duration::from_millis(500);
-
-/// The group as the leader last saw it.
-#[derive(Clone, Default)]
-pub struct GroupStatus {
-    pub roles: BTreeMap<NodeId, MetadataRole>,
-    pub is_complete: bool,
-    /// No change is due, although members may be unreachable.
-    pub is_settled: bool,
-    /// The epoch of the membership view.
-    pub epoch: u64,
-    /// How many bytes of records each member's store may still take. Members without a complete copy, those that did not
-    /// answer and older daemons are left out.
-    pub spare_bytes: BTreeMap<NodeId, u64>,
-    /// The space budget of the fullest member, charged with the writes of the leader's store.
-    budget: Option<SpaceBudget>,
-    leader: Weak<SpaceReserve>,
-}
-
-impl GroupStatus {
-    /// What all members can still take. `directory` has the leader's store.
-    pub fn admissible_bytes(&self, directory: &Path) -> u64 {
-        let Some(leader) = self.leader.upgrade() else { return reserve::estimate_spare_bytes(directory) };
-        let fullest = self.budget.map(|budget| budget.left(leader.written_bytes()));
-        fullest.into_iter().chain(leader.spare_bytes()).min().unwrap_or(u64::MAX)
-    }
-}
 
 /// A node that should be a member.
 #[derive(Clone, Copy, Debug)]

@@ -1,8 +1,8 @@
 //! The other members, as a member that lags or has no copy sees them, and what each of them serves. All functions
 //! block.
 
-use super::archive::Archive;
 use super::position::AppliedPosition;
+use crate::mds::store::archive::Archive;
 use crate::mds::store::{DiskStore, Snapshot};
 use crate::model::Error;
 use crate::model::record::{APPLIED, decode};

@@ -1,6 +1,6 @@
 //! The periodic scrub. All stores go through their own files at once, and each checks the objects that it serves first.
 
-use crate::mds::file_lists::ListWalk;
+use crate::mds::leader::file_lists::ListWalk;
 use crate::mds::server::MetadataServer;
 use crate::model::record::{self, StoreScrub, decode};
 use crate::model::{Error, ObjectId, StoreNumber, SurveyCursor};

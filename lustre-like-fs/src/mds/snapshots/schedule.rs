@@ -1,7 +1,7 @@
 //! Takes and removes the snapshots of directories that have a schedule.
 
 use crate::host::now_ns;
-use crate::mds::background::logged;
+use crate::mds::leader::logged;
 use crate::mds::server::MetadataServer;
 use crate::model::{Error, SnapshotId};
 use crate::rpc::{Snapshot, SnapshotPolicy};

@@ -2,7 +2,7 @@
 
 use crate::client::Client;
 use crate::host::now_ns;
-use crate::mds::background::logged;
+use crate::mds::leader::logged;
 use crate::mds::server::MetadataServer;
 use crate::model::record::{self, Inode, UNUSED_CHUNKS};
 use crate::model::{Error, SnapshotId};

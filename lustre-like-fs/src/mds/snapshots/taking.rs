@@ -10,9 +10,9 @@
 //! anything fails in between, the snapshot is removed before anybody has seen it.
 
 use crate::host::now_ns;
-use crate::mds::background::{ask, logged};
-use crate::mds::copies::{CopyObservation, StoreReplies};
+use crate::mds::leader::logged;
 use crate::mds::server::MetadataServer;
+use crate::mds::stores::calls::{CopyObservation, StoreReplies, ask};
 use crate::model::record::{self, Inode};
 use crate::model::{Error, ObjectId, ObjectStat, ObjectState, SnapshotId, StoreNumber};
 use crate::namespace::change::check_name;

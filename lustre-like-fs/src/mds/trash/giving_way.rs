@@ -1,9 +1,9 @@
 //! Discards entries before their time, when that makes room where it is needed.
 
 use super::ENTRIES_PER_PAGE;
-use crate::mds::background;
-use crate::mds::reports::is_full;
+use crate::mds::purging;
 use crate::mds::server::MetadataServer;
+use crate::mds::stores::reports::is_full;
 use crate::model::{DiskSpace, Error, StoreNumber};
 use crate::namespace::{Namespace, Store, read_all};
 use crate::rpc::{Callback, Shortage, TrashCursor, TrashEntry, TrashResponse};
@@ -210,7 +210,7 @@ impl MetadataServer {
             freed,
             "space is short, so old entries of the trash were discarded"
         );
-        background::await_purges(self).await?;
+        purging::await_purges(self).await?;
         self.spaces().await.map(drop)
     }
 }

@@ -1,6 +1,6 @@
 //! What the leader hears about the object stores while they run: their own reports, and those of nodes that cannot reach them.
 
-use super::server::MetadataServer;
+use crate::mds::server::MetadataServer;
 use crate::model::record::NodeRecord;
 use crate::model::{DiskNumber, DiskSpace, Error, StoreNumber};
 use crate::rpc::admin::StoreState;
@@ -91,7 +91,7 @@ impl StoreReports {
 }
 
 impl MetadataServer {
-    pub(super) fn report(&self, from: ClientId, report: StoreReport) -> Result<RegistrationStatus, Error> {
+    pub fn report(&self, from: ClientId, report: StoreReport) -> Result<RegistrationStatus, Error> {
         self.require_alive(from)?;
         let (store, run) = (StoreNumber::of(from.node, DiskNumber::of_field(report.disk)), report.run);
         self.require_format_for(store)?;
@@ -110,7 +110,7 @@ impl MetadataServer {
         self.standing(from, store, run)
     }
 
-    pub(super) fn note_generation(&self, store: StoreNumber, run: u64, generation: u64) -> Result<(), Error> {
+    pub fn note_generation(&self, store: StoreNumber, run: u64, generation: u64) -> Result<(), Error> {
         self.namespace(|namespace| match namespace.store_record(store) {
             old if old.run == run && run != 0 => namespace
                 .put_store_record(store, NodeRecord { generation: generation.max(old.generation), ..old }),
@@ -118,7 +118,7 @@ impl MetadataServer {
         })
     }
 
-    pub(super) fn standing(
+    pub fn standing(
         &self,
         from: ClientId,
         store: StoreNumber,
@@ -139,7 +139,7 @@ impl MetadataServer {
 
     /// Handles a report that `accuser` cannot reach `accused`: takes the stores at one end of that network path out of
     /// service. They keep their copies, and serve the nodes that can reach them.
-    pub(super) async fn accuse(&self, accuser: ClientId, accused: NodeId) -> Result<(), Error> {
+    pub async fn accuse(&self, accuser: ClientId, accused: NodeId) -> Result<(), Error> {
         self.require_alive(accuser)?;
         // One end of a broken path is enough. The other may have the only current copies by now.
         let own = self.namespace(|namespace| Ok(namespace.stores_of(accuser.node)))?;

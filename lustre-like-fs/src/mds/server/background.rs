@@ -1,12 +1,13 @@
 //! The metadata server's background work. Its queues are in the store, so a new leader forgets nothing.
 
-use super::copies::{CopyObservation, StoreCallFailure, StoreReplies};
-use super::server::MetadataServer;
+use super::MetadataServer;
 use crate::host::now_ns;
+use crate::mds::leader::logged;
+use crate::mds::purging::purge;
+use crate::mds::stores::calls::{CopyObservation, StoreCallFailure, StoreReplies, ask};
 use crate::model::record::Inode;
 use crate::model::{Error, Handle, ObjectId, ObjectStat, ObjectState, StoreNumber};
-use crate::namespace::{ObjectCopies, read_all};
-use crate::rpc::admin::StoreState;
+use crate::namespace::ObjectCopies;
 use crate::rpc::{self, Callback, ClientId, MovedDirectories, ObjectCall, ObjectList, VERSIONS_FORMAT};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -14,14 +15,11 @@ use tokio::time::{Instant, sleep};
 const FILES_PER_ROUND: usize = 256;
 /// This many inodes of maximum size fit into one Raft log entry.
 const FILES_PER_BATCH: usize = 32;
-/// The rows about this many copies fit into one Raft log entry.
-const COPIES_PER_BATCH: usize = 8_192;
 const HANDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause before failed work is retried. A new membership view retries at once.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Pauses in which work gathers into batches. A purge costs a sync.
-const PURGE_PAUSE: Duration = Duration::from_millis(100);
+/// The pause in which renames gather into batches.
 const MOVE_PAUSE: Duration = Duration::from_millis(50);
 /// The least and the most. It doubles while files keep being closed: each round revokes their writers' locks, and commits.
 const CLOSE_PAUSE: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(250)];
@@ -32,30 +30,21 @@ pub async fn run(server: &MetadataServer) {
 }
 
 async fn maintain(server: &MetadataServer) {
-    super::audit::run(server).await;
+    crate::mds::audit::run(server).await;
     tokio::join!(
         close_handles(server),
-        super::rebuild::run(server),
-        super::scrubber::run(server),
-        super::file_lists::build_index(server),
-        super::quotas::trees::run(server),
-        super::block_counts::run(server),
-        super::trash::run(server),
-        super::snapshots::run(server),
+        crate::mds::rebuild::run(server),
+        crate::mds::scrubber::run(server),
+        crate::mds::leader::file_lists::build_index(server),
+        crate::mds::quotas::trees::run(server),
+        crate::mds::block_counts::run(server),
+        crate::mds::trash::run(server),
+        crate::mds::snapshots::run(server),
         announce_moves(server),
         purge(server),
         record_sizes(server),
         confirm_objects(server)
     );
-}
-
-pub fn logged<T: Default>(result: Result<T, Error>) -> T {
-    result.unwrap_or_else(|error| {
-        if !matches!(error, Error::Stopped) {
-            tracing::error!(%error, "background work of the metadata server failed");
-        }
-        T::default()
-    })
 }
 
 async fn follow_views(server: &MetadataServer) {
@@ -152,70 +141,6 @@ async fn announce_moves(server: &MetadataServer) {
     }
 }
 
-/// Destroys the objects of removed files.
-async fn purge(server: &MetadataServer) {
-    loop {
-        while logged(purge_round(server).await) == FILES_PER_ROUND {}
-        sleep(PURGE_PAUSE).await;
-        server.purges_due.notified().await;
-    }
-}
-
-/// Returns when the objects of all files that have been removed so far are destroyed, as far as their stores serve.
-pub(super) async fn await_purges(server: &MetadataServer) -> Result<(), Error> {
-    let mut left = server.namespace(|namespace| Ok(namespace.index.purges.all()))?;
-    while !left.is_empty() {
-        if purge_round(server).await? == 0 {
-            sleep(PURGE_PAUSE / 10).await;
-        }
-        server.namespace(|namespace| {
-            left.retain(|ino| namespace.index.purges.contains(*ino));
-            Ok(())
-        })?;
-    }
-    Ok(())
-}
-
-async fn purge_round(server: &MetadataServer) -> Result<usize, Error> {
-    let inos = server.namespace(|namespace| Ok(namespace.index.purges.take(FILES_PER_ROUND)))?;
-    if inos.is_empty() {
-        return Ok(0);
-    }
-    let files = server.read(|namespace| namespace.purges_of(&inos)).await?;
-    // Otherwise a failover could bring back the name without its data.
-    server.sync().await?;
-    let (stores, mut objects) = (server.tracked.latest(), Vec::new());
-    for (ino, purge) in &files {
-        let copies = purge
-            .copies()
-            .filter(|(_, store)| stores.health.contains_key(store) || !logged(server.is_removed(*store)));
-        objects.extend(copies.map(|(stripe, store)| (store, ObjectId { ino: *ino, stripe }.into())));
-    }
-    let answers = server.ask_stores(objects.clone(), None, ObjectCall::Destroy).await?;
-    // The queue is in memory, so a file does not wait there for a store that is out of service.
-    let left = objects.iter().map(|(store, object)| (ObjectId::from(*object), *store));
-    let left: Vec<_> = left.filter(|(object, store)| !answers.has(*object, *store)).collect();
-    let (mut start, mut rows) = (0, 0);
-    for (at, (ino, purge)) in files.iter().enumerate() {
-        rows += purge.copies().count();
-        if rows >= COPIES_PER_BATCH || at + 1 == files.len() {
-            let left: Vec<_> = left
-                .iter()
-                .copied()
-                .filter(|(object, _)| (inos[start]..=*ino).contains(&object.ino))
-                .collect();
-            server.read(|namespace| namespace.purged_except(&inos[start..=at], &left)).await?;
-            (start, rows) = (at + 1, 0);
-        }
-    }
-    let marks = server.read(|namespace| read_all(inos.iter().map(|ino| namespace.marks_of(*ino)))).await?;
-    marks
-        .iter()
-        .filter_map(|marks| marks.keys().next())
-        .for_each(|(object, _)| server.repairs.add(object.ino));
-    Ok(files.len())
-}
-
 /// Fetches size and mtime of files whose last writer has gone, so that `stat` needs no object server.
 async fn record_sizes(server: &MetadataServer) {
     let mut pause = CLOSE_PAUSE[0];
@@ -257,22 +182,6 @@ async fn confirm_objects(server: &MetadataServer) {
 
 fn copies_in(server: &MetadataServer, inode: &Inode) -> Result<Vec<ObjectCopies>, Error> {
     server.namespace(|namespace| namespace.copies_in(inode))
-}
-
-/// Calls the stores in service about their current copies in these files.
-pub(super) async fn ask(
-    server: &MetadataServer,
-    inodes: &[Inode],
-    call: impl Fn(ObjectList) -> ObjectCall,
-) -> Result<StoreReplies, Error> {
-    let mut asked = Vec::new();
-    for inode in inodes {
-        for ObjectCopies { object, current, .. } in copies_in(server, inode)? {
-            let serving = current.into_iter().filter(|store| server.store_state(*store) == StoreState::Up);
-            asked.extend(serving.map(|store| (store, object)));
-        }
-    }
-    server.ask_stores(asked, None, call).await
 }
 
 /// Of open files whose objects are known to be durable, keeps those that have changed since the objects' versions were set.

@@ -1,7 +1,7 @@
 //! Builds the store index where it is missing, and goes through its lists.
 
-use super::background::logged;
-use super::server::MetadataServer;
+use super::logged;
+use crate::mds::server::MetadataServer;
 use crate::model::record::Inode;
 use crate::model::{Error, StoreNumber};
 use crate::namespace::file_groups::FileGroup;
@@ -46,7 +46,7 @@ pub async fn build_index(server: &MetadataServer) {
 
 impl MetadataServer {
     /// Returns when the lists are complete, and have all batches so far.
-    pub(super) async fn complete_index(&self) -> Result<(), Error> {
+    pub async fn complete_index(&self) -> Result<(), Error> {
         while !self.read(|namespace| namespace.index_more()).await? {
             self.sync().await?;
         }
@@ -55,7 +55,7 @@ impl MetadataServer {
 
     /// The next numbers in the lists, as far as those are built and committed; `None` at the end. The lists are read
     /// without the lock, because one that has been worked off is full of the database's records of removals.
-    pub(super) async fn next_listed(&self, walk: &mut ListWalk) -> Result<Option<Vec<u64>>, Error> {
+    pub async fn next_listed(&self, walk: &mut ListWalk) -> Result<Option<Vec<u64>>, Error> {
         let (groups, first, limit) =
             (walk.groups.clone(), walk.next, base::limits::shrinkable(FILES_PER_PAGE, 1));
         if first == u64::MAX {
@@ -77,7 +77,7 @@ impl MetadataServer {
     }
 
     /// As [`MetadataServer::next_listed`], for complete lists. It returns the files that still exist.
-    pub(super) async fn next_files(&self, walk: &mut ListWalk) -> Result<Option<Vec<Inode>>, Error> {
+    pub async fn next_files(&self, walk: &mut ListWalk) -> Result<Option<Vec<Inode>>, Error> {
         self.complete_index().await?;
         match self.next_listed(walk).await? {
             Some(inos) => self.load(&inos).await.map(Some),

@@ -1,10 +1,12 @@
 //! Runs work under the leader's lock without letting it wait for the disk; see [`crate::namespace::reads`].
 
-use super::{LeaderState, LeaderStore, MetadataServer};
-use crate::model::Error;
+use super::{LeaderState, LeaderStore};
+use crate::mds::server::MetadataServer;
 use crate::model::record::Inode;
+use crate::model::{Error, StoreNumber};
 use crate::namespace::reads::{self, Read};
-use crate::namespace::{Namespace, Store};
+use crate::namespace::{Namespace, ObjectCopies, Store, read_all};
+use crate::rpc::admin::{FileProblem, SurveyFindings};
 use tokio::sync::oneshot;
 
 /// After this many attempts that lacked reads, work may read the disk under the lock, so that it ends.
@@ -12,7 +14,7 @@ const ATTEMPTS_MAX: usize = 32;
 
 /// The state of work that is repeated until it has its reads.
 #[derive(Default)]
-pub(super) struct ReadAttempts {
+pub struct ReadAttempts {
     count: usize,
     missed: Vec<Read>,
 }
@@ -20,7 +22,7 @@ pub(super) struct ReadAttempts {
 impl MetadataServer {
     /// One attempt at `work`, which must change nothing before its last read or its first commit. `None` if it has
     /// lacked reads: call [`MetadataServer::fetch`], and try again.
-    pub(super) fn attempt<T>(
+    pub fn attempt<T>(
         &self,
         core: &mut LeaderState,
         attempts: &mut ReadAttempts,
@@ -35,12 +37,12 @@ impl MetadataServer {
         attempts.missed.is_empty().then_some(result)
     }
 
-    pub(super) async fn fetch(&self, attempts: &mut ReadAttempts) -> Result<(), Error> {
+    pub async fn fetch(&self, attempts: &mut ReadAttempts) -> Result<(), Error> {
         self.warm_up(std::mem::take(&mut attempts.missed)).await
     }
 
     /// Makes these reads, so that work under the lock finds their blocks cached.
-    pub(in crate::mds) async fn warm_up(&self, reads: Vec<Read>) -> Result<(), Error> {
+    pub async fn warm_up(&self, reads: Vec<Read>) -> Result<(), Error> {
         if reads.is_empty() || self.reader.is_in_memory() {
             return Ok(());
         }
@@ -53,7 +55,7 @@ impl MetadataServer {
     }
 
     /// Reads the committed records without the lock.
-    pub(in crate::mds) async fn read_applied<T: Send + 'static>(
+    pub async fn read_applied<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Store) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
@@ -64,7 +66,7 @@ impl MetadataServer {
 
     /// Like [`MetadataServer::namespace`], for work that reads records which may be on disk. It is run until it has
     /// them, so it must change nothing before its last read or its first commit.
-    pub(in crate::mds) async fn read<T>(
+    pub async fn read<T>(
         &self,
         mut work: impl FnMut(&mut Namespace<LeaderStore>) -> Result<T, Error>,
     ) -> Result<T, Error> {
@@ -80,7 +82,7 @@ impl MetadataServer {
     }
 
     /// The files with these numbers. What is known of their objects is cached afterwards, too.
-    pub(in crate::mds) async fn load(&self, inos: &[u64]) -> Result<Vec<Inode>, Error> {
+    pub async fn load(&self, inos: &[u64]) -> Result<Vec<Inode>, Error> {
         let is_in_memory = self.reader.is_in_memory();
         self.read(|namespace| {
             let inodes = namespace.inodes(inos)?;
@@ -92,5 +94,43 @@ impl MetadataServer {
             Ok(inodes)
         })
         .await
+    }
+
+    /// The next page of a walk over all inodes.
+    pub async fn next_inodes(&self, next: &mut u64) -> Result<Option<Vec<Inode>>, Error> {
+        tokio::task::yield_now().await;
+        let inodes = self.read(|namespace| namespace.inodes_from(*next)).await?;
+        let Some(last) = inodes.last() else { return Ok(None) };
+        *next = last.ino + 1;
+        Ok(Some(inodes))
+    }
+
+    /// The objects in these files of which `store` has a current copy.
+    pub fn copies_on(&self, store: StoreNumber, inodes: &[Inode]) -> Result<Vec<ObjectCopies>, Error> {
+        let copies =
+            self.namespace(|namespace| read_all(inodes.iter().map(|inode| namespace.copies_in(inode))))?;
+        Ok(copies.into_iter().flatten().filter(|copies| copies.current.contains(&store)).collect())
+    }
+
+    /// Adds a problem to the findings, unless the file is gone.
+    pub async fn note(
+        &self,
+        findings: &mut SurveyFindings,
+        ino: u64,
+        what: String,
+        repaired: bool,
+    ) -> Result<(), Error> {
+        let path = self.read(|namespace| {
+            let Some(inode) = namespace.inode(ino)? else { return Ok(None) };
+            let path = namespace.change(0, |change| change.path(ino)).unwrap_or_default().data;
+            let place: &[u8] = match inode.nlink {
+                0 if inode.is_for_snapshots() => b" (in a snapshot)",
+                0 if inode.trashed > 0 => b" (in the trash)",
+                _ => b"",
+            };
+            Ok(Some([&path, place].concat()))
+        });
+        findings.problems.extend(path.await?.map(|path| FileProblem { path, ino, what, repaired }));
+        Ok(())
     }
 }

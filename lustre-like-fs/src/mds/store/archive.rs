@@ -43,7 +43,7 @@ impl Archive {
         Archive::with_limit(member, generation, limit)
     }
 
-    pub(super) fn with_limit(member: &Path, generation: u64, limit: u64) -> Archive {
+    pub fn with_limit(member: &Path, generation: u64, limit: u64) -> Archive {
         let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
         let top = member.join(DIRECTORY);
         let directory = top.join(generation.to_string());

@@ -1,7 +1,7 @@
 //! Holds rebuilds, moves and scrubs to the rate of each store that takes part, and to that of the cluster if it has
 //! one.
 
-use super::server::MetadataServer;
+use crate::mds::server::MetadataServer;
 use crate::model::checksum::BLOCK;
 use crate::model::{Error, StoreNumber};
 use futures_util::future::join_all;
@@ -69,7 +69,7 @@ impl Throttle {
 
 impl MetadataServer {
     /// Returns when each of the stores has had the time for a step that has gone through so many bytes.
-    pub(super) async fn pay_for(&self, stores: &BTreeSet<StoreNumber>, bytes: u64) -> Result<(), Error> {
+    pub async fn pay_for(&self, stores: &BTreeSet<StoreNumber>, bytes: u64) -> Result<(), Error> {
         let bytes = bytes.max(BLOCK);
         let of_store = async |store: &StoreNumber| {
             let rate = || {

@@ -1,8 +1,8 @@
 //! The server's side of [`crate::rpc::health`].
 
-use super::file_lists::ListWalk;
-use super::reports::is_full;
-use super::server::MetadataServer;
+use crate::mds::leader::file_lists::ListWalk;
+use crate::mds::server::MetadataServer;
+use crate::mds::stores::reports::is_full;
 use crate::model::{Error, StoreNumber};
 use crate::namespace::file_groups::FileGroup;
 use crate::namespace::outage::{FileCounts, NAMED_MAX, Outage};
@@ -68,7 +68,7 @@ impl MetadataServer {
     }
 
     /// `with_sole` adds the [`Health::sole_copies`].
-    pub(super) async fn health(&self, with_sole: bool) -> Result<Health, Error> {
+    pub async fn health(&self, with_sole: bool) -> Result<Health, Error> {
         let (Shortfall { counts, is_final, named }, stores) =
             (self.shortfall(with_sole).await?, self.tracked.latest());
         let sole = counts.sole.iter().filter(|(_, files)| **files > 0);

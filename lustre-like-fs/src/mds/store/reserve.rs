@@ -3,8 +3,8 @@
 //! fjall stops at its first failed write, and a removal frees nothing before a compaction. So on a disk that is nearly full
 //! both are started here, after the file has been shrunk to make room for them.
 
+use super::DiskStore;
 use crate::host::space;
-use crate::mds::store::DiskStore;
 use crate::model::{Error, failed};
 use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;

@@ -1,13 +1,13 @@
 //! Surveys: steps through all files, or those of some stores, that count or check their copies.
 
-use super::copies::StoreReplies;
-use super::file_lists::ListWalk;
-use super::rebuild::plan::StoreStates;
-use super::server::MetadataServer;
+use crate::mds::leader::file_lists::ListWalk;
+use crate::mds::server::MetadataServer;
+use crate::mds::stores::calls::StoreReplies;
+use crate::mds::stores::plan::StoreStates;
 use crate::model::record::Inode;
 use crate::model::{Error, StoreNumber, SurveyCursor};
 use crate::namespace::{ObjectCopies, read_all};
-use crate::rpc::admin::{FileProblem, SurveyDepth, SurveyFindings, SurveyRequest};
+use crate::rpc::admin::{SurveyDepth, SurveyFindings, SurveyRequest};
 use crate::rpc::{InlineIo, ObjectCall};
 use base::NodeId;
 use std::time::Duration;
@@ -29,7 +29,7 @@ struct SurveyPage<'a> {
 
 impl MetadataServer {
     /// A step through all files, or only through those with a copy on the stores `among`.
-    pub(super) async fn survey(
+    pub async fn survey(
         &self,
         survey: SurveyRequest,
         among: Option<Vec<StoreNumber>>,
@@ -92,11 +92,7 @@ impl MetadataServer {
     }
 
     /// Why a file is unavailable; `None` if every object has a copy in service.
-    pub(super) fn why_unavailable(
-        &self,
-        inode: &Inode,
-        stores: &StoreStates,
-    ) -> Result<Option<String>, Error> {
+    pub fn why_unavailable(&self, inode: &Inode, stores: &StoreStates) -> Result<Option<String>, Error> {
         let lacks = |copies: &ObjectCopies| !copies.current.iter().any(|store| stores.serves(*store));
         Ok(self.namespace(|namespace| namespace.copies_in(inode))?.into_iter().find(lacks).map(|copies| {
             let stores: Vec<String> = copies.current.iter().map(|store| format!("node {store}")).collect();
@@ -190,27 +186,5 @@ impl MetadataServer {
             }
         }
         Ok(next)
-    }
-
-    /// Adds a problem to the findings, unless the file is gone.
-    pub(super) async fn note(
-        &self,
-        findings: &mut SurveyFindings,
-        ino: u64,
-        what: String,
-        repaired: bool,
-    ) -> Result<(), Error> {
-        let path = self.read(|namespace| {
-            let Some(inode) = namespace.inode(ino)? else { return Ok(None) };
-            let path = namespace.change(0, |change| change.path(ino)).unwrap_or_default().data;
-            let place: &[u8] = match inode.nlink {
-                0 if inode.is_for_snapshots() => b" (in a snapshot)",
-                0 if inode.trashed > 0 => b" (in the trash)",
-                _ => b"",
-            };
-            Ok(Some([&path, place].concat()))
-        });
-        findings.problems.extend(path.await?.map(|path| FileProblem { path, ino, what, repaired }));
-        Ok(())
     }
 }

@@ -5,16 +5,16 @@
 
 use super::server::MetadataServer;
 use crate::host::{FileMutex, now_ns};
-use crate::model::{DiskNumber, Error, ObjectId, ObjectRef, ObjectStat, ObjectState, StoreNumber};
-use crate::namespace::{Namespace, read_all};
+use crate::model::{DiskNumber, Error, ObjectId, ObjectRef, StoreNumber};
+use crate::namespace::read_all;
 use crate::rpc::admin::StoreState;
 use crate::rpc::{
-    ClientId, ObjectCall, ObjectList, Placement, PlacementRequest, RebuildAttempt, VersionStamp, WriteOutcome,
+    ClientId, ObjectCall, ObjectList, Placement, PlacementRequest, RebuildAttempt, WriteOutcome,
 };
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use tokio::sync::OwnedMutexGuard;
 
 #[derive(Default)]
@@ -38,47 +38,7 @@ impl PlacementTracker {
     }
 }
 
-/// What a store has reported about its copy of an object.
-#[derive(Clone, Copy)]
-pub struct CopyObservation {
-    pub stat: ObjectStat,
-    pub stamp: VersionStamp,
-}
-
-#[derive(Clone, Copy, PartialEq)]
-pub enum StoreCallFailure {
-    NoAnswer,
-    OutOfService,
-}
-
-#[derive(Default)]
-pub struct StoreReplies(HashMap<(ObjectId, StoreNumber), Result<CopyObservation, StoreCallFailure>>);
-
-impl StoreReplies {
-    /// The store's reply about the object; `None` if it was not asked.
-    pub fn get(
-        &self,
-        object: ObjectId,
-        store: StoreNumber,
-    ) -> Option<Result<CopyObservation, StoreCallFailure>> {
-        self.0.get(&(object, store)).copied()
-    }
-
-    /// Whether the copy can be read.
-    pub fn has(&self, object: ObjectId, store: StoreNumber) -> bool {
-        self.get(object, store)
-            .is_some_and(|seen| seen.is_ok_and(|seen| seen.stat.state() != ObjectState::Lost))
-    }
-}
-
 impl MetadataServer {
-    /// A node that this view takes for dead is not told of changes, so it is given no placement.
-    pub(super) fn require_alive(&self, ClientId { node, incarnation }: ClientId) -> Result<(), Error> {
-        let is_alive =
-            self.peers.view().node(node).is_some_and(|row| row.is_alive() && row.incarnation == incarnation);
-        if is_alive { Ok(()) } else { Err(Error::Stopped) }
-    }
-
     fn placement(&self, object: ObjectId) -> Result<Placement, Error> {
         let Some(copies) = self.namespace(|namespace| namespace.copies_of(object))? else {
             return Ok(Placement::default());
@@ -243,59 +203,5 @@ impl MetadataServer {
                 namespace.unmark(object, target)
             });
         }
-    }
-
-    /// One RPC to each store, about copies that should have their objects' versions. `registering`: a store and its new
-    /// run.
-    pub(super) async fn ask_stores(
-        &self,
-        copies: Vec<(StoreNumber, ObjectRef)>,
-        registering: Option<(StoreNumber, u64)>,
-        call: impl Fn(ObjectList) -> ObjectCall,
-    ) -> Result<StoreReplies, Error> {
-        let history = |namespace: &mut Namespace<_>| {
-            read_all(copies.iter().map(|(_, object)| namespace.history((*object).into())))
-        };
-        let (histories, mut lists) = (self.read(history).await?, BTreeMap::<StoreNumber, ObjectList>::new());
-        self.namespace(|namespace| {
-            for ((store, object), history) in copies.into_iter().zip(histories) {
-                let list = lists.entry(store).or_default();
-                list.run = registering
-                    .filter(|(new, _)| *new == store)
-                    .map_or(namespace.store_record(store).run, |(_, run)| run);
-                list.objects.push(ObjectRef { version: history.version, ..object });
-            }
-            Ok(())
-        })?;
-        let calls: Vec<_> =
-            lists.iter().map(|(store, list)| self.peers.store(*store, call(list.clone()))).collect();
-        let mut answers = StoreReplies::default();
-        for (response, (store, list)) in join_all(calls).await.into_iter().zip(lists) {
-            let copies = list.objects.into_iter().map(|object| (object.into(), store));
-            match response {
-                Ok(response) => {
-                    self.note_generation(store, list.run, response.generation)?;
-                    let stamps =
-                        response.stamps.into_iter().chain(std::iter::repeat(VersionStamp::default()));
-                    answers.0.extend(
-                        copies.zip(
-                            response
-                                .stats
-                                .into_iter()
-                                .zip(stamps)
-                                .map(|(stat, stamp)| Ok(CopyObservation { stat, stamp })),
-                        ),
-                    );
-                }
-                Err(error) => {
-                    tracing::debug!(%store, %error, "background work on objects failed");
-                    let is_final = matches!(error, Error::Down { .. } | Error::Directory { .. });
-                    let failure =
-                        if is_final { StoreCallFailure::OutOfService } else { StoreCallFailure::NoAnswer };
-                    answers.0.extend(copies.map(|copy| (copy, Err(failure))));
-                }
-            }
-        }
-        Ok(answers)
     }
 }

@@ -1,6 +1,7 @@
 //! The leader's handling of file lock requests: their order, waiting processes, and whether locks may be delegated.
 
-use super::{LeaderState, MetadataServer};
+use super::LeaderState;
+use crate::mds::server::MetadataServer;
 use crate::model::{Error, record};
 use crate::namespace::{Store, read_all};
 use crate::rpc::{self, CLOSING, CacheRequest, ClientId, LockAction, LockRequest, MetadataResponse};
@@ -13,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 
 impl LeaderState {
-    pub(super) fn wake_waiters(&mut self, ino: u64) -> Result<(), Error> {
+    pub fn wake_waiters(&mut self, ino: u64) -> Result<(), Error> {
         if self.waiters.any_on(ino) {
             self.waiters.wake(ino, &self.coordinator.namespace.change(0, |change| change.locks(ino))?);
         }
@@ -21,7 +22,7 @@ impl LeaderState {
     }
 
     /// Records that a descriptor of each of these handles has just been closed.
-    pub(super) fn note_closing(&mut self, node: NodeId, handles: &[u64]) {
+    pub fn note_closing(&mut self, node: NodeId, handles: &[u64]) {
         self.closing.extend(handles.iter().map(|handle| ((node.0, *handle), Instant::now())));
         self.closing.retain(|_, closed| closed.elapsed() < CLOSING);
     }
@@ -48,7 +49,7 @@ impl LeaderState {
 }
 
 impl MetadataServer {
-    pub(super) async fn lock(
+    pub async fn lock(
         &self,
         client: ClientId,
         sender: rpc::SenderInfo,
@@ -118,7 +119,7 @@ impl MetadataServer {
     }
 
     /// For a node of an older release that has registered, and so may become the leader.
-    pub(in crate::mds) fn recall_file_locks(&self) -> Result<(), Error> {
+    pub fn recall_file_locks(&self) -> Result<(), Error> {
         self.with(|core| {
             core.coordinator.recall_file_locks(self.now());
             self.send_callbacks(core);

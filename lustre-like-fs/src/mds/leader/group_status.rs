@@ -1,0 +1,34 @@
+//! What the leader knows of the members of its Raft group, and of their space.
+
+use crate::mds::store::reserve::{self, SpaceBudget, SpaceReserve};
+use crate::rpc::admin::MetadataRole;
+use base::NodeId;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Weak;
+
+/// The group as the leader last saw it.
+#[derive(Clone, Default)]
+pub struct GroupStatus {
+    pub roles: BTreeMap<NodeId, MetadataRole>,
+    pub is_complete: bool,
+    /// No change is due, although members may be unreachable.
+    pub is_settled: bool,
+    /// The epoch of the membership view.
+    pub epoch: u64,
+    /// How many bytes of records each member's store may still take. Members without a complete copy, those that did not
+    /// answer and older daemons are left out.
+    pub spare_bytes: BTreeMap<NodeId, u64>,
+    /// The space budget of the fullest member, charged with the writes of the leader's store.
+    pub budget: Option<SpaceBudget>,
+    pub leader: Weak<SpaceReserve>,
+}
+
+impl GroupStatus {
+    /// What all members can still take. `directory` has the leader's store.
+    pub fn admissible_bytes(&self, directory: &Path) -> u64 {
+        let Some(leader) = self.leader.upgrade() else { return reserve::estimate_spare_bytes(directory) };
+        let fullest = self.budget.map(|budget| budget.left(leader.written_bytes()));
+        fullest.into_iter().chain(leader.spare_bytes()).min().unwrap_or(u64::MAX)
+    }
+}

@@ -1,0 +1,91 @@
+//! The clients' operations on the namespace, and their flushes.
+
+use super::{LeaderState, LeaderStore};
+use crate::mds::coordinator::Coordinator;
+use crate::mds::overlay::BatchNumber;
+use crate::mds::server::MetadataServer;
+use crate::model::Error;
+use crate::rpc::wire::NamespaceOp;
+use crate::rpc::{self, CacheRequest, CacheResponse, ClientId, MetadataCall, MetadataResponse};
+
+/// The most bytes of changes that a client holds back before it has to flush.
+const CREDIT_MAX: u64 = 1 << 20;
+/// With snapshots a removal becomes the larger record of a retained file, and a flush must still fit into a log entry.
+const CREDIT_WITH_SNAPSHOTS: u64 = 256 << 10;
+
+impl MetadataServer {
+    /// An operation of the namespace. Also returns the latest batch that it has seen.
+    pub async fn serve(
+        &self,
+        client: ClientId,
+        sender: rpc::SenderInfo,
+        cache: Option<CacheRequest>,
+        call: MetadataCall,
+        is_resent: bool,
+    ) -> Result<(MetadataResponse, BatchNumber), Error> {
+        while call.grows() && self.spare_bytes() == 0 {
+            Box::pin(self.give_way_to_metadata()).await?;
+        }
+        let served = self.when_clear(|core, now| {
+            // Checked again at the commit: a handle recorded after its node was cleaned up would stay.
+            self.peers.admit(client.node, sender)?;
+            cache.iter().try_for_each(|_| core.admit(client))?;
+            let coordinator = &mut core.coordinator;
+            coordinator.namespace.store().take_seen();
+            if let Some(operation) = call.operation().filter(|_| is_resent) {
+                coordinator.namespace.require_known_outcome(operation)?;
+            }
+            let mut response = coordinator.serve(now, client, cache.as_ref(), &call)?;
+            response
+                .iter_mut()
+                .flat_map(|response| &mut response.cache)
+                .for_each(|cache| self.add_credit(coordinator, cache));
+            let seen = coordinator.namespace.store().take_seen().max(core.barrier);
+            Ok(response.map(|response| (response, seen)))
+        });
+        let response = served.await?;
+        if let Some(NamespaceOp::Release(handle)) = call.verb() {
+            self.with(|core| core.wake_waiters(handle.ino))?;
+        } else if let MetadataCall::SetCopies(set) = call {
+            self.repairs.add(set.ino);
+        }
+        Ok(response)
+    }
+
+    /// Handles the cache protocol's requests that never wait for a lock.
+    pub fn manage_cache(
+        &self,
+        client: ClientId,
+        sender: rpc::SenderInfo,
+        request: CacheRequest,
+        call: MetadataCall,
+    ) -> Result<CacheResponse, Error> {
+        self.with(|core| {
+            self.peers.admit(client.node, sender)?;
+            if let MetadataCall::Flush(flush) = &call {
+                core.note_closing(client.node, &flush.closing);
+            }
+            let LeaderState { coordinator, queue, .. } = core;
+            queue.retry_all();
+            let mut response = CacheResponse::default();
+            match call {
+                MetadataCall::Flush(flush) => response = coordinator.flush(client, &request, flush)?,
+                MetadataCall::Resume(resume) => response = coordinator.resume(client, &request, &resume)?,
+                MetadataCall::Leave(()) => coordinator.remove(client)?,
+                _ => coordinator.release_all(client, request.number),
+            }
+            self.add_credit(coordinator, &mut response);
+            Ok(response)
+        })
+    }
+
+    /// Sets how many bytes of changes the client may leave unflushed. Flushes are never refused, so the credit of all
+    /// clients together stays far below the free disk space.
+    pub fn add_credit(&self, coordinator: &Coordinator<LeaderStore>, response: &mut CacheResponse) {
+        response.has_snapshots =
+            !coordinator.namespace.index.snapshots.all.is_empty() || self.snapshots.is_taking();
+        let most = if response.has_snapshots { CREDIT_WITH_SNAPSHOTS } else { CREDIT_MAX };
+        response.credit =
+            self.spare_bytes().div_ceil(8 * coordinator.clients().count().max(1) as u64).min(most);
+    }
+}

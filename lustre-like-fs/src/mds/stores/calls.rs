@@ -1,0 +1,117 @@
+//! Asks many stores about their copies at once.
+
+use crate::mds::server::MetadataServer;
+use crate::model::record::Inode;
+use crate::model::{Error, ObjectId, ObjectRef, ObjectStat, ObjectState, StoreNumber};
+use crate::namespace::{Namespace, ObjectCopies, read_all};
+use crate::rpc::admin::StoreState;
+use crate::rpc::{ObjectCall, ObjectList, VersionStamp};
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, HashMap};
+
+/// What a store has reported about its copy of an object.
+#[derive(Clone, Copy)]
+pub struct CopyObservation {
+    pub stat: ObjectStat,
+    pub stamp: VersionStamp,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum StoreCallFailure {
+    NoAnswer,
+    OutOfService,
+}
+
+#[derive(Default)]
+pub struct StoreReplies(HashMap<(ObjectId, StoreNumber), Result<CopyObservation, StoreCallFailure>>);
+
+impl StoreReplies {
+    /// The store's reply about the object; `None` if it was not asked.
+    pub fn get(
+        &self,
+        object: ObjectId,
+        store: StoreNumber,
+    ) -> Option<Result<CopyObservation, StoreCallFailure>> {
+        self.0.get(&(object, store)).copied()
+    }
+
+    /// Whether the copy can be read.
+    pub fn has(&self, object: ObjectId, store: StoreNumber) -> bool {
+        self.get(object, store)
+            .is_some_and(|seen| seen.is_ok_and(|seen| seen.stat.state() != ObjectState::Lost))
+    }
+}
+
+impl MetadataServer {
+    /// One RPC to each store, about copies that should have their objects' versions. `registering`: a store and its new
+    /// run.
+    pub async fn ask_stores(
+        &self,
+        copies: Vec<(StoreNumber, ObjectRef)>,
+        registering: Option<(StoreNumber, u64)>,
+        call: impl Fn(ObjectList) -> ObjectCall,
+    ) -> Result<StoreReplies, Error> {
+        let history = |namespace: &mut Namespace<_>| {
+            read_all(copies.iter().map(|(_, object)| namespace.history((*object).into())))
+        };
+        let (histories, mut lists) = (self.read(history).await?, BTreeMap::<StoreNumber, ObjectList>::new());
+        self.namespace(|namespace| {
+            for ((store, object), history) in copies.into_iter().zip(histories) {
+                let list = lists.entry(store).or_default();
+                list.run = registering
+                    .filter(|(new, _)| *new == store)
+                    .map_or(namespace.store_record(store).run, |(_, run)| run);
+                list.objects.push(ObjectRef { version: history.version, ..object });
+            }
+            Ok(())
+        })?;
+        let calls: Vec<_> =
+            lists.iter().map(|(store, list)| self.peers.store(*store, call(list.clone()))).collect();
+        let mut answers = StoreReplies::default();
+        for (response, (store, list)) in join_all(calls).await.into_iter().zip(lists) {
+            let copies = list.objects.into_iter().map(|object| (object.into(), store));
+            match response {
+                Ok(response) => {
+                    self.note_generation(store, list.run, response.generation)?;
+                    let stamps =
+                        response.stamps.into_iter().chain(std::iter::repeat(VersionStamp::default()));
+                    answers.0.extend(
+                        copies.zip(
+                            response
+                                .stats
+                                .into_iter()
+                                .zip(stamps)
+                                .map(|(stat, stamp)| Ok(CopyObservation { stat, stamp })),
+                        ),
+                    );
+                }
+                Err(error) => {
+                    tracing::debug!(%store, %error, "background work on objects failed");
+                    let is_final = matches!(error, Error::Down { .. } | Error::Directory { .. });
+                    let failure =
+                        if is_final { StoreCallFailure::OutOfService } else { StoreCallFailure::NoAnswer };
+                    answers.0.extend(copies.map(|copy| (copy, Err(failure))));
+                }
+            }
+        }
+        Ok(answers)
+    }
+}
+
+/// Calls the stores in service about their current copies in these files.
+pub async fn ask(
+    server: &MetadataServer,
+    inodes: &[Inode],
+    call: impl Fn(ObjectList) -> ObjectCall,
+) -> Result<StoreReplies, Error> {
+    let mut asked = Vec::new();
+    for inode in inodes {
+        for ObjectCopies { object, current, .. } in
+            server.namespace(|namespace| namespace.copies_in(inode))?
+        {
+            let serving = current.into_iter().filter(|store| server.store_state(*store) == StoreState::Up);
+            asked.extend(serving.map(|store| (store, object)));
+        }
+    }
+    server.ask_stores(asked, None, call).await
+}
