@@ -2,24 +2,47 @@
 
 mod health;
 
-use super::server::MetadataServer;
+use super::audit::Audit;
+use super::leader::Leader;
+use super::rebuild::Rebuilder;
+use super::scrubber::Scrubber;
+use super::stores::Stores;
 use crate::model::record::{self, NodeRecord, StorageSettings};
 use crate::model::{Error, StoreNumber};
 use crate::namespace::Batch;
-use crate::namespace::file_groups::FileGroup;
 use crate::rpc::admin::{Call, MetadataRole, NodeStatus, Overview, Request, Response, Settings, StoreState};
-use crate::rpc::health::StoreStatus;
 use crate::rpc::{DISKS_FORMAT, MetadataResponse, StorageChanges, StoresCall, StoresRequest};
 use base::NodeId;
 use prost::Message;
 use rustix::io::Errno;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a change of the settings waits for a client that hangs. What that client places by the old settings is
 /// moved or copied when its file is confirmed.
 const CLIENTS_WAIT: Duration = Duration::from_secs(2);
 
-impl MetadataServer {
+pub struct Administration {
+    leader: Arc<Leader>,
+    stores: Arc<Stores>,
+    scrubber: Arc<Scrubber>,
+    rebuilder: Arc<Rebuilder>,
+    audit: Arc<Audit>,
+    /// Held while a request goes on with the scan of an outage.
+    counting: tokio::sync::Mutex<()>,
+}
+
+impl Administration {
+    pub fn new(
+        leader: Arc<Leader>,
+        stores: Arc<Stores>,
+        scrubber: Arc<Scrubber>,
+        rebuilder: Arc<Rebuilder>,
+        audit: Arc<Audit>,
+    ) -> Administration {
+        Administration { leader, stores, scrubber, rebuilder, audit, counting: Default::default() }
+    }
+
     pub(super) async fn administer(&self, request: Request) -> Result<Response, Error> {
         match request.call.ok_or(Errno::NOSYS)? {
             Call::Overview(()) => return Ok(Response { overview: self.overview()?, ..Response::default() }),
@@ -27,7 +50,10 @@ impl MetadataServer {
             Call::Drain(node) => self.drain_node(NodeId(node), true).await?,
             Call::Undrain(node) => self.drain_node(NodeId(node), false).await?,
             Call::Survey(survey) => {
-                return Ok(Response { findings: self.survey(survey, None).await?, ..Response::default() });
+                return Ok(Response {
+                    findings: self.scrubber.survey(survey, None).await?,
+                    ..Response::default()
+                });
             }
         }
         self.reconsider().await?;
@@ -40,7 +66,7 @@ impl MetadataServer {
             StoresCall::Health(()) => response.health = Some(self.health(false).await?.into()),
             StoresCall::Survey(survey) => {
                 let stores = survey.stores.into_iter().map(StoreNumber).collect();
-                let findings = self.survey(survey.request, Some(stores)).await?;
+                let findings = self.scrubber.survey(survey.request, Some(stores)).await?;
                 response.admin = Some(Response { findings, ..Response::default() });
             }
             StoresCall::Drain(store) => self.drain_store(StoreNumber(store), true).await?,
@@ -51,7 +77,7 @@ impl MetadataServer {
     }
 
     fn configure(&self, changes: &Settings) -> Result<(), Error> {
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             let settings = namespace.index.settings.with(changes).ok_or(Errno::INVAL)?;
             let mut storage = namespace.index.storage.clone();
             storage.is_rate_chosen |= changes.rebuild_mib_s.is_some();
@@ -61,13 +87,13 @@ impl MetadataServer {
             batch.extend(rows_of(&settings, &storage));
             namespace.commit(batch)
         })?;
-        self.index_renewed.notify_one();
+        self.leader.due.index_renewed.notify_one();
         Ok(())
     }
 
     async fn configure_storage(&self, changes: StorageChanges) -> Result<(), Error> {
-        let view = self.peers.view();
-        self.namespace(|namespace| {
+        let view = self.leader.peers.view();
+        self.leader.namespace(|namespace| {
             let (mut settings, mut storage) = (namespace.index.settings, namespace.index.storage.clone());
             storage.store_rebuild_mib_s = changes.store_rebuild_mib_s.or(storage.store_rebuild_mib_s);
             if changes.lifts_cluster_rate {
@@ -85,26 +111,28 @@ impl MetadataServer {
     }
 
     async fn drain_node(&self, node: NodeId, draining: bool) -> Result<(), Error> {
-        self.peers.view().node(node).ok_or(Errno::NOENT)?;
+        self.leader.peers.view().node(node).ok_or(Errno::NOENT)?;
         let (record, stores) =
-            self.namespace(|namespace| Ok((namespace.node(node), namespace.stores_of(node))))?;
+            self.leader.namespace(|namespace| Ok((namespace.node(node), namespace.stores_of(node))))?;
         if draining && !record.draining {
-            self.require_room_without(&stores).await?;
+            self.rebuilder.require_room_without(&stores).await?;
         }
-        self.namespace(|namespace| namespace.put_node(node, NodeRecord { draining, ..namespace.node(node) }))
+        self.leader
+            .namespace(|namespace| namespace.put_node(node, NodeRecord { draining, ..namespace.node(node) }))
     }
 
     async fn drain_store(&self, store: StoreNumber, is_disk_draining: bool) -> Result<(), Error> {
         // An older leader would forget it.
-        (self.format()? >= DISKS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
-        self.peers.view().node(store.node()).ok_or(Errno::NOENT)?;
+        (self.leader.format()? >= DISKS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
+        self.leader.peers.view().node(store.node()).ok_or(Errno::NOENT)?;
         let record = self
+            .leader
             .namespace(|namespace| Ok(namespace.index.stores.get(&store).copied()))?
             .ok_or(Errno::NOENT)?;
         if is_disk_draining && !record.is_disk_draining {
-            self.require_room_without(&[store]).await?;
+            self.rebuilder.require_room_without(&[store]).await?;
         }
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             namespace
                 .put_store_record(store, NodeRecord { is_disk_draining, ..namespace.store_record(store) })
         })?;
@@ -113,66 +141,31 @@ impl MetadataServer {
 
     /// Lets everything follow a change of the settings or a drain.
     async fn reconsider(&self) -> Result<(), Error> {
-        self.group.lock().is_complete = false;
-        self.servers_changed.notify_one();
-        self.apply_view()?;
+        self.leader.group.lock().is_complete = false;
+        self.leader.due.servers_changed.notify_one();
+        self.stores.apply_view()?;
         // Clients place objects themselves, by the settings of their last reply.
         let _ = tokio::time::timeout(
             base::limits::shrinkable(CLIENTS_WAIT, Duration::ZERO),
-            self.flush_clients(),
+            self.leader.flush_clients(),
         )
         .await;
-        self.repairs.add_all();
+        self.leader.due.repairs.add_all();
         Ok(())
     }
 
-    /// All stores, except those that have left their node's configuration and have no copies.
-    pub(super) fn store_statuses(&self) -> Result<Vec<StoreStatus>, Error> {
-        let view = self.peers.view();
-        let mut stores = self.namespace(|namespace| {
-            let firsts = view.nodes.iter().map(|row| StoreNumber::first_of(row.node_id()));
-            let known =
-                namespace.index.stores.keys().copied().filter(|store| view.node(store.node()).is_some());
-            let status = |store: StoreNumber| {
-                let listed = namespace.counters_of(FileGroup::OnStore(store));
-                let is_gone =
-                    namespace.store_record(store).is_unlisted && listed.files == 0 && namespace.is_indexed();
-                let report = self.reports.last(store).unwrap_or_default();
-                (!is_gone).then(|| StoreStatus {
-                    node: store.node().0,
-                    disk: store.disk().0.into(),
-                    directory: report.directory,
-                    state: 0,
-                    draining: namespace.is_draining(store),
-                    files: listed.files,
-                    node_files: namespace.counters_of(FileGroup::OnNode(store.node())).files,
-                    copies: listed.copies,
-                    bytes: listed.bytes,
-                    stale_copies: namespace.counters_of(FileGroup::Stale(store)).copies,
-                    machine: report.machine,
-                })
-            };
-            Ok(Vec::from_iter(
-                std::collections::BTreeSet::from_iter(firsts.chain(known)).into_iter().filter_map(status),
-            ))
-        })?;
-        stores.iter_mut().for_each(|status| status.set_state(self.store_state(status.store())));
-        stores.retain(|status| status.state() != StoreState::None);
-        stores.sort_by_key(|status| (status.node, status.disk));
-        Ok(stores)
-    }
-
     pub(super) fn overview(&self) -> Result<Overview, Error> {
-        let (group, view, stores) = (self.group.lock().clone(), self.peers.view(), self.store_statuses()?);
-        let (settings, inodes) = self.namespace(|namespace| {
+        let (group, view, stores) =
+            (self.leader.group.lock().clone(), self.leader.peers.view(), self.stores.store_statuses()?);
+        let (settings, inodes) = self.leader.namespace(|namespace| {
             let settings = namespace.index.settings.with(&Settings::default()).unwrap_or_default();
             Ok((settings, namespace.change(0, |change| change.counters())?.inodes))
         })?;
         let status = |node: NodeId| {
             let role = match group.roles.get(&node) {
-                _ if node == self.peers.local() => MetadataRole::Leader,
+                _ if node == self.leader.peers.local() => MetadataRole::Leader,
                 None => MetadataRole::None,
-                Some(_) if !self.peers.is_alive(node) => MetadataRole::Unreachable,
+                Some(_) if !self.leader.peers.is_alive(node) => MetadataRole::Unreachable,
                 Some(role) => *role,
             };
             let own = || stores.iter().filter(|store| store.node == node.0);
@@ -184,7 +177,7 @@ impl MetadataServer {
                 node: node.0,
                 metadata: role.into(),
                 store: worst.unwrap_or(StoreState::None).into(),
-                draining: self.namespace(|namespace| Ok(namespace.node(node).draining))?,
+                draining: self.leader.namespace(|namespace| Ok(namespace.node(node).draining))?,
                 stale_copies: own().map(|store| store.stale_copies).sum(),
             })
         };

@@ -6,9 +6,8 @@
 //! because its inode and its inline data are older than its objects. Objects that no inode knows are set aside, not
 //! destroyed.
 
-use super::leader::logged;
-use super::server::MetadataServer;
-use super::stores::calls::StoreReplies;
+use super::leader::{Leader, logged};
+use super::stores::{StoreReplies, Stores};
 use crate::host::now_ns;
 use crate::model::record::{self, DamageRecord, Inode};
 use crate::model::{Error, ObjectId, ObjectState, StoreNumber};
@@ -18,7 +17,8 @@ use crate::rpc::{MetadataCall, ObjectCall, ObjectList};
 use prost::Message;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -28,10 +28,10 @@ const WRITTEN: &str = "it was written after the dump that the metadata was resto
 const GONE: &str = "it was removed or truncated after the dump that the metadata was restored from";
 
 /// Returns when no audit is due. A new leader starts one over, which does no harm.
-pub async fn run(server: &MetadataServer) {
-    while server.awaits_audit.load(Relaxed) {
-        match logged(server.audit().await) {
-            true => server.awaits_audit.store(false, Relaxed),
+pub async fn run(audit: &Audit) {
+    while audit.is_due() {
+        match logged(audit.audit().await) {
+            true => audit.is_due.store(false, Relaxed),
             false => tokio::time::sleep(RETRY_PAUSE).await,
         }
     }
@@ -59,12 +59,27 @@ pub fn admits(call: &MetadataCall) -> bool {
     }
 }
 
-impl MetadataServer {
+pub struct Audit {
+    leader: Arc<Leader>,
+    stores: Arc<Stores>,
+    is_due: AtomicBool,
+}
+
+impl Audit {
+    pub fn new(leader: Arc<Leader>, stores: Arc<Stores>) -> Result<Audit, Error> {
+        let is_due = leader.namespace(|namespace| Ok(namespace.index.needs_audit.into()))?;
+        Ok(Audit { leader, stores, is_due })
+    }
+
+    pub fn is_due(&self) -> bool {
+        self.is_due.load(Relaxed)
+    }
+
     /// False if it has to wait for a store.
     async fn audit(&self) -> Result<bool, Error> {
-        let statuses = self.store_statuses()?;
+        let statuses = self.stores.store_statuses()?;
         if !statuses.iter().all(|status| {
-            status.state() == StoreState::Up || self.is_removed(status.store()).unwrap_or(false)
+            status.state() == StoreState::Up || self.stores.is_removed(status.store()).unwrap_or(false)
         }) {
             return Ok(false);
         }
@@ -76,7 +91,7 @@ impl MetadataServer {
         tracing::info!("comparing the restored metadata with the object stores");
         for part in 0..=u8::MAX {
             for &store in &stores {
-                let found = self.peers.store(store, ObjectCall::Inventory(part.into())).await?.objects;
+                let found = self.leader.peers.store(store, ObjectCall::Inventory(part.into())).await?.objects;
                 for objects in found.chunks(OBJECTS_PER_PAGE) {
                     self.place_found(store, objects.iter().map(|object| ObjectId::from(*object)).collect())
                         .await?;
@@ -84,38 +99,38 @@ impl MetadataServer {
             }
         }
         let mut next = 0;
-        while let Some(inodes) = self.next_inodes(&mut next).await? {
+        while let Some(inodes) = self.leader.next_inodes(&mut next).await? {
             let listed = inodes
                 .iter()
                 .flat_map(Inode::placed_objects)
                 .flat_map(|(object, listed)| listed.into_iter().map(move |store| (store, object)));
             let asked: Vec<_> = listed.filter(|(store, _)| stores.contains(store)).collect();
-            let answers = self.ask_stores(asked.clone(), None, ObjectCall::Stat).await?;
+            let answers = self.stores.ask_stores(asked.clone(), None, ObjectCall::Stat).await?;
             if !asked
                 .iter()
                 .all(|(store, object)| matches!(answers.get((*object).into(), *store), Some(Ok(_))))
             {
                 return Ok(false);
             }
-            self.namespace(|namespace| {
+            self.leader.namespace(|namespace| {
                 inodes.iter().try_for_each(|inode| namespace.audit_file(inode, &answers))
             })?;
-            self.sync().await?;
+            self.leader.sync().await?;
         }
-        self.namespace(|namespace| namespace.commit(Batch::from([(record::AUDIT.to_vec(), None)])))?;
+        self.leader.namespace(|namespace| namespace.commit(Batch::from([(record::AUDIT.to_vec(), None)])))?;
         tracing::info!("the restored metadata agrees with the object stores, and is served");
         Ok(true)
     }
 
     /// Lists the copies that a store has, as stale ones if they were not listed. Sets aside those of unknown objects.
     async fn place_found(&self, store: StoreNumber, objects: Vec<ObjectId>) -> Result<(), Error> {
-        let inodes = self.load(&Vec::from_iter(objects.iter().map(|object| object.ino))).await?;
+        let inodes = self.leader.load(&Vec::from_iter(objects.iter().map(|object| object.ino))).await?;
         let (inodes, mut unknown) =
             (BTreeMap::from_iter(inodes.iter().map(|inode| (inode.ino, inode))), Vec::new());
         for object in objects {
             match inodes.get(&object.ino).and_then(|inode| inode.placed_object(object.stripe)) {
                 Some((_, listed)) if listed.contains(&store) => {}
-                Some(_) => self.namespace(|namespace| {
+                Some(_) => self.leader.namespace(|namespace| {
                     namespace.commit(Batch::from([(record::stale_key(object, store), Some(Vec::new()))]))?;
                     namespace.change(now_ns(), |change| change.move_stale_copy(object, store, true))
                 })?,
@@ -123,9 +138,9 @@ impl MetadataServer {
             }
         }
         if !unknown.is_empty() {
-            self.peers.store(store, ObjectCall::SetAside(ObjectList::of(unknown))).await?;
+            self.leader.peers.store(store, ObjectCall::SetAside(ObjectList::of(unknown))).await?;
         }
-        self.sync().await
+        self.leader.sync().await
     }
 }
 

@@ -1,8 +1,7 @@
 //! Corrects the sizes on disk that format 4 has recorded, once. On XFS they included speculative preallocation.
 
-use super::leader::logged;
-use super::server::MetadataServer;
-use super::stores::calls::ask;
+use super::leader::{Leader, logged};
+use super::stores::Stores;
 use crate::model::checksum::BLOCK;
 use crate::model::record::{self, BLOCK_COUNTS, Inode, decode};
 use crate::model::{Error, ObjectStat, ObjectState};
@@ -19,11 +18,11 @@ const FORMAT_POLL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(600);
 
 /// Returns when all files have been looked at. A new leader goes on.
-pub async fn run(server: &MetadataServer) {
-    while logged(server.format()) < CUTS_FORMAT {
+pub async fn run(leader: &Leader, stores: &Stores) {
+    while logged(leader.format()) < CUTS_FORMAT {
         sleep(FORMAT_POLL).await;
     }
-    while !logged(walk(server).await) {
+    while !logged(walk(leader, stores).await) {
         sleep(RETRY_PAUSE).await;
     }
 }
@@ -38,21 +37,21 @@ fn is_doubtful(inode: &Inode) -> bool {
 }
 
 /// False if some files are left.
-async fn walk(server: &MetadataServer) -> Result<bool, Error> {
-    let stored = server.read(|namespace| namespace.store().read(BLOCK_COUNTS)).await?;
+async fn walk(leader: &Leader, stores: &Stores) -> Result<bool, Error> {
+    let stored = leader.read(|namespace| namespace.store().read(BLOCK_COUNTS)).await?;
     let (mut next, mut is_complete): (u64, _) = (decode(BLOCK_COUNTS, &stored.unwrap_or_default())?, true);
     let record = |next: u64| {
-        server.namespace(|namespace| {
+        leader.namespace(|namespace| {
             namespace.commit(Batch::from([(BLOCK_COUNTS.to_vec(), Some(next.encode_to_vec()))]))
         })
     };
     if next == u64::MAX {
         return Ok(true);
     }
-    while let Some(inodes) = server.next_inodes(&mut next).await? {
+    while let Some(inodes) = leader.next_inodes(&mut next).await? {
         let inos = Vec::from_iter(inodes.iter().filter(|inode| is_doubtful(inode)).map(|inode| inode.ino));
         for inos in inos.chunks(FILES_PER_BATCH) {
-            is_complete &= correct(server, &server.load(inos).await?).await?;
+            is_complete &= correct(leader, stores, &leader.load(inos).await?).await?;
         }
         if is_complete {
             record(next)?;
@@ -62,15 +61,15 @@ async fn walk(server: &MetadataServer) -> Result<bool, Error> {
 }
 
 /// False if no store has answered for one of the objects.
-async fn correct(server: &MetadataServer, inodes: &[Inode]) -> Result<bool, Error> {
+async fn correct(leader: &Leader, stores: &Stores, inodes: &[Inode]) -> Result<bool, Error> {
     let (answers, mut stats, mut is_complete) =
-        (ask(server, inodes, ObjectCall::Stat).await?, Vec::new(), true);
+        (stores.ask(inodes, ObjectCall::Stat).await?, Vec::new(), true);
     for (object, stores) in inodes.iter().flat_map(Inode::placed_objects) {
         let seen = stores.iter().find_map(|store| answers.get(object.into(), *store)?.ok());
         is_complete &= seen.is_some();
         stats.extend(seen.map(|seen| (object.ino, seen.stat)));
     }
-    server.run(|change| stats.iter().try_for_each(|(ino, stat)| change.lower_blocks(*ino, stat))).await?;
+    leader.run(|change| stats.iter().try_for_each(|(ino, stat)| change.lower_blocks(*ino, stat))).await?;
     Ok(is_complete)
 }
 

@@ -1,30 +1,41 @@
 //! What all components of the metadata server share for one term: the namespace under its one lock, and the commit of
 //! its batches to the Raft log. It knows none of the components.
 
-pub mod file_lists;
+mod due;
+mod file_lists;
 mod file_locks;
-pub mod group_status;
+mod group_status;
 mod reading;
 mod requests;
-pub mod wait_queue;
-pub mod waiters;
+mod wait_queue;
+mod waiters;
+
+pub use due::InodeSet;
+pub use file_lists::{ListWalk, build_index};
+pub use group_status::GroupStatus;
+pub use requests::Requester;
 
 use super::coordinator::Coordinator;
-use super::log::LogEntry;
+use super::departures::DepartureTimes;
+use super::log::{LeaderLog, LeaderTerm, LogEntry};
 use super::overlay::{BatchNumber, Overlay};
-use super::server::MetadataServer;
-use crate::host::{RequestTime, now_ns, steady_now};
+use crate::host::{FileMutex, RequestTime, now_ns, steady_now};
 use crate::model::{DiskNumber, Error, StoreNumber, record};
+use crate::namespace::reads::AppliedReader;
 use crate::namespace::{Batch, MetadataTransaction, Namespace, Store};
+use crate::peers::Peers;
 use crate::rpc::{self, Callback, ClientId, DISKS_FORMAT, FORMAT, MetadataRow};
+use due::DueWork;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use prost::Message;
 use reading::ReadAttempts;
 use rustix::io::Errno;
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use wait_queue::{Ticket, WaitQueue};
 use waiters::LockWaiters;
@@ -35,8 +46,29 @@ const LEADERSHIP_VALID: Duration = Duration::from_millis(150);
 pub const TAKEOVER_DELAY: Duration = Duration::from_millis(200);
 pub type LeaderStore = Overlay<Box<dyn Store>>;
 
-pub struct LeaderState {
-    pub coordinator: Coordinator<LeaderStore>,
+pub struct Leader {
+    this: Weak<Leader>,
+    /// The namespace and its locks; `None` once the server has stopped.
+    core: Mutex<Option<LeaderState>>,
+    log: Box<dyn LeaderLog>,
+    reader: Box<dyn AppliedReader>,
+    /// The log's index at the start of the term.
+    base: u64,
+    commit_due: Notify,
+    /// The latest committed batch; `None` once stopped.
+    committed: watch::Sender<Option<BatchNumber>>,
+    leads_until: Mutex<Duration>,
+    departures: Arc<DepartureTimes>,
+    directory: PathBuf,
+    /// Keeps the lock requests for each file in the order of their arrival.
+    lock_requests: FileMutex,
+    pub peers: Peers,
+    pub group: Mutex<GroupStatus>,
+    pub due: DueWork,
+}
+
+struct LeaderState {
+    coordinator: Coordinator<LeaderStore>,
     queue: WaitQueue,
     waiters: LockWaiters,
     /// When a descriptor of a handle (node, number) that may hold locks was closed.
@@ -59,19 +91,56 @@ impl LeaderState {
 
 /// A request's place in the wait queue, which it leaves on drop.
 struct WaitQueueGuard<'a> {
-    server: &'a MetadataServer,
+    leader: &'a Leader,
     ticket: Option<Ticket>,
 }
 
 impl Drop for WaitQueueGuard<'_> {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
-            self.server.core.lock().iter_mut().for_each(|core| core.queue.leave(ticket));
+            self.leader.core.lock().iter_mut().for_each(|core| core.queue.leave(ticket));
         }
     }
 }
 
-impl MetadataServer {
+impl Leader {
+    /// Opens the namespace for one term as leader. Blocks.
+    pub fn open(
+        term: LeaderTerm,
+        peers: Peers,
+        departures: Arc<DepartureTimes>,
+    ) -> Result<Arc<Leader>, Error> {
+        let LeaderTerm { log, applied, reader, base, directory } = term;
+        let mut namespace = Namespace::open(Overlay::new(applied), now_ns())?;
+        namespace.forget_unsynced_sizes(now_ns())?;
+        namespace.abandon_snapshots()?;
+        namespace.keep_replaced_files();
+        namespace.moved = Some(Vec::new());
+        let core = LeaderState {
+            barrier: namespace.store().last(),
+            coordinator: Coordinator::new(namespace),
+            queue: WaitQueue::default(),
+            waiters: LockWaiters::default(),
+            closing: HashMap::new(),
+        };
+        Ok(Arc::new_cyclic(|this| Leader {
+            this: this.clone(),
+            core: Mutex::new(Some(core)),
+            log,
+            reader,
+            base,
+            commit_due: Notify::new(),
+            committed: watch::Sender::new(Some(0)),
+            leads_until: Mutex::default(),
+            peers,
+            departures,
+            directory,
+            group: Mutex::default(),
+            lock_requests: FileMutex::default(),
+            due: DueWork::default(),
+        }))
+    }
+
     /// Running and later requests are told to try again.
     pub fn stop(&self) {
         drop(self.core.lock().take());
@@ -123,7 +192,7 @@ impl MetadataServer {
         Ok(())
     }
 
-    pub fn with<T>(&self, work: impl FnOnce(&mut LeaderState) -> Result<T, Error>) -> Result<T, Error> {
+    fn with<T>(&self, work: impl FnOnce(&mut LeaderState) -> Result<T, Error>) -> Result<T, Error> {
         let mut core = self.core.lock();
         let core = core.as_mut().ok_or(Error::Stopped)?;
         let result = work(core);
@@ -132,13 +201,13 @@ impl MetadataServer {
             self.commit_due.notify_one();
         }
         if namespace.index.purges.len() > 0 {
-            self.purges_due.notify_one();
+            self.due.purges_due.notify_one();
         }
         if !namespace.index.closed.is_empty() {
-            self.files_closed.notify_one();
+            self.due.files_closed.notify_one();
         }
         if namespace.moved.as_ref().is_some_and(|moved| !moved.is_empty()) {
-            self.directories_moved.notify_one();
+            self.due.directories_moved.notify_one();
         }
         result
     }
@@ -174,7 +243,7 @@ impl MetadataServer {
         &self,
         mut work: impl FnMut(&mut LeaderState, RequestTime) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
-        let (mut queued, waker) = (WaitQueueGuard { server: self, ticket: None }, Arc::new(Notify::new()));
+        let (mut queued, waker) = (WaitQueueGuard { leader: self, ticket: None }, Arc::new(Notify::new()));
         let mut attempts = ReadAttempts::default();
         loop {
             let attempt = self.with(|core| {
@@ -249,6 +318,17 @@ impl MetadataServer {
             core.coordinator.expire(now, ended_at)
         });
         Ok(next?.map(|at| at.saturating_sub(now.steady)))
+    }
+
+    /// Drops the file locks of the nodes that have ended, and has waiting requests and failed work tried again.
+    pub fn forget_ended_nodes(&self) -> Result<(), Error> {
+        self.with(|LeaderState { coordinator: Coordinator { namespace, .. }, waiters, .. }| {
+            let view = self.peers.view();
+            namespace.retry_background_work();
+            *waiters = LockWaiters::default();
+            self.due.view_changed.notify_one();
+            namespace.forget_ended(|node, incarnation| rpc::has_ended(&view, node, incarnation))
+        })
     }
 
     /// What the fullest member's store may still grow by.

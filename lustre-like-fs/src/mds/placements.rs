@@ -3,7 +3,8 @@
 //! A server uses its copy only while it has the object's placement from here. So a placement changes like a cached record:
 //! it is first invalidated on the live servers that may have it, and a dead one has lost its lease.
 
-use super::server::MetadataServer;
+use super::leader::Leader;
+use super::stores::Stores;
 use crate::host::{FileMutex, now_ns};
 use crate::model::{DiskNumber, Error, ObjectId, ObjectRef, StoreNumber};
 use crate::namespace::read_all;
@@ -15,19 +16,25 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
+use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 
-#[derive(Default)]
-pub struct PlacementTracker {
+pub struct Placements {
+    leader: Arc<Leader>,
+    stores: Arc<Stores>,
     /// A per-file lock, held from invalidating a placement until it has changed, and while a placement is sent to a server.
     files: FileMutex,
     /// The rebuilds that are under way, each with the stores that take part. Any change of an object's placement ends
     /// its rebuild.
     rebuilds: Mutex<HashMap<ObjectId, (RebuildAttempt, Vec<StoreNumber>)>>,
-    pub(super) registering: tokio::sync::Mutex<()>,
 }
 
-impl PlacementTracker {
+impl Placements {
+    pub fn new(leader: Arc<Leader>, stores: Arc<Stores>) -> Placements {
+        let (files, rebuilds) = Default::default();
+        Placements { leader, stores, files, rebuilds }
+    }
+
     fn rebuild_of(&self, object: ObjectId) -> Option<RebuildAttempt> {
         self.rebuilds.lock().get(&object).map(|(rebuild, _)| *rebuild)
     }
@@ -36,17 +43,15 @@ impl PlacementTracker {
     pub(super) fn cancel_rebuilds_on(&self, store: StoreNumber) {
         self.rebuilds.lock().retain(|_, (_, stores)| !stores.contains(&store));
     }
-}
 
-impl MetadataServer {
     fn placement(&self, object: ObjectId) -> Result<Placement, Error> {
-        let Some(copies) = self.namespace(|namespace| namespace.copies_of(object))? else {
+        let Some(copies) = self.leader.namespace(|namespace| namespace.copies_of(object))? else {
             return Ok(Placement::default());
         };
-        let history = self.namespace(|namespace| namespace.history(object))?;
+        let history = self.leader.namespace(|namespace| namespace.history(object))?;
         Ok(Placement {
             current: copies.current.iter().map(|store| store.0).collect(),
-            rebuild: self.placements.rebuild_of(object),
+            rebuild: self.rebuild_of(object),
             assigned: copies.object.assigned,
             version: history.version,
             losses: history.losses,
@@ -56,7 +61,7 @@ impl MetadataServer {
                 .filter(|store| !copies.current.contains(store))
                 .map(|store| store.0)
                 .collect(),
-            is_expected: copies.current.iter().any(|store| self.is_expected(*store)),
+            is_expected: copies.current.iter().any(|store| self.stores.is_expected(*store)),
             ..Placement::default()
         })
     }
@@ -68,10 +73,11 @@ impl MetadataServer {
         request: PlacementRequest,
     ) -> Result<Placement, Error> {
         let object = ObjectId::from(request.object);
-        let _file = self.placements.files.lock(object.ino).await;
+        let _file = self.files.lock(object.ino).await;
         let placement = self.settle_placement(from, request).await?;
-        let shared =
-            self.read(|namespace| Ok((namespace.sharing_snapshot(object)?, namespace.index.snapshots.epoch)));
+        let shared = self
+            .leader
+            .read(|namespace| Ok((namespace.sharing_snapshot(object)?, namespace.index.snapshots.epoch)));
         let (snapshot, epoch) = shared.await?;
         Ok(Placement { snapshot: snapshot.0, epoch: epoch.0, ..placement })
     }
@@ -79,35 +85,36 @@ impl MetadataServer {
     /// A restart of a store counts as a loss only for files that are unsynced. So for any other file, the count is final
     /// for all writes so far.
     pub(super) async fn write_outcomes(&self, list: &ObjectList) -> Result<Vec<WriteOutcome>, Error> {
-        self.read(|namespace| {
-            let outcome = |object: &ObjectRef| {
-                let Some(inode) = namespace.inode(object.ino)? else {
-                    return Ok(WriteOutcome { losses: None, is_removed: true });
+        self.leader
+            .read(|namespace| {
+                let outcome = |object: &ObjectRef| {
+                    let Some(inode) = namespace.inode(object.ino)? else {
+                        return Ok(WriteOutcome { losses: None, is_removed: true });
+                    };
+                    let is_durable = !namespace.index.unsynced.contains(object.ino)
+                        && inode.placed_object(object.stripe).is_some();
+                    let history = is_durable.then(|| namespace.history((*object).into())).transpose()?;
+                    Ok(WriteOutcome { losses: history.map(|history| history.losses), is_removed: false })
                 };
-                let is_durable = !namespace.index.unsynced.contains(object.ino)
-                    && inode.placed_object(object.stripe).is_some();
-                let history = is_durable.then(|| namespace.history((*object).into())).transpose()?;
-                Ok(WriteOutcome { losses: history.map(|history| history.losses), is_removed: false })
-            };
-            read_all(list.objects.iter().map(outcome))
-        })
-        .await
+                read_all(list.objects.iter().map(outcome))
+            })
+            .await
     }
 
     /// Marks the copies that the request blames. The caller holds the file's lock.
     async fn settle_placement(&self, from: ClientId, request: PlacementRequest) -> Result<Placement, Error> {
         let object = ObjectId::from(request.object);
-        self.read(|namespace| namespace.history(object).and(namespace.copies_of(object))).await?;
-        self.require_alive(from)?;
+        self.leader.read(|namespace| namespace.history(object).and(namespace.copies_of(object))).await?;
+        self.leader.require_alive(from)?;
         if request.is_suspect {
-            self.scrubs.suspect(object);
+            self.leader.due.suspects.add(object);
         }
         let (placement, asker) =
             (self.placement(object)?, StoreNumber::of(from.node, DiskNumber::of_field(request.disk)));
         let mut failed: Vec<StoreNumber> = request.failed.into_iter().map(StoreNumber).collect();
         if request.takes_over {
             let before: Vec<StoreNumber> = placement.stores().take_while(|store| *store != asker).collect();
-            if before.iter().all(|store| self.store_state(*store) != StoreState::Up) {
+            if before.iter().all(|store| self.stores.store_state(*store) != StoreState::Up) {
                 failed.extend(before);
             }
         }
@@ -115,7 +122,7 @@ impl MetadataServer {
             return Ok(placement);
         }
         // If a store that is out of service blames a copy on one in service, the accuser's copy is marked stale instead.
-        let is_up = |store: &StoreNumber| self.store_state(*store) == StoreState::Up;
+        let is_up = |store: &StoreNumber| self.stores.store_state(*store) == StoreState::Up;
         if !is_up(&asker) && failed.iter().any(|store| placement.has(*store) && is_up(store)) {
             failed = vec![asker];
         }
@@ -125,22 +132,22 @@ impl MetadataServer {
 
     /// Marks the copies on `stores` stale. False if that would leave no current copy.
     pub(super) async fn mark_stale(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
-        let _file = self.placements.files.lock(object.ino).await;
+        let _file = self.files.lock(object.ino).await;
         self.mark_locked(object, stores).await
     }
 
     async fn mark_locked(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
         self.invalidate(object).await?;
-        self.placements.rebuilds.lock().remove(&object);
-        if stores.iter().any(|store| self.peers.is_alive(store.node())) {
-            self.repairs.add(object.ino);
+        self.rebuilds.lock().remove(&object);
+        if stores.iter().any(|store| self.leader.peers.is_alive(store.node())) {
+            self.leader.due.repairs.add(object.ino);
         }
-        self.namespace(|namespace| namespace.mark_stale(object, stores))
+        self.leader.namespace(|namespace| namespace.mark_stale(object, stores))
     }
 
     /// Invalidates the object's placement, and gives out no new one until the guard is dropped.
     pub(super) async fn lock_placement(&self, object: ObjectId) -> Result<OwnedMutexGuard<()>, Error> {
-        let file = self.placements.files.lock(object.ino).await;
+        let file = self.files.lock(object.ino).await;
         self.invalidate(object).await.map(|()| file)
     }
 
@@ -148,7 +155,7 @@ impl MetadataServer {
         let call = || ObjectCall::Invalidate(ObjectList::of([object.into()]));
         let placement = self.placement(object)?;
         let stores: Vec<StoreNumber> = placement.stores().chain(placement.target()).collect();
-        let results = join_all(stores.into_iter().map(|store| self.peers.store(store, call()))).await;
+        let results = join_all(stores.into_iter().map(|store| self.leader.peers.store(store, call()))).await;
         results
             .into_iter()
             .filter_map(Result::err)
@@ -165,7 +172,7 @@ impl MetadataServer {
         let _file = self.lock_placement(object).await?;
         let rebuild = RebuildAttempt { target: target.0, started: now_ns() };
         let stores = self.placement(object)?.stores().chain([target]).collect();
-        self.placements.rebuilds.lock().insert(object, (rebuild, stores));
+        self.rebuilds.lock().insert(object, (rebuild, stores));
         Ok((self.placement(object)?, rebuild))
     }
 
@@ -177,28 +184,29 @@ impl MetadataServer {
         is_complete: bool,
     ) -> Result<(), Error> {
         let target = StoreNumber(rebuild.target);
-        let stands = || self.placements.rebuild_of(object) == Some(rebuild);
-        let version = || Ok::<_, Error>(self.namespace(|namespace| namespace.history(object))?.version);
+        let stands = || self.rebuild_of(object) == Some(rebuild);
+        let version =
+            || Ok::<_, Error>(self.leader.namespace(|namespace| namespace.history(object))?.version);
         loop {
             // Unless the rebuild was cancelled, its target has every acknowledged change, and so can be given the object's version.
             let (new_version, mut is_stamped) = (version()?, is_complete && stands());
             if is_stamped && new_version != 0 {
-                let run = self.namespace(|namespace| Ok(namespace.store_record(target).run))?;
+                let run = self.leader.namespace(|namespace| Ok(namespace.store_record(target).run))?;
                 let list = ObjectList { run, new_version, ..ObjectList::of([object.into()]) };
                 let stamped =
-                    self.peers.store(target, ObjectCall::SyncAndStat(list)).await.unwrap_or_default();
+                    self.leader.peers.store(target, ObjectCall::SyncAndStat(list)).await.unwrap_or_default();
                 is_stamped = stamped.stamps.iter().any(|stamp| stamp.version >= new_version);
-                self.note_generation(target, run, stamped.generation)?;
+                self.stores.note_generation(target, run, stamped.generation)?;
             }
-            let _file = self.placements.files.lock(object.ino).await;
+            let _file = self.files.lock(object.ino).await;
             let invalidated = self.invalidate(object).await;
             let is_done = is_stamped && invalidated.is_ok() && stands();
             if is_done && version()? != new_version {
                 continue;
             }
-            self.placements.rebuilds.lock().remove(&object);
+            self.rebuilds.lock().remove(&object);
             is_done.then_some(()).ok_or(Errno::AGAIN)?;
-            return self.namespace(|namespace| {
+            return self.leader.namespace(|namespace| {
                 namespace.update_history(object, |history| history.is_contested = false)?;
                 namespace.unmark(object, target)
             });

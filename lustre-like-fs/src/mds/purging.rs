@@ -1,7 +1,7 @@
 //! Destroys the objects of removed files. The queue is in the records, so a new leader goes on.
 
-use super::leader::logged;
-use super::server::MetadataServer;
+use super::leader::{Leader, logged};
+use super::stores::Stores;
 use crate::model::{Error, ObjectId};
 use crate::namespace::read_all;
 use crate::rpc::ObjectCall;
@@ -15,22 +15,22 @@ const COPIES_PER_BATCH: usize = 8_192;
 /// The pause in which work gathers into batches. A purge costs a sync.
 const PURGE_PAUSE: Duration = Duration::from_millis(100);
 /// Destroys the objects of removed files.
-pub async fn purge(server: &MetadataServer) {
+pub async fn purge(leader: &Leader, stores: &Stores) {
     loop {
-        while logged(purge_round(server).await) == FILES_PER_ROUND {}
+        while logged(purge_round(leader, stores).await) == FILES_PER_ROUND {}
         sleep(PURGE_PAUSE).await;
-        server.purges_due.notified().await;
+        leader.due.purges_due.notified().await;
     }
 }
 
 /// Returns when the objects of all files that have been removed so far are destroyed, as far as their stores serve.
-pub(super) async fn await_purges(server: &MetadataServer) -> Result<(), Error> {
-    let mut left = server.namespace(|namespace| Ok(namespace.index.purges.all()))?;
+pub(super) async fn await_purges(leader: &Leader, stores: &Stores) -> Result<(), Error> {
+    let mut left = leader.namespace(|namespace| Ok(namespace.index.purges.all()))?;
     while !left.is_empty() {
-        if purge_round(server).await? == 0 {
+        if purge_round(leader, stores).await? == 0 {
             sleep(PURGE_PAUSE / 10).await;
         }
-        server.namespace(|namespace| {
+        leader.namespace(|namespace| {
             left.retain(|ino| namespace.index.purges.contains(*ino));
             Ok(())
         })?;
@@ -38,22 +38,22 @@ pub(super) async fn await_purges(server: &MetadataServer) -> Result<(), Error> {
     Ok(())
 }
 
-async fn purge_round(server: &MetadataServer) -> Result<usize, Error> {
-    let inos = server.namespace(|namespace| Ok(namespace.index.purges.take(FILES_PER_ROUND)))?;
+async fn purge_round(leader: &Leader, stores: &Stores) -> Result<usize, Error> {
+    let inos = leader.namespace(|namespace| Ok(namespace.index.purges.take(FILES_PER_ROUND)))?;
     if inos.is_empty() {
         return Ok(0);
     }
-    let files = server.read(|namespace| namespace.purges_of(&inos)).await?;
+    let files = leader.read(|namespace| namespace.purges_of(&inos)).await?;
     // Otherwise a failover could bring back the name without its data.
-    server.sync().await?;
-    let (stores, mut objects) = (server.tracked.latest(), Vec::new());
+    leader.sync().await?;
+    let (states, mut objects) = (stores.latest(), Vec::new());
     for (ino, purge) in &files {
         let copies = purge
             .copies()
-            .filter(|(_, store)| stores.health.contains_key(store) || !logged(server.is_removed(*store)));
+            .filter(|(_, store)| states.health.contains_key(store) || !logged(stores.is_removed(*store)));
         objects.extend(copies.map(|(stripe, store)| (store, ObjectId { ino: *ino, stripe }.into())));
     }
-    let answers = server.ask_stores(objects.clone(), None, ObjectCall::Destroy).await?;
+    let answers = stores.ask_stores(objects.clone(), None, ObjectCall::Destroy).await?;
     // The queue is in memory, so a file does not wait there for a store that is out of service.
     let left = objects.iter().map(|(store, object)| (ObjectId::from(*object), *store));
     let left: Vec<_> = left.filter(|(object, store)| !answers.has(*object, *store)).collect();
@@ -66,14 +66,14 @@ async fn purge_round(server: &MetadataServer) -> Result<usize, Error> {
                 .copied()
                 .filter(|(object, _)| (inos[start]..=*ino).contains(&object.ino))
                 .collect();
-            server.read(|namespace| namespace.purged_except(&inos[start..=at], &left)).await?;
+            leader.read(|namespace| namespace.purged_except(&inos[start..=at], &left)).await?;
             (start, rows) = (at + 1, 0);
         }
     }
-    let marks = server.read(|namespace| read_all(inos.iter().map(|ino| namespace.marks_of(*ino)))).await?;
+    let marks = leader.read(|namespace| read_all(inos.iter().map(|ino| namespace.marks_of(*ino)))).await?;
     marks
         .iter()
         .filter_map(|marks| marks.keys().next())
-        .for_each(|(object, _)| server.repairs.add(object.ino));
+        .for_each(|(object, _)| leader.due.repairs.add(object.ino));
     Ok(files.len())
 }

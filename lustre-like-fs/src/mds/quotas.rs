@@ -4,8 +4,8 @@
 mod ledger;
 pub mod trees;
 
-use super::server::MetadataServer;
-use super::stores::calls::ask;
+use super::leader::Leader;
+use super::stores::Stores;
 use crate::host::{now_ns, steady_now};
 use crate::model::Error;
 use crate::model::quota::{Limits, Quota, Subject, SubjectKind, Usage};
@@ -19,6 +19,7 @@ use ledger::{Ledger, UsageBySubject};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
@@ -30,17 +31,6 @@ const ANSWER_WAIT: Duration = Duration::from_secs(5);
 const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 const FILES_PER_PAGE: usize = 256;
 
-#[derive(Default)]
-pub struct Quotas {
-    /// Locked throughout a settlement.
-    ledger: Mutex<Ledger>,
-    round: AtomicU64,
-    /// A client has reported [`QuotaCall::Freed`] since the last settlement began.
-    pub(super) may_have_freed: AtomicBool,
-    tree_changing: Notify,
-    tree_finished: Notify,
-}
-
 /// How much more an owner may use within its limits.
 struct QuotaHeadroom {
     subjects: Vec<Subject>,
@@ -49,33 +39,55 @@ struct QuotaHeadroom {
     at_least: Usage,
 }
 
-impl MetadataServer {
+pub struct Quotas {
+    leader: Arc<Leader>,
+    stores: Arc<Stores>,
+    /// Locked throughout a settlement.
+    ledger: Mutex<Ledger>,
+    round: AtomicU64,
+    /// A client has reported [`QuotaCall::Freed`] since the last settlement began.
+    may_have_freed: AtomicBool,
+    tree_changing: Notify,
+    tree_finished: Notify,
+}
+
+impl Quotas {
+    pub fn new(leader: Arc<Leader>, stores: Arc<Stores>) -> Quotas {
+        let (ledger, round, may_have_freed, tree_changing, tree_finished) = Default::default();
+        Quotas { leader, stores, ledger, round, may_have_freed, tree_changing, tree_finished }
+    }
+
     pub(super) async fn quota(&self, client: ClientId, call: QuotaCall) -> Result<QuotaResponse, Error> {
         let quotas = match call {
             QuotaCall::Reserve(reserve) => return self.reserve(client, reserve).await,
             QuotaCall::Set(set) => self.set_quota(set).await.map(|()| Vec::new())?,
             QuotaCall::List(wanted) => self.list_quotas(wanted.subjects).await?,
             QuotaCall::Freed(()) => {
-                self.quotas.may_have_freed.store(true, SeqCst);
+                self.note_freed();
                 Vec::new()
             }
             QuotaCall::Correct(corrections) => {
-                self.read(|namespace| namespace.correct_usage(&corrections)).await?;
-                self.quotas.may_have_freed.store(true, SeqCst);
+                self.leader.read(|namespace| namespace.correct_usage(&corrections)).await?;
+                self.note_freed();
                 Vec::new()
             }
             QuotaCall::Above(tree) => {
                 let trees: Vec<Subject> =
-                    self.namespace(|namespace| Ok(namespace.index.trees_from(tree).collect()))?;
+                    self.leader.namespace(|namespace| Ok(namespace.index.trees_from(tree).collect()))?;
                 trees.into_iter().map(|tree| self.recorded_quota(tree)).collect::<Result<_, _>>()?
             }
         };
         Ok(QuotaResponse { quotas, ..QuotaResponse::default() })
     }
 
+    /// The usage may have fallen, so the next refusal needs a new settlement.
+    pub fn note_freed(&self) {
+        self.may_have_freed.store(true, SeqCst);
+    }
+
     async fn reserve(&self, client: ClientId, reserve: ReserveCredit) -> Result<QuotaResponse, Error> {
-        let (arrived, round) = (steady_now(), self.quotas.round.load(SeqCst));
-        let (has_quotas, is_limited) = self.namespace(|namespace| {
+        let (arrived, round) = (steady_now(), self.round.load(SeqCst));
+        let (has_quotas, is_limited) = self.leader.namespace(|namespace| {
             let quotas = &namespace.index.quotas;
             let is_limited = |subject: &Subject| {
                 quotas.get(subject).is_some_and(|quota| quota.limits != Limits::default())
@@ -89,21 +101,21 @@ impl MetadataServer {
                 quotas: Vec::new(),
             });
         }
-        let (mut ledger, mut has_settled) = (self.quotas.ledger.lock().await, false);
+        let (mut ledger, mut has_settled) = (self.ledger.lock().await, false);
         loop {
             if let Some(settled_at) = ledger.settled_at {
                 let (now, QuotaHeadroom { subjects, at_most, at_least }) =
                     (steady_now(), self.room(&ledger, reserve)?);
                 if let Some(credit) = ledger.grant(now, client, &subjects, at_least, reserve.needed) {
-                    let round = self.quotas.round.load(SeqCst);
+                    let round = self.round.load(SeqCst);
                     return Ok(QuotaResponse { credit: Some(credit), round, quotas: Vec::new() });
                 }
                 let is_unused =
                     subjects.iter().all(|subject| ledger.pending(*subject) == ledger.unrecorded(*subject));
                 let is_exact = has_settled || (settled_at >= arrived && is_unused);
                 let is_recent = now < settled_at + SETTLED_VALID
-                    && !self.quotas.may_have_freed.load(SeqCst)
-                    && ledger.has_settled_with(&self.live_clients()?);
+                    && !self.may_have_freed.load(SeqCst)
+                    && ledger.has_settled_with(&self.leader.live_clients()?);
                 if is_exact || (is_recent && !at_most.covers(reserve.needed)) {
                     return Err(Errno::DQUOT.into());
                 }
@@ -114,7 +126,7 @@ impl MetadataServer {
     }
 
     fn room(&self, ledger: &Ledger, reserve: ReserveCredit) -> Result<QuotaHeadroom, Error> {
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             let mut room =
                 QuotaHeadroom { subjects: Vec::new(), at_most: Usage::UNLIMITED, at_least: Usage::UNLIMITED };
             for subject in namespace.index.subjects_of(reserve.owner) {
@@ -138,12 +150,13 @@ impl MetadataServer {
             sleep((last + SETTLE_PAUSE).saturating_sub(steady_now())).await;
         }
         let (began, round): (_, Round) = (steady_now(), now_ns().unsigned_abs());
-        self.quotas.round.store(round, SeqCst);
-        self.quotas.may_have_freed.store(false, SeqCst);
-        let mut clients: BTreeSet<ClientId> = self.live_clients()?.into_iter().collect();
+        self.round.store(round, SeqCst);
+        self.may_have_freed.store(false, SeqCst);
+        let mut clients: BTreeSet<ClientId> = self.leader.live_clients()?.into_iter().collect();
         clients.extend(ledger.clients());
         let ask = |client| async move {
-            let answer = timeout(ANSWER_WAIT, self.peers.callback(client, Callback::Settle(round))).await;
+            let answer =
+                timeout(ANSWER_WAIT, self.leader.peers.callback(client, Callback::Settle(round))).await;
             matches!(answer, Ok(Ok(_) | Err(Error::Down { .. }))).then_some(client)
         };
         let answered: Vec<ClientId> =
@@ -155,10 +168,12 @@ impl MetadataServer {
     /// What the files that are being written have beyond their recorded sizes.
     async fn measure_open_files(&self) -> Result<UsageBySubject, Error> {
         let mut measured = Vec::new();
-        for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
-            let mut inodes = self.load(inos).await?;
+        for inos in
+            self.leader.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE)
+        {
+            let mut inodes = self.leader.load(inos).await?;
             inodes.retain(|inode| inode.objects.as_ref().is_some_and(|map| map.stale));
-            let answers = ask(self, &inodes, ObjectCall::Stat).await?;
+            let answers = self.stores.ask(&inodes, ObjectCall::Stat).await?;
             for mut inode in inodes {
                 let seen = inode.placed_objects().filter_map(|(object, nodes)| {
                     let stats = nodes.into_iter().filter_map(|node| answers.get(object.into(), node)?.ok());
@@ -170,7 +185,7 @@ impl MetadataServer {
             }
         }
         // A file that was closed meanwhile may have its size recorded by now.
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             let mut totals = UsageBySubject::new();
             for (ino, usage) in measured {
                 let Some(inode) = namespace.inode(ino)?.filter(|inode| !namespace.is_abandoned(inode)) else {
@@ -187,11 +202,11 @@ impl MetadataServer {
 
     /// Returns when the usage of all inodes is known. An older build would not keep it right.
     async fn count_usage(&self) -> Result<(), Error> {
-        if self.format()? < VERSIONS_FORMAT {
+        if self.leader.format()? < VERSIONS_FORMAT {
             return Err(Errno::NOSYS.into());
         }
-        while !self.read(|namespace| namespace.count_usage()).await? {
-            self.sync().await?;
+        while !self.leader.read(|namespace| namespace.count_usage()).await? {
+            self.leader.sync().await?;
         }
         Ok(())
     }
@@ -202,9 +217,12 @@ impl MetadataServer {
             SubjectKind::try_from(subject.kind).map_err(|_| Errno::INVAL)? == SubjectKind::Directory;
         let mut outer = 0;
         if is_tree && subject.id != ROOT {
-            outer = self.run(|change| Ok(change.inode(change.directory(subject.id)?.parent)?.tree)).await?;
+            outer = self
+                .leader
+                .run(|change| Ok(change.inode(change.directory(subject.id)?.parent)?.tree))
+                .await?;
         }
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             // Its snapshots know their files by the tree.
             let needs_tree = is_tree && subject.id != ROOT && namespace.index.snapshots.has_any(subject.id);
             if change.is_none() && needs_tree {
@@ -231,17 +249,17 @@ impl MetadataServer {
             };
             namespace.put_quota(subject, new)
         })?;
-        self.quotas.tree_changing.notify_one();
+        self.tree_changing.notify_one();
         self.until_walked(|tree| *tree == subject).await?;
-        self.settle(&mut *self.quotas.ledger.lock().await).await
+        self.settle(&mut *self.ledger.lock().await).await
     }
 
     /// Returns when the walks of these trees have ended. Until then their usage is partial.
     pub(super) async fn until_walked(&self, is_wanted: impl Fn(&Subject) -> bool) -> Result<(), Error> {
         loop {
-            let mut finished = pin!(self.quotas.tree_finished.notified());
+            let mut finished = pin!(self.tree_finished.notified());
             finished.as_mut().enable();
-            if !self.namespace(|namespace| {
+            if !self.leader.namespace(|namespace| {
                 Ok(namespace.index.quotas.iter().any(|(tree, quota)| quota.is_changing && is_wanted(tree)))
             })? {
                 return Ok(());
@@ -256,9 +274,9 @@ impl MetadataServer {
         let is_wanted = |tree: &Subject| wanted.is_empty() || wanted.contains(tree);
         let (ledger, subjects) = loop {
             self.until_walked(is_wanted).await?;
-            let mut ledger = self.quotas.ledger.lock().await;
+            let mut ledger = self.ledger.lock().await;
             self.settle(&mut ledger).await?;
-            let subjects = self.namespace(|namespace| {
+            let subjects = self.leader.namespace(|namespace| {
                 let (index, mut subjects) = (&namespace.index, wanted.clone());
                 if subjects.is_empty() {
                     subjects.extend(index.usage.keys().chain(index.quotas.keys()).collect::<BTreeSet<_>>());
@@ -279,7 +297,8 @@ impl MetadataServer {
             let mut quota = self.recorded_quota(subject)?;
             quota.usage = quota.usage.plus(ledger.unrecorded(subject));
             if subject.kind() == SubjectKind::Directory {
-                let path = self.namespace(|namespace| namespace.change(0, |change| change.path(subject.id)));
+                let path =
+                    self.leader.namespace(|namespace| namespace.change(0, |change| change.path(subject.id)));
                 quota.path = path.unwrap_or_default().data;
             }
             Ok(quota)
@@ -288,7 +307,7 @@ impl MetadataServer {
     }
 
     fn recorded_quota(&self, subject: Subject) -> Result<Quota, Error> {
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             let limits = namespace.index.quotas.get(&subject).map(|quota| quota.limits).unwrap_or_default();
             Ok(Quota { subject, usage: namespace.index.recorded_usage(subject), limits, path: Vec::new() })
         })

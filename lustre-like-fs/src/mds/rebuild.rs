@@ -7,16 +7,23 @@ mod progress;
 mod reinstate;
 mod schedule;
 
-pub use schedule::{RepairSchedule, run};
+pub use schedule::run;
 
-use super::server::MetadataServer;
-use super::stores::plan::{RebuildAction, StoreHealth};
+use super::leader::{InodeSet, Leader};
+use super::placements::Placements;
+use super::scrubber::Scrubber;
+use super::stores::{RebuildAction, StoreHealth, StoreStates, Stores};
+use crate::host::FileMutex;
 use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
+use crate::namespace::file_groups::{FileCounters, FileGroup};
 use crate::rpc::admin::StoreState;
 use crate::rpc::{Damage, ObjectCall, ObjectList, RebuildStep};
+use parking_lot::Mutex;
+use progress::RepairProgress;
 use rustix::io::Errno;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Failures of one object before it waits for the next retry.
@@ -24,11 +31,41 @@ const FAILURES_MAX: usize = 2;
 /// A write that the target refuses cancels the rebuild, and is sent again. It has this long to succeed before the next attempt.
 const CANCELLED_PAUSE: Duration = Duration::from_secs(1);
 
-impl MetadataServer {
+pub struct Rebuilder {
+    leader: Arc<Leader>,
+    stores: Arc<Stores>,
+    placements: Arc<Placements>,
+    scrubber: Arc<Scrubber>,
+    /// The files that wait for the next retry.
+    failed: Mutex<InodeSet>,
+    /// The objects that are under way, and whether they have become due again.
+    running: Mutex<BTreeMap<ObjectId, bool>>,
+    progress: RepairProgress,
+    busy: FileMutex,
+    /// Held while a file is moved off full stores. Half of a move would look as if no other store were left.
+    making_room: FileMutex,
+}
+
+impl Rebuilder {
+    pub fn new(
+        leader: Arc<Leader>,
+        stores: Arc<Stores>,
+        placements: Arc<Placements>,
+        scrubber: Arc<Scrubber>,
+    ) -> Rebuilder {
+        let (failed, running, progress, busy, making_room) = Default::default();
+        Rebuilder { leader, stores, placements, scrubber, failed, running, progress, busy, making_room }
+    }
+
+    /// The bytes that are left to copy, and those that are copied in a second.
+    pub fn progress(&self, groups: &BTreeMap<FileGroup, FileCounters>, stores: &StoreStates) -> (u64, u64) {
+        (self.progress.bytes_left(groups, stores), self.progress.bytes_per_second())
+    }
+
     /// Does all that can be done for one object. False if something has failed, and should be tried again.
     async fn repair(&self, object: ObjectId) -> Result<bool, Error> {
-        let _turn = self.repairs.lock(object).await;
-        self.load(&[object.ino]).await?;
+        let _turn = self.lock(object).await;
+        self.leader.load(&[object.ino]).await?;
         self.reinstate(object).await?;
         Ok(self.rebuild(object).await? & self.remove_garbage(object).await?)
     }
@@ -37,13 +74,14 @@ impl MetadataServer {
         let (mut failed, mut compared) = (Vec::new(), None);
         while failed.len() < FAILURES_MAX
             && let Some((copies, wanted)) = self
+                .leader
                 .read(|namespace| {
                     let wanted = namespace.inode(object.ino)?.map(|inode| namespace.wanted_copies(&inode));
                     Ok(namespace.copies_of(object)?.zip(wanted))
                 })
                 .await?
         {
-            let (store, result) = match self.tracked.latest().next_step(&copies, wanted, &failed) {
+            let (store, result) = match self.stores.latest().next_step(&copies, wanted, &failed) {
                 None => break,
                 Some(RebuildAction::CopyTo(store)) => {
                     (store, self.copy(&copies, store, true).await.map(|damage| compared = Some(damage)))
@@ -77,21 +115,23 @@ impl MetadataServer {
     ) -> Result<(), Error> {
         let damage = match compared {
             Some(damage) => damage,
-            None => self.scrub_object(object).await?,
+            None => self.scrubber.scrub_object(object).await?,
         };
-        let copies = self.read(|namespace| namespace.copies_of(object)).await?.ok_or(Errno::NOENT)?;
+        let copies = self.leader.read(|namespace| namespace.copies_of(object)).await?.ok_or(Errno::NOENT)?;
         // The copy may still help with a repair: a store that counts as in service may have been unable to read it just now.
-        let may_help =
-            !self.is_removed(store)? && !self.namespace(|namespace| Ok(namespace.is_draining(store)))?;
+        let may_help = !self.stores.is_removed(store)?
+            && !self.leader.namespace(|namespace| Ok(namespace.is_draining(store)))?;
         if damage.iter().any(|damage| damage.is_conflict || may_help) {
             return Err(Errno::UCLEAN.into());
         }
-        let is_spare =
-            copies.current.iter().any(|other| *other != store && self.store_state(*other) == StoreState::Up);
-        if !is_spare || !self.mark_stale(object, &[store]).await? {
+        let is_spare = copies
+            .current
+            .iter()
+            .any(|other| *other != store && self.stores.store_state(*other) == StoreState::Up);
+        if !is_spare || !self.placements.mark_stale(object, &[store]).await? {
             return Err(Errno::AGAIN.into());
         }
-        self.run(|change| change.move_stale_copy(object, store, false)).await
+        self.leader.run(|change| change.move_stale_copy(object, store, false)).await
     }
 
     /// Copies an object to `target`. Returns the damage that no copy could repair.
@@ -101,12 +141,13 @@ impl MetadataServer {
         target: StoreNumber,
         is_throttled: bool,
     ) -> Result<Vec<Damage>, Error> {
-        let (object, stores) = (ObjectId::from(copies.object), self.tracked.latest());
+        let (object, stores) = (ObjectId::from(copies.object), self.stores.latest());
         let involved: BTreeSet<_> =
             copies.current.iter().copied().filter(|store| stores.serves(*store)).chain([target]).collect();
-        let _admitted = if is_throttled { self.throttle.admit(&involved).await } else { Vec::new() };
+        let _admitted = if is_throttled { self.stores.throttle.admit(&involved).await } else { Vec::new() };
         // The wait may have been long.
         let (now, bytes) = self
+            .leader
             .read(|namespace| {
                 let map = namespace.inode(object.ino)?.and_then(|inode| inode.objects).unwrap_or_default();
                 Ok((
@@ -115,40 +156,41 @@ impl MetadataServer {
                 ))
             })
             .await?;
-        let (copies, stores) = (&now, self.tracked.latest());
+        let (copies, stores) = (&now, self.stores.latest());
         let (lost, rest) = copies
             .current
             .split_at(copies.current.iter().take_while(|store| !stores.serves(**store)).count());
         if !lost.is_empty() {
             let source = *rest.first().ok_or(Errno::AGAIN)?;
             let is_readable = self
+                .stores
                 .ask_stores(vec![(source, copies.object)], None, ObjectCall::Stat)
                 .await?
                 .has(object, source);
-            if !is_readable || !self.mark_stale(object, lost).await? {
+            if !is_readable || !self.placements.mark_stale(object, lost).await? {
                 return Err(Errno::AGAIN.into());
             }
         }
-        if !self.namespace(|namespace| namespace.mark_stale(object, &[target]))? {
+        if !self.leader.namespace(|namespace| namespace.mark_stale(object, &[target]))? {
             return Err(Errno::AGAIN.into());
         }
-        self.run(|change| change.move_stale_copy(object, target, true)).await?;
-        let (placement, rebuild) = self.begin_rebuild(object, target).await?;
+        self.leader.run(|change| change.move_stale_copy(object, target, true)).await?;
+        let (placement, rebuild) = self.placements.begin_rebuild(object, target).await?;
         let replaces = |store: &StoreNumber| {
             matches!(stores.health(*store), StoreHealth::Lost | StoreHealth::Draining)
                 || (*store != target && copies.emptied.contains(store))
         };
-        let running =
-            self.repairs.progress.begin(object, if copies.listed.iter().any(replaces) { bytes } else { 0 });
+        let running = self.progress.begin(object, if copies.listed.iter().any(replaces) { bytes } else { 0 });
         let (mut step, mut damage) = (RebuildStep { rebuild, offset: None }, Vec::new());
         let copied = async {
             let source = placement.primary().ok_or(Errno::NOENT)?;
             loop {
-                let response = self.peers.copy(source, copies.object, ObjectCall::Rebuild(step)).await?;
-                self.note_damage(object, step.offset.unwrap_or(0), &response)?;
+                let response =
+                    self.leader.peers.copy(source, copies.object, ObjectCall::Rebuild(step)).await?;
+                self.scrubber.note_damage(object, step.offset.unwrap_or(0), &response)?;
                 damage.extend(response.damage.into_iter().filter(|damage| !damage.repaired));
                 if is_throttled {
-                    self.pay_for(&involved, response.length).await?;
+                    self.stores.pay_for(&involved, response.length).await?;
                 }
                 running.advance(response.length);
                 step.offset = response.offset;
@@ -158,10 +200,10 @@ impl MetadataServer {
             }
         };
         let copied = copied.await;
-        let ended = self.end_rebuild(object, rebuild, copied.is_ok()).await;
+        let ended = self.placements.end_rebuild(object, rebuild, copied.is_ok()).await;
         // The source copy may be the one at fault.
         if let Err(Error::Directory { .. }) = copied {
-            self.scrubs.suspect(object);
+            self.leader.due.suspects.add(object);
         }
         copied.and(ended).map(|()| damage)
     }
@@ -169,7 +211,7 @@ impl MetadataServer {
     /// Destroys the object's stale copies that no inode lists. The caller holds the object's lock. False if one is left
     /// on a store that is in service.
     async fn remove_garbage(&self, object: ObjectId) -> Result<bool, Error> {
-        let garbage = self.read(|namespace| {
+        let garbage = self.leader.read(|namespace| {
             let listed = namespace.copies_of(object)?.map(|copies| copies.listed).unwrap_or_default();
             let marks = namespace.marks_of(object.ino)?.into_keys();
             Ok(Vec::from_iter(
@@ -180,14 +222,14 @@ impl MetadataServer {
         });
         let mut is_done = true;
         for store in garbage.await? {
-            let is_removed = self.is_removed(store)?;
-            if !is_removed && self.store_state(store) != StoreState::Up {
+            let is_removed = self.stores.is_removed(store)?;
+            if !is_removed && self.stores.store_state(store) != StoreState::Up {
                 continue;
             }
-            self.sync().await?;
+            self.leader.sync().await?;
             let destroy = ObjectCall::Destroy(ObjectList::of([object.into()]));
-            match is_removed || self.peers.store(store, destroy).await.is_ok() {
-                true => self.read(|namespace| namespace.unmark(object, store)).await?,
+            match is_removed || self.leader.peers.store(store, destroy).await.is_ok() {
+                true => self.leader.read(|namespace| namespace.unmark(object, store)).await?,
                 false => is_done = false,
             }
         }

@@ -3,9 +3,10 @@
 //! A closed file's copies are synced and have their versions. So only the files that were being written need a look, unless
 //! the store is new or has been rolled back.
 
-use super::leader::file_lists::ListWalk;
-use super::server::MetadataServer;
-use super::stores::calls::StoreReplies;
+use super::leader::{Leader, ListWalk};
+use super::placements::Placements;
+use super::scrubber::Scrubber;
+use super::stores::{StoreReplies, Stores};
 use crate::host::now_ns;
 use crate::model::record::{NodeRecord, ObjectHistory};
 use crate::model::{Error, ObjectId, ObjectState, StoreNumber};
@@ -14,6 +15,7 @@ use crate::rpc::{ClientId, ObjectCall, Registration, RegistrationStatus, Version
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::sync::Arc;
 
 const FILES_PER_PAGE: usize = 256;
 
@@ -32,20 +34,37 @@ struct StoreRestart {
     is_clean: bool,
 }
 
-impl MetadataServer {
+pub struct Registrar {
+    leader: Arc<Leader>,
+    stores: Arc<Stores>,
+    placements: Arc<Placements>,
+    scrubber: Arc<Scrubber>,
+    registering: tokio::sync::Mutex<()>,
+}
+
+impl Registrar {
+    pub fn new(
+        leader: Arc<Leader>,
+        stores: Arc<Stores>,
+        placements: Arc<Placements>,
+        scrubber: Arc<Scrubber>,
+    ) -> Registrar {
+        Registrar { leader, stores, placements, scrubber, registering: Default::default() }
+    }
+
     pub(super) async fn register(
         &self,
         from: ClientId,
         new: Registration,
     ) -> Result<RegistrationStatus, Error> {
-        self.require_alive(from)?;
-        let (store, format) = (new.store_on(from.node), self.format()?);
+        self.leader.require_alive(from)?;
+        let (store, format) = (new.store_on(from.node), self.leader.format()?);
         if new.store != 0 && new.format.max(2) < format {
             tracing::error!(node = %from.node, "its object store is refused: the filesystem has format {format}; upgrade that node");
             return Err(Errno::PROTO.into());
         }
-        self.require_format_for(store)?;
-        let record = || self.namespace(|namespace| Ok(namespace.store_record(store)));
+        self.leader.require_format_for(store)?;
+        let record = || self.leader.namespace(|namespace| Ok(namespace.store_record(store)));
         let is_quick = new.has_failed && record()?.registered == from.incarnation;
         // Marking the copies of a large disk takes long, and should not hold up other stores. The review checks it
         // again.
@@ -54,7 +73,7 @@ impl MetadataServer {
             self.mark_all_on(store, true).await?;
         }
         // Registrations are serialized, so that of two restarted servers the second sees the first as running.
-        let turn = if is_quick { None } else { Some(self.placements.registering.lock().await) };
+        let turn = if is_quick { None } else { Some(self.registering.lock().await) };
         let old = record()?;
         // A smaller run means that this request was overtaken, or that the node's clock was set back.
         if new.run < old.run
@@ -70,8 +89,8 @@ impl MetadataServer {
         if !is_repeated && !is_quick && old.store != 0 {
             self.review(from, &old, &new, is_rolled_back).await?;
         }
-        self.require_alive(from)?;
-        self.namespace(|namespace| {
+        self.leader.require_alive(from)?;
+        self.leader.namespace(|namespace| {
             let old = namespace.store_record(store);
             if old.registered != from.incarnation || old.has_failed || is_rolled_back {
                 // The store's copies of unsynced files may have become shorter than their recorded sizes.
@@ -81,16 +100,16 @@ impl MetadataServer {
         })?;
         drop(turn);
         if !new.knows_delegations {
-            self.recall_file_locks()?;
+            self.leader.recall_file_locks()?;
         }
         if !is_repeated {
-            self.adopt_format()?;
-            self.servers_changed.notify_one();
-            self.repairs.add_all();
-            self.scrubs.stores_changed();
-            self.apply_view()?;
+            self.leader.adopt_format()?;
+            self.leader.due.servers_changed.notify_one();
+            self.leader.due.repairs.add_all();
+            self.scrubber.stores_changed();
+            self.stores.apply_view()?;
         }
-        self.standing(from, store, new.run)
+        self.stores.standing(from, store, new.run)
     }
 
     async fn review(
@@ -141,19 +160,19 @@ impl MetadataServer {
         is_wanted: fn(ObjectHistory) -> bool,
     ) -> Result<(), Error> {
         let (inos, mut running) =
-            (self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?, BTreeMap::new());
+            (self.leader.namespace(|namespace| Ok(namespace.index.unsynced.all()))?, BTreeMap::new());
         running.insert(absence.store, absence.is_running);
         for inos in inos.chunks(FILES_PER_PAGE) {
             let mut objects = Vec::new();
-            for copies in self.copies_on(absence.store, &self.load(inos).await?)? {
-                let history = self.read(|namespace| namespace.history(copies.object.into())).await?;
+            for copies in self.leader.copies_on(absence.store, &self.leader.load(inos).await?)? {
+                let history = self.leader.read(|namespace| namespace.history(copies.object.into())).await?;
                 objects.extend(is_wanted(history).then_some(copies));
             }
             let answers = self.look_at(&objects, absence, &mut running).await?;
             for copies in &objects {
                 self.review_object(copies, absence, &answers).await?;
             }
-            self.sync().await?;
+            self.leader.sync().await?;
         }
         Ok(())
     }
@@ -174,7 +193,7 @@ impl MetadataServer {
                 asked.extend(running[&store].then_some((store, copies.object)));
             }
         }
-        self.ask_stores(asked, Some((absence.store, absence.run)), ObjectCall::Stat).await
+        self.stores.ask_stores(asked, Some((absence.store, absence.run)), ObjectCall::Stat).await
     }
 
     /// Decides whether a returning store's copy stays current. Every copy has all synced data, so it stays if no other
@@ -186,7 +205,7 @@ impl MetadataServer {
         answers: &StoreReplies,
     ) -> Result<(), Error> {
         let (object, store) = (ObjectId::from(copies.object), absence.store);
-        let history = self.namespace(|namespace| namespace.history(object))?;
+        let history = self.leader.namespace(|namespace| namespace.history(object))?;
         let stamp = |store: StoreNumber| -> Option<VersionStamp> {
             answers
                 .get(object, store)?
@@ -208,13 +227,15 @@ impl MetadataServer {
             _ if absence.is_rolled_back => true,
             None => false,
             // Keep the newer copy: the other stores have restarted too, and one of them may have been rolled back by a few seconds.
-            Some(_) if history.is_contested && own > best => !self.mark_stale(object, &others).await?,
+            Some(_) if history.is_contested && own > best => {
+                !self.placements.mark_stale(object, &others).await?
+            }
             Some(best) if absence.is_clean && !history.is_contested && own == Some(best) && best != 0 => {
                 return Ok(());
             }
             Some(_) => true,
         };
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             if yields && namespace.mark_stale(object, &[store])? {
                 return Ok(());
             }
@@ -239,7 +260,7 @@ impl MetadataServer {
 
     /// Undoes a rollback's effects when the original store, which an older snapshot had replaced, is back.
     fn trust_again(&self, store: StoreNumber) -> Result<(), Error> {
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             for object in namespace.index.damaged.keys().copied().collect::<Vec<_>>() {
                 if namespace.copies_of(object)?.is_some_and(|copies| copies.current == [store]) {
                     let restore = |history: &mut ObjectHistory| {
@@ -255,12 +276,14 @@ impl MetadataServer {
     /// Records that the copies of unsynced objects on `store` may differ: its daemon died during changes, which may
     /// have reached only some copies, and whose client may not be there to resend them.
     async fn note_interrupted(&self, store: StoreNumber) -> Result<(), Error> {
-        for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
-            for copies in self.copies_on(store, &self.load(inos).await?)? {
+        for inos in
+            self.leader.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE)
+        {
+            for copies in self.leader.copies_on(store, &self.leader.load(inos).await?)? {
                 let note = |history: &mut ObjectHistory| history.doubt_if(copies.current.len() > 1);
-                self.namespace(|namespace| namespace.update_history(copies.object.into(), note))?;
+                self.leader.namespace(|namespace| namespace.update_history(copies.object.into(), note))?;
             }
-            self.sync().await?;
+            self.leader.sync().await?;
         }
         Ok(())
     }
@@ -269,29 +292,31 @@ impl MetadataServer {
     /// too many copies does the other stores no harm.
     async fn mark_all_on(&self, store: StoreNumber, is_empty: bool) -> Result<(), Error> {
         let mut walk = ListWalk::on_stores([store], 0);
-        while let Some(inodes) = self.next_files(&mut walk).await? {
-            for object in self.copies_on(store, &inodes)?.into_iter().map(|copies| copies.object.into()) {
-                self.namespace(|namespace| match is_empty {
+        while let Some(inodes) = self.leader.next_files(&mut walk).await? {
+            for object in
+                self.leader.copies_on(store, &inodes)?.into_iter().map(|copies| copies.object.into())
+            {
+                self.leader.namespace(|namespace| match is_empty {
                     true => namespace.mark_emptied(object, store),
                     false => namespace.mark_stale(object, &[store]).map(drop),
                 })?;
             }
         }
-        self.sync().await
+        self.leader.sync().await
     }
 
     /// Whether the node still runs the store that it registered. Asks the node, because after a power cut the view shows
     /// nodes as UP that are not.
     async fn runs_as_registered(&self, store: StoreNumber) -> Result<bool, Error> {
         let Some(found) = self.identify(store).await? else { return Ok(false) };
-        let record = self.namespace(|namespace| Ok(namespace.store_record(store)))?;
+        let record = self.leader.namespace(|namespace| Ok(namespace.store_record(store)))?;
         Ok((found.incarnation, found.store) == (record.registered, record.store)
             && !found.has_failed
             && !record.has_lost_writes)
     }
 
     async fn identify(&self, store: StoreNumber) -> Result<Option<Registration>, Error> {
-        match self.peers.store(store, ObjectCall::Identify(())).await {
+        match self.leader.peers.store(store, ObjectCall::Identify(())).await {
             Err(Error::Down { .. } | Error::Unreachable { .. } | Error::Directory { .. }) => Ok(None),
             response => Ok(response?.registration),
         }

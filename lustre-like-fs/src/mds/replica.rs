@@ -262,7 +262,7 @@ impl Replica {
     }
 
     fn stop_server(&self) {
-        self.server.lock().take().inspect(|server| server.stop());
+        self.server.lock().take().inspect(|server| server.leader.stop());
     }
 
     /// Leads whenever the member is elected. Returns why its log has ended; `None` if that was for a full copy, which
@@ -336,8 +336,8 @@ impl Replica {
         tracing::info!(%term, "this node leads the metadata's group");
         *self.server.lock() = Some(server.clone());
         tokio::select! {
-            () = server.commit() => {}
-            () = group::maintain(&server, member) => {}
+            () = server.leader.commit() => {}
+            () = group::maintain(&server.leader, member) => {}
             () = super::server::background::run(&server) => {}
         }
         Error::Stopped

@@ -4,90 +4,83 @@
 mod periodic;
 mod survey;
 
-use super::leader::file_lists::ListWalk;
-use super::leader::logged;
-use super::server::MetadataServer;
+use super::leader::{Leader, ListWalk, logged};
+use super::placements::Placements;
+use super::stores::Stores;
 use crate::host::now_ns;
 use crate::model::record::{self, NodeRecord, ScrubRecord};
 use crate::model::{Error, Extent, ObjectId, ObjectState, StoreNumber, SurveyCursor};
 use crate::namespace::Batch;
 use crate::rpc::admin::StoreState;
 use crate::rpc::{Damage, ObjectCall, ObjectResponse, Scrub, VERSIONS_FORMAT};
-use parking_lot::Mutex;
 use prost::Message;
 use rustix::io::Errno;
-use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 const STEP_BYTES: u64 = 16 << 20;
-const SUSPECTS_MAX: usize = 1 << 16;
 const RETRY: Duration = Duration::from_secs(10);
 /// The wall clock may jump, so no sleep is longer.
 const SLEEP_MAX: Duration = Duration::from_secs(600);
 const NANOS: u64 = 1_000_000_000;
 
-#[derive(Default)]
-pub struct ScrubberState {
-    suspects: Mutex<BTreeSet<ObjectId>>,
-    /// A store has returned, and may have what a damaged object lacks.
-    has_new_stores: AtomicBool,
-    is_due: Notify,
-    schedule_changed: Notify,
-}
-
-impl ScrubberState {
-    pub fn suspect(&self, object: ObjectId) {
-        let mut suspects = self.suspects.lock();
-        if suspects.len() < SUSPECTS_MAX {
-            suspects.insert(object);
-        }
-        self.is_due.notify_one();
-    }
-
-    pub fn stores_changed(&self) {
-        self.has_new_stores.store(true, Relaxed);
-        self.is_due.notify_one();
-        self.schedule_changed.notify_one();
-    }
-}
-
 /// Runs periodic and on-demand scrubs until it is dropped.
-pub async fn run(server: &MetadataServer) {
-    let scrubs = &server.scrubs;
-    scrubs.stores_changed();
+pub async fn run(scrubber: &Scrubber) {
+    let is_due = &scrubber.leader.due.suspects.is_due;
+    scrubber.stores_changed();
     let on_demand = async {
         loop {
-            match server.check_suspects().await {
-                Ok(()) => scrubs.is_due.notified().await,
-                Err(_) => drop(timeout(RETRY, scrubs.is_due.notified()).await),
+            match scrubber.check_suspects().await {
+                Ok(()) => is_due.notified().await,
+                Err(_) => drop(timeout(RETRY, is_due.notified()).await),
             }
         }
     };
     let periodic = async {
         loop {
-            if let Some(pause) = logged(server.scrub_if_due().await.map(Some)).unwrap_or(Some(RETRY)) {
-                let _ = timeout(pause.min(SLEEP_MAX), scrubs.schedule_changed.notified()).await;
+            if let Some(pause) = logged(scrubber.scrub_if_due().await.map(Some)).unwrap_or(Some(RETRY)) {
+                let _ = timeout(pause.min(SLEEP_MAX), scrubber.schedule_changed.notified()).await;
             }
         }
     };
     tokio::join!(biased; on_demand, periodic);
 }
 
-impl MetadataServer {
+pub struct Scrubber {
+    leader: Arc<Leader>,
+    stores: Arc<Stores>,
+    placements: Arc<Placements>,
+    /// A store has returned, and may have what a damaged object lacks.
+    has_new_stores: AtomicBool,
+    schedule_changed: Notify,
+}
+
+impl Scrubber {
+    pub fn new(leader: Arc<Leader>, stores: Arc<Stores>, placements: Arc<Placements>) -> Scrubber {
+        let (has_new_stores, schedule_changed) = Default::default();
+        Scrubber { leader, stores, placements, has_new_stores, schedule_changed }
+    }
+
+    pub fn stores_changed(&self) {
+        self.has_new_stores.store(true, Relaxed);
+        self.leader.due.suspects.is_due.notify_one();
+        self.schedule_changed.notify_one();
+    }
+
     pub(super) fn set_scrub_interval(&self, seconds: u64) -> Result<(), Error> {
         self.update_scrub(|scrub| {
             scrub.interval_s = Some(seconds);
             scrub.next = scrub.next.filter(|_| seconds > 0);
         })?;
-        self.scrubs.schedule_changed.notify_one();
+        self.schedule_changed.notify_one();
         Ok(())
     }
 
     fn update_scrub(&self, update: impl FnOnce(&mut ScrubRecord)) -> Result<(), Error> {
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             let mut scrub = namespace.index.scrub;
             update(&mut scrub);
             namespace.commit(Batch::from([(record::SCRUB.to_vec(), Some(scrub.encode_to_vec()))]))
@@ -97,9 +90,9 @@ impl MetadataServer {
     /// Runs the periodic scrub if it is due, and otherwise returns the time until it is.
     async fn scrub_if_due(&self) -> Result<Option<Duration>, Error> {
         let (scrub, now_s) =
-            (self.namespace(|namespace| Ok(namespace.index.scrub))?, now_ns().unsigned_abs() / NANOS);
+            (self.leader.namespace(|namespace| Ok(namespace.index.scrub))?, now_ns().unsigned_abs() / NANOS);
         // A primary of format 2 would overwrite a copy that differs.
-        if scrub.interval_s() == 0 || self.format()? < VERSIONS_FORMAT {
+        if scrub.interval_s() == 0 || self.leader.format()? < VERSIONS_FORMAT {
             return Ok(Some(SLEEP_MAX));
         }
         if scrub.next.is_none() {
@@ -124,9 +117,9 @@ impl MetadataServer {
     }
 
     async fn check_suspects(&self) -> Result<(), Error> {
-        let stores = self.namespace(|namespace| {
-            if self.scrubs.has_new_stores.swap(false, Relaxed) {
-                self.scrubs.suspects.lock().extend(namespace.index.damaged.keys());
+        let stores = self.leader.namespace(|namespace| {
+            if self.has_new_stores.swap(false, Relaxed) {
+                self.leader.due.suspects.objects.lock().extend(namespace.index.damaged.keys());
             }
             Ok(namespace
                 .index
@@ -136,15 +129,16 @@ impl MetadataServer {
                 .map(|(store, record)| (*store, record.run))
                 .collect::<Vec<_>>())
         })?;
-        for (store, run) in stores.into_iter().filter(|(store, _)| self.store_state(*store) == StoreState::Up)
+        for (store, run) in
+            stores.into_iter().filter(|(store, _)| self.stores.store_state(*store) == StoreState::Up)
         {
             self.verify(store, run).await?;
         }
         let mut failure = None;
-        let suspects = std::mem::take(&mut *self.scrubs.suspects.lock());
+        let suspects = std::mem::take(&mut *self.leader.due.suspects.objects.lock());
         for object in suspects {
             if let Err(error) = self.scrub_object(object).await {
-                self.scrubs.suspects.lock().insert(object);
+                self.leader.due.suspects.objects.lock().insert(object);
                 failure = Some(error);
             }
         }
@@ -154,9 +148,10 @@ impl MetadataServer {
     /// Finds the copies on a store that are older than their versions. They serve nothing anyway; this has them rebuilt.
     async fn verify(&self, store: StoreNumber, run: u64) -> Result<(), Error> {
         let mut walk = ListWalk::on_stores([store], 0);
-        while let Some(inodes) = self.next_files(&mut walk).await? {
-            let objects = self.copies_on(store, &inodes)?;
+        while let Some(inodes) = self.leader.next_files(&mut walk).await? {
+            let objects = self.leader.copies_on(store, &inodes)?;
             let answers = self
+                .stores
                 .ask_stores(
                     objects.iter().map(|copies| (store, copies.object)).collect(),
                     None,
@@ -165,14 +160,16 @@ impl MetadataServer {
                 .await?;
             for object in objects.iter().map(|copies| ObjectId::from(copies.object)) {
                 let seen = answers.get(object, store).and_then(Result::ok).ok_or(Errno::AGAIN)?;
-                if seen.stat.state() == ObjectState::Lost && !self.mark_stale(object, &[store]).await? {
-                    self.namespace(|namespace| {
+                if seen.stat.state() == ObjectState::Lost
+                    && !self.placements.mark_stale(object, &[store]).await?
+                {
+                    self.leader.namespace(|namespace| {
                         namespace.set_damage(object, 0, "its only copy has been rolled back")
                     })?;
                 }
             }
         }
-        self.namespace(|namespace| match namespace.store_record(store) {
+        self.leader.namespace(|namespace| match namespace.store_record(store) {
             old if old.run == run => {
                 namespace.put_store_record(store, NodeRecord { is_unverified: false, ..old })
             }
@@ -182,16 +179,16 @@ impl MetadataServer {
 
     /// Compares and repairs the copies that are in service. Returns the damage that is left.
     pub(super) async fn scrub_object(&self, object: ObjectId) -> Result<Vec<Damage>, Error> {
-        self.load(&[object.ino]).await?;
+        self.leader.load(&[object.ino]).await?;
         let (mut offset, mut damage) = (Some(0), Vec::new());
         let is_complete = || {
-            let copies = self.namespace(|namespace| namespace.copies_of(object))?;
+            let copies = self.leader.namespace(|namespace| namespace.copies_of(object))?;
             Ok::<_, Error>(copies.is_some_and(|copies| {
-                copies.current.iter().all(|store| self.store_state(*store) == StoreState::Up)
+                copies.current.iter().all(|store| self.stores.store_state(*store) == StoreState::Up)
             }))
         };
         let (before, mut covers_all) =
-            (self.namespace(|namespace| namespace.history(object))?, is_complete()?);
+            (self.leader.namespace(|namespace| namespace.history(object))?, is_complete()?);
         while let Some(at) = offset {
             let Some(response) = self.scrub_step(object, at, true).await? else { return Ok(damage) };
             covers_all &= is_complete()?;
@@ -200,7 +197,7 @@ impl MetadataServer {
             offset = response.offset;
         }
         if covers_all && damage.is_empty() {
-            self.namespace(|namespace| {
+            self.leader.namespace(|namespace| {
                 namespace
                     .update_history(object, |history| history.may_differ &= history.doubts != before.doubts)
             })?;
@@ -211,10 +208,10 @@ impl MetadataServer {
     /// Every copy in service has been read for a step of a scrub.
     async fn pay_for_scrub(&self, object: ObjectId, bytes: u64) -> Result<(), Error> {
         let (copies, stores) =
-            (self.read(|namespace| namespace.copies_of(object)).await?, self.tracked.latest());
+            (self.leader.read(|namespace| namespace.copies_of(object)).await?, self.stores.latest());
         let serving =
             copies.into_iter().flat_map(|copies| copies.current).filter(|store| stores.serves(*store));
-        self.pay_for(&serving.collect(), bytes).await
+        self.stores.pay_for(&serving.collect(), bytes).await
     }
 
     /// Scrubs some megabytes of an object. `None` if the object is gone, or no copy is in service.
@@ -224,13 +221,19 @@ impl MetadataServer {
         offset: u64,
         repairs: bool,
     ) -> Result<Option<ObjectResponse>, Error> {
-        let (copies, history) =
-            self.read(|namespace| Ok((namespace.copies_of(object)?, namespace.history(object)?))).await?;
+        let (copies, history) = self
+            .leader
+            .read(|namespace| Ok((namespace.copies_of(object)?, namespace.history(object)?)))
+            .await?;
         let Some(copies) = copies else {
             // An object whose first write has failed is dropped when its file is closed.
-            return self.namespace(|namespace| namespace.clear_damage(object, 0..u64::MAX)).map(|()| None);
+            return self
+                .leader
+                .namespace(|namespace| namespace.clear_damage(object, 0..u64::MAX))
+                .map(|()| None);
         };
-        let Some(&source) = copies.current.iter().find(|store| self.store_state(**store) == StoreState::Up)
+        let Some(&source) =
+            copies.current.iter().find(|store| self.stores.store_state(**store) == StoreState::Up)
         else {
             return Ok(None);
         };
@@ -239,7 +242,7 @@ impl MetadataServer {
             repairs,
             primary_wins: history.may_differ,
         };
-        let response = self.peers.copy(source, copies.object, ObjectCall::Scrub(scrub)).await?;
+        let response = self.leader.peers.copy(source, copies.object, ObjectCall::Scrub(scrub)).await?;
         // Only the primary repairs.
         if repairs && source == copies.current[0] {
             self.note_damage(object, offset, &response)?;
@@ -254,7 +257,7 @@ impl MetadataServer {
         offset: u64,
         response: &ObjectResponse,
     ) -> Result<(), Error> {
-        self.namespace(|namespace| match response.damage.iter().find(|damage| !damage.repaired) {
+        self.leader.namespace(|namespace| match response.damage.iter().find(|damage| !damage.repaired) {
             Some(damage) => namespace.set_damage(
                 object,
                 offset,

@@ -7,7 +7,11 @@ mod schedule;
 mod sweeping;
 mod taking;
 
-use super::server::MetadataServer;
+use super::leader::Leader;
+use super::placements::Placements;
+use super::quotas::Quotas;
+use super::scrubber::Scrubber;
+use super::stores::Stores;
 use crate::model::quota::{Subject, SubjectKind};
 use crate::model::record::{self, ROOT, decode};
 use crate::model::{Error, SnapshotId};
@@ -20,28 +24,15 @@ use crate::rpc::{
 };
 use prost::Message;
 use rustix::io::Errno;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::Arc;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::Instant;
 
 const CHANGES_PER_PAGE: usize = 2_048;
 
-#[derive(Default)]
-pub struct SnapshotWork {
-    /// Held while a snapshot is taken. It has the time at which the next may begin.
-    taking: Mutex<Option<Instant>>,
-    removed: Notify,
-}
-
-impl SnapshotWork {
-    pub fn is_taking(&self) -> bool {
-        self.taking.try_lock().is_err()
-    }
-}
-
 /// Takes the scheduled snapshots and frees the space of removed ones, until it is dropped.
-pub async fn run(server: &MetadataServer) {
-    tokio::join!(biased; schedule::run(server), sweeping::run(server));
+pub async fn run(snapshots: &Snapshots) {
+    tokio::join!(biased; schedule::run(snapshots), sweeping::run(snapshots));
 }
 
 impl<S: Store> Namespace<S> {
@@ -96,7 +87,33 @@ impl<S: Store> Namespace<S> {
     }
 }
 
-impl MetadataServer {
+pub struct Snapshots {
+    leader: Arc<Leader>,
+    stores: Arc<Stores>,
+    placements: Arc<Placements>,
+    scrubber: Arc<Scrubber>,
+    quotas: Arc<Quotas>,
+    /// Held while a snapshot is taken. It has the time at which the next may begin.
+    taking: Mutex<Option<Instant>>,
+    removed: Notify,
+}
+
+impl Snapshots {
+    pub fn new(
+        leader: Arc<Leader>,
+        stores: Arc<Stores>,
+        placements: Arc<Placements>,
+        scrubber: Arc<Scrubber>,
+        quotas: Arc<Quotas>,
+    ) -> Snapshots {
+        let (taking, removed) = Default::default();
+        Snapshots { leader, stores, placements, scrubber, quotas, taking, removed }
+    }
+
+    pub fn is_taking(&self) -> bool {
+        self.taking.try_lock().is_err()
+    }
+
     pub(super) async fn snapshot(
         &self,
         client: ClientId,
@@ -107,36 +124,41 @@ impl MetadataServer {
             SnapshotCall::Remove(id) => {
                 self.remove_snapshot(SnapshotId(id)).map(|()| SnapshotResponse::default())
             }
-            SnapshotCall::List(root) => self.namespace(|namespace| Ok(namespace.list_snapshots(root))),
+            SnapshotCall::List(root) => self.leader.namespace(|namespace| Ok(namespace.list_snapshots(root))),
             SnapshotCall::SetPolicy(policy) => self
+                .leader
                 .namespace(|namespace| namespace.change_policy(policy))
                 .map(|()| SnapshotResponse::default()),
             SnapshotCall::Changes(cursor) => self.changes(cursor).await,
-            SnapshotCall::Locate(range) => self.read(|namespace| namespace.locate(range)).await,
-            SnapshotCall::Unchanged(ino) => self.read(|namespace| namespace.unchanged(ino)).await,
-            SnapshotCall::Unkept(chunks) => self.read(|namespace| namespace.unkept(&chunks)).await,
+            SnapshotCall::Locate(range) => self.leader.read(|namespace| namespace.locate(range)).await,
+            SnapshotCall::Unchanged(ino) => self.leader.read(|namespace| namespace.unchanged(ino)).await,
+            SnapshotCall::Unkept(chunks) => self.leader.read(|namespace| namespace.unkept(&chunks)).await,
             SnapshotCall::OpenKeeper(chunks) => {
-                self.require_alive(client)?;
-                self.namespace(|namespace| namespace.provide_inos())?;
-                self.read(|namespace| namespace.open_keeper(&chunks)).await
+                self.leader.require_alive(client)?;
+                self.leader.namespace(|namespace| namespace.provide_inos())?;
+                self.leader.read(|namespace| namespace.open_keeper(&chunks)).await
             }
-            SnapshotCall::Kept(chunks) => self.read(|namespace| namespace.record_kept(&chunks)).await,
-            SnapshotCall::Cut(cut) => self.read(|namespace| namespace.record_cut(cut)).await,
+            SnapshotCall::Kept(chunks) => self.leader.read(|namespace| namespace.record_kept(&chunks)).await,
+            SnapshotCall::Cut(cut) => self.leader.read(|namespace| namespace.record_cut(cut)).await,
             SnapshotCall::HasAllCopies(object) => {
-                (self.format()? >= CUTS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
-                let copies =
-                    self.read(|namespace| namespace.copies_of(object.into())).await?.ok_or(Errno::IO)?;
-                let serves =
-                    |store| copies.current.contains(store) && self.store_state(*store) == StoreState::Up;
+                (self.leader.format()? >= CUTS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
+                let copies = self
+                    .leader
+                    .read(|namespace| namespace.copies_of(object.into()))
+                    .await?
+                    .ok_or(Errno::IO)?;
+                let serves = |store| {
+                    copies.current.contains(store) && self.stores.store_state(*store) == StoreState::Up
+                };
                 Ok(copies.listed.iter().all(serves).then(SnapshotResponse::default).ok_or(Errno::IO)?)
             }
         }
     }
 
     fn remove_snapshot(&self, id: SnapshotId) -> Result<(), Error> {
-        self.namespace(|namespace| namespace.set_snapshot_state(id, SnapshotState::Removed))?;
-        self.quotas.may_have_freed.store(true, SeqCst);
-        self.snapshots.removed.notify_one();
+        self.leader.namespace(|namespace| namespace.set_snapshot_state(id, SnapshotState::Removed))?;
+        self.quotas.note_freed();
+        self.removed.notify_one();
         Ok(())
     }
 
@@ -148,9 +170,10 @@ impl MetadataServer {
         let (since, to) = (SnapshotId(since), to.map(SnapshotId));
         let from = from.max(saved::list_prefix(to.map_or(SnapshotId::MAX, SnapshotId::previous)));
         let rows = self
+            .leader
             .read_applied(move |store| store.scan(record::SAVED_BY_SNAPSHOT, &from, CHANGES_PER_PAGE))
             .await?;
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             let mut response = SnapshotResponse::default();
             to.into_iter()
                 .chain([since])

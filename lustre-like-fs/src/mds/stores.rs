@@ -1,35 +1,64 @@
 //! The leader's picture of all object stores: which serve, which are expected back, and which take new objects.
 
-pub mod calls;
-pub mod plan;
-pub mod reports;
-pub mod throttle;
+mod calls;
+mod plan;
+mod reports;
+mod throttle;
 
-use super::leader::LeaderStore;
-use super::server::MetadataServer;
-use crate::model::record::NodeRecord;
+pub use calls::{CopyObservation, StoreCallFailure, StoreReplies};
+pub use plan::{RebuildAction, StoreHealth, StoreStates};
+pub use reports::{headroom, is_full};
+pub use throttle::COPIES_PER_STORE;
+
+use super::leader::{Leader, LeaderStore};
+use crate::model::record::{self, NodeRecord};
 use crate::model::topology::Topology;
 use crate::model::{Error, Racks, StoreNumber, distinct_nodes};
 use crate::namespace::Namespace;
+use crate::namespace::file_groups::FileGroup;
 use crate::rpc::admin::StoreState;
+use crate::rpc::health::StoreStatus;
 use membership::View;
 use parking_lot::Mutex;
-use plan::{StoreHealth, StoreStates};
+use reports::StoreReports;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
+use throttle::Throttle;
 use tokio::time::Instant;
 
-#[derive(Default)]
-pub struct StoreTracker {
+fn state_of(record: &NodeRecord, view: &View, store: StoreNumber) -> StoreState {
+    match view.node(store.node()).filter(|row| row.is_alive() && row.incarnation == record.registered) {
+        _ if record.store == 0 && record.registered != 0 && !record.has_failed => StoreState::None,
+        None => StoreState::Down,
+        Some(_) if record.has_failed => StoreState::Failed,
+        Some(_) => StoreState::Up,
+    }
+}
+
+/// Whether the operator has given the store up: removed its node, or drained it and taken it out of the configuration.
+fn is_removed(namespace: &Namespace<LeaderStore>, view: &View, store: StoreNumber) -> bool {
+    view.node(store.node()).is_none()
+        || (namespace.store_record(store).is_unlisted && namespace.is_draining(store))
+}
+
+pub struct Stores {
+    leader: Arc<Leader>,
     /// Since when stores have been out of service, as far as this leader knows.
     away: Mutex<HashMap<StoreNumber, Instant>>,
     latest: Mutex<Arc<StoreStates>>,
+    pub reports: StoreReports,
+    pub throttle: Throttle,
 }
 
-impl StoreTracker {
-    /// The result of the last [`MetadataServer::stores`], which is at most a second old. It is good enough for
+impl Stores {
+    pub fn new(leader: Arc<Leader>) -> Stores {
+        let (away, latest, reports, throttle) = Default::default();
+        Stores { leader, away, latest, reports, throttle }
+    }
+
+    /// The result of the last [`Stores::states`], which is at most a second old. It is good enough for
     /// planning.
     pub fn latest(&self) -> Arc<StoreStates> {
         self.latest.lock().clone()
@@ -51,45 +80,28 @@ impl StoreTracker {
         let is_lost = away.as_secs() >= namespace.index.settings.rebuild_delay_s().into() || is_draining;
         (if is_lost { StoreHealth::Lost } else { StoreHealth::Away }, away)
     }
-}
 
-fn state_of(record: &NodeRecord, view: &View, store: StoreNumber) -> StoreState {
-    match view.node(store.node()).filter(|row| row.is_alive() && row.incarnation == record.registered) {
-        _ if record.store == 0 && record.registered != 0 && !record.has_failed => StoreState::None,
-        None => StoreState::Down,
-        Some(_) if record.has_failed => StoreState::Failed,
-        Some(_) => StoreState::Up,
-    }
-}
-
-/// Whether the operator has given the store up: removed its node, or drained it and taken it out of the configuration.
-fn is_removed(namespace: &Namespace<LeaderStore>, view: &View, store: StoreNumber) -> bool {
-    view.node(store.node()).is_none()
-        || (namespace.store_record(store).is_unlisted && namespace.is_draining(store))
-}
-
-impl MetadataServer {
     pub(super) fn store_state(&self, store: StoreNumber) -> StoreState {
-        let record = self.namespace(|namespace| Ok(namespace.store_record(store))).unwrap_or_default();
-        state_of(&record, &self.peers.view(), store)
+        let record = self.leader.namespace(|namespace| Ok(namespace.store_record(store))).unwrap_or_default();
+        state_of(&record, &self.leader.peers.view(), store)
     }
 
     pub(super) fn is_removed(&self, store: StoreNumber) -> Result<bool, Error> {
-        let view = self.peers.view();
-        self.namespace(|namespace| Ok(is_removed(namespace, &view, store)))
+        let view = self.leader.peers.view();
+        self.leader.namespace(|namespace| Ok(is_removed(namespace, &view, store)))
     }
 
     /// The states of all stores, now.
-    pub(super) fn stores(&self) -> Result<Arc<StoreStates>, Error> {
-        let view = self.peers.view();
-        self.namespace(|namespace| {
+    pub(super) fn states(&self) -> Result<Arc<StoreStates>, Error> {
+        let view = self.leader.peers.view();
+        self.leader.namespace(|namespace| {
             let (mut states, mut spaces) = (StoreStates::default(), BTreeMap::new());
             let firsts = view.nodes.iter().map(|row| StoreNumber::first_of(row.node_id()));
             for store in firsts.chain(namespace.index.stores.keys().copied()) {
                 if is_removed(namespace, &view, store) {
                     continue;
                 }
-                states.health.insert(store, self.tracked.health(namespace, &view, store).0);
+                states.health.insert(store, self.health(namespace, &view, store).0);
                 if namespace.store_record(store).accepts_objects && !namespace.is_draining(store) {
                     spaces.insert(store, self.reports.space(store));
                 }
@@ -97,7 +109,7 @@ impl MetadataServer {
             }
             states.nodes = distinct_nodes(spaces.keys().copied());
             states.eligible = Topology::new(&spaces, Racks::of(&view));
-            let mut latest = self.tracked.latest.lock();
+            let mut latest = self.latest.lock();
             *latest = Arc::new(states);
             Ok(latest.clone())
         })
@@ -105,13 +117,13 @@ impl MetadataServer {
 
     /// Whether I/O should wait for this store. One that does not open, or whose disk keeps failing, is not worth it.
     pub(super) fn is_expected(&self, store: StoreNumber) -> bool {
-        let view = self.peers.view();
-        let is_expected = self.namespace(|namespace| {
+        let view = self.leader.peers.view();
+        let is_expected = self.leader.namespace(|namespace| {
             let record = namespace.store_record(store);
-            Ok(match view.node(store.node()).map(|_| self.tracked.health(namespace, &view, store)) {
+            Ok(match view.node(store.node()).map(|_| self.health(namespace, &view, store)) {
                 None | Some((StoreHealth::Lost, _)) => false,
                 Some((_, away)) if state_of(&record, &view, store) == StoreState::Failed => {
-                    record.is_stalled || (record.has_lost_writes && away < self.peers.hang_limit())
+                    record.is_stalled || (record.has_lost_writes && away < self.leader.peers.hang_limit())
                 }
                 Some(_) => true,
             })
@@ -123,15 +135,15 @@ impl MetadataServer {
     /// too.
     pub(super) fn choose_servers(&self) -> Result<(), Error> {
         self.weigh_stores()?;
-        self.repairs.wake();
+        self.leader.due.repairs.wake();
         Ok(())
     }
 
     pub(super) fn weigh_stores(&self) -> Result<(), Error> {
-        let states = self.stores()?;
-        self.namespace(|namespace| {
+        let states = self.states()?;
+        self.leader.namespace(|namespace| {
             let mut stores: Vec<_> =
-                states.eligible.stores().filter(|store| self.peers.is_alive(store.node())).collect();
+                states.eligible.stores().filter(|store| self.leader.peers.is_alive(store.node())).collect();
             // A file gets a layout even while no store works.
             if stores.iter().any(|store| !namespace.store_record(*store).has_failed) {
                 stores.retain(|store| !namespace.store_record(*store).has_failed);
@@ -149,5 +161,47 @@ impl MetadataServer {
             namespace.set_topology(Topology::new(&spaces, states.eligible.racks.clone()));
             Ok(())
         })
+    }
+
+    /// Applies the membership view: new objects go to live nodes, and ended nodes lose their file locks.
+    pub(super) fn apply_view(&self) -> Result<(), Error> {
+        self.choose_servers()?;
+        self.leader.forget_ended_nodes()
+    }
+
+    /// All stores, except those that have left their node's configuration and have no copies.
+    pub(super) fn store_statuses(&self) -> Result<Vec<StoreStatus>, Error> {
+        let view = self.leader.peers.view();
+        let mut stores = self.leader.namespace(|namespace| {
+            let firsts = view.nodes.iter().map(|row| StoreNumber::first_of(row.node_id()));
+            let known =
+                namespace.index.stores.keys().copied().filter(|store| view.node(store.node()).is_some());
+            let status = |store: StoreNumber| {
+                let listed = namespace.counters_of(FileGroup::OnStore(store));
+                let is_gone =
+                    namespace.store_record(store).is_unlisted && listed.files == 0 && namespace.is_indexed();
+                let report = self.reports.last(store).unwrap_or_default();
+                (!is_gone).then(|| StoreStatus {
+                    node: store.node().0,
+                    disk: store.disk().0.into(),
+                    directory: report.directory,
+                    state: 0,
+                    draining: namespace.is_draining(store),
+                    files: listed.files,
+                    node_files: namespace.counters_of(FileGroup::OnNode(store.node())).files,
+                    copies: listed.copies,
+                    bytes: listed.bytes,
+                    stale_copies: namespace.counters_of(FileGroup::Stale(store)).copies,
+                    machine: report.machine,
+                })
+            };
+            Ok(Vec::from_iter(
+                std::collections::BTreeSet::from_iter(firsts.chain(known)).into_iter().filter_map(status),
+            ))
+        })?;
+        stores.iter_mut().for_each(|status| status.set_state(self.store_state(status.store())));
+        stores.retain(|status| status.state() != StoreState::None);
+        stores.sort_by_key(|status| (status.node, status.disk));
+        Ok(stores)
     }
 }

@@ -2,18 +2,19 @@
 
 mod giving_way;
 
-pub use giving_way::TrashState;
-
-use super::leader::logged;
-use super::server::MetadataServer;
+use super::leader::{Leader, logged};
+use super::rebuild::Rebuilder;
+use super::stores::Stores;
 use crate::host::now_ns;
-use crate::model::Error;
 use crate::model::record::{self, Inode, StorageSettings, decode};
+use crate::model::{Error, StoreNumber};
 use crate::namespace::ops::trash::names_prefix;
 use crate::namespace::{Batch, read_all};
 use crate::rpc::{self, DISKS_FORMAT, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashResponse};
 use prost::Message;
 use rustix::io::Errno;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -28,26 +29,38 @@ const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 const PAUSE_PER_VAIN_SEARCH: u32 = 19;
 
 /// Discards the entries whose time is over, and older ones while space is short, until it is dropped.
-pub async fn run(server: &MetadataServer) {
+pub async fn run(trash: &Trash) {
     let (mut from, mut rescanned, mut may_have_entries) = (Vec::new(), Instant::now(), true);
     let mut next_search = Instant::now();
     loop {
         sleep(CHECK_INTERVAL).await;
-        let retention_s = logged(server.retention_s());
+        let retention_s = logged(trash.retention_s());
         if rescanned.elapsed() >= RESCAN_INTERVAL {
             (from, rescanned, may_have_entries) = (Vec::new(), Instant::now(), true);
         }
         if retention_s > 0 || may_have_entries {
-            may_have_entries = logged(server.expire_trash(&mut from).await) || retention_s > 0;
+            may_have_entries = logged(trash.expire_trash(&mut from).await) || retention_s > 0;
         }
         let begun = Instant::now();
-        if retention_s > 0 && begun >= next_search && logged(server.give_way_to_new_files().await) {
+        if retention_s > 0 && begun >= next_search && logged(trash.give_way_to_new_files().await) {
             next_search = Instant::now() + begun.elapsed() * PAUSE_PER_VAIN_SEARCH;
         }
     }
 }
 
-impl MetadataServer {
+pub struct Trash {
+    leader: Arc<Leader>,
+    stores: Arc<Stores>,
+    rebuilder: Arc<Rebuilder>,
+    /// Held while the trash gives way. For each store, it has the key at which the next search begins.
+    searches: tokio::sync::Mutex<BTreeMap<StoreNumber, Vec<u8>>>,
+}
+
+impl Trash {
+    pub fn new(leader: Arc<Leader>, stores: Arc<Stores>, rebuilder: Arc<Rebuilder>) -> Trash {
+        Trash { leader, stores, rebuilder, searches: Default::default() }
+    }
+
     pub(super) async fn trash(&self, call: TrashCall) -> Result<TrashResponse, Error> {
         let mut response = TrashResponse::default();
         match call {
@@ -63,23 +76,23 @@ impl MetadataServer {
     }
 
     fn retention_s(&self) -> Result<u64, Error> {
-        self.namespace(|namespace| Ok(namespace.index.storage.trash_s))
+        self.leader.namespace(|namespace| Ok(namespace.index.storage.trash_s))
     }
 
     /// Returns when all clients have the new setting.
     async fn set_retention(&self, trash_s: u64) -> Result<(), Error> {
-        (self.format()? >= DISKS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
-        self.namespace(|namespace| {
+        (self.leader.format()? >= DISKS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
+        self.leader.namespace(|namespace| {
             let settings = StorageSettings { trash_s, ..namespace.index.storage.clone() };
             namespace
                 .commit(Batch::from([(record::STORAGE_SETTINGS.to_vec(), Some(settings.encode_to_vec()))]))
         })?;
-        self.flush_clients().await
+        self.leader.flush_clients().await
     }
 
     async fn trash_page(&self, TrashCursor { place, from }: TrashCursor) -> Result<TrashResponse, Error> {
         let prefix = place.as_ref().map_or(record::TRASH.to_vec(), names_prefix);
-        let page = self.read_applied(move |store| {
+        let page = self.leader.read_applied(move |store| {
             let rows = store.scan(&prefix, &from.max(prefix.clone()), ENTRIES_PER_PAGE)?;
             let mut entries = Vec::new();
             for (key, value) in &rows {
@@ -99,8 +112,8 @@ impl MetadataServer {
     async fn restore(&self, TrashEntries { entries, targets }: &TrashEntries) -> Result<Vec<u32>, Error> {
         let (mut errnos, pairs) = (Vec::new(), Vec::from_iter(entries.iter().zip(targets)));
         for pairs in pairs.chunks(ENTRIES_PER_BATCH) {
-            self.namespace(|namespace| namespace.provide_inos())?;
-            let restored = self.run(|change| {
+            self.leader.namespace(|namespace| namespace.provide_inos())?;
+            let restored = self.leader.run(|change| {
                 read_all(pairs.iter().map(|(entry, to)| match change.restore(entry, to) {
                     Err(error @ Error::Errno(_)) => Ok(rpc::code(&error)),
                     result => result.map(|()| 0),
@@ -115,10 +128,10 @@ impl MetadataServer {
     async fn discard(&self, entries: &[TrashEntry]) -> Result<u64, Error> {
         let mut freed = 0;
         for entries in entries.chunks(ENTRIES_PER_BATCH) {
-            let each = self.run(|change| read_all(entries.iter().map(|entry| change.discard(entry))));
+            let each = self.leader.run(|change| read_all(entries.iter().map(|entry| change.discard(entry))));
             freed += each.await?.into_iter().sum::<u64>();
         }
-        self.sync().await.map(|()| freed)
+        self.leader.sync().await.map(|()| freed)
     }
 
     /// Discards the entries from this key on whose time is over. True if others are left.

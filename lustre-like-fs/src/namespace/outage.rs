@@ -170,7 +170,7 @@ impl<S: Store> Namespace<S> {
 #[cfg(test)]
 impl<S: Store> Namespace<S> {
     /// Panics if counts that are final differ from what the inodes say.
-    pub(crate) fn assert_outage_is_counted(&self, stores: &crate::mds::stores::plan::StoreStates) {
+    pub(crate) fn assert_outage_is_counted(&self, stores: &crate::mds::stores::StoreStates) {
         let out = self.used_stores().filter(|store| !stores.serves(*store)).collect();
         let (outage, mut expected) =
             (Outage { stores: out, possible: stores.possible(usize::MAX) }, FileCounts::default());

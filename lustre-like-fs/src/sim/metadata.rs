@@ -49,7 +49,7 @@ impl Group {
             shared.leader.take()
         };
         sleep(ELECTION_TIME).await;
-        old.inspect(|(_, server)| server.stop());
+        old.inspect(|(_, server)| server.leader.stop());
         let Some((link, peers)) = candidate() else { return };
         tracing::info!("node {} leads", link.node());
         // As after a leader of an older build, which does not keep the index.
@@ -76,8 +76,8 @@ impl Group {
         self.0.lock().leader = Some((link.clone(), server.clone()));
         link.spawn(async move {
             tokio::select! {
-                () = server.commit() => {}
-                () = server.stopped() => {}
+                () = server.leader.commit() => {}
+                () = server.leader.stopped() => {}
                 () = crate::mds::server::background::run(&server) => {}
             }
         });

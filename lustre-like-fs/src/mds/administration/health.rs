@@ -1,8 +1,8 @@
 //! The server's side of [`crate::rpc::health`].
 
-use crate::mds::leader::file_lists::ListWalk;
-use crate::mds::server::MetadataServer;
-use crate::mds::stores::reports::is_full;
+use super::Administration;
+use crate::mds::leader::ListWalk;
+use crate::mds::stores::is_full;
 use crate::model::{Error, StoreNumber};
 use crate::namespace::file_groups::FileGroup;
 use crate::namespace::outage::{FileCounts, NAMED_MAX, Outage};
@@ -30,14 +30,14 @@ struct Shortfall {
     named: Vec<u64>,
 }
 
-impl MetadataServer {
+impl Administration {
     /// Counts the files that lack copies. Where the counters do not tell that, or to name files, it goes on with the
     /// scan of the stores that are out of service.
     async fn shortfall(&self, with_sole: bool) -> Result<Shortfall, Error> {
         let (started, mut turn) = (Instant::now(), None);
         loop {
-            let stores = self.stores()?;
-            let (outage, shortfall, is_indexed) = self.namespace(|namespace| {
+            let stores = self.stores.states()?;
+            let (outage, shortfall, is_indexed) = self.leader.namespace(|namespace| {
                 let out = namespace.used_stores().filter(|store| !stores.serves(*store)).collect();
                 let outage = Outage { stores: out, possible: stores.possible(usize::MAX) };
                 let (counts, is_final) = namespace.count_files(&outage, with_sole);
@@ -52,14 +52,14 @@ impl MetadataServer {
                 return Ok(shortfall);
             }
             if !is_indexed {
-                self.read(|namespace| namespace.index_more()).await?;
-                self.sync().await?;
+                self.leader.read(|namespace| namespace.index_more()).await?;
+                self.leader.sync().await?;
             } else if let Some(_alone) = turn.take() {
-                let first = self.namespace(|namespace| Ok(namespace.begin_outage_page(&outage)))?;
-                self.sync().await?;
+                let first = self.leader.namespace(|namespace| Ok(namespace.begin_outage_page(&outage)))?;
+                self.leader.sync().await?;
                 let mut walk = ListWalk::on_stores(outage.stores, first);
-                let inos = self.next_listed(&mut walk).await?.unwrap_or_default();
-                self.read(|namespace| namespace.end_outage_page(&inos, walk.next)).await?;
+                let inos = self.leader.next_listed(&mut walk).await?.unwrap_or_default();
+                self.leader.read(|namespace| namespace.end_outage_page(&inos, walk.next)).await?;
             } else {
                 // Another request may scan the last page meanwhile, so the counts are looked at once more.
                 turn = Some(self.counting.lock().await);
@@ -70,22 +70,22 @@ impl MetadataServer {
     /// `with_sole` adds the [`Health::sole_copies`].
     pub async fn health(&self, with_sole: bool) -> Result<Health, Error> {
         let (Shortfall { counts, is_final, named }, stores) =
-            (self.shortfall(with_sole).await?, self.tracked.latest());
+            (self.shortfall(with_sole).await?, self.stores.latest());
         let sole = counts.sole.iter().filter(|(_, files)| **files > 0);
         let mut health = Health {
             is_counting: !is_final,
-            format: self.format()?,
+            format: self.leader.format()?,
             degraded: counts.degraded.max(0).unsigned_abs(),
             unavailable: counts.unavailable.max(0).unsigned_abs(),
             sole_copies: sole
                 .map(|(node, files)| SoleCopies { node: node.0, files: files.unsigned_abs() })
                 .collect(),
-            stores: self.store_statuses()?,
+            stores: self.stores.store_statuses()?,
             ..Health::default()
         };
         let mut damaged =
-            self.namespace(|namespace| {
-                let (index, progress) = (&namespace.index, &self.repairs.progress);
+            self.leader.namespace(|namespace| {
+                let index = &namespace.index;
                 health.files = namespace.counters_of(FileGroup::All).files;
                 health.unconfirmed = index.unsynced.total() as u64;
                 health.scrub = ScrubStatus {
@@ -93,9 +93,10 @@ impl MetadataServer {
                     is_running: index.scrub.next.is_some(),
                     finished_s: index.scrub.finished_s,
                 };
+                let (bytes_left, bytes_per_second) = self.rebuilder.progress(&index.groups, &stores);
                 health.rebuild = Some(RebuildStatus {
-                    bytes_left: progress.bytes_left(&index.groups, &stores),
-                    bytes_per_second: progress.bytes_per_second(),
+                    bytes_left,
+                    bytes_per_second,
                     store_mib_s: index.storage.store_rebuild_mib_s(),
                     cluster_mib_s: index.cluster_rebuild_mib_s(),
                 });
@@ -106,16 +107,16 @@ impl MetadataServer {
                 })))
             })?;
         let existing =
-            self.read(|namespace| namespace.inodes(&Vec::from_iter(damaged.keys().copied()))).await?;
+            self.leader.read(|namespace| namespace.inodes(&Vec::from_iter(damaged.keys().copied()))).await?;
         health.damaged = existing.len() as u64;
         let mut problems: Vec<_> =
             existing.iter().take(NAMED_MAX).filter_map(|inode| damaged.remove_entry(&inode.ino)).collect();
-        for inode in self.load(&named).await? {
-            problems.extend(self.why_unavailable(&inode, &stores)?.map(|why| (inode.ino, why)));
+        for inode in self.leader.load(&named).await? {
+            problems.extend(self.scrubber.why_unavailable(&inode, &stores)?.map(|why| (inode.ino, why)));
         }
         let overview = self.overview()?;
         health.explain_counts(overview.has_metadata_copies);
-        if self.awaits_audit.load(std::sync::atomic::Ordering::Relaxed) {
+        if self.audit.is_due() {
             let what = "the metadata was restored from a dump, and is served once it has been compared with all stores";
             health.add(
                 HealthProblemKind::Restoring,
@@ -126,8 +127,11 @@ impl MetadataServer {
         }
         for node in overview.nodes.iter().map(|status| NodeId(status.node)) {
             self.explain_node(node, &mut health)?;
-            let report =
-                self.reports.latest(StoreNumber::first_of(node)).filter(|_| self.peers.is_alive(node));
+            let report = self
+                .stores
+                .reports
+                .latest(StoreNumber::first_of(node))
+                .filter(|_| self.leader.peers.is_alive(node));
             let slow = report.unwrap_or_default().slow;
             health.add_slow(node.0, &slow);
             let what = |seconds, waits_for| {
@@ -137,7 +141,7 @@ impl MetadataServer {
         }
         let mut findings = SurveyFindings::default();
         for (ino, what) in problems.into_iter().take(3 * NAMED_MAX) {
-            self.note(&mut findings, ino, what, false).await?;
+            self.leader.note(&mut findings, ino, what, false).await?;
         }
         Ok(Health { problems: findings.problems, ..health })
     }
@@ -145,7 +149,7 @@ impl MetadataServer {
     fn explain_node(&self, node: NodeId, health: &mut Health) -> Result<(), Error> {
         let stores: Vec<StoreStatus> =
             health.stores.iter().filter(|store| store.node == node.0).cloned().collect();
-        if self.peers.is_alive(node) {
+        if self.leader.peers.is_alive(node) {
             let has_several = stores.len() > 1 || stores.iter().any(|store| store.disk != 0);
             stores.iter().try_for_each(|store| self.explain_store(store, has_several, health))?;
         } else if !stores.is_empty() {
@@ -163,7 +167,7 @@ impl MetadataServer {
             );
         }
         if let Some(spare) =
-            self.group.lock().spare_bytes.get(&node).filter(|spare| **spare < METADATA_LOW_BYTES)
+            self.leader.group.lock().spare_bytes.get(&node).filter(|spare| **spare < METADATA_LOW_BYTES)
         {
             let what = format!("the metadata on node {node} can grow by only {} MiB", spare >> 20);
             health.add(
@@ -173,7 +177,9 @@ impl MetadataServer {
                 "remove files, or make room on the disk of its mdt_dir",
             );
         }
-        if self.namespace(|namespace| Ok(namespace.node(node).format))? < FORMAT && self.format()? < FORMAT {
+        if self.leader.namespace(|namespace| Ok(namespace.node(node).format))? < FORMAT
+            && self.leader.format()? < FORMAT
+        {
             let what = format!("format {FORMAT} of the filesystem waits for node {node}");
             health.add(
                 HealthProblemKind::OldFormat,
@@ -195,8 +201,8 @@ impl MetadataServer {
         let StoreStatus { node, disk, directory, .. } = status;
         let store = status.store();
         let (record, report) = (
-            self.namespace(|namespace| Ok(namespace.store_record(store)))?,
-            self.reports.latest(store).unwrap_or_default(),
+            self.leader.namespace(|namespace| Ok(namespace.store_record(store)))?,
+            self.stores.reports.latest(store).unwrap_or_default(),
         );
         let (name, argument) = match (has_several, directory.is_empty()) {
             (false, _) => (format!("the store of node {node}"), node.to_string()),
@@ -213,7 +219,7 @@ impl MetadataServer {
             })
         };
         let out = |why: &str| format!("{name} is out of service: {why}");
-        match (status.state(), self.reports.must_reach(store).first()) {
+        match (status.state(), self.stores.reports.must_reach(store).first()) {
             (StoreState::Down, _) => add(
                 HealthProblemKind::StoreOut,
                 out("it is starting"),

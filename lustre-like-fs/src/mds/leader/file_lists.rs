@@ -1,7 +1,6 @@
 //! Builds the store index where it is missing, and goes through its lists.
 
-use super::logged;
-use crate::mds::server::MetadataServer;
+use super::{Leader, logged};
 use crate::model::record::Inode;
 use crate::model::{Error, StoreNumber};
 use crate::namespace::file_groups::FileGroup;
@@ -29,22 +28,22 @@ impl ListWalk {
 }
 
 /// Builds the index whenever it is incomplete, until it is dropped.
-pub async fn build_index(server: &MetadataServer) {
+pub async fn build_index(leader: &Leader) {
     loop {
-        if !logged(server.namespace(|namespace| Ok(namespace.is_indexed()))) {
+        if !logged(leader.namespace(|namespace| Ok(namespace.is_indexed()))) {
             tracing::info!("building the index of the stores");
-            if !logged(server.complete_index().await.map(|()| true)) {
+            if !logged(leader.complete_index().await.map(|()| true)) {
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
             tracing::info!("the index of the stores is complete");
-            server.repairs.add_all();
+            leader.due.repairs.add_all();
         }
-        server.index_renewed.notified().await;
+        leader.due.index_renewed.notified().await;
     }
 }
 
-impl MetadataServer {
+impl Leader {
     /// Returns when the lists are complete, and have all batches so far.
     pub async fn complete_index(&self) -> Result<(), Error> {
         while !self.read(|namespace| namespace.index_more()).await? {
@@ -76,7 +75,7 @@ impl MetadataServer {
         Ok(Some(inos))
     }
 
-    /// As [`MetadataServer::next_listed`], for complete lists. It returns the files that still exist.
+    /// As [`Leader::next_listed`], for complete lists. It returns the files that still exist.
     pub async fn next_files(&self, walk: &mut ListWalk) -> Result<Option<Vec<Inode>>, Error> {
         self.complete_index().await?;
         match self.next_listed(walk).await? {

@@ -1,10 +1,9 @@
 //! The leader's handling of file lock requests: their order, waiting processes, and whether locks may be delegated.
 
-use super::LeaderState;
-use crate::mds::server::MetadataServer;
+use super::{Leader, LeaderState, Requester};
 use crate::model::{Error, record};
 use crate::namespace::{Store, read_all};
-use crate::rpc::{self, CLOSING, CacheRequest, ClientId, LockAction, LockRequest, MetadataResponse};
+use crate::rpc::{CLOSING, CacheRequest, LockAction, LockRequest, MetadataResponse};
 use base::NodeId;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -48,20 +47,19 @@ impl LeaderState {
     }
 }
 
-impl MetadataServer {
+impl Leader {
     pub async fn lock(
         &self,
-        client: ClientId,
-        sender: rpc::SenderInfo,
+        from: Requester<'_>,
         cache: Option<CacheRequest>,
         request: LockRequest,
     ) -> Result<MetadataResponse, Error> {
-        let executed = self.execute_lock(client, sender, cache, request);
+        let executed = self.execute_lock(from, cache, request);
         match request.action() {
             LockAction::CancelWait => {
                 let _turn = self.lock_requests.lock(request.lock.ino).await;
                 self.with(|core| {
-                    self.peers.admit(client.node, sender)?;
+                    self.peers.admit(from.client.node, from.sender)?;
                     core.waiters.cancel(&request.lock);
                     core.wake_waiters(request.lock.ino)
                 })?
@@ -80,33 +78,32 @@ impl MetadataServer {
 
     async fn execute_lock(
         &self,
-        client: ClientId,
-        sender: rpc::SenderInfo,
+        from: Requester<'_>,
         cache: Option<CacheRequest>,
         request: LockRequest,
     ) -> Result<(MetadataResponse, Option<oneshot::Receiver<()>>), Error> {
         // A request that has waited for a recall must not take effect after its own repetition, and a later unlock.
         let _turn = self.lock_requests.lock(request.lock.ino).await;
         self.when_clear(|core, now| {
-            self.peers.admit(client.node, sender)?;
+            self.peers.admit(from.client.node, from.sender)?;
             // What follows may grant a delegation between its reads, and so cannot start again.
             let store = core.coordinator.namespace.store();
             read_all(
                 [record::locks_key(request.lock.ino), record::COUNTERS.into()].map(|key| store.read(&key)),
             )?;
             store.warm.lock().release();
-            cache.iter().try_for_each(|_| core.admit(client))?;
+            cache.iter().try_for_each(|_| core.admit(from.client))?;
             core.wake_waiters(request.lock.ino)?;
             // Only the leader wakes waiters and detects their deadlocks, so it has to see every change of their file's
             // locks.
             let may_delegate = !core.waiters.any_on(request.lock.ino) && self.all_know_delegations(core);
             let Some(mut response) =
-                core.coordinator.lock(now, client, cache.as_ref(), &request, may_delegate)?
+                core.coordinator.lock(now, from.client, cache.as_ref(), &request, may_delegate)?
             else {
                 return Ok(None);
             };
-            response.cache.iter_mut().for_each(|cache| self.add_credit(&core.coordinator, cache));
-            let woken = core.finish_lock(client.node, &request, &mut response)?;
+            response.cache.iter_mut().for_each(|cache| self.add_credit(from, &core.coordinator, cache));
+            let woken = core.finish_lock(from.client.node, &request, &mut response)?;
             Ok(Some((response, woken)))
         })
         .await

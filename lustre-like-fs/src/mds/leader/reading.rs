@@ -1,7 +1,6 @@
 //! Runs work under the leader's lock without letting it wait for the disk; see [`crate::namespace::reads`].
 
-use super::{LeaderState, LeaderStore};
-use crate::mds::server::MetadataServer;
+use super::{Leader, LeaderState, LeaderStore};
 use crate::model::record::Inode;
 use crate::model::{Error, StoreNumber};
 use crate::namespace::reads::{self, Read};
@@ -19,10 +18,10 @@ pub struct ReadAttempts {
     missed: Vec<Read>,
 }
 
-impl MetadataServer {
+impl Leader {
     /// One attempt at `work`, which must change nothing before its last read or its first commit. `None` if it has
-    /// lacked reads: call [`MetadataServer::fetch`], and try again.
-    pub fn attempt<T>(
+    /// lacked reads: call [`Leader::fetch`], and try again.
+    pub(super) fn attempt<T>(
         &self,
         core: &mut LeaderState,
         attempts: &mut ReadAttempts,
@@ -37,7 +36,7 @@ impl MetadataServer {
         attempts.missed.is_empty().then_some(result)
     }
 
-    pub async fn fetch(&self, attempts: &mut ReadAttempts) -> Result<(), Error> {
+    pub(super) async fn fetch(&self, attempts: &mut ReadAttempts) -> Result<(), Error> {
         self.warm_up(std::mem::take(&mut attempts.missed)).await
     }
 
@@ -64,7 +63,7 @@ impl MetadataServer {
         result.await.map_err(|_| Error::Stopped)?
     }
 
-    /// Like [`MetadataServer::namespace`], for work that reads records which may be on disk. It is run until it has
+    /// Like [`Leader::namespace`], for work that reads records which may be on disk. It is run until it has
     /// them, so it must change nothing before its last read or its first commit.
     pub async fn read<T>(
         &self,

@@ -1,9 +1,8 @@
 //! The clients' operations on the namespace, and their flushes.
 
-use super::{LeaderState, LeaderStore};
+use super::{Leader, LeaderState, LeaderStore};
 use crate::mds::coordinator::Coordinator;
 use crate::mds::overlay::BatchNumber;
-use crate::mds::server::MetadataServer;
 use crate::model::Error;
 use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{self, CacheRequest, CacheResponse, ClientId, MetadataCall, MetadataResponse};
@@ -13,33 +12,38 @@ const CREDIT_MAX: u64 = 1 << 20;
 /// With snapshots a removal becomes the larger record of a retained file, and a flush must still fit into a log entry.
 const CREDIT_WITH_SNAPSHOTS: u64 = 256 << 10;
 
-impl MetadataServer {
+/// Who has sent a request, and what its reply has to tell about snapshots.
+#[derive(Clone, Copy)]
+pub struct Requester<'a> {
+    pub client: ClientId,
+    pub sender: rpc::SenderInfo,
+    /// It is called when the reply is made, because a snapshot may begin while the request waits for a lock.
+    pub is_taking_snapshot: &'a (dyn Fn() -> bool + Sync),
+}
+
+impl Leader {
     /// An operation of the namespace. Also returns the latest batch that it has seen.
     pub async fn serve(
         &self,
-        client: ClientId,
-        sender: rpc::SenderInfo,
+        from: Requester<'_>,
         cache: Option<CacheRequest>,
         call: MetadataCall,
         is_resent: bool,
     ) -> Result<(MetadataResponse, BatchNumber), Error> {
-        while call.grows() && self.spare_bytes() == 0 {
-            Box::pin(self.give_way_to_metadata()).await?;
-        }
         let served = self.when_clear(|core, now| {
             // Checked again at the commit: a handle recorded after its node was cleaned up would stay.
-            self.peers.admit(client.node, sender)?;
-            cache.iter().try_for_each(|_| core.admit(client))?;
+            self.peers.admit(from.client.node, from.sender)?;
+            cache.iter().try_for_each(|_| core.admit(from.client))?;
             let coordinator = &mut core.coordinator;
             coordinator.namespace.store().take_seen();
             if let Some(operation) = call.operation().filter(|_| is_resent) {
                 coordinator.namespace.require_known_outcome(operation)?;
             }
-            let mut response = coordinator.serve(now, client, cache.as_ref(), &call)?;
+            let mut response = coordinator.serve(now, from.client, cache.as_ref(), &call)?;
             response
                 .iter_mut()
                 .flat_map(|response| &mut response.cache)
-                .for_each(|cache| self.add_credit(coordinator, cache));
+                .for_each(|cache| self.add_credit(from, coordinator, cache));
             let seen = coordinator.namespace.store().take_seen().max(core.barrier);
             Ok(response.map(|response| (response, seen)))
         });
@@ -47,7 +51,7 @@ impl MetadataServer {
         if let Some(NamespaceOp::Release(handle)) = call.verb() {
             self.with(|core| core.wake_waiters(handle.ino))?;
         } else if let MetadataCall::SetCopies(set) = call {
-            self.repairs.add(set.ino);
+            self.due.repairs.add(set.ino);
         }
         Ok(response)
     }
@@ -55,35 +59,41 @@ impl MetadataServer {
     /// Handles the cache protocol's requests that never wait for a lock.
     pub fn manage_cache(
         &self,
-        client: ClientId,
-        sender: rpc::SenderInfo,
+        from: Requester<'_>,
         request: CacheRequest,
         call: MetadataCall,
     ) -> Result<CacheResponse, Error> {
         self.with(|core| {
-            self.peers.admit(client.node, sender)?;
+            self.peers.admit(from.client.node, from.sender)?;
             if let MetadataCall::Flush(flush) = &call {
-                core.note_closing(client.node, &flush.closing);
+                core.note_closing(from.client.node, &flush.closing);
             }
             let LeaderState { coordinator, queue, .. } = core;
             queue.retry_all();
             let mut response = CacheResponse::default();
             match call {
-                MetadataCall::Flush(flush) => response = coordinator.flush(client, &request, flush)?,
-                MetadataCall::Resume(resume) => response = coordinator.resume(client, &request, &resume)?,
-                MetadataCall::Leave(()) => coordinator.remove(client)?,
-                _ => coordinator.release_all(client, request.number),
+                MetadataCall::Flush(flush) => response = coordinator.flush(from.client, &request, flush)?,
+                MetadataCall::Resume(resume) => {
+                    response = coordinator.resume(from.client, &request, &resume)?
+                }
+                MetadataCall::Leave(()) => coordinator.remove(from.client)?,
+                _ => coordinator.release_all(from.client, request.number),
             }
-            self.add_credit(coordinator, &mut response);
+            self.add_credit(from, coordinator, &mut response);
             Ok(response)
         })
     }
 
     /// Sets how many bytes of changes the client may leave unflushed. Flushes are never refused, so the credit of all
     /// clients together stays far below the free disk space.
-    pub fn add_credit(&self, coordinator: &Coordinator<LeaderStore>, response: &mut CacheResponse) {
+    pub(super) fn add_credit(
+        &self,
+        from: Requester<'_>,
+        coordinator: &Coordinator<LeaderStore>,
+        response: &mut CacheResponse,
+    ) {
         response.has_snapshots =
-            !coordinator.namespace.index.snapshots.all.is_empty() || self.snapshots.is_taking();
+            !coordinator.namespace.index.snapshots.all.is_empty() || (from.is_taking_snapshot)();
         let most = if response.has_snapshots { CREDIT_WITH_SNAPSHOTS } else { CREDIT_MAX };
         response.credit =
             self.spare_bytes().div_ceil(8 * coordinator.clients().count().max(1) as u64).min(most);

@@ -1,6 +1,6 @@
 //! Decides which copies should move for the sake of space or racks. The topology chooses where to. Pure.
 
-use crate::mds::stores::reports::headroom;
+use crate::mds::stores::headroom;
 use crate::model::topology::Topology;
 use crate::model::{DiskSpace, ObjectId, StoreNumber};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,9 @@
 //! Moves copies for the sake of space: off a full store when a write needs that, and all of them for `ssi fs rebalance`.
 
+use super::Rebuilder;
 use super::balance::{MovingObject, StoreCapacities};
-use crate::mds::leader::file_lists::ListWalk;
-use crate::mds::server::MetadataServer;
-use crate::mds::stores::plan::StoreHealth;
-use crate::mds::stores::reports::is_full;
+use crate::mds::leader::ListWalk;
+use crate::mds::stores::{StoreHealth, is_full};
 use crate::model::record::Inode;
 use crate::model::{DiskSpace, Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
@@ -21,22 +20,24 @@ const STEP_TIME: Duration = Duration::from_secs(1);
 const STEP_BYTES: u64 = 1 << 30;
 const STATFS_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl MetadataServer {
+impl Rebuilder {
     /// The room on the stores that are in service, now.
     pub(in crate::mds) async fn spaces(&self) -> Result<StoreCapacities, Error> {
-        let stores = self.stores()?;
+        let stores = self.stores.states()?;
         let serving =
-            stores.health.keys().copied().filter(|store| self.store_state(*store) == StoreState::Up);
+            stores.health.keys().copied().filter(|store| self.stores.store_state(*store) == StoreState::Up);
         let ask = async |store| {
-            let response =
-                timeout(STATFS_TIMEOUT, self.peers.store(store, ObjectCall::Statfs(()))).await.ok()?.ok()?;
+            let response = timeout(STATFS_TIMEOUT, self.leader.peers.store(store, ObjectCall::Statfs(())))
+                .await
+                .ok()?
+                .ok()?;
             let space = response.space?;
             Some((store, DiskSpace { available: response.room.unwrap_or(space.available), ..space }))
         };
         let rooms: Vec<(StoreNumber, DiskSpace)> =
             join_all(serving.map(ask)).await.into_iter().flatten().collect();
-        if rooms.iter().filter(|(store, space)| self.reports.set_space(*store, *space)).count() > 0 {
-            self.choose_servers()?;
+        if rooms.iter().filter(|(store, space)| self.stores.reports.set_space(*store, *space)).count() > 0 {
+            self.stores.choose_servers()?;
         }
         let targets =
             stores.eligible.stores().filter(|store| stores.health(*store) == StoreHealth::Good).collect();
@@ -47,15 +48,19 @@ impl MetadataServer {
     pub(in crate::mds) async fn make_room(&self, ino: u64) -> Result<(), Error> {
         let _alone = self.making_room.lock(ino).await;
         let (mut spaces, mut has_moved) = (self.spaces().await?, false);
-        let inode = self.load(&[ino]).await?.pop().ok_or(Errno::NOENT)?;
+        let inode = self.leader.load(&[ino]).await?.pop().ok_or(Errno::NOENT)?;
         let mut is_stuck = false;
         for (copies, mut moving) in self.sized_copies(&inode).await? {
             for &from in &copies.current {
                 if !spaces.rooms.get(&from).is_some_and(is_full) {
                     continue;
                 }
-                let stats =
-                    self.peers.store(from, ObjectCall::Stat(ObjectList::of([copies.object]))).await?.stats;
+                let stats = self
+                    .leader
+                    .peers
+                    .store(from, ObjectCall::Stat(ObjectList::of([copies.object])))
+                    .await?
+                    .stats;
                 moving.bytes = stats.first().map_or(0, |stat| stat.blocks * 512);
                 let Some(to) = spaces.place(&moving, from) else {
                     is_stuck = true;
@@ -73,8 +78,8 @@ impl MetadataServer {
     pub(in crate::mds) async fn rebalance(&self, mut next: u64) -> Result<RebalanceProgress, Error> {
         let (started, mut spaces, mut step) =
             (Instant::now(), self.spaces().await?, RebalanceProgress::default());
-        let at_once = self.tracked.latest().objects_at_once();
-        while let Some(inodes) = self.next_inodes(&mut next).await? {
+        let at_once = self.stores.latest().objects_at_once();
+        while let Some(inodes) = self.leader.next_inodes(&mut next).await? {
             let (mut inodes, mut planned) = (inodes.iter().peekable(), Vec::new());
             while let Some(inode) = inodes.next() {
                 step.inodes += 1;
@@ -129,14 +134,14 @@ impl MetadataServer {
     pub(in crate::mds) async fn require_room_without(&self, leaving: &[StoreNumber]) -> Result<(), Error> {
         let (mut spaces, mut walk) = (self.spaces().await?, ListWalk::on_stores(leaving.iter().copied(), 0));
         spaces.targets.retain(|other| !leaving.contains(other));
-        self.complete_index().await?;
-        let bytes = self.namespace(|namespace| {
+        self.leader.complete_index().await?;
+        let bytes = self.leader.namespace(|namespace| {
             Ok(leaving.iter().map(|store| namespace.counters_of(FileGroup::OnStore(*store)).bytes).sum())
         })?;
         if spaces.has_ample_room(bytes) {
             return Ok(());
         }
-        while let Some(inodes) = self.next_files(&mut walk).await? {
+        while let Some(inodes) = self.leader.next_files(&mut walk).await? {
             for inode in &inodes {
                 for (copies, mut moving) in self.sized_copies(inode).await? {
                     for from in copies.listed.into_iter().filter(|store| leaving.contains(store)) {
@@ -164,6 +169,7 @@ impl MetadataServer {
             (copies, moving)
         };
         Ok(self
+            .leader
             .read(|namespace| namespace.copies_in(inode))
             .await?
             .into_iter()
@@ -179,8 +185,8 @@ impl MetadataServer {
         to: StoreNumber,
         is_throttled: bool,
     ) -> Result<(), Error> {
-        let _turn = self.repairs.lock(object).await;
-        let copies = self.read(|namespace| namespace.copies_of(object)).await?;
+        let _turn = self.lock(object).await;
+        let copies = self.leader.read(|namespace| namespace.copies_of(object)).await?;
         // Another request may have moved the copy meanwhile.
         let Some(copies) =
             copies.filter(|copies| copies.current.contains(&from) && !copies.current.contains(&to))
@@ -188,7 +194,7 @@ impl MetadataServer {
             return Ok(());
         };
         // The repairs clean up whatever a failed move leaves.
-        self.repairs.add(object.ino);
+        self.leader.due.repairs.add(object.ino);
         let damage = self.copy(&copies, to, is_throttled).await?;
         self.unlist(object, from, Some(damage)).await?;
         self.remove_garbage(object).await.map(drop)

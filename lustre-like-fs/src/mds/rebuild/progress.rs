@@ -1,6 +1,6 @@
 //! How much is left to rebuild, and how fast that goes.
 
-use crate::mds::stores::plan::{StoreHealth, StoreStates};
+use crate::mds::stores::{StoreHealth, StoreStates};
 use crate::model::ObjectId;
 use crate::namespace::file_groups::{FileCounters, FileGroup};
 use parking_lot::Mutex;

@@ -1,37 +1,40 @@
 //! Makes a stale copy current again when no current copy can be read and the stale one has missed no change. That happens when
 //! a store was started from a snapshot by mistake, and its newer contents are put back.
 
-use crate::mds::server::MetadataServer;
+use super::Rebuilder;
 use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::rpc::ObjectCall;
 use crate::rpc::admin::StoreState;
 
-impl MetadataServer {
+impl Rebuilder {
     /// Makes a stale copy current again, if it has missed no change and no current copy can be read. The caller holds
     /// the object's lock.
     pub(super) async fn reinstate(&self, object: ObjectId) -> Result<(), Error> {
         let Some((copies, store, version)) = self.unchanged_copy(object)? else { return Ok(()) };
-        let serving =
-            copies.current.iter().chain([&store]).filter(|store| self.store_state(**store) == StoreState::Up);
+        let serving = copies
+            .current
+            .iter()
+            .chain([&store])
+            .filter(|store| self.stores.store_state(**store) == StoreState::Up);
         let asked = serving.map(|store| (*store, copies.object)).collect();
         // A copy opens only if it has the object's version.
-        let answers = self.ask_stores(asked, None, ObjectCall::Stat).await?;
+        let answers = self.stores.ask_stores(asked, None, ObjectCall::Stat).await?;
         if !answers.has(object, store) || copies.current.iter().any(|current| answers.has(object, *current)) {
             return Ok(());
         }
-        let _file = self.lock_placement(object).await?;
+        let _file = self.placements.lock_placement(object).await?;
         if self.unchanged_copy(object)?.is_some_and(|(_, now, since)| (now, since) == (store, version)) {
             tracing::info!(object.ino, object.stripe, %store, "a stale copy has missed no change, and serves again");
-            self.namespace(|namespace| namespace.unmark(object, store))?;
-            self.scrubs.suspect(object);
+            self.leader.namespace(|namespace| namespace.unmark(object, store))?;
+            self.leader.due.suspects.add(object);
         }
         Ok(())
     }
 
     /// The object's copies, the node of a stale one that has missed no change, and the object's version.
     fn unchanged_copy(&self, object: ObjectId) -> Result<Option<(ObjectCopies, StoreNumber, u64)>, Error> {
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             let history = namespace.history(object)?;
             // If the object has no version, a copy that is still rolled back cannot be detected.
             let is_known = history.version != 0 && !namespace.index.unsynced.contains(object.ino);

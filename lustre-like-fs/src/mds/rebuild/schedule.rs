@@ -2,84 +2,27 @@
 //!
 //! The lists of the store index are the queue, so a new leader forgets nothing and no event walks the other files.
 
-use super::progress::RepairProgress;
-use crate::host::FileMutex;
-use crate::mds::leader::file_lists::ListWalk;
-use crate::mds::leader::logged;
-use crate::mds::server::MetadataServer;
-use crate::mds::stores::plan::{RebuildAction, StoreHealth, StoreStates};
-use crate::mds::stores::throttle::COPIES_PER_STORE;
+use super::Rebuilder;
+use crate::mds::leader::{ListWalk, logged};
+use crate::mds::stores::{COPIES_PER_STORE, RebuildAction, StoreHealth, StoreStates};
 use crate::model::{Error, ObjectId};
 use crate::namespace::file_groups::FileGroup;
 use crate::namespace::{ObjectCopies, read_all};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
-use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
+use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The most objects that are under way, however many stores there are.
 const OBJECTS_MAX: usize = 2_048;
-/// If more single files than this wait, the lists are walked instead.
-const FILES_MAX: usize = 1 << 16;
 const FILES_PER_PAGE: usize = 256;
 /// The minimum and maximum of the exponential backoff before failed work is retried.
 const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
 const IDLE_CHECK: Duration = Duration::from_secs(1);
-
-#[derive(Default)]
-pub struct RepairSchedule {
-    /// Files that have just become due. They would wait in their lists until the next walk.
-    due: Mutex<InodeSet>,
-    files_due: Notify,
-    stores_changed: Notify,
-    /// The files that wait for the next retry.
-    failed: Mutex<InodeSet>,
-    /// The objects that are under way, and whether they have become due again.
-    running: Mutex<BTreeMap<ObjectId, bool>>,
-    pub progress: RepairProgress,
-    busy: FileMutex,
-}
-
-#[derive(Default)]
-struct InodeSet {
-    all: bool,
-    inos: BTreeSet<u64>,
-}
-
-impl InodeSet {
-    fn add(&mut self, ino: u64) {
-        self.all |= self.inos.len() >= base::limits::shrinkable(FILES_MAX, 1);
-        self.inos.extend((!self.all).then_some(ino));
-    }
-}
-
-impl RepairSchedule {
-    pub fn add(&self, ino: u64) {
-        self.due.lock().add(ino);
-        self.files_due.notify_one();
-    }
-
-    /// Has all lists walked again.
-    pub fn add_all(&self) {
-        self.due.lock().all = true;
-        self.wake();
-    }
-
-    /// Has the states of the stores looked at.
-    pub fn wake(&self) {
-        self.stores_changed.notify_one();
-    }
-
-    /// Held while an object's copies are added or removed. The top bits of an inode number are free for the stripe.
-    pub(super) async fn lock(&self, object: ObjectId) -> OwnedMutexGuard<()> {
-        self.busy.lock(object.ino ^ u64::from(object.stripe) << 48).await
-    }
-}
 
 #[derive(Clone, Copy, PartialEq)]
 enum Urgency {
@@ -111,30 +54,30 @@ impl StoreStates {
 }
 
 /// Repairs objects until it is dropped.
-pub async fn run(server: &MetadataServer) {
+pub async fn run(rebuilder: &Rebuilder) {
     let (sender, receiver) = mpsc::channel(1);
-    tokio::join!(biased; work(server, receiver), feed_files(server, &sender), feed_lists(server, &sender));
+    tokio::join!(biased; work(rebuilder, receiver), feed_files(rebuilder, &sender), feed_lists(rebuilder, &sender));
 }
 
-async fn work(server: &MetadataServer, mut objects: mpsc::Receiver<ObjectId>) {
-    let (repairs, mut running) = (&server.repairs, FuturesUnordered::new());
-    let repair = |object: ObjectId| async move { (object, logged(server.repair(object).await)) };
+async fn work(rebuilder: &Rebuilder, mut objects: mpsc::Receiver<ObjectId>) {
+    let mut running = FuturesUnordered::new();
+    let repair = |object: ObjectId| async move { (object, logged(rebuilder.repair(object).await)) };
     loop {
         tokio::select! {
             biased;
             Some((object, is_done)) = running.next() => {
                 let (object, is_done): (ObjectId, bool) = (object, is_done);
-                let is_due_again = repairs.running.lock().remove(&object) == Some(true);
+                let is_due_again = rebuilder.running.lock().remove(&object) == Some(true);
                 if !is_done {
-                    repairs.failed.lock().add(object.ino);
+                    rebuilder.failed.lock().add(object.ino);
                 } else if is_due_again {
                     // Only this object: two of one file would otherwise keep making each other due.
-                    repairs.running.lock().insert(object, false);
+                    rebuilder.running.lock().insert(object, false);
                     running.push(repair(object));
                 }
             }
-            Some(object) = objects.recv(), if running.len() < server.tracked.latest().objects_at_once() => {
-                if !*repairs.running.lock().entry(object).and_modify(|again| *again = true).or_default() {
+            Some(object) = objects.recv(), if running.len() < rebuilder.stores.latest().objects_at_once() => {
+                if !*rebuilder.running.lock().entry(object).and_modify(|again| *again = true).or_default() {
                     running.push(repair(object));
                 }
             }
@@ -142,47 +85,47 @@ async fn work(server: &MetadataServer, mut objects: mpsc::Receiver<ObjectId>) {
     }
 }
 
-async fn feed_files(server: &MetadataServer, objects: &mpsc::Sender<ObjectId>) {
+async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<ObjectId>) {
     loop {
         let inos = {
-            let mut due = server.repairs.due.lock();
+            let mut due = rebuilder.leader.due.repairs.due.lock();
             Vec::from_iter(std::iter::from_fn(|| due.inos.pop_first()).take(FILES_PER_PAGE))
         };
         if inos.is_empty() {
-            server.repairs.files_due.notified().await;
-        } else if !logged(server.feed(&inos, Urgency::Any, objects).await.map(|_| true)) {
-            inos.iter().for_each(|ino| server.repairs.failed.lock().add(*ino));
+            rebuilder.leader.due.repairs.files_due.notified().await;
+        } else if !logged(rebuilder.feed(&inos, Urgency::Any, objects).await.map(|_| true)) {
+            inos.iter().for_each(|ino| rebuilder.failed.lock().add(*ino));
         }
     }
 }
 
 /// Walks the lists again whenever the stores change. What has been repaired has left them, so that costs little.
-async fn feed_lists(server: &MetadataServer, objects: &mpsc::Sender<ObjectId>) {
-    let (repairs, mut retry_at, mut pause) = (&server.repairs, Instant::now(), RETRY[0]);
+async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<ObjectId>) {
+    let (repairs, mut retry_at, mut pause) = (&rebuilder.leader.due.repairs, Instant::now(), RETRY[0]);
     loop {
         repairs.due.lock().all = false;
-        let Some(stores) = logged(server.stores().map(Some)) else {
+        let Some(stores) = logged(rebuilder.stores.states().map(Some)) else {
             // The server has stopped. This task can be dropped only while it waits.
             sleep(IDLE_CHECK).await;
             continue;
         };
-        let (mut walk, mut has_ended) = (pin!(server.walk_lists(&stores, objects)), false);
+        let (mut walk, mut has_ended) = (pin!(rebuilder.walk_lists(&stores, objects)), false);
         while !repairs.due.lock().all {
             tokio::select! {
                 biased;
                 is_whole = &mut walk, if !has_ended => {
                     has_ended = true;
-                    repairs.failed.lock().all |= !logged(is_whole);
+                    rebuilder.failed.lock().all |= !logged(is_whole);
                 }
                 _ = timeout(IDLE_CHECK, repairs.stores_changed.notified()) => {}
             }
-            logged(server.weigh_stores());
-            repairs.progress.sample();
-            if !server.tracked.latest().is_like(&stores) {
+            logged(rebuilder.stores.weigh_stores());
+            rebuilder.progress.sample();
+            if !rebuilder.stores.latest().is_like(&stores) {
                 pause = RETRY[0];
                 break;
             }
-            let mut failed = repairs.failed.lock();
+            let mut failed = rebuilder.failed.lock();
             if has_ended && Instant::now() >= retry_at && (failed.all || !failed.inos.is_empty()) {
                 let failed = std::mem::take(&mut *failed);
                 repairs.due.lock().all |= failed.all;
@@ -193,20 +136,25 @@ async fn feed_lists(server: &MetadataServer, objects: &mpsc::Sender<ObjectId>) {
     }
 }
 
-impl MetadataServer {
+impl Rebuilder {
+    /// Held while an object's copies are added or removed. The top bits of an inode number are free for the stripe.
+    pub(super) async fn lock(&self, object: ObjectId) -> OwnedMutexGuard<()> {
+        self.busy.lock(object.ino ^ u64::from(object.stripe) << 48).await
+    }
+
     /// Goes through all lists at once, first for the objects with the fewest copies. False if the lists are incomplete.
     async fn walk_lists(
         &self,
         stores: &StoreStates,
         objects: &mpsc::Sender<ObjectId>,
     ) -> Result<bool, Error> {
-        let (lists, is_indexed) = self.namespace(|namespace| {
+        let (lists, is_indexed) = self.leader.namespace(|namespace| {
             let lists =
                 namespace.index.groups.keys().filter_map(|group| Some((*group, stores.urgency(*group)?)));
             Ok((Vec::from_iter(lists), namespace.is_indexed()))
         })?;
         if !lists.is_empty() {
-            self.sync().await?;
+            self.leader.sync().await?;
         }
         let first_pass = async |(group, urgency): &(FileGroup, Urgency)| {
             let has_others =
@@ -226,8 +174,8 @@ impl MetadataServer {
         objects: &mpsc::Sender<ObjectId>,
     ) -> Result<bool, Error> {
         let (mut walk, mut has_others) = (ListWalk::new(vec![group], 0), false);
-        while let Some(inos) = self.next_listed(&mut walk).await? {
-            self.read(|namespace| namespace.prune_list(group, &inos)).await?;
+        while let Some(inos) = self.leader.next_listed(&mut walk).await? {
+            self.leader.read(|namespace| namespace.prune_list(group, &inos)).await?;
             has_others |= self.feed(&inos, urgency, objects).await?;
         }
         Ok(has_others)
@@ -240,8 +188,8 @@ impl MetadataServer {
         urgency: Urgency,
         objects: &mpsc::Sender<ObjectId>,
     ) -> Result<bool, Error> {
-        let stores = self.tracked.latest();
-        let due = self.read(|namespace| {
+        let stores = self.stores.latest();
+        let due = self.leader.read(|namespace| {
             read_all(inos.iter().map(|&ino| {
                 let (marks, inode) = (namespace.marks_of(ino), namespace.inode(ino)?);
                 // A stale copy may be reinstated or destroyed, if its store serves or has been removed.

@@ -4,8 +4,7 @@
 use super::RunningMember;
 use super::machine::MetadataStateMachine;
 use super::position::AppliedPosition;
-use crate::mds::leader::group_status::GroupStatus;
-use crate::mds::server::MetadataServer;
+use crate::mds::leader::{GroupStatus, Leader};
 use crate::mds::store::reserve::SpaceBudget;
 use crate::model::Error;
 use crate::model::record::NodeRecord;
@@ -36,32 +35,32 @@ struct MemberCandidate {
 }
 
 /// Maintains the membership of the Raft group until it is dropped.
-pub async fn maintain(server: &MetadataServer, member: &RunningMember) {
+pub async fn maintain(leader: &Leader, member: &RunningMember) {
     let applied = || AppliedPosition::of(&member.disk).ok().flatten().map(|applied| applied.index);
-    let (mut views, mut pause, mut index) = (server.peers.watch(), PAUSE[0], applied());
-    server.group.lock().leader = Arc::downgrade(&member.reserve);
+    let (mut views, mut pause, mut index) = (leader.peers.watch(), PAUSE[0], applied());
+    leader.group.lock().leader = Arc::downgrade(&member.reserve);
     let mut absences = BTreeMap::new();
     loop {
         views.mark_unchanged();
-        match adjust(server, member, std::mem::replace(&mut index, applied()), &mut absences).await {
+        match adjust(leader, member, std::mem::replace(&mut index, applied()), &mut absences).await {
             Ok(true) => pause = PAUSE[0],
             Ok(false) => pause = (pause * 2).min(PAUSE[1]),
             Err(error) => tracing::debug!(%error, "the metadata's group stays as it is for now"),
         }
-        if server.group.lock().spare_bytes.values().any(|spare| *spare < LOW_SPACE_BYTES) {
+        if leader.group.lock().spare_bytes.values().any(|spare| *spare < LOW_SPACE_BYTES) {
             pause = pause.min(LOW_SPACE_PAUSE);
         }
         tokio::select! {
             Ok(()) = views.changed() => pause = PAUSE[0],
-            () = server.servers_changed.notified() => pause = PAUSE[0],
+            () = leader.due.servers_changed.notified() => pause = PAUSE[0],
             () = tokio::time::sleep(pause) => {}
         }
     }
 }
 
 /// The nodes that may be members, best first.
-fn ranked_nodes(server: &MetadataServer, view: &View, present: &Voters) -> Result<Vec<NodeId>, Error> {
-    server.namespace(|namespace| {
+fn ranked_nodes(leader: &Leader, view: &View, present: &Voters) -> Result<Vec<NodeId>, Error> {
+    leader.namespace(|namespace| {
         let mut ranked = Vec::new();
         for row in view.nodes.iter().filter(|row| !row.is_diskless()) {
             let (node, record) = (row.node_id(), namespace.node(row.node_id()));
@@ -84,14 +83,14 @@ fn ranked_nodes(server: &MetadataServer, view: &View, present: &Voters) -> Resul
 /// True if it changed the group. A copy counts if it has reached `index`, where the leader was at its last look: an older one
 /// may be about to be fetched again. `absences` has the time at which each member was first missed.
 async fn adjust(
-    server: &MetadataServer,
+    leader: &Leader,
     member: &RunningMember,
     index: Option<u64>,
     absences: &mut BTreeMap<NodeId, Instant>,
 ) -> Result<bool, Error> {
-    let (view, present) = (server.peers.view(), member.log.voters().borrow().clone());
-    let settings = server.namespace(|namespace| Ok(namespace.index.settings))?;
-    let (size, nodes) = (settings.metadata_copies() as usize, ranked_nodes(server, &view, &present)?);
+    let (view, present) = (leader.peers.view(), member.log.voters().borrow().clone());
+    let settings = leader.namespace(|namespace| Ok(namespace.index.settings))?;
+    let (size, nodes) = (settings.metadata_copies() as usize, ranked_nodes(leader, &view, &present)?);
     let known = |node| present.members().into_iter().find(|member| member.node == node);
     let is_alive = |node| view.node(node).is_some_and(|row| row.is_alive());
     absences.retain(|node, _| !is_alive(*node));
@@ -110,10 +109,10 @@ async fn adjust(
             );
             continue;
         }
-        match server.peers.group(node, GroupCall::Join(member.generation), JOIN_TIMEOUT).await {
+        match leader.peers.group(node, GroupCall::Join(member.generation), JOIN_TIMEOUT).await {
             Ok(reply) if is_beyond_log(member, reply.index).await? => {
                 tracing::error!(%node, "its metadata has changes that the group has lost");
-                let _ = server.peers.group(node, GroupCall::Diverged(member.generation), JOIN_TIMEOUT).await;
+                let _ = leader.peers.group(node, GroupCall::Diverged(member.generation), JOIN_TIMEOUT).await;
             }
             Ok(reply) => {
                 spare_bytes.extend(reply.index.and(reply.spare_bytes).map(|spare| (node, spare)));
@@ -136,8 +135,8 @@ async fn adjust(
     }
     let wanted = next_voters(&present, &chosen);
     let copies = chosen.iter().filter(|chosen| chosen.has_copy == Some(true)).count();
-    *server.group.lock() = GroupStatus {
-        roles: roles(&present, &chosen, server.peers.local()),
+    *leader.group.lock() = GroupStatus {
+        roles: roles(&present, &chosen, leader.peers.local()),
         is_complete: wanted == present && copies == size.min(nodes.len()),
         is_settled: wanted == present && chosen.iter().all(|chosen| chosen.has_copy != Some(false)),
         epoch: view.epoch,

@@ -1,7 +1,7 @@
 //! The periodic scrub. All stores go through their own files at once, and each checks the objects that it serves first.
 
-use crate::mds::leader::file_lists::ListWalk;
-use crate::mds::server::MetadataServer;
+use super::Scrubber;
+use crate::mds::leader::ListWalk;
 use crate::model::record::{self, StoreScrub, decode};
 use crate::model::{Error, ObjectId, StoreNumber, SurveyCursor};
 use crate::namespace::{Batch, Store, read_all};
@@ -20,25 +20,25 @@ const INLINE_PER_STEP: usize = 128;
 
 /// One store's part of a scrub.
 struct ScrubPart<'a> {
-    server: &'a MetadataServer,
+    scrubber: &'a Scrubber,
     store: StoreNumber,
     started_s: u64,
     saved: Instant,
 }
 
-impl MetadataServer {
+impl Scrubber {
     /// Returns when the scrub that began at `started_s` has ended or has been cancelled.
     pub(super) async fn scrub_all_stores(&self, started_s: u64) -> Result<(), Error> {
-        self.complete_index().await?;
+        self.leader.complete_index().await?;
         let stores =
-            self.namespace(|namespace| Ok(Vec::from_iter(namespace.used_stores().chain([INLINE]))))?;
-        let part = |store| ScrubPart { server: self, store, started_s, saved: Instant::now() }.run();
+            self.leader.namespace(|namespace| Ok(Vec::from_iter(namespace.used_stores().chain([INLINE]))))?;
+        let part = |store| ScrubPart { scrubber: self, store, started_s, saved: Instant::now() }.run();
         read_all(join_all(stores.into_iter().map(part)).await).map(drop)
     }
 
     async fn log_finding(&self, ino: u64, what: String, repaired: bool) -> Result<(), Error> {
         let mut findings = SurveyFindings::default();
-        self.note(&mut findings, ino, what, repaired).await?;
+        self.leader.note(&mut findings, ino, what, repaired).await?;
         for problem in findings.problems {
             tracing::warn!(path = ?String::from_utf8_lossy(&problem.path), repaired, "the scrub has found: {}", problem.what);
         }
@@ -49,7 +49,7 @@ impl MetadataServer {
 impl ScrubPart<'_> {
     async fn run(mut self) -> Result<(), Error> {
         let key = record::store_scrub_key(self.store);
-        let saved = self.server.read(|namespace| namespace.store().read(&key)).await?;
+        let saved = self.scrubber.leader.read(|namespace| namespace.store().read(&key)).await?;
         let saved: Option<StoreScrub> = saved.map(|value| decode(&key, &value)).transpose()?;
         let from = saved
             .filter(|saved| saved.started_s == self.started_s)
@@ -67,26 +67,26 @@ impl ScrubPart<'_> {
         if self.saved.elapsed() >= SAVE_INTERVAL {
             self.save(Some(next))?;
         }
-        self.server.namespace(|namespace| Ok(namespace.index.scrub.next.is_some()))
+        self.scrubber.leader.namespace(|namespace| Ok(namespace.index.scrub.next.is_some()))
     }
 
     fn save(&mut self, next: Option<SurveyCursor>) -> Result<(), Error> {
         let value = StoreScrub { started_s: self.started_s, next }.encode_to_vec();
         self.saved = Instant::now();
-        self.server.namespace(|namespace| {
+        self.scrubber.leader.namespace(|namespace| {
             namespace.commit(Batch::from([(record::store_scrub_key(self.store), Some(value))]))
         })
     }
 
     async fn scrub_objects(&mut self, from: SurveyCursor) -> Result<(), Error> {
-        let (server, mut walk) = (self.server, ListWalk::on_stores([self.store], from.ino));
-        while server.tracked.latest().serves(self.store)
-            && let Some(inodes) = server.next_files(&mut walk).await?
+        let (scrubber, mut walk) = (self.scrubber, ListWalk::on_stores([self.store], from.ino));
+        while scrubber.stores.latest().serves(self.store)
+            && let Some(inodes) = scrubber.leader.next_files(&mut walk).await?
         {
-            let mut objects = server.copies_on(self.store, &inodes)?;
+            let mut objects = scrubber.leader.copies_on(self.store, &inodes)?;
             objects.sort_by_key(|copies| ObjectId::from(copies.object));
             for copies in objects {
-                let (object, stores) = (ObjectId::from(copies.object), server.tracked.latest());
+                let (object, stores) = (ObjectId::from(copies.object), scrubber.stores.latest());
                 let is_own = copies.current.iter().find(|store| stores.serves(**store)) == Some(&self.store);
                 let resumed = ObjectId { ino: from.ino, stripe: from.stripe };
                 let mut offset =
@@ -108,20 +108,20 @@ impl ScrubPart<'_> {
 
     /// Returns the offset of the object's next step.
     async fn step(&self, object: ObjectId, offset: u64) -> Result<Option<u64>, Error> {
-        let (server, ObjectId { ino, stripe }) = (self.server, object);
-        match server.scrub_step(object, offset, true).await {
+        let (scrubber, ObjectId { ino, stripe }) = (self.scrubber, object);
+        match scrubber.scrub_step(object, offset, true).await {
             Ok(Some(response)) => {
                 for damage in response.damage {
                     let what =
                         format!("stripe {stripe} on node {}: {}", StoreNumber(damage.store), damage.what);
-                    server.log_finding(ino, what, damage.repaired).await?;
+                    scrubber.log_finding(ino, what, damage.repaired).await?;
                 }
-                server.pay_for_scrub(object, response.length).await.map(|()| response.offset)
+                scrubber.pay_for_scrub(object, response.length).await.map(|()| response.offset)
             }
             // The object has been removed or moved meanwhile.
             Ok(None) | Err(Error::Errno(crate::rpc::MISDIRECTED)) => Ok(None),
             Err(Error::Stopped) => Err(Error::Stopped),
-            Err(error) => server
+            Err(error) => scrubber
                 .log_finding(ino, format!("stripe {stripe} was not checked: {error}"), false)
                 .await
                 .map(|()| None),
@@ -130,7 +130,7 @@ impl ScrubPart<'_> {
 
     async fn check_inline_data(&mut self, mut ino: u64) -> Result<(), Error> {
         while self.goes_on_at(SurveyCursor { ino, ..SurveyCursor::default() })? {
-            let page = self.server.read_applied(move |store| {
+            let page = self.scrubber.leader.read_applied(move |store| {
                 let rows = store.scan(record::INLINE, &record::inline_key(ino), INLINE_PER_STEP)?;
                 let check = |(key, value): &(Vec<u8>, Vec<u8>)| {
                     let is_intact = value
@@ -144,9 +144,10 @@ impl ScrubPart<'_> {
             let Some((last, ..)) = page.last() else { break };
             ino = last + 1;
             for (ino, ..) in page.iter().filter(|(.., is_intact)| !is_intact) {
-                self.server.log_finding(*ino, "checksum mismatch in its inline data".into(), false).await?;
+                self.scrubber.log_finding(*ino, "checksum mismatch in its inline data".into(), false).await?;
             }
-            self.server
+            self.scrubber
+                .stores
                 .pay_for(&BTreeSet::from([INLINE]), page.iter().map(|(_, bytes, _)| bytes).sum())
                 .await?;
         }

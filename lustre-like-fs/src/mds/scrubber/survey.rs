@@ -1,9 +1,8 @@
 //! Surveys: steps through all files, or those of some stores, that count or check their copies.
 
-use crate::mds::leader::file_lists::ListWalk;
-use crate::mds::server::MetadataServer;
-use crate::mds::stores::calls::StoreReplies;
-use crate::mds::stores::plan::StoreStates;
+use super::Scrubber;
+use crate::mds::leader::ListWalk;
+use crate::mds::stores::{StoreReplies, StoreStates};
 use crate::model::record::Inode;
 use crate::model::{Error, StoreNumber, SurveyCursor};
 use crate::namespace::{ObjectCopies, read_all};
@@ -27,7 +26,7 @@ struct SurveyPage<'a> {
     others: StoreReplies,
 }
 
-impl MetadataServer {
+impl Scrubber {
     /// A step through all files, or only through those with a copy on the stores `among`.
     pub async fn survey(
         &self,
@@ -35,16 +34,18 @@ impl MetadataServer {
         among: Option<Vec<StoreNumber>>,
     ) -> Result<SurveyFindings, Error> {
         let (started, stores, mut findings, mut at) =
-            (Instant::now(), self.stores()?, SurveyFindings::default(), survey.from);
+            (Instant::now(), self.stores.states()?, SurveyFindings::default(), survey.from);
         let mut walk = among.clone().map(|among| ListWalk::on_stores(among, at.ino));
-        let asked_about = among
-            .map_or_else(|| self.namespace(|namespace| Ok(namespace.stores_of(NodeId(survey.node)))), Ok)?;
+        let asked_about = among.map_or_else(
+            || self.leader.namespace(|namespace| Ok(namespace.stores_of(NodeId(survey.node)))),
+            Ok,
+        )?;
         let mut next = at.ino;
         loop {
             let inodes = match &mut walk {
-                _ if survey.single => Some(self.load(&[survey.from.ino]).await?),
-                Some(walk) => self.next_files(walk).await?,
-                None => self.next_inodes(&mut next).await?,
+                _ if survey.single => Some(self.leader.load(&[survey.from.ino]).await?),
+                Some(walk) => self.leader.next_files(walk).await?,
+                None => self.leader.next_inodes(&mut next).await?,
             };
             let Some(inodes) = inodes else { return Ok(findings) };
             let others = self.copies_beside(&asked_about, &inodes, &stores).await?;
@@ -76,8 +77,10 @@ impl MetadataServer {
         inodes: &[Inode],
         stores: &StoreStates,
     ) -> Result<StoreReplies, Error> {
-        let copies =
-            self.read(|namespace| read_all(inodes.iter().map(|inode| namespace.copies_in(inode)))).await?;
+        let copies = self
+            .leader
+            .read(|namespace| read_all(inodes.iter().map(|inode| namespace.copies_in(inode))))
+            .await?;
         let mut asked = Vec::new();
         for copies in copies
             .iter()
@@ -88,16 +91,19 @@ impl MetadataServer {
                 copies.current.iter().filter(|other| !asked_about.contains(other) && stores.serves(**other));
             asked.extend(others.map(|other| (*other, copies.object)));
         }
-        self.ask_stores(asked, None, ObjectCall::Stat).await
+        self.stores.ask_stores(asked, None, ObjectCall::Stat).await
     }
 
     /// Why a file is unavailable; `None` if every object has a copy in service.
     pub fn why_unavailable(&self, inode: &Inode, stores: &StoreStates) -> Result<Option<String>, Error> {
         let lacks = |copies: &ObjectCopies| !copies.current.iter().any(|store| stores.serves(*store));
-        Ok(self.namespace(|namespace| namespace.copies_in(inode))?.into_iter().find(lacks).map(|copies| {
-            let stores: Vec<String> = copies.current.iter().map(|store| format!("node {store}")).collect();
-            format!("no copy is in service; it needs {}", stores.join(" or "))
-        }))
+        Ok(self.leader.namespace(|namespace| namespace.copies_in(inode))?.into_iter().find(lacks).map(
+            |copies| {
+                let stores: Vec<String> =
+                    copies.current.iter().map(|store| format!("node {store}")).collect();
+                format!("no copy is in service; it needs {}", stores.join(" or "))
+            },
+        ))
     }
 
     /// Surveys one file. Returns the cursor at which to continue.
@@ -108,8 +114,9 @@ impl MetadataServer {
         SurveyPage { depth, stores, asked_about, others }: &SurveyPage<'_>,
         findings: &mut SurveyFindings,
     ) -> Result<SurveyCursor, Error> {
-        let (objects, wanted): (Vec<ObjectCopies>, _) =
-            self.namespace(|namespace| Ok((namespace.copies_in(inode)?, namespace.wanted_copies(inode))))?;
+        let (objects, wanted): (Vec<ObjectCopies>, _) = self
+            .leader
+            .namespace(|namespace| Ok((namespace.copies_in(inode)?, namespace.wanted_copies(inode))))?;
         let serving = |copies: &ObjectCopies| stores.serving(copies);
         if (at.stripe, at.offset) == (0, 0) {
             let is_among = |stores: &[StoreNumber]| stores.iter().any(|store| asked_about.contains(store));
@@ -123,24 +130,26 @@ impl MetadataServer {
             findings.only_on_node += u64::from(inode.is_wanted() && objects.iter().any(is_only));
             if let Some(why) = self.why_unavailable(inode, stores)? {
                 findings.unavailable += 1;
-                self.note(findings, inode.ino, why, false).await?;
+                self.leader.note(findings, inode.ino, why, false).await?;
             } else if objects.iter().any(|copies| serving(copies) < stores.possible(wanted)) {
                 findings.degraded += 1;
             }
-            let since_dump = self.namespace(|namespace| {
+            let since_dump = self.leader.namespace(|namespace| {
                 let damage =
                     objects.iter().filter_map(|copies| namespace.index.damaged.get(&copies.object.into()));
                 Ok(damage.filter(|damage| damage.lost_before != 0).map(|damage| damage.what.clone()).next())
             })?;
             if let Some(what) = since_dump.filter(|_| *depth != SurveyDepth::Count) {
-                self.note(findings, inode.ino, what, false).await?;
+                self.leader.note(findings, inode.ino, what, false).await?;
             }
             if *depth != SurveyDepth::Count && inode.inline().length > 0 {
                 let read = InlineIo { ino: inode.ino, ..InlineIo::default() };
-                let result =
-                    self.read(|namespace| namespace.change(0, |change| change.read_inline(&read))).await;
+                let result = self
+                    .leader
+                    .read(|namespace| namespace.change(0, |change| change.read_inline(&read)))
+                    .await;
                 if let Err(Error::Record { what, .. }) = result {
-                    self.note(findings, inode.ino, what, false).await?;
+                    self.leader.note(findings, inode.ino, what, false).await?;
                 }
                 findings.bytes += inode.inline().length;
             }
@@ -164,7 +173,7 @@ impl MetadataServer {
                         StoreNumber(damage.store),
                         damage.what
                     );
-                    self.note(findings, inode.ino, what, damage.repaired).await?;
+                    self.leader.note(findings, inode.ino, what, damage.repaired).await?;
                 }
                 next = response.offset.map_or(next, |offset| SurveyCursor {
                     stripe: object.stripe,
@@ -176,13 +185,14 @@ impl MetadataServer {
             Ok(None) | Err(Error::Errno(crate::rpc::MISDIRECTED)) => {}
             Err(Error::Stopped) => return Err(Error::Stopped),
             Err(error) => {
-                self.note(
-                    findings,
-                    inode.ino,
-                    format!("stripe {} was not checked: {error}", object.stripe),
-                    false,
-                )
-                .await?
+                self.leader
+                    .note(
+                        findings,
+                        inode.ino,
+                        format!("stripe {} was not checked: {error}", object.stripe),
+                        false,
+                    )
+                    .await?
             }
         }
         Ok(next)

@@ -4,7 +4,7 @@ use super::MetadataServer;
 use crate::host::now_ns;
 use crate::mds::leader::logged;
 use crate::mds::purging::purge;
-use crate::mds::stores::calls::{CopyObservation, StoreCallFailure, StoreReplies, ask};
+use crate::mds::stores::{CopyObservation, StoreCallFailure, StoreReplies};
 use crate::model::record::Inode;
 use crate::model::{Error, Handle, ObjectId, ObjectStat, ObjectState, StoreNumber};
 use crate::namespace::ObjectCopies;
@@ -30,30 +30,30 @@ pub async fn run(server: &MetadataServer) {
 }
 
 async fn maintain(server: &MetadataServer) {
-    crate::mds::audit::run(server).await;
+    crate::mds::audit::run(&server.audit).await;
     tokio::join!(
         close_handles(server),
-        crate::mds::rebuild::run(server),
-        crate::mds::scrubber::run(server),
-        crate::mds::leader::file_lists::build_index(server),
-        crate::mds::quotas::trees::run(server),
-        crate::mds::block_counts::run(server),
-        crate::mds::trash::run(server),
-        crate::mds::snapshots::run(server),
+        crate::mds::rebuild::run(&server.rebuilder),
+        crate::mds::scrubber::run(&server.scrubber),
+        crate::mds::leader::build_index(&server.leader),
+        crate::mds::quotas::trees::run(&server.quotas),
+        crate::mds::block_counts::run(&server.leader, &server.stores),
+        crate::mds::trash::run(&server.trash),
+        crate::mds::snapshots::run(&server.snapshots),
         announce_moves(server),
-        purge(server),
+        purge(&server.leader, &server.stores),
         record_sizes(server),
         confirm_objects(server)
     );
 }
 
 async fn follow_views(server: &MetadataServer) {
-    let mut views = server.peers.watch();
+    let mut views = server.leader.peers.watch();
     loop {
         tokio::select! {
-            Ok(()) = views.changed() => logged(server.apply_view().and_then(|()| server.adopt_format())),
+            Ok(()) = views.changed() => logged(server.stores.apply_view().and_then(|()| server.leader.adopt_format())),
             () = sleep(RETRY_INTERVAL) => {
-                logged(server.namespace(|namespace| {
+                logged(server.leader.namespace(|namespace| {
                     namespace.retry_background_work();
                     namespace.store().warm.lock().age();
                     Ok(())
@@ -65,14 +65,14 @@ async fn follow_views(server: &MetadataServer) {
 
 async fn expire_clients(server: &MetadataServer) {
     loop {
-        let next = logged(server.expire_clients()).unwrap_or(RETRY_INTERVAL);
-        let _ = tokio::time::timeout(next, server.view_changed.notified()).await;
+        let next = logged(server.leader.expire_clients()).unwrap_or(RETRY_INTERVAL);
+        let _ = tokio::time::timeout(next, server.leader.due.view_changed.notified()).await;
     }
 }
 
 /// Closes the handles of nodes that have ended, and those that keep files replaced by a rename.
 async fn close_handles(server: &MetadataServer) {
-    let (mut views, mut view_changed) = (server.peers.watch(), true);
+    let (mut views, mut view_changed) = (server.leader.peers.watch(), true);
     loop {
         let view = {
             let latest = views.borrow_and_update();
@@ -80,13 +80,11 @@ async fn close_handles(server: &MetadataServer) {
             view_changed |= latest.has_changed();
             latest.clone()
         };
-        let handles = logged(server.with(|core| {
-            let mut handles = core.coordinator.namespace.expired_handles(now_ns());
+        let handles = logged(server.leader.namespace(|namespace| {
+            let mut handles = namespace.expired_handles(now_ns());
             if view_changed {
                 handles.extend(
-                    core.coordinator
-                        .namespace
-                        .ended_handles(|store, incarnation| rpc::has_ended(&view, store, incarnation)),
+                    namespace.ended_handles(|store, incarnation| rpc::has_ended(&view, store, incarnation)),
                 );
             }
             Ok(handles)
@@ -106,7 +104,7 @@ pub(super) async fn close_abandoned(
     client: ClientId,
     first: u64,
 ) -> Result<(), Error> {
-    let mut handles = server.namespace(|namespace| {
+    let mut handles = server.leader.namespace(|namespace| {
         Ok(namespace.ended_handles(|node, incarnation| ClientId { node, incarnation } == client))
     })?;
     handles.retain(|handle| rpc::own_operation_of(handle.handle).is_some_and(|number| number < first));
@@ -118,7 +116,7 @@ async fn close_all(server: &MetadataServer, handles: &[Handle]) -> Result<(), Er
     let mut result = Ok(());
     for handles in handles.chunks(FILES_PER_BATCH) {
         let closed =
-            server.run(|change| handles.iter().try_for_each(|handle| change.close(handle).map(drop)));
+            server.leader.run(|change| handles.iter().try_for_each(|handle| change.close(handle).map(drop)));
         result = result.and(closed.await);
     }
     result
@@ -127,13 +125,14 @@ async fn close_all(server: &MetadataServer, handles: &[Handle]) -> Result<(), Er
 /// Tells the caching clients of renamed directories.
 async fn announce_moves(server: &MetadataServer) {
     loop {
-        server.directories_moved.notified().await;
-        let moved =
-            logged(server.namespace(|namespace| Ok(namespace.moved.replace(Vec::new()).unwrap_or_default())));
+        server.leader.due.directories_moved.notified().await;
+        let moved = logged(
+            server.leader.namespace(|namespace| Ok(namespace.moved.replace(Vec::new()).unwrap_or_default())),
+        );
         for directories in moved.chunks(FILES_PER_ROUND) {
-            for client in logged(server.live_clients()) {
+            for client in logged(server.leader.live_clients()) {
                 let (peers, moved) =
-                    (server.peers.clone(), MovedDirectories { directories: directories.to_vec() });
+                    (server.leader.peers.clone(), MovedDirectories { directories: directories.to_vec() });
                 tokio::spawn(async move { peers.callback(client, Callback::Moved(moved)).await.is_ok() });
             }
         }
@@ -145,15 +144,13 @@ async fn announce_moves(server: &MetadataServer) {
 async fn record_sizes(server: &MetadataServer) {
     let mut pause = CLOSE_PAUSE[0];
     loop {
-        let inos = server.with(|core| {
-            Ok(std::iter::from_fn(|| core.coordinator.namespace.index.closed.pop_first())
-                .take(FILES_PER_ROUND)
-                .collect())
+        let inos = server.leader.namespace(|namespace| {
+            Ok(std::iter::from_fn(|| namespace.index.closed.pop_first()).take(FILES_PER_ROUND).collect())
         });
         let inos: Vec<u64> = logged(inos);
         if inos.is_empty() {
             let idle_since = Instant::now();
-            server.files_closed.notified().await;
+            server.leader.due.files_closed.notified().await;
             if idle_since.elapsed() > CLOSE_PAUSE[1] {
                 pause = CLOSE_PAUSE[0];
             }
@@ -169,10 +166,11 @@ async fn record_sizes(server: &MetadataServer) {
 /// copy is an error, and not the result of a power cut. Files that stay open come up again at every retry.
 async fn confirm_objects(server: &MetadataServer) {
     loop {
-        let due = logged(server.namespace(|namespace| Ok(namespace.index.unsynced.len())));
+        let due = logged(server.leader.namespace(|namespace| Ok(namespace.index.unsynced.len())));
         for _ in 0..due.div_ceil(FILES_PER_ROUND) {
-            let inos =
-                logged(server.namespace(|namespace| Ok(namespace.index.unsynced.take(FILES_PER_ROUND))));
+            let inos = logged(
+                server.leader.namespace(|namespace| Ok(namespace.index.unsynced.take(FILES_PER_ROUND))),
+            );
             logged(refresh(server, &inos, true).await);
             tokio::task::yield_now().await;
         }
@@ -181,12 +179,12 @@ async fn confirm_objects(server: &MetadataServer) {
 }
 
 fn copies_in(server: &MetadataServer, inode: &Inode) -> Result<Vec<ObjectCopies>, Error> {
-    server.namespace(|namespace| namespace.copies_in(inode))
+    server.leader.namespace(|namespace| namespace.copies_in(inode))
 }
 
 /// Of open files whose objects are known to be durable, keeps those that have changed since the objects' versions were set.
 async fn changed_among(server: &MetadataServer, mut inodes: Vec<Inode>) -> Result<Vec<Inode>, Error> {
-    let answers = ask(server, &inodes, ObjectCall::Stat).await?;
+    let answers = server.stores.ask(&inodes, ObjectCall::Stat).await?;
     let is_changed = |copies: &ObjectCopies| {
         let mut seen =
             copies.current.iter().filter_map(|store| answers.get(copies.object.into(), *store)?.ok());
@@ -199,11 +197,11 @@ async fn changed_among(server: &MetadataServer, mut inodes: Vec<Inode>) -> Resul
 async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<(), Error> {
     let is_due =
         |inode: &Inode| inode.writers == 0 || inode.placed_objects().any(|(object, _)| !object.must_exist);
-    let (mut inodes, open): (Vec<_>, Vec<_>) = server.load(inos).await?.into_iter().partition(is_due);
+    let (mut inodes, open): (Vec<_>, Vec<_>) = server.leader.load(inos).await?.into_iter().partition(is_due);
     let mut new_version = 0;
-    if sync && server.format()? >= VERSIONS_FORMAT {
+    if sync && server.leader.format()? >= VERSIONS_FORMAT {
         inodes.extend(changed_among(server, open).await?);
-        new_version = server.namespace(|namespace| {
+        new_version = server.leader.namespace(|namespace| {
             let mut objects = inodes.iter().flat_map(Inode::placed_objects);
             objects.try_fold(now_ns().unsigned_abs(), |least, (object, _)| {
                 Ok(least.max(namespace.history(object.into())?.version + 1))
@@ -217,7 +215,7 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
             ObjectCall::Stat(list)
         }
     };
-    let answers = ask(server, &inodes, call).await?;
+    let answers = server.stores.ask(&inodes, call).await?;
     let mut seen: Vec<(&Inode, Vec<ObjectStat>)> = Vec::new();
     for inode in &inodes {
         let copies = copies_in(server, inode)?;
@@ -234,25 +232,25 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
                 may_differ || (!is_final && crate::sim::has(crate::sim::CanaryBug::TrustsOneCopy));
             agrees &= may_differ
                 || differing.is_empty()
-                || (is_final && server.mark_stale(object, &differing).await?);
+                || (is_final && server.placements.mark_stale(object, &differing).await?);
             agrees &= new_version == 0
                 || record_version(server, object, &answers, new_version, is_final)?
                 || !is_final;
         }
-        let wanted = server.namespace(|namespace| Ok(namespace.wanted_copies(inode)))?;
+        let wanted = server.leader.namespace(|namespace| Ok(namespace.wanted_copies(inode)))?;
         let is_in_place = |copies: &ObjectCopies| {
-            server.namespace(|namespace| {
+            server.leader.namespace(|namespace| {
                 Ok(copies.current.iter().all(|store| namespace.topology().0.contains(*store)))
             })
         };
         if sync && copies.iter().any(|copies| copies.current.len() != wanted || !logged(is_in_place(copies)))
         {
-            server.repairs.add(inode.ino);
+            server.leader.due.repairs.add(inode.ino);
         }
         seen.extend(agrees.then_some((inode, stats)));
     }
     for files in seen.chunks(FILES_PER_BATCH) {
-        let recorded = server.run(|change| {
+        let recorded = server.leader.run(|change| {
             files.iter().try_for_each(|(inode, stats)| {
                 let version = inode.objects.as_ref().map_or(0, |map| map.version);
                 change.record_stats(inode.ino, version, stats, sync)
@@ -260,13 +258,13 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
         });
         recorded.await?;
     }
-    server.namespace(|namespace| {
+    server.leader.namespace(|namespace| {
         let closed = seen.iter().filter(|(inode, _)| sync && inode.writers == 0);
         for object in
             closed.flat_map(|(inode, _)| inode.placed_objects()).map(|(object, _)| ObjectId::from(object))
         {
             if namespace.history(object)?.may_differ || namespace.index.damaged.contains_key(&object) {
-                server.scrubs.suspect(object);
+                server.leader.due.suspects.add(object);
             }
         }
         Ok(())
@@ -281,7 +279,7 @@ fn record_version(
     version: u64,
     is_final: bool,
 ) -> Result<bool, Error> {
-    server.namespace(|namespace| {
+    server.leader.namespace(|namespace| {
         namespace.update_history(object, |history| history.unchanged_on = None)?;
         let current = namespace.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
         let seen: Option<Vec<CopyObservation>> =

@@ -1,8 +1,8 @@
 //! Takes and removes the snapshots of directories that have a schedule.
 
+use super::Snapshots;
 use crate::host::now_ns;
 use crate::mds::leader::logged;
-use crate::mds::server::MetadataServer;
 use crate::model::{Error, SnapshotId};
 use crate::rpc::{Snapshot, SnapshotPolicy};
 use std::collections::HashMap;
@@ -14,13 +14,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 /// Follows the schedules until it is dropped.
-pub async fn run(server: &MetadataServer) {
+pub async fn run(snapshots: &Snapshots) {
     let mut failures: HashMap<u64, Instant> = HashMap::new();
     loop {
         sleep(CHECK_INTERVAL).await;
         failures.retain(|_, failed| failed.elapsed() < RETRY_PAUSE);
-        for policy in logged(policies(server)) {
-            if !failures.contains_key(&policy.root) && !logged(follow(server, &policy).await) {
+        for policy in logged(policies(snapshots)) {
+            if !failures.contains_key(&policy.root) && !logged(follow(snapshots, &policy).await) {
                 failures.insert(policy.root, Instant::now());
             }
         }
@@ -28,8 +28,8 @@ pub async fn run(server: &MetadataServer) {
 }
 
 /// The policies that have a schedule. One whose directory or quota has gone is dropped.
-fn policies(server: &MetadataServer) -> Result<Vec<SnapshotPolicy>, Error> {
-    server.namespace(|namespace| {
+fn policies(snapshots: &Snapshots) -> Result<Vec<SnapshotPolicy>, Error> {
+    snapshots.leader.namespace(|namespace| {
         let all = namespace.index.snapshots.policies.values().cloned();
         let (mut valid, gone): (Vec<_>, Vec<_>) =
             all.partition(|policy| namespace.is_snapshot_root(policy.root));
@@ -40,9 +40,9 @@ fn policies(server: &MetadataServer) -> Result<Vec<SnapshotPolicy>, Error> {
 }
 
 /// False if a snapshot is due and could not be taken. Old ones are removed only after a new one has been taken.
-async fn follow(server: &MetadataServer, policy: &SnapshotPolicy) -> Result<bool, Error> {
+async fn follow(snapshots: &Snapshots, policy: &SnapshotPolicy) -> Result<bool, Error> {
     let scheduled = || {
-        server.namespace(|namespace| {
+        snapshots.leader.namespace(|namespace| {
             let all = namespace
                 .index
                 .snapshots
@@ -61,7 +61,7 @@ async fn follow(server: &MetadataServer, policy: &SnapshotPolicy) -> Result<bool
         humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_nanos(now.unsigned_abs())).to_string();
     // tar and rsync would take a name with a colon for a host.
     let name = format!("auto-{}", time.replace(':', ""));
-    let taken = server
+    let taken = snapshots
         .take_snapshot(Snapshot { root: policy.root, name, is_scheduled: true, ..Snapshot::default() })
         .await?;
     if !taken.failure.is_empty() {
@@ -70,6 +70,6 @@ async fn follow(server: &MetadataServer, policy: &SnapshotPolicy) -> Result<bool
     scheduled()?
         .into_iter()
         .skip(policy.keep() as usize)
-        .try_for_each(|(id, _)| server.remove_snapshot(id))
+        .try_for_each(|(id, _)| snapshots.remove_snapshot(id))
         .map(|()| true)
 }

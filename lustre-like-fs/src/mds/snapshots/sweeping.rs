@@ -1,9 +1,9 @@
 //! Frees what only removed snapshots have needed. The lists of saved records are the queue, so a new leader goes on.
 
+use super::Snapshots;
 use crate::client::Client;
 use crate::host::now_ns;
 use crate::mds::leader::logged;
-use crate::mds::server::MetadataServer;
 use crate::model::record::{self, Inode, UNUSED_CHUNKS};
 use crate::model::{Error, SnapshotId};
 use crate::namespace::saved::{self, Saved};
@@ -21,21 +21,21 @@ const PURGE_BYTES_MAX: usize = 16 << 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Sweeps until it is dropped.
-pub async fn run(server: &MetadataServer) {
+pub async fn run(snapshots: &Snapshots) {
     // A store that is out of service holds up only the second.
-    let (chunks_due, removed) = (tokio::sync::Notify::new(), &server.snapshots.removed);
+    let (chunks_due, removed) = (tokio::sync::Notify::new(), &snapshots.removed);
     let records = async {
         loop {
-            if logged(sweep_all(server).await) {
+            if logged(sweep_all(snapshots).await) {
                 chunks_due.notify_one();
             }
-            logged(server.namespace(|namespace| namespace.forget_former_trees()));
+            logged(snapshots.leader.namespace(|namespace| namespace.forget_former_trees()));
             let _ = timeout(RETRY_INTERVAL, removed.notified()).await;
         }
     };
     let chunks = async {
         loop {
-            match logged(free_chunks(server).await) {
+            match logged(free_chunks(snapshots).await) {
                 true => chunks_due.notified().await,
                 false => _ = timeout(RETRY_INTERVAL, chunks_due.notified()).await,
             }
@@ -45,33 +45,37 @@ pub async fn run(server: &MetadataServer) {
 }
 
 /// False if there was nothing to do.
-async fn sweep_all(server: &MetadataServer) -> Result<bool, Error> {
-    let removed =
-        server.namespace(|namespace| Ok(namespace.index.snapshots.in_state(SnapshotState::Removed)))?;
+async fn sweep_all(snapshots: &Snapshots) -> Result<bool, Error> {
+    let removed = snapshots
+        .leader
+        .namespace(|namespace| Ok(namespace.index.snapshots.in_state(SnapshotState::Removed)))?;
     for &(id, root) in &removed {
         // Nothing is added to the list of a removed snapshot, so it is complete once all batches are committed.
-        server.sync().await?;
+        snapshots.leader.sync().await?;
         let mut from = saved::list_prefix(id);
         loop {
             let start = from.clone();
-            let page = server
+            let page = snapshots
+                .leader
                 .read_applied(move |store| store.scan(&saved::list_prefix(id), &start, ROWS_PER_PAGE))
                 .await?;
             let keys: Vec<Vec<u8>> = page.into_iter().map(|(key, _)| key).collect();
-            let Some(last) = server.read(|namespace| namespace.sweep(id, &keys)).await? else { break };
+            let Some(last) = snapshots.leader.read(|namespace| namespace.sweep(id, &keys)).await? else {
+                break;
+            };
             from = [&last[..], &[0]].concat();
-            server.sync().await?;
+            snapshots.leader.sync().await?;
         }
-        let _alone = server.snapshots.taking.lock().await;
-        if !server.namespace(|namespace| Ok(namespace.index.snapshots.has_any(root)))? {
-            match server.mark_root(root, false).await {
+        let _alone = snapshots.taking.lock().await;
+        if !snapshots.leader.namespace(|namespace| Ok(namespace.index.snapshots.has_any(root)))? {
+            match snapshots.mark_root(root, false).await {
                 Err(Error::Errno(Errno::NOENT)) => {}
                 result => result?,
             }
         }
-        server.namespace(|namespace| namespace.put_snapshot(id, None))?;
+        snapshots.leader.namespace(|namespace| namespace.put_snapshot(id, None))?;
     }
-    server.sync().await.map(|()| !removed.is_empty())
+    snapshots.leader.sync().await.map(|()| !removed.is_empty())
 }
 
 impl<S: Store> Namespace<S> {
@@ -143,16 +147,20 @@ impl<S: Store> MetadataTransaction<'_, S> {
 }
 
 /// Punches the unused chunks out of the keepers that are still needed. False if some are left.
-async fn free_chunks(server: &MetadataServer) -> Result<bool, Error> {
+async fn free_chunks(snapshots: &Snapshots) -> Result<bool, Error> {
     let (mut from, mut is_done) = (UNUSED_CHUNKS.to_vec(), true);
     loop {
         let start = from.clone();
-        let page = server.read_applied(move |store| store.scan(UNUSED_CHUNKS, &start, ROWS_PER_PAGE)).await?;
+        let page = snapshots
+            .leader
+            .read_applied(move |store| store.scan(UNUSED_CHUNKS, &start, ROWS_PER_PAGE))
+            .await?;
         let Some((last, _)) = page.last() else { return Ok(is_done) };
         from = [&last[..], &[0]].concat();
-        let (client, place) = (Client::over(server.peers.clone(), &Options::default()), |key: &[u8]| {
-            (saved::owner_of(key), record::cookie_of(key))
-        });
+        let (client, place) =
+            (Client::over(snapshots.leader.peers.clone(), &Options::default()), |key: &[u8]| {
+                (saved::owner_of(key), record::cookie_of(key))
+            });
         for run in page.chunk_by(|(one, _), (next, _)| (place(one).0, place(one).1 + 1) == place(next)) {
             let (keeper, first) = place(&run[0].0);
             let punch = client.allocate(
@@ -161,10 +169,13 @@ async fn free_chunks(server: &MetadataServer) -> Result<bool, Error> {
                 first * CHUNK_BYTES,
                 run.len() as u64 * CHUNK_BYTES,
             );
-            let punched =
-                if server.load(&[keeper]).await?.is_empty() { Ok(()) } else { Box::pin(punch).await };
+            let punched = if snapshots.leader.load(&[keeper]).await?.is_empty() {
+                Ok(())
+            } else {
+                Box::pin(punch).await
+            };
             match punched {
-                Ok(()) => server.namespace(|namespace| {
+                Ok(()) => snapshots.leader.namespace(|namespace| {
                     namespace.commit(Batch::from_iter(run.iter().map(|(key, _)| (key.clone(), None))))
                 })?,
                 Err(error) => {

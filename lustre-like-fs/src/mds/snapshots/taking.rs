@@ -9,10 +9,10 @@
 //! The freeze makes it one instant, and the fence keeps it from changing, even by a late write of a dead daemon. If
 //! anything fails in between, the snapshot is removed before anybody has seen it.
 
+use super::Snapshots;
 use crate::host::now_ns;
 use crate::mds::leader::logged;
-use crate::mds::server::MetadataServer;
-use crate::mds::stores::calls::{CopyObservation, StoreReplies, ask};
+use crate::mds::stores::{CopyObservation, StoreReplies};
 use crate::model::record::{self, Inode};
 use crate::model::{Error, ObjectId, ObjectStat, ObjectState, SnapshotId, StoreNumber};
 use crate::namespace::change::check_name;
@@ -123,11 +123,11 @@ impl<S: Store> Namespace<S> {
 }
 
 /// Ends the fence when it is dropped.
-struct FenceGuard<'a>(&'a MetadataServer);
+struct FenceGuard<'a>(&'a Snapshots);
 
 impl Drop for FenceGuard<'_> {
     fn drop(&mut self) {
-        let _ = self.0.namespace(|namespace| {
+        let _ = self.0.leader.namespace(|namespace| {
             namespace.index.snapshots.is_fenced = false;
             Ok(())
         });
@@ -135,25 +135,29 @@ impl Drop for FenceGuard<'_> {
 }
 
 /// Removes the snapshot when it is dropped, unless it is ready. A request that is cancelled leaves nothing behind.
-struct Unfinished<'a>(&'a MetadataServer, SnapshotId);
+struct Unfinished<'a>(&'a Snapshots, SnapshotId);
 
 impl Drop for Unfinished<'_> {
     fn drop(&mut self) {
-        let Unfinished(server, id) = *self;
-        if server.namespace(|namespace| Ok(namespace.index.snapshots.ready(id).is_none())).unwrap_or(false) {
-            let _ = server.remove_snapshot(id);
+        let Unfinished(snapshots, id) = *self;
+        if snapshots
+            .leader
+            .namespace(|namespace| Ok(namespace.index.snapshots.ready(id).is_none()))
+            .unwrap_or(false)
+        {
+            let _ = snapshots.remove_snapshot(id);
         }
     }
 }
 
-impl MetadataServer {
+impl Snapshots {
     pub(super) async fn take_snapshot(&self, wanted: Snapshot) -> Result<SnapshotResponse, Error> {
-        let mut next = self.snapshots.taking.lock().await;
+        let mut next = self.taking.lock().await;
         let taken = |snapshot| SnapshotResponse { snapshots: vec![snapshot], ..SnapshotResponse::default() };
-        if let Some(snapshot) = self.read(|namespace| namespace.admit_snapshot(&wanted)).await? {
+        if let Some(snapshot) = self.leader.read(|namespace| namespace.admit_snapshot(&wanted)).await? {
             return Ok(taken(snapshot));
         }
-        self.until_walked(|tree| tree.id == wanted.root).await?;
+        self.quotas.until_walked(|tree| tree.id == wanted.root).await?;
         self.mark_root(wanted.root, true).await?;
         let mut failure = String::new();
         for limit in FREEZE_TIMEOUTS {
@@ -166,7 +170,7 @@ impl MetadataServer {
                     failure = obstacle.to_string();
                     if let Obstacle::Uncompared(objects) = obstacle {
                         for object in objects {
-                            logged(self.scrub_object(object).await);
+                            logged(self.scrubber.scrub_object(object).await);
                         }
                     }
                 }
@@ -176,7 +180,7 @@ impl MetadataServer {
         }
         self.mark_root(
             wanted.root,
-            self.namespace(|namespace| Ok(namespace.index.snapshots.has_any(wanted.root)))?,
+            self.leader.namespace(|namespace| Ok(namespace.index.snapshots.has_any(wanted.root)))?,
         )
         .await?;
         Ok(SnapshotResponse { failure, ..SnapshotResponse::default() })
@@ -184,7 +188,7 @@ impl MetadataServer {
 
     /// Sets whether a directory has snapshots. The caller holds the lock for taking one.
     pub(super) async fn mark_root(&self, root: u64, has_snapshots: bool) -> Result<(), Error> {
-        let mark = self.run(|change| {
+        let mark = self.leader.run(|change| {
             let directory = change.directory(root)?;
             if directory.has_snapshots != has_snapshots {
                 change.put(&Inode { has_snapshots, ..directory });
@@ -200,7 +204,7 @@ impl MetadataServer {
         limit: Duration,
         next: &mut Option<Instant>,
     ) -> Result<Snapshot, Obstacle> {
-        let (clients, attempt) = (self.live_clients()?, now_ns().unsigned_abs());
+        let (clients, attempt) = (self.leader.live_clients()?, now_ns().unsigned_abs());
         self.call_clients(&clients, Callback::WriteBack(()), WRITE_BACK_TIMEOUT).await?;
         let (began, freeze) = (Instant::now(), Freeze { attempt, timeout_ms: limit.as_millis() as u64 });
         let cut = async {
@@ -219,7 +223,7 @@ impl MetadataServer {
         drop(fence);
         *next = Some(Instant::now() + began.elapsed());
         self.make_durable(&inos, &measured).await?;
-        Ok(self.namespace(|namespace| {
+        Ok(self.leader.namespace(|namespace| {
             namespace.set_snapshot_state(id, SnapshotState::Ready)?;
             Ok(namespace.index.snapshots.ready(id).cloned().ok_or(Errno::CANCELED)?)
         })?)
@@ -232,13 +236,15 @@ impl MetadataServer {
         callback: Callback,
         limit: Duration,
     ) -> Result<(), Obstacle> {
-        let call =
-            async |client: &ClientId| match timeout(limit, self.peers.callback(*client, callback.clone()))
-                .await
-            {
-                Ok(Ok(_) | Err(Error::Down { .. })) => Ok(()),
-                _ => Err(Obstacle::Mount(client.node)),
-            };
+        let call = async |client: &ClientId| match timeout(
+            limit,
+            self.leader.peers.callback(*client, callback.clone()),
+        )
+        .await
+        {
+            Ok(Ok(_) | Err(Error::Down { .. })) => Ok(()),
+            _ => Err(Obstacle::Mount(client.node)),
+        };
         join_all(clients.iter().map(call)).await.into_iter().collect()
     }
 
@@ -249,17 +255,17 @@ impl MetadataServer {
         frozen: &[ClientId],
     ) -> Result<(Unfinished<'_>, FenceGuard<'_>, Vec<u64>), Obstacle> {
         let fence = FenceGuard(self);
-        let id = self.namespace(|namespace| {
+        let id = self.leader.namespace(|namespace| {
             let id = SnapshotId(namespace.index.snapshots.epoch.0 + 1);
             namespace.index.snapshots.is_fenced = true;
             namespace.commit(Batch::from([(record::EPOCH.to_vec(), Some(id.0.encode_to_vec()))])).map(|()| id)
         })?;
         // A store that has heard of this number needs a leader that knows it.
-        self.sync().await?;
+        self.leader.sync().await?;
         // The primaries come first, so that no change that one has admitted is refused by another copy.
         for is_for_followers in [false, true] {
             let call = async |node: NodeId| {
-                let call = self.peers.store(
+                let call = self.leader.peers.store(
                     StoreNumber::first_of(node),
                     ObjectCall::Fence(Fence { epoch: id.0, is_for_followers }),
                 );
@@ -268,15 +274,16 @@ impl MetadataServer {
                     _ => Err(Obstacle::Stores(node)),
                 }
             };
-            let nodes: Vec<NodeId> = self.peers.view().lives().map(|(node, ..)| node).collect();
+            let nodes: Vec<NodeId> = self.leader.peers.view().lives().map(|(node, ..)| node).collect();
             join_all(nodes.into_iter().map(call)).await.into_iter().collect::<Result<(), _>>()?;
         }
-        self.live_clients()?
+        self.leader
+            .live_clients()?
             .iter()
             .all(|client| frozen.contains(client))
             .then_some(())
             .ok_or(Obstacle::NewClient)?;
-        let inos = self.namespace(|namespace| {
+        let inos = self.leader.namespace(|namespace| {
             (namespace.is_snapshot_root(wanted.root) && id <= SnapshotId::MAX)
                 .then_some(())
                 .ok_or(Errno::OPNOTSUPP)?;
@@ -291,30 +298,30 @@ impl MetadataServer {
     async fn measure(&self, id: SnapshotId, inos: &[u64]) -> Result<Measured, Obstacle> {
         let (mut measured, mut uncompared) = (Measured::new(), Vec::new());
         for inos in inos.chunks(FILES_PER_PAGE) {
-            let mut inodes = self.load(inos).await?;
-            self.namespace(|namespace| {
+            let mut inodes = self.leader.load(inos).await?;
+            self.leader.namespace(|namespace| {
                 let is_inside = |inode: &Inode| namespace.latest_snapshot(Scope::of(inode), id) == Some(id);
                 inodes.retain(|inode| inode.keeps == 0 && !inode.is_spare() && is_inside(inode));
                 Ok(())
             })?;
-            let losses = self.namespace(|namespace| {
+            let losses = self.leader.namespace(|namespace| {
                 let objects =
                     inodes.iter().flat_map(Inode::placed_objects).map(|(object, _)| ObjectId::from(object));
                 objects
                     .map(|object| Ok((object, namespace.history(object)?.losses)))
                     .collect::<Result<Measured, _>>()
             })?;
-            let answers = ask(self, &inodes, ObjectCall::Stat).await?;
+            let answers = self.stores.ask(&inodes, ObjectCall::Stat).await?;
             for inode in &inodes {
                 let mut stats = Vec::new();
-                for copies in self.namespace(|namespace| namespace.copies_in(inode))? {
+                for copies in self.leader.namespace(|namespace| namespace.copies_in(inode))? {
                     let (object, stat) = (copies.object.into(), self.agree(inode, &copies, &answers).await?);
                     uncompared.extend(self.needs_comparison(object).await?.then_some(object));
                     measured
                         .extend((stat.state() == ObjectState::Present).then(|| (object, losses[&object])));
                     stats.push(stat);
                 }
-                self.read(|namespace| namespace.save_measured(id, inode.ino, &stats)).await?;
+                self.leader.read(|namespace| namespace.save_measured(id, inode.ino, &stats)).await?;
             }
         }
         if uncompared.is_empty() { Ok(measured) } else { Err(Obstacle::Uncompared(uncompared)) }
@@ -323,11 +330,12 @@ impl MetadataServer {
     /// Copies can differ by a write that was never acknowledged, and the snapshot would then change with the copy that
     /// is read. A comparison takes too long for the fence, so it is made between two attempts.
     async fn needs_comparison(&self, object: ObjectId) -> Result<bool, Error> {
-        self.read(|namespace| {
-            let (copies, history) = (namespace.copies_of(object)?, namespace.history(object)?);
-            Ok(history.may_differ && copies.is_some_and(|copies| copies.current.len() > 1))
-        })
-        .await
+        self.leader
+            .read(|namespace| {
+                let (copies, history) = (namespace.copies_of(object)?, namespace.history(object)?);
+                Ok(history.may_differ && copies.is_some_and(|copies| copies.current.len() > 1))
+            })
+            .await
     }
 
     /// Leaves only such copies of an object current as have taken the same changes, and returns their stat.
@@ -352,7 +360,7 @@ impl MetadataServer {
             };
         };
         // No comparison can show that damaged copies are the same.
-        let may_differ = self.namespace(|namespace| {
+        let may_differ = self.leader.namespace(|namespace| {
             Ok(namespace.history(object)?.may_differ && namespace.index.damaged.contains_key(&object))
         })?;
         let is_same = |other: CopyObservation| {
@@ -366,17 +374,19 @@ impl MetadataServer {
             .copied()
             .filter(|store| *store != best && !seen(store).is_some_and(is_same))
             .collect();
-        if !others.is_empty() && !self.mark_stale(object, &others).await.map_err(|_| Obstacle::Slow)? {
+        if !others.is_empty()
+            && !self.placements.mark_stale(object, &others).await.map_err(|_| Obstacle::Slow)?
+        {
             return Err(self.unavailable(inode).await);
         }
-        self.namespace(|namespace| {
+        self.leader.namespace(|namespace| {
             namespace.update_history(object, |history| history.may_differ &= !may_differ)
         })?;
         Ok(stat)
     }
 
     async fn unavailable(&self, inode: &Inode) -> Obstacle {
-        let path = self.read(|namespace| namespace.change(0, |change| change.path(inode.ino))).await;
+        let path = self.leader.read(|namespace| namespace.change(0, |change| change.path(inode.ino))).await;
         Obstacle::Unavailable(
             String::from_utf8_lossy(&path.unwrap_or_default().data).escape_debug().to_string(),
         )
@@ -385,30 +395,30 @@ impl MetadataServer {
     /// Syncs the measured objects, and checks that nothing of them was lost before that.
     async fn make_durable(&self, inos: &[u64], measured: &Measured) -> Result<(), Obstacle> {
         for inos in inos.chunks(FILES_PER_PAGE) {
-            let mut inodes = self.load(inos).await?;
+            let mut inodes = self.leader.load(inos).await?;
             inodes.retain(|inode| {
                 inode.placed_objects().any(|(object, _)| measured.contains_key(&object.into()))
             });
-            let answers = ask(self, &inodes, ObjectCall::SyncAndStat).await?;
+            let answers = self.stores.ask(&inodes, ObjectCall::SyncAndStat).await?;
             for inode in &inodes {
                 for ObjectCopies { object, current, .. } in
-                    self.namespace(|namespace| namespace.copies_in(inode))?
+                    self.leader.namespace(|namespace| namespace.copies_in(inode))?
                 {
                     let object = ObjectId::from(object);
                     let Some(losses) = measured.get(&object) else { continue };
                     let is_synced = |store: &StoreNumber| {
                         let seen = answers.get(object, *store).and_then(Result::ok);
                         seen.is_some_and(|seen| seen.stat.state() == ObjectState::Present)
-                            && self.store_state(*store) == StoreState::Up
+                            && self.stores.store_state(*store) == StoreState::Up
                     };
                     let unsynced: Vec<StoreNumber> =
                         current.into_iter().filter(|store| !is_synced(store)).collect();
                     if !unsynced.is_empty()
-                        && !self.mark_stale(object, &unsynced).await.map_err(|_| Obstacle::Slow)?
+                        && !self.placements.mark_stale(object, &unsynced).await.map_err(|_| Obstacle::Slow)?
                     {
                         return Err(self.unavailable(inode).await);
                     }
-                    if self.namespace(|namespace| Ok(namespace.history(object)?.losses))? != *losses {
+                    if self.leader.namespace(|namespace| Ok(namespace.history(object)?.losses))? != *losses {
                         return Err(Obstacle::LostWrites);
                     }
                 }

@@ -1,6 +1,6 @@
 //! Asks many stores about their copies at once.
 
-use crate::mds::server::MetadataServer;
+use super::Stores;
 use crate::model::record::Inode;
 use crate::model::{Error, ObjectId, ObjectRef, ObjectStat, ObjectState, StoreNumber};
 use crate::namespace::{Namespace, ObjectCopies, read_all};
@@ -42,7 +42,25 @@ impl StoreReplies {
     }
 }
 
-impl MetadataServer {
+impl Stores {
+    /// Calls the stores in service about their current copies in these files.
+    pub async fn ask(
+        &self,
+        inodes: &[Inode],
+        call: impl Fn(ObjectList) -> ObjectCall,
+    ) -> Result<StoreReplies, Error> {
+        let mut asked = Vec::new();
+        for inode in inodes {
+            for ObjectCopies { object, current, .. } in
+                self.leader.namespace(|namespace| namespace.copies_in(inode))?
+            {
+                let serving = current.into_iter().filter(|store| self.store_state(*store) == StoreState::Up);
+                asked.extend(serving.map(|store| (store, object)));
+            }
+        }
+        self.ask_stores(asked, None, call).await
+    }
+
     /// One RPC to each store, about copies that should have their objects' versions. `registering`: a store and its new
     /// run.
     pub async fn ask_stores(
@@ -54,8 +72,9 @@ impl MetadataServer {
         let history = |namespace: &mut Namespace<_>| {
             read_all(copies.iter().map(|(_, object)| namespace.history((*object).into())))
         };
-        let (histories, mut lists) = (self.read(history).await?, BTreeMap::<StoreNumber, ObjectList>::new());
-        self.namespace(|namespace| {
+        let (histories, mut lists) =
+            (self.leader.read(history).await?, BTreeMap::<StoreNumber, ObjectList>::new());
+        self.leader.namespace(|namespace| {
             for ((store, object), history) in copies.into_iter().zip(histories) {
                 let list = lists.entry(store).or_default();
                 list.run = registering
@@ -66,7 +85,7 @@ impl MetadataServer {
             Ok(())
         })?;
         let calls: Vec<_> =
-            lists.iter().map(|(store, list)| self.peers.store(*store, call(list.clone()))).collect();
+            lists.iter().map(|(store, list)| self.leader.peers.store(*store, call(list.clone()))).collect();
         let mut answers = StoreReplies::default();
         for (response, (store, list)) in join_all(calls).await.into_iter().zip(lists) {
             let copies = list.objects.into_iter().map(|object| (object.into(), store));
@@ -96,22 +115,4 @@ impl MetadataServer {
         }
         Ok(answers)
     }
-}
-
-/// Calls the stores in service about their current copies in these files.
-pub async fn ask(
-    server: &MetadataServer,
-    inodes: &[Inode],
-    call: impl Fn(ObjectList) -> ObjectCall,
-) -> Result<StoreReplies, Error> {
-    let mut asked = Vec::new();
-    for inode in inodes {
-        for ObjectCopies { object, current, .. } in
-            server.namespace(|namespace| namespace.copies_in(inode))?
-        {
-            let serving = current.into_iter().filter(|store| server.store_state(*store) == StoreState::Up);
-            asked.extend(serving.map(|store| (store, object)));
-        }
-    }
-    server.ask_stores(asked, None, call).await
 }

@@ -1,6 +1,6 @@
 //! What the leader hears about the object stores while they run: their own reports, and those of nodes that cannot reach them.
 
-use crate::mds::server::MetadataServer;
+use super::Stores;
 use crate::model::record::NodeRecord;
 use crate::model::{DiskNumber, DiskSpace, Error, StoreNumber};
 use crate::rpc::admin::StoreState;
@@ -90,15 +90,15 @@ impl StoreReports {
     }
 }
 
-impl MetadataServer {
+impl Stores {
     pub fn report(&self, from: ClientId, report: StoreReport) -> Result<RegistrationStatus, Error> {
-        self.require_alive(from)?;
+        self.leader.require_alive(from)?;
         let (store, run) = (StoreNumber::of(from.node, DiskNumber::of_field(report.disk)), report.run);
-        self.require_format_for(store)?;
+        self.leader.require_format_for(store)?;
         let was_known = self.reports.space(store).is_some();
         let was_full = self.reports.is_full(store);
         self.note_generation(store, run, report.generation)?;
-        self.namespace(|namespace| match namespace.store_record(store) {
+        self.leader.namespace(|namespace| match namespace.store_record(store) {
             old if old.run == run => namespace
                 .put_store_record(store, NodeRecord { knows_delegations: report.knows_delegations, ..old }),
             _ => Ok(()),
@@ -111,7 +111,7 @@ impl MetadataServer {
     }
 
     pub fn note_generation(&self, store: StoreNumber, run: u64, generation: u64) -> Result<(), Error> {
-        self.namespace(|namespace| match namespace.store_record(store) {
+        self.leader.namespace(|namespace| match namespace.store_record(store) {
             old if old.run == run && run != 0 => namespace
                 .put_store_record(store, NodeRecord { generation: generation.max(old.generation), ..old }),
             _ => Ok(()),
@@ -124,12 +124,12 @@ impl MetadataServer {
         store: StoreNumber,
         run: u64,
     ) -> Result<RegistrationStatus, Error> {
-        let record = self.namespace(|namespace| Ok(namespace.store_record(store)))?;
+        let record = self.leader.namespace(|namespace| Ok(namespace.store_record(store)))?;
         if !record.has_failed {
             self.reports.0.lock().entry(store).and_modify(|heard| heard.must_reach.clear());
         }
         Ok(RegistrationStatus {
-            format: self.format()?,
+            format: self.leader.format()?,
             generation: record.generation,
             must_register: (record.run, record.registered) != (run, from.incarnation)
                 || (record.has_failed && record.is_stalled),
@@ -140,14 +140,14 @@ impl MetadataServer {
     /// Handles a report that `accuser` cannot reach `accused`: takes the stores at one end of that network path out of
     /// service. They keep their copies, and serve the nodes that can reach them.
     pub async fn accuse(&self, accuser: ClientId, accused: NodeId) -> Result<(), Error> {
-        self.require_alive(accuser)?;
+        self.leader.require_alive(accuser)?;
         // One end of a broken path is enough. The other may have the only current copies by now.
-        let own = self.namespace(|namespace| Ok(namespace.stores_of(accuser.node)))?;
+        let own = self.leader.namespace(|namespace| Ok(namespace.stores_of(accuser.node)))?;
         let is_blamed = own.iter().any(|store| self.reports.must_reach(*store).contains(&accused));
         if is_blamed || self.serving_stores_of(accused)?.is_empty() {
             return Ok(());
         }
-        let ping = |node| self.peers.ping(node, PING_TIMEOUT);
+        let ping = |node| self.leader.peers.ping(node, PING_TIMEOUT);
         let (reaches_accused, reaches_accuser) = tokio::join!(biased; ping(accused), ping(accuser.node));
         let accusations = {
             let mut heard = self.reports.0.lock();
@@ -157,13 +157,13 @@ impl MetadataServer {
             accusations.len()
         };
         // If the leader itself reported the store as unreachable, its own failed ping is no independent confirmation.
-        let is_confirmed = !reaches_accused && accuser.node != self.peers.local();
+        let is_confirmed = !reaches_accused && accuser.node != self.leader.peers.local();
         let blames_accuser = !is_confirmed && (!reaches_accuser || accusations > 1);
         let (culprit, other) = if blames_accuser { (accuser.node, accused) } else { (accused, accuser.node) };
         for store in self.serving_stores_of(culprit)? {
             tracing::error!(%store, "the object store is out of service until large messages pass between it and node {other}");
             self.reports.0.lock().entry(store).or_default().must_reach.insert(other);
-            self.namespace(|namespace| {
+            self.leader.namespace(|namespace| {
                 let record =
                     NodeRecord { has_failed: true, is_stalled: true, ..namespace.store_record(store) };
                 namespace.put_store_record(store, record)
@@ -173,7 +173,7 @@ impl MetadataServer {
     }
 
     fn serving_stores_of(&self, node: NodeId) -> Result<Vec<StoreNumber>, Error> {
-        let mut stores = self.namespace(|namespace| Ok(namespace.stores_of(node)))?;
+        let mut stores = self.leader.namespace(|namespace| Ok(namespace.stores_of(node)))?;
         stores.retain(|store| self.store_state(*store) == StoreState::Up);
         Ok(stores)
     }

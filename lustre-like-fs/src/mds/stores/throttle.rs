@@ -1,7 +1,7 @@
 //! Holds rebuilds, moves and scrubs to the rate of each store that takes part, and to that of the cluster if it has
 //! one.
 
-use crate::mds::server::MetadataServer;
+use super::Stores;
 use crate::model::checksum::BLOCK;
 use crate::model::{Error, StoreNumber};
 use futures_util::future::join_all;
@@ -67,20 +67,22 @@ impl Throttle {
     }
 }
 
-impl MetadataServer {
+impl Stores {
     /// Returns when each of the stores has had the time for a step that has gone through so many bytes.
     pub async fn pay_for(&self, stores: &BTreeSet<StoreNumber>, bytes: u64) -> Result<(), Error> {
         let bytes = bytes.max(BLOCK);
         let of_store = async |store: &StoreNumber| {
             let rate = || {
-                let rate = self.namespace(|namespace| Ok(namespace.index.storage.store_rebuild_mib_s()))?;
+                let rate =
+                    self.leader.namespace(|namespace| Ok(namespace.index.storage.store_rebuild_mib_s()))?;
                 Ok(Some(
                     f64::from(rate) / f64::from(if self.reports.is_busy(*store) { BUSY_DIVISOR } else { 1 }),
                 ))
             };
             self.throttle.lane(*store).pay(bytes, rate).await
         };
-        let rate = || self.namespace(|namespace| Ok(namespace.index.cluster_rebuild_mib_s().map(f64::from)));
+        let rate =
+            || self.leader.namespace(|namespace| Ok(namespace.index.cluster_rebuild_mib_s().map(f64::from)));
         let (stores, cluster) = tokio::join!(biased; join_all(stores.iter().map(of_store)), self.throttle.cluster.pay(bytes, rate));
         stores.into_iter().chain([cluster]).collect()
     }

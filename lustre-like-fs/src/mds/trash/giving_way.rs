@@ -1,9 +1,8 @@
 //! Discards entries before their time, when that makes room where it is needed.
 
-use super::ENTRIES_PER_PAGE;
+use super::{ENTRIES_PER_PAGE, Trash};
 use crate::mds::purging;
-use crate::mds::server::MetadataServer;
-use crate::mds::stores::reports::is_full;
+use crate::mds::stores::is_full;
 use crate::model::{DiskSpace, Error, StoreNumber};
 use crate::namespace::{Namespace, Store, read_all};
 use crate::rpc::{Callback, Shortage, TrashCursor, TrashEntry, TrashResponse};
@@ -22,12 +21,6 @@ const CHANGE_BYTES_MIN: u64 = 64 << 10;
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 /// With less room for the metadata, the trash gives way.
 const METADATA_LOW_BYTES: u64 = 1 << 20;
-
-#[derive(Default)]
-pub struct TrashState {
-    /// Held while the trash gives way. For each store, it has the key at which the next search begins.
-    searches: tokio::sync::Mutex<BTreeMap<StoreNumber, Vec<u8>>>,
-}
 
 /// What a file in the trash frees on one store.
 #[derive(Clone, Copy)]
@@ -58,15 +51,18 @@ impl<S: Store> Namespace<S> {
     }
 }
 
-impl MetadataServer {
+impl Trash {
     /// See [`crate::rpc::TrashCall::GiveWayTo`].
     pub(super) async fn give_way_to(&self, Shortage { object, bytes }: Shortage) -> Result<(), Error> {
         let bytes = bytes.max(CHANGE_BYTES_MIN);
         self.step(async |searches| {
-            let copies =
-                self.read(|namespace| namespace.copies_of(object.into())).await?.ok_or(Errno::NOSPC)?;
+            let copies = self
+                .leader
+                .read(|namespace| namespace.copies_of(object.into()))
+                .await?
+                .ok_or(Errno::NOSPC)?;
             // Many writers find a store full at once, and one step may do for all.
-            let (mut rooms, mut entries) = (self.spaces().await?.rooms, Vec::new());
+            let (mut rooms, mut entries) = (self.rebuilder.spaces().await?.rooms, Vec::new());
             rooms.retain(|store, space| copies.current.contains(store) && space.available < bytes);
             (!rooms.is_empty()).then_some(()).ok_or(Errno::AGAIN)?;
             for (store, space) in rooms {
@@ -81,7 +77,7 @@ impl MetadataServer {
     /// Makes room for so many bytes on the stores that are full. ENOSPC if it can on none.
     pub(super) async fn give_way_on_full_stores(&self, bytes: u64) -> Result<(), Error> {
         self.step(async |searches| {
-            let (mut rooms, mut entries) = (self.spaces().await?.rooms, Vec::new());
+            let (mut rooms, mut entries) = (self.rebuilder.spaces().await?.rooms, Vec::new());
             rooms.retain(|_, space| is_full(space) || space.available < bytes);
             for (store, space) in rooms {
                 entries
@@ -95,7 +91,7 @@ impl MetadataServer {
     /// Discards some of the oldest entries, since each takes room in the metadata. ENOSPC if there are none.
     pub(in crate::mds) async fn give_way_to_metadata(&self) -> Result<(), Error> {
         self.step(async |_| {
-            if self.spare_bytes() >= METADATA_LOW_BYTES {
+            if self.leader.spare_bytes() >= METADATA_LOW_BYTES {
                 return Ok(());
             }
             let mut entries = self.oldest_closed().await?;
@@ -110,7 +106,7 @@ impl MetadataServer {
 
     /// Gives way if the metadata is about to find no room. True if the trash was searched in vain.
     pub(super) async fn give_way_to_new_files(&self) -> Result<bool, Error> {
-        if self.spare_bytes() >= METADATA_LOW_BYTES {
+        if self.leader.spare_bytes() >= METADATA_LOW_BYTES {
             return Ok(false);
         }
         match self.give_way_to_metadata().await {
@@ -124,13 +120,13 @@ impl MetadataServer {
         work: impl AsyncFnOnce(&mut BTreeMap<StoreNumber, Vec<u8>>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         (self.retention_s()? > 0).then_some(()).ok_or(Errno::NOSPC)?;
-        let step = async { work(&mut *self.trash.searches.lock().await).await };
+        let step = async { work(&mut *self.searches.lock().await).await };
         timeout(STEP_TIMEOUT, step).await.map_err(|_| Errno::NOSPC)?
     }
 
     async fn flush_removals(&self) -> Result<(), Error> {
-        let flush = |client| self.peers.callback(client, Callback::FlushMetadata(()));
-        join_all(self.live_clients()?.into_iter().map(flush)).await;
+        let flush = |client| self.leader.peers.callback(client, Callback::FlushMetadata(()));
+        join_all(self.leader.live_clients()?.into_iter().map(flush)).await;
         Ok(())
     }
 
@@ -168,6 +164,7 @@ impl MetadataServer {
             let TrashResponse { entries, next: rest, .. } =
                 self.trash_page(TrashCursor { place: None, from }).await?;
             let gains = self
+                .leader
                 .read(|namespace| read_all(entries.iter().map(|entry| namespace.gain_on(store, entry.ino))));
             for (gain, entry) in gains.await?.into_iter().zip(entries) {
                 let Some(gain) = gain else { continue };
@@ -191,7 +188,7 @@ impl MetadataServer {
         let (mut next, mut chosen) = (Some(Vec::new()), Vec::new());
         while let Some(from) = next.filter(|_| chosen.len() < STEP_ENTRIES) {
             let page = self.trash_page(TrashCursor { place: None, from }).await?;
-            self.namespace(|namespace| {
+            self.leader.namespace(|namespace| {
                 let is_closed = |entry: &TrashEntry| namespace.index.handles_of(entry.ino).next().is_none();
                 chosen.extend(page.entries.into_iter().filter(is_closed));
                 Ok(())
@@ -210,7 +207,7 @@ impl MetadataServer {
             freed,
             "space is short, so old entries of the trash were discarded"
         );
-        purging::await_purges(self).await?;
-        self.spaces().await.map(drop)
+        purging::await_purges(&self.leader, &self.stores).await?;
+        self.rebuilder.spaces().await.map(drop)
     }
 }
