@@ -41,6 +41,7 @@ pub(crate) mod ops {
 
 pub use change::MetadataTransaction;
 pub(crate) use copies::ObjectCopies;
+pub(crate) use index::Index;
 pub use reads::read_all;
 pub use store::{Batch, MemoryStore, Row, Store};
 
@@ -52,7 +53,6 @@ use crate::rpc::wire::{MetaReply, MetaRequest};
 use crate::rpc::{MetadataCall, MetadataResponse, MovedDirectory};
 use base::NodeId;
 use change::ReadSet;
-use index::Index;
 use prost::Message;
 use std::collections::HashMap;
 
@@ -311,6 +311,10 @@ impl<S: Store> Namespace<S> {
     pub(crate) fn commit(&mut self, batch: Batch) -> Result<(), Error> {
         let changes = self.changes_of(&batch)?;
         self.commit_with(batch, changes)
+    }
+
+    pub(crate) fn put(&mut self, key: &[u8], record: &impl Message) -> Result<(), Error> {
+        self.commit(Batch::from([(key.to_vec(), Some(record.encode_to_vec()))]))
     }
 
     /// Reads all that a commit needs. It comes before any change, so that an error leaves nothing half done.

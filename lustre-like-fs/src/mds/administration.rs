@@ -43,24 +43,22 @@ impl Administration {
         Administration { leader, stores, scrubber, rebuilder, audit, counting: Default::default() }
     }
 
-    pub(super) async fn administer(&self, request: Request) -> Result<Response, Error> {
+    pub async fn administer(&self, request: Request) -> Result<Response, Error> {
         match request.call.ok_or(Errno::NOSYS)? {
             Call::Overview(()) => return Ok(Response { overview: self.overview()?, ..Response::default() }),
             Call::Configure(changes) => self.configure(&changes)?,
             Call::Drain(node) => self.drain_node(NodeId(node), true).await?,
             Call::Undrain(node) => self.drain_node(NodeId(node), false).await?,
             Call::Survey(survey) => {
-                return Ok(Response {
-                    findings: self.scrubber.survey(survey, None).await?,
-                    ..Response::default()
-                });
+                let findings = self.scrubber.survey(survey, None).await?;
+                return Ok(Response { findings, ..Response::default() });
             }
         }
         self.reconsider().await?;
         Ok(Response { overview: self.overview()?, ..Response::default() })
     }
 
-    pub(super) async fn administer_stores(&self, request: StoresRequest) -> Result<MetadataResponse, Error> {
+    pub async fn administer_stores(&self, request: StoresRequest) -> Result<MetadataResponse, Error> {
         let mut response = MetadataResponse::default();
         match request.call.ok_or(Errno::NOSYS)? {
             StoresCall::Health(()) => response.health = Some(self.health(false).await?.into()),
@@ -125,10 +123,7 @@ impl Administration {
         // An older leader would forget it.
         (self.leader.format()? >= DISKS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
         self.leader.peers.view().node(store.node()).ok_or(Errno::NOENT)?;
-        let record = self
-            .leader
-            .namespace(|namespace| Ok(namespace.index.stores.get(&store).copied()))?
-            .ok_or(Errno::NOENT)?;
+        let record = self.leader.index(|index| index.stores.get(&store).copied())?.ok_or(Errno::NOENT)?;
         if is_disk_draining && !record.is_disk_draining {
             self.rebuilder.require_room_without(&[store]).await?;
         }
@@ -145,16 +140,13 @@ impl Administration {
         self.leader.due.servers_changed.notify_one();
         self.stores.apply_view()?;
         // Clients place objects themselves, by the settings of their last reply.
-        let _ = tokio::time::timeout(
-            base::limits::shrinkable(CLIENTS_WAIT, Duration::ZERO),
-            self.leader.flush_clients(),
-        )
-        .await;
+        let wait = base::limits::shrinkable(CLIENTS_WAIT, Duration::ZERO);
+        let _ = tokio::time::timeout(wait, self.leader.flush_clients()).await;
         self.leader.due.repairs.add_all();
         Ok(())
     }
 
-    pub(super) fn overview(&self) -> Result<Overview, Error> {
+    pub fn overview(&self) -> Result<Overview, Error> {
         let (group, view, stores) =
             (self.leader.group.lock().clone(), self.leader.peers.view(), self.stores.store_statuses()?);
         let (settings, inodes) = self.leader.namespace(|namespace| {

@@ -67,7 +67,7 @@ pub struct Audit {
 
 impl Audit {
     pub fn new(leader: Arc<Leader>, stores: Arc<Stores>) -> Result<Audit, Error> {
-        let is_due = leader.namespace(|namespace| Ok(namespace.index.needs_audit.into()))?;
+        let is_due = leader.index(|index| index.needs_audit.into())?;
         Ok(Audit { leader, stores, is_due })
     }
 
@@ -105,7 +105,7 @@ impl Audit {
                 .flat_map(Inode::placed_objects)
                 .flat_map(|(object, listed)| listed.into_iter().map(move |store| (store, object)));
             let asked: Vec<_> = listed.filter(|(store, _)| stores.contains(store)).collect();
-            let answers = self.stores.ask_stores(asked.clone(), None, ObjectCall::Stat).await?;
+            let answers = self.stores.stat(asked.clone()).await?;
             if !asked
                 .iter()
                 .all(|(store, object)| matches!(answers.get((*object).into(), *store), Some(Ok(_))))

@@ -5,9 +5,8 @@ use super::stores::Stores;
 use crate::model::checksum::BLOCK;
 use crate::model::record::{self, BLOCK_COUNTS, Inode, decode};
 use crate::model::{Error, ObjectStat, ObjectState};
-use crate::namespace::{Batch, MetadataTransaction, Store};
+use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::{CUTS_FORMAT, ObjectCall};
-use prost::Message;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -40,11 +39,7 @@ fn is_doubtful(inode: &Inode) -> bool {
 async fn walk(leader: &Leader, stores: &Stores) -> Result<bool, Error> {
     let stored = leader.read(|namespace| namespace.store().read(BLOCK_COUNTS)).await?;
     let (mut next, mut is_complete): (u64, _) = (decode(BLOCK_COUNTS, &stored.unwrap_or_default())?, true);
-    let record = |next: u64| {
-        leader.namespace(|namespace| {
-            namespace.commit(Batch::from([(BLOCK_COUNTS.to_vec(), Some(next.encode_to_vec()))]))
-        })
-    };
+    let record = |next: u64| leader.namespace(|namespace| namespace.put(BLOCK_COUNTS, &next));
     if next == u64::MAX {
         return Ok(true);
     }

@@ -22,13 +22,12 @@ use super::overlay::{BatchNumber, Overlay};
 use crate::host::{FileMutex, RequestTime, now_ns, steady_now};
 use crate::model::{DiskNumber, Error, StoreNumber, record};
 use crate::namespace::reads::AppliedReader;
-use crate::namespace::{Batch, MetadataTransaction, Namespace, Store};
+use crate::namespace::{MetadataTransaction, Namespace, Store};
 use crate::peers::Peers;
 use crate::rpc::{self, Callback, ClientId, DISKS_FORMAT, FORMAT, MetadataRow};
 use due::DueWork;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use prost::Message;
 use reading::ReadAttempts;
 use rustix::io::Errno;
 use std::collections::HashMap;
@@ -201,7 +200,7 @@ impl Leader {
             self.commit_due.notify_one();
         }
         if namespace.index.purges.len() > 0 {
-            self.due.purges_due.notify_one();
+            self.due.files_removed.notify_one();
         }
         if !namespace.index.closed.is_empty() {
             self.due.files_closed.notify_one();
@@ -356,7 +355,7 @@ impl Leader {
                 return Ok(());
             }
             tracing::info!("all nodes can read format {format} of the filesystem, so it takes effect");
-            namespace.commit(Batch::from([(record::FORMAT.to_vec(), Some(format.encode_to_vec()))]))
+            namespace.put(record::FORMAT, &format)
         })
     }
 

@@ -8,7 +8,6 @@ use super::stores::Stores;
 use crate::host::{FileMutex, now_ns};
 use crate::model::{DiskNumber, Error, ObjectId, ObjectRef, StoreNumber};
 use crate::namespace::read_all;
-use crate::rpc::admin::StoreState;
 use crate::rpc::{
     ClientId, ObjectCall, ObjectList, Placement, PlacementRequest, RebuildAttempt, WriteOutcome,
 };
@@ -40,7 +39,7 @@ impl Placements {
     }
 
     /// Cancels the rebuilds that a store takes part in, because it may have lost what they have read or written.
-    pub(super) fn cancel_rebuilds_on(&self, store: StoreNumber) {
+    pub fn cancel_rebuilds_on(&self, store: StoreNumber) {
         self.rebuilds.lock().retain(|_, (_, stores)| !stores.contains(&store));
     }
 
@@ -48,7 +47,7 @@ impl Placements {
         let Some(copies) = self.leader.namespace(|namespace| namespace.copies_of(object))? else {
             return Ok(Placement::default());
         };
-        let history = self.leader.namespace(|namespace| namespace.history(object))?;
+        let history = self.leader.history(object)?;
         Ok(Placement {
             current: copies.current.iter().map(|store| store.0).collect(),
             rebuild: self.rebuild_of(object),
@@ -67,11 +66,7 @@ impl Placements {
     }
 
     /// The placement as an object server gets it, which also tells whether snapshots need the data.
-    pub(super) async fn placement_for(
-        &self,
-        from: ClientId,
-        request: PlacementRequest,
-    ) -> Result<Placement, Error> {
+    pub async fn placement_for(&self, from: ClientId, request: PlacementRequest) -> Result<Placement, Error> {
         let object = ObjectId::from(request.object);
         let _file = self.files.lock(object.ino).await;
         let placement = self.settle_placement(from, request).await?;
@@ -84,7 +79,7 @@ impl Placements {
 
     /// A restart of a store counts as a loss only for files that are unsynced. So for any other file, the count is final
     /// for all writes so far.
-    pub(super) async fn write_outcomes(&self, list: &ObjectList) -> Result<Vec<WriteOutcome>, Error> {
+    pub async fn write_outcomes(&self, list: &ObjectList) -> Result<Vec<WriteOutcome>, Error> {
         self.leader
             .read(|namespace| {
                 let outcome = |object: &ObjectRef| {
@@ -114,7 +109,7 @@ impl Placements {
         let mut failed: Vec<StoreNumber> = request.failed.into_iter().map(StoreNumber).collect();
         if request.takes_over {
             let before: Vec<StoreNumber> = placement.stores().take_while(|store| *store != asker).collect();
-            if before.iter().all(|store| self.stores.store_state(*store) != StoreState::Up) {
+            if before.iter().all(|store| !self.stores.is_up(*store)) {
                 failed.extend(before);
             }
         }
@@ -122,7 +117,7 @@ impl Placements {
             return Ok(placement);
         }
         // If a store that is out of service blames a copy on one in service, the accuser's copy is marked stale instead.
-        let is_up = |store: &StoreNumber| self.stores.store_state(*store) == StoreState::Up;
+        let is_up = |store: &StoreNumber| self.stores.is_up(*store);
         if !is_up(&asker) && failed.iter().any(|store| placement.has(*store) && is_up(store)) {
             failed = vec![asker];
         }
@@ -131,7 +126,7 @@ impl Placements {
     }
 
     /// Marks the copies on `stores` stale. False if that would leave no current copy.
-    pub(super) async fn mark_stale(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
+    pub async fn mark_stale(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
         let _file = self.files.lock(object.ino).await;
         self.mark_locked(object, stores).await
     }
@@ -146,7 +141,7 @@ impl Placements {
     }
 
     /// Invalidates the object's placement, and gives out no new one until the guard is dropped.
-    pub(super) async fn lock_placement(&self, object: ObjectId) -> Result<OwnedMutexGuard<()>, Error> {
+    pub async fn lock_placement(&self, object: ObjectId) -> Result<OwnedMutexGuard<()>, Error> {
         let file = self.files.lock(object.ino).await;
         self.invalidate(object).await.map(|()| file)
     }
@@ -164,7 +159,7 @@ impl Placements {
     }
 
     /// From now on the primary, which is returned, sends all changes to the stale copy on `target` too.
-    pub(super) async fn begin_rebuild(
+    pub async fn begin_rebuild(
         &self,
         object: ObjectId,
         target: StoreNumber,
@@ -177,7 +172,7 @@ impl Placements {
     }
 
     /// Makes the rebuilt copy current if it `is_complete` and the placement has not changed meanwhile.
-    pub(super) async fn end_rebuild(
+    pub async fn end_rebuild(
         &self,
         object: ObjectId,
         rebuild: RebuildAttempt,
@@ -185,13 +180,12 @@ impl Placements {
     ) -> Result<(), Error> {
         let target = StoreNumber(rebuild.target);
         let stands = || self.rebuild_of(object) == Some(rebuild);
-        let version =
-            || Ok::<_, Error>(self.leader.namespace(|namespace| namespace.history(object))?.version);
+        let version = || Ok::<_, Error>(self.leader.history(object)?.version);
         loop {
             // Unless the rebuild was cancelled, its target has every acknowledged change, and so can be given the object's version.
             let (new_version, mut is_stamped) = (version()?, is_complete && stands());
             if is_stamped && new_version != 0 {
-                let run = self.leader.namespace(|namespace| Ok(namespace.store_record(target).run))?;
+                let run = self.leader.store_record(target)?.run;
                 let list = ObjectList { run, new_version, ..ObjectList::of([object.into()]) };
                 let stamped =
                     self.leader.peers.store(target, ObjectCall::SyncAndStat(list)).await.unwrap_or_default();

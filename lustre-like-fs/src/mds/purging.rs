@@ -19,27 +19,24 @@ pub async fn purge(leader: &Leader, stores: &Stores) {
     loop {
         while logged(purge_round(leader, stores).await) == FILES_PER_ROUND {}
         sleep(PURGE_PAUSE).await;
-        leader.due.purges_due.notified().await;
+        leader.due.files_removed.notified().await;
     }
 }
 
 /// Returns when the objects of all files that have been removed so far are destroyed, as far as their stores serve.
 pub(super) async fn await_purges(leader: &Leader, stores: &Stores) -> Result<(), Error> {
-    let mut left = leader.namespace(|namespace| Ok(namespace.index.purges.all()))?;
+    let mut left = leader.index(|index| index.purges.all())?;
     while !left.is_empty() {
         if purge_round(leader, stores).await? == 0 {
             sleep(PURGE_PAUSE / 10).await;
         }
-        leader.namespace(|namespace| {
-            left.retain(|ino| namespace.index.purges.contains(*ino));
-            Ok(())
-        })?;
+        leader.index(|index| left.retain(|ino| index.purges.contains(*ino)))?;
     }
     Ok(())
 }
 
 async fn purge_round(leader: &Leader, stores: &Stores) -> Result<usize, Error> {
-    let inos = leader.namespace(|namespace| Ok(namespace.index.purges.take(FILES_PER_ROUND)))?;
+    let inos = leader.index(|index| index.purges.take(FILES_PER_ROUND))?;
     if inos.is_empty() {
         return Ok(0);
     }

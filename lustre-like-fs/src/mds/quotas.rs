@@ -57,7 +57,7 @@ impl Quotas {
         Quotas { leader, stores, ledger, round, may_have_freed, tree_changing, tree_finished }
     }
 
-    pub(super) async fn quota(&self, client: ClientId, call: QuotaCall) -> Result<QuotaResponse, Error> {
+    pub async fn serve(&self, client: ClientId, call: QuotaCall) -> Result<QuotaResponse, Error> {
         let quotas = match call {
             QuotaCall::Reserve(reserve) => return self.reserve(client, reserve).await,
             QuotaCall::Set(set) => self.set_quota(set).await.map(|()| Vec::new())?,
@@ -72,8 +72,7 @@ impl Quotas {
                 Vec::new()
             }
             QuotaCall::Above(tree) => {
-                let trees: Vec<Subject> =
-                    self.leader.namespace(|namespace| Ok(namespace.index.trees_from(tree).collect()))?;
+                let trees: Vec<Subject> = self.leader.index(|index| index.trees_from(tree).collect())?;
                 trees.into_iter().map(|tree| self.recorded_quota(tree)).collect::<Result<_, _>>()?
             }
         };
@@ -168,9 +167,7 @@ impl Quotas {
     /// What the files that are being written have beyond their recorded sizes.
     async fn measure_open_files(&self) -> Result<UsageBySubject, Error> {
         let mut measured = Vec::new();
-        for inos in
-            self.leader.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE)
-        {
+        for inos in self.leader.index(|index| index.unsynced.all())?.chunks(FILES_PER_PAGE) {
             let mut inodes = self.leader.load(inos).await?;
             inodes.retain(|inode| inode.objects.as_ref().is_some_and(|map| map.stale));
             let answers = self.stores.ask(&inodes, ObjectCall::Stat).await?;
@@ -217,10 +214,9 @@ impl Quotas {
             SubjectKind::try_from(subject.kind).map_err(|_| Errno::INVAL)? == SubjectKind::Directory;
         let mut outer = 0;
         if is_tree && subject.id != ROOT {
-            outer = self
-                .leader
-                .run(|change| Ok(change.inode(change.directory(subject.id)?.parent)?.tree))
-                .await?;
+            let above =
+                self.leader.run(|change| Ok(change.inode(change.directory(subject.id)?.parent)?.tree));
+            outer = above.await?;
         }
         self.leader.namespace(|namespace| {
             // Its snapshots know their files by the tree.
@@ -255,12 +251,12 @@ impl Quotas {
     }
 
     /// Returns when the walks of these trees have ended. Until then their usage is partial.
-    pub(super) async fn until_walked(&self, is_wanted: impl Fn(&Subject) -> bool) -> Result<(), Error> {
+    pub async fn until_walked(&self, is_wanted: impl Fn(&Subject) -> bool) -> Result<(), Error> {
         loop {
             let mut finished = pin!(self.tree_finished.notified());
             finished.as_mut().enable();
-            if !self.leader.namespace(|namespace| {
-                Ok(namespace.index.quotas.iter().any(|(tree, quota)| quota.is_changing && is_wanted(tree)))
+            if !self.leader.index(|index| {
+                index.quotas.iter().any(|(tree, quota)| quota.is_changing && is_wanted(tree))
             })? {
                 return Ok(());
             }

@@ -17,7 +17,6 @@ use crate::host::FileMutex;
 use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::namespace::file_groups::{FileCounters, FileGroup};
-use crate::rpc::admin::StoreState;
 use crate::rpc::{Damage, ObjectCall, ObjectList, RebuildStep};
 use parking_lot::Mutex;
 use progress::RepairProgress;
@@ -117,17 +116,14 @@ impl Rebuilder {
             Some(damage) => damage,
             None => self.scrubber.scrub_object(object).await?,
         };
-        let copies = self.leader.read(|namespace| namespace.copies_of(object)).await?.ok_or(Errno::NOENT)?;
+        let copies = self.leader.load_copies(object).await?.ok_or(Errno::NOENT)?;
         // The copy may still help with a repair: a store that counts as in service may have been unable to read it just now.
         let may_help = !self.stores.is_removed(store)?
             && !self.leader.namespace(|namespace| Ok(namespace.is_draining(store)))?;
         if damage.iter().any(|damage| damage.is_conflict || may_help) {
             return Err(Errno::UCLEAN.into());
         }
-        let is_spare = copies
-            .current
-            .iter()
-            .any(|other| *other != store && self.stores.store_state(*other) == StoreState::Up);
+        let is_spare = copies.current.iter().any(|other| *other != store && self.stores.is_up(*other));
         if !is_spare || !self.placements.mark_stale(object, &[store]).await? {
             return Err(Errno::AGAIN.into());
         }
@@ -144,7 +140,7 @@ impl Rebuilder {
         let (object, stores) = (ObjectId::from(copies.object), self.stores.latest());
         let involved: BTreeSet<_> =
             copies.current.iter().copied().filter(|store| stores.serves(*store)).chain([target]).collect();
-        let _admitted = if is_throttled { self.stores.throttle.admit(&involved).await } else { Vec::new() };
+        let _admitted = if is_throttled { self.stores.admit(&involved).await } else { Vec::new() };
         // The wait may have been long.
         let (now, bytes) = self
             .leader
@@ -162,11 +158,7 @@ impl Rebuilder {
             .split_at(copies.current.iter().take_while(|store| !stores.serves(**store)).count());
         if !lost.is_empty() {
             let source = *rest.first().ok_or(Errno::AGAIN)?;
-            let is_readable = self
-                .stores
-                .ask_stores(vec![(source, copies.object)], None, ObjectCall::Stat)
-                .await?
-                .has(object, source);
+            let is_readable = self.stores.stat(vec![(source, copies.object)]).await?.has(object, source);
             if !is_readable || !self.placements.mark_stale(object, lost).await? {
                 return Err(Errno::AGAIN.into());
             }
@@ -223,7 +215,7 @@ impl Rebuilder {
         let mut is_done = true;
         for store in garbage.await? {
             let is_removed = self.stores.is_removed(store)?;
-            if !is_removed && self.stores.store_state(store) != StoreState::Up {
+            if !is_removed && !self.stores.is_up(store) {
                 continue;
             }
             self.leader.sync().await?;

@@ -52,11 +52,7 @@ impl Registrar {
         Registrar { leader, stores, placements, scrubber, registering: Default::default() }
     }
 
-    pub(super) async fn register(
-        &self,
-        from: ClientId,
-        new: Registration,
-    ) -> Result<RegistrationStatus, Error> {
+    pub async fn register(&self, from: ClientId, new: Registration) -> Result<RegistrationStatus, Error> {
         self.leader.require_alive(from)?;
         let (store, format) = (new.store_on(from.node), self.leader.format()?);
         if new.store != 0 && new.format.max(2) < format {
@@ -64,7 +60,7 @@ impl Registrar {
             return Err(Errno::PROTO.into());
         }
         self.leader.require_format_for(store)?;
-        let record = || self.leader.namespace(|namespace| Ok(namespace.store_record(store)));
+        let record = || self.leader.store_record(store);
         let is_quick = new.has_failed && record()?.registered == from.incarnation;
         // Marking the copies of a large disk takes long, and should not hold up other stores. The review checks it
         // again.
@@ -159,8 +155,7 @@ impl Registrar {
         absence: StoreRestart,
         is_wanted: fn(ObjectHistory) -> bool,
     ) -> Result<(), Error> {
-        let (inos, mut running) =
-            (self.leader.namespace(|namespace| Ok(namespace.index.unsynced.all()))?, BTreeMap::new());
+        let (inos, mut running) = (self.leader.index(|index| index.unsynced.all())?, BTreeMap::new());
         running.insert(absence.store, absence.is_running);
         for inos in inos.chunks(FILES_PER_PAGE) {
             let mut objects = Vec::new();
@@ -205,7 +200,7 @@ impl Registrar {
         answers: &StoreReplies,
     ) -> Result<(), Error> {
         let (object, store) = (ObjectId::from(copies.object), absence.store);
-        let history = self.leader.namespace(|namespace| namespace.history(object))?;
+        let history = self.leader.history(object)?;
         let stamp = |store: StoreNumber| -> Option<VersionStamp> {
             answers
                 .get(object, store)?
@@ -276,9 +271,7 @@ impl Registrar {
     /// Records that the copies of unsynced objects on `store` may differ: its daemon died during changes, which may
     /// have reached only some copies, and whose client may not be there to resend them.
     async fn note_interrupted(&self, store: StoreNumber) -> Result<(), Error> {
-        for inos in
-            self.leader.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE)
-        {
+        for inos in self.leader.index(|index| index.unsynced.all())?.chunks(FILES_PER_PAGE) {
             for copies in self.leader.copies_on(store, &self.leader.load(inos).await?)? {
                 let note = |history: &mut ObjectHistory| history.doubt_if(copies.current.len() > 1);
                 self.leader.namespace(|namespace| namespace.update_history(copies.object.into(), note))?;
@@ -309,7 +302,7 @@ impl Registrar {
     /// nodes as UP that are not.
     async fn runs_as_registered(&self, store: StoreNumber) -> Result<bool, Error> {
         let Some(found) = self.identify(store).await? else { return Ok(false) };
-        let record = self.leader.namespace(|namespace| Ok(namespace.store_record(store)))?;
+        let record = self.leader.store_record(store)?;
         Ok((found.incarnation, found.store) == (record.registered, record.store)
             && !found.has_failed
             && !record.has_lost_writes)

@@ -10,10 +10,7 @@ use super::stores::Stores;
 use crate::host::now_ns;
 use crate::model::record::{self, NodeRecord, ScrubRecord};
 use crate::model::{Error, Extent, ObjectId, ObjectState, StoreNumber, SurveyCursor};
-use crate::namespace::Batch;
-use crate::rpc::admin::StoreState;
 use crate::rpc::{Damage, ObjectCall, ObjectResponse, Scrub, VERSIONS_FORMAT};
-use prost::Message;
 use rustix::io::Errno;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -70,7 +67,7 @@ impl Scrubber {
         self.schedule_changed.notify_one();
     }
 
-    pub(super) fn set_scrub_interval(&self, seconds: u64) -> Result<(), Error> {
+    pub fn set_scrub_interval(&self, seconds: u64) -> Result<(), Error> {
         self.update_scrub(|scrub| {
             scrub.interval_s = Some(seconds);
             scrub.next = scrub.next.filter(|_| seconds > 0);
@@ -83,14 +80,13 @@ impl Scrubber {
         self.leader.namespace(|namespace| {
             let mut scrub = namespace.index.scrub;
             update(&mut scrub);
-            namespace.commit(Batch::from([(record::SCRUB.to_vec(), Some(scrub.encode_to_vec()))]))
+            namespace.put(record::SCRUB, &scrub)
         })
     }
 
     /// Runs the periodic scrub if it is due, and otherwise returns the time until it is.
     async fn scrub_if_due(&self) -> Result<Option<Duration>, Error> {
-        let (scrub, now_s) =
-            (self.leader.namespace(|namespace| Ok(namespace.index.scrub))?, now_ns().unsigned_abs() / NANOS);
+        let (scrub, now_s) = (self.leader.index(|index| index.scrub)?, now_ns().unsigned_abs() / NANOS);
         // A primary of format 2 would overwrite a copy that differs.
         if scrub.interval_s() == 0 || self.leader.format()? < VERSIONS_FORMAT {
             return Ok(Some(SLEEP_MAX));
@@ -117,21 +113,14 @@ impl Scrubber {
     }
 
     async fn check_suspects(&self) -> Result<(), Error> {
-        let stores = self.leader.namespace(|namespace| {
+        let stores = self.leader.index(|index| {
             if self.has_new_stores.swap(false, Relaxed) {
-                self.leader.due.suspects.objects.lock().extend(namespace.index.damaged.keys());
+                self.leader.due.suspects.objects.lock().extend(index.damaged.keys());
             }
-            Ok(namespace
-                .index
-                .stores
-                .iter()
-                .filter(|(_, record)| record.is_unverified)
-                .map(|(store, record)| (*store, record.run))
-                .collect::<Vec<_>>())
+            let unverified = index.stores.iter().filter(|(_, record)| record.is_unverified);
+            Vec::from_iter(unverified.map(|(store, record)| (*store, record.run)))
         })?;
-        for (store, run) in
-            stores.into_iter().filter(|(store, _)| self.stores.store_state(*store) == StoreState::Up)
-        {
+        for (store, run) in stores.into_iter().filter(|(store, _)| self.stores.is_up(*store)) {
             self.verify(store, run).await?;
         }
         let mut failure = None;
@@ -150,14 +139,8 @@ impl Scrubber {
         let mut walk = ListWalk::on_stores([store], 0);
         while let Some(inodes) = self.leader.next_files(&mut walk).await? {
             let objects = self.leader.copies_on(store, &inodes)?;
-            let answers = self
-                .stores
-                .ask_stores(
-                    objects.iter().map(|copies| (store, copies.object)).collect(),
-                    None,
-                    ObjectCall::Stat,
-                )
-                .await?;
+            let answers =
+                self.stores.stat(objects.iter().map(|copies| (store, copies.object)).collect()).await?;
             for object in objects.iter().map(|copies| ObjectId::from(copies.object)) {
                 let seen = answers.get(object, store).and_then(Result::ok).ok_or(Errno::AGAIN)?;
                 if seen.stat.state() == ObjectState::Lost
@@ -178,17 +161,16 @@ impl Scrubber {
     }
 
     /// Compares and repairs the copies that are in service. Returns the damage that is left.
-    pub(super) async fn scrub_object(&self, object: ObjectId) -> Result<Vec<Damage>, Error> {
+    pub async fn scrub_object(&self, object: ObjectId) -> Result<Vec<Damage>, Error> {
         self.leader.load(&[object.ino]).await?;
         let (mut offset, mut damage) = (Some(0), Vec::new());
         let is_complete = || {
             let copies = self.leader.namespace(|namespace| namespace.copies_of(object))?;
-            Ok::<_, Error>(copies.is_some_and(|copies| {
-                copies.current.iter().all(|store| self.stores.store_state(*store) == StoreState::Up)
-            }))
+            Ok::<_, Error>(
+                copies.is_some_and(|copies| copies.current.iter().all(|store| self.stores.is_up(*store))),
+            )
         };
-        let (before, mut covers_all) =
-            (self.leader.namespace(|namespace| namespace.history(object))?, is_complete()?);
+        let (before, mut covers_all) = (self.leader.history(object)?, is_complete()?);
         while let Some(at) = offset {
             let Some(response) = self.scrub_step(object, at, true).await? else { return Ok(damage) };
             covers_all &= is_complete()?;
@@ -207,34 +189,28 @@ impl Scrubber {
 
     /// Every copy in service has been read for a step of a scrub.
     async fn pay_for_scrub(&self, object: ObjectId, bytes: u64) -> Result<(), Error> {
-        let (copies, stores) =
-            (self.leader.read(|namespace| namespace.copies_of(object)).await?, self.stores.latest());
+        let (copies, stores) = (self.leader.load_copies(object).await?, self.stores.latest());
         let serving =
             copies.into_iter().flat_map(|copies| copies.current).filter(|store| stores.serves(*store));
         self.stores.pay_for(&serving.collect(), bytes).await
     }
 
     /// Scrubs some megabytes of an object. `None` if the object is gone, or no copy is in service.
-    pub(super) async fn scrub_step(
+    pub async fn scrub_step(
         &self,
         object: ObjectId,
         offset: u64,
         repairs: bool,
     ) -> Result<Option<ObjectResponse>, Error> {
-        let (copies, history) = self
-            .leader
-            .read(|namespace| Ok((namespace.copies_of(object)?, namespace.history(object)?)))
-            .await?;
+        let read =
+            self.leader.read(|namespace| Ok((namespace.copies_of(object)?, namespace.history(object)?)));
+        let (copies, history) = read.await?;
         let Some(copies) = copies else {
             // An object whose first write has failed is dropped when its file is closed.
-            return self
-                .leader
-                .namespace(|namespace| namespace.clear_damage(object, 0..u64::MAX))
-                .map(|()| None);
+            self.leader.namespace(|namespace| namespace.clear_damage(object, 0..u64::MAX))?;
+            return Ok(None);
         };
-        let Some(&source) =
-            copies.current.iter().find(|store| self.stores.store_state(**store) == StoreState::Up)
-        else {
+        let Some(&source) = copies.current.iter().find(|store| self.stores.is_up(**store)) else {
             return Ok(None);
         };
         let scrub = Scrub {
@@ -251,12 +227,7 @@ impl Scrubber {
     }
 
     /// Records the damage that a scrub step from `offset` on could not repair.
-    pub(super) fn note_damage(
-        &self,
-        object: ObjectId,
-        offset: u64,
-        response: &ObjectResponse,
-    ) -> Result<(), Error> {
+    pub fn note_damage(&self, object: ObjectId, offset: u64, response: &ObjectResponse) -> Result<(), Error> {
         self.leader.namespace(|namespace| match response.damage.iter().find(|damage| !damage.repaired) {
             Some(damage) => namespace.set_damage(
                 object,

@@ -141,7 +141,7 @@ impl MetadataServer {
                 response.held = self.leader.namespace(|namespace| namespace.locks_of(from))?
             }
             MetadataCall::CloseAbandoned(first) => {
-                Box::pin(background::close_abandoned(self, client, first)).await?
+                Box::pin(background::close_abandoned(&self.leader, client, first)).await?
             }
             MetadataCall::Register(registration) | MetadataCall::RegisterDisk(registration) => {
                 response.standing = Some(Box::pin(self.registrar.register(client, registration)).await?)
@@ -157,12 +157,12 @@ impl MetadataServer {
                 return Box::pin(self.administration.administer_stores(request)).await;
             }
             MetadataCall::Trash(request) => {
-                response.trash =
-                    Some(Box::pin(self.trash.trash(request.call.ok_or(Errno::NOSYS)?)).await?.into())
+                let call = request.call.ok_or(Errno::NOSYS)?;
+                response.trash = Some(Box::pin(self.trash.serve(call)).await?.into())
             }
             MetadataCall::Snapshot(request) => {
                 let call = request.call.ok_or(Errno::NOSYS)?;
-                response.snapshot = Some(Box::pin(self.snapshots.snapshot(client, call)).await?.into())
+                response.snapshot = Some(Box::pin(self.snapshots.serve(client, call)).await?.into())
             }
             call if is_in_snapshot(call.subject()) => {
                 return Box::pin(self.leader.read(|namespace| namespace.execute_in_snapshot(&call))).await;
@@ -180,7 +180,7 @@ impl MetadataServer {
             MetadataCall::SetScrubInterval(seconds) => self.scrubber.set_scrub_interval(seconds)?,
             MetadataCall::Quota(request) => {
                 let call = request.call.ok_or(Errno::NOSYS)?;
-                response.quota = Some(Box::pin(self.quotas.quota(client, call)).await?.into())
+                response.quota = Some(Box::pin(self.quotas.serve(client, call)).await?.into())
             }
             MetadataCall::Placement(request) => {
                 response.placement = Some(Box::pin(self.placements.placement_for(client, request)).await?)

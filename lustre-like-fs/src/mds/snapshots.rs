@@ -17,7 +17,6 @@ use crate::model::record::{self, ROOT, decode};
 use crate::model::{Error, SnapshotId};
 use crate::namespace::saved::{self, Scope};
 use crate::namespace::{Batch, Namespace, Store};
-use crate::rpc::admin::StoreState;
 use crate::rpc::{
     CUTS_FORMAT, ChangesCursor, ClientId, DISKS_FORMAT, Snapshot, SnapshotCall, SnapshotPolicy,
     SnapshotResponse, SnapshotState,
@@ -114,11 +113,7 @@ impl Snapshots {
         self.taking.try_lock().is_err()
     }
 
-    pub(super) async fn snapshot(
-        &self,
-        client: ClientId,
-        call: SnapshotCall,
-    ) -> Result<SnapshotResponse, Error> {
+    pub async fn serve(&self, client: ClientId, call: SnapshotCall) -> Result<SnapshotResponse, Error> {
         match call {
             SnapshotCall::Create(wanted) => self.take_snapshot(wanted).await,
             SnapshotCall::Remove(id) => {
@@ -142,14 +137,8 @@ impl Snapshots {
             SnapshotCall::Cut(cut) => self.leader.read(|namespace| namespace.record_cut(cut)).await,
             SnapshotCall::HasAllCopies(object) => {
                 (self.leader.format()? >= CUTS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
-                let copies = self
-                    .leader
-                    .read(|namespace| namespace.copies_of(object.into()))
-                    .await?
-                    .ok_or(Errno::IO)?;
-                let serves = |store| {
-                    copies.current.contains(store) && self.stores.store_state(*store) == StoreState::Up
-                };
+                let copies = self.leader.load_copies(object.into()).await?.ok_or(Errno::IO)?;
+                let serves = |store| copies.current.contains(store) && self.stores.is_up(*store);
                 Ok(copies.listed.iter().all(serves).then(SnapshotResponse::default).ok_or(Errno::IO)?)
             }
         }
@@ -169,10 +158,7 @@ impl Snapshots {
     ) -> Result<SnapshotResponse, Error> {
         let (since, to) = (SnapshotId(since), to.map(SnapshotId));
         let from = from.max(saved::list_prefix(to.map_or(SnapshotId::MAX, SnapshotId::previous)));
-        let rows = self
-            .leader
-            .read_applied(move |store| store.scan(record::SAVED_BY_SNAPSHOT, &from, CHANGES_PER_PAGE))
-            .await?;
+        let rows = self.leader.scan(record::SAVED_BY_SNAPSHOT, &from, CHANGES_PER_PAGE).await?;
         self.leader.namespace(|namespace| {
             let mut response = SnapshotResponse::default();
             to.into_iter()

@@ -11,7 +11,7 @@ pub use reports::{headroom, is_full};
 pub use throttle::COPIES_PER_STORE;
 
 use super::leader::{Leader, LeaderStore};
-use crate::model::record::{self, NodeRecord};
+use crate::model::record::NodeRecord;
 use crate::model::topology::Topology;
 use crate::model::{Error, Racks, StoreNumber, distinct_nodes};
 use crate::namespace::Namespace;
@@ -20,7 +20,7 @@ use crate::rpc::admin::StoreState;
 use crate::rpc::health::StoreStatus;
 use membership::View;
 use parking_lot::Mutex;
-use reports::StoreReports;
+use reports::NodeReports;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -48,8 +48,8 @@ pub struct Stores {
     /// Since when stores have been out of service, as far as this leader knows.
     away: Mutex<HashMap<StoreNumber, Instant>>,
     latest: Mutex<Arc<StoreStates>>,
-    pub reports: StoreReports,
-    pub throttle: Throttle,
+    reports: Mutex<BTreeMap<StoreNumber, NodeReports>>,
+    throttle: Throttle,
 }
 
 impl Stores {
@@ -81,18 +81,22 @@ impl Stores {
         (if is_lost { StoreHealth::Lost } else { StoreHealth::Away }, away)
     }
 
-    pub(super) fn store_state(&self, store: StoreNumber) -> StoreState {
-        let record = self.leader.namespace(|namespace| Ok(namespace.store_record(store))).unwrap_or_default();
+    pub fn is_up(&self, store: StoreNumber) -> bool {
+        self.store_state(store) == StoreState::Up
+    }
+
+    fn store_state(&self, store: StoreNumber) -> StoreState {
+        let record = self.leader.store_record(store).unwrap_or_default();
         state_of(&record, &self.leader.peers.view(), store)
     }
 
-    pub(super) fn is_removed(&self, store: StoreNumber) -> Result<bool, Error> {
+    pub fn is_removed(&self, store: StoreNumber) -> Result<bool, Error> {
         let view = self.leader.peers.view();
         self.leader.namespace(|namespace| Ok(is_removed(namespace, &view, store)))
     }
 
     /// The states of all stores, now.
-    pub(super) fn states(&self) -> Result<Arc<StoreStates>, Error> {
+    pub fn states(&self) -> Result<Arc<StoreStates>, Error> {
         let view = self.leader.peers.view();
         self.leader.namespace(|namespace| {
             let (mut states, mut spaces) = (StoreStates::default(), BTreeMap::new());
@@ -103,9 +107,9 @@ impl Stores {
                 }
                 states.health.insert(store, self.health(namespace, &view, store).0);
                 if namespace.store_record(store).accepts_objects && !namespace.is_draining(store) {
-                    spaces.insert(store, self.reports.space(store));
+                    spaces.insert(store, self.space(store));
                 }
-                states.full.extend(self.reports.is_full(store).then_some(store));
+                states.full.extend(self.is_full(store).then_some(store));
             }
             states.nodes = distinct_nodes(spaces.keys().copied());
             states.eligible = Topology::new(&spaces, Racks::of(&view));
@@ -116,7 +120,7 @@ impl Stores {
     }
 
     /// Whether I/O should wait for this store. One that does not open, or whose disk keeps failing, is not worth it.
-    pub(super) fn is_expected(&self, store: StoreNumber) -> bool {
+    pub fn is_expected(&self, store: StoreNumber) -> bool {
         let view = self.leader.peers.view();
         let is_expected = self.leader.namespace(|namespace| {
             let record = namespace.store_record(store);
@@ -133,13 +137,13 @@ impl Stores {
 
     /// New objects go to the stores that work and have room; if those are too few for their copies, to the least full
     /// too.
-    pub(super) fn choose_servers(&self) -> Result<(), Error> {
+    pub fn choose_servers(&self) -> Result<(), Error> {
         self.weigh_stores()?;
         self.leader.due.repairs.wake();
         Ok(())
     }
 
-    pub(super) fn weigh_stores(&self) -> Result<(), Error> {
+    pub fn weigh_stores(&self) -> Result<(), Error> {
         let states = self.states()?;
         self.leader.namespace(|namespace| {
             let mut stores: Vec<_> =
@@ -150,27 +154,27 @@ impl Stores {
             }
             let (mut chosen, mut full): (Vec<_>, Vec<_>) =
                 stores.into_iter().partition(|store| !states.full.contains(store));
-            full.sort_by_key(|store| Reverse(self.reports.space(*store).map(|space| space.available)));
+            full.sort_by_key(|store| Reverse(self.space(*store).map(|space| space.available)));
             for store in full {
                 let is_needed = distinct_nodes(chosen.iter().copied())
                     < namespace.index.settings.copies() as usize
                     && chosen.iter().all(|other| other.node() != store.node());
                 chosen.extend(is_needed.then_some(store));
             }
-            let spaces = chosen.into_iter().map(|store| (store, self.reports.space(store))).collect();
+            let spaces = chosen.into_iter().map(|store| (store, self.space(store))).collect();
             namespace.set_topology(Topology::new(&spaces, states.eligible.racks.clone()));
             Ok(())
         })
     }
 
     /// Applies the membership view: new objects go to live nodes, and ended nodes lose their file locks.
-    pub(super) fn apply_view(&self) -> Result<(), Error> {
+    pub fn apply_view(&self) -> Result<(), Error> {
         self.choose_servers()?;
         self.leader.forget_ended_nodes()
     }
 
     /// All stores, except those that have left their node's configuration and have no copies.
-    pub(super) fn store_statuses(&self) -> Result<Vec<StoreStatus>, Error> {
+    pub fn store_statuses(&self) -> Result<Vec<StoreStatus>, Error> {
         let view = self.leader.peers.view();
         let mut stores = self.leader.namespace(|namespace| {
             let firsts = view.nodes.iter().map(|row| StoreNumber::first_of(row.node_id()));
@@ -180,7 +184,7 @@ impl Stores {
                 let listed = namespace.counters_of(FileGroup::OnStore(store));
                 let is_gone =
                     namespace.store_record(store).is_unlisted && listed.files == 0 && namespace.is_indexed();
-                let report = self.reports.last(store).unwrap_or_default();
+                let report = self.last_report(store).unwrap_or_default();
                 (!is_gone).then(|| StoreStatus {
                     node: store.node().0,
                     disk: store.disk().0.into(),

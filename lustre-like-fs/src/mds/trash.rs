@@ -9,9 +9,8 @@ use crate::host::now_ns;
 use crate::model::record::{self, Inode, StorageSettings, decode};
 use crate::model::{Error, StoreNumber};
 use crate::namespace::ops::trash::names_prefix;
-use crate::namespace::{Batch, read_all};
+use crate::namespace::read_all;
 use crate::rpc::{self, DISKS_FORMAT, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashResponse};
-use prost::Message;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,7 +60,7 @@ impl Trash {
         Trash { leader, stores, rebuilder, searches: Default::default() }
     }
 
-    pub(super) async fn trash(&self, call: TrashCall) -> Result<TrashResponse, Error> {
+    pub async fn serve(&self, call: TrashCall) -> Result<TrashResponse, Error> {
         let mut response = TrashResponse::default();
         match call {
             TrashCall::Retention(()) => {}
@@ -76,7 +75,7 @@ impl Trash {
     }
 
     fn retention_s(&self) -> Result<u64, Error> {
-        self.leader.namespace(|namespace| Ok(namespace.index.storage.trash_s))
+        self.leader.index(|index| index.storage.trash_s)
     }
 
     /// Returns when all clients have the new setting.
@@ -84,8 +83,7 @@ impl Trash {
         (self.leader.format()? >= DISKS_FORMAT).then_some(()).ok_or(Errno::NOSYS)?;
         self.leader.namespace(|namespace| {
             let settings = StorageSettings { trash_s, ..namespace.index.storage.clone() };
-            namespace
-                .commit(Batch::from([(record::STORAGE_SETTINGS.to_vec(), Some(settings.encode_to_vec()))]))
+            namespace.put(record::STORAGE_SETTINGS, &settings)
         })?;
         self.leader.flush_clients().await
     }

@@ -129,8 +129,7 @@ impl Administration {
             self.explain_node(node, &mut health)?;
             let report = self
                 .stores
-                .reports
-                .latest(StoreNumber::first_of(node))
+                .latest_report(StoreNumber::first_of(node))
                 .filter(|_| self.leader.peers.is_alive(node));
             let slow = report.unwrap_or_default().slow;
             health.add_slow(node.0, &slow);
@@ -200,10 +199,8 @@ impl Administration {
     ) -> Result<(), Error> {
         let StoreStatus { node, disk, directory, .. } = status;
         let store = status.store();
-        let (record, report) = (
-            self.leader.namespace(|namespace| Ok(namespace.store_record(store)))?,
-            self.stores.reports.latest(store).unwrap_or_default(),
-        );
+        let (record, report) =
+            (self.leader.store_record(store)?, self.stores.latest_report(store).unwrap_or_default());
         let (name, argument) = match (has_several, directory.is_empty()) {
             (false, _) => (format!("the store of node {node}"), node.to_string()),
             (true, true) => (format!("disk {node}:{disk}"), format!("{node}:{disk}")),
@@ -219,7 +216,7 @@ impl Administration {
             })
         };
         let out = |why: &str| format!("{name} is out of service: {why}");
-        match (status.state(), self.stores.reports.must_reach(store).first()) {
+        match (status.state(), self.stores.must_reach(store).first()) {
             (StoreState::Down, _) => add(
                 HealthProblemKind::StoreOut,
                 out("it is starting"),

@@ -13,7 +13,7 @@ const SUSPECTS_MAX: usize = 1 << 16;
 #[derive(Default)]
 pub struct DueWork {
     pub view_changed: Notify,
-    pub purges_due: Notify,
+    pub files_removed: Notify,
     pub files_closed: Notify,
     pub directories_moved: Notify,
     /// An object server has registered, or the settings have changed.
@@ -27,20 +27,20 @@ pub struct DueWork {
 #[derive(Default)]
 pub struct RepairQueue {
     /// Files that have just become due. They would wait in their lists until the next walk.
-    pub due: Mutex<InodeSet>,
+    pub files: Mutex<InodeSet>,
     pub files_due: Notify,
     pub stores_changed: Notify,
 }
 
 impl RepairQueue {
     pub fn add(&self, ino: u64) {
-        self.due.lock().add(ino);
+        self.files.lock().add(ino);
         self.files_due.notify_one();
     }
 
     /// Has all lists walked again.
     pub fn add_all(&self) {
-        self.due.lock().all = true;
+        self.files.lock().all = true;
         self.wake();
     }
 

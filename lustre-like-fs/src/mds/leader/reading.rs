@@ -1,11 +1,12 @@
 //! Runs work under the leader's lock without letting it wait for the disk; see [`crate::namespace::reads`].
 
 use super::{Leader, LeaderState, LeaderStore};
-use crate::model::record::Inode;
-use crate::model::{Error, StoreNumber};
+use crate::model::record::{Inode, NodeRecord, ObjectHistory};
+use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::reads::{self, Read};
-use crate::namespace::{Namespace, ObjectCopies, Store, read_all};
+use crate::namespace::{Index, Namespace, ObjectCopies, Row, Store, read_all};
 use crate::rpc::admin::{FileProblem, SurveyFindings};
+use base::NodeId;
 use tokio::sync::oneshot;
 
 /// After this many attempts that lacked reads, work may read the disk under the lock, so that it ends.
@@ -78,6 +79,37 @@ impl Leader {
                 None => self.fetch(&mut attempts).await?,
             }
         }
+    }
+
+    /// A page of the committed records; see [`Store::scan`].
+    pub async fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
+        let (prefix, from) = (prefix.to_vec(), from.to_vec());
+        self.read_applied(move |store| store.scan(&prefix, &from, limit)).await
+    }
+
+    /// Runs work on what the namespace keeps in memory.
+    pub fn index<T>(&self, work: impl FnOnce(&mut Index) -> T) -> Result<T, Error> {
+        self.namespace(|namespace| Ok(work(&mut namespace.index)))
+    }
+
+    pub fn store_record(&self, store: StoreNumber) -> Result<NodeRecord, Error> {
+        self.namespace(|namespace| Ok(namespace.store_record(store)))
+    }
+
+    pub fn stores_of(&self, node: NodeId) -> Result<Vec<StoreNumber>, Error> {
+        self.namespace(|namespace| Ok(namespace.stores_of(node)))
+    }
+
+    pub fn history(&self, object: ObjectId) -> Result<ObjectHistory, Error> {
+        self.namespace(|namespace| namespace.history(object))
+    }
+
+    pub fn copies_in(&self, inode: &Inode) -> Result<Vec<ObjectCopies>, Error> {
+        self.namespace(|namespace| namespace.copies_in(inode))
+    }
+
+    pub async fn load_copies(&self, object: ObjectId) -> Result<Option<ObjectCopies>, Error> {
+        self.read(|namespace| namespace.copies_of(object)).await
     }
 
     /// The files with these numbers. What is known of their objects is cached afterwards, too.

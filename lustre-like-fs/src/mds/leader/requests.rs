@@ -40,10 +40,9 @@ impl Leader {
                 coordinator.namespace.require_known_outcome(operation)?;
             }
             let mut response = coordinator.serve(now, from.client, cache.as_ref(), &call)?;
-            response
-                .iter_mut()
-                .flat_map(|response| &mut response.cache)
-                .for_each(|cache| self.add_credit(from, coordinator, cache));
+            if let Some(MetadataResponse { cache: Some(cache), .. }) = &mut response {
+                self.add_credit(from, coordinator, cache);
+            }
             let seen = coordinator.namespace.store().take_seen().max(core.barrier);
             Ok(response.map(|response| (response, seen)))
         });

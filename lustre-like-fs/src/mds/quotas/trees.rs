@@ -1,7 +1,7 @@
 //! Assigns the inodes below a directory to the right quota tree when the directory's quota is set or removed. A new leader resumes the work.
 
 use super::Quotas;
-use crate::mds::leader::logged;
+use crate::mds::leader::{Leader, logged};
 use crate::model::Error;
 use crate::model::quota::{Subject, SubjectKind};
 use crate::model::record::{self, Inode, QuotaRecord};
@@ -25,16 +25,11 @@ struct TreeChange {
 /// Assigns inodes to directory trees whose quota is added or removed, until it is dropped.
 pub async fn run(quotas: &Quotas) {
     loop {
-        let changing = logged(quotas.leader.namespace(|namespace| {
-            Ok(namespace
-                .index
-                .quotas
-                .iter()
-                .find(|(_, quota)| quota.is_changing)
-                .map(|(tree, quota)| (*tree, *quota)))
+        let changing = logged(quotas.leader.index(|index| {
+            index.quotas.iter().find(|(_, quota)| quota.is_changing).map(|(tree, quota)| (*tree, *quota))
         }));
         match changing {
-            Some((tree, quota)) if !logged(finish(quotas, tree, quota).await.map(|()| true)) => {
+            Some((tree, quota)) if !logged(finish(&quotas.leader, tree, quota).await.map(|()| true)) => {
                 tokio::time::sleep(RETRY_PAUSE).await
             }
             Some(_) => quotas.tree_finished.notify_waiters(),
@@ -43,11 +38,11 @@ pub async fn run(quotas: &Quotas) {
     }
 }
 
-async fn finish(quotas: &Quotas, tree: Subject, quota: QuotaRecord) -> Result<(), Error> {
+async fn finish(leader: &Leader, tree: Subject, quota: QuotaRecord) -> Result<(), Error> {
     // Repeat until a walk changes nothing, because a walk may miss inodes that are renamed meanwhile.
     let (from, to) = if quota.is_removed { (tree.id, quota.outer) } else { (quota.outer, tree.id) };
-    while walk(quotas, tree.id, TreeChange { from, to }).await? {}
-    quotas.leader.namespace(|namespace| match namespace.index.quotas.get(&tree).copied() {
+    while walk(leader, tree.id, TreeChange { from, to }).await? {}
+    leader.namespace(|namespace| match namespace.index.quotas.get(&tree).copied() {
         Some(now) if (now.is_removed, now.outer) == (quota.is_removed, quota.outer) => {
             let stays = !now.is_removed && namespace.inode(tree.id)?.is_some();
             namespace.put_quota(tree, stays.then_some(QuotaRecord { is_changing: false, ..now }))
@@ -58,28 +53,28 @@ async fn finish(quotas: &Quotas, tree: Subject, quota: QuotaRecord) -> Result<()
 
 /// Assigns `root` and the inodes below it to their tree, except directories with quotas of their own and their contents.
 /// True if it has changed an inode. A directory comes before its entries, so that new files inherit the tree.
-async fn walk(quotas: &Quotas, root: u64, tree: TreeChange) -> Result<bool, Error> {
+async fn walk(leader: &Leader, root: u64, tree: TreeChange) -> Result<bool, Error> {
     let (mut has_changed, mut directories) =
-        (quotas.leader.run(|change| change.set_tree(&[root], tree)).await?, vec![root]);
+        (leader.run(|change| change.set_tree(&[root], tree)).await?, vec![root]);
     let mut batches = 0;
     while let Some(ino) = directories.pop() {
         let mut page = Readdir { ino, after: 0, limit: INODES_PER_BATCH };
         loop {
-            let mut entries = match quotas.leader.run(|change| change.readdir(&page)).await {
+            let mut entries = match leader.run(|change| change.readdir(&page)).await {
                 Err(Error::Errno(Errno::NOENT)) => break,
                 listing => listing?.entries,
             };
             let Some(last) = entries.last() else { break };
             page.after = last.cookie;
-            skip_inner_trees(quotas, &mut entries, tree.to)?;
+            skip_inner_trees(leader, &mut entries, tree.to)?;
             let inos: Vec<u64> = entries.iter().map(|entry| entry.ino).collect();
-            has_changed |= quotas.leader.run(|change| change.set_tree(&inos, tree)).await?;
+            has_changed |= leader.run(|change| change.set_tree(&inos, tree)).await?;
             directories.extend(
                 entries.iter().filter(|entry| entry.kind == record::DIRECTORY).map(|entry| entry.ino),
             );
             batches += 1;
             if batches % BATCHES_PER_COMMIT == 0 {
-                quotas.leader.sync().await?;
+                leader.sync().await?;
             }
             tokio::task::yield_now().await;
         }
@@ -88,8 +83,8 @@ async fn walk(quotas: &Quotas, root: u64, tree: TreeChange) -> Result<bool, Erro
 }
 
 /// Directories with quotas of their own keep their tree, which lies in the `outer` one from now on.
-fn skip_inner_trees(quotas: &Quotas, entries: &mut Vec<Entry>, outer: u64) -> Result<(), Error> {
-    quotas.leader.namespace(|namespace| {
+fn skip_inner_trees(leader: &Leader, entries: &mut Vec<Entry>, outer: u64) -> Result<(), Error> {
+    leader.namespace(|namespace| {
         for entry in std::mem::take(entries) {
             let inner = Subject::new(SubjectKind::Directory, entry.ino);
             match namespace.index.quotas.get(&inner).copied() {

@@ -8,7 +8,6 @@ use crate::model::record::Inode;
 use crate::model::{DiskSpace, Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::namespace::file_groups::FileGroup;
-use crate::rpc::admin::StoreState;
 use crate::rpc::health::RebalanceProgress;
 use crate::rpc::{ObjectCall, ObjectList};
 use futures_util::future::join_all;
@@ -22,21 +21,18 @@ const STATFS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Rebuilder {
     /// The room on the stores that are in service, now.
-    pub(in crate::mds) async fn spaces(&self) -> Result<StoreCapacities, Error> {
+    pub async fn spaces(&self) -> Result<StoreCapacities, Error> {
         let stores = self.stores.states()?;
-        let serving =
-            stores.health.keys().copied().filter(|store| self.stores.store_state(*store) == StoreState::Up);
+        let serving = stores.health.keys().copied().filter(|store| self.stores.is_up(*store));
         let ask = async |store| {
-            let response = timeout(STATFS_TIMEOUT, self.leader.peers.store(store, ObjectCall::Statfs(())))
-                .await
-                .ok()?
-                .ok()?;
+            let call = self.leader.peers.store(store, ObjectCall::Statfs(()));
+            let response = timeout(STATFS_TIMEOUT, call).await.ok()?.ok()?;
             let space = response.space?;
             Some((store, DiskSpace { available: response.room.unwrap_or(space.available), ..space }))
         };
         let rooms: Vec<(StoreNumber, DiskSpace)> =
             join_all(serving.map(ask)).await.into_iter().flatten().collect();
-        if rooms.iter().filter(|(store, space)| self.stores.reports.set_space(*store, *space)).count() > 0 {
+        if rooms.iter().filter(|(store, space)| self.stores.set_space(*store, *space)).count() > 0 {
             self.stores.choose_servers()?;
         }
         let targets =
@@ -45,7 +41,7 @@ impl Rebuilder {
     }
 
     /// ENOSPC if a copy of the file has to stay on a full store, and none could be moved.
-    pub(in crate::mds) async fn make_room(&self, ino: u64) -> Result<(), Error> {
+    pub async fn make_room(&self, ino: u64) -> Result<(), Error> {
         let _alone = self.making_room.lock(ino).await;
         let (mut spaces, mut has_moved) = (self.spaces().await?, false);
         let inode = self.leader.load(&[ino]).await?.pop().ok_or(Errno::NOENT)?;
@@ -55,12 +51,8 @@ impl Rebuilder {
                 if !spaces.rooms.get(&from).is_some_and(is_full) {
                     continue;
                 }
-                let stats = self
-                    .leader
-                    .peers
-                    .store(from, ObjectCall::Stat(ObjectList::of([copies.object])))
-                    .await?
-                    .stats;
+                let call = ObjectCall::Stat(ObjectList::of([copies.object]));
+                let stats = self.leader.peers.store(from, call).await?.stats;
                 moving.bytes = stats.first().map_or(0, |stat| stat.blocks * 512);
                 let Some(to) = spaces.place(&moving, from) else {
                     is_stuck = true;
@@ -75,7 +67,7 @@ impl Rebuilder {
         if is_stuck && !has_moved { Err(Errno::NOSPC.into()) } else { Ok(()) }
     }
 
-    pub(in crate::mds) async fn rebalance(&self, mut next: u64) -> Result<RebalanceProgress, Error> {
+    pub async fn rebalance(&self, mut next: u64) -> Result<RebalanceProgress, Error> {
         let (started, mut spaces, mut step) =
             (Instant::now(), self.spaces().await?, RebalanceProgress::default());
         let at_once = self.stores.latest().objects_at_once();
@@ -131,7 +123,7 @@ impl Rebuilder {
     }
 
     /// ENOSPC unless the other stores can take the copies of those that are `leaving`.
-    pub(in crate::mds) async fn require_room_without(&self, leaving: &[StoreNumber]) -> Result<(), Error> {
+    pub async fn require_room_without(&self, leaving: &[StoreNumber]) -> Result<(), Error> {
         let (mut spaces, mut walk) = (self.spaces().await?, ListWalk::on_stores(leaving.iter().copied(), 0));
         spaces.targets.retain(|other| !leaving.contains(other));
         self.leader.complete_index().await?;
@@ -168,14 +160,8 @@ impl Rebuilder {
             let moving = MovingObject { object: copies.object.into(), stores: copies.listed.clone(), bytes };
             (copies, moving)
         };
-        Ok(self
-            .leader
-            .read(|namespace| namespace.copies_in(inode))
-            .await?
-            .into_iter()
-            .zip(sizes)
-            .map(moving)
-            .collect())
+        let copies = self.leader.read(|namespace| namespace.copies_in(inode)).await?;
+        Ok(copies.into_iter().zip(sizes).map(moving).collect())
     }
 
     async fn move_copy(
@@ -186,7 +172,7 @@ impl Rebuilder {
         is_throttled: bool,
     ) -> Result<(), Error> {
         let _turn = self.lock(object).await;
-        let copies = self.leader.read(|namespace| namespace.copies_of(object)).await?;
+        let copies = self.leader.load_copies(object).await?;
         // Another request may have moved the copy meanwhile.
         let Some(copies) =
             copies.filter(|copies| copies.current.contains(&from) && !copies.current.contains(&to))

@@ -4,22 +4,16 @@
 use super::Rebuilder;
 use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
-use crate::rpc::ObjectCall;
-use crate::rpc::admin::StoreState;
 
 impl Rebuilder {
     /// Makes a stale copy current again, if it has missed no change and no current copy can be read. The caller holds
     /// the object's lock.
     pub(super) async fn reinstate(&self, object: ObjectId) -> Result<(), Error> {
         let Some((copies, store, version)) = self.unchanged_copy(object)? else { return Ok(()) };
-        let serving = copies
-            .current
-            .iter()
-            .chain([&store])
-            .filter(|store| self.stores.store_state(**store) == StoreState::Up);
+        let serving = copies.current.iter().chain([&store]).filter(|store| self.stores.is_up(**store));
         let asked = serving.map(|store| (*store, copies.object)).collect();
         // A copy opens only if it has the object's version.
-        let answers = self.stores.ask_stores(asked, None, ObjectCall::Stat).await?;
+        let answers = self.stores.stat(asked).await?;
         if !answers.has(object, store) || copies.current.iter().any(|current| answers.has(object, *current)) {
             return Ok(());
         }

@@ -88,7 +88,7 @@ async fn work(rebuilder: &Rebuilder, mut objects: mpsc::Receiver<ObjectId>) {
 async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<ObjectId>) {
     loop {
         let inos = {
-            let mut due = rebuilder.leader.due.repairs.due.lock();
+            let mut due = rebuilder.leader.due.repairs.files.lock();
             Vec::from_iter(std::iter::from_fn(|| due.inos.pop_first()).take(FILES_PER_PAGE))
         };
         if inos.is_empty() {
@@ -103,14 +103,14 @@ async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<ObjectId>) {
 async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<ObjectId>) {
     let (repairs, mut retry_at, mut pause) = (&rebuilder.leader.due.repairs, Instant::now(), RETRY[0]);
     loop {
-        repairs.due.lock().all = false;
+        repairs.files.lock().all = false;
         let Some(stores) = logged(rebuilder.stores.states().map(Some)) else {
             // The server has stopped. This task can be dropped only while it waits.
             sleep(IDLE_CHECK).await;
             continue;
         };
         let (mut walk, mut has_ended) = (pin!(rebuilder.walk_lists(&stores, objects)), false);
-        while !repairs.due.lock().all {
+        while !repairs.files.lock().all {
             tokio::select! {
                 biased;
                 is_whole = &mut walk, if !has_ended => {
@@ -128,7 +128,7 @@ async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<ObjectId>) {
             let mut failed = rebuilder.failed.lock();
             if has_ended && Instant::now() >= retry_at && (failed.all || !failed.inos.is_empty()) {
                 let failed = std::mem::take(&mut *failed);
-                repairs.due.lock().all |= failed.all;
+                repairs.files.lock().all |= failed.all;
                 failed.inos.into_iter().for_each(|ino| repairs.add(ino));
                 (retry_at, pause) = (Instant::now() + pause, (pause * 2).min(RETRY[1]));
             }

@@ -89,7 +89,7 @@ async fn adjust(
     absences: &mut BTreeMap<NodeId, Instant>,
 ) -> Result<bool, Error> {
     let (view, present) = (leader.peers.view(), member.log.voters().borrow().clone());
-    let settings = leader.namespace(|namespace| Ok(namespace.index.settings))?;
+    let settings = leader.index(|index| index.settings)?;
     let (size, nodes) = (settings.metadata_copies() as usize, ranked_nodes(leader, &view, &present)?);
     let known = |node| present.members().into_iter().find(|member| member.node == node);
     let is_alive = |node| view.node(node).is_some_and(|row| row.is_alive());

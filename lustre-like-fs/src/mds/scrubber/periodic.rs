@@ -4,10 +4,9 @@ use super::Scrubber;
 use crate::mds::leader::ListWalk;
 use crate::model::record::{self, StoreScrub, decode};
 use crate::model::{Error, ObjectId, StoreNumber, SurveyCursor};
-use crate::namespace::{Batch, Store, read_all};
+use crate::namespace::{Store, read_all};
 use crate::rpc::admin::SurveyFindings;
 use futures_util::future::join_all;
-use prost::Message;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -67,15 +66,14 @@ impl ScrubPart<'_> {
         if self.saved.elapsed() >= SAVE_INTERVAL {
             self.save(Some(next))?;
         }
-        self.scrubber.leader.namespace(|namespace| Ok(namespace.index.scrub.next.is_some()))
+        self.scrubber.leader.index(|index| index.scrub.next.is_some())
     }
 
     fn save(&mut self, next: Option<SurveyCursor>) -> Result<(), Error> {
-        let value = StoreScrub { started_s: self.started_s, next }.encode_to_vec();
+        let (key, scrub) =
+            (record::store_scrub_key(self.store), StoreScrub { started_s: self.started_s, next });
         self.saved = Instant::now();
-        self.scrubber.leader.namespace(|namespace| {
-            namespace.commit(Batch::from([(record::store_scrub_key(self.store), Some(value))]))
-        })
+        self.scrubber.leader.namespace(|namespace| namespace.put(&key, &scrub))
     }
 
     async fn scrub_objects(&mut self, from: SurveyCursor) -> Result<(), Error> {
@@ -146,10 +144,8 @@ impl ScrubPart<'_> {
             for (ino, ..) in page.iter().filter(|(.., is_intact)| !is_intact) {
                 self.scrubber.log_finding(*ino, "checksum mismatch in its inline data".into(), false).await?;
             }
-            self.scrubber
-                .stores
-                .pay_for(&BTreeSet::from([INLINE]), page.iter().map(|(_, bytes, _)| bytes).sum())
-                .await?;
+            let bytes = page.iter().map(|(_, bytes, _)| bytes).sum();
+            self.scrubber.stores.pay_for(&BTreeSet::from([INLINE]), bytes).await?;
         }
         Ok(())
     }

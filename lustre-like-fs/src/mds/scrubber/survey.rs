@@ -6,8 +6,8 @@ use crate::mds::stores::{StoreReplies, StoreStates};
 use crate::model::record::Inode;
 use crate::model::{Error, StoreNumber, SurveyCursor};
 use crate::namespace::{ObjectCopies, read_all};
+use crate::rpc::InlineIo;
 use crate::rpc::admin::{SurveyDepth, SurveyFindings, SurveyRequest};
-use crate::rpc::{InlineIo, ObjectCall};
 use base::NodeId;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -36,10 +36,7 @@ impl Scrubber {
         let (started, stores, mut findings, mut at) =
             (Instant::now(), self.stores.states()?, SurveyFindings::default(), survey.from);
         let mut walk = among.clone().map(|among| ListWalk::on_stores(among, at.ino));
-        let asked_about = among.map_or_else(
-            || self.leader.namespace(|namespace| Ok(namespace.stores_of(NodeId(survey.node)))),
-            Ok,
-        )?;
+        let asked_about = among.map_or_else(|| self.leader.stores_of(NodeId(survey.node)), Ok)?;
         let mut next = at.ino;
         loop {
             let inodes = match &mut walk {
@@ -91,19 +88,16 @@ impl Scrubber {
                 copies.current.iter().filter(|other| !asked_about.contains(other) && stores.serves(**other));
             asked.extend(others.map(|other| (*other, copies.object)));
         }
-        self.stores.ask_stores(asked, None, ObjectCall::Stat).await
+        self.stores.stat(asked).await
     }
 
     /// Why a file is unavailable; `None` if every object has a copy in service.
     pub fn why_unavailable(&self, inode: &Inode, stores: &StoreStates) -> Result<Option<String>, Error> {
         let lacks = |copies: &ObjectCopies| !copies.current.iter().any(|store| stores.serves(*store));
-        Ok(self.leader.namespace(|namespace| namespace.copies_in(inode))?.into_iter().find(lacks).map(
-            |copies| {
-                let stores: Vec<String> =
-                    copies.current.iter().map(|store| format!("node {store}")).collect();
-                format!("no copy is in service; it needs {}", stores.join(" or "))
-            },
-        ))
+        Ok(self.leader.copies_in(inode)?.into_iter().find(lacks).map(|copies| {
+            let stores: Vec<String> = copies.current.iter().map(|store| format!("node {store}")).collect();
+            format!("no copy is in service; it needs {}", stores.join(" or "))
+        }))
     }
 
     /// Surveys one file. Returns the cursor at which to continue.
@@ -144,11 +138,9 @@ impl Scrubber {
             }
             if *depth != SurveyDepth::Count && inode.inline().length > 0 {
                 let read = InlineIo { ino: inode.ino, ..InlineIo::default() };
-                let result = self
-                    .leader
-                    .read(|namespace| namespace.change(0, |change| change.read_inline(&read)))
-                    .await;
-                if let Err(Error::Record { what, .. }) = result {
+                let result =
+                    self.leader.read(|namespace| namespace.change(0, |change| change.read_inline(&read)));
+                if let Err(Error::Record { what, .. }) = result.await {
                     self.leader.note(findings, inode.ino, what, false).await?;
                 }
                 findings.bytes += inode.inline().length;
@@ -185,14 +177,8 @@ impl Scrubber {
             Ok(None) | Err(Error::Errno(crate::rpc::MISDIRECTED)) => {}
             Err(Error::Stopped) => return Err(Error::Stopped),
             Err(error) => {
-                self.leader
-                    .note(
-                        findings,
-                        inode.ino,
-                        format!("stripe {} was not checked: {error}", object.stripe),
-                        false,
-                    )
-                    .await?
+                let what = format!("stripe {} was not checked: {error}", object.stripe);
+                self.leader.note(findings, inode.ino, what, false).await?
             }
         }
         Ok(next)

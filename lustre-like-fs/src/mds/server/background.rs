@@ -2,7 +2,7 @@
 
 use super::MetadataServer;
 use crate::host::now_ns;
-use crate::mds::leader::logged;
+use crate::mds::leader::{Leader, logged};
 use crate::mds::purging::purge;
 use crate::mds::stores::{CopyObservation, StoreCallFailure, StoreReplies};
 use crate::model::record::Inode;
@@ -26,13 +26,13 @@ const CLOSE_PAUSE: [Duration; 2] = [Duration::from_millis(2), Duration::from_mil
 
 /// Runs the leader's background tasks until it is dropped.
 pub async fn run(server: &MetadataServer) {
-    tokio::join!(follow_views(server), expire_clients(server), maintain(server));
+    tokio::join!(follow_views(server), expire_clients(&server.leader), maintain(server));
 }
 
 async fn maintain(server: &MetadataServer) {
     crate::mds::audit::run(&server.audit).await;
     tokio::join!(
-        close_handles(server),
+        close_handles(&server.leader),
         crate::mds::rebuild::run(&server.rebuilder),
         crate::mds::scrubber::run(&server.scrubber),
         crate::mds::leader::build_index(&server.leader),
@@ -40,7 +40,7 @@ async fn maintain(server: &MetadataServer) {
         crate::mds::block_counts::run(&server.leader, &server.stores),
         crate::mds::trash::run(&server.trash),
         crate::mds::snapshots::run(&server.snapshots),
-        announce_moves(server),
+        announce_moves(&server.leader),
         purge(&server.leader, &server.stores),
         record_sizes(server),
         confirm_objects(server)
@@ -63,16 +63,16 @@ async fn follow_views(server: &MetadataServer) {
     }
 }
 
-async fn expire_clients(server: &MetadataServer) {
+async fn expire_clients(leader: &Leader) {
     loop {
-        let next = logged(server.leader.expire_clients()).unwrap_or(RETRY_INTERVAL);
-        let _ = tokio::time::timeout(next, server.leader.due.view_changed.notified()).await;
+        let next = logged(leader.expire_clients()).unwrap_or(RETRY_INTERVAL);
+        let _ = tokio::time::timeout(next, leader.due.view_changed.notified()).await;
     }
 }
 
 /// Closes the handles of nodes that have ended, and those that keep files replaced by a rename.
-async fn close_handles(server: &MetadataServer) {
-    let (mut views, mut view_changed) = (server.leader.peers.watch(), true);
+async fn close_handles(leader: &Leader) {
+    let (mut views, mut view_changed) = (leader.peers.watch(), true);
     loop {
         let view = {
             let latest = views.borrow_and_update();
@@ -80,7 +80,7 @@ async fn close_handles(server: &MetadataServer) {
             view_changed |= latest.has_changed();
             latest.clone()
         };
-        let handles = logged(server.leader.namespace(|namespace| {
+        let handles = logged(leader.namespace(|namespace| {
             let mut handles = namespace.expired_handles(now_ns());
             if view_changed {
                 handles.extend(
@@ -89,7 +89,7 @@ async fn close_handles(server: &MetadataServer) {
             }
             Ok(handles)
         }));
-        logged(close_all(server, &handles).await);
+        logged(close_all(leader, &handles).await);
         view_changed = tokio::select! {
             Ok(()) = views.changed() => true,
             // Whatever failed is tried again.
@@ -99,40 +99,35 @@ async fn close_handles(server: &MetadataServer) {
 }
 
 /// Closes the handles that a client's earlier daemons have opened for themselves, for operations before `first`.
-pub(super) async fn close_abandoned(
-    server: &MetadataServer,
-    client: ClientId,
-    first: u64,
-) -> Result<(), Error> {
-    let mut handles = server.leader.namespace(|namespace| {
+pub async fn close_abandoned(leader: &Leader, client: ClientId, first: u64) -> Result<(), Error> {
+    let mut handles = leader.namespace(|namespace| {
         Ok(namespace.ended_handles(|node, incarnation| ClientId { node, incarnation } == client))
     })?;
     handles.retain(|handle| rpc::own_operation_of(handle.handle).is_some_and(|number| number < first));
-    close_all(server, &handles).await
+    close_all(leader, &handles).await
 }
 
 /// It goes on after an error.
-async fn close_all(server: &MetadataServer, handles: &[Handle]) -> Result<(), Error> {
+async fn close_all(leader: &Leader, handles: &[Handle]) -> Result<(), Error> {
     let mut result = Ok(());
     for handles in handles.chunks(FILES_PER_BATCH) {
         let closed =
-            server.leader.run(|change| handles.iter().try_for_each(|handle| change.close(handle).map(drop)));
+            leader.run(|change| handles.iter().try_for_each(|handle| change.close(handle).map(drop)));
         result = result.and(closed.await);
     }
     result
 }
 
 /// Tells the caching clients of renamed directories.
-async fn announce_moves(server: &MetadataServer) {
+async fn announce_moves(leader: &Leader) {
     loop {
-        server.leader.due.directories_moved.notified().await;
-        let moved = logged(
-            server.leader.namespace(|namespace| Ok(namespace.moved.replace(Vec::new()).unwrap_or_default())),
-        );
+        leader.due.directories_moved.notified().await;
+        let moved =
+            logged(leader.namespace(|namespace| Ok(namespace.moved.replace(Vec::new()).unwrap_or_default())));
         for directories in moved.chunks(FILES_PER_ROUND) {
-            for client in logged(server.leader.live_clients()) {
+            for client in logged(leader.live_clients()) {
                 let (peers, moved) =
-                    (server.leader.peers.clone(), MovedDirectories { directories: directories.to_vec() });
+                    (leader.peers.clone(), MovedDirectories { directories: directories.to_vec() });
                 tokio::spawn(async move { peers.callback(client, Callback::Moved(moved)).await.is_ok() });
             }
         }
@@ -166,20 +161,14 @@ async fn record_sizes(server: &MetadataServer) {
 /// copy is an error, and not the result of a power cut. Files that stay open come up again at every retry.
 async fn confirm_objects(server: &MetadataServer) {
     loop {
-        let due = logged(server.leader.namespace(|namespace| Ok(namespace.index.unsynced.len())));
+        let due = logged(server.leader.index(|index| index.unsynced.len()));
         for _ in 0..due.div_ceil(FILES_PER_ROUND) {
-            let inos = logged(
-                server.leader.namespace(|namespace| Ok(namespace.index.unsynced.take(FILES_PER_ROUND))),
-            );
+            let inos = logged(server.leader.index(|index| index.unsynced.take(FILES_PER_ROUND)));
             logged(refresh(server, &inos, true).await);
             tokio::task::yield_now().await;
         }
         sleep(CONFIRM_INTERVAL).await;
     }
-}
-
-fn copies_in(server: &MetadataServer, inode: &Inode) -> Result<Vec<ObjectCopies>, Error> {
-    server.leader.namespace(|namespace| namespace.copies_in(inode))
 }
 
 /// Of open files whose objects are known to be durable, keeps those that have changed since the objects' versions were set.
@@ -190,7 +179,7 @@ async fn changed_among(server: &MetadataServer, mut inodes: Vec<Inode>) -> Resul
             copies.current.iter().filter_map(|store| answers.get(copies.object.into(), *store)?.ok());
         copies.current != copies.listed || seen.any(|seen| seen.stamp.is_changed)
     };
-    inodes.retain(|inode| logged(copies_in(server, inode)).iter().any(is_changed));
+    inodes.retain(|inode| logged(server.leader.copies_in(inode)).iter().any(is_changed));
     Ok(inodes)
 }
 
@@ -218,7 +207,7 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
     let answers = server.stores.ask(&inodes, call).await?;
     let mut seen: Vec<(&Inode, Vec<ObjectStat>)> = Vec::new();
     for inode in &inodes {
-        let copies = copies_in(server, inode)?;
+        let copies = server.leader.copies_in(inode)?;
         let verdicts = copies.iter().map(|copies| judge(copies, &answers));
         let Some(verdicts) = verdicts.collect::<Option<Vec<_>>>() else { continue };
         let (stats, differing): (Vec<_>, Vec<_>) = verdicts.into_iter().unzip();
@@ -234,7 +223,7 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
                 || differing.is_empty()
                 || (is_final && server.placements.mark_stale(object, &differing).await?);
             agrees &= new_version == 0
-                || record_version(server, object, &answers, new_version, is_final)?
+                || record_version(&server.leader, object, &answers, new_version, is_final)?
                 || !is_final;
         }
         let wanted = server.leader.namespace(|namespace| Ok(namespace.wanted_copies(inode)))?;
@@ -273,13 +262,13 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
 
 /// Records `version` as the object's minimum version, if all current copies have stored it. False if one of them has not replied.
 fn record_version(
-    server: &MetadataServer,
+    leader: &Leader,
     object: ObjectId,
     answers: &StoreReplies,
     version: u64,
     is_final: bool,
 ) -> Result<bool, Error> {
-    server.leader.namespace(|namespace| {
+    leader.namespace(|namespace| {
         namespace.update_history(object, |history| history.unchanged_on = None)?;
         let current = namespace.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
         let seen: Option<Vec<CopyObservation>> =

@@ -42,14 +42,9 @@ fn policies(snapshots: &Snapshots) -> Result<Vec<SnapshotPolicy>, Error> {
 /// False if a snapshot is due and could not be taken. Old ones are removed only after a new one has been taken.
 async fn follow(snapshots: &Snapshots, policy: &SnapshotPolicy) -> Result<bool, Error> {
     let scheduled = || {
-        snapshots.leader.namespace(|namespace| {
-            let all = namespace
-                .index
-                .snapshots
-                .ready_in(policy.root)
-                .rev()
-                .filter(|snapshot| snapshot.is_scheduled);
-            Ok(Vec::from_iter(all.map(|snapshot| (SnapshotId(snapshot.id), snapshot.created))))
+        snapshots.leader.index(|index| {
+            let all = index.snapshots.ready_in(policy.root).rev().filter(|snapshot| snapshot.is_scheduled);
+            Vec::from_iter(all.map(|snapshot| (SnapshotId(snapshot.id), snapshot.created)))
         })
     };
     let period = |nanos: i64| Duration::from_nanos(nanos.unsigned_abs()).as_secs() / policy.every_s();

@@ -3,7 +3,7 @@
 use super::Snapshots;
 use crate::client::Client;
 use crate::host::now_ns;
-use crate::mds::leader::logged;
+use crate::mds::leader::{Leader, logged};
 use crate::model::record::{self, Inode, UNUSED_CHUNKS};
 use crate::model::{Error, SnapshotId};
 use crate::namespace::saved::{self, Saved};
@@ -35,7 +35,7 @@ pub async fn run(snapshots: &Snapshots) {
     };
     let chunks = async {
         loop {
-            match logged(free_chunks(snapshots).await) {
+            match logged(free_chunks(&snapshots.leader).await) {
                 true => chunks_due.notified().await,
                 false => _ = timeout(RETRY_INTERVAL, chunks_due.notified()).await,
             }
@@ -46,19 +46,13 @@ pub async fn run(snapshots: &Snapshots) {
 
 /// False if there was nothing to do.
 async fn sweep_all(snapshots: &Snapshots) -> Result<bool, Error> {
-    let removed = snapshots
-        .leader
-        .namespace(|namespace| Ok(namespace.index.snapshots.in_state(SnapshotState::Removed)))?;
+    let removed = snapshots.leader.index(|index| index.snapshots.in_state(SnapshotState::Removed))?;
     for &(id, root) in &removed {
         // Nothing is added to the list of a removed snapshot, so it is complete once all batches are committed.
         snapshots.leader.sync().await?;
         let mut from = saved::list_prefix(id);
         loop {
-            let start = from.clone();
-            let page = snapshots
-                .leader
-                .read_applied(move |store| store.scan(&saved::list_prefix(id), &start, ROWS_PER_PAGE))
-                .await?;
+            let page = snapshots.leader.scan(&saved::list_prefix(id), &from, ROWS_PER_PAGE).await?;
             let keys: Vec<Vec<u8>> = page.into_iter().map(|(key, _)| key).collect();
             let Some(last) = snapshots.leader.read(|namespace| namespace.sweep(id, &keys)).await? else {
                 break;
@@ -67,7 +61,7 @@ async fn sweep_all(snapshots: &Snapshots) -> Result<bool, Error> {
             snapshots.leader.sync().await?;
         }
         let _alone = snapshots.taking.lock().await;
-        if !snapshots.leader.namespace(|namespace| Ok(namespace.index.snapshots.has_any(root)))? {
+        if !snapshots.leader.index(|index| index.snapshots.has_any(root))? {
             match snapshots.mark_root(root, false).await {
                 Err(Error::Errno(Errno::NOENT)) => {}
                 result => result?,
@@ -147,20 +141,15 @@ impl<S: Store> MetadataTransaction<'_, S> {
 }
 
 /// Punches the unused chunks out of the keepers that are still needed. False if some are left.
-async fn free_chunks(snapshots: &Snapshots) -> Result<bool, Error> {
+async fn free_chunks(leader: &Leader) -> Result<bool, Error> {
     let (mut from, mut is_done) = (UNUSED_CHUNKS.to_vec(), true);
     loop {
-        let start = from.clone();
-        let page = snapshots
-            .leader
-            .read_applied(move |store| store.scan(UNUSED_CHUNKS, &start, ROWS_PER_PAGE))
-            .await?;
+        let page = leader.scan(UNUSED_CHUNKS, &from, ROWS_PER_PAGE).await?;
         let Some((last, _)) = page.last() else { return Ok(is_done) };
         from = [&last[..], &[0]].concat();
-        let (client, place) =
-            (Client::over(snapshots.leader.peers.clone(), &Options::default()), |key: &[u8]| {
-                (saved::owner_of(key), record::cookie_of(key))
-            });
+        let (client, place) = (Client::over(leader.peers.clone(), &Options::default()), |key: &[u8]| {
+            (saved::owner_of(key), record::cookie_of(key))
+        });
         for run in page.chunk_by(|(one, _), (next, _)| (place(one).0, place(one).1 + 1) == place(next)) {
             let (keeper, first) = place(&run[0].0);
             let punch = client.allocate(
@@ -169,13 +158,10 @@ async fn free_chunks(snapshots: &Snapshots) -> Result<bool, Error> {
                 first * CHUNK_BYTES,
                 run.len() as u64 * CHUNK_BYTES,
             );
-            let punched = if snapshots.leader.load(&[keeper]).await?.is_empty() {
-                Ok(())
-            } else {
-                Box::pin(punch).await
-            };
+            let punched =
+                if leader.load(&[keeper]).await?.is_empty() { Ok(()) } else { Box::pin(punch).await };
             match punched {
-                Ok(()) => snapshots.leader.namespace(|namespace| {
+                Ok(()) => leader.namespace(|namespace| {
                     namespace.commit(Batch::from_iter(run.iter().map(|(key, _)| (key.clone(), None))))
                 })?,
                 Err(error) => {

@@ -17,8 +17,7 @@ use crate::model::record::{self, Inode};
 use crate::model::{Error, ObjectId, ObjectStat, ObjectState, SnapshotId, StoreNumber};
 use crate::namespace::change::check_name;
 use crate::namespace::saved::{self, Saved, Scope};
-use crate::namespace::{Batch, Namespace, ObjectCopies, Store};
-use crate::rpc::admin::StoreState;
+use crate::namespace::{Namespace, ObjectCopies, Store};
 use crate::rpc::{
     Callback, ClientId, DISKS_FORMAT, Fence, Freeze, OWNER_SNAPSHOTS_MAX, ObjectCall, SNAPSHOTS_MAX,
     Snapshot, SnapshotPolicy, SnapshotResponse, SnapshotState,
@@ -127,10 +126,7 @@ struct FenceGuard<'a>(&'a Snapshots);
 
 impl Drop for FenceGuard<'_> {
     fn drop(&mut self) {
-        let _ = self.0.leader.namespace(|namespace| {
-            namespace.index.snapshots.is_fenced = false;
-            Ok(())
-        });
+        let _ = self.0.leader.index(|index| index.snapshots.is_fenced = false);
     }
 }
 
@@ -140,11 +136,7 @@ struct Unfinished<'a>(&'a Snapshots, SnapshotId);
 impl Drop for Unfinished<'_> {
     fn drop(&mut self) {
         let Unfinished(snapshots, id) = *self;
-        if snapshots
-            .leader
-            .namespace(|namespace| Ok(namespace.index.snapshots.ready(id).is_none()))
-            .unwrap_or(false)
-        {
+        if snapshots.leader.index(|index| index.snapshots.ready(id).is_none()).unwrap_or(false) {
             let _ = snapshots.remove_snapshot(id);
         }
     }
@@ -178,11 +170,8 @@ impl Snapshots {
             tracing::warn!(wanted.name, "an attempt at a snapshot has failed: {failure}");
             sleep(RETRY_PAUSE).await;
         }
-        self.mark_root(
-            wanted.root,
-            self.leader.namespace(|namespace| Ok(namespace.index.snapshots.has_any(wanted.root)))?,
-        )
-        .await?;
+        let has_snapshots = self.leader.index(|index| index.snapshots.has_any(wanted.root))?;
+        self.mark_root(wanted.root, has_snapshots).await?;
         Ok(SnapshotResponse { failure, ..SnapshotResponse::default() })
     }
 
@@ -236,12 +225,8 @@ impl Snapshots {
         callback: Callback,
         limit: Duration,
     ) -> Result<(), Obstacle> {
-        let call = async |client: &ClientId| match timeout(
-            limit,
-            self.leader.peers.callback(*client, callback.clone()),
-        )
-        .await
-        {
+        let send = |client: &ClientId| self.leader.peers.callback(*client, callback.clone());
+        let call = async |client: &ClientId| match timeout(limit, send(client)).await {
             Ok(Ok(_) | Err(Error::Down { .. })) => Ok(()),
             _ => Err(Obstacle::Mount(client.node)),
         };
@@ -258,7 +243,7 @@ impl Snapshots {
         let id = self.leader.namespace(|namespace| {
             let id = SnapshotId(namespace.index.snapshots.epoch.0 + 1);
             namespace.index.snapshots.is_fenced = true;
-            namespace.commit(Batch::from([(record::EPOCH.to_vec(), Some(id.0.encode_to_vec()))])).map(|()| id)
+            namespace.put(record::EPOCH, &id.0).map(|()| id)
         })?;
         // A store that has heard of this number needs a leader that knows it.
         self.leader.sync().await?;
@@ -277,12 +262,9 @@ impl Snapshots {
             let nodes: Vec<NodeId> = self.leader.peers.view().lives().map(|(node, ..)| node).collect();
             join_all(nodes.into_iter().map(call)).await.into_iter().collect::<Result<(), _>>()?;
         }
-        self.leader
-            .live_clients()?
-            .iter()
-            .all(|client| frozen.contains(client))
-            .then_some(())
-            .ok_or(Obstacle::NewClient)?;
+        if !self.leader.live_clients()?.iter().all(|client| frozen.contains(client)) {
+            return Err(Obstacle::NewClient);
+        }
         let inos = self.leader.namespace(|namespace| {
             (namespace.is_snapshot_root(wanted.root) && id <= SnapshotId::MAX)
                 .then_some(())
@@ -314,7 +296,7 @@ impl Snapshots {
             let answers = self.stores.ask(&inodes, ObjectCall::Stat).await?;
             for inode in &inodes {
                 let mut stats = Vec::new();
-                for copies in self.leader.namespace(|namespace| namespace.copies_in(inode))? {
+                for copies in self.leader.copies_in(inode)? {
                     let (object, stat) = (copies.object.into(), self.agree(inode, &copies, &answers).await?);
                     uncompared.extend(self.needs_comparison(object).await?.then_some(object));
                     measured
@@ -401,15 +383,13 @@ impl Snapshots {
             });
             let answers = self.stores.ask(&inodes, ObjectCall::SyncAndStat).await?;
             for inode in &inodes {
-                for ObjectCopies { object, current, .. } in
-                    self.leader.namespace(|namespace| namespace.copies_in(inode))?
-                {
+                for ObjectCopies { object, current, .. } in self.leader.copies_in(inode)? {
                     let object = ObjectId::from(object);
                     let Some(losses) = measured.get(&object) else { continue };
                     let is_synced = |store: &StoreNumber| {
                         let seen = answers.get(object, *store).and_then(Result::ok);
                         seen.is_some_and(|seen| seen.stat.state() == ObjectState::Present)
-                            && self.stores.store_state(*store) == StoreState::Up
+                            && self.stores.is_up(*store)
                     };
                     let unsynced: Vec<StoreNumber> =
                         current.into_iter().filter(|store| !is_synced(store)).collect();
@@ -418,7 +398,7 @@ impl Snapshots {
                     {
                         return Err(self.unavailable(inode).await);
                     }
-                    if self.leader.namespace(|namespace| Ok(namespace.history(object)?.losses))? != *losses {
+                    if self.leader.history(object)?.losses != *losses {
                         return Err(Obstacle::LostWrites);
                     }
                 }

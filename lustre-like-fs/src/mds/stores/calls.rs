@@ -4,7 +4,6 @@ use super::Stores;
 use crate::model::record::Inode;
 use crate::model::{Error, ObjectId, ObjectRef, ObjectStat, ObjectState, StoreNumber};
 use crate::namespace::{Namespace, ObjectCopies, read_all};
-use crate::rpc::admin::StoreState;
 use crate::rpc::{ObjectCall, ObjectList, VersionStamp};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, HashMap};
@@ -51,14 +50,16 @@ impl Stores {
     ) -> Result<StoreReplies, Error> {
         let mut asked = Vec::new();
         for inode in inodes {
-            for ObjectCopies { object, current, .. } in
-                self.leader.namespace(|namespace| namespace.copies_in(inode))?
-            {
-                let serving = current.into_iter().filter(|store| self.store_state(*store) == StoreState::Up);
+            for ObjectCopies { object, current, .. } in self.leader.copies_in(inode)? {
+                let serving = current.into_iter().filter(|store| self.is_up(*store));
                 asked.extend(serving.map(|store| (store, object)));
             }
         }
         self.ask_stores(asked, None, call).await
+    }
+
+    pub async fn stat(&self, copies: Vec<(StoreNumber, ObjectRef)>) -> Result<StoreReplies, Error> {
+        self.ask_stores(copies, None, ObjectCall::Stat).await
     }
 
     /// One RPC to each store, about copies that should have their objects' versions. `registering`: a store and its new
@@ -94,15 +95,10 @@ impl Stores {
                     self.note_generation(store, list.run, response.generation)?;
                     let stamps =
                         response.stamps.into_iter().chain(std::iter::repeat(VersionStamp::default()));
-                    answers.0.extend(
-                        copies.zip(
-                            response
-                                .stats
-                                .into_iter()
-                                .zip(stamps)
-                                .map(|(stat, stamp)| Ok(CopyObservation { stat, stamp })),
-                        ),
-                    );
+                    let seen = response.stats.into_iter().zip(stamps);
+                    answers
+                        .0
+                        .extend(copies.zip(seen.map(|(stat, stamp)| Ok(CopyObservation { stat, stamp }))));
                 }
                 Err(error) => {
                     tracing::debug!(%store, %error, "background work on objects failed");

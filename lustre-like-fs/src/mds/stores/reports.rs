@@ -3,10 +3,8 @@
 use super::Stores;
 use crate::model::record::NodeRecord;
 use crate::model::{DiskNumber, DiskSpace, Error, StoreNumber};
-use crate::rpc::admin::StoreState;
 use crate::rpc::{ClientId, RegistrationStatus, StoreReport};
 use base::NodeId;
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -18,10 +16,7 @@ const VALID: Duration = Duration::from_secs(30);
 const FULL_BYTES: [u64; 2] = [16 << 20, 1 << 30];
 
 #[derive(Default)]
-pub struct StoreReports(Mutex<BTreeMap<StoreNumber, NodeReports>>);
-
-#[derive(Default)]
-struct NodeReports {
+pub struct NodeReports {
     report: Option<(Instant, StoreReport)>,
     /// For a node's first store: the nodes that it has reported as unreachable, and when.
     accused: BTreeMap<NodeId, Instant>,
@@ -38,25 +33,20 @@ pub fn is_full(space: &DiskSpace) -> bool {
     space.available < headroom(space.total)
 }
 
-impl StoreReports {
-    pub fn latest(&self, store: StoreNumber) -> Option<StoreReport> {
-        let heard = self.0.lock();
-        heard
-            .get(&store)?
-            .report
-            .as_ref()
-            .filter(|(at, _)| at.elapsed() < VALID)
-            .map(|(_, report)| report.clone())
+impl Stores {
+    pub fn latest_report(&self, store: StoreNumber) -> Option<StoreReport> {
+        let (at, report) = self.reports.lock().get(&store)?.report.clone()?;
+        (at.elapsed() < VALID).then_some(report)
     }
 
     /// The store's last report, however old.
-    pub fn last(&self, store: StoreNumber) -> Option<StoreReport> {
-        self.0.lock().get(&store)?.report.as_ref().map(|(_, report)| report.clone())
+    pub fn last_report(&self, store: StoreNumber) -> Option<StoreReport> {
+        self.reports.lock().get(&store)?.report.as_ref().map(|(_, report)| report.clone())
     }
 
     /// The store's space, as last reported.
     pub fn space(&self, store: StoreNumber) -> Option<DiskSpace> {
-        self.0.lock().get(&store)?.report.as_ref()?.1.space
+        self.reports.lock().get(&store)?.report.as_ref()?.1.space
     }
 
     pub fn is_full(&self, store: StoreNumber) -> bool {
@@ -64,47 +54,40 @@ impl StoreReports {
     }
 
     pub fn is_busy(&self, store: StoreNumber) -> bool {
-        self.0
-            .lock()
-            .get(&store)
-            .and_then(|heard| heard.report.as_ref())
-            .is_some_and(|(_, report)| report.is_busy)
+        self.last_report(store).is_some_and(|report| report.is_busy)
     }
 
     pub fn must_reach(&self, store: StoreNumber) -> Vec<NodeId> {
-        self.0.lock().get(&store).map(|heard| heard.must_reach.iter().copied().collect()).unwrap_or_default()
+        self.reports
+            .lock()
+            .get(&store)
+            .map(|heard| heard.must_reach.iter().copied().collect())
+            .unwrap_or_default()
     }
 
     /// Records the store's space. True if it has become full, or is full no longer.
     pub fn set_space(&self, store: StoreNumber, space: DiskSpace) -> bool {
         let was_full = self.is_full(store);
-        let mut heard = self.0.lock();
-        heard
-            .entry(store)
-            .or_default()
-            .report
-            .get_or_insert_with(|| (Instant::now(), StoreReport::default()))
-            .1
-            .space = Some(space);
+        let mut heard = self.reports.lock();
+        let report = &mut heard.entry(store).or_default().report;
+        report.get_or_insert_with(|| (Instant::now(), StoreReport::default())).1.space = Some(space);
         was_full != is_full(&space)
     }
-}
 
-impl Stores {
     pub fn report(&self, from: ClientId, report: StoreReport) -> Result<RegistrationStatus, Error> {
         self.leader.require_alive(from)?;
         let (store, run) = (StoreNumber::of(from.node, DiskNumber::of_field(report.disk)), report.run);
         self.leader.require_format_for(store)?;
-        let was_known = self.reports.space(store).is_some();
-        let was_full = self.reports.is_full(store);
+        let was_known = self.space(store).is_some();
+        let was_full = self.is_full(store);
         self.note_generation(store, run, report.generation)?;
         self.leader.namespace(|namespace| match namespace.store_record(store) {
             old if old.run == run => namespace
                 .put_store_record(store, NodeRecord { knows_delegations: report.knows_delegations, ..old }),
             _ => Ok(()),
         })?;
-        self.reports.0.lock().entry(store).or_default().report = Some((Instant::now(), report));
-        if was_full != self.reports.is_full(store) || was_known != self.reports.space(store).is_some() {
+        self.reports.lock().entry(store).or_default().report = Some((Instant::now(), report));
+        if was_full != self.is_full(store) || was_known != self.space(store).is_some() {
             self.choose_servers()?;
         }
         self.standing(from, store, run)
@@ -124,16 +107,16 @@ impl Stores {
         store: StoreNumber,
         run: u64,
     ) -> Result<RegistrationStatus, Error> {
-        let record = self.leader.namespace(|namespace| Ok(namespace.store_record(store)))?;
+        let record = self.leader.store_record(store)?;
         if !record.has_failed {
-            self.reports.0.lock().entry(store).and_modify(|heard| heard.must_reach.clear());
+            self.reports.lock().entry(store).and_modify(|heard| heard.must_reach.clear());
         }
         Ok(RegistrationStatus {
             format: self.leader.format()?,
             generation: record.generation,
             must_register: (record.run, record.registered) != (run, from.incarnation)
                 || (record.has_failed && record.is_stalled),
-            must_reach: self.reports.must_reach(store).into_iter().map(|node| node.0).collect(),
+            must_reach: self.must_reach(store).into_iter().map(|node| node.0).collect(),
         })
     }
 
@@ -142,15 +125,15 @@ impl Stores {
     pub async fn accuse(&self, accuser: ClientId, accused: NodeId) -> Result<(), Error> {
         self.leader.require_alive(accuser)?;
         // One end of a broken path is enough. The other may have the only current copies by now.
-        let own = self.leader.namespace(|namespace| Ok(namespace.stores_of(accuser.node)))?;
-        let is_blamed = own.iter().any(|store| self.reports.must_reach(*store).contains(&accused));
+        let own = self.leader.stores_of(accuser.node)?;
+        let is_blamed = own.iter().any(|store| self.must_reach(*store).contains(&accused));
         if is_blamed || self.serving_stores_of(accused)?.is_empty() {
             return Ok(());
         }
         let ping = |node| self.leader.peers.ping(node, PING_TIMEOUT);
         let (reaches_accused, reaches_accuser) = tokio::join!(biased; ping(accused), ping(accuser.node));
         let accusations = {
-            let mut heard = self.reports.0.lock();
+            let mut heard = self.reports.lock();
             let accusations = &mut heard.entry(StoreNumber::first_of(accuser.node)).or_default().accused;
             accusations.retain(|_, at| at.elapsed() < VALID);
             accusations.insert(accused, Instant::now());
@@ -162,7 +145,7 @@ impl Stores {
         let (culprit, other) = if blames_accuser { (accuser.node, accused) } else { (accused, accuser.node) };
         for store in self.serving_stores_of(culprit)? {
             tracing::error!(%store, "the object store is out of service until large messages pass between it and node {other}");
-            self.reports.0.lock().entry(store).or_default().must_reach.insert(other);
+            self.reports.lock().entry(store).or_default().must_reach.insert(other);
             self.leader.namespace(|namespace| {
                 let record =
                     NodeRecord { has_failed: true, is_stalled: true, ..namespace.store_record(store) };
@@ -173,8 +156,8 @@ impl Stores {
     }
 
     fn serving_stores_of(&self, node: NodeId) -> Result<Vec<StoreNumber>, Error> {
-        let mut stores = self.leader.namespace(|namespace| Ok(namespace.stores_of(node)))?;
-        stores.retain(|store| self.store_state(*store) == StoreState::Up);
+        let mut stores = self.leader.stores_of(node)?;
+        stores.retain(|store| self.is_up(*store));
         Ok(stores)
     }
 }

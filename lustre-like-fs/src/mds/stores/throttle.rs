@@ -52,9 +52,9 @@ impl Lane {
     }
 }
 
-impl Throttle {
+impl Stores {
     fn lane(&self, store: StoreNumber) -> Arc<Lane> {
-        self.stores.lock().entry(store).or_default().clone()
+        self.throttle.stores.lock().entry(store).or_default().clone()
     }
 
     /// Waits until the stores can take part in one more copy. They are taken in order, so no two wait for each other.
@@ -65,24 +65,18 @@ impl Throttle {
         }
         permits
     }
-}
 
-impl Stores {
     /// Returns when each of the stores has had the time for a step that has gone through so many bytes.
     pub async fn pay_for(&self, stores: &BTreeSet<StoreNumber>, bytes: u64) -> Result<(), Error> {
         let bytes = bytes.max(BLOCK);
         let of_store = async |store: &StoreNumber| {
             let rate = || {
-                let rate =
-                    self.leader.namespace(|namespace| Ok(namespace.index.storage.store_rebuild_mib_s()))?;
-                Ok(Some(
-                    f64::from(rate) / f64::from(if self.reports.is_busy(*store) { BUSY_DIVISOR } else { 1 }),
-                ))
+                let rate = self.leader.index(|index| index.storage.store_rebuild_mib_s())?;
+                Ok(Some(f64::from(rate) / f64::from(if self.is_busy(*store) { BUSY_DIVISOR } else { 1 })))
             };
-            self.throttle.lane(*store).pay(bytes, rate).await
+            self.lane(*store).pay(bytes, rate).await
         };
-        let rate =
-            || self.leader.namespace(|namespace| Ok(namespace.index.cluster_rebuild_mib_s().map(f64::from)));
+        let rate = || self.leader.index(|index| index.cluster_rebuild_mib_s().map(f64::from));
         let (stores, cluster) = tokio::join!(biased; join_all(stores.iter().map(of_store)), self.throttle.cluster.pay(bytes, rate));
         stores.into_iter().chain([cluster]).collect()
     }

@@ -56,11 +56,7 @@ impl Trash {
     pub(super) async fn give_way_to(&self, Shortage { object, bytes }: Shortage) -> Result<(), Error> {
         let bytes = bytes.max(CHANGE_BYTES_MIN);
         self.step(async |searches| {
-            let copies = self
-                .leader
-                .read(|namespace| namespace.copies_of(object.into()))
-                .await?
-                .ok_or(Errno::NOSPC)?;
+            let copies = self.leader.load_copies(object.into()).await?.ok_or(Errno::NOSPC)?;
             // Many writers find a store full at once, and one step may do for all.
             let (mut rooms, mut entries) = (self.rebuilder.spaces().await?.rooms, Vec::new());
             rooms.retain(|store, space| copies.current.contains(store) && space.available < bytes);
@@ -89,7 +85,7 @@ impl Trash {
     }
 
     /// Discards some of the oldest entries, since each takes room in the metadata. ENOSPC if there are none.
-    pub(in crate::mds) async fn give_way_to_metadata(&self) -> Result<(), Error> {
+    pub async fn give_way_to_metadata(&self) -> Result<(), Error> {
         self.step(async |_| {
             if self.leader.spare_bytes() >= METADATA_LOW_BYTES {
                 return Ok(());
@@ -188,10 +184,9 @@ impl Trash {
         let (mut next, mut chosen) = (Some(Vec::new()), Vec::new());
         while let Some(from) = next.filter(|_| chosen.len() < STEP_ENTRIES) {
             let page = self.trash_page(TrashCursor { place: None, from }).await?;
-            self.leader.namespace(|namespace| {
-                let is_closed = |entry: &TrashEntry| namespace.index.handles_of(entry.ino).next().is_none();
+            self.leader.index(|index| {
+                let is_closed = |entry: &TrashEntry| index.handles_of(entry.ino).next().is_none();
                 chosen.extend(page.entries.into_iter().filter(is_closed));
-                Ok(())
             })?;
             next = page.next;
         }
