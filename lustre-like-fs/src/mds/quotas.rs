@@ -225,25 +225,7 @@ impl Quotas {
                 return Err(Errno::BUSY.into());
             }
             let old = namespace.index.quotas.get(&subject).copied();
-            let kept = old.filter(|old| !old.is_removed);
-            let limits = kept.unwrap_or_default().limits.changed_by(change.unwrap_or_default());
-            let new = match (change, is_tree) {
-                (Some(_), true) => Some(QuotaRecord {
-                    limits,
-                    ..kept.unwrap_or(QuotaRecord { outer, is_changing: true, ..QuotaRecord::default() })
-                }),
-                (None, true) => old.map(|old| QuotaRecord {
-                    limits: Limits::default(),
-                    is_changing: true,
-                    is_removed: true,
-                    ..old
-                }),
-                (Some(_), false) if limits != Limits::default() => {
-                    Some(QuotaRecord { limits, ..QuotaRecord::default() })
-                }
-                (_, false) => None,
-            };
-            namespace.put_quota(subject, new)
+            namespace.put_quota(subject, changed(old, change, is_tree.then_some(outer)))
         })?;
         self.tree_changing.notify_one();
         self.until_walked(|tree| *tree == subject).await?;
@@ -307,5 +289,42 @@ impl Quotas {
             let limits = namespace.index.quotas.get(&subject).map(|quota| quota.limits).unwrap_or_default();
             Ok(Quota { subject, usage: namespace.index.recorded_usage(subject), limits, path: Vec::new() })
         })
+    }
+}
+
+/// A quota's record after a `change`, or after its removal. `outer` is the tree above a directory.
+fn changed(old: Option<QuotaRecord>, change: Option<Limits>, outer: Option<u64>) -> Option<QuotaRecord> {
+    let kept = old.filter(|old| !old.is_removed);
+    let limits = kept.unwrap_or_default().limits.changed_by(change.unwrap_or_default());
+    match (change, outer) {
+        (Some(_), Some(outer)) => Some(QuotaRecord {
+            limits,
+            ..kept.unwrap_or(QuotaRecord { outer, is_changing: true, ..QuotaRecord::default() })
+        }),
+        (None, Some(_)) => old.map(|old| QuotaRecord {
+            limits: Limits::default(),
+            is_changing: true,
+            is_removed: true,
+            ..old
+        }),
+        (Some(_), None) if limits != Limits::default() => {
+            Some(QuotaRecord { limits, ..QuotaRecord::default() })
+        }
+        (_, None) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_directory_keeps_a_record_without_limits_and_until_its_walk() {
+        assert_eq!(changed(None, Some(Limits::default()), None), None);
+        let added = changed(None, Some(Limits::default()), Some(9)).unwrap();
+        assert_eq!(added, QuotaRecord { outer: 9, is_changing: true, ..QuotaRecord::default() });
+        let removed = changed(Some(QuotaRecord { is_changing: false, ..added }), None, Some(9));
+        assert_eq!(removed, Some(QuotaRecord { is_removed: true, ..added }));
+        assert_eq!(changed(removed, Some(Limits::default()), Some(9)), Some(added));
     }
 }

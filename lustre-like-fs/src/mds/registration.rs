@@ -32,6 +32,35 @@ struct StoreRestart {
     has_lost_writes: bool,
     /// The store had synced everything when it stopped.
     is_clean: bool,
+    /// Its node has a new incarnation.
+    has_restarted: bool,
+    was_dirty: bool,
+    is_replaced: bool,
+}
+
+impl StoreRestart {
+    fn of(from: ClientId, old: &NodeRecord, new: &Registration, is_rolled_back: bool) -> StoreRestart {
+        let (store, has_restarted) = (new.store_on(from.node), old.registered != from.incarnation);
+        let is_replaced = ![0, old.store].contains(&new.store);
+        // A server that reports no format or no store may have lost anything.
+        let was_dirty = new.was_dirty || new.format == 0 || new.store == 0;
+        let has_lost_writes = (has_restarted && was_dirty)
+            || new.has_lost_writes
+            || old.has_lost_writes
+            || is_replaced
+            || is_rolled_back;
+        StoreRestart {
+            store,
+            run: new.run,
+            is_running: new.run != 0 && !new.has_failed,
+            is_rolled_back,
+            has_lost_writes,
+            is_clean: !has_lost_writes && !old.has_failed,
+            has_restarted,
+            was_dirty,
+            is_replaced,
+        }
+    }
 }
 
 pub struct Registrar {
@@ -115,19 +144,8 @@ impl Registrar {
         new: &Registration,
         is_rolled_back: bool,
     ) -> Result<(), Error> {
-        let (store, has_restarted) = (new.store_on(from.node), old.registered != from.incarnation);
-        let is_replaced = ![0, old.store].contains(&new.store);
-        // A server that reports no format or no store may have lost anything.
-        let was_dirty = new.was_dirty || new.format == 0 || new.store == 0;
-        let has_lost_writes = (has_restarted && was_dirty)
-            || new.has_lost_writes
-            || old.has_lost_writes
-            || is_replaced
-            || is_rolled_back;
-        let is_clean = !has_lost_writes && !old.has_failed;
-        let is_running = new.run != 0 && !new.has_failed;
-        let absence =
-            StoreRestart { store, run: new.run, is_running, is_rolled_back, has_lost_writes, is_clean };
+        let absence = StoreRestart::of(from, old, new, is_rolled_back);
+        let StoreRestart { store, is_clean, has_restarted, was_dirty, is_replaced, .. } = absence;
         if is_clean && !has_restarted {
             if was_dirty && new.format != 0 {
                 self.note_interrupted(store).await?;
@@ -337,5 +355,22 @@ fn registered(old: NodeRecord, new: &Registration, from: ClientId, is_rolled_bac
         rolled_back_from: if is_first_rollback { old.generation } else { old.rolled_back_from },
         rolled_back_at: if is_first_rollback { now_ns().unsigned_abs() } else { old.rolled_back_at },
         ..old
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dirty_store_loses_writes_with_its_node_but_not_with_its_daemon() {
+        let old = NodeRecord { store: 7, registered: 1, ..NodeRecord::default() };
+        let loses = |incarnation, store, was_dirty| {
+            let new = Registration { store, was_dirty, format: 5, ..Registration::default() };
+            StoreRestart::of(ClientId { node: base::NodeId(1), incarnation }, &old, &new, false)
+                .has_lost_writes
+        };
+        assert!(loses(2, 7, true) && !loses(1, 7, true) && !loses(2, 7, false));
+        assert!(loses(1, 8, false), "the store has been replaced");
     }
 }
