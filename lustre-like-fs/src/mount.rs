@@ -29,6 +29,7 @@ mod size_changes;
 mod sizes;
 mod snapshots;
 mod submounts;
+mod write_backs;
 mod writes;
 mod written_pages;
 
@@ -466,9 +467,11 @@ impl RequestTask {
             Operation::Read { fh, offset, size, flags, .. } => {
                 Box::pin(self.read(fh, offset, size, flags.cast_signed(), false))
             }
-            Operation::Write { fh, offset, data, flags, cached, lock_owner } => {
-                let flags = (!cached).then_some(flags.cast_signed());
-                Box::pin(self.write(fh, offset, data, flags, lock_owner.is_none()))
+            Operation::Write { fh, offset, data, cached: true, .. } => {
+                Box::pin(self.write_back(fh, offset, data))
+            }
+            Operation::Write { fh, offset, data, flags, cached: false, lock_owner } => {
+                Box::pin(self.write(fh, offset, data, flags.cast_signed(), lock_owner.is_none()))
             }
             Operation::GetAttr { .. } => Box::pin(self.getattr()),
             Operation::Lookup { name } => Box::pin(self.lookup(name)),

@@ -1,4 +1,4 @@
-//! Writes and write-backs, buffered or sent through, under the file's cache lock.
+//! A program's writes, buffered or sent through, under the file's cache lock.
 
 use super::open::opened_by;
 use super::{ReplyResult, RequestTask};
@@ -13,51 +13,36 @@ use std::ops::Range;
 use std::sync::Arc;
 
 impl RequestTask {
-    /// `flags` are those of the open file, with those of pwritev2(2); `None` for the write-back of a mapping.
+    /// `flags` are those of the open file, with those of pwritev2(2).
     /// `is_paged`: the kernel has put the data into its pages.
     pub(super) async fn write(
         &self,
         handle: u64,
         offset: u64,
         data: Bytes,
-        flags: Option<i32>,
+        flags: i32,
         is_paged: bool,
     ) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
-        let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
-        let _paged = self.note_paged_write(offset..offset + data.len() as u64, is_paged && !is_write_back);
-        // A revocation may be waiting for a write-back, so a snapshot does not hold that up.
-        let admitted = if is_write_back { None } else { self.admit_change().await };
-        if is_write_back {
-            self.mount.mappings.note_writable_pages(ino, handle);
-            client.cache().inspect(|cache| drop(cache.unmappings().note()));
-        }
+        let range = offset..offset + data.len() as u64;
+        let _paged = self.note_paged_write(range.clone(), is_paged);
+        let admitted = self.admit_change().await;
         // The kernel writes nothing back beyond the size that it knows, so no write-back overlaps an append.
-        let may_overlap = !is_write_back && flags & libc::O_APPEND == 0;
+        let may_overlap = flags & libc::O_APPEND == 0;
         let is_direct = may_overlap && !is_paged;
         // The data of a write that the last daemon has stored may be gone from the journal.
         let in_flight = (may_overlap && !self.was_executed())
             .then(|| self.mount.direct_writes.begin(ino, offset, data.clone()));
-        let need = match client
-            .cache()
-            .filter(|_| !is_write_back && flags & (libc::O_DIRECT | libc::O_DSYNC) == 0)
-        {
-            Some(cache) => {
-                cache.write_demand(ino, handle, is_direct.then_some(offset..offset + data.len() as u64))
-            }
-            None => LockDemand {
-                is_urgent: is_write_back,
-                ..LockDemand::new(now().steady, ino, IoAccessMode::Write)
-            },
+        let need = match client.cache().filter(|_| flags & (libc::O_DIRECT | libc::O_DSYNC) == 0) {
+            Some(cache) => cache.write_demand(ino, handle, is_direct.then_some(range.clone())),
+            None => LockDemand::new(now().steady, ino, IoAccessMode::Write),
         };
         // The kernel does not tell whether the caller of a paged write may keep set-id bits.
         let clears_set_id = self.clears_set_id || (is_paged && self.caller.uid != 0);
         let locked_page = tokio::sync::OnceCell::new();
         let prepare_move = || async {
-            if let Some(cache) = client.cache().filter(|_| is_paged && !is_write_back) {
-                locked_page
-                    .get_or_init(|| cache.note_locked_page(ino, offset..offset + data.len() as u64))
-                    .await;
+            if let Some(cache) = client.cache().filter(|_| is_paged) {
+                locked_page.get_or_init(|| cache.note_locked_page(ino, range.clone())).await;
             }
         };
         let attempt = || async {
@@ -68,15 +53,8 @@ impl RequestTask {
             result
         };
         let store = || async {
-            // A revocation may be waiting for the write-back, and moving a copy would wait for that revocation.
-            let (lock, written) = match is_write_back {
-                true => {
-                    let _stuck = client.stuck(ino);
-                    attempt().await.inspect_err(|error| self.record_lost_pages(error))?
-                }
-                false => client.making_room(ino, attempt).await?,
-            };
-            if let Some((cache, lock)) = client.cache().zip(lock).filter(|_| !is_write_back) {
+            let (lock, written) = client.making_room(ino, attempt).await?;
+            if let Some((cache, lock)) = client.cache().zip(lock) {
                 match is_paged {
                     true => self.check_written_pages(cache, lock, offset, written.clone()).await,
                     false => self.drop_pages(cache, lock, written.clone()).await,
@@ -93,28 +71,25 @@ impl RequestTask {
         };
         drop(locked_page);
         let refused = offset + length.as_ref().unwrap_or(&0)..offset + data.len() as u64;
-        if let Some(cache) = client.cache().filter(|_| is_paged && !is_write_back && !refused.is_empty()) {
+        if let Some(cache) = client.cache().filter(|_| is_paged && !refused.is_empty()) {
             // The kernel has put these bytes into its pages, where a mapping would show them and write them back.
             self.drop_copied_pages(cache, refused, true).await;
         }
         let length = length?;
         drop((in_flight, admitted));
-        // A write-back stays within the file's size.
-        if !is_write_back {
-            self.mount.announcements.outdate(ino);
-        }
+        self.mount.announcements.outdate(ino);
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
         if flags & libc::O_DSYNC != 0 {
             Box::pin(self.sync(handle)).await?;
         }
-        if !is_write_back && !is_paged && length == data.len() as u64 && self.pending.is_crowded() {
+        if !is_paged && length == data.len() as u64 && self.pending.is_crowded() {
             drop(data);
             Box::pin(self.pace()).await;
         }
         Ok(Box::new(move |reply| reply.written(length as u32)))
     }
 
-    fn was_executed(&self) -> bool {
+    pub(super) fn was_executed(&self) -> bool {
         self.client().cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence))
     }
 
@@ -140,71 +115,42 @@ impl RequestTask {
         need: &LockDemand,
     ) -> Result<(Option<IoGuard>, Range<u64>), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
-        let (lock, urgent) = (self.lock(need).await?, need.is_urgent);
-        let is_late =
-            |cache: &Arc<Cache>| cache.state().regained_pages.is_late(ino, &(offset..offset + length));
-        if urgent && client.cache().is_some_and(is_late) {
-            tracing::error!(ino, offset, "the kernel has written a page back after its lock was given up");
-            return Err(Errno::IO.into());
-        }
-        // Writing back a mapping does not clear set-id bits or capabilities.
-        if !urgent {
-            self.drop_privileges(clears_set_id).await?;
-        }
+        let lock = self.lock(need).await?;
+        self.drop_privileges(clears_set_id).await?;
         let was_executed = self.was_executed();
         let at = (flags & libc::O_APPEND == 0).then_some(offset);
-        let reservations = &self.mount.reservations;
-        let charged = match urgent && reservations.is_exempt(ino) {
-            true => Err(Errno::DQUOT.into()),
-            false => client.charge_write(ino, at, if was_executed { 0 } else { length }).await,
-        };
-        let _charge = match charged {
-            Err(Error::Errno(Errno::DQUOT)) if urgent => {
-                reservations.note_beyond_quota(ino, handle, offset..offset + length);
-                None
-            }
-            charge => charge?,
-        };
-        if let Some(offset) = at.filter(|_| !urgent && !was_executed) {
+        let _charge = client.charge_write(ino, at, if was_executed { 0 } else { length }).await?;
+        if was_executed {
+            return Ok((lock, offset..offset + length));
+        }
+        if let Some(offset) = at {
             client.keep_near_quota(ino, offset..offset.saturating_add(length).min(FILE_BYTES_MAX)).await?;
         }
-        let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.may_buffer()) {
-            _ if was_executed => offset..offset + length,
-            Some((cache, lock)) => {
-                let has_failed = cache.state().failure(ino, opened_by(handle)).is_some();
-                self.write_buffered(
-                    cache,
-                    lock,
-                    offset,
-                    data,
-                    flags | if has_failed { libc::O_DIRECT } else { 0 },
-                )
-                .await?
-            }
-            None => offset..offset + Box::pin(self.write_shared(offset, data.clone(), flags)).await?,
-        };
-        // A loop device, like the write-back of a mapping, may take a short write for a whole one.
-        let must_be_whole = urgent || flags & (libc::O_DIRECT | libc::O_APPEND) == libc::O_DIRECT;
+        let written = self.store_data(lock.as_ref(), handle, offset, data, flags).await?;
+        // A loop device may take a short write for a whole one.
+        let must_be_whole = flags & (libc::O_DIRECT | libc::O_APPEND) == libc::O_DIRECT;
         if must_be_whole && written.end - written.start < length {
             return Err(Errno::NOSPC.into());
-        }
-        if urgent {
-            Box::pin(self.repeat_direct_writes(&written)).await?;
         }
         Ok((lock, written))
     }
 
-    /// After a write-back of `range`, under its lock: see [`super::direct_writes`].
-    async fn repeat_direct_writes(&self, range: &Range<u64>) -> Result<(), Error> {
-        let (client, ino) = (self.client(), self.header.nodeid);
-        for (offset, bytes) in self.mount.direct_writes.within(ino, range) {
-            client.drain(ino).await;
-            let length = bytes.len() as u64;
-            let written = client.write_open(ino, offset, &bytes.into()).await;
-            client.cache().inspect(|cache| cache.state().set_extent(ino, None));
-            (written? == length).then_some(()).ok_or(Errno::NOSPC)?;
-        }
-        Ok(())
+    /// Buffers the data if the lock allows that, and otherwise sends it. Returns where it went.
+    pub(super) async fn store_data(
+        &self,
+        lock: Option<&IoGuard>,
+        handle: u64,
+        offset: u64,
+        data: &Bytes,
+        flags: i32,
+    ) -> Result<Range<u64>, Error> {
+        let Some((cache, lock)) = self.client().cache().zip(lock).filter(|(_, lock)| lock.may_buffer())
+        else {
+            return Ok(offset..offset + Box::pin(self.write_shared(offset, data.clone(), flags)).await?);
+        };
+        let has_failed = cache.state().failure(self.header.nodeid, opened_by(handle)).is_some();
+        let flags = flags | if has_failed { libc::O_DIRECT } else { 0 };
+        self.write_buffered(cache, lock, offset, data, flags).await
     }
 
     async fn write_shared(&self, offset: u64, data: Bytes, flags: i32) -> Result<u64, Error> {
