@@ -40,9 +40,8 @@ pub use writeback::Write;
 use crate::host::{FileMutex, RequestTime, now_ns, steady_now};
 use crate::model::Error;
 use crate::peers::{Options, Peers};
-use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
-    self, CacheRequest, LockRef, MetadataCall, MetadataResponse, MovedDirectory, RequestNumber,
+    self, CacheRequest, LockRef, MetadataCall, MetadataResponse, MovedDirectory, NamespaceOp, RequestNumber,
 };
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;

@@ -26,12 +26,12 @@ pub(crate) use quota::QuotaCharge;
 
 use crate::cache::{Cache, IoGuard, LockDemand};
 use crate::host::{FileMutex, now_ns, steady_now};
-use crate::model::layout::Layout;
-use crate::model::{Error, Handle, OperationId, StoreNumber};
-use crate::peers::buffers::Pool;
-use crate::peers::{Options, Peers, Transport, must_retry};
-use crate::rpc::wire::{MetaReply, MetaRequest, NamespaceOp};
-use crate::rpc::{CACHING_HANDLE, IoAccessMode, MetadataCall, MetadataResponse, idempotent};
+use crate::model::{Error, Handle, Layout, OperationId, StoreNumber};
+use crate::peers::{Options, Peers, Pool, Transport, must_retry};
+use crate::rpc::{
+    CACHING_HANDLE, IoAccessMode, MetaReply, MetaRequest, MetadataCall, MetadataResponse, NamespaceOp,
+    idempotent,
+};
 use base::Incarnation;
 use fabric::Endpoint;
 use file::{File, FileCache};

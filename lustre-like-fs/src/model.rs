@@ -13,10 +13,17 @@ mod snapshot_id;
 mod store_number;
 pub mod topology;
 
+pub(crate) use checksum::BLOCK;
 pub use error::Error;
 pub(crate) use error::failed;
 pub use files::*;
+pub(crate) use layout::{FILE_BYTES_MAX, Layout, StripePattern};
 pub use objects::*;
+pub(crate) use quota::{Limits, Quota, Subject, SubjectKind, Usage};
 pub use racks::*;
+pub(crate) use record::{
+    DIRECTORY, DentryRecord, Inode, KIND_MASK, NodeRecord, QuotaRecord, REGULAR, ROOT, decode,
+};
 pub use snapshot_id::*;
 pub use store_number::*;
+pub(crate) use topology::Topology;

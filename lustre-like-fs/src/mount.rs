@@ -39,7 +39,7 @@ use crate::cache::{BACKGROUND_MAX, BackgroundRequest, Cache, CacheStats};
 use crate::client::locks::Locks;
 use crate::client::{CallerContext, Client};
 use crate::model::{Attr, Error, is_in_snapshot};
-use crate::peers::buffers::ONE_SIDED_BYTES_MIN;
+use crate::peers::ONE_SIDED_BYTES_MIN;
 use fuse::{Filesystem, Header, Operation, Reply, Request, init_flags};
 use futures_util::future::BoxFuture;
 use pending::{PendingRequest, PendingRequests};

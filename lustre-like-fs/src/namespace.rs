@@ -45,12 +45,12 @@ pub(crate) use index::Index;
 pub use reads::read_all;
 pub use store::{Batch, MemoryStore, Row, Store};
 
-use crate::model::layout::Layout;
-use crate::model::record::{self, DIRECTORY, Inode, NodeRecord, PurgeRecord, ROOT};
-use crate::model::topology::Topology;
-use crate::model::{Error, Extent, FileLock, Handle, ObjectId, OperationId, StoreNumber};
-use crate::rpc::wire::{MetaReply, MetaRequest};
-use crate::rpc::{MetadataCall, MetadataResponse, MovedDirectory};
+use crate::model::record::{self, PurgeRecord};
+use crate::model::{
+    DIRECTORY, Error, Extent, FileLock, Handle, Inode, Layout, NodeRecord, ObjectId, OperationId, ROOT,
+    StoreNumber, Topology,
+};
+use crate::rpc::{MetaReply, MetaRequest, MetadataCall, MetadataResponse, MovedDirectory};
 use base::NodeId;
 use change::ReadSet;
 use prost::Message;

@@ -1,7 +1,7 @@
 //! Sends RPCs and retries them. A server that is restarting is waited for until the I/O timeout; one whose node is DOWN is
 //! not. Metadata requests follow the leader. A node without its lease sends nothing and waits without limit.
 
-pub(crate) mod buffers;
+mod buffers;
 mod leader;
 mod options;
 #[allow(missing_docs, reason = "only hidden aliases export it")]
@@ -17,7 +17,6 @@ use crate::rpc::{
     SenderInfo, SnapshotCall, StoresCall, StoresRequest,
 };
 use base::{Incarnation, NodeId};
-use buffers::RemoteAccessGuard;
 use bytes::Bytes;
 use fabric::{Endpoint, Message, Peer, Priority, Refusal, Role, ServiceId, service};
 use leader::Leader;
@@ -35,6 +34,7 @@ use waits::SlowWaitTracker;
 
 #[doc(hidden)]
 pub use crate::compat::peers::*;
+pub(crate) use buffers::{Buffer, ONE_SIDED_BYTES_MIN, Pool, RemoteAccessGuard, WritePayload};
 pub(crate) use options::CACHE_BYTES_DEFAULT;
 pub use options::Options;
 pub(crate) use transport::Transport;

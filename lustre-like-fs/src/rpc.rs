@@ -23,6 +23,7 @@ mod trash;
 #[warn(missing_docs)]
 pub mod wire;
 
+pub(crate) use admin::{Settings, StoreState, SurveyFindings};
 pub use administration::*;
 pub use cache::*;
 pub use group::*;
@@ -34,6 +35,10 @@ pub use repair::*;
 pub use snapshots::*;
 pub use stores::*;
 pub use trash::*;
+pub(crate) use wire::{
+    Create, Entry, Link, MetaReply, MetaRequest, NamespaceOp, Readdir, Rename, SetPattern, SetTime, Setattr,
+    Setxattr,
+};
 
 use crate::model::Error;
 use base::NodeId;

@@ -1,7 +1,7 @@
 //! What the cache needs of the client above it, which alone calls the object servers.
 
 use crate::model::{Attr, Error, ObjectId, ObjectStat};
-use crate::peers::buffers::WritePayload;
+use crate::peers::WritePayload;
 use crate::rpc::{GrantRequest, ObjectRequest, Round};
 
 pub trait Backend: Clone + Send + Sync + 'static {

@@ -1,8 +1,7 @@
 //! Holds back the changes of a node's programs while a snapshot is taken, so that it has one instant of all nodes.
 
 use super::{Backend, Cache};
-use crate::model::Error;
-use crate::model::layout::FILE_BYTES_MAX;
+use crate::model::{Error, FILE_BYTES_MAX};
 use crate::rpc::Freeze;
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -2,7 +2,7 @@
 //! between nodes cheaply. Until then they answer nothing. Pure.
 
 use super::records::CachedInode;
-use crate::model::record::Inode;
+use crate::model::Inode;
 use crate::rpc::{ListingUpdate, RetainedListing};
 use std::collections::VecDeque;
 

@@ -11,8 +11,7 @@
 use crate::model::record::FileLocksRecord;
 use crate::model::{FileLock, Handle, ObjectId};
 use crate::namespace::Batch;
-use crate::rpc::MetadataRow;
-use crate::rpc::wire::MetaReply;
+use crate::rpc::{MetaReply, MetadataRow};
 use base::limits::shrinkable;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};

@@ -7,10 +7,9 @@ use super::state::RevocationStep;
 use super::{Backend, Cache, now};
 use crate::model::{EntryName, Error, NamesVersion};
 use crate::peers::must_retry;
-use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
-    self, Callback, CallbackRequest, CallbackResponse, KeptLock, LockRef, MetadataCall, PROTOCOL,
-    RemovedSince, idempotent,
+    self, Callback, CallbackRequest, CallbackResponse, KeptLock, LockRef, MetadataCall, NamespaceOp,
+    PROTOCOL, RemovedSince, idempotent,
 };
 use base::limits::shrinkable;
 use fabric::{Message, Peer, Reply, Service};

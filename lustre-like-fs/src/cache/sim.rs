@@ -15,13 +15,11 @@ use super::InstalledReply;
 use super::state::{CacheAttempt, CacheState, RevocationStep};
 use crate::host::RequestTime;
 use crate::mds::coordinator::Coordinator;
-use crate::model::record::{self, DentryRecord, Inode, REGULAR, ROOT};
-use crate::model::{EntryName, OperationId};
+use crate::model::{DentryRecord, EntryName, Inode, OperationId, REGULAR, ROOT, record};
 use crate::namespace::{Batch, MemoryStore, Namespace, Store};
-use crate::rpc::wire::{Create, MetaRequest, NamespaceOp, Readdir, Rename, Setattr};
 use crate::rpc::{
-    self, CacheRequest, Callback, ClientId, KERNEL_VALID, MetadataCall, MetadataResponse, MountCreate,
-    idempotent,
+    self, CacheRequest, Callback, ClientId, Create, KERNEL_VALID, MetaRequest, MetadataCall,
+    MetadataResponse, MountCreate, NamespaceOp, Readdir, Rename, Setattr, idempotent,
 };
 use base::{NodeId, Prng};
 use prost::Message;

@@ -26,14 +26,12 @@ use super::names::KernelDentries;
 use super::records::{CachedInode, InodeCache};
 use super::sightings::RecentLookups;
 use crate::host::RequestTime;
-use crate::model::record::{self, DentryRecord, InodeCounters};
-use crate::model::topology::Topology;
-use crate::model::{Error, Extent, ObjectId, ObjectMap, StoreNumber};
+use crate::model::record::{self, InodeCounters};
+use crate::model::{DentryRecord, Error, Extent, ObjectId, ObjectMap, StoreNumber, Topology};
 use crate::namespace::{Batch, MetadataTransaction};
-use crate::rpc::wire::{MetaReply, NamespaceOp};
 use crate::rpc::{
-    self, CacheRequest, CacheResponse, Flush, LockGrant, LockRef, MetadataCall, MetadataResponse,
-    MetadataRow, RequestNumber, idempotent,
+    self, CacheRequest, CacheResponse, Flush, LockGrant, LockRef, MetaReply, MetadataCall, MetadataResponse,
+    MetadataRow, NamespaceOp, RequestNumber, idempotent,
 };
 use base::NodeId;
 use dlm::Mode;

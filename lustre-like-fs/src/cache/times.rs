@@ -2,7 +2,7 @@
 
 use super::{Backend, Cache, now};
 use crate::model::{Attr, Error, Handle};
-use crate::rpc::wire::Setattr;
+use crate::rpc::Setattr;
 use std::sync::Arc;
 
 impl Cache {

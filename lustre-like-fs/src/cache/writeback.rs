@@ -4,7 +4,7 @@
 use super::unmappings::Unmappings;
 use super::{Backend, Cache, IoGuard, now};
 use crate::model::Error;
-use crate::peers::buffers::WritePayload;
+use crate::peers::WritePayload;
 use crate::rpc::{ObjectRequest, TRANSFER_BYTES_MAX};
 use fuse::RetainedWrite;
 use parking_lot::Mutex;

@@ -3,7 +3,7 @@
 use super::Client;
 use crate::model::{Attr, EntryName, Error};
 use crate::namespace::ops::acl::{self, Acl};
-use crate::rpc::wire::NamespaceOp;
+use crate::rpc::NamespaceOp;
 use rustix::io::Errno;
 
 /// The permission bit for listing a directory.

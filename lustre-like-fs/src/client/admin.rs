@@ -1,15 +1,12 @@
 //! Administrative operations. The caller checks permissions.
 
 use super::{Client, ReleaseOnDrop, once};
-use crate::model::layout::StripePattern;
-use crate::model::record::REGULAR;
-use crate::model::{EntryName, Error, StoreNumber};
-use crate::rpc::admin::{Call, Request, Response, SurveyFindings, SurveyRequest};
+use crate::model::{EntryName, Error, REGULAR, StoreNumber, StripePattern};
+use crate::rpc::admin::{Call, Request, Response, SurveyRequest};
 use crate::rpc::health::{Health, HealthProblemKind, RebalanceProgress};
-use crate::rpc::wire::{Create, NamespaceOp};
 use crate::rpc::{
-    MetadataCall, MetadataResponse, MountCreate, ObjectCall, ReplaceFile, SetCopies, StoresCall,
-    StoresRequest, TRANSFER_BYTES_MAX,
+    Create, MetadataCall, MetadataResponse, MountCreate, NamespaceOp, ObjectCall, ReplaceFile, SetCopies,
+    StoresCall, StoresRequest, SurveyFindings, TRANSFER_BYTES_MAX,
 };
 use base::NodeId;
 use bytes::Bytes;
@@ -146,7 +143,7 @@ impl Client {
         self.sync(new).await?;
         // The attributes are the old file's, so the copying must not count as a write.
         let stats = self.current(new).await?.map.objects.iter().map(|object| object.stat).collect();
-        let set = crate::rpc::wire::Setattr { ino: new, ..Default::default() };
+        let set = crate::rpc::Setattr { ino: new, ..Default::default() };
         self.call(MetadataCall::SetTimes(crate::rpc::SetTimes { set, stats })).await?;
         let (version, mtime) = (old.map.version, old.attr.mtime);
         self.call(MetadataCall::Substitute(ReplaceFile { place, old: old.attr.ino, version, mtime, new }))

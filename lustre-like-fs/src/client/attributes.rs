@@ -4,8 +4,9 @@ use super::file::File;
 use super::{CallerContext, Client};
 use crate::cache::{Cache, IoGuard};
 use crate::model::{Attr, EntryName, Error, ObjectStat};
-use crate::rpc::wire::{NamespaceOp, Setattr};
-use crate::rpc::{MetadataCall, MetadataResponse, ObjectCall, ObjectList, SetTimes, idempotent};
+use crate::rpc::{
+    MetadataCall, MetadataResponse, NamespaceOp, ObjectCall, ObjectList, SetTimes, Setattr, idempotent,
+};
 use rustix::io::Errno;
 use std::sync::Arc;
 

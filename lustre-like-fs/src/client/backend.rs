@@ -3,7 +3,7 @@
 use super::Client;
 use crate::cache::Backend;
 use crate::model::{Attr, Error, ObjectId, ObjectStat};
-use crate::peers::buffers::WritePayload;
+use crate::peers::WritePayload;
 use crate::rpc::{GrantRequest, ObjectRequest, Round, TRANSFER_BYTES_MAX};
 
 impl Backend for Client {

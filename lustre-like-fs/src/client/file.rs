@@ -1,13 +1,10 @@
 //! A regular file as the client sees it, and RPCs about its objects.
 
 use super::Client;
-use crate::model::checksum::BLOCK;
-use crate::model::layout::{Layout, ObjectExtent};
-use crate::model::record::Inode;
-use crate::model::{Attr, Error, Extent, ObjectId, ObjectMap, ObjectRef, StoreNumber};
+use crate::model::layout::ObjectExtent;
+use crate::model::{Attr, BLOCK, Error, Extent, Inode, Layout, ObjectId, ObjectMap, ObjectRef, StoreNumber};
 use crate::namespace::{MemoryStore, MetadataTransaction};
-use crate::peers::BACKOFF;
-use crate::peers::buffers::RemoteAccessGuard;
+use crate::peers::{BACKOFF, RemoteAccessGuard};
 use crate::rpc::{
     self, MISDIRECTED, MetadataCall, MetadataResponse, ObjectCall, ObjectRequest, ObjectResponse, Placement,
     PlacementRequest, Scrub,

@@ -13,8 +13,7 @@ pub use knowledge::KeptChunks;
 
 use super::Client;
 use super::file::{File, OldData, Replacement, Stage};
-use crate::model::layout::FILE_BYTES_MAX;
-use crate::model::{Error, ObjectRef, SnapshotId};
+use crate::model::{Error, FILE_BYTES_MAX, ObjectRef, SnapshotId};
 use crate::rpc::{CHUNK_BYTES, Chunks, Cut, ObjectCall, SnapshotCall, TRANSFER_BYTES_MAX};
 use knowledge::Remainder;
 use rustix::io::Errno;

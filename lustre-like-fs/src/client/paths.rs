@@ -2,10 +2,8 @@
 
 use super::Client;
 use super::access::SEARCH;
-use crate::model::record::{Inode, ROOT};
-use crate::model::{Attr, EntryName, Error};
-use crate::rpc::MetadataCall;
-use crate::rpc::wire::{Entry, NamespaceOp, Readdir};
+use crate::model::{Attr, EntryName, Error, Inode, ROOT};
+use crate::rpc::{Entry, MetadataCall, NamespaceOp, Readdir};
 use rustix::io::Errno;
 use std::collections::HashMap;
 

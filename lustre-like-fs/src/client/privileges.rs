@@ -3,7 +3,7 @@
 use super::Client;
 use crate::model::{Attr, EntryName, Error};
 use crate::namespace::ops::acl::CAPABILITIES;
-use crate::rpc::wire::{NamespaceOp, Setattr};
+use crate::rpc::{NamespaceOp, Setattr};
 use base::limits::shrinkable;
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -3,13 +3,11 @@
 use super::file::File;
 use super::{CallerContext, Client};
 use crate::host::FileMutex;
-use crate::model::quota::{Limits, Quota, Subject, Usage};
 use crate::model::record::SETGID;
-use crate::model::{Attr, Error, Extent, ObjectRef};
-use crate::rpc::wire::NamespaceOp;
+use crate::model::{Attr, Error, Extent, Limits, ObjectRef, Quota, Subject, Usage};
 use crate::rpc::{
-    CREDIT_VALID, MetadataResponse, ObjectCall, QuotaCall, QuotaOwner, QuotaResponse, ReserveCredit, Round,
-    SETTLED_VALID, SetQuota, Subjects, idempotent,
+    CREDIT_VALID, MetadataResponse, NamespaceOp, ObjectCall, QuotaCall, QuotaOwner, QuotaResponse,
+    ReserveCredit, Round, SETTLED_VALID, SetQuota, Subjects, idempotent,
 };
 use futures_util::future::join_all;
 use parking_lot::Mutex;

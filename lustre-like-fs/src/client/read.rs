@@ -4,7 +4,7 @@ use super::Client;
 use super::file::{File, ObjectIo};
 use crate::model::layout::ObjectExtent;
 use crate::model::{Error, Extent, StoreNumber, checksum};
-use crate::peers::buffers::{Buffer, ONE_SIDED_BYTES_MIN, RemoteAccessGuard};
+use crate::peers::{Buffer, ONE_SIDED_BYTES_MIN, RemoteAccessGuard};
 use crate::rpc::{InlineIo, MetadataCall, ObjectCall, ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX};
 use bytes::Bytes;
 use futures_util::future::join_all;

@@ -4,12 +4,10 @@ use super::Client;
 use super::access::SEARCH;
 use super::file::File;
 use super::paths::{PathFinder, User, components, if_present};
-use crate::model::record::{DIRECTORY, KIND_MASK, ROOT};
-use crate::model::{Attr, EntryName, Error, Extent, SNAPSHOTS_NAME, SnapshotId};
-use crate::rpc::wire::NamespaceOp;
+use crate::model::{Attr, DIRECTORY, EntryName, Error, Extent, KIND_MASK, ROOT, SNAPSHOTS_NAME, SnapshotId};
 use crate::rpc::{
-    FileRange, MetadataCall, Snapshot, SnapshotCall, SnapshotPolicy, SnapshotRequest, SnapshotResponse,
-    SnapshotState, SourceRun,
+    FileRange, MetadataCall, NamespaceOp, Snapshot, SnapshotCall, SnapshotPolicy, SnapshotRequest,
+    SnapshotResponse, SnapshotState, SourceRun,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;

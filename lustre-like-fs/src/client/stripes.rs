@@ -2,13 +2,15 @@
 
 use super::Client;
 use super::access::{SEARCH, WRITE};
-use crate::model::layout::{Layout, StripePattern};
-use crate::model::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
-use crate::model::{DiskSpace, EntryName, Error, StoreNumber};
+use crate::model::{
+    DIRECTORY, DiskSpace, EntryName, Error, KIND_MASK, Layout, REGULAR, ROOT, StoreNumber, StripePattern,
+};
 use crate::rpc::admin::{Call, Request};
 use crate::rpc::local::SyncMount;
-use crate::rpc::wire::{Create, MetaReply, NamespaceOp, SetPattern};
-use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest, StoreSpace, idempotent};
+use crate::rpc::{
+    Create, MetaReply, MetadataCall, NamespaceOp, ObjectCall, PlacementRequest, SetPattern, StoreSpace,
+    idempotent,
+};
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;

@@ -5,8 +5,7 @@ mod restore;
 use super::Client;
 use super::access::SEARCH;
 use super::paths::{PathFinder, User, components, joined};
-use crate::model::record::ROOT;
-use crate::model::{EntryName, Error};
+use crate::model::{EntryName, Error, ROOT};
 use crate::rpc::local::RemovedFile;
 use crate::rpc::{
     MetadataCall, TrashCall, TrashCursor, TrashEntries, TrashEntry, TrashRequest, TrashResponse,

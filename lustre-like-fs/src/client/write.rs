@@ -4,13 +4,12 @@
 
 use super::file::{File, ObjectIo};
 use super::{CallerContext, Client};
-use crate::model::layout::{FILE_BYTES_MAX, ObjectExtent};
-use crate::model::{Error, Extent, ObjectRef, checksum};
-use crate::peers::buffers::{RemoteAccessGuard, WritePayload};
-use crate::rpc::wire::NamespaceOp;
+use crate::model::layout::ObjectExtent;
+use crate::model::{Error, Extent, FILE_BYTES_MAX, ObjectRef, checksum};
+use crate::peers::{RemoteAccessGuard, WritePayload};
 use crate::rpc::{
-    Allocate, AllocateMode, Callback, ClientId, InlineIo, MetadataCall, ObjectCall, ObjectRequest,
-    ObjectResponse, TRANSFER_BYTES_MAX,
+    Allocate, AllocateMode, Callback, ClientId, InlineIo, MetadataCall, NamespaceOp, ObjectCall,
+    ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX,
 };
 use base::NodeId;
 use base::limits::shrinkable;

@@ -3,8 +3,7 @@
 use super::records::RecordPages;
 use super::server::{Session, with_progress};
 use crate::client::Client;
-use crate::model::Error;
-use crate::model::quota::SubjectKind;
+use crate::model::{Error, SubjectKind};
 use crate::namespace::recount::Recount;
 use crate::rpc::local::Response;
 use crate::rpc::{Corrections, MetadataCall, Miscount, QuotaCall};

@@ -7,11 +7,13 @@ use super::leader::Leader;
 use super::rebuild::Rebuilder;
 use super::scrubber::Scrubber;
 use super::stores::Stores;
-use crate::model::record::{self, NodeRecord, StorageSettings};
-use crate::model::{Error, StoreNumber};
+use crate::model::record::{self, StorageSettings};
+use crate::model::{Error, NodeRecord, StoreNumber};
 use crate::namespace::Batch;
-use crate::rpc::admin::{Call, MetadataRole, NodeStatus, Overview, Request, Response, Settings, StoreState};
-use crate::rpc::{DISKS_FORMAT, MetadataResponse, StorageChanges, StoresCall, StoresRequest};
+use crate::rpc::admin::{Call, MetadataRole, NodeStatus, Overview, Request, Response};
+use crate::rpc::{
+    DISKS_FORMAT, MetadataResponse, Settings, StorageChanges, StoreState, StoresCall, StoresRequest,
+};
 use base::NodeId;
 use prost::Message;
 use rustix::io::Errno;

@@ -9,11 +9,10 @@
 use super::leader::{Leader, logged};
 use super::stores::{StoreReplies, Stores};
 use crate::host::now_ns;
-use crate::model::record::{self, DamageRecord, Inode};
-use crate::model::{Error, ObjectId, ObjectState, StoreNumber};
+use crate::model::record::{self, DamageRecord};
+use crate::model::{Error, Inode, ObjectId, ObjectState, StoreNumber};
 use crate::namespace::{Batch, Namespace, ObjectCopies, Store};
-use crate::rpc::admin::StoreState;
-use crate::rpc::{MetadataCall, ObjectCall, ObjectList};
+use crate::rpc::{MetadataCall, ObjectCall, ObjectList, StoreState};
 use prost::Message;
 use rustix::io::Errno;
 use std::collections::BTreeMap;

@@ -2,9 +2,8 @@
 
 use super::leader::{Leader, logged};
 use super::stores::Stores;
-use crate::model::checksum::BLOCK;
-use crate::model::record::{self, BLOCK_COUNTS, Inode, decode};
-use crate::model::{Error, ObjectStat, ObjectState};
+use crate::model::record::{self, BLOCK_COUNTS};
+use crate::model::{BLOCK, Error, Inode, ObjectStat, ObjectState, decode};
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::{CUTS_FORMAT, ObjectCall};
 use std::time::Duration;

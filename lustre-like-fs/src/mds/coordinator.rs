@@ -20,8 +20,9 @@ use crate::host::RequestTime;
 use crate::model::{DiskNumber, Error, Handle, record};
 use crate::namespace::change::ReadSet;
 use crate::namespace::{Batch, MetadataTransaction, Namespace, Store};
-use crate::rpc::wire::NamespaceOp;
-use crate::rpc::{self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataResponse};
+use crate::rpc::{
+    self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataResponse, NamespaceOp,
+};
 use clients::Session;
 use contention::InodeAccess;
 use dlm::Mode;

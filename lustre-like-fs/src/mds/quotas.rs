@@ -7,9 +7,7 @@ pub mod trees;
 use super::leader::Leader;
 use super::stores::Stores;
 use crate::host::{now_ns, steady_now};
-use crate::model::Error;
-use crate::model::quota::{Limits, Quota, Subject, SubjectKind, Usage};
-use crate::model::record::{QuotaRecord, ROOT};
+use crate::model::{Error, Limits, Quota, QuotaRecord, ROOT, Subject, SubjectKind, Usage};
 use crate::rpc::{
     Callback, ClientId, ObjectCall, QuotaCall, QuotaResponse, ReserveCredit, Round, SETTLED_VALID, SetQuota,
     VERSIONS_FORMAT,

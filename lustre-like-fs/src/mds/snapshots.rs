@@ -12,9 +12,7 @@ use super::placements::Placements;
 use super::quotas::Quotas;
 use super::scrubber::Scrubber;
 use super::stores::Stores;
-use crate::model::quota::{Subject, SubjectKind};
-use crate::model::record::{self, ROOT, decode};
-use crate::model::{Error, SnapshotId};
+use crate::model::{Error, ROOT, SnapshotId, Subject, SubjectKind, decode, record};
 use crate::namespace::saved::{self, Scope};
 use crate::namespace::{Batch, Namespace, Store};
 use crate::rpc::{

@@ -11,12 +11,10 @@ pub use reports::{headroom, is_full};
 pub use throttle::COPIES_PER_STORE;
 
 use super::leader::{Leader, LeaderStore};
-use crate::model::record::NodeRecord;
-use crate::model::topology::Topology;
-use crate::model::{Error, Racks, StoreNumber, distinct_nodes};
+use crate::model::{Error, NodeRecord, Racks, StoreNumber, Topology, distinct_nodes};
 use crate::namespace::Namespace;
 use crate::namespace::file_groups::FileGroup;
-use crate::rpc::admin::StoreState;
+use crate::rpc::StoreState;
 use crate::rpc::health::StoreStatus;
 use membership::View;
 use parking_lot::Mutex;

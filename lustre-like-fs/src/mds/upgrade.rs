@@ -3,8 +3,7 @@
 //! Format 1 did not know which objects exist. Every file gets all objects of its layout and is marked stale; the ordinary
 //! background refresh then records the sizes, and absent objects as holes.
 
-use crate::model::record::{self, DentryRecord, Inode, decode};
-use crate::model::{EntryName, Error, ObjectMap, ObjectRecord};
+use crate::model::{DentryRecord, EntryName, Error, Inode, ObjectMap, ObjectRecord, decode, record};
 use crate::namespace::{MetadataTransaction, Row, Store};
 
 const ROWS_PER_BATCH: usize = 1_024;

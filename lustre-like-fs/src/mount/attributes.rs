@@ -2,10 +2,8 @@
 
 use super::{NANOS, ReplyResult, RequestTask, fuse_attr, processes};
 use crate::cache::now;
-use crate::model::record::{DIRECTORY, KIND_MASK, REGULAR};
-use crate::model::{Attr, Error};
-use crate::rpc::wire::{NamespaceOp, SetTime, Setattr};
-use crate::rpc::{KERNEL_VALID, idempotent};
+use crate::model::{Attr, DIRECTORY, Error, KIND_MASK, REGULAR};
+use crate::rpc::{KERNEL_VALID, NamespaceOp, SetTime, Setattr, idempotent};
 use rustix::io::Errno;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

@@ -2,8 +2,7 @@
 
 use super::{ReplyResult, RequestTask, fuse_attr};
 use crate::cache::now;
-use crate::model::record::{DIRECTORY, KIND_MASK};
-use crate::model::{Attr, EntryName, Error, is_snapshots_name};
+use crate::model::{Attr, DIRECTORY, EntryName, Error, KIND_MASK, is_snapshots_name};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
 use fuse::EntryOut;
 use rustix::io::Errno;

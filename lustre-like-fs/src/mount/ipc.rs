@@ -15,8 +15,7 @@ pub(super) use handover::serve_handovers;
 pub(super) use hosting::FifoState;
 
 use super::RequestTask;
-use crate::model::record::KIND_MASK;
-use crate::model::{Attr, Error};
+use crate::model::{Attr, Error, KIND_MASK};
 use fuse::EntryOut;
 use rustix::io::Errno;
 use std::time::Duration;

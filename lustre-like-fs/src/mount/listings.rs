@@ -2,10 +2,8 @@
 
 use super::{MountState, ReplyResult, RequestTask, fuse_attr};
 use crate::cache::now;
-use crate::model::EntryName;
-use crate::model::record::DIRECTORY;
-use crate::rpc::wire::{Entry, NamespaceOp, Readdir};
-use crate::rpc::{KERNEL_VALID, idempotent};
+use crate::model::{DIRECTORY, EntryName};
+use crate::rpc::{Entry, KERNEL_VALID, NamespaceOp, Readdir, idempotent};
 use fuse::{DirBuffer, EntryOut, FileType, open_flags};
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -3,10 +3,12 @@
 use super::{ReplyResult, RequestTask, empty_answer, unknown};
 use crate::cache::now;
 use crate::client::{CallerContext, QuotaCharge, once};
-use crate::model::record::{DIRECTORY, KIND_MASK, REGULAR, SYMLINK};
-use crate::model::{Attr, EntryName, Error};
-use crate::rpc::wire::{Create, Link, MetaRequest, NamespaceOp, Rename, Setattr, Setxattr};
-use crate::rpc::{EXCHANGE, MetadataCall, MountCreate, WHITEOUT, WRITING_HANDLE, idempotent};
+use crate::model::record::SYMLINK;
+use crate::model::{Attr, DIRECTORY, EntryName, Error, KIND_MASK, REGULAR};
+use crate::rpc::{
+    Create, EXCHANGE, Link, MetaRequest, MetadataCall, MountCreate, NamespaceOp, Rename, Setattr, Setxattr,
+    WHITEOUT, WRITING_HANDLE, idempotent,
+};
 use fuse::Operation;
 use rustix::fs::OFlags;
 use rustix::io::Errno;

@@ -3,9 +3,9 @@
 use super::{Ending, MountState, ReplyResult, RequestTask, empty_answer, unknown};
 use crate::cache::{Cache, OpenPurpose};
 use crate::model::Error;
-use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
-    CACHING_HANDLE, EXECUTING_HANDLE, IoAccessMode, MetadataCall, READING_HANDLE, WRITING_HANDLE, idempotent,
+    CACHING_HANDLE, EXECUTING_HANDLE, IoAccessMode, MetadataCall, NamespaceOp, READING_HANDLE,
+    WRITING_HANDLE, idempotent,
 };
 use fuse::{Operation, open_flags};
 use parking_lot::Mutex;

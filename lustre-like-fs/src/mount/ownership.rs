@@ -5,7 +5,7 @@
 
 use super::RequestTask;
 use crate::model::{Attr, Error};
-use crate::rpc::wire::{NamespaceOp, Setattr};
+use crate::rpc::{NamespaceOp, Setattr};
 use rustix::io::Errno;
 use rustix::thread::CapabilitySet;
 use std::fs;

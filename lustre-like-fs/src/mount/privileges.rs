@@ -1,10 +1,8 @@
 //! Clearing set-id bits and file capabilities as ext4 does, where the kernel leaves that to the filesystem.
 
 use super::{RequestTask, processes};
-use crate::model::record::{DIRECTORY, KIND_MASK};
-use crate::model::{Attr, Error};
-use crate::rpc::idempotent;
-use crate::rpc::wire::{NamespaceOp, Setattr};
+use crate::model::{Attr, DIRECTORY, Error, KIND_MASK};
+use crate::rpc::{NamespaceOp, Setattr, idempotent};
 use rustix::io::Errno;
 
 impl RequestTask {

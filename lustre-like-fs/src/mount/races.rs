@@ -3,10 +3,8 @@
 
 use super::{RequestTask, processes, submounts};
 use crate::cache::now;
-use crate::model::record::{self, DIRECTORY, KIND_MASK, REGULAR};
-use crate::model::{Attr, EntryName, Error};
-use crate::rpc::wire::NamespaceOp;
-use crate::rpc::{KERNEL_VALID, MetadataCall, idempotent};
+use crate::model::{Attr, DIRECTORY, EntryName, Error, KIND_MASK, REGULAR, record};
+use crate::rpc::{KERNEL_VALID, MetadataCall, NamespaceOp, idempotent};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::{HashMap, HashSet};

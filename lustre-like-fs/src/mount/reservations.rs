@@ -17,8 +17,8 @@ pub use pages::Reservations;
 pub use refusals::Refusals;
 
 use super::RequestTask;
-use crate::model::Error;
-use crate::model::checksum::{BLOCK, ZEROS};
+use crate::model::checksum::ZEROS;
+use crate::model::{BLOCK, Error};
 use crate::rpc::{AllocateMode, QuotaOwner, READING_HANDLE, WRITING_HANDLE};
 use bytes::Bytes;
 use rangemap::RangeSet;

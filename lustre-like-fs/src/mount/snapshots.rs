@@ -2,8 +2,7 @@
 //! while one is taken.
 
 use super::{ReplyResult, RequestTask, empty_answer, fuse_attr};
-use crate::model::layout::FILE_BYTES_MAX;
-use crate::model::{Attr, EntryName, Error, SnapshotId, is_in_snapshot};
+use crate::model::{Attr, EntryName, Error, FILE_BYTES_MAX, SnapshotId, is_in_snapshot};
 use crate::rpc::{IoAccessMode, KERNEL_VALID, TRANSFER_BYTES_MAX};
 use fuse::{EntryOut, Operation, open_flags};
 use rustix::io::Errno;

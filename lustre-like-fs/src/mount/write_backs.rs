@@ -3,7 +3,7 @@
 //! and clears no set-id bits or capabilities.
 
 use super::{ReplyResult, RequestTask};
-use crate::cache::{LockDemand, Write, now};
+use crate::cache::{LockDemand, now};
 use crate::model::Error;
 use crate::rpc::IoAccessMode;
 use bytes::Bytes;

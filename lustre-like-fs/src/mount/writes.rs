@@ -3,9 +3,8 @@
 use super::open::opened_by;
 use super::{ReplyResult, RequestTask};
 use crate::cache::{Cache, IoGuard, LockDemand, Write, now};
-use crate::model::Error;
-use crate::model::layout::FILE_BYTES_MAX;
-use crate::peers::buffers::WritePayload;
+use crate::model::{Error, FILE_BYTES_MAX};
+use crate::peers::WritePayload;
 use crate::rpc::{InlineIo, IoAccessMode, MetadataCall};
 use bytes::Bytes;
 use rustix::io::Errno;

@@ -11,8 +11,7 @@
 
 use super::index::Index;
 use super::snapshots::Interval;
-use crate::model::quota::{Subject, SubjectKind, Usage};
-use crate::model::record::Inode;
+use crate::model::{Inode, Subject, SubjectKind, Usage};
 use crate::rpc::QuotaOwner;
 
 /// Extended attributes up to this size count as a part of their inode.

@@ -1,13 +1,9 @@
 //! One request's view of the store: it reads through its own writes, and all of them are committed together or dropped.
 
 use super::{Batch, Row, Store, saved};
-use crate::model::layout::Layout;
-use crate::model::record::{
-    self, COUNTERS, DentryRecord, Inode, InodeCounters, ListingRecord, PurgeRecord, decode,
-};
-use crate::model::topology::Topology;
-use crate::model::{EntryName, Error, SnapshotId};
-use crate::rpc::wire::MetaReply;
+use crate::model::record::{self, COUNTERS, InodeCounters, ListingRecord, PurgeRecord};
+use crate::model::{DentryRecord, EntryName, Error, Inode, Layout, SnapshotId, Topology, decode};
+use crate::rpc::MetaReply;
 use prost::Message;
 use rustix::io::Errno;
 use std::cell::RefCell;

@@ -5,8 +5,8 @@
 
 use super::file_groups::StaleMarks;
 use super::{Batch, Namespace, Store};
-use crate::model::record::{self, DamageRecord, Inode, ObjectHistory};
-use crate::model::{Error, ObjectId, ObjectRef, StoreNumber};
+use crate::model::record::{self, DamageRecord, ObjectHistory};
+use crate::model::{Error, Inode, ObjectId, ObjectRef, StoreNumber};
 use prost::Message;
 use std::ops::Range;
 
@@ -92,7 +92,7 @@ impl<S: Store> Namespace<S> {
         let key = record::object_key(record::HISTORIES, object);
         self.store
             .read(&key)?
-            .map_or(Ok(ObjectHistory::default()), |value| crate::model::record::decode(&key, &value))
+            .map_or(Ok(ObjectHistory::default()), |value| crate::model::decode(&key, &value))
     }
 
     /// Changes the object's history record. Does nothing if the object is gone.

@@ -2,8 +2,7 @@
 //!
 //! Nothing here depends on which stores are in service, so a failure changes no record.
 
-use crate::model::record::{self, Inode};
-use crate::model::{ObjectId, StoreNumber, distinct_nodes};
+use crate::model::{Inode, ObjectId, StoreNumber, distinct_nodes, record};
 use base::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,13 +3,11 @@
 use super::file_groups::{FileCounters, FileGroup};
 use super::queue::InodeWorkQueue;
 use super::store::store;
-use crate::model::quota::{Subject, Usage};
 use crate::model::record::{
-    self, DamageRecord, FormerTree, InodeCounters, NodeRecord, QuotaRecord, ScrubRecord, StorageSettings,
-    StoreIndexState,
+    self, DamageRecord, FormerTree, InodeCounters, ScrubRecord, StorageSettings, StoreIndexState,
 };
-use crate::model::{Handle, ObjectId, StoreNumber};
-use crate::rpc::admin::Settings;
+use crate::model::{Handle, NodeRecord, ObjectId, QuotaRecord, StoreNumber, Subject, Usage};
+use crate::rpc::Settings;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,8 +6,7 @@
 //! a result wrong.
 
 use super::Store;
-use crate::model::Error;
-use crate::model::record::{self, DentryRecord, Inode};
+use crate::model::{DentryRecord, Error, Inode, record};
 use futures_util::future::BoxFuture;
 use prost::Message;
 use std::collections::HashSet;

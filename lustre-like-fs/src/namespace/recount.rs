@@ -6,9 +6,7 @@ use super::accounting::{own_subjects, tree_subject};
 use super::saved::{self, Saved, Scope};
 use super::snapshots::Interval;
 use super::{Batch, Namespace, Store};
-use crate::model::Error;
-use crate::model::quota::{Subject, Usage};
-use crate::model::record::{self, Inode, decode};
+use crate::model::{Error, Inode, Subject, Usage, decode, record};
 use crate::rpc::{Corrections, Miscount};
 use prost::Message;
 use rustix::io::Errno;
@@ -129,7 +127,7 @@ impl<S: Store> Namespace<S> {
 mod tests {
     use super::*;
     use crate::model::SnapshotId;
-    use crate::model::quota::SubjectKind;
+    use crate::model::SubjectKind;
     use crate::namespace::MemoryStore;
 
     fn add_file(namespace: &mut Namespace<MemoryStore>, ino: u64) {

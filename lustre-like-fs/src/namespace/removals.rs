@@ -2,7 +2,7 @@
 //! again. In memory only.
 
 use super::{Batch, Namespace, Store};
-use crate::model::record::{self, Inode};
+use crate::model::{Inode, record};
 use std::collections::VecDeque;
 
 const LOG_BYTES_MAX: usize = 4 << 20;

@@ -2,7 +2,7 @@
 
 use super::{Batch, Namespace, REPLIES_PER_SOURCE_MAX, Store};
 use crate::model::{Error, OperationId, record};
-use crate::rpc::wire::MetaReply;
+use crate::rpc::MetaReply;
 use base::limits::shrinkable;
 use prost::Message;
 use rustix::io::Errno;
@@ -42,7 +42,7 @@ impl<S: Store> Namespace<S> {
         let Some(operation) = operation else { return Ok(None) };
         let key = record::reply_key(operation);
         let reply = self.store.read(&key)?;
-        reply.map(|value| crate::model::record::decode(&key, &value)).transpose()
+        reply.map(|value| crate::model::decode(&key, &value)).transpose()
     }
 
     /// For a change that has been sent before: EIO if it may have been executed and its reply dropped.

@@ -13,8 +13,8 @@
 //! ```
 
 use super::{Row, Store, read_all};
-use crate::model::record::{self, Inode, SAVED, SAVED_BY_SNAPSHOT, decode};
-use crate::model::{Error, ObjectId, SnapshotId};
+use crate::model::record::{self, SAVED, SAVED_BY_SNAPSHOT};
+use crate::model::{Error, Inode, ObjectId, SnapshotId, decode};
 use prost::Message;
 use std::collections::BTreeMap;
 

@@ -3,8 +3,7 @@
 
 use super::saved::{self, Saved, Scope};
 use super::{Batch, ChangedInode, Namespace, Store, read_all};
-use crate::model::record::{self, Inode, decode};
-use crate::model::{Error, SnapshotId};
+use crate::model::{Error, Inode, SnapshotId, decode, record};
 use prost::Message;
 use std::collections::BTreeMap;
 

@@ -2,8 +2,7 @@
 
 use super::saved::{Saved, Scope};
 use super::{Batch, Namespace, Store};
-use crate::model::record::{self, ROOT};
-use crate::model::{Error, SnapshotId};
+use crate::model::{Error, ROOT, SnapshotId, record};
 use crate::rpc::{Snapshot, SnapshotPolicy, SnapshotState};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,8 +6,8 @@
 
 use super::file_groups::{FileCounters, FileGroup, FileShape, StaleMarks};
 use super::{Batch, ChangedInode, Namespace, Store, read_all};
-use crate::model::Error;
-use crate::model::record::{self, Inode, StoreIndexState, decode};
+use crate::model::record::{self, StoreIndexState};
+use crate::model::{Error, Inode, decode};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,9 +3,8 @@
 
 use super::accounting::{own_subjects, tree_subject};
 use super::{Batch, Namespace, Store};
-use crate::model::quota::{Subject, SubjectKind, Usage};
-use crate::model::record::{self, FormerTree, Inode, QuotaRecord};
-use crate::model::{Error, SnapshotId};
+use crate::model::record::{self, FormerTree};
+use crate::model::{Error, Inode, QuotaRecord, SnapshotId, Subject, SubjectKind, Usage};
 use crate::rpc::CUTS_FORMAT;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};

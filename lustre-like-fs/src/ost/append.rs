@@ -11,7 +11,7 @@ use super::store::{OpenObject, Store};
 use crate::client::Client;
 use crate::host::FileMutex;
 use crate::model::{Error, ObjectRef, OperationId};
-use crate::peers::buffers::WritePayload;
+use crate::peers::WritePayload;
 use crate::rpc::{MISDIRECTED, ObjectCall, ObjectRequest, ObjectResponse};
 use base::NodeId;
 use base::limits::shrinkable;

@@ -6,10 +6,8 @@ use super::object::ChangeOrder;
 use super::placement::{CachedPlacement, PlacementCache, PlacementEntry};
 use super::store::{OpenObject, SpaceClaim, Store};
 use super::streams::{Direction, StreamTable};
-use crate::model::layout::FILE_BYTES_MAX;
-use crate::model::{Extent, ObjectId, ObjectRef, StoreNumber};
-use crate::peers::Peers;
-use crate::peers::buffers::{Pool, WritePayload};
+use crate::model::{Extent, FILE_BYTES_MAX, ObjectId, ObjectRef, StoreNumber};
+use crate::peers::{Peers, Pool, WritePayload};
 use crate::rpc::{
     self, AllocateMode, MISDIRECTED, ObjectCall, ObjectRequest, ObjectResponse, Placement, PlacementRequest,
 };

@@ -13,7 +13,7 @@
 //!
 //! The second line is the copy's [`VersionStamp`]. Format 2 has zeros there, and ignores it.
 
-use crate::model::checksum::{self, BLOCK};
+use crate::model::{BLOCK, checksum};
 use crate::rpc::VersionStamp;
 use std::ops::Range;
 

@@ -6,9 +6,8 @@ use super::ObjectError;
 use super::copies::{ObjectReplicator, checked};
 use super::store::Store;
 use super::summary::{self, BlockVerdict, CopyTrust};
-use crate::model::checksum::{self, BLOCK};
-use crate::model::{Error, Extent, ObjectId, ObjectRef, StoreNumber};
-use crate::peers::buffers::RemoteAccessGuard;
+use crate::model::{BLOCK, Error, Extent, ObjectId, ObjectRef, StoreNumber, checksum};
+use crate::peers::RemoteAccessGuard;
 use crate::rpc::{
     Damage, ExtentSummary, MarkLost, ObjectCall, ObjectList, ObjectRequest, ObjectResponse, Placement,
     Summarize, TRANSFER_BYTES_MAX,

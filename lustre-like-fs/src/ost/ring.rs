@@ -6,7 +6,7 @@
 
 use super::volume::SharedFile;
 use super::watchdog::SyscallGuard;
-use crate::peers::buffers::Buffer;
+use crate::peers::Buffer;
 use io_uring::types::Fd;
 use io_uring::{IoUring, opcode};
 use parking_lot::Mutex;

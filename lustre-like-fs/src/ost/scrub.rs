@@ -4,8 +4,7 @@
 use super::ObjectError;
 use super::copies::ObjectReplicator;
 use super::reconcile::{PIECE_BYTES, ReconcileOutcome, ReconcileTask};
-use crate::model::checksum::BLOCK;
-use crate::model::{Extent, ObjectRef, StoreNumber};
+use crate::model::{BLOCK, Extent, ObjectRef, StoreNumber};
 use crate::rpc::{Damage, ObjectResponse, Scrub};
 
 impl ObjectReplicator {

@@ -55,7 +55,7 @@ pub fn own_end(file: &File) -> Result<u64, Errno> {
         return Ok(u64::MAX);
     }
     let end = rustix::fs::fstat(file)?.st_size.unsigned_abs().max(allocated_end(file)?.unwrap_or(0));
-    Ok(end.next_multiple_of(crate::model::checksum::BLOCK))
+    Ok(end.next_multiple_of(crate::model::BLOCK))
 }
 
 /// To be called before fallocate(2) allocates up to `end`.

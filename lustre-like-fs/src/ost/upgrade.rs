@@ -2,8 +2,7 @@
 
 use super::header::{self, Header};
 use super::volume::StoredFile;
-use crate::model::checksum::{self, BLOCK};
-use crate::model::{Error, failed};
+use crate::model::{BLOCK, Error, checksum, failed};
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use std::fs::{self, File};

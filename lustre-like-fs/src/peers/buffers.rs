@@ -2,7 +2,7 @@
 //! file I/O work on it in place.
 #![allow(unsafe_code)]
 
-use crate::model::checksum::BLOCK;
+use crate::model::BLOCK;
 use crate::rpc::{RemoteBuffer, TRANSFER_BYTES_MAX};
 use base::NodeId;
 use bytes::Bytes;

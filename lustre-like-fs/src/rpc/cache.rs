@@ -1,7 +1,6 @@
 //! The cache protocol: what a caching client adds to its metadata requests, the locks it gets, and the server's callbacks.
 
-use super::wire::MetaRequest;
-use super::{Response, SenderInfo, StridedRange};
+use super::{MetaRequest, Response, SenderInfo, StridedRange};
 use crate::model::{EntryName, Extent, NamesVersion, OperationId};
 use base::NodeId;
 use dlm::Mode;
@@ -155,7 +154,7 @@ pub struct CacheResponse {
     pub topology_digest: Option<u64>,
     /// The topology, unless the client has it.
     #[prost(message, optional, boxed, tag = "9")]
-    pub topology: Option<Box<crate::model::topology::Topology>>,
+    pub topology: Option<Box<crate::model::Topology>>,
     /// Removed names go to the trash. It is valid where `copies` is.
     #[prost(bool, tag = "10")]
     pub has_trash: bool,

@@ -1,6 +1,7 @@
 //! The filesystem's health, as [`crate::Client::health`] tells it, and the results of maintenance.
 
-use super::admin::{FileProblem, StoreState, SurveyFindings};
+use super::admin::FileProblem;
+use super::{StoreState, SurveyFindings};
 use crate::model::{DiskNumber, StoreNumber};
 use serde::Serialize;
 

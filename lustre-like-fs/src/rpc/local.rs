@@ -4,7 +4,7 @@ use super::health::{Health, RebalanceProgress};
 use super::{
     Miscount, SnapshotPolicy, SnapshotResponse, StoreSpace, StoresRequest, TrashEntry, admin as filesystem,
 };
-use crate::model::quota::{Limits, Quota, Subject};
+use crate::model::{Limits, Quota, Subject};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
@@ -168,7 +168,7 @@ pub struct MigrateRequest {
     #[prost(uint32, optional, tag = "3")]
     pub copies: Option<u32>,
     #[prost(message, optional, tag = "4")]
-    pub pattern: Option<crate::model::layout::StripePattern>,
+    pub pattern: Option<crate::model::StripePattern>,
 }
 
 /// The nodes with a current copy of one object.

@@ -1,11 +1,11 @@
 //! Requests to the metadata server, and its responses.
 
 use super::health::{Health, RebalanceProgress};
-use super::wire::{MetaReply, MetaRequest, NamespaceOp, Setattr};
 use super::{
-    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MountCreate, ObjectList, QuotaCall, QuotaRequest,
-    QuotaResponse, RebuildAttempt, Registration, RegistrationStatus, RemovedSince, Response, ResumeLocks,
-    SenderInfo, StoreReport, StoresRequest, WriteOutcome, WriteVerifier, admin,
+    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MetaReply, MetaRequest, MountCreate, NamespaceOp,
+    ObjectList, QuotaCall, QuotaRequest, QuotaResponse, RebuildAttempt, Registration, RegistrationStatus,
+    RemovedSince, Response, ResumeLocks, SenderInfo, Setattr, StoreReport, StoresRequest, WriteOutcome,
+    WriteVerifier, admin,
 };
 use crate::model::{
     EntryName, FileLock, Handle, NamesVersion, ObjectMap, ObjectRef, ObjectStat, OperationId, StoreNumber,
@@ -195,16 +195,12 @@ impl MetadataCall {
             ) => place.parent,
             (
                 _,
-                Some(
-                    Create(crate::rpc::wire::Create { place, .. })
-                    | Setxattr(crate::rpc::wire::Setxattr { place, .. }),
-                ),
+                Some(Create(crate::rpc::Create { place, .. }) | Setxattr(crate::rpc::Setxattr { place, .. })),
             )
             | (
                 _,
                 Some(
-                    Rename(crate::rpc::wire::Rename { from: place, .. })
-                    | Link(crate::rpc::wire::Link { to: place, .. }),
+                    Rename(crate::rpc::Rename { from: place, .. }) | Link(crate::rpc::Link { to: place, .. }),
                 ),
             ) => place.as_ref().map_or(0, |place| place.parent),
             _ => 0,
@@ -453,7 +449,7 @@ pub struct MetadataResponse {
     pub has_snapshots: bool,
     /// After `Describe`.
     #[prost(message, optional, boxed, tag = "63")]
-    pub inode: Option<Box<crate::model::record::Inode>>,
+    pub inode: Option<Box<crate::model::Inode>>,
 }
 
 impl From<MetaReply> for MetadataResponse {

@@ -1,6 +1,6 @@
 //! The quota protocol. A client takes credit before it creates or writes, and the leader calls all credit back before it refuses.
 
-use crate::model::quota::{Limits, Quota, Subject, Usage};
+use crate::model::{Limits, Quota, Subject, Usage};
 use std::time::Duration;
 
 /// For how long a client uses credit, from when it asked for it.

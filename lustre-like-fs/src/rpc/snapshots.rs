@@ -1,8 +1,7 @@
 //! Snapshots: managing them, reading their files, and keeping their data before it is overwritten. Fields that name a
 //! snapshot hold a [`crate::model::SnapshotId`]. The sender has checked the user's rights.
 
-use crate::model::record::Inode;
-use crate::model::{Extent, Handle, ObjectRef};
+use crate::model::{Extent, Handle, Inode, ObjectRef};
 use rustix::io::Errno;
 
 /// The answer of a primary to a change that may overwrite data which a snapshot needs. Nothing has been changed.

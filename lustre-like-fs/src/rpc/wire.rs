@@ -2,7 +2,7 @@
 //!
 //! Every request may be sent twice: a change carries an [`OperationId`] by which the server recognises it.
 
-use crate::model::layout::{Layout, StripePattern};
+use crate::model::{Layout, StripePattern};
 
 pub use crate::model::{Attr, DiskSpace, EntryName, Handle, OperationId};
 

@@ -9,10 +9,9 @@ use crate::cache::sole_writer::ExclusiveAttempts;
 use crate::cache::state::{CacheState, LockAdmission, LockDemand, RevocationStep};
 use crate::host::RequestTime;
 use crate::model::Handle;
-use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
     CACHING_HANDLE, CacheRequest, Callback, ClientId, IoAccessMode, MetadataCall, MetadataResponse,
-    RequestNumber, idempotent,
+    NamespaceOp, RequestNumber, idempotent,
 };
 use base::Prng;
 use dlm::Mode;

@@ -13,10 +13,9 @@ use crate::cache::state::{CacheAttempt, CacheState, LockAdmission, LockDemand, R
 use crate::host::RequestTime;
 use crate::model::{EntryName, Handle, ObjectRef, ObjectStat, ObjectState};
 use crate::namespace::ops::acl::CAPABILITIES;
-use crate::rpc::wire::{NamespaceOp, Setxattr};
 use crate::rpc::{
-    CACHING_HANDLE, Callback, ClientId, FORMAT, IoAccessMode, MetadataCall, RequestNumber, StridedRange,
-    idempotent,
+    CACHING_HANDLE, Callback, ClientId, FORMAT, IoAccessMode, MetadataCall, NamespaceOp, RequestNumber,
+    Setxattr, StridedRange, idempotent,
 };
 use base::Prng;
 use std::ops::Range;

@@ -4,12 +4,11 @@ use super::{CLIENTS, start_server};
 use crate::cache::state::CacheState;
 use crate::host::RequestTime;
 use crate::mds::coordinator::Coordinator;
-use crate::model::EntryName;
-use crate::model::record::{REGULAR, ROOT};
+use crate::model::{EntryName, REGULAR, ROOT};
 use crate::namespace::MemoryStore;
-use crate::rpc::wire::{Create, NamespaceOp};
 use crate::rpc::{
-    CacheRequest, Callback, ClientId, MetadataCall, MetadataResponse, RequestNumber, idempotent,
+    CacheRequest, Callback, ClientId, Create, MetadataCall, MetadataResponse, NamespaceOp, RequestNumber,
+    idempotent,
 };
 use base::{NodeId, Prng};
 use std::ops::Range;

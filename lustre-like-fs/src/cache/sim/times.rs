@@ -7,9 +7,9 @@ use crate::cache::InstalledReply;
 use crate::cache::state::{CacheAttempt, CacheState, LockAdmission, LockDemand, RevocationStep};
 use crate::host::RequestTime;
 use crate::model::{Attr, Handle, ObjectRef, ObjectStat, ObjectState};
-use crate::rpc::wire::{NamespaceOp, SetTime, Setattr};
 use crate::rpc::{
-    CACHING_HANDLE, Callback, ClientId, IoAccessMode, MetadataCall, MetadataResponse, idempotent,
+    CACHING_HANDLE, Callback, ClientId, IoAccessMode, MetadataCall, MetadataResponse, NamespaceOp, SetTime,
+    Setattr, idempotent,
 };
 use base::Prng;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::CacheState;
 use crate::cache::read_ahead::StreamRead;
 use crate::cache::records::{CachedInode, DataVersion, RecentFills};
-use crate::model::record::Inode;
+use crate::model::Inode;
 use crate::rpc::TRANSFER_BYTES_MAX;
 use base::limits::shrinkable;
 use dlm::Mode;

@@ -3,10 +3,8 @@
 use super::{CacheAttempt, CacheState};
 use crate::cache::records::SizeAndMtime;
 use crate::host::RequestTime;
-use crate::model::INLINE_BYTES_MAX;
-use crate::model::record::Inode;
-use crate::rpc::wire::{Create, MetaRequest, NamespaceOp};
-use crate::rpc::{MetadataCall, MountCreate};
+use crate::model::{INLINE_BYTES_MAX, Inode};
+use crate::rpc::{Create, MetaRequest, MetadataCall, MountCreate, NamespaceOp};
 use dlm::Mode;
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -7,8 +7,7 @@ use crate::cache::UntrackedChanges;
 use crate::cache::records::LockGeneration;
 use crate::model::record;
 use crate::namespace::Batch;
-use crate::rpc::MetadataCall;
-use crate::rpc::wire::NamespaceOp;
+use crate::rpc::{MetadataCall, NamespaceOp};
 use dlm::Mode;
 use std::collections::HashSet;
 

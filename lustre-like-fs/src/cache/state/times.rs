@@ -9,8 +9,7 @@ use crate::cache::log::{PendingTime, Record};
 use crate::cache::records::SizeAndMtime;
 use crate::host::RequestTime;
 use crate::model::{Attr, Handle, ObjectStat};
-use crate::rpc::wire::{NamespaceOp, SetTime, Setattr};
-use crate::rpc::{MetadataCall, SetTimes, idempotent};
+use crate::rpc::{MetadataCall, NamespaceOp, SetTime, SetTimes, Setattr, idempotent};
 use base::limits::shrinkable;
 use dlm::Mode;
 

@@ -3,13 +3,13 @@
 use crate::client::Client;
 use crate::client::access::{READ, SEARCH, WRITE};
 use crate::client::paths::{User, components, if_present, joined};
-use crate::model::quota::Usage;
-use crate::model::record::{DIRECTORY, KIND_MASK, ROOT};
-use crate::model::{Attr, EntryName, Error, is_snapshots_name};
+use crate::model::{Attr, DIRECTORY, EntryName, Error, KIND_MASK, ROOT, Usage, is_snapshots_name};
 use crate::namespace::ops::acl;
 use crate::rpc::local::{RestoreOrder, RestoreReport};
-use crate::rpc::wire::{NamespaceOp, SetTime, Setattr};
-use crate::rpc::{self, MetadataCall, QuotaOwner, TrashCall, TrashCursor, TrashEntries, TrashEntry};
+use crate::rpc::{
+    self, MetadataCall, NamespaceOp, QuotaOwner, SetTime, Setattr, TrashCall, TrashCursor, TrashEntries,
+    TrashEntry,
+};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::io::Errno;

@@ -6,11 +6,10 @@ use crate::mds::stores::is_full;
 use crate::model::{Error, StoreNumber};
 use crate::namespace::file_groups::FileGroup;
 use crate::namespace::outage::{FileCounts, NAMED_MAX, Outage};
-use crate::rpc::FORMAT;
-use crate::rpc::admin::{StoreState, SurveyFindings};
 use crate::rpc::health::{
     Health, HealthProblem, HealthProblemKind, RebuildStatus, ScrubStatus, SoleCopies, StoreStatus,
 };
+use crate::rpc::{FORMAT, StoreState, SurveyFindings};
 use base::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;

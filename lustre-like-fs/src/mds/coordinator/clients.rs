@@ -6,8 +6,7 @@
 
 use super::{Coordinator, changed_directories};
 use crate::host::RequestTime;
-use crate::model::Error;
-use crate::model::record::{self, NodeRecord};
+use crate::model::{Error, NodeRecord, record};
 use crate::namespace::{Namespace, Store};
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, Flush, KERNEL_DELAY, KERNEL_VALID, KeptLock,

@@ -4,8 +4,7 @@
 //! version. But it must not write its old copy of the inode back, so its lock is revoked instead of being converted.
 
 use super::Coordinator;
-use crate::model::Error;
-use crate::model::record::{self, Inode};
+use crate::model::{Error, Inode, record};
 use crate::namespace::{Batch, Store};
 use prost::Message;
 

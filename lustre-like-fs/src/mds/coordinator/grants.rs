@@ -4,15 +4,14 @@ use super::contention::InodeAccess;
 use super::lock_table::Holder;
 use super::{Coordinator, Requester};
 use crate::host::RequestTime;
-use crate::model::record::{self, Inode, ListingRecord};
-use crate::model::{Error, Handle};
+use crate::model::record::{self, ListingRecord};
+use crate::model::{Error, Handle, Inode};
 use crate::namespace::change::ReadSet;
 use crate::namespace::ops::acl;
 use crate::namespace::{Batch, Store, read_all};
-use crate::rpc::wire::NamespaceOp;
 use crate::rpc::{
     Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, IoAccessMode, ListingUpdate, LockGrant,
-    MetadataCall, MetadataResponse, MetadataRow, RetainedListing, VERSIONS_FORMAT,
+    MetadataCall, MetadataResponse, MetadataRow, NamespaceOp, RetainedListing, VERSIONS_FORMAT,
 };
 use dlm::Mode;
 use prost::Message;
@@ -349,7 +348,7 @@ impl<S: Store> Coordinator<S> {
         let from = record::listing_key(directory, cookie.saturating_add(1));
         let rows = self.namespace.store().scan(&record::listing_prefix(directory), &from, limit)?;
         rows.iter()
-            .map(|(key, value)| Ok((record::cookie_of(key), crate::model::record::decode(key, value)?)))
+            .map(|(key, value)| Ok((record::cookie_of(key), crate::model::decode(key, value)?)))
             .collect()
     }
 }

@@ -5,12 +5,11 @@
 use super::grants::{GrantPlan, SMALL_DIRECTORY};
 use super::{Coordinator, Requester};
 use crate::host::RequestTime;
-use crate::model::record::{self, DentryRecord, Inode, ListingRecord};
-use crate::model::{EntryName, Error};
+use crate::model::record::{self, ListingRecord};
+use crate::model::{DentryRecord, EntryName, Error, Inode};
 use crate::namespace::change::ReadSet;
 use crate::namespace::{Store, read_all};
-use crate::rpc::wire::NamespaceOp;
-use crate::rpc::{ClientId, MetadataCall};
+use crate::rpc::{ClientId, MetadataCall, NamespaceOp};
 use dlm::Mode;
 use prost::Message;
 use std::collections::HashMap;

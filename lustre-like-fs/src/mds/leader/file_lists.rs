@@ -1,8 +1,7 @@
 //! Builds the store index where it is missing, and goes through its lists.
 
 use super::{Leader, logged};
-use crate::model::record::Inode;
-use crate::model::{Error, StoreNumber};
+use crate::model::{Error, Inode, StoreNumber};
 use crate::namespace::file_groups::FileGroup;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,11 +1,12 @@
 //! Runs work under the leader's lock without letting it wait for the disk; see [`crate::namespace::reads`].
 
 use super::{Leader, LeaderState, LeaderStore};
-use crate::model::record::{Inode, NodeRecord, ObjectHistory};
-use crate::model::{Error, ObjectId, StoreNumber};
+use crate::model::record::ObjectHistory;
+use crate::model::{Error, Inode, NodeRecord, ObjectId, StoreNumber};
 use crate::namespace::reads::{self, Read};
 use crate::namespace::{Index, Namespace, ObjectCopies, Row, Store, read_all};
-use crate::rpc::admin::{FileProblem, SurveyFindings};
+use crate::rpc::SurveyFindings;
+use crate::rpc::admin::FileProblem;
 use base::NodeId;
 use tokio::sync::oneshot;
 

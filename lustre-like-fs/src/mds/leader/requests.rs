@@ -4,8 +4,7 @@ use super::{Leader, LeaderState, LeaderStore};
 use crate::mds::coordinator::Coordinator;
 use crate::mds::overlay::BatchNumber;
 use crate::model::Error;
-use crate::rpc::wire::NamespaceOp;
-use crate::rpc::{self, CacheRequest, CacheResponse, ClientId, MetadataCall, MetadataResponse};
+use crate::rpc::{self, CacheRequest, CacheResponse, ClientId, MetadataCall, MetadataResponse, NamespaceOp};
 
 /// The most bytes of changes that a client holds back before it has to flush.
 const CREDIT_MAX: u64 = 1 << 20;

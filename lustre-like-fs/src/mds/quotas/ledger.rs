@@ -3,7 +3,7 @@
 //! Invariant: the ledger never counts too little. It may count too much until the next settlement (a recall of all credit),
 //! so no request is refused by the ledger alone.
 
-use crate::model::quota::{Subject, Usage};
+use crate::model::{Subject, Usage};
 use crate::rpc::{CREDIT_VALID, ClientId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -86,7 +86,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::quota::{Limits, SubjectKind};
+    use crate::model::{Limits, SubjectKind};
     use base::{NodeId, Prng};
 
     /// Clients write with their credit, some miss the settlements, and none of that lets the usage pass the limit.

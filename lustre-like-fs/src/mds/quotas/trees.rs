@@ -2,11 +2,9 @@
 
 use super::Quotas;
 use crate::mds::leader::{Leader, logged};
-use crate::model::Error;
-use crate::model::quota::{Subject, SubjectKind};
-use crate::model::record::{self, Inode, QuotaRecord};
+use crate::model::{Error, Inode, QuotaRecord, Subject, SubjectKind, record};
 use crate::namespace::{MetadataTransaction, Store};
-use crate::rpc::wire::{Entry, Readdir};
+use crate::rpc::{Entry, Readdir};
 use rustix::io::Errno;
 use std::time::Duration;
 

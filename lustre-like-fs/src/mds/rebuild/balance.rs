@@ -1,8 +1,7 @@
 //! Decides which copies should move for the sake of space or racks. The topology chooses where to. Pure.
 
 use crate::mds::stores::headroom;
-use crate::model::topology::Topology;
-use crate::model::{DiskSpace, ObjectId, StoreNumber};
+use crate::model::{DiskSpace, ObjectId, StoreNumber, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Stores whose used fractions differ by less than this count as balanced.

@@ -7,8 +7,8 @@
 
 use super::position::AppliedPosition;
 use super::sources::Sources;
-use crate::model::Error;
-use crate::model::record::{APPLIED, decode};
+use crate::model::record::APPLIED;
+use crate::model::{Error, decode};
 use crate::namespace::{Batch, Store};
 use crate::rpc::{ArchiveCursor, GroupCall, GroupResponse, KeyRange, RangeCursor};
 use prost::Message;

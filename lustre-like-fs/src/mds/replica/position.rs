@@ -1,8 +1,8 @@
 //! A database's place in the Raft log, and how an entry moves it on.
 
 use crate::mds::log::LogEntry;
-use crate::model::Error;
-use crate::model::record::{APPLIED, decode};
+use crate::model::record::APPLIED;
+use crate::model::{Error, decode};
 use crate::namespace::{Batch, Store};
 use crate::rpc::ArchivedEntry;
 use prost::Message;

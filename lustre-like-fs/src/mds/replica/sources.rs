@@ -4,8 +4,8 @@
 use super::position::AppliedPosition;
 use crate::mds::store::archive::Archive;
 use crate::mds::store::{DiskStore, Snapshot};
-use crate::model::Error;
-use crate::model::record::{APPLIED, decode};
+use crate::model::record::APPLIED;
+use crate::model::{Error, decode};
 use crate::rpc::{
     ANY_GENERATION, ArchiveCursor, GroupCall, GroupResponse, KeyRange, MetadataRow, RangeCursor,
 };

@@ -2,10 +2,10 @@
 
 use super::Scrubber;
 use crate::mds::leader::ListWalk;
-use crate::model::record::{self, StoreScrub, decode};
-use crate::model::{Error, ObjectId, StoreNumber, SurveyCursor};
+use crate::model::record::{self, StoreScrub};
+use crate::model::{Error, ObjectId, StoreNumber, SurveyCursor, decode};
 use crate::namespace::{Store, read_all};
-use crate::rpc::admin::SurveyFindings;
+use crate::rpc::SurveyFindings;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -3,11 +3,10 @@
 use super::Scrubber;
 use crate::mds::leader::ListWalk;
 use crate::mds::stores::{StoreReplies, StoreStates};
-use crate::model::record::Inode;
-use crate::model::{Error, StoreNumber, SurveyCursor};
+use crate::model::{Error, Inode, StoreNumber, SurveyCursor};
 use crate::namespace::{ObjectCopies, read_all};
-use crate::rpc::InlineIo;
-use crate::rpc::admin::{SurveyDepth, SurveyFindings, SurveyRequest};
+use crate::rpc::admin::{SurveyDepth, SurveyRequest};
+use crate::rpc::{InlineIo, SurveyFindings};
 use base::NodeId;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -5,9 +5,7 @@
 //! recorded here, and it is recorded only once its keeper has it durably.
 
 use crate::host::now_ns;
-use crate::model::layout::StripePattern;
-use crate::model::record::{self, Inode, REGULAR};
-use crate::model::{Error, Handle, ObjectId, ObjectMap, SnapshotId};
+use crate::model::{Error, Handle, Inode, ObjectId, ObjectMap, REGULAR, SnapshotId, StripePattern, record};
 use crate::namespace::saved::{self, Cuts, KeptChunk, Saved, Scope};
 use crate::namespace::{Namespace, Store, read_all};
 use crate::rpc::{CHUNK_BYTES, CUTS_FORMAT, Chunks, Cut, SnapshotResponse};

@@ -1,14 +1,14 @@
 //! Answers requests about the inodes in snapshots. They take no cache locks, because nothing of them changes.
 
-use crate::model::checksum::{self, BLOCK};
-use crate::model::record::{self, COOKIE_FIRST, DIRECTORY, Inode};
-use crate::model::{EntryName, Error, Extent, ObjectId, ObjectState, SnapshotId};
+use crate::model::record::{self, COOKIE_FIRST};
+use crate::model::{
+    BLOCK, DIRECTORY, EntryName, Error, Extent, Inode, ObjectId, ObjectState, SnapshotId, checksum,
+};
 use crate::namespace::saved::{self, Cuts, KeptChunk, Scope};
 use crate::namespace::{MemoryStore, MetadataTransaction, Namespace, Store, read_all};
-use crate::rpc::wire::{Entry, MetaReply, NamespaceOp, Readdir};
 use crate::rpc::{
-    CHUNK_BYTES, FileRange, InlineIo, MetadataCall, MetadataResponse, SnapshotResponse, SourceRun,
-    TRANSFER_BYTES_MAX,
+    CHUNK_BYTES, Entry, FileRange, InlineIo, MetaReply, MetadataCall, MetadataResponse, NamespaceOp, Readdir,
+    SnapshotResponse, SourceRun, TRANSFER_BYTES_MAX,
 };
 use rustix::io::Errno;
 

@@ -1,8 +1,7 @@
 //! Asks many stores about their copies at once.
 
 use super::Stores;
-use crate::model::record::Inode;
-use crate::model::{Error, ObjectId, ObjectRef, ObjectStat, ObjectState, StoreNumber};
+use crate::model::{Error, Inode, ObjectId, ObjectRef, ObjectStat, ObjectState, StoreNumber};
 use crate::namespace::{Namespace, ObjectCopies, read_all};
 use crate::rpc::{ObjectCall, ObjectList, VersionStamp};
 use futures_util::future::join_all;

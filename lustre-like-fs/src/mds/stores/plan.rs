@@ -1,7 +1,6 @@
 //! Decides the next step that brings an object to its number of copies. Pure.
 
-use crate::model::topology::Topology;
-use crate::model::{StoreNumber, distinct_nodes};
+use crate::model::{StoreNumber, Topology, distinct_nodes};
 use crate::namespace::ObjectCopies;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,7 @@
 //! What the leader hears about the object stores while they run: their own reports, and those of nodes that cannot reach them.
 
 use super::Stores;
-use crate::model::record::NodeRecord;
-use crate::model::{DiskNumber, DiskSpace, Error, StoreNumber};
+use crate::model::{DiskNumber, DiskSpace, Error, NodeRecord, StoreNumber};
 use crate::rpc::{ClientId, RegistrationStatus, StoreReport};
 use base::NodeId;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,8 +2,7 @@
 //! one.
 
 use super::Stores;
-use crate::model::checksum::BLOCK;
-use crate::model::{Error, StoreNumber};
+use crate::model::{BLOCK, Error, StoreNumber};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};

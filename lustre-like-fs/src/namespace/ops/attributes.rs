@@ -1,10 +1,8 @@
 //! Attributes: getattr, setattr, the striping pattern of a directory.
 
-use crate::model::Error;
-use crate::model::record::KIND_MASK;
+use crate::model::{Error, KIND_MASK};
 use crate::namespace::{MetadataTransaction, Store};
-use crate::rpc::SetHost;
-use crate::rpc::wire::{MetaReply, SetPattern, SetTime, Setattr};
+use crate::rpc::{MetaReply, SetHost, SetPattern, SetTime, Setattr};
 use rustix::io::Errno;
 
 impl<S: Store> MetadataTransaction<'_, S> {

@@ -1,11 +1,9 @@
 //! Changing where a file's data is: the number of copies, the stores that have them, and the whole layout.
 
-use crate::model::record::{self, Inode};
-use crate::model::{Error, ObjectId, StoreNumber};
+use crate::model::{Error, Inode, ObjectId, StoreNumber, record};
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::admin::COPIES_MAX;
-use crate::rpc::wire::MetaReply;
-use crate::rpc::{ReplaceFile, SetCopies};
+use crate::rpc::{MetaReply, ReplaceFile, SetCopies};
 use rustix::io::Errno;
 
 impl<S: Store> MetadataTransaction<'_, S> {

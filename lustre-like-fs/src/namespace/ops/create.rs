@@ -1,12 +1,10 @@
 //! New inodes and new names: create, mkdir, mknod, symlink, link.
 
-use crate::model::layout::StripePattern;
-use crate::model::record::{self, DIRECTORY, Inode, KIND_MASK, REGULAR, SETGID, SYMLINK};
-use crate::model::{Error, ObjectMap};
+use crate::model::record::{self, SETGID, SYMLINK};
+use crate::model::{DIRECTORY, Error, Inode, KIND_MASK, ObjectMap, REGULAR, StripePattern};
 use crate::namespace::change::named;
 use crate::namespace::{MetadataTransaction, Store};
-use crate::rpc::MountCreate;
-use crate::rpc::wire::{self, Create, MetaReply, NamespaceOp};
+use crate::rpc::{Create, MetaReply, MountCreate, NamespaceOp, wire};
 use rustix::io::Errno;
 
 /// The longest target of a symbolic link (PATH_MAX without its end).

@@ -1,10 +1,8 @@
 //! From a request to its operation. The server runs this on its store, and a client on the records that it has cached.
 
-use crate::model::Error;
-use crate::model::record::{self, Inode};
+use crate::model::{Error, Inode, record};
 use crate::namespace::{MetadataTransaction, Store};
-use crate::rpc::wire::{MetaReply, MetaRequest, NamespaceOp};
-use crate::rpc::{MetadataCall, MetadataResponse};
+use crate::rpc::{MetaReply, MetaRequest, MetadataCall, MetadataResponse, NamespaceOp};
 use rustix::io::Errno;
 
 impl<S: Store> MetadataTransaction<'_, S> {

@@ -3,8 +3,7 @@
 //! It can grow until the file gets its first object. From then on its length is the boundary: the bytes before it stay here
 //! and the rest is in objects. So data never has to move.
 
-use crate::model::record::{self, Inode};
-use crate::model::{Error, INLINE_BYTES_MAX, InlineData};
+use crate::model::{Error, INLINE_BYTES_MAX, InlineData, Inode, record};
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::{InlineIo, MetadataResponse};
 use rustix::io::Errno;

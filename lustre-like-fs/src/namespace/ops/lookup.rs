@@ -1,10 +1,10 @@
 //! Read-only operations: lookup, readdir, readlink, statfs.
 
-use crate::model::record::{self, ListingRecord, SYMLINK, decode};
-use crate::model::{EntryName, Error};
+use crate::model::record::{self, ListingRecord, SYMLINK};
+use crate::model::{EntryName, Error, decode};
 use crate::namespace::change::check_name;
 use crate::namespace::{MetadataTransaction, Store};
-use crate::rpc::wire::{Entry, MetaReply, Readdir};
+use crate::rpc::{Entry, MetaReply, Readdir};
 use rustix::io::Errno;
 
 /// Names in one reply, at most.

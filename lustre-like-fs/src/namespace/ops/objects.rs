@@ -1,11 +1,8 @@
 //! What the metadata server knows of a file's objects: which may exist, and their lengths and times while nobody writes.
 
-use crate::model::layout::Layout;
-use crate::model::record::{self, Inode};
-use crate::model::{Error, ObjectId, ObjectRecord, ObjectStat, ObjectState};
+use crate::model::{Error, Inode, Layout, ObjectId, ObjectRecord, ObjectStat, ObjectState, record};
 use crate::namespace::{MetadataTransaction, Store};
-use crate::rpc::SetTimes;
-use crate::rpc::wire::MetaReply;
+use crate::rpc::{MetaReply, SetTimes};
 use rustix::io::Errno;
 
 /// A growing file gets its objects in steps of this factor (1, 4, 16, ...), because each step costs a sync.

@@ -1,10 +1,8 @@
 //! Open files: a file lives until its last name and its last handle are gone, whichever comes later.
 
-use crate::model::record::{self, Inode};
-use crate::model::{Error, Handle};
+use crate::model::{Error, Handle, Inode, record};
 use crate::namespace::{MetadataTransaction, Row, Store};
-use crate::rpc::wire::MetaReply;
-use crate::rpc::{CACHING_HANDLE, EXECUTING_HANDLE};
+use crate::rpc::{CACHING_HANDLE, EXECUTING_HANDLE, MetaReply};
 use rustix::io::Errno;
 
 impl<S: Store> MetadataTransaction<'_, S> {

@@ -3,7 +3,7 @@
 use crate::model::{EntryName, Error};
 use crate::namespace::change::named;
 use crate::namespace::{MetadataTransaction, Store};
-use crate::rpc::wire::MetaReply;
+use crate::rpc::MetaReply;
 use rustix::io::Errno;
 
 impl<S: Store> MetadataTransaction<'_, S> {

@@ -1,11 +1,9 @@
 //! Rename: one batch, so that every observer sees the old names or the new ones.
 
-use crate::model::record::{self, DentryRecord, Inode, ROOT};
-use crate::model::{EntryName, Error, is_snapshots_name};
+use crate::model::{DentryRecord, EntryName, Error, Inode, ROOT, is_snapshots_name, record};
 use crate::namespace::change::named;
 use crate::namespace::{MetadataTransaction, Store};
-use crate::rpc::wire::{Create, MetaReply, Rename};
-use crate::rpc::{EXCHANGE, WHITEOUT};
+use crate::rpc::{Create, EXCHANGE, MetaReply, Rename, WHITEOUT};
 use rustix::io::Errno;
 
 /// `renameat2` flag: fail if the new name is there.

@@ -1,11 +1,9 @@
 //! Spare files: inodes without a name whose first object is assigned in advance. A create takes one over, so that its first write
 //! waits for no commit. The server removes an unused one after a few seconds, when its handle expires.
 
-use crate::model::layout::StripePattern;
-use crate::model::record::{self, Inode, REGULAR};
-use crate::model::{Error, ObjectMap};
+use crate::model::{Error, Inode, ObjectMap, REGULAR, StripePattern, record};
 use crate::namespace::{MetadataTransaction, Store};
-use crate::rpc::wire::MetaReply;
+use crate::rpc::MetaReply;
 use rustix::io::Errno;
 
 impl<S: Store> MetadataTransaction<'_, S> {

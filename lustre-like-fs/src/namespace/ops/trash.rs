@@ -1,8 +1,7 @@
 //! Names in the trash. An entry keeps its inode as a name does, under the same key, so that repair and scrub cover it.
 
-use crate::model::quota::{Subject, SubjectKind};
-use crate::model::record::{self, FormerTree, Inode, QuotaRecord, TRASH, TRASH_NAMES};
-use crate::model::{EntryName, Error, is_snapshots_name};
+use crate::model::record::{self, FormerTree, TRASH, TRASH_NAMES};
+use crate::model::{EntryName, Error, Inode, QuotaRecord, Subject, SubjectKind, is_snapshots_name};
 use crate::namespace::change::named;
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::TrashEntry;

@@ -1,11 +1,10 @@
 //! Extended attributes: stored as given, except the `system.` ones other than ACLs, which would have a meaning that is not enforced.
 
 use super::acl;
-use crate::model::record::{self, Inode};
-use crate::model::{EntryName, Error};
+use crate::model::{EntryName, Error, Inode, record};
 use crate::namespace::change::NAME_BYTES_MAX;
 use crate::namespace::{MetadataTransaction, Row, Store};
-use crate::rpc::wire::{MetaReply, Setxattr};
+use crate::rpc::{MetaReply, Setxattr};
 use rustix::io::Errno;
 
 /// The largest value (XATTR_SIZE_MAX).

@@ -1,9 +1,9 @@
 //! What an object does when its copies are compared and repaired. Nothing here trusts its checksums.
 
 use super::{ChangeOrder, Object, ObjectMetadata};
-use crate::model::checksum::{self, BLOCK};
+use crate::model::{BLOCK, checksum};
 use crate::ost::{ObjectError, summary};
-use crate::peers::buffers::Buffer;
+use crate::peers::Buffer;
 use crate::rpc::{BlockChecksums, ExtentSummary};
 use bytes::Bytes;
 use rustix::fs::SeekFrom;

@@ -1,10 +1,10 @@
 //! What an object does before and after its files are synced, and after a crash.
 
 use super::{Object, ObjectMetadata};
-use crate::model::checksum::{self, BLOCK};
+use crate::model::{BLOCK, checksum};
 use crate::ost::ObjectError;
 use crate::ost::header::{Header, STAMP_AT, TimedStamp};
-use crate::peers::buffers::Buffer;
+use crate::peers::Buffer;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::ops::Range;

@@ -2,8 +2,7 @@
 //! small write.
 
 use super::{ChangeOrder, Object, ObjectMetadata};
-use crate::model::Error;
-use crate::model::checksum::{self, BLOCK};
+use crate::model::{BLOCK, Error, checksum};
 use crate::ost::{ObjectError, header};
 use crate::rpc::TRANSFER_BYTES_MAX;
 use bytes::Bytes;

@@ -3,12 +3,10 @@
 use super::{FaultRun, until};
 use crate::Client;
 use crate::StripePattern;
-use crate::model::record::{self, ROOT};
-use crate::model::{EntryName, StoreNumber};
+use crate::model::{EntryName, ROOT, StoreNumber, record};
 use crate::namespace::Store;
-use crate::rpc::MetadataCall;
 use crate::rpc::health::HealthProblemKind;
-use crate::rpc::wire::NamespaceOp;
+use crate::rpc::{MetadataCall, NamespaceOp};
 use crate::sim::disk::{DiskCondition, DurableImage};
 use crate::sim::world::STORAGE_NODES;
 use base::NodeId;

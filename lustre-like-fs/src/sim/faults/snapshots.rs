@@ -4,8 +4,7 @@
 use super::{FaultRun, until, within};
 use crate::Error;
 use crate::client::paths::User;
-use crate::model::SnapshotId;
-use crate::model::record::{self, Inode, ROOT};
+use crate::model::{Inode, ROOT, SnapshotId, record};
 use crate::namespace::Store;
 use crate::rpc::local::RestoreOrder;
 use crate::rpc::{SnapshotCall, TrashCall};
