@@ -1,4 +1,4 @@
-//! The core of the metadata server: requests in, replies out, over a [`Store`].
+//! The operations on records, for the leader and the cache alike: requests in, replies out, over a [`Store`]. Pure.
 //!
 //! Invariants: each request is one batch, so a crash leaves all of it or nothing; a change that carries an
 //! [`OperationId`] happens once, however often it is asked, because its reply is kept in the same batch.

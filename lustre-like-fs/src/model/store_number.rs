@@ -1,4 +1,4 @@
-//! The numbers that name object stores: a node, and one of its disks.
+//! The numbers that name object stores: a node, and one of its disks. Also the space of such a disk.
 
 use base::NodeId;
 use std::collections::BTreeSet;

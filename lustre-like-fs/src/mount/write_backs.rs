@@ -1,5 +1,5 @@
-//! The kernel's write-back of a mapping's pages. A revocation may be waiting for it, so it waits for no snapshot and for
-//! no move of a copy. Its program cannot be told of an error, so no quota refuses it. It stays within the file's size,
+//! The kernel's write-back of a mapping's pages. A revocation may be waiting for it, so it waits for no snapshot and
+//! for no move of a copy. Its program's store has succeeded, so no quota refuses it. It stays within the file's size,
 //! and clears no set-id bits or capabilities.
 
 use super::{ReplyResult, RequestTask};

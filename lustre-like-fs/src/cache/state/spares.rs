@@ -1,4 +1,4 @@
-//! A client's stock of spare files (see `mds::ops::spare`), which it keeps while it quickly writes files too large to be inline.
+//! A client's stock of spare files (see `namespace::ops::spare`), which it keeps while it quickly writes files too large to be inline.
 
 use super::{CacheAttempt, CacheState};
 use crate::cache::records::SizeAndMtime;
