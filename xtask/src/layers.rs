@@ -1,5 +1,7 @@
 //! The layer check: a crate depends only on crates of lower layers in the table of ARCHITECTURE.md.
 
+mod filesystem;
+mod imports;
 mod modules;
 
 use std::collections::BTreeMap;
@@ -11,12 +13,13 @@ use crate::workspace::{self, Package};
 /// Directories of development tools. They may use any crate, and no product crate may use them.
 const TOOLS: [&str; 4] = ["tests", "benches", "xtask", "examples"];
 
-/// Checks the workspace against the table, and the modules of `pm` against theirs.
+/// Checks the workspace against the table, and the modules of `pm` and `lustre-like-fs` against theirs.
 pub fn check() -> Result<(), Error> {
     let table =
         std::fs::read_to_string(root().join("ARCHITECTURE.md")).map_err(Error::io("read ARCHITECTURE.md"))?;
     let mut found = violations(&table, &workspace::packages("normal,build")?);
     found.extend(modules::violations(&root())?);
+    found.extend(filesystem::violations(&root())?);
     if found.is_empty() { Ok(()) } else { Err(Error::check("the layer check failed", found.join("\n"))) }
 }
 
