@@ -196,7 +196,7 @@ impl Scrubber {
     }
 
     /// Scrubs some megabytes of an object. `None` if the object is gone, or no copy is in service.
-    pub async fn scrub_step(
+    async fn scrub_step(
         &self,
         object: ObjectId,
         offset: u64,

@@ -34,15 +34,6 @@ impl Scrubber {
         let part = |store| ScrubPart { scrubber: self, store, started_s, saved: Instant::now() }.run();
         read_all(join_all(stores.into_iter().map(part)).await).map(drop)
     }
-
-    async fn log_finding(&self, ino: u64, what: String, repaired: bool) -> Result<(), Error> {
-        let mut findings = SurveyFindings::default();
-        self.leader.note(&mut findings, ino, what, repaired).await?;
-        for problem in findings.problems {
-            tracing::warn!(path = ?String::from_utf8_lossy(&problem.path), repaired, "the scrub has found: {}", problem.what);
-        }
-        Ok(())
-    }
 }
 
 impl ScrubPart<'_> {
@@ -90,11 +81,8 @@ impl ScrubPart<'_> {
                 let mut offset =
                     (is_own && object >= resumed).then_some(if object == resumed { from.offset } else { 0 });
                 while let Some(at) = offset {
-                    if !self.goes_on_at(SurveyCursor {
-                        ino: object.ino,
-                        stripe: object.stripe,
-                        offset: at,
-                    })? {
+                    let next = SurveyCursor { ino: object.ino, stripe: object.stripe, offset: at };
+                    if !self.goes_on_at(next)? {
                         return Ok(());
                     }
                     offset = self.step(object, at).await?;
@@ -106,24 +94,11 @@ impl ScrubPart<'_> {
 
     /// Returns the offset of the object's next step.
     async fn step(&self, object: ObjectId, offset: u64) -> Result<Option<u64>, Error> {
-        let (scrubber, ObjectId { ino, stripe }) = (self.scrubber, object);
-        match scrubber.scrub_step(object, offset, true).await {
-            Ok(Some(response)) => {
-                for damage in response.damage {
-                    let what =
-                        format!("stripe {stripe} on node {}: {}", StoreNumber(damage.store), damage.what);
-                    scrubber.log_finding(ino, what, damage.repaired).await?;
-                }
-                scrubber.pay_for_scrub(object, response.length).await.map(|()| response.offset)
-            }
-            // The object has been removed or moved meanwhile.
-            Ok(None) | Err(Error::Errno(crate::rpc::MISDIRECTED)) => Ok(None),
-            Err(Error::Stopped) => Err(Error::Stopped),
-            Err(error) => scrubber
-                .log_finding(ino, format!("stripe {stripe} was not checked: {error}"), false)
-                .await
-                .map(|()| None),
-        }
+        let mut findings = SurveyFindings::default();
+        let step = self.scrubber.check_step(object, offset, true, &mut findings).await;
+        log(findings);
+        let Some((bytes, next)) = step? else { return Ok(None) };
+        self.scrubber.pay_for_scrub(object, bytes).await.map(|()| next)
     }
 
     async fn check_inline_data(&mut self, mut ino: u64) -> Result<(), Error> {
@@ -142,11 +117,21 @@ impl ScrubPart<'_> {
             let Some((last, ..)) = page.last() else { break };
             ino = last + 1;
             for (ino, ..) in page.iter().filter(|(.., is_intact)| !is_intact) {
-                self.scrubber.log_finding(*ino, "checksum mismatch in its inline data".into(), false).await?;
+                let (mut findings, what) =
+                    (SurveyFindings::default(), "checksum mismatch in its inline data");
+                self.scrubber.leader.note(&mut findings, *ino, what.into(), false).await?;
+                log(findings);
             }
             let bytes = page.iter().map(|(_, bytes, _)| bytes).sum();
             self.scrubber.stores.pay_for(&BTreeSet::from([INLINE]), bytes).await?;
         }
         Ok(())
+    }
+}
+
+fn log(findings: SurveyFindings) {
+    for problem in findings.problems {
+        let path = String::from_utf8_lossy(&problem.path);
+        tracing::warn!(?path, repaired = problem.repaired, "the scrub has found: {}", problem.what);
     }
 }

@@ -3,10 +3,10 @@
 use super::Scrubber;
 use crate::mds::leader::ListWalk;
 use crate::mds::stores::{StoreReplies, StoreStates};
-use crate::model::{Error, Inode, StoreNumber, SurveyCursor};
+use crate::model::{Error, Inode, ObjectId, StoreNumber, SurveyCursor};
 use crate::namespace::{ObjectCopies, read_all};
 use crate::rpc::admin::{SurveyDepth, SurveyRequest};
-use crate::rpc::{InlineIo, SurveyFindings};
+use crate::rpc::{Damage, InlineIo, SurveyFindings};
 use base::NodeId;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -73,16 +73,12 @@ impl Scrubber {
         inodes: &[Inode],
         stores: &StoreStates,
     ) -> Result<StoreReplies, Error> {
-        let copies = self
-            .leader
-            .read(|namespace| read_all(inodes.iter().map(|inode| namespace.copies_in(inode))))
-            .await?;
+        let copies =
+            self.leader.read(|namespace| read_all(inodes.iter().map(|inode| namespace.copies_in(inode))));
         let mut asked = Vec::new();
-        for copies in copies
-            .iter()
-            .flatten()
-            .filter(|copies| copies.current.iter().any(|store| asked_about.contains(store)))
-        {
+        let is_wanted =
+            |copies: &&ObjectCopies| copies.current.iter().any(|store| asked_about.contains(store));
+        for copies in copies.await?.iter().flatten().filter(is_wanted) {
             let others =
                 copies.current.iter().filter(|other| !asked_about.contains(other) && stores.serves(**other));
             asked.extend(others.map(|other| (*other, copies.object)));
@@ -107,7 +103,7 @@ impl Scrubber {
         SurveyPage { depth, stores, asked_about, others }: &SurveyPage<'_>,
         findings: &mut SurveyFindings,
     ) -> Result<SurveyCursor, Error> {
-        let (objects, wanted): (Vec<ObjectCopies>, _) = self
+        let (objects, wanted) = self
             .leader
             .namespace(|namespace| Ok((namespace.copies_in(inode)?, namespace.wanted_copies(inode))))?;
         let serving = |copies: &ObjectCopies| stores.serving(copies);
@@ -153,33 +149,37 @@ impl Scrubber {
             return Ok(SurveyCursor { ino: at.ino + 1, ..SurveyCursor::default() });
         };
         let offset = if object.stripe == at.stripe { at.offset } else { 0 };
-        let mut next = SurveyCursor { ino: at.ino, stripe: object.stripe + 1, offset: 0 };
-        match self.scrub_step((*object).into(), offset, *depth == SurveyDepth::Repair).await {
+        let step = self.check_step((*object).into(), offset, *depth == SurveyDepth::Repair, findings);
+        let (read, rest) = step.await?.unwrap_or_default();
+        findings.bytes += read;
+        let stripe = object.stripe + u32::from(rest.is_none());
+        Ok(SurveyCursor { ino: at.ino, stripe, offset: rest.unwrap_or(0) })
+    }
+
+    /// A step of a scrub, whose problems go to `findings`. If it was made, returns its length and the next offset.
+    pub(super) async fn check_step(
+        &self,
+        object: ObjectId,
+        offset: u64,
+        repairs: bool,
+        findings: &mut SurveyFindings,
+    ) -> Result<Option<(u64, Option<u64>)>, Error> {
+        let ObjectId { ino, stripe } = object;
+        match self.scrub_step(object, offset, repairs).await {
             Ok(Some(response)) => {
-                findings.bytes += response.length;
-                for damage in response.damage {
-                    let what = format!(
-                        "stripe {} on node {}: {}",
-                        object.stripe,
-                        StoreNumber(damage.store),
-                        damage.what
-                    );
-                    self.leader.note(findings, inode.ino, what, damage.repaired).await?;
+                for Damage { store, what, repaired, .. } in response.damage {
+                    let what = format!("stripe {stripe} on node {}: {what}", StoreNumber(store));
+                    self.leader.note(findings, ino, what, repaired).await?;
                 }
-                next = response.offset.map_or(next, |offset| SurveyCursor {
-                    stripe: object.stripe,
-                    offset,
-                    ..next
-                });
+                Ok(Some((response.length, response.offset)))
             }
             // The object has been removed or moved meanwhile.
-            Ok(None) | Err(Error::Errno(crate::rpc::MISDIRECTED)) => {}
-            Err(Error::Stopped) => return Err(Error::Stopped),
+            Ok(None) | Err(Error::Errno(crate::rpc::MISDIRECTED)) => Ok(None),
+            Err(Error::Stopped) => Err(Error::Stopped),
             Err(error) => {
-                let what = format!("stripe {} was not checked: {error}", object.stripe);
-                self.leader.note(findings, inode.ino, what, false).await?
+                let what = format!("stripe {stripe} was not checked: {error}");
+                self.leader.note(findings, ino, what, false).await.map(|()| None)
             }
         }
-        Ok(next)
     }
 }
