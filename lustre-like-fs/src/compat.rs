@@ -95,14 +95,13 @@ impl crate::local::LocalFileService {
 impl crate::StripePattern {
     /// The layout of file `ino` over `servers` that have one disk each; `None` when there is no server.
     pub fn layout(&self, ino: u64, servers: &[base::NodeId]) -> Option<crate::Layout> {
-        crate::model::topology::Topology::of_nodes(servers.iter().copied(), Default::default())
-            .layout(ino, self)
+        crate::model::Topology::of_nodes(servers.iter().copied(), Default::default()).layout(ino, self)
     }
 }
 
 impl<S: crate::namespace::Store> crate::namespace::Namespace<S> {
     /// The object servers that new files may be laid out over, each with one disk.
     pub fn set_servers(&mut self, servers: Vec<base::NodeId>) {
-        self.set_topology(crate::model::topology::Topology::of_nodes(servers, Default::default()));
+        self.set_topology(crate::model::Topology::of_nodes(servers, Default::default()));
     }
 }

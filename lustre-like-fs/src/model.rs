@@ -22,7 +22,9 @@ pub use objects::*;
 pub(crate) use quota::{Limits, Quota, Subject, SubjectKind, Usage};
 pub use racks::*;
 pub(crate) use record::{
-    DIRECTORY, DentryRecord, Inode, KIND_MASK, NodeRecord, QuotaRecord, REGULAR, ROOT, decode,
+    DIRECTORY, DamageRecord, DentryRecord, FileLocksRecord, FormerTree, Inode, InodeCounters, KIND_MASK,
+    ListingRecord, NodeRecord, ObjectHistory, PurgeRecord, QuotaRecord, REGULAR, ROOT, SETGID, SYMLINK,
+    ScrubRecord, StorageSettings, StoreIndexState, StoreScrub, decode,
 };
 pub use snapshot_id::*;
 pub use store_number::*;

@@ -45,10 +45,9 @@ pub(crate) use index::Index;
 pub use reads::read_all;
 pub use store::{Batch, MemoryStore, Row, Store};
 
-use crate::model::record::{self, PurgeRecord};
 use crate::model::{
-    DIRECTORY, Error, Extent, FileLock, Handle, Inode, Layout, NodeRecord, ObjectId, OperationId, ROOT,
-    StoreNumber, Topology,
+    DIRECTORY, Error, Extent, FileLock, Handle, Inode, Layout, NodeRecord, ObjectId, OperationId,
+    PurgeRecord, ROOT, StoreNumber, Topology, record,
 };
 use crate::rpc::{MetaReply, MetaRequest, MetadataCall, MetadataResponse, MovedDirectory};
 use base::NodeId;

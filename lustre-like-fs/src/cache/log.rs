@@ -8,8 +8,7 @@
 //!
 //! A record is committed once the length in the first word includes it. When one half is full, the state is compacted into the other.
 
-use crate::model::record::FileLocksRecord;
-use crate::model::{FileLock, Handle, ObjectId};
+use crate::model::{FileLock, FileLocksRecord, Handle, ObjectId};
 use crate::namespace::Batch;
 use crate::rpc::{MetaReply, MetadataRow};
 use base::limits::shrinkable;

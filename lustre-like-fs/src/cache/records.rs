@@ -1,8 +1,7 @@
 //! The metadata records that a client holds under locks. They are a [`Store`] that fails with [`Error::Uncached`] where it
 //! does not know, so the server's operations run on them unchanged.
 
-use crate::model::record::{self, InodeCounters, ListingRecord};
-use crate::model::{Attr, DentryRecord, Error, Inode};
+use crate::model::{Attr, DentryRecord, Error, Inode, InodeCounters, ListingRecord, record};
 use crate::namespace::{Batch, Row, Store};
 use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, LockGrant, StridedRange};
 use dlm::Mode;

@@ -26,8 +26,9 @@ use super::names::KernelDentries;
 use super::records::{CachedInode, InodeCache};
 use super::sightings::RecentLookups;
 use crate::host::RequestTime;
-use crate::model::record::{self, InodeCounters};
-use crate::model::{DentryRecord, Error, Extent, ObjectId, ObjectMap, StoreNumber, Topology};
+use crate::model::{
+    DentryRecord, Error, Extent, InodeCounters, ObjectId, ObjectMap, StoreNumber, Topology, record,
+};
 use crate::namespace::{Batch, MetadataTransaction};
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Flush, LockGrant, LockRef, MetaReply, MetadataCall, MetadataResponse,

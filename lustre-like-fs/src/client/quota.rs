@@ -3,8 +3,7 @@
 use super::file::File;
 use super::{CallerContext, Client};
 use crate::host::FileMutex;
-use crate::model::record::SETGID;
-use crate::model::{Attr, Error, Extent, Limits, ObjectRef, Quota, Subject, Usage};
+use crate::model::{Attr, Error, Extent, Limits, ObjectRef, Quota, SETGID, Subject, Usage};
 use crate::rpc::{
     CREDIT_VALID, MetadataResponse, NamespaceOp, ObjectCall, QuotaCall, QuotaOwner, QuotaResponse,
     ReserveCredit, Round, SETTLED_VALID, SetQuota, Subjects, idempotent,

@@ -7,8 +7,7 @@ use super::leader::Leader;
 use super::rebuild::Rebuilder;
 use super::scrubber::Scrubber;
 use super::stores::Stores;
-use crate::model::record::{self, StorageSettings};
-use crate::model::{Error, NodeRecord, StoreNumber};
+use crate::model::{Error, NodeRecord, StorageSettings, StoreNumber, record};
 use crate::namespace::Batch;
 use crate::rpc::admin::{Call, MetadataRole, NodeStatus, Overview, Request, Response};
 use crate::rpc::{

@@ -9,8 +9,7 @@
 use super::leader::{Leader, logged};
 use super::stores::{StoreReplies, Stores};
 use crate::host::now_ns;
-use crate::model::record::{self, DamageRecord};
-use crate::model::{Error, Inode, ObjectId, ObjectState, StoreNumber};
+use crate::model::{DamageRecord, Error, Inode, ObjectId, ObjectState, StoreNumber, record};
 use crate::namespace::{Batch, Namespace, ObjectCopies, Store};
 use crate::rpc::{MetadataCall, ObjectCall, ObjectList, StoreState};
 use prost::Message;
@@ -43,18 +42,9 @@ pub fn admits(call: &MetadataCall) -> bool {
     use MetadataCall::{Admin, Health, Leave, Path, Register, RegisterDisk, Report, ReportDisk, Stores};
     match call {
         Admin(Request { call: Some(Call::Survey(survey)) }) => survey.depth() == SurveyDepth::Count,
-        Admin(_) => true,
-        call => matches!(
-            call,
-            Register(_)
-                | RegisterDisk(_)
-                | Report(_)
-                | ReportDisk(_)
-                | Health(())
-                | Stores(_)
-                | Path(_)
-                | Leave(())
-        ),
+        Register(_) | RegisterDisk(_) | Report(_) | ReportDisk(_) | Leave(()) => true,
+        Admin(_) | Health(()) | Stores(_) | Path(_) => true,
+        _ => false,
     }
 }
 
@@ -76,17 +66,14 @@ impl Audit {
 
     /// False if it has to wait for a store.
     async fn audit(&self) -> Result<bool, Error> {
-        let statuses = self.stores.store_statuses()?;
-        if !statuses.iter().all(|status| {
-            status.state() == StoreState::Up || self.stores.is_removed(status.store()).unwrap_or(false)
-        }) {
-            return Ok(false);
+        let mut stores = Vec::new();
+        for status in self.stores.store_statuses()? {
+            if status.state() == StoreState::Up {
+                stores.push(status.store());
+            } else if !self.stores.is_removed(status.store()).unwrap_or(false) {
+                return Ok(false);
+            }
         }
-        let stores: Vec<_> = statuses
-            .iter()
-            .filter(|status| status.state() == StoreState::Up)
-            .map(|status| status.store())
-            .collect();
         tracing::info!("comparing the restored metadata with the object stores");
         for part in 0..=u8::MAX {
             for &store in &stores {

@@ -48,18 +48,14 @@ impl Placements {
             return Ok(Placement::default());
         };
         let history = self.leader.history(object)?;
+        let stale = copies.listed.iter().filter(|store| !copies.current.contains(store));
         Ok(Placement {
             current: copies.current.iter().map(|store| store.0).collect(),
             rebuild: self.rebuild_of(object),
             assigned: copies.object.assigned,
             version: history.version,
             losses: history.losses,
-            stale: copies
-                .listed
-                .iter()
-                .filter(|store| !copies.current.contains(store))
-                .map(|store| store.0)
-                .collect(),
+            stale: stale.map(|store| store.0).collect(),
             is_expected: copies.current.iter().any(|store| self.stores.is_expected(*store)),
             ..Placement::default()
         })
@@ -80,20 +76,19 @@ impl Placements {
     /// A restart of a store counts as a loss only for files that are unsynced. So for any other file, the count is final
     /// for all writes so far.
     pub async fn write_outcomes(&self, list: &ObjectList) -> Result<Vec<WriteOutcome>, Error> {
-        self.leader
-            .read(|namespace| {
-                let outcome = |object: &ObjectRef| {
-                    let Some(inode) = namespace.inode(object.ino)? else {
-                        return Ok(WriteOutcome { losses: None, is_removed: true });
-                    };
-                    let is_durable = !namespace.index.unsynced.contains(object.ino)
-                        && inode.placed_object(object.stripe).is_some();
-                    let history = is_durable.then(|| namespace.history((*object).into())).transpose()?;
-                    Ok(WriteOutcome { losses: history.map(|history| history.losses), is_removed: false })
+        let outcomes = self.leader.read(|namespace| {
+            let outcome = |object: &ObjectRef| {
+                let Some(inode) = namespace.inode(object.ino)? else {
+                    return Ok(WriteOutcome { losses: None, is_removed: true });
                 };
-                read_all(list.objects.iter().map(outcome))
-            })
-            .await
+                let is_durable = !namespace.index.unsynced.contains(object.ino)
+                    && inode.placed_object(object.stripe).is_some();
+                let history = is_durable.then(|| namespace.history((*object).into())).transpose()?;
+                Ok(WriteOutcome { losses: history.map(|history| history.losses), is_removed: false })
+            };
+            read_all(list.objects.iter().map(outcome))
+        });
+        outcomes.await
     }
 
     /// Marks the copies that the request blames. The caller holds the file's lock.
@@ -151,11 +146,8 @@ impl Placements {
         let placement = self.placement(object)?;
         let stores: Vec<StoreNumber> = placement.stores().chain(placement.target()).collect();
         let results = join_all(stores.into_iter().map(|store| self.leader.peers.store(store, call()))).await;
-        results
-            .into_iter()
-            .filter_map(Result::err)
-            .find(|error| !matches!(error, Error::Down { .. }))
-            .map_or(Ok(()), Err)
+        let mut errors = results.into_iter().filter_map(Result::err);
+        errors.find(|error| !matches!(error, Error::Down { .. })).map_or(Ok(()), Err)
     }
 
     /// From now on the primary, which is returned, sends all changes to the stale copy on `target` too.

@@ -58,11 +58,8 @@ async fn purge_round(leader: &Leader, stores: &Stores) -> Result<usize, Error> {
     for (at, (ino, purge)) in files.iter().enumerate() {
         rows += purge.copies().count();
         if rows >= COPIES_PER_BATCH || at + 1 == files.len() {
-            let left: Vec<_> = left
-                .iter()
-                .copied()
-                .filter(|(object, _)| (inos[start]..=*ino).contains(&object.ino))
-                .collect();
+            let own = left.iter().filter(|(object, _)| (inos[start]..=*ino).contains(&object.ino));
+            let left = Vec::from_iter(own.copied());
             leader.read(|namespace| namespace.purged_except(&inos[start..=at], &left)).await?;
             (start, rows) = (at + 1, 0);
         }

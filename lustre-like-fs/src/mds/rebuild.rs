@@ -71,15 +71,12 @@ impl Rebuilder {
 
     async fn rebuild(&self, object: ObjectId) -> Result<bool, Error> {
         let (mut failed, mut compared) = (Vec::new(), None);
-        while failed.len() < FAILURES_MAX
-            && let Some((copies, wanted)) = self
-                .leader
-                .read(|namespace| {
-                    let wanted = namespace.inode(object.ino)?.map(|inode| namespace.wanted_copies(&inode));
-                    Ok(namespace.copies_of(object)?.zip(wanted))
-                })
-                .await?
-        {
+        while failed.len() < FAILURES_MAX {
+            let read = self.leader.read(|namespace| {
+                let wanted = namespace.inode(object.ino)?.map(|inode| namespace.wanted_copies(&inode));
+                Ok(namespace.copies_of(object)?.zip(wanted))
+            });
+            let Some((copies, wanted)) = read.await? else { break };
             let (store, result) = match self.stores.latest().next_step(&copies, wanted, &failed) {
                 None => break,
                 Some(RebuildAction::CopyTo(store)) => {
@@ -142,16 +139,12 @@ impl Rebuilder {
             copies.current.iter().copied().filter(|store| stores.serves(*store)).chain([target]).collect();
         let _admitted = if is_throttled { self.stores.admit(&involved).await } else { Vec::new() };
         // The wait may have been long.
-        let (now, bytes) = self
-            .leader
-            .read(|namespace| {
-                let map = namespace.inode(object.ino)?.and_then(|inode| inode.objects).unwrap_or_default();
-                Ok((
-                    namespace.copies_of(object)?.ok_or(Errno::NOENT)?,
-                    map.get(object.stripe).map_or(0, |object| object.stat.blocks * 512),
-                ))
-            })
-            .await?;
+        let read = self.leader.read(|namespace| {
+            let map = namespace.inode(object.ino)?.and_then(|inode| inode.objects).unwrap_or_default();
+            let bytes = map.get(object.stripe).map_or(0, |object| object.stat.blocks * 512);
+            Ok((namespace.copies_of(object)?.ok_or(Errno::NOENT)?, bytes))
+        });
+        let (now, bytes) = read.await?;
         let (copies, stores) = (&now, self.stores.latest());
         let (lost, rest) = copies
             .current
@@ -206,11 +199,8 @@ impl Rebuilder {
         let garbage = self.leader.read(|namespace| {
             let listed = namespace.copies_of(object)?.map(|copies| copies.listed).unwrap_or_default();
             let marks = namespace.marks_of(object.ino)?.into_keys();
-            Ok(Vec::from_iter(
-                marks
-                    .filter(|(marked, store)| *marked == object && !listed.contains(store))
-                    .map(|(_, store)| store),
-            ))
+            let unlisted = marks.filter(|(marked, store)| *marked == object && !listed.contains(store));
+            Ok(Vec::from_iter(unlisted.map(|(_, store)| store)))
         });
         let mut is_done = true;
         for store in garbage.await? {

@@ -8,8 +8,7 @@ use super::placements::Placements;
 use super::scrubber::Scrubber;
 use super::stores::{StoreReplies, Stores};
 use crate::host::now_ns;
-use crate::model::record::ObjectHistory;
-use crate::model::{Error, NodeRecord, ObjectId, ObjectState, StoreNumber};
+use crate::model::{Error, NodeRecord, ObjectHistory, ObjectId, ObjectState, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::rpc::{ClientId, ObjectCall, Registration, RegistrationStatus, VersionStamp};
 use rustix::io::Errno;
@@ -220,22 +219,13 @@ impl Registrar {
         let (object, store) = (ObjectId::from(copies.object), absence.store);
         let history = self.leader.history(object)?;
         let stamp = |store: StoreNumber| -> Option<VersionStamp> {
-            answers
-                .get(object, store)?
-                .ok()
-                .filter(|seen| seen.stat.state() != ObjectState::Lost)
-                .map(|seen| seen.stamp)
+            let seen = answers.get(object, store)?.ok()?;
+            (seen.stat.state() != ObjectState::Lost).then_some(seen.stamp)
         };
-        let others: Vec<StoreNumber> = copies
-            .current
-            .iter()
-            .copied()
-            .filter(|other| *other != store && stamp(*other).is_some())
-            .collect();
-        let (own, best) = (
-            stamp(store).map(|own| own.sequence),
-            others.iter().filter_map(|other| stamp(*other)).map(|stamp| stamp.sequence).max(),
-        );
+        let mut others = copies.current.clone();
+        others.retain(|other| *other != store && stamp(*other).is_some());
+        let own = stamp(store).map(|own| own.sequence);
+        let best = others.iter().filter_map(|other| stamp(*other)).map(|stamp| stamp.sequence).max();
         let yields = match best {
             _ if absence.is_rolled_back => true,
             None => false,

@@ -8,8 +8,9 @@ use super::leader::{Leader, ListWalk, logged};
 use super::placements::Placements;
 use super::stores::Stores;
 use crate::host::now_ns;
-use crate::model::record::{self, ScrubRecord};
-use crate::model::{Error, Extent, NodeRecord, ObjectId, ObjectState, StoreNumber, SurveyCursor};
+use crate::model::{
+    Error, Extent, NodeRecord, ObjectId, ObjectState, ScrubRecord, StoreNumber, SurveyCursor, record,
+};
 use crate::rpc::{Damage, ObjectCall, ObjectResponse, Scrub, VERSIONS_FORMAT};
 use rustix::io::Errno;
 use std::sync::Arc;

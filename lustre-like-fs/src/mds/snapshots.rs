@@ -35,12 +35,8 @@ pub async fn run(snapshots: &Snapshots) {
 impl<S: Store> Namespace<S> {
     /// Whether a directory can have snapshots.
     fn is_snapshot_root(&self, root: u64) -> bool {
-        root == ROOT
-            || self
-                .index
-                .quotas
-                .get(&Subject::new(SubjectKind::Directory, root))
-                .is_some_and(|quota| !quota.is_removed)
+        let quota = self.index.quotas.get(&Subject::new(SubjectKind::Directory, root));
+        root == ROOT || quota.is_some_and(|quota| !quota.is_removed)
     }
 
     fn put_policy(&mut self, root: u64, policy: Option<SnapshotPolicy>) -> Result<(), Error> {
@@ -159,11 +155,9 @@ impl Snapshots {
         let rows = self.leader.scan(record::SAVED_BY_SNAPSHOT, &from, CHANGES_PER_PAGE).await?;
         self.leader.namespace(|namespace| {
             let mut response = SnapshotResponse::default();
-            to.into_iter()
-                .chain([since])
-                .all(|id| namespace.index.snapshots.ready(id).is_some())
-                .then_some(())
-                .ok_or(Errno::STALE)?;
+            if !to.into_iter().chain([since]).all(|id| namespace.index.snapshots.ready(id).is_some()) {
+                return Err(Errno::STALE.into());
+            }
             for (listed, scope) in &rows {
                 let Some((_, key, _)) = saved::parse_listed(listed).filter(|(until, ..)| *until >= since)
                 else {

@@ -46,8 +46,8 @@
 use super::layout::{Layout, StripePattern};
 use super::quota::{Limits, Subject};
 use super::{
-    Attr, EntryName, Error, FileLock, InlineData, NamesVersion, ObjectId, ObjectMap, ObjectRef, OperationId,
-    StoreNumber,
+    Attr, EntryName, Error, FileLock, Handle, InlineData, NamesVersion, ObjectId, ObjectMap, ObjectRef,
+    OperationId, StoreNumber, SurveyCursor,
 };
 use prost::Message;
 
@@ -332,7 +332,7 @@ pub(crate) struct ScrubRecord {
     pub finished_s: u64,
     /// Present while a scrub runs. An older leader goes through the inodes, and continues here.
     #[prost(message, optional, tag = "4")]
-    pub next: Option<crate::model::SurveyCursor>,
+    pub next: Option<SurveyCursor>,
 }
 
 /// One store's part of the background scrub.
@@ -343,7 +343,7 @@ pub(crate) struct StoreScrub {
     pub started_s: u64,
     /// Where it continues; absent at the end.
     #[prost(message, optional, tag = "2")]
-    pub next: Option<crate::model::SurveyCursor>,
+    pub next: Option<SurveyCursor>,
 }
 
 /// The settings that came after [`crate::rpc::admin::Settings`], which cannot grow.
@@ -565,8 +565,8 @@ pub(crate) const CLOSED: &[u8] = b"c";
 pub(crate) const WRITER: &[u8] = b"w";
 
 /// A handle that the server closes a few seconds after `now`.
-pub(crate) fn passing_handle(ino: u64, now: i64) -> crate::model::Handle {
-    crate::model::Handle { ino, node: 0, incarnation: 0, handle: now.unsigned_abs() }
+pub(crate) fn passing_handle(ino: u64, now: i64) -> Handle {
+    Handle { ino, node: 0, incarnation: 0, handle: now.unsigned_abs() }
 }
 
 pub(crate) fn handle_value(writes: bool) -> Vec<u8> {
@@ -673,7 +673,7 @@ pub fn purge_key(ino: u64) -> Vec<u8> {
 }
 
 /// Key of an open handle.
-pub fn open_key(open: &crate::model::Handle) -> Vec<u8> {
+pub fn open_key(open: &Handle) -> Vec<u8> {
     let mut rest = open.node.to_be_bytes().to_vec();
     rest.extend_from_slice(&open.incarnation.to_be_bytes());
     rest.extend_from_slice(&open.handle.to_be_bytes());
@@ -681,13 +681,13 @@ pub fn open_key(open: &crate::model::Handle) -> Vec<u8> {
 }
 
 /// The handle whose key this is; `None` if it is none.
-pub fn open_of_key(key: &[u8]) -> Option<crate::model::Handle> {
+pub fn open_of_key(key: &[u8]) -> Option<Handle> {
     let rest = key.strip_prefix(OPENS)?;
     let (ino, rest) = rest.split_first_chunk::<8>()?;
     let (node, rest) = rest.split_first_chunk::<4>()?;
     let (incarnation, rest) = rest.split_first_chunk::<8>()?;
     let handle: [u8; 8] = rest.try_into().ok()?;
-    Some(crate::model::Handle {
+    Some(Handle {
         ino: u64::from_be_bytes(*ino),
         node: u32::from_be_bytes(*node),
         incarnation: u64::from_be_bytes(*incarnation),
@@ -725,7 +725,7 @@ pub(crate) fn decode<M: Message + Default>(key: &[u8], value: &[u8]) -> Result<M
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Handle;
+    use Handle;
     use proptest::prelude::*;
 
     proptest! {

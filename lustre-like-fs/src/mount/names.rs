@@ -3,8 +3,7 @@
 use super::{ReplyResult, RequestTask, empty_answer, unknown};
 use crate::cache::now;
 use crate::client::{CallerContext, QuotaCharge, once};
-use crate::model::record::SYMLINK;
-use crate::model::{Attr, DIRECTORY, EntryName, Error, KIND_MASK, REGULAR};
+use crate::model::{Attr, DIRECTORY, EntryName, Error, KIND_MASK, REGULAR, SYMLINK};
 use crate::rpc::{
     Create, EXCHANGE, Link, MetaRequest, MetadataCall, MountCreate, NamespaceOp, Rename, Setattr, Setxattr,
     WHITEOUT, WRITING_HANDLE, idempotent,

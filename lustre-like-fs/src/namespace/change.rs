@@ -1,8 +1,11 @@
 //! One request's view of the store: it reads through its own writes, and all of them are committed together or dropped.
 
 use super::{Batch, Row, Store, saved};
-use crate::model::record::{self, COUNTERS, InodeCounters, ListingRecord, PurgeRecord};
-use crate::model::{DentryRecord, EntryName, Error, Inode, Layout, SnapshotId, Topology, decode};
+use crate::model::record::{self, COUNTERS};
+use crate::model::{
+    DentryRecord, EntryName, Error, Inode, InodeCounters, Layout, ListingRecord, PurgeRecord, SnapshotId,
+    Topology, decode,
+};
 use crate::rpc::MetaReply;
 use prost::Message;
 use rustix::io::Errno;

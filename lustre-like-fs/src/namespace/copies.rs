@@ -5,8 +5,7 @@
 
 use super::file_groups::StaleMarks;
 use super::{Batch, Namespace, Store};
-use crate::model::record::{self, DamageRecord, ObjectHistory};
-use crate::model::{Error, Inode, ObjectId, ObjectRef, StoreNumber};
+use crate::model::{DamageRecord, Error, Inode, ObjectHistory, ObjectId, ObjectRef, StoreNumber, record};
 use prost::Message;
 use std::ops::Range;
 

@@ -3,10 +3,10 @@
 use super::file_groups::{FileCounters, FileGroup};
 use super::queue::InodeWorkQueue;
 use super::store::store;
-use crate::model::record::{
-    self, DamageRecord, FormerTree, InodeCounters, ScrubRecord, StorageSettings, StoreIndexState,
+use crate::model::{
+    DamageRecord, FormerTree, Handle, InodeCounters, NodeRecord, ObjectId, QuotaRecord, ScrubRecord,
+    StorageSettings, StoreIndexState, StoreNumber, Subject, Usage, record,
 };
-use crate::model::{Handle, NodeRecord, ObjectId, QuotaRecord, StoreNumber, Subject, Usage};
 use crate::rpc::Settings;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};

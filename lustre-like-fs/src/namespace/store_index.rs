@@ -6,8 +6,7 @@
 
 use super::file_groups::{FileCounters, FileGroup, FileShape, StaleMarks};
 use super::{Batch, ChangedInode, Namespace, Store, read_all};
-use crate::model::record::{self, StoreIndexState};
-use crate::model::{Error, Inode, decode};
+use crate::model::{Error, Inode, StoreIndexState, decode, record};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 

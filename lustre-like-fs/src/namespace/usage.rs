@@ -3,8 +3,7 @@
 
 use super::accounting::{own_subjects, tree_subject};
 use super::{Batch, Namespace, Store};
-use crate::model::record::{self, FormerTree};
-use crate::model::{Error, Inode, QuotaRecord, SnapshotId, Subject, SubjectKind, Usage};
+use crate::model::{Error, FormerTree, Inode, QuotaRecord, SnapshotId, Subject, SubjectKind, Usage, record};
 use crate::rpc::CUTS_FORMAT;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,8 +6,7 @@
 use super::{CacheAttempt, CacheState};
 use crate::cache::log::{DelegatedLocks, Record};
 use crate::host::RequestTime;
-use crate::model::record::{self, FileLocksRecord};
-use crate::model::{Error, FileLock};
+use crate::model::{Error, FileLock, FileLocksRecord, record};
 use crate::namespace::MetadataTransaction;
 use crate::rpc::{CLOSING, DELEGATED_LOCKS_MAX, LockRequest, MetadataResponse, MetadataRow, delegation_of};
 use base::limits::shrinkable;

@@ -117,20 +117,13 @@ impl Administration {
         health.explain_counts(overview.has_metadata_copies);
         if self.audit.is_due() {
             let what = "the metadata was restored from a dump, and is served once it has been compared with all stores";
-            health.add(
-                HealthProblemKind::Restoring,
-                0,
-                what.into(),
-                "start all nodes, and replace or remove the stores that are lost",
-            );
+            let remedy = "start all nodes, and replace or remove the stores that are lost";
+            health.add(HealthProblemKind::Restoring, 0, what.into(), remedy);
         }
         for node in overview.nodes.iter().map(|status| NodeId(status.node)) {
             self.explain_node(node, &mut health)?;
-            let report = self
-                .stores
-                .latest_report(StoreNumber::first_of(node))
-                .filter(|_| self.leader.peers.is_alive(node));
-            let slow = report.unwrap_or_default().slow;
+            let report = self.stores.latest_report(StoreNumber::first_of(node));
+            let slow = report.filter(|_| self.leader.peers.is_alive(node)).unwrap_or_default().slow;
             health.add_slow(node.0, &slow);
             let what = |seconds, waits_for| {
                 format!("a request on node {node} has waited {seconds} s for {waits_for}")
@@ -157,34 +150,22 @@ impl Administration {
                 format!("the store of node {node} is")
             };
             let remedy = format!("start it, or remove it with `ssi rmnode {node}`");
-            health.add(
-                HealthProblemKind::StoreOut,
-                node.0,
-                format!("{subject} out of service: the node is DOWN"),
-                remedy,
-            );
+            let what = format!("{subject} out of service: the node is DOWN");
+            health.add(HealthProblemKind::StoreOut, node.0, what, remedy);
         }
         if let Some(spare) =
             self.leader.group.lock().spare_bytes.get(&node).filter(|spare| **spare < METADATA_LOW_BYTES)
         {
             let what = format!("the metadata on node {node} can grow by only {} MiB", spare >> 20);
-            health.add(
-                HealthProblemKind::LowSpace,
-                node.0,
-                what,
-                "remove files, or make room on the disk of its mdt_dir",
-            );
+            let remedy = "remove files, or make room on the disk of its mdt_dir";
+            health.add(HealthProblemKind::LowSpace, node.0, what, remedy);
         }
-        if self.leader.namespace(|namespace| Ok(namespace.node(node).format))? < FORMAT
+        if self.leader.store_record(StoreNumber::first_of(node))?.format < FORMAT
             && self.leader.format()? < FORMAT
         {
             let what = format!("format {FORMAT} of the filesystem waits for node {node}");
-            health.add(
-                HealthProblemKind::OldFormat,
-                node.0,
-                what,
-                "upgrade it and run `ssi node reload` there, or remove it",
-            );
+            let remedy = "upgrade it and run `ssi node reload` there, or remove it";
+            health.add(HealthProblemKind::OldFormat, node.0, what, remedy);
         }
         Ok(())
     }
@@ -206,13 +187,8 @@ impl Administration {
             (true, false) => (format!("disk {node}:{disk} ({directory})"), format!("{node}:{disk}")),
         };
         let mut add = |kind: HealthProblemKind, what: String, remedy: String| {
-            health.add_problem(HealthProblem {
-                kind: kind.into(),
-                node: *node,
-                disk: Some(*disk),
-                what,
-                remedy,
-            })
+            let (kind, node, disk) = (kind.into(), *node, Some(*disk));
+            health.add_problem(HealthProblem { kind, node, disk, what, remedy })
         };
         let out = |why: &str| format!("{name} is out of service: {why}");
         match (status.state(), self.stores.must_reach(store).first()) {
@@ -246,11 +222,8 @@ impl Administration {
                 };
                 if let Some(space) = report.space.filter(is_low) {
                     let what = format!("{name} has only {} MiB left", space.available >> 20);
-                    add(
-                        HealthProblemKind::LowSpace,
-                        what,
-                        "remove files, add a disk or a node, or run `ssi fs rebalance`".into(),
-                    );
+                    let remedy = "remove files, add a disk or a node, or run `ssi fs rebalance`";
+                    add(HealthProblemKind::LowSpace, what, remedy.into());
                 }
             }
             (StoreState::None, _) => {}

@@ -12,8 +12,7 @@ use super::Coordinator;
 use super::contention::InodeAccess;
 use super::lock_table::Holder;
 use crate::host::RequestTime;
-use crate::model::record::{self, FileLocksRecord};
-use crate::model::{Error, FileLock, decode};
+use crate::model::{Error, FileLock, FileLocksRecord, decode, record};
 use crate::namespace::{Batch, Store};
 use crate::rpc::{
     self, CacheRequest, CacheResponse, ClientId, DELEGATED_LOCKS_MAX, LockAction, LockGrant, LockRequest,

@@ -5,8 +5,7 @@
 use super::grants::{GrantPlan, SMALL_DIRECTORY};
 use super::{Coordinator, Requester};
 use crate::host::RequestTime;
-use crate::model::record::{self, ListingRecord};
-use crate::model::{DentryRecord, EntryName, Error, Inode};
+use crate::model::{DentryRecord, EntryName, Error, Inode, ListingRecord, record};
 use crate::namespace::change::ReadSet;
 use crate::namespace::{Store, read_all};
 use crate::rpc::{ClientId, MetadataCall, NamespaceOp};

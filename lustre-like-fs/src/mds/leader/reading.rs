@@ -1,8 +1,7 @@
 //! Runs work under the leader's lock without letting it wait for the disk; see [`crate::namespace::reads`].
 
 use super::{Leader, LeaderState, LeaderStore};
-use crate::model::record::ObjectHistory;
-use crate::model::{Error, Inode, NodeRecord, ObjectId, StoreNumber};
+use crate::model::{Error, Inode, NodeRecord, ObjectHistory, ObjectId, StoreNumber};
 use crate::namespace::reads::{self, Read};
 use crate::namespace::{Index, Namespace, ObjectCopies, Row, Store, read_all};
 use crate::rpc::SurveyFindings;

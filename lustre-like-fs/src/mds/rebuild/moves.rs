@@ -74,11 +74,9 @@ impl Rebuilder {
             let (mut inodes, mut planned) = (inodes.iter().peekable(), Vec::new());
             while let Some(inode) = inodes.next() {
                 step.inodes += 1;
-                for (_, mut moving) in self
-                    .sized_copies(inode)
-                    .await?
-                    .into_iter()
-                    .filter(|(copies, _)| copies.current == copies.listed)
+                let objects = self.sized_copies(inode).await?;
+                for (_, mut moving) in
+                    objects.into_iter().filter(|(copies, _)| copies.current == copies.listed)
                 {
                     let mut moves = Vec::new();
                     while let Some((from, to)) = spaces.improve(&moving) {

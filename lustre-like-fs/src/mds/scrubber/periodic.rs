@@ -2,8 +2,7 @@
 
 use super::Scrubber;
 use crate::mds::leader::ListWalk;
-use crate::model::record::{self, StoreScrub};
-use crate::model::{Error, ObjectId, StoreNumber, SurveyCursor, decode};
+use crate::model::{Error, ObjectId, StoreNumber, StoreScrub, SurveyCursor, decode, record};
 use crate::namespace::{Store, read_all};
 use crate::rpc::SurveyFindings;
 use futures_util::future::join_all;

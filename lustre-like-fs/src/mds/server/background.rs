@@ -2,9 +2,10 @@
 
 use super::MetadataServer;
 use crate::host::now_ns;
-use crate::mds::leader::{Leader, logged};
+use crate::mds::leader::{self, Leader, logged};
 use crate::mds::purging::purge;
 use crate::mds::stores::{CopyObservation, StoreCallFailure, StoreReplies};
+use crate::mds::{audit, block_counts, quotas, rebuild, scrubber, snapshots, trash};
 use crate::model::{Error, Handle, Inode, ObjectId, ObjectStat, ObjectState, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::rpc::{self, Callback, ClientId, MovedDirectories, ObjectCall, ObjectList, VERSIONS_FORMAT};
@@ -29,16 +30,16 @@ pub async fn run(server: &MetadataServer) {
 }
 
 async fn maintain(server: &MetadataServer) {
-    crate::mds::audit::run(&server.audit).await;
+    audit::run(&server.audit).await;
     tokio::join!(
         close_handles(&server.leader),
-        crate::mds::rebuild::run(&server.rebuilder),
-        crate::mds::scrubber::run(&server.scrubber),
-        crate::mds::leader::build_index(&server.leader),
-        crate::mds::quotas::trees::run(&server.quotas),
-        crate::mds::block_counts::run(&server.leader, &server.stores),
-        crate::mds::trash::run(&server.trash),
-        crate::mds::snapshots::run(&server.snapshots),
+        rebuild::run(&server.rebuilder),
+        scrubber::run(&server.scrubber),
+        leader::build_index(&server.leader),
+        quotas::trees::run(&server.quotas),
+        block_counts::run(&server.leader, &server.stores),
+        trash::run(&server.trash),
+        snapshots::run(&server.snapshots),
         announce_moves(&server.leader),
         purge(&server.leader, &server.stores),
         record_sizes(server),

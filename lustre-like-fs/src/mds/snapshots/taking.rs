@@ -101,10 +101,8 @@ impl<S: Store> Namespace<S> {
         let (dropped, mut saved) = match (latest?.pop(), present) {
             (Some(saved), _) if saved.until == id => (vec![saved.clone()], saved),
             (previous, Some(inode)) if !inode.is_retained => {
-                let (after, value) = (
-                    previous.map_or(SnapshotId::NONE, |previous| previous.until),
-                    Some(inode.encode_to_vec()),
-                );
+                let after = previous.map_or(SnapshotId::NONE, |previous| previous.until);
+                let value = Some(inode.encode_to_vec());
                 (Vec::new(), Saved { key, after, until: id, scope: Scope::of(&inode), bytes: 0, value })
             }
             _ => return Ok(()),
@@ -249,10 +247,8 @@ impl Snapshots {
         // The primaries come first, so that no change that one has admitted is refused by another copy.
         for is_for_followers in [false, true] {
             let call = async |node: NodeId| {
-                let call = self.leader.peers.store(
-                    StoreNumber::first_of(node),
-                    ObjectCall::Fence(Fence { epoch: id.0, is_for_followers }),
-                );
+                let fence = ObjectCall::Fence(Fence { epoch: id.0, is_for_followers });
+                let call = self.leader.peers.store(StoreNumber::first_of(node), fence);
                 match timeout(STEP_TIMEOUT, call).await {
                     Ok(Ok(_) | Err(Error::Down { .. })) => Ok(()),
                     _ => Err(Obstacle::Stores(node)),
@@ -311,12 +307,11 @@ impl Snapshots {
     /// Copies can differ by a write that was never acknowledged, and the snapshot would then change with the copy that
     /// is read. A comparison takes too long for the fence, so it is made between two attempts.
     async fn needs_comparison(&self, object: ObjectId) -> Result<bool, Error> {
-        self.leader
-            .read(|namespace| {
-                let (copies, history) = (namespace.copies_of(object)?, namespace.history(object)?);
-                Ok(history.may_differ && copies.is_some_and(|copies| copies.current.len() > 1))
-            })
-            .await
+        let needs = self.leader.read(|namespace| {
+            let (copies, history) = (namespace.copies_of(object)?, namespace.history(object)?);
+            Ok(history.may_differ && copies.is_some_and(|copies| copies.current.len() > 1))
+        });
+        needs.await
     }
 
     /// Leaves only such copies of an object current as have taken the same changes, and returns their stat.
@@ -349,12 +344,8 @@ impl Snapshots {
                 && (other.stat.state, other.stat.length, other.stamp.sequence)
                     == (stat.state, stat.length, stamp.sequence)
         };
-        let others: Vec<_> = copies
-            .current
-            .iter()
-            .copied()
-            .filter(|store| *store != best && !seen(store).is_some_and(is_same))
-            .collect();
+        let mut others = copies.current.clone();
+        others.retain(|store| *store != best && !seen(store).is_some_and(is_same));
         if !others.is_empty()
             && !self.placements.mark_stale(object, &others).await.map_err(|_| Obstacle::Slow)?
         {

@@ -1,7 +1,6 @@
 //! POSIX ACLs. The kernel enforces them; the server keeps them in step with the mode and hands default ACLs down.
 
-use crate::model::record::{self, SETGID, SYMLINK};
-use crate::model::{Error, Inode};
+use crate::model::{Error, Inode, SETGID, SYMLINK, record};
 use crate::namespace::{MetadataTransaction, Store};
 use rustix::io::Errno;
 

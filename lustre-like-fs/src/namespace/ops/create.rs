@@ -1,7 +1,8 @@
 //! New inodes and new names: create, mkdir, mknod, symlink, link.
 
-use crate::model::record::{self, SETGID, SYMLINK};
-use crate::model::{DIRECTORY, Error, Inode, KIND_MASK, ObjectMap, REGULAR, StripePattern};
+use crate::model::{
+    DIRECTORY, Error, Inode, KIND_MASK, ObjectMap, REGULAR, SETGID, SYMLINK, StripePattern, record,
+};
 use crate::namespace::change::named;
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::{Create, MetaReply, MountCreate, NamespaceOp, wire};

@@ -3,8 +3,7 @@
 #[cfg(test)]
 mod sim;
 
-use crate::model::record::{self, FileLocksRecord};
-use crate::model::{Error, FileLock, LockOwner};
+use crate::model::{Error, FileLock, FileLocksRecord, LockOwner, record};
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::{LockAction, LockRequest, MetadataResponse};
 use dlm::posix::{RangeLock, RangeLockKind, RangeLocks};

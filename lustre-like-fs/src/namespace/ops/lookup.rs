@@ -1,7 +1,6 @@
 //! Read-only operations: lookup, readdir, readlink, statfs.
 
-use crate::model::record::{self, ListingRecord, SYMLINK};
-use crate::model::{EntryName, Error, decode};
+use crate::model::{EntryName, Error, ListingRecord, SYMLINK, decode, record};
 use crate::namespace::change::check_name;
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::{Entry, MetaReply, Readdir};

@@ -1,7 +1,9 @@
 //! Names in the trash. An entry keeps its inode as a name does, under the same key, so that repair and scrub cover it.
 
-use crate::model::record::{self, FormerTree, TRASH, TRASH_NAMES};
-use crate::model::{EntryName, Error, Inode, QuotaRecord, Subject, SubjectKind, is_snapshots_name};
+use crate::model::record::{self, TRASH, TRASH_NAMES};
+use crate::model::{
+    EntryName, Error, FormerTree, Inode, QuotaRecord, Subject, SubjectKind, is_snapshots_name,
+};
 use crate::namespace::change::named;
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::TrashEntry;
