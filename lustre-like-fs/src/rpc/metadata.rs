@@ -1,11 +1,11 @@
 //! Requests to the metadata server, and its responses.
 
 use super::health::{Health, RebalanceProgress};
+use super::quota::{QuotaCall, QuotaRequest, QuotaResponse};
 use super::{
     Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MetaReply, MetaRequest, MountCreate, NamespaceOp,
-    ObjectList, QuotaCall, QuotaRequest, QuotaResponse, RebuildAttempt, Registration, RegistrationStatus,
-    RemovedSince, Response, ResumeLocks, SenderInfo, Setattr, StoreReport, StoresRequest, WriteOutcome,
-    WriteVerifier, admin,
+    ObjectList, RebuildAttempt, Registration, RegistrationStatus, RemovedSince, Response, ResumeLocks,
+    SenderInfo, Setattr, StoreReport, StoresRequest, WriteOutcome, WriteVerifier, admin,
 };
 use crate::model::{
     EntryName, FileLock, Handle, NamesVersion, ObjectMap, ObjectRef, ObjectStat, OperationId, StoreNumber,
