@@ -6,11 +6,9 @@
 use super::catch_up::MemberCopy;
 use super::position::AppliedPosition;
 use super::sources::{Answer, PAGE_TIMEOUT, Sources};
-use crate::mds::log::LogEntry;
 use crate::model::Error;
-use crate::namespace::Store;
 use crate::peers::Peers;
-use crate::rpc::{GroupCall, MetadataRow};
+use crate::rpc::GroupCall;
 use base::NodeId;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -163,7 +161,9 @@ impl Sources for GroupSources {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::namespace::MemoryStore;
+    use crate::mds::log::LogEntry;
+    use crate::namespace::{MemoryStore, Store};
+    use crate::rpc::MetadataRow;
 
     #[test]
     fn a_log_that_has_lost_an_applied_entry_is_noticed() {
