@@ -259,6 +259,9 @@ impl Agent {
         membership::join_slurm_step(&mut self.plan, self.node)?
             .into_iter()
             .for_each(|report| self.report(report));
+        membership::create_tmpdirs(&mut self.plan, &self.ranks.numbers)
+            .into_iter()
+            .for_each(|report| self.report(report));
         let gpus = gpus::RankGpus::choose(&mut self.plan, self.node, &self.ranks.numbers)?;
         let has_pmix = matches!(self.plan.mpi(), PmiMode::Auto | PmiMode::Pmix);
         let mut added = Vec::new();

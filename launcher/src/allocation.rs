@@ -6,6 +6,8 @@ mod pbs;
 mod slurm;
 mod step;
 mod threads;
+#[doc(hidden)]
+pub mod tmpdir;
 
 pub(crate) use attachment::{BatchAttachment, BatchNotice};
 pub(crate) use step::OutsideSlurm;

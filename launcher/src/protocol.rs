@@ -107,6 +107,9 @@ pub struct LaunchPlan {
     /// Set for a job that can be saved.
     #[prost(message, optional, tag = "26")]
     pub container: Option<saving::ContainerPlan>,
+    /// The job runs under PBS or Slurm, which may not have created its `TMPDIR` on the agent's node.
+    #[prost(bool, tag = "27")]
+    pub needs_tmpdir: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

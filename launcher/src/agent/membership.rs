@@ -1,9 +1,11 @@
 //! Makes the calling process, and so all that it starts, a part of the batch job of OpenPBS, Torque or Slurm.
 
 use super::{ADMIN_SOCKET, Error};
-use crate::allocation::{OutsideSlurm, output_of};
+use crate::allocation::{OutsideSlurm, output_of, tmpdir};
 use crate::protocol::{AgentReport, LaunchPlan};
 use crate::registry::Client;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 
 /// Adds the caller's session to the PBS job, or returns the report with which `ssirun` does that.
 pub fn join_batch_job(plan: &LaunchPlan) -> Result<Option<AgentReport>, Error> {
@@ -34,4 +36,22 @@ pub fn join_slurm_step(plan: &mut LaunchPlan, node: u32) -> Result<Vec<AgentRepo
         Err(outside) if plan.requires_step => Err(outside.into()),
         Err(outside) => Ok(vec![AgentReport::Warning(outside.warning()), AgentReport::StepHandled(())]),
     }
+}
+
+/// Creates the `TMPDIR` of each program of these `ranks`. Returns a warning for each that had to be replaced.
+pub fn create_tmpdirs(plan: &mut LaunchPlan, ranks: &[u32]) -> Vec<AgentReport> {
+    // A container has a temporary directory of its own.
+    if !plan.needs_tmpdir || plan.container.is_some() {
+        return Vec::new();
+    }
+    let mut apps: Vec<usize> = ranks.iter().map(|rank| plan.app_of(*rank)).collect();
+    apps.dedup();
+    let create = |app: usize| {
+        let env = &mut plan.apps[app].env;
+        let path = env.iter().find_map(|pair| pair.strip_prefix(b"TMPDIR="))?;
+        let error = tmpdir::ensure(OsStr::from_bytes(path).as_ref()).err()?;
+        pm::environment::replace(env, [format!("TMPDIR={}", tmpdir::FALLBACK).into()]);
+        Some(AgentReport::Warning(format!("warning: {error}")))
+    };
+    apps.into_iter().filter_map(create).collect()
 }

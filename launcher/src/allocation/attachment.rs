@@ -147,6 +147,7 @@ impl<'a> BatchAttachment<'a> {
     pub fn extend(&self, plan: &mut LaunchPlan, nodes: &[NodeId]) {
         plan.attach.clone_from(&self.attach);
         plan.requires_step = self.requires_step;
+        plan.needs_tmpdir = self.allocation.system != BatchSystem::Ssi;
         plan.report_host_pid = self.torque.is_some();
         if self.allocation.system == BatchSystem::Ssi
             && let Some(nodes) = variable("PBS_NODEFILE")
