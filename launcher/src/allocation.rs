@@ -1,6 +1,8 @@
 //! The nodes and slots that PBS or Slurm has given to the batch job that we run in.
 
 mod attachment;
+#[doc(hidden)]
+pub mod command;
 mod gpus;
 mod pbs;
 mod slurm;

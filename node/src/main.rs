@@ -27,6 +27,12 @@ fn run() -> u8 {
     if arguments.first().is_some_and(|name| name == launcher::agent::NAME) {
         return launcher::agent::main(&arguments);
     }
+    if arguments.first().is_some_and(|name| name == pm::batch_job::JOIN_PROGRAM) {
+        return quick::exit_code(
+            "onnode",
+            node::cli::commands::process::batch_job::join_and_exec(&arguments[1..]),
+        );
+    }
     if arguments.first().is_some_and(|name| name == batch::runner::NAME) {
         return batch::runner::main();
     }

@@ -11,9 +11,13 @@ use std::time::Duration;
 
 const QSTAT_TIMEOUT: Duration = Duration::from_secs(3);
 
+pub fn is_of_own_queue(node_file: &str) -> bool {
+    node_file.starts_with("/run/ssi/")
+}
+
 pub fn allocation(file: &str, resolver: &mut Resolver<'_>) -> Result<Allocation, Error> {
     let mut hosts = resolver.file(file.as_ref())?;
-    let system = if file.starts_with("/run/ssi/") { BatchSystem::Ssi } else { BatchSystem::Pbs };
+    let system = if is_of_own_queue(file) { BatchSystem::Ssi } else { BatchSystem::Pbs };
     let job = variable("PBS_JOBID").unwrap_or_default();
     let stated = match system {
         BatchSystem::Ssi => resolver.file(&Path::new(file).with_file_name(CORES_FILE)).ok(),

@@ -3,6 +3,7 @@
 //! A job's processes have a supplementary group of their own, its *mark*. Credentials travel with every remote start and
 //! every move, also through nodes of an older release, so the mark tells a node which job's cgroups a process must join.
 
+use crate::wire::TaskSpec;
 use base::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +61,7 @@ impl JobRules {
     }
 
     /// Replaces the variables that a task has brought from another node of its job. An emptied environment stays so.
-    pub(crate) fn adapt_environment(&self, spec: &mut crate::wire::TaskSpec) {
+    pub(crate) fn adapt_environment(&self, spec: &mut TaskSpec) {
         let job = spec.credentials.as_ref().and_then(|own| JobMark::among(&own.groups));
         let Some((pairs, choose)) = job.and_then(|job| self.variables.lock().get(&job).cloned()) else {
             return;
@@ -95,4 +96,28 @@ impl JobRules {
     pub(crate) fn allows(&self, job: Option<JobMark>, node: NodeId) -> bool {
         job.is_none_or(|job| self.confined.lock().get(&job).is_none_or(|nodes| nodes.contains(&node)))
     }
+}
+
+/// A client sets this variable for a task that must join a job of PBS or Slurm. A node of an older release ignores it.
+/// It is empty unless the batch system is to adopt the task's session.
+pub const JOIN_VARIABLE: &str = "SSI_JOIN_BATCH_JOB";
+/// The name under which the `ssi` binary joins that job, and then executes its arguments.
+pub const JOIN_PROGRAM: &str = "ssi-join-job";
+
+fn join_request(spec: &TaskSpec) -> Option<&[u8]> {
+    let mut values =
+        spec.env.iter().filter_map(|pair| pair.strip_prefix(JOIN_VARIABLE.as_bytes())?.strip_prefix(b"="));
+    values.next().filter(|_| spec.program.is_empty())
+}
+
+/// True if PBS will adopt the task's session, and so kill all processes in it when the job ends.
+pub(crate) fn is_adopted(spec: &TaskSpec) -> bool {
+    join_request(spec).is_some_and(|value| !value.is_empty())
+}
+
+/// The task with [`JOIN_PROGRAM`] in front of its command, if it asks for that.
+pub(crate) fn with_join_program(spec: &TaskSpec) -> Option<TaskSpec> {
+    join_request(spec)?;
+    let argv = [JOIN_PROGRAM.into()].into_iter().chain(spec.argv.iter().cloned()).collect();
+    Some(TaskSpec { program: "/run/ssi/bin/ssi".into(), argv, ..spec.clone() })
 }

@@ -1,6 +1,8 @@
 //! The commands that start, list, move and limit processes.
 
 pub mod bash_ll;
+#[doc(hidden)]
+pub mod batch_job;
 pub mod cap;
 pub mod checkpoint;
 pub mod limit;

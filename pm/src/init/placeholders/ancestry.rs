@@ -8,6 +8,7 @@
 
 use super::placeholder::{self, ForkParams, PlaceholderAction, PlaceholderCommand};
 use super::table::{INIT, errno};
+use crate::batch_job;
 use crate::init::poller::PollKey;
 use crate::init::server::Server;
 use crate::init::streams::terminal::Terminal;
@@ -59,11 +60,17 @@ impl Server {
         spec: &TaskSpec,
         cgroup_files: Vec<OwnedFd>,
     ) -> Result<(u32, PreparedLaunch, Option<LocalAncestry>), LaunchError> {
-        let ancestry = spec.family.filter(|_| spec.keep_pid > INIT);
+        let (is_adopted, joining) = (batch_job::is_adopted(spec), batch_job::with_join_program(spec));
+        let spec = joining.as_ref().unwrap_or(spec);
+        let mut ancestry = spec.family.filter(|_| spec.keep_pid > INIT);
+        // PBS must never adopt our own session, which has the tasks of all users.
+        if let Some(ancestry) = ancestry.as_mut().filter(|ancestry| is_adopted && ancestry.session <= INIT) {
+            ancestry.session = spec.keep_pid;
+        }
         let Some(ancestry) = ancestry else {
             let role = match spec.stdio() {
                 StdioMode::Pty => SessionRole::Leader { terminal: true },
-                _ if spec.agent.is_some() => SessionRole::Leader { terminal: false },
+                _ if spec.agent.is_some() || is_adopted => SessionRole::Leader { terminal: false },
                 _ => SessionRole::Member { group: 0, terminal: None },
             };
             let launch = PreparedLaunch::prepare(spec, &self.limits, cgroup_files, role, None)?;

@@ -35,8 +35,8 @@ impl Server {
         // A task that has not executed its program yet was never reported as started.
         let is_known = reason.killed && task.launching.is_none();
         let is_rank = task.endpoints.iter().any(|endpoint| endpoint.is_channel());
-        // A task that leads a session without a terminal has called setsid itself.
-        let has_left = |stat: Stat| stat.session == started.pid && !stat.terminal;
+        // A task that leads a session without a terminal has called setsid itself, unless it got one for PBS.
+        let has_left = |stat: Stat| stat.session == started.pid && !stat.terminal && !task.is_adopted;
         let is_detached = task.detached
             || self.procfs.ignores(started.pid, libc::SIGHUP)
             || self.procfs.stat(started.pid).is_some_and(has_left);

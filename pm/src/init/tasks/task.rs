@@ -59,6 +59,8 @@ pub struct Task {
     pub has_keys: bool,
     /// The client has detached from its terminal, so the loss of its node does not hang up the task.
     pub detached: bool,
+    /// PBS adopts the task's session.
+    pub is_adopted: bool,
     /// The task may switch to the wide flow-control window; see [`TaskSpec::may_widen`].
     pub may_widen: bool,
     /// A process has sent the task SIGTTIN or SIGTTOU, which will stop it.
@@ -90,6 +92,7 @@ impl Task {
         poller: &Poller,
     ) -> std::io::Result<Task> {
         poller.watch(&mut launching.registration, &launching.error_pipe, Readiness::READ)?;
+        let is_adopted = crate::batch_job::is_adopted(&launching.spec);
         let (detached, has_keys) = (launching.spec.detached, launching.spec.has_keys());
         Ok(Task {
             may_widen: launching.spec.may_widen,
@@ -106,6 +109,7 @@ impl Task {
             born: Instant::now(),
             has_keys,
             detached,
+            is_adopted,
             asked_to_stop: false,
             key: 0,
             orphan: false,

@@ -143,3 +143,50 @@ fn only_ranks_have_the_node_of_rank_0() {
     let script = "echo ${SSI_RANK0_HOST-unset}; ssirun printenv SSI_RANK0_HOST";
     assert_eq!(super::output_of(&cluster, "-l nodes=node2", script), "unset\nnode2");
 }
+
+#[test]
+fn tmpdir_exists_before_a_rank_or_a_command_starts() {
+    let cluster = cluster!(2);
+    let (dir, nodes) = (cluster.dir.display(), file(&cluster, "nodes", "node2\n"));
+    let pbs = format!("PBS_CONF_FILE=/dev/null PBS_JOBID=7.server PBS_NODEFILE={nodes}");
+    let show = "sh -c 'rm $(mktemp) && [ -O $TMPDIR ] && stat -c %a $TMPDIR && rmdir $TMPDIR; env | grep SSI_JOIN; :'";
+    for job in [&pbs, "SLURM_JOB_NODELIST=node2"] {
+        for command in ["ssirun", "onnode 2", "onall", "fast"] {
+            assert_eq!(cluster.ok(1, &format!("{job} TMPDIR={dir}/job.7 {command} {show} 2>&1")), "700");
+            let ran = cluster.sh(1, &format!("{job} TMPDIR={nodes}/below {command} printenv TMPDIR"));
+            assert!(ran.out.trim() == "/tmp" && ran.err.contains("cannot use TMPDIR"), "{command}: {ran:?}");
+        }
+        // The batch system would not remove a directory from a node outside the job.
+        cluster.ok(2, &format!("{job} TMPDIR={dir}/job.7 onnode 1 test ! -e {dir}/job.7"));
+    }
+}
+
+#[test]
+fn pbs_adopts_remote_commands_and_nothing_else() {
+    let cluster = cluster!(2);
+    let (dir, nodes) = (cluster.dir.display(), file(&cluster, "nodes", "node2.site\n"));
+    let pbs =
+        format!("export PBS_CONF_FILE=/dev/null PATH={dir}:$PATH PBS_JOBID=7.server PBS_NODEFILE={nodes};");
+    file(&cluster, "pbsdsh", "#!/bin/sh\n[ $(hostname)$1$2 = node1-hnode2.site ] && shift 2 && exec \"$@\"");
+    cluster.ok(2, "sleep 1213 >/dev/null 2>&1 &");
+    for (program, flag) in [("pbs_track", "-a"), ("pbs_attach", "-p")] {
+        let adopt = format!("#!/bin/sh\n[ \"$1 $2 $3\" = '-j 7.server {flag}' ] && echo $4 > {dir}/adopted");
+        file(&cluster, program, &adopt);
+        for command in ["onnode 2", "onall", "fast", "setsid -w sh -c '\"$@\"; exit $?' - onnode 2"] {
+            let job = start(&cluster, 1, &format!("{pbs} {command} sh -c 'sleep 1212; :'; exit $?"));
+            wait_count(&cluster, "sleep 1212", 1);
+            let members = format!("pgrep -s $(ps -o sid= -p $(cat {dir}/adopted)) -x 'sh|sleep|ssi-init'");
+            assert_eq!(cluster.inside_ok(None, &format!("{members} -c")).trim(), "2", "{program} {command}");
+            cluster.inside_sh(None, &format!("kill $({members})"));
+            assert_eq!(finish(job).code, 143, "{program} {command}");
+            wait_count(&cluster, "sleep 1212", 0);
+        }
+    }
+    fails(&cluster, &format!("{pbs} onnode 2 absent"), 127, &["absent"]);
+    fails(
+        &cluster,
+        &format!("{pbs} PBS_JOBID=8 onnode 2 true"),
+        0,
+        &["pbs_attach failed", "neither account"],
+    );
+}

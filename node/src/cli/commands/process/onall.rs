@@ -101,7 +101,8 @@ impl RunArgs {
         if nodes.is_empty() {
             return Err(ClusterError::NoChosenNodeUp.into());
         }
-        let spec = spec(sockets, self.command)?;
+        let mut spec = spec(sockets, self.command)?;
+        super::batch_job::include(sockets, &Vec::from_iter(up.iter().map(|node| node.node_id())), &mut spec)?;
         let socket = sockets.admin_socket();
         let options =
             RunAllOptions { socket: &socket, program: name, nodes: &nodes, spec, prefix: self.label };

@@ -1,6 +1,6 @@
 //! `onnode`, `fast` and `localview`: run a command on a chosen node as if it were local.
 
-use super::loads;
+use super::{batch_job, loads};
 use crate::cli::commands::{CommandResult, find_node};
 use crate::client::view;
 use crate::error::{ProcessError, UsageError};
@@ -138,7 +138,8 @@ impl Localview {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let sockets = SocketPaths::find(dir)?;
         let there = TargetNode::here(&sockets)?;
-        let spec = TaskSpec { local_view: true, ..spec(&sockets, self.command)? };
+        let mut spec = TaskSpec { local_view: true, ..spec(&sockets, self.command)? };
+        batch_job::include(&sockets, &[base::NodeId(there.node)], &mut spec)?;
         run_spec("localview", tasks(&sockets)?, (there.node, &there.name), spec, false)
     }
 }
@@ -208,24 +209,22 @@ impl TargetNode {
             command[0] = builds.require(&arch)?.into();
         }
         if self.is_here {
-            return Err(exec_or_exit(own_name, command, pin));
+            let mut process = std::process::Command::new(&command[0]);
+            exec_or_exit(own_name, process.args(&command[1..]).envs(pin.then_some((PINNED, "1"))));
         }
         let (tasks, mut spec) = (tasks(sockets)?, spec(sockets, command)?);
         if pin {
             spec.env.push([PINNED.as_bytes(), b"=1"].concat().into());
         }
+        batch_job::include(sockets, &[base::NodeId(self.node)], &mut spec)?;
         run_spec(own_name, tasks, (self.node, &self.name), spec, sockets.in_view)
     }
 }
 
 /// Executes the command. On failure, exits with a shell's codes, 126 or 127.
-fn exec_or_exit(name: &str, command: Vec<OsString>, pin: bool) -> Error {
-    let mut process = std::process::Command::new(&command[0]);
-    if pin {
-        process.env(PINNED, "1");
-    }
-    let error = crate::sys::exec(process.args(&command[1..]));
-    note!("{name}: exec {}: {error}", command[0].to_string_lossy());
+pub(super) fn exec_or_exit(name: &str, process: &mut std::process::Command) -> ! {
+    let error = crate::sys::exec(process);
+    note!("{name}: exec {}: {error}", process.get_program().to_string_lossy());
     std::process::exit(if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 })
 }
 
@@ -309,5 +308,7 @@ pub fn spec(sockets: &SocketPaths, command: Vec<OsString>) -> Result<TaskSpec, E
             .map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat().into())
             .collect();
     }
+    // A node of an older release leaves the request of its own task in the environment.
+    spec.env.retain(|pair| !pair.starts_with(pm::batch_job::JOIN_VARIABLE.as_bytes()));
     Ok(spec)
 }

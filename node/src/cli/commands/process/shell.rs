@@ -46,6 +46,7 @@ impl Shell {
         if !sockets.in_view && lacks_directory(&sockets, &table, node, &spec.cwd) {
             spec.cwd = EMPTY.into();
         }
+        super::batch_job::include(&sockets, &[base::NodeId(node)], &mut spec)?;
         run_spec("ssi shell", tasks(&sockets)?, (node, &table.name_of(node)), spec, false)
     }
 }

@@ -68,6 +68,7 @@ impl View {
                 spec.env.push(threads.into());
             }
         }
+        super::batch_job::include(&sockets, &[base::NodeId(node)], &mut spec)?;
         run_spec("ssi view", tasks(&sockets)?, (node, &table.name_of(node)), spec, false)
     }
 }
