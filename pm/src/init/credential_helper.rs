@@ -9,6 +9,7 @@
 //!
 //! Invariant: every call gets one reply, on the connection that it came from, and no helper outlives `HELPER_TIMEOUT`.
 
+use super::pid_cursor::RESERVED;
 use super::poller::{EpollRegistration, PollKey, Readiness};
 use super::server::{EventSource, Server};
 use crate::sys::{credential_helper, native, signal};
@@ -36,6 +37,7 @@ pub(super) struct CredentialHelper {
     request_id: u64,
     call: Call,
     attempt: u32,
+    pid: u32,
     process: OwnedFd,
     report: OwnedFd,
     registration: EpollRegistration,
@@ -68,7 +70,7 @@ impl Server {
             return self.reply_to_call(daemon, request_id, CallResult::failed(libc::EINVAL as u32));
         }
         match self.start_helper(&call) {
-            Ok((process, report, registration)) => {
+            Ok((pid, process, report, registration)) => {
                 let due = Instant::now() + HELPER_TIMEOUT;
                 let key = registration.key();
                 self.sources.insert(key, EventSource::Helper);
@@ -77,6 +79,7 @@ impl Server {
                     request_id,
                     call,
                     attempt,
+                    pid,
                     process,
                     report,
                     registration,
@@ -91,14 +94,22 @@ impl Server {
         }
     }
 
-    fn start_helper(&mut self, call: &Call) -> io::Result<(OwnedFd, OwnedFd, EpollRegistration)> {
+    fn start_helper(&mut self, call: &Call) -> io::Result<(u32, OwnedFd, OwnedFd, EpollRegistration)> {
         let (report, reply) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
         let mut registration = self.poller.register();
         self.poller.watch(&mut registration, &report, Readiness::READ)?;
-        self.cursor.rewind_if_needed();
-        let pid = credential_helper::start(call, reply.as_fd())?;
+        // A helper with a cluster-wide pid could be the target of its own call, or of the next one. No other node can
+        // name these pids, and the kernel does not hand them out.
+        let pid = (2..RESERVED)
+            .rev()
+            .filter(|pid| self.helpers.values().all(|helper| helper.pid != *pid))
+            .map(|pid| credential_helper::start_as(Some(pid), call, reply.as_fd()))
+            .find(|started| {
+                !started.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
+            })
+            .unwrap_or_else(|| Err(io::Error::from_raw_os_error(libc::EAGAIN)))?;
         // The helper is our unreaped child, so its pid cannot have been reused.
-        Ok((native::pidfd_open(pid)?, report, registration))
+        Ok((pid, native::pidfd_open(pid)?, report, registration))
     }
 
     /// Handles a helper's report or death.

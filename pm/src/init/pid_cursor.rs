@@ -24,7 +24,7 @@ use std::ops::Range;
 use std::os::fd::OwnedFd;
 
 /// The kernel does not reuse pids below this.
-const RESERVED: u32 = 300;
+pub(super) const RESERVED: u32 = 300;
 const PID_MAX: &str = "sys/kernel/pid_max";
 
 /// Controls `ns_last_pid` and `pid_max` of the node's pid namespace.

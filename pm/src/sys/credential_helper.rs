@@ -57,9 +57,14 @@ struct CallBuffers {
 /// # Errors
 /// clone3(2): EAGAIN if there are too many processes.
 pub fn start(call: &Call, reply: BorrowedFd<'_>) -> io::Result<u32> {
+    start_as(None, call, reply)
+}
+
+/// As [`start`], with this pid if one is given. Fails with EEXIST if it is taken.
+pub(crate) fn start_as(pid: Option<u32>, call: &Call, reply: BorrowedFd<'_>) -> io::Result<u32> {
     let mut memory = CallBuffers { input: [0; BUFFER_BYTES], output: [0; BUFFER_BYTES] };
     let (words, caller) = (build_arguments(call, &mut memory), call.caller.clone().unwrap_or_default());
-    let pid = super::clone::fork(0, None)?;
+    let pid = super::clone::fork(0, pid)?;
     if pid != 0 {
         return Ok(pid);
     }

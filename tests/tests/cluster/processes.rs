@@ -348,3 +348,17 @@ fn a_signal_by_an_open_directory_never_hits_who_has_the_number_later() {
         assert_eq!(ran.out.trim(), "sent, No such process, sent", "on node {node}: {}", ran.err);
     }
 }
+
+#[test]
+fn no_call_finds_the_next_pids_of_another_node() {
+    let script = r#"
+import os, resource, subprocess
+calls = os.getpgid, os.getsid, os.sched_getaffinity, lambda pid: os.getpriority(0, pid), lambda pid: resource.prlimit(pid, 0)
+last = int(subprocess.check_output(["onnode", "2", "sh", "-c", "true & wait; echo $!"]))
+for pid, call in enumerate(calls, last + 1):
+    try: print(call(pid), end=" ")
+    except ProcessLookupError: print("ESRCH", end=" ")
+"#;
+    let ran = cluster!(2).on(1, &["/usr/bin/python3", "-c", script]);
+    assert_eq!(ran.out.trim(), ["ESRCH"; 5].join(" "), "{}", ran.err);
+}
