@@ -129,8 +129,6 @@ impl ProcessTable for FakeRemoteNode {
         false
     }
 
-    fn opened(&self, _: u32, _: u32, _: u64) {}
-
     fn is_shadow(&self, pid: u32) -> bool {
         pid == self.shadow
     }

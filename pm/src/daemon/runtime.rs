@@ -17,7 +17,6 @@ use super::{ClientId, CoreConfig, Effect, Event, ProcessControl};
 use crate::daemon::core::ordered_channel::TrafficClass;
 use crate::daemon::process_list::Requester;
 use crate::daemon::syscalls::notify;
-use crate::daemon::syscalls::notify::OpenProcDirs;
 use crate::daemon::table::ForeignProcesses;
 use crate::link::{self, Link};
 use crate::procfs::ProcessTable;
@@ -96,7 +95,6 @@ pub(crate) struct RuntimeState {
     pub(crate) movers: MoverRequests,
     pub(super) accounts: AccountingLog,
     pub(super) job_rules: Arc<crate::batch_job::JobRules>,
-    pub(crate) open_dirs: OpenProcDirs,
     pub(super) frames: Mutex<PendingFrames>,
     pub(super) clients: Mutex<HashMap<ClientId, Arc<Outbox>>>,
     senders: ChannelSenders,
@@ -161,7 +159,6 @@ impl Pm {
             watches: ExitWatches::default(),
             movers: MoverRequests::default(),
             accounts,
-            open_dirs: OpenProcDirs::default(),
             frames: Mutex::default(),
             job_rules: Arc::default(),
             clients: Mutex::default(),

@@ -272,10 +272,6 @@ impl ProcessTable for ForeignProcesses {
         is_lost || has_ended(&routes, shared.node(), pid)
     }
 
-    fn opened(&self, opener: u32, pid: u32, start_time: u64) {
-        self.inner.shared.open_dirs.note(opener, pid, start_time);
-    }
-
     fn launcher_of(&self, pid: u32) -> Option<u32> {
         self.inner.shared.routes().launcher_of(pid)
     }

@@ -46,6 +46,7 @@ mod table;
 mod tree;
 
 pub(crate) use holders::held_pidfds;
+pub(crate) use inode::{ProcInode, StartTime};
 #[doc(hidden)]
 pub use mounts::FORWARDED_TYPE;
 pub use mounts::HidePid;

@@ -326,14 +326,19 @@ print(flush=True)
 sys.stdin.read()
 os.kill(child, 9)
 """
-def send(directory):
-    try: signal.pidfd_send_signal(directory, 0); return "sent"
+def attempt(call, success):
+    try: call(); return success
     except OSError as error: return error.strerror
+def use(directory):
+    sent = attempt(lambda: signal.pidfd_send_signal(directory, 0), "sent")
+    return sent + "/" + attempt(lambda: os.open("stat", os.O_RDONLY, dir_fd=directory), "read")
 opened = os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY)
-before = send(opened)
+before = use(opened)
 other = subprocess.Popen(["onnode", place, "/usr/bin/python3", "-c", again, str(pid)], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 other.stdout.readline()
-print(before, send(opened), send(os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY)), sep=", ")
+# The descriptor itself names the process, also in a child that has inherited it and has opened the new directory.
+if os.fork(): os.wait()
+else: print(before, use(opened), use(os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY)), use(opened), sep=", ")
 "#;
 
 #[test]
@@ -345,7 +350,8 @@ fn a_signal_by_an_open_directory_never_hits_who_has_the_number_later() {
     for node in ["1", "2"] {
         let pid = cluster.ok(node.parse().unwrap(), "sleep 1000 > /dev/null & echo $!");
         let ran = cluster.on(1, &["/usr/bin/python3", "-c", REUSE, node, &pid]);
-        assert_eq!(ran.out.trim(), "sent, No such process, sent", "on node {node}: {}", ran.err);
+        let live_then_stale = "sent/read, No such process/Stale file handle";
+        assert_eq!(ran.out.trim(), [live_then_stale; 2].join(", "), "on node {node}: {}", ran.err);
     }
 }
 

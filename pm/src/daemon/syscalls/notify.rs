@@ -15,12 +15,10 @@ mod call;
 mod descriptor;
 mod handler;
 mod memory;
-mod open_dirs;
 mod parent_output;
 
 pub use handler::TrappedCall;
 pub(crate) use handler::serve;
-pub(crate) use open_dirs::OpenProcDirs;
 
 /// Takes a trapped call over. It must not block.
 pub type CallHandler = Box<dyn Fn(TrappedCall) + Send + Sync>;

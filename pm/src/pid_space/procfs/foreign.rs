@@ -2,7 +2,7 @@
 
 use super::REQUEST_DEADLINE;
 use super::files::FILES;
-use super::inode::{FD_LIMIT, Fd, ProcInode};
+use super::inode::{FD_LIMIT, Fd, ProcInode, StartTime};
 use super::scan::{ProcScan, ProcessOrThread};
 use super::snapshot::{ReaderIds, parse_fd, parse_pid};
 use super::table::{NodeRows, ProcessTable};
@@ -68,27 +68,20 @@ impl RemoteCache {
         self.table.is_away(pid)
     }
 
-    /// A process directory is opened; see [`ProcessTable::opened`].
-    pub(crate) async fn opened(&self, node: ProcInode, header: &Header) {
-        match node {
-            ProcInode::Local { pid } => self.table.opened(header.pid, pid, 0),
-            ProcInode::Process { pid } => {
-                // The kernel looked the process up just before this open, so the reader's scan should have it.
-                let known = match self.scan_of(header) {
-                    Some(scan) => self.with_deadline(scan.start_time(&*self.table, pid)).await.ok().flatten(),
-                    None => None,
-                };
-                let start_time = match known {
-                    Some(known) => Some(known),
-                    None => {
-                        let row = self.with_deadline(self.table.row(pid, header.uid, header.gid)).await;
-                        row.ok().and_then(Result::ok).map(|row| row.start_time)
-                    }
-                };
-                start_time.into_iter().for_each(|began| self.table.opened(header.pid, pid, began));
-            }
-            _ => {}
+    /// The start time of a process on another node, as this reader has last seen it.
+    pub(crate) async fn start_time(&self, pid: u32, header: &Header) -> StartTime {
+        if let Some(scan) = self.scan_of(header)
+            && let Ok(Some(ticks)) = self.with_deadline(scan.start_time(&*self.table, pid)).await
+        {
+            return StartTime::of_row(ticks);
         }
+        self.current_start_time(pid, header).await.unwrap_or(StartTime::Unknown)
+    }
+
+    /// Asks another node for the start time of the process that has this pid now.
+    pub(crate) async fn current_start_time(&self, pid: u32, header: &Header) -> Result<StartTime, Errno> {
+        let row = self.with_deadline(self.table.row(pid, header.uid, header.gid)).await??;
+        Ok(StartTime::of_row(row.start_time))
     }
 
     /// Awaits a request, or fails with EIO at `REQUEST_DEADLINE`.
@@ -312,8 +305,6 @@ mod tests {
             false
         }
 
-        fn opened(&self, _: u32, _: u32, _: u64) {}
-
         fn is_shadow(&self, _: u32) -> bool {
             false
         }
@@ -346,7 +337,7 @@ mod tests {
         let foreign = Arc::new(RemoteCache::new(Arc::new(table)));
         let header = Header { unique: 1, nodeid: 1, uid: 0, gid: 0, pid: 77 };
         for known in foreign.scan(&header).await.known() {
-            foreign.opened(ProcInode::Process { pid: known.pid }, &header).await;
+            assert_eq!(foreign.start_time(known.pid, &header).await, StartTime::Remote(1));
         }
         assert_eq!(questions.load(Ordering::Relaxed) as u32, 2 * NODES);
     }

@@ -7,6 +7,8 @@
 //!                           | hash of the name    |     LocalFile
 //!   63      56 55    34 33    22 21   20 19     0
 //!  | class    | pid    | salt   | access | number |     Fd, FdInfo
+//!   63  62  61        60       59   38 37        0
+//!  | 0 | 1 | Process | Remote | pid   | start time |   Local and Process, unless the start time is unknown
 //! ```
 
 use super::files::{FILES, ProcFile, file_index};
@@ -17,7 +19,7 @@ pub(crate) enum ProcInode {
     /// /proc itself.
     Root,
     /// The directory of a local process.
-    Local { pid: u32 },
+    Local { pid: u32, start: StartTime },
     /// A file of a local process, identified by the hash of its name: a symlink to the real one.
     LocalFile { pid: u32, hash: u32 },
     /// `exe`, `cwd` or `root` of a local process (an index into `FILES`); for `salt`, see `ProcessLink`.
@@ -41,7 +43,7 @@ pub(crate) enum ProcInode {
     /// A link in `.local` to the directory of a process or thread.
     RealProcess { pid: u32 },
     /// The directory of a foreign process.
-    Process { pid: u32 },
+    Process { pid: u32, start: StartTime },
     /// A file of a foreign process; `file` is an index into [`FILES`].
     ProcessFile { pid: u32, file: u8 },
     /// A symlink of a foreign process. The kernel caches a link's target for the inode's lifetime, but a process can change
@@ -68,6 +70,31 @@ pub(crate) enum ProcInode {
     /// `goto` of any process: writing a node to it moves the process.
     Goto { pid: u32 },
 }
+
+/// Tells a process from the others that have its pid before or after it. The values are clock ticks since boot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum StartTime {
+    /// The process's node has not told it, or a daemon of an older release has made the inode.
+    Unknown,
+    /// That of the process, or of its shadow, on this node. It stays the same while the process moves.
+    Local(u64),
+    /// That of the process on the node where it runs.
+    Remote(u64),
+}
+
+impl StartTime {
+    /// The start time in a row of another node's table, where 0 stands for none.
+    pub(crate) fn of_row(ticks: u64) -> StartTime {
+        if ticks == 0 { StartTime::Unknown } else { StartTime::Remote(ticks) }
+    }
+}
+
+const HAS_START: u64 = 1 << 62;
+const IS_FOREIGN: u64 = 1 << 61;
+const IS_REMOTE_START: u64 = 1 << 60;
+/// These hold an uptime of 87 years.
+const START_BITS: u32 = 38;
+const START_MASK: u64 = (1 << START_BITS) - 1;
 
 /// A file descriptor of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -130,6 +157,14 @@ impl ProcInode {
         }
     }
 
+    /// The process whose directory this is, if it is one.
+    pub(crate) fn process(self) -> Option<(u32, StartTime)> {
+        match self {
+            ProcInode::Local { pid, start } | ProcInode::Process { pid, start } => Some((pid, start)),
+            _ => None,
+        }
+    }
+
     /// The link of a descriptor.
     pub(crate) fn of_fd(pid: u32, fd: Fd, salt: u32) -> ProcInode {
         ProcInode::Fd { pid, salt: salt & FD_SALT_MASK, fd }
@@ -142,9 +177,11 @@ impl ProcInode {
         };
         match self {
             ProcInode::Root => fuse::ROOT_ID,
-            ProcInode::Local { pid } => pack(1, pid, 0, 0),
+            ProcInode::Local { pid, start } => pack_start(pid, start).unwrap_or(pack(1, pid, 0, 0)),
             ProcInode::LocalEntry { hash } => 2 << 56 | hash & HASH_MASK,
-            ProcInode::Process { pid } => pack(3, pid, 0, 0),
+            ProcInode::Process { pid, start } => {
+                pack_start(pid, start).map_or(pack(3, pid, 0, 0), |id| id | IS_FOREIGN)
+            }
             ProcInode::ProcessFile { pid, file } => pack(4, pid, 0, file),
             ProcInode::Tasks { pid } => pack(5, pid, 0, 0),
             ProcInode::Task { pid, tid } => pack(6, pid, tid, 0),
@@ -175,10 +212,23 @@ impl ProcInode {
         let (holder, salt) = ((id >> 34 & 0x3f_ffff) as u32, (id >> 22) as u32 & FD_SALT_MASK);
         let fd = Fd { number: id as u32 & (FD_LIMIT - 1), access: (id >> 20 & 3) as u8 };
         let node = match id >> 56 {
+            _ if id & HAS_START != 0 => {
+                let (pid, ticks) = ((id >> START_BITS & 0x3f_ffff) as u32, id & START_MASK);
+                let start = if id & IS_REMOTE_START == 0 {
+                    StartTime::Local(ticks)
+                } else {
+                    StartTime::Remote(ticks)
+                };
+                if id & IS_FOREIGN == 0 {
+                    ProcInode::Local { pid, start }
+                } else {
+                    ProcInode::Process { pid, start }
+                }
+            }
             0 => ProcInode::Root,
-            1 => ProcInode::Local { pid },
+            1 => ProcInode::Local { pid, start: StartTime::Unknown },
             2 => ProcInode::LocalEntry { hash: id & HASH_MASK },
-            3 => ProcInode::Process { pid },
+            3 => ProcInode::Process { pid, start: StartTime::Unknown },
             4 => ProcInode::ProcessFile { pid, file },
             5 => ProcInode::Tasks { pid },
             6 => ProcInode::Task { pid, tid },
@@ -214,6 +264,15 @@ impl ProcInode {
     }
 }
 
+fn pack_start(pid: u32, start: StartTime) -> Option<u64> {
+    let (clock, ticks) = match start {
+        StartTime::Unknown => return None,
+        StartTime::Local(ticks) => (0, ticks),
+        StartTime::Remote(ticks) => (IS_REMOTE_START, ticks),
+    };
+    Some(HAS_START | clock | u64::from(pid & 0x3f_ffff) << START_BITS | ticks & START_MASK)
+}
+
 fn pack_fd(class: u64, pid: u32, salt: u32, fd: Fd) -> u64 {
     let low = u64::from(fd.access & 3) << 20 | u64::from(fd.number & (FD_LIMIT - 1));
     class << 56 | u64::from(pid & 0x3f_ffff) << 34 | u64::from(salt & FD_SALT_MASK) << 22 | low
@@ -233,9 +292,9 @@ mod tests {
         }
 
         #[test]
-        fn every_node_comes_back_from_its_id(pid in 0u32..1 << 22, tid in 0u32..1 << 22, file in 0..FILES.len() as u8, name: Vec<u8>, number in 0..FD_LIMIT, access in 0u8..4) {
+        fn every_node_comes_back_from_its_id(pid in 0u32..1 << 22, tid in 0u32..1 << 22, file in 0..FILES.len() as u8, name: Vec<u8>, number in 0..FD_LIMIT, access in 0u8..4, ticks in 0..=START_MASK) {
             let mut nodes = vec![
-                ProcInode::Root, ProcInode::Local { pid }, ProcInode::LocalEntry { hash: hash(&name) }, ProcInode::Process { pid },
+                ProcInode::Root, ProcInode::LocalEntry { hash: hash(&name) },
                 ProcInode::of_local(pid, &name, tid), ProcInode::of_local(pid, b"exe", tid), ProcInode::of_local(pid, b"task", tid),
                 ProcInode::Tasks { pid }, ProcInode::Task { pid, tid }, ProcInode::LocalTask { pid, tid }, ProcInode::LocalTaskFile { pid, tid, place: file },
                 ProcInode::Fds { pid }, ProcInode::FdInfos { pid }, ProcInode::of_fd(pid, Fd { number, access }, tid), ProcInode::FdInfo { pid, fd: number },
@@ -247,6 +306,9 @@ mod tests {
             }
             if FILES[usize::from(file)].is_in(true) {
                 nodes.push(ProcInode::TaskFile { pid, tid, file });
+            }
+            for start in [StartTime::Unknown, StartTime::Local(ticks), StartTime::Remote(ticks)] {
+                nodes.extend([ProcInode::Local { pid, start }, ProcInode::Process { pid, start }]);
             }
             for node in nodes {
                 prop_assert_eq!(ProcInode::of_id(node.id()), Some(node));

@@ -4,7 +4,7 @@
 //! resumes correctly although processes, or the daemon, came and went.
 
 use super::files::{FILES, file_index};
-use super::inode::{Fd, ProcInode};
+use super::inode::{Fd, ProcInode, StartTime};
 use super::resources::NAMES;
 use super::scan::ScannedProcess;
 use super::snapshot::parse_pid;
@@ -60,9 +60,10 @@ impl Listing {
                 }
             }
         }
-        for ScannedProcess { pid, uid, gid, .. } in foreign {
+        for ScannedProcess { pid, uid, gid, start_time, .. } in foreign {
+            let start = StartTime::of_row(*start_time);
             // A local process overrides another node's stale row.
-            pids.entry(*pid).or_insert((ProcInode::Process { pid: *pid }, *uid, *gid));
+            pids.entry(*pid).or_insert((ProcInode::Process { pid: *pid, start }, *uid, *gid));
         }
         let named = |(pid, (node, uid, gid)): (u32, (ProcInode, u32, u32))| ListingEntry {
             cookie: PID_COOKIES + u64::from(pid),
@@ -279,6 +280,8 @@ pub(crate) const SYSVIPC: &[u8] = b"sysvipc";
 /// The reply to a successful LOOKUP.
 pub(crate) fn entry(node: ProcInode, uid: u32, gid: u32) -> EntryOut {
     let entry_valid = match node {
+        // A lookup must find the start time before the directory is opened.
+        ProcInode::Process { start: StartTime::Unknown, .. } => Duration::ZERO,
         ProcInode::Local { .. }
         | ProcInode::LocalTask { .. }
         | ProcInode::Process { .. }
@@ -313,7 +316,7 @@ mod tests {
         let names = ["meminfo", "self", "7", "40", "300"].map(|name| name.as_bytes().to_vec());
         Listing::root(
             &names,
-            |pid| (pid != 300).then_some((ProcInode::Local { pid }, (0, 0))),
+            |pid| (pid != 300).then_some((ProcInode::Local { pid, start: StartTime::Local(1) }, (0, 0))),
             scan.known().iter(),
         )
     }
@@ -326,8 +329,8 @@ mod tests {
             .map(|entry| (String::from_utf8_lossy(&entry.name).into_owned(), entry.node))
             .collect();
         let name = |text: &str| (text.to_owned(), ProcInode::LocalEntry { hash: hash(text.as_bytes()) });
-        let local = |pid: u32| (pid.to_string(), ProcInode::Local { pid });
-        let foreign = |pid: u32| (pid.to_string(), ProcInode::Process { pid });
+        let local = |pid: u32| (pid.to_string(), ProcInode::Local { pid, start: StartTime::Local(1) });
+        let foreign = |pid: u32| (pid.to_string(), ProcInode::Process { pid, start: StartTime::Unknown });
         assert_eq!(shown, [name("meminfo"), name("self"), local(7), local(40), foreign(50), foreign(300)]);
     }
 

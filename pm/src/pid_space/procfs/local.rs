@@ -2,7 +2,7 @@
 
 use super::LOCAL_PROC;
 use super::files::FILES;
-use super::inode::{ProcInode, hash};
+use super::inode::{ProcInode, StartTime, hash};
 use super::listing;
 use super::snapshot::{self, parse_pid};
 use base::status::StatusFile;
@@ -46,6 +46,12 @@ impl LocalProc {
     /// Owner (uid, gid) of a process directory.
     pub(crate) fn owner(&self, pid: u32) -> Option<(u32, u32)> {
         snapshot::owner(self.procfs.as_fd(), pid)
+    }
+
+    /// The start time of the process or shadow that has this pid now.
+    pub(crate) fn start_time(&self, pid: u32) -> Option<StartTime> {
+        let stat = snapshot::read_at(self.procfs.as_fd(), &format!("{pid}/stat")).ok()?;
+        super::rows::start_time(&stat).map(StartTime::Local)
     }
 
     /// The names in a directory of the real procfs.

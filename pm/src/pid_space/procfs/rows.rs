@@ -138,7 +138,7 @@ fn group_and_session(stat: &[u8]) -> impl Iterator<Item = u32> {
     [GROUP, SESSION].into_iter().filter_map(id)
 }
 
-fn start_time(stat: &[u8]) -> Option<u64> {
+pub(super) fn start_time(stat: &[u8]) -> Option<u64> {
     u64::try_from(StatFields::parse(stat)?.number(START_TIME)?).ok()
 }
 

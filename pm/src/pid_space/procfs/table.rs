@@ -43,9 +43,9 @@ pub trait ProcessTable: Send + Sync {
     /// True for a remote process with a local shadow that has exited; it must not reappear after its parent has reaped it.
     fn has_ended(&self, pid: u32) -> bool;
 
-    /// Records that thread `opener` opened a process's directory, through which it may send a signal. `start_time` is 0 for a
-    /// local process.
-    fn opened(&self, opener: u32, pid: u32, start_time: u64);
+    /// Never called: the inode number of a process's directory identifies the process.
+    #[doc(hidden)]
+    fn opened(&self, _opener: u32, _pid: u32, _start_time: u64) {}
 
     /// True for a local pid that is only the shadow of a process elsewhere: it is shown as foreign.
     fn is_shadow(&self, pid: u32) -> bool;

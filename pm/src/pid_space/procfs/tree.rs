@@ -3,7 +3,7 @@
 use super::files::{FILES, file_index};
 use super::foreign::RemoteCache;
 use super::handles::{HandleState, HandleTable};
-use super::inode::{Fd, ProcInode};
+use super::inode::{Fd, ProcInode, StartTime};
 use super::listing::{self, Listing, attr_valid};
 use super::local::{LocalProc, REAL, SYS, absent};
 use super::mounts::HidePid;
@@ -54,9 +54,12 @@ impl ProcTree {
                 if matches!(operation, Operation::GetAttr { .. })
                     || matches!(node, ProcInode::Goto { .. }) =>
             {
-                let owner = self.owner(node, &header).await.map_err(absent);
-                send_reply(reply, owner, |reply, (uid, gid)| {
-                    reply.attr(&listing::attr(node, uid, gid), attr_valid(node))
+                let owner = async {
+                    let owner = self.owner(node, &header).await?;
+                    self.check_same_process(node, &header).await.map(|()| owner)
+                };
+                send_reply(reply, owner.await.map_err(absent), |reply, (uid, gid)| {
+                    reply.attr(&listing::attr(node, uid, gid), self.attr_valid(node, &header))
                 });
             }
             Operation::ReadLink => {
@@ -89,12 +92,7 @@ impl ProcTree {
                     reply.directory(&listing.fill(offset, size, Some(valid)));
                 });
             }
-            _ => {
-                if matches!(operation, Operation::OpenDir { .. }) {
-                    self.foreign.opened(node, &header).await;
-                }
-                self.handle_generic(node, &operation, reply);
-            }
+            _ => self.handle_generic(node, &operation, reply),
         }
     }
 
@@ -141,7 +139,7 @@ impl ProcTree {
         let bytes = name.as_bytes();
         let text = name.to_str().unwrap_or_default();
         let number = || parse_pid(bytes).ok_or(Errno::NOENT);
-        let found = match parent {
+        let mut found = match parent {
             ProcInode::Root if text == CLUSTER => ProcInode::Cluster,
             ProcInode::Root if text == REAL => return Ok(listing::entry(ProcInode::Real, 0, 0)),
             ProcInode::Real => return self.local.real_entry(bytes),
@@ -151,19 +149,20 @@ impl ProcTree {
             }
             ProcInode::Root => match parse_pid(bytes) {
                 None => return self.local.entry(bytes),
-                Some(pid) if self.owner_here(pid).is_some() => ProcInode::Local { pid },
-                Some(pid) => ProcInode::Process { pid },
+                Some(pid) => {
+                    self.directory_here(pid).unwrap_or(ProcInode::Process { pid, start: StartTime::Unknown })
+                }
             },
             ProcInode::Sys => return self.local.entry(&[SYS, bytes].concat()),
-            ProcInode::Local { pid } | ProcInode::Process { pid } if text == "goto" => {
+            ProcInode::Local { pid, .. } | ProcInode::Process { pid, .. } if text == "goto" => {
                 ProcInode::Goto { pid }
             }
-            ProcInode::Local { pid }
+            ProcInode::Local { pid, .. }
                 if parent::FILES.contains(&text) && self.foreign.launcher_of(pid).is_some() =>
             {
                 ProcInode::ProcessFile { pid, file: file_index(text).ok_or(Errno::NOENT)? }
             }
-            ProcInode::Local { pid } => return self.local.entry_of(pid, bytes),
+            ProcInode::Local { pid, .. } => return self.local.entry_of(pid, bytes),
             ProcInode::LocalTasks { pid } => {
                 let tid = number()?;
                 self.local
@@ -182,7 +181,11 @@ impl ProcTree {
         if parent == ProcInode::Root && self.hides(2, (uid, gid), header) {
             return Err(Errno::NOENT);
         }
-        let entry = listing::entry(found, uid, gid);
+        if let ProcInode::Process { pid, start: start @ StartTime::Unknown } = &mut found {
+            *start = self.foreign.start_time(*pid, header).await;
+        }
+        let entry =
+            EntryOut { attr_valid: self.attr_valid(found, header), ..listing::entry(found, uid, gid) };
         // Do not cache a lookup, so that a reaped process disappears at once. A full scan is the exception: it looks up each pid
         // about ten times, and needs no such freshness.
         let is_agent_file = matches!(parent, ProcInode::Local { .. });
@@ -200,12 +203,14 @@ impl ProcTree {
     ) -> Result<ProcInode, Errno> {
         let salt = self.local.salt();
         let found = match (parent, name) {
-            (ProcInode::Process { pid }, "task") => ProcInode::Tasks { pid },
-            (ProcInode::Process { pid } | ProcInode::Task { tid: pid, .. }, "fd") => ProcInode::Fds { pid },
-            (ProcInode::Process { pid } | ProcInode::Task { tid: pid, .. }, "fdinfo") => {
+            (ProcInode::Process { pid, .. }, "task") => ProcInode::Tasks { pid },
+            (ProcInode::Process { pid, .. } | ProcInode::Task { tid: pid, .. }, "fd") => {
+                ProcInode::Fds { pid }
+            }
+            (ProcInode::Process { pid, .. } | ProcInode::Task { tid: pid, .. }, "fdinfo") => {
                 ProcInode::FdInfos { pid }
             }
-            (ProcInode::Process { pid }, _) => {
+            (ProcInode::Process { pid, .. }, _) => {
                 ProcInode::of_process(pid, file_index(name).ok_or(Errno::NOENT)?, salt)
             }
             (ProcInode::Task { pid, tid }, _) => {
@@ -241,12 +246,48 @@ impl ProcTree {
         if self.foreign.is_shadow(pid) { None } else { self.local.owner(pid) }
     }
 
+    /// The directory of a process that runs here, or has its shadow here.
+    fn directory_here(&self, pid: u32) -> Option<ProcInode> {
+        if !self.foreign.is_shadow(pid) {
+            return Some(ProcInode::Local { pid, start: self.local.start_time(pid)? });
+        }
+        let start = self.foreign.is_away(pid).then(|| self.local.start_time(pid))??;
+        Some(ProcInode::Process { pid, start })
+    }
+
+    /// The kernel asks for a directory's expired attributes before it resolves a name in it, even a cached one. So those
+    /// of a process are cached only for a full scan, and [`Self::check_same_process`] guards every other access.
+    fn attr_valid(&self, node: ProcInode, header: &Header) -> Duration {
+        let is_checked = node.process().is_some() && !self.foreign.is_scanning(header);
+        if is_checked { Duration::ZERO } else { attr_valid(node) }
+    }
+
+    /// Fails for the directory of a process whose pid now has another start time. The error is ESTALE, after which the
+    /// kernel resolves a path again, because the process may only have moved.
+    async fn check_same_process(&self, node: ProcInode, header: &Header) -> Result<(), Errno> {
+        let Some((pid, start)) = node.process() else { return Ok(()) };
+        let current = match start {
+            StartTime::Unknown => return Ok(()),
+            StartTime::Local(_) => self.local.start_time(pid).ok_or(Errno::STALE)?,
+            // A scan lasts for as long as its reader is busy, so it may have outlived the process.
+            StartTime::Remote(_) if self.foreign.is_scanning(header) => {
+                match self.foreign.current_start_time(pid, header).await {
+                    // An unresponsive node is shown as it was last.
+                    Err(Errno::IO) => start,
+                    current => current?,
+                }
+            }
+            StartTime::Remote(_) => self.foreign.start_time(pid, header).await,
+        };
+        if current == start { Ok(()) } else { Err(Errno::STALE) }
+    }
+
     /// The uid and gid of an inode.
     async fn owner(&self, node: ProcInode, header: &Header) -> Result<(u32, u32), Errno> {
         match node {
-            ProcInode::Local { pid } | ProcInode::LocalTasks { pid } | ProcInode::LocalTask { pid, .. } => {
-                self.local.owner(pid).ok_or(Errno::SRCH)
-            }
+            ProcInode::Local { pid, .. }
+            | ProcInode::LocalTasks { pid }
+            | ProcInode::LocalTask { pid, .. } => self.local.owner(pid).ok_or(Errno::SRCH),
             ProcInode::ProcessFile { pid, .. } if self.foreign.launcher_of(pid).is_some() => {
                 self.local.owner(pid).ok_or(Errno::SRCH)
             }
@@ -265,7 +306,7 @@ impl ProcTree {
                 self.local.owner(pid).ok_or(Errno::SRCH)
             }
             ProcInode::Goto { pid }
-            | ProcInode::Process { pid }
+            | ProcInode::Process { pid, .. }
             | ProcInode::ProcessFile { pid, .. }
             | ProcInode::ProcessLink { pid, .. }
             | ProcInode::Tasks { pid }
@@ -376,11 +417,7 @@ impl ProcTree {
             let scan = self.foreign.scan(header).await;
             let shown = |owner: &(u32, u32)| !self.hides(2, *owner, header);
             // An unresponsive node's processes are listed through their shadows, since they may not have exited.
-            let stands = |pid| if self.foreign.is_away(pid) { self.local.owner(pid) } else { None };
-            let here = |pid| match self.owner_here(pid) {
-                Some(owner) => Some((ProcInode::Local { pid }, owner)),
-                None => Some((ProcInode::Process { pid }, stands(pid)?)),
-            };
+            let here = |pid| self.directory_here(pid).zip(self.local.owner(pid));
             let entry = |pid| here(pid).filter(|(_, owner)| shown(owner));
             let foreign = scan.known().iter().filter(|known| shown(&(known.uid, known.gid)));
             Listing::root(&self.local.names(".")?, entry, foreign)
@@ -402,14 +439,16 @@ impl ProcTree {
             ProcInode::Cluster => Listing::cluster(),
             ProcInode::Real => Listing::default(),
             ProcInode::Sys => Listing::links(&self.local.names_in_sys()?, SYS.len()),
-            ProcInode::Local { pid } => Listing::local(pid, &self.local.names(&pid.to_string())?, uid, gid),
+            ProcInode::Local { pid, .. } => {
+                Listing::local(pid, &self.local.names(&pid.to_string())?, uid, gid)
+            }
             ProcInode::LocalTasks { pid } => {
                 Listing::tasks(&self.local.tids(pid)?, |tid| ProcInode::LocalTask { pid, tid }, uid, gid)
             }
             ProcInode::LocalTask { pid, tid } => {
                 Listing::local_task(pid, tid, self.local.task_names()?, uid, gid)
             }
-            ProcInode::Process { pid } => Listing::process(pid, uid, gid),
+            ProcInode::Process { pid, .. } => Listing::process(pid, uid, gid),
             ProcInode::Tasks { pid } => {
                 let tids = self.foreign.tids(pid, header).await;
                 Listing::tasks(&tids, |tid| ProcInode::Task { pid, tid }, uid, gid)

@@ -2,14 +2,23 @@
 
 use super::call::SignalArgs;
 use super::handler::{TrapHandler, TrapOutcome};
-use super::open_dirs::StartTime;
 use crate::daemon::syscalls::caller::CallerStatus;
+use crate::procfs::{ProcInode, StartTime};
 use crate::sys::kernel_file::read_text;
 use crate::sys::notify::Response;
 use crate::sys::pending_calls::PendingCall;
 use crate::sys::placeholder::NAME as PLACEHOLDER;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::io::Errno;
 use std::sync::Arc;
+
+/// The process whose directory in the cluster-wide /proc a descriptor is, if it is one.
+fn opened_process(holder: u32, descriptor: u32) -> Option<(u32, StartTime)> {
+    let link = format!("/proc/{holder}/fd/{descriptor}");
+    std::fs::read_link(&link).ok().filter(|path| path.parent() == Some("/proc".as_ref()))?;
+    // The flag keeps the kernel from asking the filesystem.
+    ProcInode::of_id(statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?.stx_ino)?.process()
+}
 
 impl TrapHandler {
     /// Handles pidfd_send_signal(2). The kernel handles a pidfd, unless it refers to a placeholder, which blocks signals. An open
@@ -20,32 +29,32 @@ impl TrapHandler {
         descriptor: u32,
         sending: SignalArgs,
     ) -> TrapOutcome {
-        let held = std::fs::read_link(format!("/proc/{}/fd/{descriptor}", entry.pid)).unwrap_or_default();
-        let held = held.to_str().unwrap_or_default();
-        let pid = match held.strip_prefix("/proc/") {
-            Some(number) => number.parse().ok(),
-            None => self.placeholder_target(entry.pid, descriptor),
-        };
+        let directory = opened_process(entry.pid, descriptor);
+        let pid = directory
+            .map(|(pid, _)| pid.cast_signed())
+            .or_else(|| self.placeholder_target(entry.pid, descriptor));
         let Some(target) = pid.filter(|pid| *pid > 0) else { return Response::Continue.into() };
         match CallerStatus::read(entry.pid) {
             Some(caller) if caller.nested => Response::Continue.into(),
-            Some(caller) => match self.opened_start_time(&caller, target) {
-                Ok(start_time) => self.send(entry, SignalArgs { target, start_time, ..sending }, &caller),
-                Err(errno) => errno.into(),
-            },
+            Some(caller) => {
+                match directory.map_or(Ok(0), |(pid, start)| self.start_time_on_runner(pid, start)) {
+                    Ok(start_time) => self.send(entry, SignalArgs { target, start_time, ..sending }, &caller),
+                    Err(errno) => errno.into(),
+                }
+            }
             None => Errno::SRCH.into(),
         }
     }
 
-    /// The start time of the process whose directory the caller opened; 0 if the pid suffices. ESRCH if the pid was reused.
-    fn opened_start_time(&self, caller: &CallerStatus, target: i32) -> Result<u64, Errno> {
-        let pid = target.unsigned_abs();
-        match self.shared.open_dirs.find(caller.who.pid, pid) {
-            None => Ok(0),
-            Some(StartTime::Exactly(start_time)) => Ok(start_time),
-            Some(StartTime::AtMost(opened)) => {
-                let now = self.shared.view_procfs().and_then(|procfs| procfs.stat(pid));
-                if now.is_none_or(|now| now.start_time <= opened) { Ok(0) } else { Err(Errno::SRCH) }
+    /// The start time that the process's node must check; 0 if the location directory supplies it.
+    fn start_time_on_runner(&self, pid: u32, start: StartTime) -> Result<u64, Errno> {
+        match start {
+            StartTime::Unknown => Err(Errno::STALE),
+            StartTime::Remote(ticks) => Ok(ticks),
+            StartTime::Local(ticks) => {
+                let current = self.shared.view_procfs().and_then(|procfs| procfs.stat(pid));
+                current.filter(|current| current.start_time == ticks).ok_or(Errno::SRCH)?;
+                Ok(if self.shared.routes().is_shadow(pid) { 0 } else { ticks })
             }
         }
     }
