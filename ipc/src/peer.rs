@@ -63,6 +63,13 @@ pub type Answer = BoxFuture<'static, Result<Reply>>;
 /// What a handle stands for on this node.
 pub trait Resource: Send + Sync {
     fn answer(self: Arc<Self>, call: Call) -> Answer;
+
+    /// The data for the peer's [`Resource::closed_by_peer`], when this side closes the handle.
+    fn closing(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    fn closed_by_peer(&self, _data: Bytes) {}
 }
 
 /// With the event of its closing.
@@ -149,7 +156,7 @@ impl Peer {
 
     async fn execute(self: Arc<Self>, call: Call, opener: Arc<dyn Resource>) -> Reply {
         if let Operation::Close(()) = call.operation {
-            call.handle.remove();
+            call.handle.remove().inspect(|resource| resource.closed_by_peer(call.data));
             return Reply::default();
         }
         let found = self.resources.lock().get(&call.handle.id).cloned();
@@ -202,15 +209,15 @@ impl Handle {
         });
     }
 
-    fn remove(&self) {
+    fn remove(&self) -> Option<Arc<dyn Resource>> {
         let removed = self.peer.resources.lock().remove(&self.id);
-        removed.inspect(|(_, closed)| closed.set());
+        removed.inspect(|(_, closed)| closed.set()).map(|(resource, _)| resource)
     }
 
     /// Closes both sides.
     pub async fn close(self) {
-        self.remove();
-        let _ = self.call(Operation::Close(()), Bytes::new()).await;
+        let data = self.remove().map(|resource| resource.closing()).unwrap_or_default();
+        let _ = self.call(Operation::Close(()), data).await;
     }
 
     pub async fn call(&self, operation: Operation, data: Bytes) -> Result<Reply> {

@@ -2,6 +2,7 @@
 
 mod address;
 mod connection;
+mod endpoint;
 mod flow;
 mod messages;
 mod relay;

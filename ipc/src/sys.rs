@@ -105,6 +105,24 @@ pub fn peer_of(socket: &OwnedFd) -> Result<libc::ucred> {
     Ok(peer)
 }
 
+/// `SO_PEEK_OFF`: each peek continues behind the one before.
+pub fn enable_peek_offset(socket: &OwnedFd) -> Result<()> {
+    let (fd, offset) = (socket.as_raw_fd(), 0i32);
+    // SAFETY: the value has the stated length.
+    checked(unsafe {
+        libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_PEEK_OFF, (&raw const offset).cast(), 4)
+    })
+    .map(drop)
+}
+
+/// `SIOCOUTQ`: the memory of the messages that a Unix socket's peer has not read.
+pub fn queued_output(socket: &OwnedFd) -> Result<usize> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the command writes one int.
+    checked(unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) })?;
+    Ok(bytes as usize)
+}
+
 pub fn signal_thread(thread: u32, signal: i32) {
     // SAFETY: the call takes numbers.
     unsafe { libc::syscall(libc::SYS_tkill, thread, signal) };

@@ -22,7 +22,7 @@ pub struct Request {
     pub number: u64,
     #[prost(fixed64, tag = "3")]
     pub handle: u64,
-    #[prost(oneof = "Operation", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19")]
+    #[prost(oneof = "Operation", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20")]
     pub operation: Option<Operation>,
 }
 
@@ -70,6 +70,20 @@ pub enum Operation {
     /// On a connection: creates this handle, for a pipe of the message that is being delivered.
     #[prost(fixed64, tag = "19")]
     TakePipe(u64),
+    /// On a connection: waits until the receiver's program has read all that was sent. Release 0.3 fails with EPROTO.
+    #[prost(message, tag = "20")]
+    AwaitRead(()),
+}
+
+/// The data of a connection's [`Operation::Close`]. It is never empty; release 0.3 sends none, and ignores it.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Closing {
+    /// The bytes that have reached the socket of the sender's program.
+    #[prost(uint64, required, tag = "1")]
+    pub delivered: u64,
+    /// That program has closed its socket with some of them unread.
+    #[prost(bool, tag = "2")]
+    pub is_reset: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

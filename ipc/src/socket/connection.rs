@@ -1,7 +1,8 @@
 //! One end of a connection between nodes; both are alike. It drives `flow`, and passes terminals and pipes.
 
+use super::endpoint::{Endpoint, MessageNumber};
 use super::flow::{AfterSend, Incoming, Outgoing};
-use super::messages::{Passed, Socket};
+use super::messages::Passed;
 use super::substitute::Substitute;
 use super::terminal::{Terminal, TerminalKey};
 use crate::blocking::on_thread;
@@ -9,9 +10,10 @@ use crate::fifo::{Pipe, RemoteFifo, Stream};
 use crate::peer::{Answer, Call, Event, Handle, Resource};
 use crate::relays::Relays;
 use crate::sys;
-use crate::wire::{Descriptor, Envelope, HandleId, Operation, Reply};
+use crate::wire::{Closing, Descriptor, Envelope, HandleId, Operation, Reply};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message;
 use rustix::event::PollFlags;
 use rustix::fs::OFlags;
 use rustix::io::{Errno, Result};
@@ -21,14 +23,19 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::io::Interest;
+use tokio::sync::watch;
 
 /// A program that has written to an unusable descriptor has this long to report the error itself.
 const REPORT_TIME: Duration = Duration::from_secs(1);
+/// The tail of such a message leaves its program room for the next one, so its release can wait.
+const SHORT_MESSAGE_BYTES: usize = 1_024;
+/// That wait, which spares a dialogue of short messages a second call for each.
+const RELEASE_DELAY: Duration = Duration::from_millis(2);
 
 pub struct Connection {
     relays: Arc<Relays>,
     handle: Handle,
-    socket: Socket,
+    socket: Endpoint,
     program: libc::ucred,
     incoming: Mutex<Incoming>,
     /// The terminals that our program has passed, and the substitutes for those that it was passed.
@@ -50,7 +57,7 @@ impl Connection {
     /// Begins to deliver to `socket`. The event is for [`Connection::start`].
     pub fn insert(relays: Arc<Relays>, handle: Handle, socket: OwnedFd) -> Result<(Arc<Connection>, Event)> {
         let (incoming, terminals, substitutes, offered, misused, dropped) = Default::default();
-        let (program, socket) = (sys::peer_of(&socket)?, Socket::new(socket)?);
+        let (program, socket) = (sys::peer_of(&socket)?, Endpoint::new(socket)?);
         let connection = Arc::new(Connection {
             relays,
             handle,
@@ -69,9 +76,11 @@ impl Connection {
     /// Begins to send, once the other end exists.
     pub fn start(self: Arc<Self>, closed: Event) {
         self.handle.clone().spawn(closed, async move {
+            let (sender, delivered) = watch::channel(Default::default());
             tokio::select! {
                 biased;
-                _ = self.pump() => {}
+                _ = self.pump(&sender) => {}
+                () = self.release_tails(delivered) => {}
                 () = self.misuse() => {}
             }
         });
@@ -87,22 +96,32 @@ impl Connection {
         tokio::time::sleep(REPORT_TIME).await;
     }
 
-    async fn pump(&self) -> Result<()> {
+    /// Releases the tail of each message that `delivered` announces, once the remote program has read it. Until then
+    /// it takes room in our program's socket, as on one machine.
+    async fn release_tails(&self, mut delivered: watch::Receiver<(MessageNumber, usize)>) {
+        while delivered.changed().await.is_ok() {
+            if delivered.borrow().1 <= SHORT_MESSAGE_BYTES {
+                tokio::time::sleep(RELEASE_DELAY).await;
+            }
+            let (message, _) = *delivered.borrow_and_update();
+            if !self.socket.has_tail_of(message) {
+                continue;
+            }
+            // These two errors say that the remote program has hung up, so its closing decides.
+            let reply = self.handle.call(Operation::AwaitRead(()), Bytes::new()).await;
+            if !matches!(reply, Err(Errno::PIPE | Errno::BADF)) {
+                self.socket.release(message);
+            }
+        }
+    }
+
+    async fn pump(&self, delivered: &watch::Sender<(MessageNumber, usize)>) -> Result<()> {
         let (fd, mut outgoing) = (self.socket.fd(), Outgoing::default());
         loop {
-            let received = match self.socket.receive().await {
-                Err(Errno::CONNRESET) => continue,
-                received => received?,
-            };
+            let received = self.socket.receive().await?;
             self.flush_terminals().await;
-            // A packet may be empty.
-            if received.data.is_empty()
-                && received.descriptors.is_empty()
-                && !sys::poll_now(fd, PollFlags::RDHUP).is_empty()
-                && rustix::io::ioctl_fionread(fd)? == 0
-            {
-                break;
-            }
+            let Some((message, received)) = received else { break };
+            let length = received.data.len();
             let offset = Some(outgoing.push(received.data.clone()));
             let mut envelope =
                 Envelope { uid: self.program.uid, gid: self.program.gid, descriptors: Vec::new(), offset };
@@ -110,8 +129,9 @@ impl Connection {
                 envelope.descriptors.push(self.export(passed).await.unwrap_or_default());
             }
             let reply = self.handle.call(Operation::Send(envelope), received.data).await;
-            if outgoing.acknowledge(reply.map(drop))? == AfterSend::RefuseWrites {
-                shutdown(fd, Shutdown::Read)?;
+            match outgoing.acknowledge(reply.map(drop))? {
+                AfterSend::ReadOn => _ = delivered.send((message, length)),
+                AfterSend::RefuseWrites => shutdown(fd, Shutdown::Read)?,
             }
             self.offered.lock().clear();
         }
@@ -201,6 +221,18 @@ impl Drop for Connection {
 }
 
 impl Resource for Connection {
+    fn closing(&self) -> Bytes {
+        self.socket.closing().encode_to_vec().into()
+    }
+
+    fn closed_by_peer(&self, data: Bytes) {
+        if !data.is_empty()
+            && let Ok(closing) = Closing::decode(data)
+        {
+            self.socket.follow(closing);
+        }
+    }
+
     fn answer(self: Arc<Self>, call: Call) -> Answer {
         Box::pin(async move {
             match call.operation {
@@ -215,6 +247,7 @@ impl Resource for Connection {
                     self.handle.peer.handle(id).insert(Arc::new(pipe))?;
                 }
                 Operation::Shutdown(()) => shutdown(self.socket.fd(), Shutdown::Write)?,
+                Operation::AwaitRead(()) => self.socket.until_read().await?,
                 _ => return Err(Errno::PROTO),
             }
             Ok(Reply::default())

@@ -17,6 +17,11 @@ thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; MESSAGE_BYTES_MAX]);
 }
 
+/// Lends a buffer that holds the longest message.
+pub fn with_buffer<T>(work: impl FnOnce(&mut [u8]) -> T) -> T {
+    BUFFER.with_borrow_mut(|buffer| work(buffer))
+}
+
 pub fn new_socket(kind: SocketType) -> Result<OwnedFd> {
     net::socket_with(AddressFamily::UNIX, kind, SocketFlags::CLOEXEC, None)
 }
@@ -70,35 +75,50 @@ impl Socket {
         self.0.async_io(Interest::READABLE, accept).await.map_err(errno)
     }
 
-    pub async fn receive(&self) -> Result<Received> {
-        let receive = |_: &OwnedFd| Ok(BUFFER.with_borrow_mut(|buffer| self.receive_now(buffer))?);
-        self.0.async_io(Interest::READABLE, receive).await.map_err(errno)
+    /// Repeats `attempt` until it does not fail with EAGAIN.
+    pub async fn when_readable<T>(&self, attempt: impl Fn() -> Result<T>) -> Result<T> {
+        self.0.async_io(Interest::READABLE, |_| Ok(attempt()?)).await.map_err(errno)
     }
 
-    fn receive_now(&self, buffer: &mut [u8]) -> Result<Received> {
-        let result = descriptors::receive(self.0.as_fd(), buffer, RecvFlags::empty())?;
+    /// Repeats `attempt` until it does not fail with EAGAIN.
+    pub async fn when_writable<T>(&self, attempt: impl Fn() -> Result<T>) -> Result<T> {
+        loop {
+            match attempt() {
+                Err(Errno::AGAIN) => {}
+                result => return result,
+            }
+            sys::ready(self.fd(), Interest::WRITABLE).await?;
+        }
+    }
+
+    pub async fn receive(&self) -> Result<Received> {
+        let receive = |buffer: &mut [u8]| {
+            let (length, received) = self.receive_into(buffer, RecvFlags::empty())?;
+            Ok(Received { data: Bytes::copy_from_slice(&buffer[..length]), ..received })
+        };
+        self.when_readable(|| with_buffer(receive)).await
+    }
+
+    /// Returns the length of the data, which stays in `buffer`, and the rest of the message.
+    pub fn receive_into(&self, buffer: &mut [u8], flags: RecvFlags) -> Result<(usize, Received)> {
+        let result = descriptors::receive(self.0.as_fd(), buffer, flags)?;
         let received = Received {
-            data: Bytes::copy_from_slice(&buffer[..result.bytes]),
+            data: Bytes::new(),
             descriptors: result.descriptors.into_iter().map(Some).map(Passed).collect(),
             sender: result.sender,
         };
-        if result.is_truncated { Err(Errno::MSGSIZE) } else { Ok(received) }
+        if result.is_truncated { Err(Errno::MSGSIZE) } else { Ok((result.bytes, received)) }
     }
 
     /// Waits for room, and returns how much of `data` was sent: all of it, unless this is a stream. Without explicit
     /// credentials, a receiver with `SO_PASSCRED` would see root's.
-    pub async fn send(&self, data: &[u8], (uid, gid): (u32, u32), fds: &[OwnedFd]) -> Result<usize> {
-        let sender =
-            UCred { pid: rustix::process::getpid(), uid: Uid::from_raw(uid), gid: Gid::from_raw(gid) };
-        loop {
-            match self.send_now(data, sender, fds) {
-                Err(Errno::AGAIN) => sys::ready(self.fd(), Interest::WRITABLE).await?,
-                result => return result,
-            }
-        }
+    pub async fn send(&self, data: &[u8], sender: (u32, u32), fds: &[OwnedFd]) -> Result<usize> {
+        self.when_writable(|| self.send_now(data, sender, fds)).await
     }
 
-    fn send_now(&self, data: &[u8], sender: UCred, fds: &[OwnedFd]) -> Result<usize> {
+    pub fn send_now(&self, data: &[u8], (uid, gid): (u32, u32), fds: &[OwnedFd]) -> Result<usize> {
+        let sender =
+            UCred { pid: rustix::process::getpid(), uid: Uid::from_raw(uid), gid: Gid::from_raw(gid) };
         let fds = Vec::from_iter(fds.iter().map(AsFd::as_fd));
         descriptors::send_vectored(
             self.0.as_fd(),

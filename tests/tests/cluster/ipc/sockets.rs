@@ -34,6 +34,40 @@ fn a_stream_carries_data_half_closes_and_is_refused_without_a_server() {
     client.expect("os.stat('t').st_rdev, os.path.exists('.ssi-inodes')", "(0, False)");
 }
 
+/// The client on node 2 shows what the kernel does.
+#[test]
+fn closing_with_unread_data_resets_the_connection() {
+    let cluster = cluster!(2);
+    let mut server = Program::on(&cluster, 2);
+    for node in [2, 1] {
+        let mut client = Program::on(&cluster, node);
+        for kind in ["SOCK_STREAM", "SOCK_SEQPACKET"] {
+            let address = format!("'{kind}{node}', {kind}");
+            server.run(&format!("l = serve({address})"));
+            for (writes, reads, end) in [
+                ("s.send(b'x')", "s.recv(9, MSG_PEEK)", "ECONNRESET"),
+                ("s.send(bytes(5000)); s.shutdown(SHUT_WR)", "s.recv(9, MSG_PEEK)", "ECONNRESET"),
+                ("s.send(b'ab'); s.send(b'cd')", "s.recv(2); s.recv(2, MSG_PEEK)", "ECONNRESET"),
+                ("s.send(b'ab'); s.send(b'cd')", "s.recv(2); s.recv(2)", "b''"),
+                ("pass", "pass", "b''"),
+            ] {
+                client.run(&format!("s = connect({address}); {writes}"));
+                server.run(&format!("s = l.accept()[0]; {reads}; s.close()"));
+                client.expect("s.recv(9)", end);
+                client.expect("s.recv(9)", "b''");
+            }
+            // What the server has read takes no room in the client's socket, however small that is.
+            client.run(&format!("s = connect({address}); s.setsockopt(SOL_SOCKET, SO_SNDBUF, 1)"));
+            server.run("s = l.accept()[0]");
+            for length in [1_000, 2_000] {
+                client.run(&format!("s.send(bytes({length}))"));
+                server.expect("len(s.recv(9999))", &length.to_string());
+                client.expect("select.select([], [s], [])[1] == [s]", "True");
+            }
+        }
+    }
+}
+
 #[test]
 fn datagrams_and_packets_keep_their_bounds_and_order() {
     let cluster = cluster!(2);
