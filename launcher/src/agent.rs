@@ -263,6 +263,9 @@ impl Agent {
             .into_iter()
             .for_each(|report| self.report(report));
         let gpus = gpus::RankGpus::choose(&mut self.plan, self.node, &self.ranks.numbers)?;
+        if let Some(warning) = gpus.torch_warning(count).filter(|_| self.plan.for_torch) {
+            self.report(AgentReport::Warning(warning));
+        }
         let has_pmix = matches!(self.plan.mpi(), PmiMode::Auto | PmiMode::Pmix);
         let mut added = Vec::new();
         if has_pmix {

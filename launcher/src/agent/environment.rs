@@ -1,5 +1,6 @@
 //! The variables that tell a rank its place in the job and how to reach PMI.
 
+use super::gpus::RankGpus;
 use super::spawn::{PMI_FD, c_string};
 use crate::protocol::{LaunchPlan, PlanNode, PmiMode};
 use bytes::Bytes;
@@ -78,7 +79,7 @@ pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added
     env.iter().map(c_string).collect()
 }
 
-pub fn of_rank(plan: &LaunchPlan, rank: u32, local: usize, has_pmix: bool) -> Vec<CString> {
+pub fn of_rank(plan: &LaunchPlan, rank: u32, local: usize, gpus: &RankGpus, has_pmix: bool) -> Vec<CString> {
     let threads = &plan.nodes[plan.placement[rank as usize] as usize].threads;
     let threads = local.checked_rem(threads.len()).map(|index| format!("{THREADS}{}", threads[index]));
     let pairs = [
@@ -91,12 +92,15 @@ pub fn of_rank(plan: &LaunchPlan, rank: u32, local: usize, has_pmix: bool) -> Ve
         let local_size = plan.ranks_of(plan.placement[rank as usize]).len();
         let sizes =
             [format!("WORLD_SIZE={}", plan.placement.len()), format!("LOCAL_WORLD_SIZE={local_size}")];
-        [format!("RANK={rank}"), format!("LOCAL_RANK={local}")].into_iter().chain(sizes)
+        [format!("RANK={rank}"), format!("LOCAL_RANK={}", gpus.torch_local_rank(local))]
+            .into_iter()
+            .chain(sizes)
     });
     pairs
         .into_iter()
         .chain(torch.into_iter().flatten())
         .chain(threads)
+        .chain(gpus.of_rank(local).iter().cloned())
         .chain(has_pmix.then(|| format!("PMIX_RANK={rank}")))
         .map(c_string)
         .collect()

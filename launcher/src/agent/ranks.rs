@@ -110,8 +110,7 @@ impl RankStarter {
             stderr.as_ref().unwrap_or(&stdout).as_fd(),
         ];
         let pmi = pmi.as_ref().map(AsFd::as_fd);
-        let mut env = environment::of_rank(plan, rank, local, self.has_pmix);
-        env.extend(self.gpus.of_rank(local).iter().map(c_string));
+        let mut env = environment::of_rank(plan, rank, local, &self.gpus, self.has_pmix);
         if let Some(port) = plan.master_port
             && !pm::environment::has(&plan.apps[plan.app_of(rank)].env, master_port::VARIABLE)
         {

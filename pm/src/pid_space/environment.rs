@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 fn name_of(pair: &[u8]) -> &[u8] {
-    pair.split(|byte| *byte == b'=').next().unwrap_or_default()
+    pair.split(|byte| matches!(byte, b'=' | 0)).next().unwrap_or_default()
 }
 
 /// True if `env` has a variable with the name of `pair`, which may also be a bare name.
@@ -13,11 +13,11 @@ pub fn has<T: AsRef<[u8]>>(env: &[T], pair: impl AsRef<[u8]>) -> bool {
     env.iter().any(|set| name_of(set.as_ref()) == name)
 }
 
-/// Adds `pairs` to `env`, in place of the variables of the same names.
+/// Adds `pairs` to `env`, in place of the variables of the same names. A bare name only removes its variable.
 pub fn replace<T: AsRef<[u8]>>(env: &mut Vec<T>, pairs: impl IntoIterator<Item = T>) {
     let pairs = Vec::from_iter(pairs);
     env.retain(|old| !has(&pairs, old));
-    env.extend(pairs);
+    env.extend(pairs.into_iter().filter(|pair| pair.as_ref().contains(&b'=')));
 }
 
 /// The pairs in a file that has one on each line. A missing file has none.
@@ -41,6 +41,8 @@ mod tests {
         let mut env = vec!["A=1", "AB=2", "B=A=3", "A=4"];
         replace(&mut env, ["A=5", "C="]);
         assert_eq!(env, ["AB=2", "B=A=3", "A=5", "C="]);
+        replace(&mut env, ["A", "B\0"]);
+        assert_eq!(env, ["AB=2", "C="]);
     }
 
     #[test]
