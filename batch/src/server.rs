@@ -2,6 +2,7 @@
 
 mod executor;
 mod full_disks;
+mod gpu_table;
 mod hooks;
 mod interactive;
 mod leader;
@@ -17,7 +18,7 @@ pub use shares::{DRAIN_REASON_PROPERTY, contains_jobs};
 pub use spool::remove_spool;
 
 use crate::accounting::EndCause;
-use crate::allocation::{GPUS_PROPERTY, NeverRuns, Room};
+use crate::allocation::{NeverRuns, Room};
 use crate::job::{CHUNKS_MAX, DEPENDENCIES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX};
 use crate::job::{Job, JobNumber, SUBMISSION_BYTES_MAX, Submission};
 use crate::wire::{Operation, Reply, Request, VERSION};
@@ -25,6 +26,7 @@ use crate::{Gpu, mark};
 use executor::Executor;
 use futures_util::FutureExt;
 use interactive::InteractiveClient;
+use launcher::gpus::machine::Selection;
 use launcher::registry::Registry;
 use pm::rights::{Right, Rights};
 use prost::Message;
@@ -37,9 +39,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use sweeper::LeftoverProcessSweeper;
 use tokio::net::UnixStream;
-
-/// The interval between attempts to enter this node's GPUs into the cluster table.
-const RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The configuration of the batch queue's server on one node.
 pub struct Config {
@@ -96,31 +95,24 @@ pub struct Server {
     full: tokio::sync::Mutex<full_disks::FullNodes>,
 }
 
-/// Keeps the number of this node's GPUs in its row of the cluster table.
-async fn announce_gpus(membership: membership::Handle, count: usize) {
-    let (mut views, node) = (membership.watch(), membership.local().node_id());
-    let wanted = if count == 0 { String::new() } else { count.to_string() };
-    let is_wrong = |view: &Arc<membership::View>| {
-        view.node(node).is_some_and(|row| {
-            row.info.iter().find(|own| own.key == GPUS_PROPERTY).map_or("", |own| &own.value) != wanted
-        })
-    };
-    while views.wait_for(is_wrong).await.map(drop).is_ok() {
-        if let Err(error) = membership.set_info(node, GPUS_PROPERTY, &wanted).await {
-            tracing::debug!("cannot enter this node's GPUs into the cluster table: {error}");
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
-}
-
 impl Server {
     /// Starts the server, which runs as long as the daemon. Needs a tokio runtime.
     pub fn start(context: &Context, config: Config) -> Result<(), Duplicate> {
+        let paths = Vec::from_iter(config.gpus.iter().map(|gpu| gpu.path.clone()));
+        Server::start_with_gpus(context, config, (!paths.is_empty()).then_some(Selection::Listed(paths)))
+    }
+
+    /// As [`Server::start`], with a selection of GPUs that need not exist yet in place of [`Config::gpus`].
+    #[doc(hidden)]
+    pub fn start_with_gpus(
+        context: &Context,
+        config: Config,
+        gpus: Option<Selection>,
+    ) -> Result<(), Duplicate> {
         let group = Group::new(context)?;
         let router = Arc::new(Router(group.clone()));
         let sweeper = LeftoverProcessSweeper::start(config.procfs.clone(), router.clone());
-        tokio::spawn(announce_gpus(config.membership.clone(), config.gpus.len()));
-        let shares = Shares::new(config, router.clone(), sweeper.clone());
+        let shares = Shares::new(config, gpus, router.clone(), sweeper.clone());
         let executor = Executor::start(shares.clone(), router.clone());
         let server =
             Arc::new(Server { router: router.clone(), executor, sweeper, shares, full: Default::default() });

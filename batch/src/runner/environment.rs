@@ -64,7 +64,10 @@ pub fn of_script(assignment: &JobAssignment) -> Environment {
             pbs.push((name, path_in_view(job, SLOTS_FILE)));
         }
     }
-    for name in [launcher::gpus::INDICES_VARIABLE, launcher::gpus::DEVICES_VARIABLE] {
+    // The submitter's GPUs mean nothing here, and HIP would obey CUDA's variable too.
+    let of_runtimes =
+        launcher::gpus::RUNTIME_VARIABLES.into_iter().filter(|_| !assignment.gpu_variables.is_empty());
+    for name in of_runtimes.chain(launcher::gpus::OWN_LISTS) {
         env.remove(OsStr::new(name));
     }
     env.extend(pbs.into_iter().map(|(name, value)| (name.into(), value.into())));

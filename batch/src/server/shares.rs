@@ -4,19 +4,20 @@
 //! lists that run. Each step may be asked for again, and keeps its result in the spool directory.
 
 use super::Config;
+use super::gpu_table::{self, GpuTable};
 use super::hooks::Hook;
 use super::router::Router;
 use super::spool::{self, HostFiles, SpoolDirectory};
 use super::sweeper::LeftoverProcessSweeper;
 use crate::accounting::ResourcesUsed;
-use crate::gpus;
 use crate::job::{Job, JobNumber, NodeAllocation, State};
 use crate::mark::MarkStorage;
 use crate::wire::{JobAssignment, Operation, Reply, Request, RunId};
 use base::NodeId;
+use launcher::gpus::machine::{IndexedGpus, Selection};
 use parking_lot::Mutex;
 use pm::batch_job::JobMark;
-use pm::cgroup::{JobCgroup, JobCounters, JobLimits};
+use pm::cgroup::{DeviceNumber, JobCgroup, JobCounters, JobLimits};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
@@ -34,6 +35,8 @@ const KILL_PASSES_MAX: usize = 100;
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a node asks, during a prologue, whether its job is still wanted.
 const CANCELLATION_CHECK: Duration = Duration::from_secs(1);
+/// How often a node that offers GPUs looks for new ones.
+const GPU_CHECK: Duration = Duration::from_secs(2);
 
 /// The node property that says why the queue has drained the node.
 pub const DRAIN_REASON_PROPERTY: &str = "drain-reason";
@@ -53,6 +56,8 @@ pub struct Shares {
     sweeper: Arc<LeftoverProcessSweeper>,
     /// The processors that jobs may use, with the threads of one core next to each other.
     cpus: Vec<u32>,
+    /// It stays locked from the choice of a share's GPUs until they are recorded.
+    gpus: Mutex<GpuTable>,
     locks: Mutex<BTreeMap<JobNumber, Weak<tokio::sync::Mutex<()>>>>,
     /// The jobs whose killed processes have not exited, for example because they hang in a driver.
     lingering: Mutex<BTreeSet<JobNumber>>,
@@ -87,10 +92,12 @@ pub async fn reply_in_time(step: impl Future<Output = Reply> + Send + 'static) -
 
 impl Shares {
     /// Takes over the shares of an earlier daemon. After a restart of the node their cgroups are gone.
-    pub fn new(config: Config, router: Arc<Router>, sweeper: Arc<LeftoverProcessSweeper>) -> Arc<Shares> {
-        if let Err(error) = gpus::publish(&config.gpus, &config.run_dir) {
-            tracing::warn!("cannot write the list of GPUs: {error}");
-        }
+    pub fn new(
+        config: Config,
+        gpus: Option<Selection>,
+        router: Arc<Router>,
+        sweeper: Arc<LeftoverProcessSweeper>,
+    ) -> Arc<Shares> {
         let file = config.run_dir.join(CONTAINMENT_FILE);
         let noted = match (config.has_job_cgroups, file.exists()) {
             (true, false) => std::fs::write(&file, ""),
@@ -101,15 +108,63 @@ impl Shares {
             tracing::warn!("cannot update {}: {error}", file.display());
         }
         let (locks, lingering) = Default::default();
-        let shares =
-            Shares { cpus: own_cpus(&config.reserved_cpus), config, router, sweeper, locks, lingering };
+        let (has_gpus, gpus) = (gpus.is_some(), Mutex::new(GpuTable::new(gpus)));
+        let cpus = own_cpus(&config.reserved_cpus);
+        let shares = Arc::new(Shares { cpus, config, router, sweeper, gpus, locks, lingering });
+        if !shares.refresh_gpus() {
+            shares.gpus.lock().publish(&shares.config.run_dir);
+        }
+        tokio::spawn(gpu_table::announce(
+            shares.config.membership.clone(),
+            shares.gpus.lock().count.subscribe(),
+        ));
         for (number, run) in shares.stored() {
             Hook::kill_orphans(&shares.entry(number));
             if let Err(error) = shares.contain(&run) {
                 tracing::warn!("cannot contain job {number}: {error}");
             }
         }
-        Arc::new(shares)
+        if has_gpus {
+            tokio::spawn(shares.clone().follow_gpus());
+        }
+        shares
+    }
+
+    /// True if the node's GPUs have changed.
+    fn refresh_gpus(&self) -> bool {
+        let mut gpus = self.gpus.lock();
+        let has_changed = gpus.refresh(|| self.held_gpus());
+        if has_changed {
+            gpus.publish(&self.config.run_dir);
+        }
+        has_changed
+    }
+
+    fn held_gpus(&self) -> IndexedGpus {
+        let of_job = |number| gpu_table::named_in(&self.entry(number).gpu_variables().unwrap_or_default());
+        spool::numbers(&self.config.run_dir).into_iter().flat_map(of_job).collect()
+    }
+
+    /// Offers GPUs that appear later, and denies them to the jobs that run already.
+    async fn follow_gpus(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(GPU_CHECK).await;
+            let this = self.clone();
+            if !spawn_blocking(move || this.refresh_gpus()).await.unwrap_or(false) {
+                continue;
+            }
+            for number in spool::numbers(&self.config.run_dir) {
+                tokio::spawn(self.clone().contain_again(number));
+            }
+        }
+    }
+
+    async fn contain_again(self: Arc<Self>, number: JobNumber) {
+        let _lock = self.lock(number).await;
+        let contain = move || self.entry(number).run().map(|run| self.contain(&run));
+        if let Ok(Some(Err(error))) = spawn_blocking(contain).await {
+            tracing::warn!("cannot contain job {number}: {error}");
+        }
     }
 
     pub fn entry(&self, number: JobNumber) -> SpoolDirectory {
@@ -159,12 +214,11 @@ impl Shares {
         mark_of(run).filter(|_| is_possible).map(|mark| JobCgroup::new(&self.config.cgroups, job.uid, mark))
     }
 
-    fn limits(&self, job: &Job, slot: &NodeAllocation) -> JobLimits {
+    fn limits(&self, job: &Job, slot: &NodeAllocation, denied: Vec<DeviceNumber>) -> JobLimits {
         // The nodes of a local cluster share one machine, so each starts at another of its processors.
         let offered = self.router.view().node(self.node()).map_or(0, |node| node.cpus as usize);
         let first = (self.node().0 as usize - 1) * offered;
         let cpu = |index: &u32| Some(self.cpus[(first + *index as usize).checked_rem(self.cpus.len())?]);
-        let others = (0..).zip(&self.config.gpus).filter(|(index, _)| !slot.gpu_indices.contains(index));
         JobLimits {
             cpus: match job.exclusive {
                 true if self.config.reserved_cpus.is_empty() => Vec::new(),
@@ -172,26 +226,28 @@ impl Shares {
                 false => slot.core_indices.iter().filter_map(cpu).collect(),
             },
             memory: if job.states_all_memory() { slot.memory.saturating_add(MEMORY_OVERHEAD) } else { 0 },
-            denied: others.map(|(_, gpu)| gpu.number).collect(),
+            denied,
         }
     }
 
     /// Holds the run to its resources, as far as this node can. True if that includes its memory.
     fn contain(&self, run: &JobAssignment) -> io::Result<bool> {
-        let (job, all) = (&run.submission.job, &self.config.gpus);
+        let job = &run.submission.job;
         let Some(slot) = job.slots.iter().find(|slot| slot.node == self.node().0) else { return Ok(false) };
-        if let Some(index) = slot.gpu_indices.iter().find(|index| **index as usize >= all.len()) {
-            return Err(io::Error::other(format!("it has no GPU {index}")));
-        }
+        let (gpus, mut variables) = (self.gpus.lock(), self.entry(job.id()).gpu_variables()?);
+        let own =
+            if variables.is_empty() { gpus.at(&slot.gpu_indices)? } else { gpu_table::named_in(&variables) };
         if let Some(mark) = mark_of(run).filter(|_| run.settings.as_ref().is_some_and(|all| all.confines())) {
             self.config
                 .job_rules
                 .confine(mark, Some(job.slots.iter().map(|slot| NodeId(slot.node)).collect()));
         }
-        let made = self.cgroup(run).map(|cgroup| cgroup.create(&self.limits(job, slot)));
-        let variables =
-            gpus::variables(all, &slot.gpu_indices, made.as_ref().is_some_and(|made| made.devices.is_ok()));
-        self.entry(job.id()).set_gpu_variables(job, &variables)?;
+        let made =
+            self.cgroup(run).map(|cgroup| cgroup.create(&self.limits(job, slot, gpus.machine.denied(&own))));
+        if variables.is_empty() {
+            variables = gpus.machine.variables(&own, made.as_ref().is_some_and(|made| made.devices.is_ok()));
+        }
+        self.entry(job.id()).set_gpu_variables(&variables)?;
         if let Some(mark) = mark_of(run) {
             self.config.job_rules.set_variables(mark, variables, launcher::gpus::for_node);
         }

@@ -159,11 +159,12 @@ impl SpoolDirectory {
         self.decode("run").or_else(|| self.assignment())
     }
 
-    pub fn set_gpu_variables(&self, job: &Job, pairs: &[String]) -> io::Result<()> {
+    /// The user may not write this file: it says which GPUs the job has, and root's hooks get its variables.
+    pub fn set_gpu_variables(&self, pairs: &[String]) -> io::Result<()> {
         if pairs.is_empty() {
             return Ok(());
         }
-        fchown(self.replace(launcher::gpus::FILE, pairs.join("\n").as_bytes(), 0o600)?, Some(job.uid), None)
+        self.replace(launcher::gpus::FILE, pairs.join("\n").as_bytes(), 0o644).map(drop)
     }
 
     pub fn gpu_variables(&self) -> io::Result<Vec<String>> {

@@ -1,16 +1,14 @@
-//! The key `gpus` of `node.toml`, and the search for a machine's GPUs.
+//! The key `gpus` of `node.toml`.
 
 use crate::error::Error;
 use batch::Gpu;
+use launcher::gpus::machine::{Machine, Selection};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 const AUTO: &str = "auto";
 const GPUS_MAX: usize = 256;
-/// AMD's PCI vendor id, as sysfs writes it.
-const AMD: &str = "0x1002";
 
 /// Which GPUs a node gives to the batch queue.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
@@ -20,31 +18,6 @@ pub enum GpuConfig {
     Word(String),
     /// One device file for each GPU.
     Devices(Vec<PathBuf>),
-}
-
-fn sorted_entries(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path()).collect::<BTreeSet<_>>().into_iter().collect()
-}
-
-/// The device files of the GPUs of the machine whose root is `root`, each vendor's in the order of their PCI addresses.
-fn find_all(root: &Path) -> Vec<PathBuf> {
-    let nvidia = |gpu: PathBuf| {
-        let information = fs::read_to_string(gpu.join("information")).ok()?;
-        let minor = information.lines().find_map(|line| line.strip_prefix("Device Minor:"))?;
-        Some(root.join(format!("dev/nvidia{}", minor.trim())))
-    };
-    let amd = |device: PathBuf| {
-        fs::read_to_string(device.join("vendor")).ok().filter(|vendor| vendor.trim() == AMD)?;
-        let mut names = sorted_entries(&device.join("drm"))
-            .into_iter()
-            .filter_map(|path| path.file_name().map(PathBuf::from));
-        Some(root.join("dev/dri").join(names.find(|name| name.to_string_lossy().starts_with("renderD"))?))
-    };
-    let of_nvidia = sorted_entries(&root.join("proc/driver/nvidia/gpus")).into_iter().filter_map(nvidia);
-    of_nvidia
-        .chain(sorted_entries(&root.join("sys/bus/pci/drivers/amdgpu")).into_iter().filter_map(amd))
-        .collect()
 }
 
 impl GpuConfig {
@@ -67,43 +40,21 @@ impl GpuConfig {
 
     /// The GPUs that can be used, and a message for each that cannot.
     pub fn find(&self) -> (Vec<Gpu>, Vec<String>) {
-        let paths = match self {
-            GpuConfig::Word(_) => find_all(Path::new("/")),
-            GpuConfig::Devices(paths) => paths.clone(),
-        };
-        let (mut gpus, mut problems) = (Vec::new(), Vec::new());
-        for path in paths {
-            match Gpu::at(&path) {
-                Ok(gpu) => gpus.push(gpu),
-                Err(error) => problems.push(format!("the GPU {} is left out: {error}", path.display())),
-            }
+        let machine = Machine::scan(Path::new("/"), &self.selection());
+        (machine.offered.iter().filter_map(|path| Gpu::at(path).ok()).collect(), machine.problems)
+    }
+
+    pub(crate) fn selection(&self) -> Selection {
+        match self {
+            GpuConfig::Word(_) => Selection::All,
+            GpuConfig::Devices(paths) => Selection::Listed(paths.clone()),
         }
-        (gpus, problems)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn gpus_of_both_vendors_are_found_in_bus_order() {
-        let root = tempfile::tempdir().unwrap();
-        for (path, text) in [
-            ("proc/driver/nvidia/gpus/0000:af:00.0/information", "Model: \t A\nDevice Minor: \t 0\n"),
-            ("proc/driver/nvidia/gpus/0000:3b:00.0/information", "Model: \t A\nDevice Minor: \t 1\n"),
-            ("sys/bus/pci/drivers/amdgpu/0000:03:00.0/vendor", "0x1002\n"),
-            ("sys/bus/pci/drivers/amdgpu/0000:03:00.0/drm/card1/dev", ""),
-            ("sys/bus/pci/drivers/amdgpu/0000:03:00.0/drm/renderD129/dev", ""),
-            ("sys/bus/pci/drivers/amdgpu/bind", ""),
-        ] {
-            let path = root.path().join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        }
-        let wanted = ["dev/nvidia1", "dev/nvidia0", "dev/dri/renderD129"].map(|path| root.path().join(path));
-        assert_eq!(find_all(root.path()), wanted);
-    }
 
     #[test]
     fn a_list_names_different_character_devices() {

@@ -123,8 +123,6 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     );
     let registry = launcher::registry::Registry::start(&context, load.clone())?;
     let cgroups = pm::cgroup::CgroupTree::of(&state.0);
-    let (gpus, missing) = config.find_gpus();
-    missing.iter().for_each(|problem| tracing::warn!("{problem}"));
     let queue = batch::Config {
         run_dir: state.run_dir(),
         registry,
@@ -132,11 +130,11 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         cgroups,
         has_job_cgroups: welcome.version >= pm::wire::init::JOB_CGROUP_VERSION,
         job_rules: pm.job_rules(),
-        gpus,
+        gpus: Vec::new(),
         reserved_cpus: config.reserved_cpus.clone(),
         membership: membership.clone(),
     };
-    batch::Server::start(&context, queue)?;
+    batch::Server::start_with_gpus(&context, queue, config.gpus.as_ref().map(|gpus| gpus.selection()))?;
     service::group::health::serve(&context)?;
     let table = records::Table::start(&context)?;
     system_v.join(&context, locks, table.clone())?;

@@ -152,8 +152,7 @@ fn job_containment() -> Finding {
 }
 
 fn gpus(config: &NodeConfig) -> Finding {
-    let remedy =
-        "load the driver and create its device files (nvidia-persistenced does) before the node starts";
+    let remedy = "load the driver and create its device files (nvidia-persistenced does)";
     match config.find_gpus() {
         (_, problems) if !problems.is_empty() => Finding::warning("gpus", problems.join("; "), remedy),
         (gpus, _) if gpus.is_empty() => Finding::warning("gpus", "none was found", remedy),
