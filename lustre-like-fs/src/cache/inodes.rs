@@ -103,6 +103,11 @@ impl KernelInodes {
         self.0.contains_key(&ino)
     }
 
+    /// The mode and the owner that the kernel was last given.
+    pub fn mode_and_owner(&self, ino: u64) -> Option<(u32, u32)> {
+        self.0.get(&ino).map(|known| (known.mode, known.uid))
+    }
+
     /// The last attributes of an inode that has been removed.
     pub fn removed(&self, ino: u64) -> Option<Attr> {
         let &KernelInode { mode, uid, gid, rdev, size, atime, mtime, .. } = self.0.get(&ino)?;

@@ -71,6 +71,7 @@ impl RequestTask {
 
     async fn remove(&self, name: OsString, verb: fn(EntryName) -> NamespaceOp) -> ReplyResult {
         let place = self.place(name);
+        self.check_sticky(&place).await?;
         self.client().cache().inspect(|cache| cache.state().before_removal(&place));
         let answer = self.done(verb(place.clone())).await?;
         self.client().cache().inspect(|cache| cache.state().remove_name(now().steady, &place));
@@ -79,6 +80,10 @@ impl RequestTask {
 
     async fn rename(&self, from: EntryName, to: EntryName, flags: u32) -> ReplyResult {
         self.client().cache().inspect(|cache| _ = cache.state().sightings.thread_went_on(self.header.pid));
+        self.check_sticky(&from).await?;
+        if flags & libc::RENAME_NOREPLACE == 0 {
+            self.check_sticky(&to).await?;
+        }
         let mut _charge = None;
         if flags & WHITEOUT != 0 {
             _charge = self.charge_create(&from).await?;

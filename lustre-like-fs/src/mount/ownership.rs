@@ -1,11 +1,11 @@
-//! Checks once more that a change of attributes comes from the file's owner.
+//! Checks once more that a change of attributes, or a removal from a sticky directory, comes from the file's owner.
 //!
 //! The kernel checks that against the owner that it has last been told, however long ago. So after another node's chown,
 //! it would let the former owner change the mode, or even make the file set-user-id for the new one.
 
 use super::RequestTask;
-use crate::model::{Attr, Error};
-use crate::rpc::{NamespaceOp, Setattr};
+use crate::model::{Attr, EntryName, Error};
+use crate::rpc::{NamespaceOp, Setattr, idempotent};
 use rustix::io::Errno;
 use rustix::thread::CapabilitySet;
 use std::fs;
@@ -69,6 +69,29 @@ impl RequestTask {
             return Err(Errno::PERM.into());
         }
         Ok(new)
+    }
+
+    /// EPERM if the name is in a sticky directory, and the caller owns neither that nor the file.
+    pub(super) async fn check_sticky(&self, place: &EntryName) -> Result<(), Error> {
+        let (client, uid) = (self.client(), self.caller.uid);
+        // The previous daemon may have executed a repeated request, and the name may be another file's by now.
+        if uid == 0 || client.cache().is_some_and(|cache| cache.is_repeated(self.caller.operation.sequence)) {
+            return Ok(());
+        }
+        // The kernel has just checked its permission to write the directory, so what it has of that is current.
+        let known = client.cache().and_then(|cache| cache.state().inodes.mode_and_owner(place.parent));
+        let (mode, owner) = match known {
+            Some(known) => known,
+            None => Box::pin(client.getattr(place.parent)).await.map(|attr| (attr.mode, attr.uid))?,
+        };
+        if mode & libc::S_ISVTX == 0 || owner == uid {
+            return Ok(());
+        }
+        let file = match Box::pin(client.call(idempotent(NamespaceOp::Lookup(place.clone())))).await {
+            Err(Error::Errno(Errno::NOENT)) => return Ok(()),
+            found => found?.reply.attr.ok_or(Errno::IO)?,
+        };
+        Ok(self.acts_for(file.uid).then_some(()).ok_or(Errno::PERM)?)
     }
 
     /// EPERM if the attribute is an ACL, and the caller is not the owner any more.

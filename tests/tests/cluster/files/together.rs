@@ -465,3 +465,22 @@ fn the_former_owner_cannot_change_a_file_that_another_node_has_given_away() {
     let with_right = "setpriv --reuid 4001 --inh-caps +fowner --ambient-caps +fowner chmod 600 /ssi/f";
     assert_eq!(cluster.ok(1, &format!("{with_right} && stat -c %a /ssi/f")), "600");
 }
+
+#[test]
+fn the_former_owner_cannot_remove_a_file_from_a_sticky_directory() {
+    if !is_root() {
+        return println!("skipped: needs root");
+    }
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir -m 1777 /ssi/t && cd /ssi/t && touch f own && mkdir d && chown 4001 own");
+    let (mut former, mut giver) = (Python::on(&cluster, 1, "f"), Python::on(&cluster, 2, "f"));
+    former.eval("os.chdir('/ssi/t'), os.seteuid(4001)");
+    for call in ["os.unlink('f')", "os.rmdir('d')", "os.rename('f', 'g')", "os.rename('own', 'f')"] {
+        giver.eval("[os.chown('/ssi/t/' + name, 4001, -1) for name in 'fd']");
+        assert_eq!(former.eval("[os.stat(name).st_uid for name in 'fd']"), "[4001, 4001]");
+        giver.eval("[os.chown('/ssi/t/' + name, 4002, -1) for name in 'fd']");
+        assert_eq!(former.eval(call), "EPERM", "{call}");
+    }
+    former.eval("os.rename('own', 'mine'), os.unlink('mine')");
+    assert_eq!(cluster.ok(2, "cd /ssi/t && echo *"), "d f");
+}
