@@ -55,6 +55,8 @@ class Model:
         self.slots: dict[tuple[NodeId, int | None], Slot] = {}
         # The files whose pages a node may have stored into and not written back.
         self.dirty: set[tuple[NodeId, FileId]] = set()
+        # The files whose new owner a node's kernel may not know yet.
+        self.given_away: set[tuple[NodeId, FileId]] = set()
         self.agents: dict[NodeId, Agent] = {}
         self.twins: dict[NodeId, Agent] = {}
         self.library = cluster.directory / "pages.so"
@@ -86,6 +88,7 @@ class Model:
         self.operations += 1
         self.note(f"{op} ({slot.path})" if slot else str(op))
         self._touch(op, slot)
+        self._refresh_owners(op)
         if slot and op.kind == "store":
             self.dirty.add((op.node, identity(slot.file)))
         elif slot and op.kind == "fsync":
@@ -116,6 +119,20 @@ class Model:
         else:
             offset = size if op.kind == "write" and slot.flags & os.O_APPEND else op.offset
             self.reference.touch(slot.file, min(size, offset), offset + op.length)
+
+    def _refresh_owners(self, op: Operation) -> None:
+        """Calls stat where docs/limits.md asks for that after another node's chown."""
+        if op.kind not in ("chown", "chmod", "chgrp", "unlink", "rename", "link"):
+            return
+        for path in filter(None, [op.path, op.other]):
+            if not (file := self.reference.root / path).is_file():
+                continue
+            key = (op.node, identity(file))
+            if op.kind == "chown":
+                self.given_away |= {(node, identity(file)) for node in NODES if node != op.node}
+            elif key in self.given_away and (op.kind == "link" or op.user == file.stat().st_uid):
+                self.agents[op.node].value(Operation("stat", op.node, path=path))
+                self.given_away.remove(key)
 
     def _is_stopped_at_boundary(self, op: Operation, found: Outcome) -> bool:
         """The plan links and renames only within an area, or across the boundary of a directory quota."""
