@@ -33,7 +33,8 @@ pub struct Dump {
   2. On one node that had a copy: ssi fs restore FILE
   3. Start all nodes, and wait until `ssi fs status` no longer says that the metadata was restored from a dump.
   4. Run `ssi fs replace NODE...` once, with all the other nodes that had a copy.
-  5. Run `ssi fs check`. It names the files that were written or removed after the dump.")]
+  5. Run `ssi fs check`. It names the files that were written or removed after the dump.
+     Small files that are stored with their inodes have the contents of the dump instead.")]
 pub struct Restore {
     /// A file of `ssi fs dump`.
     file: PathBuf,

@@ -59,7 +59,7 @@ pub(in crate::cli) fn hold(
 ssi lock [OPTIONS] NAME\n       ssi lock -u NAME",
     after_help = "With a command, the lock is held until the command exits. Without one, it is held until `ssi lock -u \
         NAME` on any node, or until this node fails. Locks survive a restart of ssid. $SSI_LOCK_TOKEN gives \
-        the command its fencing token, which is larger than that of any earlier holder.\n\nExit code: the \
+        the command its fencing token, which is larger than that of any earlier exclusive holder.\n\nExit code: the \
         command's, or 128 + n for signal n; 1 (or -E) on a conflict (-n), timeout (-w) or deadlock; 64 usage \
         error; 66 no such lock; 69 cannot run the command or reach the lock manager; 70 other error; 71 \
         limit reached or disk full; 74 lock lost while the command ran; 77 not permitted."
