@@ -289,14 +289,23 @@ impl Client {
     ) -> Result<(), Error> {
         let zeros = mode.cast_signed() & libc::FALLOC_FL_ZERO_RANGE;
         let mode = AllocateMode::try_from(mode.cast_signed() & !zeros).map_err(|_| Errno::OPNOTSUPP)?;
+        let step = |mode: AllocateMode| Allocate {
+            mode: mode.into(),
+            extent: Extent { offset, length },
+            keeps_space: false,
+        };
         if zeros != 0 {
             (mode != AllocateMode::PunchHole).then_some(()).ok_or(Errno::OPNOTSUPP)?;
-            Box::pin(self.allocate_as(ino, AllocateMode::PunchHole, offset, length)).await?;
+            // The space comes first, so that a call for which there is none leaves the data.
+            Box::pin(self.allocate_as(ino, step(AllocateMode::KeepSize))).await?;
+            let punch = Allocate { keeps_space: true, ..step(AllocateMode::PunchHole) };
+            Box::pin(self.allocate_as(ino, punch)).await?;
         }
-        self.allocate_as(ino, mode, offset, length).await
+        self.allocate_as(ino, step(mode)).await
     }
 
-    async fn allocate_as(&self, ino: u64, mode: AllocateMode, offset: u64, length: u64) -> Result<(), Error> {
+    async fn allocate_as(&self, ino: u64, whole: Allocate) -> Result<(), Error> {
+        let (mode, Extent { offset, length }) = (whole.mode(), whole.extent);
         self.drain(ino).await;
         let (end, mut file) = (end_of(offset, length)?, Arc::new(self.fetch(ino).await?));
         if mode == AllocateMode::PunchHole {
@@ -314,7 +323,7 @@ impl Client {
         let call = |object: ObjectRef| {
             let range = file.layout.object_range(object.stripe, offset..end);
             let extent = Extent { offset: range.start, length: range.end - range.start };
-            (extent.length > 0).then_some(ObjectCall::Allocate(Allocate { mode: mode.into(), extent }))
+            (extent.length > 0).then_some(ObjectCall::Allocate(Allocate { extent, ..whole }))
         };
         let allocated = self.call_objects(&file, call).await;
         self.forget_size(ino);

@@ -295,7 +295,15 @@ impl ObjectReplicator {
                 let (open, range) = (store.get_or_create(object).await?, range_of(allocate.extent)?);
                 let needed = if is_claimed || mode == AllocateMode::PunchHole { 0..0 } else { range.clone() };
                 let _claim = store.claim(&open, needed, false).await?;
-                open.allocate(mode, range).await.map(|()| open)?
+                open.allocate(mode, range.clone()).await?;
+                if allocate.keeps_space {
+                    match open.allocate(AllocateMode::KeepSize, range).await {
+                        // This copy has the same bytes as the others, and the client allocates the range again.
+                        Err(ObjectError::System(Errno::NOSPC)) => {}
+                        allocated => allocated?,
+                    }
+                }
+                open
             }
             ObjectCall::Truncate(length) => {
                 if length == 0 {

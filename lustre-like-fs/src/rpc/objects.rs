@@ -256,6 +256,9 @@ pub struct Allocate {
     pub mode: i32,
     #[prost(message, required, tag = "2")]
     pub extent: Extent,
+    /// The range to be punched is allocated, and gets that space back even on a full store. 0.3.0 ignores this.
+    #[prost(bool, tag = "3")]
+    pub keeps_space: bool,
 }
 
 /// The supported modes of fallocate(2), with the kernel's values.

@@ -1,9 +1,9 @@
 //! Object stores that are full or unevenly filled, and the placement of copies in different racks.
 
-use super::PATIENCE;
 use super::mappings::fill_mapping;
 use super::python::Python;
 use super::stores::{on_host, reboot};
+use super::{PATIENCE, assert_fails};
 use ssi_tests::{Cluster, cluster, wait_until};
 
 /// Moves the object stores of the three nodes to disks of their own, of so many MiB.
@@ -223,4 +223,19 @@ fn mapped_stores_without_a_reservation_fail_the_close_and_never_read_back_as_zer
     let store = "import mmap, os; mmap.mmap(os.open(\"/ssi/f\", os.O_RDWR), 0)[-1] = 121; os._exit(0)";
     wait_until("there is room again", PATIENCE, || cluster.sh(2, &format!("python3 -c '{store}'")).code == 0);
     assert_eq!(cluster.ok(1, "tail -c 1 /ssi/f"), "y");
+}
+
+#[test]
+fn zeroing_a_range_on_a_full_store_keeps_its_space_or_else_its_data() {
+    let cluster = cluster!(1, "--ost-mib", "32");
+    cluster.ok(1, "ssi fs status --wait && seq 400000 > /ssi/f && sync /ssi/f");
+    // Another program takes even a part of the store's reserve.
+    on_host(&cluster, "cd node1/ost; fallocate -l $(($(df -k --output=avail . | tail -1) - 256))K filler");
+    assert_fails(&cluster, 1, "fallocate -z -l 8M /ssi/f", "No space left");
+    let read = "dd if=/ssi/f bs=1M iflag=direct status=none";
+    assert_eq!(cluster.ok(1, &format!("{read} | md5sum")), cluster.ok(1, "seq 400000 | md5sum"));
+
+    cluster.ok(1, "fallocate -z -o 1M -l 1M /ssi/f");
+    cluster.ok(1, &format!("{read} skip=1 | cmp -n 1M - /dev/zero"));
+    cluster.ok(1, "dd if=/dev/urandom of=/ssi/f bs=1M seek=1 count=1 conv=notrunc,fsync");
 }
