@@ -340,4 +340,10 @@ pub struct RestoreReport {
     /// Some of the paths whose names are in use.
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub taken_paths: Vec<Vec<u8>>,
+    /// When the first of the restored entries was removed, in nanoseconds since 1970.
+    #[prost(sint64, optional, tag = "5")]
+    pub first_removed: Option<i64>,
+    /// When the last of them was removed.
+    #[prost(sint64, optional, tag = "6")]
+    pub last_removed: Option<i64>,
 }

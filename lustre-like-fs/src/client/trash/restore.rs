@@ -273,7 +273,12 @@ impl Restoration<'_> {
             let (path, is_new) = (joined(path, &to.name), errno == 0);
             match rpc::errno_of(errno) {
                 Errno::EXIST => {}
-                _ if is_new => self.report.lock().restored += 1,
+                _ if is_new => {
+                    let mut report = self.report.lock();
+                    report.restored += 1;
+                    report.first_removed = report.first_removed.into_iter().chain([entry.removed]).min();
+                    report.last_removed = report.last_removed.max(Some(entry.removed));
+                }
                 // It has expired, or another command has restored it.
                 Errno::NOENT => continue,
                 errno => return Err(errno.into()),

@@ -119,6 +119,21 @@ fn a_user_sees_restores_and_discards_only_its_own_files() {
 }
 
 #[test]
+fn a_restore_warns_of_files_that_were_removed_earlier() {
+    let cluster = cluster!(1);
+    cluster.ok(
+        1,
+        "set -e; ssi fs config --trash 1d; cd /ssi; mkdir d; touch d/data d/journal alone; rm d/journal alone; \
+         sleep 1.1; rm -r d",
+    );
+    let times = cluster
+        .ok(1, "ssi fs trash list /ssi/d | awk 'NR == 2 { first = $2 } END { print first, \"and\", $2 }'");
+    let said = cluster.ok(1, "ssi fs trash restore /ssi/d 2>&1");
+    assert!(said.contains(&format!("removed between {times}")), "{said}");
+    assert_eq!(cluster.ok(1, "ssi fs trash restore /ssi/alone 2>&1"), "restored 1 files and directories");
+}
+
+#[test]
 fn the_oldest_entries_give_way_to_writes() {
     let cluster = cluster!(2, "--ost-mib", "64");
     let fill = "for i in $(seq 8); do yes $i | stdbuf -o1M head -c 10M > f$i; sync f$i; rm f$i; done";

@@ -16,6 +16,9 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+/// A restore warns if its files were removed this far apart, because that may not have been one mistake.
+const ONE_REMOVAL_NANOS: i64 = 1_000_000_000;
+
 #[derive(Debug, Subcommand)]
 pub enum Trash {
     /// List the removed and replaced files, oldest first.
@@ -178,7 +181,8 @@ impl Restore {
         })
     }
 
-    fn print(&self, RestoreReport { restored, taken, denied, taken_paths }: &RestoreReport) -> CommandResult {
+    fn print(&self, report: &RestoreReport) -> CommandResult {
+        let RestoreReport { restored, taken, denied, taken_paths, .. } = report;
         let paths: Vec<String> = taken_paths.iter().map(|path| in_view(path)).collect();
         if self.json {
             print_json(
@@ -198,6 +202,17 @@ impl Restore {
                         directory; ask root"
                 );
             }
+        }
+        if let (Some(first), Some(last)) = (report.first_removed, report.last_removed)
+            && last - first >= ONE_REMOVAL_NANOS
+        {
+            note!(
+                "ssi: these files were removed between {} and {}, some perhaps on purpose. Remove old lock files \
+                    and journals before you use the others: an old journal can undo a database's changes. \
+                    --since leaves out earlier removals",
+                timestamp(first),
+                timestamp(last)
+            );
         }
         Ok((*restored == 0 || *denied > 0).into())
     }
