@@ -13,6 +13,7 @@ const SILENT_SECONDS_MIN: u64 = 10;
 /// Maui's default, which is assumed until it has polled twice.
 const POLL_SECONDS: u64 = 30;
 const POLLS_MAX: usize = 9;
+const USER_LIMITS: [i32; 2] = [WaitReason::JobLimit as i32, WaitReason::CoreLimit as i32];
 
 /// The status for this daemon's queue. The service calls the leader's functions without any state of their own.
 pub static MAUI: Mutex<MauiStatus> = Mutex::new(MauiStatus::new(0));
@@ -66,6 +67,10 @@ impl MauiStatus {
         let mut notes = Vec::new();
         if job.reason() == WaitReason::Scheduler {
             match self.withheld.get(&job.number) {
+                // The limit is taken by jobs that are only offered so far.
+                Some(reason) if silence.is_none() && USER_LIMITS.contains(reason) => {
+                    job.set_reason(WaitReason::Order)
+                }
                 Some(reason) if silence.is_none() => job.reason = Some(*reason),
                 _ => notes.extend(silence.map(String::from)),
             }

@@ -87,7 +87,7 @@ pub fn execute(server: &Server, session: &mut Session, request: &str) -> Result<
 /// True if Maui's cancellation for lack of time must be ignored, so that the job ends as it would without Maui. One
 /// that comes before the job's own limit is a policy of Maui's.
 fn ends_by_itself(job: &Job) -> bool {
-    let limit = job.walltime.unwrap_or(records::NO_LIMIT_SECONDS);
+    let limit = records::limit_of(job);
     let is_due = job.started.is_some_and(|started| now() >= started.saturating_add(limit));
     !matches!(job.state(), State::Running | State::Suspended) || is_due && !job.external
 }

@@ -12,6 +12,9 @@ use membership::View;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+/// How many subjobs of an array are offered beyond those that fit now, so that one array cannot fill Maui's table.
+const WAITING_SUBJOBS_MAX: u32 = 32;
+
 /// How a job is offered.
 #[derive(Debug, Default)]
 pub struct Offer {
@@ -127,8 +130,13 @@ pub fn offers(queue: &Queue, view: &View, now: u64, turn: usize) -> Offers {
         offered.add(job);
         offers.insert(job.number, Ok(offer));
     }
+    let mut waiting = HashMap::new();
     for (job, offer) in later {
-        let obstacle = queue.obstacle(job, now, &offered);
+        let count = waiting.entry(job.full_id().number.0).or_insert(0);
+        *count += 1;
+        let obstacle = queue
+            .obstacle(job, now, &offered)
+            .or((*count > WAITING_SUBJOBS_MAX).then_some(WaitReason::Order));
         if obstacle.is_none() {
             offered.add(job);
         }

@@ -8,7 +8,14 @@ use base::NodeId;
 use membership::{Node, View};
 
 /// The limit reported for a job without one: Maui needs a number to plan with.
-pub const NO_LIMIT_SECONDS: u64 = 99 * 86_400;
+const NO_LIMIT_SECONDS: u64 = 99 * 86_400;
+/// Maui never starts a job that could end after its last date, which is in 2037.
+const LIMIT_SECONDS_MAX: u64 = 365 * 86_400;
+
+/// The job's time limit as Maui knows it.
+pub fn limit_of(job: &Job) -> u64 {
+    job.walltime.map_or(NO_LIMIT_SECONDS, |seconds| seconds.min(LIMIT_SECONDS_MAX))
+}
 
 /// The escaped names of a job's user and group.
 #[derive(Clone, Default)]
@@ -97,7 +104,7 @@ pub fn job(
     };
     let Job { number, updated, submitted, .. } = job;
     let Tasks { count, nodes, per_node, mib_each, disk_each, classes, hosts } = tasks;
-    let (limit, name) = (job.walltime.unwrap_or(NO_LIMIT_SECONDS), escape(&job.name));
+    let (limit, name) = (limit_of(job), escape(&job.name));
     let mut record = format!(
         "#{number}:STATE={state};UPDATETIME={now};WCLIMIT={limit};TASKS={count};QUEUETIME={submitted};UNAME={user};\
          GNAME={group};EXEC={name};DMEM={mib_each};DDISK={disk_each};NODES={nodes};TASKPERNODE={per_node};RFEATURES={};",

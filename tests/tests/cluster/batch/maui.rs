@@ -11,8 +11,8 @@ fn maui_is_offered_what_the_queue_accepts_and_users_see_why_jobs_wait() {
     let cluster = cluster!(2, "--cpus", "2");
     let reason = |id: &str| show(&cluster, id)["reason"].as_str().unwrap().to_owned();
     // One core with most of a node's memory, and three with little.
-    let kib: u64 = cluster.ok(1, "localview awk '/^MemTotal/ { print $2 }' /proc/meminfo").parse().unwrap();
-    let uneven = format!("-l select=1:mem={}kb+3:mem=1mb", kib / 4 * 3);
+    let bytes = cluster.ok(1, "ssi nodes --json | grep -o 'memory_bytes[^,]*' | head -n 1 | tr -dc 0-9");
+    let uneven = format!("-l select=1:mem={}+3:mem=1mb", bytes.parse::<u64>().unwrap() / 4 * 3);
     let early = submit(&cluster, &format!("-h {uneven}"), "true");
     let wikid = Wikid::start(&cluster, &[]);
     let poll = || wikid.call("CMD=GETJOBS ARG=0:ALL");
@@ -44,6 +44,11 @@ fn maui_is_offered_what_the_queue_accepts_and_users_see_why_jobs_wait() {
     );
     assert_contains(&poll(), &["#2:STATE=Removed", "#2:STATE=Hold"]);
     assert_contains(&reason(&id), &["drained"]);
+
+    submit(&cluster, "-J 1-100 -l walltime=600000:00:00", "true");
+    let offered =
+        poll().split('#').filter(|job| job.contains("=Idle;") && job.contains("WCLIMIT=31536000;")).count();
+    assert_eq!(offered, 34, "one subjob fits beside job 4, one waits first, and 32 follow");
 }
 
 #[test]
@@ -51,6 +56,10 @@ fn the_queue_keeps_the_time_limit_and_does_not_count_a_suspension() {
     let cluster = cluster!(2, "--cpus", "2");
     let wikid = Wikid::start(&cluster, &[]);
     let call = |request: &str| assert_contains(&wikid.call(&format!("CMD={request}")), &["SC=0"]);
+    let await_note = |file: &str| {
+        let note = "job killed: the job exceeded its time limit of 6 s";
+        wait_until("the job is killed", TIMEOUT, || read(&cluster, file).contains(note));
+    };
     let spool = cluster.node_dir(1).join("run/spool/1");
     let id = submit(&cluster, "-l walltime=6 -j oe -o out", "sleep 1000");
     let started = Instant::now();
@@ -60,16 +69,18 @@ fn the_queue_keeps_the_time_limit_and_does_not_count_a_suspension() {
     wait_until("it is suspended", TIMEOUT, || spool.join("suspended").exists());
     let suspended = Instant::now();
 
-    let other = submit(&cluster, "-N overdue -l walltime=6", "sleep 1000");
+    let other = submit(&cluster, "-N overdue -e err -l walltime=6", "sleep 1000");
     call("STARTJOB ARG=2 TASKLIST=node1");
+    await_note("err");
     assert_eq!(wait_for(&cluster, &other, "completed")["exit_code"], 124);
     // After a restart, Maui does not know of the suspension.
     call("CANCELJOB ARG=1 TYPE=WALLCLOCK");
     let suspension = suspended.elapsed();
     call("RESUMEJOB ARG=1");
+    await_note("out");
     let ended = wait_for(&cluster, &id, "completed");
     assert!(started.elapsed() >= suspension + Duration::from_secs(6));
     assert_eq!((&ended["exit_code"], &ended["cause"]), (&124.into(), &"time-limit".into()));
-    assert_contains(&read(&cluster, "out"), &["job killed: the job exceeded its time limit of 6 s"]);
-    assert_eq!(cluster.ok(1, "ssi usage | grep -c 'overdue$'"), "1");
+    let usage = cluster.ok(1, "ssi usage --last 1000");
+    assert_eq!(usage.lines().filter(|line| line.ends_with(" overdue")).count(), 1, "{usage}");
 }
