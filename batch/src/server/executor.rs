@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
 use rustix::fs::{Mode, OFlags, openat};
+use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -32,6 +33,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a job's end waits for the last work on its output files, whose filesystem may hang.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
+/// A file in the spool directory while this node has stopped all of the job's processes.
+const STOPPED_FILE: &str = "stopped";
 /// The exit code of a launch that has lost its job agent.
 const AGENT_LOST: u32 = 255;
 const KILLED: u32 = 128 + libc::SIGKILL as u32;
@@ -118,6 +121,10 @@ impl Executor {
                 {
                     tracing::warn!("cannot write the node file of job {}: {error}", job.full_id());
                 }
+                let (this, is_suspended) = (self.clone(), job.state() == State::Suspended);
+                if is_suspended || entry.file(STOPPED_FILE).exists() {
+                    self.step(job.id(), async move { this.set_stopped(&entry, is_suspended).await });
+                }
             } else if job.incarnation == incarnation {
                 let this = self.clone();
                 self.step(job.id(), async move {
@@ -149,6 +156,9 @@ impl Executor {
     /// Advances a job whose script runs on this node by one step. Returns the job's result once it has ended.
     async fn supervise(self: &Arc<Self>, job: &Job, entry: SpoolDirectory) -> Option<JobExit> {
         let (id, is_running) = (job.full_id(), entry.is_running());
+        if job.state() != State::Suspended && entry.file(STOPPED_FILE).exists() {
+            self.set_stopped(&entry, false).await;
+        }
         match job.state() {
             // The reply that listed this run may be older than the spool directory.
             _ if entry.run().is_some_and(|run| RunId::of(&run.submission.job) != RunId::of(job)) => {}
@@ -176,8 +186,15 @@ impl Executor {
                 self.control(job, id, Some(JobControl::Kill(()))).await;
             }
             State::Suspended => {
+                // The launches get one round to stop their ranks, which may be on nodes of an older release.
+                let has_asked = entry.is_suspended();
                 entry.set_suspended(true);
-                self.suspend(job).await;
+                if !entry.file(STOPPED_FILE).exists() {
+                    self.suspend(job).await;
+                }
+                if has_asked {
+                    self.set_stopped(&entry, true).await;
+                }
             }
             _ if entry.is_suspended() => {
                 let launches = self.control(job, id, Some(JobControl::Signal(libc::SIGCONT))).await;
@@ -377,6 +394,18 @@ impl Executor {
         match tokio::time::timeout(CLOSING_TIMEOUT, close).await??.code() {
             Some(0) => Ok(()),
             code => Err(std::io::Error::from_raw_os_error(code.unwrap_or(libc::EINTR))),
+        }
+    }
+
+    /// Stops or continues all processes of a job on this node. Its launches do not reach its remote commands.
+    async fn set_stopped(&self, entry: &SpoolDirectory, is_stopped: bool) {
+        let Some(mark) = entry.run().and_then(|run| run.mark) else { return };
+        let (file, procfs) = (entry.file(STOPPED_FILE), self.shares.config.procfs.clone());
+        if !is_stopped {
+            super::sweeper::signal(procfs, mark, Signal::CONT).await;
+            let _ = std::fs::remove_file(file);
+        } else if std::fs::write(file, "").is_ok() {
+            super::sweeper::signal(procfs, mark, Signal::STOP).await;
         }
     }
 

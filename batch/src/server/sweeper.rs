@@ -53,6 +53,17 @@ fn scan(procfs: &OwnedFd, mut visit: impl FnMut(&OwnedFd, u64)) {
     }
 }
 
+/// Sends a signal to the processes of one job.
+pub async fn signal(procfs: Arc<OwnedFd>, wanted: u64, signal: Signal) {
+    let send = move |process: &OwnedFd, mark| {
+        if mark == wanted {
+            // It may have exited meanwhile.
+            let _ = pidfd_send_signal(process, signal);
+        }
+    };
+    let _ = spawn_blocking(move || scan(&procfs, send)).await;
+}
+
 impl LeftoverProcessSweeper {
     pub fn start(procfs: Arc<OwnedFd>, router: Arc<Router>) -> Arc<LeftoverProcessSweeper> {
         let sweeper = Arc::new(LeftoverProcessSweeper { procfs, wake: Notify::new() });

@@ -76,7 +76,11 @@ fn the_queue_survives_failures_and_starts_no_job_twice() {
 fn maui_schedules_over_wiki() {
     let cluster = cluster!(3, "--cpus", "2");
     let wikid = Wikid::start(&cluster, &[]);
-    let id = submit(&cluster, "-N 'a;b#c:d' -l procs=3,walltime=1:00", "ssirun sleep 1223");
+    let id = submit(
+        &cluster,
+        "-N 'a;b#c:d' -l procs=3,walltime=1:00",
+        "onnode 1 tail -f /dev/null & ssirun sleep 1223",
+    );
     let expect = |request: &str, parts: &[&str]| {
         let reply = wikid.call(&format!("CMD={request}"));
         assert!(parts.iter().all(|part| reply.contains(part)), "{request}: {reply}");
@@ -86,6 +90,7 @@ fn maui_schedules_over_wiki() {
     expect("STARTJOB ARG=1 TASKLIST=node3:node3:node1", &["SC=0"]);
     expect("STARTJOB ARG=1 TASKLIST=node3:node3:node1", &["SC=-1", "is running"]);
     wait_count(&cluster, "sleep 1223", 3);
+    wait_count(&cluster, "tail -f /dev/null", 1);
     assert_eq!(cluster.ok(1, "for p in $(pgrep -x sleep); do where_pid $p; done | xargs"), "1 3 3");
     expect(
         "GETNODES ARG=0:ALL",
@@ -95,6 +100,7 @@ fn maui_schedules_over_wiki() {
         expect(&format!("{command} ARG=1"), &["SC=0"]);
         wait_state(&cluster, "sleep 1223", state);
         wait_state(&cluster, "ssirun sleep 1223", state);
+        wait_state(&cluster, "tail -f /dev/null", state);
     }
     expect("CANCELJOB ARG=1 TYPE=WALLCLOCK", &["SC=0"]);
     wait_for(&cluster, &id, "cancelled");
