@@ -51,7 +51,8 @@ pub enum CheckpointError {
     Spent(PathBuf),
     #[error("the job would not find {}, because it gets an empty /tmp and /dev/shm; move that to /ssi", .0.display())]
     Hidden(PathBuf),
-    #[error("the output {} has changed since the job was saved; put the earlier one back", .0.display())]
+    #[error("the output {} has changed since the job was saved; put the earlier one back, \
+         or if it is the standard output or error, send that to a file of another name", .0.display())]
     OutputChanged(PathBuf),
     #[error(
         "{0} is a file that the next start would empty; redirect it with >>, or give Slurm --open-mode=append"
@@ -67,4 +68,6 @@ pub enum CheckpointError {
         path.display()
     )]
     OtherJob { path: PathBuf, owner: String },
+    #[error("{} belongs to {owner}, which is queued to continue it; let that job run, or cancel it first", path.display())]
+    Requeued { path: PathBuf, owner: String },
 }

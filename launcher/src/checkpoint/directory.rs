@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `ssi-lock` | nothing; the job's `ssirun` holds a `flock` on it |
 //! | `ssi-job` | the [`JobRecord`] |
+//! | `ssi-unfinished` | nothing; while it exists, the queue keeps the batch job's output files |
 //! | `ssi-input` | a copy of the standard input |
 //! | `ssi-image-ATTEMPT-N` | the image of container N |
 //! | `ssi-program-DIGEST` | a copy of the program that the agents run |
@@ -13,6 +14,7 @@ use super::owner::Owner;
 use crate::protocol::ReportFrame;
 use base::NodeId;
 use pm::migrate::checkpoint::container::{self, FileMark, PROGRAM_PREFIX, StoreError};
+use pm::migrate::checkpoint::job_logs;
 use pm::wire::ProcessClocks;
 use prost::{Enumeration, Message};
 use rustix::fs::FlockOperation;
@@ -26,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const LOCK: &str = "ssi-lock";
 const RECORD: &str = "ssi-job";
+const UNFINISHED: &str = "ssi-unfinished";
 const IMAGE_PREFIX: &str = "ssi-image-";
 /// What an image begins with once it must not be resumed. A hard link or the trash may still have it.
 const SPENT: [u8; 8] = *b"ssispent";
@@ -219,7 +222,7 @@ impl Checkpoint {
     pub fn check_unclaimed(&self, returns: impl FnOnce(&str, u32) -> bool) -> Result<(), CheckpointError> {
         match self.owner().filter(|owner| owner.job() != self.caller.job()) {
             Some(owner) if owner.restarts.is_some_and(|restarts| returns(owner.job(), restarts)) => {
-                Err(CheckpointError::OtherJob { path: self.path.clone(), owner: owner.name() })
+                Err(CheckpointError::Requeued { path: self.path.clone(), owner: owner.name() })
             }
             _ => Ok(()),
         }
@@ -239,9 +242,17 @@ impl Checkpoint {
         self.wants_requeue.load(Ordering::Relaxed)
     }
 
-    /// Keeps the next batch job from emptying the output files of this one, while the images of `attempt` exist.
-    pub(crate) fn claim_logs(&self, attempt: u64) {
-        pm::migrate::checkpoint::job_logs::claim(&image_path(&self.path, attempt, 0));
+    /// Keeps later batch jobs from emptying the output files of this one. Once it has finished, that lasts only until
+    /// one of them starts afresh or succeeds. An error here has the same effect, so it is ignored.
+    pub(crate) fn claim_logs(&self, has_finished: bool) {
+        let path = self.path.join(UNFINISHED);
+        job_logs::claim(&path);
+        let _ = if has_finished { std::fs::remove_file(path) } else { File::create_new(path).map(drop) };
+    }
+
+    /// Drops the old output that the queue has kept for this directory.
+    pub(crate) fn release_logs(&self) {
+        job_logs::release(Some(&self.path.join(UNFINISHED)));
     }
 
     pub(crate) fn image_inode(&self, attempt: u64) -> io::Result<u64> {
@@ -284,6 +295,7 @@ impl Checkpoint {
 
     /// Lets the same command start afresh.
     pub(crate) fn forget(&self) -> io::Result<()> {
+        let _ = std::fs::remove_file(self.path.join(UNFINISHED));
         std::fs::remove_file(self.path.join(RECORD))
     }
 }

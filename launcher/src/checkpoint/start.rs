@@ -76,8 +76,8 @@ impl Checkpoint {
     /// Checks the launch. Returns the exit code if its job has finished already.
     pub(crate) fn admit(&self, launch: &LaunchSpec) -> Result<Option<u8>, CheckpointError> {
         // Also if it is refused, so that a later attempt finds the output as it was.
-        if let Some(saved) = self.saved() {
-            self.claim_logs(saved.attempt);
+        if let Some(record) = &self.record {
+            self.claim_logs(record.state() == JobState::Finished);
         }
         let options = [
             (launch.gpus_per_rank.is_some(), "--gpus-per-task, because the state of a GPU cannot be saved"),
@@ -159,7 +159,6 @@ impl Checkpoint {
         let _ = std::fs::remove_file(&copy);
         // An earlier job whose record was removed may have left half a copy of the program.
         self.discard_all();
-        pm::migrate::checkpoint::job_logs::release(None);
         match kind_of(stdin()).filter(|_| launch.stdin != StdinTarget::None) {
             Some(FileType::Fifo | FileType::Socket) => return Err(CheckpointError::PipedInput),
             Some(FileType::RegularFile) => {
@@ -171,6 +170,8 @@ impl Checkpoint {
             }
             _ => {}
         }
+        self.release_logs();
+        self.claim_logs(false);
         if self.abandoned.is_some() {
             eprintln!(
                 "ssirun: the job of {} was not saved in its last run, so it starts afresh",

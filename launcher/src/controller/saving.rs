@@ -154,6 +154,11 @@ impl Controller<'_> {
             saving.machine.persist_until(now + self.plan.kill_grace());
             // Stopped ranks cannot be saved, and this job has no time to wait for whoever has stopped them.
             if saving.machine.is_running() {
+                if saving.told.is_none() {
+                    self.say(
+                        "saving the job for the queue; its work is lost if it is killed before that is done",
+                    );
+                }
                 self.forward(libc::SIGCONT);
             }
         }
@@ -219,7 +224,6 @@ impl Controller<'_> {
             match effect {
                 Effect::Order(agent, order) => self.agents.send([agent], AgentCommand::Step(order)),
                 Effect::Commit(attempt) => {
-                    saving.checkpoint.claim_logs(attempt);
                     let stored = self.saved_record(attempt).and_then(|record| self.store(record));
                     self.drive_saving(Event::Stored(stored));
                 }
@@ -351,7 +355,7 @@ impl Controller<'_> {
             code = 1;
         }
         saving.checkpoint.discard_all();
-        pm::migrate::checkpoint::job_logs::release(None);
+        saving.checkpoint.claim_logs(true);
         let recorded = match saving.unstarted_ranks >= self.plan.placement.len() && saving.status.saves == 0 {
             true => saving.checkpoint.forget().map_err(|error| error.to_string()),
             false => self

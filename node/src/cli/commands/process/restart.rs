@@ -138,7 +138,7 @@ impl Restart {
             outcome => {
                 outcome.message().into_iter().for_each(|message| note!("ssi: {message}"));
                 if outcome == TaskOutcome::Exited(0) {
-                    job_logs::release(Some(&run.path));
+                    run.release_logs();
                 }
                 outcome.imitate()
             }
@@ -163,6 +163,13 @@ impl Continuation {
 
     fn failure(&self, reason: impl ToString) -> Error {
         ProcessError::NotRestarted { path: self.path.clone(), reason: reason.to_string() }.into()
+    }
+
+    /// Ends the claim of a process that is done. The claim is renewed first, because a job that has started meanwhile
+    /// has noted this process's output as old.
+    fn release_logs(&self) {
+        job_logs::claim(&self.path);
+        job_logs::release(Some(&self.path));
     }
 
     fn is_empty(&self) -> bool {
@@ -209,7 +216,7 @@ impl Continuation {
         };
         if is_over || self.is_empty() {
             let _ = Checkpoint::remove(&self.path);
-            job_logs::release(None);
+            self.release_logs();
         } else if ended.is_ok() {
             note!("ssi: its last checkpoint stays in {}", self.path.display());
         }

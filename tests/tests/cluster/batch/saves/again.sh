@@ -1,5 +1,6 @@
 id=$($submit script)
 shows 'run 0 started'
+refused 1 '' "$submit -W block=true -- false"
 ssi job save $id || fail "not saved"
 ended $id 75
 refused 1 '' "$submit -W block=true -- false"
@@ -8,8 +9,9 @@ rm err
 touch go
 $submit -e err2 -W block=true script || fail "not resumed: $(cat err2)"
 shows 'run 0 started run 0 finished'
-[ ! -e .out.ssi-keep ] || fail "the claim has stayed"
 
-refused 255 '' "$submit -W block=true script"
-shows 'run 0'
-grep -q 'belongs to job 3.ssi' err || fail "the owner is not named"
+refused 1 '' "$submit -W block=true script"
+grep -q finished out || fail "a refused job has emptied the output"
+grep -q 'belongs to job 4.ssi' err || fail "the owner is not named"
+$submit -W block=true -- echo plain
+shows plain
