@@ -36,7 +36,7 @@ ps -e -o args | grep -qx 'bash job' && fail "the rank still runs"
 
 refused 1 "another command line" "$as ssirun --checkpoint saved -l bash job other"
 cp out kept; : >out
-refused 1 "out has changed" "$as ssirun --checkpoint saved -l bash job"
+refused 1 "out has changed" "$as ssirun --checkpoint saved -l bash job >>out"
 cat kept >>out; cp -p job kept; echo >>job
 refused 255 "job has changed" "$as ssirun --checkpoint saved -l bash job"
 sed 's/exit 7/exit 8/' kept >job; touch -r kept job
