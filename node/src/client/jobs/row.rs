@@ -161,11 +161,12 @@ impl JobRow {
 
     pub fn cells_with_reason(&self) -> Vec<String> {
         let mut cells = self.cells();
+        let more = self.message.as_deref().map(|text| format!("; {}", printable(text))).unwrap_or_default();
         cells
             .last_mut()
             .zip(self.reason.as_ref())
             .into_iter()
-            .for_each(|(command, reason)| *command += &format!(" ({})", printable(reason)));
+            .for_each(|(command, reason)| *command += &format!(" ({reason}{more})"));
         cells
     }
 
@@ -190,12 +191,7 @@ impl JobRow {
             ("ARRAY", self.array.as_ref().map(progress)),
             ("HOME", self.home.clone()),
             ("EXIT", self.exit_code.map(|code| code.to_string())),
-            (
-                "MESSAGE",
-                self.message
-                    .clone()
-                    .filter(|text| !self.reason.as_ref().is_some_and(|why| why.ends_with(text))),
-            ),
+            ("MESSAGE", self.message.clone()),
         ];
         let more = more.into_iter().filter_map(|(name, value)| Some((name, printable(&value?))));
         JobRow::HEAD.into_iter().zip(self.cells()).chain(more).collect()

@@ -9,7 +9,10 @@ use std::time::{Duration, Instant};
 #[test]
 fn maui_is_offered_what_the_queue_accepts_and_users_see_why_jobs_wait() {
     let cluster = cluster!(2, "--cpus", "2");
-    let reason = |id: &str| show(&cluster, id)["reason"].as_str().unwrap().to_owned();
+    let reason = |id: &str| {
+        let job = show(&cluster, id);
+        ["reason", "message"].map(|key| job[key].as_str().unwrap_or("")).concat()
+    };
     // One core with most of a node's memory, and three with little.
     let bytes = cluster.ok(1, "ssi nodes --json | grep -o 'memory_bytes[^,]*' | head -n 1 | tr -dc 0-9");
     let uneven = format!("-l select=1:mem={}+3:mem=1mb", bytes.parse::<u64>().unwrap() / 4 * 3);
