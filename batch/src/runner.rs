@@ -46,7 +46,7 @@ prepare() (
     [ "$2" = append ] || [ -s "$3" ] && exit
     claims=${1%/*}/.${1##*/}.ssi-keep PATH=/usr/bin:/bin
     [ -s "$1" ] && for claim in "$claims" "$PBS_O_WORKDIR"/job*.*.checkpoint; do
-        [ -f "$claim" ] || continue
+        [ -f "$claim" ] || [ "$2" = keep ] || continue
         [ ! -L "$claims" ] && echo + >>"$claims" && [ -z "$4" ] || exit 0
         (while read -r image; do [ ! -e "$image" ] || exit 0; done; exit 1) <"$claims" ||
             echo "=>> PBS: the output above was kept for a checkpoint; job $PBS_JOBID follows" >>"$1"
@@ -104,7 +104,11 @@ pub fn main() -> u8 {
     // qalter may have changed `rerunnable` since the last run.
     let is_rerun = job.restarts > 0 && (job.rerunnable || job.checkpoint_ms.is_none());
     let continues = is_rerun && !job.truncates;
-    let mut arguments = outputs(&assignment.submission, continues).concat();
+    let mut logs = outputs(&assignment.submission, continues);
+    if crate::compat::may_restart_old_checkpoint(&payload.script) {
+        logs.iter_mut().filter(|[_, mode]| mode == "truncate").for_each(|[_, mode]| *mode = "keep".into());
+    }
+    let mut arguments = logs.concat();
     arguments.push(OsStr::from_bytes(&payload.directory).into());
     arguments.push(if job.truncates { path_in_view(job, TRUNCATED_FILE).into() } else { OsString::new() });
     let (image, saver) = checkpoints(job, payload, &mut env).unwrap_or_default();

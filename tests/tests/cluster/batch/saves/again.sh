@@ -15,3 +15,7 @@ grep -q finished out || fail "a refused job has emptied the output"
 grep -q 'belongs to job 4.ssi' err || fail "the owner is not named"
 $submit -W block=true -- echo plain
 shows plain
+
+# A checkpoint of release 0.3 has made no claim to the output.
+$submit -W block=true -- ssi restart missing && fail "a missing image was restarted"
+grep -qx plain out || fail "a restart has emptied output without a claim"
