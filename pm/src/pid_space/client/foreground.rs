@@ -115,6 +115,11 @@ struct ForegroundRun<'a> {
     started: bool,
     /// The task is stopped, so the shell has the terminal.
     stopped: bool,
+    /// PBS stops and continues the task and this process separately. We may learn of such a stop only after we have been
+    /// continued, so we imitate only one that we have asked for.
+    is_stopped_by_pbs: bool,
+    /// We have passed on a SIGTSTP, and no SIGCONT since.
+    expects_stop: bool,
     /// Input or stdout data was lost, so the command fails whatever the task's status.
     has_lost: bool,
     /// Set while we relay the output of processes that have outlived the task.
@@ -148,6 +153,7 @@ impl<'a> ForegroundRun<'a> {
         if image_sender.is_some() {
             spec.clocks = Some(crate::pid_space::clock::read(std::process::id()));
         }
+        let is_stopped_by_pbs = !pty && crate::batch_job::is_adopted(&spec);
         let index = match tasks.begun() {
             Some(index) => index,
             None => tasks.spawn(node, spec)?,
@@ -165,6 +171,8 @@ impl<'a> ForegroundRun<'a> {
             open: open.into_iter().collect(),
             started: false,
             stopped: false,
+            is_stopped_by_pbs,
+            expects_stop: false,
             has_lost: false,
             relay: None,
             key: 0,
@@ -348,7 +356,7 @@ impl<'a> ForegroundRun<'a> {
         } else if change.stopped_by().is_some() {
             self.inputs.stopped(change);
             self.stopped = true;
-            if !self.shadow {
+            if !self.shadow && (self.expects_stop || !self.is_stopped_by_pbs) {
                 self.inputs.keys().share_stop();
                 suspend(&mut self.tasks);
             }
@@ -381,7 +389,9 @@ impl<'a> ForegroundRun<'a> {
 
     fn take_signals(&mut self) {
         for number in self.signals.take() {
+            self.expects_stop |= number == libc::SIGTSTP;
             if number == libc::SIGCONT {
+                self.expects_stop = false;
                 // The shell may have stopped us before we gave it its terminal back, and has set its own modes since.
                 self.inputs.restore_terminal();
                 self.stopped = false;

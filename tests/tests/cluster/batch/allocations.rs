@@ -182,6 +182,13 @@ fn pbs_adopts_remote_commands_and_nothing_else() {
             wait_count(&cluster, "sleep 1212", 0);
         }
     }
+    // A MoM that suspends and resumes the command sends its caller nothing afterwards.
+    let suspended =
+        "(until grep -q stopped /proc/$$/status; do sleep 0.1; done; kill -CONT $$) & kill -STOP $$";
+    assert_eq!(
+        cluster.ok(1, &format!("{pbs} ssi shell --node 2 -- sh -c '{suspended}; echo on'; exit $?")),
+        "on"
+    );
     fails(&cluster, &format!("{pbs} onnode 2 absent"), 127, &["absent"]);
     fails(
         &cluster,
