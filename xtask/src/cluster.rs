@@ -13,6 +13,8 @@ use crate::sys::{self, Signal, SignalTarget};
 
 const UP_TIMEOUT: Duration = Duration::from_secs(60);
 const DOWN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A command may run a whole MPI job. Only a hung one takes this long, even on a slow machine.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A running local cluster, stopped on drop.
 pub struct Cluster {
@@ -72,7 +74,7 @@ impl Cluster {
 
     /// Runs a command on a node, under `ssi shell`. A non-zero exit status is an error.
     pub fn run_on(&self, node: u32, args: &[&str]) -> Result<Output, Error> {
-        self.shell(node, args).checked()
+        self.shell(node, args).timeout(COMMAND_TIMEOUT).checked()
     }
 
     /// Runs a command on a node, and returns its trimmed standard output.
