@@ -62,13 +62,6 @@ fn become_submitter(Submission { job, payload }: &Submission) -> io::Result<()> 
     super::set_credentials(Uid::from_raw(job.uid), Gid::from_raw(job.gid), &groups)
 }
 
-/// True if the log was kept at the job's start, and no checkpoint has claimed it since.
-fn is_unclaimed(log: &std::path::Path) -> bool {
-    let path = job_logs::claim_file(log);
-    let text = path.is_file().then(|| std::fs::read(path).ok()).flatten().unwrap_or_default();
-    String::from_utf8_lossy(&text).lines().next_back().is_some_and(|line| !line.starts_with('/'))
-}
-
 fn close(submission: &Submission, releases: bool, notes: &str) -> io::Result<()> {
     become_submitter(submission)?;
     let [_, [stderr, _]] = outputs(submission, false);
@@ -81,9 +74,8 @@ fn close(submission: &Submission, releases: bool, notes: &str) -> io::Result<()>
             .open(stderr)?
             .write_all(notes.as_bytes())?;
     }
-    let mut logs =
-        reusable_logs(submission).into_iter().flatten().filter(|log| releases && is_unclaimed(log.as_ref()));
-    logs.try_for_each(|log| job_logs::release_log(log.as_ref(), None))
+    let mut logs = reusable_logs(submission).into_iter().flatten().filter(|_| releases);
+    logs.try_for_each(|log| job_logs::close(log.as_ref()))
 }
 
 /// Returns the exit code, which is the number of the error, if any.

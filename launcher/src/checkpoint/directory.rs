@@ -250,7 +250,7 @@ impl Checkpoint {
         let _ = if has_finished { std::fs::remove_file(path) } else { File::create_new(path).map(drop) };
     }
 
-    /// Drops the old output that the queue has kept for this directory.
+    /// Releases the old output that the queue has kept for this directory.
     pub(crate) fn release_logs(&self) {
         job_logs::release(Some(&self.path.join(UNFINISHED)));
     }

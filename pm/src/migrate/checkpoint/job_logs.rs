@@ -4,10 +4,10 @@
 //! is the path of an image that continues the log. When the queue keeps a log, it adds the line `=SIZE TAIL`, with the
 //! log's last 64 bytes in hexadecimal. While that is the last line, nobody has said that the new job continues the log.
 //! If no image is left, the queue first adds a line with the job's id to the log. So the tail cannot match again if the
-//! job empties the file itself and repeats the old output.
+//! job empties the file itself and repeats the old output. A fresh start turns that line into `-SIZE TAIL`.
 //!
-//! Invariant: the old content is dropped only if no claiming image exists, and the new job has started afresh or has
-//! succeeded without a resume. So it survives a job that fails before its resume, and a checkpoint that was moved.
+//! Invariant: the old content is dropped only if no claiming image exists, and the new job has succeeded without
+//! continuing it. So it survives a job that fails before its resume, and a checkpoint that was moved.
 
 use crate::image::files::as_path;
 use crate::image::process::Process;
@@ -68,12 +68,14 @@ pub fn claim_for(pid: u32, image: &Path) {
 }
 
 fn claim_logs(logs: impl Iterator<Item = PathBuf>, image: &Path) {
-    for_each(logs, |log| {
-        let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-        let mut file = File::options().append(true).create(true).custom_flags(flags).open(claim_file(log))?;
-        file.write_all(&[image.as_os_str().as_bytes(), b"\n"].concat())?;
-        file.sync_data()
-    });
+    for_each(logs, |log| add_line(log, image.as_os_str().as_bytes()));
+}
+
+fn add_line(log: &Path, line: &[u8]) -> io::Result<()> {
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let mut file = File::options().append(true).create(true).custom_flags(flags).open(claim_file(log))?;
+    file.write_all(&[line, b"\n"].concat())?;
+    file.sync_data()
 }
 
 /// Says that the caller's job has no use for the old content of its logs, nor for the image `spent`.
@@ -81,27 +83,54 @@ pub fn release(spent: Option<&Path>) {
     for_each(own_logs(), |log| release_log(log, spent));
 }
 
-/// Drops a log's claim file, and what the queue has kept in vain, unless an image other than `spent` needs them.
-pub fn release_log(log: &Path, spent: Option<&Path>) -> io::Result<()> {
-    let path = claim_file(log);
-    let Some(Ok(text)) = path.is_file().then(|| std::fs::read(&path)) else { return Ok(()) };
-    let mut lines = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+fn release_log(log: &Path, spent: Option<&Path>) -> io::Result<()> {
+    unwanted_head(&take_claims(log, spent)?)
+        .map_or(Ok(()), |head| add_line(log, format!("-{head}").as_bytes()))
+}
+
+/// Drops what the queue has kept in vain. The job must have succeeded, and its processes must be gone, because a line
+/// that one of them appended meanwhile would be cut off.
+pub fn close(log: &Path) -> io::Result<()> {
+    let lines = take_claims(log, None)?;
+    // The claim of a finished launch stays, so that a job that is refused its directory cannot empty the log.
+    if let Some(claim) = lines.last().filter(|line| line.starts_with(b"/")) {
+        add_line(log, claim)?;
+    }
+    let head = unwanted_head(&lines).and_then(|head| head.split_once(' '));
+    head.and_then(|(size, tail)| Some(cut_head(log, size.parse().ok()?, tail))).unwrap_or(Ok(()))
+}
+
+/// The `SIZE TAIL` of old content that nothing has claimed, or that a fresh start has released.
+fn unwanted_head(lines: &[Vec<u8>]) -> Option<&str> {
+    // The queue adds `+` whenever it keeps a log, but no size if it must never be cut, as when subjobs share it.
+    if let Some(kept) = lines.iter().rposition(|line| line == b"+")
+        && !lines.get(kept + 1)?.starts_with(b"=")
+    {
+        return None;
+    }
+    let released = || lines.iter().rev().find_map(|line| line.strip_prefix(b"-"));
+    str::from_utf8(lines.last()?.strip_prefix(b"=").or_else(released)?).ok()
+}
+
+/// Removes a log's claim file and returns its lines, unless an image other than `spent` needs it or it is another user's.
+fn take_claims(log: &Path, spent: Option<&Path>) -> io::Result<Vec<Vec<u8>>> {
+    let (path, uid) = (claim_file(log), rustix::process::geteuid().as_raw());
+    let is_own = path.symlink_metadata().is_ok_and(|found| found.is_file() && found.uid() == uid);
+    let Some(Ok(text)) = is_own.then(|| std::fs::read(&path)) else { return Ok(Vec::new()) };
+    let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let is_needed =
         |image: &Path| image.is_absolute() && Some(image) != spent && image.try_exists().unwrap_or(true);
     if lines.clone().map(as_path).any(is_needed) {
-        return Ok(());
+        return Ok(Vec::new());
     }
     // Of several launches that start at once, only the one that removes the file goes on.
     match std::fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        removed => removed?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        removed => removed.map(|()| lines.map(Vec::from).collect()),
     }
-    let kept =
-        lines.next_back().and_then(|line| str::from_utf8(line).ok()?.strip_prefix('=')?.split_once(' '));
-    kept.and_then(|(size, tail)| Some(cut_head(log, size.parse().ok()?, tail))).unwrap_or(Ok(()))
 }
 
-/// Removes the first `size` bytes, if they still end with `tail`. The file stays the same, because the job has it open.
+/// Removes the first `size` bytes, if they still end with `tail`.
 fn cut_head(log: &Path, size: u64, tail: &str) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(log)?;
     let mut buffer = vec![0; size.min(TAIL_BYTES) as usize];

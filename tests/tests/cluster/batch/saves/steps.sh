@@ -1,10 +1,15 @@
 echo 'ssirun --checkpoint first echo step && ssirun --checkpoint saved ./solver' >script
+# Waits until the running job has printed this, behind any old output.
+adds() {
+    await "xargs 2>/dev/null <out | grep -qE '(^|job ${id//[!0-9]/}.ssi follows )$1\$'"
+}
+
 # Submits the script with these options, and has it saved.
 run_and_save() {
     rm -rf first saved go
     id=$($submit "$@" script)
     await "ssi jobs | grep -q solver"
-    shows 'step started'
+    adds 'step started'
     ssi job save $(ssi jobs | awk '/solver/ { print $1 }') || fail "not saved"
     ended "'$id'" '[1-9].*'
 }
@@ -16,8 +21,12 @@ touch go
 $submit -W block=true -J 1 script || fail "the same index is refused"
 shows 'step started finished'
 
-# Once its checkpoint is removed, a log is dropped by a fresh start, and by a job that succeeds.
+# Once its checkpoint is removed, a log is dropped by a job that succeeds, after a fresh start or without one.
 run_and_save
+run_and_save
+touch go
+$submit -W block=true script || fail "not resumed behind old output"
+shows 'step started finished'
 run_and_save
 rm -r saved
 $submit -W block=true -- echo plain
@@ -32,7 +41,7 @@ shows 'step started finished'
 
 rm -r first go
 id=$($submit -r y script)
-shows 'step started'
+adds 'step started'
 ssi job requeue --hold $id
 await 'ssi jobs | grep -q held'
 $submit -W block=true script && fail "a requeued job's directory is taken"
