@@ -1,7 +1,7 @@
 //! What earlier releases need: aliases for the names that 0.1 exported, and the output files of 0.3's checkpoints.
 
-/// True if the script has the command `ssi restart`. Release 0.3 kept the output of such a job, and its checkpoints have
-/// made no claim to it. So the words count as a claim, which is released like any other.
+/// True if the script has the command `ssi restart`. Release 0.3 kept the output of such a job, and neither its
+/// checkpoints nor its commands, which stay in the node view after a reload, make a claim to it.
 pub(crate) fn may_restart_old_checkpoint(script: &[u8]) -> bool {
     let script = String::from_utf8_lossy(script);
     let lines = script.lines().filter(|line| !line.trim_start().starts_with('#'));

@@ -46,8 +46,9 @@ prepare() (
     [ "$2" = append ] || [ -s "$3" ] && exit
     claims=${1%/*}/.${1##*/}.ssi-keep PATH=/usr/bin:/bin
     [ -s "$1" ] && for claim in "$claims" "$PBS_O_WORKDIR"/job*.*.checkpoint; do
-        [ -f "$claim" ] || [ "$2" = keep ] || continue
+        [ -f "$claim" ] || continue
         [ ! -L "$claims" ] && echo + >>"$claims" && [ -z "$4" ] || exit 0
+        [ "$claim" != "$claims" ] || grep -q '^[/=-]' "$claims" || exit 0
         (while read -r image; do [ ! -e "$image" ] || exit 0; done; exit 1) <"$claims" ||
             echo "=>> PBS: the output above was kept for a checkpoint; job $PBS_JOBID follows" >>"$1"
         echo "=$(wc -c <"$1") $(tail -c 64 "$1" | od -An -v -tx1 | tr -d ' \n')" >>"$claims"
@@ -103,12 +104,8 @@ pub fn main() -> u8 {
     }
     // qalter may have changed `rerunnable` since the last run.
     let is_rerun = job.restarts > 0 && (job.rerunnable || job.checkpoint_ms.is_none());
-    let continues = is_rerun && !job.truncates;
-    let mut logs = outputs(&assignment.submission, continues);
-    if crate::compat::may_restart_old_checkpoint(&payload.script) {
-        logs.iter_mut().filter(|[_, mode]| mode == "truncate").for_each(|[_, mode]| *mode = "keep".into());
-    }
-    let mut arguments = logs.concat();
+    let continues = crate::compat::may_restart_old_checkpoint(&payload.script) || is_rerun && !job.truncates;
+    let mut arguments = outputs(&assignment.submission, continues).concat();
     arguments.push(OsStr::from_bytes(&payload.directory).into());
     arguments.push(if job.truncates { path_in_view(job, TRUNCATED_FILE).into() } else { OsString::new() });
     let (image, saver) = checkpoints(job, payload, &mut env).unwrap_or_default();
@@ -229,7 +226,7 @@ fn outputs(Submission { job, payload }: &Submission, continues: bool) -> [[OsStr
 }
 
 /// An output file's path and mode. Subjobs that share a file append to it, once the first has emptied it. So does a job
-/// that `continues` an earlier run.
+/// that `continues` a checkpoint or an earlier run.
 fn output(job: &Job, given: &[u8], letter: char, continues: bool) -> Option<[OsString; 2]> {
     let (name, id) = (job.name.replace('/', "_"), job.full_id());
     let index = id.index().map(|index| index.to_string());

@@ -74,6 +74,7 @@ fn close(submission: &Submission, releases: bool, notes: &str) -> io::Result<()>
             .open(stderr)?
             .write_all(notes.as_bytes())?;
     }
+    let releases = releases && !crate::compat::may_restart_old_checkpoint(&submission.payload.script);
     let mut logs = reusable_logs(submission).into_iter().flatten().filter(|_| releases);
     logs.try_for_each(|log| job_logs::close(log.as_ref()))
 }

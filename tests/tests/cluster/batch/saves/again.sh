@@ -19,3 +19,8 @@ shows plain
 # A checkpoint of release 0.3 has made no claim to the output.
 $submit -W block=true -- ssi restart missing && fail "a missing image was restarted"
 grep -qx plain out || fail "a restart has emptied output without a claim"
+$submit -W block=true -- sh -c 'echo spare || ssi restart missing'
+shows 'plain spare'
+: >.out.ssi-keep
+$submit -W block=true -- echo more
+shows 'plain spare more'
