@@ -102,9 +102,12 @@ impl Endpoint {
         // A read ends early behind a message with descriptors. The rest then stays for the next call.
         if length == before_tail {
             match self.read(&mut buffer[length..=length], RecvFlags::PEEK) {
-                Ok((1, tail)) if received.descriptors.is_empty() || tail.descriptors.is_empty() => {
-                    received.descriptors.extend(tail.descriptors);
-                    (length, reading.tail) = (length + 1, Some(1));
+                Ok((1, tail)) if tail.descriptors.is_empty() => {
+                    (length, reading.tail) = (length + 1, Some(1))
+                }
+                // A peek also returns the descriptors of later messages, so only a read tells whose they are.
+                Ok((1, _)) if length == 0 => {
+                    (length, received) = self.read(&mut buffer[..1], RecvFlags::empty())?
                 }
                 Err(errno) if length == 0 => return Err(errno),
                 _ => {}

@@ -69,6 +69,20 @@ fn closing_with_unread_data_resets_the_connection() {
 }
 
 #[test]
+fn a_descriptor_that_follows_a_header_arrives_once() {
+    let cluster = cluster!(2);
+    let (mut client, mut server) = (Program::on(&cluster, 1), Program::on(&cluster, 2));
+    server.run("l = serve('headers', SOCK_STREAM)");
+    client.run("s = connect('headers', SOCK_STREAM); f = os.open('f', os.O_CREAT | os.O_RDONLY)");
+    server.run("s = l.accept()[0]");
+    // The pauses put the second call at different points of the forwarder's read.
+    for pause in (0..10_000).step_by(250) {
+        client.run(&format!("s.send(b'h'); sum(range({pause})); send_fds(s, [b'm'], [f])"));
+        server.expect("len(recv_fds(s, 1, 9)[1] + recv_fds(s, 1, 9)[1])", "1");
+    }
+}
+
+#[test]
 fn datagrams_and_packets_keep_their_bounds_and_order() {
     let cluster = cluster!(2);
     let (mut server, mut client) = (Program::on(&cluster, 2), Program::on(&cluster, 1));
