@@ -168,7 +168,12 @@ impl SpoolDirectory {
     }
 
     pub fn gpu_variables(&self) -> io::Result<Vec<String>> {
-        pm::environment::read(&self.path.join(launcher::gpus::FILE))
+        let path = self.path.join(launcher::gpus::FILE);
+        // Release 0.3 has given the file to the job's user, who must not choose the job's GPUs.
+        if rustix::fs::stat(&path).is_ok_and(|found| found.st_uid != rustix::process::geteuid().as_raw()) {
+            return Ok(Vec::new());
+        }
+        pm::environment::read(&path)
     }
 
     /// Tells the runner of a time limit that the operator has raised.
