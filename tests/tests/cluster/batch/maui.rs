@@ -60,11 +60,11 @@ fn the_queue_keeps_the_time_limit_and_does_not_count_a_suspension() {
     let wikid = Wikid::start(&cluster, &[]);
     let call = |request: &str| assert_contains(&wikid.call(&format!("CMD={request}")), &["SC=0"]);
     let await_note = |file: &str| {
-        let note = "job killed: the job exceeded its time limit of 6 s";
+        let note = "job killed: the job exceeded its time limit of 15 s";
         wait_until("the job is killed", TIMEOUT, || read(&cluster, file).contains(note));
     };
     let spool = cluster.node_dir(1).join("run/spool/1");
-    let id = submit(&cluster, "-l walltime=6 -j oe -o out", "sleep 1000");
+    let id = submit(&cluster, "-l walltime=15 -j oe -o out", "sleep 1000");
     let started = Instant::now();
     call("STARTJOB ARG=1 TASKLIST=node1");
     wait_until("its runner has started", TIMEOUT, || spool.join("log").exists());
@@ -72,7 +72,7 @@ fn the_queue_keeps_the_time_limit_and_does_not_count_a_suspension() {
     wait_until("it is suspended", TIMEOUT, || spool.join("suspended").exists());
     let suspended = Instant::now();
 
-    let other = submit(&cluster, "-N overdue -e err -l walltime=6", "sleep 1000");
+    let other = submit(&cluster, "-N overdue -e err -l walltime=15", "sleep 1000");
     call("STARTJOB ARG=2 TASKLIST=node1");
     await_note("err");
     assert_eq!(wait_for(&cluster, &other, "completed")["exit_code"], 124);
@@ -82,7 +82,7 @@ fn the_queue_keeps_the_time_limit_and_does_not_count_a_suspension() {
     call("RESUMEJOB ARG=1");
     await_note("out");
     let ended = wait_for(&cluster, &id, "completed");
-    assert!(started.elapsed() >= suspension + Duration::from_secs(6));
+    assert!(started.elapsed() >= suspension + Duration::from_secs(15));
     assert_eq!((&ended["exit_code"], &ended["cause"]), (&124.into(), &"time-limit".into()));
     let usage = cluster.ok(1, "ssi usage --last 1000");
     assert_eq!(usage.lines().filter(|line| line.ends_with(" overdue")).count(), 1, "{usage}");
