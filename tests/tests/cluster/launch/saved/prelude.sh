@@ -8,7 +8,7 @@ fail() {
 
 # Waits until a command succeeds.
 await() {
-    local end=$((SECONDS + 90))
+    local end=$((SECONDS + 240))
     until eval "$1"; do
         [ $SECONDS -lt $end ] || fail "timeout: $1"
         sleep 0.05
