@@ -201,7 +201,9 @@ for offset in range(0, len(m), 4096): m[offset] = 120; os.write(1, b"x")"#;
 fn mapped_stores_without_a_reservation_fail_the_close_and_never_read_back_as_zeros() {
     let cluster = cluster!(3);
     use_small_disks(&cluster, [16, 16, 16]);
-    cluster.ok(1, "truncate -s 8M /ssi/f; ! stdbuf -o1M head -c 50M /dev/zero > /ssi/filler");
+    cluster.ok(1, "truncate -s 8M /ssi/f && sync /ssi/f");
+    super::stores::await_confirmations(&cluster);
+    cluster.ok(1, "! stdbuf -o1M head -c 50M /dev/zero > /ssi/filler");
     let mut python = Python::on(&cluster, 2, "f");
     python.eval("(r := os.open('/ssi/f', os.O_RDONLY), m := mmap.mmap(f, 0))");
     // A page that the kernel reclaims before the store would get SIGBUS instead. Root can lock the pages as they come.

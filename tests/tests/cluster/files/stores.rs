@@ -31,6 +31,13 @@ pub fn on_host(cluster: &Cluster, script: &str) -> String {
     cluster.inside_ok(None, &format!("set -e; cd {}; {script}", cluster.dir.display()))
 }
 
+/// Waits until the leader has recorded all new objects as durable. That takes a writer's lock, and so drops its pages.
+pub fn await_confirmations(cluster: &Cluster) {
+    wait_until("the objects are durable", PATIENCE, || {
+        cluster.ok(1, "ssi fs status --json").contains("\"unconfirmed\": 0")
+    });
+}
+
 /// True if all of a node's objects are synced, have a recorded version, and have not changed since.
 pub fn is_confirmed(cluster: &Cluster, node: u32) -> bool {
     let each = "$(od -An -tu8 -j32 -N8 $f | xargs) != 0 -a $(od -An -tu4 -j56 -N4 $f | xargs) = 0";
