@@ -48,6 +48,10 @@ pub fn reopen(file: &impl AsRawFd, flags: OFlags) -> rustix::io::Result<OwnedFd>
 
 pub type Digests = BTreeMap<(u64, u64, u64, i64), Vec<u8>>;
 
+pub fn digest_key(metadata: &Metadata) -> (u64, u64, u64, i64) {
+    (metadata.dev(), metadata.ino(), metadata.size(), modified_ns(metadata))
+}
+
 /// Why an open file has no known path.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub enum PathLookupError {
@@ -135,7 +139,7 @@ impl FileResolver {
             ..FileId::default()
         };
         if self.compares_content && !id.shared && metadata.is_file() {
-            let key = (id.device, id.inode, id.size, id.modified_ns);
+            let key = digest_key(&metadata);
             if let std::collections::btree_map::Entry::Vacant(unknown) = self.digests.entry(key) {
                 unknown.insert(digest(reopen(handle, OFlags::RDONLY).ok()?.into()).ok()?);
             }

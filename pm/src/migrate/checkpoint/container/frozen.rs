@@ -217,6 +217,7 @@ impl FrozenContainer {
     ) -> Result<Vec<Connection>, ContainerError> {
         let mut files = open_files::resolver();
         files.digests = std::mem::take(&mut digests.0);
+        program::identify_by_build_id(&mut files);
         let described = self.describe(link, &mut files);
         digests.0 = files.digests;
         described?;

@@ -1,21 +1,73 @@
 //! Lets a saved job outlive an upgrade of `ssi`.
 //!
-//! The container's first process is the job agent, which has that program mapped. So the first save puts a copy beside
-//! the image, and a resume maps the copy if the node's own program has become another.
+//! The container's first process is the job agent, which has that program mapped. So the job's directory gets a copy,
+//! and a resume maps that if the node's own program has become another. The copy is made while the job runs, because a
+//! save may have only seconds.
 
-use super::super::disk;
+use super::super::helper::PROGRAM;
+use super::super::{disk, open_files};
 use super::manifest::ContainerManifest;
-use crate::image::files::{FileResolver, as_path};
-use crate::image::{Error, ErrorContext};
+use crate::image::files::{FileResolver, as_path, digest_key};
+use crate::image::process::Process;
+use crate::image::{Error, ErrorContext, memory};
 use crate::wire::process_image::FileId;
+use rustix::fs::{Advice, fadvise};
+use sha2::{Digest, Sha256};
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
 
 /// How the names of the copies begin. The program's digest follows.
 pub const PROGRAM_PREFIX: &str = "ssi-program-";
+/// The type and the owner of an ELF note that holds a build id.
+const BUILD_ID_NOTE: &[u8] = b"\x03\0\0\0GNU\0";
+const HEAD_BYTES: usize = 4_096;
+const BLOCK_BYTES: u64 = 1 << 20;
+/// How much is copied before it is synced and dropped from the page cache, which counts as the job's memory.
+const CACHED_BYTES_MAX: u64 = 8 << 20;
+
+/// Spares `files` from hashing all of this node's `ssi` program. The linker has done that, and has put the result into
+/// the first page as the build id. A program without one is hashed like any other file.
+pub fn identify_by_build_id(files: &mut FileResolver) {
+    let mut head = [0; HEAD_BYTES];
+    if let Ok(program) = File::open(PROGRAM)
+        && let Ok(metadata) = program.read_exact_at(&mut head, 0).and_then(|()| program.metadata())
+        && head[..HEAD_BYTES / 2].windows(BUILD_ID_NOTE.len()).any(|bytes| bytes == BUILD_ID_NOTE)
+    {
+        let digest = Sha256::new().chain_update(head).chain_update(metadata.len().to_le_bytes()).finalize();
+        files.digests.insert(digest_key(&metadata), digest.to_vec());
+    }
+}
+
+/// The thread that copies the program at a job's first start.
+#[derive(Debug, Default)]
+pub struct ProgramCopier(Option<JoinHandle<Option<()>>>);
+
+impl ProgramCopier {
+    /// Copies the caller's own program beside `image`. If that fails, a save tries again and reports the reason.
+    pub fn start(image: PathBuf) -> ProgramCopier {
+        let work = move || {
+            let mut files = open_files::resolver();
+            identify_by_build_id(&mut files);
+            let program = files.identify(PROGRAM.as_bytes()).filter(|file| !file.digest.is_empty())?;
+            let areas = memory::areas(Process::own()).ok()?;
+            let own = areas.iter().filter(|area| area.inode == program.inode && area.path == program.path);
+            let end = own.map(|area| area.mapping().offset + area.range.len()).max()?;
+            copy(&program, end.min(program.size), &image).ok()
+        };
+        ProgramCopier(std::thread::Builder::new().spawn(work).ok())
+    }
+
+    /// Must be called before an image is written, because a save takes a copy that exists for a whole one.
+    pub fn wait(&mut self) {
+        if let Some(Err(panic)) = self.0.take().map(JoinHandle::join) {
+            std::panic::resume_unwind(panic);
+        }
+    }
+}
 
 /// The first process's program, and the length of its part that is mapped. `None` if that is a copy already.
 fn mapped_program(manifest: &ContainerManifest) -> Option<(FileId, u64)> {
@@ -33,11 +85,14 @@ fn copy_beside(image: &Path, program: &FileId) -> PathBuf {
     image.with_file_name(format!("{PROGRAM_PREFIX}{digest}"))
 }
 
-/// Copies the program durably, unless another container or an earlier save has. If another container is still at it,
-/// the save cannot be committed before that has succeeded.
+/// Copies the program durably, unless that has been done. If another container is still at it, the save cannot be
+/// committed before that has succeeded.
 pub fn keep(manifest: &ContainerManifest, image: &Path) -> Result<(), Error> {
-    let Some((program, length)) = mapped_program(manifest) else { return Ok(()) };
-    let path = copy_beside(image, &program);
+    mapped_program(manifest).map_or(Ok(()), |(program, length)| copy(&program, length, image))
+}
+
+fn copy(program: &FileId, length: u64, image: &Path) -> Result<(), Error> {
+    let path = copy_beside(image, program);
     let writing = format!("write {}", path.display());
     let copy = match File::options().write(true).create_new(true).mode(0o600).open(&path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
@@ -45,13 +100,21 @@ pub fn keep(manifest: &ContainerManifest, image: &Path) -> Result<(), Error> {
     };
     let fill = || {
         let source = File::open(as_path(&program.path))?;
-        let mut buffered = io::BufWriter::with_capacity(1 << 20, &copy);
-        if source.metadata()?.ino() != program.inode
-            || io::copy(&mut source.take(length), &mut buffered)? != length
-        {
+        if source.metadata()?.ino() != program.inode {
             return Err(io::Error::other("the ssi program was replaced meanwhile"));
         }
-        disk::sync(buffered.into_inner()?)
+        let mut buffer = vec![0; BLOCK_BYTES as usize];
+        for start in (0..length).step_by(buffer.len()) {
+            let end = length.min(start + BLOCK_BYTES);
+            let block = &mut buffer[..(end - start) as usize];
+            source.read_exact_at(block, start)?;
+            disk::write(&copy, block, start)?;
+            if end == length || end.is_multiple_of(CACHED_BYTES_MAX) {
+                disk::sync(&copy)?;
+                let _ = fadvise(&copy, 0, None, Advice::DontNeed);
+            }
+        }
+        Ok(())
     };
     fill().inspect_err(|_| _ = std::fs::remove_file(&path)).context(&writing)
 }
@@ -62,6 +125,7 @@ pub fn substitute(
     image: &Path,
     files: &mut FileResolver,
 ) -> Result<(), Error> {
+    identify_by_build_id(files);
     let Some((program, length)) = mapped_program(manifest) else { return Ok(()) };
     if files.identify(&program.path).is_some_and(|now| now.digest == program.digest) {
         return Ok(());
