@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The name under which the `ssi` binary acts as a runner.
@@ -29,6 +30,8 @@ pub const NAME: &str = "ssi-job-runner";
 pub(crate) const TRUNCATED_FILE: &str = "truncated";
 /// The line that follows the exit code in the runner's output if the job has reached its time limit.
 pub(crate) const TIME_LIMIT_LINE: &str = "time limit";
+/// The line before that one if the job should run again, because its save has not succeeded in time.
+pub(crate) const UNSAVED_LINE: &str = "unsaved";
 /// The placeholder for the subjob's index in an output path.
 pub(crate) const INDEX_PATTERN: &str = "^array_index^";
 const TIMED_OUT: u8 = 124;
@@ -129,10 +132,13 @@ pub fn main() -> u8 {
         Some(Allocation { system: BatchSystem::Ssi, job: job.full_id().to_string(), hosts: Vec::new() });
     let start = Instant::now();
     time_limit::warn_in_time(job, start);
-    time_limit::save_in_time(job, start);
+    let deserves_rerun = time_limit::save_in_time(job, start);
     let code = launch.run("admin.sock".as_ref(), None);
     println!("{code}");
     if code == TIMED_OUT && time_limit::current(job, start).is_some_and(|time| time.is_used_up()) {
+        if deserves_rerun.load(Ordering::Relaxed) {
+            println!("{UNSAVED_LINE}");
+        }
         println!("{TIME_LIMIT_LINE}");
     }
     0

@@ -45,10 +45,12 @@ pub fn notes(job: &Job, run: &JobAssignment, exit: &JobExit) -> Vec<String> {
         }
         _ => None,
     };
+    let is_rerun = exit.requeues && exit.cause() == EndCause::TimeLimit && job.state() != State::Cancelling;
     let notes = [
         is_unlimited.then(|| UNLIMITED_MEMORY.into()),
         (kills > 0).then(|| memory_message(job, kills)),
         reason.map(|reason| format!("job killed: {reason}")),
+        is_rerun.then(|| "the job's save did not finish in time, so it is run once more".into()),
     ];
     notes.into_iter().flatten().map(|note| format!("=>> PBS: {note}\n")).collect()
 }

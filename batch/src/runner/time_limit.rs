@@ -5,6 +5,8 @@ use launcher::registry::{Client, JobControl, Query};
 use launcher::time_limit::TimeLimit;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// A file in the job's spool directory with the limit in seconds, once the operator has raised it.
@@ -63,11 +65,13 @@ pub fn warn_in_time(job: &Job, start: Instant) {
 
 /// Asks the job's launches with `--checkpoint` to save themselves and to requeue the job. An attempt stops the ranks,
 /// so a launch is asked again only after `pause`. `asked` has the last time for each.
+///
+/// Returns the highest number of earlier saves among these launches, if there are any.
 fn request_saves(
     job: &Job,
     asked: &mut BTreeMap<u64, Instant>,
     pause: Duration,
-) -> Result<(), launcher::rpc::Error> {
+) -> Result<Option<u64>, launcher::rpc::Error> {
     let mut registry = Client::connect("admin.sock".as_ref())?;
     let mut query = |id: String, control| registry.query(Query { uid: Some(job.uid), id: Some(id), control });
     let launches = query(job.full_id().to_string(), None)?.jobs;
@@ -81,15 +85,19 @@ fn request_saves(
             asked.insert(launch.id, Instant::now());
         }
     }
-    Ok(())
+    Ok(launches.iter().filter_map(|launch| Some(launch.save_status.as_ref()?.saves)).max())
 }
 
 /// Starts a thread that has the job's launches saved before its time limit, if it has one.
-pub fn save_in_time(job: &Job, start: Instant) {
+///
+/// The flag is set while a launch is unsaved that deserves another run: it has been saved as often as the job has been
+/// requeued. A fresh start resets only the former count, so a job that can never be saved does not run for ever.
+pub fn save_in_time(job: &Job, start: Instant) -> Arc<AtomicBool> {
+    let deserves_rerun = Arc::new(AtomicBool::new(false));
     if job.walltime.is_none() {
-        return;
+        return deserves_rerun;
     }
-    let job = job.clone();
+    let (job, flag) = (job.clone(), deserves_rerun.clone());
     std::thread::spawn(move || {
         pm::sys::signal::block_all();
         let mut asked = BTreeMap::new();
@@ -98,11 +106,17 @@ pub fn save_in_time(job: &Job, start: Instant) {
             let left = time.until(save_time);
             if left.is_zero() && !time.is_used_up() {
                 // The script may start further launches, and `ssid` may be restarting, so this is repeated.
-                let _ = request_saves(&job, &mut asked, time.until(Duration::ZERO) / 10);
+                // A reply that comes after the limit may lack the launches that it has ended.
+                if let Ok(saves) = request_saves(&job, &mut asked, time.until(Duration::ZERO) / 10)
+                    && (saves.is_some() || current(&job, start).is_some_and(|now| !now.is_used_up()))
+                {
+                    flag.store(saves >= Some(job.restarts.into()), Ordering::Relaxed);
+                }
             } else {
                 asked.clear();
             }
             std::thread::park_timeout(if left.is_zero() { RAISE_INTERVAL } else { left });
         }
     });
+    deserves_rerun
 }

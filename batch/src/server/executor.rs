@@ -176,7 +176,7 @@ impl Executor {
                 self.wake();
             }
             _ if !is_running => {
-                return Some(JobExit { is_unstarted: !entry.has_started(), ..entry.outcome() });
+                return Some(JobExit { is_unstarted: !entry.has_started(), ..entry.outcome(job) });
             }
             State::Cancelling if job.requeues && self.is_saving(job).await => {
                 tokio::time::sleep(RETRY_INTERVAL).await;

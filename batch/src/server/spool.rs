@@ -275,14 +275,15 @@ impl SpoolDirectory {
     }
 
     /// The exit code and the message that the runner has left in the spool directory.
-    pub fn outcome(&self) -> JobExit {
+    pub fn outcome(&self, job: &Job) -> JobExit {
         let (status, log) = (self.read_message("status"), self.read_message("log").replace("ssirun: ", ""));
         let exit_code = status.lines().next().and_then(|code| code.parse().ok());
         let cause =
             if status.ends_with(runner::TIME_LIMIT_LINE) { EndCause::TimeLimit } else { EndCause::Exit };
         let message =
             if exit_code.is_none() && log.is_empty() { "its runner was killed".into() } else { log };
-        JobExit { exit_code, message, cause: cause.into(), ..JobExit::default() }
+        let requeues = job.rerunnable && status.lines().any(|line| line == runner::UNSAVED_LINE);
+        JobExit { exit_code, message, cause: cause.into(), requeues, ..JobExit::default() }
     }
 
     /// What the runner was started with.
