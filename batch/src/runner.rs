@@ -39,27 +39,10 @@ const TIMED_OUT: u8 = 124;
 /// Opens the output files inside the node view and runs the script, which is no rank of an MPI job. The arguments are
 /// stdout and stderr, each with its mode, the directory, a file to write to once they are open, the job's checkpoint, and the command. The files are opened for appending,
 /// because a program that shares a file offset with its parent must write through its home after a move.
-/// The test of the directory is that of `pm::cover::is_at`. `prepare` empties a file, or keeps it as [`job_logs`]
-/// describes. The checkpoints of release 0.3's jobs have made no claims, so each counts as one. The old content of a file
-/// that subjobs share is never cut off, because they write at any time.
+/// The test of the directory is that of `pm::cover::is_at`. It follows [`job_logs::PREPARE`].
 const WRAPPER: &str = r#"cd 2>/dev/null
 unset PMI_RANK PMI_SIZE MPI_LOCALNRANKS MPI_LOCALRANKID OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE
 unset OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE SSI_RANK0_HOST
-prepare() (
-    [ "$2" = append ] || [ -s "$3" ] && exit
-    claims=${1%/*}/.${1##*/}.ssi-keep PATH=/usr/bin:/bin
-    [ -s "$1" ] && for claim in "$claims" "$PBS_O_WORKDIR"/job*.*.checkpoint; do
-        [ -f "$claim" ] || continue
-        [ ! -L "$claims" ] && echo + >>"$claims" && [ -z "$4" ] || exit 0
-        [ "$claim" != "$claims" ] || grep -q '^[/=-]' "$claims" || exit 0
-        (while read -r image; do [ ! -e "$image" ] || exit 0; done; exit 1) <"$claims" ||
-            echo "=>> PBS: the output above was kept for a checkpoint; job $PBS_JOBID follows" >>"$1"
-        echo "=$(wc -c <"$1") $(tail -c 64 "$1" | od -An -v -tx1 | tr -d ' \n')" >>"$claims"
-        exit 0
-    done
-    [ ! -f "$claims" ] || rm -f "$claims"
-    : >"$1"
-)
 prepare "$1" "$2" "$7" "$6" || exit
 exec >>"$1"
 if [ "$1" = "$3" ]; then exec 2>&1; else prepare "$3" "$4" "$7" "$6" || exit; exec 2>>"$3"; fi
@@ -123,7 +106,7 @@ pub fn main() -> u8 {
         arguments.extend(interpreter(payload, &env));
         arguments.push(path_in_view(job, "script").into());
     }
-    let mut launch = shell_launch(job, WRAPPER, arguments, env);
+    let mut launch = shell_launch(job, &[job_logs::PREPARE, WRAPPER].concat(), arguments, env);
     launch.timeout = job.walltime.map(Duration::from_secs);
     launch.raised_timeout = Some(time_limit::path(job));
     launch.allowance = (assignment.memory_limit > 0)

@@ -78,7 +78,7 @@ fn close(submission: &Submission, releases: bool, notes: &str) -> io::Result<()>
     }
     let releases = releases && !crate::compat::may_restart_old_checkpoint(&submission.payload.script);
     let mut logs = reusable_logs(submission).into_iter().flatten().filter(|_| releases);
-    logs.try_for_each(|log| job_logs::close(log.as_ref()))
+    logs.try_for_each(|log| job_logs::close(log.as_ref(), &submission.job.full_id().to_string()))
 }
 
 /// Returns the exit code, which is the number of the error, if any.

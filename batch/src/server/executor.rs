@@ -31,8 +31,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a job's start waits for a node that is alive but does not reply, as during a restart of its daemon.
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a job's end waits for the last work on its output files, whose filesystem may hang.
-const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
 /// A file in the spool directory while this node has stopped all of the job's processes.
 const STOPPED_FILE: &str = "stopped";
 /// The exit code of a launch that has lost its job agent.
@@ -378,20 +376,23 @@ impl Executor {
         Some(exit)
     }
 
-    /// Does the work of [`closing`], if there is any.
+    /// Does the work of [`closing`], if there is any. This has no time limit, because whoever sees the job's end may
+    /// read its output files.
     async fn close_output(&self, job: &Job, exit: &JobExit) -> std::io::Result<()> {
         let (entry, procfs) = (self.shares.entry(job.id()), self.shares.config.procfs.clone());
         let Some(run) = entry.assignment() else { return Ok(()) };
         let notes = closing::notes(job, &run, exit);
         let has_succeeded = exit.exit_code == Some(0) && job.state() != State::Cancelling;
         let releases = has_succeeded && reusable_logs(&run.submission) != [None, None];
-        if notes.is_empty() && !releases || !entry.begins_closing() {
+        // An earlier daemon may have started the closer.
+        while entry.is_closing() {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        if notes.is_empty() && !releases || entry.has_begun_closing() {
             return Ok(());
         }
-        let close = async {
-            spawn_blocking(move || entry.spawn_closer(&procfs, releases, &notes)).await??.wait().await
-        };
-        match tokio::time::timeout(CLOSING_TIMEOUT, close).await??.code() {
+        let mut closer = spawn_blocking(move || entry.spawn_closer(&procfs, releases, &notes)).await??;
+        match closer.wait().await?.code() {
             Some(0) => Ok(()),
             code => Err(std::io::Error::from_raw_os_error(code.unwrap_or(libc::EINTR))),
         }

@@ -202,7 +202,8 @@ impl SpoolDirectory {
         symlink(path, self.path.join("tmpdir")).or_else(allow_existing)
     }
 
-    /// Starts the process of [`runner::closing`]. `procfs` is that of the node view.
+    /// Starts the process of [`runner::closing`], which holds a lock on `job` for as long as it lives. `procfs` is that
+    /// of the node view.
     pub fn spawn_closer(&self, procfs: &OwnedFd, releases: bool, notes: &[String]) -> io::Result<Child> {
         let root = openat(procfs, "1/root", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let mut command = Command::new("/proc/self/exe");
@@ -212,13 +213,26 @@ impl SpoolDirectory {
             .arg(releases.to_string())
             .args(notes)
             .env_clear();
-        command.stdin(File::open(self.file("job"))?).stdout(root).stderr(std::process::Stdio::null());
-        apart_from_daemon(&mut command).spawn()
+        let job = File::open(self.file("job"))?;
+        flock(&job, FlockOperation::NonBlockingLockShared)?;
+        command.stdin(job).stdout(root).stderr(std::process::Stdio::null());
+        let closer = apart_from_daemon(&mut command).spawn()?;
+        // Without this mark, the notes may only be repeated.
+        let _ = self.write("closed", b"", None);
+        Ok(closer)
     }
 
-    /// True only the first time, because the report of a run's end may have to be repeated.
-    pub fn begins_closing(&self) -> bool {
-        !self.write("closed", b"", None).is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
+    /// True once the closer has been started. The report of a run's end may have to be repeated, but its notes not.
+    pub fn has_begun_closing(&self) -> bool {
+        self.file("closed").exists()
+    }
+
+    pub fn is_closing(&self) -> bool {
+        let Ok(job) = File::open(self.file("job")) else { return false };
+        let is_locked = flock(&job, FlockOperation::NonBlockingLockExclusive).is_err();
+        // A child that another thread has just forked would keep the lock beyond our close.
+        let _ = flock(&job, FlockOperation::Unlock);
+        is_locked
     }
 
     pub fn spawn_runner(&self, assignment: &JobAssignment) -> io::Result<Child> {

@@ -1,21 +1,23 @@
 //! Keeps the output files of a batch job for as long as a checkpoint may continue them.
 //!
 //! The queue empties such a file at the start of a job, unless it has a *claim file*, `.NAME.ssi-keep`. Each line of that
-//! is the path of an image that continues the log. When the queue keeps a log, it adds the line `=SIZE TAIL`, with the
-//! log's last 64 bytes in hexadecimal. While that is the last line, nobody has said that the new job continues the log.
+//! is the path of an image that continues the log. When the queue keeps a log, it adds the lines `+JOB` and `=SIZE
+//! TAIL`, with the log's last 64 bytes in hexadecimal. While those are last, nobody has said that the job continues it.
 //! If no image is left, the queue first adds a line with the job's id to the log. So the tail cannot match again if the
 //! job empties the file itself and repeats the old output. A fresh start turns that line into `-SIZE TAIL`.
 //!
 //! Invariant: the old content is dropped only if no claiming image exists, and the new job has succeeded without
 //! continuing it. So it survives a job that fails before its resume, and a checkpoint that was moved.
 
+use super::disk;
 use crate::image::files::as_path;
 use crate::image::process::Process;
+use rustix::fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr};
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 /// The variables in which the queue names a job's output files, if a later job could have the same.
@@ -23,14 +25,41 @@ pub const VARIABLES: [&str; 2] = ["SSI_JOB_STDOUT", "SSI_JOB_STDERR"];
 const TAIL_BYTES: u64 = 64;
 /// The old content stays if more than this has followed it, all of which would have to be moved.
 const MOVED_BYTES_MAX: u64 = 64 << 20;
+const ACL: &str = "system.posix_acl_access";
+const ACL_BYTES_MAX: usize = 64 << 10;
 
-/// The path of a log's claim file.
-pub fn claim_file(log: &Path) -> PathBuf {
+/// The shell function `prepare LOG MODE IMAGE IS_SHARED`, which empties a log at the start of a job or keeps it. It
+/// cannot be a command of ours, because after a reload the node view still has those of the earlier release.
+///
+/// The checkpoints of release 0.3's jobs have made no claims, so each counts as one. The old content of a file that
+/// subjobs share is never cut off, because they write at any time.
+pub const PREPARE: &str = r#"prepare() (
+    [ "$2" = append ] || [ -s "$3" ] && exit
+    claims=${1%/*}/.${1##*/}.ssi-keep PATH=/usr/bin:/bin
+    [ -s "$1" ] && for claim in "$claims" "$PBS_O_WORKDIR"/job*.*.checkpoint; do
+        [ -f "$claim" ] || continue
+        [ ! -L "$claims" ] && echo "+$PBS_JOBID" >>"$claims" && [ -z "$4" ] || exit 0
+        [ "$claim" != "$claims" ] || grep -q '^[/=-]' "$claims" || exit 0
+        (while read -r image; do [ ! -e "$image" ] || exit 0; done; exit 1) <"$claims" ||
+            echo "=>> PBS: the output above was kept for a checkpoint; job $PBS_JOBID follows" >>"$1"
+        echo "=$(wc -c <"$1") $(tail -c 64 "$1" | od -An -v -tx1 | tr -d ' \n')" >>"$claims"
+        exit 0
+    done
+    [ ! -f "$claims" ] || rm -f "$claims"
+    : >"$1"
+)
+"#;
+
+fn hidden_beside(log: &Path, suffix: &str) -> PathBuf {
     log.with_file_name(OsString::from_iter([
         ".".as_ref(),
         log.file_name().unwrap_or_default(),
-        ".ssi-keep".as_ref(),
+        suffix.as_ref(),
     ]))
+}
+
+fn claim_file(log: &Path) -> PathBuf {
+    hidden_beside(log, ".ssi-keep")
 }
 
 fn own_logs() -> impl Iterator<Item = PathBuf> {
@@ -90,7 +119,12 @@ fn release_log(log: &Path, spent: Option<&Path>) -> io::Result<()> {
 
 /// Drops what the queue has kept in vain. The job must have succeeded, and its processes must be gone, because a line
 /// that one of them appended meanwhile would be cut off.
-pub fn close(log: &Path) -> io::Result<()> {
+pub fn close(log: &Path, job: &str) -> io::Result<()> {
+    // A job that has started later may still have the log open, and closes it in its turn.
+    let keeper = own_claims(log).into_iter().rfind(|line| line.starts_with(b"+"));
+    if keeper.is_some_and(|line| line[1..] != *job.as_bytes()) {
+        return Ok(());
+    }
     let lines = take_claims(log, None)?;
     // The claim of a finished launch stays, so that a job that is refused its directory cannot empty the log.
     if let Some(claim) = lines.last().filter(|line| line.starts_with(b"/")) {
@@ -103,7 +137,7 @@ pub fn close(log: &Path) -> io::Result<()> {
 /// The `SIZE TAIL` of old content that nothing has claimed, or that a fresh start has released.
 fn unwanted_head(lines: &[Vec<u8>]) -> Option<&str> {
     // The queue adds `+` whenever it keeps a log, but no size if it must never be cut, as when subjobs share it.
-    if let Some(kept) = lines.iter().rposition(|line| line == b"+")
+    if let Some(kept) = lines.iter().rposition(|line| line.starts_with(b"+"))
         && !lines.get(kept + 1)?.starts_with(b"=")
     {
         return None;
@@ -112,37 +146,71 @@ fn unwanted_head(lines: &[Vec<u8>]) -> Option<&str> {
     str::from_utf8(lines.last()?.strip_prefix(b"=").or_else(released)?).ok()
 }
 
-/// Removes a log's claim file and returns its lines, unless an image other than `spent` needs it or it is another user's.
-fn take_claims(log: &Path, spent: Option<&Path>) -> io::Result<Vec<Vec<u8>>> {
+/// The lines of a log's claim file, unless that is another user's.
+fn own_claims(log: &Path) -> Vec<Vec<u8>> {
     let (path, uid) = (claim_file(log), rustix::process::geteuid().as_raw());
     let is_own = path.symlink_metadata().is_ok_and(|found| found.is_file() && found.uid() == uid);
-    let Some(Ok(text)) = is_own.then(|| std::fs::read(&path)) else { return Ok(Vec::new()) };
-    let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+    let Some(Ok(text)) = is_own.then(|| std::fs::read(&path)) else { return Vec::new() };
+    text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).map(Vec::from).collect()
+}
+
+/// Removes a log's claim file and returns its lines, unless an image other than `spent` needs it or it is another user's.
+fn take_claims(log: &Path, spent: Option<&Path>) -> io::Result<Vec<Vec<u8>>> {
+    let lines = own_claims(log);
     let is_needed =
         |image: &Path| image.is_absolute() && Some(image) != spent && image.try_exists().unwrap_or(true);
-    if lines.clone().map(as_path).any(is_needed) {
+    if lines.is_empty() || lines.iter().any(|line| is_needed(as_path(line))) {
         return Ok(Vec::new());
     }
     // Of several launches that start at once, only the one that removes the file goes on.
-    match std::fs::remove_file(path) {
+    match std::fs::remove_file(claim_file(log)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        removed => removed.map(|()| lines.map(Vec::from).collect()),
+        removed => removed.map(|()| lines),
     }
 }
 
-/// Removes the first `size` bytes, if they still end with `tail`.
+/// Removes the first `size` bytes, if they still end with `tail`. A new file takes the log's place, so a crash or a full
+/// disk leaves the log whole. One that has further names or another owner cannot be replaced, and stays as it is.
 fn cut_head(log: &Path, size: u64, tail: &str) -> io::Result<()> {
-    let file = File::options().read(true).write(true).open(log)?;
+    let log = log.canonicalize()?;
+    let mut file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(&log)?;
+    let found = file.metadata()?;
+    let is_replaceable =
+        found.is_file() && found.nlink() == 1 && found.uid() == rustix::process::geteuid().as_raw();
     let mut buffer = vec![0; size.min(TAIL_BYTES) as usize];
     let is_intact = file.read_exact_at(&mut buffer, size.saturating_sub(TAIL_BYTES)).is_ok()
         && buffer.iter().map(|byte| format!("{byte:02x}")).collect::<String>() == tail;
-    if !is_intact || file.metadata()?.len() > size.saturating_add(MOVED_BYTES_MAX) {
+    if !is_intact || !is_replaceable || found.len() > size.saturating_add(MOVED_BYTES_MAX) {
         return Ok(());
     }
-    let (mut buffer, mut moved) = (vec![0; 1 << 20], 0);
-    while let count @ 1.. = file.read_at(&mut buffer, size + moved)? {
-        file.write_all_at(&buffer[..count], moved)?;
-        moved += count as u64;
+    let partial = hidden_beside(&log, ".ssi-part");
+    // An interrupted call may have left it.
+    let _ = std::fs::remove_file(&partial);
+    let new = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
+    let mut replace = || {
+        copy_permissions(&file, &new)?;
+        file.seek(SeekFrom::Start(size))?;
+        let mut writer = io::BufWriter::with_capacity(1 << 20, &new);
+        io::copy(&mut file, &mut writer)?;
+        writer.into_inner()?.sync_all()?;
+        // Another job may have begun to write meanwhile.
+        let now = log.metadata()?;
+        match (now.ino(), now.len()) == (found.ino(), found.len()) {
+            true => disk::rename(&partial, &log).and_then(|()| disk::sync_name(&log)),
+            false => std::fs::remove_file(&partial),
+        }
+    };
+    replace().inspect_err(|_| _ = std::fs::remove_file(&partial))
+}
+
+fn copy_permissions(from: &File, to: &File) -> io::Result<()> {
+    let (found, mut acl) = (from.metadata()?, vec![0u8; ACL_BYTES_MAX]);
+    fchown(to, None, Some(found.gid()))?;
+    match fgetxattr(from, ACL, &mut acl[..]) {
+        Ok(length) => fsetxattr(to, ACL, &acl[..length], XattrFlags::empty())?,
+        // The new file may have inherited one from its directory.
+        Err(rustix::io::Errno::NODATA | rustix::io::Errno::OPNOTSUPP) => _ = fremovexattr(to, ACL),
+        Err(errno) => return Err(errno.into()),
     }
-    file.set_len(moved)
+    to.set_permissions(found.permissions())
 }

@@ -13,8 +13,15 @@ shows 'run 0 started run 0 finished'
 refused 1 '' "$submit -W block=true script"
 grep -q finished out || fail "a refused job has emptied the output"
 grep -q 'belongs to job 4.ssi' err || fail "the owner is not named"
+
+# The old file is replaced and never overwritten, so no crash can leave it half moved.
+chmod 604 out
+exec 3<out
+echo left by a crash >.out.ssi-part
 $submit -W block=true -- echo plain
-shows plain
+[ "$(cat out) $(stat -c %a out)" = 'plain 604' -a ! -e .out.ssi-part ] || fail "the job has ended before its log"
+grep -q finished <&3 || fail "the log was cut in place"
+exec 3<&-
 
 # A checkpoint of release 0.3 has made no claim to the output.
 $submit -W block=true -- ssi restart missing && fail "a missing image was restarted"
@@ -24,3 +31,14 @@ shows 'plain spare'
 : >.out.ssi-keep
 $submit -W block=true -- echo more
 shows 'plain spare more'
+
+# A job does not replace the log under a later one that still writes to it.
+echo /missing >.out.ssi-keep
+for name in early late; do
+    $submit -W block=true -- sh -c "echo $name; until [ -e $name ]; do sleep 0.1; done; echo $name ends" &
+    declare $name=$!
+    await "grep -q $name out"
+done
+touch early && wait $early
+touch late && wait $late
+shows 'late early ends late ends'
