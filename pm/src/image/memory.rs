@@ -295,7 +295,7 @@ pub fn pages(process: Process, areas: &[MemoryArea], mappings: &[Mapping]) -> Re
             continue;
         }
         let mut found_bytes = 0;
-        let sort = |run: Range, entry: u64| {
+        let mut sort = |run: Range, entry: u64| {
             if entry & GUARD != 0 {
                 ranges::push(&mut pages.guards, run);
             } else if entry & PRESENT_OR_SWAPPED != 0 && (area.inode == 0 || entry & OF_FILE == 0) {
@@ -309,7 +309,9 @@ pub fn pages(process: Process, areas: &[MemoryArea], mappings: &[Mapping]) -> Re
                 }
             }
         };
-        reader.visit_runs(area.range, sort).context("read the page map")?;
+        for part in if area.has("gu") { vec![area.range] } else { reader.populated_parts(area.range) } {
+            reader.visit_runs(part, &mut sort).context("read the page map")?;
+        }
         // The page map shows a page that was only read as present, but `smaps` does not count it.
         if area.is_anonymous() && found_bytes > area.private_bytes {
             let shared = ranges::intersect(&[area.range], &pages.shared);

@@ -101,6 +101,11 @@ pub(crate) fn zero_pages(pagemap: BorrowedFd<'_>, range: Range) -> io::Result<Ve
     scan_pages(pagemap, range, 0, ZERO_PAGE, 0)
 }
 
+/// Lists the pages of `range` that are in memory or swapped out.
+pub(crate) fn populated_pages(pagemap: BorrowedFd<'_>, range: Range) -> io::Result<Vec<Range>> {
+    scan_pages(pagemap, range, 0, 0, 0)
+}
+
 /// Lists the pages that have all `wanted` categories, and no `unwanted` one (Linux 6.7).
 fn scan_pages(
     pagemap: BorrowedFd<'_>,

@@ -18,6 +18,10 @@ use std::path::Path;
 pub const EXCLUSIVE: u64 = 1 << 56;
 const ENTRY_BYTES: u64 = 8;
 const ENTRIES_AT_ONCE: u64 = 16 << 10;
+/// A smaller area's entries are read sooner than the kernel lists its pages.
+const LISTED_BYTES_MIN: u64 = 64 << 20;
+/// Reading the entries of a smaller gap costs less than another system call.
+const SKIPPED_BYTES_MIN: u64 = 1 << 20;
 const COMPARED_AT_ONCE: u64 = 256 << 10;
 
 #[derive(Debug)]
@@ -38,6 +42,18 @@ impl PageReader {
         Ok(PageReader { pid, memory, pagemap })
     }
 
+    /// The parts of an area outside of which it has no pages. The page map has 2 GiB for each TiB, however empty that is,
+    /// but only Linux 6.7 can tell what to skip.
+    pub fn populated_parts(&self, area: Range) -> Vec<Range> {
+        let list = || inject::populated_pages(self.pagemap.as_fd(), area);
+        let Some(Ok(listed)) = (area.len() >= LISTED_BYTES_MIN).then(list) else { return vec![area] };
+        let mut parts = Vec::new();
+        for run in listed {
+            ranges::push(&mut parts, Range { end: area.end.min(run.end + SKIPPED_BYTES_MIN), ..run });
+        }
+        parts
+    }
+
     /// Passes each run of pages with equal flags to `visit`, with the `pagemap` entry of its first page.
     pub fn visit_runs(&self, range: Range, mut visit: impl FnMut(Range, u64)) -> io::Result<()> {
         let (mut start, mut entries) = (range.start, Vec::new());
@@ -45,8 +61,16 @@ impl PageReader {
             entries
                 .resize(((range.end - start).div_ceil(PAGE).min(ENTRIES_AT_ONCE) * ENTRY_BYTES) as usize, 0);
             self.pagemap.read_exact_at(&mut entries, start / PAGE * ENTRY_BYTES)?;
+            let all = entries.as_chunks::<8>().0;
+            // One comparison of bytes finds that all entries are equal, as those of unused addresses are.
+            if entries[8..] == entries[..entries.len() - 8] {
+                let end = start + all.len() as u64 * PAGE;
+                visit(Range { start, end }, u64::from_le_bytes(all[0]));
+                start = end;
+                continue;
+            }
             // The flags are in the last byte.
-            for run in entries.as_chunks::<8>().0.chunk_by(|one, other| one[7] == other[7]) {
+            for run in all.chunk_by(|one, other| one[7] == other[7]) {
                 let end = start + run.len() as u64 * PAGE;
                 visit(Range { start, end }, u64::from_le_bytes(run[0]));
                 start = end;

@@ -187,7 +187,7 @@ impl Storage {
                             // The read ends early, or fails, at pages beyond the end of the file.
                             let length =
                                 memory.read_at(&mut buffer[..run.len() as usize], address).unwrap_or(0);
-                            if buffer[..length].iter().any(|byte| *byte != 0) {
+                            if buffer[..length].chunks(PAGE as usize).any(|page| page != [0; PAGE as usize]) {
                                 write(file.base + run.start, &buffer[..length])?;
                             }
                         }
