@@ -34,7 +34,7 @@ pub fn sparse_pages(pages: &[Range]) -> Vec<u64> {
 /// Mappings that a stub has at other addresses already, with pages that it shares with other stubs.
 #[derive(Debug, Default)]
 pub struct InheritedMemory {
-    /// Where each is now, by its final start.
+    /// Where each is now, by its final start. It grows to its full length as it is moved.
     pub sources: BTreeMap<u64, Range>,
     /// The final addresses of the pages that it must drop.
     pub surplus: Vec<Range>,
@@ -157,7 +157,7 @@ impl TracedStub {
             calls.must(
                 "move memory",
                 libc::SYS_mremap,
-                &[source.start, length, length, MOVE_TO, mapping.start],
+                &[source.start, source.len(), length, MOVE_TO, mapping.start],
             );
             calls.must(
                 "protect memory",

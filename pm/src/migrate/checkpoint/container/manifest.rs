@@ -128,9 +128,13 @@ pub struct Inheritance {
     pub region: u32,
     #[prost(message, repeated, tag = "2")]
     pub mappings: Vec<Range>,
-    /// The staged pages in them that the process did not have.
+    /// The staged pages in them that the process did not have, at its own addresses.
     #[prost(message, repeated, tag = "3")]
     pub surplus: Vec<Range>,
+    /// By its start in the region, the start in the process of each mapping that mremap(2) has moved. Such a mapping may
+    /// be longer there.
+    #[prost(btree_map = "uint64, uint64", tag = "4")]
+    pub moved: BTreeMap<u64, u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]

@@ -2,7 +2,7 @@
 
 use super::super::format::{PAGE, RECORD_PAGES_MAX, Writer};
 use super::manifest::{ContainerManifest, StagedPages, memory_key};
-use super::sharing::{self, SharingPlan};
+use super::sharing::{self, SharingPlan, Shift};
 use crate::image::memory::PrivatePages;
 use crate::image::memory::reader::PageReader;
 use crate::image::memory::rebuild::sparse_pages;
@@ -21,15 +21,14 @@ pub fn write(
     writing: &str,
 ) -> Result<(), Error> {
     let (SharingPlan { inherited, staged }, mut record) = (sharing::plan(manifest, pages)?, Vec::new());
-    let mut copy = |writer: &mut Writer, pid: u32, pages: &[Range], first_key: u64, has_relatives: bool| {
+    let mut copy = |writer: &mut Writer, pid: u32, pages: &[Range], to_key: Shift, has_relatives: bool| {
         // The page map can call a huge page exclusive although a part of it is shared.
         let read = if has_relatives { PageReader::read_shared } else { PageReader::read };
         let reader = PageReader::of(Process(pid))?;
         ranges::batches(pages, RECORD_BYTES, RECORD_PAGES_MAX).into_iter().try_for_each(|batch| {
             record.resize(PAGE, 0);
             read(&reader, &batch, &mut record).context("read a process's memory")?;
-            let keys =
-                batch.iter().map(|run| Range { start: first_key + run.start, end: first_key + run.end });
+            let keys = batch.iter().map(|run| to_key.apply(*run));
             super::append(writer, &Vec::from_iter(keys), &mut record).context(writing)
         })
     };
@@ -37,12 +36,12 @@ pub fn write(
         let (saved, inherited) = (&mut manifest.processes[*index], inherited.get(index));
         let own = ranges::subtract(&pages.all, inherited.map_or(&[], Vec::as_slice));
         saved.sparse = sparse_pages(&own);
-        copy(writer, saved.pid, &own, memory_key(*index, 0), inherited.is_some())?;
+        copy(writer, saved.pid, &own, Shift::between(0, memory_key(*index, 0)), inherited.is_some())?;
     }
     for ((child, region), sources) in staged {
         let (start, mut all) = (writer.len(), Vec::new());
-        for (source, pages) in sources {
-            copy(writer, manifest.processes[source].pid, &pages, 0, true)?;
+        for ((source, shift), pages) in sources {
+            copy(writer, manifest.processes[source].pid, &shift.reversed().apply_all(&pages), shift, true)?;
             all = ranges::union(&all, &pages);
         }
         let records = Range { start, end: writer.len() };

@@ -2,9 +2,13 @@
 //! again (see `staging`).
 //!
 //! Only the machine's root may see which frame a page has. So processes that stem from one execve(2) are compared by
-//! content, at the addresses where the page map of any of them shows a shared page.
+//! content, at the addresses where the page map of any of them shows a shared page. A mapping that has moved since the
+//! fork is compared at the addresses of its relatives (see `moves`).
 
 mod lineage;
+mod moves;
+
+pub use moves::Shift;
 
 use super::manifest::{ContainerManifest, Inheritance};
 use crate::image::arch::PAGE;
@@ -26,6 +30,8 @@ const THREADS_MAX: usize = 32;
 
 /// Sets of pages, by the index of a process in the manifest.
 pub type PagesByProcess = BTreeMap<usize, Vec<Range>>;
+/// Sets of pages of a region, by the process that has them and the shift from its addresses to the region's.
+pub type PagesBySource = BTreeMap<(usize, Shift), Vec<Range>>;
 
 /// Which pages of the processes an image holds, and for whom.
 #[derive(Default)]
@@ -33,15 +39,58 @@ pub struct SharingPlan {
     /// What each process with relatives inherits, and so need not store.
     pub inherited: PagesByProcess,
     /// By a process and a region, the pages that are staged before the process is forked, and from whom to read them.
-    pub staged: BTreeMap<(usize, u32), PagesByProcess>,
+    pub staged: BTreeMap<(usize, u32), PagesBySource>,
+}
+
+/// A mapping of a process, as a part of a region.
+#[derive(Clone, Copy)]
+struct Part<'a> {
+    index: usize,
+    mapping: &'a Mapping,
+    /// Its addresses in the region. Those of one process do not overlap.
+    range: Range,
+    /// From the process's addresses to the region's.
+    shift: Shift,
 }
 
 /// A process that has mappings in a region.
 struct Member<'a> {
     index: usize,
     reader: &'a PageReader,
-    mappings: Vec<Range>,
+    /// In the order of their addresses in the region.
+    parts: &'a [Part<'a>],
     pages: &'a [Range],
+}
+
+impl Member<'_> {
+    /// Splits pages of the region by the parts in which they lie.
+    fn split(&self, pages: &[Range]) -> Vec<(Shift, Range)> {
+        let mut runs = Vec::new();
+        for run in pages {
+            let first = self.parts.partition_point(|part| part.range.end <= run.start);
+            for Part { range, shift, .. } in
+                self.parts[first..].iter().take_while(|part| part.range.start < run.end)
+            {
+                runs.push((*shift, Range { start: run.start.max(range.start), end: run.end.min(range.end) }));
+            }
+        }
+        runs
+    }
+
+    /// The process's own addresses of pages of the region.
+    fn own_addresses(&self, pages: &[Range]) -> Vec<Range> {
+        self.split(pages).into_iter().map(|(shift, run)| shift.reversed().apply(run)).collect()
+    }
+
+    fn inheritance(&self, region: u32, surplus: &[Range]) -> Inheritance {
+        let moved = self.parts.iter().filter(|part| part.shift != Shift::NONE);
+        Inheritance {
+            region,
+            mappings: self.parts.iter().map(|part| part.range).collect(),
+            surplus: self.own_addresses(surplus),
+            moved: moved.map(|part| (part.range.start, part.mapping.start)).collect(),
+        }
+    }
 }
 
 /// The outcome of a comparison of a region's members.
@@ -74,40 +123,47 @@ pub fn plan(
         }
     }
     for family in families.values() {
-        let shared =
+        let mut shared =
             family.iter().fold(Vec::new(), |all, (index, _)| ranges::union(&all, &pages[index].shared));
         if ranges::bytes(&shared) * (family.len() as u64 - 1) < SHARED_BYTES_MIN {
             continue;
         }
-        let (mut kinds, mut readers) = (BTreeMap::<_, Vec<(usize, &Mapping)>>::new(), BTreeMap::new());
+        let (mut kinds, mut readers) = (BTreeMap::<_, Vec<Part<'_>>>::new(), BTreeMap::new());
         for &(index, mappings) in family {
             readers.insert(index, PageReader::of(Process(manifest.processes[index].pid))?);
             let own = ranges::intersect(&shared, &pages[&index].all);
             for mapping in
                 mappings.iter().filter(|mapping| !ranges::intersect(&[mapping.range()], &own).is_empty())
             {
-                kinds.entry(kind_of(mapping)).or_default().push((index, mapping));
+                let part = Part { index, mapping, range: mapping.range(), shift: Shift::NONE };
+                kinds.entry(kind_of(mapping)).or_default().push(part);
             }
         }
-        for (region, parts) in kinds.values().flat_map(|mappings| regions(mappings)) {
-            let members = Vec::from_iter(parts.chunk_by(|one, next| one.0 == next.0).map(|own| Member {
-                index: own[0].0,
-                reader: &readers[&own[0].0],
-                mappings: own.iter().map(|part| part.1).collect(),
-                pages: &pages[&own[0].0].all,
+        for parts in kinds.values_mut() {
+            shared = ranges::union(&shared, &moves::align(parts, pages, &readers)?);
+        }
+        for (region, parts) in kinds.values().flat_map(|parts| regions(parts)) {
+            let members = Vec::from_iter(parts.chunk_by(|one, next| one.index == next.index).map(|parts| {
+                let index = parts[0].index;
+                Member { index, reader: &readers[&index], parts, pages: &pages[&index].all }
             }));
             let mut found =
                 compare_in_parallel(&lineage, &members, &ranges::intersect(&[region.range()], &shared))?;
             let number = manifest.regions.len() as u32;
             manifest.regions.extend((!found.staged.is_empty()).then_some(region));
             for ((child, source), pages) in found.staged {
-                plan.staged.entry((child, number)).or_default().insert(source, pages);
+                let sources = plan.staged.entry((child, number)).or_default();
+                let member =
+                    members.iter().find(|member| member.index == source).expect("a version is a member's");
+                for (shift, run) in member.split(&pages) {
+                    ranges::push(sources.entry((source, shift)).or_default(), run);
+                }
             }
-            for Member { index, mappings, .. } in members {
-                let Some(inherited) = found.inherited.remove(&index) else { continue };
-                plan.inherited.entry(index).or_default().extend(inherited);
-                let surplus = ranges::intersect(&found.surplus.remove(&index).unwrap_or_default(), &mappings);
-                inheritances.push((index, Inheritance { region: number, mappings, surplus }));
+            for member in members {
+                let Some(inherited) = found.inherited.remove(&member.index) else { continue };
+                plan.inherited.entry(member.index).or_default().extend(member.own_addresses(&inherited));
+                let surplus = found.surplus.remove(&member.index).unwrap_or_default();
+                inheritances.push((member.index, member.inheritance(number, &surplus)));
             }
         }
     }
@@ -119,15 +175,15 @@ pub fn plan(
 }
 
 /// Joins the mappings of one kind that overlap. Returns each region with its parts, which keep their order.
-fn regions(mappings: &[(usize, &Mapping)]) -> Vec<(Mapping, Vec<(usize, Range)>)> {
-    let (first, all) = (mappings[0].1, Vec::from_iter(mappings.iter().map(|(_, mapping)| mapping.range())));
+fn regions<'a>(parts: &[Part<'a>]) -> Vec<(Mapping, Vec<Part<'a>>)> {
+    let (first, all) = (parts[0].mapping, Vec::from_iter(parts.iter().map(|part| part.range)));
     let mut regions = Vec::from_iter(ranges::union(&all, &[]).into_iter().map(|Range { start, end }| {
         let offset = first.offset.wrapping_add(start).wrapping_sub(first.start);
         (Mapping { start, end, offset, guards: Vec::new(), ..first.clone() }, Vec::new())
     }));
-    for (index, mapping) in mappings {
-        let place = regions.partition_point(|(region, _)| region.end <= mapping.start);
-        regions[place].1.push((*index, mapping.range()));
+    for part in parts {
+        let place = regions.partition_point(|(region, _)| region.end <= part.range.start);
+        regions[place].1.push(*part);
     }
     regions
 }
@@ -196,14 +252,15 @@ fn versions_in(
     let count = (window.len() / PAGE) as usize;
     let (mut versions, mut known) = (vec![vec![None; members.len()]; count], vec![BTreeMap::new(); count]);
     for (place, member) in members.iter().enumerate() {
-        for run in ranges::intersect(&ranges::intersect(&[window], &member.mappings), member.pages) {
-            content.clear();
-            member.reader.read_shared(&[run], content).context("read a process's memory")?;
-            for (page, bytes) in
-                (((run.start - window.start) / PAGE) as usize..).zip(content.chunks(PAGE as usize))
-            {
-                versions[page][place] =
-                    Some(*known[page].entry(xxh3_128(bytes)).or_insert(Version(member.index)));
+        for (shift, part) in member.split(&[window]) {
+            for run in ranges::intersect(&[shift.reversed().apply(part)], member.pages) {
+                content.clear();
+                member.reader.read_shared(&[run], content).context("read a process's memory")?;
+                let first = ((shift.apply(run).start - window.start) / PAGE) as usize;
+                for (page, bytes) in (first..).zip(content.chunks(PAGE as usize)) {
+                    versions[page][place] =
+                        Some(*known[page].entry(xxh3_128(bytes)).or_insert(Version(member.index)));
+                }
             }
         }
     }

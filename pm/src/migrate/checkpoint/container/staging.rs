@@ -114,7 +114,8 @@ impl Staging<'_> {
                     return Err(malformed());
                 }
                 let start = address + (mapping.start - region.start);
-                memory.sources.insert(mapping.start, Range { start, end: start + mapping.len() });
+                let own_start = inheritance.moved.get(&mapping.start).unwrap_or(&mapping.start);
+                memory.sources.insert(*own_start, Range { start, end: start + mapping.len() });
             }
             memory.surplus.extend(&inheritance.surplus);
         }
