@@ -33,7 +33,8 @@ pub struct Options {
     /// root, import, stream, interleaved, read4k, metadata, small, tree, encrypted, passthrough, copies, failover, hang,
     /// repair, mapped, quota, scaling, links, memory, million, rdma. Of launch: starts, getjobs, array1000, array10000.
     /// Of services: restart, failover, address, throughput, idle. Of volumes: write, pgbench, failover. Of exports:
-    /// sshfs, move. SSI_BENCH_ROUNDS sets the number of rounds of programs, io500 and links (default 5)
+    /// sshfs, move. SSI_BENCH_ROUNDS sets the number of rounds of programs, io500 and links (default 5).
+    /// SSI_BENCH_BASELINE=OLD/ssi compares programs and io500 with that build instead of the peers
     #[arg(long, value_name = "ROW,..")]
     only: Option<String>,
 }

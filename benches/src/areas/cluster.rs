@@ -13,6 +13,11 @@ pub fn cluster(nodes: u32, flags: &[&str]) -> Result<Cluster, Error> {
     }
 }
 
+/// The same cluster from the `ssi` program of an earlier build, if `SSI_BENCH_BASELINE` names one.
+pub fn baseline(nodes: u32, flags: &[&str]) -> Option<Cluster> {
+    std::env::var_os("SSI_BENCH_BASELINE").map(|ssi| Cluster::start_exactly(ssi.as_ref(), nodes, flags))
+}
+
 /// Runs a command and parses its output as a number.
 pub fn number(command: Command) -> Result<f64, Error> {
     let shown = format!("{command:?}");

@@ -6,7 +6,8 @@ use super::client::{ClientMount, mib_per_second, per_second, run_workers};
 use super::small::SMALL_BYTES;
 use super::{FILE_MIB, MIB, RECORD_BYTES, ceph, clients, glusterfs, moosefs, passthrough};
 use crate::Error;
-use crate::areas::{cluster::cluster, print, print_alone};
+use crate::areas::cluster::{baseline, cluster};
+use crate::areas::{print, print_alone};
 use ssi_benches::PerformanceGoal::{self, AtLeast};
 use ssi_benches::Unit::{self, MibPerSecond, PerSecond};
 use ssi_benches::{BlockMeasurements, MedianAndRange};
@@ -18,6 +19,7 @@ const CREATE_MILLIS: u64 = 1_000;
 /// Each process's records in the shared file.
 const RECORDS: u64 = 1_000;
 const FSYNC: &str = "fsync4k";
+const FLAGS: [&str; 7] = ["--no-shm", "--security", "encrypted", "--lease", "3s", "--failure-timeout", "15s"];
 
 /// A result's name and unit, and its required ratio to the best peer.
 type Row = (&'static str, Unit, PerformanceGoal);
@@ -53,15 +55,38 @@ pub fn start() -> Result<Cluster, Error> {
         return Err(format!("{} is in memory: set TMPDIR to a directory on a disk", stores.display()).into());
     }
     println!("# TCP, stores on a disk, two copies; ours is encrypted and has three copies of the metadata");
-    let flags = ["--no-shm", "--security", "encrypted", "--lease", "3s", "--failure-timeout", "15s"];
-    let cluster = cluster(3, &flags)?;
+    let cluster = cluster(3, &FLAGS)?;
     cluster.ok(1, "ssi fs status --wait");
     Ok(cluster)
+}
+
+/// As [`start`], for the earlier build that takes the place of the peers.
+pub fn start_baseline() -> Option<Cluster> {
+    baseline(3, &FLAGS).inspect(|cluster| drop(cluster.ok(1, "ssi fs status --wait")))
+}
+
+fn compare_builds(builds: [&Cluster; 2]) -> Result<(), Error> {
+    let (count, mut rounds) = (super::rounds()?, [Vec::new(), Vec::new()]);
+    for number in 1..=count {
+        eprintln!("ssi-benches: round {number} of {count}");
+        for side in [number % 2, 1 - number % 2] {
+            rounds[side].push(round(builds[side], &clients(builds[side]), u64::MAX)?);
+        }
+    }
+    for (name, unit, _) in PHASES.into_iter().chain(OTHER_RESULTS) {
+        let [ours, peer] = rounds.each_ref().map(|side| side.iter().map(|rates| rates[name]).collect());
+        let blocks = BlockMeasurements { ours, peer };
+        print(&format!("fs.io500.{name}"), &blocks, "baseline", unit, PerformanceGoal::None);
+    }
+    Ok(())
 }
 
 /// Measures all filesystems by turns, and prints ours beside the better peer.
 pub fn compare(with_ceph: bool) -> Result<(), Error> {
     let cluster = start()?;
+    if let Some(baseline) = start_baseline() {
+        return compare_builds([&cluster, &baseline]);
+    }
     let mut systems = [
         ("ours", clients(&cluster)),
         ("moosefs", moosefs::start(&cluster, 2)?),

@@ -22,6 +22,7 @@ const MEAN_TARGET: PerformanceGoal = PerformanceGoal::AtMost(0.8);
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Filesystem {
     Ours,
+    Baseline,
     MooseFs,
     GlusterFs,
     Passthrough,
@@ -31,6 +32,7 @@ impl Filesystem {
     fn name(self) -> &'static str {
         match self {
             Self::Ours => "ours",
+            Self::Baseline => "baseline",
             Self::MooseFs => "moosefs",
             Self::GlusterFs => "glusterfs",
             Self::Passthrough => "passthrough",
@@ -55,26 +57,33 @@ pub fn run(is_chosen: impl Fn(&str) -> bool) -> Result<(), Error> {
     for group in &groups {
         output_of(bash(&host, inputs.path(), ".", group.inputs))?;
     }
-    let cluster = io500::start()?;
-    let mut mounts =
-        vec![(Filesystem::Ours, clients(&cluster)), (Filesystem::MooseFs, moosefs::start(&cluster, 2)?)];
-    if groups.iter().any(|group| !group.steps_on(Filesystem::GlusterFs).is_empty()) {
-        mounts.push((Filesystem::GlusterFs, glusterfs::start(&cluster)?));
+    let (cluster, baseline) = (io500::start()?, io500::start_baseline());
+    let mut mounts = vec![(Filesystem::Ours, clients(&cluster), &cluster.dir)];
+    if let Some(baseline) = &baseline {
+        mounts.push((Filesystem::Baseline, clients(baseline), &baseline.dir));
+    } else {
+        mounts.push((Filesystem::MooseFs, moosefs::start(&cluster, 2)?, &cluster.dir));
+        if groups.iter().any(|group| !group.steps_on(Filesystem::GlusterFs).is_empty()) {
+            mounts.push((Filesystem::GlusterFs, glusterfs::start(&cluster)?, &cluster.dir));
+        }
     }
     let mut measurements = Measurements::default();
     for round in 1..=rounds {
-        mounts.push((Filesystem::Passthrough, passthrough::start_pair(&cluster, round)?));
+        if baseline.is_none() {
+            mounts.push((Filesystem::Passthrough, passthrough::start_pair(&cluster, round)?, &cluster.dir));
+        }
         for (number, group) in groups.iter().enumerate() {
             eprintln!("ssi-benches: round {round} of {rounds}, {}", group.name);
-            for (filesystem, clients) in mounts.iter().cycle().skip(round + number).take(mounts.len()) {
+            for (filesystem, clients, stores) in mounts.iter().cycle().skip(round + number).take(mounts.len())
+            {
                 measurements
-                    .take(group, *filesystem, clients, inputs.path(), &cluster.dir)
+                    .take(group, *filesystem, clients, inputs.path(), stores)
                     .map_err(|error| format!("{} on {}: {error}", group.name, filesystem.name()))?;
             }
         }
-        mounts.pop();
+        mounts.retain(|(filesystem, ..)| *filesystem != Filesystem::Passthrough);
     }
-    measurements.print(&groups);
+    measurements.print(&groups, baseline.is_some());
     Ok(())
 }
 
@@ -125,14 +134,22 @@ impl Measurements {
         Ok(())
     }
 
-    fn print(&self, groups: &[&Group]) {
+    fn print(&self, groups: &[&Group], has_baseline: bool) {
+        let report = |name: &str, times: &dyn Fn(Filesystem) -> Vec<f64>, peer, target| {
+            if !has_baseline {
+                return print_result(name, times, peer, target);
+            }
+            let blocks =
+                BlockMeasurements { ours: times(Filesystem::Ours), peer: times(Filesystem::Baseline) };
+            print(name, &blocks, Filesystem::Baseline.name(), Unit::Micros, PerformanceGoal::None);
+        };
         let mut results = Vec::new();
         for group in groups {
             for (position, step) in group.steps.iter().enumerate() {
                 let Some(name) = step.name else { continue };
                 let id = (group.name, position);
                 let times = |filesystem| self.times[&(id, filesystem)].clone();
-                print_result(&format!("fs.{}.{name}", group.name), times, step.peer, step.target);
+                report(&format!("fs.{}.{name}", group.name), &times, step.peer, step.target);
                 results.push(id);
             }
         }
@@ -140,7 +157,7 @@ impl Measurements {
             geometric_means(&Vec::from_iter(results.iter().map(|id| &self.times[&(*id, filesystem)][..])))
         };
         let target = if groups.len() == GROUPS.len() { MEAN_TARGET } else { PerformanceGoal::None };
-        print_result(&format!("fs.programs.mean_of_{}", results.len()), means, Filesystem::MooseFs, target);
+        report(&format!("fs.programs.mean_of_{}", results.len()), &means, Filesystem::MooseFs, target);
     }
 }
 

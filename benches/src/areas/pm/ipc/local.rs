@@ -2,7 +2,7 @@
 
 use super::BLOCKS;
 use crate::Error;
-use crate::areas::cluster::{cluster, number};
+use crate::areas::cluster::{baseline, cluster, number};
 use crate::areas::{print, print_alone};
 use ssi_benches::PerformanceGoal::{self, AtMost};
 use ssi_benches::{Unit, alternate};
@@ -18,10 +18,7 @@ struct Sides {
 
 impl Sides {
     fn start() -> Result<Sides, Error> {
-        let ours = cluster(1, &[])?;
-        let baseline =
-            std::env::var_os("SSI_BENCH_BASELINE").map(|ssi| Cluster::start_exactly(ssi.as_ref(), 1, &[]));
-        Ok(Sides { ours, baseline })
+        Ok(Sides { ours: cluster(1, &[])?, baseline: baseline(1, &[]) })
     }
 
     fn prepare(&self, script: &str) {
