@@ -62,8 +62,9 @@ pub fn command(options: &Options) -> Result<(), Error> {
     setup::packages_for(Prerequisites::Verbs)?;
     let soak = soak(options)?.args([GUEST_FAILURE_TIMEOUT]);
     let timeout = Duration::from_secs(options.seconds.into()) + GUEST_EXTRA_TIME;
+    let name = format!("soak-{kernel:?}-{}", options.store).to_lowercase();
     let summary =
-        verbs::test_with_disk(TITLE, "soak", |_, disk| run_in_machine(kernel, disk, &soak, timeout))?;
+        verbs::test_with_disk(TITLE, &name, |_, disk| run_in_machine(kernel, disk, &soak, timeout))?;
     summary.conclude()
 }
 
