@@ -5,5 +5,9 @@ mod file_mutex;
 pub mod identity;
 pub mod space;
 
+#[cfg(test)]
+pub use crate::sim::spawn_blocking;
 pub use clock::*;
 pub use file_mutex::FileMutex;
+#[cfg(not(test))]
+pub use tokio::task::spawn_blocking;

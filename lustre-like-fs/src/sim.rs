@@ -1,6 +1,8 @@
 //! The production clients, object servers and metadata server on one thread, in virtual time, over a simulated network and
 //! simulated disks. The Raft log, which has its own simulation, is one shared store here, with elections.
 //!
+//! `faults` runs clients without a cache under all kinds of fault, and `mounts` runs mounts with their caches.
+//!
 //! tokio and the hash maps take their randomness from the operating system. So each run is a process of its own, in which
 //! getrandom(3) is replaced, and a seed gives the same trace every time.
 //!
@@ -9,6 +11,7 @@
 mod disk;
 mod faults;
 mod metadata;
+mod mounts;
 mod network;
 mod workload;
 mod world;
@@ -56,9 +59,13 @@ pub enum CanaryBug {
     TrustsFirstSources,
     /// A keeper outlasts its last chunk.
     LeaksKeepers,
+    /// A new daemon's cache drops the writes that the last one had buffered.
+    DropsInheritedWrites,
+    /// The leader takes a cache lock back without telling its holder.
+    SkipsCallback,
 }
 
-const CANARIES: [CanaryBug; 12] = [
+const CANARIES: [CanaryBug; 14] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -71,6 +78,8 @@ const CANARIES: [CanaryBug; 12] = [
     CanaryBug::IgnoresFence,
     CanaryBug::TrustsFirstSources,
     CanaryBug::LeaksKeepers,
+    CanaryBug::DropsInheritedWrites,
+    CanaryBug::SkipsCallback,
 ];
 
 thread_local! {
@@ -91,6 +100,19 @@ pub fn has_smallest_table() -> bool {
 /// Virtual time since 1970, inside a run.
 pub fn now() -> Option<Duration> {
     START.get().map(|start| EPOCH + start.elapsed())
+}
+
+/// Inside a run, the work takes virtual time on the run's thread, because another thread would end at any moment.
+pub fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> tokio::task::JoinHandle<T> {
+    if now().is_none() {
+        return tokio::task::spawn_blocking(work);
+    }
+    tokio::spawn(async {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        work()
+    })
 }
 
 /// The standard library links to this weakly, so that it can be replaced.
@@ -117,16 +139,25 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
 }
 
-/// Returns the hash of the trace, or the output of a run that has failed.
-fn run(seed: u64, canary: Option<CanaryBug>) -> Result<String, String> {
+/// The hash of the trace, or the output of a run that has failed.
+type Outcome = Result<String, String>;
+type Scenario = fn(u64, Option<CanaryBug>) -> Outcome;
+
+fn run(seed: u64, canary: Option<CanaryBug>) -> Outcome {
+    run_in_child("sim::a_seed_gives_the_same_trace_twice", seed, canary)
+}
+
+fn run_mounts(seed: u64, canary: Option<CanaryBug>) -> Outcome {
+    run_in_child("sim::a_seed_gives_the_mounts_the_same_trace_twice", seed, canary)
+}
+
+fn run_in_child(entry: &str, seed: u64, canary: Option<CanaryBug>) -> Outcome {
     let canary = CANARIES
         .iter()
         .position(|known| Some(*known) == canary)
         .map_or("-".into(), |index| index.to_string());
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command
-        .args(["--exact", "sim::a_seed_gives_the_same_trace_twice", "--nocapture"])
-        .env(RUN, format!("{seed} {canary}"));
+    command.args(["--exact", entry, "--nocapture"]).env(RUN, format!("{seed} {canary}"));
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let trace = text.lines().find_map(|line| line.split_once("trace ")).map(|(_, hash)| hash.to_owned());
@@ -145,7 +176,7 @@ fn start_log() {
         .init();
 }
 
-fn run_here(seed: u64, canary: Option<CanaryBug>) {
+fn run_here(seed: u64, canary: Option<CanaryBug>, scenario: impl Future<Output = u64>) {
     // A panic in any task ends the run.
     std::panic::set_hook(Box::new(|panic| {
         println!("at {:?}: {panic}", now().unwrap_or(EPOCH) - EPOCH);
@@ -157,24 +188,42 @@ fn run_here(seed: u64, canary: Option<CanaryBug>) {
         // Start logging on another thread: its hash maps would consume this thread's seeded random keys, and so change the run.
         std::thread::spawn(start_log).join().unwrap();
     }
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .on_thread_park(mounts::deliver_replies)
+        .build()
+        .unwrap();
     let trace = runtime.block_on(async {
         CANARY.set(canary);
         HAS_SMALLEST_TABLE.set([3, 5, 6].contains(&(seed % 8)));
         START.set(Some(Instant::now()));
-        faults::run(seed).await
+        scenario.await
     });
     println!("trace {trace:016x}");
     std::process::exit(0)
 }
 
-/// Also the entry point of every run's process.
+/// Also the entry point of the processes of [`run`].
 #[test]
 fn a_seed_gives_the_same_trace_twice() {
     if let Some((seed, canary)) = run_of_this_process() {
-        run_here(seed, canary);
+        run_here(seed, canary, faults::run(seed));
     }
+    assert_deterministic(run);
+}
+
+/// Also the entry point of the processes of [`run_mounts`].
+#[test]
+fn a_seed_gives_the_mounts_the_same_trace_twice() {
+    if let Some((seed, canary)) = run_of_this_process() {
+        // Only a task that becomes ready while the runtime parks keeps the clock from advancing.
+        run_here(seed, canary, async { tokio::spawn(mounts::run(seed)).await.unwrap() });
+    }
+    assert_deterministic(run_mounts);
+}
+
+fn assert_deterministic(run: Scenario) {
     let trace = |seed| run(seed, None).unwrap_or_else(|output| panic!("{output}\nfailing seed: {seed}"));
     let traces = [1, 1, 2].map(trace);
     assert!(traces[0] == traces[1] && traces[1] != traces[2], "{traces:?}");
@@ -185,10 +234,19 @@ fn a_seed_gives_the_same_trace_twice() {
 
 #[test]
 fn what_fsync_confirmed_is_read_back_and_all_heals() {
+    sweep(run, 2);
+}
+
+#[test]
+fn mounts_see_each_others_writes_through_their_caches() {
+    sweep(run_mounts, 6);
+}
+
+fn sweep(run: Scenario, count: u64) {
     let is_long = std::env::var_os("SSI_TEST_LONG").is_some();
     let (first, count) = (
         number("SSI_TEST_FIRST_SEED").unwrap_or(0),
-        number("FS_SEEDS").unwrap_or(if is_long { 200 } else { 2 }),
+        number("FS_SEEDS").unwrap_or(if is_long { 200 } else { count }),
     );
     let seeds = number("FS_SEED").map_or(first..first + count, |seed| seed..seed + 1);
     let (next, failures) = (AtomicU64::new(seeds.start), parking_lot::Mutex::new(Vec::new()));
@@ -294,6 +352,22 @@ fn a_reader_of_a_snapshot_that_misses_an_overwrite_is_caught() {
 #[ignore = "long"]
 fn old_data_that_outlasts_its_snapshots_is_caught() {
     assert_caught(CanaryBug::LeaksKeepers, "space leaks");
+}
+
+fn assert_mounts_catch(canary: CanaryBug) {
+    let is_caught = |seed| run_mounts(seed, Some(canary)).is_err_and(|output| output.contains("stale data"));
+    assert!((0..300).any(is_caught), "{canary:?} goes unnoticed");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cache_that_drops_the_last_daemons_writes_is_caught() {
+    assert_mounts_catch(CanaryBug::DropsInheritedWrites);
+}
+
+#[test]
+fn a_leader_that_revokes_without_a_callback_is_caught() {
+    assert_mounts_catch(CanaryBug::SkipsCallback);
 }
 
 /// The seeds that have found faults. Each is a test of its own, because a run takes seconds.

@@ -25,7 +25,7 @@ impl Cache {
     /// Takes over from the last daemon, then works until it is dropped.
     pub async fn run(self: Arc<Self>, client: impl Backend, writes: Vec<RetainedWrite>) {
         self.peers
-            .endpoint()
+            .transport
             .serve(CALLBACKS, Arc::new(CallbackService(client.clone(), self.clone(), Default::default())));
         let unsynced = self.state().log.contents.unsynced.clone();
         client.inherit_unsynced(unsynced);
@@ -70,6 +70,8 @@ impl Cache {
                 break result?;
             }
         }
+        #[cfg(test)]
+        writes.retain(|_| !crate::sim::has(crate::sim::CanaryBug::DropsInheritedWrites));
         // Resend in time order: the last write gives the file its mtime.
         writes.sort_by_key(RetainedWrite::time);
         for mut write in writes {

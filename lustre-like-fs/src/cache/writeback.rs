@@ -255,7 +255,7 @@ impl Cache {
         files.by_ino.entry(ino).or_default().sending.push((number, range.clone()));
         tokio::spawn(async move {
             let (slot, bytes) = buffer.write.data();
-            let payload = WritePayload::in_slot(cache.peers.endpoint(), &slot, bytes);
+            let payload = WritePayload::in_slot(cache.peers.transport.fabric(), &slot, bytes);
             let request = ObjectRequest {
                 time: buffer.write.time(),
                 grant: Some(client.grant_request(!waits)),

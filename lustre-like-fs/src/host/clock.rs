@@ -23,6 +23,16 @@ pub fn steady_now() -> Duration {
     Duration::from_nanos(membership::now().0)
 }
 
+/// Sleeps until a time of [`steady_now`].
+#[expect(clippy::disallowed_methods, reason = "the runtime's timers have a resolution of a millisecond")]
+pub async fn sleep_exactly_until(time: Duration) {
+    #[cfg(test)]
+    if let Some(now) = crate::sim::now() {
+        return tokio::time::sleep(time.saturating_sub(now).max(Duration::from_millis(1))).await;
+    }
+    let _ = tokio::task::spawn_blocking(move || std::thread::sleep(time.saturating_sub(steady_now()))).await;
+}
+
 /// The time of a request.
 #[derive(Clone, Copy)]
 pub struct RequestTime {

@@ -290,7 +290,14 @@ impl Leader {
     /// A client keeps its locks until it has confirmed, however long that takes, or its node is DOWN.
     async fn call_back(self: Arc<Self>, client: ClientId, callback: Callback) {
         while self.with(|core| Ok(core.coordinator.has_client(client))).unwrap_or(false) {
-            if let Ok(response) = self.peers.callback(client, callback.clone()).await {
+            let sent = callback.clone();
+            #[cfg(test)]
+            let sent = if crate::sim::has(crate::sim::CanaryBug::SkipsCallback) {
+                Callback::FlushMetadata(())
+            } else {
+                sent
+            };
+            if let Ok(response) = self.peers.callback(client, sent).await {
                 let _ = self.with(|core| {
                     core.coordinator.adopt(client, &response.kept);
                     core.coordinator.confirmed(client, &callback);

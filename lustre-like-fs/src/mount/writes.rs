@@ -154,7 +154,7 @@ impl RequestTask {
 
     async fn write_shared(&self, offset: u64, data: Bytes, flags: i32) -> Result<u64, Error> {
         let (client, ino) = (self.client(), self.header.nodeid);
-        let payload = WritePayload::in_slot(client.peers.endpoint(), &self.slot, data);
+        let payload = WritePayload::in_slot(client.peers.transport.fabric(), &self.slot, data);
         match flags & libc::O_APPEND {
             0 => client.write_in_order(ino, offset, &payload).await,
             _ => Box::pin(client.append_open(self.caller, ino, &payload)).await,

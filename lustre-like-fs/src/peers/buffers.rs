@@ -263,10 +263,10 @@ fn register_slot(endpoint: &Endpoint, slot: &fuse::Slot) -> (Option<Arc<Register
 impl WritePayload {
     /// The data of the FUSE WRITE in `slot`. The slot is registered on its first use. With RDMA, the other slots
     /// that the journal keeps are registered then too, for the reason given at [`Pool::pull`].
-    pub fn in_slot(endpoint: &Endpoint, slot: &fuse::Slot, bytes: Bytes) -> WritePayload {
-        if bytes.len() < ONE_SIDED_BYTES_MIN {
+    pub fn in_slot(endpoint: Option<&Endpoint>, slot: &fuse::Slot, bytes: Bytes) -> WritePayload {
+        let Some(endpoint) = endpoint.filter(|_| bytes.len() >= ONE_SIDED_BYTES_MIN) else {
             return bytes.into();
-        }
+        };
         let (registered, is_exposed) = register_slot(endpoint, slot);
         if is_exposed {
             let endpoint = endpoint.clone();

@@ -29,6 +29,14 @@ impl Transport {
         }
     }
 
+    pub fn serve(&self, id: ServiceId, service: std::sync::Arc<dyn fabric::Service>) {
+        match self {
+            Transport::Fabric(endpoint) => endpoint.serve(id, service),
+            #[cfg(test)]
+            Transport::Simulated(link) => link.serve(id, service),
+        }
+    }
+
     /// Runs `work` until it ends, or the daemon does.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         match self {

@@ -130,7 +130,7 @@ pub async fn run(seed: u64) -> u64 {
             running.push(tokio::spawn(run.clone().strike(fault)));
             // This scans the stores that are out of service, and the result then has to follow the changes.
             let watcher = run.clone();
-            tokio::spawn(async move { watcher.health().await });
+            tokio::spawn(async move { health(&watcher.client).await });
         }
     }
     within("the faults", futures_util::future::join_all(running)).await;
@@ -161,13 +161,32 @@ pub async fn run(seed: u64) -> u64 {
     world.network.trace()
 }
 
-async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
+pub async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
     timeout(LIMIT, work).await.unwrap_or_else(|_| panic!("a hang in {what}"))
 }
 
 async fn until(mut condition: impl AsyncFnMut() -> bool) {
     while !condition().await {
         sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// The filesystem's health, without the state of the metadata's Raft group, which is not simulated.
+async fn health(client: &Client) -> Health {
+    let mut health = client.health(Duration::from_secs(5)).await;
+    health.causes.retain(|cause| cause.kind() != HealthProblemKind::MetadataDegraded);
+    health
+}
+
+pub async fn await_health(client: &Client, is_tolerated: impl Fn(HealthProblemKind) -> bool) -> Health {
+    let started = Instant::now();
+    loop {
+        let health = health(client).await;
+        if !health.is_counting && health.causes.iter().all(|cause| is_tolerated(cause.kind())) {
+            return health;
+        }
+        assert!(started.elapsed() < LIMIT / 2, "it does not heal: {:?} {:?}", health.causes, health.problems);
+        sleep(Duration::from_secs(1) + started.elapsed() / 8).await;
     }
 }
 
@@ -192,30 +211,6 @@ impl FaultRun {
         findings
     }
 
-    /// The filesystem's health, without the state of the metadata's Raft group, which is not simulated.
-    async fn health(&self) -> Health {
-        let mut health = self.client.health(Duration::from_secs(5)).await;
-        health.causes.retain(|cause| cause.kind() != HealthProblemKind::MetadataDegraded);
-        health
-    }
-
-    async fn await_health(&self, is_tolerated: impl Fn(HealthProblemKind) -> bool) -> Health {
-        let started = Instant::now();
-        loop {
-            let health = self.health().await;
-            if !health.is_counting && health.causes.iter().all(|cause| is_tolerated(cause.kind())) {
-                return health;
-            }
-            assert!(
-                started.elapsed() < LIMIT / 2,
-                "it does not heal: {:?} {:?}",
-                health.causes,
-                health.problems
-            );
-            sleep(Duration::from_secs(1) + started.elapsed() / 8).await;
-        }
-    }
-
     fn program(&self, index: usize) -> Program {
         Program {
             world: self.world.clone(),
@@ -238,7 +233,7 @@ impl FaultRun {
             .set_scrub_interval(Duration::from_secs([60, 604_800][self.world.below(2) as usize]))
             .await
             .unwrap();
-        self.await_health(|_| false).await;
+        await_health(&self.client, |_| false).await;
         for (index, habit) in [
             AccessPattern::Overwrites,
             AccessPattern::Overwrites,
@@ -311,13 +306,13 @@ impl FaultRun {
     async fn strike_alone(self: &Arc<Self>, fault: Fault) {
         *self.world.model.longest_wait.lock() = Duration::ZERO;
         self.clone().strike(fault).await;
-        self.await_health(|_| false).await;
+        await_health(&self.client, |_| false).await;
         if fault == Fault::Rot {
             assert!(
                 self.survey(SurveyDepth::Repair).await.problems.iter().all(|problem| problem.repaired),
                 "rot is left damaged"
             );
-            self.await_health(|_| false).await;
+            await_health(&self.client, |_| false).await;
         }
         (*self.has_destroyed.lock(), *self.rotten.lock()) = Default::default();
         let stall = *self.world.model.longest_wait.lock();
@@ -566,14 +561,14 @@ impl FaultRun {
     async fn check_the_end(&self) {
         let may_have_lost = self.may_have_lost();
         let is_tolerated = |kind| may_have_lost && kind == HealthProblemKind::Damaged;
-        self.await_health(is_tolerated).await;
+        await_health(&self.client, is_tolerated).await;
         // The background scrub has to find the rot by itself.
         let since = super::now().unwrap().as_secs();
         self.client.set_scrub_interval(Duration::from_secs(15)).await.unwrap();
-        within("the scrub", until(async || self.health().await.scrub.finished_s > since + 20)).await;
+        within("the scrub", until(async || health(&self.client).await.scrub.finished_s > since + 20)).await;
         self.client.set_scrub_interval(Duration::ZERO).await.unwrap();
         let (health, findings) = (
-            self.await_health(is_tolerated).await,
+            await_health(&self.client, is_tolerated).await,
             within("the check", self.survey(SurveyDepth::Check)).await,
         );
         assert!(may_have_lost || findings.problems.is_empty(), "left damaged: {:?}", findings.problems);

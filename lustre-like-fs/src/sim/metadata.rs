@@ -41,6 +41,13 @@ impl Group {
         leader.inspect(|(_, server)| server.assert_counts_are_right());
     }
 
+    /// Ends the term, so that another election follows.
+    pub fn depose(&self) {
+        let mut shared = self.0.lock();
+        shared.term += 1;
+        shared.leader.take().inspect(|(_, server)| server.leader.stop());
+    }
+
     /// Ends the term and, after the election time, makes the node that `candidate` returns the leader.
     pub async fn elect(&self, candidate: impl FnOnce() -> Option<(Link, Peers)>) {
         let old = {

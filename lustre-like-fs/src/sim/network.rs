@@ -168,6 +168,10 @@ impl Link {
         message: Message,
         timeout: Duration,
     ) -> Result<Message, Error> {
+        // A mount's tasks belong to the runtime, so they outlive their daemon.
+        if self.daemon.lock().is_dead {
+            return std::future::pending().await;
+        }
         let ((done, reply), mut view, target) =
             (oneshot::channel(), self.view.clone(), CallTarget::Peer(peer));
         tokio::spawn(self.clone().exchange(peer.node, service, priority, message, done));

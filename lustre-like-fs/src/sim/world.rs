@@ -191,7 +191,7 @@ impl World {
         link.spawn(client.clone().close_abandoned_handles());
     }
 
-    fn start_daemon(self: &Arc<Self>, node: NodeId) {
+    pub fn start_daemon(self: &Arc<Self>, node: NodeId) {
         self.kill_daemon(node);
         let (incarnation, mut machine) =
             (self.view.lock().node(node).unwrap().incarnation, self.machine(node));

@@ -30,7 +30,7 @@ struct Handover {
 struct HandoverService(Weak<MountState>);
 
 pub(in crate::mount) fn serve_handovers(mount: &Arc<MountState>) {
-    mount.client.peers.endpoint().serve(FIFO_HANDOVERS, Arc::new(HandoverService(Arc::downgrade(mount))));
+    mount.client.peers.transport.serve(FIFO_HANDOVERS, Arc::new(HandoverService(Arc::downgrade(mount))));
 }
 
 impl fabric::Service for HandoverService {

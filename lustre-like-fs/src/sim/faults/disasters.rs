@@ -110,7 +110,7 @@ impl FaultRun {
         let written = write(client.clone()).await;
         assert!(written.is_ok(), "the first write fails: {written:?}");
         self.switch_on(primary, &image).await;
-        self.await_health(|_| false).await;
+        super::await_health(&self.client, |_| false).await;
         assert!(client.read(ino, 0, 64 << 10).await.unwrap().concat() == bytes, "wrong data in the new file");
         let unlink = NamespaceOp::Unlink(EntryName { parent: ROOT, name: name.into() });
         client.change(client.caller(0, 0), unlink).await.unwrap();
@@ -175,7 +175,7 @@ impl FaultRun {
             let is_out = |cause: &crate::rpc::health::HealthProblem| {
                 cause.kind() == HealthProblemKind::StoreOut && cause.node != store.node().0
             };
-            until(async || !self.health().await.causes.iter().any(is_out)).await;
+            until(async || !super::health(&self.client).await.causes.iter().any(is_out)).await;
         }
     }
 

@@ -1,0 +1,350 @@
+//! A model of the kernel's FUSE client, with a socket in the place of `/dev/fuse`. It keeps attributes and pages for as
+//! long as the mount allows, so a missing invalidation gives a stale result. It caches no names, and maps no files.
+
+use crate::Client;
+use crate::mount::Mount;
+use fuse::abi::{self, opcode};
+use fuse::{NegotiatedParams, ReceiveOutcome, Session, open_flags};
+use parking_lot::Mutex;
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::time::Instant;
+
+/// Reads have this size, and so have the model's pages.
+const PAGE_BYTES: u64 = 32 << 10;
+const WRITE_BYTES_MAX: u32 = 64 << 10;
+/// The distance between the journal's slots, which is the same in all builds.
+const SLOT_BYTES: usize = 32 << 20;
+const NOTIFY_RETRIEVE: i32 = 5;
+const NOTIFY_REPLY: u32 = 41;
+/// Marks a read or a write that bypasses the pages.
+const HAS_LOCK_OWNER: u32 = 2;
+
+static KERNELS: Mutex<Vec<Weak<Kernel>>> = Mutex::new(Vec::new());
+
+/// Must run whenever the runtime is idle, because virtual time would not wait for a socket.
+pub fn deliver_replies() {
+    KERNELS.lock().iter().filter_map(Weak::upgrade).for_each(|kernel| drop(kernel.state()));
+}
+
+type Answer = Result<Vec<u8>, Errno>;
+
+#[derive(Clone, Copy)]
+pub struct Descriptor {
+    pub ino: u64,
+    handle: u64,
+    flags: u32,
+    is_direct: bool,
+}
+
+#[derive(Default)]
+struct Inode {
+    size: u64,
+    mtime: (u64, u64),
+    valid_until: Option<Instant>,
+    pages: BTreeMap<u64, Vec<u8>>,
+    /// A reply that an invalidation has overtaken is not cached.
+    invalidations: u64,
+    changing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Inode {
+    fn invalidate_attributes(&mut self) {
+        (self.valid_until, self.invalidations) = (None, self.invalidations + 1);
+    }
+}
+
+struct State {
+    daemon: Option<(OwnedFd, Session)>,
+    journal: File,
+    last_unique: u64,
+    unread: Vec<Vec<u8>>,
+    unanswered: BTreeMap<u64, oneshot::Sender<Answer>>,
+    inodes: BTreeMap<u64, Inode>,
+    buffer: Vec<u8>,
+}
+
+/// Two fields of 32 bits. The model treats all of the protocol's structures as words of 64 bits.
+fn pair(first: u32, second: u32) -> u64 {
+    u64::from(first) | u64::from(second) << 32
+}
+
+fn word(bytes: &[u8], index: usize) -> u64 {
+    u64::from_le_bytes(*bytes[index * 8..].first_chunk().unwrap())
+}
+
+fn request(code: u32, unique: u64, ino: u64, arguments: &[u64], data: &[u8]) -> Vec<u8> {
+    let length = size_of::<abi::InHeader>() + size_of_val(arguments) + data.len();
+    let header = [pair(length as u32, code), unique, ino, 0, 0];
+    let words = Vec::from_iter(header.iter().chain(arguments).map(|word| word.to_le_bytes()));
+    [words.as_flattened(), data].concat()
+}
+
+impl State {
+    fn inode(&mut self, ino: u64) -> &mut Inode {
+        self.inodes.entry(ino).or_default()
+    }
+
+    fn send(&mut self, request: Vec<u8>) {
+        let Some((device, session)) = &self.daemon else { return self.unread.push(request) };
+        rustix::io::write(device, &request).unwrap();
+        assert_eq!(session.receive().unwrap(), ReceiveOutcome::Request);
+    }
+
+    fn receive(&mut self) {
+        while let Some((device, _)) = &self.daemon
+            && let Ok(length) = rustix::io::read(device, &mut self.buffer[..])
+        {
+            let body = self.buffer[size_of::<abi::OutHeader>()..length].to_vec();
+            match (word(&self.buffer, 1), (word(&self.buffer, 0) >> 32) as i32) {
+                (0, abi::NOTIFY_INVAL_INODE) => {
+                    let (inode, start, length) = (self.inode(word(&body, 0)), word(&body, 1), word(&body, 2));
+                    inode.invalidate_attributes();
+                    inode
+                        .pages
+                        .retain(|at, _| at + PAGE_BYTES <= start || (length > 0 && *at >= start + length));
+                }
+                (0, NOTIFY_RETRIEVE) => self.send(request(NOTIFY_REPLY, word(&body, 0), 0, &[0; 5], &[])),
+                (unique, _) if unique == 0 || unique & abi::UNIQUE_INTERRUPT != 0 => {}
+                (unique, error) => {
+                    let answer = if error == 0 { Ok(body) } else { Err(Errno::from_raw_os_error(-error)) };
+                    let _ = self.unanswered.remove(&unique).expect("a request has one reply").send(answer);
+                }
+            }
+        }
+    }
+
+    /// The journal as the next daemon is to find it.
+    fn copy_journal(&self) -> File {
+        let (copy, length) =
+            (File::from(fuse::new_journal().unwrap()), self.journal.metadata().unwrap().len());
+        copy.set_len(length).unwrap();
+        let mut end = 0;
+        while let Ok(start) = seek(&self.journal, SeekFrom::Data(end)) {
+            end = seek(&self.journal, SeekFrom::Hole(start)).unwrap();
+            let mut bytes = vec![0; (end - start) as usize];
+            self.journal.read_exact_at(&mut bytes, start).unwrap();
+            copy.write_all_at(&bytes, start).unwrap();
+        }
+        // A socket cannot tell a session which requests have been answered, so those get an impossible length.
+        for slot in (0..length).step_by(SLOT_BYTES) {
+            let mut header = [0; 16];
+            copy.read_exact_at(&mut header, slot).unwrap();
+            if !self.unanswered.contains_key(&word(&header, 1)) {
+                copy.write_all_at(&u32::MAX.to_le_bytes(), slot).unwrap();
+            }
+        }
+        copy
+    }
+}
+
+/// One boot of a node.
+pub struct Kernel {
+    state: Mutex<State>,
+    /// Before Linux 6.6, every reader uses the pages.
+    is_old: bool,
+}
+
+impl Kernel {
+    pub fn boot(is_old: bool) -> Arc<Kernel> {
+        let (daemon, last_unique, unread, unanswered, inodes) = Default::default();
+        let (journal, buffer) = (fuse::new_journal().unwrap().into(), vec![0; 2 * PAGE_BYTES as usize]);
+        let state = Mutex::new(State { daemon, journal, last_unique, unread, unanswered, inodes, buffer });
+        let kernel = Arc::new(Kernel { state, is_old });
+        KERNELS.lock().push(Arc::downgrade(&kernel));
+        kernel
+    }
+
+    /// Applies the notifications first, since a real one has taken effect when its write(2) returns.
+    fn state(&self) -> parking_lot::MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        state.receive();
+        state
+    }
+
+    /// Has a new daemon take over the mount.
+    pub fn attach(&self, client: Client) {
+        let (own, device) =
+            socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::NONBLOCK, None).unwrap();
+        let mut state = self.state();
+        let journal = Some(Arc::new(state.journal.try_clone().unwrap().into()));
+        let config = fuse::Config { journal, max_write: WRITE_BYTES_MAX, ..crate::fuse_config() };
+        let lacking = if self.is_old { abi::init_flags::DIRECT_IO_ALLOW_MMAP } else { 0 };
+        let agreed =
+            NegotiatedParams { minor: 40, flags: config.flags & !lacking, max_write: WRITE_BYTES_MAX };
+        let mount = Arc::new(Mount::new(client, tokio::runtime::Handle::current()));
+        let session = Session::adopt(device, Some(agreed), mount, config).unwrap();
+        while session.receive().unwrap() == ReceiveOutcome::Request {}
+        state.daemon = Some((own, session));
+        std::mem::take(&mut state.unread).into_iter().for_each(|request| state.send(request));
+    }
+
+    /// For a daemon that is being killed. Some of its tasks run on, so it loses both the device and the journal.
+    pub fn detach(&self) {
+        let mut state = self.state();
+        state.journal = state.copy_journal();
+        state.daemon = None;
+    }
+
+    async fn call(&self, code: u32, ino: u64, arguments: &[u64], data: &[u8]) -> Answer {
+        let (done, answer) = oneshot::channel();
+        {
+            let mut state = self.state();
+            state.last_unique += 2;
+            let unique = state.last_unique;
+            state.unanswered.insert(unique, done);
+            state.send(request(code, unique, ino, arguments, data));
+        }
+        let answer = answer.await.unwrap();
+        tracing::debug!(code, ino, ?arguments, answer = ?answer.as_ref().map(Vec::len), "FUSE");
+        answer
+    }
+
+    async fn lock_inode(&self, ino: u64) -> OwnedMutexGuard<()> {
+        let changing = self.state().inode(ino).changing.clone();
+        changing.lock_owned().await
+    }
+
+    async fn change(&self, code: u32, ino: u64, arguments: &[u64], data: &[u8]) -> Vec<u8> {
+        let _alone = self.lock_inode(ino).await;
+        let answer = self.call(code, ino, arguments, data).await;
+        self.state().inode(ino).invalidate_attributes();
+        answer.unwrap_or_else(|errno| panic!("request {code} for inode {ino} fails: {errno}"))
+    }
+
+    fn opened(&self, ino: u64, flags: i32, reply: &[u8]) -> Descriptor {
+        let granted = word(reply, 1) as u32;
+        if granted & open_flags::KEEP_CACHE == 0 {
+            self.state().inode(ino).pages.clear();
+        }
+        let is_direct = granted & open_flags::DIRECT_IO != 0;
+        Descriptor { ino, handle: word(reply, 0), flags: flags as u32, is_direct }
+    }
+
+    /// All names are in the root. ESTALE makes the call start over.
+    pub async fn open(&self, name: &str, flags: i32) -> Descriptor {
+        loop {
+            // The check of the permissions needs the attributes.
+            self.size(fuse::ROOT_ID).await;
+            let directory = self.lock_inode(fuse::ROOT_ID).await;
+            let entry = self.call(opcode::LOOKUP, fuse::ROOT_ID, &[], format!("{name}\0").as_bytes()).await;
+            drop(directory);
+            if entry == Err(Errno::STALE) {
+                continue;
+            }
+            let ino = word(&entry.unwrap(), 0);
+            assert_ne!(ino, 0, "{name} is missing");
+            match self.call(opcode::OPEN, ino, &[flags as u64], &[]).await {
+                Err(Errno::STALE) => {}
+                reply => return self.opened(ino, flags, &reply.unwrap()),
+            }
+        }
+    }
+
+    pub async fn create(&self, name: &str) -> Descriptor {
+        let (flags, name) = (libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL, format!("{name}\0"));
+        let reply = self
+            .change(opcode::CREATE, fuse::ROOT_ID, &[pair(flags as u32, 0o644), 0], name.as_bytes())
+            .await;
+        self.opened(word(&reply, 0), flags, &reply[size_of::<abi::Entry>()..])
+    }
+
+    pub async fn rename(&self, from: &str, to: &str) {
+        self.change(opcode::RENAME, fuse::ROOT_ID, &[fuse::ROOT_ID], format!("{from}\0{to}\0").as_bytes())
+            .await;
+    }
+
+    pub async fn close(&self, Descriptor { ino, handle, flags, .. }: Descriptor) {
+        self.call(opcode::FLUSH, ino, &[handle, 0, 1], &[]).await.unwrap();
+        self.call(opcode::RELEASE, ino, &[handle, flags.into(), 0], &[]).await.unwrap();
+    }
+
+    pub async fn fsync(&self, file: Descriptor) {
+        self.call(opcode::FSYNC, file.ino, &[file.handle, 0], &[]).await.unwrap();
+    }
+
+    pub async fn flock(&self, Descriptor { ino, handle, .. }: Descriptor, kind: i32) {
+        let arguments = [handle, handle, 0, i64::MAX as u64, kind as u64, 1];
+        self.call(opcode::SETLKW, ino, &arguments, &[]).await.unwrap();
+    }
+
+    pub async fn truncate(&self, file: Descriptor, size: u64) {
+        const SIZE_AND_HANDLE: u64 = 1 << 3 | 1 << 6;
+        let arguments = [SIZE_AND_HANDLE, file.handle, size, 0, 0, 0, 0, 0, 0, 0, 0];
+        self.change(opcode::SETATTR, file.ino, &arguments, &[]).await;
+        self.state().inode(file.ino).pages.clear();
+    }
+
+    pub async fn write(&self, file: Descriptor, offset: u64, data: &[u8]) {
+        assert!(file.is_direct, "the model has no paged writes");
+        let arguments = [file.handle, offset, pair(data.len() as u32, HAS_LOCK_OWNER), 1, file.flags.into()];
+        assert_eq!(word(&self.change(opcode::WRITE, file.ino, &arguments, data).await, 0), data.len() as u64);
+    }
+
+    /// The kernel sends the size that it knows as the offset, which may be out of date.
+    pub async fn append(&self, file: Descriptor, data: &[u8]) {
+        let size = self.state().inode(file.ino).size;
+        self.write(file, size, data).await
+    }
+
+    pub async fn size(&self, ino: u64) -> u64 {
+        let invalidations = match self.state().inode(ino) {
+            inode if inode.valid_until > Some(Instant::now()) => return inode.size,
+            inode => inode.invalidations,
+        };
+        let reply = self.call(opcode::GETATTR, ino, &[0, 0], &[]).await.unwrap();
+        let (size, mtime, mut state) =
+            (word(&reply, 3), (word(&reply, 6), word(&reply, 8) >> 32), self.state());
+        let inode = state.inode(ino);
+        if inode.invalidations == invalidations {
+            if (inode.size, inode.mtime) != (size, mtime) {
+                inode.pages.clear();
+            }
+            inode.invalidate_attributes();
+            (inode.size, inode.mtime) = (size, mtime);
+            inode.valid_until = Some(Instant::now() + Duration::new(word(&reply, 0), word(&reply, 1) as u32));
+        }
+        size
+    }
+
+    pub async fn read_all(&self, file: Descriptor) -> Vec<u8> {
+        let (size, mut bytes) =
+            (if file.is_direct { u64::MAX } else { self.size(file.ino).await }, Vec::new());
+        for offset in (0..size).step_by(PAGE_BYTES as usize) {
+            let page = self.read_page(file, offset, PAGE_BYTES.min(size - offset) as usize).await;
+            bytes.extend_from_slice(&page);
+            if page.len() < PAGE_BYTES as usize {
+                break;
+            }
+        }
+        bytes.truncate(size as usize);
+        bytes
+    }
+
+    async fn read_page(&self, file: Descriptor, offset: u64, wanted: usize) -> Vec<u8> {
+        let invalidations = {
+            let mut state = self.state();
+            let inode = state.inode(file.ino);
+            match inode.pages.get(&offset) {
+                Some(page) if !file.is_direct && page.len() >= wanted => return page.clone(),
+                _ => inode.invalidations,
+            }
+        };
+        let size = pair(PAGE_BYTES as u32, if file.is_direct { HAS_LOCK_OWNER } else { 0 });
+        let arguments = [file.handle, offset, size, 1, file.flags.into()];
+        let page = self.call(opcode::READ, file.ino, &arguments, &[]).await.unwrap();
+        let mut state = self.state();
+        if !file.is_direct && state.inode(file.ino).invalidations == invalidations {
+            state.inode(file.ino).pages.insert(offset, page.clone());
+        }
+        page
+    }
+}
