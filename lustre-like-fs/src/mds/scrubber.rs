@@ -47,6 +47,25 @@ pub async fn run(scrubber: &Scrubber) {
     tokio::join!(biased; on_demand, periodic);
 }
 
+#[derive(Debug, PartialEq)]
+enum ScrubPlan {
+    Wait(Duration),
+    /// It has no scrub if the filesystem is new, or the clock has been set back.
+    BeginInterval(Option<SurveyCursor>),
+    Run,
+}
+
+fn plan(scrub: &ScrubRecord, format: u32, now_s: u64) -> ScrubPlan {
+    match scrub.started_s.saturating_add(scrub.interval_s()).saturating_sub(now_s) {
+        // A primary of format 2 would overwrite a copy that differs.
+        _ if scrub.interval_s() == 0 || format < VERSIONS_FORMAT => ScrubPlan::Wait(SLEEP_MAX),
+        _ if scrub.next.is_some() => ScrubPlan::Run,
+        _ if scrub.started_s == 0 || scrub.started_s > now_s => ScrubPlan::BeginInterval(None),
+        0 => ScrubPlan::BeginInterval(Some(SurveyCursor::default())),
+        left => ScrubPlan::Wait(Duration::from_secs(left)),
+    }
+}
+
 pub struct Scrubber {
     leader: Arc<Leader>,
     stores: Arc<Stores>,
@@ -88,23 +107,15 @@ impl Scrubber {
     /// Runs the periodic scrub if it is due, and otherwise returns the time until it is.
     async fn scrub_if_due(&self) -> Result<Option<Duration>, Error> {
         let (scrub, now_s) = (self.leader.index(|index| index.scrub)?, now_ns().unsigned_abs() / NANOS);
-        // A primary of format 2 would overwrite a copy that differs.
-        if scrub.interval_s() == 0 || self.leader.format()? < VERSIONS_FORMAT {
-            return Ok(Some(SLEEP_MAX));
-        }
-        if scrub.next.is_none() {
-            let left = scrub.started_s.saturating_add(scrub.interval_s()).saturating_sub(now_s);
-            let is_first = scrub.started_s == 0 || scrub.started_s > now_s;
-            if left > 0 && !is_first {
-                return Ok(Some(Duration::from_secs(left)));
+        match plan(&scrub, self.leader.format()?, now_s) {
+            ScrubPlan::Wait(time) => return Ok(Some(time)),
+            ScrubPlan::BeginInterval(next) => {
+                return self
+                    .update_scrub(|scrub| (scrub.started_s, scrub.next) = (now_s, next))
+                    .map(|()| None);
             }
-            return self
-                .update_scrub(|scrub| {
-                    (scrub.started_s, scrub.next) = (now_s, (!is_first).then(SurveyCursor::default))
-                })
-                .map(|()| None);
+            ScrubPlan::Run => self.scrub_all_stores(scrub.started_s).await?,
         }
-        self.scrub_all_stores(scrub.started_s).await?;
         self.update_scrub(|scrub| {
             if scrub.next.take().is_some() {
                 scrub.finished_s = now_ns().unsigned_abs() / NANOS;
@@ -237,5 +248,28 @@ impl Scrubber {
             ),
             None => namespace.clear_damage(object, offset..response.offset.unwrap_or(u64::MAX)),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scrub_begins_one_interval_after_the_last_and_a_new_leader_goes_on_with_it() {
+        let idle = ScrubRecord { interval_s: Some(60), started_s: 1_000, ..ScrubRecord::default() };
+        let running = ScrubRecord { next: Some(SurveyCursor::default()), ..idle };
+        for (scrub, now_s, expected) in [
+            (idle, 1_059, ScrubPlan::Wait(Duration::from_secs(1))),
+            (idle, 1_060, ScrubPlan::BeginInterval(running.next)),
+            (idle, 999, ScrubPlan::BeginInterval(None)),
+            (ScrubRecord { started_s: 0, ..idle }, 1_060, ScrubPlan::BeginInterval(None)),
+            (running, 999, ScrubPlan::Run),
+            (running, 2_000, ScrubPlan::Run),
+            (ScrubRecord { interval_s: Some(0), ..running }, 2_000, ScrubPlan::Wait(SLEEP_MAX)),
+        ] {
+            assert_eq!(plan(&scrub, VERSIONS_FORMAT, now_s), expected, "{scrub:?} at {now_s}");
+            assert_eq!(plan(&scrub, VERSIONS_FORMAT - 1, now_s), ScrubPlan::Wait(SLEEP_MAX));
+        }
     }
 }

@@ -46,6 +46,12 @@ pub async fn run(trash: &Trash) {
     }
 }
 
+/// How many of these entries, oldest first, have had their time.
+fn expired(entries: &[TrashEntry], retention_s: u64, now: i64) -> usize {
+    let kept = i128::from(retention_s) * 1_000_000_000;
+    entries.partition_point(|entry| kept == 0 || i128::from(entry.removed) + kept <= i128::from(now))
+}
+
 pub struct Trash {
     leader: Arc<Leader>,
     stores: Arc<Stores>,
@@ -135,10 +141,7 @@ impl Trash {
     async fn expire_trash(&self, from: &mut Vec<u8>) -> Result<bool, Error> {
         loop {
             let page = self.trash_page(TrashCursor { place: None, from: from.clone() }).await?;
-            let kept = i128::from(self.retention_s()?) * 1_000_000_000;
-            let is_over =
-                |entry: &TrashEntry| kept == 0 || i128::from(entry.removed) + kept <= i128::from(now_ns());
-            let (over, left) = page.entries.split_at(page.entries.partition_point(is_over));
+            let (over, left) = page.entries.split_at(expired(&page.entries, self.retention_s()?, now_ns()));
             if let Some(last) = over.last() {
                 self.discard(over).await?;
                 *from = last.key();
@@ -147,5 +150,19 @@ impl Trash {
                 return Ok(!left.is_empty());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_expire_on_time_and_all_go_when_the_trash_is_switched_off() {
+        const SECOND: i64 = 1_000_000_000;
+        let entries = [10, 20, 99].map(|at| TrashEntry { removed: at * SECOND, ..TrashEntry::default() });
+        let counts =
+            [u64::MAX, 21, 20, 10, 1, 0].map(|retention_s| expired(&entries, retention_s, 30 * SECOND));
+        assert_eq!(counts, [0, 0, 1, 2, 2, 3]);
     }
 }

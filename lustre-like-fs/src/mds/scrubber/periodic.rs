@@ -76,9 +76,7 @@ impl ScrubPart<'_> {
             for copies in objects {
                 let (object, stores) = (ObjectId::from(copies.object), scrubber.stores.latest());
                 let is_own = copies.current.iter().find(|store| stores.serves(**store)) == Some(&self.store);
-                let resumed = ObjectId { ino: from.ino, stripe: from.stripe };
-                let mut offset =
-                    (is_own && object >= resumed).then_some(if object == resumed { from.offset } else { 0 });
+                let mut offset = first_offset(from, object).filter(|_| is_own);
                 while let Some(at) = offset {
                     let next = SurveyCursor { ino: object.ino, stripe: object.stripe, offset: at };
                     if !self.goes_on_at(next)? {
@@ -128,9 +126,30 @@ impl ScrubPart<'_> {
     }
 }
 
+/// Where a scrub that was saved at `from` takes up an object; `None` if it has passed it.
+fn first_offset(from: SurveyCursor, object: ObjectId) -> Option<u64> {
+    let resumed = ObjectId { ino: from.ino, stripe: from.stripe };
+    (object >= resumed).then_some(if object == resumed { from.offset } else { 0 })
+}
+
 fn log(findings: SurveyFindings) {
     for problem in findings.problems {
         let path = String::from_utf8_lossy(&problem.path);
         tracing::warn!(?path, repaired = problem.repaired, "the scrub has found: {}", problem.what);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_resumed_scrub_leaves_out_only_what_lies_before_its_position() {
+        let from = SurveyCursor { ino: 7, stripe: 1, offset: 4_096 };
+        let offset = |(ino, stripe)| first_offset(from, ObjectId { ino, stripe });
+        assert_eq!(
+            [(6, 2), (7, 0), (7, 1), (7, 2), (8, 0)].map(offset),
+            [None, None, Some(4_096), Some(0), Some(0)]
+        );
     }
 }

@@ -39,6 +39,14 @@ fn policies(snapshots: &Snapshots) -> Result<Vec<SnapshotPolicy>, Error> {
     })
 }
 
+/// The name of the snapshot to take, unless the `latest` one is of the present period.
+fn due_name(every_s: u64, latest: Option<i64>, now: i64) -> Option<String> {
+    let period = |nanos: i64| Duration::from_nanos(nanos.unsigned_abs()).as_secs() / every_s;
+    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_nanos(now.unsigned_abs()));
+    // tar and rsync would take a name with a colon for a host.
+    (latest.map(period) != Some(period(now))).then(|| format!("auto-{time}").replace(':', ""))
+}
+
 /// False if a snapshot is due and could not be taken. Old ones are removed only after a new one has been taken.
 async fn follow(snapshots: &Snapshots, policy: &SnapshotPolicy) -> Result<bool, Error> {
     let scheduled = || {
@@ -47,15 +55,8 @@ async fn follow(snapshots: &Snapshots, policy: &SnapshotPolicy) -> Result<bool, 
             Vec::from_iter(all.map(|snapshot| (SnapshotId(snapshot.id), snapshot.created)))
         })
     };
-    let period = |nanos: i64| Duration::from_nanos(nanos.unsigned_abs()).as_secs() / policy.every_s();
-    let now = now_ns();
-    if scheduled()?.first().is_some_and(|(_, created)| period(*created) == period(now)) {
-        return Ok(true);
-    }
-    let time =
-        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_nanos(now.unsigned_abs())).to_string();
-    // tar and rsync would take a name with a colon for a host.
-    let name = format!("auto-{}", time.replace(':', ""));
+    let latest = scheduled()?.first().map(|(_, created)| *created);
+    let Some(name) = due_name(policy.every_s(), latest, now_ns()) else { return Ok(true) };
     let taken = snapshots
         .take_snapshot(Snapshot { root: policy.root, name, is_scheduled: true, ..Snapshot::default() })
         .await?;
@@ -67,4 +68,19 @@ async fn follow(snapshots: &Snapshots, policy: &SnapshotPolicy) -> Result<bool, 
         .skip(policy.keep() as usize)
         .try_for_each(|(id, _)| snapshots.remove_snapshot(id))
         .map(|()| true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_period_gets_one_snapshot_even_after_the_clock_was_set_back() {
+        const SECOND: i64 = 1_000_000_000;
+        let due = |latest: Option<i64>| due_name(3_600, latest.map(|at| at * SECOND), 3_661 * SECOND);
+        assert_eq!([due(Some(3_600)), due(Some(7_199))], [None, None]);
+        for latest in [None, Some(3_599), Some(7_200)] {
+            assert_eq!(due(latest).unwrap(), "auto-1970-01-01T010101Z");
+        }
+    }
 }

@@ -118,6 +118,21 @@ impl<S: Store> Namespace<S> {
     }
 }
 
+/// The stat of the first readable copy, and the stores whose copies may not be the same. `None` if none can tell.
+fn judge_copies(
+    seen: &[(StoreNumber, Option<CopyObservation>)],
+    may_differ: bool,
+) -> Option<(ObjectStat, Vec<StoreNumber>)> {
+    let mut answered = seen.iter().filter_map(|(store, copy)| Some((*store, (*copy)?)));
+    let Some((first, best)) = answered.find(|(_, copy)| copy.stat.state() != ObjectState::Lost) else {
+        // An object that all its stores have lost is lost in the snapshot too.
+        return seen.iter().all(|(_, copy)| copy.is_some()).then_some((seen.last()?.1?.stat, Vec::new()));
+    };
+    let changes = |copy: CopyObservation| (copy.stat.state, copy.stat.length, copy.stamp.sequence);
+    let others = seen.iter().filter(|(_, copy)| may_differ || copy.map(changes) != Some(changes(best)));
+    Some((best.stat, others.map(|(store, _)| *store).filter(|store| *store != first).collect()))
+}
+
 /// Ends the fence when it is dropped.
 struct FenceGuard<'a>(&'a Snapshots);
 
@@ -322,39 +337,34 @@ impl Snapshots {
         answers: &StoreReplies,
     ) -> Result<ObjectStat, Obstacle> {
         let object = ObjectId::from(copies.object);
-        let seen = |store: &StoreNumber| answers.get(object, *store)?.ok();
-        let readable = copies.current.iter().filter(|store| answers.has(object, **store));
-        let Some((best, CopyObservation { stat, stamp })) =
-            readable.filter_map(|store| Some((*store, seen(store)?))).next()
-        else {
-            // An object that all its stores have lost is lost in the snapshot too.
-            let lost =
-                copies.current.iter().map(seen).collect::<Option<Vec<_>>>().and_then(|mut all| all.pop());
-            return match lost {
-                Some(lost) => Ok(lost.stat),
-                None => Err(self.unavailable(inode).await),
-            };
-        };
+        let observe = |store: &StoreNumber| (*store, answers.get(object, *store).and_then(Result::ok));
+        let seen = Vec::from_iter(copies.current.iter().map(observe));
         // No comparison can show that damaged copies are the same.
         let may_differ = self.leader.namespace(|namespace| {
             Ok(namespace.history(object)?.may_differ && namespace.index.damaged.contains_key(&object))
         })?;
-        let is_same = |other: CopyObservation| {
-            !may_differ
-                && (other.stat.state, other.stat.length, other.stamp.sequence)
-                    == (stat.state, stat.length, stamp.sequence)
-        };
-        let mut others = copies.current.clone();
-        others.retain(|store| *store != best && !seen(store).is_some_and(is_same));
-        if !others.is_empty()
-            && !self.placements.mark_stale(object, &others).await.map_err(|_| Obstacle::Slow)?
-        {
+        let Some((stat, others)) = judge_copies(&seen, may_differ) else {
             return Err(self.unavailable(inode).await);
+        };
+        self.leave_out(inode, object, &others).await?;
+        if may_differ && stat.state() != ObjectState::Lost {
+            self.leader.namespace(|namespace| {
+                namespace.update_history(object, |history| history.may_differ = false)
+            })?;
         }
-        self.leader.namespace(|namespace| {
-            namespace.update_history(object, |history| history.may_differ &= !may_differ)
-        })?;
         Ok(stat)
+    }
+
+    /// Marks these copies stale. It fails if no other is current.
+    async fn leave_out(
+        &self,
+        inode: &Inode,
+        object: ObjectId,
+        stores: &[StoreNumber],
+    ) -> Result<(), Obstacle> {
+        let is_done = stores.is_empty()
+            || self.placements.mark_stale(object, stores).await.map_err(|_| Obstacle::Slow)?;
+        if is_done { Ok(()) } else { Err(self.unavailable(inode).await) }
     }
 
     async fn unavailable(&self, inode: &Inode) -> Obstacle {
@@ -383,11 +393,7 @@ impl Snapshots {
                     };
                     let unsynced: Vec<StoreNumber> =
                         current.into_iter().filter(|store| !is_synced(store)).collect();
-                    if !unsynced.is_empty()
-                        && !self.placements.mark_stale(object, &unsynced).await.map_err(|_| Obstacle::Slow)?
-                    {
-                        return Err(self.unavailable(inode).await);
-                    }
+                    self.leave_out(inode, object, &unsynced).await?;
                     if self.leader.history(object)?.losses != *losses {
                         return Err(Obstacle::LostWrites);
                     }
@@ -395,5 +401,53 @@ impl Snapshots {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::ROOT;
+    use crate::namespace::MemoryStore;
+
+    #[test]
+    fn a_snapshot_is_admitted_once_and_only_where_it_can_be_kept() {
+        let mut namespace = Namespace::open(MemoryStore::default(), 0).unwrap();
+        let wanted = Snapshot { root: ROOT, name: "monday".into(), request: 7, ..Snapshot::default() };
+        assert_eq!(namespace.admit_snapshot(&wanted).unwrap_err().errno(), Errno::NOSYS);
+        namespace.put(record::FORMAT, &DISKS_FORMAT).unwrap();
+        assert_eq!(namespace.admit_snapshot(&wanted).unwrap(), None);
+        let taken = Snapshot { id: 1, state: SnapshotState::Ready.into(), ..wanted.clone() };
+        namespace.put_snapshot(SnapshotId(1), Some(&taken)).unwrap();
+        assert_eq!(namespace.admit_snapshot(&wanted).unwrap(), Some(taken));
+        for (other, errno) in [
+            (Snapshot { request: 8, ..wanted.clone() }, Errno::EXIST),
+            (Snapshot { name: "..".into(), ..wanted.clone() }, Errno::INVAL),
+            (Snapshot { root: 99, ..wanted.clone() }, Errno::OPNOTSUPP),
+        ] {
+            assert_eq!(namespace.admit_snapshot(&other).unwrap_err().errno(), errno);
+        }
+    }
+
+    #[test]
+    fn only_copies_that_have_taken_the_same_changes_stay_current() {
+        let copy = |state: ObjectState, length, sequence| {
+            let stat = ObjectStat { state: state.into(), length, ..ObjectStat::default() };
+            let mut seen = CopyObservation { stat, stamp: Default::default() };
+            seen.stamp.sequence = sequence;
+            Some(seen)
+        };
+        let (good, lost) = (copy(ObjectState::Present, 10, 3), copy(ObjectState::Lost, 0, 0));
+        let judged = |copies: &[Option<CopyObservation>], may_differ| {
+            let seen = Vec::from_iter((1..).map(StoreNumber).zip(copies.iter().copied()));
+            let (stat, others) = judge_copies(&seen, may_differ)?;
+            Some((stat.length, Vec::from_iter(others.iter().map(|store| store.0))))
+        };
+        let differing = [copy(ObjectState::Present, 10, 4), copy(ObjectState::Present, 11, 3)];
+        assert_eq!(judged(&[lost, good, None, good], false), Some((10, vec![1, 3])));
+        assert_eq!(judged(&[good, differing[0], differing[1]], false), Some((10, vec![2, 3])));
+        assert_eq!(judged(&[good, good], true), Some((10, vec![2])));
+        assert_eq!(judged(&[lost, lost], true), Some((0, vec![])));
+        assert_eq!(judged(&[lost, None], false), None);
     }
 }

@@ -31,6 +31,27 @@ struct Gain {
     entries: usize,
 }
 
+/// The entries that are to make room on one store.
+#[derive(Default)]
+struct Selection {
+    by_file: BTreeMap<u64, Vec<TrashEntry>>,
+    chosen: Vec<TrashEntry>,
+    freed: u64,
+}
+
+impl Selection {
+    /// Takes the next oldest entry. True if that completes a step which frees the `needed` bytes.
+    fn add(&mut self, entry: TrashEntry, gain: Gain, needed: u64) -> bool {
+        let names = self.by_file.entry(entry.ino).or_default();
+        names.push(entry);
+        if names.len() >= gain.entries {
+            self.chosen.append(names);
+            self.freed = self.freed.saturating_add(gain.bytes.unwrap_or(STEP_BYTES));
+        }
+        self.freed >= needed && (self.freed >= STEP_BYTES || self.chosen.len() >= STEP_ENTRIES)
+    }
+}
+
 /// How much has to be freed before a store takes `bytes` more. Other programs may have filled its reserve too.
 fn deficit(space: &DiskSpace, bytes: u64) -> u64 {
     let below_reserve = crate::host::space::reserve(space.total).saturating_sub(space.free);
@@ -151,10 +172,9 @@ impl Trash {
         store: StoreNumber,
         needed: u64,
     ) -> Result<Option<Vec<TrashEntry>>, Error> {
-        let (mut next, mut chosen, mut freed) = (Some(cursor.clone()), Vec::new(), 0u64);
-        let mut by_file: BTreeMap<u64, Vec<TrashEntry>> = BTreeMap::new();
+        let (mut next, mut selection) = (Some(cursor.clone()), Selection::default());
         while let Some(from) = next {
-            if by_file.is_empty() {
+            if selection.by_file.is_empty() {
                 cursor.clone_from(&from);
             }
             let TrashResponse { entries, next: rest, .. } =
@@ -162,21 +182,12 @@ impl Trash {
             let gains = self
                 .leader
                 .read(|namespace| read_all(entries.iter().map(|entry| namespace.gain_on(store, entry.ino))));
-            for (gain, entry) in gains.await?.into_iter().zip(entries) {
-                let Some(gain) = gain else { continue };
-                let names = by_file.entry(entry.ino).or_default();
-                names.push(entry);
-                if names.len() >= gain.entries {
-                    chosen.append(names);
-                    freed = freed.saturating_add(gain.bytes.unwrap_or(STEP_BYTES));
-                }
-                if freed >= needed && (freed >= STEP_BYTES || chosen.len() >= STEP_ENTRIES) {
-                    return Ok(Some(chosen));
-                }
-            }
-            next = rest;
+            let mut useful =
+                gains.await?.into_iter().zip(entries).filter_map(|(gain, entry)| gain.zip(Some(entry)));
+            let is_complete = useful.any(|(gain, entry)| selection.add(entry, gain, needed));
+            next = rest.filter(|_| !is_complete);
         }
-        Ok((freed >= needed).then_some(chosen))
+        Ok((selection.freed >= needed).then_some(selection.chosen))
     }
 
     /// An open file frees nothing, and may be the one whose writer is waiting for space under its lock.
@@ -204,5 +215,40 @@ impl Trash {
         );
         purging::await_purges(&self.leader, &self.stores).await?;
         self.rebuilder.spaces().await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Offers (inode, bytes, entries) until a step is complete. Returns the inodes that were chosen, if it is.
+    fn select(files: impl IntoIterator<Item = (u64, Option<u64>, usize)>, needed: u64) -> Option<Vec<u64>> {
+        let mut selection = Selection::default();
+        let is_complete = files.into_iter().any(|(ino, bytes, entries)| {
+            selection.add(TrashEntry { ino, ..TrashEntry::default() }, Gain { bytes, entries }, needed)
+        });
+        is_complete.then(|| selection.chosen.iter().map(|entry| entry.ino).collect())
+    }
+
+    #[test]
+    fn a_file_gives_way_only_with_all_its_names_and_counts_once() {
+        let files = [(1, Some(STEP_BYTES), 2), (2, None, 1), (1, Some(STEP_BYTES), 2)];
+        assert_eq!(select(files, 1), Some(vec![2]));
+        assert_eq!(select(files, 2 * STEP_BYTES), Some(vec![2, 1, 1]));
+        assert_eq!(select(files, 2 * STEP_BYTES + 1), None);
+    }
+
+    #[test]
+    fn a_step_of_small_files_is_bounded_unless_more_are_needed() {
+        let count = |needed| select((0..).map(|ino| (ino, Some(1), 1)), needed).unwrap().len();
+        assert_eq!([count(1), count(5_000)], [STEP_ENTRIES, 5_000]);
+    }
+
+    #[test]
+    fn the_deficit_includes_what_others_have_taken_of_the_reserve() {
+        let (total, reserve) = (1 << 40, crate::host::space::reserve(1 << 40));
+        assert_eq!(deficit(&DiskSpace { total, free: reserve + 30, available: 30 }, 100), 70);
+        assert_eq!(deficit(&DiskSpace { total, free: reserve - 5, available: 0 }, 100), 105);
     }
 }
