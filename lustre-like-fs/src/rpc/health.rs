@@ -140,7 +140,7 @@ impl Health {
         has_metadata_copies: bool,
     ) -> Health {
         let mut health = Health { files, degraded, unavailable, problems, ..Health::default() };
-        health.explain_counts(has_metadata_copies);
+        health.explain_counts(has_metadata_copies, &[]);
         let what = "this node's data daemon, or the metadata's leader, runs an older build";
         health.add(
             HealthProblemKind::OldFormat,
@@ -166,8 +166,8 @@ impl Health {
         self.causes.sort_by_key(|cause| std::cmp::Reverse(cause.kind().verdict()));
     }
 
-    /// Adds the causes that follow from the numbers.
-    pub(crate) fn explain_counts(&mut self, has_metadata_copies: bool) {
+    /// Adds the causes that follow from the numbers. The `refusing` nodes run, but cannot take the metadata.
+    pub(crate) fn explain_counts(&mut self, has_metadata_copies: bool, refusing: &[base::NodeId]) {
         let Health { unavailable, damaged, degraded, .. } = *self;
         if unavailable > 0 {
             let what = format!("{unavailable} file(s) have data of which no copy is in service");
@@ -189,7 +189,11 @@ impl Health {
             self.add(HealthProblemKind::Degraded, 0, format!("{degraded} file(s) lack a copy"), remedy);
         }
         if !has_metadata_copies {
-            let remedy = "bring back its nodes, or remove them with `ssi rmnode`; a new member copies it by itself. For a node that is UP, `ssi fs stats` there says what is wrong";
+            let remedy = match &*Vec::from_iter(refusing.iter().map(|node| node.0.to_string())).join(" ") {
+                "" => "bring back its nodes, or remove them with `ssi rmnode`; a new member copies it by itself. For a node that is UP, `ssi fs stats` there says what is wrong".into(),
+                nodes => format!("`ssi fs stats` on node(s) {nodes} says why the copy there is out of service. \
+                    If it is lost for good, as after `ssi fs restore`, run `ssi fs replace {nodes}`"),
+            };
             self.add(HealthProblemKind::MetadataDegraded, 0, "the metadata lacks a copy".into(), remedy);
         }
     }

@@ -114,7 +114,7 @@ impl Administration {
             problems.extend(self.scrubber.why_unavailable(&inode, &stores)?.map(|why| (inode.ino, why)));
         }
         let overview = self.overview()?;
-        health.explain_counts(overview.has_metadata_copies);
+        health.explain_counts(overview.has_metadata_copies, &self.leader.group.lock().refusing);
         if self.audit.is_due() {
             let what = "the metadata was restored from a dump, and is served once it has been compared with all stores";
             let remedy = "start all nodes, and replace or remove the stores that are lost";

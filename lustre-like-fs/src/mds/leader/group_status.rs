@@ -11,6 +11,8 @@ use std::sync::Weak;
 #[derive(Clone, Default)]
 pub struct GroupStatus {
     pub roles: BTreeMap<NodeId, MetadataRole>,
+    /// The nodes that run and should be members, but whose store of the metadata is missing or has failed.
+    pub refusing: Vec<NodeId>,
     pub is_complete: bool,
     /// No change is due, although members may be unreachable.
     pub is_settled: bool,

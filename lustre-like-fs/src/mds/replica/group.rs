@@ -94,6 +94,7 @@ async fn adjust(
     let is_alive = |node| view.node(node).is_some_and(|row| row.is_alive());
     absences.retain(|node, _| !is_alive(*node));
     let (mut chosen, mut spare_bytes, written) = (Vec::new(), BTreeMap::new(), member.disk.written_bytes());
+    let mut refusing = Vec::new();
     for &node in &nodes {
         if chosen.len() == size {
             break;
@@ -121,7 +122,7 @@ async fn adjust(
                 }));
             }
             // The node's store is out of service.
-            Err(Error::Errno(_)) => {}
+            Err(Error::Errno(_)) => refusing.push(node),
             Err(_) => chosen.extend(known(node).map(|member| MemberCandidate { member, has_copy: None })),
         }
     }
@@ -136,6 +137,7 @@ async fn adjust(
     let copies = chosen.iter().filter(|chosen| chosen.has_copy == Some(true)).count();
     *leader.group.lock() = GroupStatus {
         roles: roles(&present, &chosen, leader.peers.local()),
+        refusing,
         is_complete: wanted == present && copies == size.min(nodes.len()),
         is_settled: wanted == present && chosen.iter().all(|chosen| chosen.has_copy != Some(false)),
         epoch: view.epoch,

@@ -156,6 +156,9 @@ fn a_cluster_that_has_lost_all_metadata_is_restored_from_a_dump() {
     wait_until("the files are served", 2 * PATIENCE, || {
         (1..=3).all(|node| cluster.sh(node, "timeout 5 ls /ssi/t").code == 0)
     });
+    wait_until("the status names the remedy", PATIENCE, || {
+        cluster.sh(1, "ssi fs status").out.contains("`ssi fs replace 1 3`")
+    });
     let replaced = cluster.sh(1, "ssi fs replace 1 3");
     assert!(replaced.out.contains("the metadata has its copies"), "{replaced:?}");
     assert_eq!(cluster.ok(3, &describe), before);
