@@ -4,6 +4,7 @@ Usage: late_write_back.py PID... SHELL... with three of each. A PID is that of a
 start of a command line that runs on that node. Kernels before 6.16 call such pages clean at once.
 """
 
+import contextlib
 import os
 import select
 import shlex
@@ -74,7 +75,9 @@ try:
     writer.start("result = os.pread(file, 2, 0); os.pwrite(file, b'w', 1); os.fsync(file)")
     select.select([writer.process.stdout], [], [], HANDOVER_SECONDS)
 finally:
-    os.kill(pids[stopped], signal.SIGCONT)
+    # After ten seconds, the node replaces the stopped daemon.
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(pids[stopped], signal.SIGCONT)
 seen = writer.result()
 mapper.run("[thread.join() for thread in threads]; pages.flush()")
 kept = writer.run("result = os.pread(file, 3, 0)")
