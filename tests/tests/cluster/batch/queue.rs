@@ -78,14 +78,14 @@ fn maui_schedules_over_wiki() {
     let wikid = Wikid::start(&cluster, &[]);
     let id = submit(
         &cluster,
-        "-N 'a;b#c:d' -l procs=3,walltime=1:00",
+        "-N 'a;b#c:d' -l procs=3,walltime=10:00",
         "onnode 1 tail -f /dev/null & ssirun sleep 1223",
     );
     let expect = |request: &str, parts: &[&str]| {
         let reply = wikid.call(&format!("CMD={request}"));
         assert!(parts.iter().all(|part| reply.contains(part)), "{request}: {reply}");
     };
-    expect("GETJOBS ARG=0:ALL", &["SC=0 ARG=1#1:STATE=Idle;", "WCLIMIT=60;TASKS=3;", "=a%3Bb%23c%3Ad;"]);
+    expect("GETJOBS ARG=0:ALL", &["SC=0 ARG=1#1:STATE=Idle;", "WCLIMIT=600;TASKS=3;", "=a%3Bb%23c%3Ad;"]);
     expect("STARTJOB ARG=1 TASKLIST=node3:node3:far", &["SC=-1", "far"]);
     expect("STARTJOB ARG=1 TASKLIST=node3:node3:node1", &["SC=0"]);
     expect("STARTJOB ARG=1 TASKLIST=node3:node3:node1", &["SC=-1", "is running"]);
