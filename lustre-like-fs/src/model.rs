@@ -2,6 +2,7 @@
 
 pub mod checksum;
 pub mod error;
+mod file_state;
 mod files;
 pub mod layout;
 #[allow(missing_docs, reason = "only hidden aliases export it")]
@@ -16,6 +17,7 @@ pub mod topology;
 pub(crate) use checksum::BLOCK;
 pub use error::Error;
 pub(crate) use error::failed;
+pub(crate) use file_state::{FileEvent, FileState};
 pub use files::*;
 pub(crate) use layout::{FILE_BYTES_MAX, Layout, StripePattern};
 pub use objects::*;

@@ -2,7 +2,7 @@
 
 use super::state::{CacheState, LockAdmission, LockDemand};
 use super::{Backend, Cache, InstalledReply, checked, now};
-use crate::model::Error;
+use crate::model::{Error, FileState};
 use crate::rpc::{IoAccessMode, LockRef, RequestNumber};
 use dlm::Mode;
 use std::ops::Range;
@@ -27,7 +27,7 @@ impl IoGuard {
     }
 
     pub fn may_buffer(&self) -> bool {
-        self.is_exclusive() || self.cache.state().has_range_lock(self.ino)
+        self.is_exclusive() || self.cache.state().file_state(self.ino) == FileState::Ranges
     }
 
     pub fn ino(&self) -> u64 {
@@ -102,7 +102,7 @@ impl Cache {
             if state.note_written(now().steady, ino, size) {
                 self.spares_due.notify_one();
             }
-            if !state.has_range_lock(ino) {
+            if state.file_state(ino) != FileState::Ranges {
                 return Ok(());
             }
             state.begin_revocation(LockRef { ino, number: RequestNumber::MAX });

@@ -11,7 +11,7 @@ use crate::cache::read_ahead::{ReadAhead, StreamRead};
 use crate::cache::records::DataVersion;
 use crate::cache::state::{CacheAttempt, CacheState, LockAdmission, LockDemand, RevocationStep};
 use crate::host::RequestTime;
-use crate::model::{EntryName, Handle, ObjectRef, ObjectStat, ObjectState};
+use crate::model::{EntryName, FileState, Handle, ObjectRef, ObjectStat, ObjectState};
 use crate::namespace::ops::acl::CAPABILITIES;
 use crate::rpc::{
     CACHING_HANDLE, Callback, ClientId, FORMAT, IoAccessMode, MetadataCall, NamespaceOp, RequestNumber,
@@ -296,7 +296,9 @@ impl World {
                 }
                 (self.objects[page], pages[page]) = (value, Page::Clean(value))
             }
-            KernelRequestKind::Direct(Operation::Write(page), _) if state.has_range_lock(ino) => {
+            KernelRequestKind::Direct(Operation::Write(page), _)
+                if state.file_state(ino) == FileState::Ranges =>
+            {
                 if buffers.iter().any(|buffer| buffer.0 == page) {
                     return Ok(());
                 }

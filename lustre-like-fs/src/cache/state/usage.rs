@@ -5,7 +5,7 @@
 
 use super::CacheState;
 use crate::cache::sole_writer::WritePermission;
-use crate::model::record;
+use crate::model::{FileEvent, FileState, record};
 use crate::rpc::{Acquire, IoAccessMode, MetadataCall, StridedRange};
 use dlm::Mode;
 use std::ops::Range;
@@ -26,7 +26,7 @@ const BUSY_TURN: Duration = Duration::from_millis(20);
 const BUSY_IDLE: Duration = Duration::from_millis(4);
 
 /// A request that needs a file's lock.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct LockDemand {
     pub ino: u64,
     pub access: IoAccessMode,
@@ -45,16 +45,7 @@ pub struct LockDemand {
 
 impl LockDemand {
     pub fn new(since: Duration, ino: u64, access: IoAccessMode) -> LockDemand {
-        LockDemand {
-            ino,
-            access,
-            is_urgent: false,
-            since,
-            bytes: None,
-            ahead: None,
-            prefers_exclusive: false,
-            may_take_turn: false,
-        }
+        LockDemand { ino, access, since, ..LockDemand::default() }
     }
 
     pub fn call(&self) -> MetadataCall {
@@ -80,43 +71,38 @@ pub enum LockAdmission {
 
 impl CacheState {
     /// Whether the lock on `ino` allows this access without the server.
-    fn allows(
-        &self,
-        &LockDemand { ino, access, ref bytes, ahead, prefers_exclusive, .. }: &LockDemand,
-    ) -> bool {
+    fn allows(&self, need @ &LockDemand { ino, .. }: &LockDemand) -> bool {
         let Some(entry) = self.records.entries.get(&ino) else { return false };
-        if let Some(ranges) = &entry.ranges {
-            return bytes
-                .as_ref()
-                .is_some_and(|bytes| ranges.iter().rev().any(|range| range.contains(bytes)));
-        }
-        let least = match access {
-            IoAccessMode::Read => Mode::CR,
-            IoAccessMode::Write if ahead.is_some() || prefers_exclusive => Mode::EX,
-            IoAccessMode::Write => Mode::CW,
+        let is_locked = |bytes| entry.ranges.iter().flatten().rev().any(|range| range.contains(bytes));
+        let event = match need.access {
+            IoAccessMode::Read => FileEvent::Read,
+            IoAccessMode::Write if need.bytes.as_ref().is_some_and(is_locked) => FileEvent::RangeWrite,
+            IoAccessMode::Write if need.ahead.is_none() && !need.prefers_exclusive => FileEvent::Write,
+            IoAccessMode::Write | IoAccessMode::Exclusive => FileEvent::Own,
             // The kernel has pages under CR or CW only if some writer of the file takes no cache locks.
-            IoAccessMode::Pages if entry.invalidations.0 > 0 => Mode::CR,
-            IoAccessMode::Pages => Mode::PR,
-            IoAccessMode::Exclusive => Mode::EX,
+            IoAccessMode::Pages if entry.invalidations.0 > 0 => FileEvent::Read,
+            IoAccessMode::Pages => FileEvent::Fill,
         };
         // A request for the inline data could wait for the revocation of this very lock.
         let has_data = || {
             entry.get(&record::inline_key(ino)).is_some()
                 || entry.inode(ino).is_some_and(|inode| inode.inline().length == 0)
         };
-        entry.mode.covers(least) && (!entry.caches() || has_data())
+        self.file_state(ino).allows(event) && (!entry.caches() || has_data())
     }
 
-    pub fn has_range_lock(&self, ino: u64) -> bool {
-        self.records.entries.get(&ino).is_some_and(|entry| entry.ranges.is_some())
+    pub fn file_state(&self, ino: u64) -> FileState {
+        let entry = self.records.entries.get(&ino);
+        entry.map_or(FileState::Unlocked, |entry| FileState::of(entry.mode, entry.ranges.is_some()))
     }
 
     pub fn write_permission(&self, need: &LockDemand) -> WritePermission {
-        match self.records.entries.get(&need.ino).filter(|entry| !entry.is_being_revoked && self.allows(need))
-        {
-            Some(entry) if entry.mode == Mode::EX || entry.ranges.is_some() => WritePermission::Buffered,
-            Some(_) => WritePermission::Through,
-            None => WritePermission::None,
+        match self.file_state(need.ino) {
+            _ if !self.allows(need) || self.records.entries[&need.ino].is_being_revoked => {
+                WritePermission::None
+            }
+            FileState::Writing => WritePermission::Through,
+            _ => WritePermission::Buffered,
         }
     }
 

@@ -4,7 +4,7 @@ use super::contention::InodeAccess;
 use super::lock_table::Holder;
 use super::{Coordinator, Requester};
 use crate::host::RequestTime;
-use crate::model::{Error, Handle, Inode, ListingRecord, record};
+use crate::model::{Error, FileEvent, FileState, Handle, Inode, ListingRecord, record};
 use crate::namespace::change::ReadSet;
 use crate::namespace::ops::acl;
 use crate::namespace::{Batch, Store, read_all};
@@ -127,26 +127,27 @@ impl<S: Store> Coordinator<S> {
         let (client, ino) = (requester.client, acquire.ino);
         let inode = self.namespace.inode(ino)?.filter(|inode| !inode.is_retained).ok_or(Errno::STALE)?;
         let users = self.users(client, ino);
-        let least = match acquire.access() {
+        let event = match acquire.access() {
             // Another writer, even an idle one, may have an interrupted append whose place only the object server
             // knows.
-            IoAccessMode::Write if acquire.prefers_exclusive && !users.other_writer => Mode::EX,
-            IoAccessMode::Write => Mode::CW,
-            IoAccessMode::Read => Mode::CR,
-            IoAccessMode::Exclusive => Mode::EX,
+            IoAccessMode::Write if acquire.prefers_exclusive && !users.other_writer => FileEvent::Own,
+            IoAccessMode::Write => FileEvent::Write,
+            IoAccessMode::Read => FileEvent::Read,
+            IoAccessMode::Exclusive => FileEvent::Own,
             // With a writer that takes no cache locks, no mode keeps the client's pages valid, so grant the weakest that allows the I/O.
-            IoAccessMode::Pages if users.unlocked_writer && users.own_writer => Mode::CW,
-            IoAccessMode::Pages if users.unlocked_writer => Mode::CR,
-            IoAccessMode::Pages if users.own_writer || inode.nlink == 0 => Mode::EX,
-            IoAccessMode::Pages => Mode::PR,
+            IoAccessMode::Pages if users.unlocked_writer && users.own_writer => FileEvent::Write,
+            IoAccessMode::Pages if users.unlocked_writer => FileEvent::Read,
+            IoAccessMode::Pages if users.own_writer || inode.nlink == 0 => FileEvent::Own,
+            IoAccessMode::Pages => FileEvent::Fill,
         };
-        let held = self.table.holder(ino, client).map(|held| held.mode).filter(|held| held.covers(least));
+        let state = FileState::of(self.table.holder(ino, client).map_or(Mode::NL, |held| held.mode), false);
         // An earlier request waits for all locks on the inode to be revoked. Granting a new one now could starve it.
-        if held.is_none() && self.table.is_being_revoked(ino) {
+        if !state.allows(event) && self.table.is_being_revoked(ino) {
             return Ok(None);
         }
-        let caching = self.caching_mode(now, client, &inode, least == Mode::CW);
-        let mode = caching.filter(|mode| mode.covers(least)).or(held).unwrap_or(least);
+        let caching = self.caching_mode(now, client, &inode, event == FileEvent::Write);
+        let caching = caching.filter(|mode| FileState::of(*mode, false).allows(event));
+        let mode = caching.unwrap_or(state.after(event).mode());
         // Nodes of an older format, like writers without locks, would not ask for the buffers.
         let may_buffer =
             mode == Mode::CW && !users.unlocked_writer && self.namespace.index.format >= VERSIONS_FORMAT;
@@ -168,13 +169,13 @@ impl<S: Store> Coordinator<S> {
     /// Starts revoking the locks that conflict with a lock in `mode`. True if there are none.
     fn clear_for_grant(&mut self, now: RequestTime, client: ClientId, ino: u64, mode: Mode) -> bool {
         let conflicts = |held: &Holder| match held.client == client {
-            _ if !held.ranges.is_empty() => true,
+            true if !held.ranges.is_empty() => true,
             true => {
                 held.is_being_revoked
                     || (held.mode != mode
                         && (held.mode == Mode::CW || held.is_outdated || !mode.covers(held.mode)))
             }
-            false => !held.mode.goes_with(mode),
+            false => held.excludes(FileState::of(mode, false)),
         };
         self.table.clear(now.steady, ino, conflicts)
     }

@@ -1,16 +1,9 @@
 //! The cache locks: which client holds which inode in which [`Mode`], and which inodes are contended. Pure.
 //!
-//! | mode | the holder may |
-//! |---|---|
-//! | CR | read the file's objects |
-//! | CW | also write them |
-//! | CW with ranges | only write those bytes, and buffer the writes |
-//! | PR | cache the inode's records and pages |
-//! | EX | also change them, and buffer writes |
-//!
 //! The table also has the delegations of file locks, under numbers that no inode has.
 
 use super::contention::{Contention, InodeAccess};
+use crate::model::{FileEvent, FileState};
 use crate::rpc::{ClientId, LockRef, RequestNumber, Revoke, StridedRange};
 use dlm::Mode;
 use std::collections::{BTreeMap, HashMap};
@@ -32,6 +25,13 @@ pub struct Holder {
     turn: Option<Turn>,
     /// The names that the client has changed under the lock, as far as they are flushed.
     changes: u32,
+}
+
+impl Holder {
+    /// Whether the lock has to be revoked before another client can be in `state`.
+    pub fn excludes(&self, state: FileState) -> bool {
+        !FileState::of(self.mode, !self.ranges.is_empty()).allows(FileEvent::Other(state))
+    }
 }
 
 /// How far a client's turn in a shared directory has come. The others that take turns revoke its lock only once it is `Over`.

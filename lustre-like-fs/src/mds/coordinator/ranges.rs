@@ -3,6 +3,7 @@
 use super::lock_table::Holder;
 use super::{Coordinator, Requester};
 use crate::host::RequestTime;
+use crate::model::FileState;
 use crate::namespace::Store;
 use crate::rpc::{CACHING_HANDLE, CacheResponse, LockGrant, MetadataResponse, StridedRange, VERSIONS_FORMAT};
 use dlm::Mode;
@@ -19,7 +20,7 @@ impl<S: Store> Coordinator<S> {
         range: StridedRange,
     ) -> Option<MetadataResponse> {
         let conflicts = |held: &Holder| match held.client == client {
-            _ if held.ranges.is_empty() => true,
+            _ if held.excludes(FileState::Ranges) => true,
             true => held.is_being_revoked || held.ranges.len() >= RANGES_MAX,
             false => held.ranges.iter().any(|other| other.may_overlap(&range)),
         };
