@@ -26,6 +26,7 @@ mod sim;
 mod sole_writer;
 mod state;
 mod times;
+mod turn;
 pub mod unmappings;
 mod writeback;
 

@@ -47,10 +47,11 @@ use rustix::io::Errno;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SetOnce};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 #[doc(hidden)]
 pub use crate::compat::mount::*;

@@ -1,6 +1,7 @@
 //! Holding a file's lock for the duration of a read, a write or a truncation.
 
 use super::state::{CacheState, LockAdmission, LockDemand};
+use super::turn::Turn;
 use super::{Backend, Cache, InstalledReply, checked, now};
 use crate::model::{Error, FileState};
 use crate::rpc::{IoAccessMode, LockRef, RequestNumber};
@@ -45,8 +46,8 @@ impl Clone for IoGuard {
 impl Drop for IoGuard {
     fn drop(&mut self) {
         let mut state = self.cache.state();
-        self.turn.inspect(|began| state.end_turn(now().steady, self.ino, *began));
-        let is_awaited = state.end_use(self.ino);
+        self.turn.inspect(|began| state.change_turn(self.ino, |turn| turn.end_fill(now().steady, *began)));
+        let is_awaited = state.end_use(self.ino) || self.turn.is_some();
         if self.is_reserved {
             state.set_reserved(self.ino, false);
         }
@@ -164,7 +165,7 @@ impl Cache {
             }
             let mut io = self.used(ino, state.admit(now().steady, need));
             if access == IoAccessMode::Pages {
-                state.begin_turn(ino);
+                state.change_turn(ino, Turn::begin_fill);
                 io.turn = Some(now().steady);
             }
             Ok(Some(io))

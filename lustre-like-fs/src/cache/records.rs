@@ -1,6 +1,7 @@
 //! The metadata records that a client holds under locks. They are a [`Store`] that fails with [`Error::Uncached`] where it
 //! does not know, so the server's operations run on them unchanged.
 
+use super::turn::Turn;
 use crate::model::{Attr, DentryRecord, Error, Inode, InodeCounters, ListingRecord, record};
 use crate::namespace::{Batch, Row, Store};
 use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, LockGrant, StridedRange};
@@ -53,10 +54,7 @@ pub struct CachedInode {
     pub pages: Option<Range<u64>>,
     /// Invalidations of pages that are under way, and how many this lock has seen.
     pub invalidations: (u32, u32),
-    /// Until this time a revocation leaves the pages alone, so that the program that has waited for them can use them.
-    pub held_until: Duration,
-    /// Until this time a revocation waits for a program that has just taken the lock from other nodes, unless it pauses.
-    pub busy_turn_until: Duration,
+    pub turn: Turn,
     /// When the latest write-back of a page began.
     pub written_back_at: Duration,
     /// One I/O request waits to use the lock alone, so no new request is admitted.
@@ -95,8 +93,7 @@ impl CachedInode {
             users: 0,
             pages: None,
             invalidations: (0, 0),
-            held_until: Duration::ZERO,
-            busy_turn_until: Duration::ZERO,
+            turn: Turn::default(),
             written_back_at: Duration::ZERO,
             is_reserved: false,
             has_paged_users: false,

@@ -4,6 +4,7 @@ mod sizes;
 
 use super::names::KernelDentry;
 use super::state::RevocationStep;
+use super::turn::{IDLE, Turn};
 use super::{Backend, Cache, now};
 use crate::model::{EntryName, Error, NamesVersion};
 use crate::peers::must_retry;
@@ -28,9 +29,6 @@ const REPLY_WAIT: Duration = Duration::from_millis(20);
 /// leader serves no request until all caches have answered.
 const IO_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
-/// A turn in a shared directory ends after this time, or when the directory has been idle for twice the second.
-const TURN_MAX: Duration = Duration::from_millis(50);
-const TURN_IDLE: Duration = Duration::from_millis(2);
 
 /// Handles the callbacks to a client's cache.
 pub struct CallbackService<B>(pub B, pub Arc<Cache>, pub sizes::SizeUpdates);
@@ -102,17 +100,28 @@ impl<B: Backend> CallbackService<B> {
 }
 
 impl Cache {
-    async fn finish_turn(&self, directory: u64) {
-        let (deadline, mut was_in_use) = (Instant::now() + shrinkable(TURN_MAX, Duration::ZERO), true);
-        while Instant::now() < deadline {
-            let is_in_use = self.name_checks.try_write().is_err()
-                || self.state().is_in_use(directory, now().steady - TURN_IDLE);
-            // After a wait for the server, the program needs time to send its next request.
-            if !std::mem::replace(&mut was_in_use, is_in_use) && !is_in_use {
-                return;
+    /// Waits until nothing of a turn is left.
+    async fn outlast(&self, mut rest_at: impl FnMut(Duration) -> Option<Duration>) {
+        loop {
+            let changed = self.changed.notified();
+            match rest_at(now().steady) {
+                None => return,
+                Some(rest) if rest > IDLE / 2 => drop(timeout(rest / 2, changed).await),
+                Some(rest) => crate::host::sleep_exactly_until(now().steady + rest).await,
             }
-            sleep(TURN_IDLE).await;
         }
+    }
+
+    /// A directory's turn is counted from the leader's call, which may overtake the grant.
+    async fn finish_turn(&self, directory: u64) {
+        let (mut turn, mut used) = (Turn::default(), now().steady - IDLE / 2);
+        turn.begin(now().steady, Turn::DIRECTORY);
+        let rest_at = |now| {
+            let is_checking = self.name_checks.try_write().is_err();
+            used = if is_checking { now } else { used.max(self.state().last_use(now, directory)) };
+            turn.rest(now, used)
+        };
+        self.outlast(rest_at).await
     }
 
     async fn revoke(self: &Arc<Self>, client: &impl Backend, locks: &[LockRef]) -> Result<(), Error> {
@@ -126,13 +135,7 @@ impl Cache {
         if locks.iter().any(|lock| rpc::delegated_file(lock.ino).is_none()) {
             self.outlive_predecessor().await;
         }
-        let rest_of_turn = || {
-            let (state, now) = (self.state(), now().steady);
-            locks.iter().find_map(|lock| state.rest_of_busy_turn(now, lock.ino))
-        };
-        while let Some(rest) = rest_of_turn() {
-            sleep(rest).await;
-        }
+        self.outlast(|now| locks.iter().find_map(|lock| self.state().rest_of_turn(now, lock.ino))).await;
         locks.iter().for_each(|lock| self.state().begin_revocation(*lock));
         self.give_up(client, locks.iter().map(|lock| lock.ino).collect(), false).await
     }
@@ -216,14 +219,7 @@ impl Cache {
                         }
                         continue;
                     }
-                    #[expect(
-                        clippy::disallowed_methods,
-                        reason = "the runtime's timers have a resolution of a millisecond"
-                    )]
-                    RevocationStep::Hold(until) => {
-                        let hold = move || std::thread::sleep(until.saturating_sub(now().steady));
-                        let _ = tokio::task::spawn_blocking(hold).await;
-                    }
+                    RevocationStep::Hold(until) => crate::host::sleep_exactly_until(until).await,
                     RevocationStep::InvalidatePages { range, read_only } => {
                         self.changed.notify_waiters();
                         if read_only {
@@ -278,7 +274,7 @@ impl Cache {
     ) {
         loop {
             let (notifier, notify) = (self.notifier.clone(), notify.clone());
-            match tokio::task::spawn_blocking(move || notify(&notifier)).await {
+            match crate::host::spawn_blocking(move || notify(&notifier)).await {
                 Ok(Err(Errno::AGAIN | Errno::NOMEM | Errno::INTR)) => sleep(RETRY_PAUSE).await,
                 Ok(Ok(()) | Err(Errno::NOENT | Errno::NODEV)) | Err(_) => return,
                 Ok(Err(errno)) => return tracing::error!(%errno, "cannot invalidate the kernel's cache"),

@@ -10,6 +10,7 @@ use super::one_file::{self, Delivery, Leader, START};
 use crate::cache::read_ahead::{ReadAhead, StreamRead};
 use crate::cache::records::DataVersion;
 use crate::cache::state::{CacheAttempt, CacheState, LockAdmission, LockDemand, RevocationStep};
+use crate::cache::turn::Turn;
 use crate::host::RequestTime;
 use crate::model::{EntryName, FileState, Handle, ObjectRef, ObjectStat, ObjectState};
 use crate::namespace::ops::acl::CAPABILITIES;
@@ -329,7 +330,7 @@ impl World {
             state.set_extent(ino, None);
         }
         if let Some((began, true)) = using {
-            state.end_turn(now, ino, began);
+            state.change_turn(ino, |turn| turn.end_fill(now, began));
         }
         state.end_use(ino);
         requests.remove(index);
@@ -444,7 +445,7 @@ impl World {
                     state.admit(now, &request.need);
                     request.using = Some((now, request.need.access == IoAccessMode::Pages));
                     if request.need.access == IoAccessMode::Pages {
-                        state.begin_turn(self.ino);
+                        state.change_turn(self.ino, Turn::begin_fill);
                     }
                 }
             }

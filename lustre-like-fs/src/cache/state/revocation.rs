@@ -40,10 +40,10 @@ impl CacheState {
             .is_some_and(|entry| entry.is_being_revoked && entry.invalidations.0 == 0)
     }
 
-    /// Whether a program has used the directory `since` then, or may be waiting for the server in order to go on.
-    pub fn is_in_use(&self, directory: u64, since: Duration) -> bool {
-        !self.requests.is_empty()
-            || self.records.cached(directory).is_some_and(|entry| entry.last_used >= since)
+    /// When a program last used the directory; `now` if it may be waiting for the server in order to go on.
+    pub fn last_use(&self, now: Duration, directory: u64) -> Duration {
+        let last = self.records.cached(directory).map_or(Duration::ZERO, |entry| entry.last_used);
+        if self.requests.is_empty() { last } else { now }
     }
 
     pub fn begin_revocation(&mut self, lock: LockRef) {
@@ -107,8 +107,8 @@ impl CacheState {
         if entry.users > 0 || entry.invalidations.0 > 0 {
             return RevocationStep::Wait;
         }
-        if entry.pages.is_some() && now < entry.held_until {
-            return RevocationStep::Hold(entry.held_until);
+        if entry.pages.is_some() && now < entry.turn.pages_until {
+            return RevocationStep::Hold(entry.turn.pages_until);
         }
         let inode = entry.inode(ino);
         let listing = entry.pages.is_some() && inode.as_ref().is_some_and(|inode| inode.is_directory());

@@ -5,6 +5,7 @@
 
 use super::CacheState;
 use crate::cache::sole_writer::WritePermission;
+use crate::cache::turn::Turn;
 use crate::model::{FileEvent, FileState, record};
 use crate::rpc::{Acquire, IoAccessMode, MetadataCall, StridedRange};
 use dlm::Mode;
@@ -18,12 +19,6 @@ const GRACE: Duration = Duration::from_millis(1);
 const GRACE_DOUBLINGS_MAX: u32 = 10;
 /// Unrelated write-back also restarts the grace period, so a request waits for at most this many periods.
 const GRACES_MAX: u32 = 500;
-/// A revocation leaves newly filled pages in the page cache for as long as it took to fill them, within these bounds.
-const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(20)];
-/// A sole writer, or a reader with a turn, keeps a new lock for this long, or until it has been idle for the second
-/// time. A follower such as `tail -f` looks again at once while the file grows, and would leave one write for each lock.
-const BUSY_TURN: Duration = Duration::from_millis(20);
-const BUSY_IDLE: Duration = Duration::from_millis(4);
 
 /// A request that needs a file's lock.
 #[derive(Clone, Default)]
@@ -113,7 +108,7 @@ impl CacheState {
         let grace = GRACE * (1 << passes.min(GRACE_DOUBLINGS_MAX));
         let due = entry.written_back_at.clamp(since, since + GRACES_MAX * grace) + grace;
         // Admit further page faults during the hold time, because one machine instruction may touch several pages.
-        let is_in_turn = access == IoAccessMode::Pages && now < entry.held_until;
+        let is_in_turn = access == IoAccessMode::Pages && now < entry.turn.pages_until;
         let changes = matches!(access, IoAccessMode::Write | IoAccessMode::Exclusive);
         match (is_allowed, entry.is_being_revoked) {
             (true, _) if is_urgent => LockAdmission::Now,
@@ -138,7 +133,7 @@ impl CacheState {
                 || (need.may_take_turn
                     && self.read_turns.entry(need.ino).or_default().advance(entry.generation)))
         {
-            entry.busy_turn_until = now + base::limits::shrinkable(BUSY_TURN, Duration::ZERO);
+            entry.turn.begin(now, Turn::FILE);
         }
         self.begin_use(now, need.ino)
     }
@@ -149,9 +144,12 @@ impl CacheState {
     }
 
     /// How long a revocation has to wait at least before it begins; `None` if it need not.
-    pub fn rest_of_busy_turn(&self, now: Duration, ino: u64) -> Option<Duration> {
-        let entry = self.records.entries.get(&ino)?;
-        entry.busy_turn_until.min(entry.last_used + BUSY_IDLE).checked_sub(now)
+    pub fn rest_of_turn(&self, now: Duration, ino: u64) -> Option<Duration> {
+        self.records.entries.get(&ino).and_then(|entry| entry.turn.rest(now, entry.last_used))
+    }
+
+    pub fn change_turn(&mut self, ino: u64, change: impl FnOnce(&mut Turn)) {
+        self.records.entries.entry(ino).and_modify(|entry| change(&mut entry.turn));
     }
 
     /// Keeps the lock on `ino`, which is held, until [`CacheState::end_use`].
@@ -168,17 +166,6 @@ impl CacheState {
             entry.users = entry.users.saturating_sub(1);
             entry.is_being_revoked || entry.is_reserved
         })
-    }
-
-    /// For a lock that was fetched to fill pages: a revocation leaves the pages alone until shortly after
-    /// [`CacheState::end_turn`].
-    pub fn begin_turn(&mut self, ino: u64) {
-        self.records.entries.entry(ino).and_modify(|entry| entry.held_until = Duration::MAX);
-    }
-
-    pub fn end_turn(&mut self, now: Duration, ino: u64, began: Duration) {
-        let hold = now.saturating_sub(began).clamp(HOLD[0], base::limits::shrinkable(HOLD[1], HOLD[0]));
-        self.records.entries.entry(ino).and_modify(|entry| entry.held_until = now + hold);
     }
 
     pub fn set_reserved(&mut self, ino: u64, is_reserved: bool) {
