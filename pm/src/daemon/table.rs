@@ -18,7 +18,9 @@ use crate::daemon::limits::{
 };
 use crate::procfs::parent;
 use crate::procfs::remote_files::{self, booted_ms, on_terminal};
-use crate::procfs::{NodeRows, PART_BYTES_MAX, ProcessTable, read_file, read_machine, read_part, shown_to};
+use crate::procfs::{
+    NodeRows, PART_BYTES_MAX, ProcessTable, identify, read_file, read_machine, read_part, shown_to,
+};
 use crate::sys::memory;
 use crate::wire::peer::{FileRequest, PeerReply, ProcessRow, RequestBody, TableRequest};
 use base::NodeId;
@@ -189,13 +191,13 @@ impl RemoteTableCache {
         is_short
     }
 
-    async fn file(&self, file: FileRequest) -> Result<Bytes, Errno> {
+    async fn file(&self, file: FileRequest) -> Result<(Bytes, Option<u64>), Errno> {
         let (pid, is_stat) = (file.pid, file.name == "stat");
-        let mut content = self.request_for_pid(pid, RequestBody::File(file)).await?.content;
+        let PeerReply { mut content, rows, .. } = self.request_for_pid(pid, RequestBody::File(file)).await?;
         if is_stat {
             self.apply_shadow_terminal(pid, &mut content);
         }
-        Ok(content)
+        Ok((content, rows.first().map(|row| row.start_time)))
     }
 
     async fn read_on_all_nodes(&self, name: &str) -> Vec<Bytes> {
@@ -254,6 +256,16 @@ impl ProcessTable for ForeignProcesses {
     }
 
     fn file(&self, pid: u32, name: String, uid: u32, gid: u32) -> BoxFuture<'static, Result<Bytes, Errno>> {
+        self.file_and_start_time(pid, name, uid, gid).map(|read| Ok(read?.0)).boxed()
+    }
+
+    fn file_and_start_time(
+        &self,
+        pid: u32,
+        name: String,
+        uid: u32,
+        gid: u32,
+    ) -> BoxFuture<'static, Result<(Bytes, Option<u64>), Errno>> {
         let inner = self.inner.clone();
         let booted_ms = booted_ms();
         Box::pin(async move { inner.file(FileRequest { pid, name, uid, gid, booted_ms }).await })
@@ -312,7 +324,9 @@ pub(crate) async fn local_part(shared: &Arc<RuntimeState>, part: TableRequest) -
     let node = shared.node();
     let rows = tokio::task::spawn_blocking(move || {
         read_part(procfs.as_fd(), &part, |pid| !routes.is_shadow(pid)).map(|rows| {
-            let shown = |row: ProcessRow| {
+            let of_process = (part.process > 0).then(|| start_time(&procfs, part.process).unwrap_or(0));
+            let shown = |mut row: ProcessRow| {
+                row.start_time = of_process.unwrap_or(row.start_time);
                 let launcher = routes.launcher_of(if part.process > 0 { part.process } else { row.pid });
                 parent::row(remote_files::row(procfs.as_fd(), row, node, &part), launcher)
             };
@@ -338,7 +352,7 @@ pub(crate) async fn local_file(shared: &Arc<RuntimeState>, file: FileRequest) ->
     let Some(procfs) = readable(shared, &file) else { return refusal(Errno::SRCH) };
     let (node, launcher) = (shared.node(), shared.routes().launcher_of(file.pid));
     let content = tokio::task::spawn_blocking(move || read(&procfs, &file, node, launcher));
-    answer(content.await.unwrap_or(Err(Errno::IO)))
+    content.await.unwrap_or(Err(Errno::IO)).unwrap_or_else(refusal)
 }
 
 /// Handles a `File` request inline if it cannot block: the kernel generates these files without waiting for the process.
@@ -348,7 +362,7 @@ pub(crate) fn quick_file(shared: &RuntimeState, file: &FileRequest) -> Option<Pe
         return None;
     }
     let procfs = readable(shared, file)?;
-    Some(answer(read(&procfs, file, shared.node(), shared.routes().launcher_of(file.pid))))
+    Some(read(&procfs, file, shared.node(), shared.routes().launcher_of(file.pid)).unwrap_or_else(refusal))
 }
 
 /// The procfs from which to read the requested file; `None` if the pid is node-local.
@@ -357,24 +371,31 @@ fn readable(shared: &RuntimeState, file: &FileRequest) -> Option<Arc<OwnedFd>> {
     shared.procfs.clone().filter(|_| file.pid == 0 || !node_local)
 }
 
-fn read(procfs: &OwnedFd, file: &FileRequest, node: NodeId, launcher: Option<u32>) -> Result<Vec<u8>, Errno> {
+fn read(
+    procfs: &OwnedFd,
+    file: &FileRequest,
+    node: NodeId,
+    launcher: Option<u32>,
+) -> Result<PeerReply, Errno> {
     if file.pid == 0 {
-        return read_machine(procfs.as_fd(), &file.name);
+        return Ok(PeerReply {
+            content: read_machine(procfs.as_fd(), &file.name)?.into(),
+            ..PeerReply::default()
+        });
     }
     let content = read_file(procfs.as_fd(), file.pid, &file.name, file.uid, file.gid)?;
     let content = parent::file(&file.name, content, launcher);
-    Ok(remote_files::file(procfs.as_fd(), &file.name, content, node, file.booted_ms))
+    let content = remote_files::file(procfs.as_fd(), &file.name, content, node, file.booted_ms).into();
+    let row = ProcessRow { start_time: start_time(procfs, file.pid)?, ..ProcessRow::default() };
+    Ok(PeerReply { content, rows: vec![row], ..PeerReply::default() })
+}
+
+fn start_time(procfs: &OwnedFd, pid: u32) -> Result<u64, Errno> {
+    identify(procfs.as_fd(), pid).map(|(_, ticks)| ticks).ok_or(Errno::SRCH)
 }
 
 async fn forward_request(shared: &RuntimeState, node: NodeId, body: RequestBody) -> PeerReply {
     shared.request(node, body, TABLE_TIMEOUT).await.unwrap_or_else(|_| refusal(Errno::IO))
-}
-
-fn answer(content: Result<Vec<u8>, Errno>) -> PeerReply {
-    match content {
-        Ok(content) => PeerReply { content: content.into(), ..PeerReply::default() },
-        Err(errno) => refusal(errno),
-    }
 }
 
 fn refusal(errno: Errno) -> PeerReply {

@@ -24,6 +24,7 @@
 //! The daemon implements `ProcessTable`, and serves its peers with `read_part` and `read_file`.
 
 pub(crate) mod access;
+mod binding;
 mod files;
 mod foreign;
 mod handles;
@@ -36,10 +37,12 @@ mod open_files;
 pub(crate) mod parent;
 pub(crate) mod remote_files;
 mod resources;
+mod reuse;
 mod rows;
 mod scan;
 mod serve;
 mod snapshot;
+mod start_times;
 pub(crate) mod stat;
 mod summary;
 mod table;
@@ -58,6 +61,7 @@ pub use rows::{PART_BYTES_MAX, ids_in_use, read_part, read_row, read_rows};
 pub use serve::ProcFs;
 pub use snapshot::read_file;
 pub(crate) use snapshot::{ReaderIds, entry_names, parse_pid};
+pub(crate) use start_times::identify;
 pub use summary::{pids, read_summary};
 pub use table::{NodeRows, ProcessTable};
 

@@ -124,7 +124,7 @@ pub struct ProcessRow {
     /// /proc/PID/cmdline.
     #[prost(bytes = "bytes", tag = "7")]
     pub cmdline: Bytes,
-    /// Start time, clock ticks since boot.
+    /// Start time, clock ticks since boot. In a reply, a thread's row has that of its process.
     #[prost(uint64, tag = "8")]
     pub start_time: u64,
     /// The contents of the file that `TableRequest::file` names.
@@ -299,7 +299,7 @@ pub struct PeerReply {
     /// 0 or an errno.
     #[prost(uint32, tag = "1")]
     pub errno: u32,
-    /// `TableFrom`: the rows.
+    /// `TableFrom`: the rows. `File`: one with the process's start time, which release 0.3 omits.
     #[prost(message, repeated, tag = "2")]
     pub rows: Vec<ProcessRow>,
     /// `File`: the content.

@@ -334,15 +334,31 @@ def use(directory):
     return sent + "/" + attempt(lambda: os.open("stat", os.O_RDONLY, dir_fd=directory), "read")
 opened = os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY)
 before = use(opened)
+def readers():
+    def below(name): return os.open(f"/proc/{pid}/{name}", os.O_RDONLY)
+    def read(name, directory): return os.read(os.open(name, os.O_RDONLY, dir_fd=directory), 9)
+    def names(directory): return os.listdir(directory) or os.stat("0", dir_fd=directory)
+    top, tasks, task, fds = map(below, [".", "task", f"task/{pid}", "fd"])
+    return [lambda: read("comm", top), lambda: read(f"{pid}/comm", tasks), lambda: read("comm", task),
+            lambda: os.readlink("exe", dir_fd=top), lambda: os.readlink("1", dir_fd=fds), lambda: names(tasks), lambda: names(fds),
+            *(lambda file=below(name): os.pread(file, 9, 0) for name in ["stat", "comm", f"task/{pid}/stat", "fdinfo/1"])]
+def succeed(calls): return [attempt(call, True) is True for call in calls]
+old = readers()
+# A listing fills the caches of the kernel and of the daemon.
+os.listdir("/proc")
+assert all(found := succeed(old)), found
 other = subprocess.Popen(["onnode", place, "/usr/bin/python3", "-c", again, str(pid)], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 other.stdout.readline()
+assert not any(found := succeed(old)), found
+assert all(found := succeed(readers())), found
+assert not any(found := succeed(old)), found
 # The descriptor itself names the process, also in a child that has inherited it and has opened the new directory.
 if os.fork(): os.wait()
 else: print(before, use(opened), use(os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY)), use(opened), sep=", ")
 "#;
 
 #[test]
-fn a_signal_by_an_open_directory_never_hits_who_has_the_number_later() {
+fn a_descriptor_in_proc_never_reaches_a_later_process_with_the_pid() {
     let cluster = cluster!(2);
     if !rustix::process::geteuid().is_root() {
         return println!("skipped: only root chooses the next number");

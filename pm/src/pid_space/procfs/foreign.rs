@@ -1,6 +1,7 @@
 //! Queries about other nodes' processes, with deadlines and a cache per reader.
 
 use super::REQUEST_DEADLINE;
+use super::binding::BoundInode;
 use super::files::FILES;
 use super::inode::{FD_LIMIT, Fd, ProcInode, StartTime};
 use super::scan::{ProcScan, ProcessOrThread};
@@ -69,19 +70,30 @@ impl RemoteCache {
     }
 
     /// The start time of a process on another node, as this reader has last seen it.
-    pub(crate) async fn start_time(&self, pid: u32, header: &Header) -> StartTime {
-        if let Some(scan) = self.scan_of(header)
-            && let Ok(Some(ticks)) = self.with_deadline(scan.start_time(&*self.table, pid)).await
+    pub(crate) async fn start_time(self: &Arc<Self>, pid: u32, header: &Header) -> Result<StartTime, Errno> {
+        let (_, mut ticks) = self.identify(pid, header).await?;
+        // A node of release 0.3 tells start times only together with the basic files.
+        if ticks == 0
+            && let Some(scan) = self.scan_of(header)
         {
-            return StartTime::of_row(ticks);
+            ticks = self.with_deadline(scan.start_time(&*self.table, pid)).await?.unwrap_or(0);
         }
-        self.current_start_time(pid, header).await.unwrap_or(StartTime::Unknown)
+        if ticks == 0 { self.current_start_time(pid, header).await } else { Ok(StartTime::Remote(ticks)) }
     }
 
     /// Asks another node for the start time of the process that has this pid now.
     pub(crate) async fn current_start_time(&self, pid: u32, header: &Header) -> Result<StartTime, Errno> {
         let row = self.with_deadline(self.table.row(pid, header.uid, header.gid)).await??;
-        Ok(StartTime::of_row(row.start_time))
+        Ok(self.note_start_time(pid, row.start_time, header))
+    }
+
+    /// Drops the reader's scan if it has another process under this pid, so that its next lookup finds the current one.
+    fn note_start_time(&self, pid: u32, ticks: u64, header: &Header) -> StartTime {
+        let known = self.scan_of(header).and_then(|scan| scan.find(pid));
+        if known.is_some_and(|known| ![0, ticks].contains(&known.start_time)) {
+            self.scans.lock().remove(&header.pid);
+        }
+        StartTime::of_row(ticks)
     }
 
     /// Awaits a request, or fails with EIO at `REQUEST_DEADLINE`.
@@ -137,40 +149,58 @@ impl RemoteCache {
 
     /// The owner of a process on another node.
     pub(crate) async fn owner(self: &Arc<Self>, pid: u32, header: &Header) -> Result<(u32, u32), Errno> {
+        self.identify(pid, header).await.map(|(owner, _)| owner)
+    }
+
+    /// The owner and the start time in a process's row.
+    async fn identify(self: &Arc<Self>, pid: u32, header: &Header) -> Result<((u32, u32), u64), Errno> {
         if self.table.has_ended(pid) {
             return Err(Errno::SRCH);
         }
         let scan = self.scan_of(header);
         if let Some(known) = scan.as_ref().and_then(|scan| scan.find(pid)) {
-            return Ok((known.uid, known.gid));
+            return Ok(((known.uid, known.gid), known.start_time));
         }
         let row = self.with_deadline(self.table.row(pid, header.uid, header.gid)).await??;
-        let owner = (row.uid, row.gid);
+        let identity = ((row.uid, row.gid), row.start_time);
         if scan.is_none_or(|scan| !scan.is_wide()) {
             // The node id is unused: only a full scan fetches more rows.
             let told = vec![NodeRows { node: NodeId(0), rows: Arc::new(vec![row]) }];
             self.keep(header.pid, Arc::new(ProcScan::new(reader(header), told, false)), LOOKUP_KEPT);
         }
-        Ok(owner)
+        Ok(identity)
     }
 
-    async fn file(&self, pid: u32, name: String, header: &Header) -> Result<Bytes, Errno> {
-        self.with_deadline(self.table.file(pid, name, header.uid, header.gid)).await?
+    /// Fetches a file of the process of `inode`. A start time on that process's node is confirmed.
+    async fn file(&self, inode: BoundInode, name: String, header: &Header) -> Result<Bytes, Errno> {
+        let pid = inode.node.pid().ok_or(Errno::INVAL)?;
+        let read = self.table.file_and_start_time(pid, name, header.uid, header.gid);
+        let (content, ticks) = self.with_deadline(read).await??;
+        if let StartTime::Remote(_) = inode.start {
+            inode.start.confirm(match ticks {
+                Some(ticks) => self.note_start_time(pid, ticks, header),
+                None => self.current_start_time(pid, header).await?,
+            })?;
+        }
+        Ok(content)
     }
 
     /// The threads of a foreign process; only the leader if its node does not reply.
-    pub(crate) async fn tids(&self, pid: u32, header: &Header) -> BTreeSet<u32> {
-        let text = self.file(pid, "task".to_owned(), header).await.unwrap_or_default();
+    pub(crate) async fn tids(&self, inode: BoundInode, header: &Header) -> Result<BTreeSet<u32>, Errno> {
+        let text = match self.file(inode, "task".to_owned(), header).await {
+            Err(Errno::STALE) => return Err(Errno::STALE),
+            text => text.unwrap_or_default(),
+        };
         let mut tids: BTreeSet<u32> = text.split(|&byte| byte == b'\n').filter_map(parse_pid).collect();
         if tids.is_empty() {
-            tids.insert(pid);
+            tids.extend(inode.node.pid());
         }
-        tids
+        Ok(tids)
     }
 
     /// The descriptors of a foreign process, ascending.
-    pub(crate) async fn fds(&self, pid: u32, header: &Header) -> Result<Vec<Fd>, Errno> {
-        let text = self.file(pid, "fd".to_owned(), header).await?;
+    pub(crate) async fn fds(&self, inode: BoundInode, header: &Header) -> Result<Vec<Fd>, Errno> {
+        let text = self.file(inode, "fd".to_owned(), header).await?;
         let fd = |line: &[u8]| {
             let at = line.iter().position(|&byte| byte == b' ')?;
             let access = line.get(at + 1)?.wrapping_sub(b'0') & 3;
@@ -180,26 +210,27 @@ impl RemoteCache {
     }
 
     /// What a file of a foreign process holds, or where its link leads.
-    pub(crate) async fn content(&self, node: ProcInode, header: &Header) -> Result<Bytes, Errno> {
-        let (whose, file): (ProcessOrThread, u8) = match node {
+    pub(crate) async fn content(&self, inode: BoundInode, header: &Header) -> Result<Bytes, Errno> {
+        let (whose, file): (ProcessOrThread, u8) = match inode.node {
             ProcInode::ProcessFile { pid, file } | ProcInode::ProcessLink { pid, file, .. } => {
                 ((pid, None), file)
             }
             ProcInode::TaskFile { pid, tid, file } => ((pid, Some(tid)), file),
-            ProcInode::Fd { pid, fd, .. } => {
-                return self.file(pid, format!("fd/{}", fd.number), header).await;
+            ProcInode::Fd { fd, .. } => {
+                return self.file(inode, format!("fd/{}", fd.number), header).await;
             }
-            ProcInode::FdInfo { pid, fd } => return self.file(pid, format!("fdinfo/{fd}"), header).await,
+            ProcInode::FdInfo { fd, .. } => return self.file(inode, format!("fdinfo/{fd}"), header).await,
             _ => return Err(Errno::ISDIR),
         };
         if let Some(scan) = self.scan_of(header)
-            && let Some(content) = self.with_deadline(scan.content(&*self.table, whose, file)).await?
+            && let Some(content) =
+                self.with_deadline(scan.content(&*self.table, whose, inode.start, file)).await?
         {
             return content;
         }
         let name = FILES[usize::from(file)].name;
         let name = whose.1.map_or_else(|| name.to_owned(), |tid| format!("task/{tid}/{name}"));
-        self.file(whose.0, name, header).await
+        self.file(inode, name, header).await
     }
 
     /// Reads the file `name` of /proc on every responsive node.
@@ -323,7 +354,7 @@ mod tests {
                 foreign.owner(known.pid, &header).await.unwrap();
                 for name in files {
                     let node = ProcInode::ProcessFile { pid: known.pid, file: file_index(name).unwrap() };
-                    foreign.content(node, &header).await.unwrap();
+                    foreign.content(BoundInode { node, start: StartTime::Remote(1) }, &header).await.unwrap();
                 }
             }
             assert_eq!(questions.load(Ordering::Relaxed), wanted, "{files:?} of {} processes", NODES * EACH);
@@ -337,7 +368,7 @@ mod tests {
         let foreign = Arc::new(RemoteCache::new(Arc::new(table)));
         let header = Header { unique: 1, nodeid: 1, uid: 0, gid: 0, pid: 77 };
         for known in foreign.scan(&header).await.known() {
-            assert_eq!(foreign.start_time(known.pid, &header).await, StartTime::Remote(1));
+            assert_eq!(foreign.start_time(known.pid, &header).await, Ok(StartTime::Remote(1)));
         }
         assert_eq!(questions.load(Ordering::Relaxed) as u32, 2 * NODES);
     }

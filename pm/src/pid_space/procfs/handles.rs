@@ -1,6 +1,6 @@
 //! Open files and directories of the cluster-wide /proc: each shows what was there when it was opened.
 
-use super::inode::ProcInode;
+use super::binding::BoundInode;
 use super::listing::Listing;
 use bytes::Bytes;
 use fuse::Errno;
@@ -20,14 +20,14 @@ pub(crate) enum HandleState {
     Unread,
     /// A directory's entries.
     Listing(Arc<Listing>),
-    /// A file's bytes, and whether its start was read. Rereading the start, as top(1) does, refreshes them.
-    Content(Bytes, bool),
+    /// A file, its bytes, and whether its start was read. Rereading the start, as top(1) does, refreshes them.
+    Content(BoundInode, Bytes, bool),
 }
 
 /// This daemon's open handles, and earlier daemons' handles that were used again.
 pub(crate) struct HandleTable {
     next: AtomicU64,
-    open: Mutex<HashMap<u64, (ProcInode, HandleState)>>,
+    open: Mutex<HashMap<u64, (u64, HandleState)>>,
 }
 
 impl HandleTable {
@@ -39,14 +39,14 @@ impl HandleTable {
     }
 
     /// A new handle.
-    pub(crate) fn open(&self, node: ProcInode, opened: HandleState) -> Result<u64, Errno> {
+    pub(crate) fn open(&self, node: u64, opened: HandleState) -> Result<u64, Errno> {
         let fh = self.next.fetch_add(1, Ordering::Relaxed);
         self.keep(node, fh, opened)?;
         Ok(fh)
     }
 
     /// Sets what the handle holds.
-    pub(crate) fn keep(&self, node: ProcInode, fh: u64, opened: HandleState) -> Result<(), Errno> {
+    pub(crate) fn keep(&self, node: u64, fh: u64, opened: HandleState) -> Result<(), Errno> {
         let mut open = self.open.lock();
         if open.len() >= OPEN_MAX && !open.contains_key(&fh) {
             return Err(Errno::NFILE);
@@ -56,7 +56,7 @@ impl HandleTable {
     }
 
     /// The handle's contents, if it is known and belongs to this inode.
-    pub(crate) fn find(&self, node: ProcInode, fh: u64) -> Option<HandleState> {
+    pub(crate) fn find(&self, node: u64, fh: u64) -> Option<HandleState> {
         let open = self.open.lock();
         let (of, opened) = open.get(&fh)?;
         (*of == node).then(|| opened.clone())
@@ -75,19 +75,19 @@ mod tests {
     #[test]
     fn a_handle_is_known_until_it_is_closed_and_only_for_its_node() {
         let handles = HandleTable::new();
-        let fh = handles.open(ProcInode::Root, HandleState::Unread).unwrap();
-        assert!(handles.find(ProcInode::Root, fh).is_some());
-        assert!(handles.find(ProcInode::Tasks { pid: 1 }, fh).is_none());
+        let fh = handles.open(fuse::ROOT_ID, HandleState::Unread).unwrap();
+        assert!(handles.find(fuse::ROOT_ID, fh).is_some());
+        assert!(handles.find(2, fh).is_none());
         handles.close(fh);
-        assert!(handles.find(ProcInode::Root, fh).is_none());
+        assert!(handles.find(fuse::ROOT_ID, fh).is_none());
     }
 
     #[test]
     fn open_handles_are_limited() {
         let handles = HandleTable::new();
         for _ in 0..OPEN_MAX {
-            handles.open(ProcInode::Root, HandleState::Unread).unwrap();
+            handles.open(fuse::ROOT_ID, HandleState::Unread).unwrap();
         }
-        assert_eq!(handles.open(ProcInode::Root, HandleState::Unread).unwrap_err(), Errno::NFILE);
+        assert_eq!(handles.open(fuse::ROOT_ID, HandleState::Unread).unwrap_err(), Errno::NFILE);
     }
 }

@@ -12,6 +12,7 @@
 //! ```
 
 use super::files::{FILES, ProcFile, file_index};
+use fuse::Errno;
 
 /// A file, link or directory in the cluster-wide /proc.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -83,6 +84,11 @@ pub(crate) enum StartTime {
 }
 
 impl StartTime {
+    /// Fails unless the process that has the pid now, and started at `current`, is this one.
+    pub(crate) fn confirm(self, current: StartTime) -> Result<(), Errno> {
+        if self == current { Ok(()) } else { Err(Errno::STALE) }
+    }
+
     /// The start time in a row of another node's table, where 0 stands for none.
     pub(crate) fn of_row(ticks: u64) -> StartTime {
         if ticks == 0 { StartTime::Unknown } else { StartTime::Remote(ticks) }
@@ -163,6 +169,33 @@ impl ProcInode {
             ProcInode::Local { pid, start } | ProcInode::Process { pid, start } => Some((pid, start)),
             _ => None,
         }
+    }
+
+    /// The process that this inode is bound to. Cached links into the real procfs are bound to none.
+    pub(crate) fn pid(self) -> Option<u32> {
+        match self {
+            ProcInode::Local { pid, .. }
+            | ProcInode::LocalLink { pid, .. }
+            | ProcInode::LocalTask { pid, .. }
+            | ProcInode::Process { pid, .. }
+            | ProcInode::ProcessFile { pid, .. }
+            | ProcInode::ProcessLink { pid, .. }
+            | ProcInode::Task { pid, .. }
+            | ProcInode::TaskFile { pid, .. }
+            | ProcInode::Fd { pid, .. }
+            | ProcInode::FdInfo { pid, .. }
+            | ProcInode::LocalTasks { pid }
+            | ProcInode::Tasks { pid }
+            | ProcInode::Fds { pid }
+            | ProcInode::FdInfos { pid }
+            | ProcInode::Goto { pid } => Some(pid),
+            _ => None,
+        }
+    }
+
+    /// True for a link that gets a new inode from each lookup.
+    pub(crate) fn is_salted(self) -> bool {
+        matches!(self, ProcInode::LocalLink { .. } | ProcInode::ProcessLink { .. } | ProcInode::Fd { .. })
     }
 
     /// The link of a descriptor.

@@ -170,19 +170,24 @@ impl Listing {
         Listing(offered.filter_map(|file| entry(file.name)).collect())
     }
 
-    /// The reply to the kernel: the entries after `offset` that fit in `size` bytes. With `valid`, it includes attributes, and
-    /// names are cached for at most that long.
-    pub(crate) fn fill(&self, offset: u64, size: u32, valid: Option<Duration>) -> DirBuffer {
+    /// The reply to the kernel: the entries after `offset` that fit in `size` bytes. With `plus`, it includes
+    /// their attributes.
+    pub(crate) fn fill(
+        &self,
+        offset: u64,
+        size: u32,
+        plus: bool,
+        entry: impl Fn(ProcInode, u32, u32) -> EntryOut,
+    ) -> DirBuffer {
         let mut buffer = DirBuffer::new(size);
         let start = self.0.partition_point(|entry| entry.cookie <= offset);
         for ListingEntry { cookie, name, node, uid, gid } in &self.0[start..] {
             let name = OsStr::from_bytes(name);
-            let fits = if let Some(valid) = valid {
-                let entry = entry(*node, *uid, *gid);
-                let entry_valid = entry.entry_valid.min(valid);
-                buffer.add_plus(&EntryOut { entry_valid, ..entry }, *cookie, name)
+            let entry = entry(*node, *uid, *gid);
+            let fits = if plus {
+                buffer.add_plus(&entry, *cookie, name)
             } else {
-                buffer.add(node.id(), *cookie, FileType::of_mode(mode(*node)), name)
+                buffer.add(entry.attr.ino, *cookie, FileType::of_mode(mode(*node)), name)
             };
             if !fits {
                 break;
@@ -280,8 +285,6 @@ pub(crate) const SYSVIPC: &[u8] = b"sysvipc";
 /// The reply to a successful LOOKUP.
 pub(crate) fn entry(node: ProcInode, uid: u32, gid: u32) -> EntryOut {
     let entry_valid = match node {
-        // A lookup must find the start time before the directory is opened.
-        ProcInode::Process { start: StartTime::Unknown, .. } => Duration::ZERO,
         ProcInode::Local { .. }
         | ProcInode::LocalTask { .. }
         | ProcInode::Process { .. }
@@ -336,23 +339,23 @@ mod tests {
 
     #[test]
     fn reading_in_small_pieces_gives_every_entry_once() {
-        for plus in [None, Some(Duration::MAX)] {
-            let whole = root().fill(0, 1 << 16, plus);
+        for plus in [false, true] {
+            let whole = root().fill(0, 1 << 16, plus, super::entry);
             let mut chunks = Vec::new();
             let mut offset = 0;
             for entry in &root().0 {
-                let chunk = root().fill(offset, if plus.is_some() { 168 } else { 40 }, plus);
+                let chunk = root().fill(offset, if plus { 168 } else { 40 }, plus, super::entry);
                 assert!(!chunk.is_empty());
                 chunks.extend_from_slice(chunk.as_bytes());
                 offset = entry.cookie;
             }
             let mut whole = whole.as_bytes().to_vec();
-            if plus.is_some() {
+            if plus {
                 // Zero the times in each `fuse_direntplus`, which differ between the two listings.
                 chunks.chunks_mut(160).chain(whole.chunks_mut(160)).for_each(|entry| entry[64..100].fill(0));
             }
             assert_eq!(chunks, whole);
-            assert!(root().fill(offset, 1 << 16, plus).is_empty());
+            assert!(root().fill(offset, 1 << 16, plus, super::entry).is_empty());
         }
     }
 

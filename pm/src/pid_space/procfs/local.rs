@@ -50,8 +50,13 @@ impl LocalProc {
 
     /// The start time of the process or shadow that has this pid now.
     pub(crate) fn start_time(&self, pid: u32) -> Option<StartTime> {
-        let stat = snapshot::read_at(self.procfs.as_fd(), &format!("{pid}/stat")).ok()?;
-        super::rows::start_time(&stat).map(StartTime::Local)
+        self.identify(pid).map(|(start, _)| start)
+    }
+
+    /// That start time, and the owner.
+    pub(crate) fn identify(&self, pid: u32) -> Option<(StartTime, (u32, u32))> {
+        let (directory, ticks) = super::identify(self.procfs.as_fd(), pid)?;
+        Some((StartTime::Local(ticks), (directory.st_uid, directory.st_gid)))
     }
 
     /// The names in a directory of the real procfs.
@@ -78,13 +83,13 @@ impl LocalProc {
     }
 
     /// Looks up a name in the directory of a local process.
-    pub(crate) fn entry_of(&self, pid: u32, name: &[u8]) -> Result<EntryOut, Errno> {
+    pub(crate) fn entry_of(&self, pid: u32, name: &[u8]) -> Result<ProcInode, Errno> {
         self.exists(&[pid.to_string().as_bytes(), b"/", name].concat())?;
         let node = ProcInode::of_local(pid, name, self.salt());
         if let ProcInode::LocalFile { hash, .. } = node {
             self.file_names.lock().entry(hash).or_insert_with(|| name.to_vec());
         }
-        Ok(listing::entry(node, 0, 0))
+        Ok(node)
     }
 
     /// The threads of a local process.

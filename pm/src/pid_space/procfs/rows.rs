@@ -8,7 +8,7 @@ use super::stat::{GROUP, SESSION, START_TIME, StatFields};
 use crate::wire::peer::{ProcessRow, TableRequest};
 use prost::Message;
 use rustix::fd::{AsFd, BorrowedFd};
-use rustix::fs::{AtFlags, Stat};
+use rustix::fs::Stat;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -56,7 +56,7 @@ pub fn read_part(
         if !part.rest {
             break;
         }
-        rows.extend(owner(dir, id).map(|owner| bare(id, &owner)));
+        rows.extend(listed(dir, id));
     }
     Ok(rows)
 }
@@ -78,8 +78,8 @@ fn read_with_content(dir: BorrowedFd<'_>, id: u32, of: FileScope, part: &TableRe
         return basic(dir, id, reader);
     }
     let own = open_dir(dir, &id.to_string()).ok()?;
-    let owner = rustix::fs::fstat(&own).ok()?;
-    let row = bare(id, &owner);
+    // If the id has passed to another process since the open, the read fails.
+    let row = listed(dir, id)?;
     match read_of(own.as_fd(), &part.file, of, reader) {
         Ok(content) => Some(ProcessRow { content: content.into(), ..row }),
         Err(Errno::SRCH) => None,
@@ -113,8 +113,9 @@ fn bare(pid: u32, owner: &Stat) -> ProcessRow {
     ProcessRow { pid, uid: owner.st_uid, gid: owner.st_gid, ..ProcessRow::default() }
 }
 
-fn owner(dir: BorrowedFd<'_>, id: u32) -> Option<Stat> {
-    rustix::fs::statat(dir, id.to_string(), AtFlags::SYMLINK_NOFOLLOW).ok()
+/// A row without contents.
+fn listed(dir: BorrowedFd<'_>, id: u32) -> Option<ProcessRow> {
+    super::identify(dir, id).map(|(owner, start_time)| ProcessRow { start_time, ..bare(id, &owner) })
 }
 
 /// The ids that the kernel cannot allocate in the pid namespace of `procfs`: those of processes, threads, process groups and sessions. Blocks for

@@ -4,6 +4,7 @@
 //! processes, a megabyte per message. Each cached file is served once, since a second read wants fresh data.
 
 use super::files::{BASIC, FILES};
+use super::inode::StartTime;
 use super::rows::PART_BYTES_MAX;
 use super::snapshot::ReaderIds;
 use super::table::{NodeRows, ProcessTable};
@@ -134,6 +135,7 @@ impl ProcScan {
         &self,
         table: &dyn ProcessTable,
         whose: ProcessOrThread,
+        start: StartTime,
         file: u8,
     ) -> Option<Result<Bytes, Errno>> {
         let (pid, thread) = whose;
@@ -147,6 +149,9 @@ impl ProcScan {
         let place = (node, thread.is_some(), if basic { "" } else { name });
         let (process, id) = thread.map_or((0, pid), |tid| (pid, tid));
         let row = self.row(table, place, process, id).await?;
+        if matches!((&row, start), (Ok(row), StartTime::Remote(ticks)) if row.start_time != ticks) {
+            return None;
+        }
         Some(row.and_then(|row| content_of(row, name)))
     }
 

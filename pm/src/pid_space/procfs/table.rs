@@ -37,6 +37,19 @@ pub trait ProcessTable: Send + Sync {
     /// A file, link or list of a foreign process: the result of `read_file` on its node, for a reader with this uid and gid.
     fn file(&self, pid: u32, name: String, uid: u32, gid: u32) -> BoxFuture<'static, Result<Bytes, Errno>>;
 
+    /// As [`ProcessTable::file`], with the start time of the process that had the pid after the read, if its node tells.
+    #[doc(hidden)]
+    fn file_and_start_time(
+        &self,
+        pid: u32,
+        name: String,
+        uid: u32,
+        gid: u32,
+    ) -> BoxFuture<'static, Result<(Bytes, Option<u64>), Errno>> {
+        let content = self.file(pid, name, uid, gid);
+        Box::pin(async { Ok((content.await?, None)) })
+    }
+
     /// The file `name` of /proc on every responsive node, this one's first.
     fn everywhere(&self, name: &'static str) -> BoxFuture<'static, Vec<Bytes>>;
 

@@ -1,14 +1,16 @@
 //! The FUSE operations of the cluster-wide /proc: lookup, ownership, contents and listings.
 
+use super::binding::{BoundInode, InodeNumber};
 use super::files::{FILES, file_index};
 use super::foreign::RemoteCache;
 use super::handles::{HandleState, HandleTable};
 use super::inode::{Fd, ProcInode, StartTime};
-use super::listing::{self, Listing, attr_valid};
+use super::listing::{self, Listing};
 use super::local::{LocalProc, REAL, SYS, absent};
 use super::mounts::HidePid;
 use super::parent;
 use super::resources::{NAMES, merge_file, source};
+use super::reuse::ReuseGuards;
 use super::snapshot::{ReaderIds, parse_fd, parse_pid};
 use bytes::Bytes;
 use fuse::{EntryOut, Errno, Header, Operation, Reply, Request, StatFs, open_flags};
@@ -22,6 +24,7 @@ pub(crate) struct ProcTree {
     pub(super) local: LocalProc,
     pub(super) foreign: Arc<RemoteCache>,
     pub(super) handles: HandleTable,
+    pub(super) guards: ReuseGuards,
     pub(super) hiding: HidePid,
 }
 
@@ -31,14 +34,15 @@ const CLUSTER: &str = ".cluster";
 impl ProcTree {
     pub(super) async fn handle_request(
         &self,
-        node: ProcInode,
+        number: InodeNumber,
         Request { header, operation, reply }: Request,
     ) {
+        let node = number.outline;
         if concerns_processes(node, &operation) {
             self.foreign.until_known().await;
         }
         match operation {
-            Operation::Lookup { name } => match self.look_up(node, &name, &header).await.map_err(absent) {
+            Operation::Lookup { name } => match self.look_up(number, &name, &header).await.map_err(absent) {
                 // Let the kernel cache the absence of a name that no process directory ever has.
                 Err(Errno::NOENT) if self.is_never_in(node, &name) => {
                     reply.entry(&negative_entry());
@@ -46,7 +50,7 @@ impl ProcTree {
                 found => send_reply(reply, found, |reply, entry| reply.entry(&entry)),
             },
             Operation::Write { data, .. } => {
-                let moved = self.goto(node, &data, &header).await;
+                let moved = self.goto(number, &data, &header).await;
                 send_reply(reply, moved, |reply, ()| reply.written(data.len() as u32));
             }
             // Opening `goto` truncates it.
@@ -54,24 +58,24 @@ impl ProcTree {
                 if matches!(operation, Operation::GetAttr { .. })
                     || matches!(node, ProcInode::Goto { .. }) =>
             {
-                let owner = async {
-                    let owner = self.owner(node, &header).await?;
-                    self.check_same_process(node, &header).await.map(|()| owner)
+                let entry = async {
+                    let inode = self.resolve(number, &header).await?;
+                    Ok(self.entry(inode, self.owner(inode.node, &header).await?, &header))
                 };
-                send_reply(reply, owner.await.map_err(absent), |reply, (uid, gid)| {
-                    reply.attr(&listing::attr(node, uid, gid), self.attr_valid(node, &header))
+                send_reply(reply, entry.await.map_err(absent), |reply, entry| {
+                    reply.attr(&entry.attr, entry.attr_valid)
                 });
             }
             Operation::ReadLink => {
-                let target = self.target(node, &header).await.map_err(absent);
+                let target = self.target(number, &header).await.map_err(absent);
                 send_reply(reply, target, |reply, target| reply.data(&target));
             }
             Operation::Open { flags } => {
-                let fh = self.open(node, flags, &header).await;
+                let fh = self.open(number, flags, &header).await;
                 send_reply(reply, fh, |reply, fh| reply.opened(fh, open_flags::DIRECT_IO));
             }
             Operation::Read { fh, offset, size, .. } => {
-                let content = self.read(node, fh, offset, &header).await;
+                let content = self.read(number, fh, offset, &header).await;
                 send_reply(reply, content, |reply, content| {
                     let start =
                         usize::try_from(offset).map_or(content.len(), |offset| offset.min(content.len()));
@@ -79,35 +83,36 @@ impl ProcTree {
                     reply.data(&content[start..end]);
                 });
             }
-            Operation::ReadDir { fh, offset, size } => {
-                let listing = self.list(node, fh, offset, &header).await;
-                send_reply(reply, listing, |reply, listing| {
-                    reply.directory(&listing.fill(offset, size, None));
-                });
+            Operation::ReadDir { fh, offset, size } | Operation::ReadDirPlus { fh, offset, size } => {
+                let plus = matches!(operation, Operation::ReadDirPlus { .. });
+                let entries = async {
+                    let inode = self.resolve(number, &header).await?;
+                    let listing = self.list(inode, fh, offset, &header).await?;
+                    let entry = |node, uid, gid| self.listed(inode, node, (uid, gid), &header);
+                    Ok(listing.fill(offset, size, plus, entry))
+                };
+                send_reply(reply, entries.await.map_err(absent), |reply, entries| reply.directory(&entries));
             }
-            Operation::ReadDirPlus { fh, offset, size } => {
-                let listing = self.list(node, fh, offset, &header).await;
-                let valid = if self.hiding.level > 0 { Duration::ZERO } else { Duration::MAX };
-                send_reply(reply, listing, |reply, listing| {
-                    reply.directory(&listing.fill(offset, size, Some(valid)));
-                });
-            }
-            _ => self.handle_generic(node, &operation, reply),
+            _ => self.handle_generic(node, &operation, &header, reply),
         }
     }
 
     /// Handles operations that are the same for every inode, or concern only open handles.
-    fn handle_generic(&self, node: ProcInode, operation: &Operation, reply: Reply) {
+    fn handle_generic(&self, node: ProcInode, operation: &Operation, header: &Header, reply: Reply) {
         match *operation {
-            Operation::OpenDir { .. } => match self.handles.open(node, HandleState::Unread) {
-                Ok(fh) => reply.opened(fh, 0),
+            Operation::OpenDir { .. } => match self.handles.open(header.nodeid, HandleState::Unread) {
+                Ok(fh) => {
+                    self.guard_directory(node, fh, header);
+                    reply.opened(fh, 0);
+                }
                 Err(errno) => reply.error(errno),
             },
             Operation::Release { fh, .. } | Operation::ReleaseDir { fh, .. } => {
                 self.handles.close(fh);
+                self.guards.closed(header.nodeid, fh);
                 reply.empty();
             }
-            Operation::Forget { .. } | Operation::Interrupt { .. } => reply.none(),
+            Operation::Interrupt { .. } => reply.none(),
             Operation::StatFs => {
                 reply.statfs(&StatFs { bsize: 4_096, frsize: 4_096, namelen: 255, ..StatFs::default() })
             }
@@ -126,20 +131,27 @@ impl ProcTree {
     }
 
     /// Moves a process to the node that `text` names.
-    async fn goto(&self, node: ProcInode, text: &[u8], header: &Header) -> Result<(), Errno> {
-        let ProcInode::Goto { pid } = node else { return Err(Errno::BADF) };
+    async fn goto(&self, number: InodeNumber, text: &[u8], header: &Header) -> Result<(), Errno> {
+        let ProcInode::Goto { pid } = number.outline else { return Err(Errno::BADF) };
         match str::from_utf8(text).map_err(|_| Errno::INVAL)?.trim_start_matches('\u{feff}').trim() {
             // The end of the line may come in a write of its own.
             "" => Ok(()),
-            word => self.foreign.goto(pid, word.to_owned(), header).await,
+            word => {
+                if let start @ StartTime::Remote(_) = self.resolve(number, header).await?.start {
+                    start.confirm(self.foreign.current_start_time(pid, header).await?)?;
+                }
+                self.foreign.goto(pid, word.to_owned(), header).await
+            }
         }
     }
 
-    async fn look_up(&self, parent: ProcInode, name: &OsStr, header: &Header) -> Result<EntryOut, Errno> {
+    async fn look_up(&self, parent: InodeNumber, name: &OsStr, header: &Header) -> Result<EntryOut, Errno> {
+        let directory = self.resolve(parent, header).await?;
+        let parent = directory.node;
         let bytes = name.as_bytes();
         let text = name.to_str().unwrap_or_default();
         let number = || parse_pid(bytes).ok_or(Errno::NOENT);
-        let mut found = match parent {
+        let found = match parent {
             ProcInode::Root if text == CLUSTER => ProcInode::Cluster,
             ProcInode::Root if text == REAL => return Ok(listing::entry(ProcInode::Real, 0, 0)),
             ProcInode::Real => return self.local.real_entry(bytes),
@@ -149,9 +161,10 @@ impl ProcTree {
             }
             ProcInode::Root => match parse_pid(bytes) {
                 None => return self.local.entry(bytes),
-                Some(pid) => {
-                    self.directory_here(pid).unwrap_or(ProcInode::Process { pid, start: StartTime::Unknown })
-                }
+                Some(pid) => match self.directory_here(pid) {
+                    Some((here, _)) => here,
+                    None => ProcInode::Process { pid, start: self.foreign.start_time(pid, header).await? },
+                },
             },
             ProcInode::Sys => return self.local.entry(&[SYS, bytes].concat()),
             ProcInode::Local { pid, .. } | ProcInode::Process { pid, .. } if text == "goto" => {
@@ -162,7 +175,7 @@ impl ProcTree {
             {
                 ProcInode::ProcessFile { pid, file: file_index(text).ok_or(Errno::NOENT)? }
             }
-            ProcInode::Local { pid, .. } => return self.local.entry_of(pid, bytes),
+            ProcInode::Local { pid, .. } => self.local.entry_of(pid, bytes)?,
             ProcInode::LocalTasks { pid } => {
                 let tid = number()?;
                 self.local
@@ -175,17 +188,25 @@ impl ProcTree {
                 let file = NAMES.iter().position(|name| *name == text).ok_or(Errno::NOENT)?;
                 ProcInode::ClusterFile { file: file as u8 }
             }
-            _ => self.look_up_foreign(parent, text, header).await?,
+            _ => self.look_up_foreign(directory, text, header).await?,
         };
         let (uid, gid) = self.owner(found, header).await?;
         if parent == ProcInode::Root && self.hides(2, (uid, gid), header) {
             return Err(Errno::NOENT);
         }
-        if let ProcInode::Process { pid, start: start @ StartTime::Unknown } = &mut found {
-            *start = self.foreign.start_time(*pid, header).await;
+        let start = match (found.process(), found.pid()) {
+            (Some((_, own)), _) => own,
+            // A thread's descriptors are found by its own id.
+            (None, Some(tid)) if Some(tid) != parent.pid() => self.foreign.start_time(tid, header).await?,
+            _ => directory.start,
+        };
+        let inode = BoundInode { node: found, start };
+        self.guards.looked_up(inode);
+        let entry = self.entry(inode, (uid, gid), header);
+        let is_own_file = matches!(found, ProcInode::ProcessFile { .. } | ProcInode::Goto { .. });
+        if matches!(parent, ProcInode::Local { .. }) && !is_own_file {
+            return Ok(entry);
         }
-        let entry =
-            EntryOut { attr_valid: self.attr_valid(found, header), ..listing::entry(found, uid, gid) };
         // Do not cache a lookup, so that a reaped process disappears at once. A full scan is the exception: it looks up each pid
         // about ten times, and needs no such freshness.
         let is_agent_file = matches!(parent, ProcInode::Local { .. });
@@ -197,11 +218,11 @@ impl ProcTree {
 
     async fn look_up_foreign(
         &self,
-        parent: ProcInode,
+        directory: BoundInode,
         name: &str,
         header: &Header,
     ) -> Result<ProcInode, Errno> {
-        let salt = self.local.salt();
+        let (parent, salt) = (directory.node, self.local.salt());
         let found = match (parent, name) {
             (ProcInode::Process { pid, .. }, "task") => ProcInode::Tasks { pid },
             (ProcInode::Process { pid, .. } | ProcInode::Task { tid: pid, .. }, "fd") => {
@@ -218,12 +239,12 @@ impl ProcTree {
             }
             (ProcInode::Tasks { pid }, _) => {
                 let tid = parse_pid(name.as_bytes()).ok_or(Errno::NOENT)?;
-                let tids = self.foreign.tids(pid, header).await;
+                let tids = self.foreign.tids(directory, header).await?;
                 tids.contains(&tid).then_some(ProcInode::Task { pid, tid }).ok_or(Errno::NOENT)?
             }
             (ProcInode::Fds { pid } | ProcInode::FdInfos { pid }, _) => {
                 let number = parse_fd(name.as_bytes()).ok_or(Errno::NOENT)?;
-                let fds = self.foreign.fds(pid, header).await?;
+                let fds = self.foreign.fds(directory, header).await?;
                 let fd = *fds.iter().find(|fd| fd.number == number).ok_or(Errno::NOENT)?;
                 of_descriptor(parent, pid, fd, salt)
             }
@@ -246,45 +267,19 @@ impl ProcTree {
         if self.foreign.is_shadow(pid) { None } else { self.local.owner(pid) }
     }
 
-    /// The directory of a process that runs here, or has its shadow here.
-    fn directory_here(&self, pid: u32) -> Option<ProcInode> {
+    /// The directory and the owner of a process that runs here, or has its shadow here.
+    fn directory_here(&self, pid: u32) -> Option<(ProcInode, (u32, u32))> {
         if !self.foreign.is_shadow(pid) {
-            return Some(ProcInode::Local { pid, start: self.local.start_time(pid)? });
+            return self.local.identify(pid).map(|(start, owner)| (ProcInode::Local { pid, start }, owner));
         }
-        let start = self.foreign.is_away(pid).then(|| self.local.start_time(pid))??;
-        Some(ProcInode::Process { pid, start })
-    }
-
-    /// The kernel asks for a directory's expired attributes before it resolves a name in it, even a cached one. So those
-    /// of a process are cached only for a full scan, and [`Self::check_same_process`] guards every other access.
-    fn attr_valid(&self, node: ProcInode, header: &Header) -> Duration {
-        let is_checked = node.process().is_some() && !self.foreign.is_scanning(header);
-        if is_checked { Duration::ZERO } else { attr_valid(node) }
-    }
-
-    /// Fails for the directory of a process whose pid now has another start time. The error is ESTALE, after which the
-    /// kernel resolves a path again, because the process may only have moved.
-    async fn check_same_process(&self, node: ProcInode, header: &Header) -> Result<(), Errno> {
-        let Some((pid, start)) = node.process() else { return Ok(()) };
-        let current = match start {
-            StartTime::Unknown => return Ok(()),
-            StartTime::Local(_) => self.local.start_time(pid).ok_or(Errno::STALE)?,
-            // A scan lasts for as long as its reader is busy, so it may have outlived the process.
-            StartTime::Remote(_) if self.foreign.is_scanning(header) => {
-                match self.foreign.current_start_time(pid, header).await {
-                    // An unresponsive node is shown as it was last.
-                    Err(Errno::IO) => start,
-                    current => current?,
-                }
-            }
-            StartTime::Remote(_) => self.foreign.start_time(pid, header).await,
-        };
-        if current == start { Ok(()) } else { Err(Errno::STALE) }
+        let (start, owner) = self.foreign.is_away(pid).then(|| self.local.identify(pid))??;
+        Some((ProcInode::Process { pid, start }, owner))
     }
 
     /// The uid and gid of an inode.
     async fn owner(&self, node: ProcInode, header: &Header) -> Result<(u32, u32), Errno> {
         match node {
+            ProcInode::LocalTask { pid, tid } if !self.local.has_thread(pid, tid) => Err(Errno::SRCH),
             ProcInode::Local { pid, .. }
             | ProcInode::LocalTasks { pid }
             | ProcInode::LocalTask { pid, .. } => self.local.owner(pid).ok_or(Errno::SRCH),
@@ -329,7 +324,13 @@ impl ProcTree {
     }
 
     /// The contents of a foreign process's file, or of a cluster-wide file.
-    async fn content(&self, node: ProcInode, header: &Header) -> Result<Bytes, Errno> {
+    async fn content(&self, inode: BoundInode, header: &Header) -> Result<Bytes, Errno> {
+        let content = self.fetch(inode, header).await?;
+        self.confirm_local(inode).map(|()| content)
+    }
+
+    async fn fetch(&self, inode: BoundInode, header: &Header) -> Result<Bytes, Errno> {
+        let node = inode.node;
         if let ProcInode::ClusterFile { file } = node {
             let name = NAMES[usize::from(file)];
             return Ok(merge_file(name, &self.foreign.read_on_all_nodes(source(name)).await?).into());
@@ -338,13 +339,16 @@ impl ProcTree {
             return Err(Errno::PERM);
         }
         self.must_trace(node, header)?;
+        if let StartTime::Remote(_) = inode.start {
+            return self.foreign.content(inode, header).await;
+        }
         if let ProcInode::ProcessFile { pid, file } = node
             && let launcher @ Some(_) = self.foreign.launcher_of(pid)
         {
             let content = self.local.file(pid, file, header).ok_or(Errno::SRCH)?;
             return Ok(parent::file(FILES[usize::from(file)].name, content, launcher).into());
         }
-        let content = self.foreign.content(node, header).await;
+        let content = self.foreign.content(inode, header).await;
         let ProcInode::ProcessFile { pid, file } = node else { return content };
         let same = || self.local.file(pid, file, header).map(Bytes::from);
         content.or_else(|errno| self.shadow(pid, errno, same))
@@ -363,41 +367,53 @@ impl ProcTree {
         if guarded && !may_trace() { Err(Errno::ACCESS) } else { Ok(()) }
     }
 
-    async fn target(&self, node: ProcInode, header: &Header) -> Result<Bytes, Errno> {
-        match node {
+    async fn target(&self, number: InodeNumber, header: &Header) -> Result<Bytes, Errno> {
+        let inode = self.resolve(number, header).await?;
+        match inode.node {
             ProcInode::LocalEntry { .. }
             | ProcInode::LocalFile { .. }
             | ProcInode::LocalLink { .. }
             | ProcInode::RealEntry { .. }
             | ProcInode::RealProcess { .. }
-            | ProcInode::LocalTaskFile { .. } => self.local.target(node, header).map(Bytes::from),
-            _ => self.content(node, header).await,
+            | ProcInode::LocalTaskFile { .. } => {
+                let target = self.local.target(inode.node, header)?;
+                self.confirm_local(inode).map(|()| target.into())
+            }
+            _ => self.content(inode, header).await,
         }
     }
 
-    async fn open(&self, node: ProcInode, flags: u32, header: &Header) -> Result<u64, Errno> {
+    async fn open(&self, number: InodeNumber, flags: u32, header: &Header) -> Result<u64, Errno> {
         const ACCESS_MODE: u32 = 3;
+        let inode = self.resolve(number, header).await.map_err(absent)?;
+        let node = inode.node;
         if matches!(node, ProcInode::Goto { .. }) && flags & ACCESS_MODE == libc::O_WRONLY as u32 {
-            return self.handles.open(node, HandleState::Unread);
+            return self.handles.open(header.nodeid, HandleState::Unread);
         }
         if flags & ACCESS_MODE != 0 || matches!(node, ProcInode::Goto { .. }) {
             return Err(Errno::ACCESS);
         }
-        let content = self.content(node, header).await.map_err(absent)?;
+        let content = self.content(inode, header).await.map_err(absent)?;
         // Copy the contents, so that an open file does not pin the whole table's buffer.
         let content = Bytes::copy_from_slice(&content);
-        self.handles.open(node, HandleState::Content(content, false))
+        self.handles.open(header.nodeid, HandleState::Content(inode, content, false))
     }
 
     /// What was there when the file was opened, or last read from its start. A file that was opened under the daemon before
     /// is read anew.
-    async fn read(&self, node: ProcInode, fh: u64, offset: u64, header: &Header) -> Result<Bytes, Errno> {
-        let content = match self.handles.find(node, fh) {
-            Some(HandleState::Content(content, begun)) if !(begun && offset == 0) => content,
-            _ => Bytes::copy_from_slice(&self.content(node, header).await?),
+    async fn read(&self, number: InodeNumber, fh: u64, offset: u64, header: &Header) -> Result<Bytes, Errno> {
+        let (inode, kept) = match self.handles.find(header.nodeid, fh) {
+            Some(HandleState::Content(inode, content, begun)) => {
+                (inode, (!begun || offset > 0).then_some(content))
+            }
+            _ => (self.resolve(number, header).await?, None),
+        };
+        let content = match kept {
+            Some(content) => content,
+            None => Bytes::copy_from_slice(&self.content(inode, header).await?),
         };
         if offset == 0 {
-            self.handles.keep(node, fh, HandleState::Content(content.clone(), true))?;
+            self.handles.keep(header.nodeid, fh, HandleState::Content(inode, content.clone(), true))?;
         }
         Ok(content)
     }
@@ -405,31 +421,34 @@ impl ProcTree {
     /// Lists a directory. Offset 0 takes a new snapshot; later offsets continue in it.
     async fn list(
         &self,
-        node: ProcInode,
+        inode: BoundInode,
         fh: u64,
         offset: u64,
         header: &Header,
     ) -> Result<Arc<Listing>, Errno> {
-        if let (true, Some(HandleState::Listing(listing))) = (offset > 0, self.handles.find(node, fh)) {
+        if let (true, Some(HandleState::Listing(listing))) =
+            (offset > 0, self.handles.find(header.nodeid, fh))
+        {
             return Ok(listing);
         }
-        let listing = if node == ProcInode::Root {
+        let listing = if inode.node == ProcInode::Root {
             let scan = self.foreign.scan(header).await;
             let shown = |owner: &(u32, u32)| !self.hides(2, *owner, header);
             // An unresponsive node's processes are listed through their shadows, since they may not have exited.
-            let here = |pid| self.directory_here(pid).zip(self.local.owner(pid));
-            let entry = |pid| here(pid).filter(|(_, owner)| shown(owner));
+            let entry = |pid| self.directory_here(pid).filter(|(_, owner)| shown(owner));
             let foreign = scan.known().iter().filter(|known| shown(&(known.uid, known.gid)));
             Listing::root(&self.local.names(".")?, entry, foreign)
         } else {
-            self.list_below(node, header).await.map_err(absent)?
+            self.list_below(inode, header).await?
         };
+        self.confirm_local(inode)?;
         let listing = Arc::new(listing);
-        self.handles.keep(node, fh, HandleState::Listing(listing.clone()))?;
+        self.handles.keep(header.nodeid, fh, HandleState::Listing(listing.clone()))?;
         Ok(listing)
     }
 
-    async fn list_below(&self, node: ProcInode, header: &Header) -> Result<Listing, Errno> {
+    async fn list_below(&self, directory: BoundInode, header: &Header) -> Result<Listing, Errno> {
+        let node = directory.node;
         let (uid, gid) = self.owner(node, header).await?;
         if !matches!(node, ProcInode::Cluster | ProcInode::Sys) && self.hides(1, (uid, gid), header) {
             return Err(Errno::PERM);
@@ -450,12 +469,12 @@ impl ProcTree {
             }
             ProcInode::Process { pid, .. } => Listing::process(pid, uid, gid),
             ProcInode::Tasks { pid } => {
-                let tids = self.foreign.tids(pid, header).await;
+                let tids = self.foreign.tids(directory, header).await?;
                 Listing::tasks(&tids, |tid| ProcInode::Task { pid, tid }, uid, gid)
             }
             ProcInode::Task { pid, tid } => Listing::task(pid, tid, uid, gid),
             ProcInode::Fds { pid } | ProcInode::FdInfos { pid } => {
-                let fds = self.foreign.fds(pid, header).await?;
+                let fds = self.foreign.fds(directory, header).await?;
                 let salt = self.local.salt();
                 let entry = |fd: Fd| (fd.number, of_descriptor(node, pid, fd, salt));
                 Listing::numbers(fds.into_iter().map(entry), uid, gid)
