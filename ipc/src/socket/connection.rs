@@ -20,17 +20,22 @@ use rustix::io::{Errno, Result};
 use rustix::net::{Shutdown, shutdown};
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::io::Interest;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// A program that has written to an unusable descriptor has this long to report the error itself.
 const REPORT_TIME: Duration = Duration::from_secs(1);
 /// The tail of such a message leaves its program room for the next one, so its release can wait.
 const SHORT_MESSAGE_BYTES: usize = 1_024;
+/// The same limit in a dialogue, where the program probably waits for an answer and not for room.
+const SHORT_ANSWER_BYTES: usize = 16 << 10;
 /// That wait, which spares a dialogue of short messages a second call for each.
 const RELEASE_DELAY: Duration = Duration::from_millis(2);
+/// The wait doubles up to this while the program writes on without a release, because short timers are costly.
+const RELEASE_DELAY_MAX: Duration = Duration::from_millis(32);
 
 pub struct Connection {
     relays: Arc<Relays>,
@@ -43,6 +48,10 @@ pub struct Connection {
     substitutes: Mutex<HashMap<HandleId, Weak<Substitute>>>,
     /// The pipes of the message that is under way, until the other end takes them.
     offered: Mutex<HashMap<HandleId, Pipe>>,
+    /// Our program has been sent a message since it last wrote one.
+    is_answering: AtomicBool,
+    /// Ends the wait before a release, after a long message.
+    needs_room: Notify,
     misused: Event,
     dropped: Event,
 }
@@ -67,6 +76,8 @@ impl Connection {
             terminals,
             substitutes,
             offered,
+            is_answering: AtomicBool::new(false),
+            needs_room: Notify::new(),
             misused,
             dropped,
         });
@@ -98,15 +109,18 @@ impl Connection {
 
     /// Releases the tail of each message that `delivered` announces, once the remote program has read it. Until then
     /// it takes room in our program's socket, as on one machine.
-    async fn release_tails(&self, mut delivered: watch::Receiver<(MessageNumber, usize)>) {
+    async fn release_tails(&self, mut delivered: watch::Receiver<MessageNumber>) {
+        let mut delay = RELEASE_DELAY;
         while delivered.changed().await.is_ok() {
-            if delivered.borrow().1 <= SHORT_MESSAGE_BYTES {
-                tokio::time::sleep(RELEASE_DELAY).await;
+            let mut message = *delivered.borrow_and_update();
+            if tokio::time::timeout(delay, self.needs_room.notified()).await.is_ok() {
+                message = *delivered.borrow_and_update();
             }
-            let (message, _) = *delivered.borrow_and_update();
             if !self.socket.has_tail_of(message) {
+                delay = RELEASE_DELAY_MAX.min(2 * delay);
                 continue;
             }
+            delay = RELEASE_DELAY;
             // These two errors say that the remote program has hung up, so its closing decides.
             let reply = self.handle.call(Operation::AwaitRead(()), Bytes::new()).await;
             if !matches!(reply, Err(Errno::PIPE | Errno::BADF)) {
@@ -115,13 +129,15 @@ impl Connection {
         }
     }
 
-    async fn pump(&self, delivered: &watch::Sender<(MessageNumber, usize)>) -> Result<()> {
+    async fn pump(&self, delivered: &watch::Sender<MessageNumber>) -> Result<()> {
         let (fd, mut outgoing) = (self.socket.fd(), Outgoing::default());
         loop {
             let received = self.socket.receive().await?;
             self.flush_terminals().await;
             let Some((message, received)) = received else { break };
-            let length = received.data.len();
+            let is_answer = self.is_answering.swap(false, Relaxed);
+            let is_long =
+                received.data.len() > if is_answer { SHORT_ANSWER_BYTES } else { SHORT_MESSAGE_BYTES };
             let offset = Some(outgoing.push(received.data.clone()));
             let mut envelope =
                 Envelope { uid: self.program.uid, gid: self.program.gid, descriptors: Vec::new(), offset };
@@ -130,7 +146,12 @@ impl Connection {
             }
             let reply = self.handle.call(Operation::Send(envelope), received.data).await;
             match outgoing.acknowledge(reply.map(drop))? {
-                AfterSend::ReadOn => _ = delivered.send((message, length)),
+                AfterSend::ReadOn => {
+                    let _ = delivered.send(message);
+                    if is_long {
+                        self.needs_room.notify_one();
+                    }
+                }
                 AfterSend::RefuseWrites => shutdown(fd, Shutdown::Read)?,
             }
             self.offered.lock().clear();
@@ -239,6 +260,7 @@ impl Resource for Connection {
                 Operation::Send(envelope) => {
                     let is_new = self.incoming.lock().receive(envelope.offset, &call.data)?;
                     if is_new {
+                        self.is_answering.store(true, Relaxed);
                         self.deliver(&envelope).await.inspect_err(|_| self.incoming.lock().discard())?;
                     }
                 }

@@ -29,6 +29,8 @@ struct Reading {
     bytes: u64,
     /// The length of the tail, if it is in the socket.
     tail: Option<usize>,
+    /// The last message took all that the stream had, so the kernel will announce whatever follows.
+    is_drained: bool,
     /// The tail stays when the socket is closed.
     resets: bool,
 }
@@ -69,7 +71,17 @@ impl Endpoint {
                 (reading.last, received)
             }))
         };
-        self.socket.when_readable(|| with_buffer(receive)).await
+        loop {
+            let mut readiness = self.socket.readable().await?;
+            let result = with_buffer(receive);
+            let is_empty = matches!(result, Err(Errno::AGAIN));
+            if is_empty || self.reading.lock().is_drained {
+                readiness.clear_ready();
+            }
+            if !is_empty {
+                return result;
+            }
+        }
     }
 
     fn read(&self, buffer: &mut [u8], flags: RecvFlags) -> Result<(usize, Received)> {
@@ -91,16 +103,19 @@ impl Endpoint {
     }
 
     fn receive_bytes(&self, reading: &mut Reading, buffer: &mut [u8]) -> Result<Option<Received>> {
-        let Some(before_tail) = self.new_bytes(reading)?.min(MESSAGE_BYTES_MAX).checked_sub(1) else {
+        let available = self.new_bytes(reading)?;
+        let Some(before_tail) = available.min(MESSAGE_BYTES_MAX - 1).checked_sub(1) else {
             return if self.is_at_end(reading)? { Ok(None) } else { Err(Errno::AGAIN) };
         };
-        self.discard_tail(reading);
-        let (mut length, mut received) = match before_tail {
+        // One read takes the old tail and the new bytes.
+        let old = reading.tail.take().unwrap_or(0);
+        let (read, mut received) = match old + before_tail {
             0 => Default::default(),
-            _ => self.read(&mut buffer[..before_tail], RecvFlags::empty())?,
+            wanted => self.read(&mut buffer[..wanted], RecvFlags::empty())?,
         };
+        let (buffer, mut length) = (&mut buffer[old..], read.saturating_sub(old));
         // A read ends early behind a message with descriptors. The rest then stays for the next call.
-        if length == before_tail {
+        if length == before_tail || length == 0 {
             match self.read(&mut buffer[length..=length], RecvFlags::PEEK) {
                 Ok((1, tail)) if tail.descriptors.is_empty() => {
                     (length, reading.tail) = (length + 1, Some(1))
@@ -113,6 +128,7 @@ impl Endpoint {
                 _ => {}
             }
         }
+        reading.is_drained = length == available;
         Ok((length > 0).then(|| Received { data: Bytes::copy_from_slice(&buffer[..length]), ..received }))
     }
 

@@ -6,12 +6,15 @@ use base::descriptors;
 use bytes::Bytes;
 use rustix::io::{Errno, Result};
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, UCred};
-use rustix::process::{Gid, Uid};
+use rustix::process::{Gid, Pid, Uid};
 use std::cell::RefCell;
 use std::io::IoSlice;
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::LazyLock;
 use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
+
+static OWN_PID: LazyLock<Pid> = LazyLock::new(rustix::process::getpid);
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; MESSAGE_BYTES_MAX]);
@@ -75,8 +78,13 @@ impl Socket {
         self.0.async_io(Interest::READABLE, accept).await.map_err(errno)
     }
 
+    /// Waits until data or the end has arrived since the readiness was last cleared.
+    pub async fn readable(&self) -> Result<AsyncFdReadyGuard<'_, OwnedFd>> {
+        self.0.readable().await.map_err(errno)
+    }
+
     /// Repeats `attempt` until it does not fail with EAGAIN.
-    pub async fn when_readable<T>(&self, attempt: impl Fn() -> Result<T>) -> Result<T> {
+    async fn when_readable<T>(&self, attempt: impl Fn() -> Result<T>) -> Result<T> {
         self.0.async_io(Interest::READABLE, |_| Ok(attempt()?)).await.map_err(errno)
     }
 
@@ -117,8 +125,7 @@ impl Socket {
     }
 
     pub fn send_now(&self, data: &[u8], (uid, gid): (u32, u32), fds: &[OwnedFd]) -> Result<usize> {
-        let sender =
-            UCred { pid: rustix::process::getpid(), uid: Uid::from_raw(uid), gid: Gid::from_raw(gid) };
+        let sender = UCred { pid: *OWN_PID, uid: Uid::from_raw(uid), gid: Gid::from_raw(gid) };
         let fds = Vec::from_iter(fds.iter().map(AsFd::as_fd));
         descriptors::send_vectored(
             self.0.as_fd(),
