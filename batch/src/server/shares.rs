@@ -3,6 +3,8 @@
 //! A share is prepared before the script starts, released when the script has ended, and removed when the queue no longer
 //! lists that run. Each step may be asked for again, and keeps its result in the spool directory.
 
+mod remote_variables;
+
 use super::Config;
 use super::gpu_table::{self, GpuTable};
 use super::hooks::Hook;
@@ -124,6 +126,7 @@ impl Shares {
                 tracing::warn!("cannot contain job {number}: {error}");
             }
         }
+        shares.config.job_rules.set_default_variables(remote_variables::without_share);
         if has_gpus {
             tokio::spawn(shares.clone().follow_gpus());
         }
@@ -249,7 +252,7 @@ impl Shares {
         }
         self.entry(job.id()).set_gpu_variables(&variables)?;
         if let Some(mark) = mark_of(run) {
-            self.config.job_rules.set_variables(mark, variables, launcher::gpus::for_node);
+            self.config.job_rules.set_variables(mark, Some(variables), remote_variables::with_share);
         }
         Ok(made.is_some_and(|made| made.memory.is_ok()))
     }
@@ -425,7 +428,7 @@ impl Shares {
             self.run_hook(Hook::Epilogue, &run).await;
             if let Some(mark) = mark_of(&run) {
                 self.config.job_rules.confine(mark, None);
-                self.config.job_rules.set_variables(mark, Vec::new(), launcher::gpus::for_node);
+                self.config.job_rules.set_variables(mark, None, remote_variables::with_share);
             }
         }
         self.lingering.lock().remove(&number);

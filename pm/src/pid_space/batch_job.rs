@@ -8,6 +8,7 @@ use base::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::OnceLock;
 
 /// The group ids that are marks. They are above the default ranges of SSSD and FreeIPA, and below 2^31.
 pub const MARKS: Range<u32> = 0x7800_0000..0x7c00_0000;
@@ -38,6 +39,8 @@ pub struct JobRules {
     admitted: Mutex<BTreeMap<(u32, u32), JobMark>>,
     /// The variables that describe each job's share of this node.
     variables: Mutex<BTreeMap<JobMark, (Vec<String>, ChooseVariables)>>,
+    /// The choice for a job that has no share of this node.
+    without_share: OnceLock<ChooseVariables>,
 }
 
 impl JobRules {
@@ -50,20 +53,28 @@ impl JobRules {
         };
     }
 
-    /// Gives these variables to the job's tasks that come from other nodes. No pairs remove the rule.
-    pub fn set_variables(&self, job: JobMark, pairs: Vec<String>, choose: ChooseVariables) {
+    /// Gives these variables to the job's tasks that come from other nodes. `None` removes the rule.
+    pub fn set_variables(&self, job: JobMark, pairs: Option<Vec<String>>, choose: ChooseVariables) {
         let mut variables = self.variables.lock();
-        if pairs.is_empty() {
-            variables.remove(&job)
-        } else {
-            variables.insert(job, (pairs, choose))
+        match pairs {
+            Some(pairs) => variables.insert(job, (pairs, choose)),
+            None => variables.remove(&job),
         };
+    }
+
+    /// Sets the rule for the jobs that have none of their own, because they have no share of this node.
+    #[doc(hidden)]
+    pub fn set_default_variables(&self, choose: ChooseVariables) {
+        let _ = self.without_share.set(choose);
     }
 
     /// Replaces the variables that a task has brought from another node of its job. An emptied environment stays so.
     pub(crate) fn adapt_environment(&self, spec: &mut TaskSpec) {
         let job = spec.credentials.as_ref().and_then(|own| JobMark::among(&own.groups));
-        let Some((pairs, choose)) = job.and_then(|job| self.variables.lock().get(&job).cloned()) else {
+        let default = || Some((Vec::new(), *self.without_share.get()?));
+        let Some((pairs, choose)) =
+            job.and_then(|job| self.variables.lock().get(&job).cloned().or_else(default))
+        else {
             return;
         };
         let own: Vec<String> =

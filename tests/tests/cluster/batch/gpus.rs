@@ -28,7 +28,9 @@ fn a_job_can_open_only_the_gpus_that_it_was_given() {
     assert_eq!(show(&cluster, &holder)["nodes"][0]["gpus"][0], 0);
     let seen =
         output_of(&cluster, "-l nodes=node1:gpus=1", &format!("{probe}; cat $PBS_GPUFILE; onnode 2 {probe}"));
-    assert!(seen.starts_with("denied open [1] [0] [0]\nnode1-gpu1\ndenied denied "), "{seen}");
+    assert_eq!(seen, "denied open [1] [0] [0]\nnode1-gpu1\ndenied denied [] [] []");
+    let outside = "onnode 2 printenv TMPDIR; TMPDIR=/ssi onnode 2 printenv TMPDIR";
+    assert_eq!(output_of(&cluster, "-l nodes=node1", outside), "/tmp\n/ssi");
     let unequal = "-l select=host=node1:ngpus=1+host=node2:ngpus=2";
     let remote = format!("onnode 2 {probe}; CUDA_VISIBLE_DEVICES=-1 onnode 2 {probe}");
     assert_eq!(
