@@ -3,6 +3,7 @@
 //! Invariant: a connection is not reused after an error, and nothing here raises SIGPIPE.
 
 use crate::error::Error;
+use crate::restart::{Outlook, WaitNotice, does_process_wait};
 use crate::wire::{ErrorKind, Request, RequestKind, Response, SERVICE, VERSION};
 use rustix::time::Timespec;
 use std::io;
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 /// The default timeout for a reply.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long to retry a socket that refuses connections: its daemon was killed, and the supervisor is starting another.
+/// How long to retry a socket that refuses connections, unless this process waits for the supervisor.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A connection to a daemon's `admin` service.
@@ -81,16 +82,23 @@ impl Client {
     }
 }
 
-fn dial(socket: &Path) -> Result<UnixStream, Error> {
-    let until = Instant::now() + RESTART_TIMEOUT;
+pub(crate) fn dial(socket: &Path) -> Result<UnixStream, Error> {
+    let (mut until, mut notice) = (Instant::now() + RESTART_TIMEOUT, WaitNotice::default());
     loop {
-        match UnixStream::connect(socket) {
-            // Retry only a refused connection: a stopped node leaves no socket.
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && Instant::now() < until => {
-                pause()?;
+        let source = match UnixStream::connect(socket) {
+            Ok(stream) => return Ok(stream),
+            Err(source) => source,
+        };
+        // A node that has ended, with all its processes, leaves no socket.
+        match (source.kind() == io::ErrorKind::ConnectionRefused).then(|| Outlook::of(socket)) {
+            Some(Outlook::Restarting) if does_process_wait() => {
+                until = Instant::now() + RESTART_TIMEOUT;
+                notice.still_waiting(socket);
             }
-            connected => return connected.map_err(|source| Error::NoDaemon { path: socket.into(), source }),
+            Some(Outlook::Restarting | Outlook::Unknown) if Instant::now() < until => {}
+            _ => return Err(Error::NoDaemon { path: socket.into(), source }),
         }
+        pause()?;
     }
 }
 

@@ -23,6 +23,8 @@ mod client;
 mod compat;
 mod error;
 mod paths;
+#[doc(hidden)]
+pub mod restart;
 pub mod wire;
 
 pub use api::{

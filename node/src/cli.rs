@@ -8,6 +8,7 @@ pub mod manual;
 mod names;
 pub mod output;
 pub mod quick;
+mod restarts;
 mod table;
 
 pub use names::{called_as, normalize};
@@ -258,6 +259,7 @@ impl Cli {
         if self.verb.only_prints() {
             crate::sys::end_on_closed_pipe();
         }
+        restarts::prepare(&self.verb, self.dir.as_deref());
         self.verb.run(self.dir.as_deref())
     }
 }

@@ -183,6 +183,7 @@ impl Supervisor {
         crate::daemon::start_logging();
         let signals = SignalFd::block(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
             .map_err(Error::step("block signals"))?;
+        self.daemons.iter_mut().for_each(|daemon| daemon.announce(&self.state));
         self.kill_previous_incarnation();
         if let Err(error) = pm::cgroup::record_origin(&self.state.0) {
             note!("ssi-keeper: cannot record the node's cgroups, so jobs may leave them: {error}");
@@ -255,6 +256,7 @@ impl Supervisor {
                 note!("ssi-keeper: {error}; waiting to start this node again");
             }
             reported = Some(error);
+            self.daemons.iter_mut().for_each(SupervisedDaemon::renounce);
             self.notify_watchdog(Event::Tick);
             let pause = Timespec { tv_sec: 0, tv_nsec: PAUSE_MAX.subsec_nanos().into() };
             let _ = poll(&mut [PollFd::new(signals, PollFlags::IN)], Some(&pause));
@@ -434,7 +436,7 @@ impl Supervisor {
                 end = Some(if failed { EndReason::NoView } else { EndReason::ViewGone });
             }
             for daemon in self.daemons.iter_mut().filter(|daemon| daemon.pid == Some(pid)) {
-                daemon.died(&self.state);
+                daemon.died(&self.state, status.terminating_signal() == Some(libc::SIGKILL));
                 match status.exit_status() {
                     Some(EVICTED) => end = Some(EndReason::Evicted),
                     Some(REMOVED) => end = Some(EndReason::Removed),

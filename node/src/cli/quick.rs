@@ -21,6 +21,9 @@ pub use crate::compat::quick::*;
 /// Runs the command and returns its exit code; `None` if it needs the full parser.
 pub fn main(arguments: &[OsString]) -> Option<u8> {
     let name = Path::new(arguments.first()?).file_name()?.to_str()?;
+    if RUNNERS.contains(&name) {
+        admin::restart::wait_in_this_process();
+    }
     match name {
         pm::init::NAME => pm::init::main(),
         shadow::NAME => Some(shadow::main(arguments.to_vec())),

@@ -4,6 +4,7 @@ use crate::config::StateDir;
 use crate::error::Error;
 use crate::note;
 use crate::sys;
+use admin::restart::Supervision;
 use base::status::StatusFile;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{File, Permissions};
@@ -27,14 +28,25 @@ pub(super) struct SupervisedDaemon {
     pub pid: Option<Pid>,
     started: Instant,
     early_exits: u32,
+    /// Consecutive failed starts and early exits, without those that SIGKILL has caused.
+    failures: u32,
     start_at: Instant,
+    supervision: Option<Supervision>,
 }
 
 impl SupervisedDaemon {
     /// A daemon that is due to start at once.
     pub(super) fn new(role: &'static str) -> SupervisedDaemon {
         let now = Instant::now();
-        SupervisedDaemon { role, pid: None, started: now, early_exits: 0, start_at: now }
+        SupervisedDaemon {
+            role,
+            pid: None,
+            started: now,
+            early_exits: 0,
+            failures: 0,
+            start_at: now,
+            supervision: None,
+        }
     }
 
     /// Time until it is due to start; `None` if it is running.
@@ -42,23 +54,41 @@ impl SupervisedDaemon {
         self.pid.is_none().then(|| self.start_at.saturating_duration_since(Instant::now()))
     }
 
+    /// Tells commands to wait for the daemon, unless it keeps failing.
+    pub(super) fn announce(&mut self, state: &StateDir) {
+        let socket = if self.role == "ssid" { state.admin_socket() } else { state.data_socket() };
+        if self.failures > EARLY_EXITS_MAX {
+            Supervision::withdraw(&socket);
+        } else {
+            self.supervision = Supervision::announce(&socket).ok();
+        }
+    }
+
+    /// Tells commands not to wait for the daemon, until its next start. This needs no working disk.
+    pub(super) fn renounce(&mut self) {
+        self.supervision = None;
+    }
+
     /// Starts the daemon. `harmless` is the longest time from lease expiry to the watchdog's reset.
     pub(super) fn start(&mut self, binary: &Path, state: &StateDir, harmless: Option<Duration>) {
+        self.announce(state);
         self.started = Instant::now();
         match start(binary, state, self.role, harmless) {
             Ok(pid) => self.pid = Some(pid),
             Err(error) => {
                 note!("ssi-keeper: {error}");
+                self.failures += 1;
                 self.start_at = self.started + PAUSE;
             }
         }
     }
 
     /// Records an exit and schedules the restart. Warns about a crash loop.
-    pub(super) fn died(&mut self, state: &StateDir) {
+    pub(super) fn died(&mut self, state: &StateDir, was_killed: bool) {
         self.pid = None;
         let quick = self.started.elapsed() < EARLY_EXIT;
         self.early_exits = if quick { self.early_exits + 1 } else { 0 };
+        self.failures = if quick { self.failures + u32::from(!was_killed) } else { 0 };
         let pause = if self.early_exits > EARLY_EXITS_MAX { PAUSE } else { Duration::ZERO };
         self.start_at = Instant::now() + pause;
         if self.early_exits == EARLY_EXITS_WARNED {

@@ -62,6 +62,48 @@ fn a_killed_data_daemon_is_stalled_and_files_go_on_where_they_were() {
 }
 
 #[test]
+fn commands_wait_for_a_slow_restart_but_not_for_a_stopped_node() {
+    let cluster = cluster!(1);
+    let running_shell = || {
+        let mut shell = cluster.command(1, &["sh", "-c", "echo; exec cat"]);
+        let mut shell =
+            shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        BufReader::new(shell.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+        shell
+    };
+    let (shell, mut interrupted) = (running_shell(), running_shell());
+    let paused_supervisor = cluster.unkept(1);
+    cluster.process(1, "ssid").into_iter().for_each(kill);
+    let socket = cluster.node_dir(1).join("run/admin.sock");
+    let is_absent = || std::os::unix::net::UnixStream::connect(&socket).is_err();
+    wait_until("ssid has ended", WAIT_LIMIT, is_absent);
+    let ssi = |words: &[&str]| {
+        cluster.ssi_on(1).args(words).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap()
+    };
+    let pid = rustix::process::Pid::from_child(&interrupted);
+    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+    let mut impatient = ssi(&["lock", "-n", "a", "true"]);
+    let mut waiting = [shell, ssi(&["nodes"]), ssi(&["lock", "a", "true"])];
+    for child in &mut waiting {
+        let line = BufReader::new(child.stderr.as_mut().unwrap()).lines().next().unwrap().unwrap();
+        assert!(line.contains("waiting for this node's daemon"), "{line}");
+    }
+    assert_eq!(impatient.wait().unwrap().code(), Some(69));
+    assert!(!interrupted.wait().unwrap().success());
+    drop(paused_supervisor);
+    for child in waiting {
+        let output = child.wait_with_output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    let mut shell = running_shell();
+    let _input = shell.stdin.take();
+    let daemons = ["ssi-keeper", "ssid"].map(|name| cluster.process(1, name));
+    daemons.into_iter().flatten().for_each(kill);
+    let output = shell.wait_with_output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("the node is not running"), "{output:?}");
+}
+
+#[test]
 fn a_killed_keeper_is_seen_by_nobody() {
     let cluster = cluster!(3);
     let mut watch = ViewWatcher::on(&cluster, [1, 2, 3], WAIT_LIMIT);

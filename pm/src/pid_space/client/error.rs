@@ -1,14 +1,13 @@
 //! What can go wrong for a command that runs tasks.
 
-use crate::wire::client::GRACE_MS;
 use rustix::io::Errno;
 use std::path::PathBuf;
 
 /// Why a command cannot run its tasks (any more).
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// `ssid` was unreachable for the whole grace period.
-    #[error("ssid on this node does not answer: {path} ({why}; tried for {} s)", GRACE_MS / 1000)]
+    /// `ssid` is unreachable, and no supervisor is bringing it back.
+    #[error("ssid on this node does not answer: {path} ({why})")]
     NoAnswer {
         /// The admin socket.
         path: PathBuf,

@@ -2,8 +2,9 @@
 
 use super::connection::{ConnectError, Connection, LinkError, ReadResult};
 use super::{Error, PollEntry, Session, TaskEvent};
-use crate::wire::client::{Event, GRACE_MS, ToClient, ToDaemon};
+use crate::wire::client::{Event, GRACE_MS, Request, ToClient, ToDaemon};
 use crate::wire::{TaskSpec, WindowSize};
+use admin::restart::{Outlook, WaitNotice};
 use base::NodeId;
 use bytes::Bytes;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -27,11 +28,18 @@ pub struct TaskClient {
     held: Vec<ToDaemon>,
 }
 
-/// Whether the client is connected to `ssid`, or reconnecting within the grace period.
+/// Whether the client is connected to `ssid`, or reconnecting. The grace period does not run out while the supervisor
+/// is restarting the daemon.
 #[derive(Debug)]
 enum LinkState {
     Up { connection: Connection, since: Instant, grace_end: Instant },
-    Down { grace_end: Instant, next_attempt: Instant, why: String },
+    Down { grace_end: Instant, next_attempt: Instant, why: String, restart: Option<WaitNotice> },
+}
+
+/// Whether the message is a signal by which the user wants to end the command.
+fn ends_task(message: &ToDaemon) -> bool {
+    let signals = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT];
+    matches!(message.request, Some(Request::Signal(number)) if signals.contains(&number.cast_signed()))
 }
 
 impl TaskClient {
@@ -57,7 +65,12 @@ impl TaskClient {
 
     fn connected(socket: &Path, session: Session, again: bool) -> Result<TaskClient, Error> {
         let now = Instant::now();
-        let link = LinkState::Down { grace_end: now + grace(), next_attempt: now, why: String::new() };
+        let link = LinkState::Down {
+            grace_end: now + grace(),
+            next_attempt: now,
+            why: String::new(),
+            restart: None,
+        };
         let mut tasks = TaskClient { path: socket.to_owned(), session, link, held: Vec::new() };
         while let LinkState::Down { next_attempt, .. } = &tasks.link {
             pause_until(*next_attempt)?;
@@ -276,7 +289,7 @@ impl TaskClient {
         match (message, &mut self.link) {
             (Some(message), LinkState::Up { connection, .. }) => connection.send(&message),
             (Some(message), LinkState::Down { .. }) => {
-                // Equal signals merge, as they do in the kernel. The grace period bounds the others.
+                // Equal signals merge, as they do in the kernel.
                 self.held.retain(|held| *held != message);
                 self.held.push(message);
             }
@@ -370,18 +383,32 @@ impl TaskClient {
             LinkState::Up { .. } => (now + grace(), now),
             LinkState::Down { grace_end, next_attempt, .. } => (*grace_end, *next_attempt),
         };
-        self.link = LinkState::Down { grace_end, next_attempt, why: why.to_string() };
+        self.link = LinkState::Down { grace_end, next_attempt, why: why.to_string(), restart: None };
     }
 
     /// One attempt to connect.
     fn connect(&mut self, again: bool) -> Result<(), Error> {
-        let LinkState::Down { grace_end, next_attempt, why } = &mut self.link else { return Ok(()) };
-        let now = Instant::now();
-        if now >= *grace_end {
-            let why = std::mem::take(why);
-            return Err(Error::NoAnswer { path: self.path.clone(), why });
+        let LinkState::Down { grace_end, next_attempt, why, restart } = &mut self.link else { return Ok(()) };
+        let (opened, now) = (Connection::open(&self.path), Instant::now());
+        let no_answer = |why| Err(Error::NoAnswer { path: self.path.clone(), why });
+        if restart.is_some() {
+            *grace_end = now + grace();
         }
-        match Connection::open(&self.path) {
+        if let Err(ConnectError::Absent(error)) = &opened {
+            *why = error.to_string();
+            match Outlook::of(&self.path) {
+                Outlook::Restarting if !self.held.iter().any(ends_task) => {
+                    restart.get_or_insert_default().still_waiting(&self.path)
+                }
+                // Before the first connection, the node's supervisor may be just starting.
+                Outlook::Stopped if again => return no_answer("the node is not running".into()),
+                _ => *restart = None,
+            }
+        }
+        if restart.is_none() && now >= *grace_end {
+            return no_answer(format!("{why}; tried for {} s", grace().as_secs()));
+        }
+        match opened {
             Ok(mut connection) => {
                 connection.send(&self.session.hello(again));
                 let resume = if again { self.session.resume() } else { Vec::new() };
@@ -392,8 +419,7 @@ impl TaskClient {
                 self.link = LinkState::Up { connection, since: now, grace_end: *grace_end };
                 Ok(())
             }
-            Err(ConnectError::Absent(error)) => {
-                *why = error.to_string();
+            Err(ConnectError::Absent(_)) => {
                 *next_attempt = now + RETRY;
                 Ok(())
             }

@@ -175,6 +175,7 @@ fn without_a_daemon_the_error_says_so_and_where() {
         grace_end: Instant::now(),
         next_attempt: Instant::now(),
         why: "refused".to_owned(),
+        restart: None,
     };
     let mut tasks = TaskClient { path: path.clone(), session: Session::new(1), link, held: Vec::new() };
     let error = tasks.wait(&mut [], None).unwrap_err().to_string();

@@ -234,6 +234,10 @@ impl Lock {
         Ok(Some(vec![shell.unwrap_or_else(|| "/bin/sh".into()), "-c".into(), line.clone()]))
     }
 
+    pub(crate) fn has_time_limit(&self) -> bool {
+        self.nonblock || self.wait.is_some()
+    }
+
     /// Requests the lock and waits for the completion.
     fn take(
         &self,
