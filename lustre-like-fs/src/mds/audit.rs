@@ -92,10 +92,7 @@ impl Audit {
                 .flat_map(|(object, listed)| listed.into_iter().map(move |store| (store, object)));
             let asked: Vec<_> = listed.filter(|(store, _)| stores.contains(store)).collect();
             let answers = self.stores.stat(asked.clone()).await?;
-            if !asked
-                .iter()
-                .all(|(store, object)| matches!(answers.get((*object).into(), *store), Some(Ok(_))))
-            {
+            if !asked.iter().all(|(store, object)| answers.get((*object).into(), *store).is_some()) {
                 return Ok(false);
             }
             self.leader.namespace(|namespace| {
@@ -138,7 +135,7 @@ impl<S: Store> Namespace<S> {
         for ObjectCopies { object, listed, current, .. } in self.copies_in(inode)? {
             let (object, recorded) = (ObjectId::from(object), map.get(object.stripe).ok_or(Errno::IO)?.stat);
             let seen = |store: &StoreNumber| {
-                answers.get(object, *store)?.ok().filter(|seen| seen.stat.state() == ObjectState::Present)
+                answers.get(object, *store).filter(|seen| seen.stat.state() == ObjectState::Present)
             };
             let age = |store: &StoreNumber| seen(store).map(|seen| (seen.stamp.version, seen.stamp.sequence));
             let newest = listed.iter().map(age).max().flatten();

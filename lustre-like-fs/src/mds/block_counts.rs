@@ -1,6 +1,6 @@
 //! Corrects the sizes on disk that format 4 has recorded, once. On XFS they included speculative preallocation.
 
-use super::leader::{Leader, logged};
+use super::leader::{FILES_PER_BATCH, Leader, logged};
 use super::stores::Stores;
 use crate::model::record::{self, BLOCK_COUNTS};
 use crate::model::{BLOCK, Error, Inode, ObjectStat, ObjectState, decode};
@@ -9,8 +9,6 @@ use crate::rpc::{CUTS_FORMAT, ObjectCall};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// This many inodes of maximum size fit into one Raft log entry.
-const FILES_PER_BATCH: usize = 32;
 const FORMAT_POLL: Duration = Duration::from_secs(1);
 /// The pause before the files whose stores did not answer are tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(600);
@@ -59,7 +57,7 @@ async fn correct(leader: &Leader, stores: &Stores, inodes: &[Inode]) -> Result<b
     let (answers, mut stats, mut is_complete) =
         (stores.ask(inodes, ObjectCall::Stat).await?, Vec::new(), true);
     for (object, stores) in inodes.iter().flat_map(Inode::placed_objects) {
-        let seen = stores.iter().find_map(|store| answers.get(object.into(), *store)?.ok());
+        let seen = stores.iter().find_map(|store| answers.get(object.into(), *store));
         is_complete &= seen.is_some();
         stats.extend(seen.map(|seen| (object.ino, seen.stat)));
     }

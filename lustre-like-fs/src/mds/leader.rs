@@ -39,6 +39,9 @@ use tokio::time::Instant;
 use wait_queue::{Ticket, WaitQueue};
 use waiters::LockWaiters;
 
+pub const FILES_PER_PAGE: usize = 256;
+/// This many inodes of maximum size fit into one Raft log entry.
+pub const FILES_PER_BATCH: usize = 32;
 const CALLBACK_RETRY: Duration = Duration::from_millis(100);
 /// A confirmation that this node leads is trusted for this long, and a new leader waits for longer.
 const LEADERSHIP_VALID: Duration = Duration::from_millis(150);
@@ -335,6 +338,14 @@ impl Leader {
             self.due.view_changed.notify_one();
             namespace.forget_ended(|node, incarnation| rpc::has_ended(&view, node, incarnation))
         })
+    }
+
+    /// For when a store has returned: it may have what a damaged object lacks, or complete a format with scrubs.
+    pub fn suspect_damaged_objects(&self) -> Result<(), Error> {
+        self.index(|index| self.due.suspects.objects.lock().extend(index.damaged.keys()))?;
+        self.due.suspects.is_due.notify_one();
+        self.due.scrub_schedule_changed.notify_one();
+        Ok(())
     }
 
     /// What the fullest member's store may still grow by.

@@ -1,14 +1,12 @@
 //! Destroys the objects of removed files. The queue is in the records, so a new leader goes on.
 
-use super::leader::{Leader, logged};
+use super::leader::{FILES_PER_PAGE, Leader, logged};
 use super::stores::Stores;
 use crate::model::{Error, ObjectId};
 use crate::namespace::read_all;
 use crate::rpc::ObjectCall;
 use std::time::Duration;
 use tokio::time::sleep;
-
-const FILES_PER_ROUND: usize = 256;
 
 /// The rows about this many copies fit into one Raft log entry.
 const COPIES_PER_BATCH: usize = 8_192;
@@ -17,7 +15,7 @@ const PURGE_PAUSE: Duration = Duration::from_millis(100);
 /// Destroys the objects of removed files.
 pub async fn purge(leader: &Leader, stores: &Stores) {
     loop {
-        while logged(purge_round(leader, stores).await) == FILES_PER_ROUND {}
+        while logged(purge_round(leader, stores).await) == FILES_PER_PAGE {}
         sleep(PURGE_PAUSE).await;
         leader.due.files_removed.notified().await;
     }
@@ -36,7 +34,7 @@ pub(super) async fn await_purges(leader: &Leader, stores: &Stores) -> Result<(),
 }
 
 async fn purge_round(leader: &Leader, stores: &Stores) -> Result<usize, Error> {
-    let inos = leader.index(|index| index.purges.take(FILES_PER_ROUND))?;
+    let inos = leader.index(|index| index.purges.take(FILES_PER_PAGE))?;
     if inos.is_empty() {
         return Ok(0);
     }

@@ -4,7 +4,7 @@
 mod ledger;
 pub mod trees;
 
-use super::leader::Leader;
+use super::leader::{FILES_PER_PAGE, Leader};
 use super::stores::Stores;
 use crate::host::{now_ns, steady_now};
 use crate::model::{Error, Limits, Quota, QuotaRecord, ROOT, Subject, SubjectKind, Usage};
@@ -27,7 +27,6 @@ use tokio::time::{sleep, timeout};
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// The least time between two settlements, since each makes all clients send what they buffer.
 const SETTLE_PAUSE: Duration = Duration::from_millis(100);
-const FILES_PER_PAGE: usize = 256;
 
 /// How much more an owner may use within its limits.
 struct QuotaHeadroom {
@@ -171,7 +170,7 @@ impl Quotas {
             let answers = self.stores.ask(&inodes, ObjectCall::Stat).await?;
             for mut inode in inodes {
                 let seen = inode.placed_objects().filter_map(|(object, nodes)| {
-                    let stats = nodes.into_iter().filter_map(|node| answers.get(object.into(), node)?.ok());
+                    let stats = nodes.into_iter().filter_map(|node| answers.get(object.into(), node));
                     stats.map(|seen| seen.stat).max_by_key(|stat| stat.blocks)
                 });
                 let stats: Vec<_> = seen.collect();

@@ -3,20 +3,17 @@
 //! A closed file's copies are synced and have their versions. So only the files that were being written need a look, unless
 //! the store is new or has been rolled back.
 
-use super::leader::{Leader, ListWalk};
+use super::leader::{FILES_PER_PAGE, Leader, ListWalk};
 use super::placements::Placements;
-use super::scrubber::Scrubber;
 use super::stores::{StoreReplies, Stores};
 use crate::host::now_ns;
-use crate::model::{Error, NodeRecord, ObjectHistory, ObjectId, ObjectState, StoreNumber};
+use crate::model::{Error, NodeRecord, ObjectHistory, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
-use crate::rpc::{ClientId, ObjectCall, Registration, RegistrationStatus, VersionStamp};
+use crate::rpc::{ClientId, ObjectCall, Registration, RegistrationStatus};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
-
-const FILES_PER_PAGE: usize = 256;
 
 /// What has happened to a store since it last served.
 #[derive(Clone, Copy)]
@@ -66,18 +63,12 @@ pub struct Registrar {
     leader: Arc<Leader>,
     stores: Arc<Stores>,
     placements: Arc<Placements>,
-    scrubber: Arc<Scrubber>,
     registering: tokio::sync::Mutex<()>,
 }
 
 impl Registrar {
-    pub fn new(
-        leader: Arc<Leader>,
-        stores: Arc<Stores>,
-        placements: Arc<Placements>,
-        scrubber: Arc<Scrubber>,
-    ) -> Registrar {
-        Registrar { leader, stores, placements, scrubber, registering: Default::default() }
+    pub fn new(leader: Arc<Leader>, stores: Arc<Stores>, placements: Arc<Placements>) -> Registrar {
+        Registrar { leader, stores, placements, registering: Default::default() }
     }
 
     pub async fn register(&self, from: ClientId, new: Registration) -> Result<RegistrationStatus, Error> {
@@ -130,7 +121,7 @@ impl Registrar {
             self.leader.adopt_format()?;
             self.leader.due.servers_changed.notify_one();
             self.leader.due.repairs.add_all();
-            self.scrubber.stores_changed();
+            self.leader.suspect_damaged_objects()?;
             self.stores.apply_view()?;
         }
         self.stores.standing(from, store, new.run)
@@ -218,14 +209,11 @@ impl Registrar {
     ) -> Result<(), Error> {
         let (object, store) = (ObjectId::from(copies.object), absence.store);
         let history = self.leader.history(object)?;
-        let stamp = |store: StoreNumber| -> Option<VersionStamp> {
-            let seen = answers.get(object, store)?.ok()?;
-            (seen.stat.state() != ObjectState::Lost).then_some(seen.stamp)
-        };
+        let sequence = |store| answers.get(object, store).map(|seen| seen.stamp.sequence);
         let mut others = copies.current.clone();
-        others.retain(|other| *other != store && stamp(*other).is_some());
-        let own = stamp(store).map(|own| own.sequence);
-        let best = others.iter().filter_map(|other| stamp(*other)).map(|stamp| stamp.sequence).max();
+        others.retain(|other| *other != store && answers.has(object, *other));
+        let own = sequence(store).filter(|_| answers.has(object, store));
+        let best = others.iter().copied().filter_map(sequence).max();
         let yields = match best {
             _ if absence.is_rolled_back => true,
             None => false,

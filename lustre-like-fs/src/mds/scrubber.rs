@@ -14,9 +14,7 @@ use crate::model::{
 use crate::rpc::{Damage, ObjectCall, ObjectResponse, Scrub, VERSIONS_FORMAT};
 use rustix::io::Errno;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::Notify;
 use tokio::time::timeout;
 
 const STEP_BYTES: u64 = 16 << 20;
@@ -27,8 +25,8 @@ const NANOS: u64 = 1_000_000_000;
 
 /// Runs periodic and on-demand scrubs until it is dropped.
 pub async fn run(scrubber: &Scrubber) {
-    let is_due = &scrubber.leader.due.suspects.is_due;
-    scrubber.stores_changed();
+    let (due, is_due) = (&scrubber.leader.due, &scrubber.leader.due.suspects.is_due);
+    logged(scrubber.leader.suspect_damaged_objects());
     let on_demand = async {
         loop {
             match scrubber.check_suspects().await {
@@ -40,7 +38,7 @@ pub async fn run(scrubber: &Scrubber) {
     let periodic = async {
         loop {
             if let Some(pause) = logged(scrubber.scrub_if_due().await.map(Some)).unwrap_or(Some(RETRY)) {
-                let _ = timeout(pause.min(SLEEP_MAX), scrubber.schedule_changed.notified()).await;
+                let _ = timeout(pause.min(SLEEP_MAX), due.scrub_schedule_changed.notified()).await;
             }
         }
     };
@@ -70,21 +68,11 @@ pub struct Scrubber {
     leader: Arc<Leader>,
     stores: Arc<Stores>,
     placements: Arc<Placements>,
-    /// A store has returned, and may have what a damaged object lacks.
-    has_new_stores: AtomicBool,
-    schedule_changed: Notify,
 }
 
 impl Scrubber {
     pub fn new(leader: Arc<Leader>, stores: Arc<Stores>, placements: Arc<Placements>) -> Scrubber {
-        let (has_new_stores, schedule_changed) = Default::default();
-        Scrubber { leader, stores, placements, has_new_stores, schedule_changed }
-    }
-
-    pub fn stores_changed(&self) {
-        self.has_new_stores.store(true, Relaxed);
-        self.leader.due.suspects.is_due.notify_one();
-        self.schedule_changed.notify_one();
+        Scrubber { leader, stores, placements }
     }
 
     pub fn set_scrub_interval(&self, seconds: u64) -> Result<(), Error> {
@@ -92,7 +80,7 @@ impl Scrubber {
             scrub.interval_s = Some(seconds);
             scrub.next = scrub.next.filter(|_| seconds > 0);
         })?;
-        self.schedule_changed.notify_one();
+        self.leader.due.scrub_schedule_changed.notify_one();
         Ok(())
     }
 
@@ -126,9 +114,6 @@ impl Scrubber {
 
     async fn check_suspects(&self) -> Result<(), Error> {
         let stores = self.leader.index(|index| {
-            if self.has_new_stores.swap(false, Relaxed) {
-                self.leader.due.suspects.objects.lock().extend(index.damaged.keys());
-            }
             let unverified = index.stores.iter().filter(|(_, record)| record.is_unverified);
             Vec::from_iter(unverified.map(|(store, record)| (*store, record.run)))
         })?;
@@ -154,7 +139,7 @@ impl Scrubber {
             let answers =
                 self.stores.stat(objects.iter().map(|copies| (store, copies.object)).collect()).await?;
             for object in objects.iter().map(|copies| ObjectId::from(copies.object)) {
-                let seen = answers.get(object, store).and_then(Result::ok).ok_or(Errno::AGAIN)?;
+                let seen = answers.get(object, store).ok_or(Errno::AGAIN)?;
                 if seen.stat.state() == ObjectState::Lost
                     && !self.placements.mark_stale(object, &[store]).await?
                 {

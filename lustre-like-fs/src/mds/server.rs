@@ -57,7 +57,7 @@ impl MetadataServer {
         let audit = Arc::new(Audit::new(leader.clone(), stores.clone())?);
         stores.apply_view()?;
         Ok(Arc::new(MetadataServer {
-            registrar: Registrar::new(leader.clone(), stores.clone(), placements.clone(), scrubber.clone()),
+            registrar: Registrar::new(leader.clone(), stores.clone(), placements.clone()),
             trash: Trash::new(leader.clone(), stores.clone(), rebuilder.clone()),
             snapshots: Snapshots::new(
                 leader.clone(),

@@ -5,7 +5,7 @@ mod plan;
 mod reports;
 mod throttle;
 
-pub use calls::{CopyObservation, StoreCallFailure, StoreReplies};
+pub use calls::{CopyObservation, StoreReplies};
 pub use plan::{RebuildAction, StoreHealth, StoreStates};
 pub use reports::{headroom, is_full};
 pub use throttle::COPIES_PER_STORE;
@@ -80,12 +80,8 @@ impl Stores {
     }
 
     pub fn is_up(&self, store: StoreNumber) -> bool {
-        self.store_state(store) == StoreState::Up
-    }
-
-    fn store_state(&self, store: StoreNumber) -> StoreState {
         let record = self.leader.store_record(store).unwrap_or_default();
-        state_of(&record, &self.leader.peers.view(), store)
+        state_of(&record, &self.leader.peers.view(), store) == StoreState::Up
     }
 
     pub fn is_removed(&self, store: StoreNumber) -> Result<bool, Error> {
@@ -187,7 +183,7 @@ impl Stores {
                     node: store.node().0,
                     disk: store.disk().0.into(),
                     directory: report.directory,
-                    state: 0,
+                    state: state_of(&namespace.store_record(store), &view, store).into(),
                     draining: namespace.is_draining(store),
                     files: listed.files,
                     node_files: namespace.counters_of(FileGroup::OnNode(store.node())).files,
@@ -201,7 +197,6 @@ impl Stores {
                 std::collections::BTreeSet::from_iter(firsts.chain(known)).into_iter().filter_map(status),
             ))
         })?;
-        stores.iter_mut().for_each(|status| status.set_state(self.store_state(status.store())));
         stores.retain(|status| status.state() != StoreState::None);
         stores.sort_by_key(|status| (status.node, status.disk));
         Ok(stores)

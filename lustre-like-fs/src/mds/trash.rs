@@ -2,7 +2,7 @@
 
 mod giving_way;
 
-use super::leader::{Leader, logged};
+use super::leader::{FILES_PER_BATCH, Leader, logged};
 use super::rebuild::Rebuilder;
 use super::stores::Stores;
 use crate::host::now_ns;
@@ -17,8 +17,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const ENTRIES_PER_PAGE: usize = 256;
-/// This many inodes of maximum size fit into one Raft log entry.
-const ENTRIES_PER_BATCH: usize = 32;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The expiry goes on where it has stopped, to keep clear of the database's records of removals. An entry can be
 /// flushed behind that place, so it starts over now and then.
@@ -114,7 +112,7 @@ impl Trash {
 
     async fn restore(&self, TrashEntries { entries, targets }: &TrashEntries) -> Result<Vec<u32>, Error> {
         let (mut errnos, pairs) = (Vec::new(), Vec::from_iter(entries.iter().zip(targets)));
-        for pairs in pairs.chunks(ENTRIES_PER_BATCH) {
+        for pairs in pairs.chunks(FILES_PER_BATCH) {
             self.leader.namespace(|namespace| namespace.provide_inos())?;
             let restored = self.leader.run(|change| {
                 read_all(pairs.iter().map(|(entry, to)| match change.restore(entry, to) {
@@ -130,7 +128,7 @@ impl Trash {
     /// Returns the bytes that it has freed.
     async fn discard(&self, entries: &[TrashEntry]) -> Result<u64, Error> {
         let mut freed = 0;
-        for entries in entries.chunks(ENTRIES_PER_BATCH) {
+        for entries in entries.chunks(FILES_PER_BATCH) {
             let each = self.leader.run(|change| read_all(entries.iter().map(|entry| change.discard(entry))));
             freed += each.await?.into_iter().sum::<u64>();
         }

@@ -20,6 +20,7 @@ pub struct DueWork {
     pub servers_changed: Notify,
     /// The store index has to be built again.
     pub index_renewed: Notify,
+    pub scrub_schedule_changed: Notify,
     pub repairs: RepairQueue,
     pub suspects: SuspectQueue,
 }

@@ -1,12 +1,11 @@
 //! Builds the store index where it is missing, and goes through its lists.
 
-use super::{Leader, logged};
+use super::{FILES_PER_PAGE, Leader, logged};
 use crate::model::{Error, Inode, StoreNumber};
 use crate::namespace::file_groups::FileGroup;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-const FILES_PER_PAGE: usize = 256;
 const RETRY: Duration = Duration::from_secs(10);
 
 /// A walk over the files that are in any of some lists, in the order of their numbers.

@@ -3,7 +3,7 @@
 //! The lists of the store index are the queue, so a new leader forgets nothing and no event walks the other files.
 
 use super::Rebuilder;
-use crate::mds::leader::{ListWalk, logged};
+use crate::mds::leader::{FILES_PER_PAGE, ListWalk, logged};
 use crate::mds::stores::{COPIES_PER_STORE, RebuildAction, StoreHealth, StoreStates};
 use crate::model::{Error, ObjectId};
 use crate::namespace::file_groups::FileGroup;
@@ -19,7 +19,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The most objects that are under way, however many stores there are.
 const OBJECTS_MAX: usize = 2_048;
-const FILES_PER_PAGE: usize = 256;
 /// The minimum and maximum of the exponential backoff before failed work is retried.
 const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
 const IDLE_CHECK: Duration = Duration::from_secs(1);

@@ -2,9 +2,9 @@
 
 use super::MetadataServer;
 use crate::host::now_ns;
-use crate::mds::leader::{self, Leader, logged};
+use crate::mds::leader::{self, FILES_PER_BATCH, FILES_PER_PAGE, Leader, logged};
 use crate::mds::purging::purge;
-use crate::mds::stores::{CopyObservation, StoreCallFailure, StoreReplies};
+use crate::mds::stores::{CopyObservation, StoreReplies};
 use crate::mds::{audit, block_counts, quotas, rebuild, scrubber, snapshots, trash};
 use crate::model::{Error, Handle, Inode, ObjectId, ObjectStat, ObjectState, StoreNumber};
 use crate::namespace::ObjectCopies;
@@ -12,9 +12,6 @@ use crate::rpc::{self, Callback, ClientId, MovedDirectories, ObjectCall, ObjectL
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-const FILES_PER_ROUND: usize = 256;
-/// This many inodes of maximum size fit into one Raft log entry.
-const FILES_PER_BATCH: usize = 32;
 const HANDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause before failed work is retried. A new membership view retries at once.
@@ -124,7 +121,7 @@ async fn announce_moves(leader: &Leader) {
         leader.due.directories_moved.notified().await;
         let moved =
             logged(leader.namespace(|namespace| Ok(namespace.moved.replace(Vec::new()).unwrap_or_default())));
-        for directories in moved.chunks(FILES_PER_ROUND) {
+        for directories in moved.chunks(FILES_PER_PAGE) {
             for client in logged(leader.live_clients()) {
                 let (peers, moved) =
                     (leader.peers.clone(), MovedDirectories { directories: directories.to_vec() });
@@ -139,9 +136,9 @@ async fn announce_moves(leader: &Leader) {
 async fn record_sizes(server: &MetadataServer) {
     let mut pause = CLOSE_PAUSE[0];
     loop {
-        let inos = server.leader.namespace(|namespace| {
-            Ok(std::iter::from_fn(|| namespace.index.closed.pop_first()).take(FILES_PER_ROUND).collect())
-        });
+        let inos = server
+            .leader
+            .index(|index| std::iter::from_fn(|| index.closed.pop_first()).take(FILES_PER_PAGE).collect());
         let inos: Vec<u64> = logged(inos);
         if inos.is_empty() {
             let idle_since = Instant::now();
@@ -151,7 +148,7 @@ async fn record_sizes(server: &MetadataServer) {
             }
         } else {
             logged(refresh(server, &inos, false).await);
-            sleep(if inos.len() < FILES_PER_ROUND { pause } else { CLOSE_PAUSE[0] }).await;
+            sleep(if inos.len() < FILES_PER_PAGE { pause } else { CLOSE_PAUSE[0] }).await;
             pause = CLOSE_PAUSE[1].min(pause * 2);
         }
     }
@@ -162,8 +159,8 @@ async fn record_sizes(server: &MetadataServer) {
 async fn confirm_objects(server: &MetadataServer) {
     loop {
         let due = logged(server.leader.index(|index| index.unsynced.len()));
-        for _ in 0..due.div_ceil(FILES_PER_ROUND) {
-            let inos = logged(server.leader.index(|index| index.unsynced.take(FILES_PER_ROUND)));
+        for _ in 0..due.div_ceil(FILES_PER_PAGE) {
+            let inos = logged(server.leader.index(|index| index.unsynced.take(FILES_PER_PAGE)));
             logged(refresh(server, &inos, true).await);
             tokio::task::yield_now().await;
         }
@@ -175,8 +172,7 @@ async fn confirm_objects(server: &MetadataServer) {
 async fn changed_among(server: &MetadataServer, mut inodes: Vec<Inode>) -> Result<Vec<Inode>, Error> {
     let answers = server.stores.ask(&inodes, ObjectCall::Stat).await?;
     let is_changed = |copies: &ObjectCopies| {
-        let mut seen =
-            copies.current.iter().filter_map(|store| answers.get(copies.object.into(), *store)?.ok());
+        let mut seen = copies.current.iter().filter_map(|store| answers.get(copies.object.into(), *store));
         copies.current != copies.listed || seen.any(|seen| seen.stamp.is_changed)
     };
     inodes.retain(|inode| logged(server.leader.copies_in(inode)).iter().any(is_changed));
@@ -272,7 +268,7 @@ fn record_version(
         namespace.update_history(object, |history| history.unchanged_on = None)?;
         let current = namespace.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
         let seen: Option<Vec<CopyObservation>> =
-            current.iter().map(|store| answers.get(object, *store)?.ok()).collect();
+            current.iter().map(|store| answers.get(object, *store)).collect();
         let Some(seen) = seen else { return Ok(false) };
         if seen.iter().all(|seen| seen.stamp.version >= version) {
             namespace.update_history(object, |history| {
@@ -289,18 +285,12 @@ fn record_version(
 
 /// The stat of the best current copy, and the stores whose copies differ or were not seen. `None`: decide later.
 fn judge(copies: &ObjectCopies, answers: &StoreReplies) -> Option<(ObjectStat, Vec<StoreNumber>)> {
-    let result = |store: &StoreNumber| {
-        answers.get(copies.object.into(), *store).map(|seen| seen.map(|seen| seen.stat))
-    };
-    let stats = || copies.current.iter().filter_map(|store| result(store)?.ok());
+    let result = |store: &StoreNumber| answers.get(copies.object.into(), *store).map(|seen| seen.stat);
+    let stats = || copies.current.iter().filter_map(result);
     let best = stats().find(|stat| stat.state() == ObjectState::Present).or_else(|| stats().next())?;
-    let differs = |store: &StoreNumber| {
-        !result(store).is_some_and(|stat| stat.is_ok_and(|stat| stat.state == best.state))
-    };
+    let differs = |store: &StoreNumber| result(store).is_none_or(|stat| stat.state != best.state);
     let differing: Vec<StoreNumber> = copies.current.iter().copied().filter(differs).collect();
     // Wait for a store that did not answer. If the best copy is lost, wait for any that was not seen: it may be better.
-    let must_wait = |store: &StoreNumber| {
-        best.state() == ObjectState::Lost || result(store) == Some(Err(StoreCallFailure::NoAnswer))
-    };
+    let must_wait = |store| best.state() == ObjectState::Lost || answers.silent.contains(store);
     (!differing.iter().any(must_wait)).then_some((best, differing))
 }

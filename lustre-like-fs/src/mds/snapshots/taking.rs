@@ -11,7 +11,7 @@
 
 use super::Snapshots;
 use crate::host::now_ns;
-use crate::mds::leader::logged;
+use crate::mds::leader::{FILES_PER_PAGE, logged};
 use crate::mds::stores::{CopyObservation, StoreReplies};
 use crate::model::{Error, Inode, ObjectId, ObjectStat, ObjectState, SnapshotId, StoreNumber, record};
 use crate::namespace::change::check_name;
@@ -42,7 +42,6 @@ const FREEZE_TIMEOUTS: [Duration; 5] = [
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-const FILES_PER_PAGE: usize = 256;
 
 /// Why an attempt has failed.
 #[derive(Debug, thiserror::Error)]
@@ -337,7 +336,7 @@ impl Snapshots {
         answers: &StoreReplies,
     ) -> Result<ObjectStat, Obstacle> {
         let object = ObjectId::from(copies.object);
-        let observe = |store: &StoreNumber| (*store, answers.get(object, *store).and_then(Result::ok));
+        let observe = |store: &StoreNumber| (*store, answers.get(object, *store));
         let seen = Vec::from_iter(copies.current.iter().map(observe));
         // No comparison can show that damaged copies are the same.
         let may_differ = self.leader.namespace(|namespace| {
@@ -387,7 +386,7 @@ impl Snapshots {
                     let object = ObjectId::from(object);
                     let Some(losses) = measured.get(&object) else { continue };
                     let is_synced = |store: &StoreNumber| {
-                        let seen = answers.get(object, *store).and_then(Result::ok);
+                        let seen = answers.get(object, *store);
                         seen.is_some_and(|seen| seen.stat.state() == ObjectState::Present)
                             && self.stores.is_up(*store)
                     };

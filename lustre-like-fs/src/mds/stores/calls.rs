@@ -14,29 +14,22 @@ pub struct CopyObservation {
     pub stamp: VersionStamp,
 }
 
-#[derive(Clone, Copy, PartialEq)]
-pub enum StoreCallFailure {
-    NoAnswer,
-    OutOfService,
+#[derive(Default)]
+pub struct StoreReplies {
+    seen: HashMap<(ObjectId, StoreNumber), CopyObservation>,
+    /// The stores that have not answered, and are not known to be out of service either.
+    pub silent: Vec<StoreNumber>,
 }
 
-#[derive(Default)]
-pub struct StoreReplies(HashMap<(ObjectId, StoreNumber), Result<CopyObservation, StoreCallFailure>>);
-
 impl StoreReplies {
-    /// The store's reply about the object; `None` if it was not asked.
-    pub fn get(
-        &self,
-        object: ObjectId,
-        store: StoreNumber,
-    ) -> Option<Result<CopyObservation, StoreCallFailure>> {
-        self.0.get(&(object, store)).copied()
+    /// `None` if the store was not asked about the object, or has failed.
+    pub fn get(&self, object: ObjectId, store: StoreNumber) -> Option<CopyObservation> {
+        self.seen.get(&(object, store)).copied()
     }
 
     /// Whether the copy can be read.
     pub fn has(&self, object: ObjectId, store: StoreNumber) -> bool {
-        self.get(object, store)
-            .is_some_and(|seen| seen.is_ok_and(|seen| seen.stat.state() != ObjectState::Lost))
+        self.get(object, store).is_some_and(|seen| seen.stat.state() != ObjectState::Lost)
     }
 }
 
@@ -96,15 +89,13 @@ impl Stores {
                         response.stamps.into_iter().chain(std::iter::repeat(VersionStamp::default()));
                     let seen = response.stats.into_iter().zip(stamps);
                     answers
-                        .0
-                        .extend(copies.zip(seen.map(|(stat, stamp)| Ok(CopyObservation { stat, stamp }))));
+                        .seen
+                        .extend(copies.zip(seen.map(|(stat, stamp)| CopyObservation { stat, stamp })));
                 }
                 Err(error) => {
                     tracing::debug!(%store, %error, "background work on objects failed");
                     let is_final = matches!(error, Error::Down { .. } | Error::Directory { .. });
-                    let failure =
-                        if is_final { StoreCallFailure::OutOfService } else { StoreCallFailure::NoAnswer };
-                    answers.0.extend(copies.map(|copy| (copy, Err(failure))));
+                    answers.silent.extend((!is_final).then_some(store));
                 }
             }
         }

@@ -77,8 +77,7 @@ impl Stores {
         self.leader.require_alive(from)?;
         let (store, run) = (StoreNumber::of(from.node, DiskNumber::of_field(report.disk)), report.run);
         self.leader.require_format_for(store)?;
-        let was_known = self.space(store).is_some();
-        let was_full = self.is_full(store);
+        let was_full = self.space(store).as_ref().map(is_full);
         self.note_generation(store, run, report.generation)?;
         self.leader.namespace(|namespace| match namespace.store_record(store) {
             old if old.run == run => namespace
@@ -86,7 +85,7 @@ impl Stores {
             _ => Ok(()),
         })?;
         self.reports.lock().entry(store).or_default().report = Some((Instant::now(), report));
-        if was_full != self.is_full(store) || was_known != self.space(store).is_some() {
+        if was_full != self.space(store).as_ref().map(is_full) {
             self.choose_servers()?;
         }
         self.standing(from, store, run)
