@@ -192,14 +192,8 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
 
     /// Puts a name into `directory` and stamps the directory (in memory: the caller puts it).
     pub(crate) fn add_name(&mut self, directory: &mut Inode, name: &[u8], ino: u64, kind: u32) {
-        let cookie = directory.next_cookie;
-        directory.next_cookie += 1;
         directory.entries += 1;
-        self.stamp(directory);
-        let link = DentryRecord { ino, kind, cookie };
-        self.write(record::name_key(directory.ino, name), link.encode_to_vec());
-        let listed = ListingRecord { ino, kind, name: name.to_vec() };
-        self.write(record::listing_key(directory.ino, cookie), listed.encode_to_vec());
+        self.put_name(directory, name, DentryRecord { ino, kind, cookie: directory.next_cookie });
     }
 
     /// Takes a name out of `directory` and stamps the directory (in memory).
@@ -210,21 +204,13 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
         self.erase(record::listing_key(directory.ino, link.cookie));
     }
 
-    /// Points an existing name at another inode. The name keeps its place in listings.
-    pub(crate) fn turn_name(
-        &mut self,
-        directory: &mut Inode,
-        name: &[u8],
-        link: &DentryRecord,
-        ino: u64,
-        kind: u32,
-    ) {
+    /// Points a name at an inode. An existing name that is given its old cookie keeps its place in listings.
+    pub(crate) fn put_name(&mut self, directory: &mut Inode, name: &[u8], link: DentryRecord) {
         // `next_cookie - entries` counts the names that were removed or replaced.
         directory.next_cookie += 1;
         self.stamp(directory);
-        let turned = DentryRecord { ino, kind, cookie: link.cookie };
-        self.write(record::name_key(directory.ino, name), turned.encode_to_vec());
-        let listed = ListingRecord { ino, kind, name: name.to_vec() };
+        self.write(record::name_key(directory.ino, name), link.encode_to_vec());
+        let listed = ListingRecord { ino: link.ino, kind: link.kind, name: name.to_vec() };
         self.write(record::listing_key(directory.ino, link.cookie), listed.encode_to_vec());
     }
 

@@ -6,7 +6,6 @@
 use super::file_groups::StaleMarks;
 use super::{Batch, Namespace, Store};
 use crate::model::{DamageRecord, Error, Inode, ObjectHistory, ObjectId, ObjectRef, StoreNumber, record};
-use prost::Message;
 use std::ops::Range;
 
 /// An object with its copies, in order.
@@ -106,7 +105,7 @@ impl<S: Store> Namespace<S> {
         if new == old || self.copies_of(object)?.is_none() {
             return Ok(());
         }
-        self.commit(Batch::from([(record::object_key(record::HISTORIES, object), Some(new.encode_to_vec()))]))
+        self.put(&record::object_key(record::HISTORIES, object), &new)
     }
 
     pub(crate) fn set_damage(&mut self, object: ObjectId, offset: u64, what: &str) -> Result<(), Error> {
@@ -116,7 +115,7 @@ impl<S: Store> Namespace<S> {
         {
             return Ok(());
         }
-        self.commit(Batch::from([(record::object_key(record::DAMAGE, object), Some(damage.encode_to_vec()))]))
+        self.put(&record::object_key(record::DAMAGE, object), &damage)
     }
 
     /// Clears the object's damage record if it lies in the intact range `whole`. The record holds the last damage that a

@@ -2,13 +2,12 @@
 
 use super::file_groups::{FileCounters, FileGroup};
 use super::queue::InodeWorkQueue;
-use super::store::store;
+use super::store::{decoded, store};
 use crate::model::{
     DamageRecord, FormerTree, Handle, InodeCounters, NodeRecord, ObjectId, QuotaRecord, ScrubRecord,
     StorageSettings, StoreIndexState, StoreNumber, Subject, Usage, record,
 };
 use crate::rpc::Settings;
-use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -111,28 +110,17 @@ impl Index {
                     None => self.handles.remove(key),
                 };
             }
-            record::NODES => {
-                self.stores.insert(
-                    StoreNumber(number as u32),
-                    NodeRecord::decode(value.unwrap_or_default()).unwrap_or_default(),
-                );
-            }
+            record::NODES => _ = self.stores.insert(StoreNumber(number as u32), decoded(value)),
             record::COUNTERS => {
-                let counters = InodeCounters::decode(value.unwrap_or_default()).unwrap_or_default();
+                let counters: InodeCounters = decoded(value);
                 self.inos_left = counters.reserved.saturating_sub(counters.next_ino);
             }
-            record::STORE_INDEX => {
-                self.store_index = Message::decode(value.unwrap_or_default()).unwrap_or_default()
-            }
+            record::STORE_INDEX => self.store_index = decoded(value),
             record::FILE_COUNTERS => FileGroup::of_counters_key(key)
                 .into_iter()
                 .for_each(|group| store(&mut self.groups, group, value)),
-            record::STORAGE_SETTINGS => {
-                self.storage = Message::decode(value.unwrap_or_default()).unwrap_or_default()
-            }
-            record::SETTINGS => {
-                self.settings = Settings::decode(value.unwrap_or_default()).unwrap_or_default()
-            }
+            record::STORAGE_SETTINGS => self.storage = decoded(value),
+            record::SETTINGS => self.settings = decoded(value),
             record::DAMAGE => {
                 let object = ObjectId {
                     ino: number,
@@ -140,12 +128,12 @@ impl Index {
                 };
                 store(&mut self.damaged, object, value);
             }
-            record::FORMAT => self.format = u32::decode(value.unwrap_or_default()).unwrap_or_default(),
-            record::SCRUB => self.scrub = ScrubRecord::decode(value.unwrap_or_default()).unwrap_or_default(),
+            record::FORMAT => self.format = decoded(value),
+            record::SCRUB => self.scrub = decoded(value),
             record::QUOTAS => store(&mut self.quotas, subject(), value),
             record::FORMER_TREES => store(&mut self.former_trees, number, value),
             record::USAGE => store(&mut self.usage, subject(), value),
-            record::COUNTED => self.counted = u64::decode(value.unwrap_or_default()).unwrap_or_default(),
+            record::COUNTED => self.counted = decoded(value),
             record::EPOCH | record::SNAPSHOTS | record::SNAPSHOT_POLICIES | record::KEPT_BYTES => {
                 self.snapshots.follow(key, value)
             }

@@ -48,9 +48,7 @@ impl SnapshotIndex {
     pub fn follow(&mut self, key: &[u8], value: Option<&[u8]>) {
         let word = |at: usize| key[1..].as_chunks().0.get(at).copied().map_or(0, u64::from_be_bytes);
         match &key[..1] {
-            record::EPOCH => {
-                self.epoch = SnapshotId(u64::decode(value.unwrap_or_default()).unwrap_or_default())
-            }
+            record::EPOCH => self.epoch = SnapshotId(super::store::decoded(value)),
             record::SNAPSHOT_POLICIES => super::store::store(&mut self.policies, word(0), value),
             record::KEPT_BYTES => {
                 let interval = Interval {

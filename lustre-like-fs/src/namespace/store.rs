@@ -72,6 +72,10 @@ impl Store for Box<dyn Store> {
     }
 }
 
+pub(super) fn decoded<M: Message + Default>(value: Option<&[u8]>) -> M {
+    M::decode(value.unwrap_or_default()).unwrap_or_default()
+}
+
 pub(super) fn store<K: Ord, M: Message + Default>(
     records: &mut BTreeMap<K, M>,
     key: K,

@@ -66,7 +66,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
         }
         let mut directory = self.directory(place.parent)?;
         let (mtime, ctime) = (directory.mtime, directory.ctime);
-        self.turn_name(&mut directory, &place.name, &link, new.ino, link.kind);
+        self.put_name(&mut directory, &place.name, record::DentryRecord { ino: new.ino, ..link });
         self.put(&Inode { mtime, ctime, ..directory });
         self.put_if_used(&Inode { nlink: 0, ..old.clone() })?;
         let Inode { ino, layout, objects, writers, .. } = new;

@@ -16,18 +16,14 @@ const LINKS_MAX: u32 = 65_000;
 const SPECIAL: [u32; 4] = [0o020_000, 0o060_000, 0o010_000, 0o140_000];
 
 impl<S: Store> MetadataTransaction<'_, S> {
-    /// Makes an inode under a new name; EEXIST if the name is there.
-    pub(crate) fn create(&mut self, create: &Create) -> Result<MetaReply, Error> {
-        self.create_with(create, None)
-    }
-
     /// Creates an inode for a mount: with a umask, inline data, and perhaps no name.
     pub(crate) fn make(&mut self, make: &MountCreate) -> Result<MetaReply, Error> {
         let Some(NamespaceOp::Create(create)) = &make.request.verb else { return Err(Errno::INVAL.into()) };
-        self.create_with(create, Some(make))
+        self.create(create, Some(make))
     }
 
-    fn create_with(&mut self, create: &Create, make: Option<&MountCreate>) -> Result<MetaReply, Error> {
+    /// Makes an inode under a new name; EEXIST if the name is there.
+    pub(crate) fn create(&mut self, create: &Create, make: Option<&MountCreate>) -> Result<MetaReply, Error> {
         let (place, unnamed) = (named(create.place.as_ref())?, make.is_some_and(|make| make.unnamed));
         let mut directory = self.directory(place.parent)?;
         if !unnamed && self.link_at(directory.ino, &place.name)?.is_some() {

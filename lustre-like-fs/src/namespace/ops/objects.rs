@@ -69,7 +69,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
         stats: &[ObjectStat],
         synced: bool,
     ) -> Result<(), Error> {
-        let Some(mut inode) = self.record::<Inode>(&record::inode_key(ino))? else { return Ok(()) };
+        let Some(mut inode) = self.stored_inode(ino)? else { return Ok(()) };
         let before = inode.clone();
         let Some(map) = &mut inode.objects else { return Ok(()) };
         let is_final = inode.writers == 0 && map.version == version;

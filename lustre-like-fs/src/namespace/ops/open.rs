@@ -60,7 +60,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
 
     /// Drops a handle. Idempotent.
     pub(crate) fn close(&mut self, handle: &Handle) -> Result<MetaReply, Error> {
-        let Some(mut inode) = self.record::<Inode>(&record::inode_key(handle.ino))? else {
+        let Some(mut inode) = self.stored_inode(handle.ino)? else {
             return Ok(MetaReply::default());
         };
         let key = record::open_key(handle);

@@ -1,45 +1,34 @@
 //! Removing names: unlink, rmdir.
 
-use crate::model::{EntryName, Error};
+use crate::model::{EntryName, Error, Inode};
 use crate::namespace::change::named;
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::MetaReply;
 use rustix::io::Errno;
 
 impl<S: Store> MetadataTransaction<'_, S> {
-    /// Removes a name of something that is no directory.
-    pub(crate) fn unlink(&mut self, place: &EntryName) -> Result<MetaReply, Error> {
+    /// rmdir(2) if it `is_directory`, and otherwise unlink(2).
+    pub(crate) fn remove(&mut self, place: &EntryName, is_directory: bool) -> Result<MetaReply, Error> {
         let place = named(Some(place))?;
         let mut directory = self.directory(place.parent)?;
         let link = self.link_at(directory.ino, &place.name)?.ok_or(Errno::NOENT)?;
         let mut inode = self.inode(link.ino)?;
-        if inode.is_directory() {
-            return Err(Errno::ISDIR.into());
-        }
+        check_removable(&inode, is_directory)?;
         self.keep_in_trash(&directory, &place.name, &mut inode);
         self.remove_name(&mut directory, &place.name, &link);
+        directory.nlink = directory.nlink.saturating_sub(is_directory.into());
         self.put(&directory);
         self.drop_link(inode)?;
         Ok(MetaReply::default())
     }
+}
 
-    /// Removes an empty directory.
-    pub(crate) fn rmdir(&mut self, place: &EntryName) -> Result<MetaReply, Error> {
-        let place = named(Some(place))?;
-        let mut directory = self.directory(place.parent)?;
-        let link = self.link_at(directory.ino, &place.name)?.ok_or(Errno::NOENT)?;
-        let mut inode = self.directory(link.ino)?;
-        if inode.entries > 0 {
-            return Err(Errno::NOTEMPTY.into());
-        }
-        if inode.has_snapshots {
-            return Err(Errno::BUSY.into());
-        }
-        self.keep_in_trash(&directory, &place.name, &mut inode);
-        self.remove_name(&mut directory, &place.name, &link);
-        directory.nlink = directory.nlink.saturating_sub(1);
-        self.put(&directory);
-        self.drop_link(inode)?;
-        Ok(MetaReply::default())
+pub(super) fn check_removable(target: &Inode, as_directory: bool) -> Result<(), Error> {
+    match (as_directory, target.is_directory()) {
+        (true, false) => Err(Errno::NOTDIR.into()),
+        (false, true) => Err(Errno::ISDIR.into()),
+        (true, true) if target.entries > 0 => Err(Errno::NOTEMPTY.into()),
+        _ if target.has_snapshots => Err(Errno::BUSY.into()),
+        _ => Ok(()),
     }
 }

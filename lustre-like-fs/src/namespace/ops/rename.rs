@@ -48,7 +48,8 @@ impl<S: Store> MetadataTransaction<'_, S> {
             (_, target) => self.replace(source, to, target)?,
         }
         if rename.flags & WHITEOUT != 0 {
-            self.create(&Create { place: Some(from.clone()), mode: libc::S_IFCHR, ..Create::default() })?;
+            let whiteout = Create { place: Some(from.clone()), mode: libc::S_IFCHR, ..Create::default() };
+            self.create(&whiteout, None)?;
         }
         Ok(MetaReply::default())
     }
@@ -81,8 +82,8 @@ impl<S: Store> MetadataTransaction<'_, S> {
         mut target: Option<ResolvedName<'_>>,
     ) -> Result<(), Error> {
         let ResolvedName { place: from, link, mut inode } = source;
-        target.iter().try_for_each(|target| check_replaceable(&inode, &target.inode))?;
         if let Some(target) = &mut target {
+            super::remove::check_removable(&target.inode, inode.is_directory())?;
             self.keep_in_trash(&self.directory(to.parent)?, &to.name, &mut target.inode);
         }
         let mut old_parent = self.directory(from.parent)?;
@@ -125,7 +126,8 @@ impl<S: Store> MetadataTransaction<'_, S> {
     /// Points the name of `old` at `inode`.
     fn turn(&mut self, old: &ResolvedName<'_>, inode: &Inode) -> Result<(), Error> {
         let mut parent = self.directory(old.place.parent)?;
-        self.turn_name(&mut parent, &old.place.name, &old.link, inode.ino, inode.kind());
+        let link = DentryRecord { ino: inode.ino, kind: inode.kind(), ..old.link };
+        self.put_name(&mut parent, &old.place.name, link);
         parent.nlink += u32::from(inode.is_directory());
         parent.nlink = parent.nlink.saturating_sub(u32::from(old.inode.is_directory()));
         self.put(&parent);
@@ -139,15 +141,5 @@ impl<S: Store> MetadataTransaction<'_, S> {
         }
         self.put(&inode);
         Ok(())
-    }
-}
-
-fn check_replaceable(source: &Inode, target: &Inode) -> Result<(), Error> {
-    match (source.is_directory(), target.is_directory()) {
-        (true, false) => Err(Errno::NOTDIR.into()),
-        (false, true) => Err(Errno::ISDIR.into()),
-        (true, true) if target.entries > 0 => Err(Errno::NOTEMPTY.into()),
-        _ if target.has_snapshots => Err(Errno::BUSY.into()),
-        _ => Ok(()),
     }
 }

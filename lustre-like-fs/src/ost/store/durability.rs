@@ -111,7 +111,7 @@ impl Store {
         self.inherited.get_or_try_init(|| self.sync_disk()).await.copied()
     }
 
-    async fn sync_disk(&self) -> Result<(), ObjectError> {
+    pub(super) async fn sync_disk(&self) -> Result<(), ObjectError> {
         let volume = self.volume.clone();
         self.disk.sync(move || volume.sync_all()).await
     }

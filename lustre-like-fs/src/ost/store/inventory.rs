@@ -32,7 +32,6 @@ impl Store {
         for object in objects {
             self.with_closed((*object).into(), set_aside).await?;
         }
-        let volume = self.volume.clone();
-        self.disk.sync(move || volume.sync_all()).await
+        self.sync_disk().await
     }
 }
