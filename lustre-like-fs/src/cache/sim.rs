@@ -636,7 +636,9 @@ fn simulate(seed: u64, canary: Option<CanaryBug>) -> Result<Coverage, String> {
 /// The seeds of the long run are fresh. `SSI_TEST_FIRST_SEED` replays one.
 fn seeds() -> std::ops::Range<u64> {
     let first = std::env::var("SSI_TEST_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
-    first..first + if std::env::var_os("SSI_TEST_LONG").is_some() { 2_000 } else { 10 }
+    let count = if std::env::var_os("SSI_TEST_LONG").is_some() { 2_000 } else { 10 };
+    // The checks of coverage need some seeds.
+    first..first + simkit::seeds::number("FS_SEEDS").unwrap_or(count).max(10)
 }
 
 #[test]
