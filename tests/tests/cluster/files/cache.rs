@@ -112,8 +112,9 @@ fn writes_in_flight_keep_their_lock_and_their_share_of_the_buffers() {
     writer.eval("os.write(f, b'a' * 50000), os.fsync(f)");
 
     cluster.set_deaf(&network, "10.77.0.3", true);
-    assert_eq!(writer.eval("os.pwrite(f, b'new', 49997)"), "3");
+    // The leader's confirmation of the object may call the lock back before the reader does.
     let revocations = counter(&cluster, 2, "revocations");
+    assert_eq!(writer.eval("os.pwrite(f, b'new', 49997)"), "3");
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| cluster.ok(1, "tail -c 3 /ssi/f"));
         wait_until("the lock is called back", PATIENCE, || counter(&cluster, 2, "revocations") > revocations);
