@@ -232,11 +232,8 @@ pub fn mappings(
                 Some(lender)
                     if lender.directories.around(&area.path).is_some()
                         && !matches!(lender.borrowed(area.device), Ok(None)) => {}
-                _ => {
-                    mapping.file = files
-                        .identify(&area.path)
-                        .filter(|file| file.inode == area.inode && !missing.contains(&file.path))
-                }
+                _ if missing.contains(&area.path) => {}
+                _ => mapping.file = files.identify(&area.path).filter(|file| file.inode == area.inode),
             }
         }
         if let Some(what) = obstacle {

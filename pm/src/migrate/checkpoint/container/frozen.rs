@@ -397,7 +397,10 @@ impl Stopped {
             Err(what) => reasons.push(format!("its working directory was {what}")),
         }
         image.program = Some(FileId { path: last_name(&process.link("exe")?).into(), ..FileId::default() });
-        image.mappings = memory::mappings(areas, files, &[], &mut reasons);
+        // A stored file needs no digest, for which all its holes would be read.
+        let stored = areas.iter().filter(|area| !area.is_shared() && storage.find(area.object()).is_some());
+        let stored = Vec::from_iter(stored.map(|area| area.path.clone()));
+        image.mappings = memory::mappings(areas, files, &stored, &mut reasons);
         for (area, mapping) in
             areas.iter().zip(&mut image.mappings).filter(|(area, _)| area.obstacle().is_none())
         {

@@ -1,6 +1,7 @@
 // A family that shares memory in several ways. On SIGUSR1, each of its six processes checks its memory and prints a line.
 #define _GNU_SOURCE
 #include <assert.h>
+#include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -52,6 +53,13 @@ int main(void) {
     char *vast = mmap(NULL, VAST, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     madvise(vast, VAST, MADV_NOHUGEPAGE);
     vast[VAST / 3] = vast[VAST - 1] = 4;
+    char *holes = "h";
+    if (getenv("PMI_RANK")) {
+        // A save that read the holes of this file would not end.
+        int file = open("/dev/shm/holes", O_RDWR | O_CREAT, 0600);
+        assert(pwrite(file, holes, 1, 1L << 40) == 1);
+        holes = mmap(NULL, PAGE, PROT_READ, MAP_PRIVATE, file, 1L << 40);
+    }
     table = map(PAGES * PAGE);
     fill(0, PAGES, 1, 10);
     memset(data, 2, 200 * PAGE);
@@ -77,6 +85,7 @@ int main(void) {
         for (long at = 0; at < SPARSE; at += PAGE) assert(sparse[at] == (at % HUGE == 0));
         assert(data[0] == first && data[199 * PAGE] == 2 && data[201 * PAGE] == 0);
         assert(vast[VAST / 3] == 4 && vast[VAST - 1] == 4 && (!grown || (*grown == 5 && *vacated == 5)));
+        assert(*holes == 'h');
         puts("right"), fflush(stdout);
     }
     // This fails unless the table is one mapping.
