@@ -12,12 +12,11 @@
 use super::disk;
 use crate::image::files::as_path;
 use crate::image::process::Process;
-use rustix::fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// The variables in which the queue names a job's output files, if a later job could have the same.
@@ -25,8 +24,6 @@ pub const VARIABLES: [&str; 2] = ["SSI_JOB_STDOUT", "SSI_JOB_STDERR"];
 const TAIL_BYTES: u64 = 64;
 /// The old content stays if more than this has followed it, all of which would have to be moved.
 const MOVED_BYTES_MAX: u64 = 64 << 20;
-const ACL: &str = "system.posix_acl_access";
-const ACL_BYTES_MAX: usize = 64 << 10;
 
 /// The shell function `prepare LOG MODE IMAGE IS_SHARED`, which empties a log at the start of a job or keeps it. It
 /// cannot be a command of ours, because after a reload the node view still has those of the earlier release.
@@ -50,16 +47,9 @@ pub const PREPARE: &str = r#"prepare() (
 )
 "#;
 
-fn hidden_beside(log: &Path, suffix: &str) -> PathBuf {
-    log.with_file_name(OsString::from_iter([
-        ".".as_ref(),
-        log.file_name().unwrap_or_default(),
-        suffix.as_ref(),
-    ]))
-}
-
 fn claim_file(log: &Path) -> PathBuf {
-    hidden_beside(log, ".ssi-keep")
+    let name = log.file_name().unwrap_or_default();
+    log.with_file_name(OsString::from_iter([".".as_ref(), name, ".ssi-keep".as_ref()]))
 }
 
 fn own_logs() -> impl Iterator<Item = PathBuf> {
@@ -120,7 +110,7 @@ fn release_log(log: &Path, spent: Option<&Path>) -> io::Result<()> {
 /// Drops what the queue has kept in vain. The job must have succeeded, and its processes must be gone, because a line
 /// that one of them appended meanwhile would be cut off.
 pub fn close(log: &Path, job: &str) -> io::Result<()> {
-    // A job that has started later may still have the log open, and closes it in its turn.
+    // A job that has started later may still need the old content, and closes the log in its turn.
     let keeper = own_claims(log).into_iter().rfind(|line| line.starts_with(b"+"));
     if keeper.is_some_and(|line| line[1..] != *job.as_bytes()) {
         return Ok(());
@@ -169,48 +159,32 @@ fn take_claims(log: &Path, spent: Option<&Path>) -> io::Result<Vec<Vec<u8>>> {
     }
 }
 
-/// Removes the first `size` bytes, if they still end with `tail`. A new file takes the log's place, so a crash or a full
-/// disk leaves the log whole. One that has further names or another owner cannot be replaced, and stays as it is.
+/// Removes the first `size` bytes, if they still end with `tail`. The log keeps its inode, because another job may be
+/// appending to it. Meanwhile the rest is in `NAME.ssi-copy`, which a crash leaves for the user.
 fn cut_head(log: &Path, size: u64, tail: &str) -> io::Result<()> {
     let log = log.canonicalize()?;
-    let mut file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(&log)?;
+    let file = File::options().read(true).append(true).custom_flags(libc::O_NONBLOCK).open(&log)?;
     let found = file.metadata()?;
-    let is_replaceable =
-        found.is_file() && found.nlink() == 1 && found.uid() == rustix::process::geteuid().as_raw();
     let mut buffer = vec![0; size.min(TAIL_BYTES) as usize];
     let is_intact = file.read_exact_at(&mut buffer, size.saturating_sub(TAIL_BYTES)).is_ok()
         && buffer.iter().map(|byte| format!("{byte:02x}")).collect::<String>() == tail;
-    if !is_intact || !is_replaceable || found.len() > size.saturating_add(MOVED_BYTES_MAX) {
+    if !is_intact || found.len() > size.saturating_add(MOVED_BYTES_MAX) {
         return Ok(());
     }
-    let partial = hidden_beside(&log, ".ssi-part");
-    // An interrupted call may have left it.
-    let _ = std::fs::remove_file(&partial);
-    let new = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
-    let mut replace = || {
-        copy_permissions(&file, &new)?;
-        file.seek(SeekFrom::Start(size))?;
-        let mut writer = io::BufWriter::with_capacity(1 << 20, &new);
-        io::copy(&mut file, &mut writer)?;
-        writer.into_inner()?.sync_all()?;
-        // Another job may have begun to write meanwhile.
-        let now = log.metadata()?;
-        match (now.ino(), now.len()) == (found.ino(), found.len()) {
-            true => disk::rename(&partial, &log).and_then(|()| disk::sync_name(&log)),
-            false => std::fs::remove_file(&partial),
-        }
-    };
-    replace().inspect_err(|_| _ = std::fs::remove_file(&partial))
+    let path = PathBuf::from(OsString::from_iter([log.as_os_str(), ".ssi-copy".as_ref()]));
+    let copy = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    let copied = append_durably(&file, size, &copy).and_then(|()| disk::sync_name(&path));
+    let may_cut = copied.is_ok() && file.metadata().is_ok_and(|now| now.len() == found.len());
+    if may_cut && file.set_len(0).and_then(|()| append_durably(&copy, 0, &file)).is_err() {
+        // The disk may have filled up meanwhile, so the copy takes the log's place.
+        return disk::rename(&path, &log).and_then(|()| disk::sync_name(&log));
+    }
+    std::fs::remove_file(&path).and(copied)
 }
 
-fn copy_permissions(from: &File, to: &File) -> io::Result<()> {
-    let (found, mut acl) = (from.metadata()?, vec![0u8; ACL_BYTES_MAX]);
-    fchown(to, None, Some(found.gid()))?;
-    match fgetxattr(from, ACL, &mut acl[..]) {
-        Ok(length) => fsetxattr(to, ACL, &acl[..length], XattrFlags::empty())?,
-        // The new file may have inherited one from its directory.
-        Err(rustix::io::Errno::NODATA | rustix::io::Errno::OPNOTSUPP) => _ = fremovexattr(to, ACL),
-        Err(errno) => return Err(errno.into()),
-    }
-    to.set_permissions(found.permissions())
+fn append_durably(mut from: &File, offset: u64, to: &File) -> io::Result<()> {
+    from.seek(SeekFrom::Start(offset))?;
+    let mut writer = io::BufWriter::with_capacity(1 << 20, to);
+    io::copy(&mut from, &mut writer)?;
+    writer.into_inner()?.sync_all()
 }

@@ -14,14 +14,9 @@ refused 1 '' "$submit -W block=true script"
 grep -q finished out || fail "a refused job has emptied the output"
 grep -q 'belongs to job 4.ssi' err || fail "the owner is not named"
 
-# The old file is replaced and never overwritten, so no crash can leave it half moved.
 chmod 604 out
-exec 3<out
-echo left by a crash >.out.ssi-part
 $submit -W block=true -- echo plain
-[ "$(cat out) $(stat -c %a out)" = 'plain 604' -a ! -e .out.ssi-part ] || fail "the job has ended before its log"
-grep -q finished <&3 || fail "the log was cut in place"
-exec 3<&-
+[ "$(cat out) $(stat -c %a out)" = 'plain 604' -a ! -e out.ssi-copy ] || fail "the job has ended before its log"
 
 # A checkpoint of release 0.3 has made no claim to the output.
 $submit -W block=true -- ssi restart missing && fail "a missing image was restarted"
@@ -32,13 +27,16 @@ shows 'plain spare'
 $submit -W block=true -- echo more
 shows 'plain spare more'
 
-# A job does not replace the log under a later one that still writes to it.
-echo /missing >.out.ssi-keep
-for name in early late; do
-    $submit -W block=true -- sh -c "echo $name; until [ -e $name ]; do sleep 0.1; done; echo $name ends" &
-    declare $name=$!
-    await "grep -q $name out"
+# Two jobs that write to one log lose no later line, whichever ends first.
+for order in 'early late' 'late early'; do
+    echo old >out
+    echo /missing >.out.ssi-keep
+    rm -f early late
+    for name in early late; do
+        $submit -W block=true -- sh -c "echo $name; until [ -e $name ]; do sleep 0.1; done; echo $name ends" &
+        declare $name=$!
+        await "grep -q $name out"
+    done
+    for name in $order; do touch $name && wait ${!name}; done
+    shows "late ${order% *} ends ${order#* } ends"
 done
-touch early && wait $early
-touch late && wait $late
-shows 'late early ends late ends'
