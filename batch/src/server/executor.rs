@@ -31,6 +31,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a job's start waits for a node that is alive but does not reply, as during a restart of its daemon.
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a job that waits for its output files asks whether it has been cancelled.
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// A file in the spool directory while this node has stopped all of the job's processes.
 const STOPPED_FILE: &str = "stopped";
 /// The exit code of a launch that has lost its job agent.
@@ -370,10 +372,25 @@ impl Executor {
             self.router.to_live_nodes(&kill).await;
         }
         let exit = JobExit { run: Some(job.runs), used: Some(used), ..exit };
-        if let Err(error) = self.close_output(job, &exit).await {
+        let closed = tokio::select! {
+            closed = self.close_output(job, &exit) => closed,
+            () = self.until_given_up(job) => Err(std::io::ErrorKind::TimedOut.into()),
+        };
+        if let Err(error) = closed {
             tracing::warn!("cannot complete the output files of job {}: {error}", job.full_id());
         }
         Some(exit)
+    }
+
+    /// Returns some time after the job has been cancelled, so that a filesystem that hangs cannot keep its nodes busy.
+    async fn until_given_up(&self, job: &Job) {
+        loop {
+            tokio::time::sleep(CANCEL_CHECK_INTERVAL).await;
+            let reply = self.router.to_leader(Request::new(job.number, Operation::Fetch(()))).await;
+            if reply.submission.is_some_and(|own| own.job.state() == State::Cancelling) {
+                return;
+            }
+        }
     }
 
     /// Does the work of [`closing`], if there is any. This has no time limit, because whoever sees the job's end may
