@@ -21,7 +21,10 @@ impl Session<'_> {
         let report = Mutex::default();
         let work = Box::pin(self.client.restore(self.user, order, &report));
         let progress = || Response { restored: report.lock().clone(), ..Response::default() };
-        with_progress(self.connection, work, progress).await?;
+        if let Err(error) = with_progress(self.connection, work, progress).await {
+            send_partial(self.connection, progress()).await?;
+            return Err(error);
+        }
         Ok(report.into_inner())
     }
 }

@@ -346,4 +346,10 @@ pub struct RestoreReport {
     /// When the last of them was removed.
     #[prost(sint64, optional, tag = "6")]
     pub last_removed: Option<i64>,
+    /// The errno of the first entry that a quota has kept out. The restore goes on, and then fails with it.
+    #[prost(uint32, optional, tag = "7")]
+    pub refusal: Option<u32>,
+    /// Some of the paths that a quota has kept out.
+    #[prost(bytes = "vec", repeated, tag = "8")]
+    pub refused_paths: Vec<Vec<u8>>,
 }

@@ -58,7 +58,8 @@ impl Client {
         report: &Mutex<RestoreReport>,
     ) -> Result<(), Error> {
         self.call(MetadataCall::FlushClients(())).await?;
-        Restoration { client: self, user, order, report }.run().await
+        Restoration { client: self, user, order, report }.run().await?;
+        report.lock().refusal.map_or(Ok(()), |errno| Err(rpc::errno_of(errno).into()))
     }
 }
 
@@ -281,6 +282,13 @@ impl Restoration<'_> {
                 }
                 // It has expired, or another command has restored it.
                 Errno::NOENT => continue,
+                Errno::DQUOT | Errno::XDEV => {
+                    let mut report = self.report.lock();
+                    report.refusal.get_or_insert(errno);
+                    let is_named = report.refused_paths.len() < NAMED_MAX;
+                    report.refused_paths.extend(is_named.then_some(path));
+                    continue;
+                }
                 errno => return Err(errno.into()),
             }
             let found = if entry.is_directory() { client.find(to.parent, &to.name).await? } else { None };
@@ -331,8 +339,14 @@ impl Restoration<'_> {
                     needed = needed.plus(Usage { bytes: entry.bytes, inodes: 1 });
                 }
             }
-            let _charge =
-                client.charge(QuotaOwner { uid: entries[0].uid, gid: entries[0].gid, tree }, needed).await?;
+            let owner = QuotaOwner { uid: entries[0].uid, gid: entries[0].gid, tree };
+            let _charge = match client.charge(owner, needed).await {
+                Err(error @ Error::Errno(Errno::DQUOT)) => {
+                    errnos.extend(std::iter::repeat_n(rpc::code(&error), entries.len()));
+                    continue;
+                }
+                charged => charged?,
+            };
             errnos.extend(
                 client
                     .call_trash(TrashCall::Restore(TrashEntries { entries: entries.to_vec(), targets }))

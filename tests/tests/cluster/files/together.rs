@@ -2,7 +2,7 @@
 
 use super::mappings::fill_mapping;
 use super::python::Python;
-use super::stores::{on_host, reboot};
+use super::stores::{await_confirmations, on_host, reboot};
 use super::{PATIENCE, as_user, assert_fails, data_log, is_root};
 use ssi_tests::{Cluster, cluster, run, ssi_binary, wait_until};
 use std::process::Command;
@@ -371,6 +371,26 @@ fn on_xfs_a_file_counts_what_was_written_or_allocated() {
         // The first 32 KiB may be inline as well.
         assert!(kib.abs_diff(mib << 10) <= 32, "{script}: {kib} KiB");
     }
+}
+
+#[test]
+fn a_file_that_a_quota_refuses_keeps_no_other_directory_in_the_trash() {
+    let cluster = cluster!(2);
+    cluster.ok(
+        1,
+        "set -e; cd /ssi; ssi fs config --trash 1d; mkdir -p q/d/{a,b,c}; head -c 6M /dev/zero > q/d/a/large; \
+         echo > out; ln out q/d/b/link; echo kept > q/d/c/small; ssi fs sync",
+    );
+    await_confirmations(&cluster);
+    cluster.ok(1, "rm -r /ssi/q/d && ssi fs quota set --dir /ssi/q --bytes 3M");
+    let ran = cluster.sh(2, "ssi fs trash restore /ssi/q/d");
+    assert!(
+        ran.code == 1 && ran.err.contains("a/large stays") && ran.err.contains("b/link stays"),
+        "{ran:?}"
+    );
+    assert_eq!(cluster.ok(1, "cat /ssi/q/d/*/*"), "kept");
+    cluster.ok(1, "cd /ssi; rm out; ssi fs quota set --dir q --bytes 20M; ssi fs trash restore q/d");
+    assert_eq!(cluster.ok(2, "cd /ssi/q/d; echo */*"), "a/large b/link c/small");
 }
 
 #[test]

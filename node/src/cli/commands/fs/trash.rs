@@ -164,7 +164,20 @@ impl Restore {
             Ok(()) | Err(CallError::Failed { errno: libc::ENOENT, .. }) => {
                 Err(self.not_found(sockets)?.into())
             }
-            Err(error) => Err(about(&self.path, error)),
+            Err(error) => {
+                report
+                    .refused_paths
+                    .iter()
+                    .for_each(|path| note!("ssi: {} stays in the trash", in_view(path)));
+                if report.refusal.is_some() {
+                    note!(
+                        "ssi: {} are restored; the others exceed a quota, or have a hard link under another one. \
+                            Raise the limit, or restore them with --to NEW-PATH",
+                        report.restored
+                    );
+                }
+                Err(about(&self.path, error))
+            }
         }
     }
 
