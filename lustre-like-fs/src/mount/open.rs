@@ -204,7 +204,8 @@ impl RequestTask {
         {
             self.mount.idle_writers.0.lock().insert(ino, number);
         }
-        let flags = self.open_flags(ino, number, flags);
+        let dropped = if self.has_unkept_pages(ino, number).await { open_flags::KEEP_CACHE } else { 0 };
+        let flags = self.open_flags(ino, number, flags) & !dropped;
         Ok(Box::new(move |reply| reply.opened(number, flags)))
     }
 

@@ -18,7 +18,7 @@ pub use refusals::Refusals;
 
 use super::RequestTask;
 use crate::model::checksum::ZEROS;
-use crate::model::{BLOCK, Error};
+use crate::model::{BLOCK, Error, INLINE_BYTES_MAX};
 use crate::rpc::{AllocateMode, QuotaOwner, READING_HANDLE, WRITING_HANDLE};
 use bytes::Bytes;
 use rangemap::RangeSet;
@@ -37,11 +37,25 @@ impl RequestTask {
     /// Records a handle that is being opened. False if the kernel must drop the file's pages: readers may have filled
     /// its holes without a reservation, and this is the first handle through which they could be stored into.
     pub(super) fn may_keep_pages(&self, ino: u64, handle: u64) -> bool {
-        let may_store = handle & READING_HANDLE != 0 && handle & WRITING_HANDLE != 0;
-        let Some(cache) = self.client().cache().filter(|_| may_store) else { return true };
+        let Some(cache) = self.client().cache().filter(|_| may_store(handle)) else { return true };
         let is_first = self.mount.reservations.open(ino, handle);
         let attr = cache.state().attributes(ino);
         !is_first || attr.map_or_else(|| self.client().is_unlimited(), |attr| attr.blocks * 512 >= attr.size)
+    }
+
+    /// Whether an open must drop the pages that readers have filled, because a snapshot may need their old data and a
+    /// store is nearly full. A mapping then gets each page by a fault, which can still be refused.
+    pub(super) async fn has_unkept_pages(&self, ino: u64, handle: u64) -> bool {
+        /// So much of a file reaches all its stores, unless its stripes are very large.
+        const PROBED_BYTES_MAX: u64 = 1 << 28;
+        let client = self.client();
+        let Some(cache) = client.cache().filter(|_| may_store(handle) && client.may_have_snapshots()) else {
+            return false;
+        };
+        let size = cache.state().attributes(ino).map_or(PROBED_BYTES_MAX, |attr| attr.size);
+        let is_exposed = size > INLINE_BYTES_MAX && cache.state().has_pages(ino, &(0..u64::MAX));
+        let probed = 0..size.min(PROBED_BYTES_MAX);
+        is_exposed && Box::pin(client.is_short_of_space(ino, &probed)).await.unwrap_or(true)
     }
 
     /// For a read that fills the pages of `range` with `pieces`, under its lock. EDQUOT only for a hole, and ENOSPC also
@@ -152,6 +166,10 @@ impl RequestTask {
         });
         let _ = recall.await;
     }
+}
+
+fn may_store(handle: u64) -> bool {
+    handle & READING_HANDLE != 0 && handle & WRITING_HANDLE != 0
 }
 
 /// The blocks that hold only zeros in `pieces`, which begin at `offset`.

@@ -338,6 +338,9 @@ fn a_store_whose_old_data_finds_no_room_gets_sigbus_and_no_earlier_one_is_lost()
         "set -e; ssi fs status --wait; cd /ssi; head -c 12M /dev/zero | tr '\\0' o > f; ssi fs snapshot create . s; \
          head -c 14M /dev/zero > filler; sync filler",
     );
+    // A reader has brought the pages in, as numpy does for a file's header before it maps the file.
+    await_confirmations(&cluster);
+    cluster.ok(1, "cat /ssi/f > /dev/null");
     let (code, found) = fill_mapping(&cluster, "/ssi/f", 12 * MIB, 4096);
     let count = "tr -dc o < /ssi/.snapshots/s/f | wc -c";
     assert_eq!((code, cluster.ok(2, count)), (128 + libc::SIGBUS, (12 * MIB).to_string()));
