@@ -16,7 +16,7 @@ use crate::protocol::{
     AgentCommand, AgentCommandFrame, AgentReport, Decoder, LaunchPlan, RankEvent, ReportFrame,
 };
 use pm::migrate::checkpoint::container::{
-    self, ContainerError, FileDigests, FrozenContainer, ProgramCopier, RestoredContainer,
+    self, ContainerError, FileDigests, FrozenContainer, RestoredContainer,
 };
 use pm::sys::restorer::{inherited_descriptor, rename_descriptor};
 use pm::sys::signal;
@@ -106,7 +106,6 @@ struct Keeper {
     /// Orders for the agent that came while it was stopped.
     held: Vec<AgentCommand>,
     digests: FileDigests,
-    copier: ProgramCopier,
     /// Holds the ranks' processors against other jobs, which the agent cannot do from its private network.
     affinity: Affinity,
 }
@@ -127,7 +126,6 @@ impl Keeper {
             channel,
             held: Vec::new(),
             digests: FileDigests::default(),
-            copier: ProgramCopier::default(),
             affinity: Affinity::default(),
         })
     }
@@ -240,7 +238,6 @@ impl Keeper {
         super::raise(Resource::Nofile);
         let mut link = Link::new(ours.into())?;
         link.sender.send(&self.plan);
-        self.copier = ProgramCopier::start(image_path(self.directory(), 0, self.node));
         Ok(Child { pid: started?.id(), link })
     }
 
@@ -328,7 +325,6 @@ impl Keeper {
                     .inspect(&child.link.sender.fd, &mut self.digests)
                     .map(|all| reply.connections = all),
                 (Step::Write, Some(frozen)) => {
-                    self.copier.wait();
                     reply.clocks = Some(frozen.clocks());
                     frozen
                         .write(&self.image(&order), &order.undelivered)

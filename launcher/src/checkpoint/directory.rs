@@ -287,7 +287,7 @@ impl Checkpoint {
         }
     }
 
-    /// For a job that will not be resumed. It only frees space, so errors are ignored.
+    /// For a job that has ended, or has never been saved. It only frees space, so errors are ignored.
     pub(crate) fn discard_all(&self) {
         let files = entries(&self.path, IMAGE_PREFIX).chain(entries(&self.path, PROGRAM_PREFIX));
         files.for_each(|path| _ = std::fs::remove_file(path));

@@ -236,6 +236,10 @@ impl Controller<'_> {
                     self.agents.flush(false);
                     self.agents.tasks.flush(super::FLUSH_TIMEOUT);
                     saving.checkpoint.spend_images();
+                    // The agents of a resumed job may be running the copy of the program.
+                    if saving.checkpoint.saved().is_none() {
+                        saving.checkpoint.discard_all();
+                    }
                 }
                 Effect::Answer(answer) => {
                     // The queue asks again and again before a time limit.

@@ -32,7 +32,7 @@ pub use manifest::Connection;
 pub use marks::FileMark;
 pub use namespaces::{PRIVATE_DIRECTORIES, drop_inheritance, enter};
 pub use network::{Member, Network};
-pub use program::{PROGRAM_PREFIX, ProgramCopier};
+pub use program::PROGRAM_PREFIX;
 pub use restorer::RestoredContainer;
 
 use super::format::{Reader, Writer};

@@ -74,6 +74,11 @@ fn a_job_keeps_its_cpu_numbers_on_other_cores() {
 }
 
 #[test]
+fn a_job_that_is_not_saved_takes_no_room() {
+    play(&cluster!(1), include_str!("saved/room.sh"), "");
+}
+
+#[test]
 fn the_sockets_and_locks_of_ordinary_runtimes_are_saved() {
     play(&cluster!(2), include_str!("saved/runtimes.sh"), &other_user());
 }

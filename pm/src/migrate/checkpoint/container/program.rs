@@ -1,15 +1,14 @@
 //! Lets a saved job outlive an upgrade of `ssi`.
 //!
 //! The container's first process is the job agent, which has that program mapped. So the job's directory gets a copy,
-//! and a resume maps that if the node's own program has become another. The copy is made while the job runs, because a
-//! save may have only seconds.
+//! and a resume maps that if the node's own program has become another. The copy is not made before the first save,
+//! because it would take the quota of a job that may never be saved.
 
+use super::super::disk;
 use super::super::helper::PROGRAM;
-use super::super::{disk, open_files};
 use super::manifest::ContainerManifest;
 use crate::image::files::{FileResolver, as_path, digest_key};
-use crate::image::process::Process;
-use crate::image::{Error, ErrorContext, memory};
+use crate::image::{Error, ErrorContext};
 use crate::wire::process_image::FileId;
 use rustix::fs::{Advice, fadvise};
 use sha2::{Digest, Sha256};
@@ -18,7 +17,6 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::thread::JoinHandle;
 
 /// How the names of the copies begin. The program's digest follows.
 pub const PROGRAM_PREFIX: &str = "ssi-program-";
@@ -42,33 +40,6 @@ pub fn identify_by_build_id(files: &mut FileResolver) {
     }
 }
 
-/// The thread that copies the program at a job's first start.
-#[derive(Debug, Default)]
-pub struct ProgramCopier(Option<JoinHandle<Option<()>>>);
-
-impl ProgramCopier {
-    /// Copies the caller's own program beside `image`. If that fails, a save tries again and reports the reason.
-    pub fn start(image: PathBuf) -> ProgramCopier {
-        let work = move || {
-            let mut files = open_files::resolver();
-            identify_by_build_id(&mut files);
-            let program = files.identify(PROGRAM.as_bytes()).filter(|file| !file.digest.is_empty())?;
-            let areas = memory::areas(Process::own()).ok()?;
-            let own = areas.iter().filter(|area| area.inode == program.inode && area.path == program.path);
-            let end = own.map(|area| area.mapping().offset + area.range.len()).max()?;
-            copy(&program, end.min(program.size), &image).ok()
-        };
-        ProgramCopier(std::thread::Builder::new().spawn(work).ok())
-    }
-
-    /// Must be called before an image is written, because a save takes a copy that exists for a whole one.
-    pub fn wait(&mut self) {
-        if let Some(Err(panic)) = self.0.take().map(JoinHandle::join) {
-            std::panic::resume_unwind(panic);
-        }
-    }
-}
-
 /// The first process's program, and the length of its part that is mapped. `None` if that is a copy already.
 fn mapped_program(manifest: &ContainerManifest) -> Option<(FileId, u64)> {
     let image = manifest.processes.first()?.image.as_ref()?;
@@ -88,11 +59,8 @@ fn copy_beside(image: &Path, program: &FileId) -> PathBuf {
 /// Copies the program durably, unless that has been done. If another container is still at it, the save cannot be
 /// committed before that has succeeded.
 pub fn keep(manifest: &ContainerManifest, image: &Path) -> Result<(), Error> {
-    mapped_program(manifest).map_or(Ok(()), |(program, length)| copy(&program, length, image))
-}
-
-fn copy(program: &FileId, length: u64, image: &Path) -> Result<(), Error> {
-    let path = copy_beside(image, program);
+    let Some((program, length)) = mapped_program(manifest) else { return Ok(()) };
+    let path = copy_beside(image, &program);
     let writing = format!("write {}", path.display());
     let copy = match File::options().write(true).create_new(true).mode(0o600).open(&path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),

@@ -2,7 +2,6 @@
 job='while [ ! -e stop ]; do echo round $((count++)); sleep 0.1; done; echo done after $count rounds'
 start -H node2 bash -c "count=0; $job"
 progress 1
-await '[ -s saved/ssi-program-* ]'
 save
 program=$(readlink -f /run/ssi/bin/ssi)
 { cat $program; echo newer; } >$1
