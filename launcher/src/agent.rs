@@ -121,7 +121,7 @@ pub fn main(arguments: &[OsString]) -> u8 {
     let Some(node) =
         arguments.get(2).and_then(|word| word.to_str()?.trim_start_matches(NEW_AGENT_PREFIX).parse().ok())
     else {
-        eprintln!("{NAME}: only ssirun starts this program");
+        crate::messages::say_last(&format!("{NAME}: only ssirun starts this program"));
         return USAGE_ERROR;
     };
     match Agent::new(node).and_then(Agent::run) {
@@ -131,7 +131,7 @@ pub fn main(arguments: &[OsString]) -> u8 {
         },
         Err(Error::Abandoned) => 255,
         Err(error) => {
-            eprintln!("{NAME}: {error}");
+            crate::messages::say_last(&format!("{NAME}: {error}"));
             255
         }
     }

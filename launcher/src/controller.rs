@@ -202,15 +202,18 @@ impl<'a> Controller<'a> {
         let saved = self.saving_exit_code();
         if self.launch.verbose {
             let (nodes, fences, messages) = (self.plan.nodes.len(), self.fences.completed, self.messages);
-            self.output.outputs.say(&format!(
+            self.output.say(&format!(
                 "ssirun: {nodes} nodes, {fences} fences, {messages} wire-up messages received"
             ));
         }
         if let Some(warning) = self.output.split_warning() {
-            self.output.outputs.say(&format!("ssirun: {warning}; -o out.%r keeps each rank's bytes exact"));
+            self.output.say(&format!("ssirun: {warning}; -o out.%r keeps each rank's bytes exact"));
         }
-        if let Some(verdict) = self.verdict.take() {
-            self.output.outputs.say(&verdict);
+        match self.verdict.take() {
+            // The requeue and the resume must not wait for this line, whereas the reason for a failure is worth it.
+            Some(verdict) if saved == Some(crate::checkpoint::SAVED) => self.output.say(&verdict),
+            Some(verdict) => self.output.outputs.say(&verdict),
+            None => {}
         }
         while self.output.outputs.is_waiting() {
             self.step()?;
@@ -295,13 +298,14 @@ impl<'a> Controller<'a> {
         }
         self.input.feed(&ready, &mut self.agents.tasks);
         if let Some(why) = self.input.take_failure() {
-            self.output.outputs.say(&format!("ssirun: cannot read the input: {why}"));
+            self.output.say(&format!("ssirun: cannot read the input: {why}"));
             self.has_lost_input = true;
         }
         if let Err((_, error)) = self.output.outputs.write(&ready, &mut self.agents.tasks) {
             self.has_lost_output |= self.output.outputs.tell_lost(&error, "ssirun: cannot write the output");
             self.on_signal(SIGPIPE);
         }
+        self.output.write_messages();
         self.tick(Instant::now());
         Ok(())
     }
@@ -405,7 +409,7 @@ impl<'a> Controller<'a> {
         if let Err(error) = result
             && !std::mem::replace(&mut self.has_lost_output, true)
         {
-            self.output.outputs.say(&format!("ssirun: {error}"));
+            self.output.say(&format!("ssirun: {error}"));
             self.on_signal(SIGPIPE);
         }
     }
@@ -454,7 +458,7 @@ impl<'a> Controller<'a> {
         }
         match news {
             TaskEventKind::Started(started) => self.input.started(node, &started),
-            TaskEventKind::Output { stream: STDERR, data } => self.output.outputs.push(STDERR, data, None),
+            TaskEventKind::Output { stream: STDERR, data } => self.output.push_message(data),
             TaskEventKind::Output { stream, data } => {
                 let message = format!("the job agent on {name} sent a malformed message");
                 if self.on_frames(node, stream, &data).is_err() {
@@ -464,7 +468,7 @@ impl<'a> Controller<'a> {
             TaskEventKind::OutputEnd { .. } | TaskEventKind::InputRoom { .. } => {}
             TaskEventKind::Changed(change) => {
                 if let Some(warning) = change.taken.and_then(|taken| self.input.ended(node, taken)) {
-                    self.output.outputs.say(&format!("ssirun: the job: {warning}"));
+                    self.output.say(&format!("ssirun: the job: {warning}"));
                 }
                 match TaskOutcome::of(&change) {
                     None => {}
@@ -532,7 +536,7 @@ impl<'a> Controller<'a> {
         }
         if self.aborted.is_none() {
             // The group's ranks had all ended, but their output may not have arrived.
-            self.output.outputs.say(&format!("ssirun: {message}; output of other nodes may be missing"));
+            self.output.say(&format!("ssirun: {message}; output of other nodes may be missing"));
             self.has_lost_output = true;
         }
     }
@@ -563,7 +567,7 @@ impl<'a> Controller<'a> {
     /// Prints a warning, unless the same text was already printed for another node.
     fn warn(&mut self, agent: u32, text: String) {
         if self.warnings.insert(text.clone()) {
-            self.output.outputs.say(&format!("ssirun: {}: {text}", self.agents.links[agent as usize].name));
+            self.output.say(&format!("ssirun: {}: {text}", self.agents.links[agent as usize].name));
         }
     }
 

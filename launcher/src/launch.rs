@@ -101,11 +101,13 @@ impl LaunchSpec {
     pub fn run(&self, socket: &Path, reservation: Option<registry::Client>) -> u8 {
         let given = std::env::var("SSIRUN_DIRECT_MAX").unwrap_or_default();
         let Ok(direct_max) = (if given.is_empty() { Ok(DIRECT_MAX) } else { given.trim().parse() }) else {
-            eprintln!("ssirun: SSIRUN_DIRECT_MAX is {given:?}; set it to a number of nodes, or unset it");
+            crate::messages::say_last(&format!(
+                "ssirun: SSIRUN_DIRECT_MAX is {given:?}; set it to a number of nodes, or unset it"
+            ));
             return 2;
         };
         let fail = |error: &dyn std::error::Error| {
-            eprintln!("ssirun: {error}");
+            crate::messages::say_last(&format!("ssirun: {error}"));
             255
         };
         if let Some(checkpoint) = &self.checkpoint {
@@ -113,14 +115,14 @@ impl LaunchSpec {
                 Ok(None) => {}
                 Ok(Some(code)) => {
                     let directory = checkpoint.path.display();
-                    eprintln!(
+                    crate::messages::say_last(&format!(
                         "ssirun: the job of {directory} has ended with code {code}; \
                          remove {directory}/ssi-job to run it again"
-                    );
+                    ));
                     return code;
                 }
                 Err(error) => {
-                    eprintln!("ssirun: {error}");
+                    crate::messages::say_last(&format!("ssirun: {error}"));
                     return 1;
                 }
             }

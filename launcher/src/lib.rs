@@ -33,6 +33,7 @@ pub mod gpus;
 pub mod hosts;
 mod job;
 mod launch;
+mod messages;
 mod naming;
 #[doc(hidden)]
 pub mod peer;

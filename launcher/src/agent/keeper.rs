@@ -42,13 +42,13 @@ const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 pub fn main(arguments: &[OsString]) -> u8 {
     let index = |word: &OsString| word.to_str()?.trim_start_matches(super::NEW_AGENT_PREFIX).parse().ok();
     let Some(node) = arguments.get(1).and_then(index) else {
-        eprintln!("{NAME}: only ssirun starts this program");
+        crate::messages::say_last(&format!("{NAME}: only ssirun starts this program"));
         return USAGE_ERROR;
     };
     let _ = rustix::thread::set_name(c"ssi-job-keeper");
     Keeper::new(node).and_then(|keeper| keeper.run(arguments)).unwrap_or_else(|error| {
         if !matches!(error, Error::Abandoned) {
-            eprintln!("{NAME}: {error}");
+            crate::messages::say_last(&format!("{NAME}: {error}"));
         }
         FAILED
     })

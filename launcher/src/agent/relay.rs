@@ -31,7 +31,7 @@ pub fn main() -> u8 {
     relay.agents.keys().for_each(|agent| relay.tasks.forget(*agent));
     relay.tasks.flush(FLUSH_TIMEOUT);
     if !matches!(error, Error::Abandoned) {
-        eprintln!("{}: {error}", super::NAME);
+        crate::messages::say_last(&format!("{}: {error}", super::NAME));
     }
     255
 }

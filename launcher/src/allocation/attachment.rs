@@ -77,8 +77,8 @@ impl<'a> BatchAttachment<'a> {
                     torque = find_pbs_command("pbsdsh").zip(find_pbs_command("pbs_track"));
                     // PBS's node daemon (MoM) always sets the job cookie; without one there is no PBS job to attach to.
                     if torque.is_none() && variable("PBS_JOBCOOKIE").is_some() {
-                        eprintln!(
-                            "ssirun: warning: found neither pbs_attach nor pbsdsh and pbs_track; PBS will not account for the ranks"
+                        crate::messages::say(
+                            "ssirun: warning: found neither pbs_attach nor pbsdsh and pbs_track; PBS will not account for the ranks",
                         );
                     }
                 }
@@ -88,8 +88,8 @@ impl<'a> BatchAttachment<'a> {
                 let shown = slurm::show_job(job).and_then(|shown| Ok((shown, slurm::show_config()?)));
                 let config = shown.as_ref().map_or("", |(_, config)| config);
                 if config.contains("jobacct_gather/linux") && policy != CgroupPolicy::Off {
-                    eprintln!(
-                        "ssirun: warning: sstat and sacct miss the ranks under jobacct_gather/linux; use jobacct_gather/cgroup, or `ssi usage`"
+                    crate::messages::say(
+                        "ssirun: warning: sstat and sacct miss the ranks under jobacct_gather/linux; use jobacct_gather/cgroup, or `ssi usage`",
                     );
                 }
                 requires_step = policy == CgroupPolicy::Require;
@@ -111,9 +111,9 @@ impl<'a> BatchAttachment<'a> {
                         if joins_cgroups || requires_step {
                             policy.on_failure(&error)?;
                         }
-                        eprintln!(
+                        crate::messages::say(&format!(
                             "ssirun: warning: {error}; the ranks are not kept to the allocated CPUs and GPUs"
-                        );
+                        ));
                     }
                 }
             }

@@ -177,7 +177,7 @@ impl CgroupPolicy {
         if self == CgroupPolicy::Require {
             return Err(outside);
         }
-        eprintln!("ssirun: {}", outside.warning());
+        crate::messages::say(&format!("ssirun: {}", outside.warning()));
         Ok(())
     }
 }
@@ -247,12 +247,14 @@ impl StepOnAllNodes {
         let (start, mut is_overdue) = (Instant::now(), false);
         while !matches!(self.reports.recv_timeout(END_POLL_INTERVAL), Err(RecvTimeoutError::Disconnected)) {
             if !goes_on(is_overdue) {
-                return eprintln!(
-                    "ssirun: Slurm has not ended the ranks' job step, so sacct may lack their usage"
+                return crate::messages::say(
+                    "ssirun: Slurm has not ended the ranks' job step, so sacct may lack their usage",
                 );
             }
             if start.elapsed() >= END_DELAY && !std::mem::replace(&mut is_overdue, true) {
-                eprintln!("ssirun: waiting for Slurm to end the ranks' job step, and to record their usage");
+                crate::messages::say(
+                    "ssirun: waiting for Slurm to end the ranks' job step, and to record their usage",
+                );
             }
         }
     }

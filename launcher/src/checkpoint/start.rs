@@ -173,10 +173,10 @@ impl Checkpoint {
         self.release_logs();
         self.claim_logs(false);
         if self.abandoned.is_some() {
-            eprintln!(
+            crate::messages::say(&format!(
                 "ssirun: the job of {} was not saved in its last run, so it starts afresh",
                 self.path.display()
-            );
+            ));
         }
         let record =
             JobRecord { command: command_of(launch), owner: Some(self.next_owner()), ..JobRecord::default() };

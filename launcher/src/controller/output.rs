@@ -42,6 +42,9 @@ struct Sink {
 
 pub struct OutputMerger {
     pub outputs: OutputQueues,
+    /// Set for a job with `--checkpoint`: our messages that wait behind the ranks' stderr. They stay out of `outputs`,
+    /// because a save waits for those, and a failure to write them ends the job.
+    messages: Option<Vec<u8>>,
     sinks: Vec<Sink>,
     /// The index of each stream's sink. A stream's number is twice its rank, plus one for stderr.
     routes: Vec<usize>,
@@ -106,6 +109,7 @@ impl OutputMerger {
         let saved = launch.checkpoint.as_ref().and_then(Checkpoint::saved);
         OutputMerger {
             outputs: OutputQueues::here(),
+            messages: launch.checkpoint.is_some().then(Vec::new),
             sinks: vec![Sink::default(), Sink::default()],
             routes: Vec::new(),
             label: launch.label,
@@ -167,6 +171,30 @@ impl OutputMerger {
             _ => {}
         }
         self.write(index, ready)
+    }
+
+    /// Writes a line of our own to stderr.
+    pub fn say(&mut self, line: &str) {
+        self.push_message(format!("{line}\n").into());
+    }
+
+    /// The same for any text of ours, or of an agent or keeper.
+    pub fn push_message(&mut self, text: bytes::Bytes) {
+        match &mut self.messages {
+            Some(messages) => messages.extend_from_slice(&text),
+            None => self.outputs.push(STDERR, text, None),
+        }
+        self.write_messages();
+    }
+
+    /// Writes the messages whose turn has come.
+    pub fn write_messages(&mut self) {
+        if let Some(messages) = &mut self.messages
+            && !messages.is_empty()
+            && !self.outputs.is_stderr_waiting()
+        {
+            crate::messages::write(std::mem::take(messages));
+        }
     }
 
     /// Syncs the output files, and returns what a resume needs. Our own streams are checked only if they are files on

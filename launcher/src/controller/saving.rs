@@ -139,7 +139,7 @@ impl Controller<'_> {
 
     /// Writes a message of ours between the ranks' lines.
     fn say(&mut self, text: &str) {
-        self.output.outputs.say(&format!("ssirun: {text}"));
+        self.output.say(&format!("ssirun: {text}"));
     }
 
     /// Returns false if the job has no checkpoint directory, or is ending anyway.
@@ -353,9 +353,9 @@ impl Controller<'_> {
         };
         if code == SAVED {
             // A batch script would requeue it for ever.
-            eprintln!(
+            crate::messages::say(&format!(
                 "ssirun: the job has ended with code {SAVED}, which stands for a save here, so the code is 1"
-            );
+            ));
             code = 1;
         }
         saving.checkpoint.discard_all();
@@ -371,7 +371,7 @@ impl Controller<'_> {
                 .map_err(|error| error.text),
         };
         if let Err(why) = recorded {
-            eprintln!("ssirun: the job's end is not recorded: {why}");
+            crate::messages::say_last(&format!("ssirun: the job's end is not recorded: {why}"));
         }
         code
     }

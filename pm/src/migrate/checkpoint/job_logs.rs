@@ -61,7 +61,8 @@ fn for_each(logs: impl Iterator<Item = PathBuf>, action: impl Fn(&Path) -> io::R
     for log in logs.filter(|log| log.is_file()) {
         if let Err(error) = action(&log) {
             let path = claim_file(&log);
-            eprintln!(
+            let _ = writeln!(
+                io::stderr(),
                 "ssi: warning: cannot update {}: {error}; give the next job another output file",
                 path.display()
             );

@@ -86,6 +86,12 @@ impl OutputQueues {
         self.queues.iter().any(OutputQueue::is_waiting)
     }
 
+    /// True while something waits to be written to stderr.
+    #[doc(hidden)]
+    pub fn is_stderr_waiting(&self) -> bool {
+        self.queues[1].is_waiting()
+    }
+
     /// The streams whose descriptors can no longer be written.
     pub fn broken(&self) -> impl Iterator<Item = u32> {
         let streams = STREAMS.into_iter().zip(&self.queues);

@@ -79,6 +79,11 @@ fn a_job_that_is_not_saved_takes_no_room() {
 }
 
 #[test]
+fn a_standard_error_that_hangs_or_is_full_costs_no_work() {
+    play(&cluster!(1), include_str!("saved/messages.sh"), "");
+}
+
+#[test]
 fn the_sockets_and_locks_of_ordinary_runtimes_are_saved() {
     play(&cluster!(2), include_str!("saved/runtimes.sh"), &other_user());
 }
