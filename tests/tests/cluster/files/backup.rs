@@ -125,9 +125,7 @@ fn a_cluster_that_has_lost_all_metadata_is_restored_from_a_dump() {
         .ok(1, &format!("set -e; ssi fs status --wait; mkdir /ssi/t; cd /ssi/t; {POPULATE}; cd ..; {fill}"));
     let describe = format!("cd /ssi/t && {DESCRIBE}; md5sum ../kept ../.snapshots/s/kept");
     let before = cluster.ok(2, &describe);
-    wait_until("the sizes are recorded", PATIENCE, || {
-        cluster.ok(1, "ssi fs status --json").contains("\"unconfirmed\": 0")
-    });
+    super::stores::await_confirmations(&cluster);
     cluster.ok(2, &format!("ssi fs dump {dump}"));
     // The copies move, too.
     cluster.ok(
