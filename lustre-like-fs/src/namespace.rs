@@ -7,6 +7,7 @@ mod accounting;
 pub mod change;
 mod copies;
 pub mod file_groups;
+mod flushes;
 mod index;
 pub(crate) mod outage;
 mod queue;
@@ -41,6 +42,7 @@ pub(crate) mod ops {
 
 pub use change::MetadataTransaction;
 pub(crate) use copies::ObjectCopies;
+pub(crate) use flushes::FlushedRows;
 pub(crate) use index::Index;
 pub use reads::read_all;
 pub use store::{Batch, MemoryStore, Row, Store, put_or_remove, read_record};
@@ -73,6 +75,17 @@ struct ChangedInode {
     ino: u64,
     old: Option<Inode>,
     new: Option<Inode>,
+}
+
+/// The inodes in a batch, each with the `old` one that it replaces.
+fn changed_inodes(
+    batch: &Batch,
+    old: impl Fn(u64) -> Result<Option<Inode>, Error>,
+) -> Result<Vec<ChangedInode>, Error> {
+    read_all(batch.range(record::inode_key(0)..=record::inode_key(u64::MAX)).map(|(key, value)| {
+        let (ino, new) = (saved::owner_of(key), value.as_ref().map(|value| record::decode(key, value)));
+        Ok(ChangedInode { ino, old: old(ino)?, new: new.transpose()? })
+    }))
 }
 
 /// The namespace of the filesystem.
@@ -158,7 +171,11 @@ impl<S: Store> Namespace<S> {
 
     /// Makes sure that some thousand inode numbers are reserved.
     pub(crate) fn provide_inos(&mut self) -> Result<(), Error> {
-        if self.index.inos_left < INOS_PER_CLIENT { self.reserve_inos() } else { Ok(()) }
+        if self.index.unused_inos.end < self.index.unused_inos.start + INOS_PER_CLIENT {
+            self.reserve_inos()
+        } else {
+            Ok(())
+        }
     }
 
     /// Inode numbers for a client's own use.
@@ -243,7 +260,7 @@ impl<S: Store> Namespace<S> {
         if let Some(reply) = self.remembered(call.operation())? {
             return self.change(0, |change| change.respond(reply)).map(Some);
         }
-        if self.index.inos_left == 0 && call.creates() {
+        if self.index.unused_inos.is_empty() && call.creates() {
             self.reserve_inos()?;
         }
         Ok(None)
@@ -271,11 +288,11 @@ impl<S: Store> Namespace<S> {
         reply: &MetaReply,
         mut writes: Batch,
     ) -> Result<(), Error> {
-        let changes = self.changes_of(&writes)?;
+        let mut changes = self.changes_of(&writes)?;
         if let Some(operation) = call.operation().filter(|_| !writes.is_empty()) {
             self.keep(operation, reply, &mut writes);
         }
-        self.commit_with(writes, changes)
+        self.commit_with(writes, &mut changes)
     }
 
     /// Runs an idempotent operation as one batch.
@@ -307,8 +324,11 @@ impl<S: Store> Namespace<S> {
     }
 
     pub(crate) fn commit(&mut self, batch: Batch) -> Result<(), Error> {
-        let changes = self.changes_of(&batch)?;
-        self.commit_with(batch, changes)
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let mut changes = self.changes_of(&batch)?;
+        self.commit_with(batch, &mut changes)
     }
 
     pub(crate) fn put(&mut self, key: &[u8], record: &impl Message) -> Result<(), Error> {
@@ -317,12 +337,11 @@ impl<S: Store> Namespace<S> {
 
     /// Reads all that a commit needs. It comes before any change, so that an error leaves nothing half done.
     fn changes_of(&self, batch: &Batch) -> Result<BatchChanges, Error> {
-        let mut inodes =
-            read_all(batch.range(record::inode_key(0)..=record::inode_key(u64::MAX)).map(|(key, value)| {
-                let (ino, new) =
-                    (saved::owner_of(key), value.as_ref().map(|value| record::decode(key, value)));
-                Ok(ChangedInode { ino, old: self.inode(ino)?, new: new.transpose()? })
-            }))?;
+        let old = |ino| if self.index.unused_inos.contains(&ino) { Ok(None) } else { self.inode(ino) };
+        self.changes_with(batch, changed_inodes(batch, old)?)
+    }
+
+    fn changes_with(&self, batch: &Batch, mut inodes: Vec<ChangedInode>) -> Result<BatchChanges, Error> {
         let savings = self.savings_of(batch, &mut inodes)?;
         Ok(BatchChanges { files: self.changed_files(batch, &inodes)?, inodes, savings })
     }
@@ -330,21 +349,21 @@ impl<S: Store> Namespace<S> {
     fn commit_with(
         &mut self,
         mut batch: Batch,
-        BatchChanges { inodes, files, savings }: BatchChanges,
+        BatchChanges { inodes, files, savings }: &mut BatchChanges,
     ) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
         }
-        self.commit_savings(savings, &mut batch)?;
-        self.follow_inodes(&inodes, &mut batch);
-        self.write_indexed(batch, self.index_rows(&files))?;
-        self.scan.iter_mut().for_each(|scan| scan.follow(&files));
+        self.commit_savings(std::mem::take(savings), &mut batch)?;
+        self.follow_inodes(inodes, &mut batch);
+        self.write_indexed(batch, self.index_rows(files))?;
+        self.scan.iter_mut().for_each(|scan| scan.follow(files));
         Ok(())
     }
 
     /// Commits a batch to which nothing has to be added.
     fn write(&mut self, batch: Batch) -> Result<(), Error> {
-        let indexed = batch.iter().filter(|(key, _)| Index::PREFIXES.contains(&&key[..1]));
+        let indexed = batch.iter().filter(|(key, _)| Index::follows(key));
         let indexed: Vec<_> = indexed.map(|(key, value)| (key.clone(), value.clone())).collect();
         self.store.commit(batch)?;
         indexed.iter().for_each(|(key, value)| self.index.follow(key, value.as_deref()));
@@ -366,27 +385,6 @@ impl<S: Store> Namespace<S> {
         }
         let counted = inodes.iter().filter(|inode| inode.ino < self.index.counted);
         self.account(counted.map(|inode| [inode.old.as_ref(), inode.new.as_ref()]), batch);
-    }
-
-    /// Commits a client's rows together with its node's record. Returns the inodes that were created (true) or destroyed.
-    pub(crate) fn commit_flush(
-        &mut self,
-        mut rows: Batch,
-        node: NodeId,
-        record: NodeRecord,
-    ) -> Result<Vec<(u64, bool)>, Error> {
-        let (mut counters, mut changed) = (self.change(0, |change| change.counters())?, Vec::new());
-        let changes = self.changes_of(&rows)?;
-        let exists = |inode: &Option<Inode>| inode.as_ref().is_some_and(|inode| !inode.is_retained);
-        for ChangedInode { ino, new, .. } in
-            changes.inodes.iter().filter(|inode| exists(&inode.old) != exists(&inode.new))
-        {
-            counters.inodes = counters.inodes.saturating_add_signed(if exists(new) { 1 } else { -1 });
-            changed.push((*ino, exists(new)));
-        }
-        rows.insert(record::COUNTERS.to_vec(), Some(counters.encode_to_vec()));
-        rows.insert(record::store_key(StoreNumber::first_of(node)), Some(record.encode_to_vec()));
-        self.commit_with(rows, changes).map(|()| changed)
     }
 
     /// Drops the handles, locks and stored replies of node incarnations that have ended (`is_over(node, incarnation)`).

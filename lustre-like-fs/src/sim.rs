@@ -63,9 +63,11 @@ pub enum CanaryBug {
     DropsInheritedWrites,
     /// The leader takes a cache lock back without telling its holder.
     SkipsCallback,
+    /// The leader takes a log entry for applied although it has named the wrong predecessor.
+    TrustsGuessedIndex,
 }
 
-const CANARIES: [CanaryBug; 14] = [
+const CANARIES: [CanaryBug; 15] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -80,6 +82,7 @@ const CANARIES: [CanaryBug; 14] = [
     CanaryBug::LeaksKeepers,
     CanaryBug::DropsInheritedWrites,
     CanaryBug::SkipsCallback,
+    CanaryBug::TrustsGuessedIndex,
 ];
 
 thread_local! {
@@ -352,6 +355,12 @@ fn a_reader_of_a_snapshot_that_misses_an_overwrite_is_caught() {
 #[ignore = "long"]
 fn old_data_that_outlasts_its_snapshots_is_caught() {
     assert_caught(CanaryBug::LeaksKeepers, "space leaks");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_pipelined_commit_that_was_dropped_is_caught() {
+    assert_caught(CanaryBug::TrustsGuessedIndex, "differs from a recount");
 }
 
 fn assert_mounts_catch(canary: CanaryBug) {

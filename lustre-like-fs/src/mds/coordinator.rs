@@ -23,7 +23,7 @@ use crate::namespace::{Batch, MetadataTransaction, Namespace, Store};
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataResponse, NamespaceOp,
 };
-use clients::Session;
+use clients::{Recovery, Session};
 use contention::InodeAccess;
 use dlm::Mode;
 use grants::GrantPlan;
@@ -35,6 +35,7 @@ pub struct Coordinator<S> {
     pub namespace: Namespace<S>,
     table: LockTable,
     sessions: BTreeMap<ClientId, Session>,
+    recovery: Recovery,
     sequences: DirectoryScans,
 }
 
@@ -47,13 +48,16 @@ struct Requester<'a> {
 
 /// The directory of each name that a batch changes.
 fn changed_directories(batch: &Batch) -> impl Iterator<Item = u64> {
-    batch.keys().filter(|key| key.starts_with(record::LISTINGS)).filter_map(|key| record::lock_of(key))
+    let keys = batch.range(record::LISTINGS.to_vec()..).map(|(key, _)| key);
+    keys.take_while(|key| key.starts_with(record::LISTINGS)).filter_map(|key| record::lock_of(key))
 }
 
 impl<S: Store> Coordinator<S> {
     pub fn new(namespace: Namespace<S>) -> Coordinator<S> {
+        let (sessions, recovery) = clients::recorded_in(&namespace);
         Coordinator {
-            sessions: clients::recorded_in(&namespace),
+            sessions,
+            recovery,
             namespace,
             table: LockTable::default(),
             sequences: DirectoryScans::default(),

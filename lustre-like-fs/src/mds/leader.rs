@@ -1,15 +1,18 @@
 //! What all components of the metadata server share for one term: the namespace under its one lock, and the commit of
 //! its batches to the Raft log. It knows none of the components.
 
+mod commits;
 mod due;
 mod file_lists;
 mod file_locks;
 mod group_status;
+mod pipeline;
 mod reading;
 mod requests;
 mod wait_queue;
 mod waiters;
 
+pub use commits::TAKEOVER_DELAY;
 pub use due::InodeSet;
 pub use file_lists::{ListWalk, build_index};
 pub use group_status::GroupStatus;
@@ -17,24 +20,24 @@ pub use requests::Requester;
 
 use super::coordinator::Coordinator;
 use super::departures::DepartureTimes;
-use super::log::{LeaderLog, LeaderTerm, LogEntry};
-use super::overlay::{BatchNumber, Overlay};
+use super::log::LeaderTerm;
+use super::overlay::{BatchNumber, Overlay, ReadCache};
 use crate::host::{FileMutex, RequestTime, now, now_ns, steady_now};
 use crate::model::{DiskNumber, Error, StoreNumber, record};
 use crate::namespace::reads::AppliedReader;
 use crate::namespace::{MetadataTransaction, Namespace, Store};
 use crate::peers::Peers;
-use crate::rpc::{self, Callback, ClientId, DISKS_FORMAT, FORMAT, MetadataRow};
+use crate::rpc::{self, Callback, ClientId, DISKS_FORMAT, FORMAT};
+use commits::Commits;
 use due::DueWork;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use reading::ReadAttempts;
 use rustix::io::Errno;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use wait_queue::{Ticket, WaitQueue};
 use waiters::LockWaiters;
@@ -43,23 +46,17 @@ pub const FILES_PER_PAGE: usize = 256;
 /// This many inodes of maximum size fit into one Raft log entry.
 pub const FILES_PER_BATCH: usize = 32;
 const CALLBACK_RETRY: Duration = Duration::from_millis(100);
-/// A confirmation that this node leads is trusted for this long, and a new leader waits for longer.
-const LEADERSHIP_VALID: Duration = Duration::from_millis(150);
-pub const TAKEOVER_DELAY: Duration = Duration::from_millis(200);
+/// A blocked request tries again after this time, in case it no longer needs the lock that it waits for.
+const BLOCKED_RETRY: Duration = Duration::from_millis(250);
 pub type LeaderStore = Overlay<Box<dyn Store>>;
 
 pub struct Leader {
     this: Weak<Leader>,
     /// The namespace and its locks; `None` once the server has stopped.
     core: Mutex<Option<LeaderState>>,
-    log: Box<dyn LeaderLog>,
+    commits: Commits,
     reader: Box<dyn AppliedReader>,
-    /// The log's index at the start of the term.
-    base: u64,
-    commit_due: Notify,
-    /// The latest committed batch; `None` once stopped.
-    committed: watch::Sender<Option<BatchNumber>>,
-    leads_until: Mutex<Duration>,
+    reads: Arc<ReadCache>,
     departures: Arc<DepartureTimes>,
     directory: PathBuf,
     /// Keeps the lock requests for each file in the order of their arrival.
@@ -113,7 +110,8 @@ impl Leader {
         departures: Arc<DepartureTimes>,
     ) -> Result<Arc<Leader>, Error> {
         let LeaderTerm { log, applied, reader, base, directory } = term;
-        let mut namespace = Namespace::open(Overlay::new(applied), now_ns())?;
+        let reads = Arc::new(ReadCache::default());
+        let mut namespace = Namespace::open(Overlay::new(applied, reads.clone()), now_ns())?;
         namespace.forget_unsynced_sizes(now_ns())?;
         namespace.abandon_snapshots()?;
         namespace.keep_replaced_files();
@@ -127,13 +125,10 @@ impl Leader {
         };
         Ok(Arc::new_cyclic(|this| Leader {
             this: this.clone(),
+            commits: Commits::new(log, base, core.barrier),
             core: Mutex::new(Some(core)),
-            log,
             reader,
-            base,
-            commit_due: Notify::new(),
-            committed: watch::Sender::new(Some(0)),
-            leads_until: Mutex::default(),
+            reads,
             peers,
             departures,
             directory,
@@ -145,53 +140,8 @@ impl Leader {
 
     /// Running and later requests are told to try again.
     pub fn stop(&self) {
-        drop(self.core.lock().take());
-        self.committed.send_replace(None);
-    }
-
-    #[cfg(test)]
-    pub async fn stopped(&self) {
-        let _ = self.committed.subscribe().wait_for(Option::is_none).await;
-    }
-
-    /// Proposes the batches, all that have gathered as one entry, until the log refuses one.
-    pub async fn commit(&self) {
-        let mut previous = self.base;
-        loop {
-            let next = self.namespace(|namespace| {
-                Ok(namespace.store_mut().propose().map(|(rows, last)| {
-                    let rows = rows
-                        .iter()
-                        .map(|(key, value)| MetadataRow { key: key.clone(), value: value.clone() });
-                    (LogEntry { previous, rows: rows.collect() }, last)
-                }))
-            });
-            let Ok(Some((entry, last))) = next else {
-                self.commit_due.notified().await;
-                continue;
-            };
-            let Some(index) = self.log.append(entry).await else { return };
-            previous = index;
-            self.core.lock().iter_mut().for_each(|core| core.coordinator.namespace.store_mut().applied());
-            self.committed.send_modify(|committed| *committed = committed.and(Some(last)));
-        }
-    }
-
-    /// Returns when all batches so far are committed, and this node is known to lead still.
-    pub async fn sync(&self) -> Result<(), Error> {
-        self.sync_to(self.namespace(|namespace| Ok(namespace.store().last()))?).await
-    }
-
-    pub async fn sync_to(&self, wanted: BatchNumber) -> Result<(), Error> {
-        let mut committed = self.committed.subscribe();
-        let reached = committed.wait_for(|committed| committed.is_none_or(|committed| committed >= wanted));
-        reached.await.ok().and_then(|committed| *committed).ok_or(Error::Stopped)?;
-        let now = steady_now();
-        if now >= *self.leads_until.lock() {
-            self.log.confirm().await.then_some(()).ok_or(Error::Stopped)?;
-            *self.leads_until.lock() = now + base::limits::shrinkable(LEADERSHIP_VALID, Duration::ZERO);
-        }
-        Ok(())
+        let _core = self.core.lock().take();
+        self.commits.stop();
     }
 
     fn with<T>(&self, work: impl FnOnce(&mut LeaderState) -> Result<T, Error>) -> Result<T, Error> {
@@ -199,9 +149,7 @@ impl Leader {
         let core = core.as_mut().ok_or(Error::Stopped)?;
         let result = work(core);
         let namespace = &core.coordinator.namespace;
-        if namespace.store().has_unproposed() {
-            self.commit_due.notify_one();
-        }
+        self.commits.set_written(namespace.store().last());
         if namespace.index.purges.len() > 0 {
             self.due.files_removed.notify_one();
         }
@@ -242,29 +190,31 @@ impl Leader {
         mut work: impl FnMut(&mut LeaderState, RequestTime) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
         let (mut queued, waker) = (WaitQueueGuard { leader: self, ticket: None }, Arc::new(Notify::new()));
-        let mut attempts = ReadAttempts::default();
+        let (mut attempts, mut is_overdue) = (self.begin_attempts(), false);
         loop {
             let attempt = self.with(|core| {
-                let has_turn = core.queue.is_turn_of(queued.ticket);
-                let mut result = Some(Ok(None));
-                if has_turn {
-                    result = self.attempt(core, &mut attempts, |core| work(core, now()));
-                    self.send_callbacks(core);
-                    core.queue.pass();
+                queued.ticket.filter(|_| is_overdue).into_iter().for_each(|ticket| core.queue.retry(ticket));
+                if !core.queue.is_turn_of(queued.ticket) {
+                    queued.ticket.get_or_insert_with(|| core.queue.join(waker.clone()));
+                    return Ok(Some(None));
                 }
-                match result {
-                    // It would miss its turn while it reads, and hold up the others.
-                    None => queued.ticket.take().into_iter().for_each(|ticket| core.queue.leave(ticket)),
-                    Some(Ok(None)) if queued.ticket.is_none() => {
-                        queued.ticket = Some(core.queue.join(has_turn, waker.clone()))
-                    }
-                    Some(_) => {}
+                let result = attempts.make(core, |core| work(core, now()));
+                let obstacle = core.coordinator.take_obstacle();
+                self.send_callbacks(core);
+                if matches!(result, Some(Ok(None))) {
+                    queued.ticket.get_or_insert_with(|| core.queue.join(waker.clone()));
+                    core.queue.block_first(obstacle);
+                } else if let Some(ticket) = queued.ticket.take() {
+                    // One that has to read leaves too. It would miss its turn, and hold up the others.
+                    core.queue.leave(ticket);
                 }
                 result.transpose()
             });
             match attempt? {
                 Some(Some(result)) => return Ok(result),
-                Some(None) => waker.notified().await,
+                Some(None) => {
+                    is_overdue = tokio::time::timeout(BLOCKED_RETRY, waker.notified()).await.is_err()
+                }
                 None => Box::pin(self.warm_up(std::mem::take(&mut attempts.missed))).await?,
             }
         }
@@ -301,7 +251,7 @@ impl Leader {
                     core.coordinator.adopt(client, &response.kept);
                     core.coordinator.confirmed(client, &callback);
                     self.send_callbacks(core);
-                    core.queue.retry_all();
+                    core.queue.retry_behind(client);
                     Ok(())
                 });
                 return;

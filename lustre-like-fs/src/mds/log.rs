@@ -9,10 +9,18 @@ use std::path::PathBuf;
 
 /// The log during one term as leader.
 pub trait LeaderLog: Send + Sync {
-    /// Returns the entry's index once it is committed and applied; `None` if the term is over.
-    fn append(&self, entry: LogEntry) -> BoxFuture<'_, Option<u64>>;
+    /// Returns once the entry is committed; `None` if the term is over. Entries enter the log in the order in which
+    /// their futures are first polled.
+    fn append(&self, entry: LogEntry) -> BoxFuture<'_, Option<AppendOutcome>>;
     /// Whether a majority still follows this leader.
     fn confirm(&self) -> BoxFuture<'_, bool>;
+}
+
+#[derive(Clone, Copy)]
+pub struct AppendOutcome {
+    pub index: u64,
+    /// False if its rows were dropped; see [`LogEntry::previous`].
+    pub is_applied: bool,
 }
 
 pub struct LeaderTerm {

@@ -2,135 +2,199 @@
 //!
 //! So requests need not wait for each other's commits. Their replies wait for the batches that they have seen.
 
-use crate::model::{Error, record};
-use crate::namespace::reads::{Read, ReadId, WarmReads};
+mod changes;
+mod read_cache;
+#[cfg(test)]
+mod tests;
+
+pub use read_cache::{Read, ReadCache};
+
+use crate::model::Error;
 use crate::namespace::{Batch, Row, Store, put_or_remove};
-use parking_lot::Mutex;
+use changes::{RecentChanges, RecordSet};
+use read_cache::ReadResult;
 use rustix::io::Errno;
-use std::cell::Cell;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
 
 /// Batches are merged into one log entry up to this size.
 const GROUP_BYTES: usize = 512 << 10;
 /// A log entry has to fit into one message.
 pub const BATCH_BYTES_MAX: usize = 3 << 20;
 const ROW_OVERHEAD: usize = 16;
-/// Bounds on the number of recently read records that are kept, and on the size of each.
-const RECENT_MAX: usize = 4_096;
-const RECENT_VALUE_BYTES_MAX: usize = 512;
 
 /// Counts the batches of one term as leader.
 pub type BatchNumber = u64;
 
 pub struct Overlay<S> {
-    applied: S,
-    /// Applied records that were read lately and have not changed since. A request repeats its reads after each revocation.
-    recent: Mutex<HashMap<Vec<u8>, Vec<u8>>>,
-    /// The uncommitted batches, merged into log entries, oldest first.
-    groups: VecDeque<UnappliedLogEntry>,
-    last: BatchNumber,
-    pub warm: Mutex<WarmReads>,
-    /// The latest uncommitted batch that reads have depended on since [`Overlay::take_seen`].
+    store: S,
+    cache: Arc<ReadCache>,
+    /// The last batch that `store` is known to have.
+    applied: BatchNumber,
+    /// The batches after that, oldest first.
+    pending: VecDeque<PendingBatch>,
+    changes: RecentChanges,
+    /// By the first byte of the keys, the last batch that has changed a record of that kind.
+    kinds: Box<[BatchNumber; 256]>,
+    /// The reads that were refused because they may need the disk; `None` while all are allowed.
+    missed: RefCell<Option<Vec<Read>>>,
+    /// The latest batch that reads have depended on since [`Overlay::take_seen`].
     seen: Cell<BatchNumber>,
 }
 
-#[derive(Default)]
-struct UnappliedLogEntry {
-    rows: Batch,
-    /// For each inode, the latest batch that has changed a record under its cache lock.
-    inos: HashMap<u64, BatchNumber>,
+struct PendingBatch {
+    rows: Arc<Batch>,
     bytes: usize,
-    last: BatchNumber,
-    is_proposed: bool,
+    /// For each of its ranges that an earlier pending batch has changed too, the latest such batch.
+    earlier: Vec<(RecordSet, BatchNumber)>,
 }
 
 impl<S> Overlay<S> {
-    pub fn new(applied: S) -> Overlay<S> {
-        Overlay {
-            applied,
-            recent: Mutex::default(),
-            groups: VecDeque::new(),
-            last: 0,
-            warm: Mutex::default(),
-            seen: Cell::new(0),
-        }
+    pub fn new(store: S, cache: Arc<ReadCache>) -> Overlay<S> {
+        let (pending, changes, missed, seen) = Default::default();
+        Overlay { store, cache, applied: 0, pending, changes, kinds: Box::new([0; 256]), missed, seen }
     }
 
     pub fn last(&self) -> BatchNumber {
-        self.last
+        self.applied + self.pending.len() as u64
     }
 
     pub fn take_seen(&self) -> BatchNumber {
         self.seen.take()
     }
 
+    /// For a result that comes from what the namespace keeps in memory of these kinds of record.
+    pub fn depend_on(&self, kinds: &[&[u8]]) {
+        kinds.iter().for_each(|kind| self.see(self.last_of_kind(kind)));
+    }
+
+    fn see(&self, batch: BatchNumber) {
+        self.seen.set(self.seen.get().max(batch));
+    }
+
     /// A read depends on all records of its inode, because the server also answers from what it keeps in memory of its
-    /// handles and removed names. A read of any other record depends on the batches that `has_rows` for it.
-    fn note_seen(&self, key: &[u8], has_rows: impl Fn(&Batch) -> bool) {
-        let ino = record::lock_of(key);
-        let batch = self.groups.iter().rev().find_map(|group| match ino {
-            Some(ino) => group.inos.get(&ino).copied(),
-            None => has_rows(&group.rows).then_some(group.last),
+    /// handles, removed names and stale copies. A read of any other record depends on the batch that has `changed` it.
+    fn note_read(&self, key: &[u8], changed: BatchNumber) {
+        if !self.pending.is_empty() {
+            self.see(RecordSet::of_inode(key).map_or(changed, |inode| self.changes.unchanged_after(inode)));
+        }
+    }
+
+    fn last_of_kind(&self, prefix: &[u8]) -> BatchNumber {
+        prefix.first().map_or(self.last(), |kind| self.kinds[usize::from(*kind)])
+    }
+
+    pub fn may_have_changed(&self, key: &[u8], after: BatchNumber) -> bool {
+        self.changes.unchanged_after(RecordSet::of_key(key)) > after
+    }
+
+    fn batch(&self, number: BatchNumber) -> Option<&PendingBatch> {
+        self.pending.get(number.checked_sub(self.applied + 1)? as usize)
+    }
+
+    /// The batches for the log entry that follows the batch `proposed`.
+    pub fn batches_after(&self, proposed: BatchNumber) -> Vec<Arc<Batch>> {
+        let mut bytes = 0;
+        let fitting = (proposed + 1..).map_while(|number| self.batch(number)).take_while(|batch| {
+            bytes += batch.bytes;
+            bytes == batch.bytes || bytes <= GROUP_BYTES
         });
-        self.seen.set(self.seen.get().max(batch.unwrap_or(0)));
+        fitting.map(|batch| batch.rows.clone()).collect()
     }
 
-    pub fn has_unproposed(&self) -> bool {
-        self.groups.front().is_some_and(|group| !group.is_proposed)
+    /// Drops the batches up to `last`, which the log has applied.
+    pub fn set_applied(&mut self, last: BatchNumber) {
+        self.pending.drain(..(last - self.applied) as usize);
+        self.applied = last;
+        if self.changes.is_full() {
+            self.age();
+        }
     }
 
-    /// The rows of the next log entry, and the last batch in it.
-    pub fn propose(&mut self) -> Option<(&Batch, BatchNumber)> {
-        let group = self.groups.front_mut()?;
-        group.is_proposed = true;
-        Some((&group.rows, group.last))
+    /// Forgets the older changes, which may have left the database's memory.
+    pub fn age(&mut self) {
+        self.changes.age(self.applied, self.last());
     }
 
-    /// Drops the proposed entry, which the log has applied.
-    pub fn applied(&mut self) {
-        self.groups.pop_front();
+    /// From now on the reads that may need the disk are refused.
+    pub fn restrict(&self) {
+        self.missed.replace(Some(Vec::new()));
+    }
+
+    /// Allows all reads again, and returns those that were refused.
+    pub fn release(&self) -> Vec<Read> {
+        self.missed.take().unwrap_or_default()
+    }
+
+    fn admit_cold(&self, read: Read<&[u8]>) -> Result<(), Error> {
+        let Some(missed) = &mut *self.missed.borrow_mut() else { return Ok(()) };
+        missed.push(read.map(|key| key.to_vec()));
+        Err(Error::Uncached)
+    }
+
+    /// The pending batches that may have rows in a range, from the one that has last `changed` it back.
+    fn batches_of(&self, range: Option<RecordSet>, mut changed: BatchNumber) -> Vec<&Batch> {
+        let mut batches = Vec::new();
+        while let Some(batch) = self.batch(changed) {
+            batches.push(&*batch.rows);
+            changed = range.map_or(changed - 1, |range| {
+                batch.earlier.iter().find(|(other, _)| *other == range).map_or(0, |(_, number)| *number)
+            });
+        }
+        batches
     }
 }
 
 impl<S: Store> Store for Overlay<S> {
     fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        self.note_seen(key, |rows| rows.contains_key(key));
-        if let Some(value) = self.groups.iter().rev().find_map(|group| group.rows.get(key)) {
+        let (record, read) = (RecordSet::of_key(key), Read::Key(key));
+        let changed = self.changes.unchanged_after(record);
+        self.note_read(key, changed);
+        let mut pending = (0..=changed).rev().map_while(|number| self.batch(number));
+        if let Some(value) = pending.find_map(|batch| batch.rows.get(key)) {
             return Ok(value.clone());
         }
-        let mut recent = self.recent.lock();
-        if let Some(value) = recent.get(key) {
-            return Ok(Some(value.clone()));
+        match self.cache.get(read, changed) {
+            Some(ReadResult::Value(value)) => return Ok(value),
+            // The database keeps its latest writes in memory.
+            None if self.changes.get(record).is_none() => self.admit_cold(read)?,
+            _ => {}
         }
-        self.warm.lock().admit(|| ReadId::of_key(key), || Read::Key(key.into()))?;
-        let value = self.applied.read(key)?;
-        if let Some(value) = value.as_ref().filter(|value| value.len() <= RECENT_VALUE_BYTES_MAX) {
-            if recent.len() >= RECENT_MAX {
-                recent.clear();
-            }
-            recent.insert(key.to_vec(), value.clone());
-        }
+        let value = self.store.read(key)?;
+        self.cache.insert(Read::Key(key.to_vec()), ReadResult::of_value(&value), self.last());
         Ok(value)
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
-        let changes = self.groups.iter().flat_map(|group| {
-            group.rows.range(from.to_vec()..).take_while(|(key, _)| key.starts_with(prefix))
+        if limit == 0 {
+            return Ok(Vec::new());
+        }
+        let (range, read) = (RecordSet::of_range(prefix), Read::Scan { prefix, from, limit });
+        let changed = range.map_or(self.last_of_kind(prefix), |range| self.changes.unchanged_after(range));
+        self.note_read(prefix, changed);
+        match self.cache.get(read, changed) {
+            Some(ReadResult::Rows(rows)) => return Ok(rows),
+            Some(_) => {}
+            None => self.admit_cold(read)?,
+        }
+        let changes = self.batches_of(range, changed).into_iter().rev().flat_map(|batch| {
+            let rows = batch.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
+            rows.take_while(|(key, _)| key.starts_with(prefix))
         });
         let changes: Vec<_> = changes.collect();
-        self.note_seen(prefix, |_| !changes.is_empty());
-        let scan = || Read::Scan { prefix: prefix.into(), from: from.into(), limit };
-        self.warm.lock().admit(|| ReadId::of_scan(prefix, from, limit), scan)?;
         let removals = changes.iter().filter(|(_, value)| value.is_none()).count();
-        let applied = self.applied.scan(prefix, from, limit.saturating_add(removals))?;
-        if changes.is_empty() {
-            return Ok(applied);
+        let mut rows = self.store.scan(prefix, from, limit.saturating_add(removals))?;
+        if !changes.is_empty() {
+            let mut merged: BTreeMap<_, _> = rows.into_iter().collect();
+            for (key, value) in changes {
+                put_or_remove(&mut merged, key.clone(), value.clone());
+            }
+            rows = merged.into_iter().take(limit).collect();
         }
-        let mut rows: BTreeMap<_, _> = applied.into_iter().collect();
-        for (key, value) in changes {
-            put_or_remove(&mut rows, key.clone(), value.clone());
-        }
-        Ok(rows.into_iter().take(limit).collect())
+        self.cache.insert(read.map(|key| key.to_vec()), ReadResult::of_rows(&rows), self.last());
+        Ok(rows)
     }
 
     fn commit(&mut self, batch: Batch) -> Result<(), Error> {
@@ -140,85 +204,27 @@ impl<S: Store> Store for Overlay<S> {
         if bytes > BATCH_BYTES_MAX {
             return Err(Errno::TOOBIG.into());
         }
-        self.warm.get_mut().pass_commit()?;
-        let has_room =
-            self.groups.back().is_some_and(|group| !group.is_proposed && group.bytes + bytes <= GROUP_BYTES);
-        let mut group = has_room.then(|| self.groups.pop_back()).flatten().unwrap_or_default();
-        self.last += 1;
-        self.seen.set(self.last);
+        // Work cannot start again after its first commit, so it may then read anything.
+        self.missed.get_mut().take_if(|missed| missed.is_empty());
+        if self.missed.get_mut().is_some() {
+            return Err(Error::Uncached);
+        }
+        let (number, mut earlier, mut last_range) = (self.last() + 1, Vec::new(), None);
         for key in batch.keys() {
-            self.recent.get_mut().remove(key);
-            group.inos.extend(record::lock_of(key).map(|ino| (ino, self.last)));
-            // The database keeps its latest writes in memory.
-            self.warm.get_mut().insert(ReadId::of_key(key));
-        }
-        group.rows.extend(batch);
-        (group.bytes, group.last) = (group.bytes + bytes, self.last);
-        self.groups.push_back(group);
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::namespace::MemoryStore;
-    use proptest::prelude::*;
-
-    fn batches() -> impl Strategy<Value = Batch> {
-        let (key, value) = (prop::collection::vec(0u8..3, 2), prop::collection::vec(any::<u8>(), 1));
-        prop::collection::btree_map(key, prop::option::of(value), 1..4)
-    }
-
-    #[test]
-    fn a_read_depends_only_on_the_batches_of_its_inode() {
-        let mut overlay = Overlay::new(MemoryStore::default());
-        for key in [record::name_key(7, b"gone"), record::inode_key(8), record::COUNTERS.to_vec()] {
-            overlay.commit(Batch::from([(key, None)])).unwrap();
-        }
-        assert_eq!(overlay.take_seen(), 3);
-        let seen = |key: &[u8]| (overlay.read(key).unwrap(), overlay.take_seen()).1;
-        assert_eq!([7, 8, 9].map(|ino| seen(&record::inode_key(ino))), [1, 2, 0]);
-        assert_eq!([record::COUNTERS, record::SETTINGS].map(seen), [3, 0]);
-        overlay.scan(&record::listing_prefix(7), &record::listing_prefix(7), 1).unwrap();
-        assert_eq!(overlay.take_seen(), 1);
-    }
-
-    #[test]
-    fn restricted_work_neither_reads_the_disk_nor_commits_what_it_made_of_a_refusal() {
-        let (mut overlay, key) = (Overlay::new(MemoryStore::default()), record::inode_key(7));
-        overlay.applied.commit(Batch::from([(key.clone(), Some(vec![1]))])).unwrap();
-        overlay.warm.lock().restrict();
-        assert!(matches!(overlay.read(&key), Err(Error::Uncached)));
-        assert!(matches!(overlay.commit(Batch::from([(key.clone(), None)])), Err(Error::Uncached)));
-        let missed = overlay.warm.lock().release();
-        for made in crate::namespace::reads::warm_up(&overlay.applied, missed) {
-            overlay.warm.lock().insert(made);
-        }
-        overlay.warm.lock().restrict();
-        assert_eq!(overlay.read(&key).unwrap(), Some(vec![1]));
-    }
-
-    proptest! {
-        #[test]
-        fn it_reads_like_a_store_that_has_every_batch(steps in prop::collection::vec((batches(), 0..4, 0u8..3, 1usize..4), 1..20)) {
-            let (mut overlay, mut model) = (Overlay::new(MemoryStore::default()), MemoryStore::default());
-            for (batch, progress, prefix, limit) in steps {
-                model.commit(batch.clone()).unwrap();
-                overlay.commit(batch).unwrap();
-                if progress > 0 {
-                    let rows = overlay.propose().unwrap().0.clone();
-                    if progress > 1 {
-                        overlay.applied.commit(rows).unwrap();
-                    }
-                    if progress > 2 {
-                        overlay.applied();
-                    }
-                }
-                let (prefix, key) = ([prefix], [prefix, 0]);
-                prop_assert_eq!(overlay.read(&key).unwrap(), model.read(&key).unwrap());
-                prop_assert_eq!(overlay.scan(&prefix, &key, limit).unwrap(), model.scan(&prefix, &key, limit).unwrap());
+            let record = RecordSet::of_key(key);
+            if let Some(range) = RecordSet::of_range(key).filter(|range| last_range != Some(*range)) {
+                let pending =
+                    self.changes.get(range).filter(|batch| (self.applied + 1..number).contains(batch));
+                earlier.extend(pending.map(|batch| (range, batch)));
+                self.changes.insert(range, number);
+                RecordSet::of_inode(key).into_iter().for_each(|inode| self.changes.insert(inode, number));
+                last_range = Some(range);
             }
+            self.changes.insert(record, number);
+            key.first().into_iter().for_each(|kind| self.kinds[usize::from(*kind)] = number);
         }
+        self.pending.push_back(PendingBatch { rows: Arc::new(batch), bytes, earlier });
+        self.see(number);
+        Ok(())
     }
 }

@@ -334,10 +334,12 @@ impl Replica {
         };
         tracing::info!(%term, "this node leads the metadata's group");
         *self.server.lock() = Some(server.clone());
+        let (mut background, own) = (tokio::task::JoinSet::new(), server.clone());
+        background.spawn(async move { super::server::background::run(&own).await });
         tokio::select! {
             () = server.leader.commit() => {}
             () = group::maintain(&server.leader, member) => {}
-            () = super::server::background::run(&server) => {}
+            _ = background.join_next() => {}
         }
         Error::Stopped
     }

@@ -17,8 +17,7 @@ use super::scrubber::Scrubber;
 use super::snapshots::Snapshots;
 use super::stores::Stores;
 use super::trash::Trash;
-use crate::model::{Error, is_in_snapshot, record};
-use crate::namespace::reads::Read;
+use crate::model::{Error, is_in_snapshot};
 use crate::peers::Peers;
 use crate::rpc::{ClientId, MetadataCall, MetadataRequest, MetadataResponse, NamespaceOp};
 use base::NodeId;
@@ -121,16 +120,11 @@ impl MetadataServer {
                 return Err(Error::Stopped);
             }
             call if call.verb() == Some(&NamespaceOp::Sync(())) => {}
-            call @ (MetadataCall::Flush(_)
-            | MetadataCall::Resume(_)
-            | MetadataCall::ReleaseAll(())
-            | MetadataCall::Leave(())) => {
-                if let MetadataCall::Flush(flush) = &call {
-                    // The commit compares each inode with the one that it replaces.
-                    let inodes = flush.rows.iter().filter(|row| row.key.starts_with(record::INODES));
-                    Box::pin(self.leader.warm_up(inodes.map(|row| Read::Key(row.key.clone())).collect()))
-                        .await?;
-                }
+            MetadataCall::Flush(flush) => {
+                let flushed = self.leader.flush(requester, cache.ok_or(Errno::PROTO)?, flush);
+                response.cache = Some(Box::pin(flushed).await?)
+            }
+            call @ (MetadataCall::Resume(_) | MetadataCall::ReleaseAll(()) | MetadataCall::Leave(())) => {
                 response.cache =
                     Some(self.leader.manage_cache(requester, cache.ok_or(Errno::PROTO)?, call)?)
             }

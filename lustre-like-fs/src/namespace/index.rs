@@ -26,7 +26,7 @@ pub struct Index {
     pub replaced: BTreeSet<(u64, u64)>,
     pub stores: BTreeMap<StoreNumber, NodeRecord>,
     /// Inode numbers left in the durable reservation.
-    pub inos_left: u64,
+    pub unused_inos: std::ops::Range<u64>,
     pub store_index: StoreIndexState,
     /// The counters of the store index. A group without files has none.
     pub groups: BTreeMap<FileGroup, FileCounters>,
@@ -71,6 +71,10 @@ impl Index {
         record::KEPT_BYTES,
     ];
 
+    pub fn follows(key: &[u8]) -> bool {
+        Index::PREFIXES.iter().any(|prefix| prefix[0] == key[0])
+    }
+
     /// The bound on rebuilding and scrubbing in the whole cluster, if the operator has set one.
     pub fn cluster_rebuild_mib_s(&self) -> Option<u32> {
         let rate = self.settings.rebuild_mib_s();
@@ -110,7 +114,7 @@ impl Index {
             record::NODES => _ = self.stores.insert(StoreNumber(number as u32), decoded(value)),
             record::COUNTERS => {
                 let counters: InodeCounters = decoded(value);
-                self.inos_left = counters.reserved.saturating_sub(counters.next_ino);
+                self.unused_inos = counters.next_ino..counters.reserved;
             }
             record::STORE_INDEX => self.store_index = decoded(value),
             record::FILE_COUNTERS => FileGroup::of_counters_key(key)

@@ -15,6 +15,8 @@ pub(super) struct KeptReplies {
     pub sequences: VecDeque<u64>,
     /// The highest whose reply has been dropped.
     dropped: u64,
+    /// The highest that has ever had a reply.
+    highest: u64,
 }
 
 /// Follows a reply in its record, so that a new leader knows [`KeptReplies::dropped`]. Older builds skip it.
@@ -31,6 +33,7 @@ pub(super) fn load(store: &impl Store) -> Result<HashMap<(u32, u64), KeptReplies
         if let Some(operation) = record::operation_of_key(&key) {
             let kept = all.entry((operation.node, operation.source)).or_default();
             kept.sequences.push_back(operation.sequence);
+            kept.highest = kept.highest.max(operation.sequence);
             kept.dropped = kept.dropped.max(DroppedReplies::decode(&value[..]).unwrap_or_default().highest);
         }
     }
@@ -39,7 +42,12 @@ pub(super) fn load(store: &impl Store) -> Result<HashMap<(u32, u64), KeptReplies
 
 impl<S: Store> Namespace<S> {
     pub(super) fn remembered(&self, operation: Option<&OperationId>) -> Result<Option<MetaReply>, Error> {
-        let Some(operation) = operation else { return Ok(None) };
+        let may_be_kept = |operation: &&OperationId| {
+            self.kept
+                .get(&(operation.node, operation.source))
+                .is_some_and(|kept| operation.sequence <= kept.highest)
+        };
+        let Some(operation) = operation.filter(may_be_kept) else { return Ok(None) };
         read_record(&self.store, &record::reply_key(operation))
     }
 
@@ -62,6 +70,7 @@ impl<S: Store> Namespace<S> {
     pub(super) fn keep(&mut self, operation: &OperationId, reply: &MetaReply, batch: &mut Batch) {
         let kept = self.kept.entry((operation.node, operation.source)).or_default();
         kept.sequences.push_back(operation.sequence);
+        kept.highest = kept.highest.max(operation.sequence);
         if kept.sequences.len() > shrinkable(REPLIES_PER_SOURCE_MAX, 1)
             && let Some(sequence) = kept.sequences.pop_front()
         {

@@ -90,11 +90,11 @@ impl<S: Store> Namespace<S> {
 
     pub(super) fn index_rows(&self, files: &[ChangedFile]) -> IndexRows {
         let mut rows = IndexRows::default();
-        for ChangedFile { ino, old, new } in files {
-            let (old, new) = (old.groups(), new.groups());
+        for alike in files.chunk_by(|one, other| (&one.old, &one.new) == (&other.old, &other.new)) {
+            let (old, new) = (alike[0].old.groups(), alike[0].new.groups());
             let only_in = |one: &BTreeMap<FileGroup, _>, other: &BTreeMap<FileGroup, _>| {
                 let groups = one.keys().filter(|group| group.is_listed() && !other.contains_key(group));
-                Vec::from_iter(groups.map(|group| group.list_key(*ino)))
+                Vec::from_iter(groups.flat_map(|group| alike.iter().map(|file| group.list_key(file.ino))))
             };
             rows.added.extend(only_in(&new, &old));
             rows.removed.extend(only_in(&old, &new));
@@ -104,11 +104,13 @@ impl<S: Store> Namespace<S> {
             } else {
                 old
             };
-            for (groups, apply) in
-                [(&new, FileCounters::add as fn(&mut _, &_)), (&old, FileCounters::subtract)]
+            for (groups, others, apply) in
+                [(&new, &old, FileCounters::add as fn(&mut _, &_)), (&old, &new, FileCounters::subtract)]
             {
-                for (group, share) in groups {
-                    apply(rows.counters.entry(*group).or_insert_with(|| self.counters_of(*group)), share);
+                for (group, share) in groups.iter().filter(|(group, share)| others.get(group) != Some(share))
+                {
+                    let counters = rows.counters.entry(*group).or_insert_with(|| self.counters_of(*group));
+                    alike.iter().for_each(|_| apply(counters, share));
                 }
             }
         }

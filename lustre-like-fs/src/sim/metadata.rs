@@ -1,7 +1,7 @@
 //! The metadata's group, reduced to what the leader sees of it: a log that commits after a delay, and terms that end.
 
 use super::Link;
-use crate::mds::log::{LeaderLog, LeaderTerm, LogEntry};
+use crate::mds::log::{AppendOutcome, LeaderLog, LeaderTerm, LogEntry};
 use crate::mds::server::MetadataServer;
 use crate::model::Error;
 use crate::namespace::reads::{AppliedReader, ReadWork};
@@ -17,6 +17,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const COMMIT_TIME: Duration = Duration::from_millis(3);
+/// One entry in so many changes the group, and takes an index that the leader may have guessed.
+const GROUP_CHANGE_EVERY: u64 = 5;
 const READ_TIME: Duration = Duration::from_millis(1);
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 
@@ -24,6 +26,8 @@ const ELECTION_TIME: Duration = Duration::from_secs(2);
 pub struct GroupState {
     pub rows: MemoryStore,
     index: u64,
+    /// The index of the last entry that is not a change of the group.
+    last_command: u64,
     term: u64,
     leader: Option<(Link, Arc<MetadataServer>)>,
 }
@@ -69,9 +73,10 @@ impl Group {
         }
         let (term, base) = {
             let shared = self.0.lock();
-            (shared.term, shared.index)
+            (shared.term, shared.last_command)
         };
-        let log = Box::new(Leadership { group: self.clone(), link: link.clone(), term });
+        let log =
+            Box::new(Leadership { group: self.clone(), link: link.clone(), term, order: Default::default() });
         let term = LeaderTerm {
             log,
             applied: Box::new(self.clone()),
@@ -120,6 +125,10 @@ impl AppliedReader for Group {
         })
     }
 
+    fn run_here(&self, work: ReadWork) {
+        work(self);
+    }
+
     fn is_in_memory(&self) -> bool {
         false
     }
@@ -129,16 +138,23 @@ struct Leadership {
     group: Group,
     link: Link,
     term: u64,
+    /// Keeps the entries in flight in order.
+    order: tokio::sync::Mutex<()>,
 }
 
 impl LeaderLog for Leadership {
-    fn append(&self, entry: LogEntry) -> BoxFuture<'_, Option<u64>> {
+    fn append(&self, entry: LogEntry) -> BoxFuture<'_, Option<AppendOutcome>> {
         Box::pin(async move {
-            self.confirm().await.then_some(())?;
+            let (_turn, is_leader) =
+                tokio::join!(biased; tokio::task::coop::unconstrained(self.order.lock()), self.confirm());
             let shared = &mut *self.group.0.lock();
-            shared.rows.commit(entry.rows.into_iter().map(|row| (row.key, row.value)).collect()).unwrap();
-            shared.index += 1;
-            Some(shared.index)
+            (is_leader && shared.term == self.term).then_some(())?;
+            shared.index += 1 + u64::from((shared.index + 1).is_multiple_of(GROUP_CHANGE_EVERY));
+            let is_applied = entry.previous == std::mem::replace(&mut shared.last_command, shared.index);
+            if is_applied {
+                shared.rows.commit(entry.rows.into_iter().map(|row| (row.key, row.value)).collect()).unwrap();
+            }
+            Some(AppendOutcome { index: shared.index, is_applied })
         })
     }
 

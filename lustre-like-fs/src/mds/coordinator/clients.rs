@@ -7,71 +7,65 @@
 use super::{Coordinator, changed_directories};
 use crate::host::RequestTime;
 use crate::model::{Error, NodeRecord, record};
-use crate::namespace::{Namespace, Store};
+use crate::namespace::{FlushedRows, Namespace, Store};
 use crate::rpc::{
-    self, CacheRequest, CacheResponse, Callback, ClientId, Flush, KERNEL_DELAY, KERNEL_VALID, KeptLock,
-    LockRef, RequestNumber, ResumeLocks,
+    self, CacheRequest, CacheResponse, Callback, ClientId, KERNEL_DELAY, KERNEL_VALID, KeptLock, LockRef,
+    RequestNumber, ResumeLocks,
 };
 use dlm::Mode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[derive(Default)]
 pub struct Session {
-    recovery: RecoveryState,
-    /// The callback for the current step of the recovery has been sent.
-    is_requested: bool,
     /// When the kernel of a dead node has forgotten what it cached.
     ends_at: Option<Duration>,
 }
 
-#[derive(Clone, Copy, Default, PartialEq)]
-enum RecoveryState {
-    #[default]
-    Done,
-    MayCache,
-    MayHoldLocks,
+/// The clients whose locks a new leader does not know yet.
+pub struct Recovery {
+    may_cache: BTreeSet<ClientId>,
+    may_hold_locks: BTreeSet<ClientId>,
+    /// The callbacks to be sent.
+    resets: Vec<(ClientId, Callback)>,
 }
 
-pub fn recorded_in<S: Store>(namespace: &Namespace<S>) -> BTreeMap<ClientId, Session> {
-    let clients = namespace.index.stores.iter();
-    let clients = clients
-        .filter_map(|(store, record)| Some(ClientId { node: store.node(), incarnation: record.cache_user? }));
-    clients
-        .map(|client| (client, Session { recovery: RecoveryState::MayCache, ..Session::default() }))
-        .collect()
+pub fn recorded_in<S: Store>(namespace: &Namespace<S>) -> (BTreeMap<ClientId, Session>, Recovery) {
+    let stores = namespace.index.stores.iter();
+    let clients: BTreeSet<_> = stores
+        .filter_map(|(store, record)| Some(ClientId { node: store.node(), incarnation: record.cache_user? }))
+        .collect();
+    let sessions = clients.iter().map(|client| (*client, Session::default())).collect();
+    let resets = clients.iter().map(|client| (*client, Callback::RevokeCaching(()))).collect();
+    (sessions, Recovery { may_cache: clients.clone(), may_hold_locks: clients, resets })
 }
 
 impl<S: Store> Coordinator<S> {
     pub(super) fn has_unknown_caches(&self) -> bool {
-        self.sessions.values().any(|session| session.recovery == RecoveryState::MayCache)
+        !self.recovery.may_cache.is_empty()
     }
 
     pub(super) fn has_unknown_locks(&self) -> bool {
-        self.sessions.values().any(|session| session.recovery != RecoveryState::Done)
+        !self.recovery.may_hold_locks.is_empty()
+    }
+
+    /// One of the clients that the last attempt has to wait for, if one is known.
+    pub fn take_obstacle(&mut self) -> Option<ClientId> {
+        self.table.take_obstacle().or(self.recovery.may_cache.last().copied())
     }
 
     pub(super) fn take_resets(&mut self) -> Vec<(ClientId, Callback)> {
-        let reset = |(client, session): (&ClientId, &mut Session)| {
-            let callback = match session.recovery {
-                RecoveryState::Done => return None,
-                RecoveryState::MayCache => Callback::RevokeCaching(()),
-                RecoveryState::MayHoldLocks => Callback::RevokeAll(()),
-            };
-            (!std::mem::replace(&mut session.is_requested, true)).then_some((*client, callback))
-        };
-        self.sessions.iter_mut().filter_map(reset).collect()
+        std::mem::take(&mut self.recovery.resets)
     }
 
     pub(super) fn reset_confirmed(&mut self, client: ClientId, callback: &Callback) {
-        let next = if *callback == Callback::RevokeAll(()) {
-            RecoveryState::Done
-        } else {
-            RecoveryState::MayHoldLocks
-        };
-        self.sessions
-            .entry(client)
-            .and_modify(|session| (session.recovery, session.is_requested) = (next, false));
+        let Recovery { may_cache, may_hold_locks, resets } = &mut self.recovery;
+        let has_cached = may_cache.remove(&client);
+        if *callback == Callback::RevokeAll(()) {
+            may_hold_locks.remove(&client);
+        } else if has_cached {
+            resets.push((client, Callback::RevokeAll(())));
+        }
     }
 
     /// Registers the locks that a client has kept from an earlier leader, so that they block only requests for those files.
@@ -89,7 +83,7 @@ impl<S: Store> Coordinator<S> {
         self.sessions.contains_key(&client)
     }
 
-    pub fn clients(&self) -> impl Iterator<Item = ClientId> {
+    pub fn clients(&self) -> impl ExactSizeIterator<Item = ClientId> {
         self.sessions.keys().copied()
     }
 
@@ -137,30 +131,41 @@ impl<S: Store> Coordinator<S> {
             self.namespace.put_node(client.node, NodeRecord { cache_user: None, ..record })?;
         }
         self.sessions.remove(&client);
+        self.reset_confirmed(client, &Callback::RevokeAll(()));
+        self.recovery.resets.retain(|(other, _)| *other != client);
         self.table.remove_client(client);
         Ok(())
     }
 
-    /// Commits a client's changes, unless this flush or a later one has been committed already.
+    #[cfg(test)]
     pub fn flush(
         &mut self,
         client: ClientId,
         request: &CacheRequest,
-        flush: Flush,
+        flush: rpc::Flush,
+    ) -> Result<CacheResponse, Error> {
+        self.commit_flush(client, request, &mut flush.into())
+    }
+
+    /// Commits a client's changes, unless this flush or a later one has been committed already.
+    pub fn commit_flush(
+        &mut self,
+        client: ClientId,
+        request: &CacheRequest,
+        flush: &mut FlushedRows,
     ) -> Result<CacheResponse, Error> {
         let record = self.namespace.node(client.node);
         if record.flushed < request.number && !flush.rows.is_empty() {
-            let mut rows = flush.rows.into_iter().map(|row| (row.key, row.value)).collect();
-            self.merge_file_locks(client, &mut rows)?;
-            changed_directories(&rows).for_each(|directory| self.table.count_change(client, directory));
+            self.merge_file_locks(client, &mut flush.rows)?;
+            for names in Vec::from_iter(changed_directories(&flush.rows)).chunk_by(|one, other| one == other)
+            {
+                self.table.count_changes(client, names[0], names.len() as u32);
+            }
             let record = NodeRecord { flushed: request.number, ..record };
-            for (ino, exists) in self.namespace.commit_flush(rows, client.node, record)? {
+            for (ino, exists) in self.namespace.commit_flush(flush, client.node, record)? {
                 match exists {
                     // No lock on the new inode during recovery: the client is about to give all locks up.
-                    true if self
-                        .sessions
-                        .get(&client)
-                        .is_some_and(|session| session.recovery != RecoveryState::Done) => {}
+                    true if self.recovery.may_hold_locks.contains(&client) => {}
                     true => self.table.grant(ino, client, Mode::EX, request.number),
                     false => self.table.release(client, LockRef { ino, number: RequestNumber::MAX }),
                 }

@@ -50,6 +50,8 @@ pub struct LockTable {
     /// Revocations to be sent.
     outbox: BTreeMap<ClientId, Vec<LockRef>>,
     turns_to_end: Vec<(ClientId, u64)>,
+    /// The holder of the last lock that was found to be in the way.
+    obstacle: Option<ClientId>,
 }
 
 impl LockTable {
@@ -84,7 +86,7 @@ impl LockTable {
     pub fn clear(&mut self, now: Duration, ino: u64, conflict: impl Fn(&Holder) -> bool) -> bool {
         let (mut is_clear, mut counts) = (true, false);
         for holder in self.holders.get_mut(&ino).into_iter().flatten().filter(|holder| conflict(holder)) {
-            is_clear = false;
+            (is_clear, self.obstacle) = (false, Some(holder.client));
             if !std::mem::replace(&mut holder.is_being_revoked, true) {
                 self.outbox.entry(holder.client).or_default().push(LockRef { ino, number: holder.number });
                 counts |= holder.turn != Some(Turn::Over);
@@ -94,6 +96,10 @@ impl LockTable {
             self.count_revocation(now, ino);
         }
         is_clear
+    }
+
+    pub fn take_obstacle(&mut self) -> Option<ClientId> {
+        self.obstacle.take()
     }
 
     pub fn outdate(&mut self, ino: u64) {
@@ -133,6 +139,7 @@ impl LockTable {
             if holder.turn.replace(Turn::Ending) == Some(Turn::Running) {
                 self.turns_to_end.push((holder.client, ino));
             }
+            self.obstacle = Some(holder.client);
             return true;
         }
         false
@@ -155,10 +162,10 @@ impl LockTable {
         }
     }
 
-    /// Counts a name that the client has changed in a directory.
-    pub fn count_change(&mut self, client: ClientId, directory: u64) {
+    /// Counts names that the client has changed in a directory.
+    pub fn count_changes(&mut self, client: ClientId, directory: u64, names: u32) {
         if let Some(holder) = self.holder_mut(directory, client) {
-            holder.changes = holder.changes.saturating_add(1);
+            holder.changes = holder.changes.saturating_add(names);
         }
     }
 

@@ -84,6 +84,7 @@ impl Leader {
     ) -> Result<(MetadataResponse, Option<oneshot::Receiver<()>>), Error> {
         // A request that has waited for a recall must not take effect after its own repetition, and a later unlock.
         let _turn = self.lock_requests.lock(request.lock.ino).await;
+        let spare_bytes = self.spare_bytes();
         self.when_clear(|core, now| {
             self.peers.admit(from.client.node, from.sender)?;
             // What follows may grant a delegation between its reads, and so cannot start again.
@@ -91,7 +92,7 @@ impl Leader {
             read_all(
                 [record::locks_key(request.lock.ino), record::COUNTERS.into()].map(|key| store.read(&key)),
             )?;
-            store.warm.lock().release();
+            store.release();
             cache.iter().try_for_each(|_| core.admit(from.client))?;
             core.wake_waiters(request.lock.ino)?;
             // Only the leader wakes waiters and detects their deadlocks, so it has to see every change of their file's
@@ -102,7 +103,10 @@ impl Leader {
             else {
                 return Ok(None);
             };
-            response.cache.iter_mut().for_each(|cache| self.add_credit(from, &core.coordinator, cache));
+            response
+                .cache
+                .iter_mut()
+                .for_each(|cache| from.add_credit(&core.coordinator, spare_bytes, cache));
             let woken = core.finish_lock(from.client.node, &request, &mut response)?;
             Ok(Some((response, woken)))
         })

@@ -6,6 +6,11 @@ use base::NodeId;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Weak;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A disk with this much to spare is not measured again for so long. That would be two system calls for each request.
+const AMPLE: (u64, Duration) = (2 << 30, Duration::from_millis(10));
 
 /// The group as the leader last saw it.
 #[derive(Clone, Default)]
@@ -24,13 +29,20 @@ pub struct GroupStatus {
     /// The space budget of the fullest member, charged with the writes of the leader's store.
     pub budget: Option<SpaceBudget>,
     pub leader: Weak<SpaceReserve>,
+    /// When the leader's disk was last found to have ample space.
+    pub ample_at: Option<Instant>,
 }
 
 impl GroupStatus {
     /// What all members can still take. `directory` has the leader's store.
-    pub fn admissible_bytes(&self, directory: &Path) -> u64 {
+    pub fn admissible_bytes(&mut self, directory: &Path) -> u64 {
         let Some(leader) = self.leader.upgrade() else { return reserve::estimate_spare_bytes(directory) };
         let fullest = self.budget.map(|budget| budget.left(leader.written_bytes()));
-        fullest.into_iter().chain(leader.spare_bytes()).min().unwrap_or(u64::MAX)
+        let mut own = Some(AMPLE.0);
+        if self.ample_at.is_none_or(|at| at.elapsed() >= AMPLE.1) {
+            own = leader.spare_bytes();
+            self.ample_at = (own >= Some(AMPLE.0)).then(Instant::now);
+        }
+        fullest.into_iter().chain(own).min().unwrap_or(u64::MAX)
     }
 }

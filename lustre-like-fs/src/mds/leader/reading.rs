@@ -1,8 +1,8 @@
-//! Runs work under the leader's lock without letting it wait for the disk; see [`crate::namespace::reads`].
+//! Runs work under the leader's lock without letting it wait for the disk; see [`crate::mds::overlay::ReadCache`].
 
 use super::{Leader, LeaderState, LeaderStore};
+use crate::mds::overlay::{BatchNumber, Read};
 use crate::model::{Error, Inode, NodeRecord, ObjectHistory, ObjectId, StoreNumber};
-use crate::namespace::reads::{self, Read};
 use crate::namespace::{Index, Namespace, ObjectCopies, Row, Store, read_all};
 use crate::rpc::SurveyFindings;
 use crate::rpc::admin::FileProblem;
@@ -13,41 +13,62 @@ use tokio::sync::oneshot;
 const ATTEMPTS_MAX: usize = 32;
 
 /// The state of work that is repeated until it has its reads.
-#[derive(Default)]
 pub struct ReadAttempts {
-    count: usize,
+    /// How many more may be refused a read.
+    left: usize,
     pub missed: Vec<Read>,
 }
 
-impl Leader {
+impl ReadAttempts {
     /// One attempt at `work`, which must change nothing before its last read or its first commit. `None` if it has
     /// lacked reads: pass them to [`Leader::warm_up`], and try again.
-    pub(super) fn attempt<T>(
-        &self,
+    pub(super) fn make<T>(
+        &mut self,
         core: &mut LeaderState,
-        attempts: &mut ReadAttempts,
         work: impl FnOnce(&mut LeaderState) -> Result<T, Error>,
     ) -> Option<Result<T, Error>> {
-        if attempts.count < ATTEMPTS_MAX && !self.reader.is_in_memory() {
-            core.coordinator.namespace.store().warm.lock().restrict();
+        if self.left > 0 {
+            core.coordinator.namespace.store().restrict();
         }
         let result = work(core);
-        attempts.missed = core.coordinator.namespace.store().warm.lock().release();
-        attempts.count += usize::from(!attempts.missed.is_empty());
-        attempts.missed.is_empty().then_some(result)
+        self.missed = core.coordinator.namespace.store().release();
+        self.left -= usize::from(!self.missed.is_empty());
+        self.missed.is_empty().then_some(result)
+    }
+}
+
+impl Leader {
+    pub(super) fn begin_attempts(&self) -> ReadAttempts {
+        ReadAttempts { left: if self.reader.is_in_memory() { 0 } else { ATTEMPTS_MAX }, missed: Vec::new() }
     }
 
-    /// Makes these reads, so that work under the lock finds their blocks cached.
-    pub async fn warm_up(&self, reads: Vec<Read>) -> Result<(), Error> {
-        if reads.is_empty() || self.reader.is_in_memory() {
-            return Ok(());
-        }
-        let made = self.read_applied(|store| Ok(reads::warm_up(store, reads))).await?;
+    /// Makes these reads, so that work under the lock finds their results.
+    pub(super) async fn warm_up(&self, reads: Vec<Read>) -> Result<(), Error> {
+        let (cache, as_of) = (self.reads.clone(), self.commits.applied()?);
+        self.reader.run(Box::new(move |store| cache.fill(store, as_of, reads))).await;
+        Ok(())
+    }
+
+    /// Forgets the reads and writes that are too old to be still in the database's memory.
+    pub fn age_reads(&self) -> Result<(), Error> {
+        self.reads.age();
         self.namespace(|namespace| {
-            let mut warm = namespace.store().warm.lock();
-            made.into_iter().for_each(|read| warm.insert(read));
+            namespace.store_mut().age();
             Ok(())
         })
+    }
+
+    /// As [`Leader::read_applied`], for short work that a program waits for.
+    pub(super) async fn read_applied_soon<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Store) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        if !self.reader.is_in_memory() {
+            return self.read_applied(work).await;
+        }
+        let (done, result) = oneshot::channel();
+        self.reader.run_here(Box::new(|store| _ = done.send(work(store))));
+        result.await.map_err(|_| Error::Stopped)?
     }
 
     /// Reads the committed records without the lock.
@@ -66,11 +87,22 @@ impl Leader {
         &self,
         mut work: impl FnMut(&mut Namespace<LeaderStore>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut attempts = ReadAttempts::default();
+        Ok(self.read_with_batch(&mut work).await?.0)
+    }
+
+    /// As [`Leader::read`]. Also returns the batch that has to be committed before anybody hears of the result.
+    pub async fn read_with_batch<T>(
+        &self,
+        mut work: impl FnMut(&mut Namespace<LeaderStore>) -> Result<T, Error>,
+    ) -> Result<(T, BatchNumber), Error> {
+        let mut attempts = self.begin_attempts();
+        let mut work = |core: &mut LeaderState| {
+            let namespace = &mut core.coordinator.namespace;
+            namespace.store().take_seen();
+            Ok((work(namespace)?, namespace.store().take_seen().max(core.barrier)))
+        };
         loop {
-            match self.with(|core| {
-                Ok(self.attempt(core, &mut attempts, |core| work(&mut core.coordinator.namespace)))
-            })? {
+            match self.with(|core| Ok(attempts.make(core, &mut work)))? {
                 Some(result) => return result,
                 None => self.warm_up(std::mem::take(&mut attempts.missed)).await?,
             }
@@ -132,8 +164,8 @@ impl Leader {
             let inodes = namespace.inodes(inos)?;
             if !is_in_memory {
                 let objects = inodes.iter().flat_map(Inode::object_ids);
-                let histories = reads::read_all(objects.map(|object| namespace.history(object)));
-                reads::read_all(inodes.iter().map(|inode| namespace.copies_in(inode))).and(histories)?;
+                let histories = read_all(objects.map(|object| namespace.history(object)));
+                read_all(inodes.iter().map(|inode| namespace.copies_in(inode))).and(histories)?;
             }
             Ok(inodes)
         })

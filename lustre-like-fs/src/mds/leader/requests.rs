@@ -4,7 +4,10 @@ use super::{Leader, LeaderState, LeaderStore};
 use crate::mds::coordinator::Coordinator;
 use crate::mds::overlay::BatchNumber;
 use crate::model::Error;
-use crate::rpc::{self, CacheRequest, CacheResponse, ClientId, MetadataCall, MetadataResponse, NamespaceOp};
+use crate::namespace::FlushedRows;
+use crate::rpc::{
+    self, CacheRequest, CacheResponse, ClientId, Flush, MetadataCall, MetadataResponse, NamespaceOp,
+};
 
 /// The most bytes of changes that a client holds back before it has to flush.
 const CREDIT_MAX: u64 = 1 << 20;
@@ -29,6 +32,7 @@ impl Leader {
         call: MetadataCall,
         is_resent: bool,
     ) -> Result<(MetadataResponse, BatchNumber), Error> {
+        let spare_bytes = self.spare_bytes();
         let served = self.when_clear(|core, now| {
             // Checked again at the commit: a handle recorded after its node was cleaned up would stay.
             self.peers.admit(from.client.node, from.sender)?;
@@ -40,7 +44,7 @@ impl Leader {
             }
             let mut response = coordinator.serve(now, from.client, cache.as_ref(), &call)?;
             if let Some(MetadataResponse { cache: Some(cache), .. }) = &mut response {
-                self.add_credit(from, coordinator, cache);
+                from.add_credit(coordinator, spare_bytes, cache);
             }
             let seen = coordinator.namespace.store().take_seen().max(core.barrier);
             Ok(response.map(|response| (response, seen)))
@@ -54,46 +58,71 @@ impl Leader {
         Ok(response)
     }
 
-    /// Handles the cache protocol's requests that never wait for a lock.
+    /// Commits a client's changes. It never waits for a lock.
+    pub async fn flush(
+        &self,
+        from: Requester<'_>,
+        request: CacheRequest,
+        mut flush: Flush,
+    ) -> Result<CacheResponse, Error> {
+        let (closing, mut rows) = (std::mem::take(&mut flush.closing), FlushedRows::from(flush));
+        let as_of = self.commits.applied()?;
+        if rows.has_inodes() {
+            rows = self.read_applied_soon(|store| rows.compared_with(store)).await?;
+        }
+        self.for_cache(from, |core| {
+            core.note_closing(from.client.node, &closing);
+            let store = core.coordinator.namespace.store();
+            rows.refresh(store, |key| store.may_have_changed(key, as_of))?;
+            core.coordinator.commit_flush(from.client, &request, &mut rows)
+        })
+    }
+
+    /// Handles the cache protocol's other requests that never wait for a lock.
     pub fn manage_cache(
         &self,
         from: Requester<'_>,
         request: CacheRequest,
         call: MetadataCall,
     ) -> Result<CacheResponse, Error> {
-        self.with(|core| {
-            self.peers.admit(from.client.node, from.sender)?;
-            if let MetadataCall::Flush(flush) = &call {
-                core.note_closing(from.client.node, &flush.closing);
-            }
-            let LeaderState { coordinator, queue, .. } = core;
-            queue.retry_all();
-            let mut response = CacheResponse::default();
+        self.for_cache(from, |LeaderState { coordinator, .. }| {
             match call {
-                MetadataCall::Flush(flush) => response = coordinator.flush(from.client, &request, flush)?,
-                MetadataCall::Resume(resume) => {
-                    response = coordinator.resume(from.client, &request, &resume)?
-                }
+                MetadataCall::Resume(resume) => return coordinator.resume(from.client, &request, &resume),
                 MetadataCall::Leave(()) => coordinator.remove(from.client)?,
                 _ => coordinator.release_all(from.client, request.number),
             }
-            self.add_credit(from, coordinator, &mut response);
-            Ok(response)
+            Ok(CacheResponse::default())
         })
     }
 
+    fn for_cache(
+        &self,
+        from: Requester<'_>,
+        work: impl FnOnce(&mut LeaderState) -> Result<CacheResponse, Error>,
+    ) -> Result<CacheResponse, Error> {
+        let spare_bytes = self.spare_bytes();
+        self.with(|core| {
+            self.peers.admit(from.client.node, from.sender)?;
+            core.queue.retry_behind(from.client);
+            let mut response = work(core)?;
+            from.add_credit(&core.coordinator, spare_bytes, &mut response);
+            Ok(response)
+        })
+    }
+}
+
+impl Requester<'_> {
     /// Sets how many bytes of changes the client may leave unflushed. Flushes are never refused, so the credit of all
     /// clients together stays far below the free disk space.
     pub(super) fn add_credit(
-        &self,
-        from: Requester<'_>,
+        self,
         coordinator: &Coordinator<LeaderStore>,
+        spare_bytes: u64,
         response: &mut CacheResponse,
     ) {
         response.has_snapshots =
-            !coordinator.namespace.index.snapshots.all.is_empty() || (from.is_taking_snapshot)();
+            !coordinator.namespace.index.snapshots.all.is_empty() || (self.is_taking_snapshot)();
         let most = if response.has_snapshots { CREDIT_WITH_SNAPSHOTS } else { CREDIT_MAX };
-        response.credit =
-            self.spare_bytes().div_ceil(8 * coordinator.clients().count().max(1) as u64).min(most);
+        response.credit = spare_bytes.div_ceil(8 * coordinator.clients().len().max(1) as u64).min(most);
     }
 }

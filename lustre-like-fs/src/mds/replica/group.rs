@@ -144,6 +144,7 @@ async fn adjust(
         budget: spare_bytes.values().min().map(|spare| SpaceBudget::new(*spare, written)),
         spare_bytes,
         leader: Arc::downgrade(&member.reserve),
+        ample_at: None,
     };
     if wanted == present {
         return Ok(false);

@@ -2,7 +2,7 @@
 
 use super::RunningMember;
 use super::machine::{ACCEPTED, MetadataStateMachine};
-use crate::mds::log::{LeaderLog, LeaderTerm, LogEntry};
+use crate::mds::log::{AppendOutcome, LeaderLog, LeaderTerm, LogEntry};
 use crate::mds::store::DiskStore;
 use crate::model::Error;
 use crate::namespace::reads::{AppliedReader, ReadWork};
@@ -32,6 +32,10 @@ impl AppliedReader for Weak<RunningMember> {
         Box::pin(async { _ = tokio::task::spawn_blocking(|| member.map(|member| work(&member.disk))).await })
     }
 
+    fn run_here(&self, work: ReadWork) {
+        self.upgrade().inspect(|member| work(&member.disk));
+    }
+
     fn is_in_memory(&self) -> bool {
         self.upgrade().is_none_or(|member| member.disk.is_in_memory())
     }
@@ -43,10 +47,13 @@ struct RaftLog {
 }
 
 impl LeaderLog for RaftLog {
-    fn append(&self, entry: LogEntry) -> BoxFuture<'_, Option<u64>> {
+    fn append(&self, entry: LogEntry) -> BoxFuture<'_, Option<AppendOutcome>> {
         Box::pin(async move {
             let outcome = self.log.propose(None, entry.encode_to_vec().into()).await.ok()?;
-            (outcome.bytes == ACCEPTED).then_some(outcome.index.0)
+            let is_applied = outcome.bytes == ACCEPTED;
+            // In a later term, another leader's entries may be the reason why it was dropped.
+            (is_applied || self.log.leadership().borrow().term == self.term)
+                .then_some(AppendOutcome { index: outcome.index.0, is_applied })
         })
     }
 

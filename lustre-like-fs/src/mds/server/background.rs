@@ -52,9 +52,9 @@ async fn follow_views(server: &MetadataServer) {
             () = sleep(RETRY_INTERVAL) => {
                 logged(server.leader.namespace(|namespace| {
                     namespace.retry_background_work();
-                    namespace.store().warm.lock().age();
                     Ok(())
                 }));
+                logged(server.leader.age_reads());
             }
         }
     }
