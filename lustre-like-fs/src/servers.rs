@@ -88,9 +88,11 @@ impl Servers {
         let is_first_start =
             registry.stage(StoreKind::FIRST_DISK).is_some_and(|stage| stage != SetupStage::Ready);
         let (mdt_dir, cache_bytes) = (config.mdt_dir.clone(), (options.metadata_cache_mib as u64) << 20);
+        let locks_max = options.locks_max();
         let objects = DiskKeeper::new(config, options, peers.clone(), registry);
         let ready = objects.open_all().await?;
-        let (metadata, opened) = Replica::start(peers, mdt_dir, cache_bytes, objects.registry.clone()).await;
+        let (metadata, opened) =
+            Replica::start(peers, mdt_dir, cache_bytes, locks_max, objects.registry.clone()).await;
         let refused = objects.serve_all(ready).or(opened.err());
         endpoint.serve(service::OBJECTS, objects.disks.clone());
         let (keeper, member) = (objects.clone(), metadata.clone());

@@ -65,9 +65,11 @@ pub enum CanaryBug {
     SkipsCallback,
     /// The leader takes a log entry for applied although it has named the wrong predecessor.
     TrustsGuessedIndex,
+    /// A client reports the locks of a recall as released, and goes on using them.
+    KeepsRecalledLocks,
 }
 
-const CANARIES: [CanaryBug; 15] = [
+const CANARIES: [CanaryBug; 16] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -83,6 +85,7 @@ const CANARIES: [CanaryBug; 15] = [
     CanaryBug::DropsInheritedWrites,
     CanaryBug::SkipsCallback,
     CanaryBug::TrustsGuessedIndex,
+    CanaryBug::KeepsRecalledLocks,
 ];
 
 thread_local! {
@@ -95,7 +98,7 @@ pub fn has(canary: CanaryBug) -> bool {
     CANARY.get() == Some(canary)
 }
 
-/// Whether the clients of this run have room for only one object with unsynced writes.
+/// Whether the clients of this run have room for only one object with unsynced writes, and the leader for few locks.
 pub fn has_smallest_table() -> bool {
     HAS_SMALLEST_TABLE.get()
 }
@@ -372,6 +375,12 @@ fn assert_mounts_catch(canary: CanaryBug) {
 #[ignore = "long"]
 fn a_cache_that_drops_the_last_daemons_writes_is_caught() {
     assert_mounts_catch(CanaryBug::DropsInheritedWrites);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cache_that_keeps_the_locks_of_a_recall_is_caught() {
+    assert_mounts_catch(CanaryBug::KeepsRecalledLocks);
 }
 
 #[test]

@@ -85,6 +85,8 @@ def soak(options: argparse.Namespace, directory: Path) -> int:
         shutil.copy(quick, programs)
     os.environ["PATH"] = f"{programs}:{os.environ['PATH']}:/usr/sbin:/sbin"
     os.environ.pop("SSI_DIR", None)
+    if options.smallest_lock_table:
+        os.environ["SSI_TEST_LOCK_TABLE"] = "0"
     os.chdir("/")
     os.umask(0o022)
     print(f"soak: seed {options.seed}, {options.seconds} s on {options.store} under Linux {os.uname().release}")
@@ -116,6 +118,7 @@ def main() -> int:
         "--without", type=kinds, default=set(), help="kinds of operations, changes or faults to leave out"
     )
     parser.add_argument("--failure-timeout", type=int, default=6, help="in seconds; all time limits grow with it")
+    parser.add_argument("--smallest-lock-table", action="store_true", help="give the leader room for only 16 locks")
     parser.add_argument("--verbose", action="store_true", help="print each step")
     options = parser.parse_args()
     if not options.ssi.is_file():

@@ -81,6 +81,10 @@ impl KernelDentries {
         }
     }
 
+    pub fn directories(&self) -> impl Iterator<Item = u64> {
+        self.0.keys().copied()
+    }
+
     pub fn lock_lost(&mut self, directory: u64, version: NamesVersion) {
         self.0.entry(directory).and_modify(|directory| _ = directory.right_at.get_or_insert(version));
     }

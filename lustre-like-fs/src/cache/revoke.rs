@@ -59,6 +59,9 @@ impl<B: Backend> CallbackService<B> {
         cache.resumed.wait().await;
         match request.call.ok_or(Errno::NOSYS)? {
             Callback::Revoke(rpc::Revoke { turn: Some(directory), .. }) => cache.finish_turn(directory).await,
+            Callback::Revoke(rpc::Revoke { idle: Some(count @ 1..), .. }) => {
+                cache.recall(client, count).await?
+            }
             Callback::Revoke(revoke) => cache.revoke(client, &revoke.locks).await?,
             Callback::RevokeCaching(()) => return cache.revoke_all(client, true, request.accepts_kept).await,
             Callback::RevokeAll(()) => return cache.revoke_all(client, false, request.accepts_kept).await,
@@ -142,6 +145,14 @@ impl Cache {
         self.give_up(client, locks.iter().map(|lock| lock.ino).collect(), false).await
     }
 
+    async fn recall(self: &Arc<Self>, client: &impl Backend, count: u32) -> Result<(), Error> {
+        self.outlive_predecessor().await;
+        let inos = self.state().begin_recall(count as usize);
+        self.give_up(client, inos, true).await?;
+        let has_releases = self.state().has_releases();
+        self.send_changes(has_releases).await
+    }
+
     pub(super) async fn revoke_all(
         self: &Arc<Self>,
         client: &impl Backend,
@@ -149,7 +160,12 @@ impl Cache {
         may_keep: bool,
     ) -> Result<Vec<KeptLock>, Error> {
         self.outlive_predecessor().await;
-        let inos = self.state().begin_revoking_all(only_caching);
+        let inos = {
+            let mut state = self.state();
+            let unused = state.drop_unused_locks(now().steady);
+            crate::host::spawn_blocking(move || drop(unused));
+            state.begin_revoking_all(only_caching)
+        };
         let deadline = may_keep.then(|| Instant::now() + shrinkable(IO_WAIT, Duration::ZERO));
         let kept = self.give_up_by(client, inos, false, deadline).await?;
         for ino in kept.iter().map(|kept| kept.lock.ino) {

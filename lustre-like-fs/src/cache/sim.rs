@@ -28,6 +28,8 @@ use std::time::Duration;
 
 const CLIENTS: usize = 3;
 const NAMES: u64 = 4;
+/// Spare files fill this table.
+const LOCKS_MAX: usize = 16;
 const STEPS: u64 = 4_000;
 const TICK: Duration = Duration::from_millis(5);
 /// The length of a step in a burst, in which the directory stays contended and the clients take turns.
@@ -84,6 +86,7 @@ struct Coverage {
     /// Operations that needed no server.
     hits: u64,
     turns: u64,
+    recalls: u64,
     /// Updates of a retained listing that had lost names.
     updates: u64,
     spares_taken: u64,
@@ -138,7 +141,7 @@ fn new_client(node: u32, incarnation: u64) -> Client {
 fn start_server(store: MemoryStore) -> Coordinator<MemoryStore> {
     let mut namespace = Namespace::open(store, 0).unwrap();
     namespace.set_servers(vec![NodeId(1)]);
-    Coordinator::new(namespace)
+    Coordinator::new(namespace, LOCKS_MAX)
 }
 
 impl World {
@@ -469,7 +472,16 @@ impl World {
             Packet::Request(request, call) => self.serve(id, request, call)?,
             Packet::Reply(number, response) => self.receive_reply(at, number, *response)?,
             Packet::Callback(key, callback) => {
-                let Client { state, revocations, .. } = &mut self.clients[at];
+                let Client { state, revocations, inherited_until, .. } = &mut self.clients[at];
+                // Node 1 ignores a recall, as an older release does.
+                if let Callback::Revoke(rpc::Revoke { idle: Some(count @ 1..), .. }) = callback
+                    && at > 0
+                {
+                    self.coverage.recalls += 1;
+                    revocations.push((None, false, state.begin_recall(count as usize)));
+                } else if !matches!(callback, Callback::Revoke(_)) && self.now.steady >= *inherited_until {
+                    drop(state.drop_unused_locks(self.now.steady));
+                }
                 let inos = match &callback {
                     Callback::Revoke(revoke) => revoke
                         .locks
@@ -544,6 +556,7 @@ impl World {
         );
         if self.random.one_in(200) {
             self.expire_spares();
+            self.server.make_room();
         }
         let live: Vec<ClientId> = self.clients.iter().map(|client| client.id).collect();
         self.server.expire(self.now, |client| (!live.contains(&client)).then_some(self.now.steady)).unwrap();
@@ -648,6 +661,7 @@ fn no_result_is_stale_and_no_change_is_lost() {
     assert!(runs.iter().any(|run| run.turns > 0) && runs.iter().any(|run| run.updates > 0), "{runs:?}");
     assert!(runs.iter().any(|run| run.spares_taken > 0), "{runs:?}");
     assert!(runs.iter().any(|run| run.removal_lookups > 0), "{runs:?}");
+    assert!(runs.iter().any(|run| run.recalls > 0), "{runs:?}");
     let hits: u64 = runs.iter().map(|run| run.hits).sum();
     assert!(hits > 20 * seeds().count() as u64, "only {hits} operations ran on a cache");
 }

@@ -7,6 +7,7 @@ mod failures;
 mod file_locks;
 mod kernel;
 mod pages;
+mod recalls;
 mod resume;
 mod revocation;
 mod spares;

@@ -15,6 +15,7 @@ mod grants;
 mod lock_table;
 mod prefetch;
 mod ranges;
+mod recalls;
 
 use crate::host::RequestTime;
 use crate::model::{DiskNumber, Error, Handle, record};
@@ -34,6 +35,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Coordinator<S> {
     pub namespace: Namespace<S>,
     table: LockTable,
+    locks_max: usize,
+    recalls: recalls::Recalls,
     sessions: BTreeMap<ClientId, Session>,
     recovery: Recovery,
     sequences: DirectoryScans,
@@ -53,13 +56,15 @@ fn changed_directories(batch: &Batch) -> impl Iterator<Item = u64> {
 }
 
 impl<S: Store> Coordinator<S> {
-    pub fn new(namespace: Namespace<S>) -> Coordinator<S> {
+    pub fn new(namespace: Namespace<S>, locks_max: usize) -> Coordinator<S> {
         let (sessions, recovery) = clients::recorded_in(&namespace);
         Coordinator {
             sessions,
             recovery,
             namespace,
             table: LockTable::default(),
+            locks_max,
+            recalls: Default::default(),
             sequences: DirectoryScans::default(),
         }
     }
@@ -77,7 +82,8 @@ impl<S: Store> Coordinator<S> {
         match callback {
             Callback::Revoke(revoke) => {
                 revoke.turn.inspect(|ino| self.table.turn_ended(client, *ino));
-                revoke.locks.iter().for_each(|lock| self.table.revoked(client, lock.ino))
+                revoke.locks.iter().for_each(|lock| self.table.revoked(client, lock.ino));
+                revoke.idle.into_iter().for_each(|idle| self.recall_confirmed(client, idle as usize))
             }
             _ => self.reset_confirmed(client, callback),
         }

@@ -108,6 +108,7 @@ impl Leader {
         term: LeaderTerm,
         peers: Peers,
         departures: Arc<DepartureTimes>,
+        locks_max: usize,
     ) -> Result<Arc<Leader>, Error> {
         let LeaderTerm { log, applied, reader, base, directory } = term;
         let reads = Arc::new(ReadCache::default());
@@ -118,7 +119,7 @@ impl Leader {
         namespace.moved = Some(Vec::new());
         let core = LeaderState {
             barrier: namespace.store().last(),
-            coordinator: Coordinator::new(namespace),
+            coordinator: Coordinator::new(namespace, locks_max),
             queue: WaitQueue::default(),
             waiters: LockWaiters::default(),
             closing: HashMap::new(),
@@ -150,6 +151,9 @@ impl Leader {
         let result = work(core);
         let namespace = &core.coordinator.namespace;
         self.commits.set_written(namespace.store().last());
+        if core.coordinator.needs_room() {
+            self.due.table_crowded.notify_one();
+        }
         if namespace.index.purges.len() > 0 {
             self.due.files_removed.notify_one();
         }
@@ -258,6 +262,15 @@ impl Leader {
             }
             tokio::time::sleep(CALLBACK_RETRY).await;
         }
+    }
+
+    /// Starts the recalls that keep room in the lock table.
+    pub fn recall_idle_locks(&self) -> Result<(), Error> {
+        self.with(|core| {
+            core.coordinator.make_room();
+            self.send_callbacks(core);
+            Ok(())
+        })
     }
 
     /// Removes the caching clients whose nodes have ended. Returns how long it is until the next is due.

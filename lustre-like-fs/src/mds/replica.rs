@@ -69,6 +69,7 @@ pub struct Replica {
     peers: Peers,
     directory: PathBuf,
     cache_bytes: u64,
+    locks_max: usize,
     registry: Arc<Mutex<StoreRegistry>>,
     exchange: Arc<Transport>,
     departures: Arc<DepartureTimes>,
@@ -111,6 +112,7 @@ impl Replica {
         peers: Peers,
         directory: PathBuf,
         cache_bytes: u64,
+        locks_max: usize,
         registry: Arc<Mutex<StoreRegistry>>,
     ) -> (Arc<Replica>, Result<(), Error>) {
         let replica = Arc::new(Replica {
@@ -118,6 +120,7 @@ impl Replica {
             peers,
             directory,
             cache_bytes,
+            locks_max,
             registry,
             departures: Arc::default(),
             invited: watch::Sender::new(0),
@@ -323,10 +326,10 @@ impl Replica {
         if term.0 > 1 {
             sleep(leader::TAKEOVER_DELAY).await;
         }
-        let (peers, departures) = (self.peers.clone(), self.departures.clone());
+        let (peers, departures, locks_max) = (self.peers.clone(), self.departures.clone(), self.locks_max);
         let opened = async {
             let term = super::log::LeaderTerm::begin(member, term).await?;
-            blocking(|| MetadataServer::open(term, peers, departures)).await
+            blocking(move || MetadataServer::open(term, peers, departures, locks_max)).await
         };
         let server = match opened.await {
             Ok(server) => server,

@@ -45,8 +45,9 @@ impl MetadataServer {
         term: LeaderTerm,
         peers: Peers,
         departures: Arc<DepartureTimes>,
+        locks_max: usize,
     ) -> Result<Arc<MetadataServer>, Error> {
-        let leader = Leader::open(term, peers, departures)?;
+        let leader = Leader::open(term, peers, departures, locks_max)?;
         let stores = Arc::new(Stores::new(leader.clone()));
         let placements = Arc::new(Placements::new(leader.clone(), stores.clone()));
         let scrubber = Arc::new(Scrubber::new(leader.clone(), stores.clone(), placements.clone()));

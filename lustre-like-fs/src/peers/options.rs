@@ -7,6 +7,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The memory of one lock in the leader's table, with its share of the free slots.
+const LOCK_BYTES: usize = 128;
+const LOCKS_MIN: usize = 16;
+/// With this environment variable, tests give the lock table room for so many locks.
+const LOCKS_VARIABLE: &str = "SSI_TEST_LOCK_TABLE";
+
 /// Settings of a node's client and servers. Start from the default and change what differs.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -19,6 +25,8 @@ pub struct Options {
     pub cache_mib: usize,
     /// The cache of the metadata store, if this node has one, in MiB. It takes memory only as it fills.
     pub metadata_cache_mib: usize,
+    /// The memory for the table of cache locks while this node leads the metadata, in MiB. It is taken as the table fills.
+    pub lock_table_mib: usize,
     /// Whether new objects may be placed on this node. If not, no object store is created.
     pub storage: bool,
     /// The directories of the node's object stores, one for each disk. If there are any, [`crate::Config::ost_dir`] is
@@ -53,6 +61,12 @@ impl Options {
         (self.buffer_mib.saturating_sub(16) / 5).max(2)
     }
 
+    /// The size of the lock table.
+    pub(crate) fn locks_max(&self) -> usize {
+        let of_test = std::env::var(LOCKS_VARIABLE).ok().and_then(|locks| locks.parse().ok());
+        of_test.unwrap_or((self.lock_table_mib << 20) / LOCK_BYTES).max(LOCKS_MIN)
+    }
+
     pub(crate) fn writeback_buffers(&self) -> usize {
         self.buffers_per_pool().div_ceil(2)
     }
@@ -65,6 +79,7 @@ impl Default for Options {
             buffer_mib: Options::BUFFER_MIB,
             cache_mib: Options::CACHE_MIB,
             metadata_cache_mib: (CACHE_BYTES_DEFAULT >> 20) as usize,
+            lock_table_mib: 256,
             storage: true,
             ost_dirs: Vec::new(),
             shares_machine: false,

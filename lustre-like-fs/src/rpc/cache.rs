@@ -356,6 +356,9 @@ pub struct Revoke {
     /// Reply when the client's turn in this directory is over. Its lock stays until it is revoked.
     #[prost(uint64, optional, tag = "2")]
     pub turn: Option<u64>,
+    /// The leader needs room: release this many idle locks before the reply. An older client ignores this.
+    #[prost(uint32, optional, tag = "3")]
+    pub idle: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

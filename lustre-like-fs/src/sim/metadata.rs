@@ -20,6 +20,8 @@ const COMMIT_TIME: Duration = Duration::from_millis(3);
 /// One entry in so many changes the group, and takes an index that the leader may have guessed.
 const GROUP_CHANGE_EVERY: u64 = 5;
 const READ_TIME: Duration = Duration::from_millis(1);
+/// The mounts want more locks than this.
+const SMALL_LOCK_TABLE: usize = 6;
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -84,7 +86,8 @@ impl Group {
             base,
             directory: "/nonexistent".into(),
         };
-        let server = MetadataServer::open(term, peers, Arc::default()).unwrap();
+        let locks_max = if super::has_smallest_table() { SMALL_LOCK_TABLE } else { 1 << 20 };
+        let server = MetadataServer::open(term, peers, Arc::default(), locks_max).unwrap();
         self.0.lock().leader = Some((link.clone(), server.clone()));
         link.spawn(async move {
             tokio::select! {

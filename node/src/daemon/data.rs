@@ -24,7 +24,7 @@ const WORKERS_MAX: u32 = 16;
 const WORKERS_PER_READER: usize = 4;
 /// The default of `buffer_mib` grows by this much for each worker, since more cores have more transfers under way.
 const BUFFER_MIB_PER_WORKER: usize = 32;
-/// The metadata's cache takes this part of the node's memory by default.
+/// The metadata's cache takes this part of the node's memory by default, and the leader's lock table another.
 const METADATA_CACHE_DIVISOR: usize = 16;
 /// Programs on all nodes wait for this daemon. It ranks below `ssid`, whose heartbeats must not wait for a transfer.
 const NICE: i32 = -5;
@@ -74,6 +74,7 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     options.metadata_cache_mib = config
         .metadata_cache_mib
         .unwrap_or(options.metadata_cache_mib.max(config.memory_mib as usize / METADATA_CACHE_DIVISOR));
+    options.lock_table_mib = options.lock_table_mib.max(config.memory_mib as usize / METADATA_CACHE_DIVISOR);
     (options.ost_dirs, options.shares_machine) = (config.ost_dirs.clone(), state.is_local());
     options.drop_behind = config.drop_behind.unwrap_or(options.drop_behind);
     options.io_timeout = Duration::ZERO;

@@ -159,7 +159,7 @@ impl<S: Store> Coordinator<S> {
             self.merge_file_locks(client, &mut flush.rows)?;
             for names in Vec::from_iter(changed_directories(&flush.rows)).chunk_by(|one, other| one == other)
             {
-                self.table.count_changes(client, names[0], names.len() as u32);
+                self.table.count_changes(client, names[0], names.len());
             }
             let record = NodeRecord { flushed: request.number, ..record };
             for (ino, exists) in self.namespace.commit_flush(flush, client.node, record)? {

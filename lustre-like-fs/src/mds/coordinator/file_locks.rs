@@ -87,7 +87,7 @@ impl<S: Store> Coordinator<S> {
             && own < DELEGATED_LOCKS_MAX
             && !self.has_unknown_locks()
             && !self.table.is_being_revoked(delegation)
-            && self.table.may_cache(now.steady, delegation);
+            && self.may_cache(now.steady, client, delegation);
         let is_exclusive = request.lock.exclusive
             || granted.iter().any(|lock| lock.exclusive)
             || self.table.holder(delegation, client).is_some_and(|held| held.mode == Mode::EX);
@@ -112,7 +112,7 @@ impl<S: Store> Coordinator<S> {
 
     /// Starts to recall all delegations of file locks.
     pub fn recall_file_locks(&mut self, now: RequestTime) {
-        let delegations = self.table.locked().filter(|id| rpc::delegated_file(*id).is_some());
+        let delegations = self.table.holders().inos().filter(|id| rpc::delegated_file(*id).is_some());
         for delegation in Vec::from_iter(delegations) {
             self.table.clear(now.steady, delegation, |_| true);
         }

@@ -82,7 +82,7 @@ impl<S: Store> Coordinator<S> {
             || inode.nlink == 0
             || self.table.takes_turns(now.steady, inode.ino, client);
         let is_free = if exclusive { !users.others } else { !users.other_writer };
-        (is_free && self.table.may_cache(now.steady, inode.ino)).then_some(if exclusive {
+        (is_free && self.may_cache(now.steady, client, inode.ino)).then_some(if exclusive {
             Mode::EX
         } else {
             Mode::PR
@@ -171,7 +171,7 @@ impl<S: Store> Coordinator<S> {
     /// Starts revoking the locks that conflict with a lock in `mode`. True if there are none.
     fn clear_for_grant(&mut self, now: RequestTime, client: ClientId, ino: u64, mode: Mode) -> bool {
         let conflicts = |held: &Holder| match held.client == client {
-            true if !held.ranges.is_empty() => true,
+            true if !held.ranges().is_empty() => true,
             true => {
                 held.is_being_revoked
                     || (held.mode != mode
@@ -179,7 +179,10 @@ impl<S: Store> Coordinator<S> {
             }
             false => held.excludes(FileState::of(mode, false)),
         };
-        self.table.clear(now.steady, ino, conflicts)
+        // Hundreds of clients may share a directory, and none of them conflicts with a lock that this one has already.
+        let is_held =
+            self.table.holder(ino, client).is_some_and(|held| held.mode == mode && !conflicts(held));
+        is_held || self.table.clear(now.steady, ino, conflicts)
     }
 
     /// Grants the plan, and what the client is likely to need next.

@@ -2,35 +2,46 @@
 //!
 //! The table also has the delegations of file locks, under numbers that no inode has.
 
+mod holders;
+
+pub use holders::PARTS;
+
 use super::contention::{Contention, InodeAccess};
 use crate::model::{FileEvent, FileState};
 use crate::rpc::{ClientId, LockRef, RequestNumber, Revoke, StridedRange};
 use dlm::Mode;
+use holders::Holders;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
-
-/// With more locked inodes, only the locks that I/O needs are granted.
-const INODES_MAX: usize = 2_000_000;
 
 pub struct Holder {
     pub client: ClientId,
     pub mode: Mode,
-    /// Empty unless this is a range lock.
-    pub ranges: Vec<StridedRange>,
+    #[expect(clippy::box_collection, reason = "few of millions of locks have ranges")]
+    ranges: Option<Box<Vec<StridedRange>>>,
     /// The latest request that relies on the lock.
-    number: RequestNumber,
+    pub number: RequestNumber,
     pub is_being_revoked: bool,
     /// The client's copy of the inode is good for reading, but not for changing.
     pub is_outdated: bool,
     turn: Option<Turn>,
     /// The names that the client has changed under the lock, as far as they are flushed.
-    changes: u32,
+    changes: u16,
 }
 
 impl Holder {
+    /// Empty unless this is a range lock.
+    pub fn ranges(&self) -> &[StridedRange] {
+        self.ranges.as_deref().map_or(&[], Vec::as_slice)
+    }
+
+    fn is_released_by(&self, number: RequestNumber) -> bool {
+        self.number <= number && !self.is_being_revoked
+    }
+
     /// Whether the lock has to be revoked before another client can be in `state`.
     pub fn excludes(&self, state: FileState) -> bool {
-        !FileState::of(self.mode, !self.ranges.is_empty()).allows(FileEvent::Other(state))
+        !FileState::of(self.mode, self.ranges.is_some()).allows(FileEvent::Other(state))
     }
 }
 
@@ -45,47 +56,52 @@ enum Turn {
 
 #[derive(Default)]
 pub struct LockTable {
-    holders: HashMap<u64, Vec<Holder>>,
+    holders: Holders,
     contention: HashMap<u64, Contention>,
     /// Revocations to be sent.
     outbox: BTreeMap<ClientId, Vec<LockRef>>,
-    turns_to_end: Vec<(ClientId, u64)>,
+    /// The ends of turns, and recalls. They take time, so each has a callback of its own.
+    slow: Vec<(ClientId, Revoke)>,
     /// The holder of the last lock that was found to be in the way.
     obstacle: Option<ClientId>,
 }
 
 impl LockTable {
+    pub fn holders(&self) -> &Holders {
+        &self.holders
+    }
+
     pub fn holder(&self, ino: u64, client: ClientId) -> Option<&Holder> {
-        self.holders.get(&ino)?.iter().find(|holder| holder.client == client)
-    }
-
-    fn holder_mut(&mut self, ino: u64, client: ClientId) -> Option<&mut Holder> {
-        self.holders.get_mut(&ino)?.iter_mut().find(|holder| holder.client == client)
-    }
-
-    /// Everything that some client has a lock on.
-    pub fn locked(&self) -> impl Iterator<Item = u64> {
-        self.holders.keys().copied()
+        self.holders.get(ino, client)
     }
 
     pub fn other_holders(&self, ino: u64, client: ClientId) -> impl Iterator<Item = &Holder> {
-        self.holders.get(&ino).into_iter().flatten().filter(move |holder| holder.client != client)
+        self.holders.of(ino).iter().filter(move |holder| holder.client != client)
     }
 
     pub fn is_being_revoked(&self, ino: u64) -> bool {
-        self.holders.get(&ino).is_some_and(|holders| holders.iter().any(|holder| holder.is_being_revoked))
+        self.holders.of(ino).iter().any(|holder| holder.is_being_revoked)
     }
 
-    /// Whether caching `ino` is worthwhile and there is room.
-    pub fn may_cache(&self, now: Duration, ino: u64) -> bool {
-        (self.holders.len() < INODES_MAX || self.holders.contains_key(&ino))
-            && self.contention.get(&ino).is_none_or(|contention| !contention.is_contended(now))
+    pub fn is_contended(&self, now: Duration, ino: u64) -> bool {
+        self.contention.get(&ino).is_some_and(|contention| contention.is_contended(now))
+    }
+
+    /// For a lock that nobody waits for. The caller has to [`LockTable::send`] the result.
+    pub fn begin_revocation(&mut self, ino: u64, client: ClientId) -> Option<LockRef> {
+        let holder = self.holders.get_mut(ino, client)?;
+        (!std::mem::replace(&mut holder.is_being_revoked, true))
+            .then_some(LockRef { ino, number: holder.number })
+    }
+
+    pub fn send(&mut self, client: ClientId, revoke: Revoke) {
+        self.slow.push((client, revoke));
     }
 
     /// Starts to revoke the locks on `ino` that `conflict`. True if there are none.
     pub fn clear(&mut self, now: Duration, ino: u64, conflict: impl Fn(&Holder) -> bool) -> bool {
         let (mut is_clear, mut counts) = (true, false);
-        for holder in self.holders.get_mut(&ino).into_iter().flatten().filter(|holder| conflict(holder)) {
+        for holder in self.holders.of_mut(ino).iter_mut().filter(|holder| conflict(holder)) {
             (is_clear, self.obstacle) = (false, Some(holder.client));
             if !std::mem::replace(&mut holder.is_being_revoked, true) {
                 self.outbox.entry(holder.client).or_default().push(LockRef { ino, number: holder.number });
@@ -103,11 +119,7 @@ impl LockTable {
     }
 
     pub fn outdate(&mut self, ino: u64) {
-        self.holders
-            .get_mut(&ino)
-            .into_iter()
-            .flatten()
-            .for_each(|holder| holder.is_outdated = holder.mode == Mode::PR);
+        self.holders.of_mut(ino).iter_mut().for_each(|holder| holder.is_outdated = holder.mode == Mode::PR);
     }
 
     fn count_revocation(&mut self, now: Duration, ino: u64) {
@@ -134,10 +146,10 @@ impl LockTable {
                 && holder.turn.is_some_and(|turn| turn != Turn::Over)
         };
         if self.takes_turns(now, ino, client)
-            && let Some(holder) = self.holders.get_mut(&ino).into_iter().flatten().find(is_in_turn)
+            && let Some(holder) = self.holders.of_mut(ino).iter_mut().find(is_in_turn)
         {
             if holder.turn.replace(Turn::Ending) == Some(Turn::Running) {
-                self.turns_to_end.push((holder.client, ino));
+                self.slow.push((holder.client, Revoke { turn: Some(ino), ..Revoke::default() }));
             }
             self.obstacle = Some(holder.client);
             return true;
@@ -149,7 +161,7 @@ impl LockTable {
     pub fn begin_turn(&mut self, now: Duration, ino: u64, client: ClientId) {
         if self.takes_turns(now, ino, client)
             && let Some(holder) =
-                self.holder_mut(ino, client).filter(|held| held.mode == Mode::EX && held.turn.is_none())
+                self.holders.get_mut(ino, client).filter(|held| held.mode == Mode::EX && held.turn.is_none())
         {
             holder.turn = Some(Turn::Running);
             self.contention.entry(ino).and_modify(|contention| contention.prolong_turns(now));
@@ -157,92 +169,80 @@ impl LockTable {
     }
 
     pub fn turn_ended(&mut self, client: ClientId, ino: u64) {
-        if let Some(holder) = self.holder_mut(ino, client).filter(|held| held.turn == Some(Turn::Ending)) {
+        if let Some(holder) = self.holders.get_mut(ino, client).filter(|held| held.turn == Some(Turn::Ending))
+        {
             holder.turn = Some(Turn::Over);
         }
     }
 
     /// Counts names that the client has changed in a directory.
-    pub fn count_changes(&mut self, client: ClientId, directory: u64, names: u32) {
-        if let Some(holder) = self.holder_mut(directory, client) {
-            holder.changes = holder.changes.saturating_add(names);
+    pub fn count_changes(&mut self, client: ClientId, directory: u64, names: usize) {
+        if let Some(holder) = self.holders.get_mut(directory, client) {
+            holder.changes = holder.changes.saturating_add(names.try_into().unwrap_or(u16::MAX));
         }
     }
 
     /// Records a lock. The caller has revoked all conflicting ones.
     pub fn grant(&mut self, ino: u64, client: ClientId, mode: Mode, number: RequestNumber) {
-        let holders = self.holders.entry(ino).or_insert_with(|| Vec::with_capacity(1));
-        match holders.iter_mut().find(|holder| holder.client == client) {
+        match self.holders.get_mut(ino, client) {
             Some(held) => (held.mode, held.number) = (mode, held.number.max(number)),
-            None => holders.push(Holder {
-                client,
-                mode,
-                ranges: Vec::new(),
-                number,
-                is_being_revoked: false,
-                is_outdated: false,
-                turn: None,
-                changes: 0,
-            }),
+            None => self.holders.insert(
+                ino,
+                Holder {
+                    client,
+                    mode,
+                    ranges: None,
+                    number,
+                    is_being_revoked: false,
+                    is_outdated: false,
+                    turn: None,
+                    changes: 0,
+                },
+            ),
         }
     }
 
     /// Adds to a lock that is new, or is a range lock already.
     pub fn add_range(&mut self, ino: u64, client: ClientId, range: StridedRange) {
-        if let Some(holder) = self.holder_mut(ino, client) {
-            holder.ranges.push(range);
+        if let Some(holder) = self.holders.get_mut(ino, client) {
+            holder.ranges.get_or_insert_default().push(range);
         }
     }
 
     pub fn range_holders(&self, ino: u64) -> impl Iterator<Item = ClientId> {
-        let holders = self.holders.get(&ino).into_iter().flatten();
-        holders.filter(|holder| !holder.ranges.is_empty()).map(|holder| holder.client)
+        let holders = self.holders.of(ino).iter();
+        holders.filter(|holder| holder.ranges.is_some()).map(|holder| holder.client)
     }
 
     /// The client gave a lock up by itself. One that is being revoked stays until that is confirmed.
     pub fn release(&mut self, client: ClientId, lock: LockRef) {
-        self.remove(lock.ino, |held| {
-            held.client == client && held.number <= lock.number && !held.is_being_revoked
-        });
+        if self.holder(lock.ino, client).is_some_and(|held| held.is_released_by(lock.number)) {
+            self.holders.remove(lock.ino, client);
+        }
     }
 
     pub fn revoked(&mut self, client: ClientId, ino: u64) {
         if let Some(&Holder { turn: Some(_), changes, .. }) = self.holder(ino, client) {
-            self.contention.entry(ino).and_modify(|contention| contention.end_turn(client, changes));
+            self.contention.entry(ino).and_modify(|contention| contention.end_turn(client, changes.into()));
         }
-        self.remove(ino, |held| held.client == client);
-    }
-
-    fn remove(&mut self, ino: u64, ends: impl Fn(&Holder) -> bool) {
-        if let Some(holders) = self.holders.get_mut(&ino) {
-            holders.retain(|holder| !ends(holder));
-            if holders.is_empty() {
-                self.holders.remove(&ino);
-            }
-        }
+        self.holders.remove(ino, client);
     }
 
     /// As [`LockTable::release`], for all of a client's locks.
     pub fn release_all(&mut self, client: ClientId, number: RequestNumber) {
-        let inos: Vec<u64> = self.holders.keys().copied().collect();
-        inos.into_iter().for_each(|ino| self.release(client, LockRef { ino, number }));
+        self.holders.remove_all(client, |held| held.is_released_by(number));
     }
 
     pub fn remove_client(&mut self, client: ClientId) {
         self.outbox.remove(&client);
-        self.holders.retain(|_, holders| {
-            holders.retain(|holder| holder.client != client);
-            !holders.is_empty()
-        });
+        self.holders.remove_client(client);
     }
 
-    /// The end of a turn takes time, so it has a callback of its own.
     pub fn take_revocations(&mut self) -> Vec<(ClientId, Revoke)> {
         let locks = std::mem::take(&mut self.outbox).into_iter();
-        let turns = self
-            .turns_to_end
-            .drain(..)
-            .map(|(client, ino)| (client, Revoke { locks: Vec::new(), turn: Some(ino) }));
-        locks.map(|(client, locks)| (client, Revoke { locks, turn: None })).chain(turns).collect()
+        locks
+            .map(|(client, locks)| (client, Revoke { locks, ..Revoke::default() }))
+            .chain(self.slow.drain(..))
+            .collect()
     }
 }

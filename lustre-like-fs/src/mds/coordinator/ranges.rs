@@ -21,8 +21,8 @@ impl<S: Store> Coordinator<S> {
     ) -> Option<MetadataResponse> {
         let conflicts = |held: &Holder| match held.client == client {
             _ if held.excludes(FileState::Ranges) => true,
-            true => held.is_being_revoked || held.ranges.len() >= RANGES_MAX,
-            false => held.ranges.iter().any(|other| other.may_overlap(&range)),
+            true => held.is_being_revoked || held.ranges().len() >= RANGES_MAX,
+            false => held.ranges().iter().any(|other| other.may_overlap(&range)),
         };
         self.table.clear(now.steady, ino, conflicts).then_some(())?;
         self.table.grant(ino, client, Mode::CW, request.number);

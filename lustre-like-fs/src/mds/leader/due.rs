@@ -16,6 +16,7 @@ pub struct DueWork {
     pub files_removed: Notify,
     pub files_closed: Notify,
     pub directories_moved: Notify,
+    pub table_crowded: Notify,
     /// An object server has registered, or the settings have changed.
     pub servers_changed: Notify,
     /// The store index has to be built again.

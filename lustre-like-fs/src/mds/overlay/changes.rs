@@ -5,7 +5,7 @@ use crate::model::record;
 use crate::namespace::saved::owner_of;
 use foldhash::fast::FixedState;
 use std::collections::HashMap;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The older changes are forgotten when there are this many newer ones.
 const CHANGES_MAX: usize = 50_000;
@@ -14,25 +14,33 @@ const RANGE_BYTES: usize = 9;
 /// The kinds of record that describe an inode's objects, and that no cache lock covers.
 const OBJECT_KINDS: [&[u8]; 4] = [record::STALE, record::HISTORIES, record::DAMAGE, record::REFRESHES];
 
-/// Stands for some records. If two sets have the same, each only seems to change more often.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct RecordSet(u64);
+pub enum RecordSet {
+    /// The hash of a key. If two keys have the same, each only seems to change more often.
+    Key(u64),
+    Range {
+        kind: u8,
+        owner: u64,
+    },
+    Inode(u64),
+}
 
 impl RecordSet {
     pub fn of_key(key: &[u8]) -> RecordSet {
-        RecordSet(xxh3_64(key))
+        RecordSet::of_range(key)
+            .filter(|_| key.len() == RANGE_BYTES)
+            .unwrap_or_else(|| RecordSet::Key(xxh3_64(key)))
     }
 
     /// The records of one kind and one owner; `None` if the prefix names no owner.
     pub fn of_range(prefix: &[u8]) -> Option<RecordSet> {
-        prefix.get(..RANGE_BYTES).map(RecordSet::of_key)
+        (prefix.len() >= RANGE_BYTES).then(|| RecordSet::Range { kind: prefix[0], owner: owner_of(prefix) })
     }
 
     /// All records of the inode that owns this key, if one does.
     pub fn of_inode(key: &[u8]) -> Option<RecordSet> {
         let is_of_object = || key.len() >= RANGE_BYTES && OBJECT_KINDS.contains(&&key[..1]);
-        let ino = record::lock_of(key).or_else(|| is_of_object().then(|| owner_of(key)))?;
-        Some(RecordSet(xxh3_64_with_seed(&ino.to_be_bytes(), 1)))
+        record::lock_of(key).or_else(|| is_of_object().then(|| owner_of(key))).map(RecordSet::Inode)
     }
 }
 

@@ -18,12 +18,19 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause in which renames gather into batches.
 const MOVE_PAUSE: Duration = Duration::from_millis(50);
+/// The pause between two looks at a lock table that is nearly full.
+const RECALL_PAUSE: Duration = Duration::from_millis(50);
 /// The least and the most. It doubles while files keep being closed: each round revokes their writers' locks, and commits.
 const CLOSE_PAUSE: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(250)];
 
 /// Runs the leader's background tasks until it is dropped.
 pub async fn run(server: &MetadataServer) {
-    tokio::join!(follow_views(server), expire_clients(&server.leader), maintain(server));
+    tokio::join!(
+        follow_views(server),
+        expire_clients(&server.leader),
+        keep_room(&server.leader),
+        maintain(server)
+    );
 }
 
 async fn maintain(server: &MetadataServer) {
@@ -57,6 +64,14 @@ async fn follow_views(server: &MetadataServer) {
                 logged(server.leader.age_reads());
             }
         }
+    }
+}
+
+async fn keep_room(leader: &Leader) {
+    loop {
+        leader.due.table_crowded.notified().await;
+        logged(leader.recall_idle_locks());
+        sleep(RECALL_PAUSE).await;
     }
 }
 

@@ -1,0 +1,52 @@
+//! Giving up many locks at once: the idle ones when the leader needs room, and all of them for a new leader.
+
+use super::CacheState;
+use crate::cache::records::CachedInode;
+use crate::model::record;
+use crate::rpc::{LockRef, RequestNumber, delegated_file};
+use foldhash::fast::FixedState;
+use std::collections::HashSet;
+use std::time::Duration;
+
+impl CacheState {
+    /// Begins to give up so many locks, least recently used first. The kernel uses the pages of an open file unseen.
+    pub fn begin_recall(&mut self, count: usize) -> Vec<u64> {
+        let idle = self.records.entries.iter().filter(|(ino, entry)| {
+            entry.users == 0 && !entry.is_being_revoked && !(entry.pages.is_some() && entry.is_open(**ino))
+        });
+        let mut idle = Vec::from_iter(idle.map(|(ino, entry)| (entry.last_used, *ino)));
+        if count < idle.len() {
+            idle.select_nth_unstable(count);
+            idle.truncate(count);
+        }
+        idle.sort_unstable();
+        #[cfg(test)]
+        if crate::sim::has(crate::sim::CanaryBug::KeepsRecalledLocks) {
+            self.released.extend(idle.drain(..).map(|(_, ino)| LockRef { ino, number: self.last_number }));
+        }
+        idle.iter().for_each(|&(_, ino)| self.begin_revocation(LockRef { ino, number: RequestNumber::MAX }));
+        idle.into_iter().map(|(_, ino)| ino).collect()
+    }
+
+    /// Drops the caching locks whose revocation has nothing to do, and voids all grants in flight. Returns their
+    /// records, because freeing those takes much longer, and a new leader serves nobody until all caches have answered.
+    pub fn drop_unused_locks(&mut self, now: Duration) -> impl Send + use<> {
+        self.requests.values_mut().for_each(|voided| voided.all = true);
+        let log = &self.log.contents;
+        let changed = log.dirty.keys().chain(log.flushing.keys()).filter_map(|key| record::lock_of(key));
+        let used: HashSet<u64, FixedState> =
+            changed.chain(log.page_locks.keys().copied()).chain(self.names.directories()).collect();
+        let is_unused = |ino: &u64, entry: &mut Box<CachedInode>| {
+            entry.caches()
+                && !entry.is_being_revoked
+                && (entry.users, entry.invalidations) == (0, (0, 0))
+                && entry.pages.is_none()
+                && entry.valid_until <= now
+                && delegated_file(*ino).is_none()
+                && !used.contains(ino)
+        };
+        Vec::from_iter(
+            self.records.entries.extract_if(is_unused).inspect(|(_, entry)| self.bytes -= entry.bytes),
+        )
+    }
+}

@@ -1,0 +1,178 @@
+//! Keeps room in the lock table, by recalling locks from the clients that have most. Pure.
+//!
+//! Only a client knows which of its locks are idle, so it is told just how many to give up. If it falls far short, the
+//! leader revokes locks of its own choice: the client may be of an older release, or may never have got those grants.
+
+use super::Coordinator;
+use super::lock_table::{Holder, PARTS};
+use crate::namespace::Store;
+use crate::rpc::{ClientId, Revoke};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Recalls begin above the first number of sixteenths of the table, and aim at the second.
+const SIXTEENTHS: [usize; 2] = [14, 13];
+/// The most locks of one recall.
+const RECALL_MAX: usize = 32_768;
+/// The leader's own choice ends with the part of the table in which it has looked at this many inodes.
+const LOOKS_MAX: usize = 1 << 18;
+
+#[derive(Default)]
+pub struct Recalls {
+    /// The clients that have been asked, each with how many of its locks had ended by then.
+    asked: BTreeMap<ClientId, usize>,
+    next_part: usize,
+    /// How many locks have been recalled in this term.
+    total: u64,
+}
+
+/// The most that each may keep, so that the largest of these holdings give up `excess` together.
+fn level(mut held: Vec<usize>, excess: usize) -> usize {
+    held.sort_unstable_by(|one, other| other.cmp(one));
+    let mut sum = 0;
+    let levels = held.iter().zip(1..).filter_map(|(own, count)| {
+        sum += own;
+        Some(sum.checked_sub(excess)? / count)
+    });
+    levels.max().unwrap_or(0)
+}
+
+impl<S: Store> Coordinator<S> {
+    /// The locks in the table, the most that it should have, and those recalled so far.
+    pub fn table_counts(&self) -> [u64; 3] {
+        [self.table.holders().total() as u64, self.locks_max as u64, self.recalls.total]
+    }
+
+    pub fn locks_of(&self, client: ClientId) -> usize {
+        self.table.holders().counts(client).held
+    }
+
+    fn fair_share(&self) -> usize {
+        self.locks_max / self.sessions.len().max(1)
+    }
+
+    /// Whether caching `ino` is worthwhile, and there is room. A client may always have its fair share, so one that
+    /// does not answer a recall ends only its own caching.
+    pub(super) fn may_cache(&self, now: Duration, client: ClientId, ino: u64) -> bool {
+        let has_room = self.table.holders().total() < self.locks_max
+            || self.locks_of(client) <= self.fair_share()
+            || self.table.holder(ino, client).is_some();
+        has_room && !self.table.is_contended(now, ino)
+    }
+
+    pub fn needs_room(&self) -> bool {
+        self.table.holders().total() > self.locks_max * SIXTEENTHS[0] / 16
+    }
+
+    /// Starts the recalls that are due.
+    pub fn make_room(&mut self) {
+        self.recalls.asked.retain(|client, _| self.sessions.contains_key(client));
+        if !self.needs_room() {
+            return;
+        }
+        let excess = self.table.holders().total() - self.locks_max * SIXTEENTHS[1] / 16;
+        let level = level(self.clients().map(|client| self.locks_of(client)).collect(), excess);
+        for &client in self.sessions.keys() {
+            let counts = self.table.holders().counts(client);
+            let idle = counts.held.saturating_sub(level).min(RECALL_MAX) as u32;
+            if idle > 0 && !self.recalls.asked.contains_key(&client) {
+                self.recalls.asked.insert(client, counts.ended);
+                self.recalls.total += u64::from(idle);
+                self.table.send(client, Revoke { idle: Some(idle), ..Revoke::default() });
+            }
+        }
+    }
+
+    /// The client has confirmed a recall of `idle` locks, or with 0 the revocation that followed one.
+    pub(super) fn recall_confirmed(&mut self, client: ClientId, idle: usize) {
+        let Some(&before) = self.recalls.asked.get(&client) else { return };
+        let lacking = idle.saturating_sub(self.table.holders().counts(client).ended.saturating_sub(before));
+        let chosen = if 2 * lacking > idle { self.choose_locks(client, lacking) } else { Vec::new() };
+        let locks =
+            Vec::from_iter(chosen.into_iter().filter_map(|ino| self.table.begin_revocation(ino, client)));
+        match locks.is_empty() {
+            true => _ = self.recalls.asked.remove(&client),
+            false => self.table.send(client, Revoke { locks, turn: None, idle: Some(0) }),
+        }
+    }
+
+    /// Some of the client's locks on closed files, those of the oldest grants first.
+    fn choose_locks(&mut self, client: ClientId, count: usize) -> Vec<u64> {
+        let (mut found, mut looks) = (Vec::new(), 0);
+        for _ in 0..PARTS {
+            if looks < LOOKS_MAX {
+                self.recalls.next_part = (self.recalls.next_part + 1) % PARTS;
+                let part =
+                    self.table.holders().in_part(self.recalls.next_part, client).inspect(|_| looks += 1);
+                let may_go = |held: &&Holder| !held.is_being_revoked;
+                found.extend(part.filter_map(|(ino, held)| Some((held.filter(may_go)?.number, ino))));
+            }
+        }
+        found.sort_unstable();
+        let is_closed = |ino: &u64| {
+            let mut handles =
+                self.namespace.index.handles_of(crate::rpc::delegated_file(*ino).unwrap_or(*ino));
+            handles.all(|(handle, _)| handle.node != client.node.0)
+        };
+        found.into_iter().map(|(_, ino)| ino).filter(is_closed).take(count).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::{MemoryStore, Namespace};
+    use crate::rpc::{Callback, LockRef};
+    use dlm::Mode;
+
+    fn client(node: u32) -> ClientId {
+        ClientId { node: base::NodeId(node), incarnation: 1 }
+    }
+
+    /// A table for 160 locks, in which the clients from 1 on have so many.
+    fn with_locks(held: &[u64]) -> Coordinator<MemoryStore> {
+        let mut server = Coordinator::new(Namespace::open(MemoryStore::default(), 0).unwrap(), 160);
+        for (node, count) in (1..).zip(held) {
+            server.admit(client(node)).unwrap();
+            (0..*count).for_each(|ino| server.table.grant(ino, client(node), Mode::PR, ino));
+        }
+        server.make_room();
+        server
+    }
+
+    fn recall(idle: u32) -> Callback {
+        Callback::Revoke(Revoke { idle: Some(idle), ..Revoke::default() })
+    }
+
+    #[test]
+    fn the_largest_holders_are_asked_once_before_the_table_is_full() {
+        assert_eq!(with_locks(&[70, 60, 10]).take_callbacks(), []);
+        let mut server = with_locks(&[76, 64, 10]);
+        server.make_room();
+        assert_eq!(server.take_callbacks(), [(client(1), recall(16)), (client(2), recall(4))]);
+        (0..16).for_each(|ino| server.table.release(client(1), LockRef { ino, number: 99 }));
+        server.confirmed(client(1), &recall(16));
+        server.make_room();
+        assert_eq!((server.take_callbacks(), server.table_counts()), (vec![], [134, 160, 20]));
+    }
+
+    #[test]
+    fn a_client_that_ignores_a_recall_loses_its_oldest_locks() {
+        let mut server = with_locks(&[150]);
+        assert_eq!(server.take_callbacks(), [(client(1), recall(20))]);
+        server.confirmed(client(1), &recall(20));
+        server.make_room();
+        let [(_, revocation)] = &server.take_callbacks()[..] else { panic!("not one callback") };
+        assert_eq!(server.locks_of(client(1)), 150);
+        server.confirmed(client(1), revocation);
+        assert!((0..150).all(|ino| server.table.holder(ino, client(1)).is_some() == (ino >= 20)));
+    }
+
+    #[test]
+    fn a_silent_client_that_fills_the_table_ends_only_its_own_caching() {
+        let mut server = with_locks(&[200, 5]);
+        assert_eq!([1, 2].map(|node| server.may_cache(Duration::ZERO, client(node), 1_000)), [false, true]);
+        server.remove(client(1)).unwrap();
+        assert_eq!(server.table_counts()[0], 5);
+    }
+}
