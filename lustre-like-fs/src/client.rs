@@ -22,6 +22,7 @@ pub(crate) mod snapshots;
 pub mod stripes;
 pub(crate) mod trash;
 mod unsynced;
+mod vouchers;
 mod write;
 
 pub(crate) use quota::QuotaCharge;

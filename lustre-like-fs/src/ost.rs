@@ -18,6 +18,7 @@ mod fence;
 mod grants;
 pub(crate) mod header;
 mod object;
+mod pages;
 mod placement;
 mod rebuild;
 mod reconcile;

@@ -249,6 +249,7 @@ impl Peers {
             }) => Priority::Lock,
             // Requests that wait for a revocation may depend on these calls, so these must not queue behind them.
             MetadataCall::Placement(_)
+            | MetadataCall::Placements(_)
             | MetadataCall::Register(_)
             | MetadataCall::RegisterDisk(_)
             | MetadataCall::Accuse(_)

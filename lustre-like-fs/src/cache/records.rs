@@ -69,6 +69,7 @@ pub struct CachedInode {
     /// Changes whenever `extent` does, and is never the same for two entries.
     pub extent_version: u64,
     pub generation: LockGeneration,
+    pub voucher: Option<rpc::FileVoucher>,
     /// The count at the start of the last sync of all objects under this lock in exclusive mode.
     pub full_sync: Option<UntrackedChanges>,
     /// Direct writes since the last fsync, and between that and the one before.
@@ -102,6 +103,7 @@ impl CachedInode {
             extent: None,
             extent_version,
             generation: LockGeneration(extent_version),
+            voucher: None,
             full_sync: None,
             direct_writes: (0, 0),
         }
@@ -240,6 +242,7 @@ impl CachedInode {
             }
             self.set(key, value);
         }
+        self.voucher = grant.voucher.or(self.voucher);
         self.all_xattrs |= grant.all_xattrs;
         if grant.listed_after <= self.listed {
             self.listed = self.listed.max(grant.listed);

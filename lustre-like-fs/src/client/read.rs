@@ -175,7 +175,7 @@ impl Client {
     ) -> Result<(StoreNumber, ObjectResponse, Bytes), Error> {
         let Some(request) = read_request(file, piece) else { return Ok(Default::default()) };
         let buffer = Some(at..at + piece.length as usize);
-        self.call_object(file, ObjectIo { request, bulk: Bytes::new(), buffer, exposure, skip }).await
+        self.call_to_read(file, ObjectIo { request, bulk: Bytes::new(), buffer, exposure, skip }).await
     }
 
     /// lseek(2) with SEEK_HOLE, or else SEEK_DATA.

@@ -16,6 +16,7 @@ mod lock_table;
 mod prefetch;
 mod ranges;
 mod recalls;
+mod vouchers;
 
 use crate::host::RequestTime;
 use crate::model::{DiskNumber, Error, Handle, record};

@@ -240,6 +240,11 @@ impl Leader {
         self.when_clear(|core, now| core.coordinator.run(now, &work)).await
     }
 
+    /// To be called before a stale copy of the file is changed.
+    pub async fn revoke_vouchers(&self, ino: u64) -> Result<(), Error> {
+        self.when_clear(|core, now| Ok(core.coordinator.revoke_vouchers(now, ino))).await
+    }
+
     /// A client keeps its locks until it has confirmed, however long that takes, or its node is DOWN.
     async fn call_back(self: Arc<Self>, client: ClientId, callback: Callback) {
         while self.with(|core| Ok(core.coordinator.has_client(client))).unwrap_or(false) {

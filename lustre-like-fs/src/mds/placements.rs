@@ -3,11 +3,12 @@
 //! A server uses its copy only while it has the object's placement from here. So a placement changes like a cached record:
 //! it is first invalidated on the live servers that may have it, and a dead one has lost its lease.
 
-use super::leader::Leader;
-use super::stores::Stores;
+use super::leader::{Leader, LeaderStore};
+use super::overlay::BatchNumber;
+use super::stores::{Delivery, Stores};
 use crate::host::{FileMutex, now_ns};
-use crate::model::{DiskNumber, Error, ObjectId, ObjectRef, StoreNumber};
-use crate::namespace::read_all;
+use crate::model::{DiskNumber, Error, ObjectId, ObjectRef, StoreNumber, record};
+use crate::namespace::{Namespace, read_all};
 use crate::rpc::{
     ClientId, ObjectCall, ObjectList, Placement, PlacementRequest, RebuildAttempt, WriteOutcome,
 };
@@ -17,6 +18,9 @@ use rustix::io::Errno;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
+
+/// The records that tell which snapshots have a file.
+const SNAPSHOT_RULES: [&[u8]; 4] = [record::EPOCH, record::SNAPSHOTS, record::QUOTAS, record::FORMER_TREES];
 
 pub struct Placements {
     leader: Arc<Leader>,
@@ -43,11 +47,18 @@ impl Placements {
         self.rebuilds.lock().retain(|_, (_, stores)| !stores.contains(&store));
     }
 
-    fn placement(&self, object: ObjectId) -> Result<Placement, Error> {
-        let Some(copies) = self.leader.namespace(|namespace| namespace.copies_of(object))? else {
-            return Ok(Placement::default());
-        };
-        let history = self.leader.history(object)?;
+    fn current_stores(&self, object: ObjectId) -> Result<Vec<StoreNumber>, Error> {
+        let copies = self.leader.namespace(|namespace| namespace.copies_of(object))?;
+        Ok(copies.map(|copies| copies.current).unwrap_or_default())
+    }
+
+    /// It depends on the file's records and on the snapshots. Of the stores' records it has only the hint `is_expected`.
+    fn placement(&self, namespace: &Namespace<LeaderStore>, object: ObjectId) -> Result<Placement, Error> {
+        namespace.store().depend_on(&SNAPSHOT_RULES);
+        let (history, copies) = (namespace.history(object), namespace.copies_of(object)?);
+        let (history, snapshot, epoch) =
+            (history?, namespace.sharing_snapshot(object)?.0, namespace.index.snapshots.epoch.0);
+        let Some(copies) = copies else { return Ok(Placement { snapshot, epoch, ..Placement::default() }) };
         let stale = copies.listed.iter().filter(|store| !copies.current.contains(store));
         Ok(Placement {
             current: copies.current.iter().map(|store| store.0).collect(),
@@ -56,21 +67,48 @@ impl Placements {
             version: history.version,
             losses: history.losses,
             stale: stale.map(|store| store.0).collect(),
-            is_expected: copies.current.iter().any(|store| self.stores.is_expected(*store)),
-            ..Placement::default()
+            is_expected: copies.current.iter().any(|store| self.stores.is_expected_in(namespace, *store)),
+            snapshot,
+            epoch,
         })
     }
 
-    /// The placement as an object server gets it, which also tells whether snapshots need the data.
-    pub async fn placement_for(&self, from: ClientId, request: PlacementRequest) -> Result<Placement, Error> {
+    /// The placement as an object server gets it, and the batch that it depends on.
+    pub async fn placement_for(
+        &self,
+        from: ClientId,
+        request: PlacementRequest,
+    ) -> Result<(Placement, BatchNumber), Error> {
         let object = ObjectId::from(request.object);
         let _file = self.files.lock(object.ino).await;
-        let placement = self.settle_placement(from, request).await?;
-        let shared = self
-            .leader
-            .read(|namespace| Ok((namespace.sharing_snapshot(object)?, namespace.index.snapshots.epoch)));
-        let (snapshot, epoch) = shared.await?;
-        Ok(Placement { snapshot: snapshot.0, epoch: epoch.0, ..placement })
+        let read = || self.leader.read_with_batch(|namespace| self.placement(namespace, object));
+        let before = read().await?;
+        self.leader.require_alive(from)?;
+        if request.is_suspect {
+            self.leader.due.suspects.add(object);
+        }
+        let failed = self.blamed(from, request, &before.0);
+        if failed.is_empty() {
+            return Ok(before);
+        }
+        self.mark_locked(Delivery::AtOnce, object, &failed).await?;
+        read().await
+    }
+
+    /// It leaves out the files whose placements may have been invalidated already for a change that is still to come.
+    pub async fn placements_for(
+        &self,
+        from: ClientId,
+        list: &ObjectList,
+    ) -> Result<(Vec<Placement>, BatchNumber), Error> {
+        let placements = self.leader.read_with_batch(|namespace| {
+            self.leader.require_alive(from)?;
+            read_all(list.objects.iter().map(|object| match self.files.is_locked(object.ino) {
+                true => Ok(Placement::default()),
+                false => self.placement(namespace, (*object).into()),
+            }))
+        });
+        placements.await
     }
 
     /// A restart of a store counts as a loss only for files that are unsynced. So for any other file, the count is final
@@ -91,16 +129,9 @@ impl Placements {
         outcomes.await
     }
 
-    /// Marks the copies that the request blames. The caller holds the file's lock.
-    async fn settle_placement(&self, from: ClientId, request: PlacementRequest) -> Result<Placement, Error> {
-        let object = ObjectId::from(request.object);
-        self.leader.read(|namespace| namespace.history(object).and(namespace.copies_of(object))).await?;
-        self.leader.require_alive(from)?;
-        if request.is_suspect {
-            self.leader.due.suspects.add(object);
-        }
-        let (placement, asker) =
-            (self.placement(object)?, StoreNumber::of(from.node, DiskNumber::of_field(request.disk)));
+    /// The copies that a request wants to have marked stale.
+    fn blamed(&self, from: ClientId, request: PlacementRequest, placement: &Placement) -> Vec<StoreNumber> {
+        let asker = StoreNumber::of(from.node, DiskNumber::of_field(request.disk));
         let mut failed: Vec<StoreNumber> = request.failed.into_iter().map(StoreNumber).collect();
         if request.takes_over {
             let before: Vec<StoreNumber> = placement.stores().take_while(|store| *store != asker).collect();
@@ -109,25 +140,38 @@ impl Placements {
             }
         }
         if failed.is_empty() || !placement.has(asker) {
-            return Ok(placement);
+            return Vec::new();
         }
         // If a store that is out of service blames a copy on one in service, the accuser's copy is marked stale instead.
         let is_up = |store: &StoreNumber| self.stores.is_up(*store);
         if !is_up(&asker) && failed.iter().any(|store| placement.has(*store) && is_up(store)) {
             failed = vec![asker];
         }
-        self.mark_locked(object, &failed).await?;
-        self.placement(object)
+        failed
     }
 
     /// Marks the copies on `stores` stale. False if that would leave no current copy.
     pub async fn mark_stale(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
-        let _file = self.files.lock(object.ino).await;
-        self.mark_locked(object, stores).await
+        self.mark_stale_by(Delivery::AtOnce, object, stores).await
     }
 
-    async fn mark_locked(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
-        self.invalidate(object).await?;
+    pub async fn mark_stale_by(
+        &self,
+        delivery: Delivery,
+        object: ObjectId,
+        stores: &[StoreNumber],
+    ) -> Result<bool, Error> {
+        let _file = self.files.lock(object.ino).await;
+        self.mark_locked(delivery, object, stores).await
+    }
+
+    async fn mark_locked(
+        &self,
+        delivery: Delivery,
+        object: ObjectId,
+        stores: &[StoreNumber],
+    ) -> Result<bool, Error> {
+        self.invalidate(delivery, object).await?;
         self.rebuilds.lock().remove(&object);
         if stores.iter().any(|store| self.leader.peers.is_alive(store.node())) {
             self.leader.due.repairs.add(object.ino);
@@ -136,16 +180,23 @@ impl Placements {
     }
 
     /// Invalidates the object's placement, and gives out no new one until the guard is dropped.
-    pub async fn lock_placement(&self, object: ObjectId) -> Result<OwnedMutexGuard<()>, Error> {
+    pub async fn lock_placement(
+        &self,
+        delivery: Delivery,
+        object: ObjectId,
+    ) -> Result<OwnedMutexGuard<()>, Error> {
         let file = self.files.lock(object.ino).await;
-        self.invalidate(object).await.map(|()| file)
+        self.invalidate(delivery, object).await.map(|()| file)
     }
 
-    async fn invalidate(&self, object: ObjectId) -> Result<(), Error> {
+    async fn invalidate(&self, delivery: Delivery, object: ObjectId) -> Result<(), Error> {
         let call = || ObjectCall::Invalidate(ObjectList::of([object.into()]));
-        let placement = self.placement(object)?;
-        let stores: Vec<StoreNumber> = placement.stores().chain(placement.target()).collect();
-        let results = join_all(stores.into_iter().map(|store| self.leader.peers.store(store, call()))).await;
+        let mut stores = self.current_stores(object)?;
+        stores.extend(self.rebuild_of(object).map(|rebuild| StoreNumber(rebuild.target)));
+        let results = join_all(
+            stores.into_iter().map(|store| self.stores.call(delivery, store, object.into(), call())),
+        )
+        .await;
         let mut errors = results.into_iter().filter_map(Result::err);
         errors.find(|error| !matches!(error, Error::Down { .. })).map_or(Ok(()), Err)
     }
@@ -153,19 +204,21 @@ impl Placements {
     /// From now on the primary, which is returned, sends all changes to the stale copy on `target` too.
     pub async fn begin_rebuild(
         &self,
+        delivery: Delivery,
         object: ObjectId,
         target: StoreNumber,
-    ) -> Result<(Placement, RebuildAttempt), Error> {
-        let _file = self.lock_placement(object).await?;
+    ) -> Result<(Option<StoreNumber>, RebuildAttempt), Error> {
+        let _file = self.lock_placement(delivery, object).await?;
         let rebuild = RebuildAttempt { target: target.0, started: now_ns() };
-        let stores = self.placement(object)?.stores().chain([target]).collect();
-        self.rebuilds.lock().insert(object, (rebuild, stores));
-        Ok((self.placement(object)?, rebuild))
+        let current = self.current_stores(object)?;
+        self.rebuilds.lock().insert(object, (rebuild, [&current[..], &[target]].concat()));
+        Ok((current.first().copied(), rebuild))
     }
 
     /// Makes the rebuilt copy current if it `is_complete` and the placement has not changed meanwhile.
     pub async fn end_rebuild(
         &self,
+        delivery: Delivery,
         object: ObjectId,
         rebuild: RebuildAttempt,
         is_complete: bool,
@@ -179,13 +232,16 @@ impl Placements {
             if is_stamped && new_version != 0 {
                 let run = self.leader.store_record(target)?.run;
                 let list = ObjectList { run, new_version, ..ObjectList::of([object.into()]) };
-                let stamped =
-                    self.leader.peers.store(target, ObjectCall::SyncAndStat(list)).await.unwrap_or_default();
+                let stamped = self
+                    .stores
+                    .call(delivery, target, object.into(), ObjectCall::SyncAndStat(list))
+                    .await
+                    .unwrap_or_default();
                 is_stamped = stamped.stamps.iter().any(|stamp| stamp.version >= new_version);
                 self.stores.note_generation(target, run, stamped.generation)?;
             }
             let _file = self.files.lock(object.ino).await;
-            let invalidated = self.invalidate(object).await;
+            let invalidated = self.invalidate(delivery, object).await;
             let is_done = is_stamped && invalidated.is_ok() && stands();
             if is_done && version()? != new_version {
                 continue;

@@ -12,12 +12,13 @@ pub use schedule::run;
 use super::leader::{InodeSet, Leader};
 use super::placements::Placements;
 use super::scrubber::Scrubber;
-use super::stores::{RebuildAction, StoreHealth, StoreStates, Stores};
+use super::stores::{Delivery, RebuildAction, StoreHealth, StoreStates, Stores};
 use crate::host::FileMutex;
 use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::namespace::file_groups::{FileCounters, FileGroup};
 use crate::rpc::{Damage, ObjectCall, ObjectList, RebuildStep};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use progress::RepairProgress;
 use rustix::io::Errno;
@@ -62,14 +63,14 @@ impl Rebuilder {
     }
 
     /// Does all that can be done for one object. False if something has failed, and should be tried again.
-    async fn repair(&self, object: ObjectId) -> Result<bool, Error> {
+    async fn repair(&self, delivery: Delivery, object: ObjectId) -> Result<bool, Error> {
         let _turn = self.lock(object).await;
-        self.leader.load(&[object.ino]).await?;
-        self.reinstate(object).await?;
-        Ok(self.rebuild(object).await? & self.remove_garbage(object).await?)
+        self.leader.read(|namespace| namespace.history(object)).await?;
+        Box::pin(self.reinstate(object)).await?;
+        Ok(self.rebuild(delivery, object).await? & self.remove_garbage(delivery, object).await?)
     }
 
-    async fn rebuild(&self, object: ObjectId) -> Result<bool, Error> {
+    async fn rebuild(&self, delivery: Delivery, object: ObjectId) -> Result<bool, Error> {
         let (mut failed, mut compared) = (Vec::new(), None);
         while failed.len() < FAILURES_MAX {
             let read = self.leader.read(|namespace| {
@@ -79,11 +80,12 @@ impl Rebuilder {
             let Some((copies, wanted)) = read.await? else { break };
             let (store, result) = match self.stores.latest().next_step(&copies, wanted, &failed) {
                 None => break,
-                Some(RebuildAction::CopyTo(store)) => {
-                    (store, self.copy(&copies, store, true).await.map(|damage| compared = Some(damage)))
-                }
+                Some(RebuildAction::CopyTo(store)) => (
+                    store,
+                    self.copy(delivery, &copies, store, true).await.map(|damage| compared = Some(damage)),
+                ),
                 Some(RebuildAction::Remove(store)) => {
-                    (store, self.unlist(object, store, compared.clone()).await)
+                    (store, self.unlist(delivery, object, store, compared.clone()).await)
                 }
             };
             match result {
@@ -105,13 +107,14 @@ impl Rebuilder {
     /// `compared` is the unrepaired damage from a comparison that has just run, if one has.
     async fn unlist(
         &self,
+        delivery: Delivery,
         object: ObjectId,
         store: StoreNumber,
         compared: Option<Vec<Damage>>,
     ) -> Result<(), Error> {
         let damage = match compared {
             Some(damage) => damage,
-            None => self.scrubber.scrub_object(object).await?,
+            None => Box::pin(self.scrubber.scrub_object(object)).await?,
         };
         let copies = self.leader.load_copies(object).await?.ok_or(Errno::NOENT)?;
         // The copy may still help with a repair: a store that counts as in service may have been unable to read it just now.
@@ -121,7 +124,7 @@ impl Rebuilder {
             return Err(Errno::UCLEAN.into());
         }
         let is_spare = copies.current.iter().any(|other| *other != store && self.stores.is_up(*other));
-        if !is_spare || !self.placements.mark_stale(object, &[store]).await? {
+        if !is_spare || !self.placements.mark_stale_by(delivery, object, &[store]).await? {
             return Err(Errno::AGAIN.into());
         }
         self.leader.run(|change| change.move_stale_copy(object, store, false)).await
@@ -130,6 +133,7 @@ impl Rebuilder {
     /// Copies an object to `target`. Returns the damage that no copy could repair.
     async fn copy(
         &self,
+        delivery: Delivery,
         copies: &ObjectCopies,
         target: StoreNumber,
         is_throttled: bool,
@@ -137,7 +141,7 @@ impl Rebuilder {
         let (object, stores) = (ObjectId::from(copies.object), self.stores.latest());
         let involved: BTreeSet<_> =
             copies.current.iter().copied().filter(|store| stores.serves(*store)).chain([target]).collect();
-        let _admitted = if is_throttled { self.stores.admit(&involved).await } else { Vec::new() };
+        let _admitted = if is_throttled { self.stores.admit(delivery, &involved).await } else { Vec::new() };
         // The wait may have been long.
         let read = self.leader.read(|namespace| {
             let map = namespace.inode(object.ino)?.and_then(|inode| inode.objects).unwrap_or_default();
@@ -151,16 +155,14 @@ impl Rebuilder {
             .split_at(copies.current.iter().take_while(|store| !stores.serves(**store)).count());
         if !lost.is_empty() {
             let source = *rest.first().ok_or(Errno::AGAIN)?;
-            let is_readable = self.stores.stat(vec![(source, copies.object)]).await?.has(object, source);
-            if !is_readable || !self.placements.mark_stale(object, lost).await? {
+            let is_readable = self.stores.is_readable(delivery, source, copies.object).await?;
+            if !is_readable || !self.placements.mark_stale_by(delivery, object, lost).await? {
                 return Err(Errno::AGAIN.into());
             }
         }
-        if !self.leader.namespace(|namespace| namespace.mark_stale(object, &[target]))? {
-            return Err(Errno::AGAIN.into());
-        }
-        self.leader.run(|change| change.move_stale_copy(object, target, true)).await?;
-        let (placement, rebuild) = self.placements.begin_rebuild(object, target).await?;
+        self.leader.run(|change| change.add_stale_copy(object, target)).await?;
+        self.leader.revoke_vouchers(object.ino).await?;
+        let (source, rebuild) = self.placements.begin_rebuild(delivery, object, target).await?;
         let replaces = |store: &StoreNumber| {
             matches!(stores.health(*store), StoreHealth::Lost | StoreHealth::Draining)
                 || (*store != target && copies.emptied.contains(store))
@@ -168,15 +170,26 @@ impl Rebuilder {
         let running = self.progress.begin(object, if copies.listed.iter().any(replaces) { bytes } else { 0 });
         let (mut step, mut damage) = (RebuildStep { rebuild, offset: None }, Vec::new());
         let copied = async {
-            let source = placement.primary().ok_or(Errno::NOENT)?;
+            let (source, mut prepaid) = (source.ok_or(Errno::NOENT)?, 0);
+            if delivery == Delivery::InPage {
+                // So many are under way that paying afterwards would allow a long burst.
+                self.stores.pay_for(&involved, bytes).await?;
+                prepaid = bytes;
+                let hint = || ObjectCall::Prefetch(ObjectList::of([copies.object]));
+                join_all(
+                    [source, target].map(|store| self.stores.call(delivery, store, copies.object, hint())),
+                )
+                .await;
+            }
             loop {
                 let response =
-                    self.leader.peers.copy(source, copies.object, ObjectCall::Rebuild(step)).await?;
+                    self.stores.call(delivery, source, copies.object, ObjectCall::Rebuild(step)).await?;
                 self.scrubber.note_damage(object, step.offset.unwrap_or(0), &response)?;
                 damage.extend(response.damage.into_iter().filter(|damage| !damage.repaired));
-                if is_throttled {
-                    self.stores.pay_for(&involved, response.length).await?;
+                if is_throttled && (prepaid == 0 || response.length > prepaid) {
+                    self.stores.pay_for(&involved, response.length - prepaid).await?;
                 }
+                prepaid = prepaid.saturating_sub(response.length);
                 running.advance(response.length);
                 step.offset = response.offset;
                 if step.offset.is_none() {
@@ -185,7 +198,7 @@ impl Rebuilder {
             }
         };
         let copied = copied.await;
-        let ended = self.placements.end_rebuild(object, rebuild, copied.is_ok()).await;
+        let ended = self.placements.end_rebuild(delivery, object, rebuild, copied.is_ok()).await;
         // The source copy may be the one at fault.
         if let Err(Error::Directory { .. }) = copied {
             self.leader.due.suspects.add(object);
@@ -195,7 +208,7 @@ impl Rebuilder {
 
     /// Destroys the object's stale copies that no inode lists. The caller holds the object's lock. False if one is left
     /// on a store that is in service.
-    async fn remove_garbage(&self, object: ObjectId) -> Result<bool, Error> {
+    async fn remove_garbage(&self, delivery: Delivery, object: ObjectId) -> Result<bool, Error> {
         let garbage = self.leader.read(|namespace| {
             let listed = namespace.copies_of(object)?.map(|copies| copies.listed).unwrap_or_default();
             let marks = namespace.marks_of(object.ino)?.into_keys();
@@ -210,7 +223,7 @@ impl Rebuilder {
             }
             self.leader.sync().await?;
             let destroy = ObjectCall::Destroy(ObjectList::of([object.into()]));
-            match is_removed || self.leader.peers.store(store, destroy).await.is_ok() {
+            match is_removed || self.stores.call(delivery, store, object.into(), destroy).await.is_ok() {
                 true => self.leader.read(|namespace| namespace.unmark(object, store)).await?,
                 false => is_done = false,
             }

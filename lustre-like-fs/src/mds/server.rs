@@ -178,7 +178,13 @@ impl MetadataServer {
                 response.quota = Some(Box::pin(self.quotas.serve(client, call)).await?.into())
             }
             MetadataCall::Placement(request) => {
-                response.placement = Some(Box::pin(self.placements.placement_for(client, request)).await?)
+                let is_read_only = request.failed.is_empty() && !request.takes_over;
+                let (placement, batch) = Box::pin(self.placements.placement_for(client, request)).await?;
+                (response.placement, *seen) = (Some(placement), is_read_only.then_some(batch));
+            }
+            MetadataCall::Placements(list) => {
+                let (placements, batch) = Box::pin(self.placements.placements_for(client, &list)).await?;
+                (response.placements, *seen) = (placements, Some(batch));
             }
             MetadataCall::WriteOutcomes(list) => {
                 response.outcomes = Box::pin(self.placements.write_outcomes(&list)).await?

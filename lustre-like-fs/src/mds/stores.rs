@@ -1,14 +1,15 @@
 //! The leader's picture of all object stores: which serve, which are expected back, and which take new objects.
 
 mod calls;
+mod pages;
 mod plan;
 mod reports;
 mod throttle;
 
 pub use calls::{CopyObservation, StoreReplies};
+pub use pages::Delivery;
 pub use plan::{RebuildAction, StoreHealth, StoreStates};
 pub use reports::{headroom, is_full};
-pub use throttle::COPIES_PER_STORE;
 
 use super::leader::{Leader, LeaderStore};
 use crate::model::{Error, NodeRecord, Racks, StoreNumber, Topology, distinct_nodes};
@@ -48,12 +49,13 @@ pub struct Stores {
     latest: Mutex<Arc<StoreStates>>,
     reports: Mutex<BTreeMap<StoreNumber, NodeReports>>,
     throttle: Throttle,
+    pages: Arc<pages::PageQueues>,
 }
 
 impl Stores {
     pub fn new(leader: Arc<Leader>) -> Stores {
-        let (away, latest, reports, throttle) = Default::default();
-        Stores { leader, away, latest, reports, throttle }
+        let (away, latest, reports, throttle, pages) = Default::default();
+        Stores { leader, away, latest, reports, throttle, pages }
     }
 
     /// The result of the last [`Stores::states`], which is at most a second old. It is good enough for
@@ -114,19 +116,17 @@ impl Stores {
     }
 
     /// Whether I/O should wait for this store. One that does not open, or whose disk keeps failing, is not worth it.
-    pub fn is_expected(&self, store: StoreNumber) -> bool {
+    pub fn is_expected_in(&self, namespace: &Namespace<LeaderStore>, store: StoreNumber) -> bool {
         let view = self.leader.peers.view();
-        let is_expected = self.leader.namespace(|namespace| {
-            let record = namespace.store_record(store);
-            Ok(match view.node(store.node()).map(|_| self.health(namespace, &view, store)) {
-                None | Some((StoreHealth::Lost, _)) => false,
-                Some((_, away)) if state_of(&record, &view, store) == StoreState::Failed => {
-                    record.is_stalled || (record.has_lost_writes && away < self.leader.peers.hang_limit())
-                }
-                Some(_) => true,
-            })
-        });
-        is_expected.unwrap_or(false)
+
+        let record = namespace.store_record(store);
+        match view.node(store.node()).map(|_| self.health(namespace, &view, store)) {
+            None | Some((StoreHealth::Lost, _)) => false,
+            Some((_, away)) if state_of(&record, &view, store) == StoreState::Failed => {
+                record.is_stalled || (record.has_lost_writes && away < self.leader.peers.hang_limit())
+            }
+            Some(_) => true,
+        }
     }
 
     /// New objects go to the stores that work and have room; if those are too few for their copies, to the least full

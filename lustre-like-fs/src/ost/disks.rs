@@ -1,8 +1,8 @@
 //! The object servers of a node, one for each disk. They share one RPC service, which passes each request to its
 //! server.
 
-use super::ObjectError;
 use super::server::{ObjectServer, TrafficCounters};
+use super::{ObjectError, pages};
 use crate::model::{DiskNumber, Error};
 use crate::peers::Peers;
 use crate::rpc::{ObjectCall, ObjectRequest, ObjectResponse, PROTOCOL, StoreSpace};
@@ -86,6 +86,9 @@ impl Disks {
                 response.length = (self.replace)(Some(DiskNumber::of_field(disk))).await?.into()
             }
             _ => match self.get(DiskNumber::of_field(request.disk)) {
+                Some(server) if !request.more.is_empty() => {
+                    response.page = Box::pin(pages::execute(&server, from, request)).await
+                }
                 Some(server) => return server.execute(from, request, message.bulk).await,
                 // A server that does not exist has cached nothing.
                 None if matches!(request.call, Some(ObjectCall::Invalidate(_))) => {}
@@ -121,19 +124,10 @@ impl Disks {
 impl Service for Disks {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
         Reply::later(async move {
-            let (response, bulk) = self.execute(from.node, request).await.unwrap_or_else(|fault| {
-                let errno = fault.errno();
-                let cause = if errno == Errno::IO { fault.to_string() } else { String::new() };
-                (
-                    ObjectResponse {
-                        errno: errno.raw_os_error().unsigned_abs(),
-                        cause,
-                        is_out_of_service: matches!(fault, ObjectError::OutOfService(_)),
-                        ..ObjectResponse::default()
-                    },
-                    Bytes::new(),
-                )
-            });
+            let (response, bulk) = self
+                .execute(from.node, request)
+                .await
+                .unwrap_or_else(|fault| (pages::failure(&fault), Bytes::new()));
             Message { head: ObjectResponse { protocol: PROTOCOL, ..response }.encode_to_vec().into(), bulk }
         })
     }

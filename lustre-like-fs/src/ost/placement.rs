@@ -6,7 +6,7 @@ use super::ObjectError;
 use crate::host::now_ns;
 use crate::model::{ObjectId, ObjectRef};
 use crate::peers::Peers;
-use crate::rpc::{MISDIRECTED, Placement, PlacementRequest};
+use crate::rpc::{MISDIRECTED, MetadataCall, ObjectList, Placement, PlacementRequest};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
@@ -15,6 +15,11 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 
 const ENTRIES_MAX: usize = 1 << 16;
+
+/// The metadata server sends invalidations only to the stores with a copy or a rebuild.
+fn is_told(peers: &Peers, placement: &Placement) -> bool {
+    placement.has(peers.local_store()) || placement.target() == Some(peers.local_store())
+}
 
 #[derive(Default)]
 pub struct PlacementCache(Mutex<HashMap<ObjectId, Arc<PlacementEntry>>>);
@@ -45,6 +50,20 @@ impl PlacementCache {
         if entries.get(&object).is_some_and(|entry| Arc::strong_count(entry) == 1) {
             entries.remove(&object);
         }
+    }
+
+    /// Fetches these placements with one request.
+    pub async fn fetch_all(&self, peers: &Peers, list: &ObjectList) -> Result<(), ObjectError> {
+        let entries = Vec::from_iter(list.objects.iter().map(|object| self.entry((*object).into())));
+        let before = Vec::from_iter(entries.iter().map(|entry| entry.state.lock().invalidations));
+        let placements = Box::pin(peers.metadata(MetadataCall::Placements(list.clone()))).await?.placements;
+        for ((entry, before), placement) in entries.iter().zip(before).zip(placements) {
+            let mut state = entry.state.lock();
+            if state.invalidations == before && is_told(peers, &placement) {
+                state.placement.get_or_insert(Arc::new(placement));
+            }
+        }
+        Ok(())
     }
 
     pub fn invalidate_all(&self) {
@@ -107,10 +126,7 @@ impl PlacementEntry {
             let placement = Arc::new(peers.placement(request).await?);
             let mut state = self.state.lock();
             if state.invalidations == invalidations {
-                // The metadata server sends invalidations only to the nodes with a copy or a rebuild.
-                let is_told =
-                    placement.has(peers.local_store()) || placement.target() == Some(peers.local_store());
-                state.placement = is_told.then(|| placement.clone());
+                state.placement = is_told(peers, &placement).then(|| placement.clone());
                 return Ok(CachedPlacement { placement, invalidations });
             }
         }

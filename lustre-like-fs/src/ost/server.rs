@@ -142,6 +142,11 @@ impl ObjectServer {
         mut request: ObjectRequest,
         bulk: Bytes,
     ) -> Result<(ObjectResponse, Bytes), ObjectError> {
+        if request.voucher.is_some()
+            && let Some(reply) = Box::pin(self.read_vouched(copies, from, &request)).await
+        {
+            return Ok(reply);
+        }
         let (mut verifiers, mut is_only_copy) = (Vec::new(), true);
         if request.call.as_ref().is_some_and(ObjectCall::is_read_only) && !request.is_direct {
             let placement = copies.require_current(request.object).await?;
@@ -186,6 +191,24 @@ impl ObjectServer {
         }
         response.verifiers.append(&mut verifiers);
         Ok((response, Bytes::new()))
+    }
+
+    /// Serves a read without a placement. `None` if anything is amiss: the copy may then be stale.
+    async fn read_vouched(
+        &self,
+        copies: &ObjectReplicator,
+        from: NodeId,
+        request: &ObjectRequest,
+    ) -> Option<(ObjectResponse, Bytes)> {
+        let (Some(voucher), Some(ObjectCall::Read(extent))) = (request.voucher, &request.call) else {
+            return None;
+        };
+        let object = crate::model::ObjectRef { version: voucher.version, ..request.object };
+        let open = self.serving_store().ok()?.get(object).await.ok()??;
+        (open.length().await == voucher.length).then_some(())?;
+        self.read(copies, from, &ObjectRequest { object, ..request.clone() }, range_of(*extent).ok()?)
+            .await
+            .ok()
     }
 
     /// A store that has lost writes and is out of service serves a read only if no other copy can.
@@ -346,6 +369,8 @@ impl ObjectServer {
                 list.objects.iter().for_each(|object| copies.placements.forget_if_idle((*object).into()));
                 return response;
             }
+            ObjectCall::Prefetch(list) if copies.placements.fetch_all(&self.peers, &list).await.is_ok() => {}
+            // An older leader gives one placement at a time.
             ObjectCall::Prefetch(list) => {
                 futures_util::future::join_all(
                     list.objects.iter().map(|object| copies.require_current(*object)),

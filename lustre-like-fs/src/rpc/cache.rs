@@ -185,6 +185,17 @@ pub struct LockGrant {
     /// With CW: the lock allows only writes to this range and those granted before, and they may be buffered.
     #[prost(message, optional, tag = "8")]
     pub range: Option<StridedRange>,
+    #[prost(message, optional, tag = "9")]
+    pub voucher: Option<FileVoucher>,
+}
+
+/// While the lock lasts and the file's object map has `map_version`, any copy that has `version` may be read.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct FileVoucher {
+    #[prost(uint64, tag = "1")]
+    pub map_version: u64,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
 }
 
 /// The mode with this number; NL, which allows nothing, if there is none.

@@ -17,7 +17,7 @@ pub struct MetadataRequest {
     pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80, 81, 82, 90"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80, 81, 82, 83, 90"
     )]
     pub call: Option<MetadataCall>,
     /// The cache protocol's part of a request from a caching client.
@@ -140,6 +140,9 @@ pub enum MetadataCall {
     /// Close the handles that daemons of the sender's node have opened for operations of their own below this number.
     #[prost(uint64, tag = "82")]
     CloseAbandoned(u64),
+    /// The placements of these objects; an empty one for each that is about to change.
+    #[prost(message, tag = "83")]
+    Placements(ObjectList),
 }
 
 /// Gives a FIFO the host `to` if its host is `from`. The reply has the attributes either way.
@@ -450,6 +453,9 @@ pub struct MetadataResponse {
     /// After `Getattr`: the directory has snapshots.
     #[prost(bool, tag = "65")]
     pub has_snapshots: bool,
+    /// After `Placements`, in order.
+    #[prost(message, repeated, tag = "66")]
+    pub placements: Vec<Placement>,
     /// After `Describe`.
     #[prost(message, optional, boxed, tag = "63")]
     pub inode: Option<Box<crate::model::Inode>>,

@@ -9,6 +9,8 @@ use rustix::io::Errno;
 
 /// The answer of a server whose copy is not current, or that is not the primary for a change. Nothing is promised.
 pub const MISDIRECTED: Errno = Errno::REMOTE;
+/// The most objects that one store copies at a time.
+pub const COPIES_PER_STORE: usize = 8;
 /// The largest payload of one read or write.
 pub const TRANSFER_BYTES_MAX: usize = 1 << 20;
 
@@ -61,11 +63,26 @@ pub struct ObjectRequest {
     /// An earlier attempt may have reached a server.
     #[prost(bool, tag = "100")]
     pub is_resent: bool,
+    /// With a read: the store need not ask whether its copy is current. An older store ignores this.
+    #[prost(message, optional, tag = "101")]
+    pub voucher: Option<CopyVoucher>,
+    /// From the leader: further calls of the same kind, each with only its `object`. An older store ignores them.
+    #[prost(message, repeated, tag = "102")]
+    pub more: Vec<ObjectRequest>,
     #[prost(
         oneof = "ObjectCall",
         tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 73, 76"
     )]
     pub call: Option<ObjectCall>,
+}
+
+/// What a copy must have to serve a read under a [`super::FileVoucher`].
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct CopyVoucher {
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(uint64, tag = "2")]
+    pub length: u64,
 }
 
 impl ObjectRequest {
@@ -323,6 +340,9 @@ pub struct ObjectResponse {
     pub is_synced: bool,
     #[prost(message, repeated, tag = "50")]
     pub spaces: Vec<StoreSpace>,
+    /// For a request with `more` calls: the responses to all, in order.
+    #[prost(message, repeated, tag = "100")]
+    pub page: Vec<ObjectResponse>,
     /// After `Inventory`.
     #[prost(message, repeated, tag = "51")]
     pub objects: Vec<ObjectRef>,

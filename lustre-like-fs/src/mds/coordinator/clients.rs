@@ -73,6 +73,9 @@ impl<S: Store> Coordinator<S> {
         for KeptLock { lock, mode, has_ranges } in kept.iter().filter(|_| self.sessions.contains_key(&client))
         {
             self.table.grant(lock.ino, client, rpc::mode_of(*mode), lock.number);
+            if rpc::mode_of(*mode).covers(Mode::PR) {
+                self.table.note_voucher(lock.ino, client);
+            }
             if *has_ranges {
                 self.table.add_range(lock.ino, client, (0..u64::MAX).into());
             }
@@ -195,13 +198,10 @@ impl<S: Store> Coordinator<S> {
                 .any(|(handle, _)| (handle.node, handle.incarnation) == (client.node.0, client.incarnation))
             {
                 let keys = [record::inline_key(lock.ino)];
-                response.grants.extend(self.records(
-                    client,
-                    lock.ino,
-                    rpc::mode_of(lock.mode),
-                    &keys,
-                    None,
-                )?);
+                response.grants.extend(
+                    self.records(client, lock.ino, rpc::mode_of(lock.mode), &keys, None)?
+                        .map(|grant| rpc::LockGrant { voucher: None, ..grant }),
+                );
                 if let Some(mode) = self.table.holder(lock.ino, client).map(|held| held.mode) {
                     self.table.grant(lock.ino, client, mode, number);
                 }

@@ -265,7 +265,8 @@ impl<S: Store> Coordinator<S> {
         }
         self.sequences.extend(prefetch.sequence);
         grants.iter().for_each(|grant| {
-            self.table.grant(grant.ino, client, crate::rpc::mode_of(grant.mode), request.number)
+            self.table.grant(grant.ino, client, crate::rpc::mode_of(grant.mode), request.number);
+            grant.voucher.inspect(|_| self.table.note_voucher(grant.ino, client));
         });
         plan.keys().for_each(|&ino| self.table.begin_turn(now.steady, ino, client));
         Ok(Some(grants))
@@ -285,10 +286,12 @@ impl<S: Store> Coordinator<S> {
         if !mode.covers(Mode::PR) {
             return Ok(Some(grant));
         }
-        let Some(inode) = self.namespace.inode(ino)? else { return Ok(None) };
-        let store = self.namespace.store();
+        let (store, key) = (self.namespace.store(), record::inode_key(ino));
+        let Some(value) = store.read(&key)? else { return Ok(None) };
+        let inode: Inode = record::decode(&key, &value)?;
+        let voucher = keys.iter().any(|key| key.starts_with(record::INLINE)).then(|| self.voucher(&inode));
         let present = |(key, value)| MetadataRow { key, value: Some(value) };
-        grant.rows.push(present((record::inode_key(ino), inode.encode_to_vec())));
+        grant.rows.push(present((key, value)));
         let mut keys: Vec<Vec<u8>> = keys.to_vec();
         keys.retain(|key| match &key[..1] {
             record::INLINE => inode.inline().length > 0,
@@ -314,6 +317,7 @@ impl<S: Store> Coordinator<S> {
         for key in keys {
             grant.rows.push(MetadataRow { value: store.read(&key)?, key });
         }
+        grant.voucher = voucher.transpose()?.flatten();
         let handles = self.namespace.index.all_handles_of(ino);
         for (handle, writes) in handles.filter(|(handle, _)| mode == Mode::EX || is_own(client, handle)) {
             grant.rows.push(present((record::open_key(&handle), record::handle_value(writes))));

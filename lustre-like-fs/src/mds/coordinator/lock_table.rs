@@ -24,6 +24,7 @@ pub struct Holder {
     pub is_being_revoked: bool,
     /// The client's copy of the inode is good for reading, but not for changing.
     pub is_outdated: bool,
+    pub has_voucher: bool,
     turn: Option<Turn>,
     /// The names that the client has changed under the lock, as far as they are flushed.
     changes: u16,
@@ -195,11 +196,16 @@ impl LockTable {
                     number,
                     is_being_revoked: false,
                     is_outdated: false,
+                    has_voucher: false,
                     turn: None,
                     changes: 0,
                 },
             ),
         }
+    }
+
+    pub fn note_voucher(&mut self, ino: u64, client: ClientId) {
+        self.holders.get_mut(ino, client).into_iter().for_each(|held| held.has_voucher = true);
     }
 
     /// Adds to a lock that is new, or is a range lock already.

@@ -3,7 +3,7 @@
 use super::Rebuilder;
 use super::balance::{MovingObject, StoreCapacities};
 use crate::mds::leader::ListWalk;
-use crate::mds::stores::{StoreHealth, is_full};
+use crate::mds::stores::{Delivery, StoreHealth, is_full};
 use crate::model::{DiskSpace, Error, Inode, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::namespace::file_groups::FileGroup;
@@ -178,8 +178,8 @@ impl Rebuilder {
         };
         // The repairs clean up whatever a failed move leaves.
         self.leader.due.repairs.add(object.ino);
-        let damage = self.copy(&copies, to, is_throttled).await?;
-        self.unlist(object, from, Some(damage)).await?;
-        self.remove_garbage(object).await.map(drop)
+        let damage = self.copy(Delivery::AtOnce, &copies, to, is_throttled).await?;
+        self.unlist(Delivery::AtOnce, object, from, Some(damage)).await?;
+        self.remove_garbage(Delivery::AtOnce, object).await.map(drop)
     }
 }

@@ -2,6 +2,7 @@
 //! a store was started from a snapshot by mistake, and its newer contents are put back.
 
 use super::Rebuilder;
+use crate::mds::stores::Delivery;
 use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 
@@ -17,7 +18,7 @@ impl Rebuilder {
         if !answers.has(object, store) || copies.current.iter().any(|current| answers.has(object, *current)) {
             return Ok(());
         }
-        let _file = self.placements.lock_placement(object).await?;
+        let _file = self.placements.lock_placement(Delivery::AtOnce, object).await?;
         if self.unchanged_copy(object)?.is_some_and(|(_, now, since)| (now, since) == (store, version)) {
             tracing::info!(object.ino, object.stripe, %store, "a stale copy has missed no change, and serves again");
             self.leader.namespace(|namespace| namespace.unmark(object, store))?;
@@ -35,6 +36,9 @@ impl Rebuilder {
             #[cfg(test)]
             let is_known = is_known || crate::sim::has(crate::sim::CanaryBug::ReinstatesChanged);
             let store = history.unchanged_on.map(StoreNumber).filter(|_| is_known);
+            if store.is_none() {
+                return Ok(None);
+            }
             let found = namespace.copies_of(object)?.zip(store);
             let stale = found
                 .filter(|(copies, store)| copies.listed.contains(store) && !copies.current.contains(store));

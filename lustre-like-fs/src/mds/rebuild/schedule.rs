@@ -4,21 +4,27 @@
 
 use super::Rebuilder;
 use crate::mds::leader::{FILES_PER_PAGE, ListWalk, logged};
-use crate::mds::stores::{COPIES_PER_STORE, RebuildAction, StoreHealth, StoreStates};
+use crate::mds::stores::{Delivery, RebuildAction, StoreHealth, StoreStates};
+use crate::model::record::marks_prefix;
 use crate::model::{Error, ObjectId};
 use crate::namespace::file_groups::FileGroup;
-use crate::namespace::{ObjectCopies, read_all};
-use futures_util::StreamExt;
+use crate::namespace::{Store, read_all};
+use crate::rpc::COPIES_PER_STORE;
 use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedMutexGuard, mpsc};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The most objects that are under way, however many stores there are.
+/// The most large objects that are under way, however many stores there are.
 const OBJECTS_MAX: usize = 2_048;
+/// The calls for a closed file's object up to this size go in pages.
+const PAGED_BYTES_MAX: u64 = 4 << 20;
+/// How many objects are handed to the workers ahead.
+const QUEUED_MAX: usize = 32;
 /// The minimum and maximum of the exponential backoff before failed work is retried.
 const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
 const IDLE_CHECK: Duration = Duration::from_secs(1);
@@ -53,38 +59,50 @@ impl StoreStates {
 }
 
 /// Repairs objects until it is dropped.
-pub async fn run(rebuilder: &Rebuilder) {
-    let (sender, receiver) = mpsc::channel(1);
+pub async fn run(rebuilder: &Arc<Rebuilder>) {
+    let (sender, receiver) = mpsc::channel(QUEUED_MAX);
     tokio::join!(biased; work(rebuilder, receiver), feed_files(rebuilder, &sender), feed_lists(rebuilder, &sender));
 }
 
-async fn work(rebuilder: &Rebuilder, mut objects: mpsc::Receiver<ObjectId>) {
-    let mut running = FuturesUnordered::new();
-    let repair = |object: ObjectId| async move { (object, logged(rebuilder.repair(object).await)) };
+async fn work(rebuilder: &Arc<Rebuilder>, mut objects: mpsc::Receiver<(ObjectId, Delivery)>) {
+    let (mut running, mut weight) = (JoinSet::new(), 0);
+    let most = || rebuilder.stores.latest().objects_at_once() * Delivery::AtOnce.weight();
     loop {
         tokio::select! {
             biased;
-            Some((object, is_done)) = running.next() => {
-                let (object, is_done): (ObjectId, bool) = (object, is_done);
-                let is_due_again = rebuilder.running.lock().remove(&object) == Some(true);
-                if !is_done {
-                    rebuilder.failed.lock().add(object.ino);
-                } else if is_due_again {
-                    // Only this object: two of one file would otherwise keep making each other due.
-                    rebuilder.running.lock().insert(object, false);
-                    running.push(repair(object));
-                }
-            }
-            Some(object) = objects.recv(), if running.len() < rebuilder.stores.latest().objects_at_once() => {
+            Some(ended) = running.join_next() => match ended {
+                Ok(delivery) => weight -= Delivery::weight(delivery),
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                // The runtime is shutting down.
+                Err(_) => {}
+            },
+            Some((object, delivery)) = objects.recv(), if weight < most() => {
                 if !*rebuilder.running.lock().entry(object).and_modify(|again| *again = true).or_default() {
-                    running.push(repair(object));
+                    weight += delivery.weight();
+                    running.spawn(repair_while_due(rebuilder.clone(), object, delivery));
                 }
             }
         }
     }
 }
 
-async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<ObjectId>) {
+/// It repeats only this object: two of one file would otherwise keep making each other due.
+async fn repair_while_due(rebuilder: Arc<Rebuilder>, object: ObjectId, delivery: Delivery) -> Delivery {
+    loop {
+        let is_done = logged(rebuilder.repair(delivery, object).await);
+        let mut running = rebuilder.running.lock();
+        let is_due_again = running.remove(&object) == Some(true);
+        if !is_done {
+            rebuilder.failed.lock().add(object.ino);
+        }
+        if !is_done || !is_due_again {
+            return delivery;
+        }
+        running.insert(object, false);
+    }
+}
+
+async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<(ObjectId, Delivery)>) {
     loop {
         let inos = {
             let mut due = rebuilder.leader.due.repairs.files.lock();
@@ -99,7 +117,7 @@ async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<ObjectId>) {
 }
 
 /// Walks the lists again whenever the stores change. What has been repaired has left them, so that costs little.
-async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<ObjectId>) {
+async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<(ObjectId, Delivery)>) {
     let (repairs, mut retry_at, mut pause) = (&rebuilder.leader.due.repairs, Instant::now(), RETRY[0]);
     loop {
         repairs.files.lock().all = false;
@@ -145,7 +163,7 @@ impl Rebuilder {
     async fn walk_lists(
         &self,
         stores: &StoreStates,
-        objects: &mpsc::Sender<ObjectId>,
+        objects: &mpsc::Sender<(ObjectId, Delivery)>,
     ) -> Result<bool, Error> {
         let (lists, is_indexed) = self.leader.namespace(|namespace| {
             let lists =
@@ -170,7 +188,7 @@ impl Rebuilder {
         &self,
         group: FileGroup,
         urgency: Urgency,
-        objects: &mpsc::Sender<ObjectId>,
+        objects: &mpsc::Sender<(ObjectId, Delivery)>,
     ) -> Result<bool, Error> {
         let (mut walk, mut has_others) = (ListWalk::new(vec![group], 0), false);
         while let Some(inos) = self.leader.next_listed(&mut walk).await? {
@@ -185,7 +203,7 @@ impl Rebuilder {
         &self,
         inos: &[u64],
         urgency: Urgency,
-        objects: &mpsc::Sender<ObjectId>,
+        objects: &mpsc::Sender<(ObjectId, Delivery)>,
     ) -> Result<bool, Error> {
         let stores = self.stores.latest();
         let due = self.leader.read(|namespace| {
@@ -195,28 +213,41 @@ impl Rebuilder {
                 let marked = marks?
                     .into_keys()
                     .filter(|(_, store)| stores.serves(*store) || !stores.health.contains_key(store));
-                let mut due: BTreeMap<ObjectId, Urgency> =
-                    marked.map(|(object, _)| (object, Urgency::Any)).collect();
+                let mut due: BTreeMap<ObjectId, (Urgency, Delivery)> =
+                    marked.map(|(object, _)| (object, (Urgency::Any, Delivery::InPage))).collect();
                 if let Some(inode) = &inode {
                     let wanted = namespace.wanted_copies(inode);
-                    let urgency = |copies: &ObjectCopies| match stores.next_step(copies, wanted, &[])? {
-                        RebuildAction::CopyTo(_) if wanted > 1 && stores.serving(copies) == 1 => {
-                            Some(Urgency::LastCopy)
+                    let records = inode.objects.iter().flat_map(|map| &map.objects);
+                    for (copies, record) in namespace.copies_in(inode)?.iter().zip(records) {
+                        let Some(step) = stores.next_step(copies, wanted, &[]) else { continue };
+                        let is_copy = matches!(step, RebuildAction::CopyTo(_));
+                        let is_urgent = is_copy && wanted > 1 && stores.serving(copies) == 1;
+                        let is_paged = is_copy
+                            && !namespace.index.unsynced.contains(ino)
+                            && record.stat.length <= PAGED_BYTES_MAX;
+                        if is_paged {
+                            // Its repair begins with these records, which are cheaper to fetch for many objects at once.
+                            let prefix = marks_prefix(ino);
+                            namespace.history(copies.object.into()).and(namespace.store().scan(
+                                &prefix,
+                                &prefix,
+                                usize::MAX,
+                            ))?;
                         }
-                        _ => Some(Urgency::Any),
-                    };
-                    let copies = namespace.copies_in(inode)?;
-                    due.extend(
-                        copies.iter().filter_map(|copies| Some((copies.object.into(), urgency(copies)?))),
-                    );
+                        let urgency = if is_urgent { Urgency::LastCopy } else { Urgency::Any };
+                        due.insert(
+                            copies.object.into(),
+                            (urgency, if is_paged { Delivery::InPage } else { Delivery::AtOnce }),
+                        );
+                    }
                 }
                 Ok(due)
             }))
         });
         let mut has_others = false;
-        for (object, own) in due.await?.into_iter().flatten() {
+        for (object, (own, delivery)) in due.await?.into_iter().flatten() {
             if urgency == Urgency::Any || own == urgency {
-                objects.send(object).await.map_err(|_| Error::Stopped)?;
+                objects.send((object, delivery)).await.map_err(|_| Error::Stopped)?;
             } else {
                 has_others = true;
             }

@@ -1,8 +1,9 @@
 //! Holds rebuilds, moves and scrubs to the rate of each store that takes part, and to that of the cluster if it has
 //! one.
 
-use super::Stores;
+use super::{Delivery, Stores};
 use crate::model::{BLOCK, Error, StoreNumber};
+use crate::rpc::COPIES_PER_STORE;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
@@ -11,12 +12,20 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-/// The most objects that are copied from or to one store at a time.
-pub const COPIES_PER_STORE: usize = 8;
 /// A store that programs keep busy gets this much less than its rate.
 const BUSY_DIVISOR: u32 = 4;
 /// Time that was not used counts for this long, so that the timer's granularity does not lower the rate.
 const CARRY_OVER: Duration = Duration::from_millis(50);
+
+impl Delivery {
+    /// An object's share of what may be under way. One in a page mostly waits for the others.
+    pub fn weight(self) -> usize {
+        match self {
+            Delivery::AtOnce => 16,
+            Delivery::InPage => 1,
+        }
+    }
+}
 
 #[derive(Default)]
 pub struct Throttle {
@@ -28,11 +37,14 @@ struct Lane {
     /// When the bytes so far will have been paid for. Those who wait for the mutex are served in order.
     paid: tokio::sync::Mutex<Instant>,
     copies: Arc<Semaphore>,
+    unpaged: Arc<Semaphore>,
 }
 
 impl Default for Lane {
     fn default() -> Lane {
-        Lane { paid: Instant::now().into(), copies: Arc::new(Semaphore::new(COPIES_PER_STORE)) }
+        let [copies, unpaged] =
+            [Delivery::AtOnce.weight(), 1].map(|each| Arc::new(Semaphore::new(each * COPIES_PER_STORE)));
+        Lane { paid: Instant::now().into(), copies, unpaged }
     }
 }
 
@@ -57,12 +69,22 @@ impl Stores {
     }
 
     /// Waits until the stores can take part in one more copy. They are taken in order, so no two wait for each other.
-    pub async fn admit(&self, stores: &BTreeSet<StoreNumber>) -> Vec<OwnedSemaphorePermit> {
+    pub async fn admit(
+        &self,
+        delivery: Delivery,
+        stores: &BTreeSet<StoreNumber>,
+    ) -> Vec<OwnedSemaphorePermit> {
         let mut permits = Vec::new();
         for store in stores {
-            permits.extend(self.lane(*store).copies.clone().acquire_owned().await);
+            permits
+                .extend(self.lane(*store).copies.clone().acquire_many_owned(delivery.weight() as u32).await);
         }
         permits
+    }
+
+    /// For the copies that were admitted for a page, which their source has not executed.
+    pub(super) async fn admit_unpaged(&self, source: StoreNumber) -> Option<OwnedSemaphorePermit> {
+        self.lane(source).unpaged.clone().acquire_owned().await.ok()
     }
 
     /// Returns when each of the stores has had the time for a step that has gone through so many bytes.

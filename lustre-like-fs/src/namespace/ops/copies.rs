@@ -20,6 +20,19 @@ impl<S: Store> MetadataTransaction<'_, S> {
         Ok(Self::reply(&inode))
     }
 
+    /// Lists a stale copy on `store` as the object's last. EAGAIN if the store has a current one.
+    pub(crate) fn add_stale_copy(&mut self, object: ObjectId, store: StoreNumber) -> Result<(), Error> {
+        let (mark, marks) = (record::stale_key(object, store), record::marks_prefix(object.ino));
+        if self.scan(&marks, &marks, usize::MAX)?.iter().all(|(key, _)| *key != mark) {
+            let placed = self.stored_inode(object.ino)?.and_then(|inode| inode.placed_object(object.stripe));
+            if placed.ok_or(Errno::NOENT)?.1.contains(&store) {
+                return Err(Errno::AGAIN.into());
+            }
+            self.write(mark, Vec::new());
+        }
+        self.move_stale_copy(object, store, true)
+    }
+
     /// Takes the stale copy on `store` out of the list. If it `stays` it goes to the end, so the primary never changes
     /// when a copy becomes current.
     pub(crate) fn move_stale_copy(
