@@ -56,6 +56,7 @@ fn on_cluster(args: &[&str]) -> Result<(), Error> {
         ["pm", part] => areas::pm::run(part),
         ["fs", rows @ ..] => areas::fs::run(rows),
         ["fs-rdma", state_dir, client, server] => areas::fs::run_rdma(state_dir, client, server),
+        ["fs-crowd-server", node, directory] => areas::fs::crowd::server::run(node, directory),
         ["fs-worker", args @ ..] => areas::fs::worker::run(args),
         _ => Err(USAGE.into()),
     }

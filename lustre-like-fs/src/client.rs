@@ -21,6 +21,8 @@ mod room;
 pub(crate) mod snapshots;
 pub mod stripes;
 pub(crate) mod trash;
+#[doc(hidden)]
+pub mod unmounted;
 mod unsynced;
 mod vouchers;
 mod write;

@@ -5,6 +5,7 @@
 mod ceph;
 mod client;
 mod copies;
+pub mod crowd;
 mod faults;
 mod glusterfs;
 mod io500;
@@ -15,6 +16,7 @@ mod programs;
 mod quotas;
 mod root;
 mod scaling;
+mod shuffled;
 mod site;
 mod small;
 mod snapshots;
@@ -120,6 +122,8 @@ const OTHER_ROWS: [&str; 23] = [
     "cold",
 ];
 
+const LEADER_ROWS: [&str; 5] = ["rebuild.small", "crowd", "crowd.load", "crowd.failover", "shuffled"];
+
 /// Measures and prints the named rows, or all.
 pub fn run(names: &[&str]) -> Result<(), Error> {
     let known: Vec<&str> = ROWS
@@ -127,6 +131,7 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
         .map(|row| row.name)
         .chain(OTHER_ROWS)
         .chain(snapshots::ROWS)
+        .chain(LEADER_ROWS)
         .chain(programs::rows())
         .collect();
     if let Some(name) = names.iter().find(|name| !known.contains(name)) {
@@ -152,6 +157,9 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     if chosen("rebuild") {
         site::rebuild()?;
     }
+    if chosen("rebuild") || chosen("rebuild.small") {
+        site::small_objects()?;
+    }
     if chosen("missed") {
         site::missed()?;
     }
@@ -160,6 +168,15 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     }
     if chosen("cold") {
         site::cold()?;
+    }
+    if chosen("crowd") || chosen("crowd.load") {
+        crowd::load()?;
+    }
+    if chosen("crowd") || chosen("crowd.failover") {
+        crowd::failover()?;
+    }
+    if chosen("shuffled") {
+        shuffled::run()?;
     }
     if chosen("trash") {
         snapshots::trash()?;
@@ -174,6 +191,7 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
         name.starts_with("programs")
             || site::ROWS.contains(name)
             || snapshots::ROWS.contains(name)
+            || LEADER_ROWS.contains(name)
             || ["io500", "ceph", "profile", "root", "import"].contains(name)
     };
     if !names.is_empty() && names.iter().all(is_on_disk) {

@@ -26,7 +26,7 @@ pub fn compare(
     print(name, &BlockMeasurements { ours, peer }, label, unit, goal);
 }
 
-fn status(cluster: &Cluster) -> Value {
+pub fn status(cluster: &Cluster) -> Value {
     serde_json::from_str(&cluster.sh(1, "ssi fs status --json").out).unwrap_or_default()
 }
 
@@ -58,11 +58,11 @@ pub fn rebuild() -> Result<(), Error> {
         Ok::<_, Error>(vec![bytes / super::MIB as f64 / started.elapsed().as_secs_f64()])
     };
     compare("fs.rebuild.24_stores", rate("4")?, ("6_stores", rate("1")?), Unit::MibPerSecond, AtLeast(3.0));
-    small_objects()
+    Ok(())
 }
 
 /// What a copy of 64 KiB costs the leader, which has no object store here, when no rate holds the rebuild back.
-fn small_objects() -> Result<(), Error> {
+pub fn small_objects() -> Result<(), Error> {
     let cluster = cluster(4, &["--no-shm", "--disks", "2", "--failure-timeout", "5s"])?;
     configure(&cluster, "storage = false")?;
     let fill = "head -c 640M /dev/zero | tr '\\0' x | split -a 4 -b 64K; ssi fs sync";
@@ -217,16 +217,10 @@ fn restart_costs(cluster: &Cluster) -> Result<Vec<f64>, Error> {
     (0..3).map(once).collect()
 }
 
-/// Lookups of random files that no node has cached, while each read of the database takes a millisecond. Of
-/// 400,000 files, only the older ones are asked for, which have left the database's write buffer.
-pub fn cold() -> Result<(), Error> {
-    /// With more in one directory, most would find their blocks cached.
-    const LOOKUPS: u64 = 50;
-    let cluster = &tcp_cluster(3, "authenticated")?;
-    fill(cluster, &mut 0, 400_000)?;
-    cluster.ok(2, "ssi fs sync");
-    let (library, wrapper) = (cluster.dir.join("slow_reads.so"), cluster.dir.join("slow-ssi"));
-    std::fs::write(cluster.dir.join("slow_reads.c"), include_str!("slow_reads.c"))?;
+/// Restarts node 1 with a library from this C source preloaded.
+pub fn restart_with_library(cluster: &Cluster, source: &str) -> Result<(), Error> {
+    let (library, wrapper) = (cluster.dir.join("slow.so"), cluster.dir.join("slow-ssi"));
+    std::fs::write(cluster.dir.join("slow.c"), source)?;
     let script = format!(
         "#!/bin/sh\nLD_PRELOAD='{}' exec '{}' \"$@\"\n",
         library.display(),
@@ -235,17 +229,26 @@ pub fn cold() -> Result<(), Error> {
     std::fs::write(&wrapper, script)?;
     cluster.inside_ok(
         None,
-        &format!(
-            "cd {}; chmod +x slow-ssi; cc -shared -fPIC -o slow_reads.so slow_reads.c",
-            cluster.dir.display()
-        ),
+        &format!("cd {}; chmod +x slow-ssi; cc -shared -fPIC -o slow.so slow.c", cluster.dir.display()),
     );
-    restart(cluster, 2, || ());
     let network = cluster.network(1);
     cluster.kill_node(1);
     wait_until("the node has ended", TIMEOUT, || cluster.pids(1).is_empty());
     cluster.start_node_of(&network, &wrapper);
     wait_until("the node is back", TIMEOUT, || cluster.sh(1, "ssi fs status --wait").code == 0);
+    Ok(())
+}
+
+/// Lookups of random files that no node has cached, while each read of the database takes a millisecond. Of
+/// 400,000 files, only the older ones are asked for, which have left the database's write buffer.
+pub fn cold() -> Result<(), Error> {
+    /// With more in one directory, most would find their blocks cached.
+    const LOOKUPS: u64 = 50;
+    let cluster = &tcp_cluster(3, "authenticated")?;
+    fill(cluster, &mut 0, 400_000)?;
+    cluster.ok(2, "ssi fs sync");
+    restart(cluster, 2, || ());
+    restart_with_library(cluster, include_str!("slow_reads.c"))?;
     let (clients, mut directory): ([ClientMount; 2], u64) = (super::clients(cluster), 0);
     let mut rate = |processes: usize| {
         let mut task = |client| {

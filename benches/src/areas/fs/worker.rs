@@ -8,6 +8,8 @@
 //! | `fill PREFIX COUNT SIZE MILLIS` | as `create`, for at most that long | their count, start and end |
 //! | `write-open` or `read-open PREFIX COUNT SIZE` | opens all the files, and goes through them by turns | start and end |
 //! | `probe PREFIX COUNT FILES SEED` | `stat` of COUNT of the numbered files, at random | start and end |
+//! | `shuffled PREFIX COUNT SIZE` | reads the files in a random order | start and end |
+//! | `create-synced PREFIX MILLIS` | creates empty files for so long, and syncs each | start and end |
 //! | `shell WORD..` | runs the script | start and end |
 //! | `commit FILE COUNT` | 4 KiB overwrites, each with fsync | the same |
 //! | `stall DIRECTORY ID SECONDS` | rounds of synced writes to a private and a shared file, and a create | the longest round, seconds |
@@ -51,6 +53,20 @@ pub fn run(words: &[&str]) -> Result<(), Error> {
             let count = names.try_fold(0, write)?;
             sync_directory()?;
             print!("{count} ")
+        }
+        ("create-synced", &[millis]) => {
+            let mut names = names(u64::MAX).take_while(|_| now() < start + millis as f64 / 1e3);
+            names.try_for_each(|name| File::create(name)?.sync_all())?
+        }
+        ("shuffled", &[count, size]) => {
+            let (mut names, mut prng) = (Vec::from_iter(names(count)), base::Prng::new(1));
+            names.sort_by_cached_key(|_| prng.next_u64());
+            for name in names {
+                let data = fs::read(&name)?;
+                if data.len() as u64 != size || !data.starts_with(name.as_bytes()) {
+                    return Err(format!("{name}: wrong data").into());
+                }
+            }
         }
         ("verify", &[count, size]) => {
             for name in names(count) {
