@@ -35,6 +35,16 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "A store is nearly full. See `ssi fs df`, and `ssi fs rebalance`."}
+      - alert: SsiMetadataLeaderBusy
+        expr: ssi_fs_leader_utilisation_ratio > 0.7
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "The metadata's leader is near its limit. `ssi fs stats` names the nodes and users."}
+      - alert: SsiLockTableFull
+        expr: ssi_fs_leader_locks >= ssi_fs_leader_locks_max
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "Recalls make no room in the leader's lock table, so some nodes cache no more files."}
       - alert: SsiClockOffset
         expr: ssi_fs_health_causes{cause="clock_offset"} > 0
         for: 10m

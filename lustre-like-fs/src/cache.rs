@@ -59,6 +59,11 @@ const FLUSH_BYTES: usize = 128 << 10;
 /// After this many delegations were revoked before their use, the server executes the change.
 const DELEGATIONS_MAX: u32 = 2;
 
+tokio::task_local! {
+    /// The user whose program a task works for, so that the leader can tell who causes its load.
+    pub static USER: u32;
+}
+
 /// What a node's cache has done since its daemon started, and what it holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -149,7 +154,7 @@ impl Cache {
         peers: Peers,
         options: &Options,
         notifier: fuse::Notifier,
-        area: fuse::StateArea,
+        area: impl AsMut<[u8]> + Send + 'static,
         unanswered: &[u64],
     ) -> Cache {
         let mut state = CacheState::new(peers.local(), Box::new(area));
@@ -340,8 +345,13 @@ impl Cache {
         if call.is_cacheable() && self.state().must_flush_before(call) {
             Box::pin(self.flush()).await?;
         }
-        let request =
-            CacheRequest { execute, plus, removes, ..self.state().begin_request(now().steady, call) };
+        let request = CacheRequest {
+            execute,
+            plus,
+            removes,
+            user: USER.try_with(|user| *user).ok(),
+            ..self.state().begin_request(now().steady, call)
+        };
         let under_way = InFlightRequest { cache: self, number: request.number };
         let is_resent = call.operation().is_some_and(|operation| self.is_repeated(operation.sequence));
         let mut response = self.peers.send_metadata(call.clone(), Some(request), is_resent).await?;

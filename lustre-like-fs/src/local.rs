@@ -14,8 +14,8 @@ pub use crate::model::topology::calculate_imbalance;
 pub use crate::model::{DiskNumber, StoreNumber};
 pub use crate::rpc::local::*;
 pub use crate::rpc::{
-    Miscount, NodeList, OWNER_SNAPSHOTS_MAX, SNAPSHOTS_MAX, Snapshot, SnapshotPolicy, SnapshotResponse,
-    StorageChanges, StoreSpace, StoresCall, StoresRequest, StoresSurvey,
+    LeaderLoad, Miscount, NodeList, OWNER_SNAPSHOTS_MAX, RequestSource, SNAPSHOTS_MAX, Snapshot,
+    SnapshotPolicy, SnapshotResponse, StorageChanges, StoreSpace, StoresCall, StoresRequest, StoresSurvey,
 };
 pub use server::LocalFileService;
 

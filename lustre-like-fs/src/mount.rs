@@ -298,8 +298,13 @@ impl Filesystem for Mount {
                 // Most requests end without waiting. Large transfers are left to the other threads.
                 let is_quick = !is_large
                     && !matches!(operation, Operation::Read { size, .. } if size as usize > 8 * ONE_SIDED_BYTES_MIN);
-                let (mut work, _inside) =
-                    (Box::pin(task.run(operation, PendingReply(Some(reply)))), self.runtime.enter());
+                let (mut work, _inside) = (
+                    Box::pin(
+                        crate::cache::USER
+                            .scope(task.caller.uid, task.run(operation, PendingReply(Some(reply)))),
+                    ),
+                    self.runtime.enter(),
+                );
                 if !is_quick || work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
                     self.runtime.spawn(work);
                 }

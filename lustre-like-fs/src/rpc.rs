@@ -11,6 +11,7 @@ mod cache;
 mod group;
 #[warn(missing_docs)]
 pub mod health;
+mod load;
 pub mod local;
 mod metadata;
 mod objects;
@@ -27,6 +28,7 @@ pub(crate) use admin::{Settings, StoreState, SurveyFindings};
 pub use administration::*;
 pub use cache::*;
 pub use group::*;
+pub use load::*;
 pub use metadata::*;
 pub use objects::*;
 pub use quota::*;

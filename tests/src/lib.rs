@@ -111,9 +111,14 @@ impl Cluster {
 
     /// As [`Cluster::start`], with all windows and bounds of the daemons at their minimum.
     pub fn with_minimum_bounds(nodes: u32) -> Cluster {
+        Cluster::with_variable(nodes, base::limits::MINIMUM_BOUNDS_VARIABLE, 1)
+    }
+
+    /// As [`Cluster::start`], with a variable in the daemons' environment.
+    pub fn with_variable(nodes: u32, variable: &str, value: u64) -> Cluster {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (wrapper, variable) = (dir.path().join("ssi"), base::limits::MINIMUM_BOUNDS_VARIABLE);
-        let script = format!("#!/bin/sh\n{variable}=1 exec '{}' \"$@\"\n", ssi_binary().display());
+        let wrapper = dir.path().join("ssi");
+        let script = format!("#!/bin/sh\n{variable}={value} exec '{}' \"$@\"\n", ssi_binary().display());
         std::fs::write(&wrapper, script).expect("the wrapper is written");
         std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755))
             .expect("it can be executed");

@@ -39,6 +39,9 @@ pub struct Options {
     /// Test this `ssi` program instead of building one
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
+    /// Give the metadata's leader room for only 16 cache locks
+    #[arg(long)]
+    smallest_lock_table: bool,
     /// Print each step
     #[arg(long)]
     verbose: bool,
@@ -82,6 +85,7 @@ fn soak(options: &Options) -> Result<Cmd, Error> {
         .args([format!("--store={}", options.store), format!("--seconds={}", options.seconds)])
         .args(options.seed.map(|seed| format!("--seed={seed}")))
         .args(options.without.iter().map(|kinds| format!("--without={kinds}")))
+        .args(options.smallest_lock_table.then_some("--smallest-lock-table"))
         .args(options.verbose.then_some("--verbose")))
 }
 

@@ -145,7 +145,8 @@ impl Cache {
         self.give_up(client, locks.iter().map(|lock| lock.ino).collect(), false).await
     }
 
-    async fn recall(self: &Arc<Self>, client: &impl Backend, count: u32) -> Result<(), Error> {
+    /// Gives up so many idle locks, and tells the leader.
+    pub async fn recall(self: &Arc<Self>, client: &impl Backend, count: u32) -> Result<(), Error> {
         self.outlive_predecessor().await;
         let inos = self.state().begin_recall(count as usize);
         self.give_up(client, inos, true).await?;

@@ -6,6 +6,7 @@ mod due;
 mod file_lists;
 mod file_locks;
 mod group_status;
+mod meter;
 mod pipeline;
 mod reading;
 mod requests;
@@ -64,6 +65,7 @@ pub struct Leader {
     pub peers: Peers,
     pub group: Mutex<GroupStatus>,
     pub due: DueWork,
+    pub meter: meter::LoadMeter,
 }
 
 struct LeaderState {
@@ -136,6 +138,7 @@ impl Leader {
             group: Mutex::default(),
             lock_requests: FileMutex::default(),
             due: DueWork::default(),
+            meter: meter::LoadMeter::new(steady_now()),
         }))
     }
 
@@ -148,6 +151,7 @@ impl Leader {
     fn with<T>(&self, work: impl FnOnce(&mut LeaderState) -> Result<T, Error>) -> Result<T, Error> {
         let mut core = self.core.lock();
         let core = core.as_mut().ok_or(Error::Stopped)?;
+        let began = steady_now();
         let result = work(core);
         let namespace = &core.coordinator.namespace;
         self.commits.set_written(namespace.store().last());
@@ -163,7 +167,19 @@ impl Leader {
         if namespace.moved.as_ref().is_some_and(|moved| !moved.is_empty()) {
             self.due.directories_moved.notify_one();
         }
+        self.meter.add_busy(steady_now().saturating_sub(began));
         result
+    }
+
+    pub fn load_report(&self) -> Result<rpc::LeaderLoad, Error> {
+        let [locks, locks_max, recalled_locks] = self.with(|core| Ok(core.coordinator.table_counts()))?;
+        Ok(rpc::LeaderLoad {
+            node: self.peers.local().0,
+            locks,
+            locks_max,
+            recalled_locks,
+            ..self.meter.report(steady_now())
+        })
     }
 
     /// The caching clients whose nodes run.

@@ -47,6 +47,7 @@ use tokio::time::{sleep, timeout};
 use transfer::SnapshotExports;
 use witness::RollbackDetector;
 
+const LARGE_REQUEST_BYTES: usize = 8 << 10;
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 const WITNESS_INTERVAL: Duration = Duration::from_secs(10);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
@@ -348,10 +349,13 @@ impl Replica {
     }
 
     async fn forward(&self, from: NodeId, message: Message) -> Result<MetadataResponse, Error> {
+        let server = self.server.lock().clone();
+        if server.as_ref().is_some_and(|server| deserves_own_task(server, &message.head)) {
+            tokio::task::yield_now().await;
+        }
         let request = MetadataRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
         self.peers.admit(from, request.sender)?;
-        let server = self.server.lock().clone().ok_or(Error::Stopped)?;
-        server.request(from, request).await
+        server.ok_or(Error::Stopped)?.request(from, request).await
     }
 
     async fn execute(&self, from: NodeId, message: Message) -> Result<GroupResponse, Error> {
@@ -406,6 +410,21 @@ impl Replica {
             ..GroupResponse::default()
         })
     }
+}
+
+/// The one field of a [`MetadataRequest`] that is needed before it is decoded.
+#[derive(Clone, PartialEq, prost::Message)]
+struct FileLockField {
+    #[prost(bytes = "bytes", optional, tag = "38")]
+    lock: Option<bytes::Bytes>,
+}
+
+/// A request starts on the task that drives the fabric, which saves it a wake-up, but uses only one core. Requests for
+/// file locks always stay there, because they have to keep their order.
+fn deserves_own_task(server: &MetadataServer, request: &bytes::Bytes) -> bool {
+    (request.len() >= LARGE_REQUEST_BYTES || server.leader.meter.is_in_demand())
+        && tokio::runtime::Handle::try_current().is_ok_and(|runtime| runtime.metrics().num_workers() > 1)
+        && FileLockField::decode(request.clone()).is_ok_and(|field| field.lock.is_none())
 }
 
 /// Increments the rollback-detection counter (see `witness`) whenever the store has changed.

@@ -96,6 +96,11 @@ impl MetadataServer {
     }
 
     pub async fn request(&self, from: NodeId, request: MetadataRequest) -> Result<MetadataResponse, Error> {
+        let change =
+            request.call.as_ref().and_then(MetadataCall::request).filter(|change| change.operation.is_some());
+        let user = request.cache.as_ref().map_or(change.map(|change| change.uid), |cache| cache.user);
+        self.leader.meter.count_request(crate::host::steady_now(), from);
+        self.leader.meter.count_user(user);
         let mut seen = None;
         let result = self.execute(from, request, &mut seen).await;
         match seen {

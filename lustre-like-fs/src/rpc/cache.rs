@@ -86,6 +86,9 @@ pub struct CacheRequest {
     /// The digest of the client's topology. An older client sends none, and gets the list of `servers`.
     #[prost(fixed64, optional, tag = "9")]
     pub topology: Option<u64>,
+    /// The user whose program waits for the request. It is only counted.
+    #[prost(uint32, optional, tag = "10")]
+    pub user: Option<u32>,
 }
 
 /// A directory's names up to the cookie `listed`, as they were after `removed` removals.

@@ -56,6 +56,10 @@ pub struct Health {
     /// The nodes that the operator has chosen for the metadata.
     #[prost(uint32, repeated, tag = "15")]
     pub metadata_nodes: Vec<u32>,
+    /// Absent from an older leader.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "16")]
+    pub leader: Option<Box<super::LeaderLoad>>,
 }
 
 /// The object store on one disk.

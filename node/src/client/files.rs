@@ -1,6 +1,7 @@
 //! Requests to the filesystem, through the node's data daemon.
 
 mod health;
+pub(crate) mod leader;
 pub mod responses;
 pub mod stores;
 pub mod survey;

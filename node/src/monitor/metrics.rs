@@ -2,6 +2,7 @@
 
 use super::sample::{Sample, busy_cores};
 use crate::client::addresses::AddressState;
+use crate::client::files::leader::user_name;
 use crate::client::shares::ShareStatus;
 use lustre_like_fs::health::{Health, HealthLevel, HealthProblemKind};
 use prometheus::core::{Atomic, GenericCounterVec};
@@ -54,6 +55,7 @@ pub fn render(sample: &Sample) -> String {
     jobs(&metrics, sample);
     filesystem(&metrics, sample);
     sample.health.iter().for_each(|health| self::health(&metrics, health));
+    leader(&metrics, sample);
     fabric(&metrics, sample);
     TextEncoder::new().encode_to_string(&metrics.0.gather()).expect("gathering leaves out empty families")
 }
@@ -265,6 +267,39 @@ fn health(metrics: &Metrics, health: &Health) {
         "When the last scrub ended; 0: none has.",
         health.scrub.finished_s as f64,
     );
+}
+
+fn leader(metrics: &Metrics, sample: &Sample) {
+    let Some(load) = sample.health.as_ref().and_then(|health| health.leader.as_ref()) else { return };
+    let gauge = |name, help, value: f64| add(&metrics.gauge(name, help, &[]), &[], value);
+    let counter = |name, help, value| count(&metrics.counter(name, help, &[]), &[], value);
+    gauge(
+        "ssi_fs_leader_utilisation_ratio",
+        "How busy the metadata's leader is, from 0 to 1.",
+        load.utilisation,
+    );
+    gauge("ssi_fs_leader_locks", "Cache locks in the leader's table.", load.locks as f64);
+    gauge("ssi_fs_leader_locks_max", "The size of that table.", load.locks_max as f64);
+    counter("ssi_fs_leader_requests_total", "Requests to the leader since its election.", load.requests);
+    counter(
+        "ssi_fs_leader_recalled_locks_total",
+        "Locks that it has recalled for room.",
+        load.recalled_locks,
+    );
+    let nodes = metrics.gauge(
+        "ssi_fs_leader_node_request_rate",
+        "Requests per second of the busiest nodes.",
+        &["node"],
+    );
+    load.nodes
+        .iter()
+        .for_each(|node| add(&nodes, &[&sample.view.name_of(node.id)], node.requests_per_second));
+    let users = metrics.gauge(
+        "ssi_fs_leader_user_request_rate",
+        "Requests per second of the busiest users.",
+        &["user"],
+    );
+    load.users.iter().for_each(|user| add(&users, &[&user_name(user.id)], user.requests_per_second));
 }
 
 fn fabric(metrics: &Metrics, sample: &Sample) {

@@ -2,6 +2,7 @@
 
 use super::sample::{GraphHistory, POINTS_MAX, Sample, busy_cores};
 use crate::client::addresses::AddressState;
+use crate::client::files::leader;
 use crate::client::jobs::JobRow;
 use crate::units::format_bytes;
 use lustre_like_fs::health::HealthLevel;
@@ -73,6 +74,7 @@ pub fn render(sample: &Sample, history: &GraphHistory, interval: Duration) -> St
         volumes(sample),
         jobs(sample),
         filesystem(sample, history),
+        metadata(sample),
         fabric(sample),
     ]
     .concat();
@@ -177,6 +179,21 @@ fn filesystem(sample: &Sample, history: &GraphHistory) -> String {
         ]
     };
     section("Filesystem", &["server", "health", "free", "throughput", ""], sample.space.iter().map(row))
+}
+
+/// Nothing without a leader that reports its load.
+fn metadata(sample: &Sample) -> String {
+    let Some(load) = sample.health.as_ref().and_then(|health| health.leader.as_ref()) else {
+        return String::new();
+    };
+    let (name, row) =
+        (|node| sample.view.name_of(node), |cells: Vec<String>| cells.iter().map(text).collect());
+    section("Metadata", &leader::HEAD, [row(leader::cells(load, name))].into_iter())
+        + &section(
+            "Metadata requests",
+            &leader::SOURCES_HEAD,
+            leader::source_rows(load, name).into_iter().map(row),
+        )
 }
 
 fn fabric(sample: &Sample) -> String {

@@ -8,6 +8,7 @@ mod disks;
 mod durability;
 mod failover;
 pub mod history;
+mod leader;
 mod locks;
 mod many_disks;
 mod mappings;

@@ -80,6 +80,7 @@ impl Administration {
                 .map(|(node, files)| SoleCopies { node: node.0, files: files.unsigned_abs() })
                 .collect(),
             stores: self.stores.store_statuses()?,
+            leader: Some(self.leader.load_report()?.into()),
             ..Health::default()
         };
         let mut damaged =

@@ -70,6 +70,7 @@ impl Leader {
         if rows.has_inodes() {
             rows = self.read_applied_soon(|store| rows.compared_with(store)).await?;
         }
+        self.meter.count_user(rows.user().filter(|_| request.user.is_none()));
         self.for_cache(from, |core| {
             core.note_closing(from.client.node, &closing);
             let store = core.coordinator.namespace.store();

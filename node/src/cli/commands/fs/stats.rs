@@ -1,12 +1,15 @@
 //! `ssi fs stats`.
 
 use crate::cli::commands::{CommandResult, print_json, print_table};
-use crate::client::files::call;
+use crate::client::files::{call, health, leader};
 use crate::say;
 use crate::units::format_bytes;
 use admin::SocketPaths;
 use lustre_like_fs::local::{Call, Stats};
 use std::time::Duration;
+
+/// The node's own figures are shown also while there is no leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn show(sockets: &SocketPaths, interval: Option<Duration>, json: bool) -> CommandResult {
     let fetch =
@@ -20,10 +23,12 @@ pub fn show(sockets: &SocketPaths, interval: Option<Duration>, json: bool) -> Co
     let rate = |count: u64| count as f64 * 1_000.0 / stats.uptime_ms.max(1) as f64;
     let bytes = stats.local_bytes + stats.inline_bytes + stats.one_sided_bytes;
     let operations = stats.cache_hits + stats.cache_misses;
+    let load = health(sockets, LEADER_TIMEOUT).ok().and_then(|health| health.leader);
     if json {
         let mut all = serde_json::to_value(&stats)?;
         all["per_second"] = serde_json::json!({"requests": rate(stats.requests), "bytes": rate(bytes),
             "metadata_operations": rate(operations), "revocations": rate(stats.revocations)});
+        all["leader"] = serde_json::to_value(&load)?;
         return print_json(&all);
     }
     let mut server = vec![stats.node.to_string(), stats.disk_io.clone(), stats.requests.to_string()];
@@ -52,6 +57,15 @@ pub fn show(sockets: &SocketPaths, interval: Option<Duration>, json: bool) -> Co
         "REVOCATIONS/S",
     ];
     print_table(&heads, &[cache])?;
+    say!("")?;
+    match load {
+        Some(load) => {
+            print_table(&leader::HEAD, &[leader::cells(&load, |node| node.to_string())])?;
+            say!("")?;
+            print_table(&leader::SOURCES_HEAD, &leader::source_rows(&load, |node| node.to_string()))?;
+        }
+        None => say!("The metadata's leader does not answer, or is of an older release.")?,
+    }
     stats.errors.iter().try_for_each(|error| say!("error: {error}")).map(|()| 0)
 }
 

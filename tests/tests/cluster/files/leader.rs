@@ -1,0 +1,55 @@
+//! What keeps the metadata's leader from being the limit, and how it shows its load.
+
+use super::{PATIENCE, counter, is_root};
+use serde_json::Value;
+use ssi_tests::{Cluster, cluster, wait_until};
+
+fn json(cluster: &Cluster, command: &str) -> Value {
+    serde_json::from_str(&cluster.sh(1, &format!("ssi fs {command} --json")).out).unwrap()
+}
+
+fn of_leader(cluster: &Cluster, name: &str) -> u64 {
+    json(cluster, "stats")["leader"][name].as_u64().unwrap()
+}
+
+#[test]
+fn a_node_that_fills_the_lock_table_leaves_the_others_their_caches() {
+    if ssi_tests::cannot_run().is_some() {
+        return;
+    }
+    let cluster = Cluster::with_variable(2, "SSI_TEST_LOCK_TABLE", 160);
+    cluster
+        .ok(1, "cd /ssi; mkdir few many; seq 30 | split -l 1 - few/; cd many; seq 300 | xargs touch; sync .");
+    let user = if is_root() { "setpriv --reuid 4001" } else { "" };
+    let read = || cluster.ok(2, &format!("{user} sh -c 'cat /ssi/few/*' | wc -l"));
+    assert_eq!(read().trim(), "30");
+    let users = json(&cluster, "stats")["leader"]["users"].clone();
+    assert!(!is_root() || users.as_array().unwrap().iter().any(|user| user["id"] == 4001), "{users}");
+    wait_until("the table has room", PATIENCE, || of_leader(&cluster, "locks") <= 140);
+    assert!(of_leader(&cluster, "recalled_locks") >= 100 && counter(&cluster, 1, "cache_locks") <= 140);
+    let misses = counter(&cluster, 2, "cache_misses");
+    assert_eq!(read().trim(), "30");
+    assert_eq!(counter(&cluster, 2, "cache_misses"), misses);
+    assert_eq!(cluster.ok(2, "ls /ssi/many | wc -l").trim(), "300");
+}
+
+#[test]
+fn first_reads_need_no_placements_and_a_drain_keeps_their_data() {
+    const FILES: u64 = 100;
+    let cluster = cluster!(3);
+    let fill = format!("head -c {}K /dev/urandom | split -b 40K; ssi fs sync", 40 * FILES);
+    let sum =
+        cluster.ok(1, &format!("cd /ssi; {{ ssi fs status --wait; {fill}; }} >/dev/null; cat x* | md5sum"));
+    wait_until("the objects have versions", PATIENCE, || json(&cluster, "status")["unconfirmed"] == 0);
+    let requests_of = |script| {
+        let before = of_leader(&cluster, "requests");
+        (cluster.ok(2, script), of_leader(&cluster, "requests") - before)
+    };
+    // A placement for each file would be more.
+    let (read, requests) = requests_of("cat /ssi/x* | md5sum");
+    assert!(read == sum && requests < FILES, "{read} after {requests} requests");
+    assert_eq!(
+        cluster.ok(2, "ssi fs drain 3 >/dev/null; ssi fs check >/dev/null; cat /ssi/x* | md5sum"),
+        sum
+    );
+}
