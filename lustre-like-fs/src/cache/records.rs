@@ -7,6 +7,7 @@ use crate::namespace::{Batch, Row, Store};
 use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, LockGrant, StridedRange};
 use dlm::Mode;
 use prost::Message;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::time::Duration;
@@ -208,6 +209,23 @@ impl CachedInode {
         rows.filter(|(_, value)| value.is_some()).filter_map(|(key, _)| Some(record::open_of_key(key)?.node))
     }
 
+    /// Adds a record unless the cache can tell it already. An entry of a listing also gives the record of its name.
+    fn add_granted(&mut self, ino: u64, key: Vec<u8>, value: Option<Vec<u8>>) {
+        if self.has_all(&key) {
+            return;
+        }
+        let Entry::Vacant(place) = self.rows.entry(key) else { return };
+        let listed =
+            value.as_deref().filter(|_| place.key().starts_with(record::LISTINGS)).map(ListingRecord::decode);
+        let cookie = record::cookie_of(place.key());
+        self.bytes += row_bytes(place.key().len(), &value);
+        place.insert(value);
+        if let Some(Ok(listed)) = listed {
+            let link = DentryRecord { ino: listed.ino, kind: listed.kind, cookie };
+            self.add_granted(ino, record::name_key(ino, &listed.name), Some(link.encode_to_vec()));
+        }
+    }
+
     /// Adds what a grant has and this entry lacks. What is here already may have been changed since the server read it.
     pub fn merge(&mut self, grant: LockGrant, own_node: u32) {
         let (mode, had_records) = (rpc::mode_of(grant.mode), self.caches());
@@ -224,23 +242,14 @@ impl CachedInode {
                     !had_records
                 }
                 Some(_) => becomes_exclusive,
-                None => self.get(&key).is_none(),
-            };
-            if !is_new {
-                continue;
-            }
-            let listed =
-                value.as_deref().filter(|_| key[..1] == *record::LISTINGS).map(ListingRecord::decode);
-            if let Some(Ok(ListingRecord { ino, kind, name })) = listed {
-                let name = record::name_key(grant.ino, &name);
-                if self.get(&name).is_none() {
-                    self.set(
-                        name,
-                        Some(DentryRecord { ino, kind, cookie: record::cookie_of(&key) }.encode_to_vec()),
-                    );
+                None => {
+                    self.add_granted(grant.ino, key, value);
+                    continue;
                 }
+            };
+            if is_new {
+                self.set(key, value);
             }
-            self.set(key, value);
         }
         self.voucher = grant.voucher.or(self.voucher);
         self.all_xattrs |= grant.all_xattrs;
@@ -253,7 +262,7 @@ impl CachedInode {
 #[derive(Default)]
 pub struct InodeCache {
     /// Boxed, because a table under constant change grows to several slots for each entry.
-    pub entries: HashMap<u64, Box<CachedInode>>,
+    pub entries: HashMap<u64, Box<CachedInode>, foldhash::fast::FixedState>,
     /// The numbers for new inodes.
     pub inos: Range<u64>,
 }

@@ -36,8 +36,9 @@ const ANY_DIRECTORY: u64 = 0;
 type DirectoryScanner = (ClientId, u64, bool);
 pub type DirectoryScans = HashMap<DirectoryScanner, ScanPosition>;
 
+#[derive(Clone)]
 pub struct ScanPosition {
-    /// The cookies at which the scan would continue in the directory's order.
+    /// The cookies at which the scan would continue in the directory's order; none if it keeps a stride.
     cookies: RangeInclusive<u64>,
     /// The last name that it has asked for, and how many files were prefetched then.
     name: Option<NumberedName>,
@@ -45,9 +46,12 @@ pub struct ScanPosition {
     /// The distance between the numbers in its names.
     stride: usize,
     time: Duration,
+    /// A scan at a stride that other names have interrupted, as the further matches of a pattern do.
+    interrupted: Option<Box<ScanPosition>>,
 }
 
 /// A name, split at its last number. The ranks of a job that number their files in one directory have them interleaved.
+#[derive(Clone)]
 struct NumberedName {
     prefix: Vec<u8>,
     number: u64,
@@ -121,7 +125,14 @@ impl<S: Store> Coordinator<S> {
                     let count = last.map_or(1, |last| last.count + 1);
                     prefetch.sequence = Some((
                         scanner,
-                        ScanPosition { cookies: 0..=0, name: None, count, stride: 0, time: now.steady },
+                        ScanPosition {
+                            cookies: 0..=0,
+                            name: None,
+                            count,
+                            stride: 0,
+                            time: now.steady,
+                            interrupted: None,
+                        },
                     ));
                     is_walk = count >= WALK_MIN;
                 }
@@ -266,8 +277,11 @@ impl<S: Store> Coordinator<S> {
     ) -> Result<(Vec<u64>, ScanPosition), Error> {
         let ((_, directory, removes), name) = (scanner, NumberedName::parse(name));
         let last = self.sequences.get(&scanner);
+        let strided = last
+            .and_then(|last| if last.cookies.is_empty() { Some(last) } else { last.interrupted.as_deref() });
+        let last = strided.filter(|scan| name.as_ref().is_some_and(|name| name.keeps_stride(scan))).or(last);
         let (numbered, stride) = match name.as_ref().zip(last) {
-            Some((name, last)) if name.follows(last) => (Some(name), 1),
+            Some((name, last)) if name.follows(last) && !last.cookies.is_empty() => (Some(name), 1),
             Some((name, last)) if name.keeps_stride(last) => (Some(name), last.stride),
             other => (None, other.and_then(|(name, last)| name.distance(last)).unwrap_or(0)),
         };
@@ -286,10 +300,13 @@ impl<S: Store> Coordinator<S> {
                 self.names_after(directory, cookie, count)?.iter().map(|(cookie, name)| (*cookie, name.ino)),
             );
         }
-        let cookies = cookie + 1..=files.last().map_or(cookie, |(last, _)| cookie.max(*last)) + GAP_MAX;
+        let is_strided = numbered.is_some() && stride > 1;
+        let end = files.last().map_or(cookie, |(last, _)| cookie.max(*last)) + GAP_MAX;
+        let cookies = cookie + 1..=if is_strided { cookie } else { end };
+        let interrupted = strided.filter(|_| !is_strided).cloned().map(Box::new);
         Ok((
             files.into_iter().map(|(_, ino)| ino).collect(),
-            ScanPosition { cookies, name, count, stride, time: now.steady },
+            ScanPosition { cookies, name, count, stride, time: now.steady, interrupted },
         ))
     }
 
@@ -334,7 +351,14 @@ mod tests {
     #[test]
     fn a_stride_goes_on_after_the_files_that_were_prefetched() {
         let name = NumberedName::parse(b"f.100");
-        let scan = ScanPosition { cookies: 0..=0, name, count: 8, stride: 100, time: Duration::ZERO };
+        let scan = ScanPosition {
+            cookies: 0..=0,
+            name,
+            count: 8,
+            stride: 100,
+            time: Duration::ZERO,
+            interrupted: None,
+        };
         let keeps = |name: &str| NumberedName::parse(name.as_bytes()).unwrap().keeps_stride(&scan);
         assert_eq!(
             ["f.1000", "f.1001", "f.200", "g.1000", "f.0"].map(keeps),

@@ -18,6 +18,14 @@ impl<S: Store> MetadataTransaction<'_, S> {
                 let names = self.directory(readdir.ino)?.names_version();
                 return Ok(MetadataResponse { names, ..self.readdir(readdir)?.into() });
             }
+            MetadataCall::Namespace(MetaRequest { verb: Some(NamespaceOp::Lookup(place)), .. }) => {
+                let inode = self.inode_at(place)?;
+                return Ok(if inode.layout.is_some() {
+                    Self::response(inode)
+                } else {
+                    Self::reply(&inode).into()
+                });
+            }
             MetadataCall::Namespace(request) => self.execute_verb(request.verb.as_ref().ok_or(Errno::NOSYS)?),
             MetadataCall::Make(make) if make.is_spare => self.create_spare(),
             MetadataCall::Make(make) => self.make(make),

@@ -1,6 +1,6 @@
 //! Read-only operations: lookup, readdir, readlink, statfs.
 
-use crate::model::{EntryName, Error, ListingRecord, SYMLINK, decode, record};
+use crate::model::{EntryName, Error, Inode, ListingRecord, SYMLINK, decode, record};
 use crate::namespace::change::check_name;
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::{Entry, MetaReply, Readdir};
@@ -12,6 +12,10 @@ const NAMES_PER_REPLY_MAX: u32 = 4_096;
 impl<S: Store> MetadataTransaction<'_, S> {
     /// The inode behind a name; `.` and `..` mean what they say.
     pub(crate) fn lookup(&mut self, place: &EntryName) -> Result<MetaReply, Error> {
+        Ok(Self::reply(&self.inode_at(place)?))
+    }
+
+    pub(super) fn inode_at(&self, place: &EntryName) -> Result<Inode, Error> {
         let directory = self.directory(place.parent)?;
         check_name(&place.name)?;
         let ino = match &place.name[..] {
@@ -19,7 +23,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
             b".." => directory.parent,
             name => self.link_at(directory.ino, name)?.ok_or(Errno::NOENT)?.ino,
         };
-        Ok(Self::reply(&self.inode(ino)?))
+        self.inode(ino)
     }
 
     /// Names after a cookie, in an order that other changes do not disturb.
