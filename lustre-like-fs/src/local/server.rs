@@ -159,6 +159,11 @@ impl LocalFileService {
                 let timeout = Duration::from_millis(timeout_ms).min(HEALTH_TIMEOUT_MAX);
                 response.health = self.client.health_with(timeout, with_sole).await;
                 response.health.problems.retain(|_| is_owner);
+                response
+                    .health
+                    .leader
+                    .iter_mut()
+                    .for_each(|load| load.users.retain(|user| is_owner || user.id == peer.uid()));
             }
             Call::Rebalance(from) if is_owner => response.rebalanced = self.client.rebalance(from).await?,
             Call::SetScrubInterval(seconds) if is_owner => {

@@ -294,13 +294,30 @@ impl Leader {
         })
     }
 
+    /// Finding a client's locks takes a look at everybody's, so other requests are served in between.
+    async fn release_locks(
+        &self,
+        clients: &[ClientId],
+        number: Option<rpc::RequestNumber>,
+    ) -> Result<(), Error> {
+        let mut part = 0;
+        while !clients.is_empty()
+            && self.with(|core| Ok(core.coordinator.release_part(part, clients, number)))?
+        {
+            part += 1;
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
     /// Removes the caching clients whose nodes have ended. Returns how long it is until the next is due.
-    pub fn expire_clients(&self) -> Result<Option<Duration>, Error> {
+    pub async fn expire_clients(&self) -> Result<Option<Duration>, Error> {
         let (now, view) = (now(), self.peers.view());
         let ended_at = |client: ClientId| {
             let has_ended = rpc::has_ended(&view, client.node, client.incarnation);
             has_ended.then(|| self.departures.time_of(client).unwrap_or(now.steady))
         };
+        self.release_locks(&self.with(|core| Ok(core.coordinator.expired(now, ended_at)))?, None).await?;
         let next = self.with(|core| {
             self.send_callbacks(core);
             core.queue.retry_all();

@@ -242,16 +242,20 @@ impl Placements {
             }
             let _file = self.files.lock(object.ino).await;
             let invalidated = self.invalidate(delivery, object).await;
-            let is_done = is_stamped && invalidated.is_ok() && stands();
-            if is_done && version()? != new_version {
-                continue;
-            }
-            self.rebuilds.lock().remove(&object);
-            is_done.then_some(()).ok_or(Errno::AGAIN)?;
-            return self.leader.namespace(|namespace| {
+            // One hold of the lock, or the other copies could get a new version between the check and the change.
+            let has_ended = self.leader.namespace(|namespace| {
+                let is_done = is_stamped && invalidated.is_ok() && stands();
+                if is_done && namespace.history(object)?.version != new_version {
+                    return Ok(false);
+                }
+                let was_running = self.rebuilds.lock().remove(&object).is_some();
+                (is_done && was_running).then_some(()).ok_or(Errno::AGAIN)?;
                 namespace.update_history(object, |history| history.is_contested = false)?;
-                namespace.unmark(object, target)
+                namespace.unmark(object, target).map(|()| true)
             });
+            if has_ended? {
+                return Ok(());
+            }
         }
     }
 }

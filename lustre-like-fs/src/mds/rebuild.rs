@@ -65,7 +65,6 @@ impl Rebuilder {
     /// Does all that can be done for one object. False if something has failed, and should be tried again.
     async fn repair(&self, delivery: Delivery, object: ObjectId) -> Result<bool, Error> {
         let _turn = self.lock(object).await;
-        self.leader.read(|namespace| namespace.history(object)).await?;
         Box::pin(self.reinstate(object)).await?;
         Ok(self.rebuild(delivery, object).await? & self.remove_garbage(delivery, object).await?)
     }
@@ -173,8 +172,8 @@ impl Rebuilder {
             let (source, mut prepaid) = (source.ok_or(Errno::NOENT)?, 0);
             if delivery == Delivery::InPage {
                 // So many are under way that paying afterwards would allow a long burst.
-                self.stores.pay_for(&involved, bytes).await?;
-                prepaid = bytes;
+                prepaid = bytes.min(schedule::PAGED_BYTES_MAX);
+                self.stores.pay_for(&involved, prepaid).await?;
                 let hint = || ObjectCall::Prefetch(ObjectList::of([copies.object]));
                 join_all(
                     [source, target].map(|store| self.stores.call(delivery, store, copies.object, hint())),

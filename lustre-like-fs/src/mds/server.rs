@@ -131,8 +131,9 @@ impl MetadataServer {
                 response.cache = Some(Box::pin(flushed).await?)
             }
             call @ (MetadataCall::Resume(_) | MetadataCall::ReleaseAll(()) | MetadataCall::Leave(())) => {
-                response.cache =
-                    Some(self.leader.manage_cache(requester, cache.ok_or(Errno::PROTO)?, call)?)
+                response.cache = Some(
+                    Box::pin(self.leader.manage_cache(requester, cache.ok_or(Errno::PROTO)?, call)).await?,
+                )
             }
             MetadataCall::FlushClients(()) => self.leader.flush_clients().await?,
             MetadataCall::Lock(lock) => return self.leader.lock(requester, cache, lock).await,

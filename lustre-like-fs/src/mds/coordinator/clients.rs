@@ -104,9 +104,26 @@ impl<S: Store> Coordinator<S> {
         Ok(())
     }
 
-    /// Releases the locks that were granted to the client's requests up to `number`.
-    pub fn release_all(&mut self, client: ClientId, number: RequestNumber) {
-        self.table.release_all(client, number);
+    /// Releases, in one part of the table, the locks that were granted to the requests up to `number`, or else all locks
+    /// of these clients, which are sorted. False if no later part has any.
+    pub fn release_part(&mut self, part: usize, clients: &[ClientId], number: Option<RequestNumber>) -> bool {
+        self.table.release_part(part, clients, number);
+        part + 1 < self.table.holders().parts() && clients.iter().any(|client| self.locks_of(*client) > 0)
+    }
+
+    /// The clients that [`Coordinator::expire`] would remove.
+    pub fn expired(
+        &mut self,
+        now: RequestTime,
+        ended_at: impl Fn(ClientId) -> Option<Duration>,
+    ) -> Vec<ClientId> {
+        for (client, session) in &mut self.sessions {
+            session.ends_at =
+                session.ends_at.or_else(|| Some(ended_at(*client)? + KERNEL_VALID + KERNEL_DELAY));
+        }
+        let expired =
+            self.sessions.iter().filter(|(_, session)| session.ends_at.is_some_and(|at| at <= now.steady));
+        expired.map(|(client, _)| *client).collect()
     }
 
     /// Removes the clients that have ended, at the time that `ended_at` gives, once their kernels' caches have expired. Returns when the next is due.
@@ -115,13 +132,7 @@ impl<S: Store> Coordinator<S> {
         now: RequestTime,
         ended_at: impl Fn(ClientId) -> Option<Duration>,
     ) -> Result<Option<Duration>, Error> {
-        for (client, session) in &mut self.sessions {
-            session.ends_at =
-                session.ends_at.or_else(|| Some(ended_at(*client)? + KERNEL_VALID + KERNEL_DELAY));
-        }
-        let expired =
-            self.sessions.iter().filter(|(_, session)| session.ends_at.is_some_and(|at| at <= now.steady));
-        for client in expired.map(|(client, _)| *client).collect::<Vec<_>>() {
+        for client in self.expired(now, ended_at) {
             self.remove(client)?;
         }
         Ok(self.sessions.values().filter_map(|session| session.ends_at).min())

@@ -4,8 +4,6 @@
 
 mod holders;
 
-pub use holders::PARTS;
-
 use super::contention::{Contention, InodeAccess};
 use crate::model::{FileEvent, FileState};
 use crate::rpc::{ClientId, LockRef, RequestNumber, Revoke, StridedRange};
@@ -234,9 +232,12 @@ impl LockTable {
         self.holders.remove(ino, client);
     }
 
-    /// As [`LockTable::release`], for all of a client's locks.
-    pub fn release_all(&mut self, client: ClientId, number: RequestNumber) {
-        self.holders.remove_all(client, |held| held.is_released_by(number));
+    /// Removes these clients' locks from one part: as [`LockTable::release`] does up to a `number`, or else all.
+    pub fn release_part(&mut self, part: usize, clients: &[ClientId], number: Option<RequestNumber>) {
+        self.holders.remove_in_part(part, |held| {
+            clients.binary_search(&held.client).is_ok()
+                && number.is_none_or(|number| held.is_released_by(number))
+        });
     }
 
     pub fn remove_client(&mut self, client: ClientId) {

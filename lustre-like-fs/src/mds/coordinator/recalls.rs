@@ -4,7 +4,6 @@
 //! leader revokes locks of its own choice: the client may be of an older release, or may never have got those grants.
 
 use super::Coordinator;
-use super::lock_table::{Holder, PARTS};
 use crate::namespace::Store;
 use crate::rpc::{ClientId, Revoke};
 use std::collections::BTreeMap;
@@ -14,13 +13,15 @@ use std::time::Duration;
 const SIXTEENTHS: [usize; 2] = [14, 13];
 /// The most locks of one recall.
 const RECALL_MAX: usize = 32_768;
-/// The leader's own choice ends with the part of the table in which it has looked at this many inodes.
-const LOOKS_MAX: usize = 1 << 18;
+/// The leader's own choice ends with the part of the table in which it has looked at this many locks.
+const LOOKS_MAX: usize = 1 << 15;
 
 #[derive(Default)]
 pub struct Recalls {
     /// The clients that have been asked, each with how many of its locks had ended by then.
     asked: BTreeMap<ClientId, usize>,
+    /// Those that have fallen short, and by how many locks.
+    short: BTreeMap<ClientId, usize>,
     next_part: usize,
     /// How many locks have been recalled in this term.
     total: u64,
@@ -68,8 +69,9 @@ impl<S: Store> Coordinator<S> {
     pub fn make_room(&mut self) {
         self.recalls.asked.retain(|client, _| self.sessions.contains_key(client));
         if !self.needs_room() {
-            return;
+            return self.recalls.short.clear();
         }
+        self.revoke_shortfalls();
         let excess = self.table.holders().total() - self.locks_max * SIXTEENTHS[1] / 16;
         let level = level(self.clients().map(|client| self.locks_of(client)).collect(), excess);
         for &client in self.sessions.keys() {
@@ -77,7 +79,7 @@ impl<S: Store> Coordinator<S> {
             let idle = counts.held.saturating_sub(level).min(RECALL_MAX) as u32;
             if idle > 0 && !self.recalls.asked.contains_key(&client) {
                 self.recalls.asked.insert(client, counts.ended);
-                self.recalls.total += u64::from(idle);
+
                 self.table.send(client, Revoke { idle: Some(idle), ..Revoke::default() });
             }
         }
@@ -85,36 +87,43 @@ impl<S: Store> Coordinator<S> {
 
     /// The client has confirmed a recall of `idle` locks, or with 0 the revocation that followed one.
     pub(super) fn recall_confirmed(&mut self, client: ClientId, idle: usize) {
-        let Some(&before) = self.recalls.asked.get(&client) else { return };
+        let Some(before) = self.recalls.asked.remove(&client) else { return };
         let lacking = idle.saturating_sub(self.table.holders().counts(client).ended.saturating_sub(before));
-        let chosen = if 2 * lacking > idle { self.choose_locks(client, lacking) } else { Vec::new() };
-        let locks =
-            Vec::from_iter(chosen.into_iter().filter_map(|ino| self.table.begin_revocation(ino, client)));
-        match locks.is_empty() {
-            true => _ = self.recalls.asked.remove(&client),
-            false => self.table.send(client, Revoke { locks, turn: None, idle: Some(0) }),
-        }
+        self.recalls.total += (idle - lacking) as u64;
+        self.recalls.short.extend((2 * lacking > idle).then_some((client, lacking)));
     }
 
-    /// Some of the client's locks on closed files, those of the oldest grants first.
-    fn choose_locks(&mut self, client: ClientId, count: usize) -> Vec<u64> {
-        let (mut found, mut looks) = (Vec::new(), 0);
-        for _ in 0..PARTS {
-            if looks < LOOKS_MAX {
-                self.recalls.next_part = (self.recalls.next_part + 1) % PARTS;
-                let part =
-                    self.table.holders().in_part(self.recalls.next_part, client).inspect(|_| looks += 1);
-                let may_go = |held: &&Holder| !held.is_being_revoked;
-                found.extend(part.filter_map(|(ino, held)| Some((held.filter(may_go)?.number, ino))));
+    /// Revokes locks on closed files, those of the oldest grants first. One look at the table serves all clients.
+    fn revoke_shortfalls(&mut self) {
+        let (short, holders, mut found, mut looks) =
+            (std::mem::take(&mut self.recalls.short), self.table.holders(), Vec::new(), 0);
+        for _ in 0..holders.parts() {
+            if looks < LOOKS_MAX && !short.is_empty() {
+                self.recalls.next_part = (self.recalls.next_part + 1) % holders.parts();
+                let part = holders.in_part(self.recalls.next_part).inspect(|_| looks += 1);
+                found.extend(
+                    part.filter(|(_, held)| short.contains_key(&held.client))
+                        .map(|(ino, held)| (held.client, held.number, ino)),
+                );
             }
         }
         found.sort_unstable();
-        let is_closed = |ino: &u64| {
-            let mut handles =
-                self.namespace.index.handles_of(crate::rpc::delegated_file(*ino).unwrap_or(*ino));
-            handles.all(|(handle, _)| handle.node != client.node.0)
-        };
-        found.into_iter().map(|(_, ino)| ino).filter(is_closed).take(count).collect()
+        for own in found.chunk_by(|one, other| one.0 == other.0) {
+            let client = own[0].0;
+            let closed = own.iter().map(|(.., ino)| *ino).filter(|ino| {
+                let mut handles =
+                    self.namespace.index.handles_of(crate::rpc::delegated_file(*ino).unwrap_or(*ino));
+                handles.all(|(handle, _)| handle.node != client.node.0)
+            });
+            let locks = Vec::from_iter(
+                closed.filter_map(|ino| self.table.begin_revocation(ino, client)).take(short[&client]),
+            );
+            if !locks.is_empty() {
+                self.recalls.asked.insert(client, 0);
+                self.recalls.total += locks.len() as u64;
+                self.table.send(client, Revoke { locks, turn: None, idle: Some(0) });
+            }
+        }
     }
 }
 
@@ -153,7 +162,7 @@ mod tests {
         (0..16).for_each(|ino| server.table.release(client(1), LockRef { ino, number: 99 }));
         server.confirmed(client(1), &recall(16));
         server.make_room();
-        assert_eq!((server.take_callbacks(), server.table_counts()), (vec![], [134, 160, 20]));
+        assert_eq!((server.take_callbacks(), server.table_counts()), (vec![], [134, 160, 16]));
     }
 
     #[test]

@@ -80,17 +80,23 @@ impl Leader {
     }
 
     /// Handles the cache protocol's other requests that never wait for a lock.
-    pub fn manage_cache(
+    pub async fn manage_cache(
         &self,
         from: Requester<'_>,
         request: CacheRequest,
         call: MetadataCall,
     ) -> Result<CacheResponse, Error> {
+        self.peers.admit(from.client.node, from.sender)?;
+        match call {
+            MetadataCall::Leave(()) => self.release_locks(&[from.client], None).await?,
+            MetadataCall::ReleaseAll(()) => self.release_locks(&[from.client], Some(request.number)).await?,
+            _ => {}
+        }
         self.for_cache(from, |LeaderState { coordinator, .. }| {
             match call {
                 MetadataCall::Resume(resume) => return coordinator.resume(from.client, &request, &resume),
                 MetadataCall::Leave(()) => coordinator.remove(from.client)?,
-                _ => coordinator.release_all(from.client, request.number),
+                _ => {}
             }
             Ok(CacheResponse::default())
         })

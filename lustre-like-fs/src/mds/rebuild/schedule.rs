@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// The most large objects that are under way, however many stores there are.
 const OBJECTS_MAX: usize = 2_048;
 /// The calls for a closed file's object up to this size go in pages.
-const PAGED_BYTES_MAX: u64 = 4 << 20;
+pub const PAGED_BYTES_MAX: u64 = 4 << 20;
 /// How many objects are handed to the workers ahead.
 const QUEUED_MAX: usize = 32;
 /// The minimum and maximum of the exponential backoff before failed work is retried.

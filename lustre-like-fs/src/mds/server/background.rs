@@ -77,7 +77,7 @@ async fn keep_room(leader: &Leader) {
 
 async fn expire_clients(leader: &Leader) {
     loop {
-        let next = logged(leader.expire_clients()).unwrap_or(RETRY_INTERVAL);
+        let next = logged(leader.expire_clients().await).unwrap_or(RETRY_INTERVAL);
         let _ = tokio::time::timeout(next, leader.due.view_changed.notified()).await;
     }
 }

@@ -47,8 +47,15 @@ impl PageQueues {
             if self.0.lock().get(&key).is_some_and(|waiting| waiting.len() < PAGE_MAX) {
                 tokio::time::sleep(gather).await;
             }
-            let Some(page) = self.next_page(key) else { return };
-            let responses = send(&peers, key.0, &page).await.unwrap_or_default();
+            let Some(mut page) = self.next_page(key) else { return };
+            let calls =
+                page.iter().map(|waiting| ObjectRequest::new(waiting.object, waiting.call.clone())).collect();
+            // A call is retried without limit, and a deposed leader's could destroy a copy that is needed again.
+            let responses = tokio::select! {
+                biased;
+                () = page[0].response.closed() => Vec::new(),
+                responses = send(&peers, key.0, calls) => responses.unwrap_or_default(),
+            };
             page.into_iter()
                 .zip(responses)
                 .for_each(|(waiting, response)| _ = waiting.response.send(response));
@@ -67,15 +74,18 @@ impl PageQueues {
 }
 
 /// Returns the responses to the first calls of the page. An older store executes only one.
-async fn send(peers: &Peers, store: StoreNumber, page: &[WaitingCall]) -> Result<Vec<ObjectResponse>, Error> {
-    let request_of = |waiting: &WaitingCall| ObjectRequest::new(waiting.object, waiting.call.clone());
-    let mut request = ObjectRequest { is_direct: true, ..request_of(&page[0]) };
+async fn send(
+    peers: &Peers,
+    store: StoreNumber,
+    mut page: Vec<ObjectRequest>,
+) -> Result<Vec<ObjectResponse>, Error> {
+    let mut request = ObjectRequest { is_direct: true, ..page[0].clone() };
     let mut repeats = 1;
     match &mut request.call {
         Some(ObjectCall::Invalidate(list) | ObjectCall::Prefetch(list)) => {
-            (*list, repeats) = (ObjectList::of(page.iter().map(|waiting| waiting.object)), page.len())
+            (*list, repeats) = (ObjectList::of(page.iter().map(|call| call.object)), page.len())
         }
-        _ => request.more = page[1..].iter().map(request_of).collect(),
+        _ => request.more = page.split_off(1),
     }
     let (response, _) =
         peers.object(store, request, Default::default(), &RemoteAccessGuard::default()).await?;
@@ -114,12 +124,24 @@ impl Stores {
         call: ObjectCall,
     ) -> oneshot::Receiver<ObjectResponse> {
         let (key, (response, receiver)) = ((store, discriminant(&call)), oneshot::channel());
-        let start = || {
+        let (mut is_new, waiting) = (false, WaitingCall { object, call, response });
+        self.pages
+            .0
+            .lock()
+            .entry(key)
+            .or_insert_with(|| {
+                is_new = true;
+                Vec::new()
+            })
+            .push(waiting);
+        if is_new {
             let gather = (GATHER[0] * self.latest().health.len() as u32).clamp(GATHER[1], GATHER[2]);
-            tokio::spawn(self.pages.clone().send_all(self.leader.peers.clone(), key, gather));
-            Vec::new()
-        };
-        self.pages.0.lock().entry(key).or_insert_with(start).push(WaitingCall { object, call, response });
+            self.leader.peers.transport.spawn(self.pages.clone().send_all(
+                self.leader.peers.clone(),
+                key,
+                gather,
+            ));
+        }
         receiver
     }
 }

@@ -25,6 +25,8 @@ fn a_node_that_fills_the_lock_table_leaves_the_others_their_caches() {
     assert_eq!(read().trim(), "30");
     let users = json(&cluster, "stats")["leader"]["users"].clone();
     assert!(!is_root() || users.as_array().unwrap().iter().any(|user| user["id"] == 4001), "{users}");
+    let shown = cluster.ok(2, &format!("{user} ssi fs stats"));
+    assert!(shown.contains("TABLE-FILL") && shown.matches("user ").count() == 1, "{shown}");
     wait_until("the table has room", PATIENCE, || of_leader(&cluster, "locks") <= 140);
     assert!(of_leader(&cluster, "recalled_locks") >= 100 && counter(&cluster, 1, "cache_locks") <= 140);
     let misses = counter(&cluster, 2, "cache_misses");

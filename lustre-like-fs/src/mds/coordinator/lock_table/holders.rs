@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
 /// The parts grow one at a time, so that no request waits while millions of locks are moved.
-pub const PARTS: usize = 256;
+const PARTS: usize = 256;
 /// Files that were created together lie in one part.
 const INODES_PER_RUN: u64 = 4_096;
 
@@ -113,10 +113,14 @@ impl Holders {
         self.parts.iter().flat_map(|part| part.keys().copied())
     }
 
-    /// The inodes in one part, each with the client's lock if it has one.
-    pub fn in_part(&self, part: usize, client: ClientId) -> impl Iterator<Item = (u64, Option<&Holder>)> {
-        let all = self.parts.get(part).into_iter().flatten().map(|(ino, holders)| (*ino, holders.as_slice()));
-        all.map(move |(ino, holders)| (ino, position(holders, client).map(|at| &holders[at])))
+    pub fn parts(&self) -> usize {
+        self.parts.len()
+    }
+
+    /// The locks in one part, with their inodes.
+    pub fn in_part(&self, part: usize) -> impl Iterator<Item = (u64, &Holder)> {
+        let all = self.parts.get(part).into_iter().flatten();
+        all.flat_map(|(ino, holders)| holders.as_slice().iter().map(|held| (*ino, held)))
     }
 
     /// Its client must have no lock on the inode yet.
@@ -143,20 +147,19 @@ impl Holders {
         (counts.held, counts.ended, self.total) = (counts.held - 1, counts.ended + 1, self.total - 1);
     }
 
-    /// Removes those of the client's locks that `end`.
-    pub fn remove_all(&mut self, client: ClientId, ends: impl Fn(&Holder) -> bool) {
-        for part in 0..self.parts.len() {
-            if self.counts(client).held > 0 {
-                let ending = self.in_part(part, client).filter(|(_, held)| held.is_some_and(&ends));
-                Vec::from_iter(ending.map(|(ino, _)| ino))
-                    .into_iter()
-                    .for_each(|ino| self.remove(ino, client));
-            }
-        }
+    pub fn remove_in_part(&mut self, part: usize, ends: impl Fn(&Holder) -> bool) {
+        let ending = Vec::from_iter(
+            self.in_part(part).filter(|(_, held)| ends(held)).map(|(ino, held)| (ino, held.client)),
+        );
+        ending.into_iter().for_each(|(ino, client)| self.remove(ino, client));
     }
 
     pub fn remove_client(&mut self, client: ClientId) {
-        self.remove_all(client, |_| true);
+        for part in 0..self.parts.len() {
+            if self.counts(client).held > 0 {
+                self.remove_in_part(part, |held| held.client == client);
+            }
+        }
         self.counts.remove(&client);
     }
 }
