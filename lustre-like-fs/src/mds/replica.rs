@@ -167,7 +167,13 @@ impl Replica {
         self.is_stopping.send_replace(true);
     }
 
-    pub async fn run(self: Arc<Self>) {
+    /// The future is boxed so that the leader is compiled in this crate, and not in each crate that starts a server.
+    #[inline(never)]
+    pub fn run(self: Arc<Self>) -> futures_util::future::BoxFuture<'static, ()> {
+        Box::pin(self.run_until_stopped())
+    }
+
+    async fn run_until_stopped(self: Arc<Self>) {
         let (mut stopping, mut invited) = (self.is_stopping.subscribe(), self.invited.subscribe());
         let departures = tokio::spawn(self.departures.clone().follow(self.peers.watch()));
         let opening = self.opening.lock().take();
