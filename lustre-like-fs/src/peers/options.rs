@@ -64,7 +64,7 @@ impl Options {
     /// The size of the lock table.
     pub(crate) fn locks_max(&self) -> usize {
         let of_test = std::env::var(LOCKS_VARIABLE).ok().and_then(|locks| locks.parse().ok());
-        of_test.unwrap_or((self.lock_table_mib << 20) / LOCK_BYTES).max(LOCKS_MIN)
+        of_test.unwrap_or((self.lock_table_mib << 20) / LOCK_BYTES).clamp(LOCKS_MIN, u32::MAX as usize)
     }
 
     pub(crate) fn writeback_buffers(&self) -> usize {

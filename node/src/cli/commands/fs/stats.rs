@@ -64,7 +64,7 @@ pub fn show(sockets: &SocketPaths, interval: Option<Duration>, json: bool) -> Co
             say!("")?;
             print_table(&leader::SOURCES_HEAD, &leader::source_rows(&load, |node| node.to_string()))?;
         }
-        None => say!("The metadata's leader does not answer, or is of an older release.")?,
+        None => say!("The metadata's leader does not answer, or it or this node runs an older release.")?,
     }
     stats.errors.iter().try_for_each(|error| say!("error: {error}")).map(|()| 0)
 }
