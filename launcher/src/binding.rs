@@ -45,13 +45,13 @@ pub(crate) struct Topology(pub [Vec<Cpus>; 8]);
 pub(crate) const L2_CACHES: usize = 6;
 pub(crate) const L1_CACHES: usize = 7;
 
-/// Where a bound rank runs, in the notation of PMIx.
+/// Where a rank runs, in the notation of PMIx.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Locality {
     /// The logical indices of the topology objects that the rank is bound to: `SK0:L30:CR2-3`.
     pub objects: String,
-    /// The rank's CPU set, such as `hwloc:4-7`.
-    pub cpus: String,
+    /// The rank's CPU set, such as `hwloc:4-7`, if it is bound.
+    pub cpus: Option<String>,
     /// The number of lower ranks on the same socket. Open MPI chooses a network adapter by it.
     pub package_rank: u16,
 }
@@ -156,11 +156,20 @@ impl Topology {
                     .map(|(name, indices)| format!("{name}{}", list(&indices)))
                     .collect::<Vec<_>>()
                     .join(":"),
-                cpus: format!("hwloc:{}", list(&Vec::from_iter(cpus.iter().copied()))),
+                cpus: Some(format!("hwloc:{}", list(&Vec::from_iter(cpus.iter().copied())))),
                 package_rank: std::mem::replace(earlier, earlier.saturating_add(1)),
             }
         };
         ranks.iter().map(locality).collect()
+    }
+
+    /// The localities of ranks that may run on any socket. Without one, Open MPI chooses an adapter by the global rank,
+    /// so ranks that are dealt round-robin over the nodes could all take the same.
+    pub fn unbound_localities(&self, ranks: usize) -> Vec<Locality> {
+        let sockets = self.objects(TopologyLevel::Package, &self.all()).len() as u32;
+        let objects = format!("SK{}", ranges(&Vec::from_iter(0..sockets)).replace(' ', ""));
+        let locality = |package_rank| Locality { objects: objects.clone(), cpus: None, package_rank };
+        (0..=u16::MAX).take(ranks).map(locality).collect()
     }
 
     /// Describes a CPU set for the user: `socket 1 core 4-5 cpu 8-11`.

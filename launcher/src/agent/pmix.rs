@@ -119,8 +119,13 @@ impl PmixServer {
                 (c"pmix.srvr.share", Value::Flag(true)),
             ],
         )?;
-        let description = namespace::describe(plan, self.node, &directory, &self.localities);
         let ranks = plan.ranks_of(self.node);
+        if self.localities.is_empty()
+            && let Ok((topology, _)) = super::hwloc::load()
+        {
+            self.localities = topology.unbound_localities(ranks.len());
+        }
+        let description = namespace::describe(plan, self.node, &directory, &self.localities);
         library.register(&self.namespace, &description, &ranks)?;
         let server = library.address(&Proc::new(&self.namespace, ranks[0]))?;
         self.library = Some(library);

@@ -11,7 +11,7 @@ pub fn describe_other(world: WorldSize) -> Vec<Info> {
     vec![(c"pmix.job.size", U32(world.ranks))]
 }
 
-/// `localities` are those of this node's ranks, if they are bound.
+/// `localities` are those of this node's ranks, if they are known.
 pub fn describe(plan: &LaunchPlan, node: u32, directory: &str, localities: &[Locality]) -> Vec<Info> {
     let mut by_node = vec![Vec::new(); plan.nodes.len()];
     let mut processes = Vec::new();
@@ -30,9 +30,9 @@ pub fn describe(plan: &LaunchPlan, node: u32, directory: &str, localities: &[Loc
         if let Some(locality) = localities.get(usize::from(local)).filter(|_| at == node) {
             process.extend([
                 (c"pmix.locstr", Text(locality.objects.clone())),
-                (c"pmix.cpuset", Text(locality.cpus.clone())),
                 (c"pmix.pkgrank", U16(locality.package_rank)),
             ]);
+            process.extend(locality.cpus.clone().map(|cpus| (c"pmix.cpuset", Text(cpus))));
         }
         processes.push((c"pmix.pdata", List(process)));
     }

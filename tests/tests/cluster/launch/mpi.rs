@@ -142,6 +142,9 @@ if seen:
     let job =
         format!("HWLOC_SYNTHETIC='pack:2 core:2 pu:1' ssirun -n 3 --map-by socket --bind-to core {program}");
     assert_eq!(cluster.ok(1, &job), "[[0, 2], [0]] [[1], [1]] [[0, 2], [2]]");
+    // Open MPI deals the adapters out among the ranks that share a socket.
+    let unbound = format!("HWLOC_SYNTHETIC='pack:2 core:2 pu:1' ssirun -n 2 --bind-to none {program}");
+    assert_eq!(cluster.ok(1, &unbound), "[[0, 1], [0]] [[0, 1], [1]]");
 }
 
 #[test]
