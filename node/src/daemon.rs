@@ -8,6 +8,7 @@ mod forwarded_syncs;
 pub mod forwarder;
 mod keys;
 mod log;
+pub(crate) mod memlock;
 pub(crate) mod reserve;
 pub(crate) mod services;
 mod startup;

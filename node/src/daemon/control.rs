@@ -136,6 +136,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     };
     batch::Server::start_with_gpus(&context, queue, config.gpus.as_ref().map(|gpus| gpus.selection()))?;
     service::group::health::serve(&context)?;
+    super::memlock::serve(&local)?;
     let table = records::Table::start(&context)?;
     system_v.join(&context, locks, table.clone())?;
     let root = super::services::provision::start(&context, &config, table.clone(), membership.clone())?;

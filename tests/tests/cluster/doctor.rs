@@ -85,3 +85,13 @@ fn another_users_rights_are_not_taken_for_the_nodes() {
     let as_nobody = checks("setpriv --reuid 65534 --regid 65534 --clear-groups");
     assert_eq!(as_nobody, [true, true, false, false, false, false, false]);
 }
+
+#[test]
+fn the_doctor_and_a_batch_jobs_ranks_have_the_nodes_memlock_limit_and_not_the_shells() {
+    let cluster = cluster!(1);
+    let shown = |prefix: &str| cluster.ok(1, &format!("{prefix} ssi doctor | grep ' memlock '"));
+    assert_eq!(shown("ulimit -l 16;"), shown(""));
+    let job = "ulimit -l 16; cd /ssi; echo \"ulimit -l; ssirun sh -c 'ulimit -l'\" |
+        ssi pbs qsub -W block=true -o out > /dev/null; cat out";
+    assert_eq!(cluster.ok(1, job), cluster.ok(1, "ulimit -Hl; ulimit -Hl"));
+}

@@ -99,6 +99,9 @@ fn of_node(sockets: &SocketPaths) -> Result<Vec<Finding>, Error> {
             *finding = Finding::warning("jobs", detail, "drain and restart the node; a reload is not enough");
         }
     }
+    if reply.is_ok() {
+        judge_memlock_of_node(sockets, &mut findings);
+    }
     findings.extend(daemons(sockets, &reply));
     let found = reply.ok().and_then(live_peers).or_else(|| Some(saved_peers(state.as_ref()?, config?)));
     let Some((address, peers)) = found else { return Ok(findings) };
@@ -113,6 +116,19 @@ fn of_node(sockets: &SocketPaths) -> Result<Vec<Finding>, Error> {
         findings.push(own);
     }
     Ok(findings)
+}
+
+/// Puts the running node's limit in the place of the shell's. Other users hear of it only if it is too low.
+fn judge_memlock_of_node(sockets: &SocketPaths, findings: &mut Vec<Finding>) {
+    let Ok(limit) = crate::daemon::memlock::fetch(sockets) else { return };
+    let system = rustix::system::sysinfo();
+    let memory = system.totalram * u64::from(system.mem_unit);
+    let finding = host::memlock_of_jobs(limit.bytes, memory, !fabric::rdma_devices().is_empty());
+    match findings.iter_mut().find(|found| found.check == finding.check) {
+        Some(of_shell) => *of_shell = finding,
+        None if finding.status != CheckStatus::Ok => findings.push(finding),
+        None => {}
+    }
 }
 
 /// The user who runs the node, or will: the owner of its run directory or, before its first start, of its state.

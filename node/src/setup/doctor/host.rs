@@ -204,6 +204,21 @@ fn memlock(limit: Option<u64>, has_rdma: bool) -> Finding {
     Finding::ok("memlock", shown)
 }
 
+/// Judges the limit that a running node gives its jobs. Root's daemons are exempt from it, but users' ranks are not,
+/// and an MPI library may pin all the `memory` that they send from.
+pub(crate) fn memlock_of_jobs(limit: Option<u64>, memory: u64, has_rdma: bool) -> Finding {
+    let Some(bytes) = limit else { return Finding::ok("memlock", "unlimited") };
+    let shown = crate::units::format_bytes(bytes);
+    if has_rdma && bytes < memory {
+        return Finding::warning(
+            "memlock",
+            format!("the node and its jobs may lock only {shown}, so MPI over RDMA can fail"),
+            "restart the node with `ulimit -l unlimited` or LimitMEMLOCK=infinity; a reload is not enough",
+        );
+    }
+    Finding::ok("memlock", shown)
+}
+
 /// Whether other machines can reach this one at `address`.
 pub fn address(address: IpAddr) -> Finding {
     let remedy = "use an address of this machine that the other nodes can reach (`ip address` lists them)";
@@ -251,5 +266,9 @@ mod tests {
         let limits = [(Some(8 << 20), true), (Some(8 << 20), false), (None, true)];
         let statuses = limits.map(|(limit, has_rdma)| memlock(limit, has_rdma).status);
         assert_eq!(statuses, [CheckStatus::Warning, CheckStatus::Ok, CheckStatus::Ok]);
+        let limits = [(Some(2 << 30), true), (Some(2 << 30), false), (Some(4 << 30), true), (None, true)];
+        let warns =
+            limits.map(|(limit, has_rdma)| memlock_of_jobs(limit, 4 << 30, has_rdma).remedy.is_some());
+        assert_eq!(warns, [true, false, false, false]);
     }
 }
