@@ -60,8 +60,7 @@ pub fn serve(registry: &Registry, client: Client, mount_point: &Path) -> Result<
     })?;
     let walker = client.clone();
     registry.register(SNAPSHOTS, Access::Administrator, move |connection| {
-        let client = walker.clone();
-        connection.reply_to_each(move |ino| find_snapshot_root(client.clone(), ino))
+        find_snapshot_root(walker.clone(), connection)
     })?;
     registry.register(LOCKS, Access::Administrator, move |connection| execute(client.clone(), connection))
 }
@@ -100,13 +99,19 @@ async fn resolve(
     Ok(found)
 }
 
-async fn find_snapshot_root(client: Client, start: u64) -> u64 {
+async fn find_snapshot_root(client: Client, mut connection: Connection) {
+    use lustre_like_fs::Error::{Down, Stopped, Unreachable};
+    let Some(start) = connection.receive::<u64>().await else { return };
     let mut ino = start;
     while lustre_like_fs::is_in_snapshot(ino) {
-        ino =
-            client.lookup(EntryName { parent: ino, name: b"..".into() }).await.map_or(0, |parent| parent.ino);
+        ino = match client.lookup(EntryName { parent: ino, name: b"..".into() }).await {
+            Ok(parent) => parent.ino,
+            // Without a reply the server asks again, so the client's handle does not go stale.
+            Err(Stopped | Down { .. } | Unreachable { .. }) => return,
+            Err(_) => 0,
+        };
     }
-    if ino == start { 0 } else { ino }
+    let _ = connection.send(&if ino == start { 0 } else { ino }).await;
 }
 
 async fn execute(client: Client, mut connection: Connection) {
