@@ -38,6 +38,8 @@ pub enum Prerequisites {
     Cluster,
     /// Compiling and running MPI programs, with MPICH.
     Mpi,
+    /// The same with Open MPI.
+    OpenMpi,
     /// Running the tests.
     Tests,
     /// The additional tests of `--long`.
@@ -78,12 +80,13 @@ impl Prerequisites {
         match self {
             Self::Cluster | Self::Package => &[],
             Self::Mpi | Self::Python | Self::Addresses | Self::Volumes | Self::Verbs => &[Self::Cluster],
-            Self::BenchLaunch | Self::SharedRoot | Self::PackageTest | Self::Mixed => &[Self::Mpi],
+            Self::OpenMpi | Self::SharedRoot | Self::PackageTest | Self::Mixed => &[Self::Mpi],
+            Self::BenchLaunch => &[Self::OpenMpi],
             Self::VerbsObservers => &[Self::Verbs],
             Self::BenchFs => &[Self::Python],
             Self::Soak => &[Self::Python, Self::Volumes],
             Self::Shares => &[Self::Python, Self::Addresses],
-            Self::Tests => &[Self::Mpi, Self::Shares, Self::Soak],
+            Self::Tests => &[Self::OpenMpi, Self::Shares, Self::Soak],
             Self::LowMemory => &[Self::Verbs, Self::Volumes],
             Self::LongTests => &[Self::Tests],
         }
@@ -132,8 +135,8 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("/usr/include/libdlm.h", "libdlm-dev", Prerequisites::Tests),
     ("/usr/include/infiniband/verbs.h", "libibverbs-dev", Prerequisites::Tests),
     ("/usr/lib/python3/dist-packages/mpi4py", "python3-mpi4py", Prerequisites::Tests),
-    ("mpirun.openmpi", "openmpi-bin", Prerequisites::Tests),
-    ("/usr/share/doc/libopenmpi-dev", "libopenmpi-dev", Prerequisites::Tests),
+    ("mpirun.openmpi", "openmpi-bin", Prerequisites::OpenMpi),
+    ("/usr/share/doc/libopenmpi-dev", "libopenmpi-dev", Prerequisites::OpenMpi),
     ("/usr/share/doc/libpmix-dev", "libpmix-dev", Prerequisites::Tests),
     ("pkg-config", "pkg-config", Prerequisites::Tests),
     ("xz", "xz-utils", Prerequisites::Tests),
@@ -159,8 +162,6 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu", Prerequisites::Mixed),
     ("/usr/aarch64-linux-gnu/include/stdio.h", "libc6-dev-arm64-cross", Prerequisites::Mixed),
     ("busybox", "busybox", Prerequisites::Mixed),
-    ("mpirun.openmpi", "openmpi-bin", Prerequisites::BenchLaunch),
-    ("/usr/share/doc/libopenmpi-dev", "libopenmpi-dev", Prerequisites::BenchLaunch),
     ("ssh", "openssh-client", Prerequisites::BenchLaunch),
     ("/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c", "libfuse3-dev", Prerequisites::BenchFs),
     ("glusterfs", "glusterfs-client", Prerequisites::BenchFs),

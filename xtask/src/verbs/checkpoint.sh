@@ -7,7 +7,7 @@ done
 
 between_nodes() { total 'inline_bytes|one_sided_bytes' fs stats; }
 by_devices() { total 'read_bytes|write_bytes' fabric status; }
-# MPI's own messages use TCP: UCX does not run reliably on Soft-RoCE.
+# MPICH's own messages use TCP: UCX does not run reliably on Soft-RoCE.
 heat() {
     ranks=$1; shift
     on 1 env UCX_TLS=tcp,self ssirun -n "$ranks" -ppn 1 "$HEAT" -s 4 -o /tmp/image "$@" /tmp/large.pgm > /tmp/printed ||
@@ -65,6 +65,8 @@ echo "[4] a capture of all packets contains $found of $samples samples of the fi
 if [ "$SECURITY" = authenticated ]; then
     # This shows that the search would find plaintext.
     [ $((found * 2)) -ge "$samples" ] || fail "the capture lacks the file, although it is not encrypted"
+    echo "[5] Open MPI sends its own messages by RDMA, and writes its restart file over the same devices"
+    mpi_over_rdma
 else
     [ "$found" = 0 ] || fail "the file's bytes were on the wire"
     echo "[5] ssi fabric test node1 node2"

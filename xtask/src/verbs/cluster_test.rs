@@ -20,9 +20,8 @@ const ONE_NODE_TIMEOUT: Duration = Duration::from_secs(400);
 /// Builds the script of the cluster test.
 ///
 /// # Errors
-/// `Missing` if MPICH or Python is unavailable; nothing else is optional.
+/// `Missing` if an MPI library or Python is unavailable; nothing else is optional.
 pub fn script() -> Result<GuestScript, Error> {
-    setup::packages_for(Prerequisites::Mpi)?;
     setup::packages_for(Prerequisites::Python)?;
     paths::build(crate::bench::BUILD)?;
     let history = root().join("tests/soak/history.py");
@@ -37,12 +36,17 @@ pub fn on_cluster(title: &str, script: &str) -> Result<GuestScript, Error> {
     Ok(GuestScript { title: title.to_owned(), line, timeout: TIMEOUT })
 }
 
-/// As [`on_cluster`], with the MPI example compiled and its path in `$HEAT`.
+/// As [`on_cluster`], with the MPI example in `$HEAT` for MPICH, and the function `mpi_over_rdma`.
 pub fn with_heat(title: &str, script: &str) -> Result<GuestScript, Error> {
-    let heat = paths::target()?.join("verbs-vm/heat");
-    let source = root().join("examples/heat/heat.c");
-    Cmd::new(["mpicc.mpich", "-O2", "-o"]).args([&heat, &source]).args(["-lm"]).checked()?;
-    on_cluster(title, &format!("HEAT={}\n{script}", quoted(&heat)))
+    setup::packages_for(Prerequisites::OpenMpi)?;
+    let compile = |library: &str| -> Result<String, Error> {
+        let heat = paths::target()?.join(format!("verbs-vm/heat-{library}"));
+        let (compiler, source) = (format!("mpicc.{library}"), root().join("examples/heat/heat.c"));
+        Cmd::new([compiler.as_str(), "-O2", "-o"]).args([&heat, &source]).args(["-lm"]).checked()?;
+        Ok(quoted(&heat))
+    };
+    let programs = format!("HEAT={}\nOPEN_MPI_HEAT={}\n", compile("mpich")?, compile("openmpi")?);
+    on_cluster(title, &[&programs, include_str!("mpi.sh"), script].concat())
 }
 
 /// The short test of the default run: one node under the distribution's kernel.

@@ -52,8 +52,9 @@ on 1 env UCX_TLS=tcp,self ssirun -n "$nodes" -ppn 1 /ssi/job/heat -s 40 -k 20 -o
 results=$(on "$nodes" sh -c 'ls /ssi/job/result*') || fail "the job left no result"
 progress "an MPI job of $nodes ranks, one a node:" $results
 
-# --- a job whose own messages use RDMA. It is no MPI job: on Soft-RoCE, UCX aborts under Debian's MPICH, and the openib transport of
-# Debian's Open MPI has no connection manager for RoCE.
+# --- jobs whose own messages use RDMA
+mpi_over_rdma
+progress "Open MPI's own messages went by RDMA, beside its restart file"
 pingpong='ibv_rc_pingpong -g 1 -n 20 -e -c -d'
 on 1 ssirun --timeout 120 -host node1 sh -c "$pingpong rxe1a" \
     : -host node2 sh -c "until $pingpong rxe2a node1 2> /dev/null; do sleep 1; done" > /tmp/pingpong || fail "ibv_rc_pingpong: exit code $?"
