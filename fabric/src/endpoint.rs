@@ -7,6 +7,7 @@ mod driver_slot;
 mod driver_task;
 mod path_probe;
 mod relay_forward;
+mod shards;
 mod shared;
 mod simulated;
 
@@ -17,6 +18,7 @@ use crate::{
 pub use bulk::Region;
 use call::CallFuture;
 pub use path_probe::PathProbe;
+pub use shards::IoThreads;
 use shared::{DriverKind, EndpointState};
 pub(crate) use simulated::SimEndpoint;
 use std::future::Future;
@@ -65,10 +67,7 @@ impl Endpoint {
     /// # Errors
     /// [`Error::Listen`]. A port that cannot be used is no error: see [`Endpoint::rdma_status`].
     pub async fn bind_with_rdma(config: Config, rdma: &RdmaSettings) -> Result<Endpoint, Error> {
-        let runtime = tokio::runtime::Handle::current();
-        let shared = EndpointState::new(config, rdma, DriverKind::ByTask(runtime.clone()))?;
-        runtime.spawn(driver_task::drive(shared.clone()));
-        Ok(Endpoint { inner: Arc::new(EndpointInner { shared }) })
+        Endpoint::bind_with_threads(config, rdma, &IoThreads::default())
     }
 
     /// Listens and is ready to serve and to call, driven by the threads that wait in [`Endpoint::block_on`], so that no task or
@@ -144,18 +143,21 @@ impl Endpoint {
 
     /// Replaces the cluster keys. Established links stay; new ones authenticate with these keys.
     pub fn set_keys(&self, keys: Keys) {
-        self.inner.shared.with(|engine, now| engine.set_keys(keys, now));
+        self.inner
+            .shared
+            .engines()
+            .for_each(|one| one.with(|engine, now| engine.set_keys(keys.clone(), now)));
     }
 
     /// Starts to reconnect every outbound link under the current key. An old link closes once its replacement is up, and stays if
     /// that fails. No call is lost.
     pub fn renew_links(&self) {
-        self.inner.shared.with(|engine, now| engine.renew_links(now));
+        self.inner.shared.engines().for_each(|one| one.with(|engine, now| engine.renew_links(now)));
     }
 
     /// True until [`Endpoint::renew_links`] has finished.
     pub fn is_renewing(&self) -> bool {
-        self.inner.shared.with(|engine, _| engine.is_renewing())
+        self.inner.shared.engines().any(|one| one.with(|engine, _| engine.is_renewing()))
     }
 
     /// Calls a peer's service and waits for the reply. The deadline covers connecting, queueing and the reply. The request
@@ -251,7 +253,10 @@ impl Endpoint {
 
     /// A snapshot of peers, links and counters, for operators.
     pub fn status(&self) -> Status {
-        self.inner.shared.with(|engine, _| engine.status())
+        let shards = self.inner.shared.shards.iter();
+        let accepted: usize = shards.map(|shard| shard.state.with(|engine, _| engine.report_links())).sum();
+        let status = self.inner.shared.with(|engine, _| engine.status());
+        Status { accepted: status.accepted + accepted, ..status }
     }
 
     /// Allocates a region of `length` bytes to which peers can be granted access.
@@ -267,6 +272,9 @@ impl Endpoint {
     pub async fn close(&self) {
         self.inner.shared.shut_down();
         self.inner.shared.closed().await;
+        for shard in &self.inner.shared.shards {
+            shard.state.closed().await;
+        }
         // Remove the services only after the links have closed, so that no peer gets `NoService` during shutdown.
         self.inner.shared.services.clear();
     }

@@ -32,8 +32,10 @@ mod receive;
 mod reconnect;
 mod relay_dial;
 mod report;
+mod routes;
 mod send;
 mod setups;
+mod shard;
 mod simulated;
 mod submit;
 mod timers;
@@ -54,16 +56,19 @@ use inbound::InboundPeers;
 use links::Links;
 use memory::ArrivalWaiter;
 use outbound::OutboundPeer;
+use parking_lot::Mutex;
 use relay_dial::RelayState;
 use setups::ConnectionSetups;
 use simulated::SimAttachment;
 use slab::Slab;
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::task::Waker;
 use timers::{TimerEvent, Timers};
 
 pub use relay_dial::RelayedConnection;
+pub use shard::ShardCommand;
 pub use submit::{Request, Transfer, verdict_to_result};
 
 /// A received request that is ready to be started.
@@ -90,6 +95,8 @@ pub struct DeferredWork {
     pub events: Vec<LinkEvent>,
     /// Connections to relay.
     pub relayed: Vec<RelayedConnection>,
+    /// Commands for the endpoint's shards.
+    pub for_shards: Vec<ShardCommand>,
     /// Immediate replies of services; kept here only to reuse the allocation.
     pub replies: Vec<((usize, u64, RequestHandle), RequestOutcome)>,
 }
@@ -97,7 +104,11 @@ pub struct DeferredWork {
 impl DeferredWork {
     /// True if there is nothing to do.
     pub fn is_empty(&self) -> bool {
-        self.inbox.is_empty() && self.wakes.is_empty() && self.events.is_empty() && self.relayed.is_empty()
+        self.inbox.is_empty()
+            && self.wakes.is_empty()
+            && self.events.is_empty()
+            && self.relayed.is_empty()
+            && self.for_shards.is_empty()
     }
 }
 
@@ -135,7 +146,11 @@ pub struct Engine {
     timers: Timers,
     sleeps: idle::Sleeps,
     relay: RelayState,
-    regions: Regions,
+    routes: routes::Routes,
+    /// The endpoint's main engine, if this one is a shard.
+    main: Option<Arc<Mutex<Engine>>>,
+    /// Shared by all engines of the endpoint. It is locked to check an access, and not while a link moves the bytes.
+    regions: Arc<Mutex<Regions>>,
     registrations: RegistrationCache,
     arrival_waiters: Vec<ArrivalWaiter>,
     ready: Vec<ReadinessEvent>,
@@ -168,8 +183,7 @@ impl Engine {
     /// An engine that does not listen yet.
     fn without_listeners(config: Config) -> Result<Engine, Error> {
         let (listen, registered_bytes) = (config.listen, config.limits.registered_bytes);
-        let cannot =
-            |source: std::io::Error| Error::Listen { address: listen, source: std::sync::Arc::new(source) };
+        let cannot = |source: std::io::Error| Error::Listen { address: listen, source: Arc::new(source) };
         Ok(Engine {
             simulated: None,
             identity: Identity {
@@ -198,7 +212,9 @@ impl Engine {
             timers: Timers::default(),
             sleeps: idle::Sleeps::default(),
             relay: RelayState::default(),
-            regions: Regions::new(config.local),
+            routes: routes::Routes::default(),
+            main: None,
+            regions: Arc::new(Mutex::new(Regions::new(config.local))),
             registrations: RegistrationCache::new(registered_bytes),
             arrival_waiters: Vec::new(),
             ready: Vec::new(),
@@ -327,6 +343,7 @@ impl Engine {
                 TimerEvent::DialQueue => {}
                 TimerEvent::Accept => self.resume_accepting(now),
                 TimerEvent::StallCheck => self.close_stalled_links(now),
+                TimerEvent::RouteSweep => self.sweep_routes(now),
                 TimerEvent::Hotplug => self.search_ports(now),
                 TimerEvent::SilenceCheck => self.check_silence(now),
             }

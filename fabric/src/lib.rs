@@ -70,9 +70,9 @@ pub mod transfer;
 pub mod verbs;
 
 pub use config::{Config, Limits};
-#[doc(hidden)]
-pub use endpoint::PathProbe;
 pub use endpoint::{Endpoint, Region, WaitMode};
+#[doc(hidden)]
+pub use endpoint::{IoThreads, PathProbe};
 pub use error::{CallTarget, Error, Refusal, TimeoutStage};
 pub use key::{ClusterKey, KeyError};
 pub use peer::{LinkEvent, Message, NEWCOMER, Peer, Priority, Reply, Role, Service, ServiceId, service};

@@ -17,6 +17,7 @@
 mod noise;
 mod preamble;
 mod relay_header;
+mod route_terms;
 mod terms;
 
 pub use noise::{
@@ -28,6 +29,7 @@ pub use preamble::{
     VersionRange,
 };
 pub use relay_header::{RELAY_HEADER_BYTES, RELAY_MAGIC, encode_relay_header, read_relay_header};
+pub(crate) use route_terms::RouteNumber;
 pub use terms::{OpenReply, OpenRequest, QueuePairParams, RailAddress, Security};
 
 #[doc(hidden)]

@@ -14,6 +14,8 @@
 mod link;
 mod network;
 mod reachability;
+#[cfg(test)]
+pub(crate) mod shard_tests;
 mod wire;
 
 pub use network::Network;

@@ -1,7 +1,6 @@
 //! The public API for registered memory and one-sided transfers.
 
 use super::Endpoint;
-use super::call::CallFuture;
 use super::shared::EndpointState;
 use crate::engine::Transfer;
 use crate::region::{Memory, RegionId, RemoteKey, Rights, Span};
@@ -65,6 +64,12 @@ impl Region {
     /// Revokes all keys of the region by incrementing its epoch. On return no peer writes into the region any more.
     pub fn revoke(&self) {
         self.shared.with(|engine, _| engine.revoke(self.id));
+        self.stop_shards();
+    }
+
+    /// The keys must be invalid already, or a shard could begin another transfer afterwards.
+    fn stop_shards(&self) {
+        self.shared.shards.iter().for_each(|shard| shard.state.with(|engine, _| engine.forsake(self.id)));
     }
 
     /// How many of the peers' [`Endpoint::write_notify`] calls have completed in this region.
@@ -84,6 +89,7 @@ impl Region {
 impl Drop for Region {
     fn drop(&mut self) {
         self.shared.with(|engine, _| engine.unregister(self.id));
+        self.stop_shards();
     }
 }
 
@@ -156,6 +162,6 @@ impl Endpoint {
                 .with(|engine, _| engine.transfer_local(write, key, offset, pieces, notify, target));
         }
         let transfer = Transfer { write, key: *key, offset, pieces: pieces.to_vec(), notify, timeout };
-        CallFuture::begin(shared, |engine, now| engine.transfer(transfer, now))?.await.map(|_| ())
+        shared.transfer(|engine| engine.outbound_index(key.owner), transfer).await
     }
 }

@@ -250,6 +250,27 @@ pub fn block_on<F: Future>(shared: &Arc<EndpointState>, wait: WaitMode, future: 
     }
 }
 
+/// Drives a shard on this thread. It never spins, because bulk data does not gain from it.
+pub fn drive_until_closed(shared: &Arc<EndpointState>) {
+    let (bell, mut deferred) = (&shared.driver_slot.waker, DeferredWork::default());
+    loop {
+        bell.woken.swap(false, SeqCst);
+        if shared.is_closed() {
+            return;
+        }
+        if shared.turn(&mut deferred, false) {
+            continue;
+        }
+        bell.asleep.store(true, SeqCst);
+        let rest = shared.prepare_sleep();
+        if rest != Some(Duration::ZERO) && !bell.woken.load(SeqCst) {
+            shared.driver_slot.sleep(rest);
+        }
+        bell.asleep.store(false, SeqCst);
+        bell.reset();
+    }
+}
+
 /// Adaptive spinning: tracks whether spinning before sleep has been paying off.
 struct SpinPolicy {
     failed_spins: u32,

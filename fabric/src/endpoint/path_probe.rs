@@ -78,10 +78,12 @@ impl PathProbe<'_> {
     }
 
     async fn transfer(&self, transfer: Transfer) -> Result<(), Error> {
-        let at = self.peer.index();
-        CallFuture::begin(self.shared, |engine, now| engine.transfer_remote(at, transfer, now))?
-            .await
-            .map(drop)
+        self.shared.transfer(|_| self.peer.index(), transfer).await
+    }
+
+    /// How many threads carry the probe's transfers now.
+    pub fn threads(&self) -> usize {
+        self.shared.with(|engine, _| engine.routes_up(self.peer.index())).max(1)
     }
 
     /// Why the probe first lost its link, if it has. Calls and transfers hide a loss, because they reconnect.

@@ -5,6 +5,7 @@
 use super::broadcast_tree::BroadcastService;
 use super::driver_slot::DriverSlot;
 use super::relay_forward::RelayForwarder;
+use super::shards::{IoThreads, Shard};
 use crate::engine::{DeferredWork, Engine, IncomingRequest};
 use crate::services::{RequestOutcome, Services, StartedRequest};
 use crate::session::{CallId, RequestHandle};
@@ -29,12 +30,15 @@ pub enum DriverKind {
     ByTask(tokio::runtime::Handle),
     /// One of the threads that wait in `block_on`.
     ByCaller,
+    /// A shard's own thread. Requests run as tasks of this runtime.
+    OwnThread(tokio::runtime::Handle),
 }
 
-/// State shared by all clones of an endpoint.
+/// State shared by all clones of an endpoint. Each of its shards has another.
 pub struct EndpointState {
-    engine: Mutex<Engine>,
-    pub services: Services,
+    engine: Arc<Mutex<Engine>>,
+    pub shards: Vec<Shard>,
+    pub services: Arc<Services>,
     pub events: broadcast::Sender<LinkEvent>,
     /// This endpoint's identity.
     pub local: Peer,
@@ -52,6 +56,7 @@ pub struct EndpointState {
 }
 
 /// An endpoint's time source.
+#[derive(Clone)]
 pub enum Clock {
     /// The system's monotonic clock.
     Real,
@@ -68,7 +73,7 @@ pub fn now() -> Time {
 impl EndpointState {
     /// Creates a listening engine and the state around it.
     pub fn new(config: Config, rdma: &RdmaSettings, driven: DriverKind) -> Result<Arc<EndpointState>, Error> {
-        EndpointState::from_engine(Engine::new(config, rdma)?, driven, Clock::Real)
+        EndpointState::from_engine(Engine::new(config, rdma)?, driven, Clock::Real, &IoThreads::default())
     }
 
     /// Wraps an existing engine.
@@ -76,15 +81,40 @@ impl EndpointState {
         engine: Engine,
         driver_kind: DriverKind,
         clock: Clock,
+        threads: &IoThreads,
     ) -> Result<Arc<EndpointState>, Error> {
+        let mut main = EndpointState::around(engine, driver_kind, clock, Arc::default())?;
+        while threads.count > 1 && main.shards.len() < threads.count {
+            let kind = match &main.driver_kind {
+                DriverKind::ByTask(runtime) => DriverKind::OwnThread(runtime.clone()),
+                _ => DriverKind::ByCaller,
+            };
+            let engine = Engine::new_shard(&main.engine)?;
+            let shard = EndpointState::around(engine, kind, main.clock.clone(), main.services.clone())?;
+            main.shards.push(Shard::new(Arc::new(shard), threads.cpus));
+        }
+        let shared = Arc::new(main);
+        shared.services.register(crate::service::TREE, Arc::new(BroadcastService(Arc::downgrade(&shared))));
+        Ok(shared)
+    }
+
+    fn around(
+        engine: Engine,
+        driver_kind: DriverKind,
+        clock: Clock,
+        services: Arc<Services>,
+    ) -> Result<EndpointState, Error> {
         let local = engine.local();
         let address = engine.address();
         let driver_slot = DriverSlot::new(engine.reactor())
             .map_err(|source| Error::Listen { address, source: Arc::new(source) })?;
-        let shared = Arc::new(EndpointState {
-            engine: Mutex::new(engine),
-            services: Services::default(),
-            events: broadcast::Sender::new(EVENTS_MAX),
+        // A shard publishes no events, and the buffer is allocated at once.
+        let events = if matches!(driver_kind, DriverKind::OwnThread(_)) { 1 } else { EVENTS_MAX };
+        Ok(EndpointState {
+            engine: Arc::new(Mutex::new(engine)),
+            shards: Vec::new(),
+            services,
+            events: broadcast::Sender::new(events),
             local,
             address,
             driver_kind,
@@ -94,9 +124,7 @@ impl EndpointState {
             clock,
             closing: watch::Sender::new(false),
             open: AtomicBool::new(true),
-        });
-        shared.services.register(crate::service::TREE, Arc::new(BroadcastService(Arc::downgrade(&shared))));
-        Ok(shared)
+        })
     }
 
     /// The current time on this endpoint's clock.
@@ -110,8 +138,8 @@ impl EndpointState {
     /// Runs `work` under the engine's lock, sends the resulting frames, and runs the deferred work after unlocking.
     pub fn with<R>(self: &Arc<EndpointState>, work: impl FnOnce(&mut Engine, Time) -> R) -> R {
         // On the driver's thread, leave sending to the driver. A driving task runs after the other ready tasks of this thread,
-        // so their frames go out in one batch.
-        let collects = self.driver_slot.is_ours();
+        // so their frames go out in one batch. A shard has its thread in order to spare the callers that work.
+        let collects = self.driver_slot.is_ours() || matches!(self.driver_kind, DriverKind::OwnThread(_));
         let drives = collects && matches!(self.driver_kind, DriverKind::ByCaller);
         let mut engine = self.engine.lock();
         let now = self.now();
@@ -146,7 +174,7 @@ impl EndpointState {
     pub fn wake_driver(&self) {
         match self.driver_kind {
             DriverKind::ByTask(_) => self.wake_driver.notify_one(),
-            DriverKind::ByCaller => self.driver_slot.wake(),
+            DriverKind::ByCaller | DriverKind::OwnThread(_) => self.driver_slot.wake(),
         }
     }
 
@@ -183,6 +211,9 @@ impl EndpointState {
 
     /// Wakes callers, publishes events and starts requests. Immediate replies are sent in one batch.
     fn run_deferred(self: &Arc<EndpointState>, deferred: &mut DeferredWork) {
+        for command in deferred.for_shards.drain(..) {
+            self.shards[command.shard()].obey(command);
+        }
         for waker in deferred.wakes.drain(..) {
             waker.wake();
         }
@@ -196,6 +227,9 @@ impl EndpointState {
             {
                 self.spawn(work);
             }
+        }
+        if matches!(self.driver_kind, DriverKind::OwnThread(_)) {
+            deferred.inbox.drain(..).for_each(|arrived| self.start_on_runtime(arrived));
         }
         if deferred.inbox.is_empty() {
             return;
@@ -225,6 +259,19 @@ impl EndpointState {
         deferred.replies = answers;
     }
 
+    /// Services expect their runtime, and a shard's requests have no order to keep.
+    fn start_on_runtime(self: &Arc<EndpointState>, arrived: IncomingRequest) {
+        let IncomingRequest { inbound, incarnation, handle, from, service, message } = arrived;
+        let found = self.services.find(service);
+        let run = async move {
+            match found.start_alone(from, message) {
+                StartedRequest::Done(outcome) => outcome,
+                StartedRequest::Running(running) => running.await,
+            }
+        };
+        self.run_later((inbound, incarnation, handle), Box::pin(run));
+    }
+
     fn run_later(
         self: &Arc<EndpointState>,
         turn: (usize, u64, RequestHandle),
@@ -240,7 +287,7 @@ impl EndpointState {
     /// Runs a future until it completes or the endpoint closes.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         match &self.driver_kind {
-            DriverKind::ByTask(runtime) => {
+            DriverKind::ByTask(runtime) | DriverKind::OwnThread(runtime) => {
                 let mut closing = self.closing.subscribe();
                 runtime.spawn(async move {
                     tokio::select! {
@@ -257,6 +304,7 @@ impl EndpointState {
     pub fn shut_down(self: &Arc<EndpointState>) {
         if self.open.swap(false, Relaxed) {
             self.with(|engine, _| engine.close());
+            self.shards.iter().for_each(|shard| shard.state.shut_down());
             self.closing.send_replace(true);
             self.driver_slot.clear();
             self.wake_driver();

@@ -1,7 +1,7 @@
 //! Lets a simulated network drive an endpoint.
 
 use super::shared::{Clock, DriverKind, EndpointState};
-use super::{Endpoint, EndpointInner};
+use super::{Endpoint, EndpointInner, IoThreads};
 use crate::engine::{DeferredWork, Engine};
 use crate::sim::{SimEvent, SimWire};
 use crate::{Config, Error};
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
-/// The simulated network's handle to one endpoint.
+/// The simulated network's handle to one engine of an endpoint.
 pub struct SimEndpoint {
     shared: Weak<EndpointState>,
     address: SocketAddr,
@@ -21,20 +21,27 @@ pub struct SimEndpoint {
 }
 
 impl Endpoint {
-    /// Creates an endpoint on a simulated network, and the network's handle to it.
+    /// Creates an endpoint on a simulated network, and the network's handles to its engines, the main one first.
     pub(crate) fn simulated(
         config: Config,
         wire: Arc<Mutex<SimWire>>,
-    ) -> Result<(Endpoint, SimEndpoint), Error> {
+        count: usize,
+    ) -> Result<(Endpoint, Vec<SimEndpoint>), Error> {
         let engine = Engine::simulated(config, wire.clone())?;
-        let shared = EndpointState::from_engine(engine, DriverKind::ByCaller, Clock::Virtual(wire))?;
-        let simulated = SimEndpoint {
-            shared: Arc::downgrade(&shared),
+        let shared = EndpointState::from_engine(
+            engine,
+            DriverKind::ByCaller,
+            Clock::Virtual(wire),
+            &IoThreads { count, cpus: None },
+        )?;
+        let handle = |engine| SimEndpoint {
+            shared: Arc::downgrade(engine),
             address: shared.address,
             deferred: DeferredWork::default(),
             has_more: true,
             paused_until: None,
         };
+        let simulated = shared.engines().map(handle).collect();
         Ok((Endpoint { inner: Arc::new(EndpointInner { shared }) }, simulated))
     }
 }
@@ -75,10 +82,17 @@ impl SimEndpoint {
 
     /// Delivers a network event to the engine.
     pub fn arrive(&self, arrival: SimEvent) {
-        if let Some(shared) = self.shared() {
-            shared.with(|engine, now| engine.arrive(arrival, now));
-            shared.driver_slot.wake();
+        let Some(main) = self.shared() else { return };
+        let deliver = |to: &Arc<EndpointState>, arrival| {
+            to.with(|engine, now| engine.arrive(arrival, now));
+            to.driver_slot.wake();
+        };
+        if let SimEvent::Frames { end } = arrival {
+            return main.engines().for_each(|to| deliver(to, SimEvent::Frames { end }));
         }
+        let find = || main.with(|engine, _| engine.shard_for_event(&arrival));
+        let shard = (!main.shards.is_empty()).then(find).flatten();
+        deliver(shard.map_or(&main, |shard| &main.shards[shard].state), arrival);
     }
 
     /// Runs one event loop iteration if any work is due. True if more work remains.

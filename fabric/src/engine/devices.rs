@@ -7,7 +7,7 @@
 use super::links::{LinkEntry, Links};
 use super::outbound::PathAddress;
 use super::setups::{ConnectionSetup, HandshakeResult, SetupError, SetupPhase};
-use super::{Engine, TimerEvent};
+use super::{Engine, ShardCommand, TimerEvent};
 use crate::RdmaStatus;
 use crate::provider::Provider;
 use crate::reactor::{Reactor, Token};
@@ -40,6 +40,7 @@ pub struct Devices {
 }
 
 /// An adapter that is in use.
+#[derive(Clone)]
 pub struct RdmaRail {
     /// The rail number used in device keys.
     pub number: u8,
@@ -185,6 +186,7 @@ impl Engine {
 
     /// Polls every RDMA link, so that it notices a failed queue pair.
     pub(super) fn check_verbs_links(&mut self, now: Time) {
+        self.deferred.for_shards.extend((0..self.routes.shards).map(ShardCommand::CheckDevices));
         for id in self.links.carried_by(Provider::Verbs) {
             self.receive(id, now);
         }

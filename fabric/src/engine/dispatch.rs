@@ -6,6 +6,7 @@ use crate::region::{RegionId, Regions};
 use crate::session::{Callee, Caller, CompletedCall, LinkId, ReadyRequest};
 use crate::transfer::{Initiator, Target};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// The sink of an outbound link, which receives replies.
 pub struct OutboundSink<'a> {
@@ -70,7 +71,7 @@ pub struct InboundSink<'a> {
     pub callee: &'a mut Callee,
     pub target: &'a mut Target,
     /// The local regions, against which accesses are checked.
-    pub regions: &'a mut Regions,
+    pub regions: &'a Mutex<Regions>,
     /// Collects the requests to start.
     pub starts: &'a mut Vec<ReadyRequest>,
     /// Set if anything was received.
@@ -90,7 +91,7 @@ impl FrameSink for InboundSink<'_> {
                 let bytes = body
                     .first_chunk::<ACCESS_BYTES>()
                     .ok_or(WireError("a transfer without an access header"))?;
-                self.target.received(&header, &RegionAccessHeader::decode(bytes)?, self.regions)
+                self.target.received(&header, &RegionAccessHeader::decode(bytes)?, &mut self.regions.lock())
             }
             FrameKind::Goodbye => {
                 *self.goodbye = true;
@@ -109,12 +110,12 @@ impl FrameSink for InboundSink<'_> {
         if header.kind != FrameKind::Write {
             return Err(WireError("read data came from the end that dialled"));
         }
-        self.target.place(self.link, header, access, self.regions)
+        self.target.place(self.link, header, access, &self.regions.lock())
     }
 
     fn placed(&mut self, header: &Header, access: &RegionAccessHeader) -> Result<(), WireError> {
         *self.received = true;
-        self.target.placed(self.link, header, access, self.regions);
+        self.target.placed(self.link, header, access, &mut self.regions.lock());
         Ok(())
     }
 
@@ -122,6 +123,6 @@ impl FrameSink for InboundSink<'_> {
 
     fn notified(&mut self, region: u64) {
         *self.received = true;
-        self.regions.notify(RegionId(region));
+        self.regions.lock().notify(RegionId(region));
     }
 }

@@ -27,7 +27,8 @@ impl OutboundPeer {
             SetupError::Io(error) => error.to_string(),
             SetupError::Unsupported(why) => format!("the peer reports: {why}"),
         };
-        if path.fallback.is_none() {
+        // The main engine warns of the same path.
+        if path.fallback.is_none() && self.route.is_none() {
             tracing::warn!(%peer, address = %path.address, "RDMA failed, falling back to another rail or TCP: {reason}");
         }
         path.fallback = Some(reason);

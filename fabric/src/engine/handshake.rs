@@ -25,6 +25,7 @@ impl Engine {
         match self.advance(&mut setup, now) {
             Ok(None) => match setup.phase {
                 SetupPhase::Relay(to) => self.relay_connection(setup, to, now),
+                SetupPhase::HandOver(_, shard) => self.hand_over(setup, shard),
                 _ => self.setups.insert(setup),
             },
             Ok(Some(authenticated)) => self.start_link(setup, authenticated, now),
@@ -64,6 +65,7 @@ impl Engine {
                 | SetupPhase::Connecting
                 | SetupPhase::ShmSetup(..)
                 | SetupPhase::PathTest(_)
+                | SetupPhase::HandOver(..)
                 | SetupPhase::Relay(_) => None,
             };
             match authenticated {
@@ -123,7 +125,8 @@ impl Engine {
             host,
             queue_pair: None,
             rail: path as u32,
-        })
+        }
+        .for_route(self.outbound[at].route.as_ref().map(|route| route.number)))
     }
 
     fn step_acceptor(
@@ -145,20 +148,33 @@ impl Engine {
                 setup.output.extend(bytes);
                 Ok(Some(None))
             }
-            HandshakeStep::Done(opened) => {
-                let welcome = self.welcome(&opened, setup)?;
-                setup.output.extend(opened.welcome(&welcome));
-                if !welcome.refused.is_empty() {
-                    // Send the reason for the refusal only if the socket takes it at once.
-                    let _ = setup.send();
-                    return Err(SetupError::Unsupported(welcome.refused));
+            HandshakeStep::Done(opened) => match self.shard_for(opened.peer, &opened.open) {
+                Some(shard) => {
+                    setup.phase = SetupPhase::HandOver(Box::new(opened), shard);
+                    Ok(None)
                 }
-                let inbound = self.inbound.index_of(opened.peer, opened.open.session);
-                let inbound = inbound.ok_or_else(|| io::Error::other("the session has already ended"))?;
-                setup.phase = SetupPhase::Welcoming(Box::new(opened), inbound);
-                Ok(Some(None))
-            }
+                None => self.begin_welcome(setup, Box::new(opened)).map(|()| Some(None)),
+            },
         }
+    }
+
+    /// Queues the `OpenReply` for an authenticated peer.
+    pub(super) fn begin_welcome(
+        &mut self,
+        setup: &mut ConnectionSetup,
+        opened: Box<AcceptResult>,
+    ) -> Result<(), SetupError> {
+        let welcome = self.welcome(&opened, setup)?;
+        setup.output.extend(opened.welcome(&welcome));
+        if !welcome.refused.is_empty() {
+            // Send the reason for the refusal only if the socket takes it at once.
+            let _ = setup.send();
+            return Err(SetupError::Unsupported(welcome.refused));
+        }
+        let inbound = self.inbound.index_of(opened.peer, opened.open.session);
+        let inbound = inbound.ok_or_else(|| io::Error::other("the session has already ended"))?;
+        setup.phase = SetupPhase::Welcoming(opened, inbound);
+        Ok(())
     }
 
     /// Builds the `OpenReply`, the handshake's last message, for an authenticated peer.
@@ -166,6 +182,10 @@ impl Engine {
         let open = &opened.open;
         if open.lane > 1 {
             return Err(Refusal::Garbage.into());
+        }
+        if self.refuses_route(opened.peer, open) {
+            let refused = "there is no room for another route".into();
+            return Ok(OpenReply { refused, encrypted: open.encrypted, ..OpenReply::default() });
         }
         let verbs = open.provider == provider_number(Provider::Verbs);
         let provider = match setup.origin {
@@ -188,12 +208,12 @@ impl Engine {
 
     /// Creates or resumes the inbound session, and returns an `OpenReply` with its call slots and credit.
     pub(super) fn grant_session(&mut self, peer: Peer, open: &OpenRequest) -> OpenReply {
-        for former in self.inbound.abandoned(peer, open.session) {
+        for former in self.inbound.abandoned(peer, open) {
             self.inbound.remove(former);
         }
         let resumed = self.inbound.index_of(peer, open.session).is_some();
         let incarnation = self.random();
-        let inbound = self.inbound.find_or_insert(peer, open.session, &self.grants, incarnation);
+        let inbound = self.inbound.find_or_insert(peer, open, &self.grants, incarnation);
         if !resumed {
             self.start_session_timer(open.session);
         }
@@ -209,6 +229,7 @@ impl Engine {
             rails: self.acceptor.rails(&self.devices),
             refused: String::new(),
         }
+        .with_shards(self.routes.shards)
     }
 
     /// Handles a setup's timeout.

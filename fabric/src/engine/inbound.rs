@@ -5,6 +5,7 @@
 use super::{Engine, TimerEvent};
 use crate::Peer;
 use crate::session::{Callee, FlowControlLimits, Lane, LinkId};
+use crate::setup::{OpenRequest, RouteNumber};
 use crate::transfer::Target;
 use base::time::Time;
 use slab::Slab;
@@ -19,6 +20,8 @@ pub struct InboundPeer {
     pub peer: Peer,
     /// The session id, chosen by the peer.
     pub session: u64,
+    /// Set if the session is one of the peer's routes.
+    route: Option<RouteNumber>,
     /// The session's RPC state.
     pub callee: Callee,
     /// The session's one-sided transfers.
@@ -42,16 +45,18 @@ impl InboundPeers {
     pub fn find_or_insert(
         &mut self,
         peer: Peer,
-        session: u64,
+        open: &OpenRequest,
         grants: &FlowControlLimits,
         incarnation: u64,
     ) -> usize {
+        let session = open.session;
         if let Some(place) = self.by_session.get(&(peer, session)) {
             return *place;
         }
         let place = self.sessions.insert(InboundPeer {
             peer,
             session,
+            route: open.route(),
             callee: Callee::new(grants),
             target: Target::new(peer),
             links: Vec::new(),
@@ -88,11 +93,19 @@ impl InboundPeers {
     }
 
     /// This peer's other sessions that have lost all links. When it opens a new session, they belong to an earlier incarnation.
-    pub fn abandoned(&self, peer: Peer, but: u64) -> Vec<usize> {
+    /// Its routes and its main session do not replace each other.
+    pub fn abandoned(&self, peer: Peer, open: &OpenRequest) -> Vec<usize> {
+        let is_rival = |inbound: &InboundPeer| inbound.route == open.route();
+        #[cfg(test)]
+        let is_rival = |inbound: &InboundPeer| {
+            is_rival(inbound)
+                || crate::sim::shard_tests::has(crate::sim::shard_tests::CanaryBug::RoutesReplaceEachOther)
+        };
         // A session that never had a link may still be connecting: all joining machines share one identity.
         let abandoned = |inbound: &InboundPeer| {
             inbound.peer == peer
-                && inbound.session != but
+                && inbound.session != open.session
+                && is_rival(inbound)
                 && inbound.links.is_empty()
                 && inbound.disconnected_since.is_some()
         };
@@ -113,7 +126,7 @@ impl Engine {
     pub(super) fn inbound_link_lost(&mut self, at: usize, id: LinkId, now: Time) {
         let Some(inbound) = self.inbound.at(at) else { return };
         inbound.callee.link_lost(id);
-        inbound.target.link_lost(id, &mut self.regions);
+        inbound.target.link_lost(id, &mut self.regions.lock());
         inbound.links.retain(|link| *link != id);
         let (links, session) = (inbound.links.clone(), inbound.session);
         if links.is_empty() {

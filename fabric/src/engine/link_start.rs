@@ -171,6 +171,7 @@ impl Engine {
             &dialled.welcome;
         let remote = &mut self.outbound[at];
         remote.version = dialled.version;
+        remote.routes_max = dialled.welcome.routes_max();
         // Detect a peer restart. `OpenReply` messages may arrive out of order, so the incarnation is more reliable than the `resumed` flag.
         let other = if *incarnation == 0 { !resumed } else { *incarnation != remote.incarnation };
         remote.incarnation = *incarnation;
@@ -196,6 +197,7 @@ impl Engine {
         }
         for path in paths {
             if remote.peer.is_some()
+                && remote.route.is_none()
                 && remote.paths.len() < PATHS_MAX
                 && !remote
                     .paths
@@ -226,6 +228,7 @@ impl Engine {
         let target = target(&self.outbound[at]);
         let source = Arc::new(io::Error::new(io::ErrorKind::ConnectionReset, "the peer restarted"));
         let error = Error::Unreachable { target, source };
+        self.end_routes(at, &error);
         for (ticket, info) in self.calls.to_peer(at) {
             if info.kind == CallKind::Transfer || self.outbound[at].caller.sent(ticket) {
                 self.calls.complete(ticket, Err(error.clone()), &mut self.deferred.wakes);

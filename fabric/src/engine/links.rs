@@ -38,12 +38,35 @@ pub struct LinkEntry {
     bytes_sent: u64,
     /// The link's count of received bytes when `account_traffic` last ran.
     bytes_received: u64,
+    /// In the main engine: the traffic of the shards' links on the same path.
+    pub(super) routed: TrafficCounters,
+    /// In a shard: the traffic that the main engine has counted.
+    reported: TrafficCounters,
 }
 
 impl LinkEntry {
     /// The link, unless it is checked out by `take`.
     pub fn link(&self) -> Option<&dyn Link> {
         self.link.as_deref()
+    }
+
+    /// The traffic of the link, and of the shards' links on its path.
+    pub fn traffic(&self) -> TrafficCounters {
+        let mut traffic = self.link().map(|link| link.traffic()).unwrap_or_default();
+        traffic += self.routed;
+        traffic
+    }
+
+    /// The traffic since the last call.
+    pub fn take_unreported(&mut self) -> TrafficCounters {
+        let now = self.link().map_or(self.reported, |link| link.traffic());
+        let before = std::mem::replace(&mut self.reported, now);
+        TrafficCounters {
+            frames_sent: now.frames_sent - before.frames_sent,
+            frames_received: now.frames_received - before.frames_received,
+            bytes_sent: now.bytes_sent - before.bytes_sent,
+            bytes_received: now.bytes_received - before.bytes_received,
+        }
     }
 
     /// False if the link certainly has no input.
@@ -97,6 +120,8 @@ impl Links {
             disarmed: false,
             bytes_sent: 0,
             bytes_received: 0,
+            routed: TrafficCounters::default(),
+            reported: TrafficCounters::default(),
         };
         let id = LinkId(self.links.insert(linked) as u32);
         // Read the new link once now: data that arrived with the handshake's last bytes raises no further epoll event.
@@ -325,6 +350,7 @@ impl Engine {
 
     /// Closes a link, first sending `Goodbye` if the close is deliberate.
     pub(super) fn drop_link(&mut self, id: LinkId, goodbye: bool) {
+        self.report_traffic(id);
         let Some(mut linked) = self.links.links.try_remove(id.0 as usize) else { return };
         if let Some(link) = &mut linked.link {
             if goodbye {
@@ -338,7 +364,7 @@ impl Engine {
             if let LinkOwner::Outbound(at) = linked.side
                 && let Some(remote) = self.outbound.get_mut(at)
             {
-                remote.closed_traffic += link.traffic();
+                remote.closed_traffic += linked.traffic();
             }
         }
         self.release(linked.token);

@@ -31,13 +31,14 @@ impl Engine {
     /// # Errors
     /// There are too many regions.
     pub fn register_memory(&mut self, memory: Arc<Memory>, length: usize) -> io::Result<RegionId> {
-        self.regions.register(memory, length).ok_or_else(|| io::Error::other("too many regions"))
+        self.regions.lock().register(memory, length).ok_or_else(|| io::Error::other("too many regions"))
     }
 
     /// Removes a region. On return no peer can access its memory.
     pub fn unregister(&mut self, id: RegionId) {
         self.revoke(id);
-        if let Some(memory) = self.regions.unregister(id) {
+        let memory = self.regions.lock().unregister(id);
+        if let Some(memory) = memory {
             self.registrations.give(memory);
         }
     }
@@ -48,10 +49,10 @@ impl Engine {
     /// The region has too many keys.
     pub fn grant(&mut self, id: RegionId, peer: Peer, rights: Rights) -> io::Result<RemoteKey> {
         let token = self.random();
-        let mut key = self.regions.grant(id, peer, rights, token).map_err(io::Error::other)?;
+        let mut key = self.regions.lock().grant(id, peer, rights, token).map_err(io::Error::other)?;
         // A device would serve the region's plaintext to whoever has the key, so an encrypting end exposes nothing.
-        if let Some(memory) = self.regions.memory(id).filter(|_| self.security == Security::Authenticated) {
-            self.devices.expose(&mut key, memory);
+        if let Some(memory) = self.memory_of(id).filter(|_| self.security == Security::Authenticated) {
+            self.devices.expose(&mut key, &memory);
         }
         Ok(key.turned(peer))
     }
@@ -64,9 +65,24 @@ impl Engine {
 
     /// Increments a region's epoch, which invalidates all earlier keys, including device keys.
     pub fn revoke(&mut self, id: RegionId) {
-        self.regions.revoke(id);
-        if self.regions.memory(id).is_some_and(|memory| !memory.conceal()) {
+        self.regions.lock().revoke(id);
+        if self.memory_of(id).is_some_and(|memory| !memory.conceal()) {
             tracing::error!(region = %id, "a device does not confirm that a region is revoked; its memory is never used again");
+        }
+        self.forsake(id);
+    }
+
+    fn memory_of(&self, id: RegionId) -> Option<Arc<Memory>> {
+        self.regions.lock().memory(id).cloned()
+    }
+
+    /// Ends this engine's transfers in flight to and from a region whose keys have been revoked.
+    pub fn forsake(&mut self, id: RegionId) {
+        #[cfg(test)]
+        if self.main.is_some()
+            && crate::sim::shard_tests::has(crate::sim::shard_tests::CanaryBug::ShardsMissRevocation)
+        {
+            return;
         }
         for inbound in self.inbound.iter_mut() {
             inbound.target.forsake(id);
@@ -79,7 +95,7 @@ impl Engine {
 
     /// How many of the peers' `write_notify` transfers have completed in this region.
     pub fn arrivals(&self, id: RegionId) -> u64 {
-        self.regions.arrivals(id).unwrap_or(0)
+        self.regions.lock().arrivals(id).unwrap_or(0)
     }
 
     /// Ready once `count` `write_notify` transfers into the region have completed.
@@ -104,7 +120,7 @@ impl Engine {
     /// Wakes the tasks that wait on a region in which further `write_notify` transfers have completed.
     pub(super) fn wake_arrival_waiters(&mut self) {
         // A linear scan, as waiters are few. A waiter that is woken before its count is reached registers again.
-        let regions = &self.regions;
+        let regions = self.regions.lock();
         let changed = |awaiting: &mut ArrivalWaiter| {
             regions.arrivals(awaiting.region).is_none_or(|count| count > awaiting.seen)
         };
@@ -137,7 +153,7 @@ impl Engine {
                 length,
                 at: 0,
             };
-            let there = match self.regions.check(self.identity.local, &access, write) {
+            let there = match self.regions.lock().check(self.identity.local, &access, write) {
                 Ok(there) => there,
                 Err(verdict) => return verdict_to_result(target, verdict, Message::default()).map(|_| ()),
             };
@@ -149,7 +165,7 @@ impl Engine {
             at = at.saturating_add(length);
         }
         if notify {
-            self.regions.notify(RegionId(key.region));
+            self.regions.lock().notify(RegionId(key.region));
             self.wake_arrival_waiters();
         }
         Ok(())

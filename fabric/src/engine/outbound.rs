@@ -9,6 +9,7 @@
 //! Invariant: a lane's calls use one link at a time, its primary link, which is of the best rank that is up. Transfers use all
 //! links of that rank (the active links).
 
+use super::routes::Route;
 use crate::provider::{LinkError, Provider, TrafficCounters};
 use crate::session::{CallId, Caller, Lane, LinkId, OutgoingRequest};
 use crate::transfer::Initiator;
@@ -17,7 +18,11 @@ use base::time::Time;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
+
+/// Whether a path is relayed, and its transport. Lower is better.
+pub type Rank = (bool, Provider);
 
 /// The address that a path dials.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +92,7 @@ impl PeerPath {
     }
 
     /// The path's rank: of the paths that are up, the lowest are used. A relayed path ranks last.
-    pub fn rank(&self) -> (bool, Provider) {
+    pub fn rank(&self) -> Rank {
         (self.is_relayed(), self.provider)
     }
 
@@ -147,6 +152,12 @@ pub struct OutboundPeer {
     pub redial: Option<Time>,
     /// Why the first link was lost. Kept only for a peer that is known by its address.
     pub first_loss: Option<LinkError>,
+    /// How many routes the peer accepts, by its last handshake.
+    pub routes_max: usize,
+    /// Bytes that have found no idle route since the last one was opened.
+    pub crowded_bytes: usize,
+    /// In a shard: the route that this session is.
+    pub route: Option<Arc<Route>>,
 }
 
 impl OutboundPeer {
@@ -170,6 +181,9 @@ impl OutboundPeer {
             version: 0,
             redial: None,
             first_loss: None,
+            routes_max: 0,
+            crowded_bytes: 0,
+            route: None,
         }
     }
 
@@ -213,7 +227,7 @@ impl OutboundPeer {
     }
 
     /// The rank of the best paths that have a link up in this lane.
-    pub fn best_up(&self, lane: Lane) -> Option<(bool, Provider)> {
+    pub fn best_up(&self, lane: Lane) -> Option<Rank> {
         self.paths.iter().filter(|path| path.link(lane).is_some()).map(PeerPath::rank).min()
     }
 

@@ -4,13 +4,14 @@ use super::outbound::{LaneState, OutboundPeer, PathAddress, PeerPath};
 use super::{Engine, TimerEvent};
 use crate::provider::{LinkError, Provider};
 use crate::session::{Lane, LinkId};
-use crate::{Error, LinkEvent, Peer};
+use crate::{CallTarget, Error, LinkEvent, Peer};
 use base::time::Time;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 impl Engine {
     /// The index of an outbound peer, which is created if it is unknown.
-    pub(super) fn outbound_index(&mut self, peer: Peer) -> usize {
+    pub fn outbound_index(&mut self, peer: Peer) -> usize {
         if let Some((_, at)) = self.last_found.filter(|(found, _)| *found == peer) {
             return at;
         }
@@ -110,6 +111,7 @@ impl Engine {
 
     /// Publishes a `LinkEvent` if the peer's connectivity has changed.
     pub(super) fn publish_link_event(&mut self, at: usize) {
+        self.publish_route(at);
         let remote = &mut self.outbound[at];
         let (Some(peer), up) = (remote.peer, remote.primary[Lane::Urgent as usize].is_some()) else { return };
         if std::mem::replace(&mut remote.reported_connected, up) != up {
@@ -129,6 +131,7 @@ impl Engine {
             self.calls.complete(ticket, Err(error.clone()), &mut self.deferred.wakes);
         }
         if peer_gone && self.outbound[at].links.is_empty() {
+            self.end_routes(at, error);
             self.new_session(at);
         }
     }
@@ -148,11 +151,12 @@ impl Engine {
             self.calls.complete(ticket, Err(error.clone()), &mut self.deferred.wakes);
         }
         self.outbound[at].overflow.clear();
+        self.end_routes(at, error);
         self.new_session(at);
     }
 
     /// Closes all links to a peer and fails its pending calls.
-    fn disconnect(&mut self, at: usize, error: &Error) {
+    pub(super) fn disconnect(&mut self, at: usize, error: &Error) {
         self.fail_all(at, error);
         for id in std::mem::take(&mut self.outbound[at].links) {
             self.drop_link(id, true);
@@ -178,6 +182,8 @@ impl Engine {
         }
         let moved = known.iter().any(|address| !addresses.contains(address));
         if moved {
+            let source = Arc::new(std::io::Error::other("its address has changed"));
+            self.end_routes(at, &Error::Unreachable { target: CallTarget::Peer(peer), source });
             self.close_old_links(at);
         }
         let remote = &mut self.outbound[at];

@@ -36,7 +36,7 @@ impl Engine {
                         link: id,
                         callee: &mut inbound.callee,
                         target: &mut inbound.target,
-                        regions: &mut self.regions,
+                        regions: &self.regions,
                         starts: &mut self.starts,
                         received: &mut had_input,
                         goodbye: &mut goodbye,

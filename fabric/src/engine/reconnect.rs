@@ -18,6 +18,12 @@ impl Engine {
     /// Replaces the keys. Established links stay. Outbound handshakes in progress restart, so that the old key is not used after
     /// this.
     pub fn set_keys(&mut self, keys: Keys, now: Time) {
+        #[cfg(test)]
+        if self.main.is_some()
+            && crate::sim::shard_tests::has(crate::sim::shard_tests::CanaryBug::ShardsKeepOldKey)
+        {
+            return;
+        }
         let changed = keys.current != self.identity.keys.current;
         self.identity.keys = keys;
         if !changed {

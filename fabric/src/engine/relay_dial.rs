@@ -149,6 +149,9 @@ impl Engine {
 
     /// The address of a relay for `peer`, chosen round-robin and preferring directly connected nodes.
     fn choose_relay(&mut self, peer: Peer) -> Option<SocketAddr> {
+        if let Some(main) = &self.main {
+            return main.lock().choose_relay(peer);
+        }
         let local = self.identity.local.node;
         let others = self.outbound.iter().filter_map(|(_, remote)| {
             let other = remote.peer.filter(|other| ![local, peer.node].contains(&other.node))?;

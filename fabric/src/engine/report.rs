@@ -59,7 +59,7 @@ impl Engine {
             address: remote.addresses.first().copied(),
             connected: remote.primary[Lane::Urgent as usize].is_some(),
             down: remote.down,
-            in_flight: self.calls.count(at),
+            in_flight: self.calls.count(at) + self.routes.load(at),
             calls: remote.calls,
             bytes_sent: remote.closed_traffic.bytes_sent + sent,
             bytes_received: remote.closed_traffic.bytes_received + received,
@@ -75,6 +75,6 @@ impl Engine {
     }
 
     fn traffic(&self, link: LinkId) -> crate::provider::TrafficCounters {
-        self.links.at(link).and_then(|linked| linked.link()).map(|link| link.traffic()).unwrap_or_default()
+        self.links.at(link).map(|linked| linked.traffic()).unwrap_or_default()
     }
 }

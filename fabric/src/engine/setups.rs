@@ -26,6 +26,8 @@ pub enum SetupPhase {
     Accepting(Box<AcceptHandshake>),
     /// The `OpenReply` message is being sent to the inbound peer with this index; then the link starts.
     Welcoming(Box<AcceptResult>, usize),
+    /// The peer is authenticated, and the shard with this index is to go on.
+    HandOver(Box<AcceptResult>, usize),
     /// The dialling end tests the RDMA path.
     PathTest(Box<HandshakeResult>),
     /// The connection is to be relayed to this peer.
@@ -163,6 +165,11 @@ pub struct ConnectionSetups {
 }
 
 impl ConnectionSetups {
+    /// No setups. Their numbers will follow this one.
+    pub fn numbered_from(last: u64) -> ConnectionSetups {
+        ConnectionSetups { last, ..ConnectionSetups::default() }
+    }
+
     /// Allocates a setup number.
     pub fn number(&mut self) -> u64 {
         self.last += 1;

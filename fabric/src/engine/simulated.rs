@@ -3,12 +3,13 @@
 use super::links::LinkOwner;
 use super::outbound::PathAddress;
 use super::setups::{ConnectionSetup, HandshakeResult, SetupError, SetupOrigin, SetupPhase};
+use super::shard::SETUP_ENGINE_SHIFT;
 use super::{Engine, TimerEvent, TokenOwner};
 use crate::provider::Provider;
 use crate::session::Lane;
 use crate::setup::{DialResult, OpenReply, OpenRequest, RecordKeys, VERSION_MAX};
 use crate::sim::{ConnectionEnd, Path, SimEvent, SimLink, SimWire};
-use crate::{Config, Error, Peer};
+use crate::{ClusterKey, Config, Error, Peer};
 use base::time::Time;
 use parking_lot::Mutex;
 use std::io;
@@ -16,6 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// An engine's attachment to a simulated network.
+#[derive(Clone)]
 pub struct SimAttachment {
     pub wire: Arc<Mutex<SimWire>>,
     pub address: SocketAddr,
@@ -51,7 +53,8 @@ impl Engine {
             PathAddress::Unix(_) => (None, None),
         };
         if let Some(to) = to {
-            wire.lock().dial(Path { from: *address, relay, to }, self.identity.local, number, terms);
+            let key = self.identity.keys.current.clone();
+            wire.lock().dial(Path { from: *address, relay, to }, self.identity.local, key, number, terms);
             self.timers.set(now + self.limits.connect, TimerEvent::Setup(number));
         }
         true
@@ -68,15 +71,45 @@ impl Engine {
         self.outbound.iter_mut().find_map(|(at, remote)| remote.path_of_setup(number).map(|_| at))
     }
 
+    /// The shard that gets this event; `None` for this engine.
+    pub fn shard_for_event(&self, arrival: &SimEvent) -> Option<usize> {
+        match arrival {
+            SimEvent::Dialled { path, peer, open, .. } if path.to == self.address() => {
+                self.shard_for(*peer, open)
+            }
+            SimEvent::Welcomed { setup, .. } | SimEvent::Refused { setup } => ((setup >> SETUP_ENGINE_SHIFT)
+                as usize)
+                .checked_sub(1)
+                .filter(|shard| *shard < self.routes.shards),
+            _ => None,
+        }
+    }
+
+    /// As with sockets, the main engine authenticates all connections.
+    fn accepts_key(&self, key: &ClusterKey) -> bool {
+        let keys = &self.identity.keys;
+        match &self.main {
+            Some(main) => main.lock().accepts_key(key),
+            None => keys.of_members().chain(&keys.joining).any(|known| known == key),
+        }
+    }
+
     /// Handles an event of the simulated network.
     pub fn arrive(&mut self, arrival: SimEvent, now: Time) {
         match arrival {
-            SimEvent::Dialled { path, peer, setup, open } if path.to != self.address() => {
+            SimEvent::Dialled { path, peer, key, setup, open } if path.to != self.address() => {
                 if let Some(SimAttachment { wire, .. }) = &self.simulated {
-                    wire.lock().forward_dial(path, peer, setup, open);
+                    wire.lock().forward_dial(path, peer, key, setup, open);
                 }
             }
-            SimEvent::Dialled { path, peer, setup, open } => self.dialled_by(path, peer, setup, &open),
+            SimEvent::Dialled { path, peer, key, setup, open } => {
+                self.now = now;
+                if self.accepts_key(&key) && !self.refuses_route(peer, &open) {
+                    self.dialled_by(path, peer, setup, &open);
+                } else if let Some(SimAttachment { wire, .. }) = &self.simulated {
+                    wire.lock().refuse(path.from, setup);
+                }
+            }
             SimEvent::Welcomed { setup, peer, welcome, end } => {
                 self.welcomed_by(setup, peer, welcome, end, now)
             }

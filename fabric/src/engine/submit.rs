@@ -104,16 +104,7 @@ impl Engine {
         }
     }
 
-    /// Submits a one-sided transfer. [`Engine::poll_call`] returns its result, an empty message.
-    ///
-    /// # Errors
-    /// It was rejected before anything was sent.
-    pub fn transfer(&mut self, transfer: Transfer, now: Time) -> Result<CallId, Error> {
-        let at = self.outbound_index(transfer.key.owner);
-        self.transfer_remote(at, transfer, now)
-    }
-
-    /// Submits a transfer to the outbound peer with this index.
+    /// Submits a transfer to the outbound peer with this index. Its result is an empty message.
     ///
     /// # Errors
     /// It was rejected before anything was sent.

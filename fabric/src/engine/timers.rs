@@ -23,6 +23,8 @@ pub enum TimerEvent {
     SilenceCheck,
     /// Start the dials that wait for their turn.
     DialQueue,
+    /// Close the routes that are idle.
+    RouteSweep,
 }
 
 /// Timers ordered by due time.

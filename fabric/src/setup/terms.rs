@@ -64,7 +64,7 @@ pub struct OpenRequest {
     /// For verbs: the dialling end's queue pair.
     #[prost(message, optional, tag = "6")]
     pub queue_pair: Option<QueuePairParams>,
-    /// The number of the dialling end's rail.
+    /// The number of the dialling end's rail, in the low 16 bits. The others name a route, from 1.
     #[prost(uint32, tag = "7")]
     pub rail: u32,
 }
@@ -86,7 +86,7 @@ pub struct OpenReply {
     /// True if the accepting end already had the session, with all its state.
     #[prost(bool, tag = "1")]
     pub resumed: bool,
-    /// Concurrent calls, for each channel.
+    /// Concurrent calls, for each channel. A fifth entry is the number of the accepting end's shards.
     #[prost(uint32, repeated, tag = "2")]
     pub slots: Vec<u32>,
     /// KiB of requests, for each channel.

@@ -50,10 +50,15 @@ impl Network {
     /// # Errors
     /// A file descriptor cannot be created.
     pub fn endpoint(&self, config: Config) -> Result<Endpoint, Error> {
-        let (endpoint, simulated) = Endpoint::simulated(config, self.wire.clone())?;
+        self.endpoint_with_threads(config, 1)
+    }
+
+    /// As [`Network::endpoint`], with a shard for each of several I/O threads.
+    pub(crate) fn endpoint_with_threads(&self, config: Config, threads: usize) -> Result<Endpoint, Error> {
+        let (endpoint, simulated) = Endpoint::simulated(config, self.wire.clone(), threads)?;
         let mut endpoints = self.endpoints.lock();
         endpoints.retain(SimEndpoint::is_open);
-        endpoints.push(simulated);
+        endpoints.extend(simulated);
         Ok(endpoint)
     }
 

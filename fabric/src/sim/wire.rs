@@ -1,9 +1,9 @@
 //! The frames and events in flight in a simulated network, and their arrival times.
 
 use super::reachability::{Path, Reachability};
-use crate::Peer;
 use crate::provider::Frame;
 use crate::setup::{OpenReply, OpenRequest};
+use crate::{ClusterKey, Peer};
 use base::prng::Prng;
 use base::time::Time;
 use std::collections::{BTreeMap, VecDeque};
@@ -45,6 +45,8 @@ pub enum SimEvent {
         path: Path,
         /// The dialling endpoint.
         peer: Peer,
+        /// The key that it proves.
+        key: ClusterKey,
         /// The dialling endpoint's setup number.
         setup: u64,
         /// The requested link parameters.
@@ -164,15 +166,15 @@ impl SimWire {
     }
 
     /// Sends a connection request, which is dropped if either direction is blocked.
-    pub fn dial(&mut self, path: Path, peer: Peer, setup: u64, open: OpenRequest) {
+    pub fn dial(&mut self, path: Path, peer: Peer, key: ClusterKey, setup: u64, open: OpenRequest) {
         if self.reachability.is_open(path) && self.reachability.is_open(path.back()) {
-            self.later(path.relay.unwrap_or(path.to), SimEvent::Dialled { path, peer, setup, open });
+            self.later(path.relay.unwrap_or(path.to), SimEvent::Dialled { path, peer, key, setup, open });
         }
     }
 
     /// Forwards a connection request from the relay to its destination.
-    pub fn forward_dial(&mut self, path: Path, peer: Peer, setup: u64, open: OpenRequest) {
-        self.later(path.to, SimEvent::Dialled { path, peer, setup, open });
+    pub fn forward_dial(&mut self, path: Path, peer: Peer, key: ClusterKey, setup: u64, open: OpenRequest) {
+        self.later(path.to, SimEvent::Dialled { path, peer, key, setup, open });
     }
 
     /// Cuts the connections that this endpoint relays.

@@ -27,7 +27,11 @@ use crate::setup;
 use crate::tcp::cipher::{Decryptor, Encryptor};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
+/// Links take turns among so many completion vectors, so that no one core gets all their interrupts.
+const VECTORS: u32 = 16;
+static NEXT_VECTOR: AtomicU32 = AtomicU32::new(0);
 /// Messages that may be in flight beyond the window: the path test, and a credit update for each half of the window.
 const CONTROL_MESSAGES_MAX: u32 = 4;
 /// The depth of the send queue.
@@ -93,7 +97,8 @@ impl PendingConnection {
         // Send slots are freed only when a signalled request completes, so signal at least once per `slots` requests.
         let signal_every = path.signal_every.min(slots as u32);
         let reservation = adapter.reserve(window + CONTROL_MESSAGES_MAX)?;
-        let completions = CompletionQueue::create(adapter.device(), DEPTH + reservation.slots(), 0)?;
+        let vector = NEXT_VECTOR.fetch_add(1, Relaxed) % VECTORS;
+        let completions = CompletionQueue::create(adapter.device(), DEPTH + reservation.slots(), vector)?;
         let slots = MemoryRegion::allocate(adapter.domain(), slots * SLOT_BYTES, RemoteAccess::LOCAL)?;
         let mut number = [0; 4];
         getrandom::fill(&mut number).expect("the kernel has randomness once it has booted");

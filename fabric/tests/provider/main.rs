@@ -13,6 +13,7 @@ mod old_peer;
 mod proxy;
 mod rails;
 mod regions;
+mod shards;
 mod shared_memory;
 mod soak;
 mod storm;
