@@ -40,6 +40,8 @@ impl Shard {
         let adds_link = matches!(command, ShardCommand::Open { .. } | ShardCommand::Adopt(..));
         if !adds_link || self.start(command.shard()) {
             self.state.with(|engine, now| engine.obey(command, now));
+            // The command may have polled links, whose wake-ups only the driver enables again.
+            self.state.wake_driver();
         }
     }
 

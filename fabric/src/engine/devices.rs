@@ -262,7 +262,8 @@ impl Engine {
             .at(local.ip())
             .ok_or_else(|| io::Error::other(format!("no RDMA device has the address {}", local.ip())))?;
         let lane = if open.lane == 0 { Lane::Urgent } else { Lane::Bulk };
-        PendingConnection::new(&rail.adapter, rail.number, lane).map_err(io::Error::other)
+        PendingConnection::create(&rail.adapter, rail.number, lane, open.route().is_some())
+            .map_err(io::Error::other)
     }
 
     /// True if this setup is for an RDMA link.

@@ -125,6 +125,7 @@ impl Engine {
     }
 
     pub(super) fn dial_failed(&mut self, at: usize, number: u64, error: SetupError, now: Time) {
+        self.warn_of_route(&error);
         let Some(remote) = self.outbound.get_mut(at) else { return };
         if remote.renewal_failed(number) {
             tracing::warn!(peer = ?remote.peer, ?error, "cannot renew a link; keeping the old one");

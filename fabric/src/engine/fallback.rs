@@ -27,7 +27,7 @@ impl OutboundPeer {
             SetupError::Io(error) => error.to_string(),
             SetupError::Unsupported(why) => format!("the peer reports: {why}"),
         };
-        // The main engine warns of the same path.
+        // Routes come and go, so they share one warning: see `warn_of_route`.
         if path.fallback.is_none() && self.route.is_none() {
             tracing::warn!(%peer, address = %path.address, "RDMA failed, falling back to another rail or TCP: {reason}");
         }

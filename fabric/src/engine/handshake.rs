@@ -184,7 +184,7 @@ impl Engine {
             return Err(Refusal::Garbage.into());
         }
         if self.refuses_route(opened.peer, open) {
-            let refused = "there is no room for another route".into();
+            let refused = super::shard::NO_ROOM.into();
             return Ok(OpenReply { refused, encrypted: open.encrypted, ..OpenReply::default() });
         }
         let verbs = open.provider == provider_number(Provider::Verbs);

@@ -331,7 +331,10 @@ impl Engine {
         let Some(side) = self.links.at(id).map(|linked| linked.side) else { return };
         if let (LinkError::Wire(error), Some(peer)) = (error, self.peer_of(side)) {
             tracing::warn!(%peer, %error, "link closed");
-            self.acceptor.count(crate::Refusal::Garbage);
+            match &self.main {
+                Some(main) => main.lock().acceptor.count(crate::Refusal::Garbage),
+                None => self.acceptor.count(crate::Refusal::Garbage),
+            }
         }
         self.drop_link(id, false);
         match side {

@@ -133,6 +133,11 @@ impl Engine {
         if known.is_some_and(|path| remote.paths[path].is_used(lane)) {
             return;
         }
+        if let (Some(main), Some(route)) = (&self.main, &remote.route)
+            && !main.lock().routes.admit_to_relay(route)
+        {
+            return;
+        }
         let elsewhere = remote.peer.filter(|peer| peer.node != self.identity.local.node);
         let Some(by) = elsewhere.and_then(|peer| self.choose_relay(peer)) else { return };
         let provider = self.inet_provider();

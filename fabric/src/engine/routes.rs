@@ -19,6 +19,10 @@ use std::time::Duration;
 const GROWTH_BYTES: usize = 2 << 20;
 /// The busy peers share so many routes for each shard, because each route has buffers. Every peer may have one.
 const ROUTES_PER_SHARD: usize = 2;
+/// A peer gets no further route while so many are not connected, so that one that refuses them is seldom asked.
+const UNCONNECTED_MAX: usize = 4;
+/// So many routes to a peer finish their operations through a relay at once, which leaves it room for urgent links.
+const RELAYED_MAX: usize = 2;
 /// A route closes when a whole such interval has passed without its use.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -64,6 +68,8 @@ struct OpenRoute {
     route: Arc<Route>,
     users: Arc<()>,
     is_recent: bool,
+    /// Its operations in flight may use a relay.
+    may_relay: bool,
 }
 
 impl OpenRoute {
@@ -85,6 +91,8 @@ pub struct Routes {
     /// By the index of the outbound peer. No list is empty.
     open: BTreeMap<usize, Vec<OpenRoute>>,
     is_sweep_due: bool,
+    /// The log has said that a route could not be opened.
+    pub has_warned: bool,
 }
 
 impl Routes {
@@ -95,6 +103,16 @@ impl Routes {
     /// The operations in flight on the routes to a peer.
     pub fn load(&self, at: usize) -> usize {
         self.to(at).iter().map(OpenRoute::load).sum()
+    }
+
+    /// False while the route has to wait for its turn at a relay.
+    pub fn admit_to_relay(&mut self, route: &Arc<Route>) -> bool {
+        let relayed = self.to(route.in_main).iter().filter(|open| open.may_relay && open.load() > 0).count();
+        let mut routes = self.open.get_mut(&route.in_main).into_iter().flatten();
+        routes.find(|open| Arc::ptr_eq(&open.route, route)).is_some_and(|open| {
+            open.may_relay |= relayed < RELAYED_MAX;
+            open.may_relay
+        })
     }
 
     /// The shard with the fewest routes, among those that have none to this peer.
@@ -150,6 +168,7 @@ impl Engine {
         }
         let lease = chosen.map(|open| {
             open.is_recent = true;
+            open.may_relay &= open.load() > 0;
             RouteLease { route: open.route.clone(), _user: open.users.clone() }
         });
         if remote.crowded_bytes >= GROWTH_BYTES {
@@ -161,6 +180,9 @@ impl Engine {
 
     /// Opens a route, unless the peer has its first `count`.
     fn add_route(&mut self, at: usize, count: usize, rank: Rank, now: Time) {
+        if self.routes.to(at).len() >= self.routes_up(at) + UNCONNECTED_MAX {
+            return;
+        }
         let is_free =
             |number: &RouteNumber| self.routes.to(at).iter().all(|open| open.route.number != *number);
         let Some(number) = (0..count).map(RouteNumber).find(is_free) else { return };
@@ -179,6 +201,7 @@ impl Engine {
             route,
             users: Arc::default(),
             is_recent: true,
+            may_relay: false,
         });
         if !std::mem::replace(&mut self.routes.is_sweep_due, true) {
             self.timers.set(now + SWEEP_INTERVAL, TimerEvent::RouteSweep);

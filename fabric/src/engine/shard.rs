@@ -8,7 +8,7 @@
 use super::links::LinkOwner;
 use super::outbound::{OutboundPeer, PeerPath};
 use super::routes::Route;
-use super::setups::{ConnectionSetup, ConnectionSetups, SetupPhase};
+use super::setups::{ConnectionSetup, ConnectionSetups, SetupError, SetupPhase};
 use super::{Engine, TimerEvent, TokenOwner};
 use crate::session::{Lane, LinkId};
 use crate::setup::{OpenRequest, RouteNumber};
@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 /// A shard with so many inbound sessions accepts only a peer's first route, to bound the memory of its links.
 const INBOUND_ROUTES_MAX: usize = 3;
+pub(super) const NO_ROOM: &str = "there is no room for another route";
 /// The bits of a setup's number from here on name its engine.
 pub(super) const SETUP_ENGINE_SHIFT: u32 = 48;
 
@@ -133,6 +134,30 @@ impl Engine {
         self.timers.set(setup.deadline, TimerEvent::Setup(number));
         self.setups.insert(setup);
         self.step_setup(number, now);
+    }
+
+    /// Closes a route's relayed link after its last operation. It gets no further ones.
+    pub(super) fn leave_relay_if_idle(&mut self, at: usize) {
+        if let Some(path) = self.outbound[at].paths.iter_mut().find(|path| path.is_relayed())
+            && let Some(link) = path.link(Lane::Bulk)
+            && self.calls.count(at) == 0
+        {
+            path.unusable = true;
+            self.links.queue_close(link);
+        }
+    }
+
+    /// Logs the endpoint's first route that cannot be opened for a reason other than the network or the peer's load.
+    pub(super) fn warn_of_route(&self, error: &SetupError) {
+        let why = match error {
+            SetupError::Unsupported(why) if why != NO_ROOM => why.clone(),
+            SetupError::Io(error) if error.kind() == std::io::ErrorKind::Other => error.to_string(),
+            _ => return,
+        };
+        if self.main.as_ref().is_some_and(|main| !std::mem::replace(&mut main.lock().routes.has_warned, true))
+        {
+            tracing::warn!("an I/O thread cannot connect, so fewer threads carry bulk data: {why}");
+        }
     }
 
     /// Tells the main engine how a route is connected, after its links have changed.

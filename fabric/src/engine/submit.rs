@@ -249,6 +249,9 @@ impl Engine {
             self.calls.complete(done.ticket, outcome, &mut self.deferred.wakes);
         }
         remote.refill();
+        if remote.route.is_some() {
+            self.leave_relay_if_idle(at);
+        }
     }
 }
 

@@ -214,8 +214,17 @@ fn shards_finish_their_calls_through_a_relay() {
     world.warm(1, 2);
     world.network.set_way(address(1), address(2), false);
     let begun = world.network.now();
+    let watch = async {
+        while world.nodes[0].status().peers[1].in_flight > 0 {
+            // Node 2 has not learnt that its nine direct links are dead.
+            assert!(world.links_into(2) <= 9 + 3, "the routes crowd the relay");
+            world.network.sleep(Duration::from_millis(1)).await;
+        }
+    };
+    world.run(join(world.burst(1, 2), watch));
     world.warm(1, 2);
     assert!(world.network.now().since(begun) < Duration::from_secs(1));
+    assert!(world.links_into(2) <= 9 + 1, "only the main session stays with the relay");
     world.assert_each_call_ran_once();
 }
 

@@ -9,7 +9,7 @@
 
 use super::attached::AttachedRegistration;
 use super::memory::{ProtectionDomain, RemoteAccess};
-use super::pool::{ReceivePools, SlotReservation};
+use super::pool::ReceivePools;
 use super::port::PortAddress;
 use super::receive_share::{DrainingConnection, QueuePairStatus};
 use super::selection::pkey_index;
@@ -36,6 +36,8 @@ pub struct Adapter {
     settings: RdmaSettings,
     number: u32,
     pub(super) pools: ReceivePools,
+    /// Routes have their own, so that they and the lasting links do not make each other's windows small.
+    pub(super) route_pools: ReceivePools,
     draining: Mutex<Vec<DrainingConnection>>,
     /// The status of the adapter's connections, by queue pair number.
     connections: Mutex<Vec<(u32, Weak<QueuePairStatus>)>>,
@@ -78,6 +80,7 @@ impl Adapter {
             settings,
             number: NEXT.fetch_add(1, Relaxed),
             pools: ReceivePools::default(),
+            route_pools: ReceivePools::default(),
             draining: Mutex::default(),
             connections: Mutex::default(),
             counters: Arc::default(),
@@ -161,10 +164,6 @@ impl Adapter {
     /// Marks all of the adapter's connections as failed.
     pub(crate) fn fail_connections(&self) {
         self.fail(|_| true);
-    }
-
-    pub(super) fn reserve(&self, slots: u32) -> Result<SlotReservation, Error> {
-        self.pools.reserve(&self.domain, slots)
     }
 
     /// Keeps a closed connection until it has drained.

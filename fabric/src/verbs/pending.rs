@@ -90,13 +90,24 @@ impl PendingConnection {
     /// # Errors
     /// The port is down, or the device or the memory does not suffice.
     pub fn new(adapter: &Arc<Adapter>, rail: u8, lane: Lane) -> Result<PendingConnection, Error> {
+        PendingConnection::create(adapter, rail, lane, false)
+    }
+
+    /// As [`PendingConnection::new`], also for a link of a route.
+    pub(crate) fn create(
+        adapter: &Arc<Adapter>,
+        rail: u8,
+        lane: Lane,
+        is_route: bool,
+    ) -> Result<PendingConnection, Error> {
         adapter.reap();
-        let BufferCounts { window, slots } = sizes(lane, adapter.pools.are_crowded());
+        let pools = if is_route { &adapter.route_pools } else { &adapter.pools };
+        let BufferCounts { window, slots } = sizes(lane, pools.are_crowded());
         let own = adapter.address()?;
         let path = adapter.queue_pair_defaults()?;
         // Send slots are freed only when a signalled request completes, so signal at least once per `slots` requests.
         let signal_every = path.signal_every.min(slots as u32);
-        let reservation = adapter.reserve(window + CONTROL_MESSAGES_MAX)?;
+        let reservation = pools.reserve(adapter.domain(), window + CONTROL_MESSAGES_MAX)?;
         let vector = NEXT_VECTOR.fetch_add(1, Relaxed) % VECTORS;
         let completions = CompletionQueue::create(adapter.device(), DEPTH + reservation.slots(), vector)?;
         let slots = MemoryRegion::allocate(adapter.domain(), slots * SLOT_BYTES, RemoteAccess::LOCAL)?;
