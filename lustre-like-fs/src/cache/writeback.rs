@@ -7,7 +7,7 @@ use crate::model::Error;
 use crate::peers::WritePayload;
 use crate::rpc::{ObjectRequest, TRANSFER_BYTES_MAX};
 use fuse::RetainedWrite;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 use std::collections::HashMap;
 use std::ops::Range;
@@ -19,6 +19,8 @@ use tokio::task::JoinHandle;
 const FULL_BYTES: u64 = 512 << 10;
 /// Buffers of one file that wait for more data.
 const GATHERING_MAX: usize = 8;
+/// Files are spread over so many tables, because gathering copies a write under its table's lock.
+const TABLES: usize = 31;
 
 /// A FUSE write under a lock that allows buffering.
 pub struct Write<'a> {
@@ -71,7 +73,7 @@ struct BuffersByFile {
 }
 
 pub struct WriteBack {
-    files: Mutex<BuffersByFile>,
+    tables: [Mutex<BuffersByFile>; TABLES],
     permits: Arc<Semaphore>,
     finished: Notify,
     unmappings: Unmappings,
@@ -99,21 +101,28 @@ enum WriteOutcome {
 impl WriteBack {
     pub fn new(buffers: usize) -> WriteBack {
         WriteBack {
-            files: Mutex::default(),
+            tables: Default::default(),
             permits: Arc::new(Semaphore::new(buffers)),
             finished: Notify::new(),
             unmappings: Unmappings::default(),
         }
     }
 
+    fn table(&self, ino: u64) -> MutexGuard<'_, BuffersByFile> {
+        self.tables[(ino % TABLES as u64) as usize].lock()
+    }
+
     pub fn bytes(&self) -> u64 {
-        self.files
-            .lock()
-            .by_ino
-            .values()
-            .flat_map(FileBuffers::ranges)
-            .map(|range| range.end - range.start)
-            .sum()
+        let bytes = |table: &Mutex<BuffersByFile>| -> u64 {
+            table
+                .lock()
+                .by_ino
+                .values()
+                .flat_map(FileBuffers::ranges)
+                .map(|range| range.end - range.start)
+                .sum()
+        };
+        self.tables.iter().map(bytes).sum()
     }
 }
 
@@ -124,7 +133,7 @@ impl Cache {
     }
 
     pub fn has_buffers(&self, ino: u64) -> bool {
-        self.writeback.files.lock().by_ino.contains_key(&ino)
+        self.writeback.table(ino).by_ino.contains_key(&ino)
     }
 
     /// Returns how many bytes were taken.
@@ -166,7 +175,7 @@ impl Cache {
     ) -> WriteOutcome {
         let (ino, range, time) =
             (lock.ino(), write.offset..write.offset + write.data.len() as u64, now().wall);
-        let files = &mut *self.writeback.files.lock();
+        let files = &mut *self.writeback.table(ino);
         let file = files.by_ino.get(&ino);
         if file
             .is_some_and(|file| file.ranges().any(|other| other.start < range.end && range.start < other.end))
@@ -228,7 +237,7 @@ impl Cache {
         self.state().note_write(write.ino(), &write.range(), write.time());
         self.send(
             client,
-            &mut self.writeback.files.lock(),
+            &mut self.writeback.table(write.ino()),
             Buffer { write, _lock: lock, _permit: None },
             SendMode::Back,
         );
@@ -272,7 +281,7 @@ impl Cache {
                 }
             }
             buffer.finish();
-            let mut files = cache.writeback.files.lock();
+            let mut files = cache.writeback.table(ino);
             if let Some(file) = files.by_ino.get_mut(&ino) {
                 file.sending.retain(|(other, _)| *other != number);
                 if file.ranges().next().is_none() {
@@ -286,7 +295,7 @@ impl Cache {
     }
 
     pub(super) fn start_writes(self: &Arc<Self>, client: &impl Backend, ino: u64) {
-        let files = &mut *self.writeback.files.lock();
+        let files = &mut *self.writeback.table(ino);
         let gathered = files.by_ino.get_mut(&ino).map(|file| std::mem::take(&mut file.gathering));
         gathered
             .into_iter()
@@ -297,7 +306,7 @@ impl Cache {
     /// For an fsync: if the file has one buffer, not yet sent, sends it together with the sync. That saves a round trip.
     pub fn start_synced_write(self: &Arc<Self>, client: &impl Backend, ino: u64) {
         self.state().note_fsync(ino);
-        let files = &mut *self.writeback.files.lock();
+        let files = &mut *self.writeback.table(ino);
         let file = files.by_ino.get_mut(&ino).filter(|file| file.ranges().count() == 1);
         if let Some(buffer) = file.and_then(|file| file.gathering.pop()) {
             self.send(client, files, buffer, SendMode::BackAndSync);
@@ -306,7 +315,8 @@ impl Cache {
 
     /// Returns the files that have buffers.
     pub(super) fn start_all_writes(self: &Arc<Self>, client: &impl Backend) -> Vec<u64> {
-        let inos: Vec<u64> = self.writeback.files.lock().by_ino.keys().copied().collect();
+        let mut inos: Vec<u64> = Vec::new();
+        self.writeback.tables.iter().for_each(|table| inos.extend(table.lock().by_ino.keys()));
         inos.iter().for_each(|&ino| self.start_writes(client, ino));
         inos
     }
@@ -326,9 +336,9 @@ impl Cache {
             return;
         }
         self.start_writes(client, ino);
-        let last = self.writeback.files.lock().sent;
+        let last = self.writeback.table(ino).sent;
         let is_later = |file: &FileBuffers| file.sending.iter().all(|(number, _)| *number > last);
-        let have_ended = || self.writeback.files.lock().by_ino.get(&ino).is_none_or(is_later);
+        let have_ended = || self.writeback.table(ino).by_ino.get(&ino).is_none_or(is_later);
         crate::host::until(&self.writeback.finished, have_ended).await
     }
 

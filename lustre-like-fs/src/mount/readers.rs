@@ -16,6 +16,8 @@ use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 const BUSY_WRITES: usize = 8;
 /// The task is behind when it has read this many requests without finding the queue empty.
 const BACKLOG_REQUESTS: u32 = 64;
+/// Reading a write of this size takes longer than waking another thread.
+const LONG_COPY_BYTES: usize = 128 << 10;
 /// An assisting thread sleeps again when it has waited this long for a request.
 const LINGER: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 
@@ -40,6 +42,13 @@ impl Standby {
 }
 
 impl Mount {
+    /// Called with the size of each request. Reading a write copies its data, so the next one gets another thread.
+    pub(super) fn share_copying(&self, bytes: usize) {
+        if bytes >= LONG_COPY_BYTES && self.shared.client.options.io_threads > 1 {
+            self.standby.call();
+        }
+    }
+
     /// Reads the requests of a session of this mount until it is unmounted; `device` is a copy of its descriptor.
     /// Unlike [`fuse::Session::run`], this hands no request from one thread to another, and keeps to the bound on
     /// buffers.

@@ -8,6 +8,8 @@ use crate::rpc::{IoAccessMode, TRANSFER_BYTES_MAX, WRITING_HANDLE};
 use bytes::Bytes;
 
 const SIMULATED_PAGE_BYTES: usize = 32 << 10;
+/// One chunk on its way, and one that the server is reading.
+const WINDOW_BYTES_PER_THREAD: u64 = 2 * TRANSFER_BYTES_MAX as u64;
 
 impl RequestTask {
     /// Handles a FUSE read. `paged`: the read fills the page cache.
@@ -96,8 +98,12 @@ impl RequestTask {
             client.cache().and_then(|cache| cache.state().stream_read(ino, handle, rest.clone(), paged));
         client.drain(ino).await;
         let mut pieces = Vec::new();
-        if let Some(stream) = stream {
-            if flags & libc::O_DIRECT == 0 && stream.file_bytes > TRANSFER_BYTES_MAX as u64 {
+        if let Some(mut stream) = stream {
+            // Volumes and databases mix reads with writes, each of which would cancel the chunks on their way.
+            let updates_directly = flags & libc::O_DIRECT != 0 && handle & WRITING_HANDLE != 0;
+            if !updates_directly && stream.file_bytes > TRANSFER_BYTES_MAX as u64 {
+                stream.window_bytes =
+                    stream.window_bytes.max(client.options.io_threads as u64 * WINDOW_BYTES_PER_THREAD);
                 pieces = Box::pin(self.prefetched(&stream)).await;
             }
             rest = offset + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>()..stream.range.end;

@@ -12,8 +12,11 @@ use std::io::IoSliceMut;
 use std::path::Path;
 use std::sync::Arc;
 
+/// Longer reads pass the ring by, because it copies cached data under its lock, one read after the other.
+const RING_BYTES_MAX: usize = 64 << 10;
+
 pub enum IoBackend {
-    /// Reads through io_uring; the rest as `Threads`. On ext4, io_uring would hand each write to a kernel thread.
+    /// Short reads through io_uring; the rest as `Threads`. On ext4, io_uring would hand each write to a kernel thread.
     Ring(Ring),
     /// The runtime's pool of blocking threads.
     Threads,
@@ -98,19 +101,29 @@ impl DiskIo {
         mut buffer: Buffer,
         length: usize,
     ) -> Result<(Buffer, usize), ObjectError> {
+        let mut cached = 0;
         if let IoBackend::Ring(ring) = &self.engine {
-            if length <= BLOCK as usize && read_cached(file, offset, &mut buffer[..length]) {
-                return Ok((buffer, length));
+            if length <= BLOCK as usize || length > RING_BYTES_MAX {
+                cached = read_cached(file, offset, &mut buffer[..length]);
+                if cached == length {
+                    return Ok((buffer, length));
+                }
             }
-            let result;
-            (buffer, result) =
-                ring.read(file, offset, buffer, length, self.watchdog.begin(SyscallKind::Transfer)).await;
-            if let Some(read) = result.ok().filter(|read| [0, length].contains(read)) {
-                return Ok((buffer, read));
+            if length <= RING_BYTES_MAX {
+                let result;
+                (buffer, result) =
+                    ring.read(file, offset, buffer, length, self.watchdog.begin(SyscallKind::Transfer)).await;
+                if let Some(read) = result.ok().filter(|read| [0, length].contains(read)) {
+                    return Ok((buffer, read));
+                }
             }
         }
         let file = file.clone();
-        self.run(move || Ok(file.read_fully(offset, &mut buffer[..length]).map(|read| (buffer, read))?)).await
+        let read_rest = move || {
+            let read = file.read_fully(offset + cached as u64, &mut buffer[cached..length])?;
+            Ok((buffer, cached + read))
+        };
+        self.run(read_rest).await
     }
 
     pub async fn write(&self, file: &SharedFile, offset: u64, bytes: Bytes) -> Result<(), ObjectError> {
@@ -119,9 +132,8 @@ impl DiskIo {
     }
 }
 
-/// Fills `buffer` if the page cache has all of it, which spares the ring's bookkeeping and its wake-up.
-fn read_cached(file: &SharedFile, offset: u64, buffer: &mut [u8]) -> bool {
-    let length = buffer.len();
+/// Fills `buffer` as far as the page cache has the data, which spares a hand-off. Returns that length.
+fn read_cached(file: &SharedFile, offset: u64, buffer: &mut [u8]) -> usize {
     let read = |fd| preadv2(fd, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT);
-    file.descriptor().map(read) == Some(Ok(length))
+    file.descriptor().map(read).and_then(Result::ok).unwrap_or(0)
 }

@@ -21,6 +21,9 @@ pub struct Options {
     pub io_timeout: Duration,
     /// The bound on I/O buffers, in MiB.
     pub buffer_mib: usize,
+    /// The threads of the endpoint that carry bulk data. One reader reads far enough ahead to keep them all busy.
+    #[doc(hidden)]
+    pub io_threads: usize,
     /// The bound on a mount's cached metadata and small files, in MiB. An inode with its lock counts about 1.5 KiB.
     pub cache_mib: usize,
     /// The cache of the metadata store, if this node has one, in MiB. It takes memory only as it fills.
@@ -80,6 +83,7 @@ impl Default for Options {
             cache_mib: Options::CACHE_MIB,
             metadata_cache_mib: (CACHE_BYTES_DEFAULT >> 20) as usize,
             lock_table_mib: 256,
+            io_threads: 1,
             storage: true,
             ost_dirs: Vec::new(),
             shares_machine: false,

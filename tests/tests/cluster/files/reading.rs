@@ -45,6 +45,25 @@ print(hashlib.md5(b''.join(os.pread(f.fileno(), 4096, at) for at in pages)).hexd
 }
 
 #[test]
+fn a_direct_reader_is_read_ahead_and_sees_each_write_at_once() {
+    let cluster = cluster!(3);
+    store_on_node_3(&cluster);
+    cluster.ok(1, "head -c 8M /dev/zero | tr '\\0' x > /ssi/f; ssi fs sync");
+    wait_until("the file is closed and confirmed", PATIENCE, || super::stores::is_confirmed(&cluster, 3));
+    let mut reader = Python::on(&cluster, 2, "other");
+    for (writer, at) in [(2, 3), (1, 2)] {
+        reader.eval("(g := os.open('/ssi/f', os.O_RDONLY | os.O_DIRECT))");
+        let requests = counter(&cluster, 3, "requests");
+        let read = format!("sum(os.read(g, 4096).count(b'x') for _ in range({at} * 256)) >> 20");
+        assert_eq!(reader.eval(&read), at.to_string());
+        let requests = counter(&cluster, 3, "requests") - requests;
+        assert!(writer == 1 || requests < 200, "{requests} requests");
+        cluster.ok(writer, &format!("printf new | dd of=/ssi/f bs=1M seek={at} conv=notrunc"));
+        assert_eq!(reader.eval("os.read(g, 4)"), "b'newx'");
+    }
+}
+
+#[test]
 fn a_file_whose_writer_is_idle_is_read_ahead_and_its_next_write_is_seen_at_once() {
     let cluster = cluster!(3);
     store_on_node_3(&cluster);
