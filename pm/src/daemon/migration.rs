@@ -190,14 +190,14 @@ impl MigrationService {
         if node == self.shared.node {
             return self.handle_call(call.clone(), bulk).await;
         }
-        let priority = if bulk.is_empty() { Priority::Meta } else { Priority::Data };
+        let (endpoint, peer, bytes) = (&self.shared.endpoint, Peer { node, role: Role::Control }, bulk.len());
         let message = fabric::Message { head: call.encode_to_vec().into(), bulk };
-        match self
-            .shared
-            .endpoint
-            .call(Peer { node, role: Role::Control }, numbers::MIGRATION, priority, message, limit)
-            .await
-        {
+        // Batches of pages need no order: a round ends before the next begins, and a failed batch ends the move.
+        let replied = match bytes {
+            0 => endpoint.call(peer, numbers::MIGRATION, Priority::Meta, message, limit).await,
+            _ => endpoint.call_unordered(peer, numbers::MIGRATION, message, bytes, limit).await,
+        };
+        match replied {
             Ok(reply) => MigrationReply::decode(reply.head).unwrap_or_else(|_| {
                 MigrationReply::failed(Errno::PROTO, format!("node {node} sent a malformed reply"))
             }),

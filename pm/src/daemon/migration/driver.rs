@@ -22,7 +22,7 @@ use prost::Message;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The most bytes of pages in one message. `WINDOW` limits the messages in flight.
+/// The most bytes of pages in one message. `WINDOW` are in flight, and one more for each further I/O thread.
 const BATCH_BYTES: u64 = 1 << 20;
 const BATCH_RANGES: usize = 256;
 const WINDOW: usize = 6;
@@ -352,12 +352,13 @@ impl MoveDriver {
         memory: &Arc<ProcessMemory>,
         mut reply: StepReply,
     ) -> Result<(u64, Vec<Range>), MoveFailure> {
+        let window = WINDOW + self.service.shared.endpoint.io_threads() - 1;
         let (mut bytes, mut unsent) = (0, Vec::new());
         loop {
             bytes += ranges::bytes(&reply.pages);
             let batches = stream::iter(ranges::batches(&reply.pages, BATCH_BYTES, BATCH_RANGES));
             let mut sending =
-                batches.map(|pages| self.send_batch(memory.clone(), pages)).buffer_unordered(WINDOW);
+                batches.map(|pages| self.send_batch(memory.clone(), pages)).buffer_unordered(window);
             while let Some(outcome) = sending.next().await {
                 unsent.extend(outcome?);
             }
