@@ -40,6 +40,21 @@ pub struct Link {
 #[derive(Debug)]
 pub struct Lost;
 
+/// How a request travels.
+#[derive(Clone, Copy)]
+pub enum Carriage {
+    /// In order with the others of its priority.
+    Ordered(Priority),
+    /// On any I/O thread. It reads so many bytes, and must change nothing, because it may arrive late.
+    Unordered(usize),
+}
+
+impl From<Priority> for Carriage {
+    fn from(priority: Priority) -> Carriage {
+        Carriage::Ordered(priority)
+    }
+}
+
 pub struct Peers {
     pub endpoint: Endpoint,
     pub run: RunId,
@@ -112,7 +127,7 @@ impl Peers {
         link: &Link,
         request: &mut Request,
         message: &Bytes,
-        priority: Priority,
+        carriage: impl Into<Carriage>,
     ) -> Result<Reply, Lost> {
         (request.client_run, request.server_run) = (self.run.0, link.run.0);
         if request.purpose() == Purpose::Operate {
@@ -123,7 +138,7 @@ impl Peers {
         let result = tokio::select! {
             biased;
             () = async { _ = map.wait_for(|map| link.has_ended(map)).await } => Err(Lost),
-            result = self.repeat(link, message, priority) => result,
+            result = self.repeat(link, message, carriage.into()) => result,
         };
         request.acknowledged.clear();
         if result.is_ok() {
@@ -135,13 +150,18 @@ impl Peers {
         result
     }
 
-    async fn repeat(&self, link: &Link, message: fabric::Message, priority: Priority) -> Result<Reply, Lost> {
+    async fn repeat(&self, link: &Link, message: fabric::Message, carriage: Carriage) -> Result<Reply, Lost> {
         loop {
-            match self
-                .endpoint
-                .call(self.peer(link.node), FILES, priority, message.clone(), CALL_TIMEOUT)
-                .await
-            {
+            let (peer, message) = (self.peer(link.node), message.clone());
+            let answered = match carriage {
+                Carriage::Ordered(priority) => {
+                    self.endpoint.call(peer, FILES, priority, message, CALL_TIMEOUT).await
+                }
+                Carriage::Unordered(bytes) => {
+                    self.endpoint.call_unordered(peer, FILES, message, bytes, CALL_TIMEOUT).await
+                }
+            };
+            match answered {
                 Ok(answer) => {
                     let reply = Reply::decode(answer.head).map_err(|_| Lost)?;
                     match reply.outcome() {

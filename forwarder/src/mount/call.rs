@@ -3,15 +3,16 @@
 use super::Mount;
 use super::effect::Effect;
 use super::inodes::RemoteInode;
-use crate::peers::{Link, Lost, RETRY_DELAY};
+use crate::peers::{Carriage, Link, Lost, RETRY_DELAY};
 use crate::wire::{Handle, Invalidation, Reply, Request};
 use base::NodeId;
 use bytes::Bytes;
 use fabric::Priority;
-use fuse::{Errno, Header};
+use fuse::{Errno, Header, abi};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::watch;
+use zerocopy::FromBytes;
 
 /// Longer requests go with the bulk data.
 const SMALL_BYTES_MAX: usize = 16 << 10;
@@ -122,6 +123,19 @@ impl Call {
             }
             request.is_interrupted = true;
         }
-        peers.deliver(link, request, &self.message, priority).await
+        let carriage =
+            self.bulk_bytes().filter(|_| request.number == 0).map_or(priority.into(), Carriage::Unordered);
+        peers.deliver(link, request, &self.message, carriage).await
+    }
+
+    /// The size of a long read of an exported file, if there are I/O threads to carry it. Writes keep their order, so
+    /// that one of a killed process cannot land on its successor's.
+    fn bulk_bytes(&self) -> Option<usize> {
+        if self.is_device() || self.mount.lender.is_some() || self.mount.peers.endpoint.io_threads() == 1 {
+            return None;
+        }
+        let (header, arguments) = abi::InHeader::read_from_prefix(&self.message).ok()?;
+        let bytes = abi::ReadIn::read_from_prefix(arguments).ok()?.0.size as usize;
+        (header.opcode == abi::opcode::READ && bytes > SMALL_BYTES_MAX).then_some(bytes)
     }
 }
