@@ -1,5 +1,6 @@
 //! A node's configuration: `node.toml` in its state directory, every key with its unit and default.
 
+mod additions;
 mod disks;
 mod fences;
 mod gpus;
@@ -7,6 +8,7 @@ mod keys;
 mod links;
 mod rdma;
 
+pub(crate) use additions::{AddedKeys, ThreadCount};
 pub use fences::{FenceAction, FenceDeviceConfig, WatchdogConfig, plan as fence_plan, unfencing};
 pub use gpus::GpuConfig;
 pub use keys::{KeyRing, RekeyStep};
@@ -332,12 +334,17 @@ impl StateDir {
     /// # Errors
     /// [`Error::Config`] or [`Error::File`].
     pub fn load(&self) -> Result<NodeConfig, Error> {
+        Ok(self.load_all()?.0)
+    }
+
+    /// As [`StateDir::load`], with the keys that [`NodeConfig`] lacks.
+    pub(crate) fn load_all(&self) -> Result<(NodeConfig, AddedKeys), Error> {
         let path = self.config_file();
         let text = read_text(&path)?;
-        let config: NodeConfig =
-            toml::from_str(&text).map_err(|e| Error::Config(format!("{}: {e}", path.display())))?;
+        let (config, added) =
+            additions::parse(&text).map_err(|e| Error::Config(format!("{}: {e}", path.display())))?;
         config.check()?;
-        Ok(config)
+        Ok((config, added))
     }
 
     /// Writes `node.toml`.

@@ -6,6 +6,7 @@ pub mod data;
 mod forwarded_syncs;
 #[doc(hidden)]
 pub mod forwarder;
+mod io_threads;
 mod keys;
 mod log;
 pub(crate) mod memlock;

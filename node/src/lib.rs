@@ -11,6 +11,7 @@
 //! # Ok::<(), node::Error>(())
 //! ```
 
+mod adapters;
 #[doc(hidden)]
 pub mod capture;
 pub mod cli;
@@ -34,6 +35,7 @@ pub mod supervisor;
 #[doc(hidden)]
 pub mod sys;
 mod units;
+mod utilisation;
 
 pub use error::Error;
 

@@ -61,7 +61,8 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     let (link, welcome, fds) = super::connect_init(&state, false).await?;
     let held = unpack_fds(fds)?;
     let gate = super::startup::Gate::new(&state, welcome.fuse_state.is_empty())?;
-    let keyed_endpoint = KeyedEndpoint::start(&state, &config, Role::Control).await?;
+    let keyed_endpoint =
+        KeyedEndpoint::start(&state, &config, Role::Control, &super::io_threads::choose(&state)?)?;
     let endpoint = keyed_endpoint.endpoint().clone();
     let heartbeats =
         UdpSocket::bind(config.control_address()).map_err(Error::step("listen for heartbeats"))?;

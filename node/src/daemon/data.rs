@@ -1,15 +1,15 @@
 //! `ssid --data`: the filesystem's servers and client of one node.
 
-use super::FuseFds;
 use super::admin::handlers::DataHandler;
 use super::keys::keyed_endpoint::KeyedEndpoint;
 use super::services::data_watch;
 use super::services::pids::ViewProcesses;
+use super::{FuseFds, io_threads};
 use crate::config::{NodeConfig, StateDir};
 use crate::daemon::admin::server;
 use crate::error::{DaemonError, Error};
 use base::{Incarnation, NodeId};
-use fabric::{Peer, Role};
+use fabric::{IoThreads, Peer, Role};
 use lustre_like_fs::local::{self, LocalFileService};
 use membership::View;
 use pm::wire::init::Request;
@@ -18,17 +18,20 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Worker threads at most. Half of the cores are used, to leave the rest to the programs that do the I/O.
+/// Worker threads at most, unless there are more I/O threads. Half of the cores are used, to leave the rest to the
+/// programs that do the I/O.
 const WORKERS_MAX: u32 = 16;
 /// For this many workers, one more thread reads the mount's requests when they queue up.
-const WORKERS_PER_READER: usize = 4;
+const WORKERS_PER_READER: usize = 2;
 /// The default of `buffer_mib` grows by this much for each worker, since more cores have more transfers under way.
 const BUFFER_MIB_PER_WORKER: usize = 32;
 /// The metadata's cache takes this part of the node's memory by default, and the leader's lock table another.
 const METADATA_CACHE_DIVISOR: usize = 16;
 /// Programs on all nodes wait for this daemon. It ranks below `ssid`, whose heartbeats must not wait for a transfer.
 const NICE: i32 = -5;
-const READ_AHEAD_KIB: &str = "4096";
+/// The daemon reads further ahead itself. With more, the kernel's pages leave the processor's cache before the program
+/// reads them; with less, mappings need too many requests.
+const READ_AHEAD_KIB: &str = "512";
 /// Time to let the reply to `ssi fs replace` go out before exiting.
 const REPLY_TIME: Duration = Duration::from_millis(300);
 
@@ -40,14 +43,16 @@ pub fn run(state: StateDir) -> Result<(), Error> {
     // Before any thread starts. `ssi doctor` reports a lack of the capability.
     let _ = volume::become_io_flusher();
     crate::protection::daemon(NICE);
-    super::run(state, c"ssid-data", workers(), serve)
+    let threads = io_threads::choose(&state)?;
+    let workers = threads.count.max((crate::config::default_cpus() / 2).clamp(1, WORKERS_MAX) as usize);
+    super::run(state, c"ssid-data", workers, move |state, config| serve(state, config, threads))
 }
 
 fn workers() -> usize {
-    (crate::config::default_cpus() / 2).clamp(1, WORKERS_MAX) as usize
+    tokio::runtime::Handle::current().metrics().num_workers()
 }
 
-async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
+async fn serve(state: StateDir, config: NodeConfig, threads: IoThreads) -> Result<(), Error> {
     let started = Instant::now();
     let (link, welcome, fds) = super::connect_init(&state, true).await?;
     if fuse::NegotiatedParams::from_bytes(&welcome.fuse_state)
@@ -56,7 +61,8 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
         data_watch::send_one_heartbeat(&state.admin_socket()).await;
         return Err(DaemonError::OldMount.into());
     }
-    let keyed_endpoint = KeyedEndpoint::start(&state, &config, Role::Data).await?;
+    let keyed_endpoint = KeyedEndpoint::start(&state, &config, Role::Data, &threads)?;
+    tracing::info!(io_threads = threads.count, is_bound = threads.cpus.is_some(), "threads for bulk data");
     let endpoint = keyed_endpoint.endpoint().clone();
     tokio::spawn(data_watch::send_heartbeats(state.admin_socket()));
     let table = membership::saved_table(&state.0)?;
@@ -70,6 +76,10 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     options.storage = config.storage.unwrap_or(true);
     options.buffer_mib =
         config.buffer_mib.unwrap_or(options.buffer_mib.max(workers() * BUFFER_MIB_PER_WORKER));
+    if threads.count > 1 {
+        options.buffer_mib -= threads.count * io_threads::LINK_MIB;
+    }
+    options.io_threads = threads.count;
     options.cache_mib = config.cache_mib.unwrap_or(options.cache_mib);
     options.metadata_cache_mib = config
         .metadata_cache_mib
@@ -102,6 +112,7 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     tokio::spawn(restart_when_replaced(files.clone()));
     let registry = Registry::new(super::admin::handlers::sees_cluster);
     crate::path_test::serve(&registry, keyed_endpoint.endpoint(), &config)?;
+    crate::utilisation::serve(&registry, &state, &config)?;
     server::register(&registry, Arc::new(DataHandler { files: files.clone(), keyed_endpoint, started }))?;
     share::daemon::serve(&registry, files.client.clone(), &config.mount)?;
     volume::catalog::serve(&registry, files.client.clone(), views, &config.mount)?;
@@ -178,7 +189,7 @@ fn serve_mount(
     Ok(filesystem)
 }
 
-/// Raises the mount's read-ahead, since the kernel's default of 128 KiB keeps at most one object server busy. Needs root.
+/// Raises the mount's read-ahead, since the kernel's default of 128 KiB costs a request for each such piece. Needs root.
 async fn raise_read_ahead(
     mount: Arc<lustre_like_fs::mount::Mount>,
     init: rustix::process::Pid,

@@ -70,7 +70,7 @@ async fn serve(state: &StateDir, config: NodeConfig) -> Result<(), Error> {
     let relays = ipc::RelayConfig { view, state_dir: state.0.clone(), shared: config.mount.clone() };
     let extend = |transport| ipc::start_relays(transport, relays);
     let (key_changes, ring) = (forwarder_keys::listen(state)?, state.key_ring()?);
-    let endpoint = bind(state, config, &ring.keys()).await?;
+    let endpoint = bind(state, config, &ring.keys())?;
     tokio::spawn(forwarder_keys::serve(key_changes, KeyedEndpoint::new(state, endpoint.clone(), ring)));
     tokio::select! {
         ended = process::run(endpoint, &state.0, state.admin_socket(), extend) => ended.map_err(Error::step("serve")),
@@ -79,20 +79,21 @@ async fn serve(state: &StateDir, config: NodeConfig) -> Result<(), Error> {
 }
 
 /// The forwarders are a fabric of their own, with the data daemon's settings. Peers ask `ssid` for the port.
-async fn bind(state: &StateDir, mut config: NodeConfig, keys: &Keys) -> Result<Endpoint, Error> {
+fn bind(state: &StateDir, mut config: NodeConfig, keys: &Keys) -> Result<Endpoint, Error> {
     config.cluster.push_str("/forward");
     config.shm_dir = Some(config.shm_dir.map_or_else(|| state.0.join("fwd"), |dir| dir.join("f")));
     let (links, rdma) = (config.daemon_endpoint(state, Role::Data, keys), config.rdma_settings());
+    let threads = super::io_threads::choose(state)?;
     let bind = |port| {
         let mut links = links.clone();
         links.rails.iter_mut().chain([&mut links.listen]).for_each(|address| address.set_port(port));
-        Endpoint::bind_with_rdma(links, &rdma)
+        Endpoint::bind_with_threads(links, &rdma, &threads)
     };
-    match bind(config.port.checked_add(process::PORT_OFFSET).unwrap_or(0)).await {
+    match bind(config.port.checked_add(process::PORT_OFFSET).unwrap_or(0)) {
         Ok(endpoint) => Ok(endpoint),
         Err(error) => {
             tracing::warn!("{error}; using any free port");
-            Ok(bind(0).await?)
+            Ok(bind(0)?)
         }
     }
 }

@@ -13,8 +13,10 @@ use std::time::{Duration, Instant};
 
 /// The size of one transfer, as the filesystem makes them.
 const TRANSFER_BYTES: usize = 1 << 20;
-/// Transfers in flight at once. Each has its own part of the buffer.
+/// The least number of transfers in flight at once. Further ones move the same parts of the buffer again.
 const STREAMS: usize = 4;
+const STREAMS_PER_THREAD: usize = 2;
+const WARM_UP: Duration = Duration::from_millis(200);
 pub const BUFFER_BYTES: usize = STREAMS * TRANSFER_BYTES;
 
 /// Tests every direct path that the fabric knows to the other node.
@@ -107,25 +109,35 @@ async fn measure(
     let mut sent = vec![0; BUFFER_BYTES];
     getrandom::fill(&mut sent).expect("the kernel has randomness once it has booted");
     source.span().fill(&sent);
+    let streams = STREAMS.max(STREAMS_PER_THREAD * endpoint.io_threads());
     // One untimed round in each direction registers the memory, and shows whether full packets pass at all.
     for (direction, region) in [(Direction::Write, &source), (Direction::Read, &copy)] {
-        rate(probe, key, direction, region, Duration::ZERO).await.map_err(|error| match error {
+        rate(probe, key, direction, region, STREAMS, Duration::ZERO).await.map_err(|error| match error {
             fabric::Error::Deadline { .. } => TestError::LargeMessages(
                 probe.first_loss().map_or("timed out".into(), |loss| loss.to_string()),
             ),
             error => error.into(),
         })?;
     }
+    // Only a load opens the connections of further threads.
+    if endpoint.io_threads() > 1 {
+        rate(probe, key, Direction::Write, &source, streams, duration.min(WARM_UP)).await?;
+    }
     let mut received = vec![0; BUFFER_BYTES];
     copy.span().fill(&received);
-    let write_bytes_per_s = rate(probe, key, Direction::Write, &source, duration).await?;
-    let read_bytes_per_s = rate(probe, key, Direction::Read, &copy, duration).await?;
+    let write_bytes_per_s = rate(probe, key, Direction::Write, &source, streams, duration).await?;
+    let read_bytes_per_s = rate(probe, key, Direction::Read, &copy, streams, duration).await?;
     copy.span().copy_to(&mut received);
     if sent != received {
         let same = sent.iter().zip(&received).take_while(|(sent, received)| sent == received);
         return Err(TestError::Corrupted(same.count()));
     }
-    Ok(Measurement { round_trip_ns: round_trip.as_nanos() as u64, write_bytes_per_s, read_bytes_per_s })
+    Ok(Measurement {
+        round_trip_ns: round_trip.as_nanos() as u64,
+        write_bytes_per_s,
+        read_bytes_per_s,
+        threads: probe.threads() as u32,
+    })
 }
 
 async fn median_round_trip(probe: &PathProbe<'_>, duration: Duration) -> Result<Duration, fabric::Error> {
@@ -151,6 +163,7 @@ async fn rate(
     key: &RemoteKey,
     direction: Direction,
     region: &Region,
+    streams: usize,
     duration: Duration,
 ) -> Result<u64, fabric::Error> {
     let start = Instant::now();
@@ -166,7 +179,7 @@ async fn rate(
         }
         Ok::<usize, fabric::Error>(bytes)
     };
-    let streams = Vec::from_iter((0..STREAMS).map(|number| stream(number * TRANSFER_BYTES)));
+    let streams = Vec::from_iter((0..streams).map(|number| stream(number % STREAMS * TRANSFER_BYTES)));
     let bytes: usize = try_join_all(streams).await?.into_iter().sum();
     Ok((bytes as f64 / start.elapsed().as_secs_f64()) as u64)
 }

@@ -1,6 +1,7 @@
 //! Describes this machine's network interfaces and RDMA ports. Every function here blocks.
 
 use super::wire::{NodeReport, Port};
+use crate::adapters::{self, parse_rate, read};
 use fabric::{DevicePort, Provider, RdmaStatus};
 use rustix::process::{Resource, getrlimit};
 use std::net::{IpAddr, SocketAddr};
@@ -24,18 +25,9 @@ pub fn describe(listens: &[SocketAddr], rdma: RdmaStatus) -> NodeReport {
     }
 }
 
-fn read(path: &Path) -> Option<String> {
-    std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
-}
-
 fn interface(ip: IpAddr) -> Option<Port> {
-    let found = if_addrs::get_if_addrs().ok()?.into_iter().find(|interface| interface.ip() == ip)?;
-    // What follows a colon is the label of an address.
-    let name = found.name.split(':').next()?.to_owned();
-    let directory = Path::new("/sys/class/net").join(&name);
-    // In a local cluster, sysfs shows the host's interfaces instead of the node's.
-    let is_ours = read(&directory.join("ifindex")) == found.index.map(|index| index.to_string());
-    let attribute = |name: &str| read(&directory.join(name)).filter(|_| is_ours);
+    let (name, directory) = adapters::interface(ip)?;
+    let attribute = |name: &str| read(&directory.as_ref()?.join(name));
     let details = ["mtu", "operstate", "duplex"].map(|name| Some((name.to_owned(), attribute(name)?)));
     Some(Port {
         name: Some(name),
@@ -61,12 +53,6 @@ fn rdma_port(ip: IpAddr, port: &DevicePort) -> Port {
         bytes_per_s: read(&directory.join("rate")).as_deref().and_then(parse_rate),
         details: details.filter_map(|(name, of)| Some((name.to_owned(), read(&of.join(name))?))).collect(),
     }
-}
-
-/// Bytes a second, from a text such as `100 Gb/sec (4X EDR)`.
-fn parse_rate(text: &str) -> Option<u64> {
-    let gigabits: f64 = text.split_once(" Gb/sec")?.0.parse().ok()?;
-    Some((gigabits * 125e6) as u64)
 }
 
 #[cfg(test)]

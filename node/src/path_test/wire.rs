@@ -165,4 +165,7 @@ pub struct Measurement {
     pub write_bytes_per_s: u64,
     #[prost(uint64, tag = "3")]
     pub read_bytes_per_s: u64,
+    /// The threads that carried the transfers; 0 from release 0.3.0, which has one.
+    #[prost(uint32, tag = "4")]
+    pub threads: u32,
 }

@@ -8,6 +8,7 @@ mod disks;
 mod durability;
 mod failover;
 pub mod history;
+mod io_threads;
 mod leader;
 mod locks;
 mod many_disks;

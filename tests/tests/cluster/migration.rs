@@ -53,7 +53,7 @@ fn compile_source(name: &str, flags: &[&str]) -> Option<tempfile::TempDir> {
     Some(dir)
 }
 
-fn can_move() -> bool {
+pub fn can_move() -> bool {
     if !cfg!(target_arch = "x86_64") {
         println!("skipped: only x86-64 processes move");
     }

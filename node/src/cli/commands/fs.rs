@@ -1,5 +1,6 @@
 //! `ssi fs`: layouts, copies and space of the parallel filesystem, as users of lfs(1) know them.
 
+mod bottleneck;
 mod changed;
 mod check;
 mod config;
@@ -87,7 +88,7 @@ pub enum Fs {
     /// The leader's figures cover the last 10 to 20 seconds: its utilisation, the fill of its table of cache locks, and the
     /// five nodes and users with most requests. Near a utilisation of 100%, metadata operations wait on all nodes.
     Stats {
-        /// Measure for so many seconds.
+        /// Measure for so many seconds, and say whether a link, a disk or the processor limits this node's transfers.
         #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3_600))]
         interval: Option<u64>,
         /// Print JSON.

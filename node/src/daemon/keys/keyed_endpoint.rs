@@ -2,7 +2,7 @@
 
 use crate::config::{KeyRing, NodeConfig, StateDir};
 use crate::error::Error;
-use fabric::{Endpoint, Keys, Role};
+use fabric::{Endpoint, IoThreads, Keys, Role};
 use membership::token::Tickets;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -35,14 +35,19 @@ impl KeyedEndpoint {
     ///
     /// # Errors
     /// No key, or the endpoint cannot listen.
-    pub async fn start(state: &StateDir, config: &NodeConfig, role: Role) -> Result<KeyedEndpoint, Error> {
+    pub fn start(
+        state: &StateDir,
+        config: &NodeConfig,
+        role: Role,
+        threads: &IoThreads,
+    ) -> Result<KeyedEndpoint, Error> {
         let ring = state.key_ring()?;
         let (mut links, rdma) = (config.daemon_endpoint(state, role, &ring.keys()), config.rdma_settings());
         // All nodes may dial the servers of one file at once, and a handshake that times out has to be repeated.
         if role == Role::Data && membership::saved_table(&state.0)?.view().is_large() {
             links.limits.handshake *= LARGE_HANDSHAKE_FACTOR;
         }
-        Ok(KeyedEndpoint::new(state, Endpoint::bind_with_rdma(links, &rdma).await?, ring))
+        Ok(KeyedEndpoint::new(state, Endpoint::bind_with_threads(links, &rdma, threads)?, ring))
     }
 
     /// Takes an endpoint that was bound with the keys of `ring`.

@@ -1,5 +1,6 @@
 //! `ssi fs stats`.
 
+use super::bottleneck;
 use crate::cli::commands::{CommandResult, print_json, print_table};
 use crate::client::files::{call, health, leader};
 use crate::say;
@@ -15,9 +16,12 @@ pub fn show(sockets: &SocketPaths, interval: Option<Duration>, json: bool) -> Co
     let fetch =
         || call(sockets, Call::Stats(()), "waiting for the data daemon").map(|response| response.stats);
     let mut stats = fetch()?;
+    let mut busiest = Vec::new();
     if let Some(interval) = interval {
+        let before = bottleneck::sample(sockets);
         #[expect(clippy::disallowed_methods, reason = "the length of time is what is measured")]
         std::thread::sleep(interval);
+        busiest = bottleneck::sample(sockets).busiest_since(&before);
         stats = since(fetch()?, &stats);
     }
     let rate = |count: u64| count as f64 * 1_000.0 / stats.uptime_ms.max(1) as f64;
@@ -29,6 +33,8 @@ pub fn show(sockets: &SocketPaths, interval: Option<Duration>, json: bool) -> Co
         all["per_second"] = serde_json::json!({"requests": rate(stats.requests), "bytes": rate(bytes),
             "metadata_operations": rate(operations), "revocations": rate(stats.revocations)});
         all["leader"] = serde_json::to_value(&load)?;
+        all["limit"] = serde_json::to_value(crate::utilisation::limit(&busiest))?;
+        all["utilisation"] = serde_json::to_value(&busiest)?;
         return print_json(&all);
     }
     let mut server = vec![stats.node.to_string(), stats.disk_io.clone(), stats.requests.to_string()];
@@ -66,6 +72,7 @@ pub fn show(sockets: &SocketPaths, interval: Option<Duration>, json: bool) -> Co
         }
         None => say!("The metadata's leader does not answer, or it or this node runs an older release.")?,
     }
+    bottleneck::print(&busiest)?;
     stats.errors.iter().try_for_each(|error| say!("error: {error}")).map(|()| 0)
 }
 

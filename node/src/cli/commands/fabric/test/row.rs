@@ -26,6 +26,7 @@ pub struct Row {
     round_trip_ns: Option<u64>,
     write_bytes_per_s: Option<u64>,
     read_bytes_per_s: Option<u64>,
+    threads: Option<u32>,
     /// The port at which the path ends, and its nominal rate.
     port: Option<String>,
     port_bytes_per_s: Option<u64>,
@@ -43,6 +44,7 @@ pub fn rows(from: &str, to: &str, report: &PairReport) -> Vec<Row> {
         round_trip_ns: None,
         write_bytes_per_s: None,
         read_bytes_per_s: None,
+        threads: None,
         port: None,
         port_bytes_per_s: None,
     };
@@ -57,6 +59,7 @@ pub fn rows(from: &str, to: &str, report: &PairReport) -> Vec<Row> {
             round_trip_ns: measured.map(|measured| measured.round_trip_ns),
             write_bytes_per_s: measured.map(|measured| measured.write_bytes_per_s),
             read_bytes_per_s: measured.map(|measured| measured.read_bytes_per_s),
+            threads: measured.map(|measured| measured.threads.max(1)),
             port: port.and_then(|port| port.name.clone()),
             port_bytes_per_s: port.and_then(|port| port.bytes_per_s),
             ..if measured.is_some() {
@@ -88,8 +91,19 @@ fn why_unused(ends: [(&str, &NodeReport); 2]) -> String {
 }
 
 impl Row {
-    pub const HEAD: [&str; 10] =
-        ["FROM", "TO", "PROVIDER", "RESULT", "ROUND TRIP", "WRITE/S", "READ/S", "PORT/S", "PORT", "PLACE"];
+    pub const HEAD: [&str; 11] = [
+        "FROM",
+        "TO",
+        "PROVIDER",
+        "RESULT",
+        "ROUND TRIP",
+        "WRITE/S",
+        "READ/S",
+        "PORT/S",
+        "PORT",
+        "PLACE",
+        "THREADS",
+    ];
 
     pub fn cells(&self) -> Vec<String> {
         let result = match self.result {
@@ -108,6 +122,7 @@ impl Row {
             self.port_bytes_per_s.map(format_bytes),
             self.port.clone(),
             self.place.clone(),
+            self.threads.map(|threads| threads.to_string()),
         ];
         cells.into_iter().map(|cell| cell.unwrap_or_else(|| "-".into())).collect()
     }

@@ -1,0 +1,54 @@
+//! The keys of `node.toml` that are newer than [`NodeConfig`], to which no field can be added without breaking its users.
+
+use super::NodeConfig;
+use serde::Deserialize;
+use toml::de::{DeTable, Deserializer, Error};
+
+const KEYS: [&str; 1] = ["io_threads"];
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct AddedKeys {
+    /// Threads of each daemon for bulk data. Default: as many as the cores and the links call for.
+    pub io_threads: Option<ThreadCount>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
+#[serde(try_from = "usize")]
+pub(crate) struct ThreadCount(pub usize);
+
+impl TryFrom<usize> for ThreadCount {
+    type Error = &'static str;
+
+    fn try_from(count: usize) -> Result<ThreadCount, Self::Error> {
+        (1..=64).contains(&count).then_some(ThreadCount(count)).ok_or("io_threads must be from 1 to 64")
+    }
+}
+
+/// Reads all keys of a `node.toml`.
+pub(super) fn parse(text: &str) -> Result<(NodeConfig, AddedKeys), Error> {
+    let mut table = DeTable::parse(text)?;
+    for key in KEYS {
+        table.get_mut().remove(key);
+    }
+    let config = NodeConfig::deserialize(Deserializer::from(table)).map_err(|mut error| {
+        error.set_input(Some(text));
+        error
+    })?;
+    Ok((config, toml::from_str(text)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn io_threads_is_read_beside_the_other_keys_and_errors_name_their_line() {
+        let read = |line| parse(&format!("cluster='c'\nid=1\nname='n'\naddress='::1'\n{line}"));
+        assert_eq!(read("").unwrap().1.io_threads, None);
+        assert_eq!(read("io_threads = 8").unwrap().1.io_threads, Some(ThreadCount(8)));
+        for wrong in ["io_threads = 0", "io_threads = 65", "io_threads = 'all'", "io_thread = 8"] {
+            let error = read(wrong).unwrap_err().to_string();
+            assert!(error.contains("line 5") && error.contains(wrong), "{error}");
+        }
+    }
+}
