@@ -20,6 +20,7 @@ mod shuffled;
 mod site;
 mod small;
 mod snapshots;
+mod threads;
 pub mod worker;
 
 use super::cluster::cluster;
@@ -130,6 +131,7 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
         .iter()
         .map(|row| row.name)
         .chain(OTHER_ROWS)
+        .chain(["threads"])
         .chain(snapshots::ROWS)
         .chain(LEADER_ROWS)
         .chain(programs::rows())
@@ -147,6 +149,9 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     }
     if chosen("root") {
         root::programs()?;
+    }
+    if chosen("threads") {
+        threads::run()?;
     }
     if chosen("import") {
         root::import()?;
@@ -192,7 +197,7 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
             || site::ROWS.contains(name)
             || snapshots::ROWS.contains(name)
             || LEADER_ROWS.contains(name)
-            || ["io500", "ceph", "profile", "root", "import"].contains(name)
+            || ["io500", "ceph", "profile", "root", "import", "threads"].contains(name)
     };
     if !names.is_empty() && names.iter().all(is_on_disk) {
         return Ok(());

@@ -49,13 +49,15 @@ pub fn delayed() -> Result<(), Error> {
     let mut delay = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let ready = BufReader::new(delay.stdout.take().ok_or("no pipe")?).lines().next();
     ready.ok_or("cannot delay the reader's link: that needs access to /dev/net/tun")??;
-    let (mut alone, mut strided) = (Vec::new(), Vec::new());
+    let (mut alone, mut direct, mut strided) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds()? {
         let dir = writer.scratch()?;
         writer.shell(&format!("ssi fs setstripe -S 1M -c 4 -i 1 {dir}"))?;
         run_workers(&[0, 1].map(|file| (&writer, format!("write {dir}/{file} {MIB} {FILE_MIB} 0 1"))))?;
         let dd = format!("shell dd if={dir}/0 of=/dev/null bs=128k status=none");
         alone.push(mib_per_second(FILE_MIB * MIB, &[(&reader, dd)])?);
+        let dd = format!("shell dd if={dir}/1 of=/dev/null bs=1M iflag=direct status=none");
+        direct.push(mib_per_second(FILE_MIB * MIB, &[(&reader, dd)])?);
         let count = FILE_MIB / PROCESSES;
         let task = |rank| (&reader, format!("read {dir}/1 {MIB} {count} {rank} {PROCESSES}"));
         strided.push(mib_per_second(FILE_MIB * MIB, &Vec::from_iter((0..PROCESSES).map(task)))?);
@@ -65,6 +67,7 @@ pub fn delayed() -> Result<(), Error> {
         return Err("the delay of the reader's link ended early".into());
     }
     print_beside_links("fs.links.dd128k", alone, 4, 0.8);
+    print_beside_links("fs.links.direct1m", direct, 4, 0.8);
     print_beside_links("fs.links.strided", strided, 4, 0.9);
     Ok(())
 }
