@@ -352,7 +352,8 @@ impl StateDir {
     /// # Errors
     /// [`Error::File`].
     pub fn store(&self, config: &NodeConfig) -> Result<(), Error> {
-        let text = toml::to_string(config).map_err(|e| Error::Config(e.to_string()))?;
+        let kept = self.load_all().map(|(_, added)| added.lines()).unwrap_or_default();
+        let text = kept + &toml::to_string(config).map_err(|e| Error::Config(e.to_string()))?;
         crate::durable::write(&self.config_file(), text.as_bytes(), 0o644)
     }
 

@@ -12,6 +12,13 @@ pub(crate) struct AddedKeys {
     pub io_threads: Option<ThreadCount>,
 }
 
+impl AddedKeys {
+    /// The keys that are set, as lines for the start of the file.
+    pub(super) fn lines(&self) -> String {
+        self.io_threads.map(|count| format!("io_threads = {}\n", count.0)).unwrap_or_default()
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
 #[serde(try_from = "usize")]
 pub(crate) struct ThreadCount(pub usize);
@@ -40,6 +47,16 @@ pub(super) fn parse(text: &str) -> Result<(NodeConfig, AddedKeys), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn storing_a_loaded_configuration_keeps_io_threads() {
+        let directory = tempfile::tempdir().unwrap();
+        let state = crate::config::StateDir(directory.path().into());
+        let text = "cluster='c'\nid=1\nname='n'\naddress='10.0.0.1'\nio_threads=8";
+        std::fs::write(state.config_file(), text).unwrap();
+        state.store(&state.load().unwrap()).unwrap();
+        assert_eq!(state.load_all().unwrap().1.io_threads, Some(ThreadCount(8)));
+    }
 
     #[test]
     fn io_threads_is_read_beside_the_other_keys_and_errors_name_their_line() {
