@@ -55,11 +55,13 @@ fn a_member_without_an_archive_to_read_copies_all_and_is_replaced_after_the_dela
     cluster.ok(1, "ssi fs status --wait");
     let stays = leader(&cluster, 1);
     let networks = halt(&cluster, &[stays % 3 + 1]);
+    let copies = data_log(&cluster, stays % 3 + 1).matches(FULL_COPY).count();
     add_metadata(&cluster, stays, "missed", 24);
     on_host(&cluster, "rm -r node?/mdt/archive/*/*");
     cluster.start_node(&networks[0]);
     await_health(&cluster, stays % 3 + 1);
-    assert!(data_log(&cluster, stays % 3 + 1).matches(FULL_COPY).count() > 1, "one was made when it joined");
+    let log = data_log(&cluster, stays % 3 + 1);
+    assert!(log.matches(FULL_COPY).count() > copies, "{log}");
 
     let gone = (stays + 1) % 3 + 1;
     cluster.ok(stays, "ssi fs config --rebuild-delay 1");
