@@ -31,7 +31,8 @@ pub struct Options {
     /// Only these rows. Of fs: programs (or its groups programs.text, .table, .log, .numpy, .dataset, .git, .venv,
     /// .tree, .sqlite and .stat), io500, ceph (io500 with ceph-fuse too), profile (one round of io500 without peers),
     /// root, import, stream, interleaved, read4k, metadata, small, tree, encrypted, passthrough, copies, failover, hang,
-    /// repair, mapped, quota, scaling, links, memory, million, rdma. Of launch: starts, getjobs, array1000, array10000.
+    /// repair, mapped, quota, scaling, links, memory, million, rdma, threads, crowd, shuffled.
+    /// Of launch: starts, getjobs, array1000, array10000.
     /// Of services: restart, failover, address, throughput, idle. Of volumes: write, pgbench, failover. Of exports:
     /// sshfs, move, share, share-failover.
     /// SSI_BENCH_ROUNDS sets the number of rounds of programs, io500 and links (default 5).
