@@ -52,7 +52,8 @@ impl Placements {
         Ok(copies.map(|copies| copies.current).unwrap_or_default())
     }
 
-    /// It depends on the file's records and on the snapshots. Of the stores' records it has only the hint `is_expected`.
+    /// It depends on the file's records and on the snapshots. Of the stores' records it has only the hint
+    /// `is_expected`.
     fn placement(&self, namespace: &Namespace<LeaderStore>, object: ObjectId) -> Result<Placement, Error> {
         namespace.store().depend_on(&SNAPSHOT_RULES);
         let (history, copies) = (namespace.history(object), namespace.copies_of(object)?);

@@ -1,4 +1,5 @@
-//! Reads that may wait for the disk. Under the leader's lock they fail with [`Error::Uncached`], and are made elsewhere.
+//! Reads that may wait for the disk. Under the leader's lock they fail with [`Error::Uncached`], and are made
+//! elsewhere.
 
 use super::Store;
 use crate::model::Error;

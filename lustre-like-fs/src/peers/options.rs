@@ -28,7 +28,8 @@ pub struct Options {
     pub cache_mib: usize,
     /// The cache of the metadata store, if this node has one, in MiB. It takes memory only as it fills.
     pub metadata_cache_mib: usize,
-    /// The memory for the table of cache locks while this node leads the metadata, in MiB. It is taken as the table fills.
+    /// The memory for the table of cache locks while this node leads the metadata, in MiB. It is taken as the table
+    /// fills.
     pub lock_table_mib: usize,
     /// Whether new objects may be placed on this node. If not, no object store is created.
     pub storage: bool,

@@ -1,4 +1,5 @@
-//! The keys of `node.toml` that are newer than [`NodeConfig`], to which no field can be added without breaking its users.
+//! The keys of `node.toml` that are newer than [`NodeConfig`], to which no field can be added without breaking its
+//! users.
 
 use super::NodeConfig;
 use serde::Deserialize;

@@ -189,7 +189,8 @@ fn serve_mount(
     Ok(filesystem)
 }
 
-/// Raises the mount's read-ahead, since the kernel's default of 128 KiB costs a request for each such piece. Needs root.
+/// Raises the mount's read-ahead, since the kernel's default of 128 KiB costs a request for each such piece. Needs
+/// root.
 async fn raise_read_ahead(
     mount: Arc<lustre_like_fs::mount::Mount>,
     init: rustix::process::Pid,

@@ -218,7 +218,8 @@ impl Crowd {
             * rustix::param::page_size() as f64)
     }
 
-    /// Has all clients lock the files of so many directories, and kills the leader. Returns how long a create then takes.
+    /// Has all clients lock the files of so many directories, and kills the leader. Returns how long a create then
+    /// takes.
     async fn stall_with(&mut self, directories: usize) -> Result<f64, Error> {
         let (inos, count) = (self.directories("locked", directories).await?, self.clients.len());
         self.fill(&inos, 256).await?;

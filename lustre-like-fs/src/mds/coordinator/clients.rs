@@ -104,8 +104,8 @@ impl<S: Store> Coordinator<S> {
         Ok(())
     }
 
-    /// Releases, in one part of the table, the locks that were granted to the requests up to `number`, or else all locks
-    /// of these clients, which are sorted. False if no later part has any.
+    /// Releases, in one part of the table, the locks that were granted to the requests up to `number`, or else all
+    /// locks of these clients, which are sorted. False if no later part has any.
     pub fn release_part(&mut self, part: usize, clients: &[ClientId], number: Option<RequestNumber>) -> bool {
         self.table.release_part(part, clients, number);
         part + 1 < self.table.holders().parts() && clients.iter().any(|client| self.locks_of(*client) > 0)
@@ -126,7 +126,8 @@ impl<S: Store> Coordinator<S> {
         expired.map(|(client, _)| *client).collect()
     }
 
-    /// Removes the clients that have ended, at the time that `ended_at` gives, once their kernels' caches have expired. Returns when the next is due.
+    /// Removes the clients that have ended, at the time that `ended_at` gives, once their kernels' caches have expired.
+    /// Returns when the next is due.
     pub fn expire(
         &mut self,
         now: RequestTime,

@@ -23,9 +23,18 @@ impl Rebuilder {
             return Ok(());
         }
         let _file = self.placements.lock_placement(Delivery::AtOnce, object).await?;
-        self.leader.namespace(|namespace| { if unchanged_copy(namespace, object)?.is_some_and(|(_, now, since)| (now, since) == (store, version)) {
-            tracing::info!(object.ino, object.stripe, %store, "a stale copy has missed no change, and serves again");
-            namespace.unmark(object, store)?; self.leader.due.suspects.add(object); } Ok(()) })
+        self.leader.namespace(|namespace| {
+            if unchanged_copy(namespace, object)?
+                .is_some_and(|(_, now, since)| (now, since) == (store, version))
+            {
+                tracing::info!(
+                    object.ino, object.stripe, %store, "a stale copy has missed no change, and serves again"
+                );
+                namespace.unmark(object, store)?;
+                self.leader.due.suspects.add(object);
+            }
+            Ok(())
+        })
     }
 }
 

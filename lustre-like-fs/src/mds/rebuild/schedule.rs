@@ -226,7 +226,8 @@ impl Rebuilder {
                             && !namespace.index.unsynced.contains(ino)
                             && record.stat.length <= PAGED_BYTES_MAX;
                         if is_paged {
-                            // Its repair begins with these records, which are cheaper to fetch for many objects at once.
+                            // Its repair begins with these records, which are cheaper to fetch for many objects at
+                            // once.
                             let prefix = marks_prefix(ino);
                             namespace.history(copies.object.into()).and(namespace.store().scan(
                                 &prefix,

@@ -85,8 +85,8 @@ pub enum Fs {
     /// The counts and rates cover the time since the data daemon started, or the interval. Cache hits are the metadata
     /// operations that needed no server; those that the kernel answered by itself are not counted.
     ///
-    /// The leader's figures cover the last 10 to 20 seconds: its utilisation, the fill of its table of cache locks, and the
-    /// five nodes and users with most requests. Near a utilisation of 100%, metadata operations wait on all nodes.
+    /// The leader's figures cover the last 10 to 20 seconds: its utilisation, the fill of its table of cache locks, and
+    /// the five nodes and users with most requests. Near a utilisation of 100%, metadata operations wait on all nodes.
     Stats {
         /// Measure for so many seconds, and say whether a link, a disk or the processor limits this node's transfers.
         #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3_600))]
