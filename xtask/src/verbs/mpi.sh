@@ -10,7 +10,8 @@ tcp_bytes() { counted /sys/class/net/lo/statistics/tx_bytes; }
 mpi_over_rdma() (
     # On a wide and flat plate, the rows that neighbours exchange far outweigh the file.
     width=16384 height=$((nodes * 2)) steps=50
-    payload=$((steps * 2 * (nodes - 1) * width * 8))
+    to_neighbour=$((steps * width * 8))
+    payload=$((2 * (nodes - 1) * to_neighbour))
     { printf 'P5\n%d %d\n255\n' "$width" "$height"; head -c $((width * height)) /dev/urandom; } > /tmp/wide.pgm
     packets=$(port_packets) bytes=$(port_bytes) tcp=$(tcp_bytes)
     # Soft-RoCE cannot create a completion queue for libfabric's default queue sizes. All nodes share one kernel, so
@@ -26,7 +27,7 @@ mpi_over_rdma() (
     [ ! -s /tmp/warned ] || fail "Open MPI warns: $(cat /tmp/warned)"
     sed -n 's/^checkpoint/    &/p' /tmp/printed
     echo "    the ranks sent $payload bytes; RDMA ports counted $bytes in $packets packets, and TCP $tcp"
-    [ "$bytes" -ge "$payload" ] && [ $((packets * 4096)) -ge "$payload" ] && [ $((tcp * 20)) -le "$payload" ] ||
+    [ "$bytes" -ge "$payload" ] && [ $((packets * 4096)) -ge "$payload" ] && [ "$tcp" -lt "$to_neighbour" ] ||
         fail "the ranks' messages did not travel by RDMA"
 
     expected=$(grep -o 'checksum [0-9a-f]*' /tmp/printed) || fail "heat printed no checksum"
