@@ -332,6 +332,7 @@ impl Peers {
                 Sync(())
                     | SyncAndStat(_)
                     | SyncStore(())
+                    | ObjectCall::Probe(())
                     | Append(_)
                     | Destroy(_)
                     | SetAside(_)

@@ -16,7 +16,7 @@ use crate::model::{Error, ROOT, SnapshotId, Subject, SubjectKind, decode, record
 use crate::namespace::saved::{self, Scope};
 use crate::namespace::{Batch, Namespace, Store};
 use crate::rpc::{
-    CUTS_FORMAT, ChangesCursor, ClientId, DISKS_FORMAT, Snapshot, SnapshotCall, SnapshotPolicy,
+    CUTS_FORMAT, ChangesCursor, ClientId, DISKS_FORMAT, ObjectCall, Snapshot, SnapshotCall, SnapshotPolicy,
     SnapshotResponse, SnapshotState,
 };
 use prost::Message;
@@ -133,7 +133,12 @@ impl Snapshots {
                 self.leader.require_format(CUTS_FORMAT)?;
                 let copies = self.leader.load_copies(object.into()).await?.ok_or(Errno::IO)?;
                 let serves = |store| copies.current.contains(store) && self.stores.is_up(*store);
-                Ok(copies.listed.iter().all(serves).then(SnapshotResponse::default).ok_or(Errno::IO)?)
+                copies.listed.iter().all(serves).then_some(()).ok_or(Errno::IO)?;
+                // A disk that has just failed still counts as in service, and may come back with all its data.
+                for &store in &copies.listed {
+                    self.leader.peers.store(store, ObjectCall::Probe(())).await.map_err(|_| Errno::IO)?;
+                }
+                Ok(SnapshotResponse::default())
             }
         }
     }

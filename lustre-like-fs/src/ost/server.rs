@@ -388,6 +388,10 @@ impl ObjectServer {
             ObjectCall::Inventory(part) => response.objects = store.inventory(part as u8).await?,
             ObjectCall::SetAside(list) => store.set_aside(&list.objects).await?,
             ObjectCall::SyncStore(()) => store.sync_open().await.and(store.sync_inherited().await)?,
+            ObjectCall::Probe(()) => match store.superblock.probe().await {
+                Err(error) if error.errno() == Errno::NOSPC => {}
+                result => result?,
+            },
             ObjectCall::Rebuild(step) => return copies.rebuild(object, step).await,
             ObjectCall::Scrub(scrub) => return copies.scrub(object, scrub).await,
             ObjectCall::Summarize(summarize) => {

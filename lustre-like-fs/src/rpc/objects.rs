@@ -71,7 +71,7 @@ pub struct ObjectRequest {
     pub more: Vec<ObjectRequest>,
     #[prost(
         oneof = "ObjectCall",
-        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 73, 76"
+        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 73, 76, 103"
     )]
     pub call: Option<ObjectCall>,
 }
@@ -175,6 +175,9 @@ pub enum ObjectCall {
     /// Create an empty store in place of the missing one on this disk.
     #[prost(uint32, tag = "61")]
     ReplaceDisk(u32),
+    /// Check with a synced write that the disk works.
+    #[prost(message, tag = "103")]
+    Probe(()),
     /// For all stores of the node.
     #[prost(message, tag = "62")]
     Fence(super::Fence),
