@@ -13,6 +13,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::abandoned::{AbandonedCalls, CallEnd};
 pub use crate::mount::caller::credentials;
 pub use crate::sys::{copy_memory, interrupt, set_groups};
 pub use crate::wire::Credentials;

@@ -21,6 +21,7 @@
 //! # }
 //! ```
 
+mod abandoned;
 mod busy_poll;
 mod cluster_dir;
 mod control;

@@ -211,9 +211,11 @@ impl Mount {
                 Err(errno) => reply.error(errno),
             },
             () = killed => {
-                call.caller.send_replace(CallerState::Gone);
-                reply.error(Errno::INTR);
-                let _ = running.await;
+                let release = async {
+                    call.abandon().await;
+                    reply.error(Errno::INTR);
+                };
+                let _ = futures_util::future::join(release, running).await;
                 call.close_unused_file().await;
             }
         }

@@ -1,7 +1,8 @@
 //! Finds other nodes' forwarders, and delivers requests to them.
 
+use crate::abandoned::AbandonedCalls;
 use crate::control::{self, ClusterMap, Locate, Location};
-use crate::wire::{FILES, Outcome, Purpose, Reply, Request, RunId, TreeId};
+use crate::wire::{FILES, Handle, Outcome, Purpose, Reply, Request, RunId, TreeId};
 use base::codec::ServiceHello;
 use base::{FrameReader, NodeId, encode_frame};
 use bytes::Bytes;
@@ -55,12 +56,20 @@ impl From<Priority> for Carriage {
     }
 }
 
+/// What an abandoned request holds up.
+#[derive(PartialEq)]
+pub enum Scope {
+    Tree(TreeId),
+    Device(NodeId, Handle),
+}
+
 pub struct Peers {
     pub endpoint: Endpoint,
     pub run: RunId,
     pub map: watch::Sender<ClusterMap>,
     /// Notified for each request, from the kernel or a peer.
     pub activity: Notify,
+    pub abandoned: AbandonedCalls<Scope>,
     admin_socket: PathBuf,
     links: Mutex<HashMap<NodeId, Arc<Link>>>,
     numbers: AtomicU64,
@@ -74,8 +83,17 @@ pub fn random() -> rustix::io::Result<u64> {
 
 impl Peers {
     pub fn new(endpoint: Endpoint, admin_socket: PathBuf) -> io::Result<Peers> {
-        let (map, activity, links, numbers) = Default::default();
-        Ok(Peers { endpoint, run: RunId(random()? | 1), map, activity, admin_socket, links, numbers })
+        let (map, activity, abandoned, links, numbers) = Default::default();
+        Ok(Peers {
+            endpoint,
+            run: RunId(random()? | 1),
+            map,
+            activity,
+            abandoned,
+            admin_socket,
+            links,
+            numbers,
+        })
     }
 
     /// A number for a request or an open file, unique in this run.

@@ -203,6 +203,7 @@ impl Server {
             ControlFlow::Continue(turns) => turns,
             ControlFlow::Break(reply) => return reply,
         };
+        let _changing = execution.is_some().then(|| tree.begin_change(job.client()));
         let may_wait = tree.kind == TreeKind::Devices && devices::may_wait(&job.operation);
         let Ok(_permit) = may_wait.then(|| self.device_waits.try_acquire()).transpose() else {
             return Reply::failed(Errno::BUSY);

@@ -3,7 +3,7 @@
 use crate::slots::{CalleeSlots, CallerSlots, Ticket};
 use crate::wire::{HandleId, Operation, Reply, Request};
 use bytes::Bytes;
-use forwarder::extension::Link;
+use forwarder::extension::{AbandonedCalls, Link};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message;
@@ -84,6 +84,8 @@ struct Execution {
 pub struct Peer {
     pub link: Link,
     pub lost: Event,
+    /// Reads and writes of FIFOs whose callers have got a signal.
+    pub abandoned: AbandonedCalls<()>,
     slots: Mutex<CallerSlots>,
     waiting: Mutex<HashMap<u64, oneshot::Sender<Reply>>>,
     executions: Mutex<CalleeSlots<Arc<Execution>>>,
@@ -92,8 +94,8 @@ pub struct Peer {
 
 impl Peer {
     pub fn start(link: Link) -> Arc<Peer> {
-        let (lost, slots, waiting, executions, resources) = Default::default();
-        let peer = Arc::new(Peer { link, lost, slots, waiting, executions, resources });
+        let (lost, abandoned, slots, waiting, executions, resources) = Default::default();
+        let peer = Arc::new(Peer { link, lost, abandoned, slots, waiting, executions, resources });
         tokio::spawn(peer.clone().monitor());
         peer
     }

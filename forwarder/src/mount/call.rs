@@ -3,7 +3,8 @@
 use super::Mount;
 use super::effect::Effect;
 use super::inodes::RemoteInode;
-use crate::peers::{Carriage, Link, Lost, RETRY_DELAY};
+use crate::abandoned::CallEnd;
+use crate::peers::{Carriage, Link, Lost, RETRY_DELAY, Scope};
 use crate::wire::{Handle, Invalidation, Reply, Request};
 use base::NodeId;
 use bytes::Bytes;
@@ -35,11 +36,13 @@ pub struct Call {
     pub outdated: Mutex<Option<(Handle, Vec<Invalidation>)>>,
     /// The file that the call has opened at the owner.
     pub opened: Mutex<Option<u64>>,
+    /// The end of the call's latest request that changes something.
+    change: Mutex<Option<CallEnd>>,
 }
 
 impl Call {
     pub fn new(mount: Arc<Mount>, header: Header, inode: RemoteInode, message: Bytes) -> Call {
-        let (outdated, opened) = Default::default();
+        let (outdated, opened, change) = Default::default();
         Call {
             mount,
             header,
@@ -47,6 +50,7 @@ impl Call {
             message,
             outdated,
             opened,
+            change,
             caller: watch::Sender::new(CallerState::Waiting),
         }
     }
@@ -62,6 +66,33 @@ impl Call {
 
     pub fn is_abandoned(&self) -> bool {
         *self.caller.borrow() == CallerState::Gone
+    }
+
+    /// Notes that the caller is being killed. Returns when it may exit without its change overtaking later ones.
+    pub async fn abandon(&self) {
+        self.caller.send_replace(CallerState::Gone);
+        let Some(change) = self.change.lock().take() else { return };
+        match self.mount.lender {
+            // The successors on a loan's host use its disk directly, so only the delay of this exit holds them back.
+            Some(_) => change.wait().await,
+            None => self.mount.peers.abandoned.add(self.scope(), change),
+        }
+    }
+
+    fn scope(&self) -> Scope {
+        self.inode
+            .node
+            .map_or(Scope::Tree(self.mount.tree), |node| Scope::Device(node, self.inode.handle.clone()))
+    }
+
+    /// The change lasts until the result is dropped. A sync is none: it may take long, and does no harm if it is late.
+    fn begin_change(&self, effect: Effect) -> Option<impl Send + use<>> {
+        use abi::opcode::{FSYNC, FSYNCDIR, GETXATTR};
+        let opcode = abi::InHeader::read_from_prefix(&self.message).ok()?.0.opcode;
+        let is_change = effect != Effect::None && ![FSYNC, FSYNCDIR, GETXATTR].contains(&opcode);
+        let (end, running) = is_change.then(CallEnd::begin)?;
+        *self.change.lock() = Some(end);
+        Some(running)
     }
 
     /// The owner, and whether another node would take over.
@@ -83,6 +114,8 @@ impl Call {
                 lender.sequencer.flush().await;
             }
         }
+        let _changing = self.begin_change(effect);
+        peers.abandoned.ended(&self.scope()).await;
         loop {
             let flying = in_flight.read().await;
             let (owner, has_standby) = self.owner()?;

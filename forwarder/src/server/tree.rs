@@ -61,6 +61,8 @@ pub struct Tree {
     /// The filesystem gives a cached inode's attributes without a lock that is held during I/O.
     has_quick_stat: bool,
     sweeping: Mutex<()>,
+    /// Each client's entry is shared with its changes that are running.
+    changing: Mutex<HashMap<RunId, Arc<()>>>,
     _mounts: [OwnedFd; 2],
 }
 
@@ -71,7 +73,7 @@ impl Tree {
             return Err(io::Error::other("failover needs root, and a filesystem with file handles"));
         }
         let orphans = (kind == TreeKind::Movable).then(|| Orphans::open(&mount)).transpose()?;
-        let (files, unlocked, sweeping) = Default::default();
+        let (files, unlocked, sweeping, changing) = Default::default();
         let is_known =
             [libc::EXT4_SUPER_MAGIC, libc::TMPFS_MAGIC].contains(&rustix::fs::fstatfs(&root)?.f_type);
         let has_quick_stat = is_known && kind == TreeKind::Fixed;
@@ -86,6 +88,7 @@ impl Tree {
             loan: None,
             unlocked,
             sweeping,
+            changing,
             _mounts: [root, mount],
         })
     }
@@ -113,8 +116,17 @@ impl Tree {
         self.files.lock().keys().map(|id| id.0).collect()
     }
 
+    /// While the result lives, the client keeps its files even if it ends. Otherwise its last change could overwrite
+    /// that of the next holder of its locks.
+    pub fn begin_change(&self, client: RunId) -> Arc<()> {
+        self.changing.lock().entry(client).or_default().clone()
+    }
+
     pub fn sweep(&self, ended: &[RunId]) {
         let Some(_alone) = self.sweeping.try_lock() else { return };
+        self.changing.lock().retain(|_, changes| Arc::strong_count(changes) > 1);
+        let ended =
+            Vec::from_iter(ended.iter().copied().filter(|run| !self.changing.lock().contains_key(run)));
         let left: Vec<_> = self.files.lock().keys().filter(|id| ended.contains(&id.0)).copied().collect();
         left.into_iter().for_each(|id| self.close(id));
         self.orphans.iter().for_each(|orphans| orphans.sweep(super::inodes::grace()));

@@ -2,9 +2,10 @@
 
 use crate::peer::{Event, Handle, LOST};
 use crate::relays::Relays;
-use crate::wire::{FifoIo, OpenFifo, Operation};
+use crate::wire::{FifoIo, OpenFifo, Operation, Reply};
 use base::NodeId;
 use bytes::Bytes;
+use forwarder::extension::CallEnd;
 use rustix::event::PollFlags;
 use rustix::io::{Errno, Result};
 use std::sync::{Arc, OnceLock};
@@ -52,9 +53,24 @@ impl RemoteFifo {
         Err(Errno::STALE)
     }
 
+    /// Reads or writes, after the calls that a signal has cancelled, since their callers may have exited already.
+    async fn transfer(&self, operation: Operation, data: Bytes, cancelled: &Event) -> Result<Reply> {
+        let abandoned = &self.handle.peer.abandoned;
+        let mut call = std::pin::pin!(async {
+            abandoned.ended(&()).await;
+            self.handle.call_until(operation, data, cancelled).await
+        });
+        if let Some(reply) = cancelled.unless(&mut call).await {
+            return reply;
+        }
+        let (end, _running) = CallEnd::begin();
+        abandoned.add((), end);
+        call.await
+    }
+
     pub async fn read(&self, wanted: u32, flags: u32, cancelled: &Event) -> Result<Bytes> {
         let read = Operation::Read(FifoIo { waits: waits(flags), wanted });
-        let reply = self.handle.call_until(read, Bytes::new(), cancelled).await;
+        let reply = self.transfer(read, Bytes::new(), cancelled).await;
         // An edge-triggered poller does not ask again until it is woken.
         if !reply.as_ref().is_ok_and(|reply| reply.data.is_empty()) {
             self.watch(PollFlags::IN);
@@ -64,7 +80,7 @@ impl RemoteFifo {
 
     pub async fn write(&self, data: Bytes, flags: u32, cancelled: &Event) -> Result<u32> {
         let write = Operation::Write(FifoIo { waits: waits(flags), wanted: 0 });
-        let reply = self.handle.call_until(write, data, cancelled).await;
+        let reply = self.transfer(write, data, cancelled).await;
         self.watch(PollFlags::OUT);
         Ok(reply?.value as u32)
     }

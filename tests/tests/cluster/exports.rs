@@ -13,6 +13,7 @@ macro_rules! root_cluster {
 mod commands;
 mod devices;
 mod failover;
+mod killed_callers;
 mod semantics;
 
 use ssi_tests::{Cluster, wait_until};
