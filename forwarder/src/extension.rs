@@ -19,7 +19,7 @@ pub use crate::mount::caller::credentials;
 pub use crate::sys::{copy_memory, interrupt, set_groups};
 pub use crate::wire::Credentials;
 
-/// The receiving side. A message may arrive more than once.
+/// The receiving side. A message may arrive more than once, and after later ones.
 pub trait Extension: Send + Sync {
     /// Answers within a few seconds. `None` has the message sent again.
     fn answer(self: Arc<Self>, from: ForwarderId, message: Message) -> BoxFuture<'static, Option<Message>>;
@@ -69,7 +69,8 @@ impl Link {
     pub async fn call(&self, Message { head, bulk }: Message) -> Option<Message> {
         let mut request =
             Request { purpose: Purpose::Extension.into(), extension: head, ..Request::default() };
-        let reply = self.peers.deliver(&self.link, &mut request, &bulk, Priority::Meta).await.ok()?;
+        let carriage = self.peers.carriage(bulk.len(), Priority::Meta);
+        let reply = self.peers.deliver(&self.link, &mut request, &bulk, carriage).await.ok()?;
         (reply.errno == 0).then_some(Message { head: reply.extension, bulk: reply.payload })
     }
 

@@ -102,7 +102,8 @@ impl Loans {
         let extension = call.encode_to_vec().into();
         let mut request = Request { purpose: Purpose::Loan.into(), extension, ..Request::default() };
         let priority = if call.kind().may_wait() { Priority::Data } else { Priority::Meta };
-        match self.peers.deliver(link, &mut request, &data, priority).await.map_err(|_| Errno::HOSTDOWN)? {
+        let carriage = self.peers.carriage(data.len(), priority);
+        match self.peers.deliver(link, &mut request, &data, carriage).await.map_err(|_| Errno::HOSTDOWN)? {
             Reply { errno: 0, extension, payload, .. } => {
                 Ok(CallResult { data: payload, ..CallResult::decode(extension).map_err(|_| Errno::PROTO)? })
             }

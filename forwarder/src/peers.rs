@@ -26,6 +26,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 pub const RETRY_DELAY: Duration = Duration::from_millis(20);
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The fabric gives no shorter call to an I/O thread.
+const BULK_BYTES_MIN: usize = 64 << 10;
 
 /// One run of a node's forwarder.
 pub struct Link {
@@ -46,7 +48,7 @@ pub struct Lost;
 pub enum Carriage {
     /// In order with the others of its priority.
     Ordered(Priority),
-    /// On any I/O thread. It reads so many bytes, and must change nothing, because it may arrive late.
+    /// On any I/O thread. It moves so many bytes. A copy may arrive late, even after later requests have been answered.
     Unordered(usize),
 }
 
@@ -99,6 +101,12 @@ impl Peers {
     /// A number for a request or an open file, unique in this run.
     pub fn next_number(&self) -> u64 {
         self.numbers.fetch_add(1, Relaxed) + 1
+    }
+
+    /// How a request travels that moves so many bytes and needs no order.
+    pub fn carriage(&self, bytes: usize, otherwise: Priority) -> Carriage {
+        let is_spread = bytes >= BULK_BYTES_MIN && self.endpoint.io_threads() > 1;
+        if is_spread { Carriage::Unordered(bytes) } else { otherwise.into() }
     }
 
     fn peer(&self, node: NodeId) -> Peer {
@@ -156,19 +164,25 @@ impl Peers {
         let result = tokio::select! {
             biased;
             () = async { _ = map.wait_for(|map| link.has_ended(map)).await } => Err(Lost),
-            result = self.repeat(link, message, carriage.into()) => result,
+            result = self.repeat(link, request.number, message, carriage.into()) => result,
         };
         request.acknowledged.clear();
         if result.is_ok() {
             *link.heard.lock() = Instant::now();
-            link.unacknowledged.lock().extend((request.number != 0).then_some(request.number));
         } else {
             self.links.lock().retain(|_, known| known.run != link.run);
         }
         result
     }
 
-    async fn repeat(&self, link: &Link, message: fabric::Message, carriage: Carriage) -> Result<Reply, Lost> {
+    async fn repeat(
+        &self,
+        link: &Link,
+        number: u64,
+        message: fabric::Message,
+        carriage: Carriage,
+    ) -> Result<Reply, Lost> {
+        let mut may_acknowledge = number != 0;
         loop {
             let (peer, message) = (self.peer(link.node), message.clone());
             let answered = match carriage {
@@ -185,11 +199,16 @@ impl Peers {
                     match reply.outcome() {
                         Outcome::Pending => {}
                         Outcome::Restarted => return Err(Lost),
-                        _ => return Ok(Reply { payload: answer.bulk, ..reply }),
+                        _ => {
+                            link.unacknowledged.lock().extend(may_acknowledge.then_some(number));
+                            return Ok(Reply { payload: answer.bulk, ..reply });
+                        }
                     }
                 }
                 Err(error) => {
                     tracing::debug!("{error}");
+                    // The failed copy may arrive at any time, and would run again if the server forgot the reply.
+                    may_acknowledge &= matches!(carriage, Carriage::Ordered(_));
                     sleep(RECONNECT_DELAY).await;
                     if self.locate(link.node, false).await.is_some_and(|now| now.run != link.run.0) {
                         return Err(Lost);

@@ -4,7 +4,7 @@ use super::Mount;
 use super::effect::Effect;
 use super::inodes::RemoteInode;
 use crate::abandoned::CallEnd;
-use crate::peers::{Carriage, Link, Lost, RETRY_DELAY, Scope};
+use crate::peers::{Link, Lost, RETRY_DELAY, Scope};
 use crate::wire::{Handle, Invalidation, Reply, Request};
 use base::NodeId;
 use bytes::Bytes;
@@ -156,19 +156,18 @@ impl Call {
             }
             request.is_interrupted = true;
         }
-        let carriage =
-            self.bulk_bytes().filter(|_| request.number == 0).map_or(priority.into(), Carriage::Unordered);
+        let carriage = peers.carriage(self.exported_bytes().unwrap_or(0), priority);
         peers.deliver(link, request, &self.message, carriage).await
     }
 
-    /// The size of a long read of an exported file, if there are I/O threads to carry it. Writes keep their order, so
-    /// that one of a killed process cannot land on its successor's.
-    fn bulk_bytes(&self) -> Option<usize> {
-        if self.is_device() || self.mount.lender.is_some() || self.mount.peers.endpoint.io_threads() == 1 {
-            return None;
-        }
+    /// The size of a read or write of an exported file.
+    fn exported_bytes(&self) -> Option<usize> {
         let (header, arguments) = abi::InHeader::read_from_prefix(&self.message).ok()?;
-        let bytes = abi::ReadIn::read_from_prefix(arguments).ok()?.0.size as usize;
-        (header.opcode == abi::opcode::READ && bytes > SMALL_BYTES_MAX).then_some(bytes)
+        match header.opcode {
+            _ if self.is_device() || self.mount.lender.is_some() => None,
+            abi::opcode::READ => Some(abi::ReadIn::read_from_prefix(arguments).ok()?.0.size as usize),
+            abi::opcode::WRITE => Some(arguments.len()),
+            _ => None,
+        }
     }
 }
