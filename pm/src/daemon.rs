@@ -23,6 +23,7 @@ pub(crate) mod user_limits;
 mod accounting;
 mod admission;
 mod attach;
+mod early_requests;
 mod frames;
 mod init_link;
 pub(crate) mod migration;

@@ -3,6 +3,7 @@
 use super::Event;
 use super::core::ordered_channel::{SendAttempt, TrafficClass};
 use super::core::routes::Route;
+use super::early_requests::Turn;
 use super::limits::{ATTEMPT_TIMEOUT, TABLE_TIMEOUT};
 use super::runtime::RuntimeState;
 use super::syscalls::forward::{Backoff, UNKNOWN};
@@ -101,9 +102,15 @@ impl RuntimeState {
         timeout: Duration,
     ) -> Result<PeerReply, fabric::Error> {
         let peer = Peer { node, role: Role::Control };
+        let is_stream = request.body.as_ref().map(TrafficClass::of) == Some(TrafficClass::Data);
         let message = request.into_message();
         notice_bulk(&message);
-        let reply = self.endpoint.call(peer, service::PROCESSES, priority, message, timeout).await?;
+        let bytes = message.head.len() + message.bulk.len();
+        let reply = match is_stream {
+            // The receiver restores the order. An older release cannot, but has no I/O threads that would disturb it.
+            true => self.endpoint.call_unordered(peer, service::PROCESSES, message, bytes, timeout).await?,
+            false => self.endpoint.call(peer, service::PROCESSES, priority, message, timeout).await?,
+        };
         // A malformed reply is treated as a refusal.
         Ok(PeerReply::decode(reply.head).unwrap_or_else(|_| error_reply(Errno::PROTO)))
     }
@@ -180,6 +187,12 @@ impl RuntimeState {
         .is_ok()
     }
 
+    fn handle_ordered(self: &Arc<Self>, turn: Turn, request: Request) -> PeerReply {
+        let reply = self.take(Event::Peer { from: turn.from, request });
+        self.early.wake_next(turn);
+        reply.unwrap_or_else(|| error_reply(Errno::INVAL))
+    }
+
     async fn handle_unordered(self: Arc<Self>, body: Option<RequestBody>) -> PeerReply {
         // A daemon that has just started would mistake shadows for processes, and list or signal them twice.
         self.until_known().await;
@@ -227,9 +240,17 @@ impl Service for ProcessService {
         if matches!(request.body, Some(RequestBody::Greet(()))) {
             shared.renew_watches();
         }
+        let turn = Turn::of(from.node, &request);
+        if shared.is_early(turn) {
+            return Reply::later(async move {
+                shared.early.wait(turn, || shared.is_early(turn)).await;
+                let reply = shared.handle_ordered(turn, request);
+                shared.send_frames();
+                message(&reply)
+            });
+        }
         // Handle an ordered request inline, so that the channel sees requests in arrival order.
-        let reply = shared.take(Event::Peer { from: from.node, request });
-        ready(reply.unwrap_or_else(|| error_reply(Errno::INVAL)))
+        ready(shared.handle_ordered(turn, request))
     }
 
     fn all_started(&self) {

@@ -6,6 +6,7 @@
 use super::accounting::AccountingLog;
 use super::core::ordered_channel::SendAttempt;
 use super::core::routes::Routes;
+use super::early_requests::{EarlyRequests, Turn};
 use super::frames::PendingFrames;
 use super::init_link;
 use super::migration::movers::MoverRequests;
@@ -98,6 +99,7 @@ pub(crate) struct RuntimeState {
     pub(super) frames: Mutex<PendingFrames>,
     pub(super) clients: Mutex<HashMap<ClientId, Arc<Outbox>>>,
     senders: ChannelSenders,
+    pub(super) early: EarlyRequests,
     pub(super) pending_replies: Mutex<HashMap<u64, oneshot::Sender<CallResult>>>,
     pub(super) next_request_id: AtomicU64,
     armed: AtomicU64,
@@ -163,6 +165,7 @@ impl Pm {
             job_rules: Arc::default(),
             clients: Mutex::default(),
             senders: ChannelSenders::default(),
+            early: EarlyRequests::default(),
             pending_replies: Mutex::default(),
             next_request_id: AtomicU64::new(1),
             armed: AtomicU64::new(u64::MAX),
@@ -297,6 +300,12 @@ impl RuntimeState {
                 () = future => {}
             }
         });
+    }
+
+    /// True for a request of a data channel that has overtaken an earlier one.
+    pub(super) fn is_early(&self, Turn { from, channel, sequence }: Turn) -> bool {
+        let core = self.core.lock();
+        core.receivers.get(&(from, TrafficClass::Data)).is_some_and(|inlet| inlet.is_early(channel, sequence))
     }
 
     pub(super) fn on_peer_reply(

@@ -235,6 +235,11 @@ pub struct ChannelReceiver {
 }
 
 impl ChannelReceiver {
+    /// True if the request has overtaken an earlier one of the sender's window.
+    pub(in crate::daemon) fn is_early(&self, channel: u64, sequence: u64) -> bool {
+        channel == self.lane && (1..CHANNEL_WINDOW as u64).contains(&sequence.saturating_sub(self.next))
+    }
+
     /// Checks a request's channel id and sequence number.
     pub fn admit(&mut self, channel: u64, sequence: u64) -> ReceiveDecision {
         if channel > self.lane && sequence == 1 {

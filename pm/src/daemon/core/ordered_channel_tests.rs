@@ -157,3 +157,11 @@ fn a_sender_that_was_restarted_is_heard() {
     assert_eq!(inlet.admit(20, 1), ReceiveDecision::Next);
     assert_ne!(inlet.admit(10, 3), ReceiveDecision::Next, "a late request of the earlier life");
 }
+
+#[test]
+fn only_a_request_that_is_ahead_within_the_window_is_early() {
+    let (mut inlet, last) = (ChannelReceiver::default(), 1 + CHANNEL_WINDOW as u64);
+    inlet.admit(10, 1);
+    assert_eq!([1, 2, 3, last, last + 1].map(|n| inlet.is_early(10, n)), [false, false, true, true, false]);
+    assert!(!inlet.is_early(11, 3));
+}

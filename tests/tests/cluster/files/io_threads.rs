@@ -37,9 +37,9 @@ fn bulk_data_between_two_nodes_uses_several_threads() {
         return println!("skipped exports and moves: they need root");
     }
     cluster.ok(3, "mkdir /dev/shm/own && ssi export add node3:/dev/shm/own /exported");
-    let copy = "dd if=/ssi/f of=/exported/f bs=1M conv=fsync && dd if=/exported/f bs=1M iflag=direct | cksum";
-    assert_eq!(cluster.ok(2, copy), sum);
+    cluster.ok(2, "dd if=/ssi/f of=/exported/f bs=1M oflag=append conv=notrunc");
     assert!(io_threads(&cluster, 2, "ssi-forward") > 0);
+    assert_eq!(cluster.ok(2, "dd if=/exported/f bs=1M iflag=direct | cksum"), sum);
     let mover = "import os, socket, time, zlib
 data = os.urandom(48 << 20); before = zlib.crc32(data)
 with open('/proc/%d/goto' % os.getpid(), 'w') as goto: goto.write('3')
@@ -49,4 +49,19 @@ print(zlib.crc32(data) == before)";
         assert_eq!(cluster.ok(2, &format!("/usr/bin/python3 -c \"{mover}\"")), "True");
         assert!(io_threads(&cluster, 2, "ssid") > 1);
     }
+}
+
+#[test]
+fn pipes_and_fifos_keep_their_order_on_several_threads() {
+    let cluster = cluster!(3, "--no-shm");
+    reboot(&cluster, &[2], "sed -i '1i io_threads = 8' node2/node.toml");
+    reboot(&cluster, &[3], "sed -i '1i io_threads = 4' node3/node.toml");
+    let sum = cluster.ok(2, "ssi fs status --wait > /dev/null; seq 4000000 | tee /dev/shm/f | cksum");
+    assert_eq!(cluster.ok(2, "onnode 3 cat < /dev/shm/f | cksum"), sum);
+    assert!(io_threads(&cluster, 2, "ssid") > 1 && io_threads(&cluster, 3, "ssid") > 1);
+    // Node 3 opens the FIFO first, and so becomes its host.
+    let through_fifo = "cd /ssi; mkfifo p; bytes=$(wc -c < /dev/shm/f)
+        onnode 3 sh -c \"exec <> p; echo; head -c $bytes | cksum\" | { read _; dd if=/dev/shm/f of=p bs=1M; cat; }";
+    assert_eq!(cluster.ok(2, through_fifo), sum);
+    assert!(io_threads(&cluster, 2, "ssi-forward") > 0);
 }
