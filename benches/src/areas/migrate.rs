@@ -174,7 +174,7 @@ fn large() -> Result<(), Error> {
     };
     let blocks =
         alternate(5, || measure(&cluster, 1_024, 0, &[2], "").map(|found| found.mib_per_second), peer)?;
-    print("migrate.rate.1GiB", &blocks, "iperf3", Unit::MibPerSecond, PerformanceGoal::AtLeast(0.3));
+    print("migrate.rate.1GiB", &blocks, "iperf3", Unit::MibPerSecond, PerformanceGoal::AtLeast(0.5));
     let grown = peaks().into_iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
     print_alone("migrate.daemon.memory", &[grown], Unit::Kib, PerformanceGoal::Limit(65_536.0));
     Ok(())

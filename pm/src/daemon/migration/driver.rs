@@ -17,15 +17,19 @@ use crate::wire::ranges;
 use crate::wire::ranges::Range;
 use base::NodeId;
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The most bytes of pages in one message. `WINDOW` are in flight, and one more for each further I/O thread.
-const BATCH_BYTES: u64 = 1 << 20;
-const BATCH_RANGES: usize = 256;
-const WINDOW: usize = 6;
+/// The most pages in one message. With its ranges it fits in one frame of the fabric, which spares the target a copy.
+const MESSAGE_BYTES: u64 = 252 << 10;
+/// Several messages are read at once, because each hand-off to a thread costs two wake-ups.
+const BATCH_BYTES: u64 = 4 * MESSAGE_BYTES;
+const BATCH_RANGES: usize = 128;
+/// So many batches are in flight, and one more for each I/O thread.
+const WINDOW: usize = 5;
 /// A process with less memory than this is copied while it is stopped, without pre-copy.
 const PRECOPY_FROM: u64 = 4 << 20;
 /// Pre-copy ends when a round is this small, no longer shrinks, or is the last.
@@ -352,11 +356,12 @@ impl MoveDriver {
         memory: &Arc<ProcessMemory>,
         mut reply: StepReply,
     ) -> Result<(u64, Vec<Range>), MoveFailure> {
-        let window = WINDOW + self.service.shared.endpoint.io_threads() - 1;
+        crate::sys::memory::keep_for_streams();
+        let window = WINDOW + self.service.shared.endpoint.io_threads();
         let (mut bytes, mut unsent) = (0, Vec::new());
         loop {
             bytes += ranges::bytes(&reply.pages);
-            let batches = stream::iter(ranges::batches(&reply.pages, BATCH_BYTES, BATCH_RANGES));
+            let batches = stream::iter(interleaved_batches(&reply.pages, window));
             let mut sending =
                 batches.map(|pages| self.send_batch(memory.clone(), pages)).buffer_unordered(window);
             while let Some(outcome) = sending.next().await {
@@ -382,11 +387,13 @@ impl MoveDriver {
             tokio::task::spawn_blocking(move || memory.read(&pages).map(|content| (pages, content))).await;
         // The pages are unreadable: the running process may have unmapped them.
         let Ok(Ok((pages, content))) = read else { return Ok(Some(span)) };
-        let (length, call) = (
-            content.len() as u64,
-            MigrationCall { pages, ..MigrationCall::of(MigrationCallKind::Pages, self.id) },
-        );
-        self.service.call(self.target(), &call, content.into(), STEP_WITHIN).await?;
+        let (length, mut content) = (content.len() as u64, Bytes::from(content));
+        let calls = ranges::batches(&pages, MESSAGE_BYTES, BATCH_RANGES).into_iter().map(|pages| {
+            let part = content.split_to(ranges::bytes(&pages) as usize);
+            let call = MigrationCall { pages, ..MigrationCall::of(MigrationCallKind::Pages, self.id) };
+            async move { self.service.call(self.target(), &call, part, STEP_WITHIN).await }
+        });
+        try_join_all(calls).await?;
         self.progress.state.send_if_modified(|state| {
             state.sent_bytes += length;
             false
@@ -485,4 +492,14 @@ impl MoveDriver {
         }
         true
     }
+}
+
+/// Cuts pages into batches, of which any `window` consecutive ones lie far apart. Threads that fill neighbouring pages
+/// would contend for their page table, and each would clear a huge page of which only one is kept.
+fn interleaved_batches(pages: &[Range], window: usize) -> Vec<Vec<Range>> {
+    let mut batches =
+        Vec::from_iter(ranges::batches(pages, BATCH_BYTES, BATCH_RANGES).into_iter().enumerate());
+    let stride = batches.len().div_ceil(window);
+    batches.sort_by_key(|(index, _)| index % stride);
+    batches.into_iter().map(|(_, batch)| batch).collect()
 }
