@@ -118,12 +118,10 @@ fn of_node(sockets: &SocketPaths) -> Result<Vec<Finding>, Error> {
     Ok(findings)
 }
 
-/// Puts the running node's limit in the place of the shell's. Other users hear of it only if it is too low.
+/// Puts the running node's limit in the place of the shell's. Other users hear of it only if it may be too low.
 fn judge_memlock_of_node(sockets: &SocketPaths, findings: &mut Vec<Finding>) {
-    let Ok(limit) = crate::daemon::memlock::fetch(sockets) else { return };
-    let system = rustix::system::sysinfo();
-    let memory = system.totalram * u64::from(system.mem_unit);
-    let finding = host::memlock_of_jobs(limit.bytes, memory, !fabric::rdma_devices().is_empty());
+    let limit = crate::daemon::memlock::fetch(sockets).map(|limit| limit.bytes);
+    let finding = host::memlock("the node and its jobs", limit, host::memlock_needed());
     match findings.iter_mut().find(|found| found.check == finding.check) {
         Some(of_shell) => *of_shell = finding,
         None if finding.status != CheckStatus::Ok => findings.push(finding),

@@ -1,14 +1,11 @@
 //! Checks of the local machine.
 
 use super::Finding;
-use crate::config::{NodeConfig, Provider, Security};
+use crate::config::{NodeConfig, Provider, Security, default_memory};
 use crate::local::permission;
 use rustix::process::{Resource, geteuid, getrlimit};
 use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
-
-/// The memory that the receive pools of one RDMA port and the filesystem's default buffers can pin.
-const MEMLOCK_MIN_BYTES: u64 = 1 << 30;
 
 fn read(path: impl AsRef<Path>) -> Option<String> {
     std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned())
@@ -24,7 +21,7 @@ pub fn all(config: Option<&NodeConfig>) -> Vec<Finding> {
     let mut findings = essentials();
     findings.extend([cgroups(), job_containment()]);
     findings.extend(devices(config));
-    findings.push(memlock(getrlimit(Resource::Memlock).maximum, !fabric::rdma_devices().is_empty()));
+    findings.push(memlock("this shell", Ok(getrlimit(Resource::Memlock).maximum), memlock_needed()));
     findings
 }
 
@@ -190,33 +187,29 @@ fn rdma(devices: &[String], is_active: &dyn Fn(&str) -> bool, switch: Option<&st
     }
 }
 
-fn memlock(limit: Option<u64>, has_rdma: bool) -> Finding {
-    let Some(bytes) = limit else { return Finding::ok("memlock", "unlimited") };
-    let shown = crate::units::format_bytes(bytes);
-    if has_rdma && bytes < MEMLOCK_MIN_BYTES {
-        let remedy = "start the node with `ulimit -l unlimited`, as the systemd unit does";
-        return Finding::warning(
-            "memlock",
-            format!("this shell's limit of {shown} is too low for RDMA"),
-            remedy,
-        );
-    }
-    Finding::ok("memlock", shown)
+/// The bytes that RDMA may have to lock on this machine. An MPI library may pin all the memory that it sends from.
+pub(crate) fn memlock_needed() -> u64 {
+    if fabric::rdma_devices().is_empty() { 0 } else { default_memory() << 20 }
 }
 
-/// Judges the limit that a running node gives its jobs. Root's daemons are exempt from it, but users' ranks are not,
-/// and an MPI library may pin all the `memory` that they send from.
-pub(crate) fn memlock_of_jobs(limit: Option<u64>, memory: u64, has_rdma: bool) -> Finding {
-    let Some(bytes) = limit else { return Finding::ok("memlock", "unlimited") };
-    let shown = crate::units::format_bytes(bytes);
-    if has_rdma && bytes < memory {
-        return Finding::warning(
-            "memlock",
-            format!("the node and its jobs may lock only {shown}, so MPI over RDMA can fail"),
-            "restart the node with `ulimit -l unlimited` or LimitMEMLOCK=infinity; a reload is not enough",
-        );
+/// Judges the limit of `holder`. Root's daemons are exempt from it, but users' ranks are not.
+pub(crate) fn memlock(holder: &str, limit: std::io::Result<Option<u64>>, needed: u64) -> Finding {
+    let Ok(limit) = limit else {
+        let detail = format!("unknown for {holder}: ssid did not answer, or is of an older release");
+        let remedy = "try again, or run `ulimit -l` in a job";
+        return if needed > 0 {
+            Finding::warning("memlock", detail, remedy)
+        } else {
+            Finding::ok("memlock", detail)
+        };
+    };
+    let detail = format!("{} for {holder}", limit.map_or("unlimited".into(), crate::units::format_bytes));
+    if limit.is_some_and(|bytes| bytes < needed) {
+        let remedy =
+            "start the node with `ulimit -l unlimited` or LimitMEMLOCK=infinity; a reload is not enough";
+        return Finding::warning("memlock", format!("only {detail}, so RDMA can fail"), remedy);
     }
-    Finding::ok("memlock", shown)
+    Finding::ok("memlock", detail)
 }
 
 /// Whether other machines can reach this one at `address`.
@@ -263,12 +256,16 @@ mod tests {
         };
         assert!(line("").contains("encrypted_rdma = true") && line("providers = ['tcp']").contains("verbs"));
         assert_eq!([line("encrypted_rdma = true"), line("security = 'authenticated'")], ["mlx5_0"; 2]);
-        let limits = [(Some(8 << 20), true), (Some(8 << 20), false), (None, true)];
-        let statuses = limits.map(|(limit, has_rdma)| memlock(limit, has_rdma).status);
-        assert_eq!(statuses, [CheckStatus::Warning, CheckStatus::Ok, CheckStatus::Ok]);
-        let limits = [(Some(2 << 30), true), (Some(2 << 30), false), (Some(4 << 30), true), (None, true)];
-        let warns =
-            limits.map(|(limit, has_rdma)| memlock_of_jobs(limit, 4 << 30, has_rdma).remedy.is_some());
+    }
+
+    #[test]
+    fn a_low_or_unknown_memlock_limit_is_a_warning_only_with_rdma() {
+        let limits =
+            [(Some(2 << 30), 4 << 30), (Some(8 << 20), 0), (Some(4 << 30), 4 << 30), (None, 4 << 30)];
+        let warns = limits.map(|(limit, needed)| memlock("it", Ok(limit), needed).remedy.is_some());
         assert_eq!(warns, [true, false, false, false]);
+        let unknown = [1, 0].map(|needed| memlock("it", Err(std::io::ErrorKind::WouldBlock.into()), needed));
+        assert!(unknown.iter().all(|finding| finding.detail.starts_with("unknown for it")));
+        assert_eq!(unknown.map(|finding| finding.status), [CheckStatus::Warning, CheckStatus::Ok]);
     }
 }
