@@ -20,6 +20,7 @@ use crate::config::{NodeConfig, StateDir};
 use crate::error::{DaemonError, Error};
 use base::codec::ServiceHello;
 use base::{Incarnation, encode_frame};
+use fabric::IoThreads;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::ffi::CStr;
 use std::fs::File;
@@ -45,8 +46,8 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 fn run<F>(
     state: StateDir,
     name: &CStr,
-    workers: usize,
-    serve: impl FnOnce(StateDir, NodeConfig) -> F,
+    workers: impl FnOnce(&IoThreads) -> usize,
+    serve: impl FnOnce(StateDir, NodeConfig, IoThreads) -> F,
 ) -> Result<(), Error>
 where
     F: Future<Output = Result<(), Error>>,
@@ -54,9 +55,11 @@ where
     crate::sys::set_name(name);
     raise_limit();
     log::start().map_err(Error::step("start the log's thread"))?;
-    let config = state.load()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
-    let result = runtime.map_err(Error::step("start a runtime"))?.block_on(serve(state, config));
+    let (config, added) = state.load_all()?;
+    let threads = io_threads::choose(&config, &added);
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(workers(&threads)).enable_all().build();
+    let result = runtime.map_err(Error::step("start a runtime"))?.block_on(serve(state, config, threads));
     log::flush();
     result
 }

@@ -52,17 +52,26 @@ const NICE: i32 = -10;
 pub fn run(state: StateDir, harmless_ms: u64) -> Result<(), Error> {
     pm::sys::memory::share_heaps();
     crate::protection::daemon(NICE);
-    super::run(state, c"ssid", WORKERS, move |state, config| serve(state, config, harmless_ms))
+    super::run(
+        state,
+        c"ssid",
+        |_| WORKERS,
+        move |state, config, threads| serve(state, config, threads, harmless_ms),
+    )
 }
 
-async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<(), Error> {
+async fn serve(
+    state: StateDir,
+    config: NodeConfig,
+    threads: fabric::IoThreads,
+    harmless_ms: u64,
+) -> Result<(), Error> {
     let started = Instant::now();
     super::reserve::adjust(&state);
     let (link, welcome, fds) = super::connect_init(&state, false).await?;
     let held = unpack_fds(fds)?;
     let gate = super::startup::Gate::new(&state, welcome.fuse_state.is_empty())?;
-    let keyed_endpoint =
-        KeyedEndpoint::start(&state, &config, Role::Control, &super::io_threads::choose(&state)?)?;
+    let keyed_endpoint = KeyedEndpoint::start(&state, &config, Role::Control, &threads)?;
     let endpoint = keyed_endpoint.endpoint().clone();
     let heartbeats =
         UdpSocket::bind(config.control_address()).map_err(Error::step("listen for heartbeats"))?;

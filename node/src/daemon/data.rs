@@ -43,9 +43,8 @@ pub fn run(state: StateDir) -> Result<(), Error> {
     // Before any thread starts. `ssi doctor` reports a lack of the capability.
     let _ = volume::become_io_flusher();
     crate::protection::daemon(NICE);
-    let threads = io_threads::choose(&state)?;
-    let workers = threads.count.max((crate::config::default_cpus() / 2).clamp(1, WORKERS_MAX) as usize);
-    super::run(state, c"ssid-data", workers, move |state, config| serve(state, config, threads))
+    let workers_min = (crate::config::default_cpus() / 2).clamp(1, WORKERS_MAX) as usize;
+    super::run(state, c"ssid-data", |threads| threads.count.max(workers_min), serve)
 }
 
 fn workers() -> usize {

@@ -4,7 +4,7 @@ use super::keys::{forwarder_keys, keyed_endpoint::KeyedEndpoint};
 use crate::config::{NodeConfig, StateDir};
 use crate::error::Error;
 use ::forwarder::{Forwarder, NodeView, process};
-use fabric::{Endpoint, Keys, Role};
+use fabric::{Endpoint, IoThreads, Keys, Role};
 use service::Context;
 use std::ffi::OsString;
 use tokio::io::AsyncReadExt;
@@ -54,23 +54,24 @@ pub(super) async fn hand_over(state: &StateDir) {
 pub fn main(arguments: &[OsString]) -> u8 {
     let run = || {
         let state = StateDir(arguments.first().cloned().unwrap_or_default().into());
-        let (config, _lock) = (state.load()?, super::lock_state_dir(&state, NAME)?);
+        let ((config, added), _lock) = (state.load_all()?, super::lock_state_dir(&state, NAME)?);
         crate::sys::set_name(c"ssi-forward");
         let runtime = process::runtime().map_err(Error::step("start a runtime"))?;
         super::log::start().map_err(Error::step("start the log's thread"))?;
-        runtime.block_on(serve(&state, config))
+        let threads = super::io_threads::choose(&config, &added);
+        runtime.block_on(serve(&state, config, &threads))
     };
     run().inspect_err(|error: &Error| crate::note!("{NAME}: {error}")).is_err().into()
 }
 
-async fn serve(state: &StateDir, config: NodeConfig) -> Result<(), Error> {
+async fn serve(state: &StateDir, config: NodeConfig, threads: &IoThreads) -> Result<(), Error> {
     // This closes as soon as ssi-init dies. Its pid lasts as long as any process waits for one of our mounts.
     let mut init = UnixStream::connect(state.init_socket()).await.map_err(Error::step("find ssi-init"))?;
     let view = NodeView(super::init_pid(state).map_err(Error::step("find ssi-init"))?);
     let relays = ipc::RelayConfig { view, state_dir: state.0.clone(), shared: config.mount.clone() };
     let extend = |transport| ipc::start_relays(transport, relays);
     let (key_changes, ring) = (forwarder_keys::listen(state)?, state.key_ring()?);
-    let endpoint = bind(state, config, &ring.keys())?;
+    let endpoint = bind(state, config, &ring.keys(), threads)?;
     tokio::spawn(forwarder_keys::serve(key_changes, KeyedEndpoint::new(state, endpoint.clone(), ring)));
     tokio::select! {
         ended = process::run(endpoint, &state.0, state.admin_socket(), extend) => ended.map_err(Error::step("serve")),
@@ -79,15 +80,19 @@ async fn serve(state: &StateDir, config: NodeConfig) -> Result<(), Error> {
 }
 
 /// The forwarders are a fabric of their own, with the data daemon's settings. Peers ask `ssid` for the port.
-fn bind(state: &StateDir, mut config: NodeConfig, keys: &Keys) -> Result<Endpoint, Error> {
+fn bind(
+    state: &StateDir,
+    mut config: NodeConfig,
+    keys: &Keys,
+    threads: &IoThreads,
+) -> Result<Endpoint, Error> {
     config.cluster.push_str("/forward");
     config.shm_dir = Some(config.shm_dir.map_or_else(|| state.0.join("fwd"), |dir| dir.join("f")));
     let (links, rdma) = (config.daemon_endpoint(state, Role::Data, keys), config.rdma_settings());
-    let threads = super::io_threads::choose(state)?;
     let bind = |port| {
         let mut links = links.clone();
         links.rails.iter_mut().chain([&mut links.listen]).for_each(|address| address.set_port(port));
-        Endpoint::bind_with_threads(links, &rdma, &threads)
+        Endpoint::bind_with_threads(links, &rdma, threads)
     };
     match bind(config.port.checked_add(process::PORT_OFFSET).unwrap_or(0)) {
         Ok(endpoint) => Ok(endpoint),

@@ -1,8 +1,7 @@
 //! Chooses how many threads carry a daemon's bulk data, and where they run.
 
 use crate::adapters::{self, Adapter};
-use crate::config::{StateDir, ThreadCount, default_cpus};
-use crate::error::Error;
+use crate::config::{AddedKeys, NodeConfig, ThreadCount, default_cpus};
 use fabric::IoThreads;
 use rustix::thread::{CpuSet, sched_getaffinity};
 
@@ -17,9 +16,8 @@ const DEFAULT_MAX: usize = 32;
 pub const LINK_MIB: usize = 4;
 
 /// The I/O threads for the node's settings and this machine.
-pub fn choose(state: &StateDir) -> Result<IoThreads, Error> {
-    let (config, added) = state.load_all()?;
-    let mut adapters = adapters::of_node(&config);
+pub fn choose(config: &NodeConfig, added: &AddedKeys) -> IoThreads {
+    let mut adapters = adapters::of_node(config);
     let rates = [false, true].map(|is_rdma| total_rate(&adapters, is_rdma));
     // The faster kind is taken to carry the data. A RoCE port counts as both.
     adapters.retain(|adapter| adapter.is_rdma == (rates[1] > rates[0]));
@@ -30,10 +28,10 @@ pub fn choose(state: &StateDir) -> Result<IoThreads, Error> {
     let count = config.buffer_mib.map_or(count, |mib| count.min(mib / 4 / LINK_MIB));
     let near: Option<Vec<_>> = adapters.iter().map(Adapter::local_cpus).collect();
     let choices = [reserved, near.unwrap_or_default().concat()];
-    Ok(IoThreads {
+    IoThreads {
         count,
         cpus: sched_getaffinity(None).ok().and_then(|allowed| place(count, &allowed, &choices)),
-    })
+    }
 }
 
 /// `None` without an adapter of this kind.
