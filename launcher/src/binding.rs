@@ -165,8 +165,7 @@ impl Topology {
 
     /// The localities of ranks that may run on any socket. Without one, Open MPI chooses an adapter by the global rank,
     /// so ranks that are dealt round-robin over the nodes could all take the same.
-    pub fn unbound_localities(&self, ranks: usize) -> Vec<Locality> {
-        let sockets = self.objects(TopologyLevel::Package, &self.all()).len() as u32;
+    pub fn unbound_localities(sockets: u32, ranks: usize) -> Vec<Locality> {
         let objects = format!("SK{}", ranges(&Vec::from_iter(0..sockets)).replace(' ', ""));
         let locality = |package_rank| Locality { objects: objects.clone(), cpus: None, package_rank };
         (0..=u16::MAX).take(ranks).map(locality).collect()

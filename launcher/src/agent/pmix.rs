@@ -120,10 +120,8 @@ impl PmixServer {
             ],
         )?;
         let ranks = plan.ranks_of(self.node);
-        if self.localities.is_empty()
-            && let Ok((topology, _)) = super::hwloc::load()
-        {
-            self.localities = topology.unbound_localities(ranks.len());
+        if self.localities.is_empty() {
+            self.localities = crate::binding::Topology::unbound_localities(socket_count(), ranks.len());
         }
         let description = namespace::describe(plan, self.node, &directory, &self.localities);
         library.register(&self.namespace, &description, &ranks)?;
@@ -162,6 +160,13 @@ impl PmixServer {
         };
         library.fetch(&self.namespace, request)
     }
+}
+
+/// The number of this machine's sockets. hwloc would examine every processor and its caches for that.
+fn socket_count() -> u32 {
+    let cpus = std::fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
+    let ids = cpus.filter_map(|cpu| std::fs::read(cpu.path().join("topology/physical_package_id")).ok());
+    std::collections::BTreeSet::from_iter(ids).len().max(1) as u32
 }
 
 /// The library that the user names, else the one that the ranks have loaded, else the system's. Open MPI often brings its
