@@ -26,7 +26,11 @@ pub fn script() -> Result<GuestScript, Error> {
     paths::build(crate::bench::BUILD)?;
     let history = root().join("tests/soak/history.py");
     let late = root().join("tests/tests/cluster/files/late_write_back.py");
-    with_heat(TITLE, &format!("HISTORY={}\nLATE_WRITE_BACK={}\n{SCRIPT}", quoted(&history), quoted(&late)))
+    let line = format!("HISTORY={}\nLATE_WRITE_BACK={}\n{SCRIPT}", quoted(&history), quoted(&late));
+    let mut script = with_heat(TITLE, &line)?;
+    // By default, the machine's two processors would give each daemon one I/O thread.
+    script.line.insert_str(0, "export SSI_TEST_IO_THREADS=2\n");
+    Ok(script)
 }
 
 /// A script that runs on a fresh cluster in the machine. The release build of `ssi` must exist.

@@ -42,6 +42,12 @@ code=0; wait "$sleeper" || code=$?
 [ "$code" = 143 ] || fail "its onnode on node 1 ended with $code, not by SIGTERM"
 progress "process $pid of node 2: seen and killed from node $nodes, its end told on node 1"
 
+# --- a pipe, which uses the I/O threads; the devices themselves have moved the files
+send='cd /ssi/job; cat bytes bytes bytes bytes'
+[ "$(on 1 sh -c "$send | onnode 2 cat | cksum")" = "$(on 1 sh -c "$send | cksum")" ] || fail "a pipe changed its bytes"
+grep -qs '^ssi-io-' /proc/"$(pgrep -P "$(cat /tmp/pid2)" -x ssid)"/task/*/comm || fail "node 2 started no I/O thread"
+progress "16 MiB went through node 2 and back, on I/O threads"
+
 # --- an MPI job with one rank on each node. UCX must not use the RDMA devices for MPI's own messages: Soft-RoCE's datagrams are too
 # unreliable for it.
 plate() { printf 'P5\n48 32\n255\n'; head -c 768 /dev/zero | tr '\0' '\377'; head -c 768 /dev/zero | tr '\0' '\200'; }
