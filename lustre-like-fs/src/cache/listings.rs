@@ -20,7 +20,7 @@ pub struct RetainedListings(VecDeque<Listing>);
 
 impl RetainedListings {
     pub fn bytes(&self) -> usize {
-        self.0.iter().map(|listing| listing.names.bytes).sum()
+        self.0.iter().map(|listing| listing.names.bytes()).sum()
     }
 
     /// Keeps the names of an entry that has no unflushed changes.

@@ -1,20 +1,22 @@
 //! The metadata records that a client holds under locks. They are a [`Store`] that fails with [`Error::Uncached`] where it
 //! does not know, so the server's operations run on them unchanged.
 
+mod rows;
+
 use super::turn::Turn;
 use crate::model::{Attr, DentryRecord, Error, Inode, InodeCounters, ListingRecord, record};
 use crate::namespace::{Batch, Row, Store};
 use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, LockGrant, StridedRange};
 use dlm::Mode;
 use prost::Message;
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use rows::Rows;
+use std::borrow::Cow;
+use std::collections::HashMap;
 use std::ops::Range;
 use std::time::Duration;
 
 /// The estimated memory of a cached inode, besides its keys and values.
 const ENTRY_BYTES: usize = 900;
-const ROW_BYTES: usize = 128;
 
 /// Size, blocks and time of last change of a file, where they are newer than its inode.
 #[derive(Clone, Copy)]
@@ -41,12 +43,10 @@ pub struct CachedInode {
     pub mode: Mode,
     /// Of a range lock: the bytes that may be written. It allows no other I/O.
     pub ranges: Option<Vec<StridedRange>>,
-    /// Records by key; `None` for one that is known to be absent.
-    rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    rows: Rows,
     /// The directory's names are all cached up to this cookie.
     pub listed: u64,
     all_xattrs: bool,
-    pub bytes: usize,
     pub last_used: Duration,
     pub is_being_revoked: bool,
     /// I/O and write-back buffers that rely on the lock.
@@ -77,19 +77,14 @@ pub struct CachedInode {
     pub direct_writes: (u8, u8),
 }
 
-fn row_bytes(key_bytes: usize, value: &Option<Vec<u8>>) -> usize {
-    ROW_BYTES + key_bytes + value.as_ref().map_or(0, Vec::len)
-}
-
 impl CachedInode {
     pub fn new(mode: Mode, now: Duration, extent_version: u64) -> CachedInode {
         CachedInode {
             mode,
             ranges: None,
-            rows: BTreeMap::new(),
+            rows: Rows::default(),
             listed: 0,
             all_xattrs: false,
-            bytes: ENTRY_BYTES,
             last_used: now,
             is_being_revoked: false,
             users: 0,
@@ -120,6 +115,10 @@ impl CachedInode {
         self.generation == LockGeneration(self.extent_version)
     }
 
+    pub fn bytes(&self) -> usize {
+        ENTRY_BYTES + self.rows.bytes()
+    }
+
     pub fn caches(&self) -> bool {
         self.mode.covers(Mode::PR)
     }
@@ -135,12 +134,14 @@ impl CachedInode {
     }
 
     /// The cached record or its known absence; `None` if the cache cannot tell.
-    pub fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        self.rows.get(key).map(Option::as_deref).or(self.has_all(key).then_some(None))
+    pub fn get(&self, key: &[u8]) -> Option<Option<Cow<'_, [u8]>>> {
+        let is_unknown =
+            self.rows.has_damaged_names() && matches!(&key[..1], record::NAMES | record::LISTINGS);
+        self.rows.get(key).or(self.has_all(key).then_some(None)).filter(|_| !is_unknown)
     }
 
     pub fn decoded<M: Message + Default>(&self, key: &[u8]) -> Option<M> {
-        M::decode(self.get(key)??).ok()
+        M::decode(&*self.get(key)??).ok()
     }
 
     pub fn inode(&self, ino: u64) -> Option<Inode> {
@@ -148,32 +149,13 @@ impl CachedInode {
     }
 
     pub fn set(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
-        if value.is_none() && self.has_all(&key) {
-            return self.forget(&key);
-        }
-        let key_bytes = key.len();
-        self.bytes += row_bytes(key_bytes, &value);
-        self.bytes -= self.rows.insert(key, value).map_or(0, |old| row_bytes(key_bytes, &old));
-    }
-
-    fn forget(&mut self, key: &[u8]) {
-        self.bytes -= self.rows.remove(key).map_or(0, |old| row_bytes(key.len(), &old));
+        if value.is_none() && self.has_all(&key) { self.rows.forget(&key) } else { self.rows.set(key, value) }
     }
 
     /// Drops all records but the names that are listed without a gap. The directory's cookies end at `last_cookie`.
     pub fn keep_listing(&mut self, last_cookie: u64) {
-        let listed = self.listed.min(last_cookie);
-        self.rows.retain(|key, value| {
-            let keeps = value.as_deref().is_some_and(|value| match &key[..1] {
-                record::NAMES | record::LISTINGS if listed == last_cookie => true,
-                record::NAMES => DentryRecord::decode(value).is_ok_and(|link| link.cookie <= listed),
-                record::LISTINGS => record::cookie_of(key) <= listed,
-                _ => false,
-            });
-            self.bytes -= if keeps { 0 } else { row_bytes(key.len(), value) };
-            keeps
-        });
-        self.listed = listed;
+        self.listed = self.listed.min(last_cookie);
+        self.rows.keep_names(self.listed);
     }
 
     /// Applies the present record of a name to what [`CachedInode::keep_listing`] has left.
@@ -187,15 +169,14 @@ impl CachedInode {
                 self.set(listing, Some(ListingRecord { ino, kind, ..old }.encode_to_vec()));
                 self.set(key, value);
             }
-            None => [key, listing].iter().for_each(|key| self.forget(key)),
+            None => [key, listing].iter().for_each(|key| self.rows.forget(key)),
         }
     }
 
     /// Adds a listing of the same version of the directory.
     pub fn add_listing(&mut self, names: CachedInode) {
-        let own = std::mem::replace(&mut self.rows, names.rows);
-        (self.bytes, self.listed) = (names.bytes, self.listed.max(names.listed));
-        own.into_iter().for_each(|(key, value)| self.set(key, value));
+        self.rows.add_names(names.rows);
+        self.listed = self.listed.max(names.listed);
     }
 
     pub fn is_open(&self, ino: u64) -> bool {
@@ -205,25 +186,7 @@ impl CachedInode {
     /// The node of each handle. Only an exclusive lock comes with those of other nodes.
     pub fn opening_nodes(&self, ino: u64) -> impl Iterator<Item = u32> {
         let prefix = record::opens_prefix(ino);
-        let rows = self.rows.range(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix));
-        rows.filter(|(_, value)| value.is_some()).filter_map(|(key, _)| Some(record::open_of_key(key)?.node))
-    }
-
-    /// Adds a record unless the cache can tell it already. An entry of a listing also gives the record of its name.
-    fn add_granted(&mut self, ino: u64, key: Vec<u8>, value: Option<Vec<u8>>) {
-        if self.has_all(&key) {
-            return;
-        }
-        let Entry::Vacant(place) = self.rows.entry(key) else { return };
-        let listed =
-            value.as_deref().filter(|_| place.key().starts_with(record::LISTINGS)).map(ListingRecord::decode);
-        let cookie = record::cookie_of(place.key());
-        self.bytes += row_bytes(place.key().len(), &value);
-        place.insert(value);
-        if let Some(Ok(listed)) = listed {
-            let link = DentryRecord { ino: listed.ino, kind: listed.kind, cookie };
-            self.add_granted(ino, record::name_key(ino, &listed.name), Some(link.encode_to_vec()));
-        }
+        self.rows.range(prefix.clone(), &prefix).filter_map(|(key, _)| Some(record::open_of_key(key)?.node))
     }
 
     /// Adds what a grant has and this entry lacks. What is here already may have been changed since the server read it.
@@ -242,8 +205,9 @@ impl CachedInode {
                     !had_records
                 }
                 Some(_) => becomes_exclusive,
+                None if self.has_all(&key) => false,
                 None => {
-                    self.add_granted(grant.ino, key, value);
+                    self.rows.add(key, value);
                     continue;
                 }
             };
@@ -284,23 +248,34 @@ impl Store for InodeCache {
                 InodeCounters { next_ino: self.inos.start, ..InodeCounters::default() }.encode_to_vec(),
             ));
         }
-        Ok(self.covering(key)?.get(key).ok_or(Error::Uncached)?.map(<[u8]>::to_vec))
+        Ok(self.covering(key)?.get(key).ok_or(Error::Uncached)?.map(Cow::into_owned))
+    }
+
+    fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
+        let entry = self.covering(prefix)?;
+        let is_known = match &prefix[..1] {
+            record::OPENS => entry.mode == Mode::EX,
+            record::XATTRS => entry.all_xattrs,
+            _ => false,
+        };
+        let rows =
+            entry.rows.range(prefix.into(), from).take(limit).map(|(key, value)| (key.into(), value.into()));
+        if is_known { Ok(rows.collect()) } else { Err(Error::Uncached) }
     }
 
     /// A listing may end early, as a server's does.
-    fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
-        let entry = self.covering(prefix)?;
-        let is_listing = prefix[..1] == *record::LISTINGS;
-        let rows = entry.rows.range(from.to_vec()..).take_while(|(key, _)| key.starts_with(prefix));
-        let rows = rows.filter_map(|(key, value)| Some((key, value.as_ref()?)));
-        let rows =
-            rows.take_while(|(key, _)| !is_listing || record::cookie_of(key) <= entry.listed).take(limit);
-        let rows: Vec<Row> = rows.map(|(key, value)| (key.clone(), value.clone())).collect();
-        let is_known = match &prefix[..1] {
-            record::OPENS => entry.mode == Mode::EX,
-            _ => entry.has_all(prefix) || (is_listing && !rows.is_empty()),
-        };
-        if is_known { Ok(rows) } else { Err(Error::Uncached) }
+    fn names_after(
+        &self,
+        directory: u64,
+        cookie: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, ListingRecord)>, Error> {
+        let entry =
+            self.cached(directory).filter(|entry| !entry.rows.has_damaged_names()).ok_or(Error::Uncached)?;
+        let names =
+            entry.rows.names_after(cookie).take_while(|(cookie, _)| *cookie <= entry.listed).take(limit);
+        let names = Vec::from_iter(names.map(|(cookie, listed)| (cookie, listed.clone())));
+        if entry.listed == END_OF_LISTING || !names.is_empty() { Ok(names) } else { Err(Error::Uncached) }
     }
 
     /// Changes go through [`super::state::CacheState`], which logs them.

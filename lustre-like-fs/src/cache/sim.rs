@@ -574,13 +574,12 @@ impl World {
 
     /// Checks that a client that has the whole directory would list the model's names.
     fn check_listing(&self, at: usize) -> Result<(), String> {
-        let (records, prefix) = (&self.clients[at].state.records, record::listing_prefix(ROOT));
+        let records = &self.clients[at].state.records;
         if records.cached(ROOT).is_none_or(|root| root.listed != rpc::END_OF_LISTING) {
             return Ok(());
         }
-        let rows = records.scan(&prefix, &prefix, usize::MAX).unwrap();
-        let names = rows.iter().map(|(_, value)| record::ListingRecord::decode(&value[..]).unwrap());
-        let mut listed: Vec<_> = names.map(|name| (name.name[0], name.ino)).collect();
+        let names = records.names_after(ROOT, 0, usize::MAX).unwrap().into_iter();
+        let mut listed: Vec<_> = names.map(|(_, name)| (name.name[0], name.ino)).collect();
         listed.sort_unstable();
         let model = self.history.last().unwrap().iter().map(|(name, file)| (*name, file.0));
         if model.eq(listed.iter().copied()) { Ok(()) } else { Err(format!("stale listing {listed:?}")) }

@@ -255,7 +255,7 @@ impl CacheState {
     fn insert(&mut self, ino: u64, mode: Mode, now: Duration, prepare: fn(CachedInode) -> CachedInode) {
         self.extent_versions += 1;
         let entry = prepare(CachedInode::new(mode, now, self.extent_versions));
-        self.bytes += entry.bytes;
+        self.bytes += entry.bytes();
         self.records.entries.insert(ino, Box::new(entry));
     }
 
@@ -274,9 +274,9 @@ impl CacheState {
                     self.unborn.insert(key.clone());
                 }
                 destroyed.extend((value.is_none() && key[..1] == *record::INODES).then_some(ino));
-                self.bytes -= entry.bytes;
+                self.bytes -= entry.bytes();
                 entry.set(key.clone(), value.clone());
-                self.bytes += entry.bytes;
+                self.bytes += entry.bytes();
             }
             rows.push(MetadataRow { key, value });
         }
@@ -430,14 +430,14 @@ impl CacheState {
         let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| !entry.is_being_revoked) else {
             return false;
         };
-        self.bytes -= entry.bytes;
+        self.bytes -= entry.bytes();
         if let Some(update) = grant.update.take() {
             self.listings.restore(ino, entry, update);
         }
         entry.merge(grant, self.node.0);
         self.retained_pages.restore(ino, entry);
         entry.last_used = now;
-        self.bytes += entry.bytes;
+        self.bytes += entry.bytes();
         // A range lock that is being resumed has no ranges yet.
         if entry.ranges.is_some()
             || self.log.contents.page_locks.get(&ino).is_some_and(|mode| *mode != RANGE_LOCK)

@@ -123,6 +123,22 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
         saved::scan_in(self.store, prefix, from, end.as_deref(), limit, snapshot)
     }
 
+    /// A directory's names as they were before this request.
+    pub(crate) fn names_after(
+        &self,
+        directory: &Inode,
+        cookie: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, ListingRecord)>, Error> {
+        self.note_read(&record::listing_prefix(directory.ino), false);
+        match self.snapshot {
+            None => self.store.names_after(directory.ino, cookie, limit),
+            Some(_) => {
+                super::store::scan_names(directory.ino, cookie, |prefix, from| self.scan(prefix, from, limit))
+            }
+        }
+    }
+
     pub(crate) fn write(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.writes.insert(key, Some(value));
     }

@@ -1,6 +1,6 @@
 //! What the namespace is kept in: an ordered map of small records, changed by atomic batches.
 
-use crate::model::{Error, decode};
+use crate::model::{Error, ListingRecord, decode, record};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,11 +24,33 @@ pub trait Store: Send + 'static {
     /// The store's files cannot be read.
     fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error>;
 
+    /// At most `limit` names of a directory, with their cookies.
+    #[doc(hidden)]
+    fn names_after(
+        &self,
+        directory: u64,
+        cookie: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, ListingRecord)>, Error> {
+        scan_names(directory, cookie, |prefix, from| self.scan(prefix, from, limit))
+    }
+
     /// Writes and removes all of `batch`, or nothing.
     ///
     /// # Errors
     /// The store's files cannot be written; nothing has changed.
     fn commit(&mut self, batch: Batch) -> Result<(), Error>;
+}
+
+/// Decodes the names that `scan` finds after a cookie.
+pub(super) fn scan_names(
+    directory: u64,
+    cookie: u64,
+    scan: impl FnOnce(&[u8], &[u8]) -> Result<Vec<Row>, Error>,
+) -> Result<Vec<(u64, ListingRecord)>, Error> {
+    let rows =
+        scan(&record::listing_prefix(directory), &record::listing_key(directory, cookie.saturating_add(1)))?;
+    rows.into_iter().map(|(key, value)| Ok((record::cookie_of(&key), decode(&key, &value)?))).collect()
 }
 
 /// A store in memory, for tests.

@@ -46,7 +46,7 @@ impl CacheState {
                 && !used.contains(ino)
         };
         Vec::from_iter(
-            self.records.entries.extract_if(is_unused).inspect(|(_, entry)| self.bytes -= entry.bytes),
+            self.records.entries.extract_if(is_unused).inspect(|(_, entry)| self.bytes -= entry.bytes()),
         )
     }
 }

@@ -74,7 +74,7 @@ impl CacheState {
         self.listings = Default::default();
         let idle =
             self.records.entries.iter().filter(|(_, entry)| entry.users == 0 && !entry.is_being_revoked);
-        let mut idle: Vec<_> = idle.map(|(ino, entry)| (entry.last_used, *ino, entry.bytes)).collect();
+        let mut idle: Vec<_> = idle.map(|(ino, entry)| (entry.last_used, *ino, entry.bytes())).collect();
         idle.sort_unstable();
         let (mut left, mut evicted) = (self.bytes, Vec::new());
         for (_, ino, size) in idle {
@@ -161,6 +161,6 @@ impl CacheState {
         if self.log.contents.page_locks.contains_key(&ino) {
             self.log.append(Record { page_locks: [(ino, 0)].into(), ..Record::default() });
         }
-        self.records.entries.remove(&ino).map(|entry| *entry).inspect(|entry| self.bytes -= entry.bytes)
+        self.records.entries.remove(&ino).map(|entry| *entry).inspect(|entry| self.bytes -= entry.bytes())
     }
 }

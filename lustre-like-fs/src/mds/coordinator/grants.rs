@@ -354,10 +354,6 @@ impl<S: Store> Coordinator<S> {
         cookie: u64,
         limit: usize,
     ) -> Result<Vec<(u64, ListingRecord)>, Error> {
-        let from = record::listing_key(directory, cookie.saturating_add(1));
-        let rows = self.namespace.store().scan(&record::listing_prefix(directory), &from, limit)?;
-        rows.iter()
-            .map(|(key, value)| Ok((record::cookie_of(key), crate::model::decode(key, value)?)))
-            .collect()
+        self.namespace.store().names_after(directory, cookie, limit)
     }
 }

@@ -1,6 +1,6 @@
 //! Read-only operations: lookup, readdir, readlink, statfs.
 
-use crate::model::{EntryName, Error, Inode, ListingRecord, SYMLINK, decode, record};
+use crate::model::{EntryName, Error, Inode, ListingRecord, SYMLINK};
 use crate::namespace::change::check_name;
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::{Entry, MetaReply, Readdir};
@@ -29,19 +29,9 @@ impl<S: Store> MetadataTransaction<'_, S> {
     /// Names after a cookie, in an order that other changes do not disturb.
     pub(crate) fn readdir(&mut self, readdir: &Readdir) -> Result<MetaReply, Error> {
         let directory = self.directory(readdir.ino)?;
-        let from = record::listing_key(directory.ino, readdir.after.saturating_add(1));
         let limit = readdir.limit.clamp(1, NAMES_PER_REPLY_MAX) as usize;
-        let rows = self.scan(&record::listing_prefix(directory.ino), &from, limit)?;
-        let entries = rows.iter().map(|(key, value)| {
-            let listed: ListingRecord = decode(key, value)?;
-            Ok(Entry {
-                ino: listed.ino,
-                kind: listed.kind,
-                cookie: record::cookie_of(key),
-                name: listed.name,
-            })
-        });
-        let entries = entries.collect::<Result<Vec<Entry>, Error>>()?;
+        let entry = |(cookie, ListingRecord { ino, kind, name })| Entry { ino, kind, cookie, name };
+        let entries = self.names_after(&directory, readdir.after, limit)?.into_iter().map(entry).collect();
         Ok(MetaReply { entries, ..Self::reply(&directory) })
     }
 
