@@ -261,8 +261,11 @@ impl Cache {
                 return Ok(response);
             }
             self.counters.misses.fetch_add((delegations == 0).into(), Relaxed);
-            let for_locks = (delegations == 0).then(|| self.state().call_for_locks(call)).flatten();
-            if let Some(for_locks) = for_locks {
+            let for_locks = (delegations == 0 && !plus).then(|| {
+                let state = self.state();
+                state.call_for_locks(call).or_else(|| state.call_for_names(call))
+            });
+            if let Some(for_locks) = for_locks.flatten() {
                 let wishes = CacheRequest { removes: !call.is_read_only(), ..CacheRequest::default() };
                 Box::pin(self.exchange_with(&for_locks, wishes, |_, _| ())).await?;
                 delegations += 1;

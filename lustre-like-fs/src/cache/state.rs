@@ -111,6 +111,8 @@ pub struct CacheState {
     extent_versions: u64,
     /// Until this time a listing is taken for a part of a recursive removal.
     removes_tree_until: Duration,
+    /// See [`CacheRequest::walks`].
+    walks: bool,
 }
 
 impl CacheState {
@@ -149,6 +151,7 @@ impl CacheState {
             spares: Default::default(),
             extent_versions: 0,
             removes_tree_until: Duration::ZERO,
+            walks: false,
         };
         // A daemon takes over no delegation, so its first flush has the file locks that its predecessor had cached.
         let inherited = Vec::from_iter(state.log.contents.file_locks.keys().copied());
@@ -180,6 +183,12 @@ impl CacheState {
     }
 
     pub fn execute(&mut self, now: RequestTime, call: &MetadataCall) -> CacheAttempt {
+        match (call, call.verb()) {
+            (_, Some(NamespaceOp::Readdir(_))) => self.walks = true,
+            (MetadataCall::OpenForWriting(_), _) | (_, Some(NamespaceOp::Open(_))) => self.walks = false,
+            _ if call.creates() => self.walks = false,
+            _ => {}
+        }
         self.execute_with_credit(now, call, self.credit)
     }
 
@@ -356,6 +365,14 @@ impl CacheState {
         (is_enough && !self.is_dirty(link.ino)).then(|| idempotent(Getattr(link.ino)))
     }
 
+    /// For a listing that has come to the end of the cached names: a call whose grant brings the next ones. The reply to
+    /// the listing itself would have them twice.
+    pub fn call_for_names(&self, call: &MetadataCall) -> Option<MetadataCall> {
+        let NamespaceOp::Readdir(readdir) = call.verb()? else { return None };
+        let is_next = readdir.after <= self.records.cached(readdir.ino)?.listed;
+        is_next.then(|| idempotent(NamespaceOp::Readdir(rpc::Readdir { limit: 1, ..*readdir })))
+    }
+
     /// Whether a program is probably removing a tree, and so will change what it lists.
     pub fn removes_tree(&self, now: Duration) -> bool {
         now < self.removes_tree_until
@@ -373,6 +390,7 @@ impl CacheState {
             number: self.last_number,
             released: self.released.split_off(self.released.len().saturating_sub(RELEASES_PER_REQUEST)),
             listed,
+            walks: self.walks,
             retained: self.listings.version(call.subject()).filter(|retained| retained.listed > listed),
             wants_inos: creates && inos.end - inos.start < INOS_LOW && self.spare_inos.is_none(),
             ..CacheRequest::default()

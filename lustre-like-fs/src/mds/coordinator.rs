@@ -17,6 +17,7 @@ mod prefetch;
 mod ranges;
 mod recalls;
 mod vouchers;
+mod walks;
 
 use crate::host::RequestTime;
 use crate::model::{DiskNumber, Error, Handle, record};

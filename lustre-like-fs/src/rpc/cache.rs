@@ -89,6 +89,9 @@ pub struct CacheRequest {
     /// The user whose program waits for the request. It is only counted.
     #[prost(uint32, optional, tag = "10")]
     pub user: Option<u32>,
+    /// The client has listed a directory and opened or created nothing since, so it probably wants only attributes.
+    #[prost(bool, tag = "11")]
+    pub walks: bool,
 }
 
 /// A directory's names up to the cookie `listed`, as they were after `removed` removals.

@@ -249,7 +249,8 @@ impl<S: Store> Coordinator<S> {
         let (mut bytes, mut prefetched) = (0, Vec::new());
         for (&ino, &mode) in prefetch.plan.iter().filter(|(ino, _)| !plan.contains_key(ino)) {
             let keys = Vec::from_iter(
-                (prefetch.with_data && bytes < PREFETCH_BYTES_MAX).then(|| record::inline_key(ino)),
+                (prefetch.with_data.contains(&ino) && bytes < PREFETCH_BYTES_MAX)
+                    .then(|| record::inline_key(ino)),
             );
             // A directory's names have come with the lock that this one converts.
             let after = self.table.holder(ino, client).map(|_| END_OF_LISTING);
@@ -263,7 +264,7 @@ impl<S: Store> Coordinator<S> {
         if self.sequences.len() >= SEQUENCES_MAX {
             self.sequences.clear();
         }
-        self.sequences.extend(prefetch.sequence);
+        self.sequences.extend(prefetch.sequences);
         grants.iter().for_each(|grant| {
             self.table.grant(grant.ino, client, crate::rpc::mode_of(grant.mode), request.number);
             grant.voucher.inspect(|_| self.table.note_voucher(grant.ino, client));

@@ -3,27 +3,26 @@
 //! directory that it empties.
 
 use super::grants::{GrantPlan, SMALL_DIRECTORY};
+use super::walks::{LISTED_INODES_MAX, MEDIUM_DIRECTORY};
 use super::{Coordinator, Requester};
 use crate::host::RequestTime;
-use crate::model::{DentryRecord, EntryName, Error, Inode, ListingRecord, record};
+use crate::model::{DentryRecord, EntryName, Error, Inode, record};
 use crate::namespace::change::ReadSet;
 use crate::namespace::{Store, read_all};
-use crate::rpc::{ClientId, MetadataCall, NamespaceOp};
+use crate::rpc::{ClientId, MetadataCall, NamespaceOp, Readdir};
 use dlm::Mode;
 use prost::Message;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// How many files are prefetched for a scan: at first, and at most.
 const PREFETCH: [usize; 2] = [8, 128];
-/// Each batch of a scan that removes files costs a commit.
-const REMOVALS_MAX: usize = 512;
+/// The most for a scan that needs no data.
+const WITHOUT_DATA_MAX: usize = 512;
 /// How many files a scan may skip. One that skips more than the first number uses few of them, and gets fewer.
 const GAP_SMALL: usize = 8;
 const GAP_MAX: u64 = 64;
-/// Inodes that go with a listing.
-const LISTED_INODES_MAX: usize = 256;
 /// A client that removes two names of a small directory within this time is taken to empty it.
 const REMOVAL_GAP_MAX: Duration = Duration::from_millis(100);
 /// A client that lists this many small directories, each within the time after the last, is taken to walk a tree.
@@ -46,8 +45,16 @@ pub struct ScanPosition {
     /// The distance between the numbers in its names.
     stride: usize,
     time: Duration,
+    /// The scan has begun with a listing of the directory, and has not paused since.
+    follows_listing: bool,
     /// A scan at a stride that other names have interrupted, as the further matches of a pattern do.
     interrupted: Option<Box<ScanPosition>>,
+}
+
+impl ScanPosition {
+    fn is_in_walk(&self, now: RequestTime) -> bool {
+        self.follows_listing && now.steady <= self.time + WALK_GAP_MAX
+    }
 }
 
 /// A name, split at its last number. The ranks of a job that number their files in one directory have them interleaved.
@@ -112,37 +119,13 @@ impl<S: Store> Coordinator<S> {
             return Ok(Prefetch { plan, ..prefetch });
         }
         let writes = removed.is_some() || (request.removes && !plus);
+        let walks = request.walks
+            && !writes
+            && matches!(call.verb(), Some(NamespaceOp::Lookup(_)))
+            && self.sequences.get(&(client, call.subject(), false)).is_some_and(|scan| scan.is_in_walk(now));
         let inos = match (call, call.verb()) {
             (_, Some(NamespaceOp::Readdir(readdir))) if plus => {
-                // The kernel starts every listing with attributes, and goes on so only if the program uses them.
-                let directory = self.namespace.inode(readdir.ino)?.unwrap_or_default();
-                let is_trial = readdir.after == 0 && directory.entries > SMALL_DIRECTORY;
-                let mut is_walk = false;
-                if readdir.after == 0 && !is_trial {
-                    let scanner = (client, ANY_DIRECTORY, false);
-                    let last =
-                        self.sequences.get(&scanner).filter(|last| now.steady <= last.time + WALK_GAP_MAX);
-                    let count = last.map_or(1, |last| last.count + 1);
-                    prefetch.sequence = Some((
-                        scanner,
-                        ScanPosition {
-                            cookies: 0..=0,
-                            name: None,
-                            count,
-                            stride: 0,
-                            time: now.steady,
-                            interrupted: None,
-                        },
-                    ));
-                    is_walk = count >= WALK_MIN;
-                }
-                let limit = if is_trial { PREFETCH[0] } else { LISTED_INODES_MAX };
-                match is_walk {
-                    true => self.continue_walk(client, &directory)?,
-                    false => Vec::from_iter(
-                        self.names_after(readdir.ino, readdir.after, limit)?.iter().map(|(_, name)| name.ino),
-                    ),
-                }
+                self.listed_inodes(now, Requester { client, request }, readdir, &mut prefetch)?
             }
             (MetadataCall::Acquire(_), _)
             | (
@@ -160,13 +143,12 @@ impl<S: Store> Coordinator<S> {
                 if is_held && !writes && matches!(call.verb(), Some(NamespaceOp::Lookup(_))) {
                     return Ok(prefetch);
                 }
-                let Some((place, cookie)) = self.position(target, writes)? else {
+                let Some((place, cookie)) = self.position(target, writes || walks)? else {
                     return Ok(prefetch);
                 };
                 let scanner = (client, place.parent, writes);
-                let (inos, position) = self.continue_scan(now, scanner, &place.name, cookie)?;
-                prefetch.sequence = Some((scanner, position));
-                prefetch.with_data = !writes;
+                let (inos, position) = self.continue_scan(now, scanner, &place.name, cookie, walks)?;
+                prefetch.sequences.push((scanner, position));
                 inos
             }
             _ => Vec::new(),
@@ -188,8 +170,12 @@ impl<S: Store> Coordinator<S> {
         }
         for (inode, writes) in read_all(wanted)? {
             // A directory may be delegated to a client that is busy in it.
-            let is_idle = |inode: &Inode| plus || !inode.is_directory() || (writes && inode.entries == 0);
+            let is_idle =
+                |inode: &Inode| plus || walks || !inode.is_directory() || (writes && inode.entries == 0);
             if let Some(inode) = inode.filter(|inode| inode.writers == 0 && is_idle(inode)) {
+                // A file without inline data gets its voucher instead, which is small.
+                let with_data = !plus && !writes && (!walks || inode.inline().length == 0);
+                prefetch.with_data.extend(with_data.then_some(inode.ino));
                 prefetch
                     .plan
                     .extend(self.caching_mode(now, client, &inode, writes).map(|mode| (inode.ino, mode)));
@@ -198,38 +184,44 @@ impl<S: Store> Coordinator<S> {
         Ok(prefetch)
     }
 
-    /// The entries of a small directory and of those that follow it in depth-first order, up to the end of its parent.
-    fn continue_walk(&self, client: ClientId, directory: &Inode) -> Result<Vec<u64>, Error> {
-        let subdirectories = |names: Vec<(u64, ListingRecord)>| {
-            names
-                .into_iter()
-                .rev()
-                .filter(|(_, name)| name.kind == record::DIRECTORY)
-                .map(|(_, name)| name.ino)
+    /// The inodes that go with a listing.
+    fn listed_inodes(
+        &self,
+        now: RequestTime,
+        requester: Requester<'_>,
+        readdir: &Readdir,
+        prefetch: &mut Prefetch,
+    ) -> Result<Vec<u64>, Error> {
+        let position = |cookies, count| ScanPosition {
+            cookies,
+            name: None,
+            count,
+            stride: 0,
+            time: now.steady,
+            follows_listing: true,
+            interrupted: None,
         };
-        let (mut inos, mut stack) = (Vec::new(), Vec::new());
-        if let Some(place) = &directory.last_name
-            && let Some(link) = self.link(place.parent, &place.name)?
-        {
-            // A walk that has begun above this directory has locks on its siblings.
-            let siblings = subdirectories(self.names_after(place.parent, link.cookie, LISTED_INODES_MAX)?);
-            stack.extend(siblings.filter(|ino| self.table.holder(*ino, client).is_some()));
+        let directory = self.namespace.inode(readdir.ino)?.unwrap_or_default();
+        let scanner = (requester.client, ANY_DIRECTORY, false);
+        let last = self.sequences.get(&scanner).filter(|last| last.is_in_walk(now));
+        // The kernel starts every listing with attributes, and goes on so only if the program uses them.
+        let is_trial =
+            readdir.after == 0 && directory.entries > last.map_or(SMALL_DIRECTORY, |_| MEDIUM_DIRECTORY);
+        if readdir.after == 0 && !is_trial {
+            let count = last.map_or(1, |last| last.count + 1);
+            prefetch.sequences.push((scanner, position(0..=0, count)));
+            if count >= WALK_MIN && directory.entries <= SMALL_DIRECTORY {
+                return self.continue_walk(requester, &directory);
+            }
         }
-        stack.push(directory.ino);
-        let mut failure = None;
-        while let Some(ino) = stack.pop().filter(|_| inos.len() < LISTED_INODES_MAX) {
-            let names = self.namespace.inode(ino).and_then(|inode| match inode {
-                Some(inode) if inode.entries <= SMALL_DIRECTORY => {
-                    self.names_after(ino, 0, SMALL_DIRECTORY as usize)
-                }
-                _ => Ok(Vec::new()),
-            });
-            // Going on after an error finds the reads that the other directories lack, too.
-            let names = names.map_err(|error| failure = Some(error)).unwrap_or_default();
-            inos.extend(names.iter().map(|(_, name)| name.ino));
-            stack.extend(subdirectories(names));
+        let limit = if is_trial { PREFETCH[0] } else { LISTED_INODES_MAX };
+        let names = self.names_after(readdir.ino, readdir.after, limit)?;
+        // A program that reads all names first, as du does, goes on with lookups.
+        if let Some((last, _)) = names.get(limit - 1) {
+            let scanner = (requester.client, readdir.ino, false);
+            prefetch.sequences.push((scanner, position(last + 1..=last + GAP_MAX, limit)));
         }
-        failure.map_or(Ok(inos), Err)
+        Ok(names.iter().map(|(_, name)| name.ino).collect())
     }
 
     /// Exclusive locks on the entries of a small directory, if the removal of `place` looks like the start of emptying
@@ -274,6 +266,7 @@ impl<S: Store> Coordinator<S> {
         scanner: DirectoryScanner,
         name: &[u8],
         cookie: u64,
+        walks: bool,
     ) -> Result<(Vec<u64>, ScanPosition), Error> {
         let ((_, directory, removes), name) = (scanner, NumberedName::parse(name));
         let last = self.sequences.get(&scanner);
@@ -290,7 +283,7 @@ impl<S: Store> Coordinator<S> {
                 let is_dense =
                     numbered.is_some() || cookie + GAP_MAX <= last.cookies.end() + GAP_SMALL as u64;
                 let count = if is_dense { last.count * 4 } else { last.count / 4 };
-                count.clamp(PREFETCH[0], if removes { REMOVALS_MAX } else { PREFETCH[1] })
+                count.clamp(PREFETCH[0], if removes || walks { WITHOUT_DATA_MAX } else { PREFETCH[1] })
             });
         let next = |steps| self.link(directory, &numbered?.after(steps * stride)).transpose();
         let mut files =
@@ -306,20 +299,28 @@ impl<S: Store> Coordinator<S> {
         let interrupted = strided.filter(|_| !is_strided).cloned().map(Box::new);
         Ok((
             files.into_iter().map(|(_, ino)| ino).collect(),
-            ScanPosition { cookies, name, count, stride, time: now.steady, interrupted },
+            ScanPosition {
+                cookies,
+                name,
+                count,
+                stride,
+                time: now.steady,
+                follows_listing: walks,
+                interrupted,
+            },
         ))
     }
 
-    fn link(&self, directory: u64, name: &[u8]) -> Result<Option<DentryRecord>, Error> {
+    pub(super) fn link(&self, directory: u64, name: &[u8]) -> Result<Option<DentryRecord>, Error> {
         let link = self.namespace.store().read(&record::name_key(directory, name))?;
         Ok(link.and_then(|link| DentryRecord::decode(&link[..]).ok()))
     }
 
-    /// The last name of a file, and its cookie. A directory has one only for a scan that `removes`.
-    fn position(&self, ino: Option<u64>, removes: bool) -> Result<Option<(EntryName, u64)>, Error> {
+    /// The last name of a file, and its cookie. A directory has one only for a scan `of_tree`.
+    fn position(&self, ino: Option<u64>, of_tree: bool) -> Result<Option<(EntryName, u64)>, Error> {
         let inode = ino.map(|ino| self.namespace.inode(ino)).transpose()?.flatten();
         let Some(place) =
-            inode.filter(|inode| removes || !inode.is_directory()).and_then(|inode| inode.last_name)
+            inode.filter(|inode| of_tree || !inode.is_directory()).and_then(|inode| inode.last_name)
         else {
             return Ok(None);
         };
@@ -330,8 +331,8 @@ impl<S: Store> Coordinator<S> {
 #[derive(Default)]
 pub struct Prefetch {
     pub plan: GrantPlan,
-    pub with_data: bool,
-    pub sequence: Option<(DirectoryScanner, ScanPosition)>,
+    pub with_data: BTreeSet<u64>,
+    pub sequences: Vec<(DirectoryScanner, ScanPosition)>,
 }
 
 #[cfg(test)]
@@ -357,6 +358,7 @@ mod tests {
             count: 8,
             stride: 100,
             time: Duration::ZERO,
+            follows_listing: false,
             interrupted: None,
         };
         let keeps = |name: &str| NumberedName::parse(name.as_bytes()).unwrap().keeps_stride(&scan);

@@ -62,3 +62,17 @@ fn removing_the_tree_of_another_node_takes_no_commit_for_each_directory() {
     assert!(u128::from(flushes) < flushes_max, "{flushes} flushes for 428 directories, limit {flushes_max}");
     assert_eq!(cluster.ok(1, "ls -A /ssi | grep -cx d || true"), "0");
 }
+
+#[test]
+fn a_walk_in_any_order_fetches_the_directories_among_many_files_together() {
+    let cluster = cluster!(2);
+    let make = "for i in {40..11}; do touch $i.{a..j}; mkdir $i; seq 3 | split -l 1 - $i/x; done";
+    for (tree, walk) in [("a", "du -a . | grep -c xa"), ("b", "ls -lR | grep -c ' xa'")] {
+        cluster.ok(1, &format!("mkdir /ssi/{tree}; cd /ssi/{tree}; {make}; sync ."));
+        let before = counter(&cluster, 2, "cache_misses");
+        assert_eq!(cluster.ok(2, &format!("cd /ssi/{tree}; {walk}")), "90");
+        let misses = counter(&cluster, 2, "cache_misses") - before;
+        assert!(misses < 20, "{misses} requests for 30 directories: {walk}");
+        assert_eq!(cluster.ok(2, &format!("cat /ssi/{tree}/*/xac | uniq -c")).trim(), "30 3");
+    }
+}
