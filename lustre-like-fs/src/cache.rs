@@ -40,7 +40,7 @@ pub use state::{LockDemand, OpenPurpose};
 pub use writeback::Write;
 
 use crate::host::{FileMutex, RequestTime, steady_now};
-use crate::model::Error;
+use crate::model::{Attr, Error};
 use crate::peers::{Options, Peers, checked};
 use crate::rpc::{
     self, CacheRequest, LockRef, MetadataCall, MetadataResponse, MovedDirectory, NamespaceOp, RequestNumber,
@@ -374,6 +374,14 @@ impl Cache {
         if state.bytes() > self.bytes_max {
             self.too_large.notify_one();
         }
+    }
+
+    /// Truncates a new file to nothing, if that needs no store. `lock` is from [`Cache::io_alone`].
+    pub fn truncate_blank(&self, lock: &IoGuard, set: &rpc::Setattr) -> Option<Attr> {
+        let attr =
+            (lock.is_exclusive() && self.is_serving()).then(|| self.state().truncate_blank(now(), set))??;
+        self.work_due.notify_one();
+        Some(attr)
     }
 
     /// Returns when the server knows that the file is open for writing, as it must before an object changes.

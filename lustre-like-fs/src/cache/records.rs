@@ -69,6 +69,8 @@ pub struct CachedInode {
     pub extent: Option<SizeAndMtime>,
     /// Changes whenever `extent` does, and is never the same for two entries.
     pub extent_version: u64,
+    /// The file has taken over a spare under this lock, and no store has been sent a change of it.
+    pub is_blank: bool,
     pub generation: LockGeneration,
     pub voucher: Option<rpc::FileVoucher>,
     /// The count at the start of the last sync of all objects under this lock in exclusive mode.
@@ -100,6 +102,7 @@ impl CachedInode {
             extent_version,
             generation: LockGeneration(extent_version),
             voucher: None,
+            is_blank: false,
             full_sync: None,
             direct_writes: (0, 0),
         }

@@ -167,6 +167,12 @@ impl Client {
         size: u64,
     ) -> Result<Attr, Error> {
         set.resized = true;
+        if size == 0
+            && let Some(attr) =
+                self.cache().zip(lock).and_then(|(cache, lock)| cache.truncate_blank(lock, &set))
+        {
+            return Ok(attr);
+        }
         let resize = self.while_open(caller, set.ino, lock, async {
             self.drain(set.ino).await;
             let before = self.call(idempotent(NamespaceOp::Getattr(set.ino))).await?;

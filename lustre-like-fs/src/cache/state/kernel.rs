@@ -222,7 +222,7 @@ impl CacheState {
     pub fn set_extent(&mut self, ino: u64, extent: Option<SizeAndMtime>) {
         self.extent_versions += 1;
         if let Some(entry) = self.records.entries.get_mut(&ino) {
-            (entry.extent, entry.extent_version) = (extent, self.extent_versions);
+            (entry.extent, entry.extent_version, entry.is_blank) = (extent, self.extent_versions, false);
         }
     }
 }

@@ -3,8 +3,8 @@
 use super::{CacheAttempt, CacheState};
 use crate::cache::records::SizeAndMtime;
 use crate::host::RequestTime;
-use crate::model::{INLINE_BYTES_MAX, Inode};
-use crate::rpc::{Create, MetaRequest, MetadataCall, MountCreate, NamespaceOp};
+use crate::model::{Attr, INLINE_BYTES_MAX, Inode};
+use crate::rpc::{Create, MetaRequest, MetadataCall, MountCreate, NamespaceOp, Setattr, idempotent};
 use dlm::Mode;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -109,13 +109,25 @@ impl CacheState {
     pub(super) fn spare_taken(&mut self, now: RequestTime) {
         if let Some(ino) = self.spares.ready.pop_front() {
             self.set_extent(ino, Some(SizeAndMtime { size: 0, blocks: 0, mtime: now.wall, ctime: now.wall }));
+            self.records.entries.entry(ino).and_modify(|entry| entry.is_blank = true);
         }
+    }
+
+    /// Truncates a file to nothing, if it is a spare that has nothing yet. The caller must be the lock's only user.
+    pub fn truncate_blank(&mut self, now: RequestTime, set: &Setattr) -> Option<Attr> {
+        self.records.cached(set.ino).filter(|entry| entry.is_blank)?;
+        let call = idempotent(NamespaceOp::Setattr(set.clone()));
+        let CacheAttempt::Done(Ok(response)) = self.execute(now, &call) else { return None };
+        response.reply.attr.inspect(|attr| self.set_extent(set.ino, Some(SizeAndMtime::of(attr))))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cache::records::CachedInode;
+    use crate::model::{REGULAR, record};
+    use prost::Message;
 
     #[test]
     fn small_files_with_a_suffix_of_their_own_do_not_end_a_run() {
@@ -129,5 +141,28 @@ mod tests {
         assert_eq!(write(&[("1.jpg", true), ("1.json", false)].repeat(RUN_MIN + 1)), [true, false, true]);
         assert_eq!(write(&[("2.json", true)]), [true; 3]);
         assert_eq!(write(&[("2.jpg", false)]), [false; 3]);
+    }
+
+    #[test]
+    fn only_a_spare_that_is_unwritten_is_truncated_in_the_cache() {
+        let at = |wall| RequestTime { wall, steady: Duration::ZERO };
+        let mut state = CacheState::new(base::NodeId(1), Box::new(vec![0; 10_000]));
+        state.credit = 1_000;
+        for ino in [7, 8] {
+            let inode = Inode { ino, mode: REGULAR, nlink: 1, ..Inode::default() };
+            state.insert(ino, Mode::EX, Duration::ZERO, CachedInode::complete);
+            state.commit([(record::inode_key(ino), Some(inode.encode_to_vec()))].into(), None);
+            state.add_spares(&[inode]);
+            state.spare_taken(at(1));
+        }
+        state.note_write(8, &(0..5), 2);
+        let truncate = |ino| {
+            let set = Setattr { ino, resized: true, ..Setattr::default() };
+            (
+                state.truncate_blank(at(3), &set).is_some(),
+                state.attributes(ino).map(|attr| (attr.size, attr.mtime)),
+            )
+        };
+        assert_eq!([7, 8].map(truncate), [(true, Some((0, 3))), (false, Some((5, 2)))]);
     }
 }

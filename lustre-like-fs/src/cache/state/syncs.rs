@@ -28,6 +28,7 @@ impl CacheState {
     pub(super) fn note_changes(&mut self, call: &MetadataCall, writes: &Batch) {
         if let MetadataCall::OpenForWriting(handle) = call {
             self.opened.dirty.insert(handle.ino);
+            self.records.entries.entry(handle.ino).and_modify(|entry| entry.is_blank = false);
             // From now on the inode's size counts as stale, but nobody else can change it under this lock.
             if let Some(attr) = self.attributes(handle.ino) {
                 let version = self.extent_version(handle.ino);

@@ -76,3 +76,20 @@ fn a_walk_in_any_order_fetches_the_directories_among_many_files_together() {
         assert_eq!(cluster.ok(2, &format!("cat /ssi/{tree}/*/xac | uniq -c")).trim(), "30 3");
     }
 }
+
+#[test]
+fn new_files_of_a_run_are_truncated_before_and_after_their_first_change() {
+    let cluster = cluster!(2);
+    let script = "import os
+for i in range(48):
+    f = os.open(str(i), os.O_CREAT | os.O_WRONLY)
+    if i % 3 == 1: os.pwrite(f, bytes(90000), 0)
+    if i % 3 == 2: os.posix_fallocate(f, 0, 90000)
+    before = os.fstat(f).st_mtime_ns
+    os.ftruncate(f, 0)
+    assert os.fstat(f).st_size == 0 and os.fstat(f).st_mtime_ns > before, i
+    os.write(f, bytes(40000))
+    os.close(f)";
+    cluster.ok(1, &format!("mkdir /ssi/d; cd /ssi/d; python3 -c '{script}'"));
+    assert_eq!(cluster.ok(2, "stat -c %s /ssi/d/* | uniq -c").trim(), "48 40000");
+}
