@@ -15,9 +15,22 @@ const SIXTEENTHS: [usize; 2] = [14, 13];
 const RECALL_MAX: usize = 32_768;
 /// The leader's own choice ends with the part of the table in which it has looked at this many locks.
 const LOOKS_MAX: usize = 1 << 15;
+/// The most rounds of recalls that a client is left out of.
+const PAUSE_MAX: u64 = 128;
+
+/// The back-off for a client whose locks are on open files. Asking it again would only cost both sides a search.
+#[derive(Default)]
+struct Pause {
+    rounds: u64,
+    last_round: u64,
+    /// It ends early if the client has more locks than this.
+    held_max: usize,
+}
 
 #[derive(Default)]
 pub struct Recalls {
+    round: u64,
+    pauses: BTreeMap<ClientId, Pause>,
     /// The clients that have been asked, each with how many of its locks had ended by then.
     asked: BTreeMap<ClientId, usize>,
     /// Those that have fallen short, and by how many locks.
@@ -68,7 +81,10 @@ impl<S: Store> Coordinator<S> {
     /// Starts the recalls that are due.
     pub fn make_room(&mut self) {
         self.recalls.asked.retain(|client, _| self.sessions.contains_key(client));
+        self.recalls.pauses.retain(|client, _| self.sessions.contains_key(client));
+        self.recalls.round += 1;
         if !self.needs_room() {
+            self.recalls.pauses.clear();
             return self.recalls.short.clear();
         }
         self.revoke_shortfalls();
@@ -77,7 +93,11 @@ impl<S: Store> Coordinator<S> {
         for &client in self.sessions.keys() {
             let counts = self.table.holders().counts(client);
             let idle = counts.held.saturating_sub(level).min(RECALL_MAX) as u32;
-            if idle > 0 && !self.recalls.asked.contains_key(&client) {
+            let is_paused =
+                self.recalls.pauses.get(&client).is_some_and(|pause| {
+                    self.recalls.round <= pause.last_round && counts.held <= pause.held_max
+                });
+            if idle > 0 && !is_paused && !self.recalls.asked.contains_key(&client) {
                 self.recalls.asked.insert(client, counts.ended);
 
                 self.table.send(client, Revoke { idle: Some(idle), ..Revoke::default() });
@@ -90,7 +110,11 @@ impl<S: Store> Coordinator<S> {
         let Some(before) = self.recalls.asked.remove(&client) else { return };
         let lacking = idle.saturating_sub(self.table.holders().counts(client).ended.saturating_sub(before));
         self.recalls.total += (idle - lacking) as u64;
-        self.recalls.short.extend((2 * lacking > idle).then_some((client, lacking)));
+        if 2 * lacking > idle {
+            self.recalls.short.insert(client, lacking);
+        } else if idle > 0 {
+            self.recalls.pauses.remove(&client);
+        }
     }
 
     /// Revokes locks on closed files, those of the oldest grants first. One look at the table serves all clients.
@@ -118,6 +142,12 @@ impl<S: Store> Coordinator<S> {
             let locks = Vec::from_iter(
                 closed.filter_map(|ino| self.table.begin_revocation(ino, client)).take(short[&client]),
             );
+            if 2 * locks.len() < own.len().min(short[&client]) {
+                let held_max = self.locks_of(client) + self.locks_max / 16;
+                let pause = self.recalls.pauses.entry(client).or_default();
+                let rounds = (2 * pause.rounds).clamp(1, PAUSE_MAX);
+                *pause = Pause { rounds, last_round: self.recalls.round + rounds, held_max };
+            }
             if !locks.is_empty() {
                 self.recalls.asked.insert(client, 0);
                 self.recalls.total += locks.len() as u64;
@@ -130,6 +160,7 @@ impl<S: Store> Coordinator<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::{Handle, record};
     use crate::namespace::{MemoryStore, Namespace};
     use crate::rpc::{Callback, LockRef};
     use dlm::Mode;
@@ -183,5 +214,29 @@ mod tests {
         assert_eq!([1, 2].map(|node| server.may_cache(Duration::ZERO, client(node), 1_000)), [false, true]);
         server.remove(client(1)).unwrap();
         assert_eq!(server.table_counts()[0], 5);
+    }
+
+    #[test]
+    fn a_client_whose_files_are_open_is_asked_ever_less_often_until_it_takes_more_locks() {
+        let mut server = with_locks(&[150]);
+        let open = |ino| {
+            (
+                record::open_key(&Handle { ino, node: 1, incarnation: 1, handle: 2 }),
+                Some(record::handle_value(false)),
+            )
+        };
+        server.namespace.commit((0..150).map(open).collect()).unwrap();
+        let mut asked = Vec::new();
+        for round in 0..500 {
+            for (client, callback) in server.take_callbacks() {
+                server.confirmed(client, &callback);
+                asked.push(round);
+            }
+            server.make_room();
+        }
+        assert_eq!(asked, [0, 3, 7, 13, 23, 41, 75, 141, 271, 401]);
+        (150..161).for_each(|ino| server.table.grant(ino, client(1), Mode::PR, ino));
+        server.make_room();
+        assert_eq!(server.take_callbacks(), [(client(1), recall(31))]);
     }
 }
