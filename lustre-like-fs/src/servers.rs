@@ -79,6 +79,7 @@ impl Servers {
         endpoint: Endpoint,
         view: watch::Receiver<Arc<View>>,
     ) -> Result<(Servers, Option<Error>), Error> {
+        let locks_max = options.locks_max()?;
         let in_view = view.borrow().node(config.node).map(membership::Node::incarnation);
         let peers =
             Peers::new(Transport::Fabric(endpoint.clone()), options.incarnation.or(in_view), view, &options);
@@ -88,7 +89,6 @@ impl Servers {
         let is_first_start =
             registry.stage(StoreKind::FIRST_DISK).is_some_and(|stage| stage != SetupStage::Ready);
         let (mdt_dir, cache_bytes) = (config.mdt_dir.clone(), (options.metadata_cache_mib as u64) << 20);
-        let locks_max = options.locks_max();
         let objects = DiskKeeper::new(config, options, peers.clone(), registry);
         let ready = objects.open_all().await?;
         let (metadata, opened) =

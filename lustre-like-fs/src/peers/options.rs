@@ -2,6 +2,7 @@
 
 use super::waits::SlowWaitTracker;
 use crate::host::now_ns;
+use crate::model::{Error, refused};
 use base::Incarnation;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -66,9 +67,10 @@ impl Options {
     }
 
     /// The size of the lock table.
-    pub(crate) fn locks_max(&self) -> usize {
-        let of_test = std::env::var(LOCKS_VARIABLE).ok().and_then(|locks| locks.parse().ok());
-        of_test.unwrap_or((self.lock_table_mib << 20) / LOCK_BYTES).clamp(LOCKS_MIN, u32::MAX as usize)
+    pub(crate) fn locks_max(&self) -> Result<usize, Error> {
+        let of_test =
+            std::env::var_os(LOCKS_VARIABLE).map(|text| parse_locks(&text.to_string_lossy())).transpose()?;
+        Ok(of_test.unwrap_or((self.lock_table_mib << 20) / LOCK_BYTES).clamp(LOCKS_MIN, u32::MAX as usize))
     }
 
     pub(crate) fn writeback_buffers(&self) -> usize {
@@ -99,3 +101,22 @@ impl Default for Options {
 }
 
 pub(crate) const CACHE_BYTES_DEFAULT: u64 = 32 << 20;
+
+fn parse_locks(text: &str) -> Result<usize, Error> {
+    let why = || format!("{text:?} is not a number of locks; set it to one, or unset it");
+    text.trim().parse().map_err(|_| refused(LOCKS_VARIABLE, why()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_size_of_the_lock_table_is_refused_by_name() {
+        assert_eq!(parse_locks("160").unwrap(), 160);
+        for bad in ["", "-1", "4M"] {
+            let error = parse_locks(bad).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("SSI_TEST_LOCK_TABLE: {bad:?} is not")), "{error}");
+        }
+    }
+}
