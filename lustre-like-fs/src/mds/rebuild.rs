@@ -12,7 +12,7 @@ pub use schedule::run;
 use super::leader::{InodeSet, Leader};
 use super::placements::Placements;
 use super::scrubber::Scrubber;
-use super::stores::{Delivery, RebuildAction, StoreHealth, StoreStates, Stores};
+use super::stores::{Delivery, RebuildAction, StoreStates, Stores};
 use crate::host::FileMutex;
 use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
@@ -22,9 +22,11 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use progress::RepairProgress;
 use rustix::io::Errno;
+use schedule::Job;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 /// Failures of one object before it waits for the next retry.
 const FAILURES_MAX: usize = 2;
@@ -38,12 +40,22 @@ pub struct Rebuilder {
     scrubber: Arc<Scrubber>,
     /// The files that wait for the next retry.
     failed: Mutex<InodeSet>,
-    /// The objects that are under way, and whether they have become due again.
-    running: Mutex<BTreeMap<ObjectId, bool>>,
+    /// The objects that are under way, each with its next job if it has become due again.
+    running: Mutex<BTreeMap<ObjectId, Option<Job>>>,
+    /// Changes when the lists are about to be walked for other states of the stores.
+    plan: watch::Sender<()>,
     progress: RepairProgress,
     busy: FileMutex,
     /// Held while a file is moved off full stores. Half of a move would look as if no other store were left.
     making_room: FileMutex,
+}
+
+/// A copy's place among those that its stores have under way.
+struct Admission {
+    stores: BTreeSet<StoreNumber>,
+    /// The bytes for which the stores' rates have been waited for already.
+    prepaid: u64,
+    _permits: Vec<OwnedSemaphorePermit>,
 }
 
 impl Rebuilder {
@@ -53,8 +65,8 @@ impl Rebuilder {
         placements: Arc<Placements>,
         scrubber: Arc<Scrubber>,
     ) -> Rebuilder {
-        let (failed, running, progress, busy, making_room) = Default::default();
-        Rebuilder { leader, stores, placements, scrubber, failed, running, progress, busy, making_room }
+        let (failed, running, plan, progress, busy, making_room) = Default::default();
+        Rebuilder { leader, stores, placements, scrubber, failed, running, plan, progress, busy, making_room }
     }
 
     /// The bytes that are left to copy, and those that are copied in a second.
@@ -63,14 +75,15 @@ impl Rebuilder {
     }
 
     /// Does all that can be done for one object. False if something has failed, and should be tried again.
-    async fn repair(&self, delivery: Delivery, object: ObjectId) -> Result<bool, Error> {
+    async fn repair(&self, job: Job) -> Result<bool, Error> {
+        let Job { object, delivery, .. } = job;
         let _turn = self.lock(object).await;
         Box::pin(self.reinstate(object)).await?;
-        Ok(self.rebuild(delivery, object).await? & self.remove_garbage(delivery, object).await?)
+        Ok(self.rebuild(job).await? & self.remove_garbage(delivery, object).await?)
     }
 
-    async fn rebuild(&self, delivery: Delivery, object: ObjectId) -> Result<bool, Error> {
-        let (mut failed, mut compared) = (Vec::new(), None);
+    async fn rebuild(&self, Job { object, delivery, bytes, mut plan }: Job) -> Result<bool, Error> {
+        let (mut failed, mut compared, mut has_begun) = (Vec::new(), None, false);
         while failed.len() < FAILURES_MAX {
             let read = self.leader.read(|namespace| {
                 let wanted = namespace.inode(object.ino)?.map(|inode| namespace.wanted_copies(&inode));
@@ -79,14 +92,21 @@ impl Rebuilder {
             let Some((copies, wanted)) = read.await? else { break };
             let (store, result) = match self.stores.latest().next_step(&copies, wanted, &failed) {
                 None => break,
-                Some(RebuildAction::CopyTo(store)) => (
-                    store,
-                    self.copy(delivery, &copies, store, true).await.map(|damage| compared = Some(damage)),
-                ),
+                Some(RebuildAction::CopyTo(store)) => {
+                    let admission = tokio::select! {
+                        biased;
+                        // The object is still in its lists, so the new walk finds it if it is still due.
+                        _ = plan.changed(), if !has_begun => break,
+                        admission = self.admit(delivery, &copies, store, bytes) => admission?,
+                    };
+                    let copied = self.copy(delivery, object, store, Some(admission)).await;
+                    (store, copied.map(|damage| compared = Some(damage)))
+                }
                 Some(RebuildAction::Remove(store)) => {
                     (store, self.unlist(delivery, object, store, compared.clone()).await)
                 }
             };
+            has_begun = true;
             match result {
                 Ok(()) | Err(Error::Errno(Errno::NOENT)) => {}
                 Err(Error::Stopped) => return Err(Error::Stopped),
@@ -129,18 +149,34 @@ impl Rebuilder {
         self.leader.run(|change| change.move_stale_copy(object, store, false)).await
     }
 
-    /// Copies an object to `target`. Returns the damage that no copy could repair.
-    async fn copy(
+    /// Waits until an object of this size may be copied to `target`. It changes no record, so it can be given up.
+    async fn admit(
         &self,
         delivery: Delivery,
         copies: &ObjectCopies,
         target: StoreNumber,
-        is_throttled: bool,
+        bytes: u64,
+    ) -> Result<Admission, Error> {
+        let states = self.stores.latest();
+        let stores =
+            copies.current.iter().copied().filter(|store| states.serves(*store)).chain([target]).collect();
+        let (_permits, mut prepaid) = (self.stores.admit(delivery.weight(bytes), &stores).await, 0);
+        if delivery == Delivery::InPage {
+            // So many are under way that paying afterwards would allow a long burst.
+            prepaid = bytes.min(schedule::PAGED_BYTES_MAX);
+            self.stores.pay_for(&stores, prepaid).await?;
+        }
+        Ok(Admission { stores, prepaid, _permits })
+    }
+
+    /// Copies an object to `target`, at any rate if it has no `admission`. Returns the damage that no copy could repair.
+    async fn copy(
+        &self,
+        delivery: Delivery,
+        object: ObjectId,
+        target: StoreNumber,
+        mut admission: Option<Admission>,
     ) -> Result<Vec<Damage>, Error> {
-        let (object, stores) = (ObjectId::from(copies.object), self.stores.latest());
-        let involved: BTreeSet<_> =
-            copies.current.iter().copied().filter(|store| stores.serves(*store)).chain([target]).collect();
-        let _admitted = if is_throttled { self.stores.admit(delivery, &involved).await } else { Vec::new() };
         // The wait may have been long.
         let read = self.leader.read(|namespace| {
             let map = namespace.inode(object.ino)?.and_then(|inode| inode.objects).unwrap_or_default();
@@ -162,18 +198,11 @@ impl Rebuilder {
         self.leader.run(|change| change.add_stale_copy(object, target)).await?;
         self.leader.revoke_vouchers(object.ino).await?;
         let (source, rebuild) = self.placements.begin_rebuild(delivery, object, target).await?;
-        let replaces = |store: &StoreNumber| {
-            matches!(stores.health(*store), StoreHealth::Lost | StoreHealth::Draining)
-                || (*store != target && copies.emptied.contains(store))
-        };
-        let running = self.progress.begin(object, if copies.listed.iter().any(replaces) { bytes } else { 0 });
+        let running = self.progress.begin(copies, target, bytes);
         let (mut step, mut damage) = (RebuildStep { rebuild, offset: None }, Vec::new());
         let copied = async {
-            let (source, mut prepaid) = (source.ok_or(Errno::NOENT)?, 0);
+            let source = source.ok_or(Errno::NOENT)?;
             if delivery == Delivery::InPage {
-                // So many are under way that paying afterwards would allow a long burst.
-                prepaid = bytes.min(schedule::PAGED_BYTES_MAX);
-                self.stores.pay_for(&involved, prepaid).await?;
                 let hint = || ObjectCall::Prefetch(ObjectList::of([copies.object]));
                 join_all(
                     [source, target].map(|store| self.stores.call(delivery, store, copies.object, hint())),
@@ -185,10 +214,12 @@ impl Rebuilder {
                     self.stores.call(delivery, source, copies.object, ObjectCall::Rebuild(step)).await?;
                 self.scrubber.note_damage(object, step.offset.unwrap_or(0), &response)?;
                 damage.extend(response.damage.into_iter().filter(|damage| !damage.repaired));
-                if is_throttled && (prepaid == 0 || response.length > prepaid) {
-                    self.stores.pay_for(&involved, response.length - prepaid).await?;
+                if let Some(Admission { stores, prepaid, .. }) = &mut admission {
+                    if *prepaid == 0 || response.length > *prepaid {
+                        self.stores.pay_for(stores, response.length - *prepaid).await?;
+                    }
+                    *prepaid = prepaid.saturating_sub(response.length);
                 }
-                prepaid = prepaid.saturating_sub(response.length);
                 running.advance(response.length);
                 step.offset = response.offset;
                 if step.offset.is_none() {

@@ -10,6 +10,7 @@ pub use calls::{CopyObservation, StoreReplies};
 pub use pages::Delivery;
 pub use plan::{RebuildAction, StoreHealth, StoreStates};
 pub use reports::{headroom, is_full};
+pub use throttle::WEIGHT_MAX;
 
 use super::leader::{Leader, LeaderStore};
 use crate::model::{Error, NodeRecord, Racks, StoreNumber, Topology, distinct_nodes};

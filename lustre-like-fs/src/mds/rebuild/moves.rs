@@ -178,7 +178,9 @@ impl Rebuilder {
         };
         // The repairs clean up whatever a failed move leaves.
         self.leader.due.repairs.add(object.ino);
-        let damage = self.copy(Delivery::AtOnce, &copies, to, is_throttled).await?;
+        let admission =
+            if is_throttled { Some(self.admit(Delivery::AtOnce, &copies, to, 0).await?) } else { None };
+        let damage = self.copy(Delivery::AtOnce, object, to, admission).await?;
         self.unlist(Delivery::AtOnce, object, from, Some(damage)).await?;
         self.remove_garbage(Delivery::AtOnce, object).await.map(drop)
     }

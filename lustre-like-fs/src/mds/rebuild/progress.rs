@@ -1,7 +1,8 @@
 //! How much is left to rebuild, and how fast that goes.
 
 use crate::mds::stores::{StoreHealth, StoreStates};
-use crate::model::ObjectId;
+use crate::model::{ObjectId, StoreNumber};
+use crate::namespace::ObjectCopies;
 use crate::namespace::file_groups::{FileCounters, FileGroup};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -19,8 +20,15 @@ struct Meter {
     copied: u64,
     /// Earlier values of `copied`, since the copying last paused.
     samples: VecDeque<(Instant, u64)>,
-    /// For each object that is being copied, the bytes that the counters have but that are not left.
-    excess: HashMap<ObjectId, u64>,
+    running: HashMap<ObjectId, CopyProgress>,
+}
+
+struct CopyProgress {
+    /// The counters that may have this copy: that of its stale target, and those of the copies that it may replace.
+    target: FileGroup,
+    replaced: Vec<FileGroup>,
+    bytes: u64,
+    copied: u64,
 }
 
 /// An object that is being copied.
@@ -30,21 +38,26 @@ pub struct RunningCopy<'a> {
 }
 
 impl RepairProgress {
-    /// `counted_twice`: the size of an object that now has a stale copy besides the one that is to be replaced.
-    pub fn begin(&self, object: ObjectId, counted_twice: u64) -> RunningCopy<'_> {
-        let meter = &mut *self.0.lock();
-        meter.excess.insert(object, counted_twice);
+    /// For an object of this size, which has a stale copy on `target` by now.
+    pub fn begin(&self, copies: &ObjectCopies, target: StoreNumber, bytes: u64) -> RunningCopy<'_> {
+        let (object, meter) = (copies.object.into(), &mut *self.0.lock());
+        let emptied = copies.emptied.iter().copied().filter(|store| *store != target).map(FileGroup::Stale);
+        let replaced = copies.listed.iter().copied().map(FileGroup::OnStore).chain(emptied).collect();
+        meter
+            .running
+            .insert(object, CopyProgress { target: FileGroup::Stale(target), replaced, bytes, copied: 0 });
         if meter.samples.is_empty() {
             meter.samples.push_back((Instant::now(), meter.copied));
         }
         RunningCopy { progress: self, object }
     }
 
-    /// To be called about once a second.
-    pub fn sample(&self) {
+    /// To be called about once a second. `has_jobs` includes those that wait for the stores' rates.
+    pub fn sample(&self, has_jobs: bool) {
         let meter = &mut *self.0.lock();
-        let is_idle =
-            meter.excess.is_empty() && meter.samples.back().is_none_or(|(_, copied)| *copied == meter.copied);
+        let is_idle = !has_jobs
+            && meter.running.is_empty()
+            && meter.samples.back().is_none_or(|(_, copied)| *copied == meter.copied);
         meter.samples.retain(|(at, _)| !is_idle && at.elapsed() < RATE_PERIOD);
         meter.samples.extend((!is_idle).then(|| (Instant::now(), meter.copied)));
     }
@@ -69,7 +82,14 @@ impl RepairProgress {
         };
         let due: u64 =
             groups.iter().filter(|(group, _)| is_due(group)).map(|(_, counters)| counters.bytes).sum();
-        due.saturating_sub(self.0.lock().excess.values().sum())
+        // A running copy counts once, with its rest, even if its drain has been cancelled.
+        let (mut counted, mut left) = (0, 0);
+        for copy in self.0.lock().running.values() {
+            counted +=
+                copy.bytes * (u64::from(is_due(&copy.target)) + u64::from(copy.replaced.iter().any(is_due)));
+            left += copy.bytes.saturating_sub(copy.copied);
+        }
+        due.saturating_sub(counted) + left
     }
 }
 
@@ -77,12 +97,49 @@ impl RunningCopy<'_> {
     pub fn advance(&self, bytes: u64) {
         let mut meter = self.progress.0.lock();
         meter.copied += bytes;
-        meter.excess.entry(self.object).and_modify(|excess| *excess += bytes);
+        meter.running.entry(self.object).and_modify(|copy| copy.copied += bytes);
     }
 }
 
 impl Drop for RunningCopy<'_> {
     fn drop(&mut self) {
-        self.progress.0.lock().excess.remove(&self.object);
+        self.progress.0.lock().running.remove(&self.object);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_running_copy_counts_once_whether_or_not_its_drain_goes_on() {
+        let (progress, [from, to]) = (RepairProgress::default(), [1, 2].map(StoreNumber));
+        let copies = ObjectCopies {
+            object: Default::default(),
+            listed: vec![from],
+            current: vec![from],
+            emptied: Vec::new(),
+        };
+        let mut groups = BTreeMap::<FileGroup, FileCounters>::new();
+        groups.entry(FileGroup::OnStore(from)).or_default().bytes = 1_000;
+        groups.entry(FileGroup::Stale(to)).or_default().bytes = 100;
+        let running = progress.begin(&copies, to, 100);
+        running.advance(30);
+        let left = |health| {
+            let health = [(from, health), (to, StoreHealth::Good)].into();
+            progress.bytes_left(&groups, &StoreStates { health, ..StoreStates::default() })
+        };
+        assert_eq!([StoreHealth::Draining, StoreHealth::Good].map(left), [970, 70]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_rate_includes_the_time_that_copies_wait() {
+        let progress = RepairProgress::default();
+        for second in 1..=8 {
+            progress.sample(true);
+            tokio::time::advance(Duration::from_secs(1)).await;
+            progress.0.lock().copied = second / 4 * 400;
+        }
+        assert_eq!(progress.bytes_per_second(), 100);
     }
 }

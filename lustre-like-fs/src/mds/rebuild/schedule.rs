@@ -4,18 +4,20 @@
 
 use super::Rebuilder;
 use crate::mds::leader::{FILES_PER_PAGE, ListWalk, logged};
-use crate::mds::stores::{Delivery, RebuildAction, StoreHealth, StoreStates};
+use crate::mds::stores::{Delivery, RebuildAction, StoreHealth, StoreStates, WEIGHT_MAX};
 use crate::model::record::marks_prefix;
 use crate::model::{Error, ObjectId};
 use crate::namespace::file_groups::FileGroup;
 use crate::namespace::{Store, read_all};
 use crate::rpc::COPIES_PER_STORE;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedMutexGuard, mpsc};
+use tokio::sync::{OwnedMutexGuard, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -34,6 +36,16 @@ enum Urgency {
     /// Objects that have one copy in service, and can get another.
     LastCopy,
     Any,
+}
+
+/// An object that needs something.
+pub struct Job {
+    pub object: ObjectId,
+    pub delivery: Delivery,
+    /// Its length, as last recorded. Holes count, or it would wait for their rate after it has begun.
+    pub bytes: u64,
+    /// Changes when the job's place in the order no longer holds. Unless it has begun, it then gives way.
+    pub plan: watch::Receiver<()>,
 }
 
 impl StoreStates {
@@ -64,45 +76,48 @@ pub async fn run(rebuilder: &Arc<Rebuilder>) {
     tokio::join!(biased; work(rebuilder, receiver), feed_files(rebuilder, &sender), feed_lists(rebuilder, &sender));
 }
 
-async fn work(rebuilder: &Arc<Rebuilder>, mut objects: mpsc::Receiver<(ObjectId, Delivery)>) {
-    let (mut running, mut weight) = (JoinSet::new(), 0);
-    let most = || rebuilder.stores.latest().objects_at_once() * Delivery::AtOnce.weight();
+async fn work(rebuilder: &Arc<Rebuilder>, mut objects: mpsc::Receiver<Job>) {
+    let (mut running, mut weight) = (JoinSet::<usize>::new(), 0);
+    let most = || rebuilder.stores.latest().objects_at_once() * WEIGHT_MAX;
     loop {
         tokio::select! {
             biased;
             Some(ended) = running.join_next() => match ended {
-                Ok(delivery) => weight -= Delivery::weight(delivery),
+                Ok(own) => weight -= own,
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 // The runtime is shutting down.
                 Err(_) => {}
             },
-            Some((object, delivery)) = objects.recv(), if weight < most() => {
-                if !*rebuilder.running.lock().entry(object).and_modify(|again| *again = true).or_default() {
-                    weight += delivery.weight();
-                    running.spawn(repair_while_due(rebuilder.clone(), object, delivery));
+            Some(job) = objects.recv(), if weight < most() => match rebuilder.running.lock().entry(job.object) {
+                _ if job.plan.has_changed().unwrap_or(true) => {}
+                Entry::Occupied(mut next) => drop(next.insert(Some(job))),
+                Entry::Vacant(place) => {
+                    let own = job.delivery.weight(job.bytes);
+                    place.insert(None);
+                    weight += own;
+                    running.spawn(repair_while_due(rebuilder.clone(), job).map(move |()| own));
                 }
-            }
+            },
         }
     }
 }
 
 /// It repeats only this object: two of one file would otherwise keep making each other due.
-async fn repair_while_due(rebuilder: Arc<Rebuilder>, object: ObjectId, delivery: Delivery) -> Delivery {
+async fn repair_while_due(rebuilder: Arc<Rebuilder>, mut job: Job) {
+    let object = job.object;
     loop {
-        let is_done = logged(rebuilder.repair(delivery, object).await);
+        let is_done = logged(rebuilder.repair(job).await);
         let mut running = rebuilder.running.lock();
-        let is_due_again = running.remove(&object) == Some(true);
-        if !is_done {
-            rebuilder.failed.lock().add(object.ino);
+        match running.remove(&object).flatten() {
+            _ if !is_done => return rebuilder.failed.lock().add(object.ino),
+            Some(next) => job = next,
+            None => return,
         }
-        if !is_done || !is_due_again {
-            return delivery;
-        }
-        running.insert(object, false);
+        running.insert(object, None);
     }
 }
 
-async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<(ObjectId, Delivery)>) {
+async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<Job>) {
     loop {
         let inos = {
             let mut due = rebuilder.leader.due.repairs.files.lock();
@@ -117,8 +132,9 @@ async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<(ObjectId, Del
 }
 
 /// Walks the lists again whenever the stores change. What has been repaired has left them, so that costs little.
-async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<(ObjectId, Delivery)>) {
+async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<Job>) {
     let (repairs, mut retry_at, mut pause) = (&rebuilder.leader.due.repairs, Instant::now(), RETRY[0]);
+    let mut planned_for = rebuilder.stores.latest();
     loop {
         repairs.files.lock().all = false;
         let Some(stores) = logged(rebuilder.stores.states().map(Some)) else {
@@ -126,6 +142,12 @@ async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<(ObjectId, Del
             sleep(IDLE_CHECK).await;
             continue;
         };
+        // Incomplete lists would not bring back the jobs that give way.
+        if !std::mem::replace(&mut planned_for, stores.clone()).is_like(&stores)
+            && logged(rebuilder.leader.namespace(|namespace| Ok(namespace.is_indexed())))
+        {
+            rebuilder.plan.send_replace(());
+        }
         let (mut walk, mut has_ended) = (pin!(rebuilder.walk_lists(&stores, objects)), false);
         while !repairs.files.lock().all {
             tokio::select! {
@@ -137,7 +159,8 @@ async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<(ObjectId, Del
                 _ = timeout(IDLE_CHECK, repairs.stores_changed.notified()) => {}
             }
             logged(rebuilder.stores.weigh_stores());
-            rebuilder.progress.sample();
+            let has_jobs = !rebuilder.running.lock().is_empty();
+            rebuilder.progress.sample(has_jobs);
             if !rebuilder.stores.latest().is_like(&stores) {
                 pause = RETRY[0];
                 break;
@@ -160,11 +183,7 @@ impl Rebuilder {
     }
 
     /// Goes through all lists at once, first for the objects with the fewest copies. False if the lists are incomplete.
-    async fn walk_lists(
-        &self,
-        stores: &StoreStates,
-        objects: &mpsc::Sender<(ObjectId, Delivery)>,
-    ) -> Result<bool, Error> {
+    async fn walk_lists(&self, stores: &StoreStates, objects: &mpsc::Sender<Job>) -> Result<bool, Error> {
         let (lists, is_indexed) = self.leader.namespace(|namespace| {
             let lists =
                 namespace.index.groups.keys().filter_map(|group| Some((*group, stores.urgency(*group)?)));
@@ -188,7 +207,7 @@ impl Rebuilder {
         &self,
         group: FileGroup,
         urgency: Urgency,
-        objects: &mpsc::Sender<(ObjectId, Delivery)>,
+        objects: &mpsc::Sender<Job>,
     ) -> Result<bool, Error> {
         let (mut walk, mut has_others) = (ListWalk::new(vec![group], 0), false);
         while let Some(inos) = self.leader.next_listed(&mut walk).await? {
@@ -199,13 +218,8 @@ impl Rebuilder {
     }
 
     /// Hands the objects of these files that need something to the workers. True if some were not urgent enough.
-    async fn feed(
-        &self,
-        inos: &[u64],
-        urgency: Urgency,
-        objects: &mpsc::Sender<(ObjectId, Delivery)>,
-    ) -> Result<bool, Error> {
-        let stores = self.stores.latest();
+    async fn feed(&self, inos: &[u64], urgency: Urgency, objects: &mpsc::Sender<Job>) -> Result<bool, Error> {
+        let (plan, stores) = (self.plan.subscribe(), self.stores.latest());
         let due = self.leader.read(|namespace| {
             read_all(inos.iter().map(|&ino| {
                 let (marks, inode) = (namespace.marks_of(ino), namespace.inode(ino)?);
@@ -213,8 +227,8 @@ impl Rebuilder {
                 let marked = marks?
                     .into_keys()
                     .filter(|(_, store)| stores.serves(*store) || !stores.health.contains_key(store));
-                let mut due: BTreeMap<ObjectId, (Urgency, Delivery)> =
-                    marked.map(|(object, _)| (object, (Urgency::Any, Delivery::InPage))).collect();
+                let mut due: BTreeMap<ObjectId, (Urgency, Delivery, u64)> =
+                    marked.map(|(object, _)| (object, (Urgency::Any, Delivery::InPage, 0))).collect();
                 if let Some(inode) = &inode {
                     let wanted = namespace.wanted_copies(inode);
                     let records = inode.objects.iter().flat_map(|map| &map.objects);
@@ -238,7 +252,11 @@ impl Rebuilder {
                         let urgency = if is_urgent { Urgency::LastCopy } else { Urgency::Any };
                         due.insert(
                             copies.object.into(),
-                            (urgency, if is_paged { Delivery::InPage } else { Delivery::AtOnce }),
+                            (
+                                urgency,
+                                if is_paged { Delivery::InPage } else { Delivery::AtOnce },
+                                record.stat.length,
+                            ),
                         );
                     }
                 }
@@ -246,9 +264,12 @@ impl Rebuilder {
             }))
         });
         let mut has_others = false;
-        for (object, (own, delivery)) in due.await?.into_iter().flatten() {
+        for (object, (own, delivery, bytes)) in due.await?.into_iter().flatten() {
             if urgency == Urgency::Any || own == urgency {
-                objects.send((object, delivery)).await.map_err(|_| Error::Stopped)?;
+                objects
+                    .send(Job { object, delivery, bytes, plan: plan.clone() })
+                    .await
+                    .map_err(|_| Error::Stopped)?;
             } else {
                 has_others = true;
             }

@@ -17,12 +17,16 @@ const BUSY_DIVISOR: u32 = 4;
 /// Time that was not used counts for this long, so that the timer's granularity does not lower the rate.
 const CARRY_OVER: Duration = Duration::from_millis(50);
 
+/// The weight of an object whose calls are not in pages.
+pub const WEIGHT_MAX: usize = 16;
+const BYTES_PER_WEIGHT: u64 = 256 << 10;
+
 impl Delivery {
-    /// An object's share of what may be under way. One in a page mostly waits for the others.
-    pub fn weight(self) -> usize {
+    /// An object's share of what may be under way. A small one in a page mostly waits for the others.
+    pub fn weight(self, bytes: u64) -> usize {
         match self {
-            Delivery::AtOnce => 16,
-            Delivery::InPage => 1,
+            Delivery::AtOnce => WEIGHT_MAX,
+            Delivery::InPage => (bytes.div_ceil(BYTES_PER_WEIGHT) as usize).clamp(1, WEIGHT_MAX),
         }
     }
 }
@@ -42,8 +46,7 @@ struct Lane {
 
 impl Default for Lane {
     fn default() -> Lane {
-        let [copies, unpaged] =
-            [Delivery::AtOnce.weight(), 1].map(|each| Arc::new(Semaphore::new(each * COPIES_PER_STORE)));
+        let [copies, unpaged] = [WEIGHT_MAX, 1].map(|each| Arc::new(Semaphore::new(each * COPIES_PER_STORE)));
         Lane { paid: Instant::now().into(), copies, unpaged }
     }
 }
@@ -54,11 +57,13 @@ impl Lane {
         let mut paid = self.paid.lock().await;
         let Some(mib_s) = mib_s()? else { return Ok(()) };
         let now = Instant::now();
-        *paid = now.checked_sub(CARRY_OVER).unwrap_or(now).max(*paid)
+        let until = now.checked_sub(CARRY_OVER).unwrap_or(now).max(*paid)
             + Duration::from_secs_f64(bytes as f64 / f64::from(1 << 20) / mib_s);
-        if *paid > now {
-            sleep_until(*paid).await;
+        if until > now {
+            sleep_until(until).await;
         }
+        // A wait that is given up leaves no debt.
+        *paid = until;
         Ok(())
     }
 }
@@ -69,15 +74,10 @@ impl Stores {
     }
 
     /// Waits until the stores can take part in one more copy. They are taken in order, so no two wait for each other.
-    pub async fn admit(
-        &self,
-        delivery: Delivery,
-        stores: &BTreeSet<StoreNumber>,
-    ) -> Vec<OwnedSemaphorePermit> {
+    pub async fn admit(&self, weight: usize, stores: &BTreeSet<StoreNumber>) -> Vec<OwnedSemaphorePermit> {
         let mut permits = Vec::new();
         for store in stores {
-            permits
-                .extend(self.lane(*store).copies.clone().acquire_many_owned(delivery.weight() as u32).await);
+            permits.extend(self.lane(*store).copies.clone().acquire_many_owned(weight as u32).await);
         }
         permits
     }

@@ -55,3 +55,26 @@ fn first_reads_need_no_placements_and_a_drain_keeps_their_data() {
         sum
     );
 }
+
+#[test]
+fn a_cancelled_drain_gives_up_the_copies_that_wait_for_the_rate() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "cd /ssi; ssi fs status --wait; ssi fs config --store-rebuild-rate 1");
+    let sum = cluster.ok(1, "cd /ssi; head -c 40M /dev/urandom | split -b 1M; cat x* | md5sum");
+    cluster.ok(1, "ssi fs sync");
+    wait_until("the objects have versions", PATIENCE, || json(&cluster, "status")["unconfirmed"] == 0);
+    let bytes = || json(&cluster, "status")["disks"][2]["bytes"].as_u64().unwrap();
+    let before = bytes();
+    // The drain goes on without its command.
+    cluster.ok(1, "ssi fs drain 3:0 & until ssi fs status | grep -q 'to copy'; do kill -0 $! || exit; sleep 0.1; done; kill $!");
+    wait_until("a copy has moved", PATIENCE, || bytes() < before);
+    cluster.ok(1, "ssi fs drain --cancel 3:0");
+    let at_cancel = bytes();
+    // A copy that waits has no stale mark yet, and those that have been paid for may still end.
+    let status = json(&cluster, "status");
+    let stale = status["disks"].as_array().unwrap().iter().map(|disk| disk["stale_copies"].as_u64().unwrap());
+    assert!(stale.sum::<u64>() <= 6, "{status}");
+    cluster.ok(1, "ssi fs config --store-rebuild-rate 100; ssi fs status --wait; ssi fs check");
+    assert!(bytes() + (6 << 20) >= at_cancel);
+    assert_eq!(cluster.ok(2, "cat /ssi/x* | md5sum"), sum);
+}
