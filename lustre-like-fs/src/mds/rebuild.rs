@@ -131,6 +131,7 @@ impl Rebuilder {
         store: StoreNumber,
         compared: Option<Vec<Damage>>,
     ) -> Result<(), Error> {
+        let follows_copy = compared.is_some();
         let damage = match compared {
             Some(damage) => damage,
             None => Box::pin(self.scrubber.scrub_object(object)).await?,
@@ -143,7 +144,9 @@ impl Rebuilder {
             return Err(Errno::UCLEAN.into());
         }
         let is_spare = copies.current.iter().any(|other| *other != store && self.stores.is_up(*other));
-        if !is_spare || !self.placements.mark_stale_by(delivery, object, &[store]).await? {
+        // The end of a rebuild has just invalidated the placement, and only the holder of the object's lock removes a mark.
+        let is_marked = follows_copy && copies.listed.contains(&store) && !copies.current.contains(&store);
+        if !is_spare || !(is_marked || self.placements.mark_stale_by(delivery, object, &[store]).await?) {
             return Err(Errno::AGAIN.into());
         }
         self.leader.run(|change| change.move_stale_copy(object, store, false)).await

@@ -1,7 +1,6 @@
 //! The numbers that name object stores: a node, and one of its disks. Also the space of such a disk.
 
 use base::NodeId;
-use std::collections::BTreeSet;
 use std::fmt;
 
 const DISK_SHIFT: u32 = 16;
@@ -65,7 +64,10 @@ impl fmt::Display for StoreNumber {
 
 /// How many copies these stores count for. While a copy moves between two disks of a node, both have it.
 pub fn distinct_nodes(stores: impl IntoIterator<Item = StoreNumber>) -> usize {
-    BTreeSet::from_iter(stores.into_iter().map(StoreNumber::node)).len()
+    let mut nodes = Vec::from_iter(stores.into_iter().map(StoreNumber::node));
+    nodes.sort_unstable();
+    nodes.dedup();
+    nodes.len()
 }
 
 /// Space on an object server's disk.

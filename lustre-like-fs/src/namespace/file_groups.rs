@@ -108,23 +108,30 @@ impl FileCounters {
         self.by_redundancy.iter().map(|(code, files)| (Redundancy::of_code(*code), *files))
     }
 
-    pub fn add(&mut self, other: &FileCounters) {
-        self.combine(other, u64::saturating_add);
+    pub fn add(&mut self, share: &FileShare) {
+        self.combine(share, u64::saturating_add);
     }
 
-    pub fn subtract(&mut self, other: &FileCounters) {
-        self.combine(other, u64::saturating_sub);
+    pub fn subtract(&mut self, share: &FileShare) {
+        self.combine(share, u64::saturating_sub);
     }
 
-    fn combine(&mut self, other: &FileCounters, apply: fn(u64, u64) -> u64) {
-        self.files = apply(self.files, other.files);
-        (self.copies, self.bytes) = (apply(self.copies, other.copies), apply(self.bytes, other.bytes));
-        for (code, files) in &other.by_redundancy {
-            let count = self.by_redundancy.entry(*code).or_default();
-            *count = apply(*count, *files);
+    fn combine(&mut self, share: &FileShare, apply: fn(u64, u64) -> u64) {
+        self.files = apply(self.files, 1);
+        (self.copies, self.bytes) = (apply(self.copies, share.copies), apply(self.bytes, share.bytes));
+        if let Some(code) = share.redundancy.map(Redundancy::code) {
+            let files = apply(self.by_redundancy.get(&code).copied().unwrap_or(0), 1);
+            super::put_or_remove(&mut self.by_redundancy, code, (files > 0).then_some(files));
         }
-        self.by_redundancy.retain(|_, files| *files > 0);
     }
+}
+
+/// What one file adds to the [`FileCounters`] of a group.
+#[derive(Clone, Default, PartialEq)]
+pub struct FileShare {
+    copies: u64,
+    bytes: u64,
+    redundancy: Option<Redundancy>,
 }
 
 /// The stale marks of one file, each with whether nothing is left of its copy.
@@ -177,11 +184,10 @@ impl FileShape {
     }
 
     /// The groups that the file is in, and what it adds to their counters.
-    pub fn groups(&self) -> BTreeMap<FileGroup, FileCounters> {
-        let mut groups: BTreeMap<FileGroup, FileCounters> = BTreeMap::new();
+    pub fn groups(&self) -> BTreeMap<FileGroup, FileShare> {
+        let mut groups: BTreeMap<FileGroup, FileShare> = BTreeMap::new();
         let mut add = |group, copies: usize, bytes: u64| {
-            let counters =
-                groups.entry(group).or_insert_with(|| FileCounters { files: 1, ..Default::default() });
+            let counters = groups.entry(group).or_default();
             counters.copies += copies as u64;
             counters.bytes += copies as u64 * bytes;
         };
@@ -206,26 +212,28 @@ impl FileShape {
         groups
     }
 
-    fn add_redundancy(&self, groups: &mut BTreeMap<FileGroup, FileCounters>) {
-        let Some(current) = self.serving(|_| true).map(|nodes| nodes.len()).min() else { return };
-        let mut without = BTreeMap::from([(FileGroup::All, current)]);
+    fn add_redundancy(&self, groups: &mut BTreeMap<FileGroup, FileShare>) {
+        let nodes = self.objects.iter().map(|object| distinct_nodes(object.current.iter().copied()));
+        let Some(current) = nodes.min() else { return };
+        let mut lower = |group, left: usize| {
+            if let Some(share) = groups.get_mut(&group) {
+                let least = share.redundancy.get_or_insert(Redundancy {
+                    wanted: self.wanted,
+                    current,
+                    without: current,
+                });
+                least.without = left.min(least.without);
+            }
+        };
+        lower(FileGroup::All, current);
         for (object, store) in
             self.objects.iter().flat_map(|object| object.listed.iter().map(move |store| (object, *store)))
         {
             let others = || object.current.iter().copied().filter(|other| *other != store);
             let elsewhere = distinct_nodes(others().filter(|other| other.node() != store.node()));
             let has_sibling = others().any(|other| other.node() == store.node());
-            for (group, left) in [
-                (FileGroup::OnNode(store.node()), elsewhere),
-                (FileGroup::OnStore(store), elsewhere + usize::from(has_sibling)),
-            ] {
-                let least = without.entry(group).or_insert(current);
-                *least = left.min(*least);
-            }
-        }
-        for (group, without) in without {
-            let code = Redundancy { wanted: self.wanted, current, without }.code();
-            groups.entry(group).and_modify(|counters| _ = counters.by_redundancy.insert(code, 1));
+            lower(FileGroup::OnNode(store.node()), elsewhere);
+            lower(FileGroup::OnStore(store), elsewhere + usize::from(has_sibling));
         }
     }
 }
