@@ -92,7 +92,12 @@ const ROWS: [ComparedWorkload; 6] = [
         name: "tree",
         workload: small::tree,
         unit: Unit::Micros,
-        results: &[("untar", AtMost(0.5)), ("grep.warm", AtMost(0.4)), ("ls.cold", AtMost(1.0))],
+        results: &[
+            ("untar", AtMost(0.5)),
+            ("grep.warm", AtMost(0.4)),
+            ("ls.cold", AtMost(1.0)),
+            ("du.cold", AtMost(1.0)),
+        ],
     },
 ];
 /// The benchmarks besides the compared workloads. `encrypted` repeats the chosen workloads on an encrypted cluster,

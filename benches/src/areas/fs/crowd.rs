@@ -225,13 +225,19 @@ impl Crowd {
         self.fill(&inos, 256).await?;
         self.share(count, async |one, _| Ok(one.release_locks().await?)).await?;
         let before = self.leader_bytes()?;
-        for one in &self.clients {
-            for &ino in &inos {
-                one.list_with_attributes(Readdir { ino, after: 0, limit: 256 }).await?;
+        for (done, &ino) in inos.iter().enumerate() {
+            if done % 16 == 0 {
+                eprintln!("ssi-benches: {} locks", done * 256 * count);
             }
+            let list = async |one: &UnmountedClient, _| {
+                Ok(one.list_with_attributes(Readdir { ino, after: 0, limit: 256 }).await.map(drop)?)
+            };
+            self.share(count, list).await?;
         }
         if directories > 0 {
-            let locks = self.clients.iter().map(|one| one.stats().locks as f64).sum();
+            let locks =
+                self.load().await.filter(|load| load.node == 1).ok_or("the first leader is gone")?.locks
+                    as f64;
             print_alone("fs.crowd.locks", &[locks], Unit::Count, PerformanceGoal::Least(4e6));
             let bytes = (self.leader_bytes()? - before) / locks;
             print_alone("fs.crowd.bytes_per_lock", &[bytes], Unit::Count, PerformanceGoal::Limit(200.0));
@@ -273,7 +279,7 @@ pub fn load() -> Result<(), Error> {
 pub fn failover() -> Result<(), Error> {
     let stall = |directories| with_crowd(CLIENTS, async |crowd| crowd.stall_with(directories).await);
     let without = stall(0)?;
-    eprintln!("ssi-benches: taking four million locks, which need 5 GiB");
+    eprintln!("ssi-benches: taking four million locks, which need 3 GiB");
     let goal = PerformanceGoal::Limit(without + 2e6);
     compare(
         "fs.crowd.failover",

@@ -1,4 +1,4 @@
-//! IO500's twelve phases and its score, and three workloads of small I/O, on a disk and with the product's defaults.
+//! IO500's twelve phases and its score, and four workloads of small I/O, on a disk and with the product's defaults.
 //!
 //! One process runs on each of two client nodes. They swap files for stats, reads and deletes.
 
@@ -36,13 +36,14 @@ const PHASES: [Row; 12] = [
     ("mdtest-hard.stat", PerSecond, AtLeast(1.0)),
     ("mdtest-hard.read", PerSecond, AtLeast(1.0)),
     ("mdtest-hard.delete", PerSecond, AtLeast(1.0)),
-    ("find", PerSecond, AtLeast(1.0 / 1.5)),
+    ("find", PerSecond, AtLeast(1.0 / 1.2)),
 ];
-const OTHER_RESULTS: [Row; 4] = [
-    ("score", Unit::Count, AtLeast(1.8)),
+const OTHER_RESULTS: [Row; 5] = [
+    ("score", Unit::Count, AtLeast(2.1)),
     ("read4k", PerSecond, AtLeast(1.5)),
     (FSYNC, PerSecond, AtLeast(1.3)),
-    ("create64k", PerSecond, PerformanceGoal::None),
+    ("create64k", PerSecond, AtLeast(1.0 / 0.7)),
+    ("create1m", PerSecond, AtLeast(1.0)),
 ];
 
 /// One round's value of each result.
@@ -216,6 +217,7 @@ fn round(cluster: &Cluster, clients: &[ClientMount; 2], files_max: u64) -> Resul
         ("read4k", 1e6 / run_workers(&[(&clients[1], format!("random {dir}/own0 2000"))])?.concat()[0]),
         (FSYNC, per_second(500, &[(&clients[0], format!("commit {dir}/own0 500"))])?),
         ("create64k", create(["medium0/", "medium1/"], 64 << 10)?.1),
+        ("create1m", create(["medium0/m", "medium1/m"], MIB)?.1),
     ]);
     Ok(rates)
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 const FILES: u64 = 500;
 const FILE_BYTES: u64 = 110 << 10;
-/// Longer than the reads take.
-const CREATE_MILLIS: u64 = 8_000;
+/// The creator runs for this many times as long as the reads have taken alone.
+const CREATOR_FACTOR: f64 = 4.0;
 
 pub fn run() -> Result<(), Error> {
     let (cluster, rounds) = (tcp_cluster(3, "authenticated")?, rounds()?);
@@ -28,11 +28,12 @@ pub fn run() -> Result<(), Error> {
         let stats: serde_json::Value = serde_json::from_str(&cluster.ok(1, "ssi fs stats --json")).ok()?;
         stats["leader"]["requests"].as_f64()
     };
-    let (mut times, mut asked) = ([Vec::new(), Vec::new()], Vec::new());
+    let (mut times, mut asked) = ([Vec::<f64>::new(), Vec::new()], Vec::new());
     for set in 0..2 * rounds {
+        let millis = (times[0].last().unwrap_or(&0.0) * FILES as f64 * CREATOR_FACTOR / 1e3) as u64;
         let tasks = [
             (reader, format!("shuffled {set}/ {FILES} {FILE_BYTES}")),
-            (writer, format!("create-synced new/{set}- {CREATE_MILLIS}")),
+            (writer, format!("create-synced new/{set}- {millis}")),
         ];
         let (before, ends) = (requests(), run_workers(&tasks[..=set % 2])?.concat());
         times[set % 2].push((ends[1] - ends[0]) * 1e6 / FILES as f64);

@@ -38,7 +38,7 @@ pub fn small_files([one, other]: &[ClientMount; 2]) -> Result<Vec<f64>, Error> {
     Ok(rates)
 }
 
-/// Microseconds to unpack a tree, to search it for the second time, and to list it on another node.
+/// Microseconds to unpack a tree, to search it for the second time, and on another node to list it and to size a copy.
 pub fn tree([one, other]: &[ClientMount; 2]) -> Result<Vec<f64>, Error> {
     let (dir, archive) = (one.scratch()?, tempfile::NamedTempFile::new_in("/tmp")?);
     let archive = archive.path().display();
@@ -50,7 +50,12 @@ pub fn tree([one, other]: &[ClientMount; 2]) -> Result<Vec<f64>, Error> {
     let unpack = time(one, format!("tar xf {archive} -C {dir} && sync {dir}"))?;
     let search = format!("test $(grep -r -c define {dir} | wc -l) -gt 100");
     one.shell(&search)?;
-    Ok(vec![unpack, time(one, search)?, time(other, format!("test $(ls -lR {dir} | wc -l) -gt 100"))?])
+    let mut times =
+        vec![unpack, time(one, search)?, time(other, format!("test $(ls -lR {dir} | wc -l) -gt 100"))?];
+    let copy = one.scratch()?;
+    one.shell(&format!("tar xf {archive} -C {copy} && sync {copy}"))?;
+    times.push(time(other, format!("test $(du {copy} | wc -l) -gt 10"))?);
+    Ok(times)
 }
 
 /// Compares the create rate of an empty filesystem with that at a million files, 100,000 of them in the same directory.

@@ -26,7 +26,11 @@ pub fn run(words: &[&str]) -> Result<(), Error> {
     let numbers = if *verb == "shell" { &[] } else { numbers };
     let numbers: Vec<u64> = numbers.iter().map(|word| word.parse()).collect::<Result<_, _>>()?;
     let names = |count| (0..count).map(|file: u64| format!("{path}{file}"));
-    let contents = |name: &str, size| name.bytes().cycle().take(size as usize).collect::<Vec<u8>>();
+    let contents = |name: &str, size: u64| {
+        let mut bytes = name.as_bytes().repeat((size as usize).div_ceil(name.len()));
+        bytes.truncate(size as usize);
+        bytes
+    };
     let sync_directory =
         || File::open(path.rsplit_once('/').map_or(".", |(directory, _)| directory))?.sync_all();
     println!("ready");
