@@ -37,6 +37,10 @@ impl<S: PartialEq> AbandonedCalls<S> {
         self.0.lock().push((scope, end));
     }
 
+    pub(crate) fn has_any(&self, scope: &S) -> bool {
+        self.0.lock().iter().any(|(own, end)| own == scope && !end.0.is_closed())
+    }
+
     /// Waits for the calls in `scope` that were abandoned so far. Later ones do not count, so no wait is circular.
     pub fn ended(&self, scope: &S) -> impl Future<Output = ()> + Send + use<S> {
         let mut calls = self.0.lock();

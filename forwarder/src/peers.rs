@@ -61,8 +61,10 @@ impl From<Priority> for Carriage {
 /// What an abandoned request holds up.
 #[derive(PartialEq)]
 pub enum Scope {
+    /// The changes in a tree, including those of its locks.
     Tree(TreeId),
-    Device(NodeId, Handle),
+    /// All requests for an inode. A device has a node.
+    Inode(TreeId, Option<NodeId>, Handle),
 }
 
 pub struct Peers {

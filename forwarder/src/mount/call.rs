@@ -9,6 +9,7 @@ use crate::wire::{Handle, Invalidation, Reply, Request};
 use base::NodeId;
 use bytes::Bytes;
 use fabric::Priority;
+use fuse::abi::opcode;
 use fuse::{Errno, Header, abi};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -36,8 +37,8 @@ pub struct Call {
     pub outdated: Mutex<Option<(Handle, Vec<Invalidation>)>>,
     /// The file that the call has opened at the owner.
     pub opened: Mutex<Option<u64>>,
-    /// The end of the call's latest request that changes something.
-    change: Mutex<Option<CallEnd>>,
+    /// The end of the call's latest request that changes something, and the second inode of a rename or link.
+    change: Mutex<Option<(CallEnd, Option<Handle>)>>,
 }
 
 impl Call {
@@ -71,28 +72,45 @@ impl Call {
     /// Notes that the caller is being killed. Returns when it may exit without its change overtaking later ones.
     pub async fn abandon(&self) {
         self.caller.send_replace(CallerState::Gone);
-        let Some(change) = self.change.lock().take() else { return };
-        match self.mount.lender {
+        let Some((change, other)) = self.change.lock().take() else { return };
+        if self.mount.lender.is_none() {
+            let inodes = other.iter().chain([&self.inode.handle]).map(|handle| self.scope_of(handle));
+            for scope in inodes.chain([Scope::Tree(self.mount.tree)]) {
+                self.mount.peers.abandoned.add(scope, change.clone());
+            }
+        } else if !matches!(self.operation().0, opcode::SETLK | opcode::SETLKW | opcode::FLUSH) {
             // The successors on a loan's host use its disk directly, so only the delay of this exit holds them back.
-            Some(_) => change.wait().await,
-            None => self.mount.peers.abandoned.add(self.scope(), change),
+            change.wait().await;
         }
     }
 
-    fn scope(&self) -> Scope {
-        self.inode
-            .node
-            .map_or(Scope::Tree(self.mount.tree), |node| Scope::Device(node, self.inode.handle.clone()))
+    fn scope_of(&self, inode: &Handle) -> Scope {
+        Scope::Inode(self.mount.tree, self.inode.node, inode.clone())
     }
 
-    /// The change lasts until the result is dropped. A sync is none: it may take long, and does no harm if it is late.
-    fn begin_change(&self, effect: Effect) -> Option<impl Send + use<>> {
-        use abi::opcode::{FSYNC, FSYNCDIR, GETXATTR};
-        let opcode = abi::InHeader::read_from_prefix(&self.message).ok()?.0.opcode;
-        let is_change = effect != Effect::None && ![FSYNC, FSYNCDIR, GETXATTR].contains(&opcode);
-        let (end, running) = is_change.then(CallEnd::begin)?;
-        *self.change.lock() = Some(end);
-        Some(running)
+    /// The opcode and the arguments.
+    fn operation(&self) -> (u32, &[u8]) {
+        let Ok((header, arguments)) = abi::InHeader::read_from_prefix(&self.message) else { return (0, &[]) };
+        (header.opcode, arguments)
+    }
+
+    /// False if the request does no harm when it is late.
+    fn is_change(&self, effect: Effect) -> bool {
+        match self.operation() {
+            (opcode::FSYNC | opcode::FSYNCDIR | opcode::GETXATTR | opcode::OPENDIR, _) => false,
+            (opcode::OPEN, arguments) if !self.is_device() => {
+                i32::read_from_prefix(arguments).is_ok_and(|(flags, _)| flags & libc::O_TRUNC != 0)
+            }
+            _ => effect != Effect::None,
+        }
+    }
+
+    /// The change lasts until the result is dropped.
+    fn begin_change(&self, request: &Request) -> impl Send + use<> {
+        let has_other = matches!(self.operation().0, opcode::RENAME | opcode::RENAME2 | opcode::LINK);
+        let (end, running) = CallEnd::begin();
+        *self.change.lock() = Some((end, has_other.then(|| request.other.clone())));
+        running
     }
 
     /// The owner, and whether another node would take over.
@@ -114,8 +132,10 @@ impl Call {
                 lender.sequencer.flush().await;
             }
         }
-        let _changing = self.begin_change(effect);
-        peers.abandoned.ended(&self.scope()).await;
+        let changing = self.is_change(effect).then(|| self.begin_change(&request));
+        let is_tree_wide = changing.is_some() && !self.is_device();
+        let scope = if is_tree_wide { Scope::Tree(*tree) } else { self.scope_of(&self.inode.handle) };
+        peers.abandoned.ended(&scope).await;
         loop {
             let flying = in_flight.read().await;
             let (owner, has_standby) = self.owner()?;
@@ -162,11 +182,10 @@ impl Call {
 
     /// The size of a read or write of an exported file.
     fn exported_bytes(&self) -> Option<usize> {
-        let (header, arguments) = abi::InHeader::read_from_prefix(&self.message).ok()?;
-        match header.opcode {
+        match self.operation() {
             _ if self.is_device() || self.mount.lender.is_some() => None,
-            abi::opcode::READ => Some(abi::ReadIn::read_from_prefix(arguments).ok()?.0.size as usize),
-            abi::opcode::WRITE => Some(arguments.len()),
+            (opcode::READ, arguments) => Some(abi::ReadIn::read_from_prefix(arguments).ok()?.0.size as usize),
+            (opcode::WRITE, arguments) => Some(arguments.len()),
             _ => None,
         }
     }

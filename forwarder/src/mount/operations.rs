@@ -5,6 +5,7 @@ use super::effect::Effect;
 use super::inodes::RemoteInode;
 use super::recent::RecentReply;
 use crate::ioctls::{Argument, Ioctl};
+use crate::peers::Scope;
 use crate::wire::{FileState, HeldLock, Reply, Request, fuse_message};
 use bytes::Bytes;
 use fuse::{Errno, Operation, abi, open_flags};
@@ -34,6 +35,8 @@ impl Call {
             |reply| Ok(encode(abi::AttrReply { attr: self.attributes(&reply)?, ..Default::default() }));
         match *operation {
             Operation::Lookup { ref name } => {
+                // A lookup does not wait for a killed writer of the file, so it must not answer the next GETATTR.
+                let is_settled = !self.mount.peers.abandoned.has_any(&Scope::Tree(self.mount.tree));
                 let reply = self.plain(Effect::None).await?;
                 self.check_rename(name, &reply.inode).await?;
                 let entry = self.entry(&reply)?;
@@ -43,7 +46,7 @@ impl Call {
                 if !is_tracked {
                     self.mount.inodes.lock().set_size(entry.nodeid, entry.attr.size);
                 }
-                self.note(entry.nodeid, (!is_tracked).then_some(entry.attr), &reply);
+                self.note(entry.nodeid, (is_settled && !is_tracked).then_some(entry.attr), &reply);
                 Ok(encode(entry))
             }
             Operation::GetAttr { .. } => {

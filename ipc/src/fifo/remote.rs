@@ -56,10 +56,8 @@ impl RemoteFifo {
     /// Reads or writes, after the calls that a signal has cancelled, since their callers may have exited already.
     async fn transfer(&self, operation: Operation, data: Bytes, cancelled: &Event) -> Result<Reply> {
         let abandoned = &self.handle.peer.abandoned;
-        let mut call = std::pin::pin!(async {
-            abandoned.ended(&()).await;
-            self.handle.call_until(operation, data, cancelled).await
-        });
+        cancelled.unless(abandoned.ended(&())).await.ok_or(Errno::INTR)?;
+        let mut call = std::pin::pin!(self.handle.call_until(operation, data, cancelled));
         if let Some(reply) = cancelled.unless(&mut call).await {
             return reply;
         }

@@ -31,6 +31,8 @@ fn a_killed_writers_data_lands_before_its_successors_and_before_its_lock_passes_
     let pid = block(&cluster, &mut killed, "pwrite(f, b'k' * (1 << 20), 0)");
     cluster.ok(1, &format!("kill -KILL {pid}"));
     killed.0.wait().unwrap();
+    // On a slow machine, the watchdog may have continued the owner by now.
+    signal(&owner, Signal::STOP);
     block(&cluster, &mut successor, "pwrite(f, b'S', 0)");
     signal(&owner, Signal::CONT);
     assert_eq!([successor.result(), remote.result()], ["1", "1"]);
