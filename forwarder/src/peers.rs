@@ -247,3 +247,33 @@ impl Link {
         map.live(self.node).is_none_or(|node| node.incarnation > self.incarnation)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Done;
+
+    impl fabric::Service for Done {
+        fn handle(self: Arc<Self>, _: Peer, _: fabric::Message) -> fabric::Reply {
+            fabric::Reply::Now(fabric::Message::default())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_is_not_acknowledged_while_a_failed_copy_could_still_arrive() {
+        let (node, address) = (NodeId(1), SocketAddr::from(([127, 0, 0, 1], 0)));
+        let (local, key) = (Peer { node, role: fabric::Role::Data }, fabric::ClusterKey::from_bytes([7; 32]));
+        let endpoint = Endpoint::bind(fabric::Config::new(local, address, key, "test")).await.unwrap();
+        let peers = Peers::new(endpoint.clone(), "/dev/null/none".into()).unwrap();
+        let (unacknowledged, heard) = (Mutex::default(), Mutex::new(Instant::now()));
+        let link = Link { node, incarnation: 1, run: peers.run, address, unacknowledged, heard };
+        let send = |number, carriage| peers.repeat(&link, number, fabric::Message::default(), carriage);
+        let (ordered, unordered) = (Carriage::Ordered(Priority::Data), Carriage::Unordered(BULK_BYTES_MIN));
+        // The first copies fail, because the service does not exist yet.
+        let serve = async { endpoint.serve(FILES, Arc::new(Done)) };
+        let replies = futures_util::future::join3(send(1, ordered), send(2, unordered), serve).await;
+        assert!(replies.0.is_ok() && replies.1.is_ok() && send(3, unordered).await.is_ok());
+        assert_eq!(*link.unacknowledged.lock(), [1, 3]);
+    }
+}
