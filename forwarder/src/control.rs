@@ -52,6 +52,20 @@ pub(crate) struct ClusterMap {
 }
 
 impl ClusterMap {
+    /// Takes the parts of `new` that are not older, and says whether that has changed anything. Every order brings a
+    /// map, also those that its watchers cause, so waking them for an equal one would never end.
+    pub(crate) fn learn(&mut self, new: ClusterMap) -> bool {
+        let has_view = new.view.epoch >= self.view.epoch && new.view != self.view;
+        let has_routes = new.routes.revision >= self.routes.revision && new.routes != self.routes;
+        if has_view {
+            self.view = new.view;
+        }
+        if has_routes {
+            self.routes = new.routes;
+        }
+        has_view || has_routes
+    }
+
     pub fn live(&self, node: NodeId) -> Option<&Node> {
         self.view.node(node).filter(|node| node.is_alive())
     }
@@ -125,4 +139,23 @@ pub(crate) async fn send_descriptors(stream: &UnixStream, fds: &[BorrowedFd<'_>]
 pub(crate) async fn receive_descriptors(stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
     let receive = || Ok(descriptors::receive(stream.as_fd(), &mut [0], RecvFlags::empty())?.descriptors);
     stream.async_io(Interest::READABLE, receive).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_equal_or_older_map_is_no_change() {
+        let mut known = ClusterMap::default();
+        let changes = [(2, 2), (2, 2), (1, 1), (1, 3), (3, 1)].map(|versions| {
+            let mut new = ClusterMap::default();
+            (new.view.epoch, new.routes.revision) = versions;
+            known.learn(new)
+        });
+        assert_eq!(
+            (changes, known.view.epoch, known.routes.revision),
+            ([true, false, false, true, true], 3, 3)
+        );
+    }
 }

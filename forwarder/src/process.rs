@@ -96,7 +96,7 @@ impl Process {
         let Some(Order { map, task }) = next_frame(&mut stream, &mut FrameReader::default()).await? else {
             return Ok(());
         };
-        self.learn(map);
+        self.peers.map.send_if_modified(|known| known.learn(map));
         let error = self.obey(task, fds).await.err().map(|error| error.to_string()).unwrap_or_default();
         let trees = |test: fn(&Arc<Mount>) -> bool| {
             let mounts = self.mounts.lock();
@@ -111,17 +111,6 @@ impl Process {
             in_use: trees(|mount| mount.is_in_use()),
         };
         stream.write_all(&encode_frame(&inventory)).await
-    }
-
-    fn learn(&self, new: ClusterMap) {
-        self.peers.map.send_modify(|map| {
-            if new.view.epoch >= map.view.epoch {
-                map.view = new.view;
-            }
-            if new.routes.revision >= map.routes.revision {
-                map.routes = new.routes;
-            }
-        });
     }
 
     async fn obey(self: &Arc<Self>, task: Option<Task>, fds: Vec<OwnedFd>) -> io::Result<()> {

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 const LOANS_MAX: usize = 16_384;
 /// How often the host checks that the holders' forwarders still run.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// One run of a node's forwarder.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -163,7 +163,7 @@ impl Host {
             }
             for by in holds.iter().map(|hold| hold.2).collect::<HashSet<_>>() {
                 let is_down = map.borrow().live(by.node).is_none();
-                let located = timeout(SWEEP_INTERVAL / 10, peers.locate(by.node, false));
+                let located = timeout(SWEEP_INTERVAL / 2, peers.locate(by.node, false));
                 if is_down || located.await.ok().flatten().is_some_and(|now| now.run != by.run.0) {
                     holds.iter().filter(|hold| hold.2 == by).for_each(|hold| self.release(hold.0, hold.1));
                 }
