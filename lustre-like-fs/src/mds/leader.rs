@@ -10,6 +10,7 @@ mod meter;
 mod pipeline;
 mod reading;
 mod requests;
+mod slices;
 mod wait_queue;
 mod waiters;
 
@@ -62,6 +63,7 @@ pub struct Leader {
     directory: PathBuf,
     /// Keeps the lock requests for each file in the order of their arrival.
     lock_requests: FileMutex,
+    slices: slices::TimeSlices,
     pub peers: Peers,
     pub group: Mutex<GroupStatus>,
     pub due: DueWork,
@@ -138,6 +140,7 @@ impl Leader {
             group: Mutex::default(),
             lock_requests: FileMutex::default(),
             due: DueWork::default(),
+            slices: Default::default(),
             meter: meter::LoadMeter::new(steady_now()),
         }))
     }
@@ -167,7 +170,9 @@ impl Leader {
         if namespace.moved.as_ref().is_some_and(|moved| !moved.is_empty()) {
             self.due.directories_moved.notify_one();
         }
-        self.meter.add_busy(steady_now().saturating_sub(began));
+        let busy = steady_now().saturating_sub(began);
+        self.meter.add_busy(busy);
+        self.slices.add(busy);
         result
     }
 
@@ -212,6 +217,7 @@ impl Leader {
         let (mut queued, waker) = (WaitQueueGuard { leader: self, ticket: None }, Arc::new(Notify::new()));
         let (mut attempts, mut is_overdue) = (self.begin_attempts(), false);
         loop {
+            self.slices.admit().await;
             let attempt = self.with(|core| {
                 queued.ticket.filter(|_| is_overdue).into_iter().for_each(|ticket| core.queue.retry(ticket));
                 if !core.queue.is_turn_of(queued.ticket) {

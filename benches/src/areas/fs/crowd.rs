@@ -32,6 +32,9 @@ const SHARED_DIRECTORIES: usize = 4;
 /// All clients lock all files in so many directories of 256 before the failover, which makes four million locks.
 const LOCKED_DIRECTORIES: usize = 62;
 
+/// So many of those are listed by all clients at the same moment.
+const BURSTS: usize = 8;
+
 struct Server(Child);
 
 impl Drop for Server {
@@ -212,10 +215,22 @@ impl Crowd {
         Ok(phases)
     }
 
-    fn leader_bytes(&self) -> Result<f64, Error> {
-        let pages = std::fs::read_to_string(format!("/proc/{}/statm", self.servers[0].0.id()))?;
+    fn resident_bytes(&self, server: usize) -> Result<f64, Error> {
+        let pages = std::fs::read_to_string(format!("/proc/{}/statm", self.servers[server].0.id()))?;
         Ok(pages.split(' ').nth(1).ok_or("no resident size")?.parse::<f64>()?
             * rustix::param::page_size() as f64)
+    }
+
+    /// Has all clients list these directories with their attributes, so many clients at a time.
+    async fn list(&self, directories: &[u64], at_once: usize) -> Result<(), Error> {
+        for &ino in directories {
+            for clients in self.clients.chunks(at_once) {
+                let lists =
+                    clients.iter().map(|one| one.list_with_attributes(Readdir { ino, after: 0, limit: 256 }));
+                tokio::task::coop::unconstrained(try_join_all(lists)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Has all clients lock the files of so many directories, and kills the leader. Returns how long a create then
@@ -224,26 +239,25 @@ impl Crowd {
         let (inos, count) = (self.directories("locked", directories).await?, self.clients.len());
         self.fill(&inos, 256).await?;
         self.share(count, async |one, _| Ok(one.release_locks().await?)).await?;
-        let before = self.leader_bytes()?;
-        for (done, &ino) in inos.iter().enumerate() {
-            if done % 16 == 0 {
-                eprintln!("ssi-benches: {} locks", done * 256 * count);
-            }
-            let list = async |one: &UnmountedClient, _| {
-                Ok(one.list_with_attributes(Readdir { ino, after: 0, limit: 256 }).await.map(drop)?)
-            };
-            self.share(count, list).await?;
+        self.list(&inos[..directories.min(BURSTS)], count).await?;
+        let first = self.load().await.ok_or("no leader answers")?;
+        let leader = first.node as usize - 1;
+        let before = self.resident_bytes(leader)?;
+        for part in inos.chunks(16) {
+            self.list(part, 32).await?;
+            eprintln!("ssi-benches: {} locks", self.clients.iter().map(|one| one.stats().locks).sum::<u64>());
         }
         if directories > 0 {
-            let locks =
-                self.load().await.filter(|load| load.node == 1).ok_or("the first leader is gone")?.locks
-                    as f64;
-            print_alone("fs.crowd.locks", &[locks], Unit::Count, PerformanceGoal::Least(4e6));
-            let bytes = (self.leader_bytes()? - before) / locks;
+            let is_deposed = f64::from(u8::from(leader != 0));
+            print_alone("fs.crowd.deposed_by_burst", &[is_deposed], Unit::Count, PerformanceGoal::Limit(0.0));
+            let last =
+                self.load().await.filter(|load| load.node == first.node).ok_or("the leader has changed")?;
+            print_alone("fs.crowd.locks", &[last.locks as f64], Unit::Count, PerformanceGoal::Least(4e6));
+            let bytes = (self.resident_bytes(leader)? - before) / (last.locks as f64 - first.locks as f64);
             print_alone("fs.crowd.bytes_per_lock", &[bytes], Unit::Count, PerformanceGoal::Limit(200.0));
         }
         let (started, client) = (Instant::now(), &self.clients[0].client);
-        self.servers.remove(0);
+        self.servers.remove(leader);
         create(client, ROOT, "last".into(), REGULAR).await?;
         client.sync_metadata().await?;
         Ok(started.elapsed().as_secs_f64() * 1e6)

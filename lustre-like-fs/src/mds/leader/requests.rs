@@ -65,6 +65,7 @@ impl Leader {
         request: CacheRequest,
         mut flush: Flush,
     ) -> Result<CacheResponse, Error> {
+        self.slices.admit().await;
         let (closing, mut rows) = (std::mem::take(&mut flush.closing), FlushedRows::from(flush));
         let as_of = self.commits.applied()?;
         if rows.has_inodes() {
