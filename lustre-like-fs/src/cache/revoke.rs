@@ -27,6 +27,8 @@ const REPLY_WAIT: Duration = Duration::from_millis(20);
 /// How long a new leader's revocation waits for I/O under a lock. Locks still in use then are reported as kept, because the
 /// leader serves no request until all caches have answered.
 const IO_WAIT: Duration = Duration::from_secs(1);
+/// The records of dropped locks are freed after this time, so that the rest of a failover does not compete with that.
+const FREE_DELAY: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 /// Handles the callbacks to a client's cache.
@@ -164,7 +166,10 @@ impl Cache {
         let inos = {
             let mut state = self.state();
             let unused = state.drop_unused_locks(now().steady);
-            crate::host::spawn_blocking(move || drop(unused));
+            tokio::spawn(async move {
+                sleep(FREE_DELAY).await;
+                crate::host::spawn_blocking(move || drop(unused));
+            });
             state.begin_revoking_all(only_caching)
         };
         let deadline = may_keep.then(|| Instant::now() + shrinkable(IO_WAIT, Duration::ZERO));
