@@ -2,6 +2,7 @@
 //! does not know, so the server's operations run on them unchanged.
 
 mod rows;
+mod summary;
 
 use super::turn::Turn;
 use crate::model::{Attr, DentryRecord, Error, Inode, InodeCounters, ListingRecord, record};
@@ -149,6 +150,25 @@ impl CachedInode {
 
     pub fn inode(&self, ino: u64) -> Option<Inode> {
         self.decoded(&record::inode_key(ino))
+    }
+
+    pub fn summary(&self) -> Option<&summary::InodeSummary> {
+        self.rows.summary()
+    }
+
+    /// The inode's attributes; `None` unless all of them are here.
+    pub fn attributes(&self) -> Option<Attr> {
+        let summary::InodeSummary { attr, is_stale, .. } = self.summary()?;
+        match self.extent {
+            Some(SizeAndMtime { size, blocks, mtime, ctime }) => {
+                Some(Attr { size, blocks, mtime, ctime: attr.ctime.max(ctime), ..*attr })
+            }
+            None => (!is_stale).then(|| attr.clone()),
+        }
+    }
+
+    pub fn has_writers(&self) -> bool {
+        self.summary().is_some_and(|inode| inode.has_writers)
     }
 
     pub fn set(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {

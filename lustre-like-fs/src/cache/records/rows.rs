@@ -3,9 +3,11 @@
 //! Most locks cover only an inode, and a directory's may cover thousands of names. Those two kinds have places of their
 //! own, because an ordered map of encoded records takes more time and memory than all else that is done with them.
 
-use crate::model::{DentryRecord, ListingRecord, record};
+use super::summary::InodeSummary;
+use crate::model::{DentryRecord, Inode, ListingRecord, record};
 use prost::Message;
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap, btree_map, hash_map};
 use std::ops::Bound;
 
@@ -16,6 +18,8 @@ const ROW_BYTES: usize = 128;
 #[derive(Default)]
 pub struct Rows {
     inode: Option<Option<Vec<u8>>>,
+    /// Made when it is first used, and dropped with `inode`.
+    summary: OnceCell<Option<InodeSummary>>,
     names: Option<Box<Names>>,
     others: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// Without the names.
@@ -83,6 +87,11 @@ impl Rows {
         self.bytes + self.names.as_ref().map_or(0, |names| names.bytes)
     }
 
+    pub fn summary(&self) -> Option<&InodeSummary> {
+        let record = self.inode.as_ref()?.as_deref()?;
+        self.summary.get_or_init(|| Inode::decode(record).ok().as_ref().map(InodeSummary::of)).as_ref()
+    }
+
     pub fn has_damaged_names(&self) -> bool {
         self.names.as_ref().is_some_and(|names| names.is_damaged)
     }
@@ -142,7 +151,10 @@ impl Rows {
             (record::LISTINGS, Some(Names { listing, bytes, .. })) => {
                 *bytes -= listing.remove(&record::cookie_of(key)).map_or(0, |old| listed_bytes(&old))
             }
-            (record::INODES, _) => self.bytes -= self.inode.take().map_or(0, |old| row_bytes(key, &old)),
+            (record::INODES, _) => {
+                self.summary.take();
+                self.bytes -= self.inode.take().map_or(0, |old| row_bytes(key, &old));
+            }
             _ => self.bytes -= self.others.remove(key).map_or(0, |old| row_bytes(key, &old)),
         }
     }
@@ -198,7 +210,7 @@ mod tests {
         match kind {
             0 => (record::name_key(7, &name), DentryRecord { ino, kind: 1, cookie }.encode_to_vec()),
             1 => (record::listing_key(7, cookie), ListingRecord { ino, kind: 1, name }.encode_to_vec()),
-            2 => (record::inode_key(7), name),
+            2 => (record::inode_key(7), Inode { ino, ..Inode::default() }.encode_to_vec()),
             _ => (record::xattr_key(7, &name), ino.encode_to_vec()),
         }
     }
@@ -230,6 +242,9 @@ mod tests {
                         model.retain(|key, value| value.is_some() && is_kept(key.clone()));
                     }
                 }
+                let inode = model.get(&record::inode_key(7)).and_then(|value| Inode::decode(value.as_deref()?).ok());
+                let summary = inode.as_ref().map(InodeSummary::of);
+                prop_assert_eq!(rows.summary(), summary.as_ref());
                 for key in &keys {
                     prop_assert_eq!(rows.get(key).map(|value| value.map(Cow::into_owned)), model.get(key).cloned());
                 }

@@ -4,7 +4,7 @@ use super::CacheState;
 use crate::cache::log::{RANGE_LOCK, Record};
 use crate::cache::records::{CachedInode, SizeAndMtime};
 use crate::host::RequestTime;
-use crate::model::{Attr, DentryRecord, EntryName, Inode, record};
+use crate::model::{Attr, DIRECTORY, DentryRecord, EntryName, KIND_MASK, record};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
 use base::limits::shrinkable;
 use std::ops::Range;
@@ -15,16 +15,6 @@ const QUIET_NS: i64 = 10_000_000_000;
 const MISSING_VALID: Duration = Duration::from_millis(500);
 /// Page locks of closed files are dropped from the log beyond this.
 const PAGE_LOCKS_MAX: usize = 65_536;
-
-pub(super) fn attributes_of(entry: &CachedInode, inode: &Inode) -> Option<Attr> {
-    let attr = inode.attr();
-    match entry.extent {
-        Some(SizeAndMtime { size, blocks, mtime, ctime }) => {
-            Some(Attr { size, blocks, mtime, ctime: attr.ctime.max(ctime), ..attr })
-        }
-        None => inode.objects.as_ref().is_none_or(|map| !map.stale).then_some(attr),
-    }
-}
 
 impl CacheState {
     pub(super) fn lasting(&mut self, ino: u64) -> Option<&mut CachedInode> {
@@ -37,17 +27,15 @@ impl CacheState {
 
     /// The inode's attributes; `None` unless all of them are cached.
     pub fn attributes(&self, ino: u64) -> Option<Attr> {
-        let entry = self.records.cached(ino)?;
-        attributes_of(entry, &entry.inode(ino)?)
+        self.records.cached(ino)?.attributes()
     }
 
     /// The attributes, if the kernel may use them for [`KERNEL_VALID`].
     pub fn give_attributes(&mut self, now: Duration, ino: u64) -> Option<Attr> {
         let entry =
             self.records.entries.get_mut(&ino).filter(|entry| entry.caches() && !entry.is_being_revoked)?;
-        let inode = entry.inode(ino)?;
-        let attr = attributes_of(entry, &inode)?;
-        if inode.is_directory() && !self.names.confirm(ino, inode.names_version()) {
+        let attr = entry.attributes()?;
+        if attr.mode & KIND_MASK == DIRECTORY && !self.names.confirm(ino, entry.inode(ino)?.names_version()) {
             return None;
         }
         (entry.valid_until, entry.last_used) = (now + KERNEL_VALID + KERNEL_DELAY, now);
@@ -60,7 +48,7 @@ impl CacheState {
         self.records.entries.get(&ino).is_some_and(|entry| {
             entry.mode == dlm::Mode::EX
                 && (entry.pages.is_some() || entry.invalidations.0 > 0)
-                && entry.inode(ino).is_some_and(|inode| inode.writers > 0)
+                && entry.has_writers()
         })
     }
 

@@ -4,7 +4,6 @@ use super::CacheState;
 use crate::cache::read_ahead::StreamRead;
 use crate::cache::records::{CachedInode, DataVersion, RecentFills};
 use crate::model::Inode;
-use crate::rpc::TRANSFER_BYTES_MAX;
 use base::limits::shrinkable;
 use dlm::Mode;
 use rangemap::RangeSet;
@@ -179,8 +178,7 @@ impl CacheState {
         self.inodes.note_pages(ino);
         self.regained_pages.add(ino, range.clone());
         if let Some(entry) = self.records.entries.get_mut(&ino) {
-            entry.has_paged_users =
-                entry.has_paged_users || entry.inode(ino).is_some_and(|inode| inode.writers > 0);
+            entry.has_paged_users |= entry.has_writers();
             entry.pages = Some(hull(entry.pages.take().unwrap_or(range.clone()), range));
             self.log_page_lock(ino);
         }
@@ -223,11 +221,7 @@ impl CacheState {
         is_paged: bool,
     ) -> Option<StreamRead> {
         let entry = self.records.cached(ino)?;
-        let inode = entry.inode(ino)?;
-        let file_bytes = super::kernel::attributes_of(entry, &inode)?.size;
-        let width = inode.layout.map_or(TRANSFER_BYTES_MAX as u64, |layout| {
-            layout.stripe_size.saturating_mul(layout.count().into())
-        });
+        let (file_bytes, width) = (entry.attributes()?.size, entry.summary()?.stripe_width);
         Some(StreamRead {
             handle,
             is_paged,

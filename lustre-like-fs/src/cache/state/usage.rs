@@ -84,8 +84,8 @@ impl CacheState {
         };
         // A request for the inline data could wait for the revocation of this very lock.
         let has_data = || {
-            entry.get(&record::inline_key(ino)).is_some()
-                || entry.inode(ino).is_some_and(|inode| inode.inline().length == 0)
+            entry.summary().is_some_and(|inode| !inode.has_inline_data)
+                || entry.get(&record::inline_key(ino)).is_some()
         };
         self.file_state(ino).allows(event) && (!entry.caches() || has_data())
     }
@@ -133,8 +133,7 @@ impl CacheState {
         if need.is_urgent {
             entry.written_back_at = now;
         }
-        let has_writers = || entry.inode(need.ino).is_some_and(|inode| inode.writers > 0);
-        let may_take_turn = need.may_take_turn || (need.access == IoAccessMode::Pages && has_writers());
+        let may_take_turn = need.may_take_turn || (need.access == IoAccessMode::Pages && entry.has_writers());
         if (need.prefers_caching && entry.mode == Mode::EX)
             || (may_take_turn && self.read_turns.entry(need.ino).or_default().begins_turn(entry.generation))
         {

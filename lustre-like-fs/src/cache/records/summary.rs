@@ -1,0 +1,29 @@
+//! What every read, write and `stat` needs of an inode. Pure.
+//!
+//! Decoding the record takes time for each of the file's stripes, and happens under the cache's mutex.
+
+use crate::model::{Attr, Inode};
+
+#[derive(Debug, PartialEq)]
+pub struct InodeSummary {
+    pub attr: Attr,
+    /// The objects may have a newer size and mtime than `attr`.
+    pub is_stale: bool,
+    pub has_writers: bool,
+    pub has_inline_data: bool,
+    /// The bytes of one stripe on each of the file's stores.
+    pub stripe_width: u64,
+}
+
+impl InodeSummary {
+    pub fn of(inode: &Inode) -> InodeSummary {
+        let layout = inode.layout.as_ref();
+        InodeSummary {
+            attr: inode.attr(),
+            is_stale: inode.objects.as_ref().is_some_and(|map| map.stale),
+            has_writers: inode.writers > 0,
+            has_inline_data: inode.inline().length > 0,
+            stripe_width: layout.map_or(0, |layout| layout.stripe_size.saturating_mul(layout.count().into())),
+        }
+    }
+}
