@@ -18,6 +18,8 @@ use tokio::time::timeout;
 const ROUNDS_MAX: usize = 16;
 /// Reads that wait for a store may hold all buffers. After this long the data comes in the reply instead.
 const BUFFER_WAIT: Duration = Duration::from_secs(1);
+/// All holes are read from these zeros, which stay in the processor's cache.
+static HOLE: [u8; 64 << 10] = [0; 64 << 10];
 
 impl Client {
     /// At most `size` bytes from `offset` on, in pieces; fewer where the file ends.
@@ -245,8 +247,9 @@ fn fill(pieces: &[ObjectExtent], parts: Vec<Bytes>, end: u64) -> Vec<Bytes> {
     for (piece, mut part) in pieces.iter().zip(parts) {
         let length = end.saturating_sub(piece.file_offset).min(piece.length) as usize;
         part.truncate(length);
-        let zeros = vec![0; length - part.len()];
-        filled.extend([part, zeros.into()]);
+        let holes = (part.len()..length).step_by(HOLE.len());
+        filled.push(part);
+        filled.extend(holes.map(|at| Bytes::from_static(&HOLE[..HOLE.len().min(length - at)])));
     }
     filled
 }

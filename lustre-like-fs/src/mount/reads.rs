@@ -86,7 +86,8 @@ impl RequestTask {
             may_take_turn: handle & WRITING_HANDLE != 0,
             ..LockDemand::new(now().steady, ino, access)
         };
-        let lock = if paged { self.lock_for_fill(need, &rest).await? } else { self.lock(&need).await? };
+        let lock =
+            if paged { Box::pin(self.lock_for_fill(need, &rest)).await? } else { self.lock(&need).await? };
         if let Some(cache) = client.cache().filter(|_| paged) {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
             let failure = cache.state().failure_while_open(ino, super::open::opened_by(handle));
@@ -104,14 +105,16 @@ impl RequestTask {
             if !updates_directly && stream.file_bytes > TRANSFER_BYTES_MAX as u64 {
                 stream.window_bytes =
                     stream.window_bytes.max(client.options.io_threads as u64 * WINDOW_BYTES_PER_THREAD);
-                pieces = Box::pin(self.prefetched(&stream)).await;
+                pieces = self.prefetched(&stream).await;
             }
             rest = offset + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>()..stream.range.end;
         }
         let size = (rest.end - rest.start) as u32;
         match size as usize {
             0 => {}
-            1..=TRANSFER_BYTES_MAX => pieces.extend(client.read_pooled(ino, rest.start, size).await?),
+            1..=TRANSFER_BYTES_MAX => {
+                pieces.extend(Box::pin(client.read_pooled(ino, rest.start, size)).await?)
+            }
             _ => pieces.extend(Box::pin(client.read(ino, rest.start, size)).await?),
         }
         Ok((lock, pieces))
