@@ -29,8 +29,7 @@ const BUFFER_MIB_PER_WORKER: usize = 32;
 const METADATA_CACHE_DIVISOR: usize = 16;
 /// Programs on all nodes wait for this daemon. It ranks below `ssid`, whose heartbeats must not wait for a transfer.
 const NICE: i32 = -5;
-/// The daemon reads further ahead itself. With more, the kernel's pages leave the processor's cache before the program
-/// reads them; with less, mappings need too many requests.
+/// The daemon reads further ahead itself. With less, mappings need too many requests.
 const READ_AHEAD_KIB: &str = "512";
 /// Time to let the reply to `ssi fs replace` go out before exiting.
 const REPLY_TIME: Duration = Duration::from_millis(300);
