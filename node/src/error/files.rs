@@ -47,6 +47,8 @@ pub enum FilesError {
         "the other stores that are in service cannot hold the data of disk {disk} of node {node}; remove files, or add a disk"
     )]
     NoRoomForDisk { node: u32, disk: u16 },
+    #[error("the drain was cancelled, and {place} is not empty; repeat the command to go on")]
+    DrainCancelled { place: String },
     #[error(
         "disk {disk} of node {node} is not missing. To replace a damaged one, mount an empty disk in its place first"
     )]

@@ -76,5 +76,9 @@ fn a_cancelled_drain_gives_up_the_copies_that_wait_for_the_rate() {
     assert!(stale.sum::<u64>() <= 6, "{status}");
     cluster.ok(1, "ssi fs config --store-rebuild-rate 100; ssi fs status --wait; ssi fs check");
     assert!(bytes() + (6 << 20) >= at_cancel);
+    let cancel = "while kill -0 $! 2> /dev/null; do ssi fs drain --cancel 3:0; sleep 0.1; done; ! wait $!";
+    let told =
+        cluster.ok(1, &format!("ssi fs config --store-rebuild-rate 1; ssi fs drain 3:0 2>&1 & {cancel}"));
+    assert!(told.contains("the drain was cancelled"), "{told}");
     assert_eq!(cluster.ok(2, "cat /ssi/x* | md5sum"), sum);
 }

@@ -236,16 +236,20 @@ fn drain(sockets: &SocketPaths, place: StoreSelection) -> Result<u64, Error> {
                 note!("warning: {}, so the drain may wait: {}", cause.what, cause.remedy);
             }
         }
+        let is_draining =
+            status.draining || health.stores.iter().any(|store| place.contains(store) && store.draining);
+        let has_metadata = place.disk.is_none() && status.metadata() != MetadataRole::None;
         Ok(match Remainder::of(sockets, &health, place, status)? {
+            Remainder { files: left, .. } if !is_draining && (left > 0 || has_metadata) => {
+                return Err(FilesError::DrainCancelled { place: place.to_string() }.into());
+            }
             Remainder { stuck: files @ 1.., .. } => {
                 return Err(FilesError::OnlyCopyOutOfService { node, files }.into());
             }
             Remainder { files: left @ 1.., .. } => {
                 Err(format!("{left} of {files} files are left on {place}"))
             }
-            _ if place.disk.is_none() && status.metadata() != MetadataRole::None => {
-                Err("moving the metadata".into())
-            }
+            _ if has_metadata => Err("moving the metadata".into()),
             Remainder { has_stale_copies: true, .. } => Err("removing the old copies".into()),
             _ => Ok(files),
         })
