@@ -21,14 +21,17 @@ impl AddedKeys {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
-#[serde(try_from = "usize")]
+#[serde(try_from = "toml::Value")]
 pub(crate) struct ThreadCount(pub usize);
 
-impl TryFrom<usize> for ThreadCount {
+impl TryFrom<toml::Value> for ThreadCount {
     type Error = &'static str;
 
-    fn try_from(count: usize) -> Result<ThreadCount, Self::Error> {
-        (1..=64).contains(&count).then_some(ThreadCount(count)).ok_or("io_threads must be from 1 to 64")
+    fn try_from(value: toml::Value) -> Result<ThreadCount, Self::Error> {
+        let count = value.as_integer().filter(|count| (1..=64).contains(count));
+        count
+            .map(|count| ThreadCount(count as usize))
+            .ok_or("io_threads must be from 1 to 64, or be left out")
     }
 }
 

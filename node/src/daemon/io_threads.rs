@@ -22,7 +22,9 @@ pub fn choose(config: &NodeConfig, added: &AddedKeys) -> IoThreads {
     // The faster kind is taken to carry the data. A RoCE port counts as both.
     adapters.retain(|adapter| adapter.is_rdma == (rates[1] > rates[0]));
     let reserved = Vec::from_iter(config.reserved_cpus.iter().map(|cpu| *cpu as usize));
-    let forced = || ThreadCount::try_from(std::env::var(FORCED_VARIABLE).ok()?.parse::<usize>().ok()?).ok();
+    let forced = || {
+        ThreadCount::try_from(toml::Value::Integer(std::env::var(FORCED_VARIABLE).ok()?.parse().ok()?)).ok()
+    };
     let default = default_count(default_cpus() as usize, reserved.len(), rates[0].max(rates[1]));
     let count = added.io_threads.or_else(forced).map_or(default, |count| count.0);
     let count = config.buffer_mib.map_or(count, |mib| count.min(mib / 4 / LINK_MIB));
