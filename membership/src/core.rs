@@ -184,7 +184,8 @@ impl Core {
     /// The latest time for the next [`Event::Tick`], in addition to one every [`tick`](crate::Timings::tick).
     pub fn next_deadline(&self) -> Option<Time> {
         let lease = self.reported_lease.filter(|until| until.0 < u64::MAX);
-        [self.log.next_deadline(), lease].into_iter().flatten().min()
+        // An ended core ignores ticks, so its deadlines would stay in the past.
+        [self.log.next_deadline(), lease].into_iter().flatten().min().filter(|_| !self.ended)
     }
 
     /// The timings in effect under the current view.

@@ -228,6 +228,9 @@ impl World {
         let shown = machine.clock.local_time(now);
         let Some(daemon) = machine.daemon.as_mut() else { return };
         let effects = daemon.core.handle(shown, event);
+        if effects.iter().any(|effect| matches!(effect, crate::core::Effect::Evicted(_))) {
+            assert_eq!(daemon.core.next_deadline(), None, "the thread of an ended core would spin");
+        }
         let mastership = daemon.core.mastership(shown);
         let run = machine.run;
         self.execute(node, effects);
