@@ -5,7 +5,7 @@
 
 use super::leader::{FILES_PER_PAGE, Leader, ListWalk};
 use super::placements::Placements;
-use super::stores::{StoreReplies, Stores};
+use super::stores::{Delivery, StoreReplies, Stores};
 use crate::host::now_ns;
 use crate::model::{Error, NodeRecord, ObjectHistory, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
@@ -226,6 +226,12 @@ impl Registrar {
             }
             Some(_) => true,
         };
+        // A holder that has not answered here may still serve clients. With the old count of losses in its placement,
+        // it would confirm an fsync of writes that this copy lacks.
+        let _placement = match !yields && absence.has_lost_writes && self.has_live_holder(copies, store)? {
+            true => Some(self.placements.lock_placement(Delivery::AtOnce, object).await?),
+            false => None,
+        };
         self.leader.namespace(|namespace| {
             if yields && namespace.mark_stale(object, &[store])? {
                 return Ok(());
@@ -247,6 +253,17 @@ impl Registrar {
                 Ok(())
             }
         })
+    }
+
+    /// Whether a current copy, other than that on `returning`, is on a store that may have the object's placement.
+    fn has_live_holder(&self, copies: &ObjectCopies, returning: StoreNumber) -> Result<bool, Error> {
+        for &store in copies.current.iter().filter(|store| **store != returning) {
+            let incarnation = self.leader.store_record(store)?.registered;
+            if self.leader.require_alive(ClientId { node: store.node(), incarnation }).is_ok() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Undoes a rollback's effects when the original store, which an older snapshot had replaced, is back.
