@@ -20,6 +20,24 @@ fn addnode(cluster: &Cluster, k: u32, flags: &str) -> Value {
     serde_json::from_str(&ran.out).unwrap()
 }
 
+/// Such a token is rightly refused if its commit takes longer than it lasts.
+fn token_for_a_second(cluster: &Cluster) -> Value {
+    let mut made = Value::Null;
+    wait_until("a token is committed in time", WAIT_LIMIT, || {
+        let earliest = SystemTime::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(1);
+        let ran = ssi(cluster, 1, "addnode --json --ttl 1s");
+        if ran.code == 0 {
+            made = serde_json::from_str(&ran.out).unwrap();
+            assert!(Duration::from_secs(made["expires"].as_u64().unwrap()) >= earliest, "{made}");
+        } else {
+            let is_late = SystemTime::UNIX_EPOCH.elapsed().unwrap() >= earliest;
+            assert!(is_late && ran.err.contains("has expired"), "{}", ran.err);
+        }
+        ran.code == 0
+    });
+    made
+}
+
 /// Joins the machine in `network` as `name` with a token, with its state in the directory `dir`.
 fn join(cluster: &Cluster, network: &NetworkNamespace, token: &str, name: &str, dir: &str) -> CommandOutput {
     let (ssi, dir, k) = (ssi_binary(), cluster.dir.join(dir), network.node);
@@ -97,11 +115,8 @@ fn a_token_that_was_taken_back_is_listed_nowhere_and_lets_nobody_in() {
     };
     let third = cluster.plug_in(3);
     assert_eq!(list(1), Vec::<Value>::new());
-    let (used, kept, short) = (
-        addnode(&cluster, 1, " --uses 2 --ttl 1h"),
-        addnode(&cluster, 2, ""),
-        addnode(&cluster, 1, " --ttl 1s"),
-    );
+    let (used, kept, short) =
+        (addnode(&cluster, 1, " --uses 2 --ttl 1h"), addnode(&cluster, 2, ""), token_for_a_second(&cluster));
     assert_eq!(join(&cluster, &third, used["token"].as_str().unwrap(), "node3", "node3").code, 0);
     // An expired token drops out of the list.
     wait_until("node 2 lists the two that are good", WAIT_LIMIT, || list(2).len() == 2);
@@ -133,7 +148,7 @@ fn a_token_that_was_taken_back_is_listed_nowhere_and_lets_nobody_in() {
 fn an_expired_token_and_one_of_a_former_key_open_nothing() {
     let cluster = cluster!(2);
     let third = cluster.plug_in(3);
-    let made = addnode(&cluster, 1, " --ttl 1s");
+    let made = token_for_a_second(&cluster);
     let expires = made["expires"].as_u64().unwrap();
     wait_until("the token has expired", WAIT_LIMIT, || {
         SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() > expires

@@ -90,7 +90,8 @@ impl KeyRotation {
     /// # Errors
     /// As [`membership::Handle::token_create`].
     pub async fn create_token(&self, lifetime: Duration, uses: u32) -> Result<Token, membership::Error> {
-        let token = self.membership.token_create(lifetime, uses).await?;
+        // The expiry is counted from the last whole second, which may be almost over.
+        let token = self.membership.token_create(lifetime + Duration::from_secs(1), uses).await?;
         self.keyed_endpoint.admit(&self.membership.view().tickets);
         Ok(token)
     }
