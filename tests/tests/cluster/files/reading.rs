@@ -34,7 +34,11 @@ fn a_large_file_is_fetched_once_in_large_pieces_in_any_open_mode() {
             "import hashlib, os; f = open('/ssi/{name}', '{mode}'); pages = range(0, 20 << 20, 4096)
 print(hashlib.md5(b''.join(os.pread(f.fileno(), 4096, at) for at in pages)).hexdigest())"
         );
-        (0..passes).for_each(|_| assert_eq!(cluster.ok(2, &format!("python3 -c \"{pass}\"")), sum, "{mode}"));
+        for _ in 0..passes {
+            assert_eq!(cluster.ok(2, &format!("python3 -c \"{pass}\" && ssi fs sync")), sum, "{mode}");
+            // The leader takes the lock to record a writer's close. A file that is open again by then loses its pages.
+            wait_until("the close is confirmed", PATIENCE, || super::stores::is_confirmed(&cluster, 3));
+        }
         let (bytes, requests) = (served_bytes(&cluster) - bytes, counter(&cluster, 3, "requests") - requests);
         // The kernel may reclaim some pages between the passes.
         assert!(
