@@ -13,8 +13,8 @@ use crate::vm::{GuestScript, quoted};
 /// The test's name in reports and filters.
 pub const TITLE: &str = "vm the main job over verbs: files, processes, an MPI job";
 const SCRIPT: &str = include_str!("cluster_test.sh");
-/// The test takes two minutes on an idle machine.
-const TIMEOUT: Duration = Duration::from_secs(900);
+/// The test takes over ten minutes on an idle machine without KVM.
+const TIMEOUT: Duration = Duration::from_secs(1_800);
 const ONE_NODE_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Builds the script of the cluster test.

@@ -21,9 +21,14 @@ for node in $(seq "$nodes"); do
     programs="$programs $!"
 done
 operations() { [ "$(cat /tmp/history? | wc -l)" -ge "$1" ]; }
-within 240 "the history test runs" operations 500
+# An emulated machine may manage only five operations a second, so the limit is on each hundred.
+hundreds() {
+    before=$(cat /tmp/history? | wc -l)
+    for k in $(seq "$1"); do within 240 "$2" operations $((before + 100 * k)); done
+}
+hundreds 5 "the history test runs"
 kill -KILL "$(pgrep -P "$(cat /tmp/pid2)" -x ssid-data)"
-within 240 "the history test goes on" operations $(($(cat /tmp/history? | wc -l) + 1000))
+hundreds 10 "the history test goes on"
 on 1 touch /ssi/history/stop
 for program in $programs; do wait "$program" || fail "the history test: exit code $?"; done
 reads=$(cat /tmp/history? | /usr/bin/python3 "$HISTORY" check) || fail "a result was stale"
