@@ -41,7 +41,7 @@ pub(crate) mod ops {
 }
 
 pub use change::MetadataTransaction;
-pub(crate) use copies::ObjectCopies;
+pub(crate) use copies::{ObjectCopies, RebuiltCopy};
 pub(crate) use flushes::FlushedRows;
 pub(crate) use index::Index;
 pub use reads::read_all;

@@ -67,9 +67,11 @@ pub enum CanaryBug {
     TrustsGuessedIndex,
     /// A client reports the locks of a recall as released, and goes on using them.
     KeepsRecalledLocks,
+    /// A page of rebuilds makes its targets current without copying to them.
+    ListsUncopiedPage,
 }
 
-const CANARIES: [CanaryBug; 16] = [
+const CANARIES: [CanaryBug; 17] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -86,6 +88,7 @@ const CANARIES: [CanaryBug; 16] = [
     CanaryBug::SkipsCallback,
     CanaryBug::TrustsGuessedIndex,
     CanaryBug::KeepsRecalledLocks,
+    CanaryBug::ListsUncopiedPage,
 ];
 
 thread_local! {
@@ -292,6 +295,12 @@ fn a_client_that_forgets_its_oldest_unsynced_write_is_caught() {
         run(seed, Some(CanaryBug::ForgetsOldWrites)).is_err_and(|output| output.contains("a write was lost"))
     };
     assert!((3..100).step_by(8).any(is_caught));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_page_that_lists_copies_which_it_has_not_made_is_caught() {
+    assert_caught(CanaryBug::ListsUncopiedPage, "damaged");
 }
 
 #[test]

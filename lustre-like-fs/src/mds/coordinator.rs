@@ -111,6 +111,14 @@ impl<S: Store> Coordinator<S> {
         result.map(Some)
     }
 
+    /// Those of these inodes that the server may change now. It starts revoking the locks of the others.
+    pub fn uncached(&mut self, now: RequestTime, inos: &[u64]) -> Vec<u64> {
+        let is_known = !self.has_unknown_caches();
+        let is_clear =
+            |ino: &u64| is_known && self.table.clear(now.steady, *ino, |holder| holder.mode.covers(Mode::PR));
+        inos.iter().copied().filter(is_clear).collect()
+    }
+
     /// Serves an operation of the namespace or an `Acquire`. `cache` comes from a caching client.
     pub fn serve(
         &mut self,

@@ -267,6 +267,27 @@ impl Leader {
         self.when_clear(|core, now| Ok(core.coordinator.revoke_vouchers(now, ino))).await
     }
 
+    /// Returns when no client caches any of these inodes.
+    pub async fn revoke_inodes(&self, inos: &[u64]) -> Result<(), Error> {
+        self.when_clear(|core, now| {
+            Ok((core.coordinator.uncached(now, inos).len() == inos.len()).then_some(()))
+        })
+        .await
+    }
+
+    /// As [`Leader::read`]. The work is told which of these inodes no client caches, and may change those.
+    pub async fn change_uncached<T>(
+        &self,
+        inos: &[u64],
+        work: impl Fn(&mut Namespace<LeaderStore>, &[u64]) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let changed = self.when_clear(|core, now| {
+            let uncached = core.coordinator.uncached(now, inos);
+            work(&mut core.coordinator.namespace, &uncached).map(Some)
+        });
+        changed.await
+    }
+
     /// A client keeps its locks until it has confirmed, however long that takes, or its node is DOWN.
     async fn call_back(self: Arc<Self>, client: ClientId, callback: Callback) {
         while self.with(|core| Ok(core.coordinator.has_client(client))).unwrap_or(false) {

@@ -3,9 +3,13 @@
 //! A server uses its copy only while it has the object's placement from here. So a placement changes like a cached record:
 //! it is first invalidated on the live servers that may have it, and a dead one has lost its lease.
 
+mod pages;
+
+pub use pages::LockedPlacements;
+
 use super::leader::{Leader, LeaderStore};
 use super::overlay::BatchNumber;
-use super::stores::{Delivery, Stores};
+use super::stores::Stores;
 use crate::host::{FileMutex, now_ns};
 use crate::model::{DiskNumber, Error, ObjectId, ObjectRef, StoreNumber, record};
 use crate::namespace::{Namespace, read_all};
@@ -40,6 +44,11 @@ impl Placements {
 
     fn rebuild_of(&self, object: ObjectId) -> Option<RebuildAttempt> {
         self.rebuilds.lock().get(&object).map(|(rebuild, _)| *rebuild)
+    }
+
+    /// False if the rebuild has been cancelled, so that its target may lack a change.
+    pub fn is_running(&self, object: ObjectId, rebuild: RebuildAttempt) -> bool {
+        self.rebuild_of(object) == Some(rebuild)
     }
 
     /// Cancels the rebuilds that a store takes part in, because it may have lost what they have read or written.
@@ -92,7 +101,7 @@ impl Placements {
         if failed.is_empty() {
             return Ok(before);
         }
-        self.mark_locked(Delivery::AtOnce, object, &failed).await?;
+        self.mark_locked(object, &failed).await?;
         read().await
     }
 
@@ -153,26 +162,12 @@ impl Placements {
 
     /// Marks the copies on `stores` stale. False if that would leave no current copy.
     pub async fn mark_stale(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
-        self.mark_stale_by(Delivery::AtOnce, object, stores).await
-    }
-
-    pub async fn mark_stale_by(
-        &self,
-        delivery: Delivery,
-        object: ObjectId,
-        stores: &[StoreNumber],
-    ) -> Result<bool, Error> {
         let _file = self.files.lock(object.ino).await;
-        self.mark_locked(delivery, object, stores).await
+        self.mark_locked(object, stores).await
     }
 
-    async fn mark_locked(
-        &self,
-        delivery: Delivery,
-        object: ObjectId,
-        stores: &[StoreNumber],
-    ) -> Result<bool, Error> {
-        self.invalidate(delivery, object).await?;
+    async fn mark_locked(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
+        self.invalidate(object).await?;
         self.rebuilds.lock().remove(&object);
         if stores.iter().any(|store| self.leader.peers.is_alive(store.node())) {
             self.leader.due.repairs.add(object.ino);
@@ -181,23 +176,16 @@ impl Placements {
     }
 
     /// Invalidates the object's placement, and gives out no new one until the guard is dropped.
-    pub async fn lock_placement(
-        &self,
-        delivery: Delivery,
-        object: ObjectId,
-    ) -> Result<OwnedMutexGuard<()>, Error> {
+    pub async fn lock_placement(&self, object: ObjectId) -> Result<OwnedMutexGuard<()>, Error> {
         let file = self.files.lock(object.ino).await;
-        self.invalidate(delivery, object).await.map(|()| file)
+        self.invalidate(object).await.map(|()| file)
     }
 
-    async fn invalidate(&self, delivery: Delivery, object: ObjectId) -> Result<(), Error> {
+    async fn invalidate(&self, object: ObjectId) -> Result<(), Error> {
         let call = || ObjectCall::Invalidate(ObjectList::of([object.into()]));
         let mut stores = self.current_stores(object)?;
         stores.extend(self.rebuild_of(object).map(|rebuild| StoreNumber(rebuild.target)));
-        let results = join_all(
-            stores.into_iter().map(|store| self.stores.call(delivery, store, object.into(), call())),
-        )
-        .await;
+        let results = join_all(stores.into_iter().map(|store| self.leader.peers.store(store, call()))).await;
         let mut errors = results.into_iter().filter_map(Result::err);
         errors.find(|error| !matches!(error, Error::Down { .. })).map_or(Ok(()), Err)
     }
@@ -205,11 +193,10 @@ impl Placements {
     /// From now on the primary, which is returned, sends all changes to the stale copy on `target` too.
     pub async fn begin_rebuild(
         &self,
-        delivery: Delivery,
         object: ObjectId,
         target: StoreNumber,
     ) -> Result<(Option<StoreNumber>, RebuildAttempt), Error> {
-        let _file = self.lock_placement(delivery, object).await?;
+        let _file = self.lock_placement(object).await?;
         let rebuild = RebuildAttempt { target: target.0, started: now_ns() };
         let current = self.current_stores(object)?;
         self.rebuilds.lock().insert(object, (rebuild, [&current[..], &[target]].concat()));
@@ -219,13 +206,12 @@ impl Placements {
     /// Makes the rebuilt copy current if it `is_complete` and the placement has not changed meanwhile.
     pub async fn end_rebuild(
         &self,
-        delivery: Delivery,
         object: ObjectId,
         rebuild: RebuildAttempt,
         is_complete: bool,
     ) -> Result<(), Error> {
         let target = StoreNumber(rebuild.target);
-        let stands = || self.rebuild_of(object) == Some(rebuild);
+        let stands = || self.is_running(object, rebuild);
         let version = || Ok::<_, Error>(self.leader.history(object)?.version);
         loop {
             // Unless the rebuild was cancelled, its target has every acknowledged change, and so can be given the object's version.
@@ -233,16 +219,13 @@ impl Placements {
             if is_stamped && new_version != 0 {
                 let run = self.leader.store_record(target)?.run;
                 let list = ObjectList { run, new_version, ..ObjectList::of([object.into()]) };
-                let stamped = self
-                    .stores
-                    .call(delivery, target, object.into(), ObjectCall::SyncAndStat(list))
-                    .await
-                    .unwrap_or_default();
+                let stamped =
+                    self.leader.peers.store(target, ObjectCall::SyncAndStat(list)).await.unwrap_or_default();
                 is_stamped = stamped.stamps.iter().any(|stamp| stamp.version >= new_version);
                 self.stores.note_generation(target, run, stamped.generation)?;
             }
             let _file = self.files.lock(object.ino).await;
-            let invalidated = self.invalidate(delivery, object).await;
+            let invalidated = self.invalidate(object).await;
             // One hold of the lock, or the other copies could get a new version between the check and the change.
             let has_ended = self.leader.namespace(|namespace| {
                 let is_done = is_stamped && invalidated.is_ok() && stands();

@@ -2,7 +2,10 @@
 //! drain, and when the number has changed. Files stay in use meanwhile.
 
 mod balance;
+mod garbage;
+mod gathering;
 mod moves;
+mod pages;
 mod progress;
 mod reinstate;
 mod schedule;
@@ -12,17 +15,17 @@ pub use schedule::run;
 use super::leader::{InodeSet, Leader};
 use super::placements::Placements;
 use super::scrubber::Scrubber;
-use super::stores::{Delivery, RebuildAction, StoreStates, Stores};
+use super::stores::{RebuildAction, StoreStates, Stores};
 use crate::host::FileMutex;
 use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::namespace::file_groups::{FileCounters, FileGroup};
-use crate::rpc::{Damage, ObjectCall, ObjectList, RebuildStep};
-use futures_util::future::join_all;
+use crate::rpc::{Damage, ObjectCall, RebuildStep};
+use gathering::PageQueue;
 use parking_lot::Mutex;
 use progress::RepairProgress;
 use rustix::io::Errno;
-use schedule::Job;
+use schedule::{Delivery, Job};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,13 +51,13 @@ pub struct Rebuilder {
     busy: FileMutex,
     /// Held while a file is moved off full stores. Half of a move would look as if no other store were left.
     making_room: FileMutex,
+    small_copies: PageQueue<pages::PagedCopy>,
+    garbage: PageQueue<(StoreNumber, garbage::GarbageCopy)>,
 }
 
 /// A copy's place among those that its stores have under way.
 struct Admission {
     stores: BTreeSet<StoreNumber>,
-    /// The bytes for which the stores' rates have been waited for already.
-    prepaid: u64,
     _permits: Vec<OwnedSemaphorePermit>,
 }
 
@@ -65,8 +68,21 @@ impl Rebuilder {
         placements: Arc<Placements>,
         scrubber: Arc<Scrubber>,
     ) -> Rebuilder {
-        let (failed, running, plan, progress, busy, making_room) = Default::default();
-        Rebuilder { leader, stores, placements, scrubber, failed, running, plan, progress, busy, making_room }
+        let (failed, running, plan, progress, busy, making_room, small_copies, garbage) = Default::default();
+        Rebuilder {
+            leader,
+            stores,
+            placements,
+            scrubber,
+            failed,
+            running,
+            plan,
+            progress,
+            busy,
+            making_room,
+            small_copies,
+            garbage,
+        }
     }
 
     /// The bytes that are left to copy, and those that are copied in a second.
@@ -82,13 +98,10 @@ impl Rebuilder {
         Ok(self.rebuild(job).await? & self.remove_garbage(delivery, object).await?)
     }
 
-    async fn rebuild(&self, Job { object, delivery, bytes, mut plan }: Job) -> Result<bool, Error> {
+    async fn rebuild(&self, Job { object, mut delivery, bytes, mut plan }: Job) -> Result<bool, Error> {
         let (mut failed, mut compared, mut has_begun) = (Vec::new(), None, false);
         while failed.len() < FAILURES_MAX {
-            let read = self.leader.read(|namespace| {
-                let wanted = namespace.inode(object.ino)?.map(|inode| namespace.wanted_copies(&inode));
-                Ok(namespace.copies_of(object)?.zip(wanted))
-            });
+            let read = self.leader.read(|namespace| namespace.copies_and_wanted(object));
             let Some((copies, wanted)) = read.await? else { break };
             let (store, result) = match self.stores.latest().next_step(&copies, wanted, &failed) {
                 None => break,
@@ -99,11 +112,18 @@ impl Rebuilder {
                         _ = plan.changed(), if !has_begun => break,
                         admission = self.admit(delivery, &copies, store, bytes) => admission?,
                     };
-                    let copied = self.copy(delivery, object, store, Some(admission)).await;
+                    let copied = match delivery {
+                        Delivery::AtOnce => Box::pin(self.copy(object, store, Some(admission))).await,
+                        Delivery::InPage if self.copy_in_page(copies, store).await? => Ok(Vec::new()),
+                        Delivery::InPage => {
+                            delivery = Delivery::AtOnce;
+                            continue;
+                        }
+                    };
                     (store, copied.map(|damage| compared = Some(damage)))
                 }
                 Some(RebuildAction::Remove(store)) => {
-                    (store, self.unlist(delivery, object, store, compared.clone()).await)
+                    (store, Box::pin(self.unlist(object, store, compared.clone())).await)
                 }
             };
             has_begun = true;
@@ -126,7 +146,6 @@ impl Rebuilder {
     /// `compared` is the unrepaired damage from a comparison that has just run, if one has.
     async fn unlist(
         &self,
-        delivery: Delivery,
         object: ObjectId,
         store: StoreNumber,
         compared: Option<Vec<Damage>>,
@@ -146,7 +165,7 @@ impl Rebuilder {
         let is_spare = copies.current.iter().any(|other| *other != store && self.stores.is_up(*other));
         // The end of a rebuild has just invalidated the placement, and only the holder of the object's lock removes a mark.
         let is_marked = follows_copy && copies.listed.contains(&store) && !copies.current.contains(&store);
-        if !is_spare || !(is_marked || self.placements.mark_stale_by(delivery, object, &[store]).await?) {
+        if !is_spare || !(is_marked || self.placements.mark_stale(object, &[store]).await?) {
             return Err(Errno::AGAIN.into());
         }
         self.leader.run(|change| change.move_stale_copy(object, store, false)).await
@@ -163,22 +182,20 @@ impl Rebuilder {
         let states = self.stores.latest();
         let stores =
             copies.current.iter().copied().filter(|store| states.serves(*store)).chain([target]).collect();
-        let (_permits, mut prepaid) = (self.stores.admit(delivery.weight(bytes), &stores).await, 0);
+        let _permits = self.stores.admit(delivery.weight(bytes), &stores).await;
         if delivery == Delivery::InPage {
             // So many are under way that paying afterwards would allow a long burst.
-            prepaid = bytes.min(schedule::PAGED_BYTES_MAX);
-            self.stores.pay_for(&stores, prepaid).await?;
+            self.stores.pay_for(&stores, bytes).await?;
         }
-        Ok(Admission { stores, prepaid, _permits })
+        Ok(Admission { stores, _permits })
     }
 
     /// Copies an object to `target`, at any rate if it has no `admission`. Returns the damage that no copy could repair.
     async fn copy(
         &self,
-        delivery: Delivery,
         object: ObjectId,
         target: StoreNumber,
-        mut admission: Option<Admission>,
+        admission: Option<Admission>,
     ) -> Result<Vec<Damage>, Error> {
         // The wait may have been long.
         let read = self.leader.read(|namespace| {
@@ -193,35 +210,25 @@ impl Rebuilder {
             .split_at(copies.current.iter().take_while(|store| !stores.serves(**store)).count());
         if !lost.is_empty() {
             let source = *rest.first().ok_or(Errno::AGAIN)?;
-            let is_readable = self.stores.is_readable(delivery, source, copies.object).await?;
-            if !is_readable || !self.placements.mark_stale_by(delivery, object, lost).await? {
+            let is_readable = self.stores.stat(vec![(source, copies.object)]).await?.has(object, source);
+            if !is_readable || !self.placements.mark_stale(object, lost).await? {
                 return Err(Errno::AGAIN.into());
             }
         }
         self.leader.run(|change| change.add_stale_copy(object, target)).await?;
         self.leader.revoke_vouchers(object.ino).await?;
-        let (source, rebuild) = self.placements.begin_rebuild(delivery, object, target).await?;
+        let (source, rebuild) = self.placements.begin_rebuild(object, target).await?;
         let running = self.progress.begin(copies, target, bytes);
         let (mut step, mut damage) = (RebuildStep { rebuild, offset: None }, Vec::new());
         let copied = async {
             let source = source.ok_or(Errno::NOENT)?;
-            if delivery == Delivery::InPage {
-                let hint = || ObjectCall::Prefetch(ObjectList::of([copies.object]));
-                join_all(
-                    [source, target].map(|store| self.stores.call(delivery, store, copies.object, hint())),
-                )
-                .await;
-            }
             loop {
                 let response =
-                    self.stores.call(delivery, source, copies.object, ObjectCall::Rebuild(step)).await?;
+                    self.leader.peers.copy(source, copies.object, ObjectCall::Rebuild(step)).await?;
                 self.scrubber.note_damage(object, step.offset.unwrap_or(0), &response)?;
                 damage.extend(response.damage.into_iter().filter(|damage| !damage.repaired));
-                if let Some(Admission { stores, prepaid, .. }) = &mut admission {
-                    if *prepaid == 0 || response.length > *prepaid {
-                        self.stores.pay_for(stores, response.length - *prepaid).await?;
-                    }
-                    *prepaid = prepaid.saturating_sub(response.length);
+                if let Some(admission) = &admission {
+                    self.stores.pay_for(&admission.stores, response.length).await?;
                 }
                 running.advance(response.length);
                 step.offset = response.offset;
@@ -231,36 +238,11 @@ impl Rebuilder {
             }
         };
         let copied = copied.await;
-        let ended = self.placements.end_rebuild(delivery, object, rebuild, copied.is_ok()).await;
+        let ended = self.placements.end_rebuild(object, rebuild, copied.is_ok()).await;
         // The source copy may be the one at fault.
         if let Err(Error::Directory { .. }) = copied {
             self.leader.due.suspects.add(object);
         }
         copied.and(ended).map(|()| damage)
-    }
-
-    /// Destroys the object's stale copies that no inode lists. The caller holds the object's lock. False if one is left
-    /// on a store that is in service.
-    async fn remove_garbage(&self, delivery: Delivery, object: ObjectId) -> Result<bool, Error> {
-        let garbage = self.leader.read(|namespace| {
-            let listed = namespace.copies_of(object)?.map(|copies| copies.listed).unwrap_or_default();
-            let marks = namespace.marks_of(object.ino)?.into_keys();
-            let unlisted = marks.filter(|(marked, store)| *marked == object && !listed.contains(store));
-            Ok(Vec::from_iter(unlisted.map(|(_, store)| store)))
-        });
-        let mut is_done = true;
-        for store in garbage.await? {
-            let is_removed = self.stores.is_removed(store)?;
-            if !is_removed && !self.stores.is_up(store) {
-                continue;
-            }
-            self.leader.sync().await?;
-            let destroy = ObjectCall::Destroy(ObjectList::of([object.into()]));
-            match is_removed || self.stores.call(delivery, store, object.into(), destroy).await.is_ok() {
-                true => self.leader.read(|namespace| namespace.unmark(object, store)).await?,
-                false => is_done = false,
-            }
-        }
-        Ok(is_done)
     }
 }

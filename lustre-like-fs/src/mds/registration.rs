@@ -5,7 +5,7 @@
 
 use super::leader::{FILES_PER_PAGE, Leader, ListWalk};
 use super::placements::Placements;
-use super::stores::{Delivery, StoreReplies, Stores};
+use super::stores::{StoreReplies, Stores};
 use crate::host::now_ns;
 use crate::model::{Error, NodeRecord, ObjectHistory, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
@@ -229,7 +229,7 @@ impl Registrar {
         // A holder that has not answered here may still serve clients. With the old count of losses in its placement,
         // it would confirm an fsync of writes that this copy lacks.
         let _placement = match !yields && absence.has_lost_writes && self.has_live_holder(copies, store)? {
-            true => Some(self.placements.lock_placement(Delivery::AtOnce, object).await?),
+            true => Some(self.placements.lock_placement(object).await?),
             false => None,
         };
         self.leader.namespace(|namespace| {

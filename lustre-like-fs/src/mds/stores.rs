@@ -7,7 +7,7 @@ mod reports;
 mod throttle;
 
 pub use calls::{CopyObservation, StoreReplies};
-pub use pages::Delivery;
+pub use pages::{PAGE_PATIENCE, by_store};
 pub use plan::{RebuildAction, StoreHealth, StoreStates};
 pub use reports::{headroom, is_full};
 pub use throttle::WEIGHT_MAX;
@@ -50,13 +50,12 @@ pub struct Stores {
     latest: Mutex<Arc<StoreStates>>,
     reports: Mutex<BTreeMap<StoreNumber, NodeReports>>,
     throttle: Throttle,
-    pages: Arc<pages::PageQueues>,
 }
 
 impl Stores {
     pub fn new(leader: Arc<Leader>) -> Stores {
-        let (away, latest, reports, throttle, pages) = Default::default();
-        Stores { leader, away, latest, reports, throttle, pages }
+        let (away, latest, reports, throttle) = Default::default();
+        Stores { leader, away, latest, reports, throttle }
     }
 
     /// The result of the last [`Stores::states`], which is at most a second old. It is good enough for

@@ -6,16 +6,28 @@
 use super::file_groups::StaleMarks;
 use super::{Batch, Namespace, Store, read_record};
 use crate::model::{DamageRecord, Error, Inode, ObjectHistory, ObjectId, ObjectRef, StoreNumber, record};
+use prost::Message;
 use std::ops::Range;
 
 /// An object with its copies, in order.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub struct ObjectCopies {
     pub object: ObjectRef,
     pub listed: Vec<StoreNumber>,
     pub current: Vec<StoreNumber>,
     /// The stale copies whose stores have been replaced, so that nothing is left of them.
     pub emptied: Vec<StoreNumber>,
+}
+
+/// A closed file's copy on `target` that is complete.
+pub struct RebuiltCopy {
+    pub object: ObjectId,
+    pub target: StoreNumber,
+    /// The copies that the inode is to list.
+    pub listed: Vec<StoreNumber>,
+    /// The current copies that are not among them.
+    pub dropped: Vec<StoreNumber>,
+    pub history: ObjectHistory,
 }
 
 impl ObjectCopies {
@@ -35,9 +47,15 @@ impl<S: Store> Namespace<S> {
     }
 
     pub(crate) fn copies_of(&self, object: ObjectId) -> Result<Option<ObjectCopies>, Error> {
+        Ok(self.copies_and_wanted(object)?.map(|(copies, _)| copies))
+    }
+
+    /// The object's copies, and how many it should have.
+    pub(crate) fn copies_and_wanted(&self, object: ObjectId) -> Result<Option<(ObjectCopies, usize)>, Error> {
         let (marks, inode) = (self.marks_of(object.ino), self.inode(object.ino)?);
-        let placed = inode.and_then(|inode| inode.placed_object(object.stripe));
-        marks.map(|marks| placed.map(|placed| ObjectCopies::of(placed, &marks)))
+        let placed =
+            inode.and_then(|inode| Some((inode.placed_object(object.stripe)?, self.wanted_copies(&inode))));
+        marks.map(|marks| placed.map(|(placed, wanted)| (ObjectCopies::of(placed, &marks), wanted)))
     }
 
     pub(crate) fn wanted_copies(&self, inode: &Inode) -> usize {
@@ -64,6 +82,42 @@ impl<S: Store> Namespace<S> {
         let new = stores.iter().filter(|store| !marks.contains_key(&(object, **store)));
         self.commit(new.map(|store| (record::stale_key(object, *store), Some(Vec::new()))).collect())
             .map(|()| true)
+    }
+
+    /// For objects of closed files, marks some of their current copies, which are lost, and the target of a rebuild. A
+    /// new target is not listed yet, so it is destroyed if the rebuild is given up.
+    pub(crate) fn begin_copies<'a>(
+        &mut self,
+        copies: impl Iterator<Item = (&'a ObjectCopies, &'a [StoreNumber], StoreNumber)>,
+    ) -> Result<(), Error> {
+        let mut rows = Batch::new();
+        for (copies, lost, target) in copies {
+            let (object, new) = (copies.object.into(), (!copies.listed.contains(&target)).then_some(&target));
+            rows.extend(
+                lost.iter().chain(new).map(|store| (record::stale_key(object, *store), Some(Vec::new()))),
+            );
+            if let Some(store) = lost.first() {
+                let history = ObjectHistory { unchanged_on: Some(store.0), ..self.history(object)? };
+                rows.insert(record::object_key(record::HISTORIES, object), Some(history.encode_to_vec()));
+            }
+        }
+        self.commit(rows)
+    }
+
+    /// Makes the copies current. No client may cache their inodes.
+    pub(crate) fn end_copies(&mut self, now: i64, copies: &[RebuiltCopy]) -> Result<(), Error> {
+        self.change(now, |change| {
+            for &RebuiltCopy { object, target, ref listed, ref dropped, history } in copies {
+                change.relist(object, |stores| stores.clone_from(listed))?;
+                change.erase(record::stale_key(object, target));
+                dropped.iter().for_each(|store| change.write(record::stale_key(object, *store), Vec::new()));
+                if history.is_contested {
+                    let history = ObjectHistory { is_contested: false, ..history };
+                    change.write(record::object_key(record::HISTORIES, object), history.encode_to_vec());
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Marks a copy whose store has been replaced. If no other is current, the object is recorded as lost: without a

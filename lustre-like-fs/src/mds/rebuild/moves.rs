@@ -2,8 +2,9 @@
 
 use super::Rebuilder;
 use super::balance::{MovingObject, StoreCapacities};
+use super::schedule::Delivery;
 use crate::mds::leader::ListWalk;
-use crate::mds::stores::{Delivery, StoreHealth, is_full};
+use crate::mds::stores::{StoreHealth, is_full};
 use crate::model::{DiskSpace, Error, Inode, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::namespace::file_groups::FileGroup;
@@ -180,8 +181,8 @@ impl Rebuilder {
         self.leader.due.repairs.add(object.ino);
         let admission =
             if is_throttled { Some(self.admit(Delivery::AtOnce, &copies, to, 0).await?) } else { None };
-        let damage = self.copy(Delivery::AtOnce, object, to, admission).await?;
-        self.unlist(Delivery::AtOnce, object, from, Some(damage)).await?;
+        let damage = self.copy(object, to, admission).await?;
+        self.unlist(object, from, Some(damage)).await?;
         self.remove_garbage(Delivery::AtOnce, object).await.map(drop)
     }
 }

@@ -52,6 +52,15 @@ impl RepairProgress {
         RunningCopy { progress: self, object }
     }
 
+    /// Counts the bytes of a small object, which is copied in one step.
+    pub fn add(&self, bytes: u64) {
+        let meter = &mut *self.0.lock();
+        if meter.samples.is_empty() {
+            meter.samples.push_back((Instant::now(), meter.copied));
+        }
+        meter.copied += bytes;
+    }
+
     /// To be called about once a second. `has_jobs` includes those that wait for the stores' rates.
     pub fn sample(&self, has_jobs: bool) {
         let meter = &mut *self.0.lock();

@@ -2,7 +2,6 @@
 //! a store was started from a snapshot by mistake, and its newer contents are put back.
 
 use super::Rebuilder;
-use crate::mds::stores::Delivery;
 use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::{Namespace, ObjectCopies, Store};
 
@@ -22,7 +21,7 @@ impl Rebuilder {
         if !answers.has(object, store) || copies.current.iter().any(|current| answers.has(object, *current)) {
             return Ok(());
         }
-        let _file = self.placements.lock_placement(Delivery::AtOnce, object).await?;
+        let _file = self.placements.lock_placement(object).await?;
         self.leader.namespace(|namespace| {
             if unchanged_copy(namespace, object)?
                 .is_some_and(|(_, now, since)| (now, since) == (store, version))

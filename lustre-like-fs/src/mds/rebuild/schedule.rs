@@ -4,7 +4,7 @@
 
 use super::Rebuilder;
 use crate::mds::leader::{FILES_PER_PAGE, ListWalk, logged};
-use crate::mds::stores::{Delivery, RebuildAction, StoreHealth, StoreStates, WEIGHT_MAX};
+use crate::mds::stores::{RebuildAction, StoreHealth, StoreStates, WEIGHT_MAX};
 use crate::model::record::marks_prefix;
 use crate::model::{Error, ObjectId};
 use crate::namespace::file_groups::FileGroup;
@@ -23,8 +23,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The most large objects that are under way, however many stores there are.
 const OBJECTS_MAX: usize = 2_048;
-/// The calls for a closed file's object up to this size go in pages.
-pub const PAGED_BYTES_MAX: u64 = 4 << 20;
+/// A closed file's object up to this size is copied in a page.
+const PAGED_BYTES_MAX: u64 = 4 << 20;
+const BYTES_PER_WEIGHT: u64 = 256 << 10;
+/// The most objects in a page. Their placements are locked together.
+const PAGE_MAX: usize = 2_048;
 /// How many objects are handed to the workers ahead.
 const QUEUED_MAX: usize = 32;
 /// The minimum and maximum of the exponential backoff before failed work is retried.
@@ -36,6 +39,23 @@ enum Urgency {
     /// Objects that have one copy in service, and can get another.
     LastCopy,
     Any,
+}
+
+/// Whether an object takes its steps alone.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Delivery {
+    AtOnce,
+    InPage,
+}
+
+impl Delivery {
+    /// An object's share of what may be under way. A small one in a page mostly waits for the others.
+    pub fn weight(self, bytes: u64) -> usize {
+        match self {
+            Delivery::AtOnce => WEIGHT_MAX,
+            Delivery::InPage => (bytes.div_ceil(BYTES_PER_WEIGHT) as usize).clamp(1, WEIGHT_MAX),
+        }
+    }
 }
 
 /// An object that needs something.
@@ -73,7 +93,16 @@ impl StoreStates {
 /// Repairs objects until it is dropped.
 pub async fn run(rebuilder: &Arc<Rebuilder>) {
     let (sender, receiver) = mpsc::channel(QUEUED_MAX);
-    tokio::join!(biased; work(rebuilder, receiver), feed_files(rebuilder, &sender), feed_lists(rebuilder, &sender));
+    // A copy counts on two stores, so this is half of what they admit: one page is copied while another is recorded.
+    let page_max = || (rebuilder.stores.latest().objects_at_once() * WEIGHT_MAX / 4).min(PAGE_MAX);
+    tokio::join!(
+        biased;
+        work(rebuilder, receiver),
+        feed_files(rebuilder, &sender),
+        feed_lists(rebuilder, &sender),
+        rebuilder.small_copies.serve(page_max, |page| rebuilder.clone().copy_page(page)),
+        rebuilder.garbage.serve(page_max, |page| rebuilder.clone().destroy_page(page)),
+    );
 }
 
 async fn work(rebuilder: &Arc<Rebuilder>, mut objects: mpsc::Receiver<Job>) {

@@ -1,6 +1,6 @@
 //! Asks many stores about their copies at once.
 
-use super::{Delivery, Stores};
+use super::Stores;
 use crate::model::{Error, Inode, ObjectId, ObjectRef, ObjectStat, ObjectState, StoreNumber};
 use crate::namespace::{Namespace, ObjectCopies, read_all};
 use crate::rpc::{ObjectCall, ObjectList, VersionStamp};
@@ -52,23 +52,6 @@ impl Stores {
 
     pub async fn stat(&self, copies: Vec<(StoreNumber, ObjectRef)>) -> Result<StoreReplies, Error> {
         self.ask_stores(copies, None, ObjectCall::Stat).await
-    }
-
-    /// Whether the store has a copy with the object's version.
-    pub async fn is_readable(
-        &self,
-        delivery: Delivery,
-        store: StoreNumber,
-        object: ObjectRef,
-    ) -> Result<bool, Error> {
-        let version = self.leader.read(|namespace| namespace.history(object.into())).await?.version;
-        let list = ObjectList {
-            run: self.leader.store_record(store)?.run,
-            ..ObjectList::of([ObjectRef { version, ..object }])
-        };
-        let stats =
-            self.call(delivery, store, object, ObjectCall::Stat(list)).await.unwrap_or_default().stats;
-        Ok(stats.iter().any(|stat| stat.state() != ObjectState::Lost))
     }
 
     /// One RPC to each store, about copies that should have their objects' versions. `registering`: a store and its new

@@ -99,6 +99,27 @@ impl StoreStates {
             useless.or(listed.iter().find(shares_node)).or(listed.last().filter(|_| count > wanted));
         surplus.filter(|_| count >= self.possible(wanted)).copied().map(RebuildAction::Remove)
     }
+
+    /// The copies that stay once `target` is current. It comes last, so it does not become the primary beside them.
+    pub fn listed_after_copy(
+        &self,
+        copies: &ObjectCopies,
+        target: StoreNumber,
+        wanted: usize,
+    ) -> Vec<StoreNumber> {
+        let mut copies = copies.clone();
+        let remove = |ObjectCopies { listed, current, .. }: &mut ObjectCopies, store| {
+            [listed, current].into_iter().for_each(|list| list.retain(|other| *other != store))
+        };
+        remove(&mut copies, target);
+        [&mut copies.listed, &mut copies.current].into_iter().for_each(|list| list.push(target));
+        while let Some(RebuildAction::Remove(store)) = self.next_step(&copies, wanted, &[])
+            && store != target
+        {
+            remove(&mut copies, store);
+        }
+        copies.listed
+    }
 }
 
 #[cfg(test)]
@@ -151,6 +172,21 @@ mod tests {
         assert_eq!(step(Good, &[1, 2], 3), None);
         assert_eq!(step(Good, &[2, SIBLING], 2), Some(CopyTo(StoreNumber(1))));
         assert_eq!(step(Good, &[2, SIBLING, 1], 2), Some(Remove(StoreNumber(2))));
+    }
+
+    #[test]
+    fn a_new_copy_replaces_others_only_if_enough_good_ones_are_left() {
+        let listed = |health: &[StoreHealth], listed: &[u32], current: &[u32], wanted| {
+            let stores = stores((1..).zip(health.iter().copied()));
+            let after = stores.listed_after_copy(&copies(listed, current), StoreNumber(3), wanted);
+            Vec::from_iter(after.iter().map(|store| store.0))
+        };
+        assert_eq!(listed(&[Good, Lost, Good], &[2, 1], &[1], 2), [1, 3]);
+        assert_eq!(listed(&[Draining, Good, Good], &[1], &[1], 1), [3]);
+        assert_eq!(listed(&[Good, Good, Good], &[3, 1], &[1], 2), [1, 3]);
+        assert_eq!(listed(&[Draining, Good, Away], &[1], &[1], 1), [1, 3]);
+        assert_eq!(listed(&[Draining, Lost, Good, Good], &[1, 2], &[1, 2], 2), [1, 2, 3]);
+        assert_eq!(listed(&[Good, Good, Good], &[1, 2], &[1, 2], 2), [1, 2, 3]);
     }
 
     proptest! {

@@ -1,7 +1,7 @@
 //! Holds rebuilds, moves and scrubs to the rate of each store that takes part, and to that of the cluster if it has
 //! one.
 
-use super::{Delivery, Stores};
+use super::Stores;
 use crate::model::{BLOCK, Error, StoreNumber};
 use crate::rpc::COPIES_PER_STORE;
 use futures_util::future::join_all;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 /// A store that programs keep busy gets this much less than its rate.
@@ -19,17 +19,6 @@ const CARRY_OVER: Duration = Duration::from_millis(50);
 
 /// The weight of an object whose calls are not in pages.
 pub const WEIGHT_MAX: usize = 16;
-const BYTES_PER_WEIGHT: u64 = 256 << 10;
-
-impl Delivery {
-    /// An object's share of what may be under way. A small one in a page mostly waits for the others.
-    pub fn weight(self, bytes: u64) -> usize {
-        match self {
-            Delivery::AtOnce => WEIGHT_MAX,
-            Delivery::InPage => (bytes.div_ceil(BYTES_PER_WEIGHT) as usize).clamp(1, WEIGHT_MAX),
-        }
-    }
-}
 
 #[derive(Default)]
 pub struct Throttle {
@@ -41,13 +30,16 @@ struct Lane {
     /// When the bytes so far will have been paid for. Those who wait for the mutex are served in order.
     paid: tokio::sync::Mutex<Instant>,
     copies: Arc<Semaphore>,
-    unpaged: Arc<Semaphore>,
+    page: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Default for Lane {
     fn default() -> Lane {
-        let [copies, unpaged] = [WEIGHT_MAX, 1].map(|each| Arc::new(Semaphore::new(each * COPIES_PER_STORE)));
-        Lane { paid: Instant::now().into(), copies, unpaged }
+        Lane {
+            paid: Instant::now().into(),
+            copies: Arc::new(Semaphore::new(WEIGHT_MAX * COPIES_PER_STORE)),
+            page: Arc::default(),
+        }
     }
 }
 
@@ -82,9 +74,9 @@ impl Stores {
         permits
     }
 
-    /// For the copies that were admitted for a page, which their source has not executed.
-    pub(super) async fn admit_unpaged(&self, source: StoreNumber) -> Option<OwnedSemaphorePermit> {
-        self.lane(source).unpaged.clone().acquire_owned().await.ok()
+    /// A store sends one page at a time, which bounds its buffers.
+    pub(super) async fn turn_as_source(&self, store: StoreNumber) -> OwnedMutexGuard<()> {
+        self.lane(store).page.clone().lock_owned().await
     }
 
     /// Returns when each of the stores has had the time for a step that has gone through so many bytes.

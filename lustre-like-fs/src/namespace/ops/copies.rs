@@ -41,12 +41,25 @@ impl<S: Store> MetadataTransaction<'_, S> {
         store: StoreNumber,
         stays: bool,
     ) -> Result<(), Error> {
+        self.relist(object, |stores| {
+            stores.retain(|other| *other != store);
+            stores.extend(stays.then_some(store));
+        })
+    }
+
+    /// Changes the list of an object's copies.
+    pub(crate) fn relist(
+        &mut self,
+        object: ObjectId,
+        edit: impl FnOnce(&mut Vec<StoreNumber>),
+    ) -> Result<(), Error> {
         let before = self.stored_inode(object.ino)?.ok_or(Errno::NOENT)?;
         let mut inode = before.clone();
         let (layout, map) = inode.layout.as_mut().zip(inode.objects.as_mut()).ok_or(Errno::NOENT)?;
         let record = map.get_mut(object.stripe).ok_or(Errno::NOENT)?;
-        let others = record.stores(layout).into_iter().filter(|other| *other != store);
-        let mut stores = others.chain(stays.then_some(store)).map(|store| store.0);
+        let mut stores = record.stores(layout);
+        edit(&mut stores);
+        let mut stores = stores.into_iter().map(|store| store.0);
         layout.osts[object.stripe as usize] = stores.next().ok_or(Errno::INVAL)?;
         record.replicas = stores.collect();
         if inode != before {
