@@ -1,7 +1,9 @@
 //! What keeps the metadata's leader from being the limit, and how it shows its load.
 
 use super::{PATIENCE, counter, is_root};
+use rustix::process::Signal;
 use serde_json::Value;
+use ssi_tests::faults::signal;
 use ssi_tests::{Cluster, cluster, wait_until};
 
 fn json(cluster: &Cluster, command: &str) -> Value {
@@ -81,4 +83,31 @@ fn a_cancelled_drain_gives_up_the_copies_that_wait_for_the_rate() {
         cluster.ok(1, &format!("ssi fs config --store-rebuild-rate 1; ssi fs drain 3:0 2>&1 & {cancel}"));
     assert!(told.contains("the drain was cancelled"), "{told}");
     assert_eq!(cluster.ok(2, "cat /ssi/x* | md5sum"), sum);
+}
+
+#[test]
+fn a_client_that_keeps_its_lock_holds_up_the_drain_of_no_other_file() {
+    let cluster = cluster!(3);
+    let config = "ssi fs config --copies 1 --metadata-copies 1 --metadata-nodes 1";
+    cluster
+        .ok(1, &format!("{config}; ssi fs status --wait; ssi fs drain 2:0; ssi fs setstripe -c 1 -i 3 /ssi"));
+    let fill = "mkdir a b; seq 50000 > a/held; head -c 2M /dev/urandom | split -b 64K - b/";
+    let sum = cluster.ok(1, &format!("cd /ssi; {fill}; ssi fs sync; cat */* | md5sum"));
+    wait_until("the objects have versions", PATIENCE, || json(&cluster, "status")["unconfirmed"] == 0);
+    cluster.ok(2, "cksum /ssi/a/held");
+    let objects_on = |node: u32| {
+        let found = super::stores::on_host(&cluster, &format!("find node{node}/ost/checksums -type f"));
+        found.lines().count()
+    };
+    assert_eq!((objects_on(1), objects_on(3)), (0, 33));
+    let reader = cluster.process(2, "ssid-data");
+    signal(&reader, Signal::STOP);
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.ok(1, "ssi fs drain 3:0"));
+        wait_until("the other files have moved", PATIENCE, || objects_on(3) <= 1);
+        signal(&reader, Signal::CONT);
+    });
+    wait_until("the last old copy is destroyed", PATIENCE, || objects_on(3) == 0);
+    assert_eq!(objects_on(1), 33);
+    assert_eq!(cluster.ok(2, "ssi fs check > /dev/null; cat /ssi/*/* | md5sum"), sum);
 }
