@@ -424,5 +424,6 @@ mod seeds_that_have_found_faults {
         a_node_restarts_at_the_moment_of_the_periodic_check_of_handles: 52_732,
         a_write_under_a_snapshot_meets_a_disk_that_has_just_died_and_comes_back: 4_000_717,
         a_store_returns_from_a_power_cut_while_only_clients_reach_the_other_copy: 5_000_138,
+        a_store_is_expelled_just_after_its_disk_has_recovered: 7_000_040,
     }
 }

@@ -302,8 +302,23 @@ impl FaultRun {
         is_calm && objects.all(|copies| crate::model::distinct_nodes(copies.current) >= 2)
     }
 
+    fn has_expelled_store(&self) -> bool {
+        self.world.stores().into_iter().any(|store| {
+            let objects =
+                self.world.machine(store.node()).daemon.as_ref().map(|daemon| daemon.objects.clone());
+            objects
+                .and_then(|objects| objects.get(store.disk()))
+                .is_some_and(|server| server.trouble().is_some())
+        })
+    }
+
     /// Injects one fault and waits for full recovery. Checks that programs stalled only for a bounded time.
     async fn strike_alone(self: &Arc<Self>, fault: Fault) {
+        // A watchdog may expel a store just after its disk has recovered and the filesystem was found healthy.
+        if self.has_expelled_store() {
+            within("the return of a store", until(async || !self.has_expelled_store())).await;
+            await_health(&self.client, |_| false).await;
+        }
         *self.world.model.longest_wait.lock() = Duration::ZERO;
         self.clone().strike(fault).await;
         await_health(&self.client, |_| false).await;
