@@ -400,15 +400,16 @@ fn a_leader_that_revokes_without_a_callback_is_caught() {
 /// The seeds that have found faults. Each is a test of its own, because a run takes seconds.
 mod seeds_that_have_found_faults {
     macro_rules! seeds {
-        ($($name:ident: $seed:literal,)*) => {$(
+        ($run:ident; $($name:ident: $seed:literal,)*) => {$(
             #[test]
             fn $name() {
-                super::run($seed, None).unwrap_or_else(|output| panic!("seed {}: {output}", $seed));
+                super::$run($seed, None).unwrap_or_else(|output| panic!("seed {}: {output}", $seed));
             }
         )*};
     }
 
     seeds! {
+        run;
         a_disk_dies_with_the_only_good_copy_of_a_block: 47,
         another_disk_dies_with_the_only_good_copy_of_a_block: 111,
         a_snapshot_has_a_file_whose_length_was_lost_with_its_object: 1_069,
@@ -425,5 +426,10 @@ mod seeds_that_have_found_faults {
         a_write_under_a_snapshot_meets_a_disk_that_has_just_died_and_comes_back: 4_000_717,
         a_store_returns_from_a_power_cut_while_only_clients_reach_the_other_copy: 5_000_138,
         a_store_is_expelled_just_after_its_disk_has_recovered: 7_000_040,
+    }
+
+    seeds! {
+        run_mounts;
+        a_read_asks_for_the_size_while_its_lock_becomes_exclusive_and_is_revoked: 7_000_494,
     }
 }

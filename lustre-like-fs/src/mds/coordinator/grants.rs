@@ -197,10 +197,15 @@ impl<S: Store> Coordinator<S> {
         if plan.keys().any(|&ino| self.table.awaits_turn(now.steady, ino, client)) {
             return Ok(None);
         }
+        // A read under CR may have sent these before the lock became EX, and the revocation waits for that read. They
+        // miss no earlier change, because a client flushes an inode before it asks about it.
+        let may_be_awaited = matches!(call, MetadataCall::ReadInline(_))
+            || matches!(call.verb(), Some(NamespaceOp::Getattr(_)));
         let mut is_clear = true;
         for &ino in reads.inos.iter().filter(|ino| !plan.contains_key(ino)) {
-            let hides_changes =
-                |held: &Holder| held.mode == Mode::EX && (held.client != client || held.is_being_revoked);
+            let hides_changes = |held: &Holder| {
+                held.mode == Mode::EX && (held.client != client || (held.is_being_revoked && !may_be_awaited))
+            };
             is_clear &= self.table.clear(now.steady, ino, hides_changes);
             self.table.note_use(now.steady, ino, client, InodeAccess::Read);
         }
