@@ -149,6 +149,7 @@ impl AppendSequencer {
     pub async fn append(
         &self,
         copies: &ObjectReplicator,
+        from: NodeId,
         request: &ObjectRequest,
         operation: OperationId,
         payload: &WritePayload,
@@ -172,6 +173,8 @@ impl AppendSequencer {
             Err(fault) => return Err(fault),
         };
         let size = self.client.size_on_servers(object.ino).await.map_err(|error| error.errno())?;
+        // Once the sender has ended, another node gets the file's lock, and may append without this server.
+        copies.peers.admit(from, request.sender)?;
         let recorded = history.offset_of(operation);
         if let Some(other) = history.incomplete(size).filter(|_| recorded.is_none()) {
             if self.expects_resend(other) {
@@ -190,9 +193,21 @@ impl AppendSequencer {
         let length = payload.bytes.len() as u64;
         history.record(operation, offset, length);
         history.save(copies, object).await?;
+        if let Err(errno) = copies.peers.admit(from, request.sender) {
+            // The sender's node may have had a copy, for which that has waited. An empty record leaves no gap.
+            if recorded.is_none() {
+                history.record(operation, offset, 0);
+                history.save(copies, object).await?;
+            }
+            return Err(errno.into());
+        }
         let write = async |is_stuck: bool| {
             let _stuck = is_stuck.then(|| self.client.stuck(object.ino));
-            Box::pin(self.client.write_in_order(object.ino, offset, payload)).await
+            tokio::select! {
+                biased;
+                () = copies.peers.until_locks_expire(from, request.sender) => Err(Error::Stopped),
+                written = Box::pin(self.client.write_in_order(object.ino, offset, payload)) => written,
+            }
         };
         let result = match write(!request.may_move).await {
             // Half an append is not sent again.

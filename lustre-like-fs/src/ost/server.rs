@@ -179,7 +179,7 @@ impl ObjectServer {
                 match self.receive(&self.append_buffers, from, &request, 0, bulk).await? {
                     None => resend(),
                     Some(payload) => {
-                        Box::pin(self.appends.append(copies, &request, operation, &payload)).await?
+                        Box::pin(self.appends.append(copies, from, &request, operation, &payload)).await?
                     }
                 }
             }
