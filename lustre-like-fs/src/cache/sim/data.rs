@@ -377,11 +377,11 @@ impl World {
     /// Stores a buffer, of which a `stat` must have been told. Or restarts the daemon, as `Cache::resume` does.
     fn advance_buffers(&mut self, at: usize) -> Result<(), String> {
         let others_buffer = self.nodes.iter().filter(|node| !node.buffers.is_empty()).count() > 1;
-        let (now, ino, Node { id, state, buffers, requests, revocations, .. }) =
+        let (now, ino, Node { id, state, buffers, requests, revocations, read_ahead, .. }) =
             (self.now, self.ino, &mut self.nodes[at]);
         let Some(&(page, value)) = buffers.first() else { return Ok(()) };
         if requests.is_empty() && revocations.is_empty() && self.random.one_in(2) {
-            *state = CacheState::new(id.node, state.log.copy_area());
+            (*state, *read_ahead) = (CacheState::new(id.node, state.log.copy_area()), ReadAhead::new(4, 6));
             self.leader.resume(
                 now.steady,
                 *id,
@@ -515,6 +515,11 @@ fn no_page_is_stale_and_every_node_gets_its_turn() {
         assert!(shared_buffers > 0, "seed {seed}: no two nodes buffered at once");
         assert!(reads_ahead > 0, "seed {seed}: nothing was read ahead");
     }
+}
+
+#[test]
+fn a_new_daemon_reaches_a_version_that_its_predecessor_has_read_ahead() {
+    assert_eq!(simulate(7_001_480, None).err(), None);
 }
 
 #[test]
