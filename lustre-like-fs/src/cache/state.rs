@@ -365,8 +365,8 @@ impl CacheState {
         (is_enough && !self.is_dirty(link.ino)).then(|| idempotent(Getattr(link.ino)))
     }
 
-    /// For a listing that has come to the end of the cached names: a call whose grant brings the next ones. The reply to
-    /// the listing itself would have them twice.
+    /// For a listing that has come to the end of the cached names: a call whose grant brings the next ones. The reply
+    /// to the listing itself would have them twice.
     pub fn call_for_names(&self, call: &MetadataCall) -> Option<MetadataCall> {
         let NamespaceOp::Readdir(readdir) = call.verb()? else { return None };
         let is_next = readdir.after <= self.records.cached(readdir.ino)?.listed;

@@ -163,7 +163,8 @@ impl Rebuilder {
             return Err(Errno::UCLEAN.into());
         }
         let is_spare = copies.current.iter().any(|other| *other != store && self.stores.is_up(*other));
-        // The end of a rebuild has just invalidated the placement, and only the holder of the object's lock removes a mark.
+        // The end of a rebuild has just invalidated the placement, and only the holder of the object's lock removes a
+        // mark.
         let is_marked = follows_copy && copies.listed.contains(&store) && !copies.current.contains(&store);
         if !is_spare || !(is_marked || self.placements.mark_stale(object, &[store]).await?) {
             return Err(Errno::AGAIN.into());
@@ -190,7 +191,8 @@ impl Rebuilder {
         Ok(Admission { stores, _permits })
     }
 
-    /// Copies an object to `target`, at any rate if it has no `admission`. Returns the damage that no copy could repair.
+    /// Copies an object to `target`, at any rate if it has no `admission`. Returns the damage that no copy could
+    /// repair.
     async fn copy(
         &self,
         object: ObjectId,

@@ -54,8 +54,8 @@ impl<S: Store> Coordinator<S> {
         failure.map_or(Ok(inos), Err)
     }
 
-    /// A stack of the directories beside this one, with the later ones on top. A program that sorts the names, as ls does,
-    /// may have the earlier ones left too.
+    /// A stack of the directories beside this one, with the later ones on top. A program that sorts the names, as ls
+    /// does, may have the earlier ones left too.
     fn siblings_in_walk(&self, client: ClientId, directory: &Inode) -> Result<Vec<u64>, Error> {
         let Some(place) = &directory.last_name else { return Ok(Vec::new()) };
         let (parent, link) = (self.namespace.inode(place.parent), self.link(place.parent, &place.name)?);
