@@ -432,5 +432,6 @@ mod seeds_that_have_found_faults {
         run_mounts;
         a_read_asks_for_the_size_while_its_lock_becomes_exclusive_and_is_revoked: 7_000_494,
         an_append_waits_for_the_leader_until_its_node_is_down: 7_001_192,
+        a_killed_daemons_append_waits_for_the_lock_of_its_repetition: 7_002_107,
     }
 }

@@ -25,6 +25,9 @@ impl RequestTask {
         let (client, ino) = (self.client(), self.header.nodeid);
         let range = offset..offset + data.len() as u64;
         let _paged = self.note_paged_write(range.clone(), is_paged);
+        if flags & libc::O_APPEND != 0 && !is_paged {
+            self.await_earlier_attempt().await;
+        }
         let admitted = self.admit_change().await;
         // The kernel writes nothing back beyond the size that it knows, so no write-back overlaps an append.
         let may_overlap = flags & libc::O_APPEND == 0;
@@ -86,6 +89,17 @@ impl RequestTask {
             Box::pin(self.pace()).await;
         }
         Ok(Box::new(move |reply| reply.written(length as u32)))
+    }
+
+    /// The last daemon's append may still run on its server, and need the revocation of the lock that this one takes.
+    async fn await_earlier_attempt(&self) {
+        let is_repeated =
+            self.client().cache().is_some_and(|cache| cache.is_repeated(self.caller.operation.sequence));
+        if is_repeated && !self.was_executed() {
+            let _parked = self.pending.park();
+            // The append itself meets any error again.
+            let _ = Box::pin(self.client().recorded_append(self.caller, self.header.nodeid)).await;
+        }
     }
 
     pub(super) fn was_executed(&self) -> bool {

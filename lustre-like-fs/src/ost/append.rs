@@ -9,7 +9,7 @@ use super::ObjectError;
 use super::copies::{ObjectReplicator, load_history};
 use super::store::{OpenObject, Store};
 use crate::client::Client;
-use crate::host::FileMutex;
+use crate::host::{FileMutex, until};
 use crate::model::{Error, ObjectRef, OperationId};
 use crate::peers::WritePayload;
 use crate::rpc::{MISDIRECTED, ObjectCall, ObjectRequest, ObjectResponse};
@@ -21,6 +21,7 @@ use prost::Message;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::time::Instant;
 
 #[doc(hidden)]
@@ -137,13 +138,17 @@ pub async fn recorded_offset(
 pub struct AppendSequencer {
     client: Client,
     files: FileMutex,
+    /// Held by a request that waits for a file's appends to end.
+    barriers: FileMutex,
+    barrier_added: Notify,
     /// Since when later appends have been waiting for each interrupted one.
     interrupted: Mutex<BTreeMap<OperationId, Instant>>,
 }
 
 impl AppendSequencer {
     pub fn new(client: Client) -> AppendSequencer {
-        AppendSequencer { client, files: FileMutex::default(), interrupted: Mutex::default() }
+        let (files, barriers, barrier_added, interrupted) = Default::default();
+        AppendSequencer { client, files, barriers, barrier_added, interrupted }
     }
 
     pub async fn append(
@@ -172,7 +177,11 @@ impl AppendSequencer {
             }
             Err(fault) => return Err(fault),
         };
-        let size = self.client.size_on_servers(object.ino).await.map_err(|error| error.errno())?;
+        let size = tokio::select! {
+            biased;
+            size = self.client.size_on_servers(object.ino) => size.map_err(|error| error.errno())?,
+            () = until(&self.barrier_added, || self.barriers.is_locked(object.ino)) => return Err(MISDIRECTED.into()),
+        };
         // Once the sender has ended, another node gets the file's lock, and may append without this server.
         copies.peers.admit(from, request.sender)?;
         let recorded = history.offset_of(operation);
@@ -240,8 +249,16 @@ impl AppendSequencer {
     }
 
     /// Returns when the appends to a file that are under way or waiting have ended.
-    pub async fn until_idle(&self, ino: u64) {
-        drop(self.files.lock(ino).await);
+    pub async fn until_idle(&self, ino: u64, is_for_truncation: bool) {
+        drop(if is_for_truncation { self.turn_after_appends(ino).await } else { self.files.lock(ino).await });
+    }
+
+    /// A truncating client keeps the file's exclusive lock meanwhile, and the leader then tells nobody the size. So
+    /// the appends that still lack it give way. Their senders try again, unless they were killed.
+    async fn turn_after_appends(&self, ino: u64) -> OwnedMutexGuard<()> {
+        let _barrier = self.barriers.lock(ino).await;
+        self.barrier_added.notify_waiters();
+        self.files.lock(ino).await
     }
 
     /// Truncates an object between two appends, and forgets the earlier ones.
@@ -250,7 +267,7 @@ impl AppendSequencer {
         copies: &ObjectReplicator,
         request: ObjectRequest,
     ) -> Result<ObjectResponse, ObjectError> {
-        let _turn = self.files.lock(request.object.ino).await;
+        let _turn = self.turn_after_appends(request.object.ino).await;
         copies.change(request, Bytes::new().into()).await
     }
 }

@@ -357,7 +357,7 @@ impl ObjectServer {
                 }
             }
             ObjectCall::FindAppend(operation) => {
-                self.appends.until_idle(object.ino).await;
+                self.appends.until_idle(object.ino, operation == Default::default()).await;
                 if let Some(first) = store.get(object).await? {
                     response.offset = super::append::recorded_offset(store, &first, operation).await?;
                 }
