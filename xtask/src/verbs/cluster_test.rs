@@ -13,7 +13,7 @@ use crate::vm::{GuestScript, quoted};
 /// The test's name in reports and filters.
 pub const TITLE: &str = "vm the main job over verbs: files, processes, an MPI job";
 const SCRIPT: &str = include_str!("cluster_test.sh");
-/// The test takes over ten minutes on an idle machine without KVM.
+/// The test takes seven minutes or more on an idle machine without KVM.
 const TIMEOUT: Duration = Duration::from_secs(1_800);
 const ONE_NODE_TIMEOUT: Duration = Duration::from_secs(400);
 
