@@ -28,6 +28,7 @@ mod vouchers;
 mod write;
 
 pub(crate) use quota::QuotaCharge;
+pub(crate) use write::WritePlan;
 
 use crate::cache::{Cache, IoGuard, LockDemand};
 use crate::host::{FileMutex, now_ns, steady_now};

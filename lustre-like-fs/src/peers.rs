@@ -174,17 +174,6 @@ impl Peers {
         }
     }
 
-    /// Returns when the sender has ended, and the leader is about to release its cache locks.
-    pub async fn until_locks_expire(&self, from: NodeId, sender: SenderInfo) {
-        let mut views = self.watch();
-        while self.admit(from, sender).is_ok() {
-            if views.changed().await.is_err() {
-                std::future::pending().await
-            }
-        }
-        tokio::time::sleep(rpc::KERNEL_VALID).await
-    }
-
     /// Calls the metadata server. An errno in the response is an error.
     pub async fn metadata(&self, call: MetadataCall) -> Result<MetadataResponse, Error> {
         checked(self.send_metadata(call, None, false).await?)

@@ -8,6 +8,7 @@
 //!
 //! `FS_SEEDS` is the number of seeds to sweep, and `FS_SEED` one to replay with its log.
 
+mod appends;
 mod disk;
 mod faults;
 mod metadata;
@@ -69,9 +70,11 @@ pub enum CanaryBug {
     KeepsRecalledLocks,
     /// A page of rebuilds makes its targets current without copying to them.
     ListsUncopiedPage,
+    /// The writes of an append do not name its sender.
+    OmitsAppender,
 }
 
-const CANARIES: [CanaryBug; 17] = [
+const CANARIES: [CanaryBug; 18] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -89,6 +92,7 @@ const CANARIES: [CanaryBug; 17] = [
     CanaryBug::TrustsGuessedIndex,
     CanaryBug::KeepsRecalledLocks,
     CanaryBug::ListsUncopiedPage,
+    CanaryBug::OmitsAppender,
 ];
 
 thread_local! {
@@ -230,6 +234,17 @@ fn a_seed_gives_the_mounts_the_same_trace_twice() {
         run_here(seed, canary, async { tokio::spawn(mounts::run(seed)).await.unwrap() });
     }
     assert_deterministic(run_mounts);
+}
+
+#[test]
+fn an_append_that_is_held_up_harms_no_other() {
+    if let Some((seed, canary)) = run_of_this_process() {
+        run_here(seed, canary, appends::run(seed));
+    }
+    // With this seed each node has one disk.
+    let run = |canary| run_in_child("sim::an_append_that_is_held_up_harms_no_other", 16, canary);
+    run(None).unwrap_or_else(|output| panic!("{output}"));
+    assert!(run(Some(CanaryBug::OmitsAppender)).is_err_and(|output| output.contains("wrong data")));
 }
 
 fn assert_deterministic(run: Scenario) {

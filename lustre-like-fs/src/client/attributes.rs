@@ -116,9 +116,9 @@ impl Client {
         Ok(file.map.objects.iter().map(|object| object.stat).collect())
     }
 
-    /// The size, without relying on what the metadata server has recorded.
-    pub(crate) async fn size_on_servers(&self, ino: u64) -> Result<u64, Error> {
-        Ok(self.stat_objects(self.fetch(ino).await?).await?.attr.size)
+    /// The file with its size, without relying on what the metadata server has recorded.
+    pub(crate) async fn file_on_servers(&self, ino: u64) -> Result<File, Error> {
+        self.stat_objects(self.fetch(ino).await?).await
     }
 
     async fn stat_objects(&self, mut file: File) -> Result<File, Error> {

@@ -126,6 +126,8 @@ pub(super) type ServedReply = (StoreNumber, ObjectResponse, Bytes);
 struct CopyAttempts {
     known: Vec<StoreNumber>,
     failures: Vec<CopyFailure>,
+    /// One of these attempts, or an earlier one, may have had an effect.
+    is_in_doubt: bool,
 }
 
 impl CopyAttempts {
@@ -211,10 +213,11 @@ impl Client {
         &self,
         file: &File,
         io: &ObjectIo<'_>,
-        is_retry: bool,
+        is_in_doubt: bool,
     ) -> Result<Result<ServedReply, CopyAttempts>, Error> {
         let (object, call) = (io.request.object, io.request.call.as_ref().ok_or(Errno::INVAL)?);
-        let mut round = CopyAttempts { known: self.copies_of(file, object.stripe), failures: Vec::new() };
+        let mut round =
+            CopyAttempts { known: self.copies_of(file, object.stripe), failures: Vec::new(), is_in_doubt };
         let mut stores = round.known.clone();
         // While the file is written, only the primary shows the writes in order.
         if call.is_read_only() && !file.map.stale {
@@ -222,7 +225,9 @@ impl Client {
         }
         stores.rotate_left(io.skip % round.known.len());
         for store in stores {
-            match self.call_copy(store, io, is_retry || !round.failures.is_empty()).await {
+            let reply = self.call_copy(store, io, round.is_in_doubt).await;
+            round.is_in_doubt |= !reply.as_ref().is_ok_and(|(response, _)| response.is_unplaced);
+            match reply {
                 Ok((response, bulk)) if response.errno == 0 => {
                     let is_change = call.is_change() && !response.is_synced;
                     if is_change || !response.verifiers.is_empty() {
@@ -285,7 +290,7 @@ impl Client {
                 }
                 self.peers.pause(&mut backoff).await;
             }
-            round = match self.call_copies(file, io, true).await? {
+            round = match self.call_copies(file, io, round.is_in_doubt).await? {
                 Ok(reply) => return Ok(reply),
                 Err(round) => round,
             };
@@ -309,7 +314,7 @@ impl Client {
         io: &ObjectIo<'_>,
         is_retry: bool,
     ) -> Result<(ObjectResponse, Bytes), Error> {
-        let is_resent = is_retry || io.request.is_resent;
+        let mut is_resent = is_retry || io.request.is_resent;
         let range = io.buffer.clone().filter(|_| store.node() != self.peers.local());
         let mut buffer = range.and_then(|range| io.exposure.grant(store.node(), range));
         loop {
@@ -319,6 +324,7 @@ impl Client {
             if !response.transfer_failed || io.bulk.is_empty() {
                 return Ok((response, bulk));
             }
+            is_resent |= !response.is_unplaced;
         }
     }
 

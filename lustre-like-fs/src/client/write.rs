@@ -24,6 +24,13 @@ use tokio::time::Instant;
 /// How long a server's grant of space for buffered writes is trusted.
 const ROOM_VALID: Duration = Duration::from_secs(5);
 
+/// A range of a file whose objects are all assigned.
+pub struct WritePlan {
+    file: Arc<File>,
+    pub range: Range<u64>,
+    pieces: Vec<ObjectExtent>,
+}
+
 impl Client {
     /// Writes at `offset`; returns how many bytes were written, all of them unless a disk is full.
     ///
@@ -66,17 +73,42 @@ impl Client {
         at_once: usize,
     ) -> Result<u64, Error> {
         let end = end_of(offset, payload.bytes.len() as u64)?;
-        let (mut file, mut pieces) = (self.file(ino).await?, Vec::<ObjectExtent>::new());
+        let mut file = self.file(ino).await?;
         let mut written = 0;
         if file.map.inline.growable || offset < file.map.inline.length {
             written = Box::pin(self.write_head(&mut file, offset..end, &payload.bytes, request.time)).await?;
         }
-        for start in (offset + written..end).step_by(TRANSFER_BYTES_MAX) {
+        let plan = self.plan_write(file, offset + written..end).await?;
+        self.write_planned(&plan, payload, request, at_once).await
+    }
+
+    /// Has the objects assigned that a write to `range` needs, which lies behind the inline data.
+    pub(crate) async fn plan_write(
+        &self,
+        mut file: Arc<File>,
+        range: Range<u64>,
+    ) -> Result<WritePlan, Error> {
+        let (end, mut pieces) = (end_of(0, range.end)?, Vec::<ObjectExtent>::new());
+        for start in range.clone().step_by(TRANSFER_BYTES_MAX) {
             pieces.extend(file.layout.pieces(start, (end - start).min(TRANSFER_BYTES_MAX as u64)));
         }
         for piece in &pieces {
             self.assign(&mut file, piece.stripe).await?;
         }
+        Ok(WritePlan { file, range, pieces })
+    }
+
+    /// As [`Client::write_pieces`], but it waits for no cache lock. The payload ends where the plan does, and any
+    /// bytes before the plan count as written.
+    pub(crate) async fn write_planned(
+        &self,
+        WritePlan { file, range, pieces }: &WritePlan,
+        payload: &WritePayload,
+        request: ObjectRequest,
+        at_once: usize,
+    ) -> Result<u64, Error> {
+        let offset = range.end - payload.bytes.len() as u64;
+        let mut written = range.start - offset;
         let exposure = payload.expose();
         // A buffered write cannot turn out short any more, so its program gets the cause.
         let is_answered = request.grant.is_some_and(|grant| grant.is_buffered);
@@ -86,7 +118,7 @@ impl Client {
                 let (start, call) =
                     ((piece.file_offset - offset) as usize, ObjectCall::Write(piece.object_offset));
                 writes.push(self.send(
-                    &file,
+                    file,
                     piece.stripe,
                     ObjectRequest { call: Some(call), ..request.clone() },
                     payload,

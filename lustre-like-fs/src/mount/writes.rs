@@ -92,6 +92,7 @@ impl RequestTask {
     }
 
     /// The last daemon's append may still run on its server, and need the revocation of the lock that this one takes.
+    /// On a server of release 0.3 it does not give way.
     async fn await_earlier_attempt(&self) {
         let is_repeated =
             self.client().cache().is_some_and(|cache| cache.is_repeated(self.caller.operation.sequence));

@@ -8,11 +8,11 @@
 use super::ObjectError;
 use super::copies::{ObjectReplicator, load_history};
 use super::store::{OpenObject, Store};
-use crate::client::Client;
+use crate::client::{Client, WritePlan};
 use crate::host::{FileMutex, until};
 use crate::model::{Error, ObjectRef, OperationId};
 use crate::peers::WritePayload;
-use crate::rpc::{MISDIRECTED, ObjectCall, ObjectRequest, ObjectResponse};
+use crate::rpc::{APPENDER_ENDED, Appender, MISDIRECTED, ObjectCall, ObjectRequest, ObjectResponse};
 use base::NodeId;
 use base::limits::shrinkable;
 use bytes::Bytes;
@@ -161,62 +161,27 @@ impl AppendSequencer {
     ) -> Result<ObjectResponse, ObjectError> {
         let object = request.object;
         let _turn = self.files.lock(object.ino).await;
-        let known = copies.require_primary(&copies.placements.entry(object.into()), object).await?;
-        let mut history = match copies.store.get(known.placement.reference(object)).await {
-            Ok(Some(first)) => {
-                let history = AppendHistory::load(&copies.store, &first).await?;
-                if request.is_resent {
-                    history.require_known(&copies.store, &first, operation).await?;
-                }
-                history
+        let length = payload.bytes.len() as u64;
+        let (mut history, plan) = match self.find_place(copies, request, operation, length).await {
+            Err(ObjectError::System(MISDIRECTED)) => {
+                let (errno, is_unplaced) = (MISDIRECTED.raw_os_error().unsigned_abs(), !request.is_resent);
+                return Ok(ObjectResponse { errno, is_unplaced, ..ObjectResponse::default() });
             }
-            Ok(None) => AppendHistory::default(),
-            // This copy cannot be opened: mark it stale, so that another copy, which has the append history, becomes the primary.
-            Err(_) if copies.mark_stale(object, &[copies.peers.local_store()]).await? => {
-                return Err(MISDIRECTED.into());
-            }
-            Err(fault) => return Err(fault),
-        };
-        let size = tokio::select! {
-            biased;
-            size = self.client.size_on_servers(object.ino) => size.map_err(|error| error.errno())?,
-            () = until(&self.barrier_added, || self.barriers.is_locked(object.ino)) => return Err(MISDIRECTED.into()),
+            found => found?,
         };
         // Once the sender has ended, another node gets the file's lock, and may append without this server.
         copies.peers.admit(from, request.sender)?;
-        let recorded = history.offset_of(operation);
-        if let Some(other) = history.incomplete(size).filter(|_| recorded.is_none()) {
-            if self.expects_resend(other) {
-                // The client retries after a pause.
-                return Err(MISDIRECTED.into());
-            }
-            let (node, bytes) = (other.node, size..history.end());
-            tracing::warn!(
-                object.ino,
-                node,
-                ?bytes,
-                "an interrupted append was not sent again; these bytes read as zeros"
-            );
-        }
-        let offset = recorded.unwrap_or(size.max(history.end()));
-        let length = payload.bytes.len() as u64;
+        let (offset, appender) = (plan.range.start, Some(Appender { node: from.0, sender: request.sender }));
+        #[cfg(test)]
+        let appender = appender.filter(|_| !crate::sim::has(crate::sim::CanaryBug::OmitsAppender));
         history.record(operation, offset, length);
         history.save(copies, object).await?;
-        if let Err(errno) = copies.peers.admit(from, request.sender) {
-            // The sender's node may have had a copy, for which that has waited. An empty record leaves no gap.
-            if recorded.is_none() {
-                history.record(operation, offset, 0);
-                history.save(copies, object).await?;
-            }
-            return Err(errno.into());
-        }
         let write = async |is_stuck: bool| {
+            // A store of release 0.3 does not check this.
+            copies.peers.admit(from, request.sender).map_err(|_| APPENDER_ENDED)?;
             let _stuck = is_stuck.then(|| self.client.stuck(object.ino));
-            tokio::select! {
-                biased;
-                () = copies.peers.until_locks_expire(from, request.sender) => Err(Error::Stopped),
-                written = Box::pin(self.client.write_in_order(object.ino, offset, payload)) => written,
-            }
+            let request = ObjectRequest { appender, ..ObjectRequest::default() };
+            Box::pin(self.client.write_planned(&plan, payload, request, 1)).await
         };
         let result = match write(!request.may_move).await {
             // Half an append is not sent again.
@@ -234,11 +199,74 @@ impl AppendSequencer {
             history.record(operation, offset, written);
             history.save(copies, object).await?;
         }
+        let length = match result {
+            Err(Error::Errno(APPENDER_ENDED)) => Err(Error::Stopped),
+            result => result,
+        };
         Ok(ObjectResponse {
-            length: result.map_err(|error| error.errno())?,
+            length: length.map_err(|error| error.errno())?,
             verifiers,
             ..ObjectResponse::default()
         })
+    }
+
+    /// Does all that may wait for a cache lock, and records nothing.
+    async fn find_place(
+        &self,
+        copies: &ObjectReplicator,
+        request: &ObjectRequest,
+        operation: OperationId,
+        length: u64,
+    ) -> Result<(AppendHistory, WritePlan), ObjectError> {
+        let object = request.object;
+        let known = copies.require_primary(&copies.placements.entry(object.into()), object).await?;
+        let history = match copies.store.get(known.placement.reference(object)).await {
+            Ok(Some(first)) => {
+                let history = AppendHistory::load(&copies.store, &first).await?;
+                if request.is_resent {
+                    history.require_known(&copies.store, &first, operation).await?;
+                }
+                history
+            }
+            Ok(None) => AppendHistory::default(),
+            // This copy cannot be opened: mark it stale, so that another copy, which has the append history, becomes the primary.
+            Err(_) if copies.mark_stale(object, &[copies.peers.local_store()]).await? => {
+                return Err(MISDIRECTED.into());
+            }
+            Err(fault) => return Err(fault),
+        };
+        let file = self.giving_way(object.ino, self.client.file_on_servers(object.ino)).await?;
+        let size = file.attr.size;
+        let recorded = history.offset_of(operation);
+        if let Some(other) = history.incomplete(size).filter(|_| recorded.is_none()) {
+            if self.expects_resend(other) {
+                // The client retries after a pause.
+                return Err(MISDIRECTED.into());
+            }
+            let (node, bytes) = (other.node, size..history.end());
+            tracing::warn!(
+                object.ino,
+                node,
+                ?bytes,
+                "an interrupted append was not sent again; these bytes read as zeros"
+            );
+        }
+        let offset = recorded.unwrap_or(size.max(history.end()));
+        let plan = self.client.plan_write(file.into(), offset..offset.saturating_add(length));
+        Ok((history, self.giving_way(object.ino, plan).await?))
+    }
+
+    /// Gives a call to the leader up when a request comes for [`AppendSequencer::turn_after_appends`].
+    async fn giving_way<T>(
+        &self,
+        ino: u64,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Errno> {
+        tokio::select! {
+            biased;
+            result = call => result.map_err(|error| error.errno()),
+            () = until(&self.barrier_added, || self.barriers.is_locked(ino)) => Err(MISDIRECTED),
+        }
     }
 
     fn expects_resend(&self, operation: OperationId) -> bool {
@@ -249,13 +277,10 @@ impl AppendSequencer {
     }
 
     /// Returns when the appends to a file that are under way or waiting have ended.
-    pub async fn until_idle(&self, ino: u64, is_for_truncation: bool) {
-        drop(if is_for_truncation { self.turn_after_appends(ino).await } else { self.files.lock(ino).await });
-    }
-
-    /// A truncating client keeps the file's exclusive lock meanwhile, and the leader then tells nobody the size. So
-    /// the appends that still lack it give way. Their senders try again, unless they were killed.
-    async fn turn_after_appends(&self, ino: u64) -> OwnedMutexGuard<()> {
+    ///
+    /// The client that asks keeps the file's exclusive lock meanwhile, and the leader then answers nobody else. So the
+    /// appends that have no place yet give way. Their senders try again, unless they were killed.
+    pub async fn turn_after_appends(&self, ino: u64) -> OwnedMutexGuard<()> {
         let _barrier = self.barriers.lock(ino).await;
         self.barrier_added.notify_waiters();
         self.files.lock(ino).await

@@ -70,6 +70,9 @@ impl ObjectReplicator {
         let (range, needs_space) = affected(&request, &payload)?;
         let _lock = entry.lock(range.clone()).await;
         let known = self.require_primary(&entry, object).await?;
+        if let Some(rpc::Appender { node, sender }) = request.appender {
+            self.peers.admit(base::NodeId(node), sender).map_err(|_| rpc::APPENDER_ENDED)?;
+        }
         let placement = &*known.placement;
         let mut _admitted = None;
         if request.overwritten(0).is_some() {

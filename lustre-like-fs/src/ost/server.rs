@@ -160,7 +160,8 @@ impl ObjectServer {
                 list.objects = vec![request.object];
             }
         }
-        let resend = || ObjectResponse { transfer_failed: true, ..ObjectResponse::default() };
+        let is_unplaced = !request.is_resent;
+        let resend = || ObjectResponse { transfer_failed: true, is_unplaced, ..ObjectResponse::default() };
         let mut response = match *request.call.as_ref().ok_or(Errno::NOSYS)? {
             ObjectCall::Read(extent) => {
                 return self.read(copies, from, &request, range_of(extent)?).await;
@@ -357,7 +358,7 @@ impl ObjectServer {
                 }
             }
             ObjectCall::FindAppend(operation) => {
-                self.appends.until_idle(object.ino, operation == Default::default()).await;
+                drop(self.appends.turn_after_appends(object.ino).await);
                 if let Some(first) = store.get(object).await? {
                     response.offset = super::append::recorded_offset(store, &first, operation).await?;
                 }

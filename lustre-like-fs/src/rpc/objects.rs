@@ -9,6 +9,8 @@ use rustix::io::Errno;
 
 /// The answer of a server whose copy is not current, or that is not the primary for a change. Nothing is promised.
 pub const MISDIRECTED: Errno = Errno::REMOTE;
+/// The answer to a write whose [`Appender`] has ended.
+pub const APPENDER_ENDED: Errno = Errno::OWNERDEAD;
 /// The most objects that one store copies at a time.
 pub const COPIES_PER_STORE: usize = 8;
 /// The largest payload of one read or write.
@@ -69,11 +71,23 @@ pub struct ObjectRequest {
     /// From the leader: further calls of the same kind, each with only its `object`. An older store ignores them.
     #[prost(message, repeated, tag = "102")]
     pub more: Vec<ObjectRequest>,
+    /// With a write that is a part of an append. An older store ignores this.
+    #[prost(message, optional, tag = "104")]
+    pub appender: Option<Appender>,
     #[prost(
         oneof = "ObjectCall",
         tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 73, 76, 103"
     )]
     pub call: Option<ObjectCall>,
+}
+
+/// The client that has sent an append. Only its lock keeps others from writing to the append's place.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Appender {
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    #[prost(message, required, tag = "2")]
+    pub sender: SenderInfo,
 }
 
 /// What a copy must have to serve a read under a [`super::FileVoucher`].
@@ -352,6 +366,9 @@ pub struct ObjectResponse {
     /// After `Unallocated`.
     #[prost(uint64, tag = "52")]
     pub unallocated: u64,
+    /// The append has to be sent again, but no attempt at it has got a place. So the next does not count as resent.
+    #[prost(bool, tag = "101")]
+    pub is_unplaced: bool,
 }
 
 impl Response for ObjectResponse {
