@@ -7,13 +7,18 @@ use super::watchdog::{SyscallKind, Watchdog};
 use crate::model::{BLOCK, Error};
 use crate::peers::Buffer;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use std::io::IoSliceMut;
 use std::path::Path;
 use std::sync::Arc;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 /// Longer reads pass the ring by, because it copies cached data under its lock, one read after the other.
 const RING_BYTES_MAX: usize = 64 << 10;
+/// The objects of a group stay locked until all their calls have ended.
+const GROUP_MAX: usize = 24;
 
 pub enum IoBackend {
     /// Short reads through io_uring; the rest as `Threads`. On ext4, io_uring would hand each write to a kernel thread.
@@ -39,14 +44,19 @@ impl IoBackend {
     }
 }
 
+/// Makes its system calls, and returns what reports their result.
+type GatheredCall = Box<dyn FnOnce() -> Box<dyn FnOnce()> + Send>;
+
 pub struct DiskIo {
     engine: IoBackend,
+    /// The calls for which a thread is being woken, by their [`SyscallKind`].
+    gathered: [Arc<Mutex<Vec<GatheredCall>>>; 3],
     pub watchdog: Arc<Watchdog>,
 }
 
 impl DiskIo {
     pub fn new(engine: IoBackend) -> Arc<DiskIo> {
-        Arc::new(DiskIo { engine, watchdog: Arc::default() })
+        Arc::new(DiskIo { engine, gathered: Default::default(), watchdog: Arc::default() })
     }
 
     pub fn name(&self) -> &'static str {
@@ -83,14 +93,55 @@ impl DiskIo {
         if matches!(self.engine, IoBackend::Memory) && kind != SyscallKind::Long {
             return calls();
         }
+        self.spawn(kind, calls).await.map_err(|_| Error::Stopped.errno())?
+    }
+
+    /// For calls that mostly take less time than waking a thread, and are made for many objects at once. A group of
+    /// those that come before the thread has woken shares it.
+    pub async fn run_gathered<T: Send + 'static>(
+        &self,
+        kind: SyscallKind,
+        calls: impl FnOnce() -> Result<T, ObjectError> + Send + 'static,
+    ) -> Result<T, ObjectError> {
+        if matches!(self.engine, IoBackend::Memory) {
+            return self.run_as(kind, calls).await;
+        }
+        let ((done, result), gathered) = (oneshot::channel(), self.gathered[kind as usize].clone());
+        let is_first = {
+            let mut gathered = gathered.lock();
+            gathered.push(Box::new(move || {
+                let result = calls();
+                Box::new(move || drop(done.send(result)))
+            }));
+            gathered.len() % GROUP_MAX == 1
+        };
+        if is_first {
+            let watchdog = self.watchdog.clone();
+            // The watchdog judges each call by itself, or many calls on a slow disk would look like one that hangs.
+            self.spawn(SyscallKind::Long, move || {
+                let mut waiting = gathered.lock();
+                let count = waiting.len().min(GROUP_MAX);
+                let calls = Vec::from_iter(waiting.drain(..count));
+                drop(waiting);
+                let watched = |call: GatheredCall| (watchdog.begin(kind), call()).1;
+                Vec::from_iter(calls.into_iter().map(watched)).into_iter().for_each(|report| report());
+            });
+        }
+        result.await.map_err(|_| Error::Stopped.errno())?
+    }
+
+    fn spawn<T: Send + 'static>(
+        &self,
+        kind: SyscallKind,
+        calls: impl FnOnce() -> T + Send + 'static,
+    ) -> JoinHandle<T> {
         let running = self.watchdog.begin(kind);
         let watched = move || (calls(), drop(running)).0;
-        let task = match &self.engine {
+        match &self.engine {
             #[cfg(test)]
             IoBackend::Simulated(queue) => queue.spawn(kind, watched),
             _ => tokio::task::spawn_blocking(watched),
-        };
-        task.await.map_err(|_| Error::Stopped.errno())?
+        }
     }
 
     /// Fills the first `length` bytes of `buffer`, or fewer where the file ends.
@@ -130,6 +181,16 @@ impl DiskIo {
         let file = file.clone();
         self.run(move || Ok(file.write_fully(offset, &bytes)?)).await
     }
+}
+
+/// Does the `work` for several items at a time, so that their calls can be gathered.
+pub async fn in_groups<'a, T, F: Future>(items: &'a [T], work: impl Fn(&'a T) -> F) -> Vec<F::Output> {
+    let mut results = Vec::with_capacity(items.len());
+    for group in items.chunks(GROUP_MAX) {
+        let started = Vec::from_iter(group.iter().map(&work));
+        results.extend(futures_util::future::join_all(started).await);
+    }
+    results
 }
 
 /// Fills `buffer` as far as the page cache has the data, which spares a hand-off. Returns that length.

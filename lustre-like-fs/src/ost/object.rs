@@ -348,7 +348,7 @@ impl Object {
             state.changed_at = Some(self.data.stat()?.mtime);
         }
         let data = self.data.clone();
-        self.disk.run_as(SyscallKind::Long, move || Ok(Some(data.own_blocks(&gaps)?))).await
+        self.disk.run_gathered(SyscallKind::Long, move || Ok(Some(data.own_blocks(&gaps)?))).await
     }
 
     /// Records the time and sequence number of a change other than a write.
@@ -376,7 +376,7 @@ impl Object {
         if let Some(at) = state.changed_at.take() {
             state.mtime = at;
             let data = self.data.clone();
-            self.disk.run(move || Ok(data.set_mtime(at)?)).await?;
+            self.disk.run_gathered(SyscallKind::Transfer, move || Ok(data.set_mtime(at)?)).await?;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use super::activity::ProgramActivity;
 use super::append::AppendSequencer;
 use super::copies::{ObjectReplicator, range_of};
+use super::disk::in_groups;
 use super::object::ReadResult;
 use super::store::Store;
 use super::streams::{Direction, StreamTable};
@@ -423,24 +424,24 @@ fn is_for_program(request: &ObjectRequest) -> bool {
 }
 
 async fn stat(store: &Store, list: &ObjectList, sync: bool) -> Result<ObjectResponse, ObjectError> {
-    let (mut response, mut found) = (ObjectResponse::default(), Vec::new());
+    let (mut response, mut opened) = (ObjectResponse::default(), Vec::new());
     for &object in &list.objects {
-        let without = |state: ObjectState| ObjectStat {
-            stripe: object.stripe,
-            state: state.into(),
-            ..ObjectStat::default()
-        };
-        let open = store.get(object).await;
-        response.stats.push(match &open {
-            Ok(Some(open)) => open.stat(object.stripe).await?,
-            Ok(None) => without(ObjectState::Absent),
+        let open = match store.get(object).await {
             Err(ObjectError::Missing | ObjectError::BadHeader | ObjectError::Outdated) => {
-                without(ObjectState::Lost)
+                Err(ObjectState::Lost)
             }
-            Err(fault) => return Err(fault.clone()),
-        });
-        found.push(open.ok().flatten());
+            open => open?.ok_or(ObjectState::Absent),
+        };
+        opened.push((object.stripe, open));
     }
+    let stats = in_groups(&opened, |&(stripe, ref open)| async move {
+        match open {
+            Ok(open) => open.stat(stripe).await,
+            Err(state) => Ok(ObjectStat { stripe, state: (*state).into(), ..ObjectStat::default() }),
+        }
+    });
+    response.stats = stats.await.into_iter().collect::<Result<_, _>>()?;
+    let found = Vec::from_iter(opened.into_iter().map(|(_, open)| open.ok()));
     if sync {
         store.confirm(&found.iter().flatten().cloned().collect::<Vec<_>>(), list.new_version).await?;
         response.generation = store.superblock.contents().generation;

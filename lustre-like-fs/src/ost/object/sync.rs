@@ -4,6 +4,7 @@ use super::{Object, ObjectMetadata};
 use crate::model::{BLOCK, checksum};
 use crate::ost::ObjectError;
 use crate::ost::header::{Header, STAMP_AT, TimedStamp};
+use crate::ost::watchdog::SyscallKind;
 use crate::peers::Buffer;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -122,9 +123,8 @@ impl Object {
         if stamp != state.written_stamp {
             let (writer, file) = (self.stamp_writer.clone(), self.checksums.clone());
             *writer.latest.lock() = stamp;
-            self.disk
-                .run(move || Ok(writer.write_latest(|bytes| file.write_fully(STAMP_AT, bytes))?))
-                .await?;
+            let write = move || Ok(writer.write_latest(|bytes| file.write_fully(STAMP_AT, bytes))?);
+            self.disk.run_gathered(SyscallKind::Transfer, write).await?;
             state.written_stamp = stamp;
         }
         state.sync_started = (state.version, u64::MAX);
@@ -163,7 +163,9 @@ impl Object {
         }
         // The old header covers more, so the new one need not be durable, and may fail to be written.
         if header != state.header && header.stable_length >= state.header.stable_length {
-            let _ = self.disk.write(&self.checksums, 0, header.encode().to_vec().into()).await;
+            let (file, bytes) = (self.checksums.clone(), header.encode());
+            let _ =
+                self.disk.run_gathered(SyscallKind::Transfer, move || Ok(file.write_fully(0, &bytes)?)).await;
             state.header = header;
         }
         Ok(())

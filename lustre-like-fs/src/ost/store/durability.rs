@@ -3,6 +3,7 @@
 use super::{OpenObject, Store, file_names};
 use crate::model::{ObjectId, ObjectRef};
 use crate::ost::ObjectError;
+use crate::ost::disk::in_groups;
 use crate::ost::superblock::IdleChangeCount;
 use crate::ost::watchdog::SyscallKind;
 use futures_util::future::{join_all, try_join_all};
@@ -23,8 +24,8 @@ impl Store {
         idle: impl Fn(&OpenObject) -> bool,
     ) -> Result<(), ObjectError> {
         let (mut snapshots, mut outcome) = (Vec::new(), Ok(()));
-        for open in objects {
-            match open.begin_sync().await {
+        for (open, begun) in objects.iter().zip(in_groups(objects, |open| open.begin_sync()).await) {
+            match begun {
                 Ok(snapshot) => snapshots.push((open, snapshot)),
                 Err(fault) => outcome = Err(fault),
             }
@@ -141,9 +142,9 @@ impl Store {
         let (objects, started) = (self.all_open(), Instant::now());
         for open in &objects {
             recover(open, started + SYNC_INTERVAL / 2).await;
-            // A failing disk shows in the sync.
-            let _ = open.keep_time().await;
         }
+        // A failing disk shows in the sync.
+        in_groups(&objects, |open| open.keep_time()).await;
         if let Err(fault) = self.sync(&objects, |open| make_room || !open.used.load(Relaxed)).await {
             tracing::error!(%fault, "cannot sync objects");
         }
