@@ -6,6 +6,7 @@
 mod accounting;
 pub mod change;
 mod copies;
+mod decoded;
 pub mod file_groups;
 mod flushes;
 mod index;
@@ -101,6 +102,7 @@ pub struct Namespace<S> {
     /// The directories that batches have renamed, if those are being recorded.
     pub(crate) moved: Option<Vec<MovedDirectory>>,
     removals: removals::RemovalLog,
+    decoded: decoded::DecodedInodes,
 }
 
 impl<S: Store> Namespace<S> {
@@ -141,6 +143,7 @@ impl<S: Store> Namespace<S> {
             keeps_replaced: false,
             moved: None,
             removals: Default::default(),
+            decoded: Default::default(),
         };
         let reserved = namespace.change(0, |change| change.counters())?.reserved;
         namespace.commit(namespace.rows_to_renew_index(reserved, namespace.index.settings.copies()))?;

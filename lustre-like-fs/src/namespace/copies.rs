@@ -52,7 +52,7 @@ impl<S: Store> Namespace<S> {
 
     /// The object's copies, and how many it should have.
     pub(crate) fn copies_and_wanted(&self, object: ObjectId) -> Result<Option<(ObjectCopies, usize)>, Error> {
-        let (marks, inode) = (self.marks_of(object.ino), self.inode(object.ino)?);
+        let (marks, inode) = (self.marks_of(object.ino), self.shared_inode(object.ino)?);
         let placed =
             inode.and_then(|inode| Some((inode.placed_object(object.stripe)?, self.wanted_copies(&inode))));
         marks.map(|marks| placed.map(|(placed, wanted)| (ObjectCopies::of(placed, &marks), wanted)))

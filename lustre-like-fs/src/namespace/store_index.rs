@@ -83,7 +83,10 @@ impl<S: Store> Namespace<S> {
             files.push(change(*ino, old.as_ref(), new.as_ref(), marked.remove(ino)));
         }
         for ino in marked {
-            files.push(self.inode(ino).and_then(|inode| change(ino, inode.as_ref(), inode.as_ref(), true)));
+            files.push(
+                self.shared_inode(ino)
+                    .and_then(|inode| change(ino, inode.as_deref(), inode.as_deref(), true)),
+            );
         }
         Ok(read_all(files)?.into_iter().filter(|file| file.old != file.new).collect())
     }

@@ -104,7 +104,8 @@ impl<S: Store> Coordinator<S> {
         }
         let mut plan = GrantPlan::new();
         for &ino in &reads.inos {
-            let Some(inode) = self.namespace.inode(ino)?.filter(|inode| !inode.is_for_snapshots()) else {
+            let Some(inode) = self.namespace.shared_inode(ino)?.filter(|inode| !inode.is_for_snapshots())
+            else {
                 continue;
             };
             let is_written =
@@ -294,7 +295,7 @@ impl<S: Store> Coordinator<S> {
         }
         let (store, key) = (self.namespace.store(), record::inode_key(ino));
         let Some(value) = store.read(&key)? else { return Ok(None) };
-        let inode: Inode = record::decode(&key, &value)?;
+        let inode = self.namespace.decode_inode(ino, &value)?;
         let voucher = keys.iter().any(|key| key.starts_with(record::INLINE)).then(|| self.voucher(&inode));
         let present = |(key, value)| MetadataRow { key, value: Some(value) };
         grant.rows.push(present((key, value)));

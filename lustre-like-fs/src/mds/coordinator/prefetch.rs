@@ -166,7 +166,7 @@ impl<S: Store> Coordinator<S> {
                 Some(_) => false,
                 None => true,
             };
-            wanted.extend(is_wanted.then(|| self.namespace.inode(ino).map(|inode| (inode, writes))));
+            wanted.extend(is_wanted.then(|| self.namespace.shared_inode(ino).map(|inode| (inode, writes))));
         }
         for (inode, writes) in read_all(wanted)? {
             // A directory may be delegated to a client that is busy in it.

@@ -36,7 +36,7 @@ impl<S: Store> Coordinator<S> {
                 stack = self.siblings_in_walk(client, directory)?;
             }
             let Some(ino) = stack.pop() else { break };
-            let names = self.namespace.inode(ino).and_then(|inode| match inode {
+            let names = self.namespace.shared_inode(ino).and_then(|inode| match inode {
                 Some(inode) if (1..=SMALL_DIRECTORY).contains(&inode.entries) => {
                     self.names_after(ino, 0, SMALL_DIRECTORY as usize)
                 }

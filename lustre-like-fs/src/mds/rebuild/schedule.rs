@@ -251,7 +251,7 @@ impl Rebuilder {
         let (plan, stores) = (self.plan.subscribe(), self.stores.latest());
         let due = self.leader.read(|namespace| {
             read_all(inos.iter().map(|&ino| {
-                let (marks, inode) = (namespace.marks_of(ino), namespace.inode(ino)?);
+                let (marks, inode) = (namespace.marks_of(ino), namespace.shared_inode(ino)?);
                 // A stale copy may be reinstated or destroyed, if its store serves or has been removed.
                 let marked = marks?
                     .into_keys()
