@@ -31,7 +31,7 @@ pub struct RebuiltCopy {
 }
 
 impl ObjectCopies {
-    fn of((object, listed): (ObjectRef, Vec<StoreNumber>), marks: &StaleMarks) -> ObjectCopies {
+    pub(crate) fn of((object, listed): (ObjectRef, Vec<StoreNumber>), marks: &StaleMarks) -> ObjectCopies {
         let with = |mark| {
             listed.iter().copied().filter(|store| marks.get(&(object.into(), *store)) == mark).collect()
         };

@@ -95,8 +95,11 @@ impl ObjectReplicator {
         let send = |request| self.apply_on(StoreNumber(rebuild.target), request, &nothing);
         let truncate = ObjectRequest::new(copy, ObjectCall::Truncate(stat.length));
         send(ObjectRequest { time: stat.mtime, sequence: source.stamp().sequence, ..truncate }).await?;
-        send(ObjectRequest::new(copy, ObjectCall::RecordAppends(load_history(&self.store, &source).await?)))
-            .await?;
+        let history = load_history(&self.store, &source).await?;
+        // The truncation has cleared the target's.
+        if !history.is_empty() {
+            send(ObjectRequest::new(copy, ObjectCall::RecordAppends(history))).await?;
+        }
         drop(lock);
         send(ObjectRequest::new(copy, ObjectCall::Sync(()))).await.map(drop)
     }

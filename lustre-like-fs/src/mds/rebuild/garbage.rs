@@ -5,6 +5,7 @@ use super::schedule::Delivery;
 use crate::mds::leader::{FILES_PER_BATCH, logged};
 use crate::mds::stores::by_store;
 use crate::model::{Error, ObjectId, StoreNumber, record};
+use crate::namespace::ObjectCopies;
 use crate::rpc::{ObjectCall, ObjectList, ObjectRequest};
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -21,8 +22,10 @@ impl Rebuilder {
     /// on a store that is in service.
     pub(super) async fn remove_garbage(&self, delivery: Delivery, object: ObjectId) -> Result<bool, Error> {
         let read = self.leader.read(|namespace| {
-            let (marks, copies) = (namespace.marks_of(object.ino), namespace.copies_of(object)?);
-            Ok((marks?, copies))
+            let (marks, inode) = (namespace.marks_of(object.ino), namespace.shared_inode(object.ino)?);
+            let (marks, placed) = (marks?, inode.and_then(|inode| inode.placed_object(object.stripe)));
+            let copies = placed.map(|placed| ObjectCopies::of(placed, &marks));
+            Ok((marks, copies))
         });
         let ((marks, copies), mut is_done) = (read.await?, true);
         // An unlisted copy may be all that is left of the object. The lists are walked again when a store returns.

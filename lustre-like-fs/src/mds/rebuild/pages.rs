@@ -197,22 +197,25 @@ impl Rebuilder {
     async fn stamp(&self, mut page: Page) -> Result<Page, Error> {
         page.retain(|copy| self.placements.is_running(copy.object(), copy.rebuild));
         let (mut stamped, due): (Page, Page) = page.into_iter().partition(|copy| copy.version == 0);
-        let targets = by_store(due.into_iter().map(|copy| (copy.target(), copy)));
+        // Files that were written together have the same version, and their store then syncs them together.
+        let mut groups = BTreeMap::<_, Page>::new();
+        due.into_iter().for_each(|copy| groups.entry((copy.target(), copy.version)).or_default().push(copy));
+        let targets = by_store(groups.into_iter().map(|((target, _), group)| (target, group)));
         let runs: BTreeMap<_, _> = self.leader.namespace(|namespace| {
             Ok(targets.keys().map(|store| (*store, namespace.store_record(*store).run)).collect())
         })?;
-        let stamp = |copy: &PagedCopy| {
-            let (object, run) = (copy.object().into(), runs[&copy.target()]);
-            let list = ObjectList { run, new_version: copy.version, ..ObjectList::of([object]) };
-            ObjectRequest::new(object, ObjectCall::SyncAndStat(list))
+        let stamp = |group: &Page| {
+            let list = ObjectList::of(group.iter().map(|copy| copy.object().into()));
+            let list = ObjectList { run: runs[&group[0].target()], new_version: group[0].version, ..list };
+            ObjectRequest::new(Default::default(), ObjectCall::SyncAndStat(list))
         };
         let mut generations = BTreeMap::new();
-        for (copy, response) in self.stores.call_each(targets, stamp).await {
-            let latest = generations.entry(copy.target()).or_default();
+        for (group, response) in self.stores.call_each(targets, stamp).await {
+            let latest = generations.entry(group[0].target()).or_default();
             *latest = response.generation.max(*latest);
-            if response.stamps.iter().any(|stamp| stamp.version >= copy.version) {
-                stamped.push(copy);
-            }
+            let stamps = group.into_iter().zip(response.stamps);
+            stamped
+                .extend(stamps.filter(|(copy, stamp)| stamp.version >= copy.version).map(|(copy, _)| copy));
         }
         for (store, generation) in generations {
             self.stores.note_generation(store, runs[&store], generation)?;

@@ -68,6 +68,12 @@ pub struct Job {
     pub plan: watch::Receiver<()>,
 }
 
+/// What was not handed to the workers, of a page of files.
+struct PassedOver {
+    needing_nothing: Vec<u64>,
+    has_less_urgent: bool,
+}
+
 impl StoreStates {
     /// How many objects these stores can repair at a time.
     pub(super) fn objects_at_once(&self) -> usize {
@@ -240,14 +246,20 @@ impl Rebuilder {
     ) -> Result<bool, Error> {
         let (mut walk, mut has_others) = (ListWalk::new(vec![group], 0), false);
         while let Some(inos) = self.leader.next_listed(&mut walk).await? {
-            self.leader.read(|namespace| namespace.prune_list(group, &inos)).await?;
-            has_others |= self.feed(&inos, urgency, objects).await?;
+            let passed = self.feed(&inos, urgency, objects).await?;
+            self.leader.read(|namespace| namespace.prune_list(group, &passed.needing_nothing)).await?;
+            has_others |= passed.has_less_urgent;
         }
         Ok(has_others)
     }
 
-    /// Hands the objects of these files that need something to the workers. True if some were not urgent enough.
-    async fn feed(&self, inos: &[u64], urgency: Urgency, objects: &mpsc::Sender<Job>) -> Result<bool, Error> {
+    /// Hands the objects of these files that need something to the workers.
+    async fn feed(
+        &self,
+        inos: &[u64],
+        urgency: Urgency,
+        objects: &mpsc::Sender<Job>,
+    ) -> Result<PassedOver, Error> {
         let (plan, stores) = (self.plan.subscribe(), self.stores.latest());
         let due = self.leader.read(|namespace| {
             read_all(inos.iter().map(|&ino| {
@@ -292,17 +304,20 @@ impl Rebuilder {
                 Ok(due)
             }))
         });
-        let mut has_others = false;
-        for (object, (own, delivery, bytes)) in due.await?.into_iter().flatten() {
+        let due = due.await?;
+        let idle = inos.iter().zip(&due).filter(|(_, objects)| objects.is_empty());
+        let mut passed =
+            PassedOver { needing_nothing: idle.map(|(ino, _)| *ino).collect(), has_less_urgent: false };
+        for (object, (own, delivery, bytes)) in due.into_iter().flatten() {
             if urgency == Urgency::Any || own == urgency {
                 objects
                     .send(Job { object, delivery, bytes, plan: plan.clone() })
                     .await
                     .map_err(|_| Error::Stopped)?;
             } else {
-                has_others = true;
+                passed.has_less_urgent = true;
             }
         }
-        Ok(has_others)
+        Ok(passed)
     }
 }
