@@ -9,6 +9,7 @@
 //! [`streams`] tells which pages to write back early, and which to free. [`fence`] protects the data of snapshots.
 
 mod activity;
+mod allocation;
 pub mod append;
 mod copies;
 pub(crate) mod disk;

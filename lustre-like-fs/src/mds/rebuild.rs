@@ -112,8 +112,12 @@ impl Rebuilder {
                         _ = plan.changed(), if !has_begun => break,
                         admission = self.admit(delivery, &copies, store, bytes) => admission?,
                     };
+                    let stores = self.stores.latest();
+                    let is_move = stores.serving(&copies) >= stores.possible(wanted);
                     let copied = match delivery {
-                        Delivery::AtOnce => Box::pin(self.copy(object, store, Some(admission))).await,
+                        Delivery::AtOnce => {
+                            Box::pin(self.copy(object, store, Some(admission), is_move)).await
+                        }
                         Delivery::InPage if self.copy_in_page(copies, store).await? => Ok(Vec::new()),
                         Delivery::InPage => {
                             delivery = Delivery::AtOnce;
@@ -198,6 +202,7 @@ impl Rebuilder {
         object: ObjectId,
         target: StoreNumber,
         admission: Option<Admission>,
+        requires_space: bool,
     ) -> Result<Vec<Damage>, Error> {
         // The wait may have been long.
         let read = self.leader.read(|namespace| {
@@ -221,7 +226,7 @@ impl Rebuilder {
         self.leader.revoke_vouchers(object.ino).await?;
         let (source, rebuild) = self.placements.begin_rebuild(object, target).await?;
         let running = self.progress.begin(copies, target, bytes);
-        let (mut step, mut damage) = (RebuildStep { rebuild, offset: None }, Vec::new());
+        let (mut step, mut damage) = (RebuildStep { rebuild, offset: None, requires_space }, Vec::new());
         let copied = async {
             let source = source.ok_or(Errno::NOENT)?;
             loop {

@@ -47,7 +47,7 @@ impl ObjectReplicator {
             failure.map_or(Ok(()), Err)?;
         }
         if response.offset.is_none() {
-            self.finish(&entry, object, step.rebuild).await?;
+            self.finish(&entry, object, step).await?;
         }
         Ok(response)
     }
@@ -81,12 +81,12 @@ impl ObjectReplicator {
         }
     }
 
-    /// Sends the target the object's length, mtime, sequence number and append history, and syncs the target.
+    /// Sends the target the object's length, mtime, sequence number, append history and allocation, and syncs it.
     async fn finish(
         &self,
         entry: &PlacementEntry,
         object: ObjectRef,
-        rebuild: RebuildAttempt,
+        RebuildStep { rebuild, requires_space, .. }: RebuildStep,
     ) -> Result<(), ObjectError> {
         let (nothing, lock) = (Bytes::new().into(), entry.lock(WHOLE).await);
         let known = self.require_rebuild(entry, object, rebuild).await?;
@@ -101,10 +101,20 @@ impl ObjectReplicator {
             send(ObjectRequest::new(copy, ObjectCall::RecordAppends(history))).await?;
         }
         drop(lock);
-        send(ObjectRequest::new(copy, ObjectCall::Sync(()))).await.map(drop)
+        send(ObjectRequest::new(copy, ObjectCall::Sync(()))).await?;
+        match Box::pin(self.copy_allocation(entry, object, rebuild, &source)).await {
+            Err(ObjectError::System(cause))
+                if cause == Errno::OPNOTSUPP || (cause == Errno::NOSPC && !requires_space) =>
+            {
+                let store = StoreNumber(rebuild.target);
+                tracing::warn!(object.ino, object.stripe, %store, %cause, "a new copy lacks its file's reserved space");
+                Ok(())
+            }
+            copied => copied,
+        }
     }
 
-    async fn require_rebuild(
+    pub(super) async fn require_rebuild(
         &self,
         entry: &PlacementEntry,
         object: ObjectRef,

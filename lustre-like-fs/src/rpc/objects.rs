@@ -226,6 +226,9 @@ pub struct RebuildStep {
     /// Where to continue copying; absent in the first step.
     #[prost(uint64, optional, tag = "2")]
     pub offset: Option<u64>,
+    /// Fail if the target has no room for the object's reserved space. Otherwise such a copy is better than none.
+    #[prost(bool, tag = "3")]
+    pub requires_space: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -181,7 +181,7 @@ impl Rebuilder {
         self.leader.due.repairs.add(object.ino);
         let admission =
             if is_throttled { Some(self.admit(Delivery::AtOnce, &copies, to, 0).await?) } else { None };
-        let damage = self.copy(object, to, admission).await?;
+        let damage = self.copy(object, to, admission, true).await?;
         self.unlist(object, from, Some(damage)).await?;
         self.remove_garbage(Delivery::AtOnce, object).await.map(drop)
     }

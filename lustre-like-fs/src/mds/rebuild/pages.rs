@@ -178,7 +178,7 @@ impl Rebuilder {
         let lists = by_store(page.iter().flat_map(parts));
         join_all(lists.into_iter().map(prefetch)).await;
         let rebuild = |copy: &PagedCopy| {
-            let step = RebuildStep { rebuild: copy.rebuild, offset: None };
+            let step = RebuildStep { rebuild: copy.rebuild, offset: None, requires_space: true };
             ObjectRequest::new(copy.copies.object, ObjectCall::Rebuild(step))
         };
         let (sources, mut copied) = (by_store(page.into_iter().map(|copy| (copy.source, copy))), Page::new());

@@ -2,13 +2,33 @@
 
 use super::{ChangeOrder, Object, ObjectMetadata};
 use crate::model::{BLOCK, checksum};
+use crate::ost::volume::StoredFile;
+use crate::ost::watchdog::SyscallKind;
 use crate::ost::{ObjectError, summary};
 use crate::peers::Buffer;
 use crate::rpc::{BlockChecksums, ExtentSummary};
 use bytes::Bytes;
+use rangemap::RangeSet;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use std::ops::Range;
+
+/// For a filesystem without FIEMAP: adds the data in `range` to what this daemon has `allocated`.
+fn infer_extents(
+    data: &dyn StoredFile,
+    mut allocated: RangeSet<u64>,
+    range: &Range<u64>,
+) -> Result<RangeSet<u64>, Errno> {
+    let (stat, mut end) = (data.stat()?, range.start);
+    if allocated.is_empty() && stat.length > 0 && stat.blocks * 512 >= stat.length {
+        allocated.insert(0..stat.length);
+    }
+    while let Some(start) = data.find(SeekFrom::Data(end))?.filter(|start| *start < range.end) {
+        end = data.find(SeekFrom::Hole(start))?.unwrap_or(start).max(start + 1);
+        allocated.insert(start..end);
+    }
+    Ok(allocated)
+}
 
 impl Object {
     pub async fn length(&self) -> u64 {
@@ -67,6 +87,20 @@ impl Object {
             .into_iter()
             .chain(data.map(|offset| offset / BLOCK))
             .min())
+    }
+
+    /// The parts of `range` that have space of their own, as far as the filesystem tells.
+    pub async fn allocation(&self, range: Range<u64>) -> Result<Vec<Range<u64>>, ObjectError> {
+        let (data, remembered) = (self.data.clone(), self.allocated.lock().clone());
+        let look = move || {
+            let range = range.start..data.own_end()?.clamp(range.start, range.end);
+            let extents = data.extents(range.clone())?;
+            Ok((extents.map_or_else(|| infer_extents(&*data, remembered, &range), Ok)?, range))
+        };
+        let (extents, range) = self.disk.run_as(SyscallKind::Long, look).await?;
+        let inside =
+            extents.into_iter().map(|extent| extent.start.max(range.start)..extent.end.min(range.end));
+        Ok(inside.filter(|extent| !extent.is_empty()).collect())
     }
 
     /// Overwrites whole blocks. It sets no write intent: recovery after a crash would then recompute checksums, and hide corruption in nearby blocks.

@@ -351,16 +351,20 @@ fn a_store_whose_old_data_finds_no_room_gets_sigbus_and_no_earlier_one_is_lost()
     assert!(!data_log(&cluster, 1).contains("stores into a mapping are lost"));
 }
 
+fn move_stores_onto_xfs(cluster: &Cluster) {
+    cluster.ok(1, "ssi fs status --wait");
+    let onto_xfs = "truncate -s 8G image; /sbin/mkfs.xfs -q image; mkdir xfs; mount -o loop image xfs; \
+        for k in 1 2 3; do mv node$k/ost xfs/$k; ln -s ../xfs/$k node$k/ost; done";
+    reboot(cluster, &[1, 2, 3], onto_xfs);
+}
+
 #[test]
 fn on_xfs_a_file_counts_what_was_written_or_allocated() {
     if !is_root() || !std::path::Path::new("/dev/loop-control").exists() {
         return println!("skipped: needs root and loop devices");
     }
     let cluster = cluster!(3);
-    cluster.ok(1, "ssi fs status --wait");
-    let onto_xfs = "truncate -s 8G image; /sbin/mkfs.xfs -q image; mkdir xfs; mount -o loop image xfs; \
-        for k in 1 2 3; do mv node$k/ost xfs/$k; ln -s ../xfs/$k node$k/ost; done";
-    reboot(&cluster, &[1, 2, 3], onto_xfs);
+    move_stores_onto_xfs(&cluster);
     cluster.ok(1, "ssi fs status --wait; ssi fs setstripe -c 1 /ssi");
     let put = "put() { dd if=/dev/urandom of=f bs=1M seek=$1 count=$2 conv=notrunc,fsync status=none; }";
     for (script, mib) in [
@@ -377,6 +381,30 @@ fn on_xfs_a_file_counts_what_was_written_or_allocated() {
         // The first 32 KiB may be inline as well.
         assert!(kib.abs_diff(mib << 10) <= 32, "{script}: {kib} KiB");
     }
+}
+
+#[test]
+fn a_drain_keeps_the_space_that_was_reserved() {
+    if !is_root() || !std::path::Path::new("/dev/loop-control").exists() {
+        return println!("skipped: needs root and loop devices");
+    }
+    let cluster = cluster!(3);
+    move_stores_onto_xfs(&cluster);
+    cluster.ok(1, "ssi fs config --copies 1; ssi fs drain 3:0");
+    let reserve = "fallocate -l 1M a; dd if=/dev/zero of=b bs=2M count=1; touch c; fallocate -n -o 5M -l 3M c; \
+        truncate -s 200M d; fallocate -o 9M -l 70M d";
+    cluster.ok(1, &format!("set -e; cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 -i 2 .; {reserve}"));
+    let mib_on = |node: u32| {
+        let sizes = format!("find xfs/{node}/objects -type f -printf '%k\\n' | sort -n");
+        let kib = super::stores::on_host(&cluster, &sizes);
+        Vec::from_iter(kib.lines().map(|kib| kib.parse::<u64>().unwrap() >> 10))
+    };
+    // Opening a file for writing has its time fetched from the objects again.
+    let times = || cluster.ok(1, "for f in /ssi/?; do stat -c '%s %y' $f 3>> $f; done; ssi fs sync");
+    let before = times();
+    assert!(mib_on(1).is_empty());
+    cluster.ok(1, "ssi fs drain 2:0");
+    assert_eq!((mib_on(1), times()), (vec![1, 2, 3, 70], before));
 }
 
 #[test]
