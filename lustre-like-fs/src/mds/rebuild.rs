@@ -195,6 +195,24 @@ impl Rebuilder {
         Ok(Admission { stores, _permits })
     }
 
+    /// Makes the first copy that can be read the primary, in place of one that is out of service.
+    async fn replace_primary(&self, copies: &ObjectCopies, stores: &StoreStates) -> Result<(), Error> {
+        let (object, current) = (ObjectId::from(copies.object), &copies.current);
+        let serving = current.iter().copied().filter(|store| stores.serves(*store));
+        let answers = self.stores.stat(serving.map(|store| (store, copies.object)).collect()).await?;
+        // A store that has not answered may have a good copy.
+        let is_useless = |store: StoreNumber| {
+            !stores.serves(store) || (answers.get(object, store).is_some() && !answers.has(object, store))
+        };
+        let first = current.iter().position(|store| !is_useless(*store));
+        if let Some(first) = first.filter(|first| answers.has(object, current[*first])) {
+            let is_primary = self.placements.mark_stale(object, &current[..first]).await?;
+            return Ok(is_primary.then_some(()).ok_or(Errno::AGAIN)?);
+        }
+        self.leader.due.suspects.add(object);
+        Err(Errno::AGAIN.into())
+    }
+
     /// Copies an object to `target`, at any rate if it has no `admission`. Returns the damage that no copy could
     /// repair.
     async fn copy(
@@ -212,15 +230,8 @@ impl Rebuilder {
         });
         let (now, bytes) = read.await?;
         let (copies, stores) = (&now, self.stores.latest());
-        let (lost, rest) = copies
-            .current
-            .split_at(copies.current.iter().take_while(|store| !stores.serves(**store)).count());
-        if !lost.is_empty() {
-            let source = *rest.first().ok_or(Errno::AGAIN)?;
-            let is_readable = self.stores.stat(vec![(source, copies.object)]).await?.has(object, source);
-            if !is_readable || !self.placements.mark_stale(object, lost).await? {
-                return Err(Errno::AGAIN.into());
-            }
+        if copies.current.first().is_some_and(|primary| !stores.serves(*primary)) {
+            self.replace_primary(copies, &stores).await?;
         }
         self.leader.run(|change| change.add_stale_copy(object, target)).await?;
         self.leader.revoke_vouchers(object.ino).await?;

@@ -216,8 +216,11 @@ impl Scrubber {
             primary_wins: history.may_differ,
         };
         let response = self.leader.peers.copy(source, copies.object, ObjectCall::Scrub(scrub)).await?;
-        // Only the primary repairs.
-        if repairs && source == copies.current[0] {
+        let is_damaged = |store: &StoreNumber| response.damage.iter().any(|damage| damage.store == store.0);
+        let has_no_good_copy =
+            copies.current.iter().filter(|store| self.stores.is_up(**store)).all(is_damaged);
+        // Only the primary repairs. Without it, the record has the copies compared when it returns.
+        if repairs && (source == copies.current[0] || (has_no_good_copy && is_damaged(&source))) {
             self.note_damage(object, offset, &response)?;
         }
         Ok(Some(response))

@@ -111,3 +111,20 @@ fn a_client_that_keeps_its_lock_holds_up_the_drain_of_no_other_file() {
     assert_eq!(objects_on(1), 33);
     assert_eq!(cluster.ok(2, "ssi fs check > /dev/null; cat /ssi/*/* | md5sum"), sum);
 }
+
+#[test]
+fn a_copy_that_a_rebuild_finds_missing_is_restored_when_the_primary_returns() {
+    use super::stores::{await_confirmations, halt, on_host};
+    let cluster = cluster!(3);
+    let fill = "ssi fs drain 3:0; ssi fs setstripe -c 1 -i 2 /ssi; seq 50000 > /ssi/f; ssi fs sync";
+    cluster.ok(1, &format!("ssi fs status --wait; {fill}; ssi fs drain --cancel 3:0"));
+    await_confirmations(&cluster);
+    on_host(&cluster, "rm node1/ost/objects/*/*");
+    let networks = halt(&cluster, &[2]);
+    cluster.ok(1, "ssi fs config --rebuild-delay 0");
+    wait_until("the damage is reported", PATIENCE, || cluster.sh(1, "ssi fs status").out.contains("damaged"));
+    cluster.start_node(&networks[0]);
+    wait_until("the file is healthy", PATIENCE, || cluster.sh(1, "ssi fs status").code == 0);
+    assert!(on_host(&cluster, "find node[13]/ost/objects -type f").contains("objects"));
+    cluster.ok(1, "ssi fs check && seq 50000 | cmp - /ssi/f");
+}
