@@ -108,6 +108,9 @@ impl Rebuilder {
         let make = async |(moving, moves): (MovingObject, Vec<(StoreNumber, StoreNumber)>)| {
             for (made, (from, to)) in (0..).zip(moves.iter().copied()) {
                 if let Err(error) = self.move_copy(moving.object, from, to, true).await {
+                    if self.leader.load_copies(moving.object).await.is_ok_and(|copies| copies.is_none()) {
+                        return (made, moving.bytes, 0);
+                    }
                     tracing::warn!(moving.object.ino, %from, %to, %error, "cannot move a copy");
                     return (made, moving.bytes, 1);
                 }

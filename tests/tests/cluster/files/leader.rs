@@ -128,3 +128,20 @@ fn a_copy_that_a_rebuild_finds_missing_is_restored_when_the_primary_returns() {
     assert!(on_host(&cluster, "find node[13]/ost/objects -type f").contains("objects"));
     cluster.ok(1, "ssi fs check && seq 50000 | cmp - /ssi/f");
 }
+
+#[test]
+fn a_rebalance_succeeds_when_a_file_is_removed_during_its_move() {
+    let cluster = cluster!(3);
+    let fill = "ssi fs setstripe -c 1 -i 1 /ssi; yes | head -c 40M > /ssi/f; ssi fs sync";
+    cluster.ok(1, &format!("ssi fs config --store-rebuild-rate 1; ssi fs status --wait; {fill}"));
+    super::stores::await_confirmations(&cluster);
+    cluster.ok(1, "for node in 1 2 3; do ssi node describe $node rack=r$((node / 3)); done");
+    let has_copy = || !super::stores::on_host(&cluster, "find node3/ost/objects -type f").is_empty();
+    assert!(!has_copy());
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.ok(1, "while test -e /ssi/f; do ssi fs rebalance || exit; done"));
+        wait_until("the move has begun", PATIENCE, has_copy);
+        cluster.ok(2, "rm /ssi/f");
+    });
+    wait_until("the partial copy is destroyed", PATIENCE, || !has_copy());
+}
