@@ -9,6 +9,7 @@
 //! `FS_SEEDS` is the number of seeds to sweep, and `FS_SEED` one to replay with its log.
 
 mod appends;
+mod destruction;
 mod disk;
 mod faults;
 mod metadata;
@@ -245,6 +246,15 @@ fn an_append_that_is_held_up_harms_no_other() {
     let run = |canary| run_in_child("sim::an_append_that_is_held_up_harms_no_other", 16, canary);
     run(None).unwrap_or_else(|output| panic!("{output}"));
     assert!(run(Some(CanaryBug::OmitsAppender)).is_err_and(|output| output.contains("wrong data")));
+}
+
+#[test]
+fn a_write_under_way_does_not_bring_a_destroyed_object_back() {
+    if let Some((seed, canary)) = run_of_this_process() {
+        run_here(seed, canary, destruction::run(seed));
+    }
+    run_in_child("sim::a_write_under_way_does_not_bring_a_destroyed_object_back", 16, None)
+        .unwrap_or_else(|output| panic!("{output}"));
 }
 
 fn assert_deterministic(run: Scenario) {

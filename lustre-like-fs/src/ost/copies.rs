@@ -164,6 +164,20 @@ impl ObjectReplicator {
         self.apply(request, payload.bytes, None).await
     }
 
+    /// Removes this server's copy. EAGAIN while a change is under way, which would create it again. That change may be
+    /// waiting for a silent store, and a removal that waited with it could come after the copy has been rebuilt.
+    pub async fn destroy(&self, object: ObjectRef) -> Result<(), ObjectError> {
+        self.placements.invalidate(object.into());
+        {
+            let entry = self.placements.entry(object.into());
+            let _lock = entry.try_lock(WHOLE).ok_or(Errno::AGAIN)?;
+            self.streams.lock().forget(object.into());
+            self.store.destroy(object).await?;
+        }
+        self.placements.forget_if_idle(object.into());
+        Ok(())
+    }
+
     /// If only some copies have the change, the others become stale, and the client has to send it again.
     async fn conclude(
         &self,
@@ -342,8 +356,6 @@ fn affected(request: &ObjectRequest, payload: &WritePayload) -> Result<(Range<u6
             (range_of(allocate.extent)?, allocate.mode() != AllocateMode::PunchHole)
         }
         Some(ObjectCall::Sync(())) => (0..0, false),
-        // No lock is needed: the sender holds the range lock of these blocks.
-        Some(ObjectCall::MarkLost(_)) => (0..0, false),
         _ => (WHOLE, false),
     })
 }

@@ -7,6 +7,7 @@ use crate::host::now_ns;
 use crate::model::{ObjectId, ObjectRef};
 use crate::peers::Peers;
 use crate::rpc::{MISDIRECTED, MetadataCall, ObjectList, Placement, PlacementRequest};
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
@@ -156,6 +157,10 @@ impl PlacementEntry {
     /// Waits for the earlier locks that overlap `range`.
     pub async fn lock(&self, range: Range<u64>) -> RangeLock<'_> {
         self.lock_unless(range, || false).await
+    }
+
+    pub fn try_lock(&self, range: Range<u64>) -> Option<RangeLock<'_>> {
+        self.lock(range).now_or_never()
     }
 
     /// Like `lock`, for a change from the primary of a `known` placement. It gives up when that is invalidated: this server

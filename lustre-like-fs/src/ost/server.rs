@@ -380,11 +380,14 @@ impl ObjectServer {
                 .await;
             }
             ObjectCall::Destroy(list) => {
-                for object in list.objects {
-                    copies.placements.invalidate(object.into());
-                    copies.streams.lock().forget(object.into());
-                    store.destroy(object).await?;
-                    response.stats.push(ObjectStat::default());
+                for &object in &list.objects {
+                    response.stats.push(match copies.destroy(object).await {
+                        // The leader takes this state for a copy that is left, and comes back for it.
+                        Err(ObjectError::System(Errno::AGAIN)) if list.objects.len() > 1 => {
+                            ObjectStat { state: ObjectState::Lost.into(), ..ObjectStat::default() }
+                        }
+                        result => result.map(|()| ObjectStat::default())?,
+                    });
                 }
             }
             ObjectCall::Inventory(part) => response.objects = store.inventory(part as u8).await?,
