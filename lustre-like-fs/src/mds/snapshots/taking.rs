@@ -58,7 +58,7 @@ enum Obstacle {
     Unavailable(String),
     #[error("a store has lost writes meanwhile")]
     LostWrites,
-    #[error("a daemon has died during writes, and their copies could not be compared")]
+    #[error("writes may have been interrupted, and their copies could not be compared")]
     Uncompared(Vec<ObjectId>),
     #[error(transparent)]
     Final(#[from] Error),
