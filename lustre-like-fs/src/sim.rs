@@ -451,6 +451,7 @@ mod seeds_that_have_found_faults {
         a_write_under_a_snapshot_meets_a_disk_that_has_just_died_and_comes_back: 4_000_717,
         a_store_returns_from_a_power_cut_while_only_clients_reach_the_other_copy: 5_000_138,
         a_store_is_expelled_just_after_its_disk_has_recovered: 7_000_040,
+        after_a_power_cut_one_store_returns_while_the_leader_cannot_reach_the_other: 9_002_287,
     }
 
     seeds! {

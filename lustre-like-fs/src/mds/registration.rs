@@ -228,10 +228,13 @@ impl Registrar {
         };
         // A holder that has not answered here may still serve clients. With the old count of losses in its placement,
         // it would confirm an fsync of writes that this copy lacks.
-        let _placement = match !yields && absence.has_lost_writes && self.has_live_holder(copies, store)? {
+        let holders = || self.live_holders(copies, store);
+        let _placement = match !yields && absence.has_lost_writes && !holders()?.is_empty() {
             true => Some(self.placements.lock_placement(object).await?),
             false => None,
         };
+        // Such a holder does not register again, so no later review would compare the copies.
+        let is_unreviewed = !yields && holders()?.iter().any(|holder| !holder.has_failed);
         self.leader.namespace(|namespace| {
             if yields && namespace.mark_stale(object, &[store])? {
                 return Ok(());
@@ -240,6 +243,7 @@ impl Registrar {
             namespace.update_history(object, |history| {
                 history.losses += u64::from(absence.has_lost_writes);
                 history.is_contested = is_shared;
+                history.doubt_if(is_shared && is_unreviewed);
                 // A rolled-back copy may lack writes that were synced after its version was set. Raise the object's version,
                 // so that the copy cannot serve even if it is the last one.
                 if absence.is_rolled_back {
@@ -255,15 +259,15 @@ impl Registrar {
         })
     }
 
-    /// Whether a current copy, other than that on `returning`, is on a store that may have the object's placement.
-    fn has_live_holder(&self, copies: &ObjectCopies, returning: StoreNumber) -> Result<bool, Error> {
+    /// The stores with a current copy, other than `returning`, that may have the object's placement.
+    fn live_holders(&self, copies: &ObjectCopies, returning: StoreNumber) -> Result<Vec<NodeRecord>, Error> {
+        let mut holders = Vec::new();
         for &store in copies.current.iter().filter(|store| **store != returning) {
-            let incarnation = self.leader.store_record(store)?.registered;
-            if self.leader.require_alive(ClientId { node: store.node(), incarnation }).is_ok() {
-                return Ok(true);
-            }
+            let record = self.leader.store_record(store)?;
+            let client = ClientId { node: store.node(), incarnation: record.registered };
+            holders.extend(self.leader.require_alive(client).is_ok().then_some(record));
         }
-        Ok(false)
+        Ok(holders)
     }
 
     /// Undoes a rollback's effects when the original store, which an older snapshot had replaced, is back.

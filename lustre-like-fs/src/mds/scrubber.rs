@@ -170,7 +170,7 @@ impl Scrubber {
         let (before, mut covers_all) = (self.leader.history(object)?, is_complete()?);
         while let Some(at) = offset {
             let Some(response) = self.scrub_step(object, at, true).await? else { return Ok(damage) };
-            covers_all &= is_complete()?;
+            covers_all &= is_complete()? && !response.omits_copy;
             damage.extend(response.damage.into_iter().filter(|damage| !damage.repaired));
             self.pay_for_scrub(object, response.length).await?;
             offset = response.offset;

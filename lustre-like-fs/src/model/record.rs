@@ -286,7 +286,7 @@ pub(crate) struct ObjectHistory {
     /// A copy has stayed current after its store restarted, without being compared to the other copies.
     #[prost(bool, tag = "3")]
     pub is_contested: bool,
-    /// Its current copies may differ by changes that were never acknowledged.
+    /// Its current copies may differ by changes that were never acknowledged, or that count as lost.
     #[prost(bool, tag = "4")]
     pub may_differ: bool,
     /// The version before it was raised to keep a rolled-back copy from serving.

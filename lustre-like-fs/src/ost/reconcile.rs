@@ -42,6 +42,8 @@ pub struct ReconcileOutcome {
     pub broken: Vec<(StoreNumber, ObjectError)>,
     /// Some current copy could be read.
     pub has_source: bool,
+    /// Some current copy could not be reached.
+    pub omits_copy: bool,
 }
 
 struct CopySummary {
@@ -122,11 +124,8 @@ impl ObjectReplicator {
             .zip(join_all(task.placement.stores().map(|holder| ask(holder, object))).await)
         {
             match summary {
-                Ok(summary) => copies.extend(summary.map(|summary| CopySummary {
-                    holder,
-                    trust: CopyTrust::Current,
-                    summary,
-                })),
+                Ok(Some(summary)) => copies.push(CopySummary { holder, trust: CopyTrust::Current, summary }),
+                Ok(None) => outcome.omits_copy = true,
                 Err(fault) => outcome.broken.push((holder, fault)),
             }
         }

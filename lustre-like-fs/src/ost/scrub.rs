@@ -29,6 +29,7 @@ impl ObjectReplicator {
             let outcome = self.reconcile(&task).await?;
             (response.offset, left) = (outcome.next, left - extent.length);
             response.length += outcome.compared;
+            response.omits_copy |= outcome.omits_copy;
             self.conclude_piece(&task, outcome, &mut response.damage).await?;
         }
         Ok(response)

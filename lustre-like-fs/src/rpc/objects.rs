@@ -372,6 +372,9 @@ pub struct ObjectResponse {
     /// The append has to be sent again, but no attempt at it has got a place. So the next does not count as resent.
     #[prost(bool, tag = "101")]
     pub is_unplaced: bool,
+    /// After `Scrub`: a current copy could not be reached. An older store does not tell.
+    #[prost(bool, tag = "102")]
+    pub omits_copy: bool,
 }
 
 impl Response for ObjectResponse {
