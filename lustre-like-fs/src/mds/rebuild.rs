@@ -100,10 +100,12 @@ impl Rebuilder {
 
     async fn rebuild(&self, Job { object, mut delivery, bytes, mut plan }: Job) -> Result<bool, Error> {
         let (mut failed, mut compared, mut has_begun) = (Vec::new(), None, false);
+        let mut too_small = Vec::new();
         while failed.len() < FAILURES_MAX {
             let read = self.leader.read(|namespace| namespace.copies_and_wanted(object));
             let Some((copies, wanted)) = read.await? else { break };
-            let (store, result) = match self.stores.latest().next_step(&copies, wanted, &failed) {
+            let excluded = [&failed[..], &too_small].concat();
+            let (store, result) = match self.stores.latest().next_step(&copies, wanted, &excluded) {
                 None => break,
                 Some(RebuildAction::CopyTo(store)) => {
                     let admission = tokio::select! {
@@ -137,6 +139,9 @@ impl Rebuilder {
                 Err(error) => {
                     tracing::warn!(object.ino, object.stripe, %store, %error, "cannot rebuild a copy; it is tried again later");
                     failed.push(store);
+                    if matches!(error, Error::Errno(Errno::NOSPC)) {
+                        too_small = Box::pin(self.stores_without_room(object)).await?;
+                    }
                     if matches!(error, Error::Errno(crate::rpc::MISDIRECTED)) {
                         tokio::time::sleep(CANCELLED_PAUSE).await;
                     }
@@ -144,6 +149,19 @@ impl Rebuilder {
             }
         }
         Ok(failed.is_empty())
+    }
+
+    async fn stores_without_room(&self, object: ObjectId) -> Result<Vec<StoreNumber>, Error> {
+        let bytes = self.allocated_bytes(object).await?;
+        let rooms = self.spaces().await?.rooms.into_iter();
+        Ok(rooms.filter(|(_, room)| room.available < bytes).map(|(store, _)| store).collect())
+    }
+
+    /// The space that a copy takes, as last recorded.
+    async fn allocated_bytes(&self, object: ObjectId) -> Result<u64, Error> {
+        let inode = self.leader.read(|namespace| namespace.inode(object.ino)).await?;
+        let map = inode.and_then(|inode| inode.objects).unwrap_or_default();
+        Ok(map.get(object.stripe).map_or(0, |object| object.stat.blocks * 512))
     }
 
     /// Removes the copy on `store` from the inode, once the other copies are known not to need it for a repair.
@@ -222,13 +240,9 @@ impl Rebuilder {
         admission: Option<Admission>,
         requires_space: bool,
     ) -> Result<Vec<Damage>, Error> {
+        let bytes = self.allocated_bytes(object).await?;
         // The wait may have been long.
-        let read = self.leader.read(|namespace| {
-            let map = namespace.inode(object.ino)?.and_then(|inode| inode.objects).unwrap_or_default();
-            let bytes = map.get(object.stripe).map_or(0, |object| object.stat.blocks * 512);
-            Ok((namespace.copies_of(object)?.ok_or(Errno::NOENT)?, bytes))
-        });
-        let (now, bytes) = read.await?;
+        let now = self.leader.load_copies(object).await?.ok_or(Errno::NOENT)?;
         let (copies, stores) = (&now, self.stores.latest());
         if copies.current.first().is_some_and(|primary| !stores.serves(*primary)) {
             self.replace_primary(copies, &stores).await?;

@@ -6,15 +6,15 @@ use super::stores::{on_host, reboot};
 use super::{PATIENCE, assert_fails};
 use ssi_tests::{Cluster, cluster, wait_until};
 
-/// Moves the object stores of the three nodes to disks of their own, of so many MiB.
-fn use_small_disks(cluster: &Cluster, mib: [u32; 3]) {
+/// Moves the object stores of the first nodes to disks of their own, of so many MiB.
+fn use_small_disks<const N: usize>(cluster: &Cluster, mib: [u32; N]) {
     let each = |(node, mib)| {
         format!(
             "mkdir m{node}; mount -t tmpfs -o size={mib}m small m{node}; mv node{node}/ost m{node}; ln -s ../m{node}/ost node{node}/ost; "
         )
     };
     cluster.ok(1, "ssi fs status --wait");
-    reboot(cluster, &[1, 2, 3], &(1..).zip(mib).map(each).collect::<String>());
+    reboot(cluster, &Vec::from_iter(1..=N as u32), &(1..).zip(mib).map(each).collect::<String>());
     cluster.ok(1, "ssi fs status --wait");
 }
 
@@ -76,6 +76,23 @@ print(os.fstat(file).st_size == written)
     let run =
         format!("cd /ssi; ssi fs config --copies 1 >&2; ssi fs setstripe -c 1 -i 1 .; python3 -c '{script}'");
     assert_eq!(cluster.ok(2, &run), "ENOSPC\nTrue");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_drain_finds_the_one_store_with_room_for_a_reservation() {
+    let cluster = cluster!(5);
+    use_small_disks(&cluster, [300, 200, 200, 200, 300]);
+    cluster.ok(1, "ssi fs config --copies 1; ssi fs setstripe -c 1 -i 1 /ssi");
+    // Each file has another order of stores.
+    for _ in 0..6 {
+        cluster.ok(1, "fallocate -l 201M /ssi/f && ssi fs sync");
+        super::stores::await_confirmations(&cluster);
+        cluster.ok(1, "ssi fs drain 1:0");
+        assert!(used_mib(&cluster, 5) >= 201);
+        cluster.ok(1, "rm /ssi/f && ssi fs drain --cancel 1:0");
+        wait_until("its space is free", PATIENCE, || used_mib(&cluster, 1) + used_mib(&cluster, 5) < 4);
+    }
 }
 
 #[test]
