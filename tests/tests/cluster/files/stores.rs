@@ -11,7 +11,7 @@ pub fn reboot(cluster: &Cluster, nodes: &[u32], script: &str) {
     let networks = halt(cluster, nodes);
     on_host(cluster, script);
     networks.iter().for_each(|network| cluster.start_node(network));
-    await_up(cluster);
+    await_nodes(cluster, nodes.iter().copied().fold(3, u32::max));
 }
 
 pub fn halt(cluster: &Cluster, nodes: &[u32]) -> Vec<NetworkNamespace> {
@@ -23,8 +23,15 @@ pub fn halt(cluster: &Cluster, nodes: &[u32]) -> Vec<NetworkNamespace> {
 }
 
 pub fn await_up(cluster: &Cluster) {
-    let all_up = "test $(ssi nodes | grep -cw UP) = 3 && ssi fs stats && ! ssi fs df | grep -w down";
-    wait_until("all nodes are up", 2 * PATIENCE, || (1..=3).all(|node| cluster.sh(node, all_up).code == 0));
+    await_nodes(cluster, 3);
+}
+
+fn await_nodes(cluster: &Cluster, count: u32) {
+    let all_up =
+        format!("test $(ssi nodes | grep -cw UP) = {count} && ssi fs stats && ! ssi fs df | grep -w down");
+    wait_until("all nodes are up", 2 * PATIENCE, || {
+        (1..=count).all(|node| cluster.sh(node, &all_up).code == 0)
+    });
 }
 
 pub fn on_host(cluster: &Cluster, script: &str) -> String {
