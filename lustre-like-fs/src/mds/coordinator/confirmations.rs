@@ -16,6 +16,12 @@ fn unconfirmed(mut inode: Inode) -> Inode {
     inode
 }
 
+/// This falls when a wrong count is corrected, which readers have to see.
+fn durable_blocks(inode: &Inode) -> u64 {
+    let objects = inode.objects.iter().flat_map(|map| &map.objects);
+    objects.filter(|object| object.durable).map(|object| object.stat.blocks).sum()
+}
+
 impl<S: Store> Coordinator<S> {
     /// The inodes in which `writes` change nothing that a reader needs.
     pub(super) fn merely_confirmed(&self, writes: &Batch) -> Result<Vec<u64>, Error> {
@@ -30,7 +36,11 @@ impl<S: Store> Coordinator<S> {
             for (object, _) in new.placed_objects() {
                 has_versions &= self.namespace.history(object.into())?.version > 0;
             }
-            if has_versions && self.namespace.inode(ino)?.map(unconfirmed) == Some(unconfirmed(new)) {
+            if has_versions
+                && let Some(old) = self.namespace.inode(ino)?
+                && durable_blocks(&new) >= durable_blocks(&old)
+                && unconfirmed(old) == unconfirmed(new)
+            {
                 inos.push(ino);
             }
         }
