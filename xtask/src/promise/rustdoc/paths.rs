@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{Crate, syntax, tagged, text};
+use super::{Crate, has_attribute, syntax, tagged, text};
 use crate::error::Error;
 use crate::promise::compiler::Compiler;
 use crate::promise::program::IMPORTS;
@@ -31,14 +31,16 @@ impl Export {
 
 /// Everything that can be reached from the root of a crate.
 pub fn exports(docs: &Crate) -> Result<Vec<Export>, Error> {
-    let (root, mut found) = (docs.item(&docs.0["root"]), Vec::new());
+    let (root, mut found) = (docs.even_hidden(&docs.0["root"]), Vec::new());
     if !root["inner"]["module"]["items"].is_array() {
         return Err(Error::check(
             "rustdoc's JSON has an unknown format",
             docs.0["format_version"].to_string(),
         ));
     }
-    walk(docs, text(&root["name"]), &[root], &mut found);
+    if !has_attribute(root, "doc(hidden)") {
+        walk(docs, text(&root["name"]), &[root], &mut found);
+    }
     Ok(found)
 }
 
@@ -83,7 +85,7 @@ pub struct Paths {
 impl Paths {
     pub fn new(crates: &[Crate], exports: &[Vec<Export>]) -> Self {
         let own: BTreeSet<String> =
-            crates.iter().map(|docs| syntax::name(docs.item(&docs.0["root"]))).collect();
+            crates.iter().map(|docs| syntax::name(docs.even_hidden(&docs.0["root"]))).collect();
         let mut ranked = Vec::new();
         for (docs, exports) in crates.iter().zip(exports) {
             for export in exports {
@@ -171,4 +173,23 @@ fn candidates(definition: &str) -> Vec<String> {
         paths = paths.into_iter().flat_map(|path| [format!("{path}::{module}"), path]).collect();
     }
     paths.into_iter().map(|path| format!("{path}::{name}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hidden_crate_exports_nothing() {
+        let exported = |attributes: &[&str]| {
+            let docs = Crate(serde_json::json!({ "root": 0, "index": {
+                "0": { "id": 0, "crate_id": 0, "name": "a", "attrs": attributes,
+                       "inner": { "module": { "items": [1] } } },
+                "1": { "id": 1, "crate_id": 0, "name": "f", "inner": { "function": {} } },
+            } }));
+            exports(&docs).unwrap().iter().map(Export::path).collect::<Vec<_>>()
+        };
+        assert_eq!(exported(&[]), ["a::f"]);
+        assert!(exported(&["#[doc(hidden)]"]).is_empty());
+    }
 }
