@@ -9,6 +9,7 @@ mod draw;
 mod keys;
 mod poller;
 mod screen;
+mod terminal;
 
 use crate::Error;
 use crate::cli::commands::CommandResult;
@@ -19,7 +20,6 @@ use clap::Args;
 use keys::keys;
 use pm::client::CaughtSignals;
 use poller::Poller;
-use ratatui::DefaultTerminal;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::termios::isatty;
@@ -28,6 +28,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
+use terminal::Terminal;
 
 /// Watch the nodes of the cluster and their processes.
 #[derive(Debug, Args)]
@@ -58,10 +59,8 @@ impl Top {
         let signals = CaughtSignals::catch(&CAUGHT)?;
         let poller = Poller::start(sockets.clone(), Duration::from_secs_f64(self.delay))?;
         let mut shown = EventLoop { sockets, signals, poller, screen: Screen::default() };
-        let mut terminal = ratatui::try_init().map_err(Error::step("set up the terminal"))?;
-        let outcome = shown.run(&mut terminal);
-        ratatui::restore();
-        outcome.map(|()| 0)
+        let mut terminal = Terminal::open().map_err(Error::step("set up the terminal"))?;
+        shown.run(&mut terminal).map(|()| 0)
     }
 }
 
@@ -77,10 +76,10 @@ struct EventLoop {
 }
 
 impl EventLoop {
-    fn run(&mut self, terminal: &mut DefaultTerminal) -> Result<(), Error> {
+    fn run(&mut self, terminal: &mut Terminal) -> Result<(), Error> {
         loop {
             terminal
-                .draw(|frame| draw::draw(frame, &mut self.screen))
+                .show(|size| draw::draw(size, &mut self.screen))
                 .map_err(Error::step("write to the terminal"))?;
             let [typed, told, signalled] = self.wait()?;
             if signalled && self.signals.take().into_iter().any(ends) {
@@ -107,7 +106,7 @@ impl EventLoop {
     }
 
     /// Handles pending keys. False if the user quits or the terminal is closed.
-    fn read_keys(&mut self, terminal: &mut DefaultTerminal) -> Result<bool, Error> {
+    fn read_keys(&mut self, terminal: &mut Terminal) -> Result<bool, Error> {
         let mut bytes = [0; 64];
         let length = rustix::io::read(std::io::stdin(), &mut bytes).unwrap_or(0);
         if length == 0 {
@@ -134,11 +133,9 @@ fn ends(signal: i32) -> bool {
 }
 
 /// ^Z: the shell gets its terminal back until `fg`.
-fn pause(terminal: &mut DefaultTerminal) -> Result<(), Error> {
-    ratatui::restore();
-    let _ = kill_process(rustix::process::getpid(), Signal::STOP);
-    *terminal = ratatui::try_init().map_err(Error::step("set up the terminal again"))?;
-    Ok(())
+fn pause(terminal: &mut Terminal) -> Result<(), Error> {
+    let stop = || _ = kill_process(rustix::process::getpid(), Signal::STOP);
+    terminal.suspend(stop).map_err(Error::step("set up the terminal again"))
 }
 
 /// Sends a signal and returns a status message. On the host the pid means another process, so kill(1) is run inside the cluster.

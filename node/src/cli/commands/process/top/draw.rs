@@ -10,36 +10,29 @@
 //! ```
 
 use super::screen::{ProcessRow, Screen, SortKey};
+use super::terminal::{Line, Size, Style};
 use crate::cli::commands::process::ps::duration;
 use crate::units::format_bytes;
 use admin::wire::{Load, Node};
-use ratatui::Frame;
-use ratatui::layout::{Constraint, Layout, Rect};
-use ratatui::style::{Modifier, Style};
-use ratatui::text::Line;
-use ratatui::widgets::Paragraph;
 
 /// The node table gets at most the screen's height divided by this.
-const NODES_PART: u16 = 3;
+const NODES_PART: usize = 3;
 /// Characters of the bar that shows how busy a node is.
 const BAR: usize = 10;
 
 const KEYS: &str = "q quit  arrows choose  k kill  P M T N sort  n node";
 
-/// Renders one frame.
-pub fn draw(frame: &mut Frame, screen: &mut Screen) {
-    let area = frame.area();
-    let most = (area.height / NODES_PART).max(2);
-    let nodes = u16::try_from(screen.nodes.len() + 1).unwrap_or(u16::MAX).min(most);
-    let moves = Constraint::Length(screen.moves.len() as u16);
-    let parts =
-        [Constraint::Length(1), Constraint::Length(nodes), Constraint::Min(1), moves, Constraint::Length(1)];
-    let [title, table, list, moves, foot] = Layout::vertical(parts).areas(area);
-    frame.render_widget(Paragraph::new(screen.moves.join("\n")), moves);
-    frame.render_widget(Paragraph::new(heading(screen)).style(Modifier::BOLD), title);
-    frame.render_widget(Paragraph::new(node_lines(screen, usize::from(nodes))), table);
-    processes(frame, list, screen);
-    frame.render_widget(Paragraph::new(footer(screen)).style(Modifier::REVERSED), foot);
+/// Renders one frame, with a line for each row.
+pub fn draw(Size { columns, rows }: Size, screen: &mut Screen) -> Vec<Line> {
+    let mut lines = vec![Line::styled(heading(screen), Style::Bold)];
+    lines.extend(node_lines(screen, (rows / NODES_PART).max(2)));
+    let above_footer = rows.saturating_sub(1);
+    let room = above_footer.saturating_sub(lines.len() + screen.moves.len()).max(1);
+    lines.extend(process_lines(screen, room));
+    lines.extend(screen.moves.iter().cloned().map(Line::plain));
+    lines.truncate(above_footer);
+    lines.push(Line::styled(format!("{:columns$}", footer(screen)), Style::Reversed));
+    lines
 }
 
 fn heading(screen: &Screen) -> String {
@@ -54,32 +47,32 @@ fn heading(screen: &Screen) -> String {
     format!("cluster {}: {count} processes on {scope}, by {order}", screen.cluster)
 }
 
-fn node_lines(screen: &Screen, room: usize) -> Vec<Line<'static>> {
+fn node_lines(screen: &Screen, room: usize) -> Vec<Line> {
     let widest = screen.nodes.iter().map(|(node, _)| node.name.chars().count()).max().unwrap_or(0).max(4);
     let head = format!("{:<widest$}  {:<8} {:<15} {:<16}  RUNNABLE", "NODE", "STATE", "CPU", "MEMORY");
-    let mut lines = vec![Line::styled(head, Modifier::UNDERLINED)];
+    let mut lines = vec![Line::styled(head, Style::Underlined)];
     let left = screen.nodes.len().saturating_sub(room.saturating_sub(1));
     // If not all nodes fit, the last line counts the omitted ones.
     let whole = if left > 0 { room.saturating_sub(2) } else { screen.nodes.len() };
     lines.extend(screen.nodes.iter().take(whole).map(|(node, load)| node_line(node, load.as_ref(), widest)));
     if left > 0 {
-        lines.push(Line::raw(format!("and {} more nodes: `ssi loads`", screen.nodes.len() - whole)));
+        lines.push(Line::plain(format!("and {} more nodes: `ssi loads`", screen.nodes.len() - whole)));
     }
     lines
 }
 
-fn node_line(node: &Node, load: Option<&Load>, widest: usize) -> Line<'static> {
+fn node_line(node: &Node, load: Option<&Load>, widest: usize) -> Line {
     let start = format!("{:<widest$}  {:<8} ", node.name, node.state_name());
-    let Some(load) = load else { return Line::raw(start) };
+    let Some(load) = load else { return Line::plain(start) };
     let busy = load.busy_permille.min(1_000) as usize;
     let full = (busy * BAR).div_ceil(1_000);
     let bar: String = (0..BAR).map(|cell| if cell < full { '#' } else { '-' }).collect();
     let memory = format!("{} of {}", format_bytes(load.memory_used), format_bytes(load.memory_total));
-    Line::raw(format!("{start}{bar} {:>3}% {memory:<16}  {}", busy / 10, load.runnable))
+    Line::plain(format!("{start}{bar} {:>3}% {memory:<16}  {}", busy / 10, load.runnable))
 }
 
-fn processes(frame: &mut Frame, area: Rect, screen: &mut Screen) {
-    screen.height = usize::from(area.height.saturating_sub(1));
+fn process_lines(screen: &mut Screen, room: usize) -> Vec<Line> {
+    screen.height = room - 1;
     screen.top = screen.top.min(screen.shown().count().saturating_sub(screen.height));
     let widest =
         screen.nodes.iter().map(|(node, _)| node.name.chars().count()).max().unwrap_or(0).clamp(4, 16);
@@ -87,21 +80,18 @@ fn processes(frame: &mut Frame, area: Rect, screen: &mut Screen) {
         "{:>7} {:<widest$} {:<8} S {:>5} {:>7} {:>8} COMMAND",
         "PID", "NODE", "USER", "%CPU", "MEM", "TIME"
     );
-    let mut lines = vec![Line::styled(head, Modifier::REVERSED)];
+    let mut lines = vec![Line::styled(head, Style::Reversed)];
     // Take the name cache out, so that it can be updated while `screen` is borrowed.
     let mut users = std::mem::take(&mut screen.users);
     for row in screen.shown().skip(screen.top).take(screen.height) {
         let node = screen.name_of(row.process.node);
         let text = process_line(row, &node, users.name(row.process.uid), widest);
-        let style = if screen.selected == Some(row.process.pid) {
-            Modifier::REVERSED.into()
-        } else {
-            Style::default()
-        };
+        let style = if screen.selected == Some(row.process.pid) { Style::Reversed } else { Style::Plain };
         lines.push(Line::styled(text, style));
     }
     screen.users = users;
-    frame.render_widget(Paragraph::new(lines), area);
+    lines.resize(room, Line::default());
+    lines
 }
 
 fn process_line(row: &ProcessRow, node: &str, user: &str, widest: usize) -> String {
@@ -133,15 +123,11 @@ mod tests {
     use super::super::keys::Key;
     use super::super::screen::tests::screen;
     use super::*;
-    use ratatui::Terminal;
-    use ratatui::backend::TestBackend;
 
-    fn drawn(screen: &mut Screen, columns: u16, rows: u16) -> Vec<String> {
-        let mut terminal = Terminal::new(TestBackend::new(columns, rows)).unwrap();
-        terminal.draw(|frame| draw(frame, screen)).unwrap();
-        let buffer = terminal.backend().buffer();
-        let cells: Vec<&str> = buffer.content().iter().map(|cell| cell.symbol()).collect();
-        cells.chunks(usize::from(columns)).map(|line| line.concat().trim_end().to_owned()).collect()
+    fn drawn(screen: &mut Screen, columns: usize, rows: usize) -> Vec<String> {
+        let lines = draw(Size { columns, rows }, screen);
+        assert_eq!(lines.len(), rows);
+        lines.iter().map(|line| line.visible(columns).trim_end().to_owned()).collect()
     }
 
     #[test]
