@@ -55,6 +55,11 @@ impl Freezer {
         self.on
     }
 
+    /// True if this freezer has sent SIGSTOP to the process, and has yet to continue it.
+    pub(super) fn has_stopped(&self, pid: u32) -> bool {
+        self.stopped.contains(&pid)
+    }
+
     /// Freezes every process except pid 1 and `spared`. Returns those that need SIGSTOP instead.
     pub(super) fn freeze(&mut self, procfs: &Procfs, spared: &BTreeSet<u32>) -> Vec<u32> {
         self.on = true;

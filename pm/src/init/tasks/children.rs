@@ -217,6 +217,10 @@ impl Server {
             }
         }
         let mut status = waited.status & 0xffff;
+        // A freeze is no stop of the job. A caller on the host would stop with its task, and nobody would continue it.
+        if status & 0xff == 0x7f && self.freezer.has_stopped(waited.pid) {
+            return;
+        }
         if self.tasks.get(&id).is_some_and(|task| !task.has_keys) {
             status = self.background_stop_status(waited.pid, status);
         }
