@@ -155,6 +155,8 @@ impl Supervisor {
     /// # Errors
     /// No or bad configuration; the directory is in use; the binary cannot be found.
     pub fn new(state: StateDir) -> Result<Supervisor, Error> {
+        // As under systemd. A stricter umask would close the node's sockets and its /etc/hosts to other users.
+        rustix::process::umask(0o022.into());
         let config = state.load()?;
         let lock = claim(&state)?;
         let leases = LeaseReceiver::listen(&state)?;
