@@ -45,7 +45,7 @@ pub fn start(context: &Context, table: Table, run_dir: PathBuf) -> Result<(), Du
     })?;
     inspection::serve(context)?;
     requests::serve(&daemon)?;
-    tokio::spawn(follow_table(daemon));
+    service::task::spawn(follow_table(daemon));
     Ok(())
 }
 
@@ -79,7 +79,7 @@ async fn follow_table(daemon: Arc<Daemon>) {
             agents.entry(ip).or_insert_with(|| {
                 let site = Arc::new(Site::new(daemon.context.node, &daemon.run_dir, reservation));
                 daemon.sites.lock().insert(ip, site.clone());
-                (site.clone(), tokio::spawn(agent::run(daemon.context.clone(), site)))
+                (site.clone(), service::task::spawn(agent::run(daemon.context.clone(), site)))
             });
         }
     }

@@ -43,7 +43,7 @@ impl Holder {
 
 /// Runs blocking work on another thread.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(work).await.expect("the work does not panic")
+    service::task::spawn_blocking(work).await.expect("the work does not panic")
 }
 
 impl Holding {
@@ -57,7 +57,7 @@ impl Holding {
         let first = holder.clone();
         let mut installed = Some(blocking(move || first.renew(None)).await?);
         let ((reported, problem), mut renewed_at) = (watch::channel(None), Instant::now());
-        let task = tokio::spawn(async move {
+        let task = service::task::spawn(async move {
             loop {
                 let interval = (holder.lease.left() / 4).clamp(RENEWAL_MIN, RENEWAL_MAX);
                 let (pause, holder) =

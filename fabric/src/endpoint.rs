@@ -215,7 +215,8 @@ impl Endpoint {
     /// Runs a future in the background until it completes or the endpoint closes: as a task of the endpoint's runtime, or on the
     /// driving thread. It is polled once before this returns.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let mut work = Box::pin(work);
+        // Without its type, all callers share one instance of the code that runs it.
+        let mut work: driver_slot::BackgroundFuture = Box::pin(work);
         // A no-op waker is enough: if the future is pending, the next poll registers a real one.
         if work.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_pending() {
             self.inner.shared.spawn(work);

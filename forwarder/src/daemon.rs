@@ -72,7 +72,7 @@ impl Forwarder {
         })?;
         let is_inherited = forwarder.connect().await.is_ok();
         let idle = if is_inherited { None } else { forwarder.mount_cluster_dir().await };
-        tokio::spawn(forwarder.clone().supervise(is_inherited, idle));
+        service::task::spawn(forwarder.clone().supervise(is_inherited, idle));
         Ok(forwarder)
     }
 
@@ -282,7 +282,7 @@ impl Forwarder {
             command.stdout(Stdio::null()).stderr(log.map_or(Stdio::null(), Stdio::from)).spawn()?;
         while timeout(START_POLL_INTERVAL, child.wait()).await.is_err() {
             if let Ok(stream) = self.connect().await {
-                tokio::spawn(async move { child.wait().await });
+                service::task::spawn(async move { child.wait().await });
                 return Ok(stream);
             }
         }

@@ -62,7 +62,7 @@ impl Loans {
     pub fn start(peers: Arc<Peers>, server: Arc<Server>, listener: tokio::net::UnixListener) -> Arc<Loans> {
         let (host, (borrowed, waiting)) = (Host::start(peers.clone(), server), Default::default());
         let loans = Arc::new(Loans { peers, host, borrowed, waiting });
-        tokio::spawn(orders::accept(loans.clone(), listener));
+        service::task::spawn(orders::accept(loans.clone(), listener));
         loans
     }
 
@@ -79,7 +79,7 @@ impl Loans {
             if kind.may_wait() { timeout(HOLD_TIME, &mut work).await } else { Ok((&mut work).await) };
         let result = result.unwrap_or_else(|_| {
             let loans = self.clone();
-            tokio::spawn(async move {
+            service::task::spawn(async move {
                 let _ = timeout(WAIT_MAX, work).await.ok()?;
                 let link = loans.peers.link(node, false).await?;
                 loans.send(&link, Call { ticket, ..Call::of(CallKind::Wake, 0) }).await.ok()
@@ -190,6 +190,6 @@ impl Drop for Hold {
         let (loans, link) = (self.loans.clone(), self.link.clone());
         let call = Call { loan: self.loan.id, hold: self.id.0, ..Call::of(CallKind::Release, 0) };
         loans.waiting.lock().retain(|_, caller| !caller.is_closed());
-        tokio::spawn(async move { loans.send(&link, call).await });
+        service::task::spawn(async move { loans.send(&link, call).await });
     }
 }

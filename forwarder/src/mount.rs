@@ -165,7 +165,7 @@ impl Mount {
                         self.closing.send_modify(|closing| _ = closing.insert(fh, header.nodeid));
                     }
                     let interrupt = self.interrupts.lock().entry(header.unique).or_default().clone();
-                    tokio::spawn(self.clone().attend(request, inode, interrupt));
+                    service::task::spawn(self.clone().attend(request, inode, interrupt));
                 }
                 Err(errno) => request.reply.error(errno),
             },

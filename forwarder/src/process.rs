@@ -69,10 +69,10 @@ pub async fn run(
     endpoint.serve(FILES, process.clone());
     let listener = listen(&state_dir.join(control::SOCKET))?;
     let peers = process.peers.clone();
-    tokio::spawn(async move { crate::busy_poll::run(&peers.activity).await });
+    service::task::spawn(async move { crate::busy_poll::run(&peers.activity).await });
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(process.clone().converse(stream))),
+            Ok((stream, _)) => drop(service::task::spawn(process.clone().converse(stream))),
             Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
         }
     }
@@ -131,7 +131,7 @@ impl Process {
     fn mount(self: &Arc<Self>, tree: TreeId, channel: Channel) {
         let (process, mount) = (self.clone(), Mount::new(tree, None, self.peers.clone(), &channel));
         self.mounts.lock().entry(tree).or_default().push(mount.clone());
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             mount.run(channel).await;
             process.mounts.lock().retain(|_, all| {
                 all.retain(|other| !Arc::ptr_eq(other, &mount));

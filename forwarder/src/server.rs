@@ -30,6 +30,7 @@ use fuse::{Errno, Operation};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::process::Pid;
+use service::task::spawn_blocking;
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::ops::ControlFlow;
@@ -37,7 +38,6 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tree::{Job, Tree, TreeKind};
 
@@ -95,7 +95,7 @@ impl Server {
             mappings,
             device_waits: Semaphore::new(DEVICE_WAITS_MAX),
         });
-        tokio::spawn(server.clone().sweep());
+        service::task::spawn(server.clone().sweep());
         Ok(server)
     }
 
@@ -174,7 +174,7 @@ impl Server {
             let start = || {
                 let (server, job, execution) = (self.clone(), job.clone(), Arc::<Execution>::default());
                 let own = execution.clone();
-                tokio::spawn(async move {
+                service::task::spawn(async move {
                     own.reply.send_replace(Some(server.execute(job, Some(own.clone())).await))
                 });
                 execution
@@ -183,7 +183,7 @@ impl Server {
         };
         let Some(execution) = execution else { return self.execute(job, None).await };
         if job.request.is_interrupted {
-            tokio::spawn(timeout(HOLD_TIME, execution.clone().interrupt()));
+            service::task::spawn(timeout(HOLD_TIME, execution.clone().interrupt()));
         }
         let _ = timeout(HOLD_TIME, execution.reply.subscribe().wait_for(Option::is_some)).await;
         execution.reply.borrow().clone().unwrap_or(Reply::of(Outcome::Pending))
@@ -244,7 +244,7 @@ impl Server {
         let mut map = self.peers.map.subscribe();
         loop {
             let _ = timeout(SWEEP_INTERVAL, map.changed()).await;
-            tokio::spawn(self.clone().sweep_mappings());
+            service::task::spawn(self.clone().sweep_mappings());
             let trees: Vec<_> = self.trees.lock().values().flatten().cloned().collect();
             let users: HashSet<RunId> = trees.iter().flat_map(|tree| tree.clients()).collect();
             let mut clients = self.clients.lock();
@@ -252,7 +252,7 @@ impl Server {
             for (run, node, is_down) in
                 clients.take_suspects(Instant::now(), is_down, |run| users.contains(&run))
             {
-                tokio::spawn(self.clone().check_client(run, node, is_down));
+                service::task::spawn(self.clone().check_client(run, node, is_down));
             }
             let ended: Vec<_> = users.into_iter().filter(|run| !clients.contains(*run)).collect();
             for tree in trees {

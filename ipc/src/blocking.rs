@@ -15,7 +15,7 @@ const INTERRUPT_INTERVAL: Duration = Duration::from_millis(2);
 
 /// For work that waits at most for the filesystem.
 pub async fn briefly<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| Errno::IO)?
+    service::task::spawn_blocking(work).await.map_err(|_| Errno::IO)?
 }
 
 pub fn spawn_thread(work: impl FnOnce() + Send + 'static) -> Result<()> {
@@ -94,7 +94,7 @@ impl<T> Running<T> {
             Some(())
         };
         if signal().is_some() {
-            tokio::spawn(async move {
+            service::task::spawn(async move {
                 while signal().is_some() {
                     tokio::time::sleep(INTERRUPT_INTERVAL).await;
                 }

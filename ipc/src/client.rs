@@ -44,7 +44,7 @@ impl RelayClient {
                 return reply.checked();
             }
             let client = self.clone();
-            match tokio::task::spawn_blocking(move || client.start_forwarder()).await {
+            match service::task::spawn_blocking(move || client.start_forwarder()).await {
                 Ok(Ok(true)) if starts < STARTS_MAX => starts += 1,
                 Ok(Err(_)) => tokio::time::sleep(RETRY_DELAY).await,
                 _ => return Err(Errno::IO),

@@ -96,7 +96,7 @@ impl Peer {
     pub fn start(link: Link) -> Arc<Peer> {
         let (lost, abandoned, slots, waiting, executions, resources) = Default::default();
         let peer = Arc::new(Peer { link, lost, abandoned, slots, waiting, executions, resources });
-        tokio::spawn(peer.clone().monitor());
+        service::task::spawn(peer.clone().monitor());
         peer
     }
 
@@ -150,7 +150,7 @@ impl Peer {
             let mut work = Box::pin(self.execute(call, opener));
             match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(reply) => drop(execution.first_reply.set(reply)),
-                Poll::Pending => drop(tokio::spawn(handle.finish(ticket, execution.clone(), work))),
+                Poll::Pending => drop(service::task::spawn(handle.finish(ticket, execution.clone(), work))),
             }
         }
         execution.first_reply.wait().await.clone()
@@ -204,7 +204,7 @@ impl Handle {
     /// Runs `work` in a task until `closed`, and closes the handle if it ends before.
     pub fn spawn<T>(&self, closed: Event, work: impl Future<Output = T> + Send + 'static) {
         let handle = self.clone();
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             if closed.unless(async { drop(work.await) }).await.is_some() {
                 handle.close().await;
             }

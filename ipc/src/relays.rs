@@ -71,7 +71,7 @@ pub fn start_relays(transport: Transport, config: RelayConfig) -> io::Result<Arc
         fifos,
         peers,
     });
-    tokio::spawn(relays.clone().accept(listen(&state_dir.join(wire::SOCKET))?));
+    service::task::spawn(relays.clone().accept(listen(&state_dir.join(wire::SOCKET))?));
     Ok(relays)
 }
 
@@ -110,7 +110,7 @@ impl Relays {
     async fn accept(self: Arc<Self>, listener: UnixListener) {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(self.clone().converse(stream))),
+                Ok((stream, _)) => drop(service::task::spawn(self.clone().converse(stream))),
                 Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
             }
         }

@@ -116,7 +116,7 @@ pub fn start(load: Handle, migration: MigrationHandle) {
     let mut samples = load.shared.processes.subscribe();
     let mut leveller =
         Leveller { prng: Prng::new(load.shared.local.0.into()), load, migration, refused: HashMap::new() };
-    tokio::spawn(async move {
+    service::task::spawn(async move {
         while samples.changed().await.is_ok() {
             if is_on(&leveller.load.shared.view(), leveller.load.shared.local) {
                 let (sample, processes) = samples.borrow_and_update().clone();
@@ -207,7 +207,7 @@ impl Leveller {
                 })
                 .collect()
         };
-        tokio::task::spawn_blocking(inspect).await.unwrap_or_default()
+        service::task::spawn_blocking(inspect).await.unwrap_or_default()
     }
 
     async fn reserve(&self, own: &Sample, target: NodeId, process: &MigrationCandidate) -> bool {

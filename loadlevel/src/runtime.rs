@@ -71,7 +71,7 @@ impl LoadLevel {
         });
         endpoint.serve(service::LOAD, Arc::new(GossipHandler(Arc::downgrade(&shared))));
         let views = shared.views.clone();
-        tokio::spawn(run(config, endpoint, procfs, views, Arc::downgrade(&shared)));
+        ::service::task::spawn(run(config, endpoint, procfs, views, Arc::downgrade(&shared)));
         Handle { shared }
     }
 }
@@ -253,7 +253,7 @@ async fn run(
         if let Some(collector) = gossip::collector(&view) {
             has_sent = has_changed || !has_sent;
             if has_sent && collector != node {
-                tokio::spawn(exchange_samples(shared, collector, sample));
+                ::service::task::spawn(exchange_samples(shared, collector, sample));
             }
             continue;
         }
@@ -269,11 +269,11 @@ async fn run(
 /// Reading thousands of processes takes milliseconds, so it is kept off the runtime's workers.
 async fn read_processes(procfs: Arc<OwnedFd>) -> std::io::Result<Vec<crate::ProcessStat>> {
     let page_bytes = rustix::param::page_size() as u64;
-    tokio::task::spawn_blocking(move || procfs::rows(&*procfs, page_bytes)).await?
+    ::service::task::spawn_blocking(move || procfs::rows(&*procfs, page_bytes)).await?
 }
 
 async fn list_processes(procfs: Arc<OwnedFd>) -> std::io::Result<Vec<u32>> {
-    tokio::task::spawn_blocking(move || procfs::pids(&*procfs)).await?
+    ::service::task::spawn_blocking(move || procfs::pids(&*procfs)).await?
 }
 
 /// The wall clock orders this node's samples, also across daemon restarts.
@@ -314,7 +314,7 @@ fn send_samples(endpoint: &Endpoint, peers: Vec<NodeId>, batch: &SampleBatch) {
     let message = Message { head: Bytes::from(batch.encode_to_vec()), bulk: Bytes::new() };
     for node in peers {
         let (endpoint, message) = (endpoint.clone(), message.clone());
-        tokio::spawn(async move {
+        ::service::task::spawn(async move {
             let peer = Peer { node, role: Role::Control };
             // Ignore errors: another sample follows, and the receiver marks old ones as stale.
             let _ = endpoint.call(peer, service::LOAD, Priority::Meta, message, GOSSIP_TIMEOUT).await;

@@ -89,7 +89,7 @@ pub fn serve(registry: &Registry, state: &StateDir, config: &NodeConfig) -> Resu
             let locking = node.clone().lock_owned();
             async move {
                 let node = locking.await;
-                let counters = tokio::task::spawn_blocking(move || counters(&node.0, &node.1)).await;
+                let counters = service::task::spawn_blocking(move || counters(&node.0, &node.1)).await;
                 Sample { uptime_s: started.elapsed().as_secs_f64(), counters: counters.unwrap_or_default() }
             }
         })

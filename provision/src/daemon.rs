@@ -51,8 +51,8 @@ pub fn start(context: &Context, config: Config) -> Result<root::Agent, Duplicate
     let (accounts, helper, is_root_damaged) = Default::default();
     let daemon = Arc::new(Daemon { context: context.clone(), config, accounts, helper, is_root_damaged });
     inquiry::serve(daemon.clone())?;
-    tokio::spawn(accounts::agent::run(daemon.clone()));
-    tokio::spawn(netboot::report_image(daemon.clone()));
+    service::task::spawn(accounts::agent::run(daemon.clone()));
+    service::task::spawn(netboot::report_image(daemon.clone()));
     let root = root::Agent(daemon.clone());
     context.local.register(SERVICE, Access::Cluster, move |connection| {
         let (daemon, is_privileged) = (daemon.clone(), is_administrator(connection.peer.uid()));

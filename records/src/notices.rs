@@ -22,7 +22,7 @@ pub fn receive(context: &Context, table: Table) -> Result<(), Duplicate> {
         noticed.send_modify(|latest| *latest = revision.max(*latest));
         std::future::ready(())
     })?;
-    tokio::spawn(async move {
+    service::task::spawn(async move {
         let copy = table.watch();
         while latest.changed().await.is_ok() {
             let revision = *latest.borrow_and_update();

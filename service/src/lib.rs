@@ -22,6 +22,8 @@ mod leader_search;
 pub mod local;
 pub mod numbers;
 pub mod rpc;
+#[doc(hidden)]
+pub mod task;
 
 pub use context::{Context, Duplicate};
 pub use group::{Group, Leader, Replicated};

@@ -76,7 +76,7 @@ pub fn start(context: &Context, config: Config) -> Result<(), Duplicate> {
         *daemon.worker(feature).task.try_lock().expect("no request is served yet") =
             Some(daemon.spawn(feature));
     }
-    tokio::spawn(expel_dead(daemon.clone()));
+    service::task::spawn(expel_dead(daemon.clone()));
     crate::fencing::serve(&daemon)?;
     requests::serve(&daemon)
 }
@@ -117,7 +117,7 @@ impl Daemon {
     pub fn spawn(self: &Arc<Self>, feature: Feature) -> JoinHandle<()> {
         let daemon = self.clone();
         daemon.worker(feature).health.send_replace(Health::Starting);
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             loop {
                 if let Err(error) = daemon.serve(feature).await {
                     let health = Health::Failing(error.to_string());

@@ -84,7 +84,7 @@ async fn control(daemon: &Daemon, uevents: &Uevents) -> Result<(), Error> {
             if let Effect::Commit(state) = effect {
                 daemon.commit(state.replacing(&records)).await?;
             } else {
-                let applied = tokio::task::spawn_blocking(move || kernel::apply(node, effect));
+                let applied = service::task::spawn_blocking(move || kernel::apply(node, effect));
                 applied.await.map_err(std::io::Error::other)??;
             }
         }

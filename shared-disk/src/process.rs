@@ -51,7 +51,7 @@ impl Process {
             command.process_group(0).spawn().map_err(|error| Error::Program(name, error.to_string()))?;
         let identity = child.id().and_then(|pid| Identity::of(pid.cast_signed()));
         store::save(name, &identity.unwrap_or_default()).inspect_err(|_| _ = child.start_kill())?;
-        tokio::spawn(async move { child.wait().await });
+        service::task::spawn(async move { child.wait().await });
         Process::find(name).ok_or_else(|| Error::Program(name, "it exited at once".into()))
     }
 

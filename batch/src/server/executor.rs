@@ -17,6 +17,7 @@ use procfs_core::FromRead;
 use procfs_core::process::Stat;
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::process::Signal;
+use service::task::spawn_blocking;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -24,7 +25,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 
 /// The interval between the executor's rounds while the node has jobs.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ pub struct Executor {
 impl Executor {
     pub fn start(shares: Arc<Shares>, router: Arc<Router>) -> Arc<Executor> {
         let executor = Arc::new(Executor { shares, router, wake: Notify::new(), busy: Mutex::default() });
-        tokio::spawn(executor.clone().run());
+        service::task::spawn(executor.clone().run());
         executor
     }
 
@@ -145,7 +145,7 @@ impl Executor {
             return;
         }
         let this = self.clone();
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             work.await;
             if this.busy.lock().remove(&number) == Some(true) {
                 this.wake();
@@ -271,7 +271,7 @@ impl Executor {
         let spawned = spawn_blocking(move || entry.spawn_runner(&assignment)).await;
         let spawned = spawned.unwrap_or_else(|error| Err(error.into()));
         let (mut runner, this) = (spawned.map_err(|error| failure(error.to_string()))?, self.clone());
-        tokio::spawn(async move { runner.wait().await.map(|_| this.wake()) });
+        service::task::spawn(async move { runner.wait().await.map(|_| this.wake()) });
         Ok(())
     }
 

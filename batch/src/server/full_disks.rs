@@ -28,7 +28,7 @@ fn is_full(path: &Path) -> bool {
 
 /// The reply to [`Operation::CheckRoom`].
 pub async fn check(directories: [PathBuf; 2]) -> Reply {
-    match tokio::task::spawn_blocking(|| directories.into_iter().find(|path| is_full(path))).await {
+    match service::task::spawn_blocking(|| directories.into_iter().find(|path| is_full(path))).await {
         Ok(Some(path)) => Reply::refusal(format!("the disk of {} is full", path.display())),
         _ => Reply::default(),
     }

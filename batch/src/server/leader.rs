@@ -110,7 +110,7 @@ async fn conclude_lost(leader: &Leader<Queue>, router: &Router, jobs: Vec<Job>, 
 
 fn notify(router: &Arc<Router>, node: NodeId, operation: Operation) {
     let router = router.clone();
-    tokio::spawn(async move { router.to_node(node, &Request::new(0, operation)).await });
+    service::task::spawn(async move { router.to_node(node, &Request::new(0, operation)).await });
 }
 
 /// Has all nodes sweep after jobs have ended, and once more later for a process that was on its way to another node.

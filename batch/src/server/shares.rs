@@ -20,13 +20,13 @@ use launcher::gpus::machine::{IndexedGpus, Selection};
 use parking_lot::Mutex;
 use pm::batch_job::JobMark;
 use pm::cgroup::{DeviceNumber, JobCgroup, JobCounters, JobLimits};
+use service::task::spawn_blocking;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
-use tokio::task::spawn_blocking;
 
 /// Added to a memory limit for the job agent and the shell.
 pub const MEMORY_OVERHEAD: u64 = 16 << 20;
@@ -86,7 +86,7 @@ fn mark_of(run: &JobAssignment) -> Option<JobMark> {
 
 /// Waits briefly for a step, which goes on if it takes longer.
 pub async fn reply_in_time(step: impl Future<Output = Reply> + Send + 'static) -> Reply {
-    match tokio::time::timeout(REPLY_DELAY_MAX, tokio::spawn(step)).await {
+    match tokio::time::timeout(REPLY_DELAY_MAX, service::task::spawn(step)).await {
         Ok(reply) => reply.unwrap_or_else(Reply::refusal),
         Err(_) => Reply { is_pending: true, ..Reply::default() },
     }
@@ -116,7 +116,7 @@ impl Shares {
         if !shares.refresh_gpus() {
             shares.gpus.lock().publish(&shares.config.run_dir);
         }
-        tokio::spawn(gpu_table::announce(
+        service::task::spawn(gpu_table::announce(
             shares.config.membership.clone(),
             shares.gpus.lock().count.subscribe(),
         ));
@@ -128,7 +128,7 @@ impl Shares {
         }
         shares.config.job_rules.set_default_variables(remote_variables::without_share);
         if has_gpus {
-            tokio::spawn(shares.clone().follow_gpus());
+            service::task::spawn(shares.clone().follow_gpus());
         }
         shares
     }
@@ -157,7 +157,7 @@ impl Shares {
                 continue;
             }
             for number in spool::numbers(&self.config.run_dir) {
-                tokio::spawn(self.clone().contain_again(number));
+                service::task::spawn(self.clone().contain_again(number));
             }
         }
     }

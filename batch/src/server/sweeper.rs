@@ -6,6 +6,7 @@ use crate::wire::{JobMarks, Operation, Request};
 use base::status::StatusFile;
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::process::{Signal, pidfd_send_signal};
+use service::task::spawn_blocking;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
@@ -13,7 +14,6 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 
 /// A process may fork during a pass, so passes repeat until one finds nothing. The limit is for a process that hangs in
 /// the kernel.
@@ -69,7 +69,7 @@ impl LeftoverProcessSweeper {
         let sweeper = Arc::new(LeftoverProcessSweeper { procfs, wake: Notify::new() });
         let this = sweeper.clone();
         // The task begins with a sweep, since jobs may have ended while the daemon was not running.
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             loop {
                 while !this.sweep(&router).await {
                     tokio::time::sleep(RETRY_INTERVAL).await;

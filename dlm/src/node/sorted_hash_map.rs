@@ -112,7 +112,11 @@ impl<K: Copy + Ord + Hash, V> SortedHashMap<K, V> {
     /// The entries that satisfy `is_one`, in key order.
     pub fn entries_where(&self, is_one: impl Fn(&K, &V) -> bool) -> Vec<(&K, &V)> {
         let all = self.table.iter().map(|(_, entry)| (&entry.0, &entry.1));
-        let mut all: Vec<(&K, &V)> = all.filter(|(key, value)| is_one(key, value)).collect();
+        Self::sorted(all.filter(|(key, value)| is_one(key, value)).collect())
+    }
+
+    /// This is a function of its own so that the sort is not compiled again for each predicate.
+    fn sorted<'a>(mut all: Vec<(&'a K, &'a V)>) -> Vec<(&'a K, &'a V)> {
         all.sort_unstable_by_key(|(key, _)| *key);
         all
     }

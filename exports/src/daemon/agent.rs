@@ -28,7 +28,7 @@ pub struct Progress {
 }
 
 pub async fn run(daemon: Arc<Daemon>) {
-    tokio::spawn(startup::announce(daemon.clone()));
+    service::task::spawn(startup::announce(daemon.clone()));
     let (mut table, mut views) = (daemon.config.table.watch(), daemon.context.views.clone());
     // A restarted daemon's copy is empty at first, which must not be taken for a removal.
     let _ = table.wait_for(|records| records.revision() > 0).await;
@@ -38,7 +38,9 @@ pub async fn run(daemon: Arc<Daemon>) {
             .extend(record::all(&publish_routes(&daemon)).into_iter().map(|each| each.entry.definition.path));
         for path in paths.drain(..).filter(|path| !daemon.progress.borrow().contains_key(path)) {
             daemon.progress.send_modify(|all| _ = all.insert(path.clone(), Progress::default()));
-            tokio::spawn(Follower { daemon: daemon.clone(), path, claiming: None, failing: None }.run());
+            service::task::spawn(
+                Follower { daemon: daemon.clone(), path, claiming: None, failing: None }.run(),
+            );
         }
         tokio::select! {
             _ = table.changed() => {}

@@ -279,7 +279,7 @@ pub async fn mount(daemon: &Daemon, note: &MountNote, entry: &Entry) -> Result<(
         keepalive::task::run(&socket, node, &command, None)
     };
     let mounted = async {
-        tokio::task::spawn_blocking(run).await.map_err(io::Error::other)??;
+        service::task::spawn_blocking(run).await.map_err(io::Error::other)??;
         let (staging, target) = (note.staging(), path.clone());
         // With `nofail`, mount(8) succeeds without a mount.
         if mounts_at(daemon, &staging)?.is_empty() {

@@ -23,7 +23,7 @@ pub struct Mounts(pub(super) Arc<Daemon>);
 impl Mounts {
     /// Makes and keeps them from now on. The view must have its root, which would replace them.
     pub fn follow(&self) {
-        tokio::spawn(super::agent::run(self.0.clone()));
+        service::task::spawn(super::agent::run(self.0.clone()));
     }
 
     /// Waits until each has been tried once, or has taken too long.

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Errno> + Send + 'static,
 ) -> io::Result<T> {
-    Ok(tokio::task::spawn_blocking(work).await??)
+    Ok(service::task::spawn_blocking(work).await??)
 }
 
 pub fn identify_directory(directory: impl AsFd) -> io::Result<String> {

@@ -31,7 +31,7 @@ const FAILED_SPINS_MAX: u32 = 4;
 /// Polls of only the recently active links between two full event loop iterations.
 const FAST_POLLS: u32 = 256;
 
-type BackgroundFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub type BackgroundFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Wakes the driving thread.
 struct DriverWaker {

@@ -51,7 +51,7 @@ pub struct Host {
 impl Host {
     pub fn start(peers: Arc<Peers>, server: Arc<Server>) -> Arc<Host> {
         let host = Arc::new(Host { server, entries: Mutex::default() });
-        tokio::spawn(host.clone().sweep(peers));
+        service::task::spawn(host.clone().sweep(peers));
         host
     }
 
@@ -79,8 +79,9 @@ impl Host {
     }
 
     pub async fn tree(root: OwnedFd, user: Credentials, offset: Option<Arc<SharedOffset>>) -> Result<Lent> {
-        let tree =
-            tokio::task::spawn_blocking(|| LentTree::new(root, user, offset)).await.map_err(|_| Errno::IO)?;
+        let tree = service::task::spawn_blocking(|| LentTree::new(root, user, offset))
+            .await
+            .map_err(|_| Errno::IO)?;
         Ok(Lent::Tree(Arc::new(tree.map_err(errno_of)?)))
     }
 
@@ -96,7 +97,7 @@ impl Host {
         {
             self.server.end_loan(TreeId(loan));
             // Closing a removed file, or a socket that lingers, takes time.
-            tokio::task::spawn_blocking(|| drop(lent));
+            service::task::spawn_blocking(|| drop(lent));
         }
     }
 

@@ -29,7 +29,7 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn accept(loans: Arc<Loans>, listener: UnixListener) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(converse(loans.clone(), stream))),
+            Ok((stream, _)) => drop(service::task::spawn(converse(loans.clone(), stream))),
             Err(_) => tokio::time::sleep(crate::process::ACCEPT_RETRY_DELAY).await,
         }
     }
@@ -110,7 +110,7 @@ impl Session {
             Action::TakeBack => return Ok((answer, self.take_back(&order)?)),
             Action::Start => {
                 self.sequencer.start(fd()?)?;
-                self.prepared.drain(..).for_each(|work| drop(tokio::spawn(work)));
+                self.prepared.drain(..).for_each(|work| drop(service::task::spawn(work)));
                 self.pauses.drain(..).for_each(Pause::make_permanent);
             }
             Action::Flush => {
@@ -212,7 +212,7 @@ async fn mount(hold: Arc<Hold>, view: NodeView, sequencer: Arc<Sequencer>) -> Re
     let lender = Lender { host: NodeId(hold.loan.host), device: number, sequencer, has_shared_offset };
     let mount = Mount::new(TreeId(hold.loan.id), Some(lender), hold.loans.peers.clone(), &channel);
     hold.mount.get_or_init(|| mount.clone());
-    tokio::spawn(async move {
+    service::task::spawn(async move {
         mount.run(channel).await;
         // The kernel gives the device number to the next mount.
         hold.loans.borrowed.lock().retain(|_, other| other.as_ptr() != Arc::as_ptr(&hold));

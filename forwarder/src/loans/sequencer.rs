@@ -46,7 +46,7 @@ impl Sequencer {
 
     pub(super) fn start(self: &Arc<Self>, init: OwnedFd) -> Result<()> {
         let _ = self.init.set(crate::sys::register(init).map_err(super::errno_of)?);
-        tokio::spawn(self.clone().listen());
+        service::task::spawn(self.clone().listen());
         Ok(())
     }
 
@@ -88,7 +88,7 @@ impl Sequencer {
         {
             match message[0] {
                 FLUSHED => self.requests.send_modify(|requests| requests.answered += 1),
-                end => drop(tokio::spawn(self.clone().finish(end == EXITED))),
+                end => drop(service::task::spawn(self.clone().finish(end == EXITED))),
             }
         }
         self.requests.send_modify(|requests| requests.answered = u64::MAX);

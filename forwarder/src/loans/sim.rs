@@ -154,7 +154,7 @@ impl World {
             network.iter().filter(|message| is_late_copy || !message.reply.is_closed()).collect();
         if !choice.is_empty() {
             let message = choice[self.prng.below(choice.len() as u64) as usize].clone();
-            self.executing.push(tokio::spawn(message.execute(self.prng.one_in(4))));
+            self.executing.push(service::task::spawn(message.execute(self.prng.one_in(4))));
         }
     }
 
@@ -197,7 +197,7 @@ impl World {
             Phase::Frozen => return self.prepare(),
             Phase::Attached(stream, relay, end) => {
                 self.loan = Some((stream, Arc::downgrade(&relay)));
-                tokio::spawn(relay.run());
+                service::task::spawn(relay.run());
                 end
             }
             Phase::Returning(stream, pause) => {

@@ -7,11 +7,11 @@ use crate::wire::Request;
 use pm::loans::{ObjectId, shared_mappings};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use service::task::spawn_blocking;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 /// A page fault can hold the lock that reading its process's mappings needs.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ impl Mount {
     pub async fn recall(self: Arc<Self>, &Request { number, file: inode, invalidation, .. }: &Request) {
         let mount = self.clone();
         let start = || {
-            tokio::spawn(async move {
+            service::task::spawn(async move {
                 // Dropping writes one page at a time.
                 mount.reopen(inode, KEEP_PAGES).await;
                 if invalidation.is_some() {

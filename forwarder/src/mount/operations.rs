@@ -127,7 +127,7 @@ impl Call {
             Operation::Poll { fh, kh, flags, events } if self.is_device() => {
                 let ready = self.plain(Effect::None).await?.payload;
                 if flags & POLL_SCHEDULE_NOTIFY != 0 {
-                    tokio::spawn(self.follow_up(Bytes::new()).watch(fh, kh, events, revents(&ready)));
+                    service::task::spawn(self.follow_up(Bytes::new()).watch(fh, kh, events, revents(&ready)));
                 }
                 Ok(ready)
             }
@@ -333,7 +333,7 @@ impl Call {
     async fn copy_memory(&self, address: u64, mut buffer: Vec<u8>, to_caller: bool) -> Result<Vec<u8>> {
         let pid = self.header.pid;
         let copy = move || crate::sys::copy_memory(pid, address, &mut buffer, to_caller).map(|()| buffer);
-        tokio::task::spawn_blocking(copy).await.unwrap_or(Err(Errno::IO))
+        service::task::spawn_blocking(copy).await.unwrap_or(Err(Errno::IO))
     }
 }
 

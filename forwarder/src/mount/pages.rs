@@ -23,7 +23,8 @@ impl Mount {
             self.drop_pages(id, 0).await;
         }
         let (Some(size), notifier) = (NonZeroU64::new(change.size), self.notifier.clone()) else { return };
-        let _ = tokio::task::spawn_blocking(move || notifier.extend(id, size, change.last_byte as u8)).await;
+        let _ =
+            service::task::spawn_blocking(move || notifier.extend(id, size, change.last_byte as u8)).await;
         // The stored byte may be old already. It is visible if its page was read, or holds nothing else.
         let last = size.get() - 1;
         let has_pages = self.files.lock().has_pages(id);
@@ -34,7 +35,7 @@ impl Mount {
 
     pub(super) async fn drop_pages(&self, id: u64, start: u64) {
         let notifier = self.notifier.clone();
-        let _ = tokio::task::spawn_blocking(move || notifier.invalidate_pages(id, start..u64::MAX)).await;
+        let _ = service::task::spawn_blocking(move || notifier.invalidate_pages(id, start..u64::MAX)).await;
     }
 }
 

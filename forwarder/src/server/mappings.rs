@@ -28,10 +28,10 @@ use lease::{Admission, Holder, Lease, Turn};
 use parking_lot::Mutex;
 use pm::loans::{FileUse, ObjectId};
 use rustix::io::{Errno, Result};
+use service::task::spawn_blocking;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
 use std::sync::{Arc, Once, OnceLock, Weak};
-use tokio::task::spawn_blocking;
 use watcher::{Access, Event, Watcher};
 use zerocopy::FromBytes;
 
@@ -174,7 +174,9 @@ impl Mappings {
                         .is_ok_and(|out| (out.size as usize) < data.len())
                 };
                 if reply.is_none_or(is_short) {
-                    tokio::spawn(async move { lease.holder.fail("its stores cannot be written").await });
+                    service::task::spawn(
+                        async move { lease.holder.fail("its stores cannot be written").await },
+                    );
                 }
             }
             _ => {}

@@ -75,7 +75,7 @@ impl Mount {
         let mount =
             Arc::new(Mount { relays, notifier: requests.notifier(), device, names, files, interrupts });
         let served = mount.clone();
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             while let Some(request) = requests.next().await {
                 served.dispatch(request);
             }
@@ -165,9 +165,9 @@ impl Mount {
                 }
             }
             Operation::SetAttr(fuse::SetAttr { size: Some(_), .. }) => reply.error(Errno::INVAL),
-            Operation::SetAttr(set) => _ = tokio::spawn(self.clone().stat(header, Some(set), reply)),
+            Operation::SetAttr(set) => _ = service::task::spawn(self.clone().stat(header, Some(set), reply)),
             Operation::GetAttr { .. } if self.is_open(header.nodeid) => {
-                _ = tokio::spawn(self.clone().stat(header, None, reply))
+                _ = service::task::spawn(self.clone().stat(header, None, reply))
             }
             Operation::GetAttr { .. } => match self.attr(header.nodeid) {
                 Some(attr) => reply.attr(&attr, Duration::ZERO),
@@ -178,7 +178,7 @@ impl Mount {
             | Operation::Write { .. }
             | Operation::Poll { .. } => {
                 let interrupted = self.interrupts.lock().entry(header.unique).or_default().clone();
-                tokio::spawn(self.clone().serve(Request { header, operation, reply }, interrupted));
+                service::task::spawn(self.clone().serve(Request { header, operation, reply }, interrupted));
             }
             Operation::Interrupt { unique } => {
                 self.interrupts.lock().get(&unique).into_iter().for_each(Event::set)
@@ -250,7 +250,7 @@ impl Mount {
                     let copy = data.clone();
                     let by_address =
                         move || deliver_to_thread(thread, ino, offset, &copy).map_err(|_| Errno::IO);
-                    tokio::task::spawn_blocking(by_address).await.map_err(|_| Errno::IO)??;
+                    service::task::spawn_blocking(by_address).await.map_err(|_| Errno::IO)??;
                 }
                 Ok(Box::new(move |reply| reply.data(&data)))
             }

@@ -117,6 +117,6 @@ impl RemoteFifo {
 impl Drop for RemoteFifo {
     fn drop(&mut self) {
         self.closed.set();
-        tokio::spawn(self.handle.clone().close());
+        service::task::spawn(self.handle.clone().close());
     }
 }

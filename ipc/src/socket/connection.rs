@@ -237,7 +237,7 @@ impl Drop for Connection {
         self.dropped.set();
         alive(&self.terminals)
             .into_iter()
-            .for_each(|terminal| drop(tokio::spawn(terminal.close_if_orphaned())));
+            .for_each(|terminal| drop(service::task::spawn(terminal.close_if_orphaned())));
     }
 }
 

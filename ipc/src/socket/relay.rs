@@ -35,7 +35,7 @@ pub async fn relay(relays: &Arc<Relays>, inode: Inode) -> Result<()> {
         let (waiter, checked) = oneshot::channel();
         let start = || {
             let (sender, waiters) = mpsc::unbounded_channel();
-            tokio::spawn(run(relays.clone(), inode, waiters));
+            service::task::spawn(run(relays.clone(), inode, waiters));
             sender
         };
         let _ = relays.sockets.0.lock().entry(inode.ino).or_insert_with(start).send(waiter);
@@ -159,7 +159,7 @@ impl SocketRelay {
         let result = self.address.call(connect, Bytes::new()).await;
         match result {
             Ok(_) => connection.start(closed),
-            Err(_) => drop(tokio::spawn(handle.close())),
+            Err(_) => drop(service::task::spawn(handle.close())),
         }
         result.map(drop)
     }

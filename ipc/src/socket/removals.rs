@@ -33,7 +33,7 @@ impl Removals {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         let inotify = Arc::new(sys::register(inotify, Interest::READABLE)?);
         let (source, events) = (inotify.clone(), self.events.clone());
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             let read = |fd: &OwnedFd| Ok(rustix::io::read(fd, &mut [0; 1_024])?);
             while source.async_io(Interest::READABLE, read).await.is_ok() {
                 events.send_replace(());

@@ -83,7 +83,7 @@ impl Callers {
         let start = || {
             let (relays, forwarded) = (relays.clone(), Arc::<Forwarded>::default());
             let own = forwarded.clone();
-            tokio::spawn(async move {
+            service::task::spawn(async move {
                 if let Err(errno) = own.run(&relays, order).await {
                     let _ = own.result.set(Err(errno));
                 }
@@ -182,7 +182,7 @@ impl Session {
         let (closed, relays, own) =
             (session.handle.insert(session.clone())?, relays.clone(), session.clone());
         relays.callers.sessions.lock().insert(key, session.clone());
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             closed.unless(own.exit_or_idleness(pidfd)).await;
             relays.callers.sessions.lock().remove(&key);
             let finished = Event::default();

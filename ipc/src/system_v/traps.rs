@@ -141,7 +141,7 @@ impl SystemV {
         table: records::Table,
     ) -> std::result::Result<(), Duplicate> {
         let setting = Setting { table, file: self.run_dir.join(CLUSTER_KEYS_FILE) };
-        tokio::spawn(setting.clone().follow());
+        service::task::spawn(setting.clone().follow());
         let directory = Arc::new(Directory {
             context: context.clone(),
             locks,
@@ -151,7 +151,7 @@ impl SystemV {
             segments: self.segments.clone(),
             attachments: self.attachments.clone(),
         });
-        tokio::spawn(sweep_periodically(directory.clone()));
+        service::task::spawn(sweep_periodically(directory.clone()));
         let own = self.directory.get_or_init(|| directory.clone()).clone();
         context.serve(service::numbers::SYSTEM_V_OBJECTS, move |_, query| own.clone().answer(query))?;
         context.local.register(setting::SERVICE, Access::Cluster, move |connection| {

@@ -26,9 +26,9 @@ pub struct Agent {
 pub fn start(daemon: Arc<Daemon>) {
     let starts = Semaphore::new(STARTS_MAX);
     let agent = Arc::new(Agent { daemon, starts, reports: Mutex::default(), reported: Notify::new() });
-    tokio::spawn(agent.clone().dispatch());
-    tokio::spawn(agent.clone().tidy());
-    tokio::spawn(agent.publish());
+    service::task::spawn(agent.clone().dispatch());
+    service::task::spawn(agent.clone().tidy());
+    service::task::spawn(agent.publish());
 }
 
 impl Agent {
@@ -64,7 +64,7 @@ impl Agent {
                             report: instance.report.clone(),
                         };
                         let (link, duties) = watch::channel(duty);
-                        tokio::spawn(link::run(self.clone(), instance.id, assignment, duties));
+                        service::task::spawn(link::run(self.clone(), instance.id, assignment, duties));
                         link
                     });
                     link.send_if_modified(|known| std::mem::replace(known, duty) != duty);
@@ -75,7 +75,7 @@ impl Agent {
             if links.is_empty() {
                 guard.take().inspect(JoinHandle::abort);
             } else {
-                guard.get_or_insert_with(|| tokio::spawn(lease::guard(self.daemon.clone())));
+                guard.get_or_insert_with(|| service::task::spawn(lease::guard(self.daemon.clone())));
             }
         }
     }
@@ -89,7 +89,7 @@ impl Agent {
                 self.daemon.state().entries.values().map(|entry| entry.service.id).collect();
             if known.replace(services) != known {
                 let agent = self.clone();
-                let _ = tokio::task::spawn_blocking(move || agent.remove_stale_files()).await;
+                let _ = service::task::spawn_blocking(move || agent.remove_stale_files()).await;
             }
             if records.changed().await.is_err() {
                 return;

@@ -138,7 +138,7 @@ async fn connect(
         let command = [&*binary, runner::ARGUMENT, name.as_str(), id.as_str()];
         task::run(&daemon.config.socket, daemon.context.node, &command, limits)
     };
-    tokio::task::spawn_blocking(start).await.map_err(io::Error::other)??;
+    service::task::spawn_blocking(start).await.map_err(io::Error::other)??;
     Ok(UnixStream::connect(&path).await?)
 }
 

@@ -54,7 +54,7 @@ pub fn serve(daemon: &Arc<Daemon>) -> Result<(), Duplicate> {
             remote.state().entries.get(&request.name).map(|entry| log::names(&entry.name, entry.service.id));
         let directory = remote.directory();
         let read = move || names.map(|names| log::read(&directory, &names)).unwrap_or_default();
-        async move { tokio::task::spawn_blocking(read).await.unwrap_or_default() }
+        async move { service::task::spawn_blocking(read).await.unwrap_or_default() }
     })
 }
 

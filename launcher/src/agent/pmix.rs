@@ -198,7 +198,7 @@ fn relay(listener: TcpListener, first: Option<TcpStream>, server: SocketAddr) ->
     drop(context);
     let accept = async move {
         while let Ok((rank, _)) = listener.accept().await {
-            tokio::spawn(copy(rank));
+            service::task::spawn(copy(rank));
         }
         // Out of descriptors: later ranks must fail, not wait.
         let _ = rustix::net::shutdown(&listener, rustix::net::Shutdown::Both);

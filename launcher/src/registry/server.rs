@@ -68,7 +68,7 @@ impl Drop for Turn {
         let (registry, keeper) = (self.registry.clone(), self.keeper);
         let returned = Operation::Claim(TurnClaim { returns: true, ..self.claim.clone() });
         // If this is lost, the claim expires.
-        tokio::spawn(async move { registry.call(keeper, returned, PLACE_TIMEOUT).await });
+        service::task::spawn(async move { registry.call(keeper, returned, PLACE_TIMEOUT).await });
     }
 }
 
@@ -115,7 +115,7 @@ impl Registry {
         context.local.register(super::SERVICE, Access::Cluster, move |connection| {
             for_commands.clone().serve(connection)
         })?;
-        tokio::spawn(registry.clone().refresh());
+        service::task::spawn(registry.clone().refresh());
         Ok(registry)
     }
 
@@ -206,7 +206,7 @@ impl Registry {
                     _ => Err(std::io::ErrorKind::NotFound.into()),
                 };
                 let joined =
-                    tokio::task::spawn_blocking(join).await.unwrap_or_else(|error| Err(error.into()));
+                    service::task::spawn_blocking(join).await.unwrap_or_else(|error| Err(error.into()));
                 let error = joined.err().map(|error| error.to_string()).unwrap_or_default();
                 Some(Reply { error, ..Reply::default() })
             }

@@ -59,7 +59,7 @@ impl Cache {
         let freeze = async {
             let guard = self.gate.changes.clone().write_owned().await;
             // A flush must not be cancelled halfway.
-            let sent = tokio::spawn(async move {
+            let sent = service::task::spawn(async move {
                 cache.drain_all(&client).await;
                 cache.send_changes(true).await
             });
@@ -70,7 +70,7 @@ impl Cache {
         (state.ended.0 != attempt).then_some(()).ok_or(Errno::AGAIN)?;
         state.frozen = Some((attempt, guard));
         let cache = self.clone();
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             sleep(limit + HOLD_MAX).await;
             cache.gate.state.lock().frozen.take_if(|(own, _)| *own == attempt);
         });

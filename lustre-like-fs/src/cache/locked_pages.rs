@@ -54,7 +54,7 @@ impl Cache {
         }
         let (cache, bytes) = (self.clone(), page.bytes.clone());
         let may_be_valid = self.state().has_pages(ino, &bytes);
-        let dropped = tokio::spawn(async move { cache.invalidate_all_of(ino, bytes).await });
+        let dropped = service::task::spawn(async move { cache.invalidate_all_of(ino, bytes).await });
         if may_be_valid && timeout(INVALIDATION_WAIT, dropped).await.is_ok() {
             return None;
         }

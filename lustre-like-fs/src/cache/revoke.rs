@@ -166,7 +166,7 @@ impl Cache {
         let inos = {
             let mut state = self.state();
             let unused = state.drop_unused_locks(now().steady);
-            tokio::spawn(async move {
+            service::task::spawn(async move {
                 sleep(FREE_DELAY).await;
                 crate::host::spawn_blocking(move || drop(unused));
             });
@@ -176,7 +176,7 @@ impl Cache {
         let kept = self.give_up_by(client, inos, false, deadline).await?;
         for ino in kept.iter().map(|kept| kept.lock.ino) {
             let (cache, client) = (self.clone(), client.clone());
-            tokio::spawn(async move { cache.give_up(&client, vec![ino], true).await });
+            service::task::spawn(async move { cache.give_up(&client, vec![ino], true).await });
         }
         self.flush().await.map(|()| kept)
     }

@@ -27,7 +27,7 @@ impl Cache {
 
     pub(super) fn start_recording_time(self: &Arc<Self>, client: &impl Backend, ino: u64) {
         let (cache, client) = (self.clone(), client.clone());
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             cache.drain_buffers(&client, ino).await;
             match client.objects(ino).await {
                 Ok(stats) => cache.state().record_time(now(), ino, stats),

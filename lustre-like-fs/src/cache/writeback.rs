@@ -256,7 +256,7 @@ impl Cache {
         files.sent += 1;
         let (number, cache, client) = (files.sent, self.clone(), client.clone());
         files.by_ino.entry(ino).or_default().sending.push((number, range.clone()));
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             let (slot, bytes) = buffer.write.data();
             let payload = WritePayload::in_slot(cache.peers.transport.fabric(), &slot, bytes);
             let request = ObjectRequest {

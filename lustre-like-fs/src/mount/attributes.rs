@@ -146,7 +146,8 @@ impl RequestTask {
         if known.as_ref().is_some_and(|attr| attr.mode & KIND_MASK != REGULAR) {
             return;
         }
-        let held = tokio::task::spawn_blocking(move || processes::held_attributes(&*processes, thread, ino));
+        let held =
+            service::task::spawn_blocking(move || processes::held_attributes(&*processes, thread, ino));
         if let Ok(Some(attr)) = held.await {
             let mut state = cache.state();
             state.sightings.remove(now().steady, ino);

@@ -103,7 +103,7 @@ impl RequestTask {
             let mut unlock = Box::pin(async move { locks.unlock(LockAction::Close, all).await });
             match tokio::time::timeout(CLOSE_WAIT, &mut unlock).await {
                 Ok(ended) => ended?,
-                Err(_) => drop(tokio::spawn(unlock)),
+                Err(_) => drop(service::task::spawn(unlock)),
             }
         }
         if self.mount.must_announce(self.header.nodeid, handle) {

@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 use procfs_core::FromRead;
 use procfs_core::process::{MMPermissions, MemoryMaps};
 use rustix::io::Errno;
+use service::task::spawn_blocking;
 use std::collections::HashMap;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use tokio::task::spawn_blocking;
 
 /// A turn can also come during the copy.
 const ATTEMPTS_MAX: usize = 8;

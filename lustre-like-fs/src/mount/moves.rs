@@ -143,7 +143,7 @@ async fn inode_numbers(paths: Vec<OsString>) -> Option<Vec<u64>> {
     paths.first()?;
     let mut stat = Command::new("stat");
     stat.args(["--format=%i", "--"]).args(paths).stdin(Stdio::null()).stderr(Stdio::null());
-    let output = tokio::task::spawn_blocking(move || stat.output()).await.ok()?;
+    let output = service::task::spawn_blocking(move || stat.output()).await.ok()?;
     let output = output
         .inspect_err(|error| {
             tracing::error!(%error, "cannot run stat(1), so getcwd(3) does not follow renamed directories")

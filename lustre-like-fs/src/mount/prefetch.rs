@@ -31,7 +31,7 @@ impl Fetch {
     fn start(client: &Client, ino: u64, range: Range<u64>) -> Arc<Fetch> {
         let (client, pieces) = (client.clone(), Arc::new(SetOnce::new()));
         let result = pieces.clone();
-        let task = tokio::spawn(async move {
+        let task = service::task::spawn(async move {
             let read = client.read_pooled(ino, range.start, (range.end - range.start) as u32).await;
             let _ = result.set(read.unwrap_or_default());
         });

@@ -66,7 +66,7 @@ impl RequestTask {
         };
         // The reply to an asynchronous read locks the buffer's pages, and their holder may be waiting for this daemon.
         if !paged && flags & libc::O_DIRECT != 0 && self.mount.mappings.may_exist() {
-            return Ok(Box::new(move |reply| drop(tokio::task::spawn_blocking(move || send(reply)))));
+            return Ok(Box::new(move |reply| drop(service::task::spawn_blocking(move || send(reply)))));
         }
         Ok(Box::new(send))
     }

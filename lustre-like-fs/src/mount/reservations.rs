@@ -153,7 +153,7 @@ impl RequestTask {
     pub(super) async fn recall_pages(&self, owner: QuotaOwner) {
         let (mount, files) = (self.mount.clone(), self.mount.reservations.begin_recall(owner));
         // A task of its own ends the recall even if the caller is killed.
-        let recall = tokio::spawn(async move {
+        let recall = service::task::spawn(async move {
             let Some(cache) = mount.client.cache() else { return };
             for (ino, ranges) in files {
                 for range in ranges {

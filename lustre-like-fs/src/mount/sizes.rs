@@ -47,7 +47,7 @@ impl MountState {
     pub(super) fn announce_in_background(&self, ino: u64) {
         if self.client.may_be_shared(ino) {
             let client = self.client.clone();
-            tokio::spawn(async move { client.announce_to_readers(ino).await.is_ok() });
+            service::task::spawn(async move { client.announce_to_readers(ino).await.is_ok() });
         }
     }
 }

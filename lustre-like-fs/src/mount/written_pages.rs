@@ -66,7 +66,7 @@ impl RequestTask {
         }
         if with_last && last_start < copied.end {
             let cache = cache.clone();
-            tokio::spawn(async move { cache.invalidate_pages(ino, last_start..copied.end).await });
+            service::task::spawn(async move { cache.invalidate_pages(ino, last_start..copied.end).await });
         }
     }
 

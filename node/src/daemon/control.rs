@@ -89,9 +89,9 @@ async fn serve(
         heartbeats,
     );
     let membership = membership?;
-    tokio::spawn(exit_when_evicted(membership.clone(), config.node_id()));
+    service::task::spawn(exit_when_evicted(membership.clone(), config.node_id()));
     let (incarnation, lease, guarded) = (welcome.incarnation, membership.lease(), harmless_ms > 0);
-    tokio::spawn(crate::supervisor::tell_lease(state.clone(), incarnation, lease, guarded));
+    service::task::spawn(crate::supervisor::tell_lease(state.clone(), incarnation, lease, guarded));
     let copy = |fd: &OwnedFd| fd.try_clone().map_err(Error::step("duplicate a descriptor"));
     let (for_load, for_proc, for_queue) = (copy(&held.procfs)?, copy(&held.procfs)?, copy(&held.procfs)?);
     let (for_services, for_syncs) = (copy(&held.procfs)?, copy(&held.procfs)?);
@@ -109,9 +109,14 @@ async fn serve(
     let pm = pm::Pm::start_with(processes, endpoint.clone(), link, membership.watch(), traps)?;
     serve_proc(held.fuse, for_proc, &welcome.fuse_state, &pm)?;
     let incarnation = Incarnation(welcome.incarnation);
-    tokio::spawn(update_heartbeat_targets(pm.clone(), membership.clone(), config.node_id(), incarnation));
+    service::task::spawn(update_heartbeat_targets(
+        pm.clone(),
+        membership.clone(),
+        config.node_id(),
+        incarnation,
+    ));
     if welcome.version >= pm::wire::init::LEASE_VERSION {
-        tokio::spawn(send_lease_to_init(pm.clone(), membership.clone()));
+        service::task::spawn(send_lease_to_init(pm.clone(), membership.clone()));
     }
     let migration = super::services::migration::start(&pm, &load, &membership, config.node_id());
     load.level(migration.clone());
@@ -153,7 +158,7 @@ async fn serve(
     super::services::shared_disks::start(&context, &state, &config, table.clone())?;
     address::start(&context, table.clone(), state.run_dir())?;
     let mounts = super::forwarder::start(&context, &config, table.clone(), membership.clone()).await?;
-    tokio::spawn(gate.open(context.clone(), root, mounts));
+    service::task::spawn(gate.open(context.clone(), root, mounts));
     super::services::supervised::start(&context, &state, table, pm.clone(), for_services, welcome.version)?;
     local.register(pm::migrate::SERVICE, Access::Cluster, move |connection| {
         migration.clone().serve(connection)
@@ -168,7 +173,7 @@ async fn serve(
     super::services::timeouts::start(&context, membership.clone())?;
     super::services::pids::start(&context, pm.clone())?;
     DataDaemonMonitor::start(&context, membership.clone())?;
-    tokio::spawn(crate::daemon::view::environment::maintain(state.run_dir(), membership.watch()));
+    service::task::spawn(crate::daemon::view::environment::maintain(state.run_dir(), membership.watch()));
     let node = config.node_id();
     let handler = ControlHandler {
         membership,
@@ -182,7 +187,7 @@ async fn serve(
     };
     server::register(&local, Arc::new(handler))?;
     // Spawned, so that the worker thread that accepts a connection also serves it.
-    let serving = tokio::spawn(local.run(listener));
+    let serving = service::task::spawn(local.run(listener));
     tokio::select! {
         ended = serving => ended.map_err(Error::from),
         // The node view has ended. Exit, so that the node no longer appears alive.

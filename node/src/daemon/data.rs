@@ -62,7 +62,7 @@ async fn serve(state: StateDir, config: NodeConfig, threads: IoThreads) -> Resul
     let keyed_endpoint = KeyedEndpoint::start(&state, &config, Role::Data, &threads)?;
     tracing::info!(io_threads = threads.count, is_bound = threads.cpus.is_some(), "threads for bulk data");
     let endpoint = keyed_endpoint.endpoint().clone();
-    tokio::spawn(data_watch::send_heartbeats(state.admin_socket()));
+    service::task::spawn(data_watch::send_heartbeats(state.admin_socket()));
     let table = membership::saved_table(&state.0)?;
     let view = table.view().clone();
     let control = Peer { node: config.node_id(), role: Role::Control };
@@ -89,7 +89,7 @@ async fn serve(state: StateDir, config: NodeConfig, threads: IoThreads) -> Resul
     options.store_registry = Some(state.stores_file());
     options.incarnation = Some(incarnation);
     let (lessor, lease) = membership::Lease::new();
-    tokio::spawn(super::services::lease::follow(state.admin_socket(), lessor));
+    service::task::spawn(super::services::lease::follow(state.admin_socket(), lessor));
     options.lease = Some(lease.clone());
     let servers =
         lustre_like_fs::Servers::start_with(servers, options.clone(), endpoint.clone(), views.clone());
@@ -103,11 +103,11 @@ async fn serve(state: StateDir, config: NodeConfig, threads: IoThreads) -> Resul
         .transpose()?;
     if mount.is_none() {
         // A mount does this itself, after it has taken over the journal.
-        tokio::spawn(client.clone().close_abandoned_handles());
+        service::task::spawn(client.clone().close_abandoned_handles());
     }
     let listener = listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
     let files = Arc::new(LocalFileService { node: config.node_id(), started, client, servers, mount });
-    tokio::spawn(restart_when_replaced(files.clone()));
+    service::task::spawn(restart_when_replaced(files.clone()));
     let registry = Registry::new(super::admin::handlers::sees_cluster);
     crate::path_test::serve(&registry, keyed_endpoint.endpoint(), &config)?;
     crate::utilisation::serve(&registry, &state, &config)?;
@@ -174,7 +174,7 @@ fn serve_mount(
         Arc::new(lustre_like_fs::mount::Mount::with_processes(client.clone(), runtime, processes));
     let device = mount.device.try_clone().map_err(Error::step("duplicate the FUSE device"))?;
     let session = mount.adopt(agreed, filesystem.clone(), lustre_like_fs::fuse_config(), store)?;
-    tokio::spawn(raise_read_ahead(filesystem.clone(), init, config.mount.clone()));
+    service::task::spawn(raise_read_ahead(filesystem.clone(), init, config.mount.clone()));
     let (served, session) = (filesystem.clone(), Arc::new(session));
     for _ in 0..workers().div_ceil(WORKERS_PER_READER) {
         let (mount, session) = (filesystem.clone(), session.clone());
@@ -183,7 +183,7 @@ fn serve_mount(
         let thread = std::thread::Builder::new().name("fuse-reader".into());
         thread.spawn(assist).map_err(Error::step("start a reader of the FUSE device"))?;
     }
-    tokio::spawn(async move { super::exit_with_mount(served.serve(&session, device).await) });
+    service::task::spawn(async move { super::exit_with_mount(served.serve(&session, device).await) });
     Ok(filesystem)
 }
 

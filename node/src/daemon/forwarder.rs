@@ -47,7 +47,7 @@ pub(super) fn system_v(
 pub(super) async fn hand_over(state: &StateDir) {
     let socket = state.admin_socket();
     let leave = move || exports::client::call(&socket, exports::wire::Operation::Leave(()));
-    let _ = tokio::task::spawn_blocking(leave).await;
+    let _ = service::task::spawn_blocking(leave).await;
 }
 
 /// Acts as the forwarder, given the arguments after [`process::ARGUMENT`].
@@ -72,7 +72,10 @@ async fn serve(state: &StateDir, config: NodeConfig, threads: &IoThreads) -> Res
     let extend = |transport| ipc::start_relays(transport, relays);
     let (key_changes, ring) = (forwarder_keys::listen(state)?, state.key_ring()?);
     let endpoint = bind(state, config, &ring.keys(), threads)?;
-    tokio::spawn(forwarder_keys::serve(key_changes, KeyedEndpoint::new(state, endpoint.clone(), ring)));
+    service::task::spawn(forwarder_keys::serve(
+        key_changes,
+        KeyedEndpoint::new(state, endpoint.clone(), ring),
+    ));
     tokio::select! {
         ended = process::run(endpoint, &state.0, state.admin_socket(), extend) => ended.map_err(Error::step("serve")),
         _ = init.read_u8() => super::log::exit(0),

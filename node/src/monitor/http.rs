@@ -34,7 +34,7 @@ pub async fn serve(
         let service = hyper::service::service_fn(move |request| {
             std::future::ready(respond(&request, &documents.borrow(), is_loopback))
         });
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             let connection =
                 http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
             let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;

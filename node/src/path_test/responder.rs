@@ -35,7 +35,7 @@ impl Responder {
     /// Reading a port's attributes may wait for the adapter's firmware, so it has a thread of its own.
     async fn describe(&self) -> NodeReport {
         let (rdma, listens) = (self.endpoint.rdma_status(), self.listens.clone());
-        tokio::task::spawn_blocking(move || ports::describe(&listens, rdma)).await.unwrap_or_default()
+        service::task::spawn_blocking(move || ports::describe(&listens, rdma)).await.unwrap_or_default()
     }
 
     fn lend(self: Arc<Self>, to: Peer, time: Duration) -> Result<Loan, String> {
@@ -48,7 +48,7 @@ impl Responder {
         let key = region.grant(to, Rights::ALL).map_err(|error| error.to_string())?.encode().to_vec();
         let number = self.next_loan.fetch_add(1, Relaxed);
         self.loans().insert(number, region);
-        tokio::spawn(async move {
+        service::task::spawn(async move {
             tokio::time::sleep(time.min(LOAN_TIME_MAX)).await;
             self.loans().remove(&number);
         });

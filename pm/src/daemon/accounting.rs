@@ -113,7 +113,7 @@ impl AccountingWriter {
             let _ = tokio::time::timeout(BATCH_DELAY, gather).await;
             let Some(file) = self.file.clone() else { continue };
             let (anew, count) = (self.written >= 2 * RECORDS_MAX, batch.len());
-            let result = tokio::task::spawn_blocking(move || store(&file, &batch, anew)).await;
+            let result = service::task::spawn_blocking(move || store(&file, &batch, anew)).await;
             match result {
                 Ok(Ok(written)) if anew => self.written = written,
                 Ok(Ok(_)) => self.written += count,

@@ -470,7 +470,7 @@ impl MigrationService {
             self.shared.step(&StepRequest::new(call.id, MoveStep::KeepAlive)).await;
         }
         crate::sys::memory::keep_for_streams();
-        let written = tokio::task::spawn_blocking(move || memory.write(&call.pages, &content)).await;
+        let written = service::task::spawn_blocking(move || memory.write(&call.pages, &content)).await;
         match written.unwrap_or_else(|error| Err(error.into())) {
             Ok(()) => MigrationReply::default(),
             Err(error) => MigrationReply::failed(

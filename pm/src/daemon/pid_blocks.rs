@@ -155,7 +155,7 @@ async fn range_usage(shared: &Arc<RuntimeState>, membership: &membership::Handle
     let blocks = view.ranges.pids_of(shared.node()).map(PidBlock::ids);
     let ranges: Vec<Range<u32>> = std::iter::once(home).chain(blocks).collect();
     let Some(procfs) = shared.procfs.clone() else { return Vec::new() };
-    let used = tokio::task::spawn_blocking(move || ids_in_use(procfs.as_fd()));
+    let used = service::task::spawn_blocking(move || ids_in_use(procfs.as_fd()));
     let Ok(mut used) = used.await else { return Vec::new() };
     // Count our pids that run elsewhere, even if their shadows are gone.
     used.extend(shared.routes().shadows());

@@ -32,7 +32,7 @@ async fn own(shared: &Arc<RuntimeState>, wanted: ProcessesRequest) -> ProcessLis
     let routes = shared.routes();
     let (node, first) = (shared.node().0, routes.regions().node_local().end);
     let shadows = routes.shadows();
-    let read = tokio::task::spawn_blocking(move || {
+    let read = service::task::spawn_blocking(move || {
         let after = wanted.after.max(first.saturating_sub(1));
         let (mut rows, begun) = (Vec::new(), Instant::now());
         let mut pids = pids(procfs.as_fd()).into_iter().filter(|pid| *pid > after);

@@ -35,7 +35,7 @@ pub(super) async fn find_groups(shared: Arc<RuntimeState>) {
         }
         let begun = Instant::now();
         let looking = shared.clone();
-        if let Ok(groups) = tokio::task::spawn_blocking(move || looking.foreign_groups()).await {
+        if let Ok(groups) = service::task::spawn_blocking(move || looking.foreign_groups()).await {
             settled = (groups.is_empty() && routes.placeholders.is_empty()).then_some(routes);
             shared.drive(Event::Groups(groups));
         }

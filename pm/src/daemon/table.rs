@@ -261,7 +261,7 @@ async fn expire_cache(inner: Arc<RemoteTableCache>) {
             break;
         }
     }
-    let _ = tokio::task::spawn_blocking(memory::trim_heap).await;
+    let _ = service::task::spawn_blocking(memory::trim_heap).await;
 }
 
 impl ProcessTable for ForeignProcesses {
@@ -360,7 +360,7 @@ pub(crate) async fn local_part(shared: &Arc<RuntimeState>, part: TableRequest) -
     let part = TableRequest { from, ..part };
     let _reader = READERS.acquire().await;
     let node = shared.node();
-    let rows = tokio::task::spawn_blocking(move || {
+    let rows = service::task::spawn_blocking(move || {
         read_part(procfs.as_fd(), &part, |pid| !routes.is_shadow(pid)).map(|rows| {
             let of_process = (part.process > 0).then(|| start_time(&procfs, part.process).unwrap_or(0));
             let shown = |mut row: ProcessRow| {
@@ -389,7 +389,7 @@ pub(crate) async fn local_file(shared: &Arc<RuntimeState>, file: FileRequest) ->
     }
     let Some(procfs) = readable(shared, &file) else { return refusal(Errno::SRCH) };
     let (node, launcher) = (shared.node(), shared.routes().launcher_of(file.pid));
-    let content = tokio::task::spawn_blocking(move || read(&procfs, &file, node, launcher));
+    let content = service::task::spawn_blocking(move || read(&procfs, &file, node, launcher));
     content.await.unwrap_or(Err(Errno::IO)).unwrap_or_else(refusal)
 }
 

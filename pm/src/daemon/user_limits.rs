@@ -137,7 +137,7 @@ async fn gather(shared: &Arc<RuntimeState>, users: &LimitedUsers) {
     let groups: Vec<UserCgroup> = users.values().flatten().map(|user| user.group.clone()).collect();
     let Some(procfs) = shared.procfs.clone().filter(|_| !groups.is_empty()) else { return };
     // Processes that this pass misses are moved by the next.
-    let _ = tokio::task::spawn_blocking(move || group::gather(procfs.as_fd(), &groups)).await;
+    let _ = service::task::spawn_blocking(move || group::gather(procfs.as_fd(), &groups)).await;
 }
 
 impl LimitedUser {

@@ -29,7 +29,7 @@ mod tests {
     async fn the_end_of_a_process_is_an_event() {
         let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
         let pid = Pid::from_raw(child.id() as i32).unwrap();
-        let waiting = tokio::spawn(wait_for_exit(pidfd_open(pid, PidfdFlags::empty()).unwrap()));
+        let waiting = service::task::spawn(wait_for_exit(pidfd_open(pid, PidfdFlags::empty()).unwrap()));
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
         child.kill().unwrap();

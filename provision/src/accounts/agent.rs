@@ -51,7 +51,7 @@ async fn refresh(daemon: &Arc<Daemon>) -> Result<Arc<Accounts>, Error> {
         accounts.iter().try_for_each(|accounts| publish(&daemon, accounts)).and(saved)?;
         Ok(published.insert((version, Arc::new(accounts.unwrap_or_default()))).1.clone())
     };
-    tokio::task::spawn_blocking(work).await.map_err(step("publish the accounts"))?
+    service::task::spawn_blocking(work).await.map_err(step("publish the accounts"))?
 }
 
 fn publish(daemon: &Daemon, accounts: &Accounts) -> Result<(), Error> {
@@ -77,7 +77,7 @@ pub async fn report(daemon: &Arc<Daemon>, has_cluster: bool) -> NodeReport {
         .inspect_err(|error| report.problem = Some(error.to_string()))
         .unwrap_or_default();
     report.cluster = (has_cluster && accounts.is_enabled).then(|| LocalAccounts::of(&accounts));
-    let read = |etc: PathBuf| tokio::task::spawn_blocking(move || LocalAccounts::read(&etc));
+    let read = |etc: PathBuf| service::task::spawn_blocking(move || LocalAccounts::read(&etc));
     let has_tree = view.path(NAME).exists();
     if has_tree || !view.stage().has_root() {
         report.host = read("/etc".into()).await.ok();
@@ -127,7 +127,7 @@ pub async fn active_users(daemon: &Daemon) -> NodeReport {
         }
         io::Result::Ok(uids.into_iter().collect())
     };
-    match tokio::task::spawn_blocking(scan).await.unwrap_or_else(|error| Err(error.into())) {
+    match service::task::spawn_blocking(scan).await.unwrap_or_else(|error| Err(error.into())) {
         Ok(active_uids) => NodeReport { active_uids, ..NodeReport::default() },
         Err(error) => NodeReport { problem: Some(error.to_string()), ..NodeReport::default() },
     }

@@ -5,6 +5,7 @@ use super::{ADMISSION_PORT, HTTP_PORT, Netboot, Refusal, admission, http};
 use crate::error::{Error, step};
 use crate::{Client, system};
 use rustix::process::{Pid, Signal};
+use service::task::spawn_blocking;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -13,7 +14,6 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::task::spawn_blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// For each peer and port, so that one machine's users cannot keep other machines from booting.
@@ -84,7 +84,7 @@ async fn accept<Serving: Future<Output = ()> + Send + 'static>(
         let slots = peers.entry(peer.ip()).or_default();
         if Arc::strong_count(slots) <= CONNECTIONS_MAX {
             let (slot, serving) = (slots.clone(), handler(stream, peer));
-            tokio::spawn(async move {
+            service::task::spawn(async move {
                 let _ = tokio::time::timeout(CONNECTION_TIMEOUT, serving).await;
                 drop(slot);
             });

@@ -49,8 +49,8 @@ impl Agent {
     /// Keeps and reports the root that the view has.
     pub fn follow(self) {
         match plan_in_use(&self.0) {
-            Some(plan) => tokio::spawn(async move { keep_mounted(&self.0, plan).await }),
-            None => tokio::spawn(async move { report_host(&self.0).await }),
+            Some(plan) => service::task::spawn(async move { keep_mounted(&self.0, plan).await }),
+            None => service::task::spawn(async move { report_host(&self.0).await }),
         };
     }
 }

@@ -38,9 +38,9 @@ impl fabric::Service for HandoverService {
         fabric::Reply::later(async move {
             if let Some((mount, request)) = self.0.upgrade().zip(Handover::decode(message.head).ok()) {
                 // A task of its own keeps the mutex even if the call is cancelled.
-                let _ = tokio::spawn(
-                    async move { mount.hand_over(request.ino, request.name, from.node.0).await },
-                )
+                let _ = service::task::spawn(async move {
+                    mount.hand_over(request.ino, request.name, from.node.0).await
+                })
                 .await;
             }
             fabric::Message::default()
@@ -69,7 +69,7 @@ impl Hosting for MountState {
 
     async fn drop_names(&self, ino: u64, name: EntryName) {
         let Some(notifier) = self.client.cache().map(|cache| cache.notifier().clone()) else { return };
-        let drop_names = tokio::task::spawn_blocking(move || {
+        let drop_names = service::task::spawn_blocking(move || {
             let _ = notifier.invalidate_name(DIRECTORY_ID, ino.to_string().as_bytes());
             let _ = notifier.invalidate_name(name.parent, &name.name);
         });

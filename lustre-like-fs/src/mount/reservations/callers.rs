@@ -5,8 +5,8 @@ use crate::mount::{RequestTask, processes};
 use crate::rpc::WRITING_HANDLE;
 use base::limits::shrinkable;
 use fuse::ThreadCall;
+use service::task::spawn_blocking;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// How long to wait for a thread's mappings. When the kernel repeats a page fault, the thread holds the lock that

@@ -109,7 +109,7 @@ impl ControlHandler {
         let sockets = admin::SocketPaths { run_dir: self.state.run_dir(), in_view: false };
         let leave = move || crate::client::services::leaving::leave(&[sockets]);
         let departure = match self.membership.lease().is_held() {
-            true => tokio::task::spawn_blocking(leave).await.ok(),
+            true => service::task::spawn_blocking(leave).await.ok(),
             false => None,
         };
         let mut losses = Vec::from_iter(departure.iter().flat_map(|departure| departure.losses.clone()));
@@ -120,7 +120,7 @@ impl ControlHandler {
         losses.extend(unmounted.err().map(|loss| format!("node {}: {loss}", self.node)));
         // Flush before leaving: once the node has left the cluster, the file servers refuse its buffered writes.
         let state = self.state.clone();
-        match tokio::task::spawn_blocking(move || crate::supervisor::flush::sync_nodes(&[state])).await {
+        match service::task::spawn_blocking(move || crate::supervisor::flush::sync_nodes(&[state])).await {
             Ok(unsynced) => losses.extend(unsynced.iter().map(|(_, loss)| loss.to_string())),
             Err(error) => losses.push(format!("the files were not synced: {error}")),
         }

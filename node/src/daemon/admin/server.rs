@@ -133,7 +133,7 @@ mod tests {
         let (events, heard) = unbounded_channel();
         let registry = Registry::new(|_| true);
         register(&registry, Arc::new(BlockingHandler { events })).unwrap();
-        tokio::spawn(registry.run(listen(&socket).unwrap()));
+        service::task::spawn(registry.run(listen(&socket).unwrap()));
         (dir, socket, heard)
     }
 

@@ -80,7 +80,7 @@ impl KeyRotation {
         let rekeying =
             Arc::new(KeyRotation { keyed_endpoint, state: state.clone(), membership, pm, step_lock });
         rekeying.update_heartbeat_keys();
-        tokio::spawn(Arc::clone(&rekeying).follow_tickets());
+        ::service::task::spawn(Arc::clone(&rekeying).follow_tickets());
         endpoint.serve(service::ADMIN, rekeying.clone());
         rekeying
     }
@@ -277,8 +277,9 @@ impl KeyRotation {
         let until = Instant::now() + DATA_TIMEOUT;
         loop {
             let socket = self.state.data_socket();
-            let told =
-                tokio::task::spawn_blocking(move || Client::connect(&socket)?.ask(RequestKind::ReadKeys(())));
+            let told = ::service::task::spawn_blocking(move || {
+                Client::connect(&socket)?.ask(RequestKind::ReadKeys(()))
+            });
             match told.await? {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() > until => return Err(error.into()),

@@ -94,7 +94,7 @@ pub struct DataDaemonMonitor {
 impl DataDaemonMonitor {
     pub fn start(context: &Context, membership: membership::Handle) -> Result<(), Duplicate> {
         let watch = DataDaemonMonitor { membership, seen: Arc::default() };
-        tokio::spawn(watch.clone().run());
+        service::task::spawn(watch.clone().run());
         let (local, other) = (&context.local, watch.clone());
         local.register(PRESENCE, Access::Administrator, move |connection| {
             other.clone().serve_presence(connection.stream)

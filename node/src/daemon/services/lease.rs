@@ -143,12 +143,12 @@ mod tests {
         let (lessor, lease) = Lease::new();
         assert!(!lease.is_held());
         let mut heard = lease.clone();
-        let following = tokio::spawn(follow(socket, lessor));
+        let following = service::task::spawn(follow(socket, lessor));
         assert!(heard.wait().await && lease.left() > HORIZON_MAX, "nobody has said a word");
         let (mut stream, _) = listener.accept().await.unwrap();
         let hello: Option<ServiceHello> = next_frame(&mut stream, &mut FrameReader::default()).await.unwrap();
         assert_eq!(hello.unwrap().service, "lease");
-        let telling = tokio::spawn(serve(stream, told));
+        let telling = service::task::spawn(serve(stream, told));
         // The sender's lease is not held, and the first message reports that.
         assert_eq!(heard.changed().await, Some(false));
         ours.set(Some(Time(u64::MAX)));

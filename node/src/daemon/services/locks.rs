@@ -41,10 +41,10 @@ pub fn start(
     let (mut book, left) = RecoveryStore::open(&state.lock_book(), membership.local().incarnation)
         .map_err(Error::step("open the lock manager's state directory"))?;
     locks.resume(&mut book, &left);
-    tokio::spawn(follow_or_exit(locks.clone(), membership.clone()));
+    service::task::spawn(follow_or_exit(locks.clone(), membership.clone()));
     let listener = listen(&state.lock_socket()).map_err(Error::step("open the lock manager's socket"))?;
     let keeping = Persistence { book, left, seed: getrandom::u64()? };
-    tokio::spawn(server::run_persistent(listener, locks.clone(), keeping));
+    service::task::spawn(server::run_persistent(listener, locks.clone(), keeping));
     Ok(locks)
 }
 

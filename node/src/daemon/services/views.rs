@@ -51,7 +51,7 @@ mod tests {
     async fn the_present_view_and_every_newer_one_are_told_until_the_client_goes() {
         let (mut client, server) = UnixStream::pair().unwrap();
         let (out, views) = watch::channel(view(3));
-        let told = tokio::spawn(serve(server, views, 7));
+        let told = service::task::spawn(serve(server, views, 7));
         let mut reader = FrameReader::default();
         for epoch in [3, 4, 9] {
             if epoch > 3 {
@@ -69,7 +69,7 @@ mod tests {
     async fn it_ends_with_the_membership() {
         let (mut client, server) = UnixStream::pair().unwrap();
         let (out, views) = watch::channel(view(1));
-        let told = tokio::spawn(serve(server, views, 1));
+        let told = service::task::spawn(serve(server, views, 1));
         let mut reader = FrameReader::default();
         assert!(next_frame::<Response>(&mut client, &mut reader).await.unwrap().is_some());
         drop(out);

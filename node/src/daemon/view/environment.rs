@@ -110,7 +110,7 @@ pub fn write_files(run_dir: &Path, view: &View) {
 pub async fn maintain(run_dir: PathBuf, mut views: watch::Receiver<Arc<View>>) {
     loop {
         let (run_dir, view) = (run_dir.clone(), views.borrow_and_update().clone());
-        let _ = tokio::task::spawn_blocking(move || write_files(&run_dir, &view)).await;
+        let _ = service::task::spawn_blocking(move || write_files(&run_dir, &view)).await;
         if let Ok(Err(_)) = tokio::time::timeout(REFRESH_INTERVAL, views.changed()).await {
             return;
         }

@@ -43,7 +43,7 @@ pub fn start(state: &StateDir, node: NodeId, views: watch::Receiver<Arc<View>>) 
         tracing::warn!("cannot give the view the host's IPC limits: {error}");
     }
     mirror.rename(name_of(node, &views.borrow()));
-    tokio::spawn(maintain(mirror, node, views));
+    service::task::spawn(maintain(mirror, node, views));
 }
 
 fn name_of(node: NodeId, view: &View) -> Option<String> {
@@ -53,7 +53,7 @@ fn name_of(node: NodeId, view: &View) -> Option<String> {
 async fn maintain(mut mirror: HostMirror, node: NodeId, mut views: watch::Receiver<Arc<View>>) {
     loop {
         let name = name_of(node, &views.borrow_and_update());
-        let update = tokio::task::spawn_blocking(move || {
+        let update = service::task::spawn_blocking(move || {
             mirror.rename(name);
             mirror.follow_run();
             mirror.cover_etc();

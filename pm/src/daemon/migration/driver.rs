@@ -261,7 +261,7 @@ impl MoveDriver {
         }
         let (service, process) = (self.service.clone(), format!("/proc/{}", memory.pid));
         let allocation =
-            tokio::task::spawn_blocking(move || service.config.allocation(process.as_ref())).await;
+            service::task::spawn_blocking(move || service.config.allocation(process.as_ref())).await;
         let status = read_status(format!("/proc/{}/status", memory.pid));
         let job = JobMark::among(&Vec::from_iter(status.ids("Groups")));
         if allocation.ok().flatten().is_some_and(|nodes| !nodes.contains(&self.target()))
@@ -384,7 +384,7 @@ impl MoveDriver {
     ) -> Result<Option<Range>, MoveFailure> {
         let span = Range { start: pages[0].start, end: pages[pages.len() - 1].end };
         let read =
-            tokio::task::spawn_blocking(move || memory.read(&pages).map(|content| (pages, content))).await;
+            service::task::spawn_blocking(move || memory.read(&pages).map(|content| (pages, content))).await;
         // The pages are unreadable: the running process may have unmapped them.
         let Ok(Ok((pages, content))) = read else { return Ok(Some(span)) };
         let (length, mut content) = (content.len() as u64, Bytes::from(content));

@@ -407,7 +407,7 @@ pub(in crate::daemon) async fn review_watches(shared: Arc<RuntimeState>) {
         let Some(procfs) = shared.procfs.clone().filter(|_| !shared.watches.here.lock().is_empty()) else {
             continue;
         };
-        let held = tokio::task::spawn_blocking(move || held_pidfds(procfs.as_fd())).await.ok().flatten();
+        let held = service::task::spawn_blocking(move || held_pidfds(procfs.as_fd())).await.ok().flatten();
         for (pid, watched) in shared.watches.here.lock().iter_mut() {
             let fresh = std::mem::take(&mut watched.fresh);
             let wanted = fresh || held.as_ref().is_none_or(|held| held.contains(pid));

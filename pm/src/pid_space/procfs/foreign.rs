@@ -121,7 +121,7 @@ impl RemoteCache {
         let kept = CachedScan { scan: scan.clone(), until: Instant::now() + timeout };
         scans.insert(thread, kept);
         drop(scans);
-        tokio::spawn(expire_scan(self.clone(), thread, Arc::downgrade(&scan)));
+        service::task::spawn(expire_scan(self.clone(), thread, Arc::downgrade(&scan)));
     }
 
     /// This reader's current scan, whose lifetime is extended.

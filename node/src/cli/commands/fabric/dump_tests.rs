@@ -64,13 +64,13 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, capture: PcapBuff
 async fn relay(to: SocketAddr, capture: PcapBuffer) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
+    service::task::spawn(async move {
         let mut port = 40_000;
         while let Ok((near, _)) = listener.accept().await {
             let far = TcpStream::connect(to).await.unwrap();
             let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
-            tokio::spawn(pass(near_in, far_out, capture.clone(), (port, 7_100)));
-            tokio::spawn(pass(far_in, near_out, capture.clone(), (7_100, port)));
+            service::task::spawn(pass(near_in, far_out, capture.clone(), (port, 7_100)));
+            service::task::spawn(pass(far_in, near_out, capture.clone(), (7_100, port)));
             port += 1;
         }
     });

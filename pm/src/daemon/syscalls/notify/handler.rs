@@ -390,7 +390,7 @@ impl TrapHandler {
                     "system call {nr} of process {pid} targets process {target}, which runs on {node}: EREMOTE"
                 );
                 // Do not block on the terminal.
-                tokio::task::spawn_blocking(move || {
+                service::task::spawn_blocking(move || {
                     let line =
                         format!("process {target} runs on {node}; to work on it: onnode -P {target} COMMAND");
                     stderr.iter().for_each(|stderr| advise(stderr, &line));
