@@ -16,6 +16,8 @@
 //! # Ok::<(), base::FrameError>(())
 //! ```
 
+#[doc(hidden)]
+pub mod checks;
 mod client;
 pub mod codec;
 #[doc(hidden)]

@@ -76,7 +76,7 @@ impl Extents {
         let root = self.roots[interest as usize][mode as usize];
         let (below, rest) = self.split(root, (span.first, lock));
         let (found, above) = self.split(rest, (span.first, lock + 1));
-        debug_assert!(found != NONE, "a range is removed as it was added");
+        base::dev_assert!(found != NONE, "a range is removed as it was added");
         self.free.push(found);
         self.roots[interest as usize][mode as usize] = self.merge(below, above);
     }

@@ -377,7 +377,7 @@ impl RuntimeState {
         for effect in effects.drain(..) {
             match effect {
                 Effect::Send { to, envelope } => {
-                    debug_assert_eq!(envelope.life, self.incarnation);
+                    base::dev_assert!(envelope.life == self.incarnation);
                     self.channels.push(to, envelope.era, &envelope.message);
                 }
                 Effect::User(effect) if self.must_withhold(&effect, by_view) => {

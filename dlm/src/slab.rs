@@ -59,7 +59,7 @@ impl<T> Slab<T> {
     /// Drops the entry at `index` in place, since entries are large. Its id becomes stale.
     pub fn remove(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
-        debug_assert!(slot.entry.is_some(), "only live entries are removed");
+        base::dev_assert!(slot.entry.is_some(), "only live entries are removed");
         slot.entry = None;
         slot.serial += 1;
         slot.next_free = self.free;

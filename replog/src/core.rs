@@ -248,7 +248,7 @@ impl Core {
 
     /// Starts `term` and resets all per-term state.
     fn begin_term(&mut self, term: Term, vote: Option<Member>) {
-        debug_assert!(term > self.hard.term);
+        base::dev_assert!(term > self.hard.term);
         self.hard.term = term;
         self.hard.vote = vote;
         self.unsaved.hard = true;

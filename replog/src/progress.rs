@@ -79,7 +79,7 @@ impl Progress {
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched.next());
         while let Some(&(last, bytes)) = self.inflight.front().filter(|(last, _)| *last <= self.matched) {
-            debug_assert!(last > Index(0));
+            base::dev_assert!(last > Index(0));
             self.inflight_bytes -= bytes;
             self.inflight.pop_front();
         }

@@ -9,9 +9,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use procfs_core::FromRead;
-use procfs_core::process::Stat;
-
 use crate::sys::{self, Signal, SignalTarget};
 
 /// How long the kernel may take to release the resources of killed processes.
@@ -140,7 +137,8 @@ fn self_and_ancestors() -> Vec<u32> {
 }
 
 fn parent_of(pid: u32) -> Option<u32> {
-    Stat::from_file(format!("/proc/{pid}/stat")).ok()?.ppid.try_into().ok()
+    let status = fs::read(format!("/proc/{pid}/status")).ok()?;
+    String::from_utf8_lossy(&status).lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
 }
 
 /// The lines of `mountinfo` that name `dir` anywhere: as the mount point, as the source or in an option.

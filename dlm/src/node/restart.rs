@@ -366,7 +366,7 @@ impl Node {
             (Some(from), Some(lock), None, None);
         token.serial = value.serial;
         // No request was admitted since the reclaim, so the value is unchanged.
-        debug_assert_eq!(local.serial, token.synced);
+        base::dev_assert!(local.serial == token.synced);
         token.synced = value.serial;
         let proxy = token.proxy;
         self.apply_local(Event::ValueOf { lock: proxy, value });

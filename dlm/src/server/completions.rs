@@ -146,7 +146,7 @@ fn refused(
         CallKind::Reclaim => return session.forget(lkid),
         CallKind::Cancel => {}
     }
-    debug_assert!(lock.is_some());
+    base::dev_assert!(lock.is_some());
     if !call.is_overtaken {
         output.complete(completion);
     }

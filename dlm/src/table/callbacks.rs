@@ -130,7 +130,7 @@ impl Table {
             return;
         }
         lock.notified_modes.insert(mode);
-        debug_assert!(lock.state != LockState::Waiting);
+        base::dev_assert!(lock.state != LockState::Waiting);
         effects.push(Effect::Blocking { lock: id, owner: lock.owner, mode, scope });
     }
 }

@@ -143,7 +143,10 @@ impl Table {
         let Some(lock) = self.locks.find(id.0) else { return };
         let Some(PendingRequest { request: requested, .. }) = self.locks[lock].pending else { return };
         let resource = self.locks[lock].resource;
-        debug_assert!(self.is_free(resource, lock, mode, scope), "what is allowed goes with what is here");
+        base::dev_assert!(
+            self.is_free(resource, lock, mode, scope),
+            "what is allowed goes with what is here"
+        );
         self.resources[resource].value = value;
         self.grant(resource, lock, &RequestedMode { scope, ..requested }, mode, None, effects);
     }
@@ -267,6 +270,6 @@ impl Table {
         if let Some(deadline) = requested.deadline {
             self.timers.remove(&(deadline, TimerKind::Deadline(id)));
         }
-        debug_assert!(resource != NONE);
+        base::dev_assert!(resource != NONE);
     }
 }

@@ -138,7 +138,7 @@ impl Table {
             if !resource.has_no_lock() || resource.children > 0 || has_loss {
                 return;
             }
-            debug_assert!(resource.granted_count.modes() == ModeSet::default());
+            base::dev_assert!(resource.granted_count.modes() == ModeSet::default());
             if let Ok(entry) = self.names.find_entry(resource.hash, |other| *other == index) {
                 entry.remove();
             }

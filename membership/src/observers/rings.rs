@@ -33,7 +33,7 @@ impl Rings {
     /// Builds the rings of `members` (ascending, distinct). Each gets the given number of observers, or all others if there are
     /// fewer.
     pub fn new(members: &[NodeId], observers: usize) -> Rings {
-        debug_assert!(members.windows(2).all(|pair| pair[0] < pair[1]));
+        base::dev_assert!(members.windows(2).all(|pair| pair[0] < pair[1]));
         let each = observers.min(members.len().saturating_sub(1));
         let mut table = vec![u32::MAX; members.len() * each];
         for ring in 0..each {

@@ -51,7 +51,7 @@ pub fn take_objects(view: &mut View, incarnation: NodeIncarnation) -> Result<u32
     if view.ranges.objects.len() >= OBJECT_RANGES_MAX {
         return Err(format!("all {OBJECT_RANGES_MAX} ranges of object ids are allocated"));
     }
-    debug_assert!(object_ids(number).start < u64::MAX, "4,096 ranges of 2^40 ids");
+    base::dev_assert!(object_ids(number).start < u64::MAX, "4,096 ranges of 2^40 ids");
     view.ranges.objects.push(RangeGrant { number, node: node.0 });
     Ok(number)
 }

@@ -7,8 +7,8 @@ use super::job::JOB_DIR;
 use crate::cluster::Cluster;
 use crate::error::Error;
 
-/// The grid size of the heat simulation, which gives a checkpoint of 128 MiB.
-const PLATE: &str = "4096x4096";
+/// The grid size of the heat simulation, which gives a checkpoint of 32 MiB.
+const PLATE: &str = "2048x2048";
 
 /// Runs both jobs and compares their checksums; returns the lines to show, and the checksum.
 pub fn write_and_restart(cluster: &Cluster) -> Result<(Vec<String>, String), Error> {

@@ -146,7 +146,7 @@ impl Node {
             output.entry(node).or_default().push((key, grant.lock));
         } else {
             // Only an injected bug mixes reports of two membership eras, which may conflict.
-            debug_assert!(has_bug!(self, CountsOldReports), "what nodes have is compatible: {copy:?}");
+            base::dev_assert!(has_bug!(self, CountsOldReports), "what nodes have is compatible: {copy:?}");
         }
     }
 

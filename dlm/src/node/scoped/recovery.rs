@@ -71,7 +71,7 @@ impl Node {
         for (node, copy) in certain.chain(converting) {
             let modes = [Some(copy.mode), copy.wanted];
             let placed = modes.into_iter().flatten().find_map(|mode| self.restore_scoped(*node, copy, mode));
-            debug_assert!(placed.is_some(), "what survivors rely on is compatible: {copies:?}");
+            base::dev_assert!(placed.is_some(), "what survivors rely on is compatible: {copies:?}");
             output.entry(*node).or_default().extend(placed);
         }
         // Several holders may have been writing concurrently, so the last value is unknown.
