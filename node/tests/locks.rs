@@ -215,7 +215,7 @@ fn a_list_names_the_process_that_has_the_lock() {
 #[test]
 fn of_two_commands_that_wait_for_each_other_one_gives_up() {
     let node = FakeNode::start();
-    let ssi = env!("CARGO_BIN_EXE_ssi");
+    let ssi = shlex::try_quote(env!("CARGO_BIN_EXE_ssi")).unwrap();
     let dir = node.0.path().to_str().unwrap();
     let inner = |name: &'static str| format!("echo held; read line; {ssi} --dir {dir} lock {name} true");
     let mut commands = [("a", "b"), ("b", "a")].map(|(outer, second)| {

@@ -8,6 +8,7 @@ pub mod faults;
 pub mod lock_client;
 #[doc(hidden)]
 pub mod nfs;
+mod paths;
 pub mod running;
 pub mod slurm;
 pub mod terminal;
@@ -16,6 +17,8 @@ pub mod views;
 pub mod wiki;
 mod xfs;
 
+#[doc(hidden)]
+pub use paths::{quoted, unpacked};
 pub use timing::{QUICK_DETECTION, is_long, lease, scaled, sleep_for, time_limit, wait_until};
 
 #[doc(hidden)]
@@ -79,6 +82,16 @@ pub fn cannot_run() -> Option<String> {
     }
 }
 
+/// True if the tests run under `nice`, where one that expects certain nice values cannot. It then reports the skip.
+#[doc(hidden)]
+pub fn skips_under_nice() -> bool {
+    let is_niced = rustix::process::getpriority_process(None) != Ok(0);
+    if is_niced {
+        println!("skipped: needs the nice value 0");
+    }
+    is_niced
+}
+
 /// True if this user can create cgroups with these controllers, in version 1 or 2.
 pub fn has_cgroups(controllers: &[&str]) -> bool {
     let root = Path::new("/sys/fs/cgroup");
@@ -118,7 +131,7 @@ impl Cluster {
     pub fn with_variable(nodes: u32, variable: &str, value: u64) -> Cluster {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let wrapper = dir.path().join("ssi");
-        let script = format!("#!/bin/sh\n{variable}={value} exec '{}' \"$@\"\n", ssi_binary().display());
+        let script = format!("#!/bin/sh\n{variable}={value} exec {} \"$@\"\n", quoted(ssi_binary()));
         std::fs::write(&wrapper, script).expect("the wrapper is written");
         std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755))
             .expect("it can be executed");

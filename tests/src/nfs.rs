@@ -1,7 +1,7 @@
 //! An NFS client outside a cluster, and the server for its nodes.
 
 use crate::faults::NetworkNamespace;
-use crate::{Cluster, ssi_binary, time_limit};
+use crate::{Cluster, quoted, time_limit, unpacked};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -12,9 +12,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A shell command that makes nfs-ganesha appear installed in its mount namespace; `None` if there is none.
 pub fn provide_server() -> Option<String> {
-    let unpacked = ssi_binary().ancestors().nth(2)?.join("ganesha/usr");
+    let unpacked = unpacked("ganesha/usr");
     match unpacked.exists() {
-        true => Some(format!("mount -t overlay -o 'lowerdir={}:/usr' overlay /usr", unpacked.display())),
+        true => Some(format!("mount -t overlay -o lowerdir={}:/usr overlay /usr", quoted(unpacked))),
         false => Path::new("/usr/bin/ganesha.nfsd").exists().then(|| ":".into()),
     }
 }

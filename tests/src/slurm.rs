@@ -69,7 +69,7 @@ impl<'a> Slurm<'a> {
     fn start_in(cluster: &'a Cluster, cgroups: Vec<PathBuf>) -> Result<Slurm<'a>, &'static str> {
         let plugins = if cgroups.is_empty() { PLAIN } else { WITH_CGROUPS };
         let ssi = ssi_binary();
-        let usr = ssi.ancestors().nth(2).expect("ssi is in target/PROFILE").join("slurm/usr");
+        let usr = crate::unpacked("slurm/usr");
         if !usr.exists() || !rustix::process::geteuid().is_root() {
             return Err("skipped: Slurm needs root, and the packages that `cargo xtask test --long` unpacks");
         }

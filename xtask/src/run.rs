@@ -115,6 +115,11 @@ impl Cmd {
                 command.env_remove(name);
             }
         }
+        // Tasks and tests read what programs print, so that must not depend on the user's locale.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LC_")) {
+            command.env_remove(name);
+        }
+        command.env_remove("LANGUAGE").env_remove("LOCPATH").env("LANG", "C.UTF-8");
         command.args(&self.argv[1..]).envs(self.env.iter().cloned()).stdin(Stdio::null());
         if let Some(directory) = &self.directory {
             command.current_dir(directory);

@@ -124,6 +124,12 @@ pub fn is_root() -> bool {
     unsafe { libc::geteuid() == 0 }
 }
 
+/// Sets the umask of this process, which its later children inherit.
+pub fn set_umask(mask: libc::mode_t) {
+    // SAFETY: umask takes no pointer and cannot fail.
+    unsafe { libc::umask(mask) };
+}
+
 /// A processor, by the kernel's number.
 #[derive(Clone, Copy)]
 pub struct Processor(usize);

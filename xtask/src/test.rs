@@ -3,6 +3,7 @@
 mod changed;
 mod runner;
 mod starvation;
+mod surroundings;
 mod tmpfs;
 
 use std::hash::{BuildHasher as _, RandomState};
@@ -19,7 +20,9 @@ pub use runner::names;
 use runner::{RunLength, Test};
 
 /// Always the whole workspace: cargo skips what is unchanged, while `-p` would rebuild dependencies with other features.
-pub const BUILD: &str = "build --workspace --lib --bins --tests";
+pub const BUILD: &str = "build --workspace --lib --bin ssi --bin ssi-quick --tests";
+/// The part of it that the cluster tests need.
+const CLUSTER_BUILD: &str = "build --workspace --lib --bin ssi --bin ssi-quick --test cluster";
 /// How often `--long` runs every test. The first round is at full length.
 const LONG_ROUNDS: u32 = 20;
 /// Only a hung step takes this long, even on a slow machine.
@@ -32,6 +35,9 @@ pub struct Options {
     /// Run only the tests whose `PACKAGE NAME` contains one of these
     #[arg(value_name = "FILTER")]
     filters: Vec<String>,
+    /// Build and run only the end-to-end tests on local clusters
+    #[arg(long)]
+    cluster: bool,
     /// Test only what uncommitted changes can affect
     #[arg(long)]
     changed: bool,
@@ -50,6 +56,12 @@ pub struct Options {
     /// Skip the layer check, rustfmt and clippy
     #[arg(long)]
     no_lint: bool,
+}
+
+impl Options {
+    fn build(&self) -> &'static str {
+        if self.cluster { CLUSTER_BUILD } else { BUILD }
+    }
 }
 
 /// Runs `cargo xtask test`.
@@ -76,7 +88,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
         lint::command()?;
     }
     let prepared = begin.elapsed().as_secs();
-    let built = paths::build(BUILD)?.as_secs();
+    let built = paths::build(options.build())?.as_secs();
     let begin = Instant::now();
     let run = || run_tests(options, &packages, rounds);
     let all = if options.starve {
@@ -103,6 +115,8 @@ pub fn netboot() -> Result<(), Error> {
     let run = cargo(
         "test --workspace --test cluster -- --ignored --nocapture --test-threads=1 provision::netboot::",
     );
+    let _surroundings = surroundings::Surroundings::new()?;
+    let run = surroundings::for_any_test(run);
     let summary = runner::outcome("netboot", &run.env("SSI_TEST_LONG", "1"), TIMEOUT)?;
     summary.conclude()
 }
@@ -116,19 +130,21 @@ fn selected_packages(options: &Options) -> Result<Vec<Package>, Error> {
             if affected.is_empty() { "no package".into() } else { Vec::from_iter(affected).join(", ") };
         println!("test: the changes since {commit} affect {names}");
     }
+    packages.retain(|package| !options.cluster || package.name == "ssi-tests");
     Ok(packages)
 }
 
 fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<TestSummary, Error> {
     let (filters, long) = (&options.filters, options.long);
+    let is_whole = filters.is_empty() && !options.cluster;
     let mut all = TestSummary::default();
     for round in 1..=rounds {
         let length = if long && round == 1 { long_run()? } else { RunLength::Quick };
-        let mut tests = selected_tests(packages, filters, length)?;
+        let mut tests = selected_tests(packages, options, length)?;
         tests.retain(|test| round == 1 || !test.is_simulation());
         println!("test: running {} tests (round {round} of {rounds})", tests.len());
         std::thread::scope(|scope| {
-            let examples = (round == 1 && filters.is_empty()).then(|| scope.spawn(doc_examples));
+            let examples = (round == 1 && is_whole).then(|| scope.spawn(doc_examples));
             let (summary, times) = runner::run(&tests, length)?;
             all += summary;
             if let Some(examples) = examples {
@@ -140,7 +156,7 @@ fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<Tes
     if packages.iter().any(|package| VM_PACKAGES.contains(&package.name.as_str())) {
         all += verbs::conformance(filters, long, TIMEOUT)?;
     }
-    if long && filters.is_empty() {
+    if long && is_whole {
         let target = paths::target()?;
         all +=
             dist::test(&dist::build(&target.join("debug"), &target.join("package/debug"), dist::SUPPORTED)?)?;
@@ -171,9 +187,10 @@ fn long_run() -> Result<RunLength, Error> {
     Ok(RunLength::Long { first_seed })
 }
 
-fn selected_tests(packages: &[Package], filters: &[String], length: RunLength) -> Result<Vec<Test>, Error> {
+fn selected_tests(packages: &[Package], options: &Options, length: RunLength) -> Result<Vec<Test>, Error> {
+    let filters = &options.filters;
     let artifacts =
-        cargo(BUILD).args(["--quiet", "--message-format=json"]).timeout(TIMEOUT).checked()?.text();
+        cargo(options.build()).args(["--quiet", "--message-format=json"]).timeout(TIMEOUT).checked()?.text();
     let mut tests = Vec::new();
     for (directory, program) in artifacts.lines().filter_map(test_program) {
         if let Some(package) = packages.iter().find(|package| root().join(&package.directory) == directory) {

@@ -91,6 +91,9 @@ fn in_placements(family: &str, link_flags: &[&str], places: &[Placement]) {
 
 #[test]
 fn attributes() {
+    if ssi_tests::skips_under_nice() {
+        return;
+    }
     family("attributes");
 }
 

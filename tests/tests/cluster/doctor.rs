@@ -1,14 +1,14 @@
 //! `ssi doctor`, and the same diagnoses when a node joins or starts.
 
 use serde_json::Value;
-use ssi_tests::{cluster, ssi_binary, wait_until};
+use ssi_tests::{cluster, quoted, ssi_binary, wait_until};
 use std::time::Duration;
 
 #[test]
 fn wrong_addresses_and_blocked_ports_are_named_with_their_remedy() {
     let cluster = cluster!(1, "--failure-timeout", "15s");
     let second = cluster.plug_in(2);
-    let ssi = format!("{} --dir {}", ssi_binary().display(), cluster.node_dir(2).display());
+    let ssi = format!("{} --dir {}", quoted(ssi_binary()), cluster.node_dir(2).display());
     let on_second = |words: &str| cluster.inside_sh(Some(&second), &format!("{ssi} {words}"));
     let firewall = |rule: &str| cluster.inside_ok(Some(&second), &format!("ip rule {rule} blackhole"));
     let token: Value = serde_json::from_str(&cluster.ok(1, "ssi addnode --json")).unwrap();

@@ -297,9 +297,7 @@ fn a_fencing_that_fails_and_then_succeeds_is_in_the_table_with_agent_time_and_ex
 
 /// Debian's `fence_dummy`, unpacked below cargo's target directory. Its power switch is a file.
 fn stock_agent(dir: &Path) -> Option<PathBuf> {
-    let test = std::env::current_exe().unwrap();
-    let target = test.ancestors().find(|path| path.join("CACHEDIR.TAG").exists())?;
-    let root = target.join("fence/usr");
+    let root = ssi_tests::unpacked("fence/usr");
     let path = dir.join("fence_stock");
     let text = format!(
         "#!/bin/sh\nexport PYTHONPATH={0}/share/fence:{0}/lib/python3/dist-packages\n\

@@ -71,6 +71,9 @@ impl Shell {
 
 #[test]
 fn a_pipeline_over_three_nodes_is_signalled_as_one_group() {
+    if ssi_tests::skips_under_nice() {
+        return;
+    }
     let cluster = cluster!(3);
     let place = tempfile::tempdir().unwrap();
     let directory = place.path();

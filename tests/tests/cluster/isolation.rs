@@ -1,7 +1,7 @@
 //! What a node keeps apart from the way it was started, and from later changes on its host.
 
 use rustix::process::geteuid;
-use ssi_tests::{Cluster, cannot_run, ssi_binary, wait_until};
+use ssi_tests::{Cluster, cannot_run, quoted, ssi_binary, wait_until};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -16,7 +16,7 @@ fn started_by(directory: &Path, nodes: u32, script: &str) -> Option<Cluster> {
         return None;
     }
     let starter = directory.join("starter");
-    fs::write(&starter, format!("#!/bin/sh -e\nexport SSI={}\n{script}\n", ssi_binary().display())).unwrap();
+    fs::write(&starter, format!("#!/bin/sh -e\nexport SSI={}\n{script}\n", quoted(ssi_binary()))).unwrap();
     fs::set_permissions(&starter, fs::Permissions::from_mode(0o755)).unwrap();
     Some(Cluster::start_of(&starter, nodes, &[]))
 }
@@ -82,6 +82,14 @@ fn tasks_jobs_and_services_inherit_nothing_from_the_starter_or_each_other() {
     if cfg!(target_arch = "x86_64") {
         assert_eq!(cluster.ok(1, &format!("{switch} {moved}")), "node2\n_uid.61003");
     }
+}
+
+#[test]
+fn the_starters_umask_shuts_no_user_out() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(cluster) = started_by(directory.path(), 2, r#"umask 077; exec "$SSI" "$@""#) else { return };
+    let user = "cd /; setpriv --reuid 61003 --regid 61003 --clear-groups";
+    assert_eq!(cluster.ok(1, &format!("{user} onnode 2 getent hosts node1 | xargs")), "10.77.0.1 node1");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use ssi_tests::faults::NetworkNamespace;
-use ssi_tests::{Cluster, CommandOutput, cluster, run, ssi_binary, wait_until};
+use ssi_tests::{Cluster, CommandOutput, cluster, quoted, run, ssi_binary, wait_until};
 use std::time::{Duration, SystemTime};
 
 const WAIT_LIMIT: Duration = Duration::from_secs(20);
@@ -43,7 +43,7 @@ fn join(cluster: &Cluster, network: &NetworkNamespace, token: &str, name: &str, 
     let (ssi, dir, k) = (ssi_binary(), cluster.dir.join(dir), network.node);
     let line = format!(
         "echo {token} | {} --dir {} node join --token - --address 10.77.0.{k} --name {name}",
-        ssi.display(),
+        quoted(ssi),
         dir.display()
     );
     cluster.inside_sh(Some(network), &line)
@@ -96,7 +96,7 @@ fn a_fourth_machine_joins_with_a_token_and_a_fifth_does_not() {
     for (name, port, code) in [("one", 7200, 0), ("two", 7300, 0), ("three", 7400, 1)] {
         let line = format!(
             "{} --dir {} node join --token {token} --address 10.77.0.5 --port {port} --name {name}",
-            ssi_binary().display(),
+            quoted(ssi_binary()),
             cluster.dir.join(name).display(),
         );
         let ran = cluster.inside_sh(Some(&fifth), &line);

@@ -1,6 +1,6 @@
 //! Creating, stopping, starting and shrinking a cluster loses no data.
 
-use ssi_tests::{Cluster, CommandOutput, cluster, run, ssi_binary};
+use ssi_tests::{Cluster, CommandOutput, cluster, quoted, run, ssi_binary};
 use std::process::Command;
 use std::time::Duration;
 
@@ -176,7 +176,7 @@ fn a_reload_replaces_both_daemons_under_a_running_job() {
     let daemons = || ["ssid", "ssid-data"].map(|name| cluster.process(2, name));
     let before = daemons();
     let dir = cluster.node_dir(2);
-    let reload = format!("{} node reload --dir {}", ssi_binary().display(), dir.display());
+    let reload = format!("{} node reload --dir {}", quoted(ssi_binary()), dir.display());
     let config = std::fs::read_to_string(dir.join("node.toml")).unwrap();
     std::fs::write(dir.join("node.toml"), format!("typo = 1\n{config}")).unwrap();
     assert!(cluster.inside_sh(None, &reload).err.contains("typo"));

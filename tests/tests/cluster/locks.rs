@@ -330,7 +330,7 @@ fn libraries(cluster: &Cluster) -> Option<std::path::PathBuf> {
     }
     let dir = cluster.dir.join("lib");
     std::fs::create_dir(&dir).unwrap();
-    std::os::unix::fs::symlink(library, dir.join("libdlm.so.3")).unwrap();
+    std::fs::copy(library, dir.join("libdlm.so.3")).unwrap();
     Some(dir)
 }
 

@@ -1,7 +1,7 @@
 //! `ssi node join`, `start` and `stop` as an operator types them, and their failure cases.
 
 use serde_json::Value;
-use ssi_tests::{Cluster, CommandOutput, cluster, run, ssi_binary};
+use ssi_tests::{Cluster, CommandOutput, cluster, quoted, run, ssi_binary};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -21,8 +21,7 @@ fn a_machine_joins_from_a_relative_directory_and_is_told_when_it_was_removed() {
     let cluster = cluster!(1);
     let second = cluster.plug_in(2);
     let token: Value = serde_json::from_str(&ssi(&cluster, 1, "addnode --json").out).unwrap();
-    let ssi_path = ssi_binary();
-    let (binary, place) = (ssi_path.display(), cluster.dir.display());
+    let (binary, place) = (quoted(ssi_binary()), cluster.dir.display());
     let joined = cluster.inside_ok(
         Some(&second),
         &format!(
@@ -62,7 +61,7 @@ fn a_daemon_that_dies_again_and_again_is_told_where_the_operator_looks() {
     let alone = if rustix::process::geteuid().is_root() { "-n" } else { "-Urn" };
     let ssi = |words: &str| {
         let script =
-            format!("ip link set lo up && exec {} --dir {} {words}", ssi_binary().display(), state.display());
+            format!("ip link set lo up && exec {} --dir {} {words}", quoted(ssi_binary()), state.display());
         let mut command = Command::new("unshare");
         command.args([alone, "sh", "-c", &script]);
         command
@@ -107,7 +106,7 @@ fn a_node_whose_daemon_fails_at_each_start_can_be_stopped() {
     let cluster = cluster!(1);
     let second = cluster.plug_in(2);
     let token: Value = serde_json::from_str(&ssi(&cluster, 1, "addnode --json").out).unwrap();
-    let node = format!("{} --dir {}/node2 node", ssi_binary().display(), cluster.dir.display());
+    let node = format!("{} --dir {}/node2 node", quoted(ssi_binary()), cluster.dir.display());
     let (token, address) = (token["token"].as_str().unwrap(), "--address 10.77.0.2");
     cluster.inside_ok(Some(&second), &format!("{node} join --token {token} {address}"));
     cluster.inside_ok(Some(&second), &format!("rm {}/node2/table", cluster.dir.display()));

@@ -4,7 +4,7 @@
 //! that starts with `# ` is a command for root, and the lines below it are its output. In the output, `...` stands for any
 //! text. If a command's comment says "may differ", so may the numbers in its output.
 
-use ssi_tests::{cannot_run, run, ssi_binary, time_limit};
+use ssi_tests::{cannot_run, quoted, run, ssi_binary, time_limit};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Stdio};
@@ -75,7 +75,7 @@ impl Reader {
         std::fs::create_dir_all(ssi.parent().unwrap()).unwrap();
         // With a local cluster's own timeouts, a busy machine would lose nodes.
         let timeouts = r#"[ "$1 $2" = "cluster up" ] && set -- "$@" --lease=3s --failure-timeout=15s"#;
-        std::fs::write(&ssi, format!("#!/bin/sh\n{timeouts}\nexec '{}' \"$@\"\n", ssi_binary().display()))
+        std::fs::write(&ssi, format!("#!/bin/sh\n{timeouts}\nexec {} \"$@\"\n", quoted(ssi_binary())))
             .unwrap();
         std::fs::set_permissions(&ssi, PermissionsExt::from_mode(0o755)).unwrap();
         let mut shell = Command::new("bash");

@@ -1,6 +1,6 @@
 //! Daemons are killed in the middle of operations: no process hangs or gets a wrong result.
 
-use ssi_tests::{Cluster, cluster, kill, scaled};
+use ssi_tests::{Cluster, cluster, kill, quoted, scaled};
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
@@ -22,7 +22,7 @@ fn whatever_is_under_way_when_a_daemon_is_killed_ends_well() {
     let (source, busy) =
         (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/midway/busy.c"), cluster.dir.join("busy"));
     let busy = busy.to_str().unwrap();
-    cluster.ok(1, &format!("gcc -Wall -Wextra -Werror -o '{busy}' '{source}'"));
+    cluster.ok(1, &format!("gcc -Wall -Wextra -Werror -o '{busy}' {}", quoted(source)));
     let other = cluster.ok(2, "sleep 1000 > /dev/null 2>&1 & echo $!");
     let mut command = cluster.command(1, &[busy, &other]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

@@ -17,7 +17,6 @@ use ssi_tests::Cluster;
 use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -38,7 +37,7 @@ fn compile_source(name: &str, flags: &[&str]) -> Option<tempfile::TempDir> {
     }
     let dir = tempfile::Builder::new().prefix("ssi-migration").tempdir().unwrap();
     std::fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/cluster/migration/{name}.c"));
+    let source = crate::ordinary::sources().join(format!("tests/cluster/migration/{name}.c"));
     let mut gcc = Command::new("gcc");
     gcc.args(["-Wall", "-Werror", "-pthread"])
         .args(flags)

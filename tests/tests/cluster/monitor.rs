@@ -1,7 +1,7 @@
 //! `ssi monitor`: the metrics and the status page.
 
 use crate::launch::{self, TIMEOUT};
-use ssi_tests::{Cluster, cluster, run, ssi_binary, wait_until};
+use ssi_tests::{Cluster, cluster, run, wait_until};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
@@ -113,7 +113,7 @@ fn metrics_and_page_follow_the_cluster() {
 #[test]
 #[ignore = "long"]
 fn promtool_accepts_the_metrics_and_chromium_renders_the_page() {
-    let promtool = ssi_binary().ancestors().nth(2).unwrap().join("prometheus/usr/bin/promtool");
+    let promtool = ssi_tests::unpacked("prometheus/usr/bin/promtool");
     if !promtool.exists() || Command::new("chromium").arg("--version").output().is_err() {
         return println!("skipped: no promtool or chromium; `cargo xtask test --long` sets them up");
     }

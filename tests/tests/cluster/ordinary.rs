@@ -7,7 +7,7 @@ use rustix::process::geteuid;
 use serde_json::Value;
 use ssi_tests::running::{wait_count, wait_state};
 use ssi_tests::terminal::{INTERRUPT, SUSPEND, Terminal};
-use ssi_tests::{Cluster, cluster, run, ssi_binary, wait_until};
+use ssi_tests::{Cluster, cluster, quoted, run, ssi_binary, wait_until};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -22,9 +22,11 @@ const SOURCE_VARIABLE: &str = "SSI_TEST_SOURCE";
 /// the user gets subordinate ids. Exit code 99: the set-up is impossible here.
 const BECOME: &str = r#"
 set -e
-mkdir "$1/source" "$1/built" "$1/home" "$1/dev"
-chmod 755 "$1"
-mount --bind "$2" "$1/source" && mount --bind "$3" "$1/built" || exit 99
+mkdir -p "$1/source" "$1/built/deps" "$1/home" "$1/dev"
+# The clone may be closed to other users.
+(cd "$2"; cp -R --parents capi/libssi/include tests/tests/cluster "$1/source")
+(cd "$3"; cp --parents ssi ssi-quick deps/libssi.so "$4" "$1/built")
+chmod -R go+rX "$1"
 if [ "$(stat -c %a /dev/fuse)" != 666 ]; then
     mount -t tmpfs -o mode=755 none "$1/dev" && mknod -m 666 "$1/dev/fuse" c 10 229 && mount --bind "$1/dev/fuse" /dev/fuse || exit 99
 fi
@@ -86,12 +88,27 @@ fn a_process_moves_without_root() {
     crate::migration::belongings::tour_with_everything();
 }
 
+/// Without cgroups, a node that has no lease freezes its processes by SIGSTOP.
+#[test]
+fn commands_go_on_after_a_freeze_without_root() {
+    if geteuid().is_root() {
+        return rerun_unprivileged("commands_go_on_after_a_freeze_without_root", false);
+    }
+    crate::outages::ride_out_a_cut_and_a_pause();
+}
+
 #[test]
 fn subordinate_ids_are_other_users() {
     if geteuid().is_root() {
         return rerun_unprivileged("subordinate_ids_are_other_users", true);
     }
     let cluster = cluster!(2);
+    let is_rerun = std::env::var_os(SOURCE_VARIABLE).is_some();
+    if !is_rerun
+        && cluster.sh(1, &format!("grep -qE \"^($USER|{}):\" /etc/subuid", geteuid().as_raw())).code != 0
+    {
+        return println!("skipped: this user has no subordinate ids");
+    }
     let other = "setpriv --reuid 1003 --regid 1004 --clear-groups";
     let setuid =
         "who=$(mktemp -d)/who; chmod 755 ${who%/*}; cp /usr/bin/id $who; chown 1005 $who; chmod 4755 $who";
@@ -105,6 +122,11 @@ fn subordinate_ids_are_other_users() {
         let kill = format!("sleep 1040 & {other} {place} env kill $!; echo $?; kill $!");
         assert_eq!(cluster.ok(1, &kill), "1", "he is not root: {place}");
     }
+}
+
+/// This crate's directory, or the copy of it that a rerun test can read.
+pub fn sources() -> PathBuf {
+    std::env::var_os(SOURCE_VARIABLE).map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from)
 }
 
 /// Reruns this test as an unprivileged user, with subordinate ids if `has_ids`.
@@ -200,8 +222,7 @@ fn jobs(cluster: &Cluster) {
 
 /// A C program with libssi, on the host and in a view.
 fn programs(cluster: &Cluster) {
-    let here = std::env::var_os(SOURCE_VARIABLE);
-    let here = here.map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")), PathBuf::from);
+    let here = sources();
     let library = std::env::current_exe().unwrap().with_file_name("libssi.so");
     let dir = tempfile::Builder::new().prefix("ssi-api").tempdir().unwrap();
     for name in ["libssi.so", "libssi.so.1"] {
@@ -228,7 +249,7 @@ fn a_fourth_machine(cluster: &Cluster) {
     let network = cluster.plug_in(4);
     let join = format!(
         "{} --dir {} node join --token {} --address 10.77.0.4 --name node4",
-        ssi_binary().display(),
+        quoted(ssi_binary()),
         cluster.node_dir(4).display(),
         made["token"].as_str().unwrap()
     );

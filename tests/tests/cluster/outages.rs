@@ -10,6 +10,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_job_with_locks_and_writes_rides_out_a_cut_and_a_pause() {
+    ride_out_a_cut_and_a_pause();
+}
+
+pub fn ride_out_a_cut_and_a_pause() {
     // The long run uses the default lease of real machines. In both runs the outage is longer than the lease.
     let (lease, outage) = if std::env::var_os("SSI_TEST_LONG").is_some() { ("3s", 10) } else { ("400ms", 2) };
     let cluster = cluster!(3, "--no-shm", "--lease", lease, "--failure-timeout", "15s");

@@ -91,6 +91,9 @@ fn a_command_inherits_what_its_caller_has() {
     assert_eq!(out, "/usr\n0027\ngreen\n321\n0\nnode2");
     let how = "sh -c 'uname -m; ionice; chrt -p 0 | cut -d: -f2; cat /proc/self/personality'";
     for run in ["", "setarch i686 -R ionice -c 3 chrt -b 0", "ionice -c 2 -n 6 chrt -r 3"] {
+        if run.contains("chrt -r") && cluster.sh(1, "chrt -r 3 true").code != 0 {
+            return println!("skipped: this user may not use real-time scheduling");
+        }
         assert_eq!(
             cluster.ok(1, &format!("{run} onnode 2 {how}")),
             cluster.ok(1, &format!("{run} {how}")),

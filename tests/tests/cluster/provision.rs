@@ -25,7 +25,7 @@ use as_root;
 
 /// A tree that `cargo xtask test --long` has made below cargo's target.
 fn unpacked(name: &str) -> Option<PathBuf> {
-    let path = ssi_binary().ancestors().nth(2).unwrap().join(name);
+    let path = ssi_tests::unpacked(name);
     if !path.exists() {
         println!("skipped: {} is missing", path.display());
     }

@@ -281,6 +281,9 @@ fn a_command_waits_for_the_next_daemon() {
 
 #[test]
 fn what_is_set_of_a_command_that_has_not_begun_is_set_when_it_does() {
+    if ssi_tests::skips_under_nice() {
+        return;
+    }
     let (cluster, directory) = (cluster!(2), tempfile::tempdir().unwrap());
     let ssid = cluster.process(2, "ssid");
     signal(&ssid, Signal::STOP);

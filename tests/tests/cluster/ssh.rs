@@ -86,7 +86,7 @@ impl SshSetup {
 
 #[test]
 fn logins_and_file_transfers_land_in_the_view() {
-    let openssh = ssi_binary().ancestors().nth(2).unwrap().join("openssh");
+    let openssh = ssi_tests::unpacked("openssh");
     if !openssh.exists() || !rustix::process::geteuid().is_root() {
         return println!("skipped: sshd needs root, and the packages that `cargo xtask test` unpacks");
     }

@@ -2,7 +2,7 @@
 
 use rustix::process::geteuid;
 use serde_json::Value;
-use ssi_tests::{Cluster, cluster, ssi_binary, wait_until};
+use ssi_tests::{Cluster, cluster, quoted, ssi_binary, wait_until};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -140,7 +140,7 @@ fn who_may_not_see_others_on_one_machine_sees_them_nowhere() {
     let wrapper = dir.path().join("ssi");
     let script = format!(
         "#!/bin/sh\nexec unshare -m sh -c 'mount -t proc -o hidepid=2 proc /proc && exec \"$0\" \"$@\"' {} \"$@\"\n",
-        ssi_binary().display()
+        quoted(ssi_binary())
     );
     let mut file = std::fs::File::create(&wrapper).unwrap();
     file.write_all(script.as_bytes()).unwrap();
@@ -171,6 +171,9 @@ fn who_may_not_see_others_on_one_machine_sees_them_nowhere() {
 /// Restrictions that execve(2) preserves must also apply on another node, or `onnode` would be an escape.
 #[test]
 fn nobody_shakes_off_on_another_node_what_he_was_denied_here() {
+    if ssi_tests::skips_under_nice() {
+        return;
+    }
     let cluster = cluster!(2);
     assert_eq!(cluster.ok(1, "nice -n 5 onnode 2 nice"), "5");
     cluster.ok(

@@ -2,12 +2,12 @@
 //!
 //! Cluster tests mostly wait and simulations only compute, so the simulations run beside them at the lowest priority.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::surroundings::{self, Surroundings};
 use super::tmpfs::Tmpfs;
 use crate::error::Error;
 use crate::run::{self, Cmd};
@@ -98,7 +98,12 @@ impl Test {
         }
     }
 
-    fn run(&self, length: RunLength, tmpfs: Option<&Tmpfs>) -> Result<TestSummary, Error> {
+    fn run(
+        &self,
+        length: RunLength,
+        around: &Surroundings,
+        tmpfs: Option<&Tmpfs>,
+    ) -> Result<TestSummary, Error> {
         let tmpfs = tmpfs.filter(|_| self.package == "ssi-tests" && !self.is_in(ON_DISK));
         let (run, timeout) = match (self.class(length), tmpfs) {
             (SchedulingClass::Background, _) => (Cmd::line("nice -n 19").args([&self.program]), LONG_TIMEOUT),
@@ -107,7 +112,9 @@ impl Test {
         };
         let run = run.args(["--exact", &self.name, "--include-ignored", "--nocapture", "--quiet"]);
         let run = run.directory(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
-        let run = if self.package == "ssi-tests" { run.env("PATH", system_programs_first()) } else { run };
+        let run = if tmpfs.is_none() { run.env("TMPDIR", surroundings::temporary_directory()) } else { run };
+        let run = surroundings::for_any_test(run);
+        let run = if self.package == "ssi-tests" { around.for_cluster_test(run) } else { run };
         match length {
             RunLength::Quick => outcome(&self.title(), &run, timeout),
             RunLength::Long { first_seed } => {
@@ -116,14 +123,6 @@ impl Test {
             }
         }
     }
-}
-
-/// The cluster tests are to use the programs that set-up has installed. A wrapper such as pyenv's slows each start
-/// of Python.
-fn system_programs_first() -> OsString {
-    let mut path = OsString::from("/usr/bin:");
-    path.push(std::env::var_os("PATH").unwrap_or_else(|| "/bin".into()));
-    path
 }
 
 /// Runs a test command and counts its result. A crash, a timeout or a missing result is a failure.
@@ -176,11 +175,12 @@ pub fn run(tests: &[Test], length: RunLength) -> Result<(TestSummary, Vec<(Durat
         printed: Instant::now(),
     };
     let progress = Mutex::new(progress);
+    let around = Surroundings::new()?;
     let tmpfs = matches!(length, RunLength::Quick).then(Tmpfs::new).flatten();
     let run_class = |class: SchedulingClass, workers: usize| {
         in_parallel(tests.iter().filter(|test| test.class(length) == class), workers, |test| {
             let begin = Instant::now();
-            let summary = test.run(length, tmpfs.as_ref())?;
+            let summary = test.run(length, &around, tmpfs.as_ref())?;
             progress.lock().expect("no worker panics").record(test.title(), begin.elapsed(), summary);
             Ok(())
         })

@@ -36,7 +36,8 @@ wait "$writer"
 export SSI_DIR=/tmp/ordinary
 chmod 666 /dev/fuse
 mkdir /tmp/bin
-mount --bind "${SSI%/*}" /tmp/bin
+# The build directory may be closed to other users.
+for name in ssi ssi-quick; do touch /tmp/bin/$name; mount --bind "${SSI%/*}/$name" /tmp/bin/$name; done
 cd /tmp
 as_user() { setpriv --reuid 4321 --regid 4321 --clear-groups /tmp/bin/ssi "$@"; }
 echo 30000 > /proc/sys/kernel/pid_max

@@ -3,7 +3,7 @@
 use super::{assert_contains, output_of, read, wait_for};
 use crate::launch::{TIMEOUT, fails, file};
 use serde_json::Value;
-use ssi_tests::{Cluster, cluster, ssi_binary, wait_until};
+use ssi_tests::{Cluster, cluster, quoted, wait_until};
 
 /// Creates symbolic links named after the PBS commands. Returns shell commands that put them first in PATH and enter the cluster's directory.
 fn with_links(cluster: &Cluster) -> String {
@@ -131,7 +131,7 @@ fn the_mpirun_of_each_mpi_uses_the_jobs_slots() {
 #[test]
 #[ignore = "long"]
 fn psij_runs_fails_and_cancels_jobs() {
-    let python = ssi_binary().ancestors().nth(2).unwrap().join("psij/bin/python");
+    let python = ssi_tests::unpacked("psij/bin/python");
     if !python.exists() {
         return println!("skipped: PSI/J, which `cargo xtask test --long` installs");
     }
@@ -156,14 +156,14 @@ endless.cancel()
 print(wide.wait().state, *Path("hosts").read_text().split(), failing.wait().exit_code, endless.wait().state)
 "#;
     let program = file(&cluster, "program.py", program);
-    let line = format!("{} HOME=$PWD {} {program}", with_links(&cluster), python.display());
+    let line = format!("{} HOME=$PWD {} {program}", with_links(&cluster), quoted(&python));
     assert_eq!(cluster.ok(1, &line), "COMPLETED node1 node2 node3 3 CANCELED");
 }
 
 #[test]
 #[ignore = "long"]
 fn dask_jobqueue_runs_workers_on_three_nodes() {
-    let python = ssi_binary().ancestors().nth(2).unwrap().join("dask/bin/python");
+    let python = ssi_tests::unpacked("dask/bin/python");
     if !python.with_file_name("dask").exists() {
         return println!("skipped: dask-jobqueue, which `cargo xtask test --long` installs");
     }
@@ -180,7 +180,7 @@ with PBSCluster(cores=1, memory="500MB", queue="work", account="project", wallti
     print(*sorted(client.run(socket.gethostname).values()), sum(client.gather(client.map(abs, range(-100, 0)))))
 "#;
     let line =
-        format!("{} {} {}", with_links(&cluster), python.display(), file(&cluster, "program.py", program));
+        format!("{} {} {}", with_links(&cluster), quoted(&python), file(&cluster, "program.py", program));
     assert_eq!(cluster.ok(1, &line), "node1 node2 node3 5050");
     wait_until("the workers have ended", TIMEOUT, || cluster.ok(1, "ssi pbs qstat").is_empty());
 }

@@ -4,12 +4,15 @@ use super::{assert_contains, show, submit, wait_for};
 use crate::files::stores::{await_up, halt, on_host};
 use crate::launch::{TIMEOUT, fails};
 use ssi_tests::faults::NetworkNamespace;
-use ssi_tests::{Cluster, cluster, wait_until};
+use ssi_tests::{Cluster, cluster, quoted, wait_until};
 
 /// Halts all nodes and installs NAME.tar.gz, a stored queue of an earlier release with the jobs that NAME.sh submits.
 fn install_fixture(cluster: &Cluster, name: &str) -> Vec<NetworkNamespace> {
     let networks = halt(cluster, &[1, 2, 3]);
-    on_host(cluster, &format!("tar xzf {}/tests/cluster/batch/{name}.tar.gz", env!("CARGO_MANIFEST_DIR")));
+    on_host(
+        cluster,
+        &format!("tar xzf {}/tests/cluster/batch/{name}.tar.gz", quoted(env!("CARGO_MANIFEST_DIR"))),
+    );
     networks
 }
 

@@ -73,8 +73,20 @@ static void nice_values(void) {
     dismiss(subject);
 }
 
+// The root of a user namespace may not raise a priority.
+static bool skips_without_priorities(void) {
+    if (setpriority(PRIO_PROCESS, 0, -1) != 0) {
+        skipped = "no right to raise a priority";
+        return true;
+    }
+    GIVES(setpriority(PRIO_PROCESS, 0, 0), 0);
+    return false;
+}
+
 static void nice_values_of_another_user(void) {
     skip_without_users();
+    if (skips_without_priorities())
+        return;
     struct subject *roots = subject_of(0), *alices = subject_of(ALICE), *bobs = subject_of(BOB);
     FAILS_AS(ALICE, setpriority(PRIO_PROCESS, roots->pid, 5), EPERM);
     FAILS_AS(ALICE, setpriority(PRIO_PROCESS, bobs->pid, 5), EPERM);
@@ -90,6 +102,8 @@ static void nice_values_of_another_user(void) {
 // The effective user id counts here, and CAP_SYS_NICE, not that the user is root.
 static void nice_values_by_credentials(void) {
     skip_without_users();
+    if (skips_without_priorities())
+        return;
     struct subject *alices = subject_of(ALICE), *bobs = subject_of(BOB);
     struct who alice_as_bob = {.real = ALICE, .effective = BOB, .saved = ALICE};
     GIVES_BY(alice_as_bob, setpriority(PRIO_PROCESS, bobs->pid, 2), 0);
@@ -103,6 +117,8 @@ static void nice_values_by_credentials(void) {
 // All that a user has, wherever it runs; the caller as well.
 static void priorities_of_a_user(void) {
     skip_without_users();
+    if (skips_without_priorities())
+        return;
     struct subject *alices = subject_of(ALICE), *bobs = subject_of(BOB);
     GIVES(setpriority(PRIO_USER, ALICE, 4), 0);
     SAYS(alices, "nice", "4");

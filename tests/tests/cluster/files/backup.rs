@@ -2,7 +2,7 @@
 
 use super::stores::{halt, on_host};
 use super::{DESCRIBE, PATIENCE, POPULATE, assert_fails, is_root};
-use ssi_tests::{cluster, ssi_binary, wait_until};
+use ssi_tests::{cluster, quoted, ssi_binary, wait_until};
 
 const MANUAL: &str = include_str!("../../../../docs/backup.md");
 
@@ -116,7 +116,7 @@ fn a_cluster_that_has_lost_all_metadata_is_restored_from_a_dump() {
         return println!("skipped: needs root");
     }
     let cluster = cluster!(3);
-    let (dump, ssi) = (cluster.dir.join("dump").display().to_string(), ssi_binary().display().to_string());
+    let (dump, ssi) = (cluster.dir.join("dump").display().to_string(), quoted(ssi_binary()));
     let overwrite = "echo X | dd bs=1 seek=500000 conv=notrunc";
     let fill = format!(
         "for f in kept written removed; do seq 200000 > $f; done; ssi fs snapshot create . s; {overwrite} of=kept"

@@ -4,7 +4,7 @@ use super::python::Python;
 use super::{PATIENCE, counter, is_root, keep_one_copy, restart_daemon};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
-use ssi_tests::{Cluster, cluster, is_long, scaled, wait_until};
+use ssi_tests::{Cluster, cluster, is_long, quoted, scaled, wait_until};
 
 fn two_nodes(cluster: &Cluster, name: &str) -> [Python; 2] {
     [2, 3].map(|node| Python::on(cluster, node, name))
@@ -377,7 +377,7 @@ fn a_host_mount_of_a_node_that_is_cut_off_serves_nothing_stale() {
     cluster.ok(1, "echo old > /ssi/f");
     cluster.inside_ok(
         None,
-        &format!("cd {dir}; mkdir m; {} --dir {dir} mount --node 3 m; cat m/f", ssi.display()),
+        &format!("cd {dir}; mkdir m; {} --dir {dir} mount --node 3 m; cat m/f", quoted(ssi)),
     );
     cluster.set_link(3, false);
     cluster.ok(1, "echo newer > /ssi/f");

@@ -3,7 +3,7 @@
 use super::{PATIENCE, counter, is_root, restart_daemon};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
-use ssi_tests::{cluster, ssi_binary, wait_until};
+use ssi_tests::{cluster, quoted, ssi_binary, wait_until};
 use std::os::unix::fs::MetadataExt;
 
 #[test]
@@ -16,7 +16,7 @@ fn a_host_mount_shares_files_and_locks_and_survives_a_restart() {
     let line = |script: &str| {
         format!(
             "set -e; cd {dir}; PATH={}:$PATH; export SSI_DIR={dir}; {script}",
-            binary.parent().unwrap().display()
+            quoted(binary.parent().unwrap())
         )
     };
     let host = |script: &str| cluster.inside_ok(None, &line(script));
@@ -59,7 +59,7 @@ fn a_host_mount_comes_back_after_its_node_unless_it_was_unmounted() {
     let cluster = cluster!(1);
     cluster.ok(1, "echo kept > /ssi/f; sync /ssi/f");
     let line = |script: &str| format!("cd {}; {script}", cluster.dir.display());
-    let mount = format!("{} --dir . mount", ssi_binary().display());
+    let mount = format!("{} --dir . mount", quoted(ssi_binary()));
     cluster
         .inside_ok(None, &line(&format!("mkdir 'm 1' gone; {mount} -o ro 'm 1'; {mount} gone; umount gone")));
     let path = format!("/proc/{}/root{}/m 1/f", cluster.local_pid(), cluster.dir.display());
@@ -93,7 +93,7 @@ fn a_node_may_store_nothing_and_large_payloads_move_one_sided() {
         );
         cluster.inside_ok(
             Some(&network),
-            &format!("{} --dir {} {join} {rest}", ssi_binary().display(), dir.display()),
+            &format!("{} --dir {} {join} {rest}", quoted(ssi_binary()), dir.display()),
         );
         cluster.start_node(&network);
         wait_until("the node serves", PATIENCE, || {

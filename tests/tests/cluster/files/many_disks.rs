@@ -3,7 +3,7 @@
 use super::stores::{on_host, reboot};
 use super::{PATIENCE, StopOnDrop, is_root};
 use serde_json::Value;
-use ssi_tests::{Cluster, cluster, wait_until};
+use ssi_tests::{Cluster, cluster, quoted, wait_until};
 use std::collections::BTreeSet;
 
 fn json(cluster: &Cluster, command: &str) -> Value {
@@ -27,7 +27,7 @@ fn objects(cluster: &Cluster, directory: &str) -> u64 {
 }
 
 fn reload(cluster: &Cluster, node: u32) {
-    on_host(cluster, &format!("{} node reload --dir node{node}", ssi_tests::ssi_binary().display()));
+    on_host(cluster, &format!("{} node reload --dir node{node}", quoted(ssi_tests::ssi_binary())));
 }
 
 const FILL: &str = "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 .; for i in $(seq 60); do stdbuf -o1M seq $i 30000 > f$i; done; ssi fs sync";

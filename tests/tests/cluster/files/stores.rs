@@ -3,7 +3,7 @@
 use super::python::Python;
 use super::{PATIENCE, data_log, is_root, keep_one_copy};
 use ssi_tests::faults::NetworkNamespace;
-use ssi_tests::{Cluster, cluster, kill, wait_until};
+use ssi_tests::{Cluster, cluster, kill, quoted, wait_until};
 use std::path::Path;
 
 /// Kills the nodes, runs `script` in the cluster's directory, and starts them again.
@@ -162,7 +162,7 @@ fn a_power_cut_keeps_synced_data_locks_and_inode_numbers() {
 #[test]
 fn state_of_format_1_opens_whole_also_if_the_upgrade_is_killed() {
     let cluster = cluster!(3);
-    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files/format1");
+    let fixture = quoted(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files/format1"));
     let networks = halt(&cluster, &[1, 2, 3]);
     on_host(
         &cluster,
@@ -201,7 +201,7 @@ fn state_of_format_1_opens_whole_also_if_the_upgrade_is_killed() {
 #[test]
 fn state_of_format_2_opens_whole_and_gets_the_newest_format() {
     let cluster = cluster!(3);
-    let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files");
+    let fixtures = quoted(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files"));
     let unpack = format!(
         "rm -r node1 node2 node3; tar xzf {fixtures}/format2.tar.gz; mkdir expected; cd expected; sh {fixtures}/format1.sh; \
          for f in dir/log large; do yes more | head -c 3000000 >> $f; done"
@@ -231,7 +231,7 @@ fn state_of_format_3_opens_whole_and_is_indexed() {
         return println!("{why}");
     }
     let cluster = Cluster::with_minimum_bounds(3);
-    let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files");
+    let fixtures = quoted(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files"));
     let unpack = format!(
         "rm -r node1 node2 node3; tar xzf {fixtures}/format3.tar.gz; mkdir expected; cd expected; sh {fixtures}/format1.sh; \
          for f in dir/log large; do yes more | head -c 3000000 >> $f; done"
@@ -258,7 +258,7 @@ fn state_of_format_3_opens_whole_and_is_indexed() {
 #[test]
 fn state_of_format_4_opens_whole_and_its_usage_is_corrected() {
     let cluster = cluster!(3);
-    let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files");
+    let fixtures = quoted(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files"));
     let unpack = format!(
         "rm -r node1 node2 node3; tar xzf {fixtures}/format4.tar.gz; mkdir expected; cd expected; \
          sh {fixtures}/format1.sh; yes grown | head -c 9600K > grown; mkdir bob; yes old | head -c 2M > bob/data; \

@@ -4,7 +4,7 @@ use super::mappings::fill_mapping;
 use super::python::Python;
 use super::stores::{await_confirmations, on_host, reboot};
 use super::{PATIENCE, as_user, assert_fails, data_log, is_root};
-use ssi_tests::{Cluster, cluster, run, ssi_binary, wait_until};
+use ssi_tests::{Cluster, cluster, quoted, run, ssi_binary, wait_until};
 use std::process::Command;
 
 const MIB: u64 = 1 << 20;
@@ -33,9 +33,8 @@ fn a_write_back_that_the_kernel_has_begun_lands_before_another_node_gets_the_fil
     let mut command = Command::new("python3");
     command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/files/late_write_back.py"));
     command.args([1, 2, 3].map(|node| cluster.process(node, "ssid-data")[0].to_string()));
-    let shell = |node| {
-        format!("'{}' --dir '{}' shell --node {node} --", ssi_binary().display(), cluster.dir.display())
-    };
+    let shell =
+        |node| format!("{} --dir '{}' shell --node {node} --", quoted(ssi_binary()), cluster.dir.display());
     command.args([1, 2, 3].map(shell));
     let ran = run(command);
     assert_eq!(ran.code, 0, "{ran:?}");

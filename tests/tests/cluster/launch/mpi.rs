@@ -174,7 +174,7 @@ fn the_rust_example_computes_pi() {
     );
     let cluster = cluster!(3);
     assert_eq!(
-        cluster.ok(1, &format!("ssirun -ppn 2 {}/debug/mpi-pi", target.display())),
+        cluster.ok(1, &format!("ssirun -ppn 2 {}/debug/mpi-pi", ssi_tests::quoted(target))),
         "pi = 3.1415926536 from 6 ranks"
     );
 }

@@ -2,7 +2,7 @@
 
 use super::{OTHER_USER, file};
 use ssi_tests::slurm::Slurm;
-use ssi_tests::{Cluster, cluster, ssi_binary, time_limit};
+use ssi_tests::{Cluster, cluster, quoted, ssi_binary, time_limit};
 use std::time::Duration;
 
 const MPICH: &str = "mpicc.mpich";
@@ -97,7 +97,7 @@ fn a_java_program_is_saved_as_it_comes() {
 #[test]
 fn a_job_that_release_0_3_has_saved_is_resumed() {
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/launch/saved/released");
-    play(&cluster!(1), include_str!("saved/released.sh"), fixture);
+    play(&cluster!(1), include_str!("saved/released.sh"), &quoted(fixture));
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_job_passes_three_requeues_under_slurm() {
     // This mount is in the cluster's own namespace.
     cluster.ok(1, "mkdir /ssi/work");
     cluster
-        .inside_ok(None, &format!("{} --dir {} mount /media", ssi_binary().display(), cluster.dir.display()));
+        .inside_ok(None, &format!("{} --dir {} mount /media", quoted(ssi_binary()), cluster.dir.display()));
     let slurm = match Slurm::with_cgroups(&cluster).or_else(|_| Slurm::start(&cluster)) {
         Ok(slurm) => slurm,
         Err(missing) => return println!("{missing}"),

@@ -2,7 +2,7 @@
 
 use super::{TIMEOUT, fails, file};
 use ssi_tests::slurm::Slurm;
-use ssi_tests::{cluster, wait_until};
+use ssi_tests::{cluster, quoted, wait_until};
 
 #[test]
 fn ranks_see_the_gpus_of_their_own_node() {
@@ -151,7 +151,7 @@ fn ranks_stay_in_a_step_of_cgroup_v2_while_their_node_is_stalled() {
     let line = format!(
         "cd {}; {} --dir . ssirun {}",
         cluster.dir.display(),
-        ssi_tests::ssi_binary().display(),
+        quoted(ssi_tests::ssi_binary()),
         file(&cluster, "rank", rank)
     );
     let ssirun = ssirun.args(["sh", "-c", &line]).stdout(std::process::Stdio::piped()).spawn().unwrap();

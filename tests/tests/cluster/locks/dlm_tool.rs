@@ -9,9 +9,7 @@ use ssi_tests::lock_client::LockClient;
 #[test]
 fn debians_dlm_tool_dumps_the_locks_of_a_lockspace() {
     let cluster = cluster!(2);
-    let test = std::env::current_exe().unwrap();
-    let target = test.ancestors().find(|path| path.join("CACHEDIR.TAG").exists()).unwrap();
-    let unpacked = target.join("debian/usr");
+    let unpacked = ssi_tests::unpacked("debian/usr");
     let Some(ours) = libraries(&cluster).filter(|_| unpacked.join("sbin/dlm_tool").exists()) else {
         return println!("skipped: Debian's dlm_tool is not there (cargo xtask setup gets it)");
     };

@@ -2,7 +2,7 @@
 
 use super::addresses::{CLIENT, V4, is_possible};
 use super::{LIMIT, await_state, host_file, lines, show};
-use ssi_tests::{Cluster, cluster, ssi_binary, wait_until};
+use ssi_tests::{Cluster, cluster, wait_until};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ const DATABASE_LIMIT: Duration = Duration::from_secs(300);
 
 /// A directory of the package that xtask has unpacked into `target/UNPACKED`, or else of the installed one.
 pub fn packaged(unpacked: &str, directory: &str) -> Option<PathBuf> {
-    let roots = [ssi_binary().ancestors().nth(2).unwrap().join(unpacked), PathBuf::from("/")];
+    let roots = [ssi_tests::unpacked(unpacked), PathBuf::from("/")];
     roots.into_iter().map(|root| root.join(directory)).find(|path| path.exists())
 }
 

@@ -10,6 +10,9 @@ fn count(cluster: &Cluster, command: &str) -> String {
 
 #[test]
 fn a_service_is_added_moved_stopped_and_removed() {
+    if ssi_tests::skips_under_nice() {
+        return;
+    }
     let cluster = cluster!(3);
     assert_eq!(cluster.ok(2, "ssi service list --json"), "[]");
     assert!((1..=3).all(|node| !cluster.node_dir(node).join("records").exists()), "unused, it has no files");
