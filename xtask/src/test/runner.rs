@@ -234,8 +234,9 @@ mod tests {
     #[test]
     fn every_class_runs_once_and_long_tests_get_their_seed() {
         let directory = tempfile::tempdir().unwrap();
-        let script =
-            format!("#!/bin/sh\necho $2 $SSI_TEST_LONG $SSI_TEST_FIRST_SEED >> log\n[ $2 != bad ] && {PASS}");
+        let script = format!(
+            "#!/bin/sh\necho $2 $SSI_TEST_LONG $SSI_TEST_FIRST_SEED >> \"$0.log\"\n[ $2 != bad ] && {PASS}"
+        );
         let write = Cmd::new(["sh", "-c", "printf %s \"$0\" > program && chmod +x program", &script]);
         write.directory(directory.path()).checked().unwrap();
         let tests =
@@ -247,7 +248,7 @@ mod tests {
             });
         let (summary, _) = run(&tests, RunLength::Long { first_seed: 7 }).unwrap();
         assert_eq!(summary.line(), "2 passed, 1 failed, 0 skipped");
-        let log = std::fs::read_to_string(directory.path().join("log")).unwrap();
+        let log = std::fs::read_to_string(directory.path().join("program.log")).unwrap();
         let mut lines: Vec<&str> = log.lines().collect();
         lines.sort_unstable();
         assert_eq!(lines, ["bad 1 7", "sim::b 1 7", "storms::a 1 7"]);

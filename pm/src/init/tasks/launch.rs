@@ -359,7 +359,8 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused_with_a_reason() {
-        let spec = TaskSpec { credentials: Some(crate::wire::Credentials::default()), ..TaskSpec::default() };
+        let own = crate::wire::Credentials { uid: rustix::process::geteuid().as_raw(), ..Default::default() };
+        let spec = TaskSpec { credentials: Some(own), ..TaskSpec::default() };
         let refused = |spec: &TaskSpec| {
             let role = SessionRole::Leader { terminal: false };
             PreparedLaunch::prepare(spec, &[], Vec::new(), role, None).unwrap_err().errno
