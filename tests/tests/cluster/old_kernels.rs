@@ -10,6 +10,12 @@ use tempfile::TempDir;
 fn ssi_without(number: i64, mask: u32, errno: i32) -> (TempDir, PathBuf) {
     let directory = tempfile::tempdir().unwrap();
     let wrapper = directory.path().join("ssi");
+    // Another user may be unable to reach the build.
+    let ssi = directory.path().join("copy/ssi");
+    std::fs::create_dir(directory.path().join("copy")).unwrap();
+    for name in ["ssi", "ssi-quick"] {
+        std::fs::copy(ssi_binary().with_file_name(name), ssi.with_file_name(name)).unwrap();
+    }
     let script = format!(
         r#"#!/usr/bin/python3
 import ctypes, os, struct, sys
@@ -22,8 +28,7 @@ if os.geteuid():
     libc.prctl(38, *map(ctypes.c_long, (1, 0, 0, 0)))
 assert libc.prctl(22, ctypes.c_long(2), struct.pack("HP", len(program), ctypes.addressof(code))) == 0
 os.execv({ssi:?}, ["ssi"] + sys.argv[1:])
-"#,
-        ssi = ssi_binary()
+"#
     );
     std::fs::write(&wrapper, script).unwrap();
     for path in [directory.path(), &wrapper] {
