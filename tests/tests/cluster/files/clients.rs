@@ -32,7 +32,7 @@ fn a_host_mount_shares_files_and_locks_and_survives_a_restart() {
     );
 
     // mount(8) looks for its helper in /sbin, so bind a directory with the helper over /sbin in the cluster's mount namespace.
-    host("mkdir sbin; ln -s $(command -v ssi) sbin/mount.ssi; mount --bind sbin /sbin");
+    host("mkdir sbin; ln -s \"$(command -v ssi)\" sbin/mount.ssi; mount --bind sbin /sbin");
     let fstab = format!(
         "echo 'local {dir}/m ssi ro,_netdev,nofail,dir={dir},node=2 0 0' > fstab; unset SSI_DIR; mount -a -T fstab"
     );

@@ -80,7 +80,10 @@ fn only_root_of_an_admitted_machine_joins_and_its_node_neither_votes_nor_stores(
     fails(unadmitted, &join(4), "no machine 10.77.0.4");
     fails(
         machine,
-        &format!("cp $(command -v ssi) .; setpriv --reuid 4321 --regid 4321 --clear-groups ./{}", join(3)),
+        &format!(
+            "cp \"$(command -v ssi)\" .; setpriv --reuid 4321 --regid 4321 --clear-groups ./{}",
+            join(3)
+        ),
         "only root",
     );
     assert_eq!(listed(cluster), "diskless1 - admitted");

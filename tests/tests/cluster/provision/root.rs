@@ -8,7 +8,7 @@ const TREE: &str = r#"
     mkdir -p tree/bin tree/usr/bin tree/etc tree/var/log/app
     programs="$(command -v busybox) /usr/bin/env /usr/bin/id /usr/bin/setpriv"
     cp $programs tree/usr/bin
-    cp -L --parents $(ldd $programs $(command -v ssi) | grep -o '/[^ :]* ' | sort -u) tree
+    cp -L --parents $(ldd $programs "$(command -v ssi)" | grep -v ':$' | grep -o '/[^ :]* ' | sort -u) tree
     for name in sh cat cp echo find grep hostname ln ls mkdir mv rm sleep sort stat touch true xargs; do ln -s /usr/bin/busybox tree/bin/$name; done
     echo root:x:0:0::/:/bin/sh > tree/etc/passwd
     echo one > tree/etc/mark
