@@ -2,6 +2,7 @@
 //! simulated disks. The Raft log, which has its own simulation, is one shared store here, with elections.
 //!
 //! `faults` runs clients without a cache under all kinds of fault, and `mounts` runs mounts with their caches.
+//! `copies` has no budget of faults, and judges each removal of data.
 //!
 //! tokio and the hash maps take their randomness from the operating system. So each run is a process of its own, in which
 //! getrandom(3) is replaced, and a seed gives the same trace every time.
@@ -9,6 +10,7 @@
 //! `FS_SEEDS` is the number of seeds to sweep, and `FS_SEED` one to replay with its log.
 
 mod appends;
+mod copies;
 mod destruction;
 mod disk;
 mod faults;
@@ -165,6 +167,10 @@ fn run_mounts(seed: u64, canary: Option<CanaryBug>) -> Outcome {
     run_in_child("sim::a_seed_gives_the_mounts_the_same_trace_twice", seed, canary)
 }
 
+fn run_copies(seed: u64, canary: Option<CanaryBug>) -> Outcome {
+    run_in_child("sim::a_seed_gives_the_copies_the_same_trace_twice", seed, canary)
+}
+
 fn run_in_child(entry: &str, seed: u64, canary: Option<CanaryBug>) -> Outcome {
     let canary = CANARIES
         .iter()
@@ -235,6 +241,15 @@ fn a_seed_gives_the_mounts_the_same_trace_twice() {
         run_here(seed, canary, async { tokio::spawn(mounts::run(seed)).await.unwrap() });
     }
     assert_deterministic(run_mounts);
+}
+
+/// Also the entry point of the processes of [`run_copies`].
+#[test]
+fn a_seed_gives_the_copies_the_same_trace_twice() {
+    if let Some((seed, canary)) = run_of_this_process() {
+        run_here(seed, canary, copies::run(seed));
+    }
+    assert_deterministic(run_copies);
 }
 
 #[test]

@@ -101,7 +101,13 @@ pub enum DiskCondition {
     Full,
 }
 
+/// Gets the names of the files that were removed.
+pub type DiscardWatcher = Arc<dyn Fn(&[String]) + Send + Sync>;
+
 pub struct DiskState {
+    /// Is called after the system calls that have removed or overwritten whole pages.
+    pub on_discard: Option<DiscardWatcher>,
+    discarded: Option<Vec<String>>,
     pub files: BTreeMap<String, Arc<Mutex<Inode>>>,
     pub condition: DiskCondition,
     /// The space that other programs use.
@@ -135,6 +141,8 @@ impl Disk {
     pub fn new(seed: u64) -> Disk {
         let (files, condition, random) = (BTreeMap::new(), DiskCondition::Good, Prng::new(seed));
         Disk(Arc::new(Mutex::new(DiskState {
+            on_discard: None,
+            discarded: None,
             files,
             condition,
             used: 0,
@@ -189,6 +197,9 @@ impl Volume for Disk {
 
     fn remove(&self, name: &str) -> Result<(), Errno> {
         let mut state = self.0.lock();
+        if state.works().is_ok() && state.files.contains_key(name) {
+            state.discarded.get_or_insert_default().push(name.into());
+        }
         state.works().map(|()| _ = state.files.remove(name).inspect(|inode| inode.lock().is_removed = true))
     }
 
@@ -282,6 +293,9 @@ impl StoredFile for File {
                 if state.condition == DiskCondition::Full && !cached.pages.contains_key(&index) {
                     return Err(Errno::NOSPC);
                 }
+                if inside.len() == PAGE as usize && cached.pages.contains_key(&index) {
+                    state.discarded.get_or_insert_default();
+                }
                 cached.length = cached.length.max(offset + part.end as u64);
                 let page = cached.pages.entry(index).or_insert_with(|| Arc::new(vec![0; PAGE as usize]));
                 Arc::make_mut(page)[inside].copy_from_slice(&bytes[part]);
@@ -321,8 +335,9 @@ impl StoredFile for File {
     }
 
     fn resize(&self, length: u64) -> Result<(), Errno> {
-        self.with(|_, inode| {
+        self.with(|state, inode| {
             if length < inode.cached.length {
+                state.discarded.get_or_insert_default();
                 inode.truncated = Some(length.min(inode.truncated.unwrap_or(length)));
                 inode.dirty.split_off(&length.div_ceil(PAGE));
             }
@@ -333,10 +348,11 @@ impl StoredFile for File {
     }
 
     fn allocate(&self, flags: FallocateFlags, range: Range<u64>) -> Result<(), Errno> {
-        self.with(|_, Inode { cached, dirty, .. }| {
+        self.with(|state, Inode { cached, dirty, .. }| {
             let length = if flags.contains(FallocateFlags::PUNCH_HOLE) { range.end - range.start } else { 0 };
             for (index, inside, _) in parts(range.start, length as usize) {
                 let Some(mut page) = cached.pages.remove(&index) else { continue };
+                state.discarded.get_or_insert_default();
                 dirty.insert(index);
                 if inside.len() < PAGE as usize {
                     Arc::make_mut(&mut page)[inside].fill(0);
@@ -420,7 +436,12 @@ impl DiskQueue {
                 sleep(Duration::from_millis(250)).await;
             }
             disk.0.lock().completed += u64::from(kind == SyscallKind::Sync);
-            calls()
+            let (result, mut state) = (calls(), disk.0.lock());
+            if let Some((removed, watcher)) = state.discarded.take().zip(state.on_discard.clone()) {
+                drop(state);
+                watcher(&removed);
+            }
+            result
         })
     }
 }

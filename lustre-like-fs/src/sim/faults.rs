@@ -172,7 +172,7 @@ async fn until(mut condition: impl AsyncFnMut() -> bool) {
 }
 
 /// The filesystem's health, without the state of the metadata's Raft group, which is not simulated.
-async fn health(client: &Client) -> Health {
+pub async fn health(client: &Client) -> Health {
     let mut health = client.health(Duration::from_secs(5)).await;
     health.causes.retain(|cause| cause.kind() != HealthProblemKind::MetadataDegraded);
     health

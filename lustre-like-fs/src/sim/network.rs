@@ -3,6 +3,7 @@
 
 use base::{NodeId, Prng};
 use fabric::{CallTarget, Error, Message, Peer, Priority, Reply, Role, Service, ServiceId, TimeoutStage};
+use futures_util::FutureExt;
 use membership::View;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,18 @@ use tracing::Instrument;
 
 const LARGE_BYTES: usize = 1_400;
 
+/// A request is sent this much later, so that others overtake it.
+pub struct Delay {
+    pub time: Duration,
+    /// It is also sent at once, as when its sender has repeated it on a new connection.
+    pub is_duplicate: bool,
+}
+
+pub type ChooseDelay = Arc<dyn Fn(&Message) -> Option<Delay> + Send + Sync>;
+
 pub struct NetworkState {
+    /// Is asked about each request to an object server.
+    pub delays: Option<ChooseDelay>,
     daemons: BTreeMap<NodeId, Link>,
     /// Nodes that are switched off or cut off.
     pub silent: BTreeSet<NodeId>,
@@ -36,6 +48,7 @@ impl Network {
     pub fn new(seed: u64) -> Network {
         let (daemons, silent, broken, channels, trace) = Default::default();
         Network(Arc::new(Mutex::new(NetworkState {
+            delays: None,
             daemons,
             silent,
             broken,
@@ -174,7 +187,20 @@ impl Link {
         }
         let ((done, reply), mut view, target) =
             (oneshot::channel(), self.view.clone(), CallTarget::Peer(peer));
-        tokio::spawn(self.clone().exchange(peer.node, service, priority, message, done));
+        let delays = self.network.0.lock().delays.clone().filter(|_| service == fabric::service::OBJECTS);
+        let send = |done| self.clone().exchange(peer.node, service, priority, message.clone(), done);
+        let send_after = |time, done| {
+            let exchange = send(done);
+            tokio::spawn(sleep(time).then(|()| exchange))
+        };
+        match delays.and_then(|choose| choose(&message)) {
+            None => tokio::spawn(send(done)),
+            Some(Delay { time, is_duplicate: false }) => send_after(time, done),
+            Some(Delay { time, is_duplicate: true }) => {
+                send_after(time, oneshot::channel().0);
+                tokio::spawn(send(done))
+            }
+        };
         let is_down = |view: &Arc<View>| {
             peer.node != self.node && !view.node(peer.node).is_some_and(membership::Node::is_alive)
         };

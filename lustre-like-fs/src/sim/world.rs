@@ -96,6 +96,16 @@ pub struct World {
 
 impl World {
     pub fn new(seed: u64, model: Model) -> Arc<World> {
+        // The nodes have two or three disks, except in one run of four.
+        World::start(seed, model, (seed / 16) % 4 == 1, true)
+    }
+
+    /// For short runs, which leave out the recount in every second too.
+    pub fn with_single_disks(seed: u64, model: Model) -> Arc<World> {
+        World::start(seed, model, true, false)
+    }
+
+    fn start(seed: u64, model: Model, has_single_disks: bool, recounts: bool) -> Arc<World> {
         let ids = || 1..=OBSERVER.0;
         let nodes = ids().map(|id| Node { id, state: NodeState::Down.into(), ..Node::default() }).collect();
         let view = View {
@@ -106,8 +116,7 @@ impl World {
             ..View::default()
         };
         let machine = |id: u32| {
-            // The nodes have two or three disks, except in one run of four.
-            let count = if (seed / 16) % 4 == 1 || id == OBSERVER.0 { 1 } else { 2 + u64::from(id == 1) };
+            let count = if has_single_disks || id == OBSERVER.0 { 1 } else { 2 + u64::from(id == 1) };
             let store_ids: Vec<u64> = (0..count).map(|disk| disk << 4 | u64::from(id)).collect();
             let disks = store_ids.iter().map(|store| Disk::new(seed << 8 | store)).collect();
             let view = watch::Sender::new(Arc::new(view.clone()));
@@ -124,7 +133,7 @@ impl World {
             machines,
         });
         ids().for_each(|id| world.boot(NodeId(id)));
-        tokio::spawn(world.clone().detect_failures());
+        tokio::spawn(world.clone().detect_failures(recounts));
         tokio::spawn(world.clone().hold_elections());
         world
     }
@@ -238,10 +247,12 @@ impl World {
         self.publish(node, |row| row.set_state(NodeState::Down));
     }
 
-    async fn detect_failures(self: Arc<Self>) {
+    async fn detect_failures(self: Arc<Self>, recounts: bool) {
         loop {
             sleep(Duration::from_secs(1)).await;
-            self.group.assert_counts_are_right();
+            if recounts {
+                self.group.assert_counts_are_right();
+            }
             for node in (1..=STORAGE_NODES).map(NodeId) {
                 let Some(silence) = self.machine(node).silent_since.map(|since| since.elapsed()) else {
                     continue;
