@@ -15,7 +15,9 @@ mod placements;
 mod purging;
 mod quotas;
 mod rebuild;
+mod recovery;
 mod registration;
+mod removals;
 pub(crate) mod replica;
 mod scrubber;
 #[doc(hidden)]

@@ -1,6 +1,8 @@
 //! What the filesystem consists of: ids, layouts, records, the placement of copies, and errors. It does no I/O.
 
 pub mod checksum;
+#[allow(missing_docs, reason = "only hidden aliases export it")]
+mod copy_notes;
 pub mod error;
 mod file_state;
 mod files;
@@ -10,11 +12,13 @@ mod objects;
 pub mod quota;
 mod racks;
 pub mod record;
+pub mod retention;
 mod snapshot_id;
 mod store_number;
 pub mod topology;
 
 pub(crate) use checksum::BLOCK;
+pub use copy_notes::*;
 pub use error::Error;
 pub(crate) use error::{failed, refused};
 pub(crate) use file_state::{FileEvent, FileState};

@@ -6,6 +6,7 @@
 mod accounting;
 pub mod change;
 mod copies;
+mod damage;
 mod decoded;
 pub mod file_groups;
 mod flushes;

@@ -7,6 +7,7 @@
 //! have left behind their data; its [`superblock`] tells the same of the whole store, and [`grants`] what space is spoken for.
 //! [`disk`] does the I/O on a [`volume`], through [`ring`] where it can, and [`watchdog`] notices when that hangs.
 //! [`streams`] tells which pages to write back early, and which to free. [`fence`] protects the data of snapshots.
+//! [`removal`] destroys a copy only with the present leader's word.
 
 mod activity;
 mod allocation;
@@ -23,6 +24,7 @@ mod pages;
 mod placement;
 mod rebuild;
 mod reconcile;
+mod removal;
 mod ring;
 mod scrub;
 pub mod server;

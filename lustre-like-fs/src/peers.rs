@@ -250,6 +250,7 @@ impl Peers {
             // Requests that wait for a revocation may depend on these calls, so these must not queue behind them.
             MetadataCall::Placement(_)
             | MetadataCall::Placements(_)
+            | MetadataCall::MayRemove(_)
             | MetadataCall::Register(_)
             | MetadataCall::RegisterDisk(_)
             | MetadataCall::Accuse(_)
@@ -336,6 +337,7 @@ impl Peers {
                     | Append(_)
                     | Destroy(_)
                     | SetAside(_)
+                    | ObjectCall::Release(_)
                     | Rebuild(_)
                     | Scrub(_)
             )

@@ -46,7 +46,7 @@ use crate::model::Error;
 use base::NodeId;
 use rustix::io::Errno;
 
-/// The protocol of this build. It goes with on-disk formats 2 to 5, whose new calls and fields an older daemon refuses
+/// The protocol of this build. It goes with on-disk formats 2 to 6, whose new calls and fields an older daemon refuses
 /// or ignores.
 pub const PROTOCOL: u32 = 2;
 

@@ -75,9 +75,20 @@ pub enum CanaryBug {
     ListsUncopiedPage,
     /// The writes of an append do not name its sender.
     OmitsAppender,
+    /// A store destroys a copy without asking the present leader, and takes changes that are meant for an earlier
+    /// life.
+    ObeysLateOrder,
+    /// A copy is given up as soon as another is in service, whatever that has.
+    GivesUpUncompared,
+    /// A stale copy never serves again if its file has been open for writing.
+    DistrustsTouchedCopy,
+    /// A copy that has returned first counts as the newer one.
+    OverwritesNewerCopy,
+    /// A scrub clears the record of damage although it has not reached all copies.
+    ForgetsDamage,
 }
 
-const CANARIES: [CanaryBug; 18] = [
+const CANARIES: [CanaryBug; 23] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -96,6 +107,11 @@ const CANARIES: [CanaryBug; 18] = [
     CanaryBug::KeepsRecalledLocks,
     CanaryBug::ListsUncopiedPage,
     CanaryBug::OmitsAppender,
+    CanaryBug::ObeysLateOrder,
+    CanaryBug::GivesUpUncompared,
+    CanaryBug::DistrustsTouchedCopy,
+    CanaryBug::OverwritesNewerCopy,
+    CanaryBug::ForgetsDamage,
 ];
 
 thread_local! {

@@ -68,6 +68,13 @@ impl Administration {
                 let findings = self.scrubber.survey(survey.request, Some(stores)).await?;
                 response.admin = Some(Response { findings, ..Response::default() });
             }
+            StoresCall::UseCopy(survey) => {
+                self.leader.require_format(crate::rpc::LIVES_FORMAT)?;
+                (!self.audit.is_due()).then_some(()).ok_or(Errno::BUSY)?;
+                let stores = Vec::from_iter(survey.stores.into_iter().map(StoreNumber));
+                let findings = self.scrubber.use_copies(survey.request, &stores).await?;
+                response.admin = Some(Response { findings, ..Response::default() });
+            }
             StoresCall::Drain(store) => self.drain_store(StoreNumber(store), true).await?,
             StoresCall::Undrain(store) => self.drain_store(StoreNumber(store), false).await?,
             StoresCall::Configure(changes) => self.configure_storage(changes).await?,

@@ -7,11 +7,13 @@
 //! destroyed.
 
 use super::leader::{Leader, logged};
+use super::removals::Removals;
 use super::stores::{StoreReplies, Stores};
 use crate::host::now_ns;
+use crate::model::retention::{CopyFacts, may_give_up};
 use crate::model::{DamageRecord, Error, Inode, ObjectId, ObjectState, StoreNumber, record};
 use crate::namespace::{Batch, Namespace, ObjectCopies, Store};
-use crate::rpc::{MetadataCall, ObjectCall, ObjectList, StoreState};
+use crate::rpc::{MetadataCall, ObjectCall, StoreState};
 use prost::Message;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -43,7 +45,7 @@ pub fn admits(call: &MetadataCall) -> bool {
     match call {
         Admin(Request { call: Some(Call::Survey(survey)) }) => survey.depth() == SurveyDepth::Count,
         Register(_) | RegisterDisk(_) | Report(_) | ReportDisk(_) | Leave(()) => true,
-        Admin(_) | Health(()) | Stores(_) | Path(_) => true,
+        Admin(_) | Health(()) | Stores(_) | Path(_) | MetadataCall::MayRemove(_) => true,
         _ => false,
     }
 }
@@ -51,13 +53,14 @@ pub fn admits(call: &MetadataCall) -> bool {
 pub struct Audit {
     leader: Arc<Leader>,
     stores: Arc<Stores>,
+    removals: Arc<Removals>,
     is_due: AtomicBool,
 }
 
 impl Audit {
-    pub fn new(leader: Arc<Leader>, stores: Arc<Stores>) -> Result<Audit, Error> {
+    pub fn new(leader: Arc<Leader>, stores: Arc<Stores>, removals: Arc<Removals>) -> Result<Audit, Error> {
         let is_due = leader.index(|index| index.needs_audit.into())?;
-        Ok(Audit { leader, stores, is_due })
+        Ok(Audit { leader, stores, removals, is_due })
     }
 
     pub fn is_due(&self) -> bool {
@@ -115,15 +118,13 @@ impl Audit {
                 Some((_, listed)) if listed.contains(&store) => {}
                 Some(_) => self.leader.namespace(|namespace| {
                     namespace.commit(Batch::from([(record::stale_key(object, store), Some(Vec::new()))]))?;
-                    namespace.change(now_ns(), |change| change.move_stale_copy(object, store, true))
+                    namespace.change(now_ns(), |change| change.relist(object, Some(store), &[]))
                 })?,
-                None => unknown.push(object.into()),
+                None => unknown.extend(may_give_up(&CopyFacts::of_unused(object, store))),
             }
         }
-        if !unknown.is_empty() {
-            self.leader.peers.store(store, ObjectCall::SetAside(ObjectList::of(unknown))).await?;
-        }
-        self.leader.sync().await
+        let left = self.removals.remove(&unknown, ObjectCall::SetAside).await?;
+        Ok(left.is_empty().then_some(()).ok_or(Errno::AGAIN)?)
     }
 }
 
@@ -134,6 +135,10 @@ impl<S: Store> Namespace<S> {
         };
         for ObjectCopies { object, listed, current, .. } in self.copies_in(inode)? {
             let (object, recorded) = (ObjectId::from(object), map.get(object.stripe).ok_or(Errno::IO)?.stat);
+            // The notes tell how the copies compared at the time of the dump.
+            self.update_history(object, |history| {
+                (history.notes, history.unchanged_on) = Default::default()
+            })?;
             let seen = |store: &StoreNumber| {
                 answers.get(object, *store).filter(|seen| seen.stat.state() == ObjectState::Present)
             };
@@ -156,6 +161,7 @@ impl<S: Store> Namespace<S> {
             // A scrub never reaches this offset, so it does not take the damage for repaired.
             let damage = DamageRecord {
                 offset: u64::MAX,
+                end: u64::MAX,
                 what: what.into(),
                 lost_before: self.index.snapshots.epoch.0 + 1,
             };
@@ -166,12 +172,6 @@ impl<S: Store> Namespace<S> {
             has_changed |= what == WRITTEN;
         }
         self.commit(rows)?;
-        self.change(now_ns(), |change| {
-            if let Some(mut inode) = change.stored_inode(inode.ino)?.filter(|_| has_changed) {
-                change.mark_stale(&mut inode);
-                change.put(&inode);
-            }
-            Ok(())
-        })
+        if has_changed { self.change(now_ns(), |change| change.forget_size(inode.ino)) } else { Ok(()) }
     }
 }

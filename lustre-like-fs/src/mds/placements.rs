@@ -11,7 +11,7 @@ use super::leader::{Leader, LeaderStore};
 use super::overlay::BatchNumber;
 use super::stores::Stores;
 use crate::host::{FileMutex, now_ns};
-use crate::model::{DiskNumber, Error, ObjectId, ObjectRef, StoreNumber, record};
+use crate::model::{DiskNumber, Error, ObjectHistory, ObjectId, ObjectRef, StoreNumber, record};
 use crate::namespace::{Namespace, read_all};
 use crate::rpc::{
     ClientId, ObjectCall, ObjectList, Placement, PlacementRequest, RebuildAttempt, WriteOutcome,
@@ -31,6 +31,7 @@ pub struct Placements {
     stores: Arc<Stores>,
     /// A per-file lock, held from invalidating a placement until it has changed, and while a placement is sent to a server.
     files: FileMutex,
+    copies: FileMutex,
     /// The rebuilds that are under way, each with the stores that take part. Any change of an object's placement ends
     /// its rebuild.
     rebuilds: Mutex<HashMap<ObjectId, (RebuildAttempt, Vec<StoreNumber>)>>,
@@ -38,8 +39,14 @@ pub struct Placements {
 
 impl Placements {
     pub fn new(leader: Arc<Leader>, stores: Arc<Stores>) -> Placements {
-        let (files, rebuilds) = Default::default();
-        Placements { leader, stores, files, rebuilds }
+        let (files, copies, rebuilds) = Default::default();
+        Placements { leader, stores, files, copies, rebuilds }
+    }
+
+    /// Held while an object's copies are added, removed or made current. The top bits of an inode number are free for
+    /// the stripe.
+    pub async fn lock_copies(&self, object: ObjectId) -> OwnedMutexGuard<()> {
+        self.copies.lock(object.ino ^ u64::from(object.stripe) << 48).await
     }
 
     fn rebuild_of(&self, object: ObjectId) -> Option<RebuildAttempt> {
@@ -69,7 +76,8 @@ impl Placements {
         let (history, snapshot, epoch) =
             (history?, namespace.sharing_snapshot(object)?.0, namespace.index.snapshots.epoch.0);
         let Some(copies) = copies else { return Ok(Placement { snapshot, epoch, ..Placement::default() }) };
-        let stale = copies.listed.iter().filter(|store| !copies.current.contains(store));
+        let stale = namespace.marked_stores(object)?.into_iter();
+        let has_rival = copies.current.iter().any(|store| history.note(*store).may_be_newer());
         Ok(Placement {
             current: copies.current.iter().map(|store| store.0).collect(),
             rebuild: self.rebuild_of(object),
@@ -80,6 +88,9 @@ impl Placements {
             is_expected: copies.current.iter().any(|store| self.stores.is_expected_in(namespace, *store)),
             snapshot,
             epoch,
+            lives: namespace.keeps_notes().then_some(history.lives),
+            primary_wins: Some(history.may_differ && !has_rival),
+            notes: history.notes,
         })
     }
 
@@ -97,12 +108,47 @@ impl Placements {
         if request.is_suspect {
             self.leader.due.suspects.add(object);
         }
+        let asker = StoreNumber::of(from.node, DiskNumber::of_field(request.disk));
+        if (request.will_change || request.will_sync.is_some()) && before.0.primary() == Some(asker) {
+            self.part_rivals_locked(object).await?;
+            let note = |history: &mut ObjectHistory| match request.will_sync {
+                Some(sequence) => history.note_sync(sequence, true),
+                None => history.note_change(),
+            };
+            self.leader.namespace(|namespace| namespace.update_history(object, note))?;
+            return read().await;
+        }
         let failed = self.blamed(from, request, &before.0);
         if failed.is_empty() {
             return Ok(before);
         }
         self.mark_locked(object, &failed).await?;
         read().await
+    }
+
+    /// A change would hide which of two current copies is newer, if one has returned without being compared with the
+    /// other. So only those on the primary's side stay current.
+    pub async fn part_rivals(&self, object: ObjectId) -> Result<(), Error> {
+        let _file = self.files.lock(object.ino).await;
+        self.part_rivals_locked(object).await
+    }
+
+    async fn part_rivals_locked(&self, object: ObjectId) -> Result<(), Error> {
+        let (current, history) = (self.current_stores(object)?, self.leader.history(object)?);
+        let is_unseen = |store: &StoreNumber| history.note(*store).fork.is_some();
+        let (staying, others): (Vec<_>, Vec<_>) =
+            current.iter().partition(|store| is_unseen(store) == is_unseen(&current[0]));
+        if !others.is_empty() {
+            self.mark_locked(object, &others).await?;
+        }
+        // A primary that serves without having registered since has lost nothing, so it is the newer one.
+        let clear = |history: &mut ObjectHistory| {
+            staying.iter().for_each(|store| history.edit(*store, |note| note.fork = None));
+            for store in others.iter().filter(|store| !is_unseen(store)) {
+                history.edit(*store, |note| note.intact = None);
+            }
+        };
+        self.leader.namespace(|namespace| namespace.update_history(object, clear))
     }
 
     /// It leaves out the files whose placements may have been invalidated already for a change that is still to come.
@@ -197,6 +243,7 @@ impl Placements {
         target: StoreNumber,
     ) -> Result<(Option<StoreNumber>, RebuildAttempt), Error> {
         let _file = self.lock_placement(object).await?;
+        self.leader.namespace(|namespace| namespace.begin_life(object, target))?;
         let rebuild = RebuildAttempt { target: target.0, started: now_ns() };
         let current = self.current_stores(object)?;
         self.rebuilds.lock().insert(object, (rebuild, [&current[..], &[target]].concat()));

@@ -1,7 +1,9 @@
 //! Destroys the objects of removed files. The queue is in the records, so a new leader goes on.
 
 use super::leader::{FILES_PER_PAGE, Leader, logged};
+use super::removals::Removals;
 use super::stores::Stores;
+use crate::model::retention::{CopyFacts, may_give_up};
 use crate::model::{Error, ObjectId};
 use crate::namespace::read_all;
 use crate::rpc::ObjectCall;
@@ -13,19 +15,19 @@ const COPIES_PER_BATCH: usize = 8_192;
 /// The pause in which work gathers into batches. A purge costs a sync.
 const PURGE_PAUSE: Duration = Duration::from_millis(100);
 /// Destroys the objects of removed files.
-pub async fn purge(leader: &Leader, stores: &Stores) {
+pub async fn purge(leader: &Leader, stores: &Stores, removals: &Removals) {
     loop {
-        while logged(purge_round(leader, stores).await) == FILES_PER_PAGE {}
+        while logged(purge_round(leader, stores, removals).await) == FILES_PER_PAGE {}
         sleep(PURGE_PAUSE).await;
         leader.due.files_removed.notified().await;
     }
 }
 
 /// Returns when the objects of all files that have been removed so far are destroyed, as far as their stores serve.
-pub(super) async fn await_purges(leader: &Leader, stores: &Stores) -> Result<(), Error> {
+pub(super) async fn await_purges(leader: &Leader, stores: &Stores, removals: &Removals) -> Result<(), Error> {
     let mut left = leader.index(|index| index.purges.all())?;
     while !left.is_empty() {
-        if purge_round(leader, stores).await? == 0 {
+        if purge_round(leader, stores, removals).await? == 0 {
             sleep(PURGE_PAUSE / 10).await;
         }
         leader.index(|index| left.retain(|ino| index.purges.contains(*ino)))?;
@@ -33,25 +35,22 @@ pub(super) async fn await_purges(leader: &Leader, stores: &Stores) -> Result<(),
     Ok(())
 }
 
-async fn purge_round(leader: &Leader, stores: &Stores) -> Result<usize, Error> {
+async fn purge_round(leader: &Leader, stores: &Stores, removals: &Removals) -> Result<usize, Error> {
     let inos = leader.index(|index| index.purges.take(FILES_PER_PAGE))?;
     if inos.is_empty() {
         return Ok(0);
     }
     let files = leader.read(|namespace| namespace.purges_of(&inos)).await?;
-    // Otherwise a failover could bring back the name without its data.
-    leader.sync().await?;
-    let (states, mut objects) = (stores.latest(), Vec::new());
+    let (states, mut permits) = (stores.latest(), Vec::new());
     for (ino, purge) in &files {
         let copies = purge
             .copies()
             .filter(|(_, store)| states.health.contains_key(store) || !logged(stores.is_removed(*store)));
-        objects.extend(copies.map(|(stripe, store)| (store, ObjectId { ino: *ino, stripe }.into())));
+        let facts = copies.map(|(stripe, store)| CopyFacts::of_unused(ObjectId { ino: *ino, stripe }, store));
+        permits.extend(facts.flat_map(|facts| may_give_up(&facts)));
     }
-    let answers = stores.ask_stores(objects.clone(), None, ObjectCall::Destroy).await?;
     // The queue is in memory, so a file does not wait there for a store that is out of service.
-    let left = objects.iter().map(|(store, object)| (ObjectId::from(*object), *store));
-    let left: Vec<_> = left.filter(|(object, store)| !answers.has(*object, *store)).collect();
+    let left = removals.remove(&permits, ObjectCall::Destroy).await?;
     let (mut start, mut rows) = (0, 0);
     for (at, (ino, purge)) in files.iter().enumerate() {
         rows += purge.copies().count();

@@ -7,20 +7,22 @@ mod gathering;
 mod moves;
 mod pages;
 mod progress;
-mod reinstate;
 mod schedule;
 
 pub use schedule::run;
 
 use super::leader::{InodeSet, Leader};
 use super::placements::Placements;
+use super::recovery::{Patience, Recovery};
+use super::removals::Removals;
 use super::scrubber::Scrubber;
 use super::stores::{RebuildAction, StoreStates, Stores};
 use crate::host::FileMutex;
-use crate::model::{Error, ObjectId, StoreNumber};
+use crate::model::retention::Comparison;
+use crate::model::{CopyNote, Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::namespace::file_groups::{FileCounters, FileGroup};
-use crate::rpc::{Damage, ObjectCall, RebuildStep};
+use crate::rpc::{ObjectCall, RebuildStep};
 use gathering::PageQueue;
 use parking_lot::Mutex;
 use progress::RepairProgress;
@@ -41,6 +43,8 @@ pub struct Rebuilder {
     stores: Arc<Stores>,
     placements: Arc<Placements>,
     scrubber: Arc<Scrubber>,
+    recovery: Arc<Recovery>,
+    removals: Arc<Removals>,
     /// The files that wait for the next retry.
     failed: Mutex<InodeSet>,
     /// The objects that are under way, each with its next job if it has become due again.
@@ -48,11 +52,10 @@ pub struct Rebuilder {
     /// Changes when the lists are about to be walked for other states of the stores.
     plan: watch::Sender<()>,
     progress: RepairProgress,
-    busy: FileMutex,
     /// Held while a file is moved off full stores. Half of a move would look as if no other store were left.
     making_room: FileMutex,
     small_copies: PageQueue<pages::PagedCopy>,
-    garbage: PageQueue<(StoreNumber, garbage::GarbageCopy)>,
+    garbage: PageQueue<garbage::GarbageCopy>,
 }
 
 /// A copy's place among those that its stores have under way.
@@ -67,18 +70,21 @@ impl Rebuilder {
         stores: Arc<Stores>,
         placements: Arc<Placements>,
         scrubber: Arc<Scrubber>,
+        recovery: Arc<Recovery>,
+        removals: Arc<Removals>,
     ) -> Rebuilder {
-        let (failed, running, plan, progress, busy, making_room, small_copies, garbage) = Default::default();
+        let (failed, running, plan, progress, making_room, small_copies, garbage) = Default::default();
         Rebuilder {
             leader,
             stores,
             placements,
             scrubber,
+            recovery,
+            removals,
             failed,
             running,
             plan,
             progress,
-            busy,
             making_room,
             small_copies,
             garbage,
@@ -93,21 +99,34 @@ impl Rebuilder {
     /// Does all that can be done for one object. False if something has failed, and should be tried again.
     async fn repair(&self, job: Job) -> Result<bool, Error> {
         let Job { object, delivery, .. } = job;
-        let _turn = self.lock(object).await;
-        Box::pin(self.reinstate(object)).await?;
-        Ok(self.rebuild(job).await? & self.remove_garbage(delivery, object).await?)
+        let (_turn, mut comparison) = (self.placements.lock_copies(object).await, None);
+        let is_recovered = match Box::pin(self.recovery.recover(object, Patience::Waits)).await {
+            Err(Error::Stopped) => return Err(Error::Stopped),
+            Err(error) => {
+                tracing::warn!(object.ino, object.stripe, %error, "cannot examine a stale copy; it is tried again later");
+                false
+            }
+            Ok(_) => true,
+        };
+        let is_rebuilt = self.rebuild(job, &mut comparison).await?;
+        Ok(self.remove_garbage(delivery, object, &mut comparison).await? && is_recovered && is_rebuilt)
     }
 
-    async fn rebuild(&self, Job { object, mut delivery, bytes, mut plan }: Job) -> Result<bool, Error> {
-        let (mut failed, mut compared, mut has_begun) = (Vec::new(), None, false);
+    async fn rebuild(&self, job: Job, comparison: &mut Option<Comparison>) -> Result<bool, Error> {
+        let Job { object, mut delivery, bytes, mut plan } = job;
+        let (mut failed, mut has_begun) = (Vec::new(), false);
         let mut too_small = Vec::new();
         while failed.len() < FAILURES_MAX {
-            let read = self.leader.read(|namespace| namespace.copies_and_wanted(object));
-            let Some((copies, wanted)) = read.await? else { break };
-            let excluded = [&failed[..], &too_small].concat();
+            let read = self.leader.read(|namespace| {
+                let (history, found) = (namespace.history(object), namespace.copies_and_wanted(object)?);
+                Ok((found, history?.stores_with(CopyNote::may_be_newer)))
+            });
+            let (Some((copies, wanted)), rivals) = read.await? else { break };
+            let excluded = [&failed[..], &too_small, &rivals].concat();
             let (store, result) = match self.stores.latest().next_step(&copies, wanted, &excluded) {
                 None => break,
                 Some(RebuildAction::CopyTo(store)) => {
+                    *comparison = None;
                     let admission = tokio::select! {
                         biased;
                         // The object is still in its lists, so the new walk finds it if it is still due.
@@ -120,21 +139,24 @@ impl Rebuilder {
                         Delivery::AtOnce => {
                             Box::pin(self.copy(object, store, Some(admission), is_move)).await
                         }
-                        Delivery::InPage if self.copy_in_page(copies, store).await? => Ok(Vec::new()),
+                        Delivery::InPage if self.copy_in_page(copies, store).await? => {
+                            Ok(Comparison { whole: vec![store], runs: stores.runs.clone() })
+                        }
                         Delivery::InPage => {
                             delivery = Delivery::AtOnce;
                             continue;
                         }
                     };
-                    (store, copied.map(|damage| compared = Some(damage)))
+                    (store, copied.map(|compared| *comparison = Some(compared)))
                 }
                 Some(RebuildAction::Remove(store)) => {
-                    (store, Box::pin(self.unlist(object, store, compared.clone())).await)
+                    (store, Box::pin(self.unlist(object, store, comparison)).await)
                 }
             };
             has_begun = true;
             match result {
                 Ok(()) | Err(Error::Errno(Errno::NOENT)) => {}
+                Err(Error::Errno(Errno::UCLEAN)) => break,
                 Err(Error::Stopped) => return Err(Error::Stopped),
                 Err(error) => {
                     tracing::warn!(object.ino, object.stripe, %store, %error, "cannot rebuild a copy; it is tried again later");
@@ -162,36 +184,6 @@ impl Rebuilder {
         let inode = self.leader.read(|namespace| namespace.inode(object.ino)).await?;
         let map = inode.and_then(|inode| inode.objects).unwrap_or_default();
         Ok(map.get(object.stripe).map_or(0, |object| object.stat.blocks * 512))
-    }
-
-    /// Removes the copy on `store` from the inode, once the other copies are known not to need it for a repair.
-    /// `compared` is the unrepaired damage from a comparison that has just run, if one has.
-    async fn unlist(
-        &self,
-        object: ObjectId,
-        store: StoreNumber,
-        compared: Option<Vec<Damage>>,
-    ) -> Result<(), Error> {
-        let follows_copy = compared.is_some();
-        let damage = match compared {
-            Some(damage) => damage,
-            None => Box::pin(self.scrubber.scrub_object(object)).await?,
-        };
-        let copies = self.leader.load_copies(object).await?.ok_or(Errno::NOENT)?;
-        // The copy may still help with a repair: a store that counts as in service may have been unable to read it just now.
-        let may_help = !self.stores.is_removed(store)?
-            && !self.leader.namespace(|namespace| Ok(namespace.is_draining(store)))?;
-        if damage.iter().any(|damage| damage.is_conflict || may_help) {
-            return Err(Errno::UCLEAN.into());
-        }
-        let is_spare = copies.current.iter().any(|other| *other != store && self.stores.is_up(*other));
-        // The end of a rebuild has just invalidated the placement, and only the holder of the object's lock removes a
-        // mark.
-        let is_marked = follows_copy && copies.listed.contains(&store) && !copies.current.contains(&store);
-        if !is_spare || !(is_marked || self.placements.mark_stale(object, &[store]).await?) {
-            return Err(Errno::AGAIN.into());
-        }
-        self.leader.run(|change| change.move_stale_copy(object, store, false)).await
     }
 
     /// Waits until an object of this size may be copied to `target`. It changes no record, so it can be given up.
@@ -231,15 +223,14 @@ impl Rebuilder {
         Err(Errno::AGAIN.into())
     }
 
-    /// Copies an object to `target`, at any rate if it has no `admission`. Returns the damage that no copy could
-    /// repair.
+    /// Copies an object to `target`, at any rate if it has no `admission`.
     async fn copy(
         &self,
         object: ObjectId,
         target: StoreNumber,
         admission: Option<Admission>,
         requires_space: bool,
-    ) -> Result<Vec<Damage>, Error> {
+    ) -> Result<Comparison, Error> {
         let bytes = self.allocated_bytes(object).await?;
         // The wait may have been long.
         let now = self.leader.load_copies(object).await?.ok_or(Errno::NOENT)?;
@@ -251,14 +242,14 @@ impl Rebuilder {
         self.leader.revoke_vouchers(object.ino).await?;
         let (source, rebuild) = self.placements.begin_rebuild(object, target).await?;
         let running = self.progress.begin(copies, target, bytes);
-        let (mut step, mut damage) = (RebuildStep { rebuild, offset: None, requires_space }, Vec::new());
+        let (mut step, mut whole) = (RebuildStep { rebuild, offset: None, requires_space }, vec![target]);
         let copied = async {
             let source = source.ok_or(Errno::NOENT)?;
             loop {
                 let response =
                     self.leader.peers.copy(source, copies.object, ObjectCall::Rebuild(step)).await?;
                 self.scrubber.note_damage(object, step.offset.unwrap_or(0), &response)?;
-                damage.extend(response.damage.into_iter().filter(|damage| !damage.repaired));
+                whole.retain(|_| response.damage.iter().all(|damage| damage.repaired));
                 if let Some(admission) = &admission {
                     self.stores.pay_for(&admission.stores, response.length).await?;
                 }
@@ -275,6 +266,6 @@ impl Rebuilder {
         if let Err(Error::Directory { .. }) = copied {
             self.leader.due.suspects.add(object);
         }
-        copied.and(ended).map(|()| damage)
+        copied.and(ended).map(|()| Comparison { whole, runs: stores.runs.clone() })
     }
 }

@@ -7,7 +7,7 @@ use super::leader::{FILES_PER_PAGE, Leader, ListWalk};
 use super::placements::Placements;
 use super::stores::{StoreReplies, Stores};
 use crate::host::now_ns;
-use crate::model::{Error, NodeRecord, ObjectHistory, ObjectId, StoreNumber};
+use crate::model::{Error, Fork, NodeRecord, ObjectHistory, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::rpc::{ClientId, ObjectCall, Registration, RegistrationStatus};
 use rustix::io::Errno;
@@ -214,6 +214,14 @@ impl Registrar {
         others.retain(|other| *other != store && answers.has(object, *other));
         let own = sequence(store).filter(|_| answers.has(object, store));
         let best = others.iter().copied().filter_map(sequence).max();
+        let stamp =
+            |store| answers.get(object, store).filter(|_| answers.has(object, store)).map(|seen| seen.stamp);
+        let lacks_sync_of = |store, other| {
+            stamp(store).zip(stamp(other)).is_some_and(|(own, other)| Fork::at(own).is_behind(other))
+        };
+        // No copy that lacks a synced change may serve again, although it was current.
+        let mut behind = copies.current.clone();
+        behind.retain(|store| copies.current.iter().any(|other| lacks_sync_of(*store, *other)));
         let yields = match best {
             _ if absence.is_rolled_back => true,
             None => false,
@@ -222,22 +230,33 @@ impl Registrar {
                 !self.placements.mark_stale(object, &others).await?
             }
             Some(best) if absence.is_clean && !history.is_contested && own == Some(best) && best != 0 => {
-                return Ok(());
+                let clear = |history: &mut ObjectHistory| history.edit(store, |note| note.fork = None);
+                return self.leader.namespace(|namespace| namespace.update_history(object, clear));
             }
             Some(_) => true,
         };
+        // The store may have been rolled back by too little for its generation to show it.
+        let fork = stamp(store).filter(|_| absence.has_restarted).map(Fork::at);
         // A holder that has not answered here may still serve clients. With the old count of losses in its placement,
         // it would confirm an fsync of writes that this copy lacks.
         let holders = || self.live_holders(copies, store);
-        let _placement = match !yields && absence.has_lost_writes && !holders()?.is_empty() {
-            true => Some(self.placements.lock_placement(object).await?),
-            false => None,
-        };
+        let _placement =
+            match !yields && (absence.has_lost_writes || fork.is_some()) && !holders()?.is_empty() {
+                true => Some(self.placements.lock_placement(object).await?),
+                false => None,
+            };
         // Such a holder does not register again, so no later review would compare the copies.
         let is_unreviewed = !yields && holders()?.iter().any(|holder| !holder.has_failed);
         self.leader.namespace(|namespace| {
-            if yields && namespace.mark_stale(object, &[store])? {
+            let is_stale = yields && namespace.mark_stale(object, &[store])?;
+            namespace.update_history(object, |history| {
+                behind.iter().for_each(|store| history.edit(*store, |note| note.intact = None))
+            })?;
+            if is_stale {
                 return Ok(());
+            }
+            if let Some(fork) = fork.filter(|_| !absence.is_rolled_back) {
+                namespace.note_fork(object, store, fork)?;
             }
             let is_shared = namespace.copies_of(object)?.is_some_and(|copies| copies.current.len() > 1);
             namespace.update_history(object, |history| {
@@ -252,7 +271,7 @@ impl Registrar {
                 }
             })?;
             if absence.is_rolled_back {
-                namespace.set_damage(object, 0, "its only copy has been rolled back")
+                namespace.set_damage(object, 0..0, "its only copy has been rolled back")
             } else {
                 Ok(())
             }
@@ -351,6 +370,7 @@ fn registered(old: NodeRecord, new: &Registration, from: ClientId, is_rolled_bac
         run: new.run,
         generation: if is_replaced { new.generation } else { old.generation.max(new.generation) },
         is_unverified: old.is_unverified || is_rolled_back,
+        rollbacks: old.rollbacks + u64::from(is_rolled_back),
         rolled_back_from: if is_first_rollback { old.generation } else { old.rolled_back_from },
         rolled_back_at: if is_first_rollback { now_ns().unsigned_abs() } else { old.rolled_back_at },
         ..old

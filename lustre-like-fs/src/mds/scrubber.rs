@@ -2,16 +2,19 @@
 //! single objects when there is a reason.
 
 mod periodic;
+mod salvage;
 mod survey;
 
 use super::leader::{Leader, ListWalk, logged};
 use super::placements::Placements;
+use super::recovery::Recovery;
 use super::stores::Stores;
 use crate::host::now_ns;
+use crate::model::retention::Comparison;
 use crate::model::{
     Error, Extent, NodeRecord, ObjectId, ObjectState, ScrubRecord, StoreNumber, SurveyCursor, record,
 };
-use crate::rpc::{Damage, ObjectCall, ObjectResponse, Scrub, VERSIONS_FORMAT};
+use crate::rpc::{ObjectCall, ObjectResponse, Scrub, VERSIONS_FORMAT};
 use rustix::io::Errno;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,11 +71,17 @@ pub struct Scrubber {
     leader: Arc<Leader>,
     stores: Arc<Stores>,
     placements: Arc<Placements>,
+    recovery: Arc<Recovery>,
 }
 
 impl Scrubber {
-    pub fn new(leader: Arc<Leader>, stores: Arc<Stores>, placements: Arc<Placements>) -> Scrubber {
-        Scrubber { leader, stores, placements }
+    pub fn new(
+        leader: Arc<Leader>,
+        stores: Arc<Stores>,
+        placements: Arc<Placements>,
+        recovery: Arc<Recovery>,
+    ) -> Scrubber {
+        Scrubber { leader, stores, placements, recovery }
     }
 
     pub fn set_scrub_interval(&self, seconds: u64) -> Result<(), Error> {
@@ -144,8 +153,9 @@ impl Scrubber {
                     && !self.placements.mark_stale(object, &[store]).await?
                 {
                     self.leader.namespace(|namespace| {
-                        namespace.set_damage(object, 0, "its only copy has been rolled back")
+                        namespace.set_damage(object, 0..0, "its only copy has been rolled back")
                     })?;
+                    self.leader.due.repairs.add(object.ino);
                 }
             }
         }
@@ -157,31 +167,30 @@ impl Scrubber {
         })
     }
 
-    /// Compares and repairs the copies that are in service. Returns the damage that is left.
-    pub async fn scrub_object(&self, object: ObjectId) -> Result<Vec<Damage>, Error> {
+    /// Compares and repairs the copies that are in service.
+    pub async fn scrub_object(&self, object: ObjectId) -> Result<Comparison, Error> {
         self.leader.load(&[object.ino]).await?;
-        let (mut offset, mut damage) = (Some(0), Vec::new());
-        let is_complete = || {
-            let copies = self.leader.namespace(|namespace| namespace.copies_of(object))?;
-            Ok::<_, Error>(
-                copies.is_some_and(|copies| copies.current.iter().all(|store| self.stores.is_up(*store))),
-            )
-        };
-        let (before, mut covers_all) = (self.leader.history(object)?, is_complete()?);
+        let (before, runs) = (self.leader.history(object)?, self.stores.latest().runs.clone());
+        let mut whole =
+            self.leader.load_copies(object).await?.map(|copies| copies.current).unwrap_or_default();
+        let (mut offset, mut is_same) = (Some(0), true);
         while let Some(at) = offset {
-            let Some(response) = self.scrub_step(object, at, true).await? else { return Ok(damage) };
-            covers_all &= is_complete()? && !response.omits_copy;
-            damage.extend(response.damage.into_iter().filter(|damage| !damage.repaired));
+            let Some((source, response)) = self.scrub_step(object, at, true).await? else {
+                return Ok(Comparison { whole: Vec::new(), runs });
+            };
+            let is_clean = response.damage.iter().all(|damage| damage.repaired);
+            whole.retain(|store| is_clean && (*store == source || !response.omits_copy));
+            is_same &= is_clean && !response.omits_copy;
             self.pay_for_scrub(object, response.length).await?;
             offset = response.offset;
         }
-        if covers_all && damage.is_empty() {
+        if is_same {
             self.leader.namespace(|namespace| {
                 namespace
                     .update_history(object, |history| history.may_differ &= history.doubts != before.doubts)
             })?;
         }
-        Ok(damage)
+        Ok(Comparison { whole, runs })
     }
 
     /// Every copy in service has been read for a step of a scrub.
@@ -192,13 +201,14 @@ impl Scrubber {
         self.stores.pay_for(&serving.collect(), bytes).await
     }
 
-    /// Scrubs some megabytes of an object. `None` if the object is gone, or no copy is in service.
+    /// Scrubs some megabytes of an object, and returns the store that has done it. `None` if the object is gone, or no
+    /// copy is in service.
     async fn scrub_step(
         &self,
         object: ObjectId,
         offset: u64,
         repairs: bool,
-    ) -> Result<Option<ObjectResponse>, Error> {
+    ) -> Result<Option<(StoreNumber, ObjectResponse)>, Error> {
         let read =
             self.leader.read(|namespace| Ok((namespace.copies_of(object)?, namespace.history(object)?)));
         let (copies, history) = read.await?;
@@ -210,31 +220,56 @@ impl Scrubber {
         let Some(&source) = copies.current.iter().find(|store| self.stores.is_up(**store)) else {
             return Ok(None);
         };
+        let is_complete = || copies.current.iter().all(|store| self.stores.is_up(*store));
+        let (was_complete, is_primary) = (is_complete(), source == copies.current[0]);
+        if repairs && was_complete && copies.current.iter().any(|store| history.note(*store).fork.is_some()) {
+            self.placements.part_rivals(object).await?;
+            return Box::pin(self.scrub_step(object, offset, repairs)).await;
+        }
         let scrub = Scrub {
             extent: Extent { offset, length: STEP_BYTES },
             repairs,
             primary_wins: history.may_differ,
         };
-        let response = self.leader.peers.copy(source, copies.object, ObjectCall::Scrub(scrub)).await?;
-        let is_damaged = |store: &StoreNumber| response.damage.iter().any(|damage| damage.store == store.0);
-        let has_no_good_copy =
-            copies.current.iter().filter(|store| self.stores.is_up(**store)).all(is_damaged);
-        // Only the primary repairs. Without it, the record has the copies compared when it returns.
-        if repairs && (source == copies.current[0] || (has_no_good_copy && is_damaged(&source))) {
+        let mut response = self.leader.peers.copy(source, copies.object, ObjectCall::Scrub(scrub)).await?;
+        response.omits_copy |= !was_complete || !is_complete();
+        // Only the primary repairs, and only it can tell a conflict from a write that is under way. Without it, the
+        // record has the copies compared when it returns.
+        if repairs && (is_primary || response.damage.iter().all(|damage| !damage.is_conflict)) {
+            // The reply says nothing about a copy that has become current since.
+            let now = self.leader.load_copies(object).await?.map(|now| now.current).unwrap_or_default();
+            if now.iter().any(|store| !copies.current.contains(store)) {
+                response.omits_copy = true;
+                self.leader.due.suspects.add(object);
+            }
             self.note_damage(object, offset, &response)?;
         }
-        Ok(Some(response))
+        Ok(Some((source, response)))
     }
 
     /// Records the damage that a scrub step from `offset` on could not repair.
     pub fn note_damage(&self, object: ObjectId, offset: u64, response: &ObjectResponse) -> Result<(), Error> {
-        self.leader.namespace(|namespace| match response.damage.iter().find(|damage| !damage.repaired) {
-            Some(damage) => namespace.set_damage(
-                object,
-                offset,
-                &format!("on node {}: {}", StoreNumber(damage.store), damage.what),
-            ),
-            None => namespace.clear_damage(object, offset..response.offset.unwrap_or(u64::MAX)),
+        let (range, omits_copy) = (offset..response.offset.unwrap_or(u64::MAX), response.omits_copy);
+        #[cfg(test)]
+        let omits_copy = omits_copy && !crate::sim::has(crate::sim::CanaryBug::ForgetsDamage);
+        self.leader.namespace(|namespace| {
+            let had_damage = namespace.has_damage(object);
+            match response.damage.iter().find(|damage| !damage.repaired) {
+                Some(damage) => {
+                    let what = format!("on node {}: {}", StoreNumber(damage.store), damage.what);
+                    namespace.set_damage(object, range, &what)?
+                }
+                None if omits_copy => {}
+                None => namespace.clear_damage(object, range)?,
+            }
+            if response.damage.iter().any(|damage| damage.is_conflict) {
+                namespace.note_conflict(object)?;
+            }
+            // A stale copy may have to serve now, or may be given up at last.
+            if had_damage != namespace.has_damage(object) {
+                self.leader.due.repairs.add(object.ino);
+            }
+            Ok(())
         })
     }
 }

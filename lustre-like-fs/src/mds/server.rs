@@ -12,12 +12,14 @@ use super::overlay::BatchNumber;
 use super::placements::Placements;
 use super::quotas::Quotas;
 use super::rebuild::Rebuilder;
+use super::recovery::Recovery;
 use super::registration::Registrar;
+use super::removals::Removals;
 use super::scrubber::Scrubber;
 use super::snapshots::Snapshots;
 use super::stores::Stores;
 use super::trash::Trash;
-use crate::model::{Error, is_in_snapshot};
+use crate::model::{DiskNumber, Error, StoreNumber, is_in_snapshot};
 use crate::peers::Peers;
 use crate::rpc::{ClientId, MetadataCall, MetadataRequest, MetadataResponse, NamespaceOp};
 use base::NodeId;
@@ -29,6 +31,7 @@ pub struct MetadataServer {
     pub(crate) leader: Arc<Leader>,
     stores: Arc<Stores>,
     placements: Arc<Placements>,
+    removals: Arc<Removals>,
     scrubber: Arc<Scrubber>,
     rebuilder: Arc<Rebuilder>,
     quotas: Arc<Quotas>,
@@ -50,15 +53,24 @@ impl MetadataServer {
         let leader = Leader::open(term, peers, departures, locks_max)?;
         let stores = Arc::new(Stores::new(leader.clone()));
         let placements = Arc::new(Placements::new(leader.clone(), stores.clone()));
-        let scrubber = Arc::new(Scrubber::new(leader.clone(), stores.clone(), placements.clone()));
-        let rebuilder =
-            Arc::new(Rebuilder::new(leader.clone(), stores.clone(), placements.clone(), scrubber.clone()));
+        let removals = Arc::new(Removals::new(leader.clone(), stores.clone()));
+        let recovery = Arc::new(Recovery::new(leader.clone(), stores.clone(), placements.clone()));
+        let scrubber =
+            Arc::new(Scrubber::new(leader.clone(), stores.clone(), placements.clone(), recovery.clone()));
+        let rebuilder = Arc::new(Rebuilder::new(
+            leader.clone(),
+            stores.clone(),
+            placements.clone(),
+            scrubber.clone(),
+            recovery,
+            removals.clone(),
+        ));
         let quotas = Arc::new(Quotas::new(leader.clone(), stores.clone()));
-        let audit = Arc::new(Audit::new(leader.clone(), stores.clone())?);
+        let audit = Arc::new(Audit::new(leader.clone(), stores.clone(), removals.clone())?);
         stores.apply_view()?;
         Ok(Arc::new(MetadataServer {
             registrar: Registrar::new(leader.clone(), stores.clone(), placements.clone()),
-            trash: Trash::new(leader.clone(), stores.clone(), rebuilder.clone()),
+            trash: Trash::new(leader.clone(), stores.clone(), rebuilder.clone(), removals.clone()),
             snapshots: Snapshots::new(
                 leader.clone(),
                 stores.clone(),
@@ -76,6 +88,7 @@ impl MetadataServer {
             leader,
             stores,
             placements,
+            removals,
             scrubber,
             rebuilder,
             quotas,
@@ -102,7 +115,11 @@ impl MetadataServer {
         self.leader.meter.count_request(crate::host::steady_now(), from);
         self.leader.meter.count_user(user);
         let mut seen = None;
-        let result = self.execute(from, request, &mut seen).await;
+        let result = tokio::select! {
+            biased;
+            result = self.execute(from, request, &mut seen) => result,
+            () = self.leader.stopped() => Err(Error::Stopped),
+        };
         match seen {
             Some(seen) => self.leader.sync_to(seen).await.and(result),
             None => self.leader.sync().await.and(result),
@@ -184,13 +201,20 @@ impl MetadataServer {
                 response.quota = Some(Box::pin(self.quotas.serve(client, call)).await?.into())
             }
             MetadataCall::Placement(request) => {
-                let is_read_only = request.failed.is_empty() && !request.takes_over;
+                let is_read_only = request.failed.is_empty()
+                    && !request.takes_over
+                    && !request.will_change
+                    && request.will_sync.is_none();
                 let (placement, batch) = Box::pin(self.placements.placement_for(client, request)).await?;
                 (response.placement, *seen) = (Some(placement), is_read_only.then_some(batch));
             }
             MetadataCall::Placements(list) => {
                 let (placements, batch) = Box::pin(self.placements.placements_for(client, &list)).await?;
                 (response.placements, *seen) = (placements, Some(batch));
+            }
+            MetadataCall::MayRemove(request) => {
+                let store = StoreNumber::of(from, DiskNumber::of_field(request.disk));
+                response.permitted = Box::pin(self.removals.permitted(store, &request.list)).await?
             }
             MetadataCall::WriteOutcomes(list) => {
                 response.outcomes = Box::pin(self.placements.write_outcomes(&list)).await?

@@ -87,8 +87,11 @@ impl Stores {
     }
 
     pub fn is_removed(&self, store: StoreNumber) -> Result<bool, Error> {
-        let view = self.leader.peers.view();
-        self.leader.namespace(|namespace| Ok(is_removed(namespace, &view, store)))
+        self.leader.namespace(|namespace| Ok(self.is_removed_in(namespace, store)))
+    }
+
+    pub fn is_removed_in(&self, namespace: &Namespace<LeaderStore>, store: StoreNumber) -> bool {
+        is_removed(namespace, &self.leader.peers.view(), store)
     }
 
     /// The states of all stores, now.
@@ -107,6 +110,9 @@ impl Stores {
                 }
                 states.full.extend(self.is_full(store).then_some(store));
             }
+            let serving = states.health.keys().filter(|store| states.serves(**store));
+            states.runs =
+                Arc::new(serving.map(|store| (*store, namespace.store_record(*store).run)).collect());
             states.nodes = distinct_nodes(spaces.keys().copied());
             states.eligible = Topology::new(&spaces, Racks::of(&view));
             let mut latest = self.latest.lock();
@@ -120,8 +126,11 @@ impl Stores {
         let view = self.leader.peers.view();
 
         let record = namespace.store_record(store);
-        match view.node(store.node()).map(|_| self.health(namespace, &view, store)) {
-            None | Some((StoreHealth::Lost, _)) => false,
+        // A drain has the copies rebuilt at once, but the store is as likely to return as any other.
+        let delay_s = namespace.index.settings.rebuild_delay_s().into();
+        match (!is_removed(namespace, &view, store)).then(|| self.health(namespace, &view, store)) {
+            None => false,
+            Some((StoreHealth::Lost, away)) if away.as_secs() >= delay_s => false,
             Some((_, away)) if state_of(&record, &view, store) == StoreState::Failed => {
                 record.is_stalled || (record.has_lost_writes && away < self.leader.peers.hang_limit())
             }

@@ -4,6 +4,7 @@ mod giving_way;
 
 use super::leader::{FILES_PER_BATCH, Leader, logged};
 use super::rebuild::Rebuilder;
+use super::removals::Removals;
 use super::stores::Stores;
 use crate::host::now_ns;
 use crate::model::{Error, Inode, StorageSettings, StoreNumber, decode, record};
@@ -53,13 +54,19 @@ pub struct Trash {
     leader: Arc<Leader>,
     stores: Arc<Stores>,
     rebuilder: Arc<Rebuilder>,
+    removals: Arc<Removals>,
     /// Held while the trash gives way. For each store, it has the key at which the next search begins.
     searches: tokio::sync::Mutex<BTreeMap<StoreNumber, Vec<u8>>>,
 }
 
 impl Trash {
-    pub fn new(leader: Arc<Leader>, stores: Arc<Stores>, rebuilder: Arc<Rebuilder>) -> Trash {
-        Trash { leader, stores, rebuilder, searches: Default::default() }
+    pub fn new(
+        leader: Arc<Leader>,
+        stores: Arc<Stores>,
+        rebuilder: Arc<Rebuilder>,
+        removals: Arc<Removals>,
+    ) -> Trash {
+        Trash { leader, stores, rebuilder, removals, searches: Default::default() }
     }
 
     pub async fn serve(&self, call: TrashCall) -> Result<TrashResponse, Error> {

@@ -273,10 +273,13 @@ pub(crate) struct NodeRecord {
     /// same.
     #[prost(bool, tag = "21")]
     pub keeps_metadata: bool,
+    /// How often the store has returned with older contents.
+    #[prost(uint64, tag = "22")]
+    pub rollbacks: u64,
 }
 
 /// What is known of an object besides its inode. No cache lock covers it, so it can change while the file is written.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ObjectHistory {
     /// This field and the next are as in [`crate::rpc::Placement`].
     #[prost(uint64, tag = "1")]
@@ -293,12 +296,17 @@ pub(crate) struct ObjectHistory {
     #[prost(uint64, optional, tag = "5")]
     pub former_version: Option<u64>,
     /// A store whose copy was marked stale while the file was closed. Until the file is written, it has missed no
-    /// change.
+    /// change. Before format 6 there are no `notes`, and this is all that is known.
     #[prost(uint32, optional, tag = "6")]
     pub unchanged_on: Option<u32>,
     /// How often `may_differ` has been set. A comparison clears it only if this has not changed meanwhile.
     #[prost(uint64, tag = "7")]
     pub doubts: u64,
+    /// How often a copy has begun a new life, by a rebuild or by serving again.
+    #[prost(uint64, tag = "8")]
+    pub lives: u64,
+    #[prost(message, repeated, tag = "9")]
+    pub notes: Vec<super::CopyNote>,
 }
 
 impl ObjectHistory {
@@ -310,7 +318,7 @@ impl ObjectHistory {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct DamageRecord {
-    /// The start of the scrub step that found the damage.
+    /// The damage lies between this offset and the `end`.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     #[prost(string, tag = "2")]
@@ -319,6 +327,8 @@ pub(crate) struct DamageRecord {
     /// have lost its data.
     #[prost(uint64, tag = "3")]
     pub lost_before: u64,
+    #[prost(uint64, tag = "4")]
+    pub end: u64,
 }
 
 /// The background scrub. Times are seconds since 1970.

@@ -4,10 +4,12 @@
 //! Invariant: every object has a current copy.
 
 use super::file_groups::StaleMarks;
-use super::{Batch, Namespace, Store, read_record};
-use crate::model::{DamageRecord, Error, Inode, ObjectHistory, ObjectId, ObjectRef, StoreNumber, record};
+use super::{Batch, Namespace, Store, read_all, read_record};
+use crate::model::retention::Permit;
+use crate::model::{Error, Fork, Inode, Intact, ObjectHistory, ObjectId, ObjectRef, StoreNumber, record};
+use crate::rpc::LIVES_FORMAT;
 use prost::Message;
-use std::ops::Range;
+use rustix::io::Errno;
 
 /// An object with its copies, in order.
 #[derive(Clone, PartialEq)]
@@ -23,9 +25,9 @@ pub struct ObjectCopies {
 pub struct RebuiltCopy {
     pub object: ObjectId,
     pub target: StoreNumber,
-    /// The copies that the inode is to list.
-    pub listed: Vec<StoreNumber>,
-    /// The current copies that are not among them.
+    /// The copies that leave the inode's list.
+    pub unlisted: Vec<Permit>,
+    /// The current copies among them.
     pub dropped: Vec<StoreNumber>,
     pub history: ObjectHistory,
 }
@@ -62,6 +64,108 @@ impl<S: Store> Namespace<S> {
         (if inode.copies == 0 { self.index.settings.copies() } else { inode.copies }) as usize
     }
 
+    /// The stores with a stale copy of the object, listed or not.
+    pub(crate) fn marked_stores(&self, object: ObjectId) -> Result<Vec<StoreNumber>, Error> {
+        let marks = self.marks_of(object.ino)?.into_keys();
+        Ok(marks.filter(|(marked, _)| *marked == object).map(|(_, store)| store).collect())
+    }
+
+    /// Whether every leader keeps the notes on copies, and every primary announces its changes.
+    pub(crate) fn keeps_notes(&self) -> bool {
+        self.index.format >= LIVES_FORMAT
+    }
+
+    /// Notes that these copies, which become stale, have had every acknowledged change so far.
+    fn note_intact(&self, history: &mut ObjectHistory, object: ObjectId, stores: &[StoreNumber]) {
+        let (is_unsynced, version) = (self.index.unsynced.contains(object.ino), history.version);
+        if let Some(store) = stores.first() {
+            history.unchanged_on = (!is_unsynced).then_some(store.0);
+        }
+        #[cfg(test)]
+        if crate::sim::has(crate::sim::CanaryBug::DistrustsTouchedCopy) {
+            return;
+        }
+        for &store in stores.iter().filter(|_| self.keeps_notes()) {
+            let rollbacks = is_unsynced.then(|| self.store_record(store).rollbacks);
+            history
+                .edit(store, |note| note.intact = Some(Intact { version, rollbacks, ..Intact::default() }));
+        }
+    }
+
+    /// Outdates the orders for the copy on `store`, and drops the notes on copies that are gone.
+    fn note_life(
+        &self,
+        history: &mut ObjectHistory,
+        copies: &ObjectCopies,
+        store: StoreNumber,
+    ) -> Result<(), Error> {
+        if !history.notes.is_empty() {
+            let known = [&copies.listed[..], &self.marked_stores(copies.object.into())?].concat();
+            history.notes.retain(|note| known.contains(&StoreNumber(note.store)));
+        }
+        history.lives += u64::from(self.keeps_notes());
+        let born = history.lives;
+        history.edit(store, |note| {
+            note.born = born;
+            // Only a version tells an intact copy from one that is half made.
+            note.intact.take_if(|intact| intact.version == 0);
+        });
+        Ok(())
+    }
+
+    /// To be called before a rebuild overwrites the stale copy on `target`. EAGAIN if that may be the newer one.
+    pub(crate) fn begin_life(&mut self, object: ObjectId, target: StoreNumber) -> Result<(), Error> {
+        let (copies, mut history) = (self.copies_of(object)?.ok_or(Errno::NOENT)?, self.history(object)?);
+        (!history.note(target).may_be_newer()).then_some(()).ok_or(Errno::AGAIN)?;
+        self.note_life(&mut history, &copies, target)?;
+        self.update_history(object, |stored| *stored = history)
+    }
+
+    /// The copy on `store` goes on serving from `fork`, and has not been compared with the others.
+    pub(crate) fn note_fork(
+        &mut self,
+        object: ObjectId,
+        store: StoreNumber,
+        fork: Fork,
+    ) -> Result<(), Error> {
+        let Some(copies) = self.copies_of(object)?.filter(|_| self.keeps_notes()) else { return Ok(()) };
+        let marked = self.marked_stores(object)?;
+        self.update_history(object, |history| {
+            for other in copies.current.iter().chain(&marked) {
+                history.note_fork(*other, copies.current.contains(other), fork);
+            }
+            history.edit(store, |note| note.fork = None);
+        })
+    }
+
+    /// Marks all copies stale but the listed one on `store`, and makes an `update` of the history in the same batch.
+    pub(crate) fn make_only_current(
+        &mut self,
+        object: ObjectId,
+        store: StoreNumber,
+        update: impl FnOnce(&mut ObjectHistory),
+    ) -> Result<(), Error> {
+        let copies =
+            self.copies_of(object)?.filter(|copies| copies.listed.contains(&store)).ok_or(Errno::AGAIN)?;
+        let mut history =
+            ObjectHistory { former_version: None, is_contested: false, ..self.history(object)? };
+        let others = Vec::from_iter(copies.current.iter().copied().filter(|other| *other != store));
+        self.note_intact(&mut history, object, &others);
+        self.note_life(&mut history, &copies, store)?;
+        history.settle(store);
+        update(&mut history);
+        let mut rows = Batch::from_iter(
+            others.iter().map(|other| (record::stale_key(object, *other), Some(Vec::new()))),
+        );
+        rows.insert(record::stale_key(object, store), None);
+        rows.insert(record::object_key(record::HISTORIES, object), Some(history.encode_to_vec()));
+        // A later leader then fetches the size, even if this one does not get to it.
+        if !self.index.unsynced.contains(object.ino) {
+            rows.insert(record::refresh_key(object.ino), Some(record::CLOSED.into()));
+        }
+        self.commit(rows)
+    }
+
     /// Marks the copies on `stores`, listed or not, unless no other is current. True if they are stale now.
     pub(crate) fn mark_stale(&mut self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
         let current = self.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
@@ -74,14 +178,17 @@ impl<S: Store> Namespace<S> {
         if is_orphaned && self.index.unsynced.contains(object.ino) {
             self.update_history(object, |history| history.doubt_if(true))?;
         }
-        if let Some(store) = stores.iter().find(|store| current.contains(store)) {
-            let unchanged_on = (!self.index.unsynced.contains(object.ino)).then_some(store.0);
-            self.update_history(object, |history| history.unchanged_on = unchanged_on)?;
-        }
+        let mut history = self.history(object)?;
+        let leaving = Vec::from_iter(stores.iter().copied().filter(|store| current.contains(store)));
+        self.note_intact(&mut history, object, &leaving);
         let marks = self.marks_of(object.ino)?;
         let new = stores.iter().filter(|store| !marks.contains_key(&(object, **store)));
-        self.commit(new.map(|store| (record::stale_key(object, *store), Some(Vec::new()))).collect())
-            .map(|()| true)
+        let mut rows =
+            Batch::from_iter(new.map(|store| (record::stale_key(object, *store), Some(Vec::new()))));
+        if !leaving.is_empty() {
+            rows.insert(record::object_key(record::HISTORIES, object), Some(history.encode_to_vec()));
+        }
+        self.commit(rows).map(|()| true)
     }
 
     /// For objects of closed files, marks some of their current copies, which are lost, and the target of a rebuild. A
@@ -96,24 +203,32 @@ impl<S: Store> Namespace<S> {
             rows.extend(
                 lost.iter().chain(new).map(|store| (record::stale_key(object, *store), Some(Vec::new()))),
             );
-            if let Some(store) = lost.first() {
-                let history = ObjectHistory { unchanged_on: Some(store.0), ..self.history(object)? };
-                rows.insert(record::object_key(record::HISTORIES, object), Some(history.encode_to_vec()));
-            }
+            let mut history = self.history(object)?;
+            self.note_life(&mut history, copies, target)?;
+            self.note_intact(&mut history, object, lost);
+            rows.insert(record::object_key(record::HISTORIES, object), Some(history.encode_to_vec()));
         }
         self.commit(rows)
     }
 
     /// Makes the copies current. No client may cache their inodes.
     pub(crate) fn end_copies(&mut self, now: i64, copies: &[RebuiltCopy]) -> Result<(), Error> {
+        let after = |copy: &RebuiltCopy| {
+            let mut history = ObjectHistory { is_contested: false, ..copy.history.clone() };
+            history.settle(copy.target);
+            self.note_intact(&mut history, copy.object, &copy.dropped);
+            (history != copy.history).then(|| history.encode_to_vec())
+        };
+        let histories = Vec::from_iter(copies.iter().map(after));
         self.change(now, |change| {
-            for &RebuiltCopy { object, target, ref listed, ref dropped, history } in copies {
-                change.relist(object, |stores| stores.clone_from(listed))?;
+            for (&RebuiltCopy { object, target, ref unlisted, ref dropped, .. }, history) in
+                copies.iter().zip(histories)
+            {
+                change.relist(object, Some(target), unlisted)?;
                 change.erase(record::stale_key(object, target));
                 dropped.iter().for_each(|store| change.write(record::stale_key(object, *store), Vec::new()));
-                if history.is_contested {
-                    let history = ObjectHistory { is_contested: false, ..history };
-                    change.write(record::object_key(record::HISTORIES, object), history.encode_to_vec());
+                if let Some(history) = history {
+                    change.write(record::object_key(record::HISTORIES, object), history);
                 }
             }
             Ok(())
@@ -130,14 +245,34 @@ impl<S: Store> Namespace<S> {
         // A spare file, which has no name yet, has no data that a program could miss.
         if self.inode(object.ino)?.is_some_and(|inode| inode.is_wanted()) {
             self.update_history(object, |history| history.version = history.version.max(1))?;
-            self.set_damage(object, 0, "its only copy was in a store that has been replaced")?;
+            self.set_damage(object, 0..0, "its only copy was in a store that has been replaced")?;
         }
         Ok(())
     }
 
-    /// Removes the stale mark of a copy that is current again, or gone.
+    /// Removes the stale mark of a copy that has been rebuilt.
     pub(crate) fn unmark(&mut self, object: ObjectId, store: StoreNumber) -> Result<(), Error> {
+        self.update_history(object, |history| history.settle(store))?;
         self.commit(Batch::from([(record::stale_key(object, store), None)]))
+    }
+
+    /// Removes the stale marks of copies that are gone. Returns the objects whose damage may have gone with them.
+    pub(crate) fn forget_copies(&mut self, gone: &[Permit]) -> Result<Vec<ObjectId>, Error> {
+        let (histories, mut rows) =
+            (read_all(gone.iter().map(|copy| self.history(copy.object())))?, Batch::new());
+        for (copy, mut history) in gone.iter().zip(histories) {
+            rows.insert(record::stale_key(copy.object(), copy.store()), None);
+            // Any other note stays true, and goes with the next change of the history.
+            if history.note(copy.store()).may_be_newer() {
+                history.settle(copy.store());
+                rows.insert(
+                    record::object_key(record::HISTORIES, copy.object()),
+                    Some(history.encode_to_vec()),
+                );
+            }
+        }
+        self.commit(rows)?;
+        Ok(gone.iter().map(Permit::object).filter(|object| self.has_damage(*object)).collect())
     }
 
     pub(crate) fn history(&self, object: ObjectId) -> Result<ObjectHistory, Error> {
@@ -151,28 +286,11 @@ impl<S: Store> Namespace<S> {
         update: impl FnOnce(&mut ObjectHistory),
     ) -> Result<(), Error> {
         let old = self.history(object)?;
-        let mut new = old;
+        let mut new = old.clone();
         update(&mut new);
         if new == old || self.copies_of(object)?.is_none() {
             return Ok(());
         }
         self.put(&record::object_key(record::HISTORIES, object), &new)
-    }
-
-    pub(crate) fn set_damage(&mut self, object: ObjectId, offset: u64, what: &str) -> Result<(), Error> {
-        let damage = DamageRecord { offset, what: what.into(), lost_before: 0 };
-        if self.index.damaged.get(&object).is_some_and(|known| *known == damage || known.lost_before != 0)
-            || self.copies_of(object)?.is_none()
-        {
-            return Ok(());
-        }
-        self.put(&record::object_key(record::DAMAGE, object), &damage)
-    }
-
-    /// Clears the object's damage record if it lies in the intact range `whole`. The record holds the last damage that a
-    /// scrub found, so damage elsewhere would have replaced it by now.
-    pub(crate) fn clear_damage(&mut self, object: ObjectId, whole: Range<u64>) -> Result<(), Error> {
-        let is_gone = self.index.damaged.get(&object).is_some_and(|damage| whole.contains(&damage.offset));
-        self.commit(is_gone.then(|| (record::object_key(record::DAMAGE, object), None)).into_iter().collect())
     }
 }

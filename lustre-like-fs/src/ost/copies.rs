@@ -6,10 +6,11 @@ use super::object::ChangeOrder;
 use super::placement::{CachedPlacement, PlacementCache, PlacementEntry};
 use super::store::{OpenObject, SpaceClaim, Store};
 use super::streams::{Direction, StreamTable};
-use crate::model::{Extent, FILE_BYTES_MAX, ObjectId, ObjectRef, StoreNumber};
+use crate::model::{BLOCK, Extent, FILE_BYTES_MAX, ObjectId, ObjectRef, StoreNumber, sync_tag};
 use crate::peers::{Peers, Pool, WritePayload};
 use crate::rpc::{
     self, AllocateMode, MISDIRECTED, ObjectCall, ObjectRequest, ObjectResponse, Placement, PlacementRequest,
+    RepairBasis, Summarize,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -36,7 +37,7 @@ impl ObjectReplicator {
     /// Fails unless this server's copy is current.
     pub async fn require_current(&self, object: ObjectRef) -> Result<Arc<Placement>, ObjectError> {
         let (entry, local) = (self.placements.entry(object.into()), self.peers.local_store());
-        let known = entry.placement(&self.peers, object, false, |placement| placement.has(local)).await?;
+        let known = entry.placement(&self.peers, object.into(), |placement| placement.has(local)).await?;
         self.peers.lease().await;
         if known.placement.has(local) { Ok(known.placement) } else { Err(MISDIRECTED.into()) }
     }
@@ -50,13 +51,36 @@ impl ObjectReplicator {
         let is_primary = |placement: &Placement| placement.primary() == Some(self.peers.local_store());
         let will_do =
             |placement: &Placement| is_primary(placement) && self.fence.primary.is_current(placement.epoch);
-        let mut known = entry.placement(&self.peers, object, false, will_do).await?;
+        let mut known = entry.placement(&self.peers, object.into(), will_do).await?;
         if !is_primary(&known.placement) && known.placement.has(self.peers.local_store()) {
             self.store.get(known.placement.reference(object)).await?;
-            known = entry.placement(&self.peers, object, true, will_do).await?;
+            known = entry
+                .placement(&self.peers, PlacementRequest { takes_over: true, ..object.into() }, will_do)
+                .await?;
         }
         self.peers.lease().await;
         if is_primary(&known.placement) { Ok(known) } else { Err(MISDIRECTED.into()) }
+    }
+
+    /// Tells the leader of a change or sync that a stale copy is about to miss. Returns the placement for it.
+    async fn announce(
+        &self,
+        entry: &PlacementEntry,
+        request: &ObjectRequest,
+    ) -> Result<CachedPlacement, ObjectError> {
+        let mut notice = PlacementRequest::from(request.object);
+        if request.call == Some(ObjectCall::Sync(())) {
+            let own = self.store.get(request.object).await.ok().flatten();
+            notice.will_sync = Some(own.map_or(u64::MAX, |own| own.stamp().sequence));
+        } else {
+            notice.will_change = true;
+        }
+        let known = entry.placement(&self.peers, notice, |placement| !placement.is_watched()).await?;
+        if known.placement.primary() == Some(self.peers.local_store()) {
+            Ok(known)
+        } else {
+            Err(MISDIRECTED.into())
+        }
     }
 
     /// Applies a change or a sync to all copies, as their primary.
@@ -69,7 +93,14 @@ impl ObjectReplicator {
             (request.object, self.placements.entry(request.object.into()), self.peers.local_store());
         let (range, needs_space) = affected(&request, &payload)?;
         let _lock = entry.lock(range.clone()).await;
-        let known = self.require_primary(&entry, object).await?;
+        let mut known = self.require_primary(&entry, object).await?;
+        if known.placement.is_watched() {
+            // A change that is bound to fail must not cost the stale copy, which may be the only one that opens.
+            if known.placement.current.len() == 1 && request.call != Some(ObjectCall::Truncate(0)) {
+                self.store.get(known.placement.reference(object)).await?;
+            }
+            known = Box::pin(self.announce(&entry, &request)).await?;
+        }
         if let Some(rpc::Appender { node, sender }) = request.appender {
             self.peers.admit(base::NodeId(node), sender).map_err(|_| rpc::APPENDER_ENDED)?;
         }
@@ -84,10 +115,15 @@ impl ObjectReplicator {
             true => self.store.get_or_create(placement.reference(object)).await.ok(),
             false => self.store.get(placement.reference(object)).await.ok().flatten(),
         };
+        let latest = own.map_or(0, |own| own.stamp().sequence);
         if !matches!(request.call, Some(ObjectCall::Sync(()) | ObjectCall::RecordAppends(_))) {
             request.time = entry.next_time(request.time);
-            request.sequence = entry.next_sequence(own.map_or(0, |own| own.stamp().sequence));
+            request.sequence = entry.next_sequence(latest);
         }
+        let syncs = request.syncs || request.call == Some(ObjectCall::Sync(()));
+        request.lives = placement.lives;
+        request.sync_tag =
+            if syncs && placement.lives.is_some() { sync_tag(request.sequence.max(latest)) } else { 0 };
         let others: Vec<StoreNumber> = placement.stores().skip(1).collect();
         #[cfg(test)]
         let others =
@@ -137,7 +173,8 @@ impl ObjectReplicator {
         Ok(ObjectResponse { verifiers: placement.verifiers(object), ..response })
     }
 
-    /// Applies a change from the primary to this copy. A former primary's late change must not overwrite its successor's.
+    /// Applies a change from the primary to this copy. A former primary's late change must not overwrite its successor's,
+    /// and neither must one that was meant for an earlier life of this copy.
     pub async fn follow(
         &self,
         from: StoreNumber,
@@ -147,9 +184,18 @@ impl ObjectReplicator {
         let (object, entry, local) =
             (request.object, self.placements.entry(request.object.into()), self.peers.local_store());
         let is_follower = |placement: &Placement| {
-            placement.primary() == Some(from) && (placement.has(local) || placement.target() == Some(local))
+            let has_role = match request.basis.as_ref().map(|basis| basis.rebuild) {
+                Some(Some(rebuild)) => placement.rebuild == Some(rebuild),
+                Some(None) => placement.has(local),
+                None => placement.has(local) || placement.target() == Some(local),
+            };
+            let is_present = request.lives.is_none_or(|lives| placement.is_present_life(local, lives));
+            #[cfg(test)]
+            let is_present = is_present || crate::sim::has(crate::sim::CanaryBug::ObeysLateOrder);
+            placement.primary() == Some(from) && has_role && is_present
         };
-        let known = entry.placement(&self.peers, object, false, is_follower).await?;
+        let will_do = |placement: &Placement| is_follower(placement) && placement.lives >= request.lives;
+        let known = entry.placement(&self.peers, object.into(), will_do).await?;
         is_follower(&known.placement).then_some(()).ok_or(MISDIRECTED)?;
         request.object = if known.placement.has(local) {
             known.placement.reference(object)
@@ -157,6 +203,10 @@ impl ObjectReplicator {
             ObjectId::from(object).into()
         };
         let _lock = entry.lock_under(&known, affected(&request, &payload)?.0).await?;
+        if let Some(basis) = &request.basis {
+            let end = request.overwritten(payload.bytes.len() as u64).map_or(0, |range| range.end);
+            Box::pin(self.require_basis(object.into(), basis, end)).await?;
+        }
         let _admitted = match request.epoch {
             Some(epoch) => Some(self.fence.follower.admit(epoch).await.ok_or(MISDIRECTED)?),
             None => None,
@@ -164,18 +214,27 @@ impl ObjectReplicator {
         self.apply(request, payload.bytes, None).await
     }
 
-    /// Removes this server's copy. EAGAIN while a change is under way, which would create it again. That change may be
-    /// waiting for a silent store, and a removal that waited with it could come after the copy has been rebuilt.
-    pub async fn destroy(&self, object: ObjectRef) -> Result<(), ObjectError> {
-        self.placements.invalidate(object.into());
-        {
-            let entry = self.placements.entry(object.into());
-            let _lock = entry.try_lock(WHOLE).ok_or(Errno::AGAIN)?;
-            self.streams.lock().forget(object.into());
-            self.store.destroy(object).await?;
-        }
-        self.placements.forget_if_idle(object.into());
-        Ok(())
+    /// Fails unless the copy is still as a repair has found it. The repair writes up to `end`.
+    async fn require_basis(
+        &self,
+        object: ObjectId,
+        basis: &RepairBasis,
+        end: u64,
+    ) -> Result<(), ObjectError> {
+        // A copy that does not open has taken no change.
+        let Ok(Some(own)) = self.store.get(object.into()).await else { return Ok(()) };
+        let is_unchanged = own.stamp().sequence <= basis.sequence;
+        // A rebuild writes much, and is spared the second reading unless programs write too.
+        let holds = match basis.blocks.as_ref().filter(|_| !is_unchanged || basis.rebuild.is_none()) {
+            Some(Summarize { extent, digest }) => {
+                (extent.length <= rpc::TRANSFER_BYTES_MAX as u64).then_some(()).ok_or(Errno::INVAL)?;
+                let now = own.summarize(range_of(*extent)?).await?;
+                now.digest_of(0..(extent.length / BLOCK) as usize) == *digest
+                    && (is_unchanged || now.length >= Some(end))
+            }
+            None => is_unchanged,
+        };
+        Ok(holds.then_some(()).ok_or(rpc::OVERTAKEN)?)
     }
 
     /// If only some copies have the change, the others become stale, and the client has to send it again.
@@ -248,11 +307,13 @@ impl ObjectReplicator {
         bytes: Bytes,
         claim: Option<SpaceClaim<'_>>,
     ) -> Result<ObjectResponse, ObjectError> {
-        let ObjectRequest { object, checksums, time, sequence, grant, is_repair, syncs, call, .. } = request;
+        let ObjectRequest {
+            object, checksums, time, sequence, grant, is_repair, syncs, sync_tag, call, ..
+        } = request;
         let (store, grant, mut response) =
             (&*self.store, grant.unwrap_or_default(), ObjectResponse::default());
         match call.ok_or(Errno::NOSYS)? {
-            ObjectCall::Sync(()) => Box::pin(store.sync_changes(object)).await?,
+            ObjectCall::Sync(()) => Box::pin(store.sync_changes(object, sync_tag)).await?,
             ObjectCall::Write(offset) => {
                 response.length = bytes.len() as u64;
                 let range = range_of(Extent { offset, length: response.length })?;
@@ -270,7 +331,7 @@ impl ObjectReplicator {
                 let advice = self.streams.lock().record(object.into(), Direction::Write, range);
                 open.advise(advice).await?;
                 if syncs {
-                    Box::pin(store.sync_changes(object)).await?;
+                    Box::pin(store.sync_changes(object, sync_tag)).await?;
                     response.is_synced = true;
                 }
             }
@@ -298,6 +359,17 @@ impl ObjectReplicator {
         let changed = match call {
             ObjectCall::RecordAppends(history) => {
                 return save_history(store, &*store.get_or_create(object).await?, history).await;
+            }
+            ObjectCall::Destroy(_) => {
+                self.streams.lock().forget(object.into());
+                return store.destroy(object).await;
+            }
+            ObjectCall::Release(list) => {
+                let open = store.get(object).await?.ok_or(ObjectError::Missing)?;
+                for extent in list.extents {
+                    open.release_zeros(range_of(extent)?).await?;
+                }
+                open
             }
             ObjectCall::Prepare(length) => return store.salvage(object.into()).await?.resize(length).await,
             ObjectCall::MarkLost(lost) => {
@@ -341,7 +413,9 @@ impl ObjectReplicator {
             }
             _ => return Err(Errno::NOSYS.into()),
         };
-        changed.mark(mark).await;
+        // The end of a rebuild repeats the number of the latest change, which is no news to a copy that had it.
+        let sequence = if mark.sequence == changed.stamp().sequence { 0 } else { mark.sequence };
+        changed.mark(ChangeOrder { sequence, ..mark }).await;
         Ok(())
     }
 }

@@ -4,14 +4,15 @@
 //!  0               8              16           24              28
 //!  | stable length | intent start | intent end | tail checksum | checksum |                               little-endian
 //!  32              40             48           56              60         64
-//!  | version       | sequence     | mtime      | is changed    | checksum | 4 bytes for each block ...
+//!  | version       | sequence     | mtime      | flag and tag  | checksum | 4 bytes for each block ...
 //! ```
 //!
 //! Data and checksums reach the disk in any order. So the header, like a RAID write-intent bitmap, names the blocks where
 //! they may differ after a crash: those past the stable length, and those in the intent range. It is widened durably before
 //! such a write and narrowed after a sync. An empty file is a valid header: nothing is stable.
 //!
-//! The second line is the copy's [`VersionStamp`]. Format 2 has zeros there, and ignores it.
+//! The second line is the copy's [`VersionStamp`]. Format 2 has zeros there, and ignores it. Bit 0 of the word at 56
+//! says that the copy is changed, and from format 6 on the other 31 are the tag of its last sync.
 
 use crate::model::{BLOCK, checksum};
 use crate::rpc::VersionStamp;
@@ -73,13 +74,23 @@ pub struct TimedStamp {
 
 impl TimedStamp {
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
-        let VersionStamp { version, sequence, is_changed } = self.stamp;
-        encode_line([version, sequence, self.mtime.cast_unsigned(), is_changed.into()])
+        let VersionStamp { version, sequence, is_changed, sync_tag } = self.stamp;
+        encode_line([
+            version,
+            sequence,
+            self.mtime.cast_unsigned(),
+            (sync_tag << 1 | u32::from(is_changed)).into(),
+        ])
     }
 
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<TimedStamp> {
         let word = |index: usize| u64::from_le_bytes(bytes.as_chunks().0[index]);
-        let stamp = VersionStamp { version: word(0), sequence: word(1), is_changed: word(3) as u32 != 0 };
+        let stamp = VersionStamp {
+            version: word(0),
+            sequence: word(1),
+            is_changed: word(3) & 1 != 0,
+            sync_tag: word(3) as u32 >> 1,
+        };
         Some(TimedStamp { stamp, mtime: word(2).cast_signed() }).filter(|timed| timed.encode() == *bytes)
     }
 }
@@ -119,7 +130,8 @@ mod tests {
 
         #[test]
         fn so_does_a_stamp(version: u64, sequence: u64, mtime: i64, is_changed: bool, bit in 0..HEADER_BYTES * 8) {
-            let timed = TimedStamp { stamp: VersionStamp { version, sequence, is_changed }, mtime };
+            let sync_tag = crate::model::sync_tag(sequence);
+            let timed = TimedStamp { stamp: VersionStamp { version, sequence, is_changed, sync_tag }, mtime };
             let mut bytes = timed.encode();
             prop_assert_eq!(TimedStamp::decode(&bytes), Some(timed));
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -33,7 +33,7 @@ pub struct Object {
     pub checksums: SharedFile,
     disk: Arc<DiskIo>,
     state: RwLock<ObjectMetadata>,
-    /// Changed only under the write lock of the `state`, and read without waiting for it.
+    /// But for its tag, changed only under the write lock of the `state`, and read without waiting for it.
     stamp: Mutex<VersionStamp>,
     stamp_writer: Arc<sync::StampWriter>,
     /// The writes that wait for the lock of the `state`, oldest first.

@@ -4,7 +4,7 @@
 
 use super::ObjectError;
 use crate::host::now_ns;
-use crate::model::{ObjectId, ObjectRef};
+use crate::model::ObjectId;
 use crate::peers::Peers;
 use crate::rpc::{MISDIRECTED, MetadataCall, ObjectList, Placement, PlacementRequest};
 use futures_util::FutureExt;
@@ -102,14 +102,15 @@ impl PlacementEntry {
     pub async fn placement(
         &self,
         peers: &Peers,
-        object: ObjectRef,
-        takes_over: bool,
+        request: PlacementRequest,
         will_do: impl Fn(&Placement) -> bool,
     ) -> Result<CachedPlacement, ObjectError> {
         let cached = || {
             let state = self.state.lock();
-            let placement =
-                state.placement.clone().filter(|known| known.assigned >= object.assigned && will_do(known));
+            let placement = state
+                .placement
+                .clone()
+                .filter(|known| known.assigned >= request.object.assigned && will_do(known));
             placement
                 .map(|placement| CachedPlacement { placement, invalidations: state.invalidations })
                 .ok_or(state.invalidations)
@@ -123,14 +124,17 @@ impl PlacementEntry {
                 Ok(known) => return Ok(known),
                 Err(invalidations) => invalidations,
             };
-            let request = PlacementRequest { object, takes_over, ..PlacementRequest::default() };
-            let placement = Arc::new(peers.placement(request).await?);
+            let placement = Arc::new(peers.placement(request.clone()).await?);
             let mut state = self.state.lock();
             if state.invalidations == invalidations {
                 state.placement = is_told(peers, &placement).then(|| placement.clone());
                 return Ok(CachedPlacement { placement, invalidations });
             }
         }
+    }
+
+    pub fn invalidations(&self) -> u64 {
+        self.state.lock().invalidations
     }
 
     pub fn is_valid(&self, known: &CachedPlacement) -> bool {

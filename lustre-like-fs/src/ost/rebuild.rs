@@ -7,7 +7,8 @@ use super::placement::{CachedPlacement, PlacementEntry};
 use super::reconcile::{PIECE_BYTES, ReconcileTask};
 use crate::model::{Extent, ObjectId, ObjectRef, StoreNumber};
 use crate::rpc::{
-    MISDIRECTED, ObjectCall, ObjectList, ObjectRequest, ObjectResponse, RebuildAttempt, RebuildStep,
+    MISDIRECTED, OVERTAKEN, ObjectCall, ObjectList, ObjectRequest, ObjectResponse, RebuildAttempt,
+    RebuildStep, VersionStamp,
 };
 use bytes::Bytes;
 use rustix::io::Errno;
@@ -22,7 +23,8 @@ impl ObjectReplicator {
         if step.offset.is_none() {
             let _lock = entry.lock(WHOLE).await;
             let known = self.require_rebuild(&entry, object, step.rebuild).await?;
-            response.offset = self.prepare(known.placement.reference(object), target).await?.then_some(0);
+            response.offset =
+                self.prepare(known.placement.reference(object), step.rebuild).await?.then_some(0);
             if response.offset.is_none() {
                 return Ok(response);
             }
@@ -43,6 +45,7 @@ impl ObjectReplicator {
             let outcome = self.reconcile(&task).await?;
             let failure = outcome.broken.first().map(|(_, fault)| fault.clone());
             (response.offset, response.length) = (outcome.next, response.length + outcome.compared);
+            response.omits_copy |= outcome.omits_copy;
             self.conclude_piece(&task, outcome, &mut response.damage).await?;
             failure.map_or(Ok(()), Err)?;
         }
@@ -53,24 +56,24 @@ impl ObjectReplicator {
     }
 
     /// Gives the target the length of this copy. False if the object was never written, and the target has nothing now.
-    async fn prepare(&self, object: ObjectRef, target: StoreNumber) -> Result<bool, ObjectError> {
-        let (copy, source) = (ObjectRef::from(ObjectId::from(object)), self.store.get(object).await?);
-        let theirs = self.peers.store(target, ObjectCall::Stat(ObjectList::of([copy]))).await?.stamps.pop();
-        if theirs
-            .is_some_and(|theirs| theirs.version > source.as_ref().map_or(0, |source| source.stamp().version))
-        {
+    async fn prepare(&self, object: ObjectRef, rebuild: RebuildAttempt) -> Result<bool, ObjectError> {
+        let (target, source) = (StoreNumber(rebuild.target), self.store.get(object).await?);
+        let theirs = self.stamp_of_target(object, rebuild).await?;
+        if theirs.version > source.as_ref().map_or(0, |source| source.stamp().version) {
             return Err(ObjectError::Other(format!(
                 "the copy on node {target} is newer than the current one, so it is kept"
             )));
         }
-        let destroy = || self.peers.store(target, ObjectCall::Destroy(ObjectList::of([copy])));
-        let Some(source) = source else { return Ok(destroy().await.map(|_| false)?) };
+        let nothing = Bytes::new().into();
+        let send =
+            |call| self.apply_on(target, rebuild.order(object.into(), theirs.sequence, call), &nothing);
+        let destroy = || send(ObjectCall::Destroy(ObjectList::of([ObjectId::from(object).into()])));
+        let Some(source) = source else { return destroy().await.map(|_| false) };
         #[cfg(test)]
         if crate::sim::has(crate::sim::CanaryBug::EmptiesTarget) {
             destroy().await?;
         }
-        let (length, nothing) = (source.length().await, Bytes::new().into());
-        let send = |call| self.apply_on(target, ObjectRequest::new(copy, call), &nothing);
+        let length = source.length().await;
         match send(ObjectCall::Prepare(length)).await {
             // The target runs format 2, which lacks this call.
             Err(ObjectError::System(Errno::NOSYS)) => {
@@ -79,6 +82,15 @@ impl ObjectReplicator {
             }
             prepared => prepared.map(|_| true),
         }
+    }
+
+    async fn stamp_of_target(
+        &self,
+        object: ObjectRef,
+        rebuild: RebuildAttempt,
+    ) -> Result<VersionStamp, ObjectError> {
+        let stat = ObjectCall::Stat(ObjectList::of([ObjectId::from(object).into()]));
+        Ok(self.peers.store(StoreNumber(rebuild.target), stat).await?.stamps.pop().unwrap_or_default())
     }
 
     /// Sends the target the object's length, mtime, sequence number, append history and allocation, and syncs it.
@@ -93,15 +105,31 @@ impl ObjectReplicator {
         let source = self.store.get(known.placement.reference(object)).await?.ok_or(ObjectError::Missing)?;
         let (stat, copy) = (source.stat(object.stripe).await?, ObjectRef::from(ObjectId::from(object)));
         let send = |request| self.apply_on(StoreNumber(rebuild.target), request, &nothing);
-        let truncate = ObjectRequest::new(copy, ObjectCall::Truncate(stat.length));
-        send(ObjectRequest { time: stat.mtime, sequence: source.stamp().sequence, ..truncate }).await?;
+        let (own, time) = (source.stamp(), stat.mtime);
+        let truncate = |theirs| {
+            let order = rebuild.order(object.into(), theirs, ObjectCall::Truncate(stat.length));
+            send(ObjectRequest { time, sequence: own.sequence, ..order })
+        };
+        let mut theirs = own.sequence;
+        match truncate(theirs).await {
+            // The target has the number of a change that was never acknowledged.
+            Err(ObjectError::System(OVERTAKEN)) => {
+                theirs = self.stamp_of_target(object, rebuild).await?.sequence;
+                truncate(theirs).await?
+            }
+            truncated => truncated?,
+        };
         let history = load_history(&self.store, &source).await?;
         // The truncation has cleared the target's.
         if !history.is_empty() {
-            send(ObjectRequest::new(copy, ObjectCall::RecordAppends(history))).await?;
+            send(rebuild.order(object.into(), theirs, ObjectCall::RecordAppends(history))).await?;
         }
         drop(lock);
-        send(ObjectRequest::new(copy, ObjectCall::Sync(()))).await?;
+        send(ObjectRequest {
+            sync_tag: source.stamp().sync_tag,
+            ..ObjectRequest::new(copy, ObjectCall::Sync(()))
+        })
+        .await?;
         match Box::pin(self.copy_allocation(entry, object, rebuild, &source)).await {
             Err(ObjectError::System(cause))
                 if cause == Errno::OPNOTSUPP || (cause == Errno::NOSPC && !requires_space) =>

@@ -9,8 +9,8 @@ use super::summary::{self, BlockVerdict, CopyTrust};
 use crate::model::{BLOCK, Error, Extent, ObjectId, ObjectRef, StoreNumber, checksum};
 use crate::peers::RemoteAccessGuard;
 use crate::rpc::{
-    Damage, ExtentSummary, MarkLost, ObjectCall, ObjectList, ObjectRequest, ObjectResponse, Placement,
-    Summarize, TRANSFER_BYTES_MAX,
+    Damage, ExtentSummary, MarkLost, OVERTAKEN, ObjectCall, ObjectList, ObjectRequest, ObjectResponse,
+    Placement, RepairBasis, Summarize, TRANSFER_BYTES_MAX,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -29,6 +29,24 @@ pub struct ReconcileTask<'a> {
     pub primary_wins: bool,
     /// The stale copy that is to be made the same.
     pub target: Option<StoreNumber>,
+}
+
+impl ReconcileTask<'_> {
+    /// An order that is valid only while the copy, or these `blocks` of the piece, are as its summary says.
+    fn order(&self, copy: &CopySummary, blocks: Option<Range<usize>>, call: ObjectCall) -> ObjectRequest {
+        let blocks = blocks
+            .map(|blocks| Summarize { extent: self.part(&blocks), digest: copy.summary.digest_of(blocks) });
+        let rebuild = self.placement.rebuild.filter(|_| self.target == Some(copy.holder));
+        let basis = RepairBasis { rebuild, sequence: copy.summary.stamp.sequence, blocks };
+        ObjectRequest { lives: self.placement.lives, ..ObjectRequest::repair(self.object, basis, call) }
+    }
+
+    fn part(&self, blocks: &Range<usize>) -> Extent {
+        Extent {
+            offset: self.extent.offset + blocks.start as u64 * BLOCK,
+            length: blocks.len() as u64 * BLOCK,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -86,7 +104,9 @@ impl ObjectReplicator {
             for holder in others {
                 let summary =
                     self.summary_of(holder, ObjectId::from(task.object).into(), task.extent, None).await;
-                copies.extend(summary.ok().flatten().map(|summary| stale_copy(holder, summary, &copies[0])));
+                copies.extend(
+                    summary.ok().flatten().map(|summary| stale_copy(task, holder, summary, &copies[0])),
+                );
             }
             verdicts = judge_all(&copies, count);
         }
@@ -142,7 +162,7 @@ impl ObjectReplicator {
         }
         if let Some(holder) = task.target.filter(|_| !copies.is_empty()) {
             let summary = ask(holder, ObjectId::from(object).into()).await?.ok_or(Errno::NOTCONN)?;
-            copies.push(stale_copy(holder, summary, &copies[0]));
+            copies.push(stale_copy(task, holder, summary, &copies[0]));
         }
         Ok(copies)
     }
@@ -162,12 +182,16 @@ impl ObjectReplicator {
         else {
             return;
         };
-        let resize = ObjectRequest::new(task.object, ObjectCall::Prepare(wanted));
+        let resize = task.order(other, None, ObjectCall::Prepare(wanted));
         let repaired = task.repairs
             && task.primary_wins
             && self.apply_on(other.holder, resize, &Bytes::new().into()).await.is_ok();
         if repaired {
-            other.summary.blocks.truncate(first.summary.blocks.len());
+            // Its last block has changed with its length.
+            match self.summary_of(other.holder, task.object, task.extent, None).await {
+                Ok(Some(summary)) => other.summary = summary,
+                _ => other.summary.blocks.truncate(first.summary.blocks.len()),
+            }
         }
         let what = format!("it has {found} bytes, and the copy on node {} has {wanted}", first.holder);
         outcome.damage.push(Damage { store: other.holder.0, what, repaired, is_conflict: !repaired });
@@ -235,7 +259,7 @@ impl ObjectReplicator {
             at = blocks.end;
             match run[0] {
                 BlockRepair::From(source) if offset < end => {
-                    let mut bytes = match self.fetch(task, &copies[source], blocks).await {
+                    let mut bytes = match self.fetch(task, &copies[source], blocks.clone()).await {
                         Err(_) if !is_target => {
                             is_complete = false;
                             continue;
@@ -251,20 +275,26 @@ impl ObjectReplicator {
                         checksums,
                         time,
                         is_repair: true,
-                        ..ObjectRequest::new(task.object, ObjectCall::Write(offset))
+                        ..task.order(copy, Some(blocks), ObjectCall::Write(offset))
                     };
-                    self.apply_on(copy.holder, write, &self.buffers.share(bytes)).await?;
+                    match self.apply_on(copy.holder, write, &self.buffers.share(bytes)).await {
+                        // An earlier attempt at this order may have done it.
+                        Err(ObjectError::System(OVERTAKEN)) if !is_target => is_complete = false,
+                        written => drop(written?),
+                    }
                 }
                 BlockRepair::Lost if is_target => {
                     let unfit = |at| match copies[0].summary.block(at).stored {
                         stored if stored == copy.summary.block(at).actual => !stored,
                         stored => stored,
                     };
-                    let lost =
-                        MarkLost { first_block: offset / BLOCK, checksums: blocks.map(unfit).collect() };
+                    let lost = MarkLost {
+                        first_block: offset / BLOCK,
+                        checksums: blocks.clone().map(unfit).collect(),
+                    };
                     self.apply_on(
                         copy.holder,
-                        ObjectRequest::new(task.object, ObjectCall::MarkLost(lost)),
+                        task.order(copy, Some(blocks), ObjectCall::MarkLost(lost)),
                         &nothing,
                     )
                     .await?;
@@ -285,10 +315,7 @@ impl ObjectReplicator {
         source: &CopySummary,
         blocks: Range<usize>,
     ) -> Result<Bytes, ObjectError> {
-        let extent = Extent {
-            offset: task.extent.offset + blocks.start as u64 * BLOCK,
-            length: blocks.len() as u64 * BLOCK,
-        };
+        let extent = task.part(&blocks);
         let (_, mut bytes) = self
             .read_from(source.holder, ObjectId::from(task.object).into(), ObjectCall::Read(extent))
             .await?;
@@ -328,9 +355,22 @@ pub async fn summarize(
     Ok(if is_same { ExtentSummary { is_same, blocks: Vec::new(), ..summary } } else { summary })
 }
 
-fn stale_copy(holder: StoreNumber, summary: ExtentSummary, current: &CopySummary) -> CopySummary {
+fn stale_copy(
+    task: &ReconcileTask<'_>,
+    holder: StoreNumber,
+    summary: ExtentSummary,
+    current: &CopySummary,
+) -> CopySummary {
     let stamp = summary.stamp;
-    let is_complete = stamp == current.summary.stamp && stamp.version != 0 && !stamp.is_changed;
+    let (theirs, note) =
+        (current.summary.stamp, task.placement.notes.iter().find(|note| note.store == holder.0));
+    // A file that was only opened gets a new version too.
+    let has_version = (stamp.version == theirs.version && !theirs.is_changed)
+        || note
+            .and_then(|note| note.intact)
+            .is_some_and(|intact| stamp.version >= intact.version && stamp.sequence != 0);
+    let is_complete =
+        has_version && stamp.sequence == theirs.sequence && stamp.version != 0 && !stamp.is_changed;
     CopySummary { holder, trust: if is_complete { CopyTrust::Complete } else { CopyTrust::Stale }, summary }
 }
 

@@ -16,16 +16,12 @@ impl ObjectReplicator {
             let extent = Extent { offset, length: left.min(PIECE_BYTES) };
             let _lock = entry.lock(offset..offset + extent.length).await;
             let placement = &self.require_current(object).await?;
+            // The order may be late, and the copies may differ for another reason by now.
+            let primary_wins =
+                scrub.primary_wins && self.peers.placement(object.into()).await?.primary_wins != Some(false);
             // Only the primary repairs: no other copy has the lock that orders writes.
             let repairs = scrub.repairs && placement.primary() == Some(self.peers.local_store());
-            let task = ReconcileTask {
-                object,
-                placement,
-                extent,
-                repairs,
-                primary_wins: scrub.primary_wins,
-                target: None,
-            };
+            let task = ReconcileTask { object, placement, extent, repairs, primary_wins, target: None };
             let outcome = self.reconcile(&task).await?;
             (response.offset, left) = (outcome.next, left - extent.length);
             response.length += outcome.compared;

@@ -5,6 +5,7 @@ use super::append::AppendSequencer;
 use super::copies::{ObjectReplicator, range_of};
 use super::disk::in_groups;
 use super::object::ReadResult;
+use super::removal::Removal;
 use super::store::Store;
 use super::streams::{Direction, StreamTable};
 use super::{ObjectError, reconcile};
@@ -358,6 +359,11 @@ impl ObjectServer {
                     None => extent.length,
                 }
             }
+            ObjectCall::Allocation(offset) => {
+                if let Some(open) = store.get(object).await? {
+                    response.extents = super::allocation::next_extents(&open, offset).await?;
+                }
+            }
             ObjectCall::FindAppend(operation) => {
                 drop(self.appends.turn_after_appends(object.ino).await);
                 if let Some(first) = store.get(object).await? {
@@ -379,19 +385,12 @@ impl ObjectServer {
                 )
                 .await;
             }
-            ObjectCall::Destroy(list) => {
-                for &object in &list.objects {
-                    response.stats.push(match copies.destroy(object).await {
-                        // The leader takes this state for a copy that is left, and comes back for it.
-                        Err(ObjectError::System(Errno::AGAIN)) if list.objects.len() > 1 => {
-                            ObjectStat { state: ObjectState::Lost.into(), ..ObjectStat::default() }
-                        }
-                        result => result.map(|()| ObjectStat::default())?,
-                    });
-                }
+            // With a basis it comes from the primary of a rebuild, for an object that was never written.
+            ObjectCall::Destroy(list) if request.basis.is_none() => {
+                return copies.remove(list, Removal::Destroy).await;
             }
             ObjectCall::Inventory(part) => response.objects = store.inventory(part as u8).await?,
-            ObjectCall::SetAside(list) => store.set_aside(&list.objects).await?,
+            ObjectCall::SetAside(list) => return copies.remove(list, Removal::SetAside).await,
             ObjectCall::SyncStore(()) => store.sync_open().await.and(store.sync_inherited().await)?,
             ObjectCall::Probe(()) => match store.superblock.probe().await {
                 Err(error) if error.errno() == Errno::NOSPC => {}
@@ -405,7 +404,10 @@ impl ObjectServer {
             _ if request.is_direct => {
                 return copies.follow(sender_of(from, &request), request, Bytes::new().into()).await;
             }
-            ObjectCall::Prepare(_) | ObjectCall::MarkLost(_) => return Err(Errno::INVAL.into()),
+            ObjectCall::Prepare(_)
+            | ObjectCall::MarkLost(_)
+            | ObjectCall::Destroy(_)
+            | ObjectCall::Release(_) => return Err(Errno::INVAL.into()),
             ObjectCall::Truncate(_) => return self.appends.truncate(copies, request).await,
             _ => return copies.change(request, Bytes::new().into()).await,
         }

@@ -34,12 +34,19 @@ impl ExtentSummary {
     }
 
     pub fn digest(&self) -> Vec<u8> {
-        let words = |block: &BlockChecksums| {
+        self.digest_of(0..self.blocks.len())
+    }
+
+    pub fn digest_of(&self, blocks: std::ops::Range<usize>) -> Vec<u8> {
+        let words = |block: BlockChecksums| {
             [block.high, block.low, block.stored.into(), block.is_unreadable.into()].map(u64::to_le_bytes)
         };
-        digest(&SHA256, self.blocks.iter().map(words).collect::<Vec<_>>().as_flattened().as_flattened())
-            .as_ref()
-            .to_vec()
+        digest(
+            &SHA256,
+            blocks.map(|at| words(self.block(at))).collect::<Vec<_>>().as_flattened().as_flattened(),
+        )
+        .as_ref()
+        .to_vec()
     }
 }
 

@@ -6,7 +6,7 @@ use super::admin::SurveyRequest;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StoresRequest {
-    #[prost(oneof = "StoresCall", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "StoresCall", tags = "1, 2, 3, 4, 5, 6")]
     pub call: Option<StoresCall>,
 }
 
@@ -24,6 +24,9 @@ pub enum StoresCall {
     Survey(StoresSurvey),
     #[prost(message, tag = "5")]
     Configure(StorageChanges),
+    /// A step of a survey that makes the copies on these stores current, wherever the operator has a choice.
+    #[prost(message, tag = "6")]
+    UseCopy(StoresSurvey),
 }
 
 /// A step of a survey of only the files that have a copy on some stores. These stand for the request's node.

@@ -17,7 +17,7 @@ pub struct MetadataRequest {
     pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80, 81, 82, 83, 90"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80, 81, 82, 83, 84, 90"
     )]
     pub call: Option<MetadataCall>,
     /// The cache protocol's part of a request from a caching client.
@@ -143,6 +143,9 @@ pub enum MetadataCall {
     /// The placements of these objects; an empty one for each that is about to change.
     #[prost(message, tag = "83")]
     Placements(ObjectList),
+    /// A store asks whether it may remove these copies, which it has locked.
+    #[prost(message, tag = "84")]
+    MayRemove(RemovalRequest),
 }
 
 /// Gives a FIFO the host `to` if its host is `from`. The reply has the attributes either way.
@@ -283,6 +286,27 @@ pub struct PlacementRequest {
     /// The disk of the sender's store.
     #[prost(uint32, tag = "5")]
     pub disk: u32,
+    /// The primary is about to change an object whose placement [`Placement::is_watched`].
+    #[prost(bool, tag = "6")]
+    pub will_change: bool,
+    /// The same for a sync of the changes up to this sequence number.
+    #[prost(uint64, optional, tag = "7")]
+    pub will_sync: Option<u64>,
+}
+
+impl From<ObjectRef> for PlacementRequest {
+    fn from(object: ObjectRef) -> PlacementRequest {
+        PlacementRequest { object, ..PlacementRequest::default() }
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RemovalRequest {
+    /// The disk of the sender's store.
+    #[prost(uint32, tag = "1")]
+    pub disk: u32,
+    #[prost(message, required, tag = "2")]
+    pub list: ObjectList,
 }
 
 /// The stores that have the current copies of an object.
@@ -303,7 +327,7 @@ pub struct Placement {
     /// How often all copies may have lost writes that were not synced.
     #[prost(uint64, tag = "5")]
     pub losses: u64,
-    /// The other copies that the inode lists. They may have a block that the current ones have lost.
+    /// The stale copies. They may have a block that the current ones have lost.
     #[prost(uint32, repeated, tag = "6")]
     pub stale: Vec<u32>,
     /// A current copy is in service, or expected back.
@@ -315,9 +339,29 @@ pub struct Placement {
     /// The latest snapshot of the filesystem when this was sent.
     #[prost(uint64, tag = "9")]
     pub epoch: u64,
+    /// How often a copy has begun a new life; absent before format 6.
+    #[prost(uint64, optional, tag = "10")]
+    pub lives: Option<u64>,
+    #[prost(message, repeated, tag = "11")]
+    pub notes: Vec<crate::model::CopyNote>,
+    /// A scrub may make copies that differ like the primary. An older leader does not tell.
+    #[prost(bool, optional, tag = "12")]
+    pub primary_wins: Option<bool>,
 }
 
 impl Placement {
+    /// Whether the leader has to hear of a change before it is made, because a note on some copy would become untrue.
+    pub fn is_watched(&self) -> bool {
+        self.notes
+            .iter()
+            .any(|note| note.intact.is_some() || (note.fork.is_some() && self.current.contains(&note.store)))
+    }
+
+    /// Whether a request with this count of `lives` is meant for the present life of the copy on `store`.
+    pub fn is_present_life(&self, store: StoreNumber, lives: u64) -> bool {
+        self.notes.iter().all(|note| note.store != store.0 || note.born <= lives)
+    }
+
     pub fn stores(&self) -> impl Iterator<Item = StoreNumber> {
         self.current.iter().copied().map(StoreNumber)
     }
@@ -456,6 +500,9 @@ pub struct MetadataResponse {
     /// After `Placements`, in order.
     #[prost(message, repeated, tag = "66")]
     pub placements: Vec<Placement>,
+    /// After `MayRemove`, in the same order.
+    #[prost(bool, repeated, tag = "67")]
+    pub permitted: Vec<bool>,
     /// After `Describe`.
     #[prost(message, optional, boxed, tag = "63")]
     pub inode: Option<Box<crate::model::Inode>>,

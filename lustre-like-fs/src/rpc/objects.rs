@@ -74,9 +74,18 @@ pub struct ObjectRequest {
     /// With a write that is a part of an append. An older store ignores this.
     #[prost(message, optional, tag = "104")]
     pub appender: Option<Appender>,
+    /// From the primary: [`super::Placement::lives`]. A copy whose life has begun later refuses the request.
+    #[prost(uint64, optional, tag = "105")]
+    pub lives: Option<u64>,
+    /// From the primary, with a repair.
+    #[prost(message, optional, boxed, tag = "106")]
+    pub basis: Option<Box<super::RepairBasis>>,
+    /// From the primary, with a sync: the copy's new [`VersionStamp::sync_tag`], unless it is 0.
+    #[prost(uint32, tag = "107")]
+    pub sync_tag: u32,
     #[prost(
         oneof = "ObjectCall",
-        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 73, 76, 103"
+        tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 73, 76, 77, 78, 103"
     )]
     pub call: Option<ObjectCall>,
 }
@@ -102,6 +111,11 @@ pub struct CopyVoucher {
 impl ObjectRequest {
     pub fn new(object: ObjectRef, call: ObjectCall) -> ObjectRequest {
         ObjectRequest { object, call: Some(call), ..ObjectRequest::default() }
+    }
+
+    /// A primary's order to repair a copy.
+    pub fn repair(object: ObjectRef, basis: super::RepairBasis, call: ObjectCall) -> ObjectRequest {
+        ObjectRequest { basis: Some(Box::new(basis)), ..ObjectRequest::new(object, call) }
     }
 
     /// The bytes of the object that it replaces, with a payload of this length.
@@ -204,18 +218,38 @@ pub enum ObjectCall {
     /// Returns how many of these bytes have no blocks yet.
     #[prost(message, tag = "76")]
     Unallocated(Extent),
+    /// Returns the next extents that have space, from this offset on.
+    #[prost(uint64, tag = "77")]
+    Allocation(u64),
+    /// To the target of a rebuild: free the space of the zeros in these extents. No byte changes.
+    #[prost(message, tag = "78")]
+    Release(super::ExtentList),
 }
 
 impl ObjectCall {
     /// Whether any current copy can answer this call.
     pub fn is_read_only(&self) -> bool {
-        use ObjectCall::{FindAppend, Read, SeekData, SeekHole, Stat, Unallocated};
-        matches!(self, Read(_) | SeekData(_) | SeekHole(_) | Stat(_) | FindAppend(_) | Unallocated(_))
+        use ObjectCall::{Allocation, FindAppend, Read, SeekData, SeekHole, Stat, Unallocated};
+        matches!(
+            self,
+            Read(_) | SeekData(_) | SeekHole(_) | Stat(_) | FindAppend(_) | Unallocated(_) | Allocation(_)
+        )
     }
 
     /// Whether a client's call changes the object. A sync does not, but goes to all copies.
     pub fn is_change(&self) -> bool {
         !self.is_read_only() && *self != ObjectCall::Sync(())
+    }
+}
+
+impl RebuildAttempt {
+    /// An order that the target obeys only during this attempt, and unless it has a change after `sequence`.
+    pub fn order(self, object: crate::model::ObjectId, sequence: u64, call: ObjectCall) -> ObjectRequest {
+        ObjectRequest::repair(
+            object.into(),
+            super::RepairBasis { rebuild: Some(self), sequence, blocks: None },
+            call,
+        )
     }
 }
 
@@ -372,9 +406,12 @@ pub struct ObjectResponse {
     /// The append has to be sent again, but no attempt at it has got a place. So the next does not count as resent.
     #[prost(bool, tag = "101")]
     pub is_unplaced: bool,
-    /// After `Scrub`: a current copy could not be reached. An older store does not tell.
+    /// After `Scrub` or `Rebuild`: a current copy could not be reached. An older store does not tell.
     #[prost(bool, tag = "102")]
     pub omits_copy: bool,
+    /// After `Allocation`.
+    #[prost(message, repeated, tag = "103")]
+    pub extents: Vec<Extent>,
 }
 
 impl Response for ObjectResponse {

@@ -1,6 +1,13 @@
 //! Between the servers of an object's copies, while they compare and repair them.
 
 use crate::model::Extent;
+pub use crate::model::VersionStamp;
+use rustix::io::Errno;
+
+/// The answer to a repair whose [`RepairBasis`] no longer holds.
+pub const OVERTAKEN: Errno = Errno::STALE;
+/// The most extents in one message.
+pub const EXTENTS_MAX: usize = 256;
 
 /// Asks for an [`ExtentSummary`] of whole blocks.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -48,18 +55,24 @@ pub struct BlockChecksums {
     pub is_unreadable: bool,
 }
 
-/// How new a copy is. It is stored with its checksums.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct VersionStamp {
-    /// The version, assigned by the metadata server and stored only after a sync. The copy has every change acknowledged before it was assigned.
-    #[prost(uint64, tag = "1")]
-    pub version: u64,
-    /// The primary's number of the latest change. It is synced together with that change.
+/// The state of a copy for which a repair is meant. The copy refuses it with [`OVERTAKEN`] if it has changed since.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RepairBasis {
+    /// The rebuild of which the copy is the target; absent for a current copy.
+    #[prost(message, optional, tag = "1")]
+    pub rebuild: Option<RebuildAttempt>,
+    /// The latest change that the copy had.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
-    /// There was a change after the `version`.
-    #[prost(bool, tag = "3")]
-    pub is_changed: bool,
+    /// The blocks that are replaced. With these, changes elsewhere in the object do not matter.
+    #[prost(message, optional, tag = "3")]
+    pub blocks: Option<Summarize>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ExtentList {
+    #[prost(message, repeated, tag = "1")]
+    pub extents: Vec<Extent>,
 }
 
 /// Blocks that no copy has. They get these checksums, so that reading them fails, and keep their bytes.

@@ -4,13 +4,15 @@ use crate::model::{DiskNumber, DiskSpace, StoreNumber};
 use base::NodeId;
 
 /// The on-disk format that this build can keep. It takes effect once every node has registered with it.
-pub const FORMAT: u32 = 5;
+pub const FORMAT: u32 = 6;
 /// The format that brought versions of objects, range locks, quotas and the scrub.
 pub const VERSIONS_FORMAT: u32 = 3;
 /// The format that brought several disks on a node.
 pub const DISKS_FORMAT: u32 = 4;
 /// The format that brought former quota trees, and records of the holes and the damage in snapshots.
 pub const CUTS_FORMAT: u32 = 5;
+/// The format that brought the lives of copies, the notes on them, and the tags of syncs.
+pub const LIVES_FORMAT: u32 = 6;
 
 /// An object server and its store.
 #[derive(Clone, Copy, PartialEq, prost::Message)]

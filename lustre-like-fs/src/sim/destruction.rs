@@ -3,8 +3,8 @@
 use super::faults::await_health;
 use super::workload::Model;
 use super::world::World;
-use crate::model::{ObjectId, ObjectState, checksum};
-use crate::rpc::{MetadataCall, ObjectCall, ObjectList, ObjectRequest, PlacementRequest};
+use crate::model::{EntryName, ObjectId, ObjectState, ROOT, checksum};
+use crate::rpc::{MetadataCall, NamespaceOp, ObjectCall, ObjectList, ObjectRequest, PlacementRequest};
 use rustix::io::Errno;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -36,13 +36,18 @@ pub async fn run(seed: u64) -> u64 {
     let meanwhile = async {
         sleep(Duration::from_millis(500)).await;
         assert_eq!(state().await, ObjectState::Present);
+        client.call(MetadataCall::Close(client.handle(ino, 1))).await.unwrap();
+        let unlink = NamespaceOp::Unlink(EntryName { parent: ROOT, name: "file".into() });
+        client.change(client.caller(0, 0), unlink).await.unwrap();
+        sleep(Duration::from_millis(500)).await;
+        assert_eq!(state().await, ObjectState::Present, "the purge does not wait for the write");
         assert_eq!(destroy(vec![object]).await.unwrap_err().errno(), Errno::AGAIN);
         let stats = destroy(vec![object, ObjectId { ino, stripe: 1 }.into()]).await.unwrap().stats;
         assert_eq!(Vec::from_iter(stats.iter().map(|stat| stat.state() == ObjectState::Lost)), [true, false]);
         world.network.0.lock().broken.clear();
     };
     tokio::join!(write, meanwhile);
-    destroy(vec![object]).await.unwrap();
+    sleep(Duration::from_secs(10)).await;
     assert_eq!(state().await, ObjectState::Absent, "space leaks");
     world.network.trace()
 }

@@ -33,15 +33,16 @@ pub struct Commits {
     entry_due: Notify,
     /// The latest committed batch; `None` once stopped.
     committed: watch::Sender<Option<BatchNumber>>,
+    has_stopped: Notify,
     leads_until: Mutex<Duration>,
     renewal_due: Notify,
 }
 
 impl Commits {
     pub fn new(log: Box<dyn LeaderLog>, base: u64, written: BatchNumber) -> Commits {
-        let (awaited, entry_due, leads_until, renewal_due) = Default::default();
+        let (awaited, entry_due, has_stopped, leads_until, renewal_due) = Default::default();
         let (written, committed) = (written.into(), watch::Sender::new(Some(0)));
-        Commits { log, base, written, awaited, entry_due, committed, leads_until, renewal_due }
+        Commits { log, base, written, awaited, entry_due, committed, has_stopped, leads_until, renewal_due }
     }
 
     /// To be called before the leader's lock is released.
@@ -63,6 +64,7 @@ impl Commits {
 
     pub fn stop(&self) {
         self.committed.send_replace(None);
+        self.has_stopped.notify_waiters();
     }
 
     async fn until_due_after(&self, proposed: BatchNumber) {
@@ -175,8 +177,16 @@ impl Leader {
         Ok(())
     }
 
-    #[cfg(test)]
+    /// Asks a majority whether this node still leads, and so trusts no clock.
+    pub async fn confirm(&self) -> Result<(), Error> {
+        self.commits.confirm().await
+    }
+
+    /// Returns when the term has ended.
     pub async fn stopped(&self) {
-        let _ = self.commits.committed.subscribe().wait_for(Option::is_none).await;
+        let stopped = self.commits.has_stopped.notified();
+        if self.commits.applied().is_ok() {
+            stopped.await;
+        }
     }
 }

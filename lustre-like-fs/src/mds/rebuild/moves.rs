@@ -172,7 +172,7 @@ impl Rebuilder {
         to: StoreNumber,
         is_throttled: bool,
     ) -> Result<(), Error> {
-        let _turn = self.lock(object).await;
+        let _turn = self.placements.lock_copies(object).await;
         let copies = self.leader.load_copies(object).await?;
         // Another request may have moved the copy meanwhile.
         let Some(copies) =
@@ -180,12 +180,16 @@ impl Rebuilder {
         else {
             return Ok(());
         };
+        // The old copy would have to stay.
+        if self.leader.namespace(|namespace| Ok(namespace.has_damage(object)))? {
+            return Err(Errno::UCLEAN.into());
+        }
         // The repairs clean up whatever a failed move leaves.
         self.leader.due.repairs.add(object.ino);
         let admission =
             if is_throttled { Some(self.admit(Delivery::AtOnce, &copies, to, 0).await?) } else { None };
-        let damage = self.copy(object, to, admission, true).await?;
-        self.unlist(object, from, Some(damage)).await?;
-        self.remove_garbage(Delivery::AtOnce, object).await.map(drop)
+        let mut comparison = Some(self.copy(object, to, admission, true).await?);
+        self.unlist(object, from, &mut comparison).await?;
+        self.remove_garbage(Delivery::AtOnce, object, &mut comparison).await.map(drop)
     }
 }

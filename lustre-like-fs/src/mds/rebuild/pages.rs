@@ -3,10 +3,12 @@
 //! A page handles no failure. An object with which anything goes wrong is dropped from it, and is repaired alone.
 
 use super::Rebuilder;
+use super::garbage::JudgedObject;
 use crate::host::now_ns;
 use crate::mds::leader::{FILES_PER_BATCH, LeaderStore, logged};
 use crate::mds::placements::LockedPlacements;
 use crate::mds::stores::{PAGE_PATIENCE, StoreHealth, StoreStates, by_store};
+use crate::model::retention::Comparison;
 use crate::model::{Error, ObjectId, StoreNumber};
 use crate::namespace::{Namespace, ObjectCopies, RebuiltCopy, read_all};
 use crate::rpc::{ObjectCall, ObjectList, ObjectRequest, RebuildAttempt, RebuildStep};
@@ -23,6 +25,8 @@ pub struct PagedCopy {
     rebuild: RebuildAttempt,
     /// The object's version when the rebuild began.
     version: u64,
+    /// What the transfer shows, if the object stays in its page.
+    comparison: Comparison,
     report: StageReport,
 }
 
@@ -93,7 +97,8 @@ impl Rebuilder {
         let (task, stage) = oneshot::channel();
         let rebuild = RebuildAttempt { target: target.0, started: now_ns() };
         let report = StageReport { stage: Stage::Incomplete, task: Some(task) };
-        self.small_copies.push(PagedCopy { copies, source, rebuild, version: 0, report });
+        let comparison = Comparison { whole: vec![target], runs: states.runs.clone() };
+        self.small_copies.push(PagedCopy { copies, source, rebuild, version: 0, comparison, report });
         let is_current = match stage.await.map_err(|_| Error::Stopped)? {
             Stage::Current => true,
             // The page may have waited in vain for the source, and then this is the only copy.
@@ -149,7 +154,9 @@ impl Rebuilder {
             let versions = self.leader.read(|namespace| {
                 let versions = read_all(batch.iter().map(|copy| {
                     let history = namespace.history(copy.object());
-                    Ok(copy.check(namespace)?.and(Some(history?.version)))
+                    let (wanted, history) = (copy.check(namespace)?, history?);
+                    let may_overwrite = !history.note(copy.target()).may_be_newer();
+                    Ok((wanted.is_some() && may_overwrite).then_some(history.version))
                 }))?;
                 let valid =
                     || batch.iter().zip(&versions).filter_map(|(copy, version)| version.and(Some(copy)));
@@ -264,9 +271,19 @@ impl Rebuilder {
             && self.placements.is_running(object, copy.rebuild);
         Ok(wanted.filter(|_| stands).map(|wanted| {
             let listed = states.listed_after_copy(&copy.copies, target, wanted);
-            let dropped =
-                copy.copies.current.iter().copied().filter(|store| !listed.contains(store)).collect();
-            RebuiltCopy { object, target, listed, dropped, history }
+            let mut staying = [&copy.copies.current[..], &[target]].concat();
+            staying.retain(|store| listed.contains(store));
+            let judged = JudgedObject {
+                object,
+                current: Some(&staying),
+                history: &history,
+                comparison: Some(&copy.comparison),
+            };
+            let surplus = copy.copies.listed.iter().filter(|store| !listed.contains(store));
+            let unlisted = Vec::from_iter(surplus.flat_map(|store| self.judge(namespace, &judged, *store)));
+            let mut dropped = Vec::from_iter(unlisted.iter().map(|permit| permit.store()));
+            dropped.retain(|store| copy.copies.current.contains(store));
+            RebuiltCopy { object, target, unlisted, dropped, history }
         }))
     }
 }

@@ -17,7 +17,7 @@ use std::collections::btree_map::Entry;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedMutexGuard, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -212,11 +212,6 @@ async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<Job>) {
 }
 
 impl Rebuilder {
-    /// Held while an object's copies are added or removed. The top bits of an inode number are free for the stripe.
-    pub(super) async fn lock(&self, object: ObjectId) -> OwnedMutexGuard<()> {
-        self.busy.lock(object.ino ^ u64::from(object.stripe) << 48).await
-    }
-
     /// Goes through all lists at once, first for the objects with the fewest copies. False if the lists are incomplete.
     async fn walk_lists(&self, stores: &StoreStates, objects: &mpsc::Sender<Job>) -> Result<bool, Error> {
         let (lists, is_indexed) = self.leader.namespace(|namespace| {

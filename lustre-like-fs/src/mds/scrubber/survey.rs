@@ -95,6 +95,14 @@ impl Scrubber {
         }))
     }
 
+    pub(super) fn is_in_trouble(&self, copies: &ObjectCopies, stores: &StoreStates) -> bool {
+        stores.serving(copies) == 0
+            || self
+                .leader
+                .namespace(|namespace| Ok(namespace.has_damage(copies.object.into())))
+                .unwrap_or(true)
+    }
+
     /// Surveys one file. Returns the cursor at which to continue.
     async fn survey_file(
         &self,
@@ -103,15 +111,32 @@ impl Scrubber {
         SurveyPage { depth, stores, asked_about, others }: &SurveyPage<'_>,
         findings: &mut SurveyFindings,
     ) -> Result<SurveyCursor, Error> {
+        let mut inode = std::borrow::Cow::Borrowed(inode);
+        if (at.stripe, at.offset) == (0, 0) && *depth != SurveyDepth::Count {
+            for copies in self.leader.copies_in(&inode)?.iter().filter(|copies| stores.serving(copies) == 0) {
+                if self.salvage(copies.object.into(), *depth, findings).await? {
+                    inode = self.leader.load(&[at.ino]).await?.pop().map_or(inode, std::borrow::Cow::Owned);
+                }
+            }
+        }
+        let inode = &*inode;
         let (objects, wanted) = self
             .leader
             .namespace(|namespace| Ok((namespace.copies_in(inode)?, namespace.wanted_copies(inode))))?;
         let serving = |copies: &ObjectCopies| stores.serving(copies);
         if (at.stripe, at.offset) == (0, 0) {
             let is_among = |stores: &[StoreNumber]| stores.iter().any(|store| asked_about.contains(store));
+            // While the current copies are damaged or away, any other may have what they lack.
+            let is_kept = |copies: &ObjectCopies| {
+                copies
+                    .listed
+                    .iter()
+                    .any(|store| asked_about.contains(store) && !copies.emptied.contains(store))
+                    && self.is_in_trouble(copies, stores)
+            };
             let is_only = |copies: &ObjectCopies| {
-                is_among(&copies.current)
-                    && !copies.current.iter().any(|other| others.has(copies.object.into(), *other))
+                let has_other = copies.current.iter().any(|other| others.has(copies.object.into(), *other));
+                (is_among(&copies.current) && !has_other) || is_kept(copies)
             };
             findings.inodes += 1;
             findings.files += u64::from(inode.is_regular());
@@ -120,8 +145,14 @@ impl Scrubber {
             if let Some(why) = self.why_unavailable(inode, stores)? {
                 findings.unavailable += 1;
                 self.leader.note(findings, inode.ino, why, false).await?;
-            } else if objects.iter().any(|copies| serving(copies) < stores.possible(wanted)) {
-                findings.degraded += 1;
+            } else {
+                findings.degraded +=
+                    u64::from(objects.iter().any(|copies| serving(copies) < stores.possible(wanted)));
+                if *depth == SurveyDepth::Count && objects.iter().any(is_kept) {
+                    self.leader
+                        .note(findings, inode.ino, "it is damaged, so all its copies are kept".into(), false)
+                        .await?;
+                }
             }
             let since_dump = self.leader.namespace(|namespace| {
                 let damage =
@@ -149,8 +180,16 @@ impl Scrubber {
             return Ok(SurveyCursor { ino: at.ino + 1, ..SurveyCursor::default() });
         };
         let offset = if object.stripe == at.stripe { at.offset } else { 0 };
-        let step = self.check_step((*object).into(), offset, *depth == SurveyDepth::Repair, findings);
-        let (read, rest) = step.await?.unwrap_or_default();
+        let (id, repairs, known) =
+            (ObjectId::from(*object), *depth == SurveyDepth::Repair, findings.problems.len());
+        let (mut read, mut rest) = self.check_step(id, offset, repairs, findings).await?.unwrap_or_default();
+        let found = known..findings.problems.len();
+        let is_damaged = findings.problems[found.clone()].iter().any(|problem| !problem.repaired)
+            || (rest.is_none() && self.leader.namespace(|namespace| Ok(namespace.has_damage(id)))?);
+        if is_damaged && self.salvage(id, *depth, findings).await? {
+            findings.problems.drain(found);
+            (read, rest) = self.check_step(id, offset, repairs, findings).await?.unwrap_or_default();
+        }
         findings.bytes += read;
         let stripe = object.stripe + u32::from(rest.is_none());
         Ok(SurveyCursor { ino: at.ino, stripe, offset: rest.unwrap_or(0) })
@@ -166,7 +205,7 @@ impl Scrubber {
     ) -> Result<Option<(u64, Option<u64>)>, Error> {
         let ObjectId { ino, stripe } = object;
         match self.scrub_step(object, offset, repairs).await {
-            Ok(Some(response)) => {
+            Ok(Some((_, response))) => {
                 for Damage { store, what, repaired, .. } in response.damage {
                     let what = format!("stripe {stripe} on node {}: {what}", StoreNumber(store));
                     self.leader.note(findings, ino, what, repaired).await?;

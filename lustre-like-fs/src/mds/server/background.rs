@@ -45,7 +45,7 @@ async fn maintain(server: &MetadataServer) {
         trash::run(&server.trash),
         snapshots::run(&server.snapshots),
         announce_moves(&server.leader),
-        purge(&server.leader, &server.stores),
+        purge(&server.leader, &server.stores, &server.removals),
         record_sizes(server),
         confirm_objects(server)
     );
@@ -278,8 +278,15 @@ fn record_version(
     is_final: bool,
 ) -> Result<bool, Error> {
     leader.namespace(|namespace| {
-        namespace.update_history(object, |history| history.unchanged_on = None)?;
         let current = namespace.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
+        namespace.update_history(object, |history| {
+            history.unchanged_on = None;
+            for &store in current.iter().filter(|store| answers.has(object, **store)) {
+                let stamp = answers.get(object, store).map(|seen| seen.stamp).unwrap_or_default();
+                history.note_sync(stamp.sequence, false);
+                history.edit(store, |note| note.fork = note.fork.filter(|fork| fork.is_behind(stamp)));
+            }
+        })?;
         let seen: Option<Vec<CopyObservation>> =
             current.iter().map(|store| answers.get(object, *store)).collect();
         let Some(seen) = seen else { return Ok(false) };

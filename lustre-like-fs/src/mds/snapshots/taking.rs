@@ -173,7 +173,7 @@ impl Snapshots {
                     failure = obstacle.to_string();
                     if let Obstacle::Uncompared(objects) = obstacle {
                         for object in objects {
-                            logged(self.scrubber.scrub_object(object).await);
+                            logged(self.scrubber.scrub_object(object).await.map(drop));
                         }
                     }
                 }
@@ -379,9 +379,17 @@ impl Snapshots {
                         seen.is_some_and(|seen| seen.stat.state() == ObjectState::Present)
                             && self.stores.is_up(*store)
                     };
+                    let latest = current
+                        .iter()
+                        .filter_map(|store| Some(answers.get(object, *store)?.stamp.sequence))
+                        .max();
                     let unsynced: Vec<StoreNumber> =
                         current.into_iter().filter(|store| !is_synced(store)).collect();
                     self.leave_out(inode, object, &unsynced).await?;
+                    self.leader.namespace(|namespace| {
+                        namespace
+                            .update_history(object, |history| history.note_sync(latest.unwrap_or(0), true))
+                    })?;
                     if self.leader.history(object)?.losses != *losses {
                         return Err(Obstacle::LostWrites);
                     }

@@ -11,6 +11,7 @@ pub enum StoreHealth {
     Draining,
     /// Out of service, and expected back.
     Away,
+    /// Out of service, and its copies are rebuilt elsewhere. That alone gives none of them up.
     Lost,
 }
 
@@ -25,6 +26,7 @@ pub struct StoreStates {
     pub nodes: usize,
     /// The stores that have no room.
     pub full: BTreeSet<StoreNumber>,
+    pub runs: std::sync::Arc<crate::model::retention::StoreRuns>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

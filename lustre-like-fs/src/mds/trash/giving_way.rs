@@ -213,7 +213,7 @@ impl Trash {
             freed,
             "space is short, so old entries of the trash were discarded"
         );
-        purging::await_purges(&self.leader, &self.stores).await?;
+        purging::await_purges(&self.leader, &self.stores, &self.removals).await?;
         self.rebuilder.spaces().await.map(drop)
     }
 }

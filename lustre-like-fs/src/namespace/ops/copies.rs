@@ -1,6 +1,7 @@
 //! Changing where a file's data is: the number of copies, the stores that have them, and the whole layout.
 
-use crate::model::{Error, Inode, ObjectId, StoreNumber, record};
+use crate::model::retention::Permit;
+use crate::model::{Error, Inode, ObjectHistory, ObjectId, StoreNumber, record};
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::admin::COPIES_MAX;
 use crate::rpc::{MetaReply, ReplaceFile, SetCopies};
@@ -30,35 +31,38 @@ impl<S: Store> MetadataTransaction<'_, S> {
             }
             self.write(mark, Vec::new());
         }
-        self.move_stale_copy(object, store, true)
+        self.relist(object, Some(store), &[])
     }
 
-    /// Takes the stale copy on `store` out of the list. If it `stays` it goes to the end, so the primary never changes
-    /// when a copy becomes current.
-    pub(crate) fn move_stale_copy(
-        &mut self,
-        object: ObjectId,
-        store: StoreNumber,
-        stays: bool,
-    ) -> Result<(), Error> {
-        self.relist(object, |stores| {
-            stores.retain(|other| *other != store);
-            stores.extend(stays.then_some(store));
-        })
+    /// Takes a stale copy out of the list.
+    pub(crate) fn unlist_copy(&mut self, permit: &Permit) -> Result<(), Error> {
+        self.relist(permit.object(), None, std::slice::from_ref(permit))
     }
 
-    /// Changes the list of an object's copies.
+    /// Has the size and mtime of a file fetched from its objects again.
+    pub(crate) fn forget_size(&mut self, ino: u64) -> Result<(), Error> {
+        if let Some(mut inode) = self.stored_inode(ino)? {
+            self.mark_stale(&mut inode);
+            self.put(&inode);
+        }
+        Ok(())
+    }
+
+    /// Changes the list of an object's copies. The `last` goes to its end, so the primary never changes when a copy
+    /// becomes current.
     pub(crate) fn relist(
         &mut self,
         object: ObjectId,
-        edit: impl FnOnce(&mut Vec<StoreNumber>),
+        last: Option<StoreNumber>,
+        leaving: &[Permit],
     ) -> Result<(), Error> {
         let before = self.stored_inode(object.ino)?.ok_or(Errno::NOENT)?;
         let mut inode = before.clone();
         let (layout, map) = inode.layout.as_mut().zip(inode.objects.as_mut()).ok_or(Errno::NOENT)?;
         let record = map.get_mut(object.stripe).ok_or(Errno::NOENT)?;
         let mut stores = record.stores(layout);
-        edit(&mut stores);
+        stores.retain(|store| Some(*store) != last && leaving.iter().all(|permit| permit.store() != *store));
+        stores.extend(last);
         let mut stores = stores.into_iter().map(|store| store.0);
         layout.osts[object.stripe as usize] = stores.next().ok_or(Errno::INVAL)?;
         record.replicas = stores.collect();
@@ -69,7 +73,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
     }
 
     /// Replaces a file by its restriped copy. EBUSY if the old file is open or has changed, EMLINK if it has several names.
-    /// Idempotent.
+    /// EUCLEAN if either is damaged, or a stale copy may be newer than what was read. Idempotent.
     pub(crate) fn substitute(&mut self, substitute: &ReplaceFile) -> Result<MetaReply, Error> {
         let ReplaceFile { place, version, .. } = substitute;
         let link = self.link_at(place.parent, &place.name)?.ok_or(Errno::NOENT)?;
@@ -84,6 +88,15 @@ impl<S: Store> MetadataTransaction<'_, S> {
         }
         if old.nlink > 1 {
             return Err(Errno::MLINK.into());
+        }
+        for object in old.object_ids().chain(new.object_ids()) {
+            let key = record::object_key(record::HISTORIES, object);
+            let history: ObjectHistory = record::decode(&key, &self.read(&key)?.unwrap_or_default())?;
+            if history.notes.iter().any(|note| note.may_be_newer())
+                || self.read(&record::object_key(record::DAMAGE, object))?.is_some()
+            {
+                return Err(Errno::UCLEAN.into());
+            }
         }
         self.xattrs(&new)?.into_iter().for_each(|(key, _)| self.erase(key));
         let prefix = record::xattr_key(old.ino, &[]).len();

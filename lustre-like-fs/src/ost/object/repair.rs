@@ -9,9 +9,12 @@ use crate::peers::Buffer;
 use crate::rpc::{BlockChecksums, ExtentSummary};
 use bytes::Bytes;
 use rangemap::RangeSet;
-use rustix::fs::SeekFrom;
+use rustix::fs::{FallocateFlags, SeekFrom};
 use rustix::io::Errno;
 use std::ops::Range;
+
+/// So many blocks are read at a time, to find the zeros among them.
+const RELEASE_BLOCKS: u64 = 256;
 
 /// For a filesystem without FIEMAP: adds the data in `range` to what this daemon has `allocated`.
 fn infer_extents(
@@ -128,6 +131,37 @@ impl Object {
         self.disk.write(&self.data, offset, bytes).await?;
         state.length = state.length.max(end);
         self.store_checksums(offset / BLOCK, &checksums).await
+    }
+
+    /// Frees the whole blocks of `range` that read as zeros. No byte and no checksum changes, whatever the range.
+    pub async fn release_zeros(&self, range: Range<u64>) -> Result<(), ObjectError> {
+        for extent in self.allocation(range).await? {
+            let (mut at, last) = (extent.start.div_ceil(BLOCK), extent.end / BLOCK);
+            loop {
+                let mut state = self.state.write().await;
+                let end = last.min(state.length.div_ceil(BLOCK));
+                if at >= end {
+                    break;
+                }
+                let data = self.seek_in(&self.data, SeekFrom::Data(at * BLOCK)).await?;
+                let first = data.map_or(end, |data| end.min(data / BLOCK));
+                let read = first..end.min(first + RELEASE_BLOCKS);
+                let mut zeros = RangeSet::from_iter(std::iter::once(at * BLOCK..read.end * BLOCK));
+                for (block, found) in read.clone().zip(self.describe(&state, &read).await?) {
+                    if found != BlockChecksums::default() {
+                        zeros.remove(block * BLOCK..(block + 1) * BLOCK);
+                    }
+                }
+                state.version += 1;
+                for hole in zeros {
+                    self.allocated.lock().remove(hole.clone());
+                    self.fallocate(&self.data, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, hole)
+                        .await?;
+                }
+                at = read.end;
+            }
+        }
+        Ok(())
     }
 
     /// Like a truncation, but a last block that is corrupt stays so.

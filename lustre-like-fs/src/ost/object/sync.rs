@@ -171,6 +171,11 @@ impl Object {
         Ok(())
     }
 
+    /// The next sync stores it.
+    pub fn set_sync_tag(&self, tag: u32) {
+        self.stamp.lock().sync_tag = tag;
+    }
+
     pub async fn changes(&self) -> ChangeCount {
         ChangeCount(self.state.read().await.marks)
     }

@@ -49,8 +49,9 @@ impl Store {
     }
 
     /// Makes an object's changes durable for fsync(2).
-    pub(in crate::ost) async fn sync_changes(&self, object: ObjectRef) -> Result<(), ObjectError> {
+    pub(in crate::ost) async fn sync_changes(&self, object: ObjectRef, tag: u32) -> Result<(), ObjectError> {
         let open = self.get(object).await?;
+        open.iter().filter(|_| tag != 0).for_each(|open| open.set_sync_tag(tag));
         let is_synced = match &open {
             Some(open) => open.sync_overwrites().await,
             None => Ok(true),
@@ -112,7 +113,7 @@ impl Store {
         self.inherited.get_or_try_init(|| self.sync_disk()).await.copied()
     }
 
-    pub(super) async fn sync_disk(&self) -> Result<(), ObjectError> {
+    pub(in crate::ost) async fn sync_disk(&self) -> Result<(), ObjectError> {
         let volume = self.volume.clone();
         self.disk.sync(move || volume.sync_all()).await
     }

@@ -24,14 +24,11 @@ impl Store {
         Ok(names.iter().filter_map(|name| parse(name)).collect())
     }
 
-    /// Keeps the objects' data for the operator, where no file that gets the same stripe later can find it.
-    pub(in crate::ost) async fn set_aside(&self, objects: &[ObjectRef]) -> Result<(), ObjectError> {
+    /// Keeps the object's data for the operator, where no file that gets the same stripe later can find it.
+    pub(in crate::ost) async fn set_aside(&self, object: ObjectRef) -> Result<(), ObjectError> {
         let set_aside = |volume: &dyn Volume, [checksums, data]: &[String; 2]| {
             volume.remove(checksums).and_then(|()| volume.move_into(data, ORPHANS))
         };
-        for object in objects {
-            self.with_closed((*object).into(), set_aside).await?;
-        }
-        self.sync_disk().await
+        self.with_closed(object.into(), set_aside).await
     }
 }

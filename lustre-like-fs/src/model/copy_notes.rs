@@ -1,0 +1,158 @@
+//! What the leader remembers of single copies, to tell later which of them is newer. Pure.
+
+use super::{ObjectHistory, StoreNumber};
+
+/// How new a copy is. It is stored with its checksums.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct VersionStamp {
+    /// The version, assigned by the metadata server and stored only after a sync. The copy has every change acknowledged before it was assigned.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The primary's number of the latest change. It is synced together with that change.
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    /// There was a change after the `version`.
+    #[prost(bool, tag = "3")]
+    pub is_changed: bool,
+    /// The [`sync_tag`] of the latest change that a program has had synced; 0 before format 6.
+    #[prost(uint32, tag = "4")]
+    pub sync_tag: u32,
+}
+
+/// Shortens a sequence number to the 31 bits that a copy's header has left. It is never 0.
+pub fn sync_tag(sequence: u64) -> u32 {
+    1 + (sequence % i32::MAX as u64) as u32
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct CopyNote {
+    #[prost(uint32, tag = "1")]
+    pub store: u32,
+    /// The [`ObjectHistory::lives`] with which the copy's present life began.
+    #[prost(uint64, tag = "2")]
+    pub born: u64,
+    #[prost(message, optional, tag = "3")]
+    pub intact: Option<Intact>,
+    #[prost(message, optional, tag = "4")]
+    pub fork: Option<Fork>,
+    /// The copy differs from a current one, and only the operator can choose between them.
+    #[prost(bool, tag = "5")]
+    pub is_conflicting: bool,
+}
+
+/// Nothing has been written since the copy was marked stale. The primary has this erased before the next change.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Intact {
+    /// The object's version at that time.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// Present if the file had writes after that version: how often the store had been rolled back.
+    #[prost(uint64, optional, tag = "2")]
+    pub rollbacks: Option<u64>,
+    /// The latest change that the current copies have synced since. This copy may have lost it in a crash.
+    #[prost(uint64, optional, tag = "3")]
+    pub synced: Option<u64>,
+    /// A program or a snapshot has waited for such a sync.
+    #[prost(bool, tag = "4")]
+    pub is_promised: bool,
+}
+
+/// What an [`Intact`] copy may lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lack {
+    Nothing,
+    UnsyncedWrites,
+}
+
+impl Intact {
+    /// `None` unless the copy with this stamp has all that was synced.
+    pub fn lack(&self, stamp: VersionStamp, rollbacks: u64) -> Option<Lack> {
+        (stamp.version >= self.version && stamp.sequence != 0).then_some(())?;
+        let Some(before) = self.rollbacks else { return Some(Lack::Nothing) };
+        let Some(synced) = self.synced else { return (before == rollbacks).then_some(Lack::UnsyncedWrites) };
+        // A stamp can reach the disk without its data. If a crash had torn an fsync so, its program would have
+        // repeated it on the other copies.
+        let has_synced = stamp.sync_tag == sync_tag(synced) && !self.is_promised && before == rollbacks;
+        (stamp.sequence == synced && (!stamp.is_changed || has_synced)).then_some(Lack::Nothing)
+    }
+}
+
+/// The state from which another copy has gone on serving, without having been compared with this one.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Fork {
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// Absent if changes that no program has had synced count too.
+    #[prost(uint32, optional, tag = "2")]
+    pub sync_tag: Option<u32>,
+}
+
+impl Fork {
+    pub fn at(stamp: VersionStamp) -> Fork {
+        Fork { sequence: stamp.sequence, sync_tag: Some(stamp.sync_tag) }
+    }
+
+    /// Whether the copy with this stamp has a synced change that the other one lacked.
+    pub fn is_behind(&self, stamp: VersionStamp) -> bool {
+        stamp.sequence > self.sequence && self.sync_tag.is_none_or(|tag| ![0, tag].contains(&stamp.sync_tag))
+    }
+}
+
+impl CopyNote {
+    pub fn may_be_newer(&self) -> bool {
+        self.fork.is_some() || self.is_conflicting
+    }
+}
+
+impl ObjectHistory {
+    pub fn note(&self, store: StoreNumber) -> CopyNote {
+        let none = CopyNote { store: store.0, ..CopyNote::default() };
+        self.notes.iter().copied().find(|note| note.store == store.0).unwrap_or(none)
+    }
+
+    pub fn edit(&mut self, store: StoreNumber, edit: impl FnOnce(&mut CopyNote)) {
+        let mut note = self.note(store);
+        edit(&mut note);
+        self.notes.retain(|other| other.store != store.0);
+        self.notes.extend((note != CopyNote { store: store.0, ..CopyNote::default() }).then_some(note));
+        self.notes.sort_by_key(|note| note.store);
+    }
+
+    pub fn stores_with(&self, is_wanted: impl Fn(&CopyNote) -> bool) -> Vec<StoreNumber> {
+        self.notes.iter().filter(|note| is_wanted(note)).map(|note| StoreNumber(note.store)).collect()
+    }
+
+    /// Forgets how a copy compares with the others, because it is current or gone, or the operator has rejected it.
+    pub fn settle(&mut self, store: StoreNumber) {
+        self.edit(store, |note| (note.intact, note.fork, note.is_conflicting) = (None, None, false));
+    }
+
+    pub fn note_change(&mut self) {
+        for store in self.stores_with(|note| note.intact.is_some()) {
+            self.edit(store, |note| note.intact = None);
+        }
+    }
+
+    /// The current copies have synced all changes up to `sequence`.
+    pub fn note_sync(&mut self, sequence: u64, is_promised: bool) {
+        let intact = self.notes.iter_mut().filter_map(|note| note.intact.as_mut());
+        for intact in intact.filter(|intact| intact.rollbacks.is_some()) {
+            intact.synced = intact.synced.max(Some(sequence));
+            intact.is_promised |= is_promised;
+        }
+    }
+
+    /// Another copy goes on from `fork`, without a look at that on `store`. If that has missed changes, then the newer
+    /// fork no longer tells what the two had in common.
+    pub fn note_fork(&mut self, store: StoreNumber, is_current: bool, fork: Fork) {
+        #[cfg(test)]
+        if crate::sim::has(crate::sim::CanaryBug::OverwritesNewerCopy) {
+            return;
+        }
+        self.edit(store, |note| {
+            let has_missed = !is_current && note.intact.is_none();
+            let kept = |old: &Fork| (has_missed || old.sync_tag.is_none()) && old.sequence <= fork.sequence;
+            note.fork = note.fork.filter(kept).or(Some(fork));
+        });
+    }
+}
