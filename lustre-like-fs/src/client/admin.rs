@@ -1,16 +1,20 @@
 //! Administrative operations. The caller checks permissions.
 
 use super::{Client, ReleaseOnDrop};
-use crate::model::{EntryName, Error, REGULAR, StoreNumber, StripePattern};
+use crate::model::{
+    BLOCK, EntryName, Error, Extent, ObjectRef, ObjectState, REGULAR, StoreNumber, StripePattern,
+};
 use crate::rpc::admin::{Call, Overview, Request, Response, SurveyRequest};
 use crate::rpc::health::{Health, HealthProblemKind, RebalanceProgress};
 use crate::rpc::{
-    Create, MetaRequest, MetadataCall, MetadataResponse, MountCreate, NamespaceOp, ObjectCall, ReplaceFile,
-    SetCopies, StoresCall, StoresRequest, SurveyFindings, TRANSFER_BYTES_MAX,
+    AllocateMode, Create, MetaRequest, MetadataCall, MetadataResponse, MountCreate, NamespaceOp, ObjectCall,
+    ReplaceFile, SetCopies, StoresCall, StoresRequest, SurveyFindings, TRANSFER_BYTES_MAX,
 };
 use base::NodeId;
 use bytes::Bytes;
+use rangemap::RangeSet;
 use rustix::io::Errno;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 impl Client {
@@ -112,6 +116,7 @@ impl Client {
     ///
     /// # Errors
     /// EBUSY if it is open or changes meanwhile, EMLINK if it has several names, EINVAL if it is no regular file; ENOSPC.
+    /// EUCLEAN if it is damaged.
     pub async fn restripe(&self, place: EntryName, pattern: StripePattern) -> Result<(), Error> {
         let found = self.call(crate::rpc::idempotent(NamespaceOp::Lookup(place.clone()))).await?;
         let old = self.current(super::File::of(&found)?.attr.ino).await?;
@@ -137,15 +142,66 @@ impl Client {
             ReleaseOnDrop { client: self, handle: Some(self.handle(new, self.handle_number(caller))) };
         self.set_copies_of(new, found.copies, 0).await?;
         self.copy_data(old.attr.ino, new, old.attr.size).await?;
+        Box::pin(self.copy_reserved_space(&old, new)).await?;
         self.sync(new).await?;
         // The attributes are the old file's, so the copying must not count as a write.
-        let stats = self.current(new).await?.map.objects.iter().map(|object| object.stat).collect();
+        let stats = Vec::from_iter(self.current(new).await?.map.objects.iter().map(|object| object.stat));
+        stats.iter().all(|stat| stat.state() != ObjectState::Lost).then_some(()).ok_or(Errno::IO)?;
         let set = crate::rpc::Setattr { ino: new, ..Default::default() };
         self.call(MetadataCall::SetTimes(crate::rpc::SetTimes { set, stats })).await?;
         let (version, mtime) = (old.map.version, old.attr.mtime);
         self.call(MetadataCall::Substitute(ReplaceFile { place, old: old.attr.ino, version, mtime, new }))
             .await
             .map(drop)
+    }
+
+    /// The bytes of a file that have space, also beyond its end. A store of release 0.4 does not tell.
+    async fn allocation(&self, file: &super::File) -> Result<RangeSet<u64>, Error> {
+        let (layout, mut allocated) = (&file.layout, RangeSet::new());
+        let mut next = BTreeMap::from_iter(file.map.objects.iter().map(|object| (object.stat.stripe, 0)));
+        while !next.is_empty() {
+            let asked = std::mem::take(&mut next);
+            let ask = |object: ObjectRef| asked.get(&object.stripe).copied().map(ObjectCall::Allocation);
+            let replies = match self.call_objects(file, ask).await {
+                Err(Error::Errno(Errno::NOSYS)) => break,
+                replies => replies?,
+            };
+            for (stripe, reply) in replies {
+                for Extent { mut offset, length } in reply.extents {
+                    let end = offset.saturating_add(length);
+                    while offset < end {
+                        let stop = end.min((offset + 1).next_multiple_of(layout.stripe_size));
+                        allocated
+                            .insert(layout.file_end(stripe, offset + 1) - 1..layout.file_end(stripe, stop));
+                        offset = stop;
+                    }
+                    next.insert(stripe, end);
+                }
+            }
+        }
+        Ok(allocated)
+    }
+
+    /// Reserves what a file has allocated and not written, which reads like a hole.
+    async fn copy_reserved_space(&self, from: &super::File, to: u64) -> Result<(), Error> {
+        let new = self.fetch(to).await?;
+        let (wanted, mut present) = (self.allocation(from).await?, self.allocation(&new).await?);
+        present.extend((new.map.inline.length > 0).then(|| 0..new.map.inline.length.next_multiple_of(BLOCK)));
+        for gap in Vec::from_iter(wanted.iter().flat_map(|range| present.gaps(range))) {
+            let allocate = || {
+                Box::pin(self.allocate_open(
+                    to,
+                    AllocateMode::KeepSize as u32,
+                    gap.start,
+                    gap.end - gap.start,
+                ))
+            };
+            match self.making_room(to, allocate).await {
+                Err(Error::Errno(Errno::OPNOTSUPP)) => break,
+                allocated => allocated?,
+            }
+        }
+        Ok(())
     }
 
     /// Copies a file's data to another inode, keeping its holes.
