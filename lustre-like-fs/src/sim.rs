@@ -307,6 +307,11 @@ fn mounts_see_each_others_writes_through_their_caches() {
     sweep(run_mounts, 6);
 }
 
+#[test]
+fn no_step_destroys_the_last_copy_of_a_block() {
+    sweep(run_copies, 40);
+}
+
 fn sweep(run: Scenario, count: u64) {
     let is_long = std::env::var_os("SSI_TEST_LONG").is_some();
     let (first, count) = (
@@ -451,6 +456,34 @@ fn a_cache_that_keeps_the_locks_of_a_recall_is_caught() {
 #[test]
 fn a_leader_that_revokes_without_a_callback_is_caught() {
     assert_mounts_catch(CanaryBug::SkipsCallback);
+}
+
+mod stories {
+    use super::copies::stories::{Story::*, run};
+    use super::{CanaryBug::*, run_here, run_in_child, run_of_this_process};
+
+    macro_rules! stories {
+        ($($name:ident: $story:expr, $canary:expr;)*) => {$(
+            #[test]
+            fn $name() {
+                if let Some((seed, canary)) = run_of_this_process() {
+                    run_here(seed, canary, run($story));
+                }
+                let run = |canary| run_in_child(concat!("sim::stories::", stringify!($name)), 1, canary);
+                run(None).unwrap_or_else(|output| panic!("{output}"));
+                assert!(run(Some($canary)).is_err(), "{:?} goes unnoticed", $canary);
+            }
+        )*};
+    }
+
+    stories! {
+        a_drain_keeps_the_only_intact_copy_of_a_block: DrainBesideRot, GivesUpUncompared;
+        the_last_copy_of_an_open_file_serves_again: LastCopyReturns { is_open: true }, DistrustsTouchedCopy;
+        so_does_that_of_a_file_that_was_closed_meanwhile: LastCopyReturns { is_open: false }, DistrustsTouchedCopy;
+        the_newer_copy_wins_over_a_rolled_back_one: ShortRollback { writes_later: false }, OverwritesNewerCopy;
+        both_are_kept_if_the_older_was_written: ShortRollback { writes_later: true }, OverwritesNewerCopy;
+        a_write_for_an_earlier_life_of_a_copy_does_nothing: LateWrite, ObeysLateOrder;
+    }
 }
 
 /// The seeds that have found faults. Each is a test of its own, because a run takes seconds.

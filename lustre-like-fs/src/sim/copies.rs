@@ -7,6 +7,7 @@ mod ending;
 mod events;
 mod oracle;
 mod programs;
+pub mod stories;
 
 use super::disk::DurableImage;
 use super::faults::{await_health, within};
@@ -41,24 +42,19 @@ struct CopiesRun {
     images: Mutex<BTreeMap<NodeId, DurableImage>>,
 }
 
+fn world(seed: u64) -> Arc<World> {
+    World::with_single_disks(seed, Model::new(false))
+}
+
 /// Returns the hash of the trace.
 pub async fn run(seed: u64) -> u64 {
-    let world = World::with_single_disks(seed, Model::new(false));
-    let (files, busy, images) = Default::default();
-    let (client, oracle) = (world.observer(), Oracle::watch(&world));
-    let habits = if world.below(10) == 0 { FILES.into() } else { vec![FILES[world.below(3) as usize]] };
-    let run = Arc::new(CopiesRun { world: world.clone(), client, oracle, habits, files, busy, images });
+    let world = world(seed);
+    let habits = if world.below(10) == 0 { FILES.into() } else { vec![pick(&world, &FILES)] };
     let mut kinds = Vec::from_iter(EVENTS.into_iter().filter(|_| world.below(5) < 2));
-    kinds.push(run.pick(&EVENTS));
-    let settings = Settings {
-        copies: Some(run.pick(&[1, 2, 2, 2, 2, 3])),
-        rebuild_delay_s: Some(run.pick(&[1, 1, 600])),
-        ..Settings::default()
-    };
-    tracing::info!(?settings, ?kinds, ?run.habits);
-    run.client.administer(Request { call: Some(Call::Configure(settings)) }).await.unwrap();
-    await_health(&run.client, |_| false).await;
-    within("setting up", run.create_files()).await;
+    kinds.push(pick(&world, &EVENTS));
+    let (copies, delay_s) = (pick(&world, &[1, 2, 2, 2, 2, 3]), pick(&world, &[1, 1, 600]));
+    tracing::info!(copies, delay_s, ?habits, ?kinds);
+    let run = within("setting up", CopiesRun::start(world.clone(), habits, copies, delay_s)).await;
     if world.below(2) == 0 {
         run.delay_orders();
     }
@@ -73,9 +69,29 @@ pub async fn run(seed: u64) -> u64 {
     world.network.trace()
 }
 
+fn pick<T: Copy>(world: &World, among: &[T]) -> T {
+    among[world.below(among.len() as u64) as usize]
+}
+
 impl CopiesRun {
+    async fn start(world: Arc<World>, habits: Vec<Habit>, copies: u32, delay_s: u32) -> Arc<CopiesRun> {
+        let (files, busy, images) = Default::default();
+        let (client, oracle) = (world.observer(), Oracle::watch(&world));
+        let run = Arc::new(CopiesRun { world, client, oracle, habits, files, busy, images });
+        run.configure(copies, delay_s).await;
+        await_health(&run.client, |_| false).await;
+        run.create_files().await;
+        run
+    }
+
+    async fn configure(&self, copies: u32, delay_s: u32) {
+        let settings =
+            Settings { copies: Some(copies), rebuild_delay_s: Some(delay_s), ..Settings::default() };
+        self.client.administer(Request { call: Some(Call::Configure(settings)) }).await.unwrap();
+    }
+
     fn pick<T: Copy>(&self, among: &[T]) -> T {
-        among[self.world.below(among.len() as u64) as usize]
+        pick(&self.world, among)
     }
 
     fn time_below(&self, milliseconds: &[u64]) -> Duration {

@@ -3,7 +3,10 @@
 
 use super::CopiesRun;
 use super::programs::Habit;
+use crate::model::SurveyCursor;
+use crate::rpc::admin::SurveyRequest;
 use crate::rpc::health::{Health, HealthProblemKind};
+use crate::rpc::{StoresCall, StoresRequest, StoresSurvey};
 use crate::sim::faults::health;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +49,11 @@ impl CopiesRun {
             }
         }
         let findings = self.repair().await;
+        let offers = Vec::from_iter(findings.problems.iter().filter_map(|problem| {
+            let words = problem.what.split("use-copy ").skip(1).filter_map(|rest| rest.split(' ').next());
+            let stores = Vec::from_iter(words.map(|word| word.parse::<u32>().unwrap()));
+            (!stores.is_empty()).then(|| (problem.ino, self.pick(&stores)))
+        }));
         self.oracle.judge();
         let snapshot = self.files[Habit::IsOverwritten as usize].lock().await.snapshot;
         let (synced, in_snapshot) = {
@@ -58,7 +66,13 @@ impl CopiesRun {
         {
             let ino = self.oracle.ino(habit);
             let read = self.read(snapshot.map_or(Ok(ino), |id| id.number_of(ino)).unwrap(), block).await;
-            let is_excused = (!self.oracle.is_held(id) || self.may_be_in_doubt(habit))
+            let is_offered = offers.iter().any(|(other, _)| *other == ino || snapshot.is_some());
+            // A snapshot reads a whole chunk from its keeper, even the blocks that the file still has.
+            let has_lost_keeper = snapshot.is_some()
+                && synced.get(&(habit, block)) == Some(&id)
+                && findings.problems.iter().any(|problem| problem.ino != ino && !problem.repaired);
+            let is_excused = (!self.oracle.is_held(id)
+                || ((is_offered || has_lost_keeper) && self.may_be_in_doubt(habit)))
                 && (read.is_err() || self.oracle.expected.lock().has_rolled_back);
             if !is_excused && read.as_ref().ok() != Some(&Some(id)) {
                 return Err(format!(
@@ -67,7 +81,35 @@ impl CopiesRun {
                 ));
             }
         }
-        Ok(())
+        if offers.is_empty() {
+            let may_be_damaged = {
+                let expected = self.oracle.expected.lock();
+                expected.has_rolled_back || expected.has_wiped || expected.has_rotted
+            };
+            let health = self.settled_health().await?;
+            return if !may_be_damaged && health.damaged > 0 { Err(format!("{health:?}")) } else { Ok(()) };
+        }
+        self.accept(&offers).await
+    }
+
+    /// The operator takes the copies that the check has offered, and with them the loss of what they lack.
+    async fn accept(&self, offers: &[(u64, u32)]) -> Result<(), String> {
+        (health(&self.client).await.damaged > 0).then_some(()).ok_or("the status hides a choice")?;
+        for &(ino, store) in offers {
+            self.oracle.excuse(|expected| {
+                expected.synced.retain(|(habit, _), _| self.oracle.ino(*habit) != ino);
+                expected.in_snapshot.clear();
+                expected.reported.clear();
+            });
+            let request = SurveyRequest {
+                from: SurveyCursor { ino, ..Default::default() },
+                single: true,
+                ..Default::default()
+            };
+            let call = Some(StoresCall::UseCopy(StoresSurvey { request, stores: vec![store] }));
+            self.client.administer_stores(StoresRequest { call }).await.unwrap();
+        }
+        Err(format!("the operator has had to choose {offers:?}"))
     }
 
     /// Whether the leader may be unable to know that the copies which are left have missed nothing.

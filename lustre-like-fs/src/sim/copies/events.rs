@@ -67,12 +67,9 @@ pub const EVENTS: [Event; 19] = [
 
 /// Whether the filesystem has sent a request on its own behalf, to change a copy.
 fn is_order(request: &ObjectRequest) -> bool {
-    use ObjectCall::{Destroy, MarkLost, Prepare, Rebuild, Scrub, SyncAndStat};
-    request.is_repair
-        || matches!(
-            request.call,
-            Some(Destroy(_) | MarkLost(_) | Prepare(_) | Rebuild(_) | Scrub(_) | SyncAndStat(_))
-        )
+    use ObjectCall::{Destroy, Rebuild, Scrub, SyncAndStat};
+    request.basis.is_some()
+        || matches!(request.call, Some(Destroy(_) | Rebuild(_) | Scrub(_) | SyncAndStat(_)))
 }
 
 impl CopiesRun {
@@ -166,9 +163,7 @@ impl CopiesRun {
                 disk.0.lock().condition = DiskCondition::Good;
             }
             NodeFault::PowerCut | NodeFault::Rollback | NodeFault::NewDisk => {
-                world.kill_daemon(node);
-                world.silence(node);
-                self.replace_contents(fault, node);
+                self.switch_off(fault, node);
                 self.oracle.obstruct(self.time_below(&[1, 1_000])).await;
                 world.declare_down(node);
                 sleep(time).await;
@@ -179,7 +174,9 @@ impl CopiesRun {
         self.busy.lock().remove(&node);
     }
 
-    fn replace_contents(&self, fault: NodeFault, node: NodeId) {
+    pub(super) fn switch_off(&self, fault: NodeFault, node: NodeId) {
+        self.world.kill_daemon(node);
+        self.world.silence(node);
         let disk = self.world.disk(StoreNumber::first_of(node));
         self.oracle.excuse(|expected| {
             let image = match fault {
@@ -207,14 +204,15 @@ impl CopiesRun {
     }
 
     /// Damages a block whose checksum a crash would not recompute, whatever the other copies have.
-    fn rot(&self, habit: Habit, store: StoreNumber) -> Option<()> {
+    pub(super) fn rot(&self, habit: Habit, store: StoreNumber) -> Option<()> {
         let [checksums, data] = self.files_of(self.oracle.ino(habit), store)?;
         let header = Header::decode(checksums.lock().durable.pages.get(&0)?.first_chunk()?)?;
         let stable = ..header.stable_length / PAGE;
         let blocks = Vec::from_iter(data.lock().durable.pages.range(stable).map(|(index, _)| *index));
         let block = (header.intent.is_empty() && !blocks.is_empty()).then(|| self.pick(&blocks))?;
         tracing::info!(?habit, block, "rot on store {store}");
-        self.oracle.excuse(|_| {
+        self.oracle.excuse(|expected| {
+            expected.has_rotted = true;
             let Inode { cached, durable, .. } = &mut *data.lock();
             for page in [cached, durable].into_iter().filter_map(|contents| contents.pages.get_mut(&block)) {
                 Arc::make_mut(page)[7] += 1;

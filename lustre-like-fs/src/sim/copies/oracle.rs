@@ -2,8 +2,8 @@
 //! before such a step must have one after it.
 //!
 //! No protocol can notice a fault that strikes between its last look at the other copies and its removal. So a step is
-//! excused for [`GRACE`] after a fault has destroyed a copy of the block. That time stands still while a fault holds up
-//! messages.
+//! excused for [`GRACE`] after a fault has destroyed a copy of the block. That time stands still while a fault or an
+//! election holds up messages.
 
 use super::programs::{BlockId, FILES, Habit};
 use crate::model::{DentryRecord, Inode, ObjectId, ROOT, StoreNumber, record};
@@ -32,6 +32,7 @@ pub struct Expectations {
     pub reported: Vec<(u64, StoreNumber, Arc<Vec<u8>>)>,
     pub has_rolled_back: bool,
     pub has_wiped: bool,
+    pub has_rotted: bool,
     held: Holdings,
     /// When a fault last destroyed a copy of each block.
     struck: BTreeMap<BlockId, Duration>,
@@ -64,7 +65,17 @@ impl Oracle {
                 oracle.judge();
             }));
         }
+        tokio::spawn(oracle.clone().follow_elections());
         oracle
+    }
+
+    async fn follow_elections(self: Arc<Self>) {
+        loop {
+            match self.world.group.leader() {
+                Some(leader) if leader.is_responsive() => tokio::time::sleep(GRACE / 3).await,
+                _ => self.obstruct(GRACE / 3).await,
+            }
+        }
     }
 
     /// The time in which nothing has held up messages.

@@ -77,7 +77,7 @@ impl CopiesRun {
         }
     }
 
-    async fn write_blocks(
+    pub(super) async fn write_blocks(
         &self,
         habit: Habit,
         file: &mut FileState,

@@ -1,0 +1,135 @@
+//! Fixed sequences of events, under the same oracle, for what random ones seldom reach or cannot demand.
+
+use super::CopiesRun;
+use super::events::NodeFault;
+use super::programs::Habit;
+use crate::model::StoreNumber;
+use crate::rpc::admin::{Call, Request};
+use crate::rpc::{ObjectCall, ObjectRequest};
+use crate::sim::faults::{await_health, health, within};
+use crate::sim::network::Delay;
+use prost::Message;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Longer than the rebuild delay, an election and the confirmation of an open file together.
+const SETTLE: Duration = Duration::from_secs(16);
+
+#[derive(Clone, Copy, Debug)]
+pub enum Story {
+    /// A drained store restarts, and the other copy has a rotten block.
+    DrainBesideRot,
+    /// The source of the rebuild dies, and the first store returns.
+    LastCopyReturns { is_open: bool },
+    /// The primary returns first, without a synced write and with the same generation.
+    ShortRollback { writes_later: bool },
+    /// A write that the primary has forwarded arrives once more, after its store has restarted and been rebuilt.
+    LateWrite,
+}
+
+pub async fn run(story: Story) -> u64 {
+    let habit = if let Story::LateWrite = story { Habit::IsOverwritten } else { Habit::Grows };
+    let run = CopiesRun::start(super::world(1), vec![habit], 2, 1).await;
+    let [primary, other] = run.oracle.current(run.oracle.ino(habit))[..] else { panic!("not two copies") };
+    let told = async {
+        match story {
+            Story::DrainBesideRot => run.drain_beside_rot(primary, other).await,
+            Story::LastCopyReturns { is_open } => run.last_copy_returns(primary, is_open).await,
+            Story::ShortRollback { writes_later } => run.short_rollback(primary, other, writes_later).await,
+            Story::LateWrite => run.late_write(other).await,
+        }
+        run.end().await
+    };
+    within("the story", told).await;
+    run.world.network.trace()
+}
+
+impl CopiesRun {
+    fn stop(&self, fault: NodeFault, store: StoreNumber) {
+        self.switch_off(fault, store.node());
+        self.world.declare_down(store.node());
+    }
+
+    async fn restart(&self, store: StoreNumber) {
+        self.world.boot(store.node());
+        sleep(SETTLE).await;
+    }
+
+    async fn write_synced(&self, habit: Habit, block: u64) {
+        let file = &mut *self.files[habit as usize].lock().await;
+        self.write_blocks(habit, file, block..block + 1, true).await.unwrap();
+    }
+
+    async fn assert_all_is_served(&self) {
+        let synced = self.oracle.expected.lock().synced.clone();
+        for ((habit, block), id) in synced {
+            let read = self.read(self.oracle.ino(habit), block).await;
+            assert!(matches!(read, Ok(Some(found)) if found == id), "{id:?} is not served: {read:?}");
+        }
+    }
+
+    async fn drain_beside_rot(&self, drained: StoreNumber, other: StoreNumber) {
+        self.rot(Habit::Grows, other).unwrap();
+        self.stop(NodeFault::PowerCut, drained);
+        self.client.administer(Request { call: Some(Call::Drain(drained.node().0)) }).await.unwrap();
+        sleep(SETTLE).await;
+        let health = health(&self.client).await;
+        let left = health.stores.iter().find(|store| store.store() == drained).unwrap().files;
+        assert_eq!((health.damaged, left), (1, 1), "the drain ends beside the damage");
+        self.restart(drained).await;
+        self.assert_all_is_served().await;
+        assert!(self.files_of(self.oracle.ino(Habit::Grows), drained).is_none(), "the drain does not end");
+    }
+
+    async fn last_copy_returns(&self, first: StoreNumber, is_open: bool) {
+        self.write_synced(Habit::Grows, 2).await;
+        self.stop(NodeFault::PowerCut, first);
+        sleep(SETTLE).await;
+        self.set_open(Habit::Grows, &mut *self.files[Habit::Grows as usize].lock().await, is_open).await;
+        sleep(SETTLE).await;
+        let others = self.oracle.current(self.oracle.ino(Habit::Grows));
+        assert!(!others.contains(&first));
+        others.iter().for_each(|store| self.stop(NodeFault::PowerCut, *store));
+        self.restart(first).await;
+        self.assert_all_is_served().await;
+        others.iter().for_each(|store| self.world.boot(store.node()));
+    }
+
+    async fn short_rollback(&self, primary: StoreNumber, other: StoreNumber, writes_later: bool) {
+        self.write_synced(Habit::Grows, 2).await;
+        self.images.lock().insert(primary.node(), self.world.disk(primary).snapshot());
+        self.write_synced(Habit::Grows, 3).await;
+        self.stop(NodeFault::Rollback, primary);
+        self.stop(NodeFault::PowerCut, other);
+        self.restart(primary).await;
+        if writes_later {
+            self.write_synced(Habit::Grows, 4).await;
+        }
+        self.restart(other).await;
+        assert_eq!(health(&self.client).await.damaged, u64::from(writes_later));
+        if writes_later {
+            assert!(self.repair().await.problems.iter().any(|problem| problem.what.contains("in conflict")));
+        } else {
+            self.assert_all_is_served().await;
+        }
+    }
+
+    async fn late_write(&self, other: StoreNumber) {
+        self.configure(2, 600).await;
+        self.world.network.0.lock().delays = Some(Arc::new(|message| {
+            let request = ObjectRequest::decode(message.head.clone()).unwrap();
+            let is_forwarded = request.is_direct && matches!(request.call, Some(ObjectCall::Write(_)));
+            is_forwarded.then_some(Delay { time: 2 * SETTLE, is_duplicate: true })
+        }));
+        self.write_synced(Habit::IsOverwritten, 0).await;
+        self.world.network.0.lock().delays = None;
+        self.stop(NodeFault::PowerCut, other);
+        self.write_synced(Habit::IsOverwritten, 0).await;
+        self.restart(other).await;
+        await_health(&self.client, |_| false).await;
+        assert!(self.oracle.current(self.oracle.ino(Habit::IsOverwritten)).contains(&other));
+        sleep(2 * SETTLE).await;
+        assert_eq!(self.repair().await.problems, []);
+    }
+}
