@@ -13,6 +13,7 @@ mod appends;
 mod copies;
 mod destruction;
 mod disk;
+mod exploration;
 mod faults;
 mod metadata;
 mod mounts;
