@@ -36,7 +36,8 @@ pub enum FilesError {
     #[error("node {node} is DOWN; start it first")]
     NodeDown { node: u32 },
     #[error(
-        "the store of node {node} has the only copy of data of {lost} file(s); mount its disk and run `ssi node reload` there, or pass --discard-data to lose that data"
+        "the store of node {node} has the only copy of data of {lost} file(s); mount its disk and run `ssi node reload` there, \
+         let `ssi fs check --repair` look for other copies, or pass --discard-data to lose that data"
     )]
     OnlyCopyOnLostStore { node: u32, lost: u64 },
     #[error("no store of node {node} is missing. To replace a damaged one, move its directory away first")]
@@ -49,6 +50,13 @@ pub enum FilesError {
     NoRoomForDisk { node: u32, disk: u16 },
     #[error("the drain was cancelled, and {place} is not empty; repeat the command to go on")]
     DrainCancelled { place: String },
+    #[error(
+        "{place} keeps its copies of {files} damaged file(s), which may need them; all other files have moved. Bring \
+         back the stores that are away and run `ssi fs check --repair`, or remove those files, and repeat the command"
+    )]
+    DrainKeepsDamaged { place: String, files: u64 },
+    #[error("{path:?} is not a regular file; name the files that `ssi fs check --repair` lists")]
+    NoRegularFile { path: std::path::PathBuf },
     #[error(
         "disk {disk} of node {node} is not missing. To replace a damaged one, mount an empty disk in its place first"
     )]

@@ -17,6 +17,7 @@ mod stats;
 mod status;
 mod stopping;
 mod trash;
+mod use_copy;
 
 pub use servers::{await_metadata, has_only_metadata, only_on};
 pub(super) use stopping::metadata_depends_on;
@@ -103,6 +104,8 @@ pub enum Fs {
     Drain(servers::Drain),
     /// Create empty stores in place of a node's lost ones, or of one disk, and rebuild them.
     Replace(servers::Replace),
+    /// Choose the copy that a file goes on with, after a conflict or the loss of its current copies.
+    UseCopy(use_copy::UseCopy),
     /// Even out the stores, for example after adding a node.
     Rebalance(rebalance::Rebalance),
     /// Change the copies or the striping of existing files.
@@ -169,6 +172,7 @@ impl Fs {
             Fs::Config(config) => config.run(&sockets),
             Fs::Drain(drain) => drain.run(&sockets),
             Fs::Replace(replace) => replace.run(&sockets),
+            Fs::UseCopy(choice) => choice.run(&sockets),
             Fs::Rebalance(rebalance) => rebalance.run(&sockets),
             Fs::Migrate(migrate) => migrate.run(&sockets),
             Fs::Trash(trash) => trash.run(&sockets),

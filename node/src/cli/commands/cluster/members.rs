@@ -85,7 +85,8 @@ impl Rmnode {
             Ok(0) => return Ok(()),
             Ok(files) => {
                 format!(
-                    "holds the only copy of data of {files} file(s); run `ssi fs drain {}` while it is UP",
+                    "holds the only copy of data of {files} file(s); run `ssi fs drain {}` while it is UP, let \
+                     `ssi fs check --repair` look for other copies",
                     node.id
                 )
             }

@@ -88,7 +88,7 @@ impl Migrate {
 }
 
 /// Refuses a path outside the cluster's filesystem, where inode numbers would mean other files.
-fn in_filesystem(path: &Path) -> Result<PathBuf, Error> {
+pub(super) fn in_filesystem(path: &Path) -> Result<PathBuf, Error> {
     let real = path.canonicalize().map_err(|error| FilesError::Unresolved { path: path.into(), error })?;
     below_mount(&real)?;
     let device = |path: &Path| path.metadata().ok().map(|stat| stat.dev());
@@ -157,6 +157,10 @@ impl MigrationWalk<'_> {
                 "it is open, or has changed meanwhile".into()
             }
             Err(CallError::Failed { errno: libc::EMLINK, .. }) => "it has several names".into(),
+            Err(CallError::Failed { errno: libc::EUCLEAN, .. }) => {
+                "it is damaged, or a store that is away may have a newer copy; run `ssi fs check --repair`"
+                    .into()
+            }
             Err(error) => error.to_string(),
         };
         self.skipped.push((path.into(), why));

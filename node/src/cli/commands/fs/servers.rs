@@ -97,7 +97,7 @@ pub fn only_on(sockets: &SocketPaths, node: u32) -> Result<u64, Error> {
 }
 
 /// The health, once its numbers are final.
-fn counted_health(sockets: &SocketPaths) -> Result<Health, Error> {
+pub(super) fn counted_health(sockets: &SocketPaths) -> Result<Health, Error> {
     wait(|| {
         admin::Client::connect(&sockets.data_socket())?;
         let health = health(sockets, LEADER_TIMEOUT)?;
@@ -111,7 +111,7 @@ fn counted_health(sockets: &SocketPaths) -> Result<Health, Error> {
 }
 
 /// Parses `NODE` or `NODE:DISK`.
-fn select(sockets: &SocketPaths, text: &str) -> Result<StoreSelection, Error> {
+pub(super) fn select(sockets: &SocketPaths, text: &str) -> Result<StoreSelection, Error> {
     let (node, disk) = text.split_once(':').map_or((text, None), |(node, disk)| (node, Some(disk)));
     let node = find_node(&view(sockets)?.0, node)?.id;
     match disk {
@@ -163,6 +163,8 @@ struct Remainder {
     files: u64,
     /// The files that cannot move, because their only copy is out of service.
     stuck: u64,
+    /// The files whose copies are all kept, because they are damaged.
+    damaged: u64,
     has_stale_copies: bool,
 }
 
@@ -183,21 +185,26 @@ impl Remainder {
             return Ok(Remainder {
                 files: findings.on_node,
                 stuck,
+                damaged: 0,
                 has_stale_copies: serves && node.stale_copies > 0,
             });
         }
         let has_stale_copies = serving.iter().any(|store| store.stale_copies > 0);
-        if out.iter().all(|store| store.files == 0) {
-            let files = own().map(|store| if place.disk.is_some() { store.files } else { store.node_files });
-            return Ok(Remainder { files: files.max().unwrap_or(0), stuck: 0, has_stale_copies });
+        let files = own().map(|store| if place.disk.is_some() { store.files } else { store.node_files });
+        let (files, is_served) = (files.max().unwrap_or(0), out.iter().all(|store| store.files == 0));
+        if is_served && !(1..=health.damaged).contains(&files) {
+            return Ok(Remainder { files, stuck: 0, damaged: 0, has_stale_copies });
         }
         let findings = place.survey(sockets, health)?;
-        let stuck = if serving.is_empty() {
+        let damaged = (findings.problems.len() as u64).saturating_sub(findings.unavailable);
+        let stuck = if is_served {
+            0
+        } else if serving.is_empty() {
             findings.only_on_node
         } else {
             findings.unavailable.min(findings.only_on_node)
         };
-        Ok(Remainder { files: findings.on_node, stuck, has_stale_copies })
+        Ok(Remainder { files: findings.on_node, stuck, damaged, has_stale_copies })
     }
 }
 
@@ -242,6 +249,9 @@ fn drain(sockets: &SocketPaths, place: StoreSelection) -> Result<u64, Error> {
         Ok(match Remainder::of(sockets, &health, place, status)? {
             Remainder { files: left, .. } if !is_draining && (left > 0 || has_metadata) => {
                 return Err(FilesError::DrainCancelled { place: place.to_string() }.into());
+            }
+            Remainder { files, damaged: damaged @ 1.., .. } if files == damaged => {
+                return Err(FilesError::DrainKeepsDamaged { place: place.to_string(), files }.into());
             }
             Remainder { stuck: files @ 1.., .. } => {
                 return Err(FilesError::OnlyCopyOutOfService { node, files }.into());
