@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import subprocess
+import time
 from pathlib import Path
 from typing import Any
 
@@ -137,6 +138,25 @@ class Cluster:
         _kill(sorted(old))
         eventually(self.patience, lambda: require(daemons() - old, f"{name} of node {node} is not restarted"))
 
+    def leader(self, asked: NodeId) -> NodeId:
+        leaders: list[NodeId] = []
+
+        def check() -> None:
+            # The command fails while files lack a copy, but prints its table.
+            table = self.run(self.fs_command(asked, "status")).stdout
+            leaders.extend(NodeId(int(node)) for node in re.findall(r"^(\d+) +leader", table, re.MULTILINE))
+            require(leaders, "the metadata has no leader")
+
+        eventually(self.patience, check)
+        return leaders[0]
+
+    def pause_daemon(self, node: NodeId, name: str, seconds: float) -> None:
+        pids = [pid for pid, other in self.processes(node).items() if other == name]
+        require(pids, f"node {node} has no {name}")
+        _kill(pids, signal.SIGSTOP)
+        time.sleep(seconds)
+        _kill(pids, signal.SIGCONT)
+
     def kill_nodes(self, nodes: list[NodeId]) -> None:
         def check() -> None:
             left = {pid: name for node in nodes for pid, name in self.processes(node).items()}
@@ -154,7 +174,7 @@ class Cluster:
         return "\n".join(line for log, lines in tails for line in [f"--- {log.relative_to(self.directory)}", *lines])
 
 
-def _kill(pids: list[int]) -> None:
+def _kill(pids: list[int], number: signal.Signals = signal.SIGKILL) -> None:
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)
+            os.kill(pid, number)

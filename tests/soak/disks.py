@@ -1,5 +1,6 @@
-"""Disks that can fill, hang and lose power. Each is a sparse image on a loop device."""
+"""Disks that can fill, hang, rot and lose power. Each is a sparse image on a loop device."""
 
+import errno
 import fcntl
 import os
 import struct
@@ -57,6 +58,23 @@ class Disk:
 
     def make_room(self) -> None:
         os.truncate(self.point / "filler", 0)
+
+    def objects(self) -> list[Path]:
+        return [path.relative_to(self.point) for path in self.point.glob("ost/objects/*/*")]
+
+    def rot(self, name: Path, degree: float) -> bool:
+        """Changes the first byte of data after this share of an object. False if the disk has no such byte."""
+        try:
+            with (self.point / name).open("r+b", buffering=0) as file:
+                descriptor, before = file.fileno(), os.fstat(file.fileno())
+                offset = os.lseek(descriptor, int(before.st_size * degree), os.SEEK_DATA)
+                os.pwrite(descriptor, bytes(byte ^ 1 for byte in os.pread(descriptor, 1, offset)), offset)
+                os.utime(descriptor, ns=(before.st_atime_ns, before.st_mtime_ns))
+                return True
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ENXIO):
+                raise
+            return False
 
     def freeze(self) -> None:
         _control(self.point, FIFREEZE)

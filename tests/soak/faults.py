@@ -20,6 +20,8 @@ STORE_RESERVE = DISK_BYTES // 20
 # A disk counts as hung after 10 s, so some hangs end before their store goes out of service, and some after.
 HANG_SECONDS_MAX = 16
 KILL_DELAY_MAX = 0.5
+# Longer than an election, and too short for the supervisor to replace the daemon.
+LEADER_PAUSE_SECONDS = 3
 
 
 class FaultRun:
@@ -54,6 +56,24 @@ class FaultRun:
     def _drain(self) -> None:
         disk = f"{self.node}:{self.planned.fault.disk}"
         self._commands(f"drain {disk}", f"drain {disk} --cancel", "rebalance")
+
+    def _troubled_drain(self) -> None:
+        """The drained disk has the only intact copy of some blocks, and two leaders pause until they are deposed."""
+
+        def pause_leaders() -> None:
+            for _ in range(2):
+                time.sleep(self.degree * KILL_DELAY_MAX)
+                leader = self.cluster.leader(self.node)
+                self.model.note(f"    pausing the leader, node {leader}")
+                self.cluster.pause_daemon(leader, "ssid-data", LEADER_PAUSE_SECONDS)
+
+        self._sync(self.node)
+        others = [disk for node in NODES if node != self.node for disk in self.cluster.object_disks[node]]
+        rotten = sum(disk.rot(name, self.degree) for name in self.disk.objects() for disk in others)
+        self.model.note(f"    {rotten} blocks have rotted")
+        paused = ThreadPoolExecutor(1).submit(pause_leaders)
+        self._drain()
+        paused.result()
 
     def _add_copies(self) -> None:
         self._commands("config --copies 3", "status --wait", "config --copies 2")

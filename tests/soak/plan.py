@@ -74,12 +74,14 @@ FAULT_KINDS = [
     "fill-disk",
     "fill-disks",
     "drain",
+    "troubled-drain",
     "add-copies",
     "passing-snapshot",
 ]
 KINDS = [*{**FILE_KINDS, **NAME_KINDS, **CHANGE_KINDS}, "limit", "races", *FAULT_KINDS]
-# The racing programs take any error for a fault, and cannot go on without one of them.
-FAULTS_WITHOUT_RACES = {"kill-node", "fill-disk", "fill-disks"}
+# The racing programs take any error for a fault, and cannot go on without one of them. Nor may a file change
+# while one of its blocks is made to rot.
+FAULTS_WITHOUT_RACES = {"kill-node", "fill-disk", "fill-disks", "troubled-drain"}
 
 SUBDIRECTORIES, FILE_NAMES = ["d", "e"], ["f", "g", "h"]
 ATTRIBUTES: dict[str, Sequence[int]] = {
