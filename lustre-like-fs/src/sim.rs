@@ -459,6 +459,29 @@ fn a_leader_that_revokes_without_a_callback_is_caught() {
     assert_mounts_catch(CanaryBug::SkipsCallback);
 }
 
+fn assert_oracle_catches(canary: CanaryBug, symptom: &str) {
+    let is_caught = |seed| run_copies(seed, Some(canary)).is_err_and(|output| output.contains(symptom));
+    assert!((0..5_000).any(is_caught), "{canary:?} goes unnoticed");
+}
+
+#[test]
+fn a_store_that_obeys_a_late_order_is_caught() {
+    assert_oracle_catches(CanaryBug::ObeysLateOrder, "is removed");
+}
+
+#[test]
+#[ignore = "long"]
+fn giving_up_a_copy_without_a_comparison_is_caught() {
+    assert_oracle_catches(CanaryBug::GivesUpUncompared, "the last intact copy");
+}
+
+#[test]
+#[ignore = "long"]
+fn an_intact_copy_that_does_not_serve_again_is_caught() {
+    assert_oracle_catches(CanaryBug::DistrustsTouchedCopy, "is not served");
+}
+
+/// Each runs under the oracle of `copies`, once as it is and once with its canary.
 mod stories {
     use super::copies::stories::{Story::*, run};
     use super::{CanaryBug::*, run_here, run_in_child, run_of_this_process};
@@ -483,6 +506,7 @@ mod stories {
         so_does_that_of_a_file_that_was_closed_meanwhile: LastCopyReturns { is_open: false }, DistrustsTouchedCopy;
         the_newer_copy_wins_over_a_rolled_back_one: ShortRollback { writes_later: false }, OverwritesNewerCopy;
         both_are_kept_if_the_older_was_written: ShortRollback { writes_later: true }, OverwritesNewerCopy;
+        damage_stays_on_record_while_its_copy_is_away: DamagedCopyLeaves, ForgetsDamage;
         a_write_for_an_earlier_life_of_a_copy_does_nothing: LateWrite, ObeysLateOrder;
     }
 }

@@ -136,11 +136,13 @@ impl CopiesRun {
         let response = self.client.create_snapshot(ROOT_USER, b"", "s".into()).await;
         file.snapshot = response.ok().and_then(|response| Some(SnapshotId(response.snapshots.first()?.id)));
         tracing::info!(?file.snapshot);
+        let Some(id) = file.snapshot.filter(|_| self.habits.contains(&Habit::IsOverwritten)) else { return };
+        let read = self.read(id.number_of(self.oracle.ino(Habit::IsOverwritten)).unwrap(), 0).await;
         self.oracle.excuse(|expected| {
+            // An object that was lost at that moment stays lost in the snapshot.
+            let was_lost = read.is_err() && (expected.has_rolled_back || expected.has_wiped);
             expected.in_snapshot = expected.synced.clone();
-            expected
-                .in_snapshot
-                .retain(|(habit, _), _| *habit == Habit::IsOverwritten && file.snapshot.is_some());
+            expected.in_snapshot.retain(|(habit, _), _| *habit == Habit::IsOverwritten && !was_lost);
         });
     }
 

@@ -26,6 +26,8 @@ pub enum Story {
     ShortRollback { writes_later: bool },
     /// A write that the primary has forwarded arrives once more, after its store has restarted and been rebuilt.
     LateWrite,
+    /// The intact copy returns while the damaged one is away.
+    DamagedCopyLeaves,
 }
 
 pub async fn run(story: Story) -> u64 {
@@ -37,6 +39,7 @@ pub async fn run(story: Story) -> u64 {
             Story::DrainBesideRot => run.drain_beside_rot(primary, other).await,
             Story::LastCopyReturns { is_open } => run.last_copy_returns(primary, is_open).await,
             Story::ShortRollback { writes_later } => run.short_rollback(primary, other, writes_later).await,
+            Story::DamagedCopyLeaves => run.damaged_copy_leaves(primary, other).await,
             Story::LateWrite => run.late_write(other).await,
         }
         run.end().await
@@ -113,6 +116,21 @@ impl CopiesRun {
         } else {
             self.assert_all_is_served().await;
         }
+    }
+
+    async fn damaged_copy_leaves(&self, intact: StoreNumber, damaged: StoreNumber) {
+        self.configure(2, 600).await;
+        self.set_open(Habit::Grows, &mut *self.files[Habit::Grows as usize].lock().await, false).await;
+        sleep(SETTLE).await;
+        self.rot(Habit::Grows, damaged).unwrap();
+        self.stop(NodeFault::PowerCut, intact);
+        self.repair().await;
+        self.stop(NodeFault::PowerCut, damaged);
+        self.restart(intact).await;
+        assert_eq!(health(&self.client).await.damaged, 1, "the status forgets the damage");
+        self.restart(damaged).await;
+        assert!(self.rotten_pages(self.oracle.ino(Habit::Grows), damaged).is_empty());
+        assert_eq!(health(&self.client).await.damaged, 0);
     }
 
     async fn late_write(&self, other: StoreNumber) {
