@@ -113,6 +113,9 @@ impl Placements {
             self.part_rivals_locked(object).await?;
             let note = |history: &mut ObjectHistory| match request.will_sync {
                 Some(sequence) => history.note_sync(sequence, true),
+                None if request.will_empty && before.0.snapshot == 0 => {
+                    history.stores_with(|_| true).iter().for_each(|store| history.settle(*store))
+                }
                 None => history.note_change(),
             };
             self.leader.namespace(|namespace| namespace.update_history(object, note))?;

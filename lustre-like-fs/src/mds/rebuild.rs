@@ -249,6 +249,9 @@ impl Rebuilder {
                 let response =
                     self.leader.peers.copy(source, copies.object, ObjectCall::Rebuild(step)).await?;
                 self.scrubber.note_damage(object, step.offset.unwrap_or(0), &response)?;
+                if response.damage.iter().any(|damage| damage.is_conflict) {
+                    self.leader.due.suspects.add(object);
+                }
                 whole.retain(|_| response.damage.iter().all(|damage| damage.repaired));
                 if let Some(admission) = &admission {
                     self.stores.pay_for(&admission.stores, response.length).await?;

@@ -8,6 +8,7 @@ mod choice;
 use super::leader::Leader;
 use super::placements::Placements;
 use super::stores::{CopyObservation, Stores};
+use crate::host::now_ns;
 use crate::model::{Error, Fork, Lack, ObjectHistory, ObjectId, ObjectRef, ObjectState, StoreNumber};
 use crate::namespace::{Namespace, ObjectCopies, Store};
 use crate::rpc::{ObjectCall, ObjectList};
@@ -141,12 +142,11 @@ impl Recovery {
         let (object, note) = (records.object(), records.history.note(store));
         let is_newer = |copy: &FoundCopy| note.fork.is_some_and(|fork| fork.is_behind(copy.seen.stamp));
         let newer = self.look(object, store).await?.filter(is_newer);
-        if let Some((copy, intact)) = newer.zip(note.intact) {
-            // A snapshot would change with the copy.
-            let is_shared = self.leader.read(|namespace| namespace.sharing_snapshot(object)).await?.0 != 0;
-            if copy.seen.stamp.version >= intact.version && !is_shared {
-                return self.switch(records, copy, Reason::Newer).await.map(|()| true);
-            }
+        if let (Some(copy), Some(intact), Some(fork)) = (newer, note.intact, note.fork)
+            && copy.seen.stamp.version >= intact.version
+            && !self.leader.read(|namespace| has_gone_on(namespace, object, fork)).await?
+        {
+            return self.switch(records, copy, Reason::Newer).await.map(|()| true);
         }
         self.leader.namespace(|namespace| {
             (namespace.history(object)?.note(store).fork == note.fork).then_some(()).ok_or(Errno::AGAIN)?;
@@ -222,9 +222,20 @@ impl Recovery {
     }
 }
 
+/// Whether anything may rely on the older copy of an object that has not been written since the fork: the operator's
+/// choice, a snapshot, or a later write to another part of its file. No answer costs a synced write.
+fn has_gone_on(namespace: &Namespace<impl Store>, object: ObjectId, fork: Fork) -> Result<bool, Error> {
+    let inode = namespace.inode(object.ino)?.ok_or(Errno::NOENT)?;
+    let is_written = inode.objects.is_some_and(|map| {
+        let mut others = map.objects.iter().filter(|other| other.stat.stripe != object.stripe);
+        map.inline.written > fork.time || others.any(|other| map.stale || other.stat.mtime > fork.time)
+    });
+    Ok(fork.is_chosen || is_written || namespace.sharing_snapshot(object)?.0 != 0)
+}
+
 /// Records how the other copies relate to the one that has become current.
 fn note_switch(history: &mut ObjectHistory, before: &Records, copy: FoundCopy, reason: Reason<'_>) {
-    let (current, fork) = (&before.copies.current, Fork::at(copy.seen.stamp));
+    let (current, fork) = (&before.copies.current, Fork::at(copy.seen.stamp, now_ns()));
     let has_served = before.serves(&copy);
     history.losses += u64::from(!has_served && !matches!(reason, Reason::LastCopy(Lack::Nothing)));
     for &other in current.iter().chain(&before.marked).filter(|other| **other != copy.store) {
@@ -237,7 +248,7 @@ fn note_switch(history: &mut ObjectHistory, before: &Records, copy: FoundCopy, r
             }
             Reason::Chosen(rejected) if rejected.contains(&other) => history.settle(other),
             Reason::Chosen(_) if has_served => {}
-            Reason::Chosen(_) => history.note_fork(other, false, Fork { sync_tag: None, ..fork }),
+            Reason::Chosen(_) => history.note_fork(other, false, Fork { is_chosen: true, ..fork }),
         }
     }
     if !matches!(reason, Reason::LastCopy(_)) {

@@ -217,7 +217,7 @@ impl Registrar {
         let stamp =
             |store| answers.get(object, store).filter(|_| answers.has(object, store)).map(|seen| seen.stamp);
         let lacks_sync_of = |store, other| {
-            stamp(store).zip(stamp(other)).is_some_and(|(own, other)| Fork::at(own).is_behind(other))
+            stamp(store).zip(stamp(other)).is_some_and(|(own, other)| Fork::at(own, 0).is_behind(other))
         };
         // No copy that lacks a synced change may serve again, although it was current.
         let mut behind = copies.current.clone();
@@ -236,7 +236,7 @@ impl Registrar {
             Some(_) => true,
         };
         // The store may have been rolled back by too little for its generation to show it.
-        let fork = stamp(store).filter(|_| absence.has_restarted).map(Fork::at);
+        let fork = stamp(store).filter(|_| absence.has_restarted).map(|stamp| Fork::at(stamp, now_ns()));
         // A holder that has not answered here may still serve clients. With the old count of losses in its placement,
         // it would confirm an fsync of writes that this copy lacks.
         let holders = || self.live_holders(copies, store);

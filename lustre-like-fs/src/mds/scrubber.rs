@@ -226,6 +226,8 @@ impl Scrubber {
             self.placements.part_rivals(object).await?;
             return Box::pin(self.scrub_step(object, offset, repairs)).await;
         }
+        let was_settled =
+            !history.may_differ && !self.leader.index(|index| index.unsynced.contains(object.ino))?;
         let scrub = Scrub {
             extent: Extent { offset, length: STEP_BYTES },
             repairs,
@@ -243,6 +245,10 @@ impl Scrubber {
                 self.leader.due.suspects.add(object);
             }
             self.note_damage(object, offset, &response)?;
+            let differing = response.damage.iter().filter(|damage| damage.is_conflict && was_settled);
+            self.recovery
+                .set_apart(object, &history, differing.map(|damage| StoreNumber(damage.store)).collect())
+                .await?;
         }
         Ok(Some((source, response)))
     }
@@ -261,9 +267,6 @@ impl Scrubber {
                 }
                 None if omits_copy => {}
                 None => namespace.clear_damage(object, range)?,
-            }
-            if response.damage.iter().any(|damage| damage.is_conflict) {
-                namespace.note_conflict(object)?;
             }
             // A stale copy may have to serve now, or may be given up at last.
             if had_damage != namespace.has_damage(object) {

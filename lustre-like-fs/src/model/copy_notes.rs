@@ -82,19 +82,24 @@ impl Intact {
 pub struct Fork {
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// Absent if changes that no program has had synced count too.
-    #[prost(uint32, optional, tag = "2")]
-    pub sync_tag: Option<u32>,
+    #[prost(uint32, tag = "2")]
+    pub sync_tag: u32,
+    /// In nanoseconds since 1970.
+    #[prost(sint64, tag = "3")]
+    pub time: i64,
+    /// The operator has chosen the other copy. It may be half rebuilt, so its stamp tells nothing.
+    #[prost(bool, tag = "4")]
+    pub is_chosen: bool,
 }
 
 impl Fork {
-    pub fn at(stamp: VersionStamp) -> Fork {
-        Fork { sequence: stamp.sequence, sync_tag: Some(stamp.sync_tag) }
+    pub fn at(stamp: VersionStamp, time: i64) -> Fork {
+        Fork { sequence: stamp.sequence, sync_tag: stamp.sync_tag, time, is_chosen: false }
     }
 
-    /// Whether the copy with this stamp has a synced change that the other one lacked.
+    /// Whether the copy with this stamp may have a synced change that the other one lacked.
     pub fn is_behind(&self, stamp: VersionStamp) -> bool {
-        stamp.sequence > self.sequence && self.sync_tag.is_none_or(|tag| ![0, tag].contains(&stamp.sync_tag))
+        self.is_chosen || (stamp.sequence > self.sequence && ![0, self.sync_tag].contains(&stamp.sync_tag))
     }
 }
 
@@ -151,8 +156,11 @@ impl ObjectHistory {
         }
         self.edit(store, |note| {
             let has_missed = !is_current && note.intact.is_none();
-            let kept = |old: &Fork| (has_missed || old.sync_tag.is_none()) && old.sequence <= fork.sequence;
-            note.fork = note.fork.filter(kept).or(Some(fork));
+            note.fork = Some(note.fork.map_or(fork, |old| Fork {
+                time: old.time,
+                is_chosen: old.is_chosen || fork.is_chosen,
+                ..if has_missed && old.sequence <= fork.sequence { old } else { fork }
+            }));
         });
     }
 }

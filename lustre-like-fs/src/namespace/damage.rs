@@ -32,16 +32,6 @@ impl<S: Store> Namespace<S> {
         self.put(&record::object_key(record::DAMAGE, object), &damage)
     }
 
-    /// The current copies differ. Unless an interrupted write explains that, each is kept even if it becomes stale.
-    pub(crate) fn note_conflict(&mut self, object: ObjectId) -> Result<(), Error> {
-        let is_explained = self.history(object)?.may_differ || self.index.unsynced.contains(object.ino);
-        let is_due = !is_explained && self.keeps_notes() && self.has_damage(object);
-        let Some(copies) = self.copies_of(object)?.filter(|_| is_due) else { return Ok(()) };
-        self.update_history(object, |history| {
-            copies.current.iter().for_each(|store| history.edit(*store, |note| note.is_conflicting = true))
-        })
-    }
-
     /// All current copies are the same and intact in the range `whole`.
     pub(crate) fn clear_damage(&mut self, object: ObjectId, whole: Range<u64>) -> Result<(), Error> {
         let known = self.index.damaged.get(&object).filter(|damage| whole.contains(&damage.offset));

@@ -73,9 +73,11 @@ impl ObjectReplicator {
             let own = self.store.get(request.object).await.ok().flatten();
             notice.will_sync = Some(own.map_or(u64::MAX, |own| own.stamp().sequence));
         } else {
-            notice.will_change = true;
+            (notice.will_change, notice.will_empty) = (true, request.empties());
         }
-        let known = entry.placement(&self.peers, notice, |placement| !placement.is_watched()).await?;
+        let known = entry
+            .placement(&self.peers, notice, |placement| !placement.is_watched(request.empties()))
+            .await?;
         if known.placement.primary() == Some(self.peers.local_store()) {
             Ok(known)
         } else {
@@ -94,9 +96,9 @@ impl ObjectReplicator {
         let (range, needs_space) = affected(&request, &payload)?;
         let _lock = entry.lock(range.clone()).await;
         let mut known = self.require_primary(&entry, object).await?;
-        if known.placement.is_watched() {
+        if known.placement.is_watched(request.empties()) {
             // A change that is bound to fail must not cost the stale copy, which may be the only one that opens.
-            if known.placement.current.len() == 1 && request.call != Some(ObjectCall::Truncate(0)) {
+            if known.placement.current.len() == 1 && !request.empties() {
                 self.store.get(known.placement.reference(object)).await?;
             }
             known = Box::pin(self.announce(&entry, &request)).await?;

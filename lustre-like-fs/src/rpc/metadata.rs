@@ -292,6 +292,9 @@ pub struct PlacementRequest {
     /// The same for a sync of the changes up to this sequence number.
     #[prost(uint64, optional, tag = "7")]
     pub will_sync: Option<u64>,
+    /// The change truncates the object to nothing, so no copy has anything more that is wanted.
+    #[prost(bool, tag = "8")]
+    pub will_empty: bool,
 }
 
 impl From<ObjectRef> for PlacementRequest {
@@ -351,10 +354,12 @@ pub struct Placement {
 
 impl Placement {
     /// Whether the leader has to hear of a change before it is made, because a note on some copy would become untrue.
-    pub fn is_watched(&self) -> bool {
-        self.notes
-            .iter()
-            .any(|note| note.intact.is_some() || (note.fork.is_some() && self.current.contains(&note.store)))
+    pub fn is_watched(&self, will_empty: bool) -> bool {
+        self.notes.iter().any(|note| {
+            note.intact.is_some()
+                || (note.fork.is_some() && self.current.contains(&note.store))
+                || (will_empty && note.may_be_newer())
+        })
     }
 
     /// Whether a request with this count of `lives` is meant for the present life of the copy on `store`.

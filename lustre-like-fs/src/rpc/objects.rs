@@ -118,6 +118,10 @@ impl ObjectRequest {
         ObjectRequest { basis: Some(Box::new(basis)), ..ObjectRequest::new(object, call) }
     }
 
+    pub fn empties(&self) -> bool {
+        self.call == Some(ObjectCall::Truncate(0))
+    }
+
     /// The bytes of the object that it replaces, with a payload of this length.
     pub fn overwritten(&self, length: u64) -> Option<std::ops::Range<u64>> {
         let Extent { offset, length } = match self.call {

@@ -55,7 +55,7 @@ pub enum FilesError {
          back the stores that are away and run `ssi fs check --repair`, or remove those files, and repeat the command"
     )]
     DrainKeepsDamaged { place: String, files: u64 },
-    #[error("{path:?} is not a regular file; name the files that `ssi fs check --repair` lists")]
+    #[error("{path:?} is missing or not a regular file; name the files that `ssi fs check --repair` lists")]
     NoRegularFile { path: std::path::PathBuf },
     #[error(
         "disk {disk} of node {node} is not missing. To replace a damaged one, mount an empty disk in its place first"

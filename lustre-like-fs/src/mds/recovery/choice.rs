@@ -1,13 +1,14 @@
 //! The operator's part: what `ssi fs check` offers, and `ssi fs use-copy`.
 
 use super::{FoundCopy, Reason, Records, Recovery};
-use crate::model::{Error, ObjectId, StoreNumber};
+use crate::model::{Error, ObjectHistory, ObjectId, StoreNumber};
+use crate::namespace::Namespace;
 use std::time::{Duration, UNIX_EPOCH};
 
 pub fn describe_conflict(other: StoreNumber, current: StoreNumber) -> String {
     format!(
-        "the copies on node {current} and node {other} are in conflict, so both are kept; choose one with \
-         `ssi fs use-copy {current} FILE` or `ssi fs use-copy {other} FILE`"
+        "the copies on node {current} and node {other} are in conflict, and nothing tells which is newer, so both are \
+         kept; choose one with `ssi fs use-copy {current} FILE` or `ssi fs use-copy {other} FILE`"
     )
 }
 
@@ -34,6 +35,33 @@ impl Recovery {
         unknown.retain(|store| !copies.listed.contains(store) && !marked.contains(store));
         let strays = Vec::from_iter(self.look_at_all(object, unknown).await.iter().map(|copy| copy.store));
         Ok(!strays.is_empty() && self.placements.mark_stale(object, &strays).await?)
+    }
+
+    /// Keeps current copies that differ from the primary for the operator, so that all nodes read the same bytes. The
+    /// file was closed when the comparison began, and had this `history`.
+    pub async fn set_apart(
+        &self,
+        object: ObjectId,
+        history: &ObjectHistory,
+        stores: Vec<StoreNumber>,
+    ) -> Result<(), Error> {
+        let note = |namespace: &mut Namespace<_>| {
+            let is_due = namespace.keeps_notes()
+                && namespace.has_damage(object)
+                && !namespace.index.unsynced.contains(object.ino)
+                && namespace.history(object)? == *history;
+            let noted = namespace.update_history(object, |history| {
+                stores.iter().for_each(|store| history.edit(*store, |note| note.is_conflicting |= is_due))
+            });
+            noted.map(|()| is_due)
+        };
+        if !stores.is_empty()
+            && self.leader.namespace(note)?
+            && self.placements.mark_stale(object, &stores).await?
+        {
+            self.leader.run(|change| change.forget_size(object.ino)).await?;
+        }
+        Ok(())
     }
 
     /// The copies to choose from, the best last. `None` if a current copy serves and none is in conflict with it.
@@ -64,6 +92,9 @@ impl Recovery {
         Ok(found.last().map(|copy| {
             let lacks = match copy.seen.stamp.version {
                 0 => "may be incomplete, with zeros in place of what it lacks",
+                _ if records.history.note(copy.store).born != 0 => {
+                    "may lack later changes, or have only some of them"
+                }
                 _ => "may lack later changes",
             };
             format!(

@@ -7,7 +7,7 @@ use serde_json::Value;
 use ssi_tests::terminal::Terminal;
 use ssi_tests::{Cluster, cluster, wait_until};
 
-fn status(cluster: &Cluster, node: u32) -> Value {
+pub fn status(cluster: &Cluster, node: u32) -> Value {
     serde_json::from_str(&cluster.sh(node, "ssi fs status --json").out).unwrap()
 }
 
@@ -16,12 +16,12 @@ fn has_cause(status: &Value, cause: &str) -> bool {
 }
 
 /// A glob pattern, relative to the cluster's directory, for the file in which `node` stores object 0 of the file `name`.
-fn object(cluster: &Cluster, node: u32, name: &str) -> String {
+pub fn object(cluster: &Cluster, node: u32, name: &str) -> String {
     cluster.ok(1, &format!("printf 'node{node}/ost/objects/*/%016x.0' $(stat -c %i /ssi/{name})"))
 }
 
 /// Creates `/ssi/f` with one object, whose copies are on these nodes. Only the first can be asked for.
-fn create_on(cluster: &Cluster, [first, second]: [u32; 2]) {
+pub fn create_on(cluster: &Cluster, [first, second]: [u32; 2]) {
     let attempt = format!(
         "rm -f f; ssi fs setstripe -c 1 -i {first} f; seq 10000 > f; ssi fs getstripe f | grep -qx 'copies of object 0: {first} {second}'"
     );
@@ -136,6 +136,9 @@ fn the_scrub_repairs_rot_and_keeps_copies_that_differ() {
     });
     assert!(cluster.sh(2, "ssi fs check --repair").out.contains("nothing tells which is newer"));
     assert_eq!(on_host(&cluster, &format!("cksum {split}")), before);
+    for node in [1, 2] {
+        cluster.ok(node, "seq 50000 | cmp - /ssi/split");
+    }
     cluster.ok(2, "seq 9 > /ssi/split; ssi fs status --wait");
 }
 

@@ -84,7 +84,9 @@ impl UseCopy {
         if self.json {
             print_json(&serde_json::json!({"problems": as_json(&outcomes)}))?;
         } else {
-            outcomes.iter().try_for_each(|outcome| say!("{}", describe(outcome)))?;
+            outcomes
+                .into_iter()
+                .try_for_each(|outcome| say!("{}", describe(&FileProblem { repaired: false, ..outcome })))?;
         }
         Ok(has_missed.into())
     }
