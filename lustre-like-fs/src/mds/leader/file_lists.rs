@@ -20,6 +20,14 @@ impl ListWalk {
         ListWalk { groups, next }
     }
 
+    /// Also the files with a stale copy there that their inodes no longer list.
+    pub fn with_any_copy_on(stores: &[StoreNumber], next: u64) -> ListWalk {
+        ListWalk::new(
+            stores.iter().flat_map(|store| [FileGroup::OnStore(*store), FileGroup::Stale(*store)]).collect(),
+            next,
+        )
+    }
+
     pub fn on_stores(stores: impl IntoIterator<Item = StoreNumber>, next: u64) -> ListWalk {
         ListWalk::new(stores.into_iter().map(FileGroup::OnStore).collect(), next)
     }

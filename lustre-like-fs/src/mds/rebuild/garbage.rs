@@ -131,7 +131,7 @@ impl Rebuilder {
                     }
                     is_done &= outcome.await.is_ok();
                 }
-                // Drains, `ssi rmnode` and `ssi fs replace` go by the inodes, and have to know that it is needed.
+                // A drain goes by the counters of the listed copies, and has to know that it is needed.
                 Err(Wait::Damaged | Wait::LastInService) => {
                     Box::pin(self.leader.run(|change| change.add_stale_copy(object, store))).await?
                 }

@@ -3,8 +3,7 @@
 use super::Scrubber;
 use crate::mds::leader::ListWalk;
 use crate::mds::recovery::Patience;
-use crate::model::{Error, ObjectId, StoreNumber, SurveyCursor};
-use crate::namespace::file_groups::FileGroup;
+use crate::model::{Error, ObjectId, SnapshotId, StoreNumber, SurveyCursor};
 use crate::rpc::SurveyFindings;
 use crate::rpc::admin::{SurveyDepth, SurveyRequest};
 
@@ -52,11 +51,10 @@ impl Scrubber {
         request: SurveyRequest,
         among: &[StoreNumber],
     ) -> Result<SurveyFindings, Error> {
-        let groups = among.iter().flat_map(|store| [FileGroup::OnStore(*store), FileGroup::Stale(*store)]);
         let (mut walk, mut findings) =
-            (ListWalk::new(groups.collect(), request.from.ino), SurveyFindings::default());
+            (ListWalk::with_any_copy_on(among, request.from.ino), SurveyFindings::default());
         let inos = match request.single {
-            true => vec![request.from.ino],
+            true => vec![SnapshotId::split(request.from.ino).map_or(request.from.ino, |(_, ino)| ino)],
             false => {
                 self.leader.complete_index().await?;
                 self.leader.next_listed(&mut walk).await?.unwrap_or_default()

@@ -34,7 +34,7 @@ impl Scrubber {
     ) -> Result<SurveyFindings, Error> {
         let (started, stores, mut findings, mut at) =
             (Instant::now(), self.stores.states()?, SurveyFindings::default(), survey.from);
-        let mut walk = among.clone().map(|among| ListWalk::on_stores(among, at.ino));
+        let mut walk = among.as_ref().map(|among| ListWalk::with_any_copy_on(among, at.ino));
         let asked_about = among.map_or_else(|| self.leader.stores_of(NodeId(survey.node)), Ok)?;
         let mut next = at.ino;
         loop {
@@ -103,6 +103,28 @@ impl Scrubber {
                 .unwrap_or(true)
     }
 
+    /// The copies, listed or not, that may have what those in service lack: all of them while the current ones are
+    /// damaged or away, and those that the operator's choice has not seen.
+    async fn kept_copies(
+        &self,
+        copies: &ObjectCopies,
+        stores: &StoreStates,
+    ) -> Result<Vec<StoreNumber>, Error> {
+        let (object, is_in_trouble) = (ObjectId::from(copies.object), self.is_in_trouble(copies, stores));
+        let kept = self.leader.read(|namespace| {
+            let mut kept = if is_in_trouble { copies.current.clone() } else { Vec::new() };
+            for ((marked, store), is_emptied) in namespace.marks_of(object.ino)? {
+                if marked == object && !is_emptied {
+                    let is_unseen =
+                        namespace.history(object)?.note(store).fork.is_some_and(|fork| fork.is_chosen);
+                    kept.extend((is_in_trouble || is_unseen).then_some(store));
+                }
+            }
+            Ok(kept)
+        });
+        kept.await
+    }
+
     /// Surveys one file. Returns the cursor at which to continue.
     async fn survey_file(
         &self,
@@ -126,31 +148,34 @@ impl Scrubber {
         let serving = |copies: &ObjectCopies| stores.serving(copies);
         if (at.stripe, at.offset) == (0, 0) {
             let is_among = |stores: &[StoreNumber]| stores.iter().any(|store| asked_about.contains(store));
-            // While the current copies are damaged or away, any other may have what they lack.
-            let is_kept = |copies: &ObjectCopies| {
-                copies
-                    .listed
-                    .iter()
-                    .any(|store| asked_about.contains(store) && !copies.emptied.contains(store))
-                    && self.is_in_trouble(copies, stores)
-            };
+            let mut kept = Vec::new();
+            for copies in objects.iter().filter(|_| !asked_about.is_empty()) {
+                kept.extend(self.kept_copies(copies, stores).await?);
+            }
             let is_only = |copies: &ObjectCopies| {
                 let has_other = copies.current.iter().any(|other| others.has(copies.object.into(), *other));
-                (is_among(&copies.current) && !has_other) || is_kept(copies)
+                is_among(&copies.current) && !has_other
             };
             findings.inodes += 1;
             findings.files += u64::from(inode.is_regular());
-            findings.on_node += u64::from(objects.iter().any(|copies| is_among(&copies.listed)));
-            findings.only_on_node += u64::from(inode.is_wanted() && objects.iter().any(is_only));
+            findings.on_node +=
+                u64::from(is_among(&kept) || objects.iter().any(|copies| is_among(&copies.listed)));
+            findings.only_on_node +=
+                u64::from(inode.is_wanted() && (objects.iter().any(is_only) || is_among(&kept)));
             if let Some(why) = self.why_unavailable(inode, stores)? {
                 findings.unavailable += 1;
                 self.leader.note(findings, inode.ino, why, false).await?;
             } else {
                 findings.degraded +=
                     u64::from(objects.iter().any(|copies| serving(copies) < stores.possible(wanted)));
-                if *depth == SurveyDepth::Count && objects.iter().any(is_kept) {
+                if *depth == SurveyDepth::Count && is_among(&kept) {
                     self.leader
-                        .note(findings, inode.ino, "it is damaged, so all its copies are kept".into(), false)
+                        .note(
+                            findings,
+                            inode.ino,
+                            "its other copies may lack something, so this one is kept".into(),
+                            false,
+                        )
                         .await?;
                 }
             }
