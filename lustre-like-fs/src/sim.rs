@@ -483,7 +483,7 @@ fn an_intact_copy_that_does_not_serve_again_is_caught() {
 
 /// Each runs under the oracle of `copies`, once as it is and once with its canary.
 mod stories {
-    use super::copies::stories::{Story::*, run};
+    use super::copies::stories::{Sequel, Story::*, run};
     use super::{CanaryBug::*, run_here, run_in_child, run_of_this_process};
 
     macro_rules! stories {
@@ -504,8 +504,10 @@ mod stories {
         a_drain_keeps_the_only_intact_copy_of_a_block: DrainBesideRot, GivesUpUncompared;
         the_last_copy_of_an_open_file_serves_again: LastCopyReturns { is_open: true }, DistrustsTouchedCopy;
         so_does_that_of_a_file_that_was_closed_meanwhile: LastCopyReturns { is_open: false }, DistrustsTouchedCopy;
-        the_newer_copy_wins_over_a_rolled_back_one: ShortRollback { writes_later: false }, OverwritesNewerCopy;
-        both_are_kept_if_the_older_was_written: ShortRollback { writes_later: true }, OverwritesNewerCopy;
+        the_newer_copy_wins_over_a_rolled_back_one: ShortRollback(Sequel::Nothing), OverwritesNewerCopy;
+        both_are_kept_if_the_older_was_written: ShortRollback(Sequel::Write), OverwritesNewerCopy;
+        both_are_kept_if_a_header_is_corrupt: ShortRollback(Sequel::HeaderRot(10)), OverwritesNewerCopy;
+        both_are_kept_if_a_stamp_is_corrupt: ShortRollback(Sequel::HeaderRot(50)), OverwritesNewerCopy;
         damage_stays_on_record_while_its_copy_is_away: DamagedCopyLeaves, ForgetsDamage;
         a_write_for_an_earlier_life_of_a_copy_does_nothing: LateWrite, ObeysLateOrder;
     }

@@ -40,6 +40,11 @@ impl Client {
         if_present(self.getattr(SnapshotId::NONE.number_of(*parent)?).await)
     }
 
+    /// Whether a file in a snapshot still has the data that it had. It fails if the snapshot has been removed.
+    pub(crate) async fn is_unaltered(&self, ino: u64) -> Result<bool, Error> {
+        Ok(!self.call(crate::rpc::idempotent(NamespaceOp::Getattr(ino))).await?.may_be_altered)
+    }
+
     /// One transfer of a file in a snapshot. A chunk may be kept and overwritten while it is read from the present
     /// file. So the data counts only if the leader still names the same sources afterwards.
     pub(super) async fn read_in_snapshot(&self, ino: u64, extent: Extent) -> Result<Vec<Bytes>, Error> {

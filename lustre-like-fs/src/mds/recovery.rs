@@ -9,7 +9,9 @@ use super::leader::Leader;
 use super::placements::Placements;
 use super::stores::{CopyObservation, Stores};
 use crate::host::now_ns;
-use crate::model::{Error, Fork, Lack, ObjectHistory, ObjectId, ObjectRef, ObjectState, StoreNumber};
+use crate::model::{
+    Error, Fork, Lack, ObjectHistory, ObjectId, ObjectRef, ObjectState, StorageSettings, StoreNumber, record,
+};
 use crate::namespace::{Namespace, ObjectCopies, Store};
 use crate::rpc::{ObjectCall, ObjectList};
 use futures_util::future::join_all;
@@ -31,7 +33,7 @@ struct Records {
     is_unsynced: bool,
 }
 
-/// A copy that opens, whatever its version.
+/// A copy that a store has, whatever its version.
 #[derive(Clone, Copy)]
 struct FoundCopy {
     store: StoreNumber,
@@ -120,21 +122,26 @@ impl Recovery {
         }
     }
 
-    /// `None` if the store has no copy that opens.
+    /// `None` if the store has no copy.
     async fn look(&self, object: ObjectId, store: StoreNumber) -> Result<Option<FoundCopy>, Error> {
         let run = self.leader.store_record(store)?.run;
         let list = ObjectList { run, ..ObjectList::of([ObjectRef { must_exist: true, ..object.into() }]) };
         let mut response = self.leader.peers.store(store, ObjectCall::Stat(list)).await?;
         let (stat, stamp) = (response.stats.pop(), response.stamps.pop().unwrap_or_default());
-        let stat = stat.filter(|stat| stat.state() == ObjectState::Present);
+        let stat = stat.filter(|stat| stat.state() == ObjectState::Present || stamp.is_unreadable);
         Ok(stat.map(|stat| FoundCopy { store, run, seen: CopyObservation { stat, stamp } }))
     }
 
-    /// The copies on those of the stores that are in service and answer.
+    /// The copies that open, on those of the stores that are in service and answer.
     async fn look_at_all(&self, object: ObjectId, mut stores: Vec<StoreNumber>) -> Vec<FoundCopy> {
         stores.retain(|store| self.stores.is_up(*store));
         let found = join_all(stores.into_iter().map(|store| self.look(object, store))).await;
-        found.into_iter().flatten().flatten().collect()
+        found
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|copy| copy.seen.stat.state() == ObjectState::Present)
+            .collect()
     }
 
     /// Looks at a stale copy that the current ones have never been compared with.
@@ -144,6 +151,7 @@ impl Recovery {
         let newer = self.look(object, store).await?.filter(is_newer);
         if let (Some(copy), Some(intact), Some(fork)) = (newer, note.intact, note.fork)
             && copy.seen.stamp.version >= intact.version
+            && !copy.seen.stamp.is_unreadable
             && !self.leader.read(|namespace| has_gone_on(namespace, object, fork)).await?
         {
             return self.switch(records, copy, Reason::Newer).await.map(|()| true);
@@ -187,6 +195,16 @@ impl Recovery {
         self.switch(records, copy, Reason::LastCopy(lack)).await.map(|()| true)
     }
 
+    /// With version 0, it only syncs the copy.
+    async fn give_version(&self, object: ObjectId, copy: FoundCopy, version: u64) -> Result<(), Error> {
+        let FoundCopy { store, run, .. } = copy;
+        let list = ObjectList::of([ObjectRef { must_exist: true, ..object.into() }]);
+        let list = ObjectList { run, new_version: version, ..list };
+        let stamped = self.leader.peers.store(store, ObjectCall::SyncAndStat(list)).await?;
+        stamped.stats.iter().find(|stat| stat.state() == ObjectState::Present).ok_or(Errno::AGAIN)?;
+        self.stores.note_generation(store, run, stamped.generation)
+    }
+
     /// Makes a copy the only current one. The others stay as they are, until a rebuild compares them with it.
     async fn switch(&self, records: &Records, copy: FoundCopy, reason: Reason<'_>) -> Result<(), Error> {
         let (object, FoundCopy { store, run, .. }) = (records.object(), copy);
@@ -204,15 +222,22 @@ impl Recovery {
             Ok(is_same.then_some(()).ok_or(Errno::AGAIN)?)
         };
         self.leader.read(is_unchanged).await?;
-        let list = ObjectList::of([ObjectRef { must_exist: true, ..object.into() }]);
-        let list = ObjectList { run, new_version: records.history.version, ..list };
-        let stamped = self.leader.peers.store(store, ObjectCall::SyncAndStat(list)).await?;
-        stamped.stats.iter().find(|stat| stat.state() == ObjectState::Present).ok_or(Errno::AGAIN)?;
-        self.stores.note_generation(store, run, stamped.generation)?;
+        // The version would let a rolled-back copy serve, so a chosen one gets it only once the choice is on record.
+        let is_chosen = matches!(reason, Reason::Chosen(_));
+        self.give_version(object, copy, if is_chosen { 0 } else { records.history.version }).await?;
         self.leader.namespace(|namespace| {
             is_unchanged(namespace)?;
+            if is_chosen {
+                let (altered_epoch, storage) =
+                    (namespace.index.snapshots.epoch.0, namespace.index.storage.clone());
+                namespace.put(record::STORAGE_SETTINGS, &StorageSettings { altered_epoch, ..storage })?;
+            }
             namespace.make_only_current(object, store, |history| note_switch(history, records, copy, reason))
         })?;
+        if is_chosen {
+            self.leader.sync().await?;
+            self.give_version(object, copy, records.history.version).await?;
+        }
         drop(placement);
         tracing::warn!(object.ino, object.stripe, %store, ?reason, "this copy is now the current one");
         self.leader.due.suspects.add(object);
@@ -237,6 +262,7 @@ fn has_gone_on(namespace: &Namespace<impl Store>, object: ObjectId, fork: Fork) 
 fn note_switch(history: &mut ObjectHistory, before: &Records, copy: FoundCopy, reason: Reason<'_>) {
     let (current, fork) = (&before.copies.current, Fork::at(copy.seen.stamp, now_ns()));
     let has_served = before.serves(&copy);
+    history.was_chosen |= matches!(reason, Reason::Chosen(_));
     history.losses += u64::from(!has_served && !matches!(reason, Reason::LastCopy(Lack::Nothing)));
     for &other in current.iter().chain(&before.marked).filter(|other| **other != copy.store) {
         match reason {

@@ -217,7 +217,9 @@ impl Registrar {
         let stamp =
             |store| answers.get(object, store).filter(|_| answers.has(object, store)).map(|seen| seen.stamp);
         let lacks_sync_of = |store, other| {
-            stamp(store).zip(stamp(other)).is_some_and(|(own, other)| Fork::at(own, 0).is_behind(other))
+            stamp(store)
+                .zip(stamp(other))
+                .is_some_and(|(own, other)| !other.is_unreadable && Fork::at(own, 0).is_behind(other))
         };
         // No copy that lacks a synced change may serve again, although it was current.
         let mut behind = copies.current.clone();
@@ -250,6 +252,9 @@ impl Registrar {
         self.leader.namespace(|namespace| {
             let is_stale = yields && namespace.mark_stale(object, &[store])?;
             namespace.update_history(object, |history| {
+                if is_stale && absence.is_rolled_back {
+                    history.note_exchange(store);
+                }
                 behind.iter().for_each(|store| history.edit(*store, |note| note.intact = None))
             })?;
             if is_stale {

@@ -17,6 +17,15 @@ pub struct VersionStamp {
     /// The [`sync_tag`] of the latest change that a program has had synced; 0 before format 6.
     #[prost(uint32, tag = "4")]
     pub sync_tag: u32,
+    /// The copy's header is corrupt, so the other fields tell nothing. This one is not stored.
+    #[prost(bool, tag = "5")]
+    pub is_unreadable: bool,
+}
+
+impl VersionStamp {
+    pub fn unreadable() -> VersionStamp {
+        VersionStamp { is_unreadable: true, ..VersionStamp::default() }
+    }
 }
 
 /// Shortens a sequence number to the 31 bits that a copy's header has left. It is never 0.
@@ -99,7 +108,9 @@ impl Fork {
 
     /// Whether the copy with this stamp may have a synced change that the other one lacked.
     pub fn is_behind(&self, stamp: VersionStamp) -> bool {
-        self.is_chosen || (stamp.sequence > self.sequence && ![0, self.sync_tag].contains(&stamp.sync_tag))
+        self.is_chosen
+            || stamp.is_unreadable
+            || (stamp.sequence > self.sequence && ![0, self.sync_tag].contains(&stamp.sync_tag))
     }
 }
 
@@ -130,6 +141,13 @@ impl ObjectHistory {
     /// Forgets how a copy compares with the others, because it is current or gone, or the operator has rejected it.
     pub fn settle(&mut self, store: StoreNumber) {
         self.edit(store, |note| (note.intact, note.fork, note.is_conflicting) = (None, None, false));
+    }
+
+    /// The store has come back with other contents. After a choice, those may be the newer ones despite their version.
+    pub fn note_exchange(&mut self, store: StoreNumber) {
+        if self.was_chosen {
+            self.note_fork(store, false, Fork { is_chosen: true, ..Fork::default() });
+        }
     }
 
     pub fn note_change(&mut self) {

@@ -307,6 +307,9 @@ pub(crate) struct ObjectHistory {
     pub lives: u64,
     #[prost(message, repeated, tag = "9")]
     pub notes: Vec<super::CopyNote>,
+    /// The operator has gone on with a copy that may lack changes.
+    #[prost(bool, tag = "10")]
+    pub was_chosen: bool,
 }
 
 impl ObjectHistory {
@@ -372,6 +375,9 @@ pub(crate) struct StorageSettings {
     /// For how many seconds the trash keeps its entries; 0: it is off.
     #[prost(uint64, tag = "4")]
     pub trash_s: u64,
+    /// The latest snapshot whose data may have changed, because the operator has chosen another copy.
+    #[prost(uint64, tag = "5")]
+    pub altered_epoch: u64,
 }
 
 /// How far the store index has been built, and what it assumes.

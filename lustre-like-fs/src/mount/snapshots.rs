@@ -119,9 +119,9 @@ impl RequestTask {
                 if flags.cast_signed() & (libc::O_ACCMODE | libc::O_TRUNC) == libc::O_RDONLY =>
             {
                 // The kernel may still have the pages of a snapshot that has been removed.
-                client.getattr(ino).await?;
+                let flags = if client.is_unaltered(ino).await? { open_flags::KEEP_CACHE } else { 0 };
                 let handle = client.handle_number(self.caller);
-                Ok(Box::new(move |reply| reply.opened(handle, open_flags::KEEP_CACHE)))
+                Ok(Box::new(move |reply| reply.opened(handle, flags)))
             }
             Operation::Read { offset, size, .. } => {
                 let pieces = match size as usize {

@@ -86,6 +86,9 @@ impl<S: Store> Namespace<S> {
             return;
         }
         for &store in stores.iter().filter(|_| self.keeps_notes()) {
+            if self.store_record(store).is_unverified {
+                history.note_exchange(store);
+            }
             let rollbacks = is_unsynced.then(|| self.store_record(store).rollbacks);
             history
                 .edit(store, |note| note.intact = Some(Intact { version, rollbacks, ..Intact::default() }));

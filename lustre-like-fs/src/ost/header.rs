@@ -74,7 +74,7 @@ pub struct TimedStamp {
 
 impl TimedStamp {
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
-        let VersionStamp { version, sequence, is_changed, sync_tag } = self.stamp;
+        let VersionStamp { version, sequence, is_changed, sync_tag, .. } = self.stamp;
         encode_line([
             version,
             sequence,
@@ -89,6 +89,7 @@ impl TimedStamp {
             version: word(0),
             sequence: word(1),
             is_changed: word(3) & 1 != 0,
+            is_unreadable: false,
             sync_tag: word(3) as u32 >> 1,
         };
         Some(TimedStamp { stamp, mtime: word(2).cast_signed() }).filter(|timed| timed.encode() == *bytes)
@@ -131,7 +132,7 @@ mod tests {
         #[test]
         fn so_does_a_stamp(version: u64, sequence: u64, mtime: i64, is_changed: bool, bit in 0..HEADER_BYTES * 8) {
             let sync_tag = crate::model::sync_tag(sequence);
-            let timed = TimedStamp { stamp: VersionStamp { version, sequence, is_changed, sync_tag }, mtime };
+            let timed = TimedStamp { stamp: VersionStamp { version, sequence, is_changed, sync_tag, is_unreadable: false }, mtime };
             let mut bytes = timed.encode();
             prop_assert_eq!(TimedStamp::decode(&bytes), Some(timed));
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -124,7 +124,10 @@ impl Object {
         }
         let (header, mut bytes) = (read_header(&*checksums)?, [0; HEADER_BYTES]);
         checksums.read_fully(STAMP_AT, &mut bytes)?;
-        let (stable, timed) = (header.stable_length, TimedStamp::decode(&bytes).unwrap_or_default());
+        let (stable, timed) = (
+            header.stable_length,
+            TimedStamp::decode(&bytes).unwrap_or(TimedStamp { stamp: VersionStamp::unreadable(), mtime: 0 }),
+        );
         // If synced bytes are gone, reading them fails.
         let length = stat.length.max(stable);
         let end = length.div_ceil(BLOCK);
@@ -363,6 +366,7 @@ impl Object {
         if sequence != 0 {
             let mut stamp = self.stamp.lock();
             (stamp.sequence, stamp.is_changed) = (stamp.sequence.max(sequence), true);
+            stamp.is_unreadable = false;
             state.marks += 1;
         }
     }

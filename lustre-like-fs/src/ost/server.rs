@@ -12,7 +12,9 @@ use super::{ObjectError, reconcile};
 use crate::client::Client;
 use crate::model::{BLOCK, DiskNumber, Error, ObjectStat, ObjectState, StoreNumber, checksum};
 use crate::peers::{Buffer, ONE_SIDED_BYTES_MIN, Options, Peers, Pool, WritePayload};
-use crate::rpc::{ObjectCall, ObjectList, ObjectRequest, ObjectResponse, Registration, TRANSFER_BYTES_MAX};
+use crate::rpc::{
+    ObjectCall, ObjectList, ObjectRequest, ObjectResponse, Registration, TRANSFER_BYTES_MAX, VersionStamp,
+};
 use base::NodeId;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -431,7 +433,10 @@ fn is_for_program(request: &ObjectRequest) -> bool {
 async fn stat(store: &Store, list: &ObjectList, sync: bool) -> Result<ObjectResponse, ObjectError> {
     let (mut response, mut opened) = (ObjectResponse::default(), Vec::new());
     for &object in &list.objects {
-        let open = match store.get(object).await {
+        let open = store.get(object).await;
+        let is_unreadable = matches!(open, Err(ObjectError::BadHeader));
+        response.stamps.push(VersionStamp { is_unreadable, ..VersionStamp::default() });
+        let open = match open {
             Err(ObjectError::Missing | ObjectError::BadHeader | ObjectError::Outdated) => {
                 Err(ObjectState::Lost)
             }
@@ -451,8 +456,9 @@ async fn stat(store: &Store, list: &ObjectList, sync: bool) -> Result<ObjectResp
         store.confirm(&found.iter().flatten().cloned().collect::<Vec<_>>(), list.new_version).await?;
         response.generation = store.superblock.contents().generation;
     }
-    response.stamps =
-        found.iter().map(|open| open.as_ref().map(|open| open.stamp()).unwrap_or_default()).collect();
+    for (stamp, open) in response.stamps.iter_mut().zip(found) {
+        *stamp = open.map_or(*stamp, |open| open.stamp());
+    }
     Ok(response)
 }
 

@@ -508,6 +508,9 @@ pub struct MetadataResponse {
     /// After `MayRemove`, in the same order.
     #[prost(bool, repeated, tag = "67")]
     pub permitted: Vec<bool>,
+    /// For a file in a snapshot: its data may have changed, so no node keeps its pages from one open to the next.
+    #[prost(bool, tag = "68")]
+    pub may_be_altered: bool,
     /// After `Describe`.
     #[prost(message, optional, boxed, tag = "63")]
     pub inode: Option<Box<crate::model::Inode>>,

@@ -138,6 +138,7 @@ impl<S: Store> Namespace<S> {
         };
         let mut response = MetadataTransaction::<MemoryStore>::response(found);
         response.objects.iter_mut().for_each(|map| map.stale = false);
+        response.may_be_altered = id.0 <= self.index.storage.altered_epoch;
         Ok(response)
     }
 

@@ -120,7 +120,8 @@ impl Object {
             tail = self.stored_checksums(&checksum::blocks(&(length..length))).await?.pop().unwrap_or(0);
         }
         let stamp = self.timed_stamp(&state);
-        if stamp != state.written_stamp {
+        // A corrupt stamp stays so until there is a true one, or the copy would pass for an old one.
+        if stamp != state.written_stamp && !stamp.stamp.is_unreadable {
             let (writer, file) = (self.stamp_writer.clone(), self.checksums.clone());
             *writer.latest.lock() = stamp;
             let write = move || Ok(writer.write_latest(|bytes| file.write_fully(STAMP_AT, bytes))?);
@@ -185,6 +186,7 @@ impl Object {
         let state = self.state.write().await;
         let mut stamp = self.stamp.lock();
         (stamp.version, stamp.is_changed) = (stamp.version.max(version), ChangeCount(state.marks) != changes);
+        stamp.is_unreadable = false;
     }
 
     /// Whether closing the object loses nothing.

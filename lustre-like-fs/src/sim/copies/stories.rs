@@ -6,6 +6,7 @@ use super::programs::Habit;
 use crate::model::StoreNumber;
 use crate::rpc::admin::{Call, Request};
 use crate::rpc::{ObjectCall, ObjectRequest};
+use crate::sim::disk::Inode;
 use crate::sim::faults::{await_health, health, within};
 use crate::sim::network::Delay;
 use prost::Message;
@@ -23,11 +24,20 @@ pub enum Story {
     /// The source of the rebuild dies, and the first store returns.
     LastCopyReturns { is_open: bool },
     /// The primary returns first, without a synced write and with the same generation.
-    ShortRollback { writes_later: bool },
+    ShortRollback(Sequel),
     /// A write that the primary has forwarded arrives once more, after its store has restarted and been rebuilt.
     LateWrite,
     /// The intact copy returns while the damaged one is away.
     DamagedCopyLeaves,
+}
+
+/// What happens before the newer copy returns.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Sequel {
+    Nothing,
+    Write,
+    /// This byte of its header rots.
+    HeaderRot(usize),
 }
 
 pub async fn run(story: Story) -> u64 {
@@ -38,7 +48,7 @@ pub async fn run(story: Story) -> u64 {
         match story {
             Story::DrainBesideRot => run.drain_beside_rot(primary, other).await,
             Story::LastCopyReturns { is_open } => run.last_copy_returns(primary, is_open).await,
-            Story::ShortRollback { writes_later } => run.short_rollback(primary, other, writes_later).await,
+            Story::ShortRollback(sequel) => run.short_rollback(primary, other, sequel).await,
             Story::DamagedCopyLeaves => run.damaged_copy_leaves(primary, other).await,
             Story::LateWrite => run.late_write(other).await,
         }
@@ -99,19 +109,27 @@ impl CopiesRun {
         others.iter().for_each(|store| self.world.boot(store.node()));
     }
 
-    async fn short_rollback(&self, primary: StoreNumber, other: StoreNumber, writes_later: bool) {
+    async fn short_rollback(&self, primary: StoreNumber, other: StoreNumber, sequel: Sequel) {
         self.write_synced(Habit::Grows, 2).await;
         self.images.lock().insert(primary.node(), self.world.disk(primary).snapshot());
         self.write_synced(Habit::Grows, 3).await;
         self.stop(NodeFault::Rollback, primary);
         self.stop(NodeFault::PowerCut, other);
         self.restart(primary).await;
-        if writes_later {
-            self.write_synced(Habit::Grows, 4).await;
+        match sequel {
+            Sequel::Nothing => {}
+            Sequel::Write => self.write_synced(Habit::Grows, 4).await,
+            Sequel::HeaderRot(at) => {
+                let [checksums, _] = self.files_of(self.oracle.ino(Habit::Grows), other).unwrap();
+                let Inode { cached, durable, .. } = &mut *checksums.lock();
+                [cached, durable]
+                    .into_iter()
+                    .for_each(|file| Arc::make_mut(file.pages.get_mut(&0).unwrap())[at] ^= 1);
+            }
         }
         self.restart(other).await;
-        assert_eq!(health(&self.client).await.damaged, u64::from(writes_later));
-        if writes_later {
+        assert_eq!(health(&self.client).await.damaged, u64::from(sequel != Sequel::Nothing));
+        if sequel != Sequel::Nothing {
             assert!(self.repair().await.problems.iter().any(|problem| problem.what.contains("in conflict")));
         } else {
             self.assert_all_is_served().await;
