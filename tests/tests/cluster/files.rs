@@ -4,6 +4,7 @@ mod backup;
 mod cache;
 mod catch_up;
 mod clients;
+mod copies;
 mod disks;
 mod durability;
 mod failover;
