@@ -7,8 +7,8 @@ use std::process::Command;
 
 const SOAK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/soak");
 /// All faults but the power cut.
-const OTHER_FAULTS: &str =
-    "kill-data-daemon,kill-ssid,kill-node,hang-disk,fill-disk,fill-disks,drain,add-copies,passing-snapshot";
+const OTHER_FAULTS: &str = "kill-data-daemon,kill-ssid,kill-node,hang-disk,fill-disk,fill-disks,drain,\
+     troubled-drain,add-copies,passing-snapshot";
 
 /// Returns its output, unless it cannot run here.
 fn soak(store: &str, seconds: u32, without: &str) -> Option<String> {

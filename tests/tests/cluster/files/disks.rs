@@ -259,8 +259,11 @@ fn a_disk_that_hangs_or_dies_goes_out_of_service_and_the_other_copies_serve() {
     on_host(&cluster, "fsfreeze -f m3");
     cluster.ok(2, &rewrite(2));
     assert!(store() == "failed" && data_log(&cluster, 3).contains("its disk has not completed a request"));
-    let reload =
-        format!("{} node reload --dir {}", ssi_tests::ssi_binary().display(), cluster.node_dir(3).display());
+    let reload = format!(
+        "{} node reload --dir {}",
+        ssi_tests::quoted(ssi_tests::ssi_binary()),
+        cluster.node_dir(3).display()
+    );
     let refused = cluster.inside_sh(None, &reload);
     assert!(refused.err.contains("the disk of the object store hangs"), "{}", refused.err);
     drop(frozen);

@@ -185,7 +185,8 @@ fn a_cluster_is_recovered_from_one_node_and_at_new_addresses() {
     });
     // The latest metadata change is on at least two of the three replicas, and a replica that has heard of it has all earlier changes.
     let survivor = leader(&cluster, 2);
-    let ssi = |node: u32| format!("{} --dir {}", ssi_binary().display(), cluster.node_dir(node).display());
+    let ssi =
+        |node: u32| format!("{} --dir {}", ssi_tests::quoted(ssi_binary()), cluster.node_dir(node).display());
     let running = cluster.inside_sh(None, &format!("{} cluster recover", ssi(1)));
     assert!(running.err.contains("stop every node"), "{running:?}");
     let networks = halt(&cluster, &[1, 2, 3]);
@@ -227,7 +228,8 @@ fn a_cluster_is_recovered_from_one_node_and_at_new_addresses() {
 #[test]
 fn a_node_that_has_not_followed_a_recovery_is_refused_until_it_has() {
     let cluster = cluster!(2);
-    let ssi = |node: u32| format!("{} --dir {}", ssi_binary().display(), cluster.node_dir(node).display());
+    let ssi =
+        |node: u32| format!("{} --dir {}", ssi_tests::quoted(ssi_binary()), cluster.node_dir(node).display());
     let recover = |network, node: u32, flags: &str| {
         wait_until("the node is recovered", PATIENCE, || {
             cluster.inside_sh(Some(network), &format!("{} cluster recover {flags}", ssi(node))).code == 0
@@ -262,8 +264,11 @@ fn a_recovery_that_is_known_to_lose_nothing_holds_no_job() {
     let submit = "cd /; echo true | ssi pbs qsub -a 209901010000 | cut -d. -f1";
     assert_eq!(cluster.ok(1, submit), "1");
     let network = halt(&cluster, &[1, 2]).remove(0);
-    let recover =
-        format!("{} --dir {} cluster recover", ssi_binary().display(), cluster.node_dir(1).display());
+    let recover = format!(
+        "{} --dir {} cluster recover",
+        ssi_tests::quoted(ssi_binary()),
+        cluster.node_dir(1).display()
+    );
     let check = || cluster.inside_sh(Some(&network), &format!("{recover} --check")).out;
     wait_until("the replica is shown", PATIENCE, || check().contains("queue ends at term"));
     assert_eq!(check(), check(), "a check changes nothing");

@@ -47,7 +47,7 @@ pub fn await_confirmations(cluster: &Cluster) {
 
 /// True if all of a node's objects are synced, have a recorded version, and have not changed since.
 pub fn is_confirmed(cluster: &Cluster, node: u32) -> bool {
-    let each = "$(od -An -tu8 -j32 -N8 $f | xargs) != 0 -a $(od -An -tu4 -j56 -N4 $f | xargs) = 0";
+    let each = "$(od -An -tu8 -j32 -N8 $f | xargs) != 0 -a $(($(od -An -tu4 -j56 -N4 $f) & 1)) = 0";
     let status = serde_json::from_str::<serde_json::Value>(&cluster.sh(node, "ssi fs status --json").out);
     status.is_ok_and(|status| status["unconfirmed"] == 0)
         && on_host(
@@ -219,7 +219,7 @@ fn state_of_format_2_opens_whole_and_gets_the_newest_format() {
         ),
     );
     wait_until("older builds are kept away", PATIENCE, || {
-        on_host(&cluster, "cat node?/?[sd]t/identity | cut -d' ' -f3- | uniq -c | xargs") == "6 format 5\n"
+        on_host(&cluster, "cat node?/?[sd]t/identity | cut -d' ' -f3- | uniq -c | xargs") == "6 format 6\n"
     });
 }
 
@@ -241,7 +241,7 @@ fn state_of_format_3_opens_whole_and_is_indexed() {
     cluster.ok(3, &format!("set -e; {compare}; ssi fs status --wait; ssi fs check; {compare}"));
     let json = |command| serde_json::from_str::<serde_json::Value>(&cluster.ok(2, command)).unwrap();
     let (status, config) = (json("ssi fs status --json"), json("ssi fs config --json"));
-    assert!(status["files"] == 6 && status["format"] == 5, "{status}");
+    assert!(status["files"] == 6 && status["format"] == 6, "{status}");
     assert!(
         status["disks"].as_array().unwrap().iter().all(|disk| disk["files"].as_u64() > Some(0)),
         "{status}"
