@@ -103,7 +103,7 @@ impl Rebuilder {
         let is_recovered = match Box::pin(self.recovery.recover(object, Patience::Waits)).await {
             Err(Error::Stopped) => return Err(Error::Stopped),
             Err(error) => {
-                tracing::warn!(object.ino, object.stripe, %error, "cannot examine a stale copy; it is tried again later");
+                tracing::warn!(object.ino, object.stripe, %error, "cannot examine a stale copy yet");
                 false
             }
             Ok(_) => true,

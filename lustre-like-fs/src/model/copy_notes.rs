@@ -5,7 +5,8 @@ use super::{ObjectHistory, StoreNumber};
 /// How new a copy is. It is stored with its checksums.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct VersionStamp {
-    /// The version, assigned by the metadata server and stored only after a sync. The copy has every change acknowledged before it was assigned.
+    /// The version, assigned by the metadata server and stored only after a sync. The copy has every change
+    /// acknowledged before it was assigned.
     #[prost(uint64, tag = "1")]
     pub version: u64,
     /// The primary's number of the latest change. It is synced together with that change.

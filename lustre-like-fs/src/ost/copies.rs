@@ -175,8 +175,8 @@ impl ObjectReplicator {
         Ok(ObjectResponse { verifiers: placement.verifiers(object), ..response })
     }
 
-    /// Applies a change from the primary to this copy. A former primary's late change must not overwrite its successor's,
-    /// and neither must one that was meant for an earlier life of this copy.
+    /// Applies a change from the primary to this copy. A former primary's late change must not overwrite its
+    /// successor's, and neither must one that was meant for an earlier life of this copy.
     pub async fn follow(
         &self,
         from: StoreNumber,

@@ -132,7 +132,8 @@ mod tests {
         #[test]
         fn so_does_a_stamp(version: u64, sequence: u64, mtime: i64, is_changed: bool, bit in 0..HEADER_BYTES * 8) {
             let sync_tag = crate::model::sync_tag(sequence);
-            let timed = TimedStamp { stamp: VersionStamp { version, sequence, is_changed, sync_tag, is_unreadable: false }, mtime };
+            let stamp = VersionStamp { version, sequence, is_changed, sync_tag, is_unreadable: false };
+            let timed = TimedStamp { stamp, mtime };
             let mut bytes = timed.encode();
             prop_assert_eq!(TimedStamp::decode(&bytes), Some(timed));
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -185,7 +185,8 @@ impl Health {
         }
         if damaged > 0 {
             let what = format!("{damaged} file(s) are damaged, and no copy can repair them");
-            let remedy = "`ssi fs check --repair` names them, and any older copies that can be used. If a store was rolled back, put the newer one back; otherwise restore them from a backup, or remove them";
+            let remedy = "`ssi fs check --repair` names them, and any older copies that can be used. If a store was \
+                rolled back, put the newer one back; otherwise restore them from a backup, or remove them";
             self.add(HealthProblemKind::Damaged, 0, what, remedy);
         }
         if degraded > 0 {

@@ -36,8 +36,9 @@ pub enum FilesError {
     #[error("node {node} is DOWN; start it first")]
     NodeDown { node: u32 },
     #[error(
-        "the store of node {node} has the only copy of data of {lost} file(s); mount its disk and run `ssi node reload` there, \
-         let `ssi fs check --repair` look for other copies, or pass --discard-data to lose that data"
+        "the store of node {node} has the only copy of data of {lost} file(s); mount its disk and run \
+         `ssi node reload` there, let `ssi fs check --repair` look for other copies, or pass --discard-data \
+         to lose that data"
     )]
     OnlyCopyOnLostStore { node: u32, lost: u64 },
     #[error("no store of node {node} is missing. To replace a damaged one, move its directory away first")]

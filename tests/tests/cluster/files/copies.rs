@@ -34,7 +34,11 @@ fn an_older_copy_is_offered_and_the_newer_one_is_kept_when_it_returns() {
     assert_fails(&cluster, 1, "ssi fs use-copy 2 /ssi/f", "has no copy");
     assert_fails(&cluster, 1, "ssi fs use-copy 2 /ssi/none", "not a regular file");
     let older = halt(&cluster, &[2]);
-    cluster.ok(1, "set -e; cd /ssi; printf newer | dd of=f bs=1 seek=48888 conv=notrunc; sync f; ssi fs snapshot create . s; cmp f .snapshots/s/f");
+    cluster.ok(
+        1,
+        "set -e; cd /ssi; printf newer | dd of=f bs=1 seek=48888 conv=notrunc; sync f; \
+         ssi fs snapshot create . s; cmp f .snapshots/s/f",
+    );
     let newer = halt(&cluster, &[3]);
     cluster.start_node(&older[0]);
     wait_until("the older copy is offered", 2 * PATIENCE, || {
@@ -66,7 +70,8 @@ fn a_rebuilt_or_restriped_file_keeps_its_holes_and_its_reserved_space() {
     let networks = halt(&cluster, &[2]);
     let sum = cluster.ok(
         1,
-        "set -e; cd /ssi; fallocate -p -o 1M -l 2M f; fallocate -p -o 5M -l 2M f; fallocate -n -o 10M -l 1M f; sync f; cksum f",
+        "set -e; cd /ssi; fallocate -p -o 1M -l 2M f; fallocate -p -o 5M -l 2M f; fallocate -n -o 10M -l 1M f; \
+         sync f; cksum f",
     );
     cluster.start_node(&networks[0]);
     await_up(&cluster);
