@@ -29,8 +29,8 @@ pub(crate) use quota::{Limits, Quota, Subject, SubjectKind, Usage};
 pub use racks::*;
 pub(crate) use record::{
     DIRECTORY, DamageRecord, DentryRecord, FileLocksRecord, FormerTree, Inode, InodeCounters, KIND_MASK,
-    ListingRecord, NodeRecord, ObjectHistory, PurgeRecord, QuotaRecord, REGULAR, ROOT, SETGID, SYMLINK,
-    ScrubRecord, StorageSettings, StoreIndexState, StoreScrub, decode,
+    ListingRecord, NodeRecord, PurgeRecord, QuotaRecord, REGULAR, ROOT, SETGID, SYMLINK, ScrubRecord,
+    StorageSettings, StoreIndexState, StoreScrub, decode,
 };
 pub use snapshot_id::*;
 pub use store_number::*;

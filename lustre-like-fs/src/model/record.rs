@@ -278,47 +278,6 @@ pub(crate) struct NodeRecord {
     pub rollbacks: u64,
 }
 
-/// What is known of an object besides its inode. No cache lock covers it, so it can change while the file is written.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct ObjectHistory {
-    /// This field and the next are as in [`crate::rpc::Placement`].
-    #[prost(uint64, tag = "1")]
-    pub version: u64,
-    #[prost(uint64, tag = "2")]
-    pub losses: u64,
-    /// A copy has stayed current after its store restarted, without being compared to the other copies.
-    #[prost(bool, tag = "3")]
-    pub is_contested: bool,
-    /// Its current copies may differ by changes that were never acknowledged, or that count as lost.
-    #[prost(bool, tag = "4")]
-    pub may_differ: bool,
-    /// The version before it was raised to keep a rolled-back copy from serving.
-    #[prost(uint64, optional, tag = "5")]
-    pub former_version: Option<u64>,
-    /// A store whose copy was marked stale while the file was closed. Until the file is written, it has missed no
-    /// change. Before format 6 there are no `notes`, and this is all that is known.
-    #[prost(uint32, optional, tag = "6")]
-    pub unchanged_on: Option<u32>,
-    /// How often `may_differ` has been set. A comparison clears it only if this has not changed meanwhile.
-    #[prost(uint64, tag = "7")]
-    pub doubts: u64,
-    /// How often a copy has begun a new life, by a rebuild or by serving again.
-    #[prost(uint64, tag = "8")]
-    pub lives: u64,
-    #[prost(message, repeated, tag = "9")]
-    pub notes: Vec<super::CopyNote>,
-    /// The operator has gone on with a copy that may lack changes.
-    #[prost(bool, tag = "10")]
-    pub was_chosen: bool,
-}
-
-impl ObjectHistory {
-    pub fn doubt_if(&mut self, may_differ: bool) {
-        self.may_differ |= may_differ;
-        self.doubts += u64::from(may_differ);
-    }
-}
-
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct DamageRecord {
     /// The damage lies between this offset and the `end`.
