@@ -17,6 +17,7 @@ pub use names::{called_as, normalize};
 pub use crate::compat::cli::*;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use commands::fs::LaterFs;
 use commands::{CommandResult, addresses, cluster, jobs, openssi, process, services};
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -235,7 +236,7 @@ pub struct CompletionArgs {
 const DIR_VARIABLE: &str = "SSI_DIR";
 
 fn all_commands() -> clap::Command {
-    LaterCommand::augment_subcommands(Cli::command())
+    LaterCommand::augment_subcommands(Cli::command()).mut_subcommand("fs", LaterFs::augment_subcommands)
 }
 
 /// The clap definition, given the value of `SSI_DIR`. An empty value counts as unset.
@@ -267,11 +268,17 @@ fn parse(arguments: Vec<OsString>) -> clap::ArgMatches {
 #[doc(hidden)]
 pub fn run(arguments: Vec<OsString>) -> CommandResult {
     let matches = parse(arguments);
-    if !matches.subcommand_name().is_some_and(LaterCommand::has_subcommand) {
+    let later_fs = matches.subcommand().filter(|(name, inner)| {
+        *name == "fs" && inner.subcommand_name().is_some_and(LaterFs::has_subcommand)
+    });
+    if later_fs.is_none() && !matches.subcommand_name().is_some_and(LaterCommand::has_subcommand) {
         return Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).run();
     }
     let dir = matches.get_one::<PathBuf>("dir").map(PathBuf::as_path);
     crate::sys::end_on_closed_pipe();
+    if let Some((_, inner)) = later_fs {
+        return LaterFs::from_arg_matches(inner).unwrap_or_else(|error| error.exit()).run(dir);
+    }
     match LaterCommand::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
         LaterCommand::Share(share) => share.run(dir),
     }

@@ -104,8 +104,6 @@ pub enum Fs {
     Drain(servers::Drain),
     /// Create empty stores in place of a node's lost ones, or of one disk, and rebuild them.
     Replace(servers::Replace),
-    /// Choose the copy that a file goes on with, after a conflict or the loss of its current copies.
-    UseCopy(use_copy::UseCopy),
     /// Even out the stores, for example after adding a node.
     Rebalance(rebalance::Rebalance),
     /// Change the copies or the striping of existing files.
@@ -124,6 +122,20 @@ pub enum Fs {
     Dump(dump::Dump),
     /// Restore the metadata from a dump on this stopped node, after all its copies were lost.
     Restore(dump::Restore),
+}
+
+// The subcommands that came after `Fs` was released, which therefore cannot have them.
+#[derive(Debug, Subcommand)]
+pub(crate) enum LaterFs {
+    /// Choose the copy that a file goes on with, after a conflict or the loss of its current copies.
+    UseCopy(use_copy::UseCopy),
+}
+
+impl LaterFs {
+    pub(crate) fn run(self, dir: Option<&Path>) -> CommandResult {
+        let LaterFs::UseCopy(choice) = self;
+        choice.run(&SocketPaths::find(dir)?)
+    }
 }
 
 fn copies() -> clap::builder::RangedI64ValueParser<u32> {
@@ -172,7 +184,6 @@ impl Fs {
             Fs::Config(config) => config.run(&sockets),
             Fs::Drain(drain) => drain.run(&sockets),
             Fs::Replace(replace) => replace.run(&sockets),
-            Fs::UseCopy(choice) => choice.run(&sockets),
             Fs::Rebalance(rebalance) => rebalance.run(&sockets),
             Fs::Migrate(migrate) => migrate.run(&sockets),
             Fs::Trash(trash) => trash.run(&sockets),
