@@ -5,6 +5,7 @@ use super::{PATIENCE, keep_one_copy};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open};
 use ssi_tests::faults::signal;
 use ssi_tests::{Cluster, cluster, run, scaled, wait_until};
+use std::os::unix::fs::MetadataExt;
 
 /// A script that writes every third kilobyte of a shared mapping, and keeps calling ftruncate, which makes the kernel suspend write-back.
 const STORES: &str = r#"
@@ -137,7 +138,9 @@ fn a_foreground_cluster_leaves_no_process_although_the_fuse_device_stays_open() 
     python.eval("os.write(f, b'x')");
     let (daemon, writer) = (cluster.process(1, "ssid-data")[0], cluster.process(1, "python3")[0]);
     let descriptors = std::fs::read_dir(format!("/proc/{daemon}/fd")).unwrap().flatten();
-    let mut devices = descriptors.filter(|fd| fd.path().read_link().is_ok_and(|path| path.ends_with("fuse")));
+    // The link does not show the device's name if that is a bind mount, as in a container.
+    let fuse = std::fs::metadata("/dev/fuse").unwrap().rdev();
+    let mut devices = descriptors.filter(|fd| fd.path().metadata().is_ok_and(|file| file.rdev() == fuse));
     let number = devices.next().unwrap().file_name().to_str().unwrap().parse().unwrap();
     let process = pidfd_open(Pid::from_raw(daemon).unwrap(), PidfdFlags::empty()).unwrap();
     let _device = pidfd_getfd(process, number, PidfdGetfdFlags::empty()).unwrap();
