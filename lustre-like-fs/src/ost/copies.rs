@@ -362,10 +362,7 @@ impl ObjectReplicator {
             ObjectCall::RecordAppends(history) => {
                 return save_history(store, &*store.get_or_create(object).await?, history).await;
             }
-            ObjectCall::Destroy(_) => {
-                self.streams.lock().forget(object.into());
-                return store.destroy(object).await;
-            }
+            ObjectCall::Destroy(_) => return self.destroy_locked(object).await,
             ObjectCall::Release(list) => {
                 let open = store.get(object).await?.ok_or(ObjectError::Missing)?;
                 for extent in list.extents {

@@ -69,7 +69,7 @@ impl ObjectReplicator {
         Ok(results)
     }
 
-    async fn destroy_locked(&self, object: ObjectRef) -> Result<(), ObjectError> {
+    pub(super) async fn destroy_locked(&self, object: ObjectRef) -> Result<(), ObjectError> {
         self.streams.lock().forget(object.into());
         self.store.destroy(object).await
     }
