@@ -90,7 +90,9 @@ impl StatusReport {
     }
 
     pub fn progress(&self) -> String {
-        self.rebuild().map_or_else(|| self.summary(), |rebuild| format!("{}; {rebuild}", self.summary()))
+        let damage =
+            (self.health.damaged > 0).then(|| "for the damaged files, run `ssi fs check --repair`".into());
+        Vec::from_iter([Some(self.summary()), damage, self.rebuild()].into_iter().flatten()).join("; ")
     }
 
     pub fn print(&self, json: bool) -> CommandResult {
