@@ -123,9 +123,9 @@ impl Recovery {
     }
 
     /// `None` if the store has no copy.
-    async fn look(&self, object: ObjectId, store: StoreNumber) -> Result<Option<FoundCopy>, Error> {
+    async fn look(&self, object: ObjectRef, store: StoreNumber) -> Result<Option<FoundCopy>, Error> {
         let run = self.leader.store_record(store)?.run;
-        let list = ObjectList { run, ..ObjectList::of([ObjectRef { must_exist: true, ..object.into() }]) };
+        let list = ObjectList { run, ..ObjectList::of([object]) };
         let mut response = self.leader.peers.store(store, ObjectCall::Stat(list)).await?;
         let (stat, stamp) = (response.stats.pop(), response.stamps.pop().unwrap_or_default());
         let stat = stat.filter(|stat| stat.state() == ObjectState::Present || stamp.is_unreadable);
@@ -135,6 +135,7 @@ impl Recovery {
     /// The copies that open, on those of the stores that are in service and answer.
     async fn look_at_all(&self, object: ObjectId, mut stores: Vec<StoreNumber>) -> Vec<FoundCopy> {
         stores.retain(|store| self.stores.is_up(*store));
+        let object = ObjectRef { must_exist: true, ..object.into() };
         let found = join_all(stores.into_iter().map(|store| self.look(object, store))).await;
         found
             .into_iter()
@@ -147,8 +148,14 @@ impl Recovery {
     /// Looks at a stale copy that the current ones have never been compared with.
     async fn examine_fork(&self, records: &Records, store: StoreNumber) -> Result<bool, Error> {
         let (object, note) = (records.object(), records.history.note(store));
-        let is_newer = |copy: &FoundCopy| note.fork.is_some_and(|fork| fork.is_behind(copy.seen.stamp));
-        let newer = self.look(object, store).await?.filter(is_newer);
+        let had_version = note.fork.is_some_and(|fork| fork.had_version);
+        // Unless both of its files must exist, a copy opens without its checksums, and has no stamp then.
+        let mut found = self.look(ObjectRef { must_exist: !had_version, ..object.into() }, store).await?;
+        if let Some(FoundCopy { seen, .. }) = &mut found {
+            seen.stamp.is_unreadable |=
+                had_version && seen.stat.length > 0 && (seen.stamp.version, seen.stamp.sequence) == (0, 0);
+        }
+        let newer = found.filter(|copy| note.fork.is_some_and(|fork| fork.is_behind(copy.seen.stamp)));
         if let (Some(copy), Some(intact), Some(fork)) = (newer, note.intact, note.fork)
             && copy.seen.stamp.version >= intact.version
             && !copy.seen.stamp.is_unreadable
@@ -234,16 +241,17 @@ impl Recovery {
             }
             namespace.make_only_current(object, store, |history| note_switch(history, records, copy, reason))
         })?;
+        let mut stamped = Ok(());
         if is_chosen {
             self.leader.sync().await?;
-            self.give_version(object, copy, records.history.version).await?;
+            stamped = self.give_version(object, copy, records.history.version).await;
         }
         drop(placement);
         tracing::warn!(object.ino, object.stripe, %store, ?reason, "this copy is now the current one");
         self.leader.due.suspects.add(object);
         self.leader.due.repairs.add(object.ino);
         // The recorded length, and the pages that clients cache, may be those of another copy.
-        self.leader.run(|change| change.forget_size(object.ino)).await
+        self.leader.run(|change| change.forget_size(object.ino)).await.and(stamped)
     }
 }
 
@@ -270,7 +278,7 @@ fn note_switch(history: &mut ObjectHistory, before: &Records, copy: FoundCopy, r
             Reason::LastCopy(Lack::UnsyncedWrites) => history.note_fork(other, false, fork),
             Reason::Newer => {
                 history.note_fork(other, false, fork);
-                history.edit(other, |note| note.intact = None);
+                history.distrust(&[other]);
             }
             Reason::Chosen(rejected) if rejected.contains(&other) => history.settle(other),
             Reason::Chosen(_) if has_served => {}

@@ -100,11 +100,14 @@ pub struct Fork {
     /// The operator has chosen the other copy. It may be half rebuilt, so its stamp tells nothing.
     #[prost(bool, tag = "4")]
     pub is_chosen: bool,
+    /// This copy had a version then. If it has data but no version now, it has lost its stamp.
+    #[prost(bool, tag = "5")]
+    pub had_version: bool,
 }
 
 impl Fork {
     pub fn at(stamp: VersionStamp, time: i64) -> Fork {
-        Fork { sequence: stamp.sequence, sync_tag: stamp.sync_tag, time, is_chosen: false }
+        Fork { sequence: stamp.sequence, sync_tag: stamp.sync_tag, time, ..Fork::default() }
     }
 
     /// Whether the copy with this stamp may have a synced change that the other one lacked.
@@ -190,10 +193,13 @@ impl ObjectHistory {
         }
     }
 
+    /// These copies lack a change, so they must not serve again by themselves.
+    pub fn distrust(&mut self, stores: &[StoreNumber]) {
+        stores.iter().for_each(|store| self.edit(*store, |note| note.intact = None));
+    }
+
     pub fn note_change(&mut self) {
-        for store in self.stores_with(|note| note.intact.is_some()) {
-            self.edit(store, |note| note.intact = None);
-        }
+        self.distrust(&self.stores_with(|note| note.intact.is_some()));
     }
 
     /// The current copies have synced all changes up to `sequence`.
@@ -212,10 +218,17 @@ impl ObjectHistory {
         if crate::sim::has(crate::sim::CanaryBug::OverwritesNewerCopy) {
             return;
         }
+        let version = if is_current {
+            self.version
+        } else {
+            self.note(store).intact.map_or(0, |intact| intact.version)
+        };
+        let fork = Fork { had_version: version != 0, ..fork };
         self.edit(store, |note| {
             let has_missed = !is_current && note.intact.is_none();
             note.fork = Some(note.fork.map_or(fork, |old| Fork {
                 time: old.time,
+                had_version: old.had_version || fork.had_version,
                 is_chosen: old.is_chosen || fork.is_chosen,
                 ..if has_missed && old.sequence <= fork.sequence { old } else { fork }
             }));
