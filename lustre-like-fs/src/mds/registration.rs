@@ -140,8 +140,7 @@ impl Registrar {
             if was_dirty && new.format != 0 {
                 self.note_interrupted(store).await?;
             }
-            // Another store may have returned while this daemon was away, and could not be compared with it.
-            return self.review_unsynced(absence, |history| history.is_contested).await;
+            return self.review_unsynced(absence).await;
         }
         self.placements.cancel_rebuilds_on(store);
         if is_rolled_back {
@@ -154,26 +153,20 @@ impl Registrar {
         if (old.rolled_back_from..old.rolled_back_at).contains(&new.generation) {
             self.trust_again(store)?;
         }
-        self.review_unsynced(absence, |_| true).await
+        self.review_unsynced(absence).await
     }
 
-    /// Reviews the store's copies of those unsynced objects whose history `is_wanted`.
-    async fn review_unsynced(
-        &self,
-        absence: StoreRestart,
-        is_wanted: fn(ObjectHistory) -> bool,
-    ) -> Result<(), Error> {
+    /// Reviews the store's copies of unsynced objects. Even if only its daemon has restarted, the store may have been
+    /// exchanged for an image that is too recent for its generation to show it.
+    async fn review_unsynced(&self, absence: StoreRestart) -> Result<(), Error> {
         let (inos, mut running) = (self.leader.index(|index| index.unsynced.all())?, BTreeMap::new());
         running.insert(absence.store, absence.is_running);
         for inos in inos.chunks(FILES_PER_PAGE) {
-            let mut objects = Vec::new();
-            for copies in self.leader.copies_on(absence.store, &self.leader.load(inos).await?)? {
-                let history = self.leader.read(|namespace| namespace.history(copies.object.into())).await?;
-                objects.extend(is_wanted(history).then_some(copies));
-            }
+            let objects = self.leader.copies_on(absence.store, &self.leader.load(inos).await?)?;
             let answers = self.look_at(&objects, absence, &mut running).await?;
-            for copies in &objects {
-                self.review_object(copies, absence, &answers).await?;
+            for mut copies in objects {
+                self.retire_older(&mut copies, absence, &answers).await?;
+                self.review_object(&copies, absence, &answers).await?;
             }
             self.leader.sync().await?;
         }
@@ -199,6 +192,32 @@ impl Registrar {
         self.stores.ask_stores(asked, Some((absence.store, absence.run)), ObjectCall::Stat).await
     }
 
+    /// Marks the copies stale that have gone on serving without a synced change which the returning one has. The note
+    /// of the fork has their stamp, so they need not answer.
+    async fn retire_older(
+        &self,
+        copies: &mut ObjectCopies,
+        absence: StoreRestart,
+        answers: &StoreReplies,
+    ) -> Result<(), Error> {
+        let (object, store) = (ObjectId::from(copies.object), absence.store);
+        let history = self.leader.history(object)?;
+        let fork = history.note(store).fork.filter(|fork| !fork.is_chosen && !absence.is_rolled_back);
+        let Some((fork, own)) = fork.zip(answers.stamp(object, store)) else { return Ok(()) };
+        let (unseen, older): (Vec<_>, Vec<_>) =
+            copies.current.iter().partition(|store| history.note(**store).fork.is_some());
+        if own.is_unreadable || !fork.is_behind(own) || older.is_empty() {
+            return Ok(());
+        }
+        if self.placements.mark_stale(object, &older).await? {
+            copies.current = unseen;
+            self.leader.namespace(|namespace| {
+                namespace.update_history(object, |history| history.distrust(&older))
+            })?;
+        }
+        Ok(())
+    }
+
     /// Decides whether a returning store's copy stays current. Every copy has all synced data, so it stays if no other
     /// copy's server runs; those are checked when they return.
     async fn review_object(
@@ -214,8 +233,7 @@ impl Registrar {
         others.retain(|other| *other != store && answers.has(object, *other));
         let own = sequence(store).filter(|_| answers.has(object, store));
         let best = others.iter().copied().filter_map(sequence).max();
-        let stamp =
-            |store| answers.get(object, store).filter(|_| answers.has(object, store)).map(|seen| seen.stamp);
+        let stamp = |store| answers.stamp(object, store);
         let lacks_sync_of = |store, other| {
             stamp(store)
                 .zip(stamp(other))
@@ -224,6 +242,12 @@ impl Registrar {
         // No copy that lacks a synced change may serve again, although it was current.
         let mut behind = copies.current.clone();
         behind.retain(|store| copies.current.iter().any(|other| lacks_sync_of(*store, *other)));
+        // The store has all its writes, and any other that has returned meanwhile has been compared with it.
+        let is_unbroken = absence.is_clean && !absence.has_restarted && !history.is_contested;
+        let is_equal = absence.is_clean && !history.is_contested && own == best && best != Some(0);
+        let is_behind = behind.contains(&store);
+        #[cfg(test)]
+        let is_behind = is_behind && !crate::sim::has(crate::sim::CanaryBug::OverwritesNewerCopy);
         let yields = match best {
             _ if absence.is_rolled_back => true,
             None => false,
@@ -231,14 +255,14 @@ impl Registrar {
             Some(_) if history.is_contested && own > best => {
                 !self.placements.mark_stale(object, &others).await?
             }
-            Some(best) if absence.is_clean && !history.is_contested && own == Some(best) && best != 0 => {
+            Some(_) if is_equal || (is_unbroken && own.is_some() && !is_behind) => {
                 let clear = |history: &mut ObjectHistory| history.edit(store, |note| note.fork = None);
                 return self.leader.namespace(|namespace| namespace.update_history(object, clear));
             }
             Some(_) => true,
         };
         // The store may have been rolled back by too little for its generation to show it.
-        let fork = stamp(store).filter(|_| absence.has_restarted).map(|stamp| Fork::at(stamp, now_ns()));
+        let fork = stamp(store).map(|stamp| Fork::at(stamp, now_ns()));
         // A holder that has not answered here may still serve clients. With the old count of losses in its placement,
         // it would confirm an fsync of writes that this copy lacks.
         let holders = || self.live_holders(copies, store);
@@ -255,13 +279,16 @@ impl Registrar {
                 if is_stale && absence.is_rolled_back {
                     history.note_exchange(store);
                 }
-                behind.iter().for_each(|store| history.edit(*store, |note| note.intact = None))
+                history.distrust(&behind)
             })?;
             if is_stale {
                 return Ok(());
             }
             if let Some(fork) = fork.filter(|_| !absence.is_rolled_back) {
                 namespace.note_fork(object, store, fork)?;
+            }
+            if is_unbroken {
+                return Ok(());
             }
             let is_shared = namespace.copies_of(object)?.is_some_and(|copies| copies.current.len() > 1);
             namespace.update_history(object, |history| {

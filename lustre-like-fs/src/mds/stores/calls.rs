@@ -27,6 +27,11 @@ impl StoreReplies {
         self.seen.get(&(object, store)).copied()
     }
 
+    /// `None` unless the copy can be read.
+    pub fn stamp(&self, object: ObjectId, store: StoreNumber) -> Option<VersionStamp> {
+        self.get(object, store).filter(|_| self.has(object, store)).map(|seen| seen.stamp)
+    }
+
     /// Whether the copy can be read.
     pub fn has(&self, object: ObjectId, store: StoreNumber) -> bool {
         self.get(object, store).is_some_and(|seen| seen.stat.state() != ObjectState::Lost)
