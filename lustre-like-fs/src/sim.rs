@@ -508,6 +508,10 @@ mod stories {
         both_are_kept_if_the_older_was_written: ShortRollback(Sequel::Write), OverwritesNewerCopy;
         both_are_kept_if_a_header_is_corrupt: ShortRollback(Sequel::HeaderRot(10)), OverwritesNewerCopy;
         both_are_kept_if_a_stamp_is_corrupt: ShortRollback(Sequel::HeaderRot(50)), OverwritesNewerCopy;
+        both_are_kept_if_the_checksums_are_gone: ShortRollback(Sequel::ChecksumsVanish), OverwritesNewerCopy;
+        an_exchanged_store_gives_way: Exchange { is_other_away: false }, OverwritesNewerCopy;
+        an_exchanged_store_does_not_overwrite_an_absent_one: Exchange { is_other_away: true }, OverwritesNewerCopy;
+        the_newer_copy_wins_without_a_look_at_the_older: RivalIsSilent, OverwritesNewerCopy;
         damage_stays_on_record_while_its_copy_is_away: DamagedCopyLeaves, ForgetsDamage;
         a_write_for_an_earlier_life_of_a_copy_does_nothing: LateWrite, ObeysLateOrder;
     }

@@ -39,11 +39,13 @@ pub enum NodeFault {
     FullDisk,
     PowerCut,
     Rollback,
+    /// The store is rolled back while its node runs, and only the daemon restarts.
+    Exchange,
     NewDisk,
 }
 
 /// Writes and power cuts are twice as likely as the rest.
-pub const EVENTS: [Event; 19] = [
+pub const EVENTS: [Event; 20] = [
     Event::Write,
     Event::Write,
     Event::Touch,
@@ -62,6 +64,7 @@ pub const EVENTS: [Event; 19] = [
     Event::Node(NodeFault::PowerCut),
     Event::Node(NodeFault::PowerCut),
     Event::Node(NodeFault::Rollback),
+    Event::Node(NodeFault::Exchange),
     Event::Node(NodeFault::NewDisk),
 ];
 
@@ -150,8 +153,11 @@ impl CopiesRun {
                 self.oracle.obstruct(time).await;
                 link.set_paused(false);
             }
-            NodeFault::DaemonCrash => {
+            NodeFault::DaemonCrash | NodeFault::Exchange => {
                 world.kill_daemon(node);
+                if fault == NodeFault::Exchange {
+                    self.reset_disk(NodeFault::Rollback, node);
+                }
                 self.oracle.obstruct(time / 4).await;
                 world.restart_daemon(node);
             }
@@ -177,6 +183,10 @@ impl CopiesRun {
     pub(super) fn switch_off(&self, fault: NodeFault, node: NodeId) {
         self.world.kill_daemon(node);
         self.world.silence(node);
+        self.reset_disk(fault, node);
+    }
+
+    pub(super) fn reset_disk(&self, fault: NodeFault, node: NodeId) {
         let disk = self.world.disk(StoreNumber::first_of(node));
         self.oracle.excuse(|expected| {
             let image = match fault {

@@ -2,8 +2,9 @@
 
 use super::CopiesRun;
 use super::events::NodeFault;
+use super::oracle::GRACE;
 use super::programs::Habit;
-use crate::model::StoreNumber;
+use crate::model::{ObjectId, StoreNumber};
 use crate::rpc::admin::{Call, Request};
 use crate::rpc::{ObjectCall, ObjectRequest};
 use crate::sim::disk::Inode;
@@ -25,6 +26,10 @@ pub enum Story {
     LastCopyReturns { is_open: bool },
     /// The primary returns first, without a synced write and with the same generation.
     ShortRollback(Sequel),
+    /// The same, but the primary's node keeps running. The file is written again.
+    Exchange { is_other_away: bool },
+    /// The newer copy returns while the rolled-back primary cannot open its copy for a moment.
+    RivalIsSilent,
     /// A write that the primary has forwarded arrives once more, after its store has restarted and been rebuilt.
     LateWrite,
     /// The intact copy returns while the damaged one is away.
@@ -38,6 +43,7 @@ pub enum Sequel {
     Write,
     /// This byte of its header rots.
     HeaderRot(usize),
+    ChecksumsVanish,
 }
 
 pub async fn run(story: Story) -> u64 {
@@ -49,6 +55,8 @@ pub async fn run(story: Story) -> u64 {
             Story::DrainBesideRot => run.drain_beside_rot(primary, other).await,
             Story::LastCopyReturns { is_open } => run.last_copy_returns(primary, is_open).await,
             Story::ShortRollback(sequel) => run.short_rollback(primary, other, sequel).await,
+            Story::Exchange { is_other_away } => run.exchange(primary, other, is_other_away).await,
+            Story::RivalIsSilent => run.rival_is_silent(primary, other).await,
             Story::DamagedCopyLeaves => run.damaged_copy_leaves(primary, other).await,
             Story::LateWrite => run.late_write(other).await,
         }
@@ -109,16 +117,63 @@ impl CopiesRun {
         others.iter().for_each(|store| self.world.boot(store.node()));
     }
 
-    async fn short_rollback(&self, primary: StoreNumber, other: StoreNumber, sequel: Sequel) {
+    /// Takes an image of the store that lacks a synced write, and has the same generation.
+    async fn write_past_image(&self, store: StoreNumber) {
         self.write_synced(Habit::Grows, 2).await;
-        self.images.lock().insert(primary.node(), self.world.disk(primary).snapshot());
+        self.images.lock().insert(store.node(), self.world.disk(store).snapshot());
         self.write_synced(Habit::Grows, 3).await;
+    }
+
+    async fn restart_rolled_back(&self, primary: StoreNumber, other: StoreNumber) {
         self.stop(NodeFault::Rollback, primary);
         self.stop(NodeFault::PowerCut, other);
         self.restart(primary).await;
+    }
+
+    async fn exchange(&self, primary: StoreNumber, other: StoreNumber, is_other_away: bool) {
+        self.write_past_image(primary).await;
+        self.world.kill_daemon(primary.node());
+        self.reset_disk(NodeFault::Rollback, primary.node());
+        if is_other_away {
+            self.stop(NodeFault::PowerCut, other);
+        }
+        sleep(2 * GRACE).await;
+        self.world.restart_daemon(primary.node());
+        self.write_synced(Habit::Grows, 4).await;
+        if is_other_away {
+            self.restart(other).await;
+            assert_eq!(health(&self.client).await.damaged, 1, "no conflict is reported");
+        } else {
+            self.assert_all_is_served().await;
+        }
+    }
+
+    async fn rival_is_silent(&self, primary: StoreNumber, other: StoreNumber) {
+        self.configure(2, 600).await;
+        self.write_past_image(primary).await;
+        self.restart_rolled_back(primary, other).await;
+        let disk = self.world.disk(primary);
+        let name = &crate::ost::file_names(ObjectId { ino: self.oracle.ino(Habit::Grows), stripe: 0 })[1];
+        let file = disk.0.lock().files.remove(name).unwrap();
+        self.world.boot(other.node());
+        sleep(GRACE).await;
+        disk.0.lock().files.insert(name.clone(), file);
+        self.write_synced(Habit::Grows, 4).await;
+        sleep(SETTLE).await;
+        self.assert_all_is_served().await;
+    }
+
+    async fn short_rollback(&self, primary: StoreNumber, other: StoreNumber, sequel: Sequel) {
+        self.write_past_image(primary).await;
+        self.restart_rolled_back(primary, other).await;
         match sequel {
             Sequel::Nothing => {}
             Sequel::Write => self.write_synced(Habit::Grows, 4).await,
+            Sequel::ChecksumsVanish => {
+                let [name, _] =
+                    crate::ost::file_names(ObjectId { ino: self.oracle.ino(Habit::Grows), stripe: 0 });
+                self.world.disk(other).0.lock().files.remove(&name).unwrap();
+            }
             Sequel::HeaderRot(at) => {
                 let [checksums, _] = self.files_of(self.oracle.ino(Habit::Grows), other).unwrap();
                 let Inode { cached, durable, .. } = &mut *checksums.lock();
