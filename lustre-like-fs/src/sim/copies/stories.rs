@@ -26,10 +26,12 @@ pub enum Story {
     LastCopyReturns { is_open: bool },
     /// The primary returns first, without a synced write and with the same generation.
     ShortRollback(Sequel),
-    /// The same, but the primary's node keeps running. The file is written again.
+    /// The same in place, while the primary's node keeps running. The file is written again.
     Exchange { is_other_away: bool },
     /// The newer copy returns while the rolled-back primary cannot open its copy for a moment.
     RivalIsSilent,
+    /// Both stores are rolled back, the operator chooses a copy, and then a newer store is put back.
+    ReturnAfterChoice,
     /// A write that the primary has forwarded arrives once more, after its store has restarted and been rebuilt.
     LateWrite,
     /// The intact copy returns while the damaged one is away.
@@ -57,6 +59,7 @@ pub async fn run(story: Story) -> u64 {
             Story::ShortRollback(sequel) => run.short_rollback(primary, other, sequel).await,
             Story::Exchange { is_other_away } => run.exchange(primary, other, is_other_away).await,
             Story::RivalIsSilent => run.rival_is_silent(primary, other).await,
+            Story::ReturnAfterChoice => run.return_after_choice([primary, other]).await,
             Story::DamagedCopyLeaves => run.damaged_copy_leaves(primary, other).await,
             Story::LateWrite => run.late_write(other).await,
         }
@@ -161,6 +164,24 @@ impl CopiesRun {
         self.write_synced(Habit::Grows, 4).await;
         sleep(SETTLE).await;
         self.assert_all_is_served().await;
+    }
+
+    async fn return_after_choice(&self, stores: [StoreNumber; 2]) {
+        self.configure(2, 600).await;
+        let images = || stores.map(|store| (store.node(), self.world.disk(store).snapshot()));
+        self.images.lock().extend(images());
+        self.write_synced(Habit::Grows, 2).await;
+        sleep(SETTLE).await;
+        let newer = images();
+        stores.iter().for_each(|store| self.stop(NodeFault::Rollback, *store));
+        stores.iter().for_each(|store| self.world.boot(store.node()));
+        sleep(SETTLE).await;
+        self.end().await;
+        sleep(SETTLE).await;
+        self.images.lock().extend(newer);
+        self.stop(NodeFault::Rollback, stores[0]);
+        self.restart(stores[0]).await;
+        assert!(self.repair().await.problems.iter().any(|problem| problem.what.contains("in conflict")));
     }
 
     async fn short_rollback(&self, primary: StoreNumber, other: StoreNumber, sequel: Sequel) {
