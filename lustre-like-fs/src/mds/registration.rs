@@ -40,7 +40,9 @@ impl StoreRestart {
         let is_replaced = ![0, old.store].contains(&new.store);
         // A server that reports no format or no store may have lost anything.
         let was_dirty = new.was_dirty || new.format == 0 || new.store == 0;
+        let is_exchanged = !has_restarted && old.location != 0 && ![0, old.location].contains(&new.location);
         let has_lost_writes = (has_restarted && was_dirty)
+            || is_exchanged
             || new.has_lost_writes
             || old.has_lost_writes
             || is_replaced
@@ -157,7 +159,7 @@ impl Registrar {
     }
 
     /// Reviews the store's copies of unsynced objects. Even if only its daemon has restarted, the store may have been
-    /// exchanged for an image that is too recent for its generation to show it.
+    /// rolled back in place, by too little for its generation to show it.
     async fn review_unsynced(&self, absence: StoreRestart) -> Result<(), Error> {
         let (inos, mut running) = (self.leader.index(|index| index.unsynced.all())?, BTreeMap::new());
         running.insert(absence.store, absence.is_running);
@@ -399,6 +401,11 @@ fn registered(old: NodeRecord, new: &Registration, from: ClientId, is_rolled_bac
         format: new.format,
         knows_delegations: new.knows_delegations,
         is_unlisted: new.is_unlisted,
+        location: if new.has_failed && old.registered == from.incarnation {
+            old.location
+        } else {
+            new.location
+        },
         run: new.run,
         generation: if is_replaced { new.generation } else { old.generation.max(new.generation) },
         is_unverified: old.is_unverified || is_rolled_back,
@@ -423,5 +430,16 @@ mod tests {
         };
         assert!(loses(2, 7, true) && !loses(1, 7, true) && !loses(2, 7, false));
         assert!(loses(1, 8, false), "the store has been replaced");
+    }
+
+    #[test]
+    fn a_store_loses_writes_if_it_is_exchanged_while_its_node_runs() {
+        let old = NodeRecord { store: 7, registered: 1, location: 3, ..NodeRecord::default() };
+        let loses = |incarnation, location| {
+            let new = Registration { store: 7, location, format: 6, ..Registration::default() };
+            StoreRestart::of(ClientId { node: base::NodeId(1), incarnation }, &old, &new, false)
+                .has_lost_writes
+        };
+        assert!(loses(1, 4) && !loses(1, 3) && !loses(1, 0) && !loses(2, 4));
     }
 }

@@ -276,6 +276,9 @@ pub(crate) struct NodeRecord {
     /// How often the store has returned with older contents.
     #[prost(uint64, tag = "22")]
     pub rollbacks: u64,
+    /// As in its last [`crate::rpc::Registration`] that was reviewed.
+    #[prost(fixed64, tag = "23")]
+    pub location: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -84,6 +84,7 @@ impl ObjectServer {
             let mut registration = self.registration.lock();
             registration.was_dirty = store.superblock.contents().is_dirty;
             registration.has_lost_writes = store.has_inherited_failure;
+            registration.location = store.superblock.location;
         }
         let mut pause = Duration::ZERO;
         loop {

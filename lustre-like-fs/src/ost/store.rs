@@ -299,6 +299,17 @@ mod tests {
     use crate::rpc::AllocateMode;
 
     #[tokio::test]
+    async fn a_copy_of_a_store_has_another_location() {
+        let directory = tempfile::tempdir().unwrap();
+        let location = |stage| Store::open(directory.path(), stage).unwrap().superblock.location;
+        let first = location(SetupStage::Create);
+        assert_eq!(location(SetupStage::Ready), first);
+        let [original, copy] = ["superblock", "copy"].map(|name| directory.path().join(name));
+        fs::copy(&original, &copy).and_then(|_| fs::rename(&copy, &original)).unwrap();
+        assert_ne!(location(SetupStage::Ready), first);
+    }
+
+    #[tokio::test]
     async fn allocated_space_is_known_after_its_object_has_been_closed() {
         for parent in [std::env::temp_dir(), "/dev/shm".into()] {
             let directory = tempfile::tempdir_in(parent).unwrap();

@@ -65,6 +65,8 @@ pub struct Superblock {
     writing: tokio::sync::Mutex<()>,
     /// The store has become dirty, so the metadata server should learn its generation soon.
     pub dirtied: Notify,
+    /// The [`Volume::location_of`] the file, or 0.
+    pub location: u64,
 }
 
 /// A change of an object that is under way.
@@ -96,8 +98,9 @@ impl Superblock {
         let _ =
             disk.watchdog.on_failure.set(Box::new(move || _ = marked.write_fully(FAILED_AT as u64, &[1])));
         let state = Mutex::new(SuperblockState { contents, changes_begun: 0, changes_running: 0 });
+        let location = volume.location_of(NAME).unwrap_or(0);
         let superblock =
-            Superblock { file, disk, state, writing: Default::default(), dirtied: Notify::new() };
+            Superblock { file, disk, state, writing: Default::default(), dirtied: Notify::new(), location };
         Ok((superblock, bytes[FAILED_AT] != 0))
     }
 

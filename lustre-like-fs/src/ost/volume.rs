@@ -38,6 +38,8 @@ pub trait Volume: Send + Sync {
     fn space(&self) -> Result<DiskSpace, Errno>;
     /// A count of the writes that the device has completed, for any program. `None` if it keeps none.
     fn completed_writes(&self) -> Option<u64>;
+    /// A number that differs between a file and a copy or snapshot of it, until the machine restarts.
+    fn location_of(&self, name: &str) -> Option<u64>;
 }
 
 pub struct FileStat {
@@ -163,6 +165,14 @@ impl Volume for DirectoryVolume {
         let device = self.top.metadata().ok()?.dev();
         let path = format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
         fs::read_to_string(path).ok()?.split_whitespace().nth(4)?.parse().ok()
+    }
+
+    fn location_of(&self, name: &str) -> Option<u64> {
+        let opened = rustix::fs::openat(&self.top, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+        let stat = File::from(opened.ok()?).metadata().ok()?;
+        // A new file may get the inode number of a removed one.
+        let born = stat.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        Some(stat.dev().rotate_left(32) ^ stat.ino() ^ born.unwrap_or_default().as_nanos() as u64)
     }
 }
 

@@ -55,6 +55,9 @@ pub struct Registration {
     /// The store `has_failed` because the node's configuration no longer lists its directory.
     #[prost(bool, tag = "13")]
     pub is_unlisted: bool,
+    /// Tells the store from a copy or snapshot of it, until its machine restarts. It is 0 if unknown.
+    #[prost(fixed64, tag = "14")]
+    pub location: u64,
 }
 
 impl Registration {

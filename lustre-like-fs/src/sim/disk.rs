@@ -112,6 +112,8 @@ pub struct DiskState {
     pub condition: DiskCondition,
     /// The space that other programs use.
     pub used: u64,
+    /// How often another disk has been mounted in its place.
+    pub exchanges: u64,
     random: Prng,
     has_error: bool,
     completed: u64,
@@ -146,6 +148,7 @@ impl Disk {
             files,
             condition,
             used: 0,
+            exchanges: 0,
             random,
             has_error: false,
             completed: 0,
@@ -238,6 +241,10 @@ impl Volume for Disk {
         let state = self.0.lock();
         let free = if state.condition == DiskCondition::Full { 0 } else { TOTAL - state.used };
         Ok(DiskSpace { total: TOTAL, free, available: free })
+    }
+
+    fn location_of(&self, _name: &str) -> Option<u64> {
+        Some(self.0.lock().exchanges + 1)
     }
 
     fn completed_writes(&self) -> Option<u64> {

@@ -39,7 +39,7 @@ pub enum NodeFault {
     FullDisk,
     PowerCut,
     Rollback,
-    /// The store is rolled back while its node runs, and only the daemon restarts.
+    /// An older image is mounted in the store's place, and only the daemon restarts.
     Exchange,
     NewDisk,
 }
@@ -105,7 +105,7 @@ impl CopiesRun {
     pub(super) async fn happen(self: Arc<Self>, event: Event) {
         let (world, client, habit) = (&self.world, &self.client, self.pick(&self.habits));
         let mut stores = self.oracle.current(self.oracle.ino(habit));
-        stores.extend((world.below(2) == 0).then(|| self.pick(&world.stores())));
+        stores.extend((world.below(2) == 0 || stores.is_empty()).then(|| self.pick(&world.stores())));
         let (node, time) = (self.pick(&stores).node(), self.time_below(&[500, 3_000, 8_000]));
         tracing::info!("event: {event:?} on node {node} or {habit:?}, for {time:?}");
         match event {
@@ -156,6 +156,7 @@ impl CopiesRun {
             NodeFault::DaemonCrash | NodeFault::Exchange => {
                 world.kill_daemon(node);
                 if fault == NodeFault::Exchange {
+                    disk.0.lock().exchanges += 1;
                     self.reset_disk(NodeFault::Rollback, node);
                 }
                 self.oracle.obstruct(time / 4).await;
