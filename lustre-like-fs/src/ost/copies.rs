@@ -372,7 +372,7 @@ impl ObjectReplicator {
             }
             ObjectCall::Prepare(length) => return store.salvage(object.into()).await?.resize(length).await,
             ObjectCall::MarkLost(lost) => {
-                return store.get_or_create(object).await?.mark_lost(lost.first_block, &lost.checksums).await;
+                return store.mark_lost(object, lost.first_block, &lost.checksums).await;
             }
             ObjectCall::Allocate(allocate) => {
                 let mode = AllocateMode::try_from(allocate.mode).map_err(|_| Errno::OPNOTSUPP)?;

@@ -310,6 +310,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_lost_block_stays_lost_if_the_daemon_crashes_before_or_after_its_mark() {
+        for has_crashed_before in [false, true] {
+            let (directory, name) = (tempfile::tempdir().unwrap(), ObjectId { ino: 7, stripe: 0 });
+            let start = |stage| Store::open(directory.path(), stage).unwrap();
+            let mut store = start(SetupStage::Create);
+            store.salvage(name).await.unwrap().resize(8192).await.unwrap();
+            if has_crashed_before {
+                store = start(SetupStage::Ready);
+            }
+            store.mark_lost(name.into(), 1, &[5]).await.unwrap();
+            for store in [store, start(SetupStage::Ready)] {
+                let summary = store.salvage(name).await.unwrap().summarize(0..8192).await.unwrap();
+                assert_eq!([0, 1].map(|block| summary.block(block).is_valid()), [true, false]);
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn allocated_space_is_known_after_its_object_has_been_closed() {
         for parent in [std::env::temp_dir(), "/dev/shm".into()] {
             let directory = tempfile::tempdir_in(parent).unwrap();

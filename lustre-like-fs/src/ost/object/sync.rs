@@ -172,6 +172,13 @@ impl Object {
         Ok(())
     }
 
+    /// Makes the header durable that the last sync has narrowed.
+    pub async fn sync_header(&self) -> Result<(), ObjectError> {
+        let mut state = self.state.write().await;
+        let header = state.header.clone();
+        self.store_header_durably(&mut state, header).await
+    }
+
     /// The next sync stores it.
     pub fn set_sync_tag(&self, tag: u32) {
         self.stamp.lock().sync_tag = tag;

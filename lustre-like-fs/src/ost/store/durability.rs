@@ -62,6 +62,21 @@ impl Store {
         }
     }
 
+    /// Makes reads of these blocks fail. They must be stable, or the recovery from a crash would compute checksums that
+    /// fit whatever they hold.
+    pub(in crate::ost) async fn mark_lost(
+        &self,
+        object: ObjectRef,
+        first: u64,
+        checksums: &[u32],
+    ) -> Result<(), ObjectError> {
+        let open = self.get_or_create(object).await?;
+        while open.recover_step().await?.is_some() {}
+        open.mark_lost(first, checksums).await?;
+        self.sync(std::slice::from_ref(&open), |_| true).await?;
+        open.sync_header().await
+    }
+
     /// Linux reports a failed write-back to only one of two concurrent syncs.
     fn require_no_failed_sync(&self) -> Result<(), ObjectError> {
         if self.disk.watchdog.has_failed() {
