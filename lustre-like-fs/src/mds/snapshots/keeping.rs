@@ -187,7 +187,11 @@ impl<S: Store> Namespace<S> {
             let Some(handle) = &chunks.handle else { return Ok(true) };
             // A request that is sent again finds its handle closed, and its keeper may have been destroyed since.
             let is_open = change.read(&record::open_key(handle))?.is_some();
-            if let Some(keeper) = change.stored_inode(handle.ino)?.filter(|_| is_open) {
+            if let Some(mut keeper) = change.stored_inode(handle.ino)?.filter(|_| is_open) {
+                // The chunks are synced, so from now on a missing object is damage, and not one that was never written.
+                if let Some(object) = keeper.objects.as_mut().and_then(|map| map.get_mut(0)) {
+                    object.durable |= !added.is_empty();
+                }
                 change.put(&Inode { keeps: keeper.keeps + added.len() as u64, ..keeper });
                 change.close(handle)?;
             }
