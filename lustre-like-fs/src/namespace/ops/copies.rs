@@ -97,6 +97,10 @@ impl<S: Store> MetadataTransaction<'_, S> {
             {
                 return Err(Errno::UCLEAN.into());
             }
+            // Its only copy has been through a crash since it was written, and may have been rolled back.
+            if object.ino == new.ino && history.losses > 0 {
+                return Err(Errno::IO.into());
+            }
         }
         self.xattrs(&new)?.into_iter().for_each(|(key, _)| self.erase(key));
         let prefix = record::xattr_key(old.ino, &[]).len();
