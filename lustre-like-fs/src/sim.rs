@@ -530,6 +530,14 @@ mod seeds_that_have_found_faults {
     }
 
     seeds! {
+        run_copies;
+        a_store_is_exchanged_between_the_writes_and_the_sync_of_a_restripe: 40_007_081,
+        a_store_is_exchanged_between_the_sync_and_the_end_of_a_restripe: 41_005_767,
+        the_only_copy_of_a_new_keeper_is_rolled_back: 41_001_814,
+        the_daemon_of_a_target_crashes_before_a_block_is_marked_lost: 41_008_078,
+    }
+
+    seeds! {
         run;
         a_disk_dies_with_the_only_good_copy_of_a_block: 47,
         another_disk_dies_with_the_only_good_copy_of_a_block: 111,

@@ -3,7 +3,8 @@
 //!
 //! No protocol can notice a fault that strikes between its last look at the other copies and its removal. So a step is
 //! excused for [`GRACE`] after a fault has destroyed a copy of the block. That time stands still while a fault or an
-//! election holds up messages.
+//! election holds up messages. Nor can a protocol know that a stale copy has a block whose fsync it has missed, once the
+//! copies that took part have been rolled back.
 
 use super::programs::{BlockId, FILES, Habit};
 use crate::model::{DentryRecord, Inode, ObjectId, ROOT, StoreNumber, record};
@@ -34,6 +35,8 @@ pub struct Expectations {
     pub has_wiped: bool,
     pub has_rotted: bool,
     held: Holdings,
+    /// The copies that have been stale ever since a block was synced, with their inode numbers.
+    bystanders: BTreeSet<(BlockId, StoreNumber, u64)>,
     /// When a fault last destroyed a copy of each block.
     struck: BTreeMap<BlockId, Duration>,
 }
@@ -144,12 +147,26 @@ impl Oracle {
         self.expected.lock().held.iter().any(|(other, _)| *other == id)
     }
 
+    /// Expects the blocks of a file that fsync has just confirmed.
+    pub fn confirm(&self, ino: u64, blocks: &[(Place, BlockId)]) {
+        self.excuse(|expected| expected.synced.extend(blocks.iter().copied()));
+        for store in self.world.stores() {
+            let mark = record::stale_key(ObjectId { ino, stripe: 0 }, store);
+            if self.world.group.read(&mark).unwrap().is_some() {
+                self.expected.lock().bystanders.extend(blocks.iter().map(|(_, id)| (*id, store, ino)));
+            }
+        }
+    }
+
     /// Blames the filesystem for what has been lost since the last look.
     pub fn judge(&self) {
         let expected = &mut *self.expected.lock();
         let held = self.holdings(expected);
+        expected.bystanders.retain(|(_, store, ino)| !self.current(*ino).contains(store));
         for (id, store) in expected.held.difference(&held) {
-            let is_excused = expected.struck.get(id).is_some_and(|at| self.now() - *at < GRACE);
+            let is_excused = expected.struck.get(id).is_some_and(|at| self.now() - *at < GRACE)
+                || (expected.has_rolled_back
+                    && expected.bystanders.iter().any(|(other, on, _)| (other, on) == (id, store)));
             let is_left = held.iter().any(|(other, _)| other == id);
             assert!(is_left || is_excused, "the last intact copy of {id:?} is destroyed, on store {store}");
         }

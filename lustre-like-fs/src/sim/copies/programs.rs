@@ -95,7 +95,7 @@ impl CopiesRun {
         if syncs {
             self.client.sync(ino).await?;
             tracing::info!(ino, "synced {new:?}");
-            self.oracle.excuse(|expected| expected.synced.extend(new));
+            self.oracle.confirm(ino, &new);
         }
         Ok(())
     }
