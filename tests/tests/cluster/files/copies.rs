@@ -26,6 +26,29 @@ fn a_drain_keeps_the_copies_of_a_damaged_file_and_says_so() {
 }
 
 #[test]
+fn a_node_whose_copy_was_rebuilt_elsewhere_is_needed_again_once_the_file_is_damaged() {
+    let cluster = cluster!(3);
+    create_on(&cluster, [3, 1]);
+    cluster.ok(1, "ssi fs sync && ssi fs config --rebuild-delay 1");
+    await_confirmations(&cluster);
+    let networks = halt(&cluster, &[3]);
+    wait_until("the copy is rebuilt", PATIENCE, || {
+        cluster.sh(1, "ssi fs getstripe /ssi/f").out.lines().any(|line| line == "copies of object 0: 1 2")
+    });
+    let copies = [1, 2].map(|node| object(&cluster, node, "f")).join(" ");
+    on_host(
+        &cluster,
+        &format!("for f in {copies}; do printf X | dd of=$f bs=1 seek=41000 conv=notrunc; done"),
+    );
+    assert!(cluster.sh(1, "ssi fs check --repair").out.contains("checksum mismatch"));
+    assert_fails(&cluster, 1, "ssi rmnode 3", "--discard-data");
+
+    cluster.start_node(&networks[0]);
+    await_up(&cluster);
+    cluster.ok(2, "ssi fs status --wait && ssi fs check && seq 10000 | cmp - /ssi/f");
+}
+
+#[test]
 fn an_older_copy_is_offered_and_the_newer_one_is_kept_when_it_returns() {
     let cluster = cluster!(3);
     create_on(&cluster, [2, 3]);
@@ -44,7 +67,7 @@ fn an_older_copy_is_offered_and_the_newer_one_is_kept_when_it_returns() {
     wait_until("the older copy is offered", 2 * PATIENCE, || {
         cluster.sh(1, "ssi fs check --repair").out.contains("run `ssi fs use-copy 2 FILE`")
     });
-    cluster.ok(1, "ssi fs use-copy 2 /ssi/f && seq 10000 | cmp - /ssi/f && cmp /ssi/f /ssi/.snapshots/s/f");
+    cluster.ok(1, "cd /ssi; ssi fs use-copy 2 .snapshots/s/f && seq 10000 | cmp - f && cmp f .snapshots/s/f");
     assert_fails(&cluster, 1, "ssi rmnode 3", "--discard-data");
 
     cluster.start_node(&newer[0]);
