@@ -4,6 +4,7 @@
 //! until `ssirun` says that the job or its spawned world is over, or is gone.
 
 mod affinity;
+mod broadcast;
 mod descendants;
 mod environment;
 mod gpus;
@@ -26,6 +27,7 @@ use crate::protocol::saving::Step;
 use crate::protocol::{
     AgentCommand, AgentCommandFrame, AgentReport, Decoder, LaunchPlan, OutputChunk, PmiMode, ReportFrame,
 };
+use crate::srun::WITHOUT_CHILDREN;
 use affinity::Affinity;
 use base::limits::shrinkable;
 use io::FrameWriter;
@@ -49,6 +51,8 @@ pub const NAME: &str = "ssi-job-agent";
 /// Put in front of the node index if the plan has options that an older agent would ignore. That agent then exits with
 /// [`USAGE_ERROR`].
 pub(crate) const NEW_AGENT_PREFIX: &str = "node-";
+/// The same for the launches of Slurm's commands, which release 0.4 does not know.
+pub(crate) const SLURM_AGENT_PREFIX: &str = "slurm-";
 pub(crate) const USAGE_ERROR: u8 = 2;
 
 const ADMIN_SOCKET: &str = "/run/ssi/admin.sock";
@@ -118,9 +122,13 @@ pub fn main(arguments: &[OsString]) -> u8 {
     if arguments.get(2).is_some_and(|word| word == crate::protocol::relay::ARGUMENT) {
         return relay::main();
     }
-    let Some(node) =
-        arguments.get(2).and_then(|word| word.to_str()?.trim_start_matches(NEW_AGENT_PREFIX).parse().ok())
-    else {
+    let Some(node) = arguments.get(2).and_then(|word| {
+        word.to_str()?
+            .trim_start_matches(NEW_AGENT_PREFIX)
+            .trim_start_matches(SLURM_AGENT_PREFIX)
+            .parse()
+            .ok()
+    }) else {
         crate::messages::say_last(&format!("{NAME}: only ssirun starts this program"));
         return USAGE_ERROR;
     };
@@ -249,7 +257,10 @@ impl Agent {
             InheritedAttributes { ignored_signals, blocked_signals, open_files: raise(Resource::Nofile) };
         membership::join_batch_job(&self.plan)?.into_iter().for_each(|report| self.report(report));
         let count = self.ranks.numbers.len();
-        let affinity = Affinity::choose(&self.plan, self.node, count)?;
+        let affinity = match Affinity::choose(&self.plan, self.node, count) {
+            Err(_) if self.plan.is_binding_optional => Affinity::default(),
+            chosen => chosen?,
+        };
         if self.plan.report_bindings {
             for local in 0..count {
                 self.report(AgentReport::Bound(self.ranks.event(local, 0, affinity.describe(local))));
@@ -421,7 +432,7 @@ impl Agent {
             }
         }
         if self.unstarted.is_empty() && !starter.inputs.is_empty() {
-            stdio::broadcast_stdin(std::mem::take(&mut starter.inputs))?;
+            broadcast::start(std::mem::take(&mut starter.inputs), self.plan.is_step)?;
         }
         Ok(())
     }
@@ -452,6 +463,11 @@ impl Agent {
 
     fn obey(&mut self, order: AgentCommand) {
         match order {
+            AgentCommand::Signal(number @ WITHOUT_CHILDREN..) => {
+                Signal::from_named_raw(number - WITHOUT_CHILDREN)
+                    .into_iter()
+                    .for_each(|signal| self.ranks.signal_without_children(signal))
+            }
             AgentCommand::Signal(number) => match Signal::from_named_raw(number) {
                 Some(signal @ (Signal::STOP | Signal::CONT)) => descendants::signal(&[signal]),
                 Some(signal) => self.ranks.signal(signal),

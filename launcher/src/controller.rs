@@ -94,6 +94,7 @@ fn shares<'a>(launch: &LaunchSpec, links: impl IntoIterator<Item = &'a AgentLink
     let mut by_node = Vec::from_iter(by_node);
     by_node.sort_by_key(|(_, ranks)| ranks.first().copied());
     let width = launch.binding.map_or(1, |binding| binding.width.max(1));
+    let width = launch.step.as_ref().map_or(width, |step| step.cpus_per_task);
     let share = |(node, ranks): (NodeId, Vec<u32>)| NodeShare {
         node: node.0,
         cores: width.saturating_mul(ranks.len() as u32),
@@ -148,8 +149,10 @@ impl<'a> Controller<'a> {
             registration: Registration::new(socket, reservation, info),
             wake: None,
             timeout: launch.timeout.and_then(|timeout| start.checked_add(timeout)),
-            slot_check: (launch.allocation.is_some() && launch.batch_script.is_none())
-                .then(|| start + slots::check_delay()),
+            slot_check: (launch.allocation.is_some()
+                && launch.batch_script.is_none()
+                && launch.step.is_none())
+            .then(|| start + slots::check_delay()),
             last_progress: start,
             aborted: None,
             was_interrupted: false,
@@ -171,6 +174,9 @@ impl<'a> Controller<'a> {
         };
         if launch.kill_on_bad_exit {
             controller.job.kill_on_bad_exit();
+        }
+        if launch.step.is_some() {
+            controller.job.end_as_step();
         }
         controller.start_world(plan, &nodes)?;
         controller.begin_saving();
@@ -478,6 +484,11 @@ impl<'a> Controller<'a> {
                     {
                         self.agents.forget(node)
                     }
+                    Some(TaskOutcome::Exited(crate::agent::USAGE_ERROR)) if self.launch.is_for_slurm() => {
+                        let message =
+                            format!("{name} is too old for sbatch and srun; upgrade and restart it");
+                        self.lose_agent(node, &TaskOutcome::NotStarted { code: 255, message });
+                    }
                     Some(TaskOutcome::Exited(crate::agent::USAGE_ERROR)) if self.plan.needs_new_agent() => {
                         let message = format!(
                             "{name} is too old for --gpus-per-task, --torch and SSIRUN_SLURM_CGROUPS=require; upgrade and restart it"
@@ -609,6 +620,13 @@ impl<'a> Controller<'a> {
                     ended: true,
                     ..StatusChange::default()
                 }) {
+                    if self.plan.is_step && self.aborted.is_none() && ending.code() != 0 {
+                        let how = match ending {
+                            TaskOutcome::Killed { signal, .. } => pm::client::signal_text(signal).to_string(),
+                            _ => format!("Exited with exit code {}", ending.code()),
+                        };
+                        self.output.say(&format!("srun: error: {name}: task {}: {how}", event.rank));
+                    }
                     self.handle(Event::Ended(event.rank, ending, event.phase()));
                     self.release_slot(world);
                 }

@@ -110,6 +110,7 @@ pub struct Job {
     state: TerminationState,
     is_mpi: bool,
     kills_on_bad_exit: bool,
+    is_step: bool,
     /// All ranks below this number have ended.
     first_alive: usize,
     severity: Option<KillMode>,
@@ -129,6 +130,7 @@ impl Job {
             state: TerminationState::Running,
             is_mpi: false,
             kills_on_bad_exit: false,
+            is_step: false,
             first_alive: 0,
             severity: None,
             code: None,
@@ -162,6 +164,11 @@ impl Job {
     /// From now on, any exit code other than 0 aborts the job.
     pub(crate) fn kill_on_bad_exit(&mut self) {
         self.kills_on_bad_exit = true;
+    }
+
+    /// From now on, as under Slurm, the highest exit code counts, and outside MPI the others outlive a killed rank.
+    pub(crate) fn end_as_step(&mut self) {
+        self.is_step = true;
     }
 
     /// Adds spawned ranks, which are numbered on from the last.
@@ -209,6 +216,9 @@ impl Job {
         self.ranks[rank as usize].ended_fresh = phase == RankPhase::Fresh;
         match ending {
             TaskOutcome::Exited(code) => self.exited(now, rank, *code, phase),
+            TaskOutcome::Killed { .. } if self.is_step && !self.is_mpi && !self.kills_on_bad_exit => {
+                self.exited(now, rank, ending.code(), phase)
+            }
             TaskOutcome::Killed { signal, core } => {
                 let dumped = if *core { ", core dumped" } else { "" };
                 let text = format!(
@@ -237,7 +247,9 @@ impl Job {
             let text = format!("{} exited with code {code}", self.who(rank));
             return self.end(now, KillMode::Terminate, code, Some(text));
         }
-        if code != 0 {
+        if code != 0 && self.is_step && self.state == TerminationState::Running {
+            self.code = self.code.max(Some(code));
+        } else if code != 0 {
             self.code.get_or_insert(code);
         }
         Vec::new()

@@ -93,6 +93,12 @@ pub struct LaunchSpec {
     pub batch_script: Option<String>,
     /// Where the job is saved, and is resumed from.
     pub checkpoint: Option<Checkpoint>,
+    /// Set for the tasks of `srun`.
+    #[doc(hidden)]
+    pub step: Option<crate::srun::Step>,
+    /// This is the script of `sbatch`, whose agent must know [`crate::srun::WITHOUT_CHILDREN`].
+    #[doc(hidden)]
+    pub is_slurm_script: bool,
 }
 
 impl LaunchSpec {
@@ -165,6 +171,8 @@ impl LaunchSpec {
             unbuffered: self.unbuffered,
             gpus_per_rank: self.gpus_per_rank.unwrap_or(0),
             for_torch: self.for_torch,
+            is_step: self.step.is_some(),
+            is_binding_optional: self.step.as_ref().is_some_and(|step| step.is_binding_optional),
             merged: match &self.output_files {
                 [None, None] => here.stdio() != StdioMode::Pipes,
                 [out, err] => out == err,
@@ -183,7 +191,15 @@ impl LaunchSpec {
             stdin => plan.stdin_to_all = stdin == StdinTarget::All && !self.dry_run,
         }
         let nodes = plan.set_apps(&self.apps, &here.cwd)?;
+        for (node, cpus) in plan.nodes.iter_mut().zip(self.step.iter().flat_map(|step| &step.cpus_on_nodes)) {
+            node.env.push(format!("SLURM_CPUS_ON_NODE={cpus}"));
+        }
         Ok((plan, nodes))
+    }
+
+    /// True if an agent of release 0.4 would not do all that this launch needs.
+    pub(crate) fn is_for_slurm(&self) -> bool {
+        self.step.is_some() || self.is_slurm_script
     }
 }
 

@@ -30,6 +30,8 @@ mod controller;
 mod error;
 #[doc(hidden)]
 pub mod gpus;
+#[doc(hidden)]
+pub mod hostlist;
 pub mod hosts;
 mod job;
 mod launch;
@@ -45,6 +47,8 @@ pub mod registry;
 #[doc(hidden)]
 pub mod rpc;
 mod run;
+#[doc(hidden)]
+pub mod srun;
 mod streams;
 #[doc(hidden)]
 pub mod time_limit;

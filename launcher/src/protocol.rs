@@ -110,6 +110,12 @@ pub struct LaunchPlan {
     /// The job runs under PBS or Slurm, which may not have created its `TMPDIR` on the agent's node.
     #[prost(bool, tag = "27")]
     pub needs_tmpdir: bool,
+    /// The ranks are the tasks of a [`crate::srun::Step`].
+    #[prost(bool, tag = "28")]
+    pub is_step: bool,
+    /// An agent that cannot bind its ranks leaves them unbound.
+    #[prost(bool, tag = "29")]
+    pub is_binding_optional: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -41,6 +41,11 @@ fn host_of_rank_0(plan: &LaunchPlan) -> &str {
     &plan.nodes[plan.placement[0] as usize].name
 }
 
+/// The tasks of `srun` lack Open MPI's variables, from which JAX would conclude that `mpirun` has started them.
+fn is_given(plan: &LaunchPlan, pair: &str) -> bool {
+    !(plan.is_step && pair.starts_with("OMPI_COMM_WORLD_"))
+}
+
 pub fn has_pmi1(plan: &LaunchPlan) -> bool {
     matches!(plan.mpi(), PmiMode::Auto | PmiMode::Pmi1)
 }
@@ -64,7 +69,17 @@ pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added
         format!("OMPI_COMM_WORLD_SIZE={size}"),
         format!("OMPI_COMM_WORLD_LOCAL_SIZE={local_size}"),
     ];
-    env.extend(ours.map(Bytes::from));
+    env.extend(ours.into_iter().filter(|pair| is_given(plan, pair)).map(Bytes::from));
+    if plan.is_step {
+        let tasks = Vec::from_iter(plan.ranks_of(node).iter().map(u32::to_string)).join(",");
+        let name = &plan.nodes[node as usize].name;
+        let place = [
+            format!("SLURM_NODEID={node}"),
+            format!("SLURMD_NODENAME={name}"),
+            format!("SLURM_GTIDS={tasks}"),
+        ];
+        replace(&mut env, place.map(Bytes::from));
+    }
     env.extend(has_pmi1(plan).then(|| format!("PMI_FD={PMI_FD}").into()));
     // MPICH 5 refuses to start if it finds both PMI_SIZE and PMIx, unless it is told which to use.
     env.extend((plan.mpi() != PmiMode::Pmix).then(|| format!("PMI_SIZE={size}").into()));
@@ -96,8 +111,11 @@ pub fn of_rank(plan: &LaunchPlan, rank: u32, local: usize, gpus: &RankGpus, has_
             .into_iter()
             .chain(sizes)
     });
+    let slurm = plan.is_step.then(|| [format!("SLURM_PROCID={rank}"), format!("SLURM_LOCALID={local}")]);
     pairs
         .into_iter()
+        .filter(|pair| is_given(plan, pair))
+        .chain(slurm.into_iter().flatten())
         .chain(torch.into_iter().flatten())
         .chain(threads)
         .chain(gpus.of_rank(local).iter().cloned())

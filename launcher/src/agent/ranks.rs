@@ -66,6 +66,12 @@ impl RankProcesses {
         }
     }
 
+    pub fn signal_without_children(&self, signal: Signal) {
+        for pid in self.running.keys() {
+            let _ = kill_process(*pid, signal);
+        }
+    }
+
     /// Signals each rank's process group, so that the program behind a wrapper script gets it too.
     pub fn signal(&self, signal: Signal) {
         for pid in self.running.keys() {

@@ -9,8 +9,6 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 use std::collections::HashMap;
-use std::fs::File;
-use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
@@ -153,15 +151,4 @@ impl OutputCollector {
         self.read(rank as usize * 2 + 1);
         self.loader_errors.remove(&rank)
     }
-}
-
-/// Copies our stdin to every pipe, at the pace of the slowest reader.
-pub fn broadcast_stdin(mut pipes: Vec<File>) -> std::io::Result<()> {
-    let copy = move || {
-        let mut buffer = vec![0; 64 << 10];
-        while let Ok(length @ 1..) = read(rustix::stdio::stdin(), &mut buffer[..]) {
-            pipes.retain_mut(|pipe| pipe.write_all(&buffer[..length]).is_ok());
-        }
-    };
-    std::thread::Builder::new().spawn(copy).map(drop)
 }

@@ -5,8 +5,11 @@ use crate::hosts::{Error, HostListErrorKind, Resolver, count, expand, split_list
 use std::collections::{BTreeSet, HashMap};
 use std::process::Command;
 
+/// The nodes of a real Slurm's job.
 pub fn node_list() -> Option<String> {
-    variable("SLURM_JOB_NODELIST").or_else(|| variable("SLURM_NODELIST"))
+    variable("SLURM_JOB_NODELIST")
+        .or_else(|| variable("SLURM_NODELIST"))
+        .filter(|_| crate::srun::own_job().is_none())
 }
 
 pub fn allocation(list: &str, resolver: &mut Resolver<'_>) -> Result<Allocation, Error> {

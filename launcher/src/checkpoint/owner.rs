@@ -27,8 +27,10 @@ impl Owner {
         let first = |names: &[&str]| {
             names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
         };
+        let ids: &[&str] =
+            if crate::srun::own_job().is_some() { &["PBS_JOBID"] } else { &["SLURM_JOB_ID", "PBS_JOBID"] };
         Owner {
-            jobs: vec![first(&["SLURM_JOB_ID", "PBS_JOBID"]).unwrap_or_default()],
+            jobs: vec![first(ids).unwrap_or_default()],
             index: first(&["SLURM_ARRAY_TASK_ID", "PBS_ARRAY_INDEX", "PBS_ARRAYID"]),
             restarts: first(&["SSI_RESTART_COUNT"]).and_then(|count| count.parse().ok()),
         }

@@ -118,7 +118,13 @@ impl Agents {
         let is_direct =
             plan.nodes.len() <= self.direct_max || plan.stdin_to_all || launch.allowance.is_some();
         let mut relayed = Vec::new();
-        let prefix = if plan.needs_new_agent() { agent::NEW_AGENT_PREFIX } else { "" };
+        let prefix = if launch.is_for_slurm() {
+            agent::SLURM_AGENT_PREFIX
+        } else if plan.needs_new_agent() {
+            agent::NEW_AGENT_PREFIX
+        } else {
+            ""
+        };
         let first = self.links.len() - plan.nodes.len();
         for (index, link) in (0..).zip(&mut self.links[first..]) {
             link.is_outside_step = plan.nodes[index as usize].step_task.is_some();

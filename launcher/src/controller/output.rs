@@ -76,9 +76,9 @@ fn expand(pattern: &str, rank: u32, node: &str, job: &str) -> PathBuf {
     (path + rest).into()
 }
 
-fn create(path: &Path) -> io::Result<File> {
+fn create(path: &Path, appends: bool) -> io::Result<File> {
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    File::create(path)
+    File::options().write(true).create(true).truncate(!appends).open(path)
 }
 
 /// The path of one of our standard streams, if that is a file on the filesystem of `directory`.
@@ -130,14 +130,21 @@ impl OutputMerger {
             let node = first_name.unwrap_or(&plan.nodes[*node as usize].name);
             for (stream, pattern) in launch.output_files.iter().enumerate() {
                 let sink = pattern.as_ref().filter(|_| !plan.dry_run).map_or(stream, |pattern| {
-                    *by_path.entry(expand(pattern, rank, node, job)).or_insert_with_key(|path| {
+                    let path = match launch.step.as_ref().map(|step| &step.files[stream]) {
+                        // Spawned ranks share the files of the first ones.
+                        Some(files) => files[rank as usize % files.len()].clone(),
+                        None => expand(pattern, rank, node, job),
+                    };
+                    *by_path.entry(path).or_insert_with_key(|path| {
                         sinks.push(Sink { path: Some(path.clone()), ..Sink::default() });
                         sinks.len() - 1
                     })
                 });
                 sinks[sink].sources += u32::from(stream == 0 || !plan.merged);
                 if launch.label {
-                    sinks[sink].lines.prefix(routes.len() as u32, format!("[{rank}] ").as_bytes());
+                    let width = (plan.placement.len() - 1).to_string().len();
+                    let label = if plan.is_step { format!("{rank:width$}: ") } else { format!("[{rank}] ") };
+                    sinks[sink].lines.prefix(routes.len() as u32, label.as_bytes());
                 }
                 routes.push(sink);
             }
@@ -149,7 +156,10 @@ impl OutputMerger {
             return Ok(());
         }
         let mut paths = sinks[known..].iter().filter_map(|sink| sink.path.clone());
-        paths.try_for_each(|path| create(&path).map(drop).map_err(|source| FileError { path, source }))
+        let appends = launch.step.as_ref().is_some_and(|step| step.appends);
+        paths.try_for_each(|path| {
+            create(&path, appends).map(drop).map_err(|source| FileError { path, source })
+        })
     }
 
     pub fn push(&mut self, chunk: OutputChunk) -> Result<(), FileError> {

@@ -40,7 +40,8 @@ impl Client {
 
     /// Takes the batch job's launch lock, and returns the cores that its launches other than `launch` occupy, by node. The
     /// lock is held until this connection registers a job or closes.
-    pub(crate) fn take_turn(
+    #[doc(hidden)]
+    pub fn take_turn(
         &mut self,
         socket: &Path,
         allocation: &Allocation,
