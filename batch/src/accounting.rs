@@ -15,7 +15,8 @@ const RECORDS_PER_PAGE: u64 = 1_000;
 const PAGES_MAX: usize = 1_000;
 /// One request reads at most this many records or sums, because the queue can do nothing else meanwhile.
 const READ_MAX: usize = 10_000;
-const NAME_CHARACTERS_MAX: usize = 40;
+#[doc(hidden)]
+pub const NAME_CHARACTERS_MAX: usize = 40;
 
 /// Why a run of a job ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]

@@ -5,7 +5,7 @@ use crate::array::Array;
 use crate::interactive::Session;
 use crate::job::{Id, Job, JobNumber, Submission};
 use crate::settings::{Settings, SettingsChange};
-use crate::wire::{MauiNews, NodeUsage, NotUpgraded, Operation, Reply, Request, Rerun};
+use crate::wire::{MauiNews, NodeUsage, NotUpgraded, Operation, Reply, Request, Rerun, StepRequest};
 use launcher::rpc::Error;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -70,7 +70,8 @@ impl Client {
         let operation = match submission.required_version() {
             0 => Operation::Submit,
             1 => Operation::SubmitExtended,
-            _ => Operation::SubmitVersion2,
+            2 => Operation::SubmitVersion2,
+            _ => Operation::SubmitVersion3,
         };
         Ok(JobNumber(self.call(0, operation(Box::new(submission)))?.job))
     }
@@ -183,6 +184,19 @@ impl Client {
             )),
             None => InteractiveState::Absent(reply.jobs.pop().unwrap_or_default().into()),
         })
+    }
+
+    /// Takes the number for a new step of the caller's running job, and returns it with that job.
+    #[doc(hidden)]
+    pub fn next_step(&mut self, id: JobNumber, first_node: base::NodeId) -> Result<(u64, Job), Error> {
+        let mut reply = self.call(id.0, Operation::NextStep(StepRequest { node: first_node.0, uid: 0 }))?;
+        Ok((reply.step, reply.jobs.pop().unwrap_or_default()))
+    }
+
+    /// A job's payload without its script and variables. It is empty once the job has ended.
+    #[doc(hidden)]
+    pub fn paths(&mut self, id: JobNumber) -> Result<crate::JobPayload, Error> {
+        Ok(self.call(id.0, Operation::Fetch(()))?.submission.unwrap_or_default().payload)
     }
 
     /// The newest `most` accounting records that `filter` selects, the oldest first.

@@ -37,6 +37,16 @@ pub fn format(seconds: u64) -> String {
     CStr::from_bytes_until_nul(&text).unwrap_or_default().to_string_lossy().into_owned()
 }
 
+/// As Slurm prints times: `2027-01-02T15:04:05`.
+pub fn format_iso(seconds: u64) -> String {
+    let libc::tm { tm_year, tm_mon, tm_mday, tm_hour, tm_min, tm_sec, .. } = local(seconds);
+    format!(
+        "{}-{:02}-{tm_mday:02}T{tm_hour:02}:{tm_min:02}:{tm_sec:02}",
+        i64::from(tm_year) + 1900,
+        tm_mon + 1
+    )
+}
+
 /// Reads `[[[[CC]YY]MM]DD]hhmm[.SS]`. Without a year it is the next such time.
 pub(crate) fn parse(text: &str, now: u64) -> Option<u64> {
     let (digits, second) = text.split_once('.').unwrap_or((text, "00"));

@@ -1,5 +1,9 @@
 //! A batch job. These messages are stored in the queue's log, so their tags never change.
 
+mod slurm_options;
+
+pub use slurm_options::SlurmOptions;
+
 use crate::accounting::{EndCause, ResourcesUsed};
 use crate::array::Array;
 use prost::{Enumeration, Message};
@@ -584,6 +588,9 @@ pub struct Submission {
 impl Submission {
     /// The lowest version of the protocol that does not misread this submission. An older one only drops the account.
     pub(crate) fn required_version(&self) -> u32 {
+        if SlurmOptions::of(&self.payload.env).is_some() {
+            return 3;
+        }
         let job = &self.job;
         let has_chunk_options = !job.chunk_gpus.is_empty() || !job.chunk_classes.is_empty();
         if has_chunk_options || job.rerunnable || job.warning.is_some() || job.interactive {

@@ -32,6 +32,7 @@ mod interactive;
 mod job;
 mod listing;
 mod mark;
+mod pattern;
 mod queue;
 #[doc(hidden)]
 pub mod runner;

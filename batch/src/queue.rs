@@ -14,10 +14,10 @@ pub use load::RunningTotals;
 
 use crate::accounting::Ledger;
 use crate::job::{
-    Dependency, DependencyCondition, Id, Job, JobNumber, JobPayload, State, SubjobPosition, Submission,
-    WaitReason,
+    DEPENDENCIES_MAX, Dependency, DependencyCondition, Id, Job, JobNumber, JobPayload, SlurmOptions, State,
+    SubjobPosition, Submission, WaitReason,
 };
-use crate::runner::is_common_file;
+use crate::runner::is_common_output;
 use crate::settings::Settings;
 use crate::wire::{JobStart, NodeUsage, Operation, Reply, Request};
 use bytes::Bytes;
@@ -42,6 +42,10 @@ enum Refusal {
     WrongState(Id, &'static str),
     #[error("the queue is full: it holds {JOBS_MAX} jobs and {} MiB of scripts and environments, {} MiB for each user", BYTES_MAX >> 20, BYTES_PER_USER_MAX >> 20)]
     Full,
+    #[error(
+        "a job may wait for at most {DEPENDENCIES_MAX} others, which includes those of its name with singleton"
+    )]
+    TooManyDependencies,
     #[error("another scheduler is in charge of the queue")]
     OtherScheduler,
     #[error("job {0} is not rerunnable; submit it with -r y, or set that with qalter")]
@@ -204,7 +208,8 @@ impl Queue {
             Some(
                 Operation::Submit(submission)
                 | Operation::SubmitExtended(submission)
-                | Operation::SubmitVersion2(submission),
+                | Operation::SubmitVersion2(submission)
+                | Operation::SubmitVersion3(submission),
             ) => {
                 return self.submit(*submission, uid, time);
             }
@@ -474,13 +479,39 @@ impl Queue {
         }
     }
 
+    /// Translates what only Slurm's dependencies can name: a subjob by its own number, and the jobs of one name.
+    fn resolve_dependencies(&self, job: &mut Job, options: &SlurmOptions) -> Result<(), Refusal> {
+        for dependency in job.dependencies.iter_mut().filter(|own| own.index.is_none()) {
+            if let Some(subjob) =
+                self.job(dependency.job).filter(|own| own.uid == job.uid).and_then(|own| own.subjob)
+            {
+                (dependency.job, dependency.index) = (subjob.array, Some(subjob.index));
+            }
+        }
+        if options.is_singleton {
+            let unfinished =
+                self.jobs_from(0).filter(|other| other.subjob.is_none() && !other.state().is_final());
+            let namesakes = unfinished.filter(|other| other.uid == job.uid && other.name == job.name);
+            let condition = DependencyCondition::Ended.into();
+            job.dependencies.extend(namesakes.map(|other| Dependency {
+                condition,
+                job: other.number,
+                index: None,
+            }));
+        }
+        if job.dependencies.len() > DEPENDENCIES_MAX { Err(Refusal::TooManyDependencies) } else { Ok(()) }
+    }
+
     /// Adds a job to the queue. It may depend only on jobs of the user `viewer`, or on any job if that is `None`.
     fn submit(
         &mut self,
-        Submission { job, payload }: Submission,
+        Submission { mut job, payload }: Submission,
         viewer: Option<u32>,
         time: u64,
     ) -> Result<u64, Refusal> {
+        if let Some(options) = SlurmOptions::of(&payload.env) {
+            self.resolve_dependencies(&mut job, &options)?;
+        }
         let is_known = |dependency: &&Dependency| {
             self.outcome(dependency).is_some_and(|outcome| viewer.is_none_or(|uid| uid == outcome.uid))
         };
@@ -518,7 +549,7 @@ impl Queue {
         if let Some(array) = &mut array {
             (array.running, array.ended, array.unsuccessful) = (0, 0, 0);
             array.has_stale_output =
-                [&payload.stdout, &payload.stderr].into_iter().any(|path| is_common_file(path));
+                [&payload.stdout, &payload.stderr].into_iter().any(|path| is_common_output(&payload, path));
             for (own, index) in (number + 1..).zip(array.indices()) {
                 let job = Job {
                     number: own,

@@ -5,9 +5,10 @@
 
 pub(crate) mod closing;
 pub(crate) mod environment;
+pub(crate) mod slurm;
 pub(crate) mod time_limit;
 
-use crate::job::{Job, JobNumber, JobPayload, Submission};
+use crate::job::{Job, JobNumber, JobPayload, SlurmOptions, Submission};
 use crate::wire::JobAssignment;
 use base::NodeId;
 use environment::carry_past_shell;
@@ -90,12 +91,20 @@ pub fn main() -> u8 {
     }
     // qalter may have changed `rerunnable` since the last run.
     let is_rerun = job.restarts > 0 && (job.rerunnable || job.checkpoint_ms.is_none());
-    let continues = crate::compat::may_restart_old_checkpoint(&payload.script) || is_rerun && !job.truncates;
+    let options = SlurmOptions::of(&payload.env);
+    let continues = match &options {
+        Some(options) => options.appends,
+        None => crate::compat::may_restart_old_checkpoint(&payload.script) || is_rerun && !job.truncates,
+    };
     let mut arguments = outputs(&assignment.submission, continues).concat();
     arguments.push(OsStr::from_bytes(&payload.directory).into());
     arguments.push(if job.truncates { path_in_view(job, TRUNCATED_FILE).into() } else { OsString::new() });
     let (image, saver) = checkpoints(job, payload, &mut env).unwrap_or_default();
     arguments.push(image);
+    if let Some(options) = options.as_ref().filter(|options| !options.stdin.is_empty()) {
+        arguments.extend(["/bin/sh", "-c", r#"exec "$@" <"$0""#].map(OsString::from));
+        arguments.push(slurm::path(job, options, &options.stdin));
+    }
     arguments.extend(carry_past_shell(&mut env));
     arguments.extend(saver);
     if job.interactive {
@@ -105,8 +114,12 @@ pub fn main() -> u8 {
     } else {
         arguments.extend(interpreter(payload, &env));
         arguments.push(path_in_view(job, "script").into());
+        arguments
+            .extend(options.iter().flat_map(|own| &own.arguments).map(|word| OsStr::from_bytes(word).into()));
     }
-    let mut launch = shell_launch(job, &[job_logs::PREPARE, WRAPPER].concat(), arguments, env);
+    let directories = if options.is_some() { slurm::CREATE_DIRECTORIES } else { "" };
+    let mut launch = shell_launch(job, &[job_logs::PREPARE, directories, WRAPPER].concat(), arguments, env);
+    launch.is_slurm_script = options.is_some();
     launch.timeout = job.walltime.map(Duration::from_secs);
     launch.raised_timeout = Some(time_limit::path(job));
     launch.allowance = (assignment.memory_limit > 0)
@@ -114,7 +127,7 @@ pub fn main() -> u8 {
     launch.allocation =
         Some(Allocation { system: BatchSystem::Ssi, job: job.full_id().to_string(), hosts: Vec::new() });
     let start = Instant::now();
-    time_limit::warn_in_time(job, start);
+    time_limit::warn_in_time(job, start, options.is_some());
     let deserves_rerun = time_limit::save_in_time(job, start);
     let code = launch.run("admin.sock".as_ref(), None);
     println!("{code}");
@@ -202,21 +215,34 @@ fn interpreter(payload: &JobPayload, env: &BTreeMap<OsString, OsString>) -> Vec<
 pub(crate) fn reusable_logs(Submission { job, payload }: &Submission) -> [Option<OsString>; 2] {
     let has_id = |path: &[u8]| String::from_utf8_lossy(path).contains("PBS_JOBID");
     [&payload.stdout, &payload.stderr].map(|given| {
-        let [path, _] = output(job, given, 'o', false)?;
+        let [path, _] = output(job, payload, given, 'o', false)?;
         (!given.ends_with(b"/") && !has_id(given) && given != b"/dev/null").then_some(path)
     })
 }
 
 /// The [`output`] for stdout and for stderr. They are the same if the streams are joined.
 fn outputs(Submission { job, payload }: &Submission, continues: bool) -> [[OsString; 2]; 2] {
-    let (stdout, stderr) =
-        (output(job, &payload.stdout, 'o', continues), output(job, &payload.stderr, 'e', continues));
+    let (stdout, stderr) = (
+        output(job, payload, &payload.stdout, 'o', continues),
+        output(job, payload, &payload.stderr, 'e', continues),
+    );
     [stdout.clone().or(stderr.clone()), stderr.or(stdout)].map(Option::unwrap_or_default)
 }
 
 /// An output file's path and mode. Subjobs that share a file append to it, once the first has emptied it. So does a job
 /// that `continues` a checkpoint or an earlier run.
-fn output(job: &Job, given: &[u8], letter: char, continues: bool) -> Option<[OsString; 2]> {
+fn output(
+    job: &Job,
+    payload: &JobPayload,
+    given: &[u8],
+    letter: char,
+    continues: bool,
+) -> Option<[OsString; 2]> {
+    let appends = continues || job.subjob.is_some() && is_common_output(payload, given) && !job.truncates;
+    let mode = if appends { "append" } else { "truncate" }.into();
+    if let Some(options) = SlurmOptions::of(&payload.env) {
+        return (!given.is_empty()).then(|| [slurm::path(job, &options, given), mode]);
+    }
     let (name, id) = (job.name.replace('/', "_"), job.full_id());
     let index = id.index().map(|index| index.to_string());
     let expand = |path: String, (variable, value): (&str, &str)| {
@@ -233,12 +259,17 @@ fn output(job: &Job, given: &[u8], letter: char, continues: bool) -> Option<[OsS
         }
         path = expand(own, ("PBS_JOBNAME", &name)).into();
     }
-    let appends = continues || index.is_some() && is_common_file(given) && !job.truncates;
     if *given.last()? == b'/' {
         path.push(format!("{name}.{letter}{}", id.number.0));
         path.extend(index.map(|index| OsString::from(format!(".{index}"))));
     }
-    Some([path, if appends { "append" } else { "truncate" }.into()])
+    Some([path, mode])
+}
+
+/// As [`is_common_file`], for an output path of this payload, which may be a pattern of Slurm.
+pub(crate) fn is_common_output(payload: &JobPayload, path: &[u8]) -> bool {
+    is_common_file(path)
+        && !(SlurmOptions::of(&payload.env).is_some() && crate::pattern::differs_by_subjob(path))
 }
 
 /// True if all subjobs of an array would write to the same file at this output path.

@@ -1,6 +1,6 @@
 //! Reads a job script and its `#PBS` directives.
 
-mod options;
+pub(crate) mod options;
 mod resources;
 
 use crate::job::{Dependency, Job, JobPayload, ResourceChunk, SUBMISSION_BYTES_MAX, Submission};
@@ -14,7 +14,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 /// Variables that a job gets without `-V`, also as `PBS_O_NAME`.
-const KEPT: [&str; 8] = ["HOME", "LOGNAME", "USER", "PATH", "SHELL", "LANG", "TZ", "MAIL"];
+pub(crate) const KEPT: [&str; 8] = ["HOME", "LOGNAME", "USER", "PATH", "SHELL", "LANG", "TZ", "MAIL"];
 
 /// A script that cannot be submitted.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +62,7 @@ fn expected(found: &str, what: &'static str) -> ScriptErrorKind {
 }
 
 /// Converts a script with a byte order mark, UTF-16 or CR line ends to plain Unix text. Any other script is unchanged.
-fn normalize(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn normalize(bytes: &[u8]) -> Vec<u8> {
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
         || bytes.contains(&b'\r') && !bytes.contains(&b'\n')
@@ -268,7 +268,7 @@ impl<'a> Script<'a> {
         );
         // If this command runs inside a batch job, that job's variables would describe the wrong allocation.
         for (name, value) in env.iter().filter(|(name, _)| {
-            !["PBS_", "SLURM_"].iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))
+            !["PBS_", "SLURM_", "SLURMD_"].iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))
         }) {
             let is_kept = KEPT.iter().any(|kept| name == kept);
             let is_exported = self.exports_all && name != "OMP_NUM_THREADS";

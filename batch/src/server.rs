@@ -10,6 +10,7 @@ mod maui_status;
 mod replica;
 mod router;
 mod shares;
+mod slurm;
 mod spool;
 mod sweeper;
 
@@ -154,6 +155,16 @@ impl Server {
         if let Some(Operation::CheckRoom(tmpdir)) = &request.operation {
             return self.full.lock().await.survey(&self.router, tmpdir).await;
         }
+        match request.operation {
+            Some(Operation::NextStep(step)) if step.node == self.router.0.context().node.0 => {
+                return slurm::next_step(&self.shares.entry(JobNumber(request.job)), step);
+            }
+            Some(Operation::NextStep(step)) => {
+                return slurm::ask_first_node(&self.router, &request, step).await;
+            }
+            Some(Operation::Fetch(())) => return slurm::paths(&self.router, request).await,
+            _ => {}
+        }
         let submission = request.operation.as_mut().and_then(Operation::submission_mut);
         let (is_interactive, with_details) =
             (submission.is_some_and(|own| own.job.interactive), request.with_details);
@@ -187,6 +198,7 @@ impl Server {
                 return Reply { timed, ..shares.measure().await };
             }
             Operation::Environment(run) => return interactive::environment(&shares.entry(number), run),
+            Operation::NextStep(step) => return slurm::next_step(&shares.entry(number), step),
             _ => {}
         }
         Reply::default()
@@ -201,12 +213,14 @@ impl Server {
                 Operation::Submit(_)
                 | Operation::SubmitExtended(_)
                 | Operation::SubmitVersion2(_)
+                | Operation::SubmitVersion3(_)
                 | Operation::Enter(()),
             ) if !may_submit => Err(Refusal::Confined),
             Some(
                 Operation::Submit(submission)
                 | Operation::SubmitExtended(submission)
-                | Operation::SubmitVersion2(submission),
+                | Operation::SubmitVersion2(submission)
+                | Operation::SubmitVersion3(submission),
             ) => {
                 self.check(&submission.job, Submission::encoded_len(submission))?;
                 (submission.job.uid, submission.job.gid) = (peer.uid(), peer.gid());
@@ -248,7 +262,11 @@ impl Server {
             Some(
                 Operation::List(_) | Operation::Cancel(_) | Operation::Settings(()) | Operation::Usage(()),
             ) => Ok(()),
-            Some(Operation::SetHeld(_) | Operation::Enter(())) => Ok(()),
+            Some(Operation::SetHeld(_) | Operation::Enter(()) | Operation::Fetch(())) => Ok(()),
+            Some(Operation::NextStep(step)) => {
+                step.uid = peer.uid();
+                Ok(())
+            }
             Some(
                 Operation::Start(_)
                 | Operation::SetSuspended(_)

@@ -9,14 +9,17 @@ use crate::settings::{Settings, SettingsChange};
 use prost::{Message, Oneof};
 
 /// This node's protocol version. Version 0 has the operations up to `Wake`, and drops the fields that it does not know.
-/// Version 1 has those with tags below 40.
-pub const VERSION: u32 = 2;
+/// Version 1 has those with tags below 40, and version 2 those below 50.
+pub const VERSION: u32 = 3;
+/// The version to which the leader raises a queue by itself. It goes higher only for a request that needs it, so that
+/// the voters of a cluster that does not use Slurm's commands can return to release 0.4.
+pub const BASIC_VERSION: u32 = 2;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
     #[prost(
         oneof = "Operation",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35, 36, 37, 38, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35, 36, 37, 38, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51"
     )]
     pub operation: Option<Operation>,
     /// The number of the job concerned; for a listing, the number to start from.
@@ -169,6 +172,12 @@ pub enum Operation {
     /// To an interactive job's first node: reply with the environment of this run, if it has started.
     #[prost(message, tag = "49")]
     Environment(RunId),
+    /// A `Submit` that a node with protocol version 2 must refuse.
+    #[prost(message, tag = "50")]
+    SubmitVersion3(Box<Submission>),
+    /// To a job's first node: reply with the job, and the number of its next step.
+    #[prost(message, tag = "51")]
+    NextStep(StepRequest),
 }
 
 impl Operation {
@@ -198,6 +207,7 @@ impl Operation {
                 | Operation::Release(_)
                 | Operation::Measure(())
                 | Operation::Environment(_)
+                | Operation::NextStep(_)
         )
     }
 
@@ -206,7 +216,8 @@ impl Operation {
         match self {
             Operation::Submit(submission)
             | Operation::SubmitExtended(submission)
-            | Operation::SubmitVersion2(submission) => Some(submission),
+            | Operation::SubmitVersion2(submission)
+            | Operation::SubmitVersion3(submission) => Some(submission),
             _ => None,
         }
     }
@@ -217,8 +228,9 @@ impl Operation {
             Operation::Submit(submission) => submission.required_version(),
             Operation::SubmitExtended(submission) => submission.required_version().max(1),
             Operation::Configure(change) => change.required_version(),
-            Operation::SubmitVersion2(_)
-            | Operation::ConfigureVersion2(_)
+            Operation::SubmitVersion3(_) | Operation::NextStep(_) => 3,
+            Operation::SubmitVersion2(submission) => submission.required_version().max(2),
+            Operation::ConfigureVersion2(_)
             | Operation::Rerun(_)
             | Operation::Alter(_)
             | Operation::Records(_)
@@ -250,6 +262,16 @@ impl RunId {
     pub fn of(job: &Job) -> RunId {
         RunId { run: job.runs, incarnation: job.incarnation }
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct StepRequest {
+    /// The job's first node.
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    /// The caller, who must own the job. `ssid` sets it.
+    #[prost(uint32, tag = "2")]
+    pub uid: u32,
 }
 
 /// Has a running job killed and queued again.
@@ -421,6 +443,9 @@ pub struct Reply {
     /// For a client's `CheckRoom`: the nodes that have no room for a job.
     #[prost(uint32, repeated, tag = "130")]
     pub full_nodes: Vec<u32>,
+    /// For `NextStep`: the step's number, from 0 in each run.
+    #[prost(uint64, tag = "131")]
+    pub step: u64,
 }
 
 impl Reply {

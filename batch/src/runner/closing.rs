@@ -6,7 +6,7 @@
 
 use super::{outputs, reusable_logs};
 use crate::accounting::EndCause;
-use crate::job::{Job, State, Submission};
+use crate::job::{Job, SlurmOptions, State, Submission};
 use crate::wire::{JobAssignment, JobExit};
 use pm::migrate::checkpoint::job_logs;
 use rustix::process::{Gid, Uid};
@@ -52,7 +52,8 @@ pub fn notes(job: &Job, run: &JobAssignment, exit: &JobExit) -> Vec<String> {
         reason.map(|reason| format!("job killed: {reason}")),
         is_rerun.then(|| "the job's save did not finish in time, so it is run once more".into()),
     ];
-    notes.into_iter().flatten().map(|note| format!("=>> PBS: {note}\n")).collect()
+    let sender = if SlurmOptions::of(&run.submission.payload.env).is_some() { "ssi" } else { "=>> PBS" };
+    notes.into_iter().flatten().map(|note| format!("{sender}: {note}\n")).collect()
 }
 
 /// Enters the root directory of the node view, which is our standard output, and takes the submitter's credentials.

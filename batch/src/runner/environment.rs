@@ -1,7 +1,7 @@
 //! The environment of a job's script.
 
 use super::path_in_view;
-use crate::job::Submission;
+use crate::job::{SlurmOptions, Submission};
 use crate::wire::JobAssignment;
 use launcher::allocation::KILL_DELAY_VARIABLE;
 use std::collections::BTreeMap;
@@ -27,7 +27,12 @@ pub fn parse(entries: &[impl AsRef<[u8]>]) -> Environment {
         let mut parts = pair.splitn(2, |byte| *byte == b'=').map(|part| OsStr::from_bytes(part).to_owned());
         parts.next().zip(parts.next())
     };
-    entries.iter().filter_map(|pair| split(pair.as_ref())).collect()
+    entries
+        .iter()
+        .map(AsRef::as_ref)
+        .filter(|entry| !SlurmOptions::is_entry(entry))
+        .filter_map(split)
+        .collect()
 }
 
 pub fn of_script(assignment: &JobAssignment) -> Environment {
@@ -56,7 +61,11 @@ pub fn of_script(assignment: &JobAssignment) -> Environment {
         pbs.push(("PBS_ARRAY_ID", format!("{}[].ssi", subjob.array)));
     }
     let mut env: Environment = INTEL_MPI.map(|(name, value)| (name.into(), value.into())).into();
-    env.insert("OMP_NUM_THREADS".into(), chunk.to_string().into());
+    if SlurmOptions::of(&payload.env).is_some() {
+        pbs.retain(|(name, _)| super::slurm::keeps_variable(name));
+    } else {
+        env.insert("OMP_NUM_THREADS".into(), chunk.to_string().into());
+    }
     env.extend(parse(&payload.env));
     for name in HOST_FILE_VARIABLES {
         // The submitter's own choice stands, but not the file of the job from which this one was submitted.

@@ -30,29 +30,32 @@ pub fn current(job: &Job, start: Instant) -> Option<TimeLimit> {
 }
 
 /// Sends the warning to the job's ranks, or to its script. False if the script's launch is not registered.
-fn send(job: &Job, warning: TimeWarning) -> Result<bool, launcher::rpc::Error> {
+///
+/// Slurm's scripts expect the signal only with `B:`, and then only in their shell.
+fn send(job: &Job, warning: TimeWarning, is_slurm: bool) -> Result<bool, launcher::rpc::Error> {
     let mut registry = Client::connect("admin.sock".as_ref())?;
     let mut query = |id: String, control| registry.query(Query { uid: Some(job.uid), id: Some(id), control });
     let launches = query(job.full_id().to_string(), None)?.jobs;
     if launches.iter().all(|launch| !launch.is_batch_script) {
         return Ok(false);
     }
-    let to_script = warning.to_script || launches.iter().all(|launch| launch.is_batch_script);
+    let to_script = warning.to_script || !is_slurm && launches.iter().all(|launch| launch.is_batch_script);
+    let signal = warning.signal | if is_slurm && to_script { launcher::srun::WITHOUT_CHILDREN } else { 0 };
     for launch in launches.iter().filter(|launch| launch.is_batch_script == to_script) {
-        query(launch.id.to_string(), Some(JobControl::Signal(warning.signal)))?;
+        query(launch.id.to_string(), Some(JobControl::Signal(signal)))?;
     }
     Ok(true)
 }
 
 /// Starts a thread that sends the job's warning when it is due, if the job has one, and again for a raised limit.
-pub fn warn_in_time(job: &Job, start: Instant) {
+pub fn warn_in_time(job: &Job, start: Instant, is_slurm: bool) {
     let (job, Some(warning)) = (job.clone(), job.warning) else { return };
     std::thread::spawn(move || {
         // The runner's own signals are for its main thread.
         pm::sys::signal::block_all();
         while let Some(time) = current(&job, start) {
             let left = time.until(Duration::from_secs(warning.seconds));
-            if left.is_zero() && send(&job, warning).unwrap_or(false) {
+            if left.is_zero() && send(&job, warning, is_slurm).unwrap_or(false) {
                 while current(&job, start).is_some_and(|now| now.limit <= time.limit) {
                     std::thread::park_timeout(RAISE_INTERVAL);
                 }

@@ -50,6 +50,11 @@ fn variables(list: &str) -> Result<Vec<String>, ScriptErrorKind> {
     Ok(entries.iter().map(|entry| entry.replace(QUOTED_COMMA, ",")).collect())
 }
 
+/// As [`variables`], for the list of Slurm's `--export`.
+pub fn exported(list: &str) -> Option<Vec<String>> {
+    variables(list).ok()
+}
+
 /// Parses a dependency such as `afterok:1:2`. Torque's array conditions are synonyms of the plain ones.
 fn dependencies(text: &str) -> Result<Vec<Dependency>, ScriptErrorKind> {
     let (kind, ids) =
@@ -65,7 +70,7 @@ fn dependencies(text: &str) -> Result<Vec<Dependency>, ScriptErrorKind> {
 }
 
 /// Parses `[B:]SIGNAL[@SECONDS]`, as Slurm's `sbatch --signal` takes it.
-fn time_warning(text: &str) -> Option<TimeWarning> {
+pub fn time_warning(text: &str) -> Option<TimeWarning> {
     use libc::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGURG, SIGUSR1, SIGUSR2, SIGXCPU};
     const NAMES: [&str; 9] = ["HUP", "INT", "QUIT", "USR1", "USR2", "ALRM", "TERM", "URG", "XCPU"];
     const NUMBERS: [i32; 9] = [SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGTERM, SIGURG, SIGXCPU];

@@ -266,6 +266,7 @@ impl Executor {
             if assignment.is_memory_limited { 0 } else { self.launch_memory_limit(&job) };
         assignment.gpu_variables = entry.gpu_variables().map_err(|error| failure(error.to_string()))?;
         assignment.submission.payload = payload;
+        crate::runner::slurm::describe_run(&mut assignment.submission, &self.router.view());
         // This runner enforces the time limit under any scheduler; see `spool::timed_jobs`.
         assignment.submission.job.external = false;
         let spawned = spawn_blocking(move || entry.spawn_runner(&assignment)).await;

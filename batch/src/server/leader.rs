@@ -8,7 +8,7 @@ use super::router::{Router, is_lost, stamp};
 use crate::accounting::{EndCause, ResourcesUsed};
 use crate::job::{Job, NodeAllocation, State};
 use crate::queue::Queue;
-use crate::wire::{JobExit, JobMarks, Operation, Request, Rerun, RunId, VERSION};
+use crate::wire::{BASIC_VERSION, JobExit, JobMarks, Operation, Request, Rerun, RunId};
 use crate::{mark, scheduler};
 use base::NodeId;
 use futures_util::future::join_all;
@@ -35,7 +35,7 @@ pub async fn run(leader: Leader<Queue>, router: Arc<Router>) {
     *MAUI.lock() = MauiStatus::new(crate::now());
     let ended = Notify::new();
     let is_upgraded = async || loop {
-        match replica::upgrade(&leader, VERSION).await {
+        match replica::upgrade(&leader, BASIC_VERSION).await {
             Ok(upgraded) => break upgraded.is_ok(),
             // A new queue decides nothing until it has its replicas.
             Err(_) => tokio::time::sleep(REPLICA_POLL_INTERVAL).await,

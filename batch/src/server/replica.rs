@@ -9,7 +9,7 @@ use crate::allocation::{NeverRuns, Room};
 use crate::job::Job;
 use crate::queue::Queue;
 use crate::wiki::tasks::{self, Unsupported};
-use crate::wire::{JobExit, JobMarks, NotUpgraded, Operation, Reply, Request, VERSION};
+use crate::wire::{BASIC_VERSION, JobExit, JobMarks, NotUpgraded, Operation, Reply, Request, VERSION};
 use crate::{listing, mark};
 use fabric::ServiceId;
 use futures_util::future::join_all;
@@ -133,6 +133,7 @@ async fn check_for_maui(
 }
 
 /// Raises the queue's version, if it is below `wanted`, to the highest that its voters and all live nodes understand.
+/// It goes beyond [`BASIC_VERSION`] only as far as is wanted.
 pub async fn upgrade(leader: &Leader<Queue>, wanted: u32) -> Result<Result<(), NotUpgraded>, NotLeader> {
     let present = leader.read(Queue::version).await?;
     if present >= wanted {
@@ -147,6 +148,7 @@ pub async fn upgrade(leader: &Leader<Queue>, wanted: u32) -> Result<Result<(), N
     else {
         return Err(NotLeader);
     };
+    let version = version.min(wanted.max(BASIC_VERSION));
     if version > present {
         propose(leader, Request::new(0, Operation::Upgrade(version.min(VERSION)))).await?;
     }
