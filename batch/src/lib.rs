@@ -42,6 +42,8 @@ mod server;
 mod settings;
 #[doc(hidden)]
 pub mod simulation;
+#[doc(hidden)]
+pub mod slurm;
 pub mod wiki;
 mod wire;
 
