@@ -216,6 +216,9 @@ enum LaterCommand {
     /// Serve directories of the filesystem by NFS, to machines outside the cluster.
     #[command(subcommand)]
     Share(commands::shares::Share),
+    /// Use the queue through sbatch, srun, squeue and the like.
+    #[command(subcommand)]
+    Slurm(Box<jobs::slurm::Slurm>),
 }
 
 /// Arguments of `ssi man`.
@@ -267,6 +270,9 @@ fn parse(arguments: Vec<OsString>) -> clap::ArgMatches {
 /// Runs any command line, also one that [`Cli`] cannot hold.
 #[doc(hidden)]
 pub fn run(arguments: Vec<OsString>) -> CommandResult {
+    if let Some(outcome) = jobs::slurm::print_version(&arguments) {
+        return outcome;
+    }
     let matches = parse(arguments);
     let later_fs = matches.subcommand().filter(|(name, inner)| {
         *name == "fs" && inner.subcommand_name().is_some_and(LaterFs::has_subcommand)
@@ -275,12 +281,16 @@ pub fn run(arguments: Vec<OsString>) -> CommandResult {
         return Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).run();
     }
     let dir = matches.get_one::<PathBuf>("dir").map(PathBuf::as_path);
-    crate::sys::end_on_closed_pipe();
+    // `srun` must outlive a closed pipe to end its tasks.
+    if matches.subcommand_name() != Some("slurm") {
+        crate::sys::end_on_closed_pipe();
+    }
     if let Some((_, inner)) = later_fs {
         return LaterFs::from_arg_matches(inner).unwrap_or_else(|error| error.exit()).run(dir);
     }
     match LaterCommand::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
         LaterCommand::Share(share) => share.run(dir),
+        LaterCommand::Slurm(slurm) => slurm.run(dir),
     }
 }
 

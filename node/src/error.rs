@@ -196,6 +196,13 @@ impl From<share::Error> for Error {
     }
 }
 
+#[doc(hidden)]
+impl From<batch::slurm::Error> for Error {
+    fn from(error: batch::slurm::Error) -> Error {
+        Error::Command(error.into())
+    }
+}
+
 impl Error {
     /// For `map_err`: which step failed.
     pub fn step<E: Into<std::io::Error>>(what: impl Into<String>) -> impl FnOnce(E) -> Error {

@@ -31,6 +31,10 @@ pub const COMMANDS: [&str; 23] = [
     "clusternode_setinfo",
 ];
 
+/// Names under which the binary acts as a subcommand of `ssi slurm`.
+pub(crate) const SLURM_COMMANDS: [&str; 8] =
+    ["sbatch", "srun", "salloc", "squeue", "scancel", "sinfo", "sacct", "scontrol"];
+
 /// The tracing tools that get a cluster-aware wrapper.
 pub const TRACERS: [&str; 4] = ["strace", "ltrace", "gcore", "gdb"];
 /// The wrapper of the distribution's `dlm_tool`.

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 /// Each group's title and commands, in the order in which they are shown. Every visible command is in exactly one.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Running jobs", &["shell", "ssirun", "job", "jobs", "pbs", "usage"]),
+    ("Running jobs", &["shell", "ssirun", "job", "jobs", "pbs", "slurm", "usage"]),
     ("Files", &["fs", "mount", "share", "export", "mounts", "volume"]),
     (
         "Commands on other nodes",

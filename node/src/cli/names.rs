@@ -2,7 +2,7 @@
 
 use super::commands::fs::mount;
 use super::commands::jobs;
-use crate::programs::COMMANDS;
+use crate::programs::{COMMANDS, SLURM_COMMANDS};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -13,6 +13,7 @@ pub fn called_as(arguments: &[OsString]) -> String {
     if ["ssid", mount::HELPER, jobs::rsh::NAME].contains(&name)
         || COMMANDS.contains(&name)
         || jobs::pbs::is_command(name)
+        || SLURM_COMMANDS.contains(&name)
     {
         name.to_owned()
     } else {
@@ -31,6 +32,7 @@ pub fn normalize(arguments: Vec<OsString>) -> Vec<OsString> {
         jobs::rsh::NAME => line.push("rsh".into()),
         command if COMMANDS.contains(&command) => line.push(command.into()),
         command if jobs::pbs::is_command(command) => line.extend(["pbs".into(), command.into()]),
+        command if SLURM_COMMANDS.contains(&command) => line.extend(["slurm".into(), command.into()]),
         _ => {}
     }
     line.extend(arguments.into_iter().skip(1));

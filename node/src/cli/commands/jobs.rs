@@ -8,8 +8,10 @@ pub mod resource_limits;
 pub mod rsh;
 pub(super) mod save;
 mod settings;
+pub(crate) mod slurm;
 pub mod ssirun;
 mod submit;
+mod submitted;
 pub(super) mod usage;
 pub mod wikid;
 
@@ -43,7 +45,7 @@ pub struct Jobs {
 /// Submit, show, end or signal a job.
 #[derive(Debug, Subcommand)]
 pub enum Job {
-    /// Queue a batch script with #PBS directives; the options override them.
+    /// Queue a batch script with #PBS or #SBATCH directives; the options override them.
     Submit(Box<Submit>),
     /// Show a job and where its ranks run.
     Show(JobArg),

@@ -71,6 +71,10 @@ pub(crate) fn profile(original: &str) -> String {
     text += "case \":$PATH:\" in *:/run/ssi/bin:*) ;; *) export PATH=\"/run/ssi/bin:$PATH\" ;; esac\n";
     let export = |(name, value): &(&str, &str)| format!("export {name}=\"${{{name}-{value}}}\"\n");
     text.extend(MPIRUN.iter().map(export));
+    text += &format!(
+        "[ \"${{PBS_NODEFILE-}}\" != \"/run/ssi/admin/spool/${{SLURM_JOB_ID-}}/nodes\" ] || PATH=\"{}:$PATH\"\n",
+        batch::slurm::LINKS_DIRECTORY
+    );
     text
 }
 
@@ -87,8 +91,26 @@ fn update(path: &Path, text: &str) -> std::io::Result<()> {
     file.set_len(text.len() as u64)
 }
 
+/// Creates the links that the node view has in [`batch::slurm::LINKS_DIRECTORY`].
+fn link_slurm_commands(run_dir: &Path) -> std::io::Result<()> {
+    let directory = run_dir.join("slurm");
+    for link in crate::programs::SLURM_COMMANDS.map(|name| directory.join(name)) {
+        if !link.is_symlink() {
+            if !directory.is_dir() {
+                fs::create_dir(&directory)?;
+            }
+            fs::set_permissions(&directory, fs::Permissions::from_mode(0o755))?;
+            std::os::unix::fs::symlink("/run/ssi/bin/ssi", link)?;
+        }
+    }
+    Ok(())
+}
+
 /// Writes the files for a membership view.
 pub fn write_files(run_dir: &Path, view: &View) {
+    if let Err(error) = link_slurm_commands(run_dir) {
+        tracing::warn!("cannot link Slurm's commands in {}: {error}", run_dir.display());
+    }
     let of_host = |name: &str| String::from_utf8_lossy(&fs::read(name).unwrap_or_default()).into_owned();
     let addresses: Vec<_> =
         view.nodes.iter().filter_map(|node| Some((node.name.as_str(), node.control_addr()?.ip()))).collect();

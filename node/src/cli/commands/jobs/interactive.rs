@@ -1,4 +1,4 @@
-//! `qsub -I`: waits for an interactive job, and runs the user's shell in it.
+//! `qsub -I`, `salloc` and a lone `srun`: waits for an interactive job, and runs the user's command in it.
 
 use crate::cli::commands::CommandResult;
 use crate::cli::commands::process::onnode;
@@ -15,13 +15,40 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The command whose messages are printed.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Caller {
+    Qsub,
+    Salloc { is_quiet: bool },
+    Srun,
+}
+
+impl Caller {
+    pub fn name(self) -> &'static str {
+        match self {
+            Caller::Qsub => "qsub",
+            Caller::Salloc { .. } => "salloc",
+            Caller::Srun => "srun",
+        }
+    }
+
+    fn announce(self, id: JobNumber, of_qsub: &str, of_salloc: &str) {
+        match self {
+            Caller::Qsub => note!("qsub: job {id} {of_qsub}"),
+            Caller::Salloc { is_quiet: false } => note!("salloc: {of_salloc} job allocation {}", id.0),
+            _ => {}
+        }
+    }
+}
+
 /// Waits until the job runs; `None` if it has ended instead. The queue cancels it if this process ends meanwhile.
 fn wait_for_start(
     sockets: &SocketPaths,
     queue: &mut batch::Client,
     id: JobNumber,
+    caller: Caller,
 ) -> Result<Option<Session>, Error> {
-    let mut told = None;
+    let (start, mut told) = (std::time::Instant::now(), None);
     loop {
         match queue.enter(id) {
             Ok(InteractiveState::Ready(session)) => return Ok(Some(session)),
@@ -30,14 +57,13 @@ fn wait_for_start(
                 // A job that starts at once is still queued when it is first looked at.
                 let reason = job.reason_text().filter(|_| batch::clock::now() > job.submitted + 1);
                 if let Some(reason) = reason.filter(|reason| told.as_ref() != Some(reason)) {
-                    note!("qsub: job {id}: {}", told.insert(reason));
+                    note!("{}: job {id}: {}", caller.name(), told.insert(reason));
                 }
             }
             Err(launcher::rpc::Error::Connection(_)) => *queue = connect(sockets)?,
             Err(error) => return Err(error.into()),
         }
-        #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
-        std::thread::sleep(POLL_INTERVAL);
+        super::submitted::pause(start, POLL_INTERVAL);
     }
 }
 
@@ -48,10 +74,13 @@ pub fn run(
     mut queue: batch::Client,
     id: JobNumber,
     command: &[OsString],
+    caller: Caller,
 ) -> CommandResult {
-    note!("qsub: waiting for job {id} to start");
-    if let Some(mut session) = wait_for_start(sockets, &mut queue, id)? {
-        note!("qsub: job {id} ready");
+    if caller == Caller::Qsub {
+        note!("qsub: waiting for job {id} to start");
+    }
+    if let Some(mut session) = wait_for_start(sockets, &mut queue, id, caller)? {
+        caller.announce(id, "ready", "Granted");
         session.env.extend(std::env::var_os("TERM").map(|terminal| ("TERM".into(), terminal)));
         let pair =
             |(name, value): (&OsString, &OsString)| [name.as_bytes(), b"=", value.as_bytes()].concat().into();
@@ -74,7 +103,7 @@ pub fn run(
             .as_ref()
             .map_or_else(|error| Some(error.to_string()), |own| own.message().map(|text| text.to_string()))
         {
-            note!("qsub: {message}");
+            note!("{}: {message}", caller.name());
             // This fails if the job has ended already.
             let _ = queue.cancel(id, "its shell was lost");
         }
@@ -84,7 +113,7 @@ pub fn run(
             drop(queue);
         }
     }
-    let code = super::submit::wait(sockets, batch::Id { number: id, subscript: batch::Subscript::None })?;
-    note!("qsub: job {id} completed");
+    let code = super::submitted::wait(sockets, batch::Id { number: id, subscript: batch::Subscript::None })?;
+    caller.announce(id, "completed", "Relinquishing");
     Ok(code)
 }

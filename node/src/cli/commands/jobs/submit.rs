@@ -1,11 +1,13 @@
 //! `ssi job submit`: queues a script, as qsub does.
 
+use super::{slurm, submitted};
 use crate::cli::commands::{CommandResult, print_json};
 use crate::client::view;
 use crate::error::JobError;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use batch::script::Script;
+use batch::slurm::{BatchScript, Problem};
 use batch::{Id, Subscript};
 use clap::Args;
 use launcher::hosts::Resolver;
@@ -14,10 +16,6 @@ use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The exit code of `-W block=true` for a job that has none, as in OpenPBS.
-const NOT_RUN: u8 = 3;
 
 /// Options override the script's #PBS lines.
 #[derive(Debug, Args)]
@@ -144,6 +142,10 @@ fn is_script(word: &OsStr) -> bool {
     }
 }
 
+fn is_for_slurm(script: &BatchScript) -> bool {
+    script.has_directives() && !script.has_pbs_directives
+}
+
 impl Submit {
     /// The entry point of `ssi job submit`. Unlike qsub it requires a script, treats a single word after `--` that names a
     /// script as that, and prints help for a lone `-h`.
@@ -156,7 +158,12 @@ impl Submit {
             self.script = self.command.pop().map(PathBuf::from);
         }
         if self.script.is_some() || !self.command.is_empty() || self.interactive {
-            return self.run(dir);
+            let text = self.text()?;
+            return if is_for_slurm(&text) {
+                self.run_as_sbatch(dir, text)
+            } else {
+                self.run_as_qsub(dir, &text)
+            };
         }
         if self.hold {
             crate::cli::Cli::read(["ssi", "job", "submit", "--help"].map(OsString::from).into());
@@ -165,19 +172,24 @@ impl Submit {
         Ok(2)
     }
 
-    fn read<'a>(&self, resolver: Resolver<'a>) -> Result<Script<'a>, Error> {
+    fn text(&self) -> Result<BatchScript, Error> {
         let script = match (&self.script, &self.command[..]) {
             (Some(_), [_, ..]) => return Err(JobError::ScriptAndCommand.into()),
-            (None, _) if self.interactive => Script::read("STDIN", &b"#!/bin/sh"[..], resolver),
-            (None, [_, ..]) => Script::read("STDIN", &script_of(&self.command)[..], resolver),
+            (None, _) if self.interactive => BatchScript::read("STDIN", &b"#!/bin/sh"[..]),
+            (None, [_, ..]) => BatchScript::read("STDIN", &script_of(&self.command)[..]),
             (Some(path), []) if path != Path::new("-") => {
                 let file =
                     std::fs::File::open(path).map_err(|source| Error::File { path: path.clone(), source })?;
-                Script::read(&path.to_string_lossy(), file, resolver)
+                BatchScript::read(&path.to_string_lossy(), file)
             }
-            _ => Script::read("STDIN", std::io::stdin(), resolver),
+            _ => BatchScript::read("STDIN", std::io::stdin()),
         };
-        let mut script = script?;
+        Ok(script?)
+    }
+
+    /// The options of the command line, by their letters in qsub.
+    fn options(&self) -> Vec<(char, String)> {
+        let mut options = Vec::new();
         let (export_all, hold) = (self.export_all.then(String::new), self.hold.then(String::new));
         let signal = self.signal.as_ref().map(|signal| format!("signal={signal}"));
         for (letter, values) in [
@@ -207,24 +219,69 @@ impl Submit {
             ('c', self.others.checkpoint.as_slice()),
             ('p', self.others.priority.as_slice()),
         ] {
-            values.iter().try_for_each(|value| script.option(letter, value))?;
+            options.extend(values.iter().map(|value| (letter, value.clone())));
         }
-        Ok(script)
+        options
+    }
+
+    /// Queues a script that has only `#SBATCH` lines. Options are taken if they mean the same to both systems.
+    fn run_as_sbatch(&self, dir: Option<&Path>, script: BatchScript) -> CommandResult {
+        let refuse = |option: &str| {
+            Problem::Unsupported(
+                "the script has #SBATCH lines, so give Slurm's options to `ssi slurm sbatch`",
+            )
+            .at(option)
+        };
+        if self.interactive || self.every.is_some() {
+            return Err(refuse(if self.interactive { "-I" } else { "--every" }).into());
+        }
+        let translate = |(letter, value): (char, String)| {
+            let name = match (letter, &value[..]) {
+                ('N', _) => "job-name",
+                ('o', _) => "output",
+                ('e', _) => "error",
+                ('J', _) => "array",
+                ('h', _) => "hold",
+                ('n', _) => "exclusive",
+                ('d', _) => "chdir",
+                ('q', _) => "partition",
+                ('A', _) => "account",
+                ('W', "block=true") => "wait",
+                _ => return Err(refuse(&format!("-{letter} {value}"))),
+            };
+            Ok((name, value))
+        };
+        let given: Vec<_> = self.options().into_iter().map(translate).collect::<Result<_, _>>()?;
+        slurm::submit_script(&SocketPaths::find(dir)?, script, &given, &[], |id, _| self.print_id(id))
+    }
+
+    fn print_id(&self, id: Id) -> Result<(), Error> {
+        if self.json {
+            print_json(&serde_json::json!({ "id": id.to_string() }))?;
+        } else if !self.quiet {
+            say!("{id}")?;
+        }
+        Ok(())
     }
 
     /// Queues the job and prints its id.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let text = self.text()?;
+        if is_for_slurm(&text) {
+            let remedy = "qsub does not read #SBATCH lines; use `ssi slurm sbatch`, or add #PBS lines";
+            return Err(Problem::Unsupported(remedy).at(text.file).into());
+        }
+        self.run_as_qsub(dir, &text)
+    }
+
+    fn run_as_qsub(self, dir: Option<&Path>, text: &BatchScript) -> CommandResult {
         let sockets = SocketPaths::find(dir)?;
         let (table, local) = view(&sockets)?;
-        let script = self.read(Resolver::new(&table, base::NodeId(local)))?;
+        let mut script =
+            Script::read(&text.file, &text.text[..], Resolver::new(&table, base::NodeId(local)))?;
+        self.options().iter().try_for_each(|(letter, value)| script.option(*letter, value))?;
         for warning in script.all_warnings() {
             note!("ssi: warning: {warning}");
-        }
-        if pm::system_v::has_own_cluster_keys(std::process::id()) {
-            note!(
-                "ssi: warning: a job does not inherit cluster-wide System V keys; put `ssi view --ipc` before the \
-                 commands in its script"
-            );
         }
         let directory = std::env::current_dir().map_err(Error::step("find the working directory"))?;
         // Reading the umask changes it, but this command creates no file.
@@ -236,11 +293,7 @@ impl Submit {
         });
         let mut submission =
             script.finish(&directory, &crate::daemon::view::environment::inherited(&sockets), umask)?;
-        submission.payload.env.splice(
-            ..0,
-            crate::daemon::view::environment::MPIRUN
-                .map(|(name, value)| format!("{name}={value}").into_bytes()),
-        );
+        submitted::add_view_defaults(&mut submission);
         submission.payload.group = group.transpose()?;
         submission.job.checkpoint_ms = self.every.map(|every| every.as_millis() as u64);
         if self.every.is_some() && !matches!(&submission.job.chunks[..], [chunk] if chunk.count == 1) {
@@ -262,61 +315,19 @@ impl Submit {
             (submission.payload.stdout, submission.payload.stderr) = ("/dev/null".into(), Vec::new());
             let mut queue = crate::client::jobs::connect(&sockets)?;
             let id = queue.submit(submission)?;
-            return super::interactive::run(&sockets, &table, queue, id, &self.command);
-        }
-        let outputs = [&submission.payload.stdout, &submission.payload.stderr];
-        let outputs = outputs.map(|path| Path::new(std::ffi::OsStr::from_bytes(path)));
-        if sockets.in_view
-            && table.nodes.len() > 1
-            && let Some(path) = outputs.into_iter().find(|path| is_node_local(path))
-        {
-            note!(
-                "ssi: warning: {} is not on a shared filesystem, so the output will stay on the job's first node",
-                path.display()
+            return super::interactive::run(
+                &sockets,
+                &table,
+                queue,
+                id,
+                &self.command,
+                super::interactive::Caller::Qsub,
             );
         }
+        submitted::warn_of_local_output(&sockets, &table, &submission);
         let subscript = if submission.job.array.is_some() { Subscript::All } else { Subscript::None };
         let id = Id { number: crate::client::jobs::connect(&sockets)?.submit(submission)?, subscript };
-        if self.json {
-            print_json(&serde_json::json!({ "id": id.to_string() }))?;
-        } else if !self.quiet {
-            say!("{id}")?;
-        }
-        if blocks { wait(&sockets, id) } else { Ok(0) }
-    }
-}
-
-/// True if this output path is on a disk or in the memory of this node.
-fn is_node_local(path: &Path) -> bool {
-    // The magic numbers of ext4, XFS, Btrfs, ZFS, tmpfs and overlayfs, from statfs(2).
-    const LOCAL: [u32; 6] = [0xef53, 0x5846_5342, 0x9123_683e, 0x2fc1_2fc1, 0x0102_1994, 0x794c_7630];
-    let nearest = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
-    !path.starts_with("/dev/null") && nearest.is_some_and(|found| LOCAL.contains(&(found.f_type as u32)))
-}
-
-/// Waits for a job's end, also across a restart of `ssid`, and returns its exit code.
-pub(super) fn wait(sockets: &SocketPaths, id: Id) -> CommandResult {
-    let mut has_warned = false;
-    loop {
-        match crate::client::jobs::connect(sockets)
-            .and_then(|mut queue| queue.job(id.number).map_err(Error::from))
-        {
-            Ok(None) => {
-                return Err(JobError::Forgotten { id }.into());
-            }
-            Ok(Some(job)) if job.state().is_final() => {
-                if !job.message.is_empty() {
-                    note!("ssi: job {id}: {}", job.message);
-                }
-                let code = job.exit_code.filter(|code| *code != 0 || job.has_succeeded());
-                return Ok(code.map_or(NOT_RUN, |code| code as u8));
-            }
-            Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                note!("ssi: {error}; still waiting for job {id}")
-            }
-            _ => {}
-        }
-        #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
-        std::thread::sleep(POLL_INTERVAL);
+        self.print_id(id)?;
+        if blocks { submitted::wait(&sockets, id) } else { Ok(0) }
     }
 }

@@ -1,4 +1,4 @@
-//! The symbolic links `qsub`, `qstat` and so on to `ssi`. If a real PBS command is also in PATH, it is run instead.
+//! The symbolic links `qsub`, `sbatch` and so on to `ssi`. If the real command is also in PATH, it is run instead.
 
 use crate::Error;
 use crate::cli::commands::CommandResult;
@@ -28,7 +28,9 @@ pub fn print_version(line: &[OsString]) -> Option<CommandResult> {
 
 /// If `name` is one of the commands and our link hides another program of that name in PATH, executes that program.
 pub fn run_real_command(name: &str, arguments: &[OsString]) -> Option<CommandResult> {
-    let path = std::env::var_os("PATH").filter(|_| is_command(name))?;
+    // A real Slurm knows nothing of the jobs in the cluster's own queue, so its commands are not run in those.
+    let is_of_slurm = crate::programs::SLURM_COMMANDS.contains(&name) && launcher::srun::own_job().is_none();
+    let path = std::env::var_os("PATH").filter(|_| is_command(name) || is_of_slurm)?;
     let is_program =
         |file: &PathBuf| file.is_file() && rustix::fs::access(file, rustix::fs::Access::EXEC_OK).is_ok();
     let is_ours = |file: &PathBuf| file.canonicalize().is_ok_and(|target| target.ends_with("ssi"));

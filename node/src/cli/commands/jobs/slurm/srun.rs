@@ -1,0 +1,137 @@
+//! `srun`: finds the job of a step, or creates one, and waits until the step's CPUs are free.
+
+mod tasks;
+
+use super::arguments::{self, Arguments, IN_NEW_JOB};
+use super::sbatch;
+use crate::cli::commands::CommandResult;
+use crate::cli::commands::jobs::interactive::Caller;
+use crate::cli::commands::jobs::submitted::pause;
+use crate::{Error, note};
+use admin::SocketPaths;
+use batch::slurm::step::{DEFAULTS, Demand, Layout, SETTINGS};
+use batch::slurm::table::RUN;
+use batch::slurm::{LINKS_DIRECTORY, Options, Problem, has_classes};
+use batch::{Job, JobNumber, NodeAllocation};
+use launcher::allocation::Allocation;
+use launcher::hosts::Resolver;
+use launcher::registry;
+use std::ffi::OsString;
+use std::time::{Duration, Instant};
+use tasks::Tasks;
+
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// A step that has waited for this long says so.
+const NOTE_DELAY: Duration = Duration::from_secs(5);
+/// The options that only a whole job can have.
+const OF_JOBS: [&str; 4] = ["begin", "dependency", "hold", "signal"];
+
+pub fn run(sockets: &SocketPaths, arguments: Arguments<RUN>) -> CommandResult {
+    let mut options = Options::default();
+    arguments::apply_variables(&mut options, SETTINGS)?;
+    arguments::apply(&mut options, "", &arguments.given)?;
+    if arguments.words.iter().any(|word| word == ":") {
+        return Err(Problem::Unsupported("start several programs with ssirun -n 1 A : -n 4 B")
+            .at("\":\"")
+            .into());
+    }
+    let own = launcher::srun::own_job();
+    if options.jobid.is_some() && options.jobid != own {
+        return Err(Problem::Unsupported("steps start only inside their job; onnode reaches its nodes")
+            .at("--jobid")
+            .into());
+    }
+    match own {
+        Some(number) => in_job(sockets, JobNumber(number), options, arguments),
+        // A second job could wait for ever for the CPUs of this one.
+        None if Allocation::is_present() => {
+            Err(Problem::Unsupported("it was not submitted with SSI's sbatch or salloc; use ssirun")
+                .at("this job")
+                .into())
+        }
+        None => in_new_job(sockets, options, arguments),
+    }
+}
+
+/// Runs the same command line in a new job, which leaves the directory and the environment for the step to change.
+fn in_new_job(sockets: &SocketPaths, mut options: Options, arguments: Arguments<RUN>) -> CommandResult {
+    sbatch::name_after(&mut options, &arguments.words[0]);
+    (options.chdir, options.export) = (None, Vec::new());
+    let mut line = vec![format!("{LINKS_DIRECTORY}/srun"), format!("--{IN_NEW_JOB}")];
+    // The queue enforces the time limit, which root may raise.
+    line.extend(arguments.given.iter().filter(|(name, _)| *name != "time").map(arguments::word));
+    let line = line.into_iter().chain(["--".into()]).map(OsString::from).chain(arguments.words);
+    sbatch::allocate(sockets, options, &Vec::from_iter(line), Caller::Srun)
+}
+
+fn check_step(options: &Options, arguments: &Arguments<RUN>, job: &Job) -> Result<(), Error> {
+    let classes = job.chunk_classes.first().map_or("", String::as_str);
+    let is_of_jobs =
+        |name| OF_JOBS.contains(&name) || name == "constraint" && !has_classes(classes, &options.constraint);
+    if let Some((name, _)) = arguments.given.iter().find(|(name, _)| is_of_jobs(*name)) {
+        return Err(Problem::Unsupported("give this option to the job, not to a step")
+            .at(format!("--{name}"))
+            .into());
+    }
+    options.warnings.iter().for_each(|warning| note!("srun: warning: {warning}"));
+    Ok(())
+}
+
+fn in_job(
+    sockets: &SocketPaths,
+    id: JobNumber,
+    mut options: Options,
+    arguments: Arguments<RUN>,
+) -> CommandResult {
+    let (table, local) = crate::client::view(sockets)?;
+    let mut resolver = Resolver::new(&table, base::NodeId(local));
+    let allocation =
+        Allocation::from_environment(&mut resolver)?.expect("a job of the queue has a node file");
+    let (number, job) = crate::client::jobs::connect(sockets)?.next_step(id, allocation.hosts[0].node)?;
+    let with_all_cpus = |slot: &NodeAllocation| {
+        let whole = table.node(base::NodeId(slot.node)).filter(|_| job.exclusive).map_or(0, |node| node.cpus);
+        NodeAllocation { cores: slot.cores.max(whole), ..slot.clone() }
+    };
+    let mut defaults = Options::default();
+    arguments::apply_variables(&mut defaults, DEFAULTS)?;
+    let demand =
+        Demand::new(&mut options, &defaults, job.slots.iter().map(with_all_cpus).collect(), &mut resolver)?;
+    if !arguments.is_in_new_job {
+        check_step(&options, &arguments, &job)?;
+    }
+    // A task that starts a step would wait for its own CPUs.
+    options.overlap |= std::env::var_os("SLURM_STEP_ID").is_some();
+    let (layout, turn) = wait_for_cpus(sockets, &allocation, &demand, &options)?;
+    let tasks =
+        Tasks { sockets, table: &table, job, number, options, demand, layout, command: arguments.words };
+    if tasks.options.pty {
+        drop(turn);
+        return tasks.run_on_terminal();
+    }
+    Ok(tasks.launch(allocation)?.run(&sockets.admin_socket(), Some(turn)))
+}
+
+/// The returned connection keeps the job's other launches from choosing CPUs until this one has registered its own.
+fn wait_for_cpus(
+    sockets: &SocketPaths,
+    allocation: &Allocation,
+    demand: &Demand,
+    options: &Options,
+) -> Result<(Layout, registry::Client), Error> {
+    let (socket, start, mut is_silent) = (sockets.admin_socket(), Instant::now(), options.quiet);
+    loop {
+        let mut turn = registry::Client::connect(&socket)?;
+        let layout = demand.lay_out(&turn.take_turn(&socket, allocation, None)?);
+        if let Some(layout) =
+            layout.or_else(|| options.overlap.then(|| demand.lay_out(&Default::default()))?)
+        {
+            return Ok((layout, turn));
+        }
+        drop(turn);
+        if start.elapsed() > NOTE_DELAY && !std::mem::replace(&mut is_silent, true) {
+            note!("srun: waiting for CPUs that the job's other steps use; --overlap would share them");
+        }
+        pause(start, POLL_INTERVAL_MAX);
+        admin::restart::wait_for(&socket);
+    }
+}
