@@ -7,6 +7,7 @@
 //! PREFIX/include/{ssi,sys}/cluster.h, ssi/process.h
 //! PREFIX/lib/ssi/libdlm{,_lt}.so.3             keeps the distribution's; use LD_LIBRARY_PATH=PREFIX/lib/ssi
 //! PREFIX/lib/ssi/pbs/qsub, qstat, ...          links to ssi, for a site to add to PATH
+//! PREFIX/lib/ssi/slurm/sbatch, srun, ...       the same for Slurm's commands
 //! PREFIX/lib/systemd/system/ssi{,-monitor}.service
 //! PREFIX/share/ssi/ssi-alerts.yml              alert rules for Prometheus
 //! PREFIX/share/man/man{1,3,7}, PREFIX/share/bash-completion/completions/ssi
@@ -49,6 +50,8 @@ const COMMANDS: [&str; 13] = [
 ];
 const PBS_COMMANDS: [&str; 10] =
     ["qsub", "qstat", "qdel", "qhold", "qrls", "qalter", "qsig", "qrerun", "qselect", "pbsnodes"];
+const SLURM_COMMANDS: [&str; 8] =
+    ["sbatch", "srun", "salloc", "squeue", "scancel", "sinfo", "sacct", "scontrol"];
 const HEADERS: [&str; 3] = ["ssi/cluster.h", "ssi/process.h", "sys/cluster.h"];
 
 #[derive(Debug, clap::Args)]
@@ -119,6 +122,9 @@ pub fn install(built: &Path, prefix: &Path) -> Result<(), Error> {
     manual(&ssi, prefix)?;
     let completion = Cmd::new([ssi.as_os_str(), "completion".as_ref(), "bash".as_ref()]).checked()?;
     link("../bin/ssi", &prefix.join("sbin/mount.ssi"))?;
+    for command in SLURM_COMMANDS {
+        link("../../../bin/ssi", &prefix.join("lib/ssi/slurm").join(command))?;
+    }
     for command in PBS_COMMANDS {
         link("../../../bin/ssi", &prefix.join("lib/ssi/pbs").join(command))?;
     }
@@ -225,6 +231,9 @@ pub mod tests {
                 |path: &str| String::from_utf8_lossy(&fs::read(prefix.join(path)).unwrap()).into_owned();
             assert!(read("lib/libssi.so").contains("built as libssi.so\0"), "the link names the library");
             assert!(read("lib/ssi/libdlm_lt.so.3").contains("built as liblibdlm_lt.so\0"));
+            assert!(
+                read("lib/ssi/slurm/srun").contains("built as ssi\0") && !prefix.join("bin/srun").exists()
+            );
             assert!(read("lib/ssi/pbs/qsub").contains("built as ssi\0") && !prefix.join("bin/qsub").exists());
             assert_eq!(read("share/man/man1/ssi.1"), "one\n");
             assert_eq!(read("share/man/man7/libssi.7"), "seven\n");
