@@ -84,7 +84,14 @@ pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added
     // MPICH 5 refuses to start if it finds both PMI_SIZE and PMIx, unless it is told which to use.
     env.extend((plan.mpi() != PmiMode::Pmix).then(|| format!("PMI_SIZE={size}").into()));
     let version = (plan.mpi() == PmiMode::Auto).then_some("MPIR_CVAR_PMI_VERSION=1");
-    let torch = plan.for_torch.then(|| format!("MASTER_ADDR={}", host_of_rank_0(plan)));
+    let mut torch = Vec::new();
+    if plan.for_torch {
+        replace(&mut env, of_torchrun(plan, node).map(Bytes::from));
+        torch =
+            vec![format!("MASTER_ADDR={}", host_of_rank_0(plan)), "TORCH_NCCL_ASYNC_ERROR_HANDLING=1".into()];
+        // Unbound ranks would each start a thread for every core of the node.
+        torch.extend((local_size > 1 && plan.binding.is_none()).then(|| format!("{THREADS}1")));
+    }
     let added = added.iter().chain(&torch);
     for pair in added.map(String::as_str).chain(version).chain((plan.world != 0).then_some("PMI_SPAWNED=1")) {
         if !has(&env, pair) {
@@ -92,6 +99,20 @@ pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added
         }
     }
     env.iter().map(c_string).collect()
+}
+
+/// What torchrun tells all ranks of a node. Lightning starts further ranks itself unless it finds the id of a run.
+fn of_torchrun(plan: &LaunchPlan, node: u32) -> [String; 8] {
+    [
+        format!("GROUP_RANK={node}"),
+        format!("GROUP_WORLD_SIZE={}", plan.nodes.len()),
+        "ROLE_NAME=default".into(),
+        format!("ROLE_WORLD_SIZE={}", plan.placement.len()),
+        format!("TORCHELASTIC_RUN_ID={}", plan.job),
+        "TORCHELASTIC_RESTART_COUNT=0".into(),
+        "TORCHELASTIC_MAX_RESTARTS=0".into(),
+        "TORCHELASTIC_USE_AGENT_STORE=False".into(),
+    ]
 }
 
 pub fn of_rank(plan: &LaunchPlan, rank: u32, local: usize, gpus: &RankGpus, has_pmix: bool) -> Vec<CString> {
@@ -107,9 +128,13 @@ pub fn of_rank(plan: &LaunchPlan, rank: u32, local: usize, gpus: &RankGpus, has_
         let local_size = plan.ranks_of(plan.placement[rank as usize]).len();
         let sizes =
             [format!("WORLD_SIZE={}", plan.placement.len()), format!("LOCAL_WORLD_SIZE={local_size}")];
-        [format!("RANK={rank}"), format!("LOCAL_RANK={}", gpus.torch_local_rank(local))]
-            .into_iter()
-            .chain(sizes)
+        [
+            format!("RANK={rank}"),
+            format!("ROLE_RANK={rank}"),
+            format!("LOCAL_RANK={}", gpus.torch_local_rank(local)),
+        ]
+        .into_iter()
+        .chain(sizes)
     });
     let slurm = plan.is_step.then(|| [format!("SLURM_PROCID={rank}"), format!("SLURM_LOCALID={local}")]);
     pairs

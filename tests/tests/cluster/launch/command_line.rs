@@ -128,6 +128,15 @@ fn ranks_find_rank_0_and_end_with_a_failed_rank() {
         cluster.ok(1, &format!("ssirun --torch -H node3:1,node2:2 sh -c '{show}' | sort")),
         "0 3 0 1 node3 node3\n1 3 0 2 node3 node3\n2 3 1 2 node3 node3"
     );
+    let show =
+        "echo $ROLE_RANK $GROUP_RANK/$GROUP_WORLD_SIZE ${TORCHELASTIC_RUN_ID:+id} ${OMP_NUM_THREADS-all}";
+    assert_eq!(
+        cluster.ok(
+            1,
+            &format!("unset OMP_NUM_THREADS; ssirun --torch -H node3:1,node2:2 sh -c '{show}' | sort")
+        ),
+        "0 0/2 id all\n1 1/2 id 1\n2 1/2 id 1"
+    );
     assert_eq!(cluster.ok(1, "ssirun --torch -n 3 printenv MASTER_PORT | sort -u | wc -l"), "1");
     assert_eq!(cluster.ok(1, "ssirun -n 1 sh -c 'echo $RANK$MASTER_ADDR'"), "");
     fails(&cluster, "ssirun -K -n 3 sh -c '[ $PMI_RANK = 1 ] && exit 9; exec sleep 1261'", 9, &["rank 1"]);

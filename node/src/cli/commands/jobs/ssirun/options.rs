@@ -103,7 +103,7 @@ pub struct Ssirun {
     /// As in srun: ALL or NONE, names and NAME=VALUE.
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = ENVIRONMENT)]
     pub(super) export: Vec<OsString>,
-    /// Set MASTER_ADDR, MASTER_PORT, RANK, LOCAL_RANK, WORLD_SIZE and LOCAL_WORLD_SIZE, for torch.distributed.
+    /// Set MASTER_ADDR, RANK, WORLD_SIZE and the other variables that torchrun sets.
     #[arg(long, help_heading = ENVIRONMENT)]
     pub(super) torch: bool,
     /// Set a parameter of Open MPI.
