@@ -45,15 +45,14 @@ pub fn any_busy() -> bool {
 
 /// The first file with a wanted name that any descendant has mapped. Processes in a container are skipped, because
 /// their paths are not valid here.
-pub fn mapped_file(is_wanted: impl Fn(&str) -> bool) -> Option<String> {
+pub fn mapped_file(is_wanted: impl Fn(&Path) -> bool) -> Option<String> {
     let mounts = |pid: u32| std::fs::read_link(format!("{PROC}/{pid}/ns/mnt")).ok();
     let ours = mounts(std::process::id());
     list().into_iter().filter(|(pid, _)| mounts(pid.cast_unsigned()) == ours).find_map(|(pid, _)| {
         let maps = std::fs::read(format!("{PROC}/{pid}/maps")).ok()?;
         let maps = String::from_utf8_lossy(&maps);
         let mut paths = maps.lines().filter_map(|line| Some(&line[line.find('/')?..]));
-        let is_found =
-            |path: &&str| path.rsplit('/').next().is_some_and(&is_wanted) && Path::new(path).is_file();
+        let is_found = |path: &&str| is_wanted(path.as_ref()) && Path::new(path).is_file();
         paths.find(is_found).map(String::from)
     })
 }

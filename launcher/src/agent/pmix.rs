@@ -169,14 +169,25 @@ fn socket_count() -> u32 {
     std::collections::BTreeSet::from_iter(ids).len().max(1) as u32
 }
 
+/// True if this file is OpenPMIx 4.1 or later.
+fn is_recent_library(path: &Path) -> bool {
+    const SINCE_4: &[u8] = b"PMIx_Group_construct\0";
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let Some((stem, version)) = name.split_once(".so.2") else { return false };
+    match version.split('.').nth(1).and_then(|minor| minor.parse::<u32>().ok()) {
+        // A wheel may add a hash to the name.
+        _ if stem != "libpmix" && !stem.starts_with("libpmix-") => false,
+        // The minor version of the soname is 5 in OpenPMIx 4.1.
+        Some(minor) => minor >= 5,
+        // Wheels cannot hold links, so there the file itself has the short name.
+        None => std::fs::read(path).is_ok_and(|bytes| bytes.windows(SINCE_4.len()).any(|own| own == SINCE_4)),
+    }
+}
+
 /// The library that the user names, else the one that the ranks have loaded, else the system's. Open MPI often brings its
 /// own, and groups work only between clients and servers of one version.
 fn library_name() -> OsString {
-    // The minor version of the soname is 5 in OpenPMIx 4.1.
-    let is_recent = |name: &str| {
-        name.strip_prefix("libpmix.so.2.")?.split('.').next()?.parse().ok().map(|minor: u32| minor >= 5)
-    };
-    let of_ranks = || descendants::mapped_file(|name| is_recent(name) == Some(true)).map(OsString::from);
+    let of_ranks = || descendants::mapped_file(is_recent_library).map(OsString::from);
     std::env::var_os("SSI_PMIX_LIBRARY").or_else(of_ranks).unwrap_or_else(|| "libpmix.so.2".into())
 }
 
@@ -204,4 +215,23 @@ fn relay(listener: TcpListener, first: Option<TcpStream>, server: SocketAddr) ->
         let _ = rustix::net::shutdown(&listener, rustix::net::Shutdown::Both);
     };
     std::thread::Builder::new().spawn(move || runtime.block_on(accept)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_library_of_a_wheel_is_recognised() {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, content, wanted) in [
+            ("libpmix.so.2", "PMIx_Init\0PMIx_Group_construct\0", true),
+            ("libpmix.so.2", "PMIx_Init\0", false),
+            ("libpmix-5ab1.so.2.13.8", "", true),
+            ("libpmix.so.2.2.35", "", false),
+            ("libpmix_mca.so.2.5.0", "", false),
+        ] {
+            let path = directory.path().join(name);
+            std::fs::write(&path, content).unwrap();
+            assert_eq!(super::is_recent_library(&path), wanted, "{name}");
+        }
+    }
 }
