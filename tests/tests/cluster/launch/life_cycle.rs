@@ -136,6 +136,13 @@ fn failures_name_rank_node_and_cause() {
 #[test]
 fn a_signal_for_rsh_ends_only_the_parent_of_its_command() {
     let cluster = cluster!(2);
+    assert_eq!(
+        cluster.ok(1, "ssi rsh -T -a -x -o BatchMode=yes -oForwardX11=no $(id -un)@node2 uname -n"),
+        "node2"
+    );
+    for refused in ["-l nobody", "-o SetEnv=A=1", "-o ForwardX11=yes", "-L 1:node1:2"] {
+        assert_eq!(cluster.sh(1, &format!("ssi rsh {refused} node2 true")).code, 2, "{refused}");
+    }
     assert_eq!(cluster.ok(1, "echo in | ssi rsh node2 'hostname; cat; exit 3'; echo $?"), "node2\nin\n3");
     let watcher = "trap 'echo signalled >> seen' TERM HUP; : > seen; while kill -0 $PPID; do sleep 0.05; done; echo orphaned >> seen";
     let script = format!(
