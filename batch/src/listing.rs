@@ -19,7 +19,7 @@ pub fn page(
     view: &View,
     request: &Request,
     most: u32,
-    explain: impl Fn(&mut Job),
+    explain: impl Fn(&mut Job, u64),
 ) -> Vec<Job> {
     let usable = LazyCell::new(|| Room::usable(view));
     let whole = LazyCell::new(|| Room::whole(view));
@@ -54,7 +54,7 @@ pub fn page(
         ));
         match unsupported {
             Some(why) => listed.message = format!("it will not start until qalter changes it, because {why}"),
-            None if queue.is_external() => explain(&mut listed),
+            None if queue.is_external() => explain(&mut listed, job.number),
             None => {}
         }
         listed

@@ -62,16 +62,20 @@ impl MauiStatus {
         Some(format!("Maui has not polled since {time}; check that it and `ssi wikid` run"))
     }
 
-    /// Completes the reason and the message of a listed job that waits.
-    pub fn explain(&self, job: &mut Job, silence: Option<&str>) {
+    /// Completes the reason and the message of a listed job that waits. Maui knows it by the number `waiting`, which
+    /// for an array is that of its next subjob.
+    pub fn explain(&self, job: &mut Job, waiting: u64, silence: Option<&str>) {
         let mut notes = Vec::new();
         if job.reason() == WaitReason::Scheduler {
-            match self.withheld.get(&job.number) {
+            match self.withheld.get(&waiting) {
                 // The limit is taken by jobs that are only offered so far.
                 Some(reason) if silence.is_none() && USER_LIMITS.contains(reason) => {
                     job.set_reason(WaitReason::Order)
                 }
                 Some(reason) if silence.is_none() => job.reason = Some(*reason),
+                None if silence.is_none() && job.array.is_some() => {
+                    notes.push(format!("its next subjob is Maui's job {waiting}"))
+                }
                 _ => notes.extend(silence.map(String::from)),
             }
         }
@@ -89,6 +93,20 @@ impl MauiStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_array_waits_for_what_its_next_subjob_waits_for() {
+        let mut status = MauiStatus::new(0);
+        status.note(0, MauiNews { refusal: None, withheld: [(9, WaitReason::JobLimit.into())].into() }, 0);
+        let explain = |waiting| {
+            let mut array = Job { number: 7, array: crate::Array::parse("1-2"), ..Job::default() };
+            array.set_reason(WaitReason::Scheduler);
+            status.explain(&mut array, waiting, None);
+            (array.reason(), array.message)
+        };
+        assert_eq!(explain(9), (WaitReason::Order, String::new()));
+        assert_eq!(explain(8), (WaitReason::Scheduler, "its next subjob is Maui's job 8".into()));
+    }
 
     #[test]
     fn maui_counts_as_stopped_after_three_of_its_usual_intervals() {

@@ -164,7 +164,7 @@ async fn read(leader: &Leader<Queue>, request: Request) -> Result<Reply, NotLead
             Some(Operation::List(most)) => {
                 let maui = MAUI.lock();
                 let silence = maui.silence(crate::now());
-                let explain = |job: &mut Job| maui.explain(job, silence.as_deref());
+                let explain = |job: &mut Job, waiting| maui.explain(job, waiting, silence.as_deref());
                 reply.jobs = listing::page(queue, &view, &request, most, explain);
             }
             Some(Operation::ActiveOn(node)) => {

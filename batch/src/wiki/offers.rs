@@ -81,10 +81,12 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// `None` if the job would not fit on the usable nodes even if they were idle.
-    fn offer(&self, job: &Job) -> Option<Arc<Offer>> {
-        let example = self.place(job, &self.idle, 0)?;
-        Some(
+    /// Fails if the job would not fit on the usable nodes even if only the suspended jobs were left on them.
+    fn offer(&self, job: &Job) -> Result<Arc<Offer>, WaitReason> {
+        let example = self.place(job, &self.idle, 0).ok_or_else(|| {
+            place(job, &self.idle, 0, |_| u32::MAX).map_or(WaitReason::Nodes, |_| WaitReason::Resources)
+        })?;
+        Ok(
             match Tasks::unpinned(job, &example, self.view)
                 .filter(|_| !job.exclusive || self.suspended_on.is_empty())
             {
@@ -109,10 +111,9 @@ pub fn offers(queue: &Queue, view: &View, now: u64, turn: usize) -> Offers {
             offers.insert(job.number, Err(reason));
             continue;
         }
-        let (Some(offer), may_fit) =
-            known.entry(job.placement_key()).or_insert_with(|| (planner.offer(job), true))
-        else {
-            offers.insert(job.number, Err(WaitReason::Nodes));
+        let (offer, may_fit) = known.entry(job.placement_key()).or_insert_with(|| (planner.offer(job), true));
+        let Ok(offer) = offer else {
+            offers.insert(job.number, offer.clone());
             continue;
         };
         let (mut offer, slots) =

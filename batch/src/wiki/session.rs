@@ -59,6 +59,8 @@ impl RecordFilter<'_> {
 struct Known {
     ended_runs: u32,
     has_hosts: bool,
+    /// The job is older than this session, so an earlier one may have sent a host list.
+    is_inherited: bool,
     was_refused: bool,
 }
 
@@ -132,18 +134,24 @@ impl Session {
                 None if job.slots.is_empty() => Tasks::of_size(job),
                 None => Tasks::of_started(job, &view),
             };
-            let (before, has_hosts) =
-                (before.copied().unwrap_or_default(), offer.is_some() && !tasks.hosts.is_empty());
+            let (before, has_hosts) = (
+                before.copied().unwrap_or(Known { is_inherited: self.polls == 0, ..Known::default() }),
+                offer.is_some() && !tasks.hosts.is_empty(),
+            );
             let ended_runs = job.runs.saturating_sub(job.state().is_active().into());
+            // Other inherited jobs are offered as they were, and a renewal would drop the holds that Maui has set.
+            let may_have_changed = job.updated != job.submitted || job.exclusive;
+            let may_have_hosts = before.has_hosts || before.is_inherited && may_have_changed;
             let is_stale = before.was_refused
                 || before.ended_runs != ended_runs
-                || offer.is_some() && before.has_hosts && !has_hosts;
+                || offer.is_some() && may_have_hosts && !has_hosts;
             let is_renewed = is_stale && job.state() == State::Queued && filter.is_poll();
             if is_renewed {
                 listed.extend(records::removal(job, now));
             }
             let has_hosts = has_hosts || before.has_hosts && !is_renewed;
-            known.insert(job.number, Known { ended_runs, has_hosts, was_refused: false });
+            let is_inherited = before.is_inherited && !is_renewed;
+            known.insert(job.number, Known { ended_runs, has_hosts, is_inherited, was_refused: false });
             listed.push(records::job(job, is_held, &tasks, &owner(job), &view, now));
         }
         if filter.is_poll() {

@@ -278,6 +278,51 @@ fn play(seeds: std::ops::Range<u64>) {
     assert!(starts > 15 * seeds.count());
 }
 
+fn on_nodes(count: u32, node: Option<u32>) -> Job {
+    Job { chunks: vec![ResourceChunk { count, cores: 1, ranks: 1, node }], scatter: true, ..Job::default() }
+}
+
+fn world_with(jobs: impl IntoIterator<Item = Job>) -> World {
+    let mut world = World::new(0);
+    world.view.nodes.iter_mut().for_each(|node| node.set_state(NodeState::Up));
+    for job in jobs {
+        assert_eq!(
+            world.apply(0, Operation::SubmitVersion2(Box::new(Submission { job, ..Submission::default() }))),
+            ""
+        );
+    }
+    world
+}
+
+#[test]
+fn a_job_that_is_altered_after_a_restart_of_wikid_loses_its_hosts() {
+    let mut world = world_with([on_nodes(1, Some(2)), on_nodes(1, None)]);
+    let all = RecordFilter::parse("0:ALL").unwrap();
+    let mut poll_anew = |queue: &Queue| {
+        let records = Session::default().jobs(&all, queue, world.view.clone(), 1, |_| Owner::default());
+        assert!(!records.concat().contains("#2:STATE=Removed"));
+        update(&mut world.jobs, records, true);
+        list(&world.jobs["1"], "HOSTLIST").join(",")
+    };
+    assert_eq!(poll_anew(&world.queue), "n2");
+    let alter = Request { time: 1, ..Request::new(1, Operation::Alter(on_nodes(3, None).into())) };
+    world.queue.apply(replog::Index(0), &alter.encode_to_vec());
+    assert_eq!(poll_anew(&world.queue), "");
+}
+
+#[test]
+fn an_exclusive_job_waits_for_the_resources_of_a_suspended_one() {
+    let mut world =
+        world_with([on_nodes(1, None), Job { exclusive: true, user_hold: true, ..on_nodes(4, None) }]);
+    world.poll(true);
+    assert_eq!(
+        world.apply(1, Operation::SetSuspended(true)) + &world.apply(2, Operation::SetHeld(false)),
+        ""
+    );
+    world.poll(true);
+    assert_eq!(world.session.offers[&2].as_ref().err(), Some(&crate::WaitReason::Resources));
+}
+
 #[test]
 fn no_start_that_follows_from_the_records_is_refused() {
     play(0..40);
