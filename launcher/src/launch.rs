@@ -79,7 +79,7 @@ pub struct LaunchSpec {
     pub kill_on_bad_exit: bool,
     /// Give each rank this many of the GPUs on its node, instead of all.
     pub gpus_per_rank: Option<u32>,
-    /// Set `MASTER_ADDR`, `MASTER_PORT`, `RANK`, `LOCAL_RANK`, `WORLD_SIZE` and `LOCAL_WORLD_SIZE`.
+    /// Set `MASTER_ADDR`, `RANK` and the other variables of torchrun.
     pub for_torch: bool,
     /// Give the ranks the node's own /proc.
     pub local_view: bool,
@@ -112,6 +112,13 @@ impl LaunchSpec {
             ));
             return 2;
         };
+        if self.mpi != PmiMode::None && self.apps.iter().any(App::wants_fault_tolerance) {
+            crate::messages::say_last(
+                "ssirun: Open MPI's fault tolerance (mpi_ft_enable) is not supported, because the death of a rank \
+                 ends the job; switch it off",
+            );
+            return 2;
+        }
         let fail = |error: &dyn std::error::Error| {
             crate::messages::say_last(&format!("ssirun: {error}"));
             255
@@ -229,6 +236,12 @@ impl LaunchPlan {
 }
 
 impl App {
+    fn wants_fault_tolerance(&self) -> bool {
+        const OFF: [&str; 7] = ["", "0", "false", "f", "no", "n", "disabled"];
+        let value = self.env.get(OsStr::new("OMPI_MCA_mpi_ft_enable"));
+        value.is_some_and(|value| !OFF.iter().any(|word| value.eq_ignore_ascii_case(word)))
+    }
+
     fn plan(&self, first_rank: u32, here: &[u8]) -> Result<PlanApp, Error> {
         let has_zero = |text: &OsString| text.as_bytes().contains(&0);
         if self.command.first().is_none_or(|program| program.is_empty()) || self.command.iter().any(has_zero)

@@ -11,12 +11,23 @@ use crate::protocol::{
 use base::{JobId, NodeId, Time};
 use rustix::io::{Errno, read, write};
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, recv, socketpair};
+use std::collections::HashSet;
 use std::os::fd::OwnedFd;
 use std::time::Instant;
 
 /// PMI-1 does not say which barrier is that of MPI_Finalize, so the user is told of the guess.
 const EARLY_RELEASE: &str = "ranks were let out of a PMI barrier before all had entered it, because MPICH before 4.2 \
                              can deadlock there in MPI_Finalize over UCX; upgrade MPICH to keep every barrier strict";
+
+/// Two processes would answer for one rank, and the job would wait for ever in a later barrier.
+const SECOND_INIT: &str = "a child process has initialised MPI again under this rank's identity; in Python, import \
+                           mpi4py.MPI only under `if __name__ == '__main__'`";
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Interface {
+    Pmi1,
+    Pmix,
+}
 
 /// The PMI-1 and PMIx servers through which this node's ranks find the other ranks.
 pub struct PmiServers {
@@ -27,6 +38,8 @@ pub struct PmiServers {
     server: Server,
     open: Vec<Option<OwnedFd>>,
     has_joined: bool,
+    /// The local ranks that have initialised an interface, and have not finalized it.
+    initialised: HashSet<(usize, Interface)>,
     /// False under an older `ssirun`, which would ignore spawn, publish and group requests.
     is_dynamic: bool,
     epoch: Instant,
@@ -47,6 +60,7 @@ impl PmiServers {
             ),
             open: apps.iter().map(|_| None).collect(),
             has_joined: false,
+            initialised: HashSet::new(),
             is_dynamic: plan.universe != 0,
             epoch: Instant::now(),
         })
@@ -142,7 +156,9 @@ impl PmiServers {
         for output in outputs {
             match output {
                 ServerAction::Reply { rank, bytes } => self.reply(rank as usize, &bytes, ranks),
-                ServerAction::Phase { rank, phase } => self.enter(rank as usize, phase, ranks),
+                ServerAction::Phase { rank, phase } => {
+                    self.enter(rank as usize, Interface::Pmi1, phase, ranks)
+                }
                 ServerAction::Abort { rank, code, message } => {
                     self.reports.push(AgentReport::Aborted(ranks.event(rank as usize, code.into(), message)))
                 }
@@ -167,7 +183,12 @@ impl PmiServers {
         }
     }
 
-    fn enter(&mut self, local: usize, phase: RankPhase, ranks: &mut RankProcesses) {
+    fn enter(&mut self, local: usize, interface: Interface, phase: RankPhase, ranks: &mut RankProcesses) {
+        if phase != RankPhase::Joined {
+            self.initialised.remove(&(local, interface));
+        } else if !self.initialised.insert((local, interface)) {
+            self.reports.push(AgentReport::Failed(ranks.event(local, 1, SECOND_INIT.into())));
+        }
         ranks.phases[local] = phase;
         self.open[local].iter().for_each(moved::forbid_moves);
         if !std::mem::replace(&mut self.has_joined, true) {
@@ -182,7 +203,7 @@ impl PmiServers {
             match upcall {
                 Upcall::Phase(rank, phase) => {
                     if let Some(local) = ranks.local(rank) {
-                        self.enter(local, phase, ranks);
+                        self.enter(local, Interface::Pmix, phase, ranks);
                     }
                 }
                 Upcall::Abort(rank, code, message) => self.reports.extend(

@@ -41,6 +41,19 @@ fn barriers_are_strict_and_cost_messages_per_node() {
 }
 
 #[test]
+fn a_second_init_ends_the_job_and_fault_tolerance_is_refused() {
+    let cluster = cluster!(1);
+    let init = "echo cmd=init >&$PMI_FD; read -r reply <&$PMI_FD";
+    fails(&cluster, &format!("ssirun bash -c '{init}; ({init}); sleep 1291'"), 1, &["initialised MPI again"]);
+    let parent = "import os, subprocess, sys, mpi4py.MPI\n\
+                  subprocess.run([sys.executable, '-c', 'import mpi4py.MPI, signal; signal.pause()'], env=os.environ)";
+    let parent = ssi_tests::quoted(file(&cluster, "parent.py", parent));
+    fails(&cluster, &format!("ssirun /usr/bin/python3 {parent}"), 1, &["initialised MPI again"]);
+    fails(&cluster, "ssirun --mca mpi_ft_enable true true", 2, &["fault tolerance"]);
+    cluster.ok(1, "ssirun --mca mpi_ft_enable false true");
+}
+
+#[test]
 fn a_wrapper_may_use_descriptors_3_to_9() {
     let cluster = cluster!(2);
     let client = file(&cluster, "client", PMI_CLIENT);
