@@ -22,13 +22,15 @@ timeout 60 sh -c ': <"$0"' "$0/attached" && read -r code <&7 && exit "$code"
 : >"$0/connected"
 exit 129"#;
 
-/// Runs the user's command. The arguments are the spool directory, the directory to start in, and the command.
-const WRAPPER: &str = r#"exec 9<>"$0/exit-code"
+/// Attaches a task to the job. The arguments are the spool directory, the directory to start in, and the command.
+const ATTACH: &str = r#"exec 9<>"$0/exit-code"
 : >"$0/attached"
 cd 2>/dev/null
 [ -z "$1" ] || cd "$1" || { echo 2 >&9; exit 2; }
 shift
-trap : INT QUIT
+"#;
+/// Follows [`ATTACH`], and runs the user's command.
+const WRAPPER: &str = r#"trap : INT QUIT
 "$@" 9>&-
 code=$?
 echo $code >&9
@@ -41,7 +43,8 @@ pub struct Session {
     pub node: u32,
     /// The whole environment of [`Session::command`].
     pub env: Environment,
-    prefix: Vec<OsString>,
+    /// The words before and behind the text of the wrapper.
+    prefix: [Vec<OsString>; 2],
     shell: OsString,
 }
 
@@ -53,16 +56,32 @@ impl Session {
         let shell =
             shell.or_else(|| env.get(OsStr::new("SHELL")).cloned()).unwrap_or_else(|| "/bin/sh".into());
         let marker = limit_mark.into_iter().flat_map(crate::mark::limit_command);
-        let wrapper = ["/bin/sh", "-c", WRAPPER, &path_in_view(job, "")].map(OsString::from);
-        let mut prefix: Vec<OsString> = marker.map(OsString::from).chain(wrapper).collect();
-        prefix.push(OsStr::from_bytes(&payload.directory).into());
-        prefix.extend(carry_past_shell(&mut env));
+        let before = marker.map(OsString::from).chain(["/bin/sh", "-c"].map(OsString::from)).collect();
+        let mut behind = vec![path_in_view(job, "").into(), OsStr::from_bytes(&payload.directory).into()];
+        behind.extend(carry_past_shell(&mut env));
+        let prefix = [before, behind];
         Session { node: job.slots.first().map_or(0, |first| first.node), env, prefix, shell }
     }
 
     /// The command line of the task that runs `command`, or the user's shell if that is empty.
     pub fn command(&self, command: &[OsString]) -> Vec<OsString> {
-        let shell = command.is_empty().then_some(&self.shell);
-        self.prefix.iter().chain(command).chain(shell).cloned().collect()
+        self.wrap(WRAPPER, if command.is_empty() { std::slice::from_ref(&self.shell) } else { command })
+    }
+
+    /// The command line of a task that becomes `command`, which therefore gets the task's signals. The command must call
+    /// [`Session::end_job`], or else the job counts as cancelled.
+    #[doc(hidden)]
+    pub fn command_in_place(&self, command: &[OsString]) -> Vec<OsString> {
+        self.wrap(r#"exec "$@""#, command)
+    }
+
+    /// Ends the caller's job with this exit code.
+    #[doc(hidden)]
+    pub fn end_job(number: u64, code: u8) -> std::io::Result<()> {
+        std::fs::write(path_in_view(&Job { number, ..Job::default() }, FIFOS[1]), format!("{code}\n"))
+    }
+
+    fn wrap(&self, rest: &str, command: &[OsString]) -> Vec<OsString> {
+        [&self.prefix[0][..], &[[ATTACH, rest].concat().into()], &self.prefix[1], command].concat()
     }
 }

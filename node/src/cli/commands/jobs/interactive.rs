@@ -15,12 +15,12 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The command whose messages are printed.
+/// The command that has submitted the job.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Caller {
     Qsub,
     Salloc { is_quiet: bool },
-    Srun,
+    Srun { has_pty: bool },
 }
 
 impl Caller {
@@ -28,7 +28,7 @@ impl Caller {
         match self {
             Caller::Qsub => "qsub",
             Caller::Salloc { .. } => "salloc",
-            Caller::Srun => "srun",
+            Caller::Srun { .. } => "srun",
         }
     }
 
@@ -84,10 +84,14 @@ pub fn run(
         session.env.extend(std::env::var_os("TERM").map(|terminal| ("TERM".into(), terminal)));
         let pair =
             |(name, value): (&OsString, &OsString)| [name.as_bytes(), b"=", value.as_bytes()].concat().into();
+        let line = match caller {
+            Caller::Srun { has_pty: false } => session.command_in_place(command),
+            _ => session.command(command),
+        };
         let spec = TaskSpec {
             env: session.env.iter().map(pair).collect(),
             cwd: "/".into(),
-            ..TaskSpec::from_here(session.command(command).into_iter().map(OsString::into_vec).collect())?
+            ..TaskSpec::from_here(line.into_iter().map(OsString::into_vec).collect())?
         };
         let (tasks, node, node_name) =
             (onnode::tasks(sockets)?, base::NodeId(session.node), table.name_of(session.node));

@@ -42,6 +42,11 @@ pub fn run(sockets: &SocketPaths, arguments: Arguments<RUN>) -> CommandResult {
             .into());
     }
     match own {
+        Some(number) if arguments.is_in_new_job && !options.pty => {
+            let outcome = in_job(sockets, JobNumber(number), options, arguments);
+            let code = outcome.inspect_err(|error| note!("srun: {error}")).unwrap_or(1);
+            batch::Session::end_job(number, code).map_err(Error::step("end the job")).map(|()| code)
+        }
         Some(number) => in_job(sockets, JobNumber(number), options, arguments),
         // A second job could wait for ever for the CPUs of this one.
         None if Allocation::is_present() => {
@@ -61,7 +66,8 @@ fn in_new_job(sockets: &SocketPaths, mut options: Options, arguments: Arguments<
     // The queue enforces the time limit, which root may raise.
     line.extend(arguments.given.iter().filter(|(name, _)| *name != "time").map(arguments::word));
     let line = line.into_iter().chain(["--".into()]).map(OsString::from).chain(arguments.words);
-    sbatch::allocate(sockets, options, &Vec::from_iter(line), Caller::Srun)
+    let caller = Caller::Srun { has_pty: options.pty };
+    sbatch::allocate(sockets, options, &Vec::from_iter(line), caller)
 }
 
 fn check_step(options: &Options, arguments: &Arguments<RUN>, job: &Job) -> Result<(), Error> {
