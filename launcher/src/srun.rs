@@ -10,7 +10,7 @@ pub const WITHOUT_CHILDREN: i32 = 0x100;
 pub struct Step {
     /// The CPUs that each task keeps from the job's other steps; 0 with `--overlap`.
     pub cpus_per_task: u32,
-    /// The job's CPUs on each node of the step, in the order of the nodes' first tasks.
+    /// The value of `SLURM_CPUS_ON_NODE` on each node, in the order of the nodes' first tasks.
     pub cpus_on_nodes: Vec<u32>,
     /// The tasks run unbound on a node that cannot bind them.
     pub is_binding_optional: bool,

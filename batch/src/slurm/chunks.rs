@@ -85,17 +85,19 @@ impl Options {
             return set;
         }
         // "All of a node" is as much as the smallest suitable node has.
-        let sizes =
-            nodes.iter().filter(|node| set.fits(node)).map(|node| (node.cpus, node.memory_bytes >> 20 << 20));
-        match sizes.reduce(|one, other| (one.0.min(other.0), one.1.min(other.1))) {
-            Some((cpus, bytes)) if self.job.exclusive => {
-                (set.cpus, set.memory) = (cpus, memory(cpus).min(bytes));
+        let sizes = nodes
+            .iter()
+            .filter(|node| set.fits(node))
+            .map(|node| (node.cpus, node.memory_bytes >> 20 << 20, gpus_of(node)));
+        match sizes.reduce(|one, other| (one.0.min(other.0), one.1.min(other.1), one.2.min(other.2))) {
+            Some((cpus, bytes, gpus)) if self.job.exclusive => {
+                (set.cpus, set.gpus, set.memory) = (cpus, gpus, memory(cpus).min(bytes));
                 if self.tasks.or(self.tasks_per_node).is_none() {
                     set.tasks = cpus / width;
                 }
             }
             // Maui counts whole MiB for each core.
-            Some((_, bytes)) => set.memory = bytes - bytes % (u64::from(cpus) << 20),
+            Some((_, bytes, _)) => set.memory = bytes - bytes % (u64::from(cpus) << 20),
             None => {}
         }
         set
@@ -177,11 +179,13 @@ impl Options {
         } else {
             vec![self.set_for(None, 1, 0, &nodes); self.tasks.unwrap_or(1) as usize]
         };
+        let (has_memory, has_gpus) =
+            (sets.iter().any(|set| set.memory > 0), sets.iter().any(|set| set.gpus > 0));
         for equal in sets.chunk_by(Set::eq) {
             let Set { node, tasks, cpus, gpus, memory } = equal[0];
             job.chunks.push(ResourceChunk { count: equal.len() as u32, cores: cpus, ranks: tasks, node });
-            job.chunk_memory.extend((sets[0].memory > 0).then_some(memory));
-            job.chunk_gpus.extend((sets[0].gpus > 0).then_some(gpus));
+            job.chunk_memory.extend(has_memory.then_some(memory));
+            job.chunk_gpus.extend(has_gpus.then_some(gpus));
             job.chunk_classes.extend((!classes.is_empty()).then(|| classes.clone()));
         }
         if job.chunks.len() > CHUNKS_MAX {

@@ -32,7 +32,7 @@ pub struct Options {
     pub(super) nodes: Option<(u32, u32)>,
     pub(super) tasks: Option<u32>,
     pub(super) tasks_per_node: Option<u32>,
-    pub(super) cpus_per_task: Option<u32>,
+    pub cpus_per_task: Option<u32>,
     pub(super) min_cpus: u32,
     pub(super) overcommit: bool,
     pub(super) nodelist: String,
@@ -68,6 +68,7 @@ pub struct Options {
     pub cpu_bind: Option<TopologyLevel>,
     pub report_bindings: bool,
     pub kill_on_bad_exit: bool,
+    pub exact: bool,
     pub overlap: bool,
     pub jobid: Option<u64>,
 }
@@ -196,7 +197,7 @@ impl Options {
             ("ignore-pbs", _) => self.ignore_pbs = true,
             ("quiet", _) => self.quiet = true,
             // These ask for what happens anyway.
-            ("partition" | "oversubscribe" | "wait-all-nodes" | "verbose" | "exact", _)
+            ("partition" | "oversubscribe" | "wait-all-nodes" | "verbose", _)
             | ("kill-on-invalid-dep", "yes") => {}
             _ => return self.set_for_step(name, value),
         }
@@ -213,6 +214,7 @@ impl Options {
             ("mpi", _) if value.starts_with("pmix") => self.mpi = PmiMode::Pmix,
             ("cpu-bind" | "cpu_bind", _) => value.split(',').try_for_each(|word| self.set_binding(word))?,
             ("kill-on-bad-exit", "" | "0" | "1") => self.kill_on_bad_exit = value != "0",
+            ("exact", _) => self.exact = true,
             ("overlap", _) => self.overlap = true,
             ("relative", _) => self.relative = value.parse().map_err(|_| Expected("a number"))?,
             ("jobid", _) => self.jobid = Some(value.parse().map_err(|_| Expected("a job's number"))?),

@@ -181,7 +181,7 @@ pub const OPTIONS: &[Definition] = &[
     honoured("cpu_bind", "", Value("TYPE"), RUN, "The same as --cpu-bind"),
     honoured("kill-on-bad-exit", "K", Optional("0|1"), RUN, "End the step when a task fails"),
     honoured("overlap", "", Flag, RUN, "Share CPUs with the job's other steps"),
-    honoured("exact", "", Flag, RUN, "Occupy only the tasks' CPUs, which is the default"),
+    honoured("exact", "", Flag, RUN, "Count only the tasks' CPUs in SLURM_CPUS_ON_NODE"),
     honoured("relative", "r", Value("N"), RUN, "Leave out the job's first N nodes"),
     honoured("jobid", "", Value("ID"), RUN, "Accepted if it names the job in which srun runs"),
     other("mail-type", "", ANY, Ignored(NO_MAIL)),

@@ -62,7 +62,7 @@ fn counts_become_chunks() {
         ("nodes=2-3", true, vec![(2, 1, 1, 0, 0)]),
         ("nodes=3 ntasks=2", true, vec![(2, 1, 1, 0, 0)]),
         ("ntasks=6 ntasks-per-node=2 gres=gpu:1", true, vec![(3, 2, 2, 0, 1)]),
-        ("nodes=2 exclusive mem-per-cpu=10", true, vec![(2, 4, 4, 40, 0)]),
+        ("nodes=2 exclusive mem-per-cpu=10", true, vec![(2, 4, 4, 40, 2)]),
         ("gpus=4 ntasks-per-gpu=1 cpus-per-gpu=2 mem-per-gpu=5", true, vec![(2, 2, 4, 10, 2)]),
         ("ntasks=9 overcommit mem=0", true, vec![(1, 9, 1, 8_192, 0)]),
     ] {

@@ -81,6 +81,8 @@ mod tests {
                 assert_eq!(page.matches(section).count(), 1, "{name}: {page}");
             }
         }
+        let page = std::fs::read_to_string(directory.path().join("ssi-slurm-sbatch.1")).unwrap();
+        assert!(page.contains("ntasks"), "{page}");
         assert!(directory.path().join("ssi-cluster-up.1").exists());
         let page = std::fs::read_to_string(directory.path().join("ssi.1")).unwrap();
         assert!(page.contains(".SH COMMANDS\n.SS \"Running jobs\"\n.TP\nssi\\-shell(1)\n"), "{page}");

@@ -8,9 +8,6 @@ use batch::{Job, JobPayload, State, WaitReason, clock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// The reason with which `scancel` ends a job, in front of the caller's uid.
-pub const CANCELLED_BY: &str = "cancelled by user ";
-
 /// Slurm's states and their codes. The queue has those up to `OUT_OF_MEMORY`; tools also ask for the others.
 pub const STATES: [(&str, &str); 20] = [
     ("PENDING", "PD"),

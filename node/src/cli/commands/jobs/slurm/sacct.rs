@@ -1,6 +1,6 @@
 //! `sacct`: lists the queue's jobs, and from their accounting records those that it has forgotten.
 
-use super::job_row::{self, CANCELLED_BY, JobRow, time_or};
+use super::job_row::{self, JobRow, time_or};
 use super::listing::{print_as_json, print_lines};
 use super::selection::{self, Filter, Ids};
 use crate::Error;
@@ -28,10 +28,8 @@ const FIELDS: &[Field<JobRow>] = &[
     Field::sized("Account", 10, |row| printable(&row.job.account)),
     Field::sized("Partition", 10, |_| PARTITION.into()),
     Field::sized("Cluster", 10, |row| row.context.table.cluster.clone()),
-    Field::sized("State", 10, |row| match (state(&row.job), row.job.message.strip_prefix(CANCELLED_BY)) {
-        ("CANCELLED", Some(uid)) => format!("CANCELLED by {}", printable(uid)),
-        (state, _) => state.into(),
-    }),
+    // Slurm may add "by UID" to CANCELLED, but Snakemake then waits for the job for ever.
+    Field::sized("State", 10, |row| state(&row.job).into()),
     Field::sized("Reason", 22, |row| row.reason().into()),
     Field::sized("ExitCode", 8, JobRow::exit_code),
     Field::sized("Submit", 19, |row| clock::format_iso(row.job.submitted)),

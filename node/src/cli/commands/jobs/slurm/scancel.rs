@@ -1,6 +1,6 @@
 //! `scancel`: cancels or signals jobs.
 
-use super::job_row::{CANCELLED_BY, state};
+use super::job_row::state;
 use super::selection::{self, Filter, Ids};
 use crate::cli::commands::CommandResult;
 use crate::{Error, note};
@@ -37,7 +37,7 @@ pub struct Scancel {
 }
 
 fn cancel(queue: &mut Client, job: &Job) -> Result<(), Error> {
-    match queue.cancel(job.id(), &format!("{CANCELLED_BY}{}", rustix::process::geteuid().as_raw())) {
+    match queue.cancel(job.id(), &format!("cancelled by user {}", rustix::process::geteuid().as_raw())) {
         Err(_) if queue.job(job.id())?.is_none_or(|now| now.state().is_final()) => Ok(()),
         result => Ok(result?),
     }

@@ -115,6 +115,16 @@ impl Tasks<'_> {
         Some(Binding { map_by: map_by.into(), bind_to: level.into(), width: width.unwrap_or(1) })
     }
 
+    /// `SLURM_CPUS_ON_NODE`, from which programs choose their number of threads.
+    fn cpus_on(&self, slot: &batch::NodeAllocation) -> u32 {
+        let of_tasks = slot.ranks.saturating_mul(self.demand.cpus_per_task.unwrap_or(1));
+        if self.options.exact || self.options.cpus_per_task.is_some() {
+            of_tasks.min(slot.cores)
+        } else {
+            slot.cores
+        }
+    }
+
     pub fn launch(&self, allocation: Allocation) -> Result<LaunchSpec, Error> {
         let (options, Layout { nodes, tasks }, names) = (&self.options, &self.layout, self.node_names());
         let mut launch = LaunchSpec::default();
@@ -142,7 +152,7 @@ impl Tasks<'_> {
         launch.gpus_per_rank = self.demand.gpus_per_task;
         launch.step = Some(Step {
             cpus_per_task: if options.overlap { 0 } else { self.demand.occupied_by_task() },
-            cpus_on_nodes: nodes.iter().map(|slot| slot.cores).collect(),
+            cpus_on_nodes: nodes.iter().map(|slot| self.cpus_on(slot)).collect(),
             is_binding_optional: options.cpu_bind.is_none(),
             files: launch
                 .output_files
