@@ -16,6 +16,7 @@ mod maui;
 mod queue;
 mod reruns;
 mod saves;
+mod slurm;
 
 use crate::launch::TIMEOUT;
 use serde_json::Value;
