@@ -16,8 +16,10 @@ const BLOCKS: usize = 7;
 
 type NamedBenchmark = (&'static str, fn() -> Result<(), Error>);
 
-const ROWS: [NamedBenchmark; 6] = [
+const ROWS: [NamedBenchmark; 8] = [
     ("starts", starts),
+    ("srun", jobs::steps),
+    ("squeue", queue::listings),
     ("getjobs", queue::run),
     ("array1000", arrays::against_slurm),
     ("array10000", arrays::scaling),
@@ -39,7 +41,6 @@ fn starts() -> Result<(), Error> {
     let cluster = cluster(3, &[])?;
     jobs::starts(&cluster)?;
     jobs::mpi_init(&cluster)?;
-    jobs::under_slurm(&cluster)?;
     if let Some(why) = SshSetup::missing() {
         println!("# skipped: launch.onnode.true: {why}");
         return Ok(());

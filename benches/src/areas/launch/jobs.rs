@@ -50,15 +50,27 @@ pub fn mpi_init(cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-pub fn under_slurm(cluster: &Cluster) -> Result<(), Error> {
+/// Six tasks in an allocation of the cluster's own queue, and in one of Slurm.
+pub fn steps() -> Result<(), Error> {
+    let (cluster, probe) = (&crate::areas::cluster::cluster(3, &["--cpus", "2"])?, own_path()?);
+    let ours = |launcher: &str| {
+        let line = [
+            "ssi", "slurm", "salloc", "-Q", "-N3", "-n6", &probe, "probe", "time", "10", launcher, "-n", "6",
+            "true",
+        ];
+        number(cluster.command(1, &line))
+    };
+    let blocks = alternate(BLOCKS, || ours("srun"), || ours("ssirun"))?;
+    print("launch.srun.true6", &blocks, "ssirun", Unit::Micros, PerformanceGoal::AtMost(1.2));
     let Ok(slurm) = Slurm::start(cluster).inspect_err(|missing| println!("# {missing}")) else {
         return Ok(());
     };
-    let probe = own_path()?;
     let time = |launcher: &str| {
         number(slurm.command(&format!("salloc --quiet -N 3 -n 6 {probe} probe time 5 {launcher} -n 6 true")))
     };
     let blocks = alternate(BLOCKS, || time("ssirun"), || time("srun"))?;
     print("launch.slurm.true6", &blocks, "srun", Unit::Micros, PerformanceGoal::AtMost(1.5));
+    let blocks = alternate(BLOCKS, || ours("srun"), || time("srun"))?;
+    print("launch.srun.slurm", &blocks, "slurm", Unit::Micros, PerformanceGoal::AtMost(0.3));
     Ok(())
 }

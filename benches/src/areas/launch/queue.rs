@@ -1,8 +1,8 @@
-//! How Maui's GETJOBS scales with the length of the queue.
+//! How Maui's GETJOBS scales with the length of the queue, and how fast the commands list a long one.
 
 use super::BLOCKS;
 use crate::Error;
-use crate::areas::cluster::cluster;
+use crate::areas::cluster::{cluster, in_view};
 use crate::areas::print;
 use batch::{Client, Job, ResourceChunk, Submission};
 use ssi_benches::{PerformanceGoal, Unit, alternate};
@@ -15,7 +15,7 @@ const SUBMITTERS: usize = 20;
 struct QueueBenchmark {
     wikid: Wikid,
     jobs: usize,
-    _cluster: Cluster,
+    cluster: Cluster,
 }
 
 impl QueueBenchmark {
@@ -38,7 +38,7 @@ impl QueueBenchmark {
                 .into_iter()
                 .try_for_each(|thread| thread.join().expect("no panic"))
         })?;
-        Ok(QueueBenchmark { wikid, jobs, _cluster: cluster })
+        Ok(QueueBenchmark { wikid, jobs, cluster })
     }
 
     fn time(&self) -> Result<f64, Error> {
@@ -57,5 +57,18 @@ pub fn run() -> Result<(), Error> {
     let (long, short) = (QueueBenchmark::with(10_000)?, QueueBenchmark::with(1_000)?);
     let blocks = alternate(3 * BLOCKS, || long.time(), || short.time())?;
     print("launch.getjobs10000", &blocks, "getjobs1000", Unit::Micros, PerformanceGoal::AtMost(12.0));
+    Ok(())
+}
+
+pub fn listings() -> Result<(), Error> {
+    let queue = QueueBenchmark::with(10_000)?;
+    if queue.cluster.ok(1, "ssi slurm squeue -h | wc -l") != queue.jobs.to_string() {
+        return Err("squeue left jobs out".into());
+    }
+    let time = |command| {
+        in_view(&queue.cluster, 1, &["time", "3", "sh", "-c", &format!("ssi {command} >/dev/null")])
+    };
+    let blocks = alternate(BLOCKS, || time("slurm squeue"), || time("pbs qstat"))?;
+    print("launch.squeue10000", &blocks, "qstat", Unit::Micros, PerformanceGoal::AtMost(1.2));
     Ok(())
 }
