@@ -185,6 +185,9 @@ impl Executor {
             State::Cancelling => {
                 self.control(job, id, Some(JobControl::Kill(()))).await;
             }
+            _ if !job.rerunnable && self.has_lost_node(job) && entry.is_of_slurm() => {
+                self.control(job, id, Some(JobControl::Kill(()))).await;
+            }
             State::Suspended => {
                 // The launches get one round to stop their ranks, which may be on nodes of an older release.
                 let has_asked = entry.is_suspended();
@@ -207,6 +210,11 @@ impl Executor {
             _ => entry.update_time_limit(job),
         }
         None
+    }
+
+    fn has_lost_node(&self, job: &Job) -> bool {
+        let view = self.router.view();
+        job.slots[1..].iter().any(|slot| is_lost(&view, slot.node, slot.incarnation))
     }
 
     /// The job's script and the queue's settings, if the queue replies and still lists this run as running.
@@ -343,7 +351,8 @@ impl Executor {
         let has_exited = exit.cause() == EndCause::Exit && !is_cancelled;
         let has_failed = has_exited && exit.exit_code != Some(0);
         // A script may ignore the failure of its ranks, so its exit code does not show that it has survived a loss.
-        let needs_all_nodes = has_failed || has_exited && job.rerunnable;
+        let ends_with_any_node = job.rerunnable || self.shares.entry(job.id()).is_of_slurm();
+        let needs_all_nodes = has_failed || has_exited && ends_with_any_node;
         // If this node's end has killed the job, the leader queues it again when it sees that the node has gone.
         let was_killed = matches!(exit.exit_code, None | Some(KILLED | AGENT_LOST)) && !is_cancelled;
         if was_killed && job.checkpoint_ms.is_some() && is_node_ending(&self.shares.config.procfs) {
@@ -356,7 +365,9 @@ impl Executor {
         if let Some(slot) = lost.filter(|_| needs_all_nodes) {
             (exit.message, exit.requeues) = (format!("node {} went down", slot.node), job.rerunnable);
             exit.set_cause(EndCause::NodeLost);
-        } else if has_exited && job.rerunnable && is_in_doubt {
+            // The code 0 would start the jobs that wait for this one's success.
+            exit.exit_code.take_if(|code| *code == 0 && !job.rerunnable);
+        } else if has_exited && ends_with_any_node && is_in_doubt {
             return None;
         } else if let Some(slot) = lost.filter(|_| exit.exit_code == Some(0)) {
             exit.message = format!("node {} went down, but the script exited with 0", slot.node);

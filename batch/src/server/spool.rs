@@ -6,7 +6,7 @@
 #![allow(unsafe_code)]
 
 use crate::accounting::EndCause;
-use crate::job::{Job, JobNumber, Submission};
+use crate::job::{Job, JobNumber, SlurmOptions, Submission};
 use crate::runner::environment::{GPU_LIST_FILE, SLOTS_FILE};
 use crate::wire::{JobAssignment, JobExit};
 use crate::{mark, runner};
@@ -303,6 +303,11 @@ impl SpoolDirectory {
     /// What the runner was started with.
     pub fn assignment(&self) -> Option<JobAssignment> {
         self.decode("job")
+    }
+
+    /// True if the runner was started for a job of Slurm's commands.
+    pub fn is_of_slurm(&self) -> bool {
+        self.assignment().is_some_and(|run| SlurmOptions::of(&run.submission.payload.env).is_some())
     }
 
     fn decode(&self, name: &str) -> Option<JobAssignment> {
