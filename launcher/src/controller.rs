@@ -213,7 +213,8 @@ impl<'a> Controller<'a> {
             ));
         }
         if let Some(warning) = self.output.split_warning() {
-            self.output.say(&format!("ssirun: {warning}; -o out.%r keeps each rank's bytes exact"));
+            let rank = if self.plan.is_step { "%t" } else { "%r" };
+            self.output.say(&format!("ssirun: {warning}; -o out.{rank} keeps each rank's bytes exact"));
         }
         match self.verdict.take() {
             // The requeue and the resume must not wait for this line, whereas the reason for a failure is worth it.

@@ -69,9 +69,12 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
         #[test]
-        fn a_compressed_list_expands_to_its_names(names in prop::collection::vec("(n|n|r1-)(0?[019]{0,2}|9{11})", 0..12)) {
+        fn expansion_undoes_compression(names in prop::collection::vec("(n|n|r1-)(0?[019]{0,2}|9{11})", 0..12)) {
             prop_assert_eq!(expand(&compress(&names)).unwrap(), names);
         }
     }

@@ -178,6 +178,7 @@ impl LaunchSpec {
             unbuffered: self.unbuffered,
             gpus_per_rank: self.gpus_per_rank.unwrap_or(0),
             for_torch: self.for_torch,
+            needs_tmpdir: self.is_slurm_script,
             is_step: self.step.is_some(),
             is_binding_optional: self.step.as_ref().is_some_and(|step| step.is_binding_optional),
             merged: match &self.output_files {

@@ -9,7 +9,8 @@ use std::fs::File;
 /// reads it while the others wait for that one.
 const STEP_BACKLOG_BYTES: usize = 8 << 20;
 const STALL_WARNING_DELAY: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };
-const STALL_WARNING: &str = "srun: the input waits for a task that has left 8 MiB of it unread; if only task 0 reads it, pass --input=0";
+const STALL_WARNING: &str = "srun: the input waits for a task that has left 8 MiB of it unread; \
+                             if only task 0 reads it, pass --input=0";
 
 /// Starts a thread that writes the input to every pipe, at the pace of the slowest reader.
 pub fn start(pipes: Vec<File>, is_step: bool) -> std::io::Result<()> {

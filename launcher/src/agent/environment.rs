@@ -72,12 +72,7 @@ pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added
     env.extend(ours.into_iter().filter(|pair| is_given(plan, pair)).map(Bytes::from));
     if plan.is_step {
         let tasks = Vec::from_iter(plan.ranks_of(node).iter().map(u32::to_string)).join(",");
-        let name = &plan.nodes[node as usize].name;
-        let place = [
-            format!("SLURM_NODEID={node}"),
-            format!("SLURMD_NODENAME={name}"),
-            format!("SLURM_GTIDS={tasks}"),
-        ];
+        let place = [format!("SLURM_NODEID={node}"), format!("SLURM_GTIDS={tasks}")];
         replace(&mut env, place.map(Bytes::from));
     }
     env.extend(has_pmi1(plan).then(|| format!("PMI_FD={PMI_FD}").into()));

@@ -23,6 +23,8 @@ fn partial_line_timeout() -> Duration {
 }
 
 const OPEN_FILES_MAX: usize = 256;
+/// A longer line of a step is passed on in parts.
+const STEP_LINE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write {}: {source}", path.display())]
@@ -40,6 +42,25 @@ struct Sink {
     sources: u32,
 }
 
+/// Merges streams as `srun` does: an unfinished line waits for its end, or for that of its stream.
+struct ExactLines {
+    /// Such a line is also passed on when its task pauses.
+    is_unbuffered: bool,
+    held: HashMap<u32, bytes::BytesMut>,
+}
+
+impl ExactLines {
+    fn push(&mut self, source: u32, chunk: &OutputChunk) -> bytes::Bytes {
+        let held = self.held.entry(source).or_default();
+        let complete = chunk.data.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| held.len() + at + 1);
+        held.extend_from_slice(&chunk.data);
+        let is_due = chunk.end
+            || chunk.data.is_empty() && self.is_unbuffered
+            || held.len() - complete > STEP_LINE_BYTES_MAX;
+        held.split_to(if is_due { held.len() } else { complete }).freeze()
+    }
+}
+
 pub struct OutputMerger {
     pub outputs: OutputQueues,
     /// Set for a job with `--checkpoint`: our messages that wait behind the ranks' stderr. They stay out of `outputs`,
@@ -49,6 +70,8 @@ pub struct OutputMerger {
     /// The index of each stream's sink. A stream's number is twice its rank, plus one for stderr.
     routes: Vec<usize>,
     label: bool,
+    /// Set for a step without labels, whose output gets no added line ends.
+    exact: Option<ExactLines>,
     /// The job id, which replaces `%j` in file name patterns.
     job: String,
     by_path: HashMap<PathBuf, usize>,
@@ -77,6 +100,9 @@ fn expand(pattern: &str, rank: u32, node: &str, job: &str) -> PathBuf {
 }
 
 fn create(path: &Path, appends: bool) -> io::Result<File> {
+    // These names lead to our own streams, which may be the log of a whole job.
+    let appends = appends
+        || ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc/self/fd"].iter().any(|own| path.starts_with(own));
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     File::options().write(true).create(true).truncate(!appends).open(path)
 }
@@ -113,6 +139,8 @@ impl OutputMerger {
             sinks: vec![Sink::default(), Sink::default()],
             routes: Vec::new(),
             label: launch.label,
+            exact: (plan.is_step && !launch.label)
+                .then(|| ExactLines { is_unbuffered: launch.unbuffered, held: HashMap::new() }),
             job: saved.map_or(job, |saved| saved.output.job.clone()),
             by_path: HashMap::new(),
             files: HashMap::new(),
@@ -166,6 +194,10 @@ impl OutputMerger {
         let source = chunk.rank * 2 + u32::from(chunk.stderr);
         let index = self.routes[source as usize];
         let sink = &mut self.sinks[index];
+        if let Some(exact) = self.exact.as_mut().filter(|_| sink.sources > 1) {
+            let ready = exact.push(source, &chunk);
+            return self.write(index, ready);
+        }
         let blocker = sink.lines.blocker();
         let ready = match chunk {
             _ if sink.sources == 1 && !self.label => chunk.data,
