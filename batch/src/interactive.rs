@@ -68,7 +68,7 @@ impl Session {
         self.wrap(WRAPPER, if command.is_empty() { std::slice::from_ref(&self.shell) } else { command })
     }
 
-    /// The command line of a task that becomes `command`, which therefore gets the task's signals. The command must call
+    /// The command line of a task that becomes `command`, which therefore gets the task's signals. It must call
     /// [`Session::end_job`], or else the job counts as cancelled.
     #[doc(hidden)]
     pub fn command_in_place(&self, command: &[OsString]) -> Vec<OsString> {

@@ -47,11 +47,11 @@ pub fn literal(text: &[u8]) -> Vec<u8> {
     Vec::from_iter(text.split(|byte| *byte == b'%')).join(&b"%%"[..])
 }
 
-/// True if the subjobs of an array may get different names from the pattern.
+/// True if each subjob of an array gets a name of its own from the pattern.
 pub fn differs_by_subjob(pattern: &[u8]) -> bool {
     let mut differs = false;
     replace(pattern, |letter, _| {
-        differs |= b"jJabN".contains(&letter);
+        differs |= b"jJa".contains(&letter);
         None
     });
     differs
@@ -101,11 +101,14 @@ mod tests {
     #[test]
     fn each_letter_is_replaced_once() {
         assert_eq!(expand(b"%x %u %A_%3a %j %J %s %N %n %2t %%j %q %"), "%j u 7_003 9 9.4 4 n2 1 05 %j %q %");
-        assert!(differs_by_subjob(b"%3a") && !differs_by_subjob(b"%A%x"));
+        assert!(differs_by_subjob(b"%3a") && !differs_by_subjob(b"%A%x%N"));
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
         #[test]
         fn a_literal_stays_as_it_is(text in "[%%jaN09é/]{0,12}") {
             prop_assert_eq!(expand(&literal(text.as_bytes())), &text[..]);

@@ -92,6 +92,9 @@ pub fn main() -> u8 {
     // qalter may have changed `rerunnable` since the last run.
     let is_rerun = job.restarts > 0 && (job.rerunnable || job.checkpoint_ms.is_none());
     let options = SlurmOptions::of(&payload.env);
+    if let Some(Err(error)) = options.as_ref().map(SlurmOptions::set_limits) {
+        eprintln!("it has not got its submitter's resource limits: {error}");
+    }
     let continues = match &options {
         Some(options) => options.appends,
         None => crate::compat::may_restart_old_checkpoint(&payload.script) || is_rerun && !job.truncates,

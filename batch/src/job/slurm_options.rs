@@ -1,11 +1,15 @@
 //! The part of a submission that only Slurm's commands have. It is stored in the queue's log, so its tags never change.
 
 use prost::Message;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// The limits that a script inherits. Those of time and memory are often meant only for the node of the submission.
+const INHERITED_LIMITS: [Resource; 3] = [Resource::Stack, Resource::Core, Resource::Nofile];
 
 /// A job that has these options gets Slurm's variables, and its output paths are Slurm's patterns.
 ///
-/// The released [`crate::JobPayload`] cannot gain a field. So they are an entry of its environment that begins with a zero
-/// byte, as no variable can.
+/// The released [`crate::JobPayload`] cannot gain a field. So they are an entry of its environment that begins with a
+/// zero byte, as no variable can.
 #[derive(Clone, PartialEq, Message)]
 pub struct SlurmOptions {
     /// The script's arguments.
@@ -32,12 +36,29 @@ pub struct SlurmOptions {
     /// The name of the job's first node, for `%N`. That node fills it in.
     #[prost(string, tag = "8")]
     pub first_node: String,
+    /// The submitter's [`SlurmOptions::own_limits`].
+    #[prost(uint64, repeated, tag = "9")]
+    pub limits: Vec<u64>,
 }
 
 impl SlurmOptions {
     /// The options in a payload's environment, if it has any.
     pub fn of(env: &[Vec<u8>]) -> Option<SlurmOptions> {
         SlurmOptions::decode(env.iter().find_map(|entry| entry.strip_prefix(b"\0"))?).ok()
+    }
+
+    /// This process's soft limits of the stack, of core files and of open files.
+    pub fn own_limits() -> Vec<u64> {
+        INHERITED_LIMITS.map(|resource| getrlimit(resource).current.unwrap_or(u64::MAX)).into()
+    }
+
+    /// Gives this process the submitter's limits, as far as its hard limits allow.
+    pub(crate) fn set_limits(&self) -> rustix::io::Result<()> {
+        INHERITED_LIMITS.into_iter().zip(&self.limits).try_for_each(|(resource, wanted)| {
+            let maximum = getrlimit(resource).maximum;
+            let current = Some(maximum.unwrap_or(u64::MAX).min(*wanted)).filter(|limit| *limit < u64::MAX);
+            setrlimit(resource, Rlimit { current, maximum })
+        })
     }
 
     pub(crate) fn is_entry(entry: &[u8]) -> bool {

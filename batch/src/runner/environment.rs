@@ -62,7 +62,11 @@ pub fn of_script(assignment: &JobAssignment) -> Environment {
     }
     let mut env: Environment = INTEL_MPI.map(|(name, value)| (name.into(), value.into())).into();
     if SlurmOptions::of(&payload.env).is_some() {
-        pbs.retain(|(name, _)| super::slurm::keeps_variable(name));
+        // The submitter's own TMPDIR stands, but not that of the job from which this one was submitted.
+        let own = payload.env.iter().rev().find_map(|pair| pair.strip_prefix(b"TMPDIR="));
+        let has_own =
+            own.is_some_and(|path| !path.is_empty() && !is_in_job_tmpdir(&String::from_utf8_lossy(path)));
+        pbs.retain(|(name, _)| super::slurm::keeps_variable(name) && !(has_own && *name == "TMPDIR"));
     } else {
         env.insert("OMP_NUM_THREADS".into(), chunk.to_string().into());
     }
@@ -106,4 +110,12 @@ pub fn carry_past_shell(env: &mut Environment) -> Vec<OsString> {
         env.insert(carrier.into(), value);
     }
     vec!["/usr/bin/env".into(), "-S".into(), OsStr::from_bytes(&[&unset[..], b"--", &set].concat()).into()]
+}
+
+/// The queue calls a job's directory `pbs.NUMBER.RANDOM`.
+pub fn is_in_job_tmpdir(path: &str) -> bool {
+    let mut names = path.split('/').filter_map(|name| name.strip_prefix("pbs.")?.split_once('.'));
+    names.any(|(number, random)| {
+        number.parse::<u64>().is_ok() && random.len() >= 8 && u64::from_str_radix(random, 16).is_ok()
+    })
 }

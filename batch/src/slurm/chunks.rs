@@ -1,7 +1,7 @@
 //! Turns Slurm's counts of nodes, tasks and CPUs into the queue's chunks.
 //!
-//! A job that only counts tasks gets a chunk for each, on any nodes. One that says anything about its nodes gets a chunk
-//! for each node, and so its number of nodes is fixed here: the fewest on which it fits if the cluster is idle.
+//! A job that only counts tasks gets a chunk for each, on any nodes. One that says anything about its nodes gets a
+//! chunk for each node, so its number of nodes is fixed here: the fewest on which it fits if the cluster is idle.
 
 use super::error::{Error, Problem};
 use super::options::{Memory, Options};

@@ -65,7 +65,7 @@ impl BatchScript {
                         .at(place))
                 }
                 Some(words) => Ok((place, words)),
-                None => Err(Problem::Expected("a closing quote").at(place)),
+                None => Err(Problem::Expected("closed quotes, and no backslash at the end").at(place)),
             }
         })
     }

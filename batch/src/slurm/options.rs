@@ -68,6 +68,7 @@ pub struct Options {
     pub cpu_bind: Option<TopologyLevel>,
     pub report_bindings: bool,
     pub kill_on_bad_exit: bool,
+    pub without_gpus: bool,
     pub exact: bool,
     pub overlap: bool,
     pub jobid: Option<u64>,
@@ -131,7 +132,9 @@ impl Options {
             ("mem", _) => self.memory = Some(Memory::Node(size(value)?)),
             ("mem-per-cpu", _) => self.memory = Some(Memory::Cpu(size(value)?)),
             ("mem-per-gpu", _) => self.memory = Some(Memory::Gpu(size(value)?)),
-            ("gres", "" | "none" | "NONE") => self.gpus_per_node = 0,
+            ("gres", "" | "none" | "NONE") => {
+                (self.gpus_per_node, self.without_gpus) = (0, !value.is_empty())
+            }
             ("gres", "gpu") => self.gpus_per_node = 1,
             ("gres", _) => {
                 let gpus = value.strip_prefix("gpu:").filter(|_| !value.contains(','));
@@ -182,7 +185,13 @@ impl Options {
             }
             ("requeue" | "no-requeue", _) => self.job.forbids_rerun = name == "no-requeue",
             ("chdir", _) => self.chdir = Some(value.into()),
-            ("export", _) => self.export = exported(value).ok_or(Expected("a closing quote"))?,
+            ("export", _) => {
+                let is_name =
+                    |word: &String| !word.starts_with(|first: char| first.is_ascii_digit() || first == '=');
+                let words = exported(value).filter(|words| words.iter().all(is_name));
+                self.export =
+                    words.ok_or(Expected("NAME or NAME=VALUE; write a value with commas as \"A='1,2'\""))?;
+            }
             ("output" | "error" | "input", _) if value.is_empty() || value.ends_with('/') => {
                 return Err(Expected("the name of a file"));
             }
@@ -210,8 +219,9 @@ impl Options {
             ("unbuffered", _) => self.unbuffered = true,
             ("pty", _) => self.pty = true,
             ("mpi", "none") => self.mpi = PmiMode::None,
-            ("mpi", "pmi2") => self.mpi = PmiMode::Pmi1,
-            ("mpi", _) if value.starts_with("pmix") => self.mpi = PmiMode::Pmix,
+            // The script names what its old site's library needed. Without the other interface, this site's library
+            // might run each task as a world of its own.
+            ("mpi", _) if value == "pmi2" || value.starts_with("pmix") => self.mpi = PmiMode::Auto,
             ("cpu-bind" | "cpu_bind", _) => value.split(',').try_for_each(|word| self.set_binding(word))?,
             ("kill-on-bad-exit", "" | "0" | "1") => self.kill_on_bad_exit = value != "0",
             ("exact", _) => self.exact = true,
@@ -243,7 +253,8 @@ impl Options {
         if !class.is_empty() {
             self.gpu_class = class.into();
         }
-        if number == "0" { Ok(0) } else { count(number) }
+        self.without_gpus = number == "0";
+        if self.without_gpus { Ok(0) } else { count(number) }
     }
 
     fn set_dependencies(&mut self, list: &str) -> Result<(), Problem> {

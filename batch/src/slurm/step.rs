@@ -13,7 +13,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// The variables that stand for options of `srun`. Its command line overrides them.
-pub const SETTINGS: [(&str, &str); 13] = [
+pub const SETTINGS: [(&str, &str); 17] = [
+    ("SLURM_HOSTFILE", "nodefile"),
+    ("SLURM_STDINMODE", "input"),
+    ("SLURM_STDOUTMODE", "output"),
+    ("SLURM_STDERRMODE", "error"),
     ("SRUN_CPUS_PER_TASK", "cpus-per-task"),
     ("SLURM_CPU_BIND", "cpu-bind"),
     ("SLURM_DISTRIBUTION", "distribution"),
@@ -115,17 +119,19 @@ impl Demand {
             cpus_per_task: options.cpus_per_task,
             gpus_per_task: None,
         };
-        let is_width_open = options.cpus_per_task.is_none();
+        // Slurm 22.05 does not pass the job's width on, so its scripts may start a task on each CPU.
+        let is_width_open = options.cpus_per_task.is_none() && defaults.cpus_per_task.is_some();
         for width in [options.cpus_per_task.or(defaults.cpus_per_task)]
             .into_iter()
-            .chain(is_width_open.then_some(None))
+            .chain(is_width_open.then_some(Some(1)))
         {
             for count in (least..=nodes).rev() {
                 (demand.cpus_per_task, demand.nodes) = (width, count);
                 if let Some(layout) = demand.lay_out(&BTreeMap::new()) {
                     layout.check_memory(options.memory)?;
-                    demand.gpus_per_task =
-                        layout.gpus_per_task(options, defaults)?.filter(|_| !options.unbound_gpus);
+                    demand.gpus_per_task = layout
+                        .gpus_per_task(options, defaults)?
+                        .filter(|_| !options.unbound_gpus && !options.without_gpus);
                     return Ok(demand);
                 }
             }
@@ -133,8 +139,8 @@ impl Demand {
         Err(exceeds(u64::from(tasks) * u64::from(options.cpus_per_task.unwrap_or(1)), "CPUs"))
     }
 
-    /// The CPUs that each task occupies. A task with GPUs of its own also occupies their part of the job's CPUs, so that
-    /// a step waits for GPUs as it does for CPUs.
+    /// The CPUs that each task occupies. A task with GPUs of its own also occupies their part of the job's CPUs, so
+    /// that a step waits for GPUs as it does for CPUs.
     pub fn occupied_by_task(&self) -> u32 {
         let beside_gpus =
             self.slots.iter().filter_map(|slot| slot.cores.checked_div(slot.gpus / self.gpus_per_task?));

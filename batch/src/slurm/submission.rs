@@ -19,8 +19,14 @@ const EARLIEST_WARNING: u64 = 30;
 /// Open MPI's `mpirun` starts its daemons as in any other job, and not as a step that would wait for CPUs.
 const WITHOUT_SRUN: [&str; 2] = ["OMPI_MCA_plm=^slurm", "PRTE_MCA_plm=^slurm"];
 /// The variables of Slurm that users set for `srun`. The others describe the job from which this one is submitted.
-const SETTINGS: [&str; 5] =
-    ["SLURM_MPI_TYPE", "SLURM_CPU_BIND", "SLURM_KILL_BAD_EXIT", "SLURM_OVERLAP", "SLURM_LABELIO"];
+const SETTINGS: [&str; 6] = [
+    "SLURM_HOSTFILE",
+    "SLURM_MPI_TYPE",
+    "SLURM_CPU_BIND",
+    "SLURM_KILL_BAD_EXIT",
+    "SLURM_OVERLAP",
+    "SLURM_LABELIO",
+];
 
 /// The process that submits a job.
 pub struct Submitter<'a> {

@@ -161,7 +161,10 @@ fn times_count_in_minutes() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
     #[test]
     fn printed_values_are_read_back(seconds in 1..300_000u64, time in 1_000_000..4_000_000_000u64) {
         for text in [values::duration(seconds), values::long_duration(seconds)] {
@@ -181,7 +184,9 @@ proptest! {
     }
 
     #[test]
-    fn an_accepted_step_fits_its_idle_job(words in "((nodes|ntasks|ntasks-per-node|cpus-per-task|gpus|gpus-per-task|relative)=[1-4] ){0,3}") {
+    fn an_accepted_step_fits_its_idle_job(
+        words in "((nodes|ntasks|ntasks-per-node|cpus-per-task|gpus|gpus-per-task|relative)=[1-4] ){0,3}"
+    ) {
         if let Ok(demand) = step(&words) {
             let layout = demand.lay_out(&BTreeMap::new()).unwrap();
             prop_assert!(options(&words).unwrap().tasks.is_none_or(|tasks| tasks as usize == layout.tasks.len()));
@@ -190,8 +195,9 @@ proptest! {
     }
 
     #[test]
-    fn directives_keep_their_words_in_any_encoding(word in "[a #'\"$=é-]{1,8}", end in "\n|\r\n|\r", mark in "\u{feff}?") {
-        let text = format!("{mark}#!/bin/sh\n\n#SBATCH -J {} # it's\ntrue\n#SBATCH -n2\n", shlex::try_quote(&word).unwrap());
+    fn directives_keep_their_words(word in "[a #'\"$=é-]{1,8}", end in "\n|\r\n|\r", mark in "\u{feff}?") {
+        let quoted = shlex::try_quote(&word).unwrap();
+        let text = format!("{mark}#!/bin/sh\n\n#SBATCH -J {quoted} # it's\ntrue\n#SBATCH -n2\n");
         let script = BatchScript::read("job", text.replace('\n', &end).as_bytes()).unwrap();
         let found = Vec::from_iter(script.directives().map(Result::unwrap));
         prop_assert_eq!((found, script.stray_line), (vec![("job, line 3".into(), vec!["-J".into(), word])], Some(5)));

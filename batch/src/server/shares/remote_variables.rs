@@ -1,5 +1,6 @@
 //! The changes to the environment `own` of a command that a job starts on this node from another one.
 
+use crate::runner::environment::is_in_job_tmpdir;
 use launcher::allocation::tmpdir::FALLBACK;
 use launcher::gpus::{INDICES_VARIABLE, OWN_LISTS, RUNTIME_VARIABLES, for_node, value_in};
 use pm::environment::has;
@@ -23,12 +24,4 @@ pub fn without_share(own: &[String], _: Vec<String>) -> Vec<String> {
         changes.push(format!("TMPDIR={FALLBACK}"));
     }
     changes
-}
-
-/// The queue calls a job's directory `pbs.NUMBER.RANDOM`.
-fn is_in_job_tmpdir(path: &str) -> bool {
-    let mut names = path.split('/').filter_map(|name| name.strip_prefix("pbs.")?.split_once('.'));
-    names.any(|(number, random)| {
-        number.parse::<u64>().is_ok() && random.len() >= 8 && u64::from_str_radix(random, 16).is_ok()
-    })
 }

@@ -44,6 +44,10 @@ ssirun hostname | sort >&2"#;
     assert_eq!(ok(cluster, &format!("{piped}; echo $?; cat slurm-7.out")), "5\ntext\n1");
     let nested = "salloc -Q ssi pbs qsub -zV -W block=true -o pbs -- env; grep -c ^SLURM pbs || :";
     assert_eq!(ok(cluster, nested), "0");
+    let own = "ulimit -Sn 777; TMPDIR=/ssi/mine sbatch -QW -o own --wrap 'ulimit -n; touch $TMPDIR/kept'
+        cat own; ls mine";
+    assert_eq!(ok(cluster, own), "777\nkept");
+    fails(cluster, "ssi slurm scancel -A ''", 2, &["--accounts"]);
     write(cluster, "bad", "#SBATCH --no-such-option");
     write(cluster, "pbs", "#PBS -l nodes=2");
     for (line, words) in [
@@ -52,6 +56,8 @@ ssirun hostname | sort >&2"#;
         ("sbatch pbs", "#PBS"),
         ("sbatch bad", "bad, line 2"),
         ("sbatch --reservation=x job", "no reservations"),
+        ("sbatch --export=L=1,2 job", "commas"),
+        ("SLURM_HOSTFILE=in srun true", "SLURM_HOSTFILE"),
         ("sbatch -N3 job", "can never run"),
         ("scancel ''", "job id"),
     ] {
@@ -94,18 +100,36 @@ bash -lc 'command -v srun' | tail -n 1"#;
         ok(cluster, "echo in | srun -n2 -c2 sh -c 'echo $(hostname; cat)' | sort"),
         "node1 in\nnode2 in"
     );
+    assert_eq!(
+        ok(cluster, "sbatch -QW -n3 -o out --wrap 'printf a; srun -o /dev/stdout printf b'; cat out"),
+        "abbb"
+    );
+    assert_eq!(ok(cluster, "salloc -Q -c2 srun -n2 printenv SLURM_CPUS_PER_TASK"), "1\n1");
+    assert_eq!(ok(cluster, "salloc -Q -N2 ssirun printenv SLURMD_NODENAME | sort"), "node1\nnode2");
     assert_eq!(ok(cluster, "echo hostname | srun -w node2 -n2 --pty sh"), "node2");
     write(
         cluster,
         "mpi",
         "exec /usr/bin/python3 -c 'from mpi4py import MPI; print(MPI.COMM_WORLD.allreduce(1))'",
     );
-    let launches =
-        "srun ./mpi; mpirun.openmpi --allow-run-as-root --bind-to none hostname; mpiexec.hydra hostname";
+    let launches = "srun --mpi=pmi2 ./mpi; mpirun.openmpi --allow-run-as-root --bind-to none hostname
+        mpiexec.hydra hostname";
     assert_eq!(
         ok(cluster, &format!("sbatch -QW -N2 -o out -e err --wrap '{launches}'; sort out | xargs")),
         "2 2 node1 node1 node2 node2"
     );
+}
+
+#[test]
+fn a_step_sees_the_gpus_that_it_asks_for() {
+    if !super::contains_jobs() {
+        return println!("skipped: stand-ins for GPUs need root and cgroups");
+    }
+    let cluster = &cluster!(1, "--cpus", "2", "--gpus", "2");
+    let script = "for step in -n1 '-n2 --gpus-per-task=1' '-n1 --gres=none'; do
+        srun $step sh -c 'echo =$CUDA_VISIBLE_DEVICES' | sort; done";
+    write(cluster, "job", script);
+    assert_eq!(ok(cluster, "sbatch -QW -n2 --gres=gpu:2 -o out job; xargs <out"), "=0,1 =0 =1 =");
 }
 
 #[test]
@@ -175,6 +199,25 @@ fn signals_reach_the_tasks_or_only_the_shell_and_a_task_requeues_its_job() {
         );
         assert_eq!(ok(cluster, &format!("{start}; kill -{signal} $!; wait $!; echo $?; squeue -h")), code);
     }
+}
+
+#[test]
+fn a_job_that_loses_a_node_fails_whatever_its_script_does() {
+    let cluster = &cluster!(3, "--cpus", "3");
+    for (nodes, script) in [
+        ("2-3", "srun sh -c 'touch $0; sleep 1295' $1; true"),
+        ("2-3", "touch $1; sleep 1295"),
+        ("3", "touch $1; sleep 1295"),
+    ] {
+        write(cluster, "job", &script.replace("$1", "ready.$SLURM_JOB_ID"));
+        ok(cluster, &format!("sbatch --no-requeue -o /dev/null -w 'node[{nodes}]' job"));
+    }
+    ok(cluster, "sbatch -d afterok:1 --wrap true");
+    wait_for_output(cluster, "ls ready.*", "ready.1 ready.2 ready.3");
+    let mut stop = cluster.ssi_on(3);
+    stop.args(["node", "stop", "--force"]);
+    assert_eq!(ssi_tests::run(stop).code, 0);
+    wait_for_output(cluster, "sacct -n -j 1,2,3,4 -o State", "NODE_FAIL NODE_FAIL NODE_FAIL CANCELLED");
 }
 
 #[test]

@@ -140,8 +140,9 @@ pub fn apply_directives(options: &mut Options, script: &BatchScript) -> Result<(
         {
             Ok(Arguments { given, words, .. }) if words.is_empty() => apply(options, &place, &given)?,
             Ok(Arguments { words, .. }) => {
-                let problem =
-                    Problem::Expected("an option such as --time=10, without spaces around the = sign");
+                let problem = Problem::Expected(
+                    "an option such as --time=10, with plain hyphens and any spaces in quotes",
+                );
                 return Err(problem.at(format!("{place}: {:?}", words[0])).into());
             }
             Err(error) => {

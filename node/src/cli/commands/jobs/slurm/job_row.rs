@@ -229,6 +229,7 @@ impl JobRow {
     pub fn exit_code(&self) -> String {
         match state(&self.job) {
             "CANCELLED" | "TIMEOUT" if self.job.started.is_some() => format!("0:{}", libc::SIGTERM),
+            "OUT_OF_MEMORY" => "0:125".into(),
             "FAILED" | "NODE_FAIL" => format!("{}:0", self.job.exit_code.unwrap_or(1)),
             _ => format!("{}:0", self.job.exit_code.unwrap_or(0)),
         }

@@ -116,7 +116,8 @@ pub struct Sacct {
     #[arg(long)]
     json: bool,
     /// Show no lines for steps, which is always so.
-    #[arg(short = 'X', long = "allocations", short_aliases = ['a', 'L'], aliases = ["allusers", "allclusters", "noconvert"])]
+    #[arg(short = 'X', long = "allocations", short_aliases = ['a', 'L'])]
+    #[arg(aliases = ["allusers", "allclusters", "noconvert"])]
     _allocations: bool,
     #[arg(short = 'M', long = "clusters", hide = true)]
     _clusters: Option<String>,

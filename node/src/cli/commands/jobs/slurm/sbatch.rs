@@ -103,13 +103,15 @@ pub fn submit_script(
         options.warnings.push(format!("{file}: ignoring the #PBS lines"));
     }
     options.warnings.extend(script.stray_line.map(|number| {
-        format!("{file}, line {number}: this is a comment, because #SBATCH must begin a line before the first command")
+        format!("{file}, line {number}: this is a comment, because only #SBATCH, in capitals, at the start of a line \
+             and before the first command, is a directive")
     }));
     name_after(&mut options, file.as_ref());
     let path = std::path::absolute(file).ok().filter(|_| file != WRAPPED && file != PIPED);
     let run = SlurmOptions {
         arguments: words.iter().map(|word| word.as_bytes().into()).collect(),
         command: path.unwrap_or_default().to_string_lossy().into(),
+        limits: SlurmOptions::own_limits(),
         ..SlurmOptions::default()
     };
     let (_, submission) = prepare("sbatch", sockets, &mut options, script.text, run)?;

@@ -5,6 +5,7 @@ use crate::Error;
 use admin::wire::View;
 use batch::slurm::{PARTITION, Problem, values};
 use batch::{Array, Client, Job, JobNumber, ListingFilter};
+use clap::builder::NonEmptyStringValueParser;
 use launcher::hosts::Resolver;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -130,9 +131,11 @@ pub struct Filter {
     me: bool,
     /// Only jobs with these names.
     #[arg(short, long, value_name = "LIST", value_delimiter = ',')]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub names: Vec<String>,
     /// Only the jobs of these accounts.
     #[arg(short = 'A', long, value_name = "LIST", value_delimiter = ',')]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     accounts: Vec<String>,
     /// Only jobs in these states, or all.
     #[arg(short = 't', long, value_name = "LIST", value_delimiter = ',', value_parser = state_name)]

@@ -35,6 +35,11 @@ pub fn run(sockets: &SocketPaths, arguments: Arguments<RUN>) -> CommandResult {
             .at("\":\"")
             .into());
     }
+    if let Some(task) = options.output.iter().chain(&options.error).find(|name| name.parse::<u32>().is_ok()) {
+        return Err(Problem::Unsupported("the output of one task cannot be selected; use -o out.%t")
+            .at(task)
+            .into());
+    }
     let own = launcher::srun::own_job();
     if options.jobid.is_some() && options.jobid != own {
         return Err(Problem::Unsupported("steps start only inside their job; onnode reaches its nodes")
@@ -50,7 +55,7 @@ pub fn run(sockets: &SocketPaths, arguments: Arguments<RUN>) -> CommandResult {
         Some(number) => in_job(sockets, JobNumber(number), options, arguments),
         // A second job could wait for ever for the CPUs of this one.
         None if Allocation::is_present() => {
-            Err(Problem::Unsupported("it was not submitted with SSI's sbatch or salloc; use ssirun")
+            Err(Problem::Unsupported("it lacks the variables of SSI's sbatch or salloc; use ssirun")
                 .at("this job")
                 .into())
         }

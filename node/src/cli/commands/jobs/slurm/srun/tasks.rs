@@ -59,6 +59,9 @@ impl Tasks<'_> {
         let first = self.table.node(NodeId(self.job.slots[0].node));
         let address = first.and_then(|node| node.control_address.parse::<std::net::SocketAddr>().ok());
         address.iter().for_each(|address| set(&["LAUNCH_NODE_IPADDR"], &address.ip()));
+        if self.options.without_gpus {
+            env.extend(launcher::gpus::RUNTIME_VARIABLES.map(|name| (name.into(), OsString::new())));
+        }
         env
     }
 
