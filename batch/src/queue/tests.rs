@@ -160,8 +160,13 @@ fn jobs_that_may_not_or_cannot_run_are_passed_over_with_a_reason() {
     ];
     let wanted = jobs.map(|(job, reason)| (submit(&mut queue, job), reason.map(i32::from)));
     assert_eq!(schedule(&mut queue), [5, 9, 10]);
-    let listed =
-        listing::page(&queue, &view(), &Request { without_subjobs: true, ..Request::default() }, 99, |_| ());
+    let listed = listing::page(
+        &queue,
+        &view(),
+        &Request { without_subjobs: true, ..Request::default() },
+        99,
+        |_, _| (),
+    );
     assert_eq!(listed.iter().map(|job| (job.number, job.reason)).collect::<Vec<_>>(), wanted);
 }
 
