@@ -121,6 +121,22 @@ bash -lc 'command -v srun' | tail -n 1"#;
 }
 
 #[test]
+fn waiting_steps_stay_in_line_across_a_restart_of_the_daemon() {
+    let cluster = &cluster!(1);
+    write(cluster, "task", "mkdir cpu || exit; until [ -e go ]; do sleep 0.05; done; rmdir cpu");
+    let script = "for k in 1 2 3 4; do (srun ./task 2>err.$k; echo $?) & done
+        until [ -e restarted ]; do sleep 0.05; done; srun -Q --overlap touch go; wait";
+    write(cluster, "job", script);
+    ok(cluster, "sbatch -o out job");
+    wait_for_output(cluster, "{ grep -l waiting err.* | head -n 3 | wc -l; ls -d cpu; }", "3 cpu");
+    let mut reload = cluster.ssi_on(1);
+    reload.args(["node", "reload"]);
+    assert_eq!(ssi_tests::run(reload).code, 0);
+    wait_for_output(cluster, "touch restarted; squeue -h", "");
+    assert_eq!(ok(cluster, "xargs <out"), "0 0 0 0");
+}
+
+#[test]
 fn a_step_sees_the_gpus_that_it_asks_for() {
     if !super::contains_jobs() {
         return println!("skipped: stand-ins for GPUs need root and cgroups");

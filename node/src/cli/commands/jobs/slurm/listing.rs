@@ -34,10 +34,10 @@ pub struct Listing {
 }
 
 /// Orders texts by their words, and then by their numbers, so that `9` precedes `10`, and `59:00` precedes `1:00:00`.
-fn sort_key(text: &str) -> (usize, Vec<(Option<u64>, Vec<u8>)>) {
+fn sort_key(text: &str) -> impl Ord + use<> {
     let runs = text.as_bytes().chunk_by(|one, other| one.is_ascii_digit() == other.is_ascii_digit());
     let units = if text.contains(':') { text.matches([':', '-']).count() } else { 0 };
-    (units, runs.map(|run| (String::from_utf8_lossy(run).parse().ok(), run.into())).collect())
+    (units, Vec::from_iter(runs.map(|run| (String::from_utf8_lossy(run).parse::<u64>().ok(), run.to_vec()))))
 }
 
 /// Prints complete lines with one write.

@@ -112,7 +112,7 @@ fn in_job(
     }
     // A task that starts a step would wait for its own CPUs.
     options.overlap |= std::env::var_os("SLURM_STEP_ID").is_some();
-    let (layout, turn) = wait_for_cpus(sockets, &allocation, &demand, &options)?;
+    let (layout, turn) = wait_for_cpus(sockets, &allocation, &demand, &options);
     let tasks =
         Tasks { sockets, table: &table, job, number, options, demand, layout, command: arguments.words };
     if tasks.options.pty {
@@ -128,21 +128,24 @@ fn wait_for_cpus(
     allocation: &Allocation,
     demand: &Demand,
     options: &Options,
-) -> Result<(Layout, registry::Client), Error> {
+) -> (Layout, registry::Client) {
     let (socket, start, mut is_silent) = (sockets.admin_socket(), Instant::now(), options.quiet);
     loop {
-        let mut turn = registry::Client::connect(&socket)?;
-        let layout = demand.lay_out(&turn.take_turn(&socket, allocation, None)?);
-        if let Some(layout) =
-            layout.or_else(|| options.overlap.then(|| demand.lay_out(&Default::default()))?)
-        {
-            return Ok((layout, turn));
-        }
-        drop(turn);
+        let reason = match registry::Client::for_step(&socket, allocation) {
+            Some((turn, used)) => {
+                match demand
+                    .lay_out(&used)
+                    .or_else(|| options.overlap.then(|| demand.lay_out(&Default::default()))?)
+                {
+                    Some(layout) => return (layout, turn),
+                    None => "CPUs that the job's other steps use; --overlap would share them",
+                }
+            }
+            None => "a reply from the ssid of each of the job's nodes",
+        };
         if start.elapsed() > NOTE_DELAY && !std::mem::replace(&mut is_silent, true) {
-            note!("srun: waiting for CPUs that the job's other steps use; --overlap would share them");
+            note!("srun: waiting for {reason}");
         }
         pause(start, POLL_INTERVAL_MAX);
-        admin::restart::wait_for(&socket);
     }
 }
