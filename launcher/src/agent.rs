@@ -535,10 +535,11 @@ impl Agent {
         if self.output_deadline().is_some_and(|deadline| deadline <= now) {
             self.output.last_activity = now;
             if self.abort.is_some() || !descendants::any_busy() {
-                self.output.close_all();
-                self.report(AgentReport::Warning(
-                    "an idle background process still holds the job's output open; not waiting for it".into(),
-                ));
+                let warning =
+                    "an idle background process still holds the job's output open; not waiting for it";
+                self.output.close_all(warning);
+                // An `ssirun` of release 0.4 knows only the report.
+                self.report(AgentReport::Warning(warning.into()));
             }
         }
     }

@@ -524,6 +524,10 @@ impl<'a> Controller<'a> {
             link.chunks.push(data);
         }
         while let Some(mut chunk) = self.agents.links[node as usize].chunks.pop::<OutputChunk>()? {
+            if let Some(warning) = chunk.warning.take() {
+                self.warn(node, warning);
+                continue;
+            }
             if let Some(attempt) = chunk.pause {
                 self.on_pause_marker(node, attempt);
                 continue;

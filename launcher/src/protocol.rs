@@ -402,6 +402,9 @@ pub struct OutputChunk {
     /// Instead of all the above: the agent has paused for this attempt at a save.
     #[prost(uint64, optional, tag = "5")]
     pub pause: Option<u64>,
+    /// A last warning, in place of data. The agent's exit waits for its output, but can overtake a report.
+    #[prost(string, optional, tag = "6")]
+    pub warning: Option<String>,
 }
 
 /// The frame of a message.

@@ -138,9 +138,10 @@ impl OutputCollector {
     }
 
     /// Stops waiting for the end of the pipes.
-    pub fn close_all(&mut self) {
+    pub fn close_all(&mut self, warning: &str) {
         for key in self.open.keys().copied().collect::<Vec<_>>() {
             self.read(key);
+            self.sender.send(&OutputChunk { warning: Some(warning.into()), ..chunk(key) });
             self.close(key);
         }
     }
