@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const FORMAT_POLL: Duration = Duration::from_secs(1);
-/// The pause before the files whose stores did not answer are tried again.
+/// The longest pause before the files whose stores did not answer are tried again. The first are short, because the
+/// stores may only be starting.
 const RETRY_PAUSE: Duration = Duration::from_secs(600);
 
 /// Returns when all files have been looked at. A new leader goes on.
@@ -18,8 +19,10 @@ pub async fn run(leader: &Leader, stores: &Stores) {
     while logged(leader.format()) < CUTS_FORMAT {
         sleep(FORMAT_POLL).await;
     }
+    let mut pause = FORMAT_POLL;
     while !logged(walk(leader, stores).await) {
-        sleep(RETRY_PAUSE).await;
+        sleep(pause).await;
+        pause = RETRY_PAUSE.min(pause * 2);
     }
 }
 
