@@ -67,8 +67,15 @@ fn a_queue_of_release_0_2_opens_whole() {
     assert_contains(&cluster.ok(1, "ssi job limit"), &[" 5 "]);
     cluster.ok(1, "ssi job release 2");
     wait_for(&cluster, "43", "completed");
+    let note = match ssi_tests::has_cgroups(&["memory"]) {
+        true => "",
+        false => {
+            "=>> PBS: the job's memory was reserved but not limited; that needs the memory cgroup, and a size for \
+             every chunk\n"
+        }
+    };
     assert_eq!(
         cluster.ok(1, "cat /ssi/early /ssi/subjob.* /ssi/late"),
-        "2.ssi early red 2 60\n1\n3\n5\n43.ssi"
+        format!("2.ssi early red 2 60\n{note}1\n3\n5\n43.ssi")
     );
 }
