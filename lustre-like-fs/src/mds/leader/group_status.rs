@@ -23,9 +23,11 @@ pub struct GroupStatus {
     pub is_settled: bool,
     /// The epoch of the membership view.
     pub epoch: u64,
-    /// How many bytes of records each member's store may still take. Members without a complete copy, those that did not
-    /// answer and older daemons are left out.
+    /// How many bytes of records each member's store may still take. Members without a complete copy, those that are
+    /// down or out of service, and older daemons are left out.
     pub spare_bytes: BTreeMap<NodeId, u64>,
+    /// What the leader's store had written by then.
+    pub written: u64,
     /// The space budget of the fullest member, charged with the writes of the leader's store.
     pub budget: Option<SpaceBudget>,
     pub leader: Weak<SpaceReserve>,
@@ -34,6 +36,11 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
+    /// What a member has to spare once it has applied all that the leader's store has `written`.
+    pub fn expected_spare(&self, node: NodeId, written: u64) -> Option<u64> {
+        Some(SpaceBudget::new(*self.spare_bytes.get(&node)?, self.written).left(written))
+    }
+
     /// What all members can still take. `directory` has the leader's store.
     pub fn admissible_bytes(&mut self, directory: &Path) -> u64 {
         let Some(leader) = self.leader.upgrade() else { return reserve::estimate_spare_bytes(directory) };

@@ -109,13 +109,16 @@ async fn adjust(
             );
             continue;
         }
+        // A member that is slow or behind has yet to store what was written since its last report.
+        let expected = leader.group.lock().expected_spare(node, written);
         match leader.peers.group(node, GroupCall::Join(member.generation), JOIN_TIMEOUT).await {
             Ok(reply) if is_beyond_log(member, reply.index).await? => {
                 tracing::error!(%node, "its metadata has changes that the group has lost");
                 let _ = leader.peers.group(node, GroupCall::Diverged(member.generation), JOIN_TIMEOUT).await;
             }
             Ok(reply) => {
-                spare_bytes.extend(reply.index.and(reply.spare_bytes).map(|spare| (node, spare)));
+                let most = expected.filter(|_| reply.index < index).unwrap_or(u64::MAX);
+                spare_bytes.extend(reply.index.and(reply.spare_bytes).map(|spare| (node, spare.min(most))));
                 chosen.extend(reply.disk.try_into().ok().map(|disk| MemberCandidate {
                     member: replog::Member { node, disk: DiskId(u128::from_le_bytes(disk)) },
                     has_copy: Some(reply.index.is_some() && reply.index >= index),
@@ -123,7 +126,10 @@ async fn adjust(
             }
             // The node's store is out of service.
             Err(Error::Errno(_)) => refusing.push(node),
-            Err(_) => chosen.extend(known(node).map(|member| MemberCandidate { member, has_copy: None })),
+            Err(_) => {
+                spare_bytes.extend(expected.map(|spare| (node, spare)));
+                chosen.extend(known(node).map(|member| MemberCandidate { member, has_copy: None }))
+            }
         }
     }
     chosen.sort_by_key(|chosen| !is_alive(chosen.member.node));
@@ -143,6 +149,7 @@ async fn adjust(
         epoch: view.epoch,
         budget: spare_bytes.values().min().map(|spare| SpaceBudget::new(*spare, written)),
         spare_bytes,
+        written,
         leader: Arc::downgrade(&member.reserve),
         ample_at: None,
     };

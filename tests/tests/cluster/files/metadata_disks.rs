@@ -2,6 +2,8 @@
 
 use super::stores::{await_up, halt, on_host, reboot, use_loop_devices};
 use super::{PATIENCE, data_log, keep_one_copy, leader};
+use rustix::process::Signal;
+use ssi_tests::faults::signal;
 use ssi_tests::{Cluster, cluster, wait_until};
 
 /// Starts node 1 again after 4 KiB in the middle of the file that `pattern` names in its store were zeroed.
@@ -58,6 +60,23 @@ fn small_files_get_enospc_from_the_fullest_member_and_removing_them_makes_room()
         cluster.sh(1, "head -c 600K /dev/urandom | split -b 30K - /ssi/g && sync /ssi/g*").code == 0
     });
     assert!(!data_log(&cluster, follower).contains("out of service"), "{}", data_log(&cluster, follower));
+}
+
+#[test]
+fn the_fullest_member_still_counts_while_it_does_not_answer() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "ssi fs status --wait");
+    let follower = if leader(&cluster, 1) == 2 { 3 } else { 2 };
+    cluster.onto_small_disk(&cluster.network(follower), 16 << 10, PATIENCE);
+    await_up(&cluster);
+    cluster.ok(1, "ssi fs status --wait; mkdir /ssi/run");
+    let daemon = cluster.process(follower, "ssid-data");
+    signal(&daemon, Signal::STOP);
+    // The status would wait for the stopped daemon, until that is replaced.
+    ssi_tests::sleep_for(std::time::Duration::from_secs(3));
+    let filled = cluster.sh(1, "head -c 17M /dev/urandom | split -a 5 -b 30K - /ssi/run/f");
+    signal(&daemon, Signal::CONT);
+    assert!(filled.code != 0 && filled.err.contains("No space left"), "{filled:?}");
 }
 
 #[test]
