@@ -26,6 +26,7 @@ mod races;
 mod readers;
 mod reads;
 mod reservations;
+mod shrinking;
 mod size_changes;
 mod sizes;
 mod snapshots;

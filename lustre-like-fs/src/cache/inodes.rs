@@ -15,6 +15,8 @@ struct KernelInode {
     gid: u32,
     rdev: u32,
     size: u64,
+    /// The kernel's own size is at most this. It may have ignored any reply with a smaller one.
+    size_bound: u64,
     atime: i64,
     mtime: i64,
     /// Of a directory: where it was last looked up; 0 if that is not known.
@@ -38,8 +40,23 @@ impl KernelInodes {
 
     pub fn update(&mut self, &Attr { ino, mode, uid, gid, rdev, size, atime, mtime, .. }: &Attr) {
         if let Some(known) = self.0.get_mut(&ino) {
-            *known = KernelInode { mode, uid, gid, rdev, size, atime, mtime, ..*known };
+            let size_bound = known.size_bound.max(size);
+            *known = KernelInode { mode, uid, gid, rdev, size, size_bound, atime, mtime, ..*known };
         }
+    }
+
+    /// Records that the kernel may raise its size without a reply that has attributes.
+    pub fn note_growth(&mut self, ino: u64, size: u64) {
+        self.0.entry(ino).and_modify(|known| known.size_bound = known.size_bound.max(size));
+    }
+
+    /// Records that the kernel has been seen to have at most this size.
+    pub fn note_shrunk(&mut self, ino: u64, size: u64) {
+        self.0.entry(ino).and_modify(|known| known.size_bound = known.size.max(size));
+    }
+
+    pub fn may_be_longer(&self, ino: u64, size: u64) -> bool {
+        self.0.get(&ino).is_none_or(|known| known.size_bound > size)
     }
 
     /// Records where a lookup that has just been counted found a directory. The kernel may fail to move it there.

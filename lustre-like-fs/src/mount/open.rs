@@ -115,6 +115,7 @@ impl RequestTask {
         let _charge = client.charge_write(ino, Some(offset), if takes_space { length } else { 0 }).await?;
         let allocated = Box::pin(client.allocate_open(ino, mode, offset, length)).await;
         self.mount.announcements.outdate(ino);
+        client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset.saturating_add(length)));
         allocated
     }
 

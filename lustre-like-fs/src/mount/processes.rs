@@ -6,7 +6,7 @@ use fuse::{CallReader, ThreadCall, ThreadStatus};
 use futures_util::future::BoxFuture;
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
-use rustix::fs::{AtFlags, CWD, StatxFlags, StatxTimestamp, statx};
+use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, StatxTimestamp, statx};
 use rustix::io::Errno;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -88,16 +88,23 @@ pub(super) fn has_group(processes: &dyn ProcessAccess, thread: u32, gid: u32) ->
     ThreadStatus::read(&processes.procfs(), thread).groups().any(|group| group == gid)
 }
 
-/// The kernel's cached attributes of an inode that the thread has open, or as its working directory. Blocks, but sends no
-/// request to the mount.
-pub(super) fn held_attributes(processes: &dyn ProcessAccess, thread: u32, ino: u64) -> Option<Attr> {
+/// A link to an inode that the thread has open, or as its working directory, and the kernel's cached attributes. Blocks,
+/// but sends no request to the mount.
+pub(super) fn held_inode(processes: &dyn ProcessAccess, thread: u32, ino: u64) -> Option<(PathBuf, Statx)> {
     let cached = |path: &Path| statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS).ok();
     let (root, task) = (cached(&processes.mount_point()?)?, processes.procfs().join(thread.to_string()));
     let descriptors = std::fs::read_dir(task.join("fd")).ok()?.flatten().map(|entry| entry.path());
-    let stat = descriptors.chain([task.join("cwd")]).filter_map(|path| cached(&path)).find(|stat| {
+    let mut held =
+        descriptors.chain([task.join("cwd")]).filter_map(|path| cached(&path).map(|stat| (path, stat)));
+    held.find(|(_, stat)| {
         (stat.stx_dev_major, stat.stx_dev_minor, stat.stx_ino)
             == (root.stx_dev_major, root.stx_dev_minor, ino)
-    })?;
+    })
+}
+
+/// The attributes of a [`held_inode`].
+pub(super) fn held_attributes(processes: &dyn ProcessAccess, thread: u32, ino: u64) -> Option<Attr> {
+    let (_, stat) = held_inode(processes, thread, ino)?;
     let nanos =
         |time: StatxTimestamp| time.tv_sec.saturating_mul(super::NANOS).saturating_add(time.tv_nsec.into());
     Some(Attr {

@@ -1,6 +1,7 @@
 //! Reads, direct or for the page cache, under the file's cache lock.
 
 use super::reservations::Reserved;
+use super::shrinking::SizeCorrection;
 use super::{ReplyResult, RequestTask};
 use crate::cache::{IoGuard, LockDemand, now};
 use crate::model::Error;
@@ -31,8 +32,23 @@ impl RequestTask {
         if !paged {
             self.cache_if_due(handle, size, flags).await;
         }
+        let mut correction = SizeCorrection::default();
         let (mut lock, pieces) = loop {
             let (lock, pieces) = self.read_locked(handle, offset, size, flags, paged).await?;
+            let length: usize = pieces.iter().map(Bytes::len).sum();
+            if paged && length < size as usize {
+                // The kernel reads ahead only within its size of the file, so a missing page means that the file has
+                // shrunk. It would fill those pages with zeros. After an error it asks for a single page.
+                let page = if cfg!(test) { SIMULATED_PAGE_BYTES } else { rustix::param::page_size() };
+                if length.max(1) + page <= size as usize {
+                    return Err(rustix::io::Errno::STALE.into());
+                }
+                if let Some(descriptor) = self.oversized_descriptor(offset + length as u64).await {
+                    drop((lock, pieces));
+                    Box::pin(self.correct_size(&mut correction, descriptor)).await?;
+                    continue;
+                }
+            }
             if !is_writable {
                 break (lock, pieces);
             }
@@ -45,12 +61,6 @@ impl RequestTask {
                 }
             }
         };
-        // The kernel reads ahead only within its size of the file, so a missing page means that the file has shrunk. It
-        // would fill those pages with zeros, and may ignore the new size. After an error it asks for a single page.
-        let page = if cfg!(test) { SIMULATED_PAGE_BYTES } else { rustix::param::page_size() };
-        if paged && pieces.iter().map(Bytes::len).sum::<usize>().max(1) + page <= size as usize {
-            return Err(rustix::io::Errno::STALE.into());
-        }
         let mut mapped = None;
         if !paged {
             // The buffer may be a mapping of this very file, whose pages need another lock.

@@ -80,6 +80,7 @@ impl RequestTask {
         let length = length?;
         drop((in_flight, admitted));
         self.mount.announcements.outdate(ino);
+        client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset + length));
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
         if flags & libc::O_DSYNC != 0 {
             Box::pin(self.sync(handle)).await?;

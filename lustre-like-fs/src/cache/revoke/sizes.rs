@@ -86,6 +86,7 @@ impl Cache {
     }
 
     async fn raise_size(&self, ino: u64, size: u64) {
+        self.state().inodes.note_growth(ino, size);
         if let Some(size) = NonZeroU64::new(size) {
             self.notify_blocking(move |notifier| notifier.raise_size(ino, size)).await;
         }

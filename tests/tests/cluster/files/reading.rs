@@ -106,6 +106,26 @@ fn reading_ahead_in_a_file_that_another_node_has_truncated_gives_no_zeros() {
 }
 
 #[test]
+fn the_last_page_of_a_truncated_file_has_no_zeros_if_the_kernel_ignores_its_short_reply() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "cd /ssi; truncate -s 8M $(seq 10); ssi fs sync");
+    let [mut writer, mut reader] = [1, 2].map(|node| Python::on(&cluster, node, "other"));
+    for name in 1..=10 {
+        assert_eq!(
+            reader.eval(&format!("os.fstat(g := os.open('/ssi/{name}', os.O_RDONLY)).st_size >> 20")),
+            "8"
+        );
+        writer.ok(&format!("os.ftruncate(opened('{name}'), 5000)"));
+        // The daemon cannot refuse a single page, because a program may be waiting for it.
+        let ahead = "[os.posix_fadvise(g, at << 12, 1, os.POSIX_FADV_WILLNEED) for at in (9, 2, 1)]";
+        assert_eq!(
+            reader.eval(&format!("{ahead} and os.sendfile(os.memfd_create(''), g, 0, 8 << 20)")),
+            "5000"
+        );
+    }
+}
+
+#[test]
 fn a_reader_that_keeps_filling_pages_does_not_hold_up_a_writer() {
     let cluster = cluster!(2);
     // One thread streams through the holes, and the others jump about. They stop only when the writer has finished.

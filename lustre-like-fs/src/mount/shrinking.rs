@@ -1,0 +1,67 @@
+//! Makes the kernel lower its size of a file that has shrunk, before it gets the file's last page.
+//!
+//! The kernel pads a short reply with zeros, and takes its end as the size only if nothing has touched the attributes
+//! since the request. No notification lowers a size, so a child process calls stat(2). It waits for the locked page
+//! after it has stored the size, and cannot be killed meanwhile, which is why no thread of the daemon does this.
+
+use super::{RequestTask, processes};
+use crate::model::Error;
+use rustix::io::Errno;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+/// A fill fails after so many attempts, with pauses of half a minute in all. The kernel stores no size while a paged
+/// write extends the file, and that write may be waiting for the page.
+const ATTEMPTS_MAX: u64 = 250;
+
+/// One fill's attempts to have the size lowered.
+#[derive(Default)]
+pub(super) struct SizeCorrection {
+    attempts: u64,
+    child: Option<JoinHandle<()>>,
+}
+
+impl RequestTask {
+    /// The caller's descriptor of the file, if the kernel's size is beyond `end`. The caller holds the file's lock.
+    pub(super) async fn oversized_descriptor(&self, end: u64) -> Option<PathBuf> {
+        let (processes, thread, ino) = (self.mount.processes.clone(), self.thread()?, self.header.nodeid);
+        let cache = self.client().cache().filter(|cache| cache.state().inodes.may_be_longer(ino, end))?;
+        let find =
+            move || processes::held_inode(&*processes, thread, ino).map(|(path, stat)| (path, stat.stx_size));
+        let (path, size) = service::task::spawn_blocking(find).await.ok()??;
+        if size > end {
+            return Some(path);
+        }
+        cache.state().inodes.note_shrunk(ino, size);
+        None
+    }
+
+    /// Makes one attempt. The caller holds no lock, because a truncation that waits for it would void the reply.
+    pub(super) async fn correct_size(
+        &self,
+        correction: &mut SizeCorrection,
+        descriptor: PathBuf,
+    ) -> Result<(), Error> {
+        correction.attempts += 1;
+        if correction.attempts > ATTEMPTS_MAX {
+            tracing::error!(
+                ino = self.header.nodeid,
+                "a read fails, because stat(1) has not updated the file's size"
+            );
+            return Err(Errno::STALE.into());
+        }
+        if correction.child.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.client()
+                .cache()
+                .inspect(|cache| _ = cache.notifier().invalidate_attributes(self.header.nodeid));
+            let mut stat = Command::new("stat");
+            stat.args(["-L", "-c", "%s"]).arg(descriptor).stdin(Stdio::null());
+            correction.child = Some(service::task::spawn_blocking(move || drop(stat.output())));
+        }
+        let _parked = self.pending.park();
+        tokio::time::sleep(Duration::from_millis(correction.attempts)).await;
+        Ok(())
+    }
+}
