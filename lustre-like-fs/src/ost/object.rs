@@ -22,11 +22,14 @@ use parking_lot::Mutex;
 use rangemap::RangeSet;
 use rustix::fs::{FallocateFlags, SeekFrom};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tokio::sync::RwLock;
 
 /// A seek reads the checksums of so many blocks at a time.
 const SEEK_BLOCKS: u64 = 1024;
+/// How a block begins that a rebuild could not fill. Zeros would pass for an interrupted write into a hole.
+const PLACEHOLDER: &[u8] = b"\x89SSI:lost\xfe";
+static PLACEHOLDER_CHECKSUM: LazyLock<u32> = LazyLock::new(|| checksum::of_block(PLACEHOLDER));
 
 pub struct Object {
     pub data: SharedFile,
@@ -86,6 +89,11 @@ struct ObjectMetadata {
 impl ObjectMetadata {
     fn is_verified(&self, block: u64) -> bool {
         !self.unverified.iter().any(|range| range.contains(&block))
+    }
+
+    /// The checksum that a block has to match. If the stored one is in doubt, any contents but a placeholder are right.
+    fn expected_checksum(&self, block: u64, stored: u32, actual: u32) -> u32 {
+        if self.is_verified(block) || actual == *PLACEHOLDER_CHECKSUM { stored } else { actual }
     }
 
     /// To be called before the length grows to `end`.
@@ -509,7 +517,8 @@ pub fn read_header(checksums: &dyn StoredFile) -> Result<Header, ObjectError> {
 }
 
 fn verify(state: &ObjectMetadata, block: u64, bytes: &[u8], stored: u32) -> Result<(), ObjectError> {
-    if state.is_verified(block) && checksum::of_block(bytes) != stored {
+    let actual = checksum::of_block(bytes);
+    if state.expected_checksum(block, stored, actual) != actual {
         Err(ObjectError::Corrupt(block))
     } else {
         Ok(())

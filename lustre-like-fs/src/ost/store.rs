@@ -328,6 +328,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_lost_block_stays_lost_if_the_daemon_crashes_while_its_neighbours_are_overwritten() {
+        let (directory, name) = (tempfile::tempdir().unwrap(), ObjectId { ino: 7, stripe: 0 });
+        let store = Store::open(directory.path(), SetupStage::Create).unwrap();
+        let open = store.salvage(name).await.unwrap();
+        open.resize(3 << 12).await.unwrap();
+        store.mark_lost(name.into(), 1, &[5]).await.unwrap();
+        for block in [0, 2] {
+            open.write(block << 12, "new".into(), vec![0], Default::default()).await.unwrap();
+        }
+        let store = Store::open(directory.path(), SetupStage::Ready).unwrap();
+        let open = store.salvage(name).await.unwrap();
+        for has_doubts in [true, false] {
+            let summary = open.summarize(0..3 << 12).await.unwrap();
+            assert_eq!([0, 1, 2].map(|block| summary.block(block).is_valid()), [true, false, true]);
+            let read = open.read(4096..4100, crate::peers::Buffer::heap(4096)).await;
+            assert!(matches!(read, Err(ObjectError::Corrupt(1))));
+            assert_eq!(open.recover_step().await.unwrap().is_some(), has_doubts);
+        }
+    }
+
+    #[tokio::test]
     async fn allocated_space_is_known_after_its_object_has_been_closed() {
         for parent in [std::env::temp_dir(), "/dev/shm".into()] {
             let directory = tempfile::tempdir_in(parent).unwrap();

@@ -1,6 +1,6 @@
 //! What an object does when its copies are compared and repaired. Nothing here trusts its checksums.
 
-use super::{ChangeOrder, Object, ObjectMetadata};
+use super::{ChangeOrder, Object, ObjectMetadata, PLACEHOLDER};
 use crate::model::{BLOCK, checksum};
 use crate::ost::volume::StoredFile;
 use crate::ost::watchdog::SyscallKind;
@@ -51,7 +51,7 @@ impl Object {
         for ((block, found), stored) in
             blocks.clone().zip(&mut found).zip(self.stored_checksums(&blocks).await?)
         {
-            found.stored = if state.is_verified(block) { stored } else { found.actual };
+            found.stored = state.expected_checksum(block, stored, found.actual);
         }
         let next_data = match self.data.stat()?.length < state.length {
             true => Some(wanted.end),
@@ -178,11 +178,19 @@ impl Object {
         Ok(())
     }
 
-    /// Gives blocks checksums that they do not match, so that reading them fails.
+    /// Gives blocks checksums that they do not match, so that reading them fails. The empty ones get a placeholder.
     pub async fn mark_lost(&self, first: u64, checksums: &[u32]) -> Result<(), ObjectError> {
         let mut state = self.state.write().await;
         state.version += 1;
-        let existing = state.length.div_ceil(BLOCK).saturating_sub(first);
-        self.store_checksums(first, &checksums[..checksums.len().min(existing as usize)]).await
+        let count = checksums.len().min(state.length.div_ceil(BLOCK).saturating_sub(first) as usize);
+        for block in first..first + count as u64 {
+            let place = block * BLOCK..block * BLOCK + PLACEHOLDER.len() as u64;
+            let found = self.describe(&state, &(block..block + 1)).await.unwrap_or_default();
+            if place.end <= state.length && found == [BlockChecksums::default()] {
+                state.note_written(place.clone());
+                self.disk.write(&self.data, place.start, PLACEHOLDER.into()).await?;
+            }
+        }
+        self.store_checksums(first, &checksums[..count]).await
     }
 }

@@ -58,15 +58,13 @@ impl Object {
             let buffer = Buffer::heap(((blocks.end - start) * BLOCK) as usize);
             let (buffer, length) = self.read_blocks(&state, &blocks, buffer).await?;
             let actual = checksum::of_range(0, &buffer[..length]);
-            differed = self
-                .stored_checksums(&blocks)
-                .await?
-                .iter()
-                .zip(&actual)
-                .filter(|(stored, actual)| stored != actual)
-                .count();
+            let mut checksums = self.stored_checksums(&blocks).await?;
+            for ((block, stored), actual) in blocks.clone().zip(&mut checksums).zip(actual) {
+                let expected = state.expected_checksum(block, *stored, actual);
+                differed += usize::from(std::mem::replace(stored, expected) != expected);
+            }
             if differed > 0 {
-                self.store_checksums(start, &actual).await?;
+                self.store_checksums(start, &checksums).await?;
             }
         }
         state.version += 1;
