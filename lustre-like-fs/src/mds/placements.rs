@@ -125,7 +125,7 @@ impl Placements {
         if failed.is_empty() {
             return Ok(before);
         }
-        self.mark_locked(object, &failed).await?;
+        self.mark_locked(object, &failed, &|_| {}).await?;
         read().await
     }
 
@@ -141,16 +141,14 @@ impl Placements {
         let is_unseen = |store: &StoreNumber| history.note(*store).fork.is_some();
         let (staying, others): (Vec<_>, Vec<_>) =
             current.iter().partition(|store| is_unseen(store) == is_unseen(&current[0]));
-        if !others.is_empty() {
-            self.mark_locked(object, &others).await?;
-        }
         // A primary that serves without having registered since has lost nothing, so it is the newer one.
         let clear = |history: &mut ObjectHistory| {
             staying.iter().for_each(|store| history.edit(*store, |note| note.fork = None));
-            for store in others.iter().filter(|store| !is_unseen(store)) {
-                history.edit(*store, |note| note.intact = None);
-            }
+            history.distrust(&Vec::from_iter(others.iter().copied().filter(|store| !is_unseen(store))));
         };
+        if !others.is_empty() && self.mark_locked(object, &others, &clear).await? {
+            return Ok(());
+        }
         self.leader.namespace(|namespace| namespace.update_history(object, clear))
     }
 
@@ -211,17 +209,32 @@ impl Placements {
 
     /// Marks the copies on `stores` stale. False if that would leave no current copy.
     pub async fn mark_stale(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
-        let _file = self.files.lock(object.ino).await;
-        self.mark_locked(object, stores).await
+        self.mark_stale_distrusting(object, stores, &[]).await
     }
 
-    async fn mark_locked(&self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
+    /// Like [`Placements::mark_stale`], and the copies that are `behind` by a synced change will not serve again.
+    pub async fn mark_stale_distrusting(
+        &self,
+        object: ObjectId,
+        stores: &[StoreNumber],
+        behind: &[StoreNumber],
+    ) -> Result<bool, Error> {
+        let _file = self.files.lock(object.ino).await;
+        self.mark_locked(object, stores, &|history| history.distrust(behind)).await
+    }
+
+    async fn mark_locked(
+        &self,
+        object: ObjectId,
+        stores: &[StoreNumber],
+        note: &(dyn Fn(&mut ObjectHistory) + Sync),
+    ) -> Result<bool, Error> {
         self.invalidate(object).await?;
         self.rebuilds.lock().remove(&object);
         if stores.iter().any(|store| self.leader.peers.is_alive(store.node())) {
             self.leader.due.repairs.add(object.ino);
         }
-        self.leader.namespace(|namespace| namespace.mark_stale(object, stores))
+        self.leader.namespace(|namespace| namespace.mark_stale_noting(object, stores, note))
     }
 
     /// Invalidates the object's placement, and gives out no new one until the guard is dropped.

@@ -211,11 +211,8 @@ impl Registrar {
         if own.is_unreadable || !fork.is_behind(own) || older.is_empty() {
             return Ok(());
         }
-        if self.placements.mark_stale(object, &older).await? {
+        if self.placements.mark_stale_distrusting(object, &older, &older).await? {
             copies.current = unseen;
-            self.leader.namespace(|namespace| {
-                namespace.update_history(object, |history| history.distrust(&older))
-            })?;
         }
         Ok(())
     }
@@ -255,7 +252,7 @@ impl Registrar {
             None => false,
             // Keep the newer copy: the other stores have restarted too, and one of them may have been rolled back by a few seconds.
             Some(_) if history.is_contested && own > best => {
-                !self.placements.mark_stale(object, &others).await?
+                !self.placements.mark_stale_distrusting(object, &others, &behind).await?
             }
             Some(_) if is_equal || (is_unbroken && own.is_some() && !is_behind) => {
                 let clear = |history: &mut ObjectHistory| history.edit(store, |note| note.fork = None);
@@ -276,16 +273,16 @@ impl Registrar {
         // Such a holder does not register again, so no later review would compare the copies.
         let is_unreviewed = !yields && holders()?.iter().any(|holder| !holder.has_failed);
         self.leader.namespace(|namespace| {
-            let is_stale = yields && namespace.mark_stale(object, &[store])?;
-            namespace.update_history(object, |history| {
-                if is_stale && absence.is_rolled_back {
+            let note = |history: &mut ObjectHistory| {
+                if absence.is_rolled_back {
                     history.note_exchange(store);
                 }
                 history.distrust(&behind)
-            })?;
-            if is_stale {
+            };
+            if yields && namespace.mark_stale_noting(object, &[store], &note)? {
                 return Ok(());
             }
+            namespace.update_history(object, |history| history.distrust(&behind))?;
             if let Some(fork) = fork.filter(|_| !absence.is_rolled_back) {
                 namespace.note_fork(object, store, fork)?;
             }

@@ -171,6 +171,16 @@ impl<S: Store> Namespace<S> {
 
     /// Marks the copies on `stores`, listed or not, unless no other is current. True if they are stale now.
     pub(crate) fn mark_stale(&mut self, object: ObjectId, stores: &[StoreNumber]) -> Result<bool, Error> {
+        self.mark_stale_noting(object, stores, &|_| {})
+    }
+
+    /// The `note` is in the same batch, so that no later leader finds the marks without it.
+    pub(crate) fn mark_stale_noting(
+        &mut self,
+        object: ObjectId,
+        stores: &[StoreNumber],
+        note: &dyn Fn(&mut ObjectHistory),
+    ) -> Result<bool, Error> {
         let current = self.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
         if current.iter().all(|store| stores.contains(store)) {
             return Ok(false);
@@ -183,12 +193,14 @@ impl<S: Store> Namespace<S> {
         }
         let mut history = self.history(object)?;
         let leaving = Vec::from_iter(stores.iter().copied().filter(|store| current.contains(store)));
+        let old = history.clone();
         self.note_intact(&mut history, object, &leaving);
+        note(&mut history);
         let marks = self.marks_of(object.ino)?;
         let new = stores.iter().filter(|store| !marks.contains_key(&(object, **store)));
         let mut rows =
             Batch::from_iter(new.map(|store| (record::stale_key(object, *store), Some(Vec::new()))));
-        if !leaving.is_empty() {
+        if !leaving.is_empty() || history != old {
             rows.insert(record::object_key(record::HISTORIES, object), Some(history.encode_to_vec()));
         }
         self.commit(rows).map(|()| true)
