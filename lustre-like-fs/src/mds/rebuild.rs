@@ -13,7 +13,7 @@ pub use schedule::run;
 
 use super::leader::{InodeSet, Leader};
 use super::placements::Placements;
-use super::recovery::{Patience, Recovery};
+use super::recovery::{AbsentCopy, Recovery};
 use super::removals::Removals;
 use super::scrubber::Scrubber;
 use super::stores::{RebuildAction, StoreStates, Stores};
@@ -100,7 +100,7 @@ impl Rebuilder {
     async fn repair(&self, job: Job) -> Result<bool, Error> {
         let Job { object, delivery, .. } = job;
         let (_turn, mut comparison) = (self.placements.lock_copies(object).await, None);
-        let is_recovered = match Box::pin(self.recovery.recover(object, Patience::Waits)).await {
+        let is_recovered = match Box::pin(self.recovery.recover(object, AbsentCopy::Await)).await {
             Err(Error::Stopped) => return Err(Error::Stopped),
             Err(error) => {
                 tracing::warn!(object.ino, object.stripe, %error, "cannot examine a stale copy yet");

@@ -52,9 +52,9 @@ enum Reason<'a> {
 
 /// Whether to wait for a current copy that is expected back, when the stale one may lack unsynced writes.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Patience {
-    Waits,
-    None,
+pub enum AbsentCopy {
+    Await,
+    Skip,
 }
 
 impl Records {
@@ -99,7 +99,7 @@ impl Recovery {
     }
 
     /// Does all that needs no operator. True if another copy serves now. The caller holds the lock of the copies.
-    pub async fn recover(&self, object: ObjectId, patience: Patience) -> Result<bool, Error> {
+    pub async fn recover(&self, object: ObjectId, absent: AbsentCopy) -> Result<bool, Error> {
         let mut has_switched = false;
         loop {
             let read = self.leader.read(|namespace| {
@@ -118,7 +118,7 @@ impl Recovery {
                 continue;
             }
             let may_be_lost = has_damage || states.serving(&records.copies) == 0;
-            return Ok((may_be_lost && self.reinstate(&records, patience).await?) || has_switched);
+            return Ok((may_be_lost && self.reinstate(&records, absent).await?) || has_switched);
         }
     }
 
@@ -180,7 +180,7 @@ impl Recovery {
         Ok(false)
     }
 
-    async fn reinstate(&self, records: &Records, patience: Patience) -> Result<bool, Error> {
+    async fn reinstate(&self, records: &Records, absent: AbsentCopy) -> Result<bool, Error> {
         let current = &records.copies.current;
         let found = self.look_at_all(records.object(), [&current[..], &records.marked].concat()).await;
         if found.iter().any(|copy| records.serves(copy)) {
@@ -196,7 +196,7 @@ impl Recovery {
                 Some((records.lack(copy, namespace.store_record(copy.store).rollbacks)?, *copy))
             });
             let best = judged.min_by_key(|(lack, _)| *lack);
-            Ok(best.filter(|(lack, _)| *lack == Lack::Nothing || !is_expected || patience == Patience::None))
+            Ok(best.filter(|(lack, _)| *lack == Lack::Nothing || !is_expected || absent == AbsentCopy::Skip))
         })?;
         let Some((lack, copy)) = best else { return Ok(false) };
         self.switch(records, copy, Reason::LastCopy(lack)).await.map(|()| true)

@@ -2,7 +2,7 @@
 
 use super::Scrubber;
 use crate::mds::leader::ListWalk;
-use crate::mds::recovery::Patience;
+use crate::mds::recovery::AbsentCopy;
 use crate::model::{Error, ObjectId, SnapshotId, StoreNumber, SurveyCursor};
 use crate::rpc::SurveyFindings;
 use crate::rpc::admin::{SurveyDepth, SurveyRequest};
@@ -22,7 +22,7 @@ impl Scrubber {
             let recovered = async {
                 let _turn = self.placements.lock_copies(object).await;
                 has_news = self.recovery.find_strays(object).await?;
-                self.recovery.recover(object, Patience::None).await
+                self.recovery.recover(object, AbsentCopy::Skip).await
             };
             match recovered.await {
                 Ok(false) => {}
