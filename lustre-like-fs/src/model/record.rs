@@ -37,7 +37,7 @@
 //!  'Y' directory:8                                    -> SnapshotPolicy
 //!  'H' key 0 !after:8                                 -> SavedValue       a record as some snapshots have it
 //!  'j' !until:8 key 0 !after:8                        -> varint           the same, by snapshot; its scope
-//!  'J' scope:8 until:8 after:8                        -> varint           the bytes of data that such records keep
+//!  'J' scope:8 until:8 after:8 gaps                   -> varint           the bytes of data that such records keep
 //!  'K' keeper:8 chunk:8                               -> empty            a chunk whose space is to be freed
 //!  'R'                                                -> empty            restored from a dump, and not yet audited
 //!  'a'                                                -> AppliedPosition  this member's place in the Raft log

@@ -70,10 +70,11 @@ impl Index {
     }
 
     /// The trees that pay for the data of the saved records in an interval.
-    fn payers(&self, Interval { scope, after, until }: Interval) -> impl Iterator<Item = Subject> {
-        let needs =
-            move |tree: &Subject| self.snapshots.latest_of([tree.id], until).is_some_and(|id| id > after);
-        self.trees_from(scope.tree()).skip_while(move |tree| !needs(tree))
+    fn payers(&self, interval: &Interval) -> impl Iterator<Item = Subject> {
+        let needs = move |tree: &Subject| {
+            interval.needed_by(|up_to| self.snapshots.latest_of([tree.id], up_to)).next().is_some()
+        };
+        self.trees_from(interval.scope.tree()).skip_while(move |tree| !needs(tree))
     }
 
     /// How much more old data the quotas allow the snapshots to keep of a file in this tree.
@@ -94,7 +95,7 @@ impl Index {
             return self.own_usage(subject);
         }
         let kept = self.snapshots.kept_bytes.iter();
-        let kept = kept.filter(|(interval, _)| self.payers(**interval).any(|payer| payer == subject));
+        let kept = kept.filter(|(interval, _)| self.payers(interval).any(|payer| payer == subject));
         let kept = Usage { bytes: kept.map(|(_, bytes)| bytes).sum(), inodes: 0 };
         let trees = self.usage.range(tree_subject(0)..);
         let inner = trees.filter(|(tree, _)| self.trees_from(tree.id).any(|outer| outer == subject));

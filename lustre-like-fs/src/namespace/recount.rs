@@ -42,10 +42,10 @@ impl Recount {
             record::COUNTED => self.counted = decode(key, value)?,
             record::CORRECTIONS => self.corrections = decode(key, value)?,
             record::SAVED => {
-                let Saved { scope, until, after, bytes, .. } = Saved::decode(key, value)?;
-                if bytes > 0 {
-                    let key = Interval { scope, until, after }.key();
-                    self.counter(key, tree_subject(scope.tree())).recounted.bytes += bytes;
+                let saved = Saved::decode(key, value)?;
+                if saved.bytes > 0 {
+                    let key = Interval::of(&saved).key();
+                    self.counter(key, tree_subject(saved.scope.tree())).recounted.bytes += saved.bytes;
                 }
             }
             record::KEPT_BYTES => {
@@ -143,7 +143,12 @@ mod tests {
         assert_eq!(namespace.recount().miscounts, []);
 
         let user = Subject::new(SubjectKind::User, 7u32);
-        let interval = Interval { scope: Scope(3), until: SnapshotId(1), after: SnapshotId::NONE };
+        let interval = Interval {
+            scope: Scope(3),
+            until: SnapshotId(1),
+            after: SnapshotId::NONE,
+            gaps: Default::default(),
+        };
         let wrong = [
             (record::subject_key(record::USAGE, user), Some(Usage { bytes: 50, inodes: 9 }.encode_to_vec())),
             (interval.key(), Some(77u64.encode_to_vec())),

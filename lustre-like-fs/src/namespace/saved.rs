@@ -65,6 +65,45 @@ struct SavedValue {
     bytes: u64,
     #[prost(bytes = "vec", optional, tag = "4")]
     value: Option<Vec<u8>>,
+    #[prost(bytes = "vec", tag = "5")]
+    gaps: Vec<u8>,
+}
+
+/// The snapshots within an interval that do not need its data, because the file was in the trash. Each gap reaches from
+/// after one snapshot until another.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Gaps(Vec<[SnapshotId; 2]>);
+
+impl Gaps {
+    /// By the saved values of the inode to which `saved` belongs.
+    pub fn within(store: &impl Store, saved: &Saved) -> Result<Gaps, Error> {
+        let mut gaps = Vec::new();
+        let most = saved.until.0.saturating_sub(saved.after.0) as usize;
+        if most > 1 {
+            let key = record::inode_key(owner_of(&saved.key));
+            let from = stored_key(&key, saved.until.previous());
+            for inode in scan_saved(store, &versions_prefix(&key), &from, most)? {
+                if inode.until > saved.after && inode.decoded::<Inode>()?.is_some_and(|then| then.nlink == 0)
+                {
+                    gaps.push([inode.after, inode.until]);
+                }
+            }
+        }
+        Ok(Gaps(gaps))
+    }
+
+    pub fn contain(&self, snapshot: SnapshotId) -> bool {
+        self.0.iter().any(|[after, until]| *after < snapshot && snapshot <= *until)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        self.0.as_flattened().iter().flat_map(|id| id.0.to_be_bytes()).collect()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Gaps {
+        let pairs = bytes.as_chunks::<8>().0.as_chunks::<2>().0.iter();
+        Gaps(pairs.map(|pair| pair.map(|id| SnapshotId(u64::from_be_bytes(id)))).collect())
+    }
 }
 
 /// The value at a [`chunk_key`]. Format 4 has only the first field.
@@ -106,6 +145,7 @@ pub struct Saved {
     pub key: Vec<u8>,
     pub after: SnapshotId,
     pub until: SnapshotId,
+    pub gaps: Gaps,
     pub scope: Scope,
     /// The file data that it keeps.
     pub bytes: u64,
@@ -115,14 +155,22 @@ pub struct Saved {
 impl Saved {
     /// A saved record that has no value and keeps no file data.
     pub fn empty(key: Vec<u8>, after: SnapshotId, until: SnapshotId, scope: Scope) -> Saved {
-        Saved { key, after, until, scope, bytes: 0, value: None }
+        Saved { key, after, until, gaps: Gaps::default(), scope, bytes: 0, value: None }
     }
 
     pub fn decode(stored_key: &[u8], value: &[u8]) -> Result<Saved, Error> {
-        let SavedValue { until, scope, bytes, value } = decode(stored_key, value)?;
+        let SavedValue { until, scope, bytes, value, gaps } = decode(stored_key, value)?;
         let after = SnapshotId(!record::cookie_of(stored_key));
         let key = plain_key(&stored_key[SAVED.len()..]).to_vec();
-        Ok(Saved { key, after, until: SnapshotId(until), scope: Scope(scope), bytes, value })
+        Ok(Saved {
+            key,
+            after,
+            until: SnapshotId(until),
+            gaps: Gaps::decode(&gaps),
+            scope: Scope(scope),
+            bytes,
+            value,
+        })
     }
 
     /// The keys under which it is stored and listed.
@@ -136,7 +184,14 @@ impl Saved {
     pub fn values(&self) -> [Vec<u8>; 2] {
         let (until, scope) = (self.until.0, self.scope.0);
         [
-            SavedValue { until, scope, bytes: self.bytes, value: self.value.clone() }.encode_to_vec(),
+            SavedValue {
+                until,
+                scope,
+                bytes: self.bytes,
+                value: self.value.clone(),
+                gaps: self.gaps.encode(),
+            }
+            .encode_to_vec(),
             scope.encode_to_vec(),
         ]
     }

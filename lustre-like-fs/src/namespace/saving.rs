@@ -105,7 +105,9 @@ impl<S: Store> Namespace<S> {
                     Inode { nlink: 0, trashed: 0, writers: 0, is_retained: true, ..old.clone() };
                 retained.objects.iter_mut().for_each(|map| map.inline.length = 0);
                 let bytes = retained.data_bytes();
-                savings.added.push(Saved { bytes, ..Saved::empty(key, after, until, scope) });
+                savings
+                    .added
+                    .push(self.with_gaps(Saved { bytes, ..Saved::empty(key, after, until, scope) })?);
                 savings.retained.push(retained.clone());
                 inode.new = Some(retained);
             }
@@ -143,7 +145,8 @@ impl<S: Store> Namespace<S> {
                 let bytes =
                     old.as_ref().filter(|_| key.starts_with(record::INLINE)).map_or(0, Vec::len) as u64;
                 let empty = Saved::empty(key.to_vec(), after, latest, scope);
-                savings.added.push(Saved { bytes, value: old, ..empty });
+                let saved = Saved { bytes, value: old, ..empty };
+                savings.added.push(if bytes > 0 { self.with_gaps(saved)? } else { saved });
             }
         }
         Ok(())

@@ -1,25 +1,40 @@
 //! The snapshots that exist, which of them have an inode, and how much data they keep.
 
-use super::saved::{Saved, Scope};
+use super::saved::{Gaps, Saved, Scope};
 use super::{Batch, Namespace, Store};
 use crate::model::{Error, ROOT, SnapshotId, record};
-use crate::rpc::{Snapshot, SnapshotPolicy, SnapshotState};
+use crate::rpc::{GAPS_FORMAT, Snapshot, SnapshotPolicy, SnapshotState};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// The saved records that the same snapshots need.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Interval {
     pub scope: Scope,
     pub until: SnapshotId,
     pub after: SnapshotId,
+    pub gaps: Gaps,
 }
 
 impl Interval {
-    pub fn key(self) -> Vec<u8> {
-        [record::KEPT_BYTES, [self.scope.0, self.until.0, self.after.0].map(u64::to_be_bytes).as_flattened()]
-            .concat()
+    pub fn of(saved: &Saved) -> Interval {
+        Interval { scope: saved.scope, until: saved.until, after: saved.after, gaps: saved.gaps.clone() }
+    }
+
+    pub fn key(&self) -> Vec<u8> {
+        let words = [self.scope.0, self.until.0, self.after.0].map(u64::to_be_bytes);
+        [record::KEPT_BYTES, words.as_flattened(), &self.gaps.encode()].concat()
+    }
+
+    /// Those snapshots of a set that need the records, the latest first. `latest` finds the set's last up to a number.
+    pub fn needed_by(
+        &self,
+        latest: impl Fn(SnapshotId) -> Option<SnapshotId>,
+    ) -> impl Iterator<Item = SnapshotId> {
+        std::iter::successors(latest(self.until), move |id| latest(id.previous()))
+            .take_while(|id| *id > self.after)
+            .filter(|id| !self.gaps.contain(*id))
     }
 }
 
@@ -55,6 +70,7 @@ impl SnapshotIndex {
                     scope: Scope(word(0)),
                     until: SnapshotId(word(1)),
                     after: SnapshotId(word(2)),
+                    gaps: Gaps::decode(key.get(1 + 3 * 8..).unwrap_or_default()),
                 };
                 super::store::store(&mut self.kept_bytes, interval, value)
             }
@@ -109,6 +125,19 @@ impl<S: Store> Namespace<S> {
         }
     }
 
+    /// The latest snapshot that still needs a saved record.
+    pub(crate) fn latest_needing(&self, saved: &Saved) -> Option<SnapshotId> {
+        Interval::of(saved).needed_by(|up_to| self.latest_snapshot(saved.scope, up_to)).next()
+    }
+
+    /// Completes a new record of old file data.
+    pub(crate) fn with_gaps(&self, saved: Saved) -> Result<Saved, Error> {
+        if self.index.format < GAPS_FORMAT {
+            return Ok(saved);
+        }
+        Ok(Saved { gaps: Gaps::within(&self.store, &saved)?, ..saved })
+    }
+
     pub(crate) fn put_snapshot(&mut self, id: SnapshotId, snapshot: Option<&Snapshot>) -> Result<(), Error> {
         self.commit(Batch::from([(
             record::key(record::SNAPSHOTS[0], id.0, &[]),
@@ -132,12 +161,11 @@ impl<S: Store> Namespace<S> {
     pub(crate) fn saved_rows(&self, dropped: &[Saved], added: &[Saved]) -> Batch {
         let (mut rows, mut counters) = (Batch::new(), BTreeMap::new());
         for (all, apply) in [(dropped, u64::saturating_sub as fn(_, _) -> _), (added, u64::saturating_add)] {
-            for &Saved { scope, until, after, bytes, .. } in all.iter().filter(|saved| saved.bytes > 0) {
-                let interval = Interval { scope, until, after };
-                let total = counters
-                    .entry(interval)
-                    .or_insert_with(|| self.index.snapshots.kept_bytes.get(&interval).copied().unwrap_or(0));
-                *total = apply(*total, bytes);
+            for saved in all.iter().filter(|saved| saved.bytes > 0) {
+                let total = counters.entry(Interval::of(saved)).or_insert_with_key(|interval| {
+                    self.index.snapshots.kept_bytes.get(interval).copied().unwrap_or(0)
+                });
+                *total = apply(*total, saved.bytes);
             }
         }
         rows.extend(dropped.iter().flat_map(Saved::keys).map(|key| (key, None)));
@@ -153,9 +181,9 @@ impl<S: Store> Namespace<S> {
     /// For each snapshot, the data that no other needs.
     pub(crate) fn own_bytes(&self) -> BTreeMap<SnapshotId, u64> {
         let mut own = BTreeMap::new();
-        for (&Interval { scope, until, after }, bytes) in &self.index.snapshots.kept_bytes {
-            let needs = |up_to| self.latest_snapshot(scope, up_to).filter(|id| *id > after);
-            if let Some(only) = needs(until).filter(|latest| needs(latest.previous()).is_none()) {
+        for (interval, bytes) in &self.index.snapshots.kept_bytes {
+            let mut needing = interval.needed_by(|up_to| self.latest_snapshot(interval.scope, up_to));
+            if let (Some(only), None) = (needing.next(), needing.next()) {
                 *own.entry(only).or_default() += bytes;
             }
         }

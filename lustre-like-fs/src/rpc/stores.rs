@@ -13,6 +13,8 @@ pub const DISKS_FORMAT: u32 = 4;
 pub const CUTS_FORMAT: u32 = 5;
 /// The format that brought the lives of copies, the notes on them, and the tags of syncs.
 pub const LIVES_FORMAT: u32 = 6;
+/// From this format on, old data is not kept for the snapshots that were taken while its file was in the trash.
+pub const GAPS_FORMAT: u32 = 6;
 
 /// An object server and its store.
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -182,6 +182,7 @@ impl<S: Store> Namespace<S> {
                 let empty = Saved::empty(key, earlier.max(shorter), until, shared.scope);
                 added.push(Saved { bytes, value, ..empty });
             }
+            added = read_all(added.into_iter().map(|saved| self.with_gaps(saved)))?;
         }
         let (closed, _, mut batch) = self.attempt(now_ns(), |change| {
             let Some(handle) = &chunks.handle else { return Ok(true) };

@@ -87,7 +87,7 @@ impl<S: Store> Namespace<S> {
             if let Some(saved) = saved.filter(|saved| saved.until == id) {
                 bytes += saved.value.as_ref().map_or(0, Vec::len)
                     + if saved.key.starts_with(saved::OBJECTS) { PURGE_BYTES_MAX } else { 0 };
-                match self.latest_snapshot(saved.scope, id).filter(|until| *until > saved.after) {
+                match self.latest_needing(&saved) {
                     Some(until) => added.push(Saved { until, ..saved.clone() }),
                     None => unused.push(saved.clone()),
                 }

@@ -102,7 +102,7 @@ impl<S: Store> Namespace<S> {
             (previous, Some(inode)) if !inode.is_retained => {
                 let after = previous.map_or(SnapshotId::NONE, |previous| previous.until);
                 let value = Some(inode.encode_to_vec());
-                (Vec::new(), Saved { key, after, until: id, scope: Scope::of(&inode), bytes: 0, value })
+                (Vec::new(), Saved { value, ..Saved::empty(key, after, id, Scope::of(&inode)) })
             }
             _ => return Ok(()),
         };

@@ -444,6 +444,29 @@ fn no_restore_takes_a_file_out_of_a_quota_that_has_one_of_its_names() {
 }
 
 #[test]
+fn old_data_is_not_kept_for_a_snapshot_that_was_taken_while_its_file_was_in_the_trash() {
+    let cluster = cluster!(2);
+    cluster.ok(
+        1,
+        "set -e; mkdir /ssi/a; cd /ssi/a; ssi fs config --trash 1d; ssi fs quota set --dir .
+         head -c 2M /dev/urandom | tee ../expected removed > changed; ssi fs snapshot create . before
+         rm removed changed; ssi fs snapshot create . between; for f in removed changed; do ssi fs trash restore $f; done
+         ssi fs snapshot create . after; ssi fs snapshot create /ssi outer; : > changed; rm removed; ssi fs trash empty .",
+    );
+    await_charges(&cluster, &[("a", 4)]);
+    let compare = |place| {
+        cluster.ok(2, &format!("cd /ssi; cmp expected {place}/removed && cmp expected {place}/changed"))
+    };
+    cluster.ok(1, "ssi fs snapshot remove /ssi/a after");
+    compare("a/.snapshots/before");
+    await_charges(&cluster, &[("a", 4)]);
+    cluster.ok(1, "ssi fs snapshot remove /ssi/a before");
+    await_charges(&cluster, &[("a", 0)]);
+    compare(".snapshots/outer/a");
+    cluster.ok(1, "ssi fs snapshot remove /ssi outer && ssi fs check");
+}
+
+#[test]
 fn old_data_stays_with_its_snapshots_directory_when_the_file_is_restored_elsewhere() {
     let cluster = cluster!(2);
     cluster.ok(
