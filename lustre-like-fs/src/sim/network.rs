@@ -1,12 +1,14 @@
 //! Daemons that can be killed and paused, and the paths between them. As on the fabric, requests of one priority start in order,
 //! and run to their end also if the caller has gone.
 
+use crate::rpc::{MetadataRequest, MetadataResponse, ObjectRequest, ObjectResponse};
 use base::{NodeId, Prng};
 use fabric::{CallTarget, Error, Message, Peer, Priority, Reply, Role, Service, ServiceId, TimeoutStage};
 use futures_util::FutureExt;
 use membership::View;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,6 +20,19 @@ use tokio::time::sleep;
 use tracing::Instrument;
 
 const LARGE_BYTES: usize = 1_400;
+
+/// A message of an object store or of the leader, for the log.
+fn show<Object, Metadata>(id: ServiceId, message: &Message) -> String
+where
+    Object: prost::Message + Default + Debug,
+    Metadata: prost::Message + Default + Debug,
+{
+    match id {
+        fabric::service::OBJECTS => format!("{:?}", Object::decode(message.head.clone())),
+        fabric::service::METADATA => format!("{:?}", Metadata::decode(message.head.clone())),
+        _ => format!("{id:?}"),
+    }
+}
 
 /// A request is sent this much later, so that others overtake it.
 pub struct Delay {
@@ -228,6 +243,7 @@ impl Link {
         }
         let Some(server) = network.0.lock().daemons.get(&to).cloned() else { return };
         let Some(service) = server.daemon.lock().services.get(&id.0).cloned() else { return };
+        tracing::trace!("{from} asks {to}: {}", show::<ObjectRequest, MetadataRequest>(id, &message));
         let handler = server.spawn_task(async move {
             match service.handle(Peer { node: from, role: Role::Data }, message) {
                 Reply::Now(reply) => reply,
@@ -240,6 +256,7 @@ impl Link {
         if network.carry(to, from, reply.as_ref().unwrap_or(&Message::default()), || done.is_closed()).await
             && let Ok(reply) = reply
         {
+            tracing::trace!("{to} answers {from}: {}", show::<ObjectResponse, MetadataResponse>(id, &reply));
             let _ = done.send(reply);
         }
     }
