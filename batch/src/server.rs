@@ -157,7 +157,7 @@ impl Server {
         }
         match request.operation {
             Some(Operation::NextStep(step)) if step.node == self.router.0.context().node.0 => {
-                return slurm::next_step(&self.shares.entry(JobNumber(request.job)), step);
+                return slurm::next_step(&self.router, &self.shares.entry(JobNumber(request.job)), step);
             }
             Some(Operation::NextStep(step)) => {
                 return slurm::ask_first_node(&self.router, &request, step).await;
@@ -198,7 +198,7 @@ impl Server {
                 return Reply { timed, ..shares.measure().await };
             }
             Operation::Environment(run) => return interactive::environment(&shares.entry(number), run),
-            Operation::NextStep(step) => return slurm::next_step(&shares.entry(number), step),
+            Operation::NextStep(step) => return slurm::next_step(&self.router, &shares.entry(number), step),
             _ => {}
         }
         Reply::default()

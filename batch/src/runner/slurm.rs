@@ -28,11 +28,20 @@ pub fn path(job: &Job, options: &SlurmOptions, pattern: &[u8]) -> OsString {
         .expand(pattern)
 }
 
+/// Gives an exclusive job all CPUs of its nodes, which may be larger than those that its submission has counted on.
+pub fn with_usable_cpus(mut job: Job, view: &View) -> Job {
+    for slot in job.slots.iter_mut().filter(|_| job.exclusive) {
+        slot.cores = view.node(NodeId(slot.node)).map_or(0, |node| node.cpus).max(slot.cores);
+    }
+    job
+}
+
 /// Adds what was unknown at the submission, or may have been altered since. Other kinds of job stay as they are.
 pub fn describe_run(Submission { job, payload }: &mut Submission, view: &View) {
-    let (Some(options), Some(first)) = (SlurmOptions::of(&payload.env), job.slots.first()) else { return };
+    let Some(options) = SlurmOptions::of(&payload.env) else { return };
+    let job = with_usable_cpus(job.clone(), view);
+    let Some(first) = job.slots.first() else { return };
     let node = |slot: &NodeAllocation| view.node(NodeId(slot.node));
-    let cpus = |slot| node(slot).filter(|_| job.exclusive).map_or(0, |node| node.cpus).max(slot.cores);
     let names = Vec::from_iter(job.slots.iter().map(|slot| node(slot).map_or("", |node| &node.name)));
     let states_tasks = payload.env.iter().any(|pair| pair.starts_with(b"SLURM_NTASKS="));
     let mut set = |names: &[&str], value: &dyn std::fmt::Display| {
@@ -45,8 +54,8 @@ pub fn describe_run(Submission { job, payload }: &mut Submission, view: &View) {
     set(&["JOB_NODELIST", "NODELIST"], &hostlist::compress(&names));
     set(&["JOB_NUM_NODES", "NNODES"], &names.len());
     set(&["TASKS_PER_NODE"], &hostlist::counts(job.slots.iter().map(|slot| slot.ranks)));
-    set(&["JOB_CPUS_PER_NODE"], &hostlist::counts(job.slots.iter().map(cpus)));
-    set(&["CPUS_ON_NODE"], &cpus(first));
+    set(&["JOB_CPUS_PER_NODE"], &hostlist::counts(job.slots.iter().map(|slot| slot.cores)));
+    set(&["CPUS_ON_NODE"], &first.cores);
     set(&["PROCID", "LOCALID", "NODEID", "GTIDS"], &0);
     set(&["JOB_START_TIME"], &job.started.unwrap_or(0));
     if let Some((start, limit)) = job.started.zip(job.walltime) {

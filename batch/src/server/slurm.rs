@@ -3,6 +3,7 @@
 use super::router::{Router, is_lost};
 use super::spool::SpoolDirectory;
 use crate::job::SlurmOptions;
+use crate::runner::slurm::with_usable_cpus;
 use crate::wire::{Reply, Request, StepRequest};
 use base::NodeId;
 use parking_lot::Mutex;
@@ -24,12 +25,12 @@ fn count_step(entry: &SpoolDirectory) -> std::io::Result<u64> {
 }
 
 /// The reply to `NextStep`, on the job's first node.
-pub fn next_step(entry: &SpoolDirectory, request: StepRequest) -> Reply {
+pub fn next_step(router: &Router, entry: &SpoolDirectory, request: StepRequest) -> Reply {
     let job =
         entry.run().map(|run| run.submission.job).filter(|job| job.uid == request.uid && entry.has_started());
     let Some(job) = job else { return Reply::refusal("the job has ended, or is not yours") };
     match count_step(entry) {
-        Ok(step) => Reply { step, jobs: vec![job], ..Reply::default() },
+        Ok(step) => Reply { step, jobs: vec![with_usable_cpus(job, &router.view())], ..Reply::default() },
         Err(error) => Reply::refusal(format!("cannot count the job's steps: {error}")),
     }
 }

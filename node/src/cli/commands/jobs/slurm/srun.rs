@@ -12,7 +12,7 @@ use admin::SocketPaths;
 use batch::slurm::step::{DEFAULTS, Demand, Layout, SETTINGS};
 use batch::slurm::table::RUN;
 use batch::slurm::{LINKS_DIRECTORY, Options, Problem, has_classes};
-use batch::{Job, JobNumber, NodeAllocation};
+use batch::{Job, JobNumber};
 use launcher::allocation::Allocation;
 use launcher::hosts::Resolver;
 use launcher::registry;
@@ -99,14 +99,9 @@ fn in_job(
     let allocation =
         Allocation::from_environment(&mut resolver)?.expect("a job of the queue has a node file");
     let (number, job) = crate::client::jobs::connect(sockets)?.next_step(id, allocation.hosts[0].node)?;
-    let with_all_cpus = |slot: &NodeAllocation| {
-        let whole = table.node(base::NodeId(slot.node)).filter(|_| job.exclusive).map_or(0, |node| node.cpus);
-        NodeAllocation { cores: slot.cores.max(whole), ..slot.clone() }
-    };
     let mut defaults = Options::default();
     arguments::apply_variables(&mut defaults, DEFAULTS)?;
-    let demand =
-        Demand::new(&mut options, &defaults, job.slots.iter().map(with_all_cpus).collect(), &mut resolver)?;
+    let demand = Demand::new(&mut options, &defaults, job.slots.clone(), &mut resolver)?;
     if !arguments.is_in_new_job {
         check_step(&options, &arguments, &job)?;
     }
