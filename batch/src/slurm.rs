@@ -18,6 +18,7 @@ pub mod values;
 pub use crate::allocation::has_classes;
 pub use crate::job::SlurmOptions;
 pub use crate::pattern::Writer;
+pub use crate::wiki::tasks::MAUI_REFUSAL;
 pub use directives::BatchScript;
 pub use error::{Error, Problem};
 pub use options::{Options, PARTITION};

@@ -1,7 +1,8 @@
 //! Turns Slurm's counts of nodes, tasks and CPUs into the queue's chunks.
 //!
 //! A job that only counts tasks gets a chunk for each, on any nodes. One that says anything about its nodes gets a
-//! chunk for each node, so its number of nodes is fixed here: the fewest on which it fits if the cluster is idle.
+//! chunk for each node, so its number of nodes is fixed here: the fewest on which it fits if the cluster is idle. As on
+//! an idle cluster under Slurm, its first nodes are filled, and each of the others gets at least one task.
 
 use super::error::{Error, Problem};
 use super::options::{Memory, Options};
@@ -48,6 +49,13 @@ pub(super) fn named_nodes(
 /// The part of `total` that falls to one of `parts`, of which the first get the remainder.
 fn even_share(total: u32, parts: u32, index: u32) -> u32 {
     total / parts + u32::from(index < total % parts)
+}
+
+/// The same if each part takes up to `most`, but leaves one for each later part.
+fn filling_share(total: u32, parts: u32, index: u32, most: u32) -> u32 {
+    let extra = most.saturating_sub(1);
+    u32::from(index < total)
+        + total.saturating_sub(parts).saturating_sub(index.saturating_mul(extra)).min(extra)
 }
 
 /// True if each set finds a node of its own. The sets are in descending order, and each takes the smallest node.
@@ -118,6 +126,36 @@ impl Options {
         (0..count).map(set).collect()
     }
 
+    /// Moves the tasks and GPUs of the `even` sets to the first ones, as far as the smallest suitable node allows.
+    /// `None` if they must stay even.
+    fn fill_first(&self, even: &[Set], nodes: &[&Node]) -> Option<Vec<Set>> {
+        let (count, tasks) =
+            (even.len() as u32, even.iter().fold(0, |sum, set| set.tasks.saturating_add(sum)));
+        let gpus = if self.gpus > tasks.saturating_mul(self.gpus_per_task) { self.gpus } else { 0 };
+        if self.spreads
+            || self.job.exclusive
+            || self.overcommit
+            || self.min_cpus + self.cpus_per_gpu > 0
+            || gpus > 0 && self.gpus_per_task + self.gpus_per_node > 0
+        {
+            return None;
+        }
+        let is_suitable = |node: &&Node| even.iter().any(|set| Set { node: set.node, ..even[0] }.fits(node));
+        let suitable = Vec::from_iter(nodes.iter().copied().filter(is_suitable));
+        let most_gpus = suitable.iter().map(|node| gpus_of(node)).min()?;
+        let fits_everywhere = |tasks: &u32| {
+            let set = self.set_for(None, *tasks, 0, nodes);
+            suitable.iter().all(|node| set.fits(node))
+        };
+        let most =
+            (even[0].tasks..=self.tasks_per_node.unwrap_or(tasks)).take_while(fits_everywhere).last()?;
+        let filled = Vec::from_iter(even.iter().zip(0..).map(|(set, index)| {
+            let share = |total, most| filling_share(total, count, index, most);
+            self.set_for(set.node, share(tasks, most), share(gpus, most_gpus), nodes)
+        }));
+        all_fit(&filled, nodes.into()).then_some(filled)
+    }
+
     /// The fewest and the most nodes that the options allow.
     pub(super) fn node_range(&mut self, named: u32) -> Result<(u32, u32), Error> {
         let (mut least, mut most) = self.nodes.unwrap_or((1, launcher::RANKS_MAX));
@@ -173,9 +211,10 @@ impl Options {
             let mut layouts =
                 (least..=most.min(nodes.len() as u32)).map(|count| self.sets_on(count, &named, &nodes));
             // The queue refuses a job that fits nowhere, and says what the cluster has.
-            layouts
-                .find(|sets| all_fit(sets, nodes.clone()))
-                .unwrap_or_else(|| self.sets_on(least, &named, &nodes))
+            layouts.find(|sets| all_fit(sets, nodes.clone())).map_or_else(
+                || self.sets_on(least, &named, &nodes),
+                |even| self.fill_first(&even, &nodes).unwrap_or(even),
+            )
         } else {
             vec![self.set_for(None, 1, 0, &nodes); self.tasks.unwrap_or(1) as usize]
         };

@@ -35,6 +35,8 @@ pub struct Options {
     pub cpus_per_task: Option<u32>,
     pub(super) min_cpus: u32,
     pub(super) overcommit: bool,
+    /// The nodes get equal numbers of tasks and of GPUs.
+    pub spreads: bool,
     pub(super) nodelist: String,
     pub(super) exclude: String,
     pub constraint: String,

@@ -58,7 +58,12 @@ fn counts_become_chunks() {
     // Each chunk has its count, tasks, CPUs, MiB and GPUs.
     for (words, scatter, wanted) in [
         ("ntasks=5 cpus-per-task=2 mem-per-cpu=10", false, vec![(5, 1, 2, 20, 0)]),
-        ("ntasks=5 mem=1G", true, vec![(1, 3, 3, 1_024, 0), (1, 2, 2, 1_024, 0)]),
+        ("ntasks=5 mem=1G", true, vec![(1, 4, 4, 1_024, 0), (1, 1, 1, 1_024, 0)]),
+        ("nodes=2 ntasks=4", true, vec![(1, 3, 3, 0, 0), (1, 1, 1, 0, 0)]),
+        ("nodes=3 ntasks=7", true, vec![(1, 4, 4, 0, 0), (1, 2, 2, 0, 0), (1, 1, 1, 0, 0)]),
+        ("nodes=2 ntasks=4 gpus-per-task=1", true, vec![(2, 2, 2, 0, 2)]),
+        ("nodes=2 ntasks=4 exclusive", true, vec![(2, 2, 4, 0, 2)]),
+        ("nodes=2 ntasks=4 mincpus=2", true, vec![(2, 2, 2, 0, 0)]),
         ("nodes=2-3", true, vec![(2, 1, 1, 0, 0)]),
         ("nodes=3 ntasks=2", true, vec![(2, 1, 1, 0, 0)]),
         ("ntasks=6 ntasks-per-node=2 gres=gpu:1", true, vec![(3, 2, 2, 0, 1)]),
@@ -181,6 +186,13 @@ proptest! {
             let job = submit(&format!("{}={value}", option.name));
             prop_assert!(job.iter().all(|own| own.job.cores() > 0 && own.job.ranks() > 0));
         }
+    }
+
+    #[test]
+    fn filling_keeps_the_totals(nodes in 1..4u32, tasks in 3..14u32, gpus in 0..8u32, more in "(mem=0|nodelist=n2)?") {
+        let job = submit(&format!("nodes={nodes} ntasks={tasks} gpus={gpus} {more}")).unwrap().job;
+        let sets: u32 = job.chunks.iter().map(|chunk| chunk.count).sum();
+        prop_assert_eq!((sets, job.ranks(), job.gpus()), (nodes, tasks, gpus));
     }
 
     #[test]

@@ -12,16 +12,20 @@ pub const DISK_PER_GPU: u64 = 10_000;
 /// More than the disk that is reported for a node without GPUs.
 const DISK_MIN: u64 = 2;
 
+/// The beginning of each message of [`Unsupported`], by which a client recognises it.
+pub const MAUI_REFUSAL: &str = "Maui ";
+
 /// A request that the queue's own scheduler could serve, but that cannot be put to Maui.
 #[derive(Debug, thiserror::Error)]
 pub enum Unsupported {
     #[error(
-        "Maui cannot schedule chunks that differ in their GPUs per core; make them alike, or add -l place=excl"
+        "{MAUI_REFUSAL}cannot schedule chunks that differ in their GPUs per core; \
+         make them alike, or add -l place=excl (for sbatch, --exclusive)"
     )]
     UnevenGpus,
     #[error(
-        "Maui reserves the same memory for each core of a job, here {0} MiB, and the nodes do not have that much; \
-         ask for less, or add -l place=excl"
+        "{MAUI_REFUSAL}reserves the same memory for each core of a job, here {0} MiB, and the nodes do not have that \
+         much; ask for less, or add -l place=excl (for sbatch, --exclusive)"
     )]
     Memory(u64),
 }

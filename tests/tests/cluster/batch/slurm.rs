@@ -149,6 +149,18 @@ fn a_step_sees_the_gpus_that_it_asks_for() {
 }
 
 #[test]
+fn the_first_node_is_filled_unless_maui_could_not_schedule_that() {
+    let cluster = &cluster!(2, "--cpus", "4");
+    assert_eq!(ok(cluster, "srun -N2 -n4 hostname </dev/null | sort | uniq -c | xargs"), "3 node1 1 node2");
+    batch::Client::connect(&cluster.node_dir(1).join("run/admin.sock"))
+        .unwrap()
+        .set_external_scheduler(true)
+        .unwrap();
+    ok(cluster, "sbatch -N2 -n4 --mem=0 -o out --wrap 'echo $SLURM_TASKS_PER_NODE'; ssi wikid --release");
+    wait_for_output(cluster, "cat out", "2(x2)");
+}
+
+#[test]
 fn listings_follow_the_jobs_and_their_dependencies() {
     let cluster = &cluster!(1, "--cpus", "2");
     let submit =

@@ -9,8 +9,8 @@ use crate::{Error, note, say};
 use admin::SocketPaths;
 use admin::wire::View;
 use batch::slurm::table::{ALLOC, BATCH};
-use batch::slurm::{BatchScript, Options, Problem, SlurmOptions, Submitter};
-use batch::{Id, Submission, Subscript};
+use batch::slurm::{BatchScript, MAUI_REFUSAL, Options, Problem, SlurmOptions, Submitter};
+use batch::{Id, JobNumber, Subscript};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -26,14 +26,14 @@ pub fn name_after(options: &mut Options, path: &OsStr) {
     }
 }
 
-/// Makes the submission, and prints the warnings of `command`.
-fn prepare(
+/// Queues the job, and prints the warnings of `command`.
+fn submit(
     command: &str,
     sockets: &SocketPaths,
     options: &mut Options,
     script: Vec<u8>,
     run: SlurmOptions,
-) -> Result<(View, Submission), Error> {
+) -> Result<(View, batch::Client, JobNumber), Error> {
     let (table, local) = crate::client::view(sockets)?;
     let umask = rustix::process::umask(rustix::fs::Mode::RWXO);
     rustix::process::umask(umask);
@@ -45,11 +45,22 @@ fn prepare(
         env: crate::daemon::view::environment::inherited(sockets),
         umask: umask.bits(),
     };
-    let mut submission = options.submission(script, run, &submitter)?;
+    let mut submission = options.submission(script.clone(), run.clone(), &submitter)?;
     options.warnings.iter().for_each(|warning| note!("{command}: warning: {warning}"));
     submitted::add_view_defaults(&mut submission);
     submitted::warn_of_local_output(sockets, &table, &submission);
-    Ok((table, submission))
+    let mut queue = connect(sockets)?;
+    let number = match queue.submit(submission) {
+        // Maui needs the same memory and GPUs for each CPU, which an even layout may have.
+        Err(launcher::rpc::Error::Refused(reason)) if reason.starts_with(MAUI_REFUSAL) => {
+            options.spreads = true;
+            let mut even = options.submission(script, run, &submitter)?;
+            submitted::add_view_defaults(&mut even);
+            queue.submit(even)
+        }
+        outcome => outcome,
+    }?;
+    Ok((table, queue, number))
 }
 
 pub fn sbatch(sockets: &SocketPaths, Arguments { given, words, .. }: &Arguments<BATCH>) -> CommandResult {
@@ -114,9 +125,9 @@ pub fn submit_script(
         limits: SlurmOptions::own_limits(),
         ..SlurmOptions::default()
     };
-    let (_, submission) = prepare("sbatch", sockets, &mut options, script.text, run)?;
-    let subscript = if submission.job.array.is_some() { Subscript::All } else { Subscript::None };
-    let id = Id { number: connect(sockets)?.submit(submission)?, subscript };
+    let (_, _, number) = submit("sbatch", sockets, &mut options, script.text, run)?;
+    let subscript = if options.job.array.is_some() { Subscript::All } else { Subscript::None };
+    let id = Id { number, subscript };
     print_id(id, &options)?;
     if options.wait { wait(sockets, id) } else { Ok(0) }
 }
@@ -157,9 +168,7 @@ pub fn allocate(
     }
     options.job.interactive = true;
     (options.input, options.output, options.error) = (None, Some("/dev/null".into()), None);
-    let (table, submission) =
-        prepare(caller.name(), sockets, &mut options, "#!/bin/sh".into(), SlurmOptions::default())?;
-    let mut queue = connect(sockets)?;
-    let id = queue.submit(submission)?;
+    let (table, queue, id) =
+        submit(caller.name(), sockets, &mut options, "#!/bin/sh".into(), SlurmOptions::default())?;
     interactive::run(sockets, &table, queue, id, command, caller)
 }
