@@ -1,9 +1,10 @@
-//! Translates Slurm's words into the queue's requests. Does no I/O beyond reading a script.
+//! Translates Slurm's words into the queue's requests. Does no I/O beyond reading a script and taking a [`claim`].
 //!
 //! [`table`] lists the options of `sbatch`, `salloc` and `srun`, and [`Options`] collects their values. From those come
 //! a [`crate::Submission`], or the layout of a [`step`]. [`mod@format`] has the column formats of the listing commands.
 
 mod chunks;
+pub mod claim;
 mod directives;
 mod error;
 pub mod format;

@@ -199,8 +199,19 @@ impl LaunchSpec {
             stdin => plan.stdin_to_all = stdin == StdinTarget::All && !self.dry_run,
         }
         let nodes = plan.set_apps(&self.apps, &here.cwd)?;
-        for (node, cpus) in plan.nodes.iter_mut().zip(self.step.iter().flat_map(|step| &step.cpus_on_nodes)) {
-            node.env.push(format!("SLURM_CPUS_ON_NODE={cpus}"));
+        if let Some(step) = &self.step {
+            for ((node, cpus), &gpus) in
+                plan.nodes.iter_mut().zip(&step.cpus_on_nodes).zip(&step.gpus_on_nodes)
+            {
+                node.env.push(format!("SLURM_CPUS_ON_NODE={cpus}"));
+                // A bare name removes the variable.
+                node.env.push(if gpus > 0 {
+                    format!("SLURM_GPUS_ON_NODE={gpus}")
+                } else {
+                    "SLURM_GPUS_ON_NODE".into()
+                });
+                node.shared_gpus = if step.has_own_gpus { gpus } else { 0 };
+            }
         }
         Ok((plan, nodes))
     }

@@ -194,6 +194,9 @@ pub struct PlanNode {
     /// The pairs that replace those of the same names in `env` once the agent has joined.
     #[prost(string, repeated, tag = "6")]
     pub step_env: Vec<String>,
+    /// How many of the job's GPUs the local ranks share, unless each has its own; 0: all.
+    #[prost(uint32, tag = "7")]
+    pub shared_gpus: u32,
 }
 
 /// One program of a [`LaunchPlan`], and the ranks that run it.

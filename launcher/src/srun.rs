@@ -12,6 +12,10 @@ pub struct Step {
     pub cpus_per_task: u32,
     /// The value of `SLURM_CPUS_ON_NODE` on each node, in the order of the nodes' first tasks.
     pub cpus_on_nodes: Vec<u32>,
+    /// The same for `SLURM_GPUS_ON_NODE`.
+    pub gpus_on_nodes: Vec<u32>,
+    /// The tasks see only that many of the job's GPUs.
+    pub has_own_gpus: bool,
     /// The tasks run unbound on a node that cannot bind them.
     pub is_binding_optional: bool,
     /// The file of each task's stdout and stderr, for the streams that have a pattern in the launch.

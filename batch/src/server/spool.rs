@@ -238,6 +238,9 @@ impl SpoolDirectory {
     pub fn spawn_runner(&self, assignment: &JobAssignment) -> io::Result<Child> {
         let Submission { job, payload } = &assignment.submission;
         self.write("script", &payload.script, Some(job.uid))?;
+        if crate::job::SlurmOptions::of(&payload.env).is_some() {
+            self.write(crate::slurm::claim::FILE, b"", Some(job.uid))?;
+        }
         if job.truncates {
             self.write(runner::TRUNCATED_FILE, b"", Some(job.uid))?;
         }

@@ -48,7 +48,7 @@ pub struct Options {
     pub(super) gpu_class: String,
     pub(super) task_per_gpu: bool,
     pub(super) cpus_per_gpu: u32,
-    pub(super) unbound_gpus: bool,
+    pub unbound_gpus: bool,
     pub(super) singleton: bool,
     pub(super) comment: String,
     pub(super) relative: usize,

@@ -1,12 +1,13 @@
+use super::claim::Claim;
 use super::format::{Field, Format};
-use super::step::Demand;
+use super::step::{Amount, Demand, Free};
 use super::*;
 use crate::{NodeAllocation, Submission, clock};
 use admin::wire::{Node, View};
 use base::NodeId;
 use launcher::hosts::Resolver;
 use proptest::prelude::*;
-use std::collections::BTreeMap;
+use std::os::fd::AsRawFd;
 
 /// Three nodes with four CPUs, 8 GiB and two GPUs each.
 fn view() -> View {
@@ -127,16 +128,50 @@ fn a_step_takes_free_cpus_or_waits() {
         ("exclude=n2", 0, "1133"),
         ("ntasks=1", 3, "1"),
         ("ntasks=1", 4, "2"),
-        ("ntasks=1 gpus=1", 3, "2"),
+        ("ntasks=1 gpus=1", 3, "1"),
+        ("ntasks=1 gpus=2", 3, "2"),
         ("", 4, ""),
     ] {
-        let layout = step(words).unwrap().lay_out(&BTreeMap::from([(1, used)]));
+        let layout =
+            step(words).unwrap().lay_out(&Free { nodes: [(1, Amount { cpus: 4 - used, gpus: 1 })].into() });
         let nodes =
             layout.iter().flat_map(|own| own.tasks.iter().map(|index| own.nodes[*index].node.to_string()));
         assert_eq!(String::from_iter(nodes), wanted, "{words}");
     }
     for words in ["ntasks=13", "nodes=4", "cpus-per-task=3", "gpus-per-task=2", "relative=3"] {
         assert!(step(words).unwrap_err().to_string().contains("more than the job has"), "{words}");
+    }
+}
+
+#[test]
+fn a_step_of_an_exclusive_job_gets_the_gpus_that_were_requested() {
+    for (of_job, of_step, wanted) in [
+        ("", "", [4, 4]),
+        ("gpus=4", "", [3, 1]),
+        ("gpus=6", "", [4, 2]),
+        ("gres=gpu:1", "", [1, 1]),
+        ("gres=gpu:1", "ntasks=6 gres=gpu:2", [2, 2]),
+    ] {
+        let slots =
+            [1, 2].map(|node| NodeAllocation { node, cores: 4, gpus: 4, ..NodeAllocation::default() });
+        let (mut own, defaults) = (options(of_step).unwrap(), options(of_job).unwrap());
+        let demand = Demand::new(&mut own, &defaults, slots.into(), &mut Resolver::new(&view(), NodeId(1)));
+        let layout = demand.unwrap().lay_out(&Free::default()).unwrap();
+        assert_eq!(Vec::from_iter(layout.nodes.iter().map(|node| node.gpus)), wanted, "{of_job} {of_step}");
+    }
+}
+
+#[test]
+fn simultaneous_steps_claim_each_cpu_and_gpu_once() {
+    for (words, wanted) in
+        [("ntasks=1", 12), ("ntasks=1 cpus-per-task=3", 3), ("ntasks=1 gpus=1", 6), ("overlap", 16)]
+    {
+        let file = rustix::fs::memfd_create("claims", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
+        let (path, demand) = (format!("/proc/self/fd/{}", file.as_raw_fd()), step(words).unwrap());
+        let take = || Claim::take(path.as_ref(), &demand).unwrap();
+        let claims =
+            std::thread::scope(|scope| [(); 16].map(|()| scope.spawn(take)).map(|own| own.join().unwrap()));
+        assert_eq!(claims.iter().flatten().count(), wanted, "{words}");
     }
 }
 
@@ -200,7 +235,7 @@ proptest! {
         words in "((nodes|ntasks|ntasks-per-node|cpus-per-task|gpus|gpus-per-task|relative)=[1-4] ){0,3}"
     ) {
         if let Ok(demand) = step(&words) {
-            let layout = demand.lay_out(&BTreeMap::new()).unwrap();
+            let layout = demand.lay_out(&Free::default()).unwrap();
             prop_assert!(options(&words).unwrap().tasks.is_none_or(|tasks| tasks as usize == layout.tasks.len()));
             prop_assert!(layout.nodes.iter().all(|node| (1..=4).contains(&(node.ranks * demand.occupied_by_task()))));
         }

@@ -44,12 +44,16 @@ impl RankGpus {
         if !is_in_queue && !names_gpus(&own) {
             own.extend(read(&Path::new("/run/ssi/admin").join(gpus::FILE))?);
         }
-        if each == 0 {
-            return Ok(RankGpus { shared: gpus::count(&own, vendor), ..RankGpus::default() });
+        let (present, shared) = (gpus::count(&own, vendor), plan.nodes[node as usize].shared_gpus as usize);
+        if each == 0 && !(1..present).contains(&shared) {
+            return Ok(RankGpus { shared: present, ..RankGpus::default() });
         }
         let mut claims = Vec::new();
         let reserve = |gpu: &str| claim(&format!("gpu/{gpu}")).map(|claim| claims.push(claim)).is_some();
-        let pairs = gpus::divide(&own, vendor, ranks.len(), each, reserve)?;
+        let pairs = match each {
+            0 => vec![gpus::divide(&own, vendor, 1, shared, reserve)?.concat(); ranks.len()],
+            _ => gpus::divide(&own, vendor, ranks.len(), each, reserve)?,
+        };
         Ok(RankGpus { pairs, shared: 0, _claims: claims })
     }
 

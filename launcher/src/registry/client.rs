@@ -49,28 +49,15 @@ impl Client {
         if allocation.job.is_empty() {
             return Ok(BTreeMap::new());
         }
-        if let Ok(reply) = self.request_turn(allocation, launch) {
+        let nodes: BTreeSet<u32> = allocation.hosts.iter().map(|host| host.node.0).collect();
+        let turn =
+            LaunchLockRequest { batch_job: allocation.job.clone(), nodes: Vec::from_iter(nodes), launch };
+        if let Ok(reply) = self.call(Operation::TakeTurn(turn)) {
             return Ok(reply.cores);
         }
         // A daemon of an older release closes the connection on this request, so reconnect.
         *self = Client::connect(socket)?;
         Ok(BTreeMap::new())
-    }
-
-    /// Connects for a step, and takes its job's launch lock. Also returns the cores that the job's launches occupy, by
-    /// node. `None` while those are unknown, as during a restart of the daemon.
-    #[doc(hidden)]
-    pub fn for_step(socket: &Path, allocation: &Allocation) -> Option<(Client, BTreeMap<u32, u64>)> {
-        let mut client = Client::connect(socket).ok()?;
-        let reply = client.request_turn(allocation, None).ok().filter(|reply| !reply.is_partial)?;
-        Some((client, reply.cores))
-    }
-
-    fn request_turn(&mut self, allocation: &Allocation, launch: Option<u64>) -> Result<Reply, Error> {
-        let nodes: BTreeSet<u32> = allocation.hosts.iter().map(|host| host.node.0).collect();
-        let turn =
-            LaunchLockRequest { batch_job: allocation.job.clone(), nodes: Vec::from_iter(nodes), launch };
-        self.call(Operation::TakeTurn(turn))
     }
 
     fn call(&mut self, operation: Operation) -> Result<Reply, Error> {

@@ -29,8 +29,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a launch waits for an earlier launch of the same batch job to register. That launch may have been stopped.
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 const TURN_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long the running launches have to register with a new daemon. They try ten times meanwhile.
-const RECOVERY_TIME: Duration = Duration::from_secs(2);
 const REQUEST_BYTES_MAX: usize = 512 << 10;
 const LISTING_BYTES_MAX: usize = 3 << 20;
 const CONNECTIONS_PER_USER_MAX: usize = 1_024;
@@ -93,7 +91,6 @@ pub struct Registry {
     turns: Mutex<LaunchLocks>,
     holders: Mutex<TurnHolders>,
     serials: AtomicU64,
-    started: Instant,
 }
 
 impl Registry {
@@ -110,7 +107,6 @@ impl Registry {
             turns,
             holders,
             serials,
-            started: Instant::now(),
         });
         let (for_peers, for_commands) = (registry.clone(), registry.clone());
         context.serve(numbers::JOBS, move |from, request: Request| {
@@ -194,7 +190,9 @@ impl Registry {
                 entry.turn = None;
                 None
             }
-            Operation::TakeTurn(turn) => Some(self.take_turn(key, peer.uid(), turn).await),
+            Operation::TakeTurn(turn) => {
+                Some(Reply { cores: self.take_turn(key, peer.uid(), turn).await, ..Reply::default() })
+            }
             Operation::Query(query) => {
                 let uid = if is_administrator(peer.uid()) { query.uid } else { Some(peer.uid()) };
                 Some(Reply { listing: Some(self.query(Query { uid, ..query }).await), ..Reply::default() })
@@ -221,7 +219,7 @@ impl Registry {
         key: usize,
         uid: u32,
         LaunchLockRequest { batch_job, nodes, launch: own }: LaunchLockRequest,
-    ) -> Reply {
+    ) -> CoresByNode {
         let lock = {
             let (mut turns, name) = (self.turns.lock(), (uid, batch_job.clone()));
             turns.retain(|_, lock| lock.strong_count() > 0);
@@ -244,18 +242,17 @@ impl Registry {
             turn
         };
         let turn = tokio::time::timeout(TURN_TIMEOUT, take).await.ok();
-        let is_early = self.started.elapsed() < RECOVERY_TIME;
         self.entries.lock()[key].turn = turn;
         let query = Query { uid: Some(uid), id: Some(batch_job), control: None };
-        let JobListing { jobs: launches, incomplete } =
-            self.query_on(query, |node| node == self.context.node || nodes.contains(&node.0)).await;
+        let launches =
+            self.query_on(query, |node| node == self.context.node || nodes.contains(&node.0)).await.jobs;
         let shares = launches
             .iter()
             .filter(|launch| !launch.is_batch_script && Some(launch.id) != own)
             .flat_map(|launch| &launch.shares);
         let mut cores = CoresByNode::new();
         add(&mut cores, shares.map(|share| (share.node, share.cores.into())));
-        Reply { cores, is_partial: is_early || !incomplete.is_empty(), ..Reply::default() }
+        cores
     }
 
     fn decide_claim(&self, from: NodeId, TurnClaim { uid, batch_job, serial, returns }: TurnClaim) -> Reply {

@@ -209,7 +209,4 @@ pub struct Reply {
     /// Another launch has the turn.
     #[prost(bool, tag = "131")]
     pub is_taken: bool,
-    /// `cores` may lack launches, because a node has not replied or this daemon has just started.
-    #[prost(bool, tag = "132")]
-    pub is_partial: bool,
 }

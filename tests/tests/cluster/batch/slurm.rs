@@ -137,6 +137,28 @@ fn waiting_steps_stay_in_line_across_a_restart_of_the_daemon() {
 }
 
 #[test]
+fn a_stopped_srun_on_another_node_keeps_its_cpus_across_restarts() {
+    let cluster = &cluster!(2);
+    write(cluster, "task", "touch busy; until [ -e go ]; do sleep 0.05; done; touch ended");
+    let script = r#"onnode 2 sh -c 'srun ./task & echo $! >pid; wait' &
+        until [ -e busy ] && [ -s pid ]; do sleep 0.05; done; onnode 2 sh -c 'kill -STOP $(cat pid)'; touch stopped
+        until [ -e restarted ]; do sleep 0.05; done
+        srun -n1 ls ended 2>err &
+        until grep -qs 'other steps\|ended' err; do sleep 0.05; done
+        touch go; onnode 2 sh -c 'kill -CONT $(cat pid)'; wait"#;
+    write(cluster, "job", script);
+    ok(cluster, "sbatch -N2 -o out -e log job");
+    wait_for_output(cluster, "ls stopped", "stopped");
+    for node in [1, 2] {
+        let mut reload = cluster.ssi_on(node);
+        reload.args(["node", "reload"]);
+        assert_eq!(ssi_tests::run(reload).code, 0);
+    }
+    wait_for_output(cluster, "touch restarted; sacct -n -j 1 -o State", "COMPLETED");
+    assert_eq!(ok(cluster, "cat out"), "ended");
+}
+
+#[test]
 fn a_step_sees_the_gpus_that_it_asks_for() {
     if !super::contains_jobs() {
         return println!("skipped: stand-ins for GPUs need root and cgroups");
@@ -146,6 +168,12 @@ fn a_step_sees_the_gpus_that_it_asks_for() {
         srun $step sh -c 'echo =$CUDA_VISIBLE_DEVICES' | sort; done";
     write(cluster, "job", script);
     assert_eq!(ok(cluster, "sbatch -QW -n2 --gres=gpu:2 -o out job; xargs <out"), "=0,1 =0 =1 =");
+    write(
+        cluster,
+        "job",
+        "for run in '' srun; do $run sh -c 'echo $SLURM_GPUS_ON_NODE:$CUDA_VISIBLE_DEVICES'; done",
+    );
+    assert_eq!(ok(cluster, "sbatch -QW -n2 --exclusive -G1 -o out job; xargs <out"), "2:0,1 1:0 1:0");
 }
 
 #[test]

@@ -8,6 +8,8 @@ use std::ffi::OsString;
 
 /// The hidden flag with which a lone `srun` calls itself in its new job.
 pub const IN_NEW_JOB: &str = "this-job-is-new";
+/// The hidden flag with which `srun` calls itself on its job's first node, to hold its CPUs.
+pub const AS_PROXY: &str = "this-is-a-proxy";
 const WORDS: &str = "words";
 /// clap reads `-K1` as `-K -1`, so these values are flags.
 const DIGITS: [&str; 2] = ["0", "1"];
@@ -30,6 +32,7 @@ pub struct Arguments<const COMMAND: u8> {
     /// The script or program, and its arguments.
     pub words: Vec<OsString>,
     pub is_in_new_job: bool,
+    pub is_proxy: bool,
 }
 
 fn definitions(command: u8) -> impl Iterator<Item = &'static Definition> {
@@ -64,7 +67,10 @@ impl<const COMMAND: u8> Args for Arguments<COMMAND> {
             command
                 .args(definitions(COMMAND).map(argument))
                 .args(
-                    digits.into_iter().chain([flag(IN_NEW_JOB).long(IN_NEW_JOB)]).filter(|_| COMMAND == RUN),
+                    digits
+                        .into_iter()
+                        .chain([IN_NEW_JOB, AS_PROXY].map(|name| flag(name).long(name)))
+                        .filter(|_| COMMAND == RUN),
                 )
                 .arg(words.num_args(1..).trailing_var_arg(true).value_parser(clap::value_parser!(OsString)))
         })
@@ -86,7 +92,7 @@ impl<const COMMAND: u8> FromArgMatches for Arguments<COMMAND> {
             DIGITS.into_iter().filter(|digit| has(digit)).map(|digit| ("kill-on-bad-exit", digit.into())),
         );
         let words = matches.get_many::<OsString>(WORDS).into_iter().flatten().cloned().collect();
-        Ok(Arguments { given, words, is_in_new_job: has(IN_NEW_JOB) })
+        Ok(Arguments { given, words, is_in_new_job: has(IN_NEW_JOB), is_proxy: has(AS_PROXY) })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

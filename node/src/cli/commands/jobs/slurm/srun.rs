@@ -1,28 +1,23 @@
-//! `srun`: finds the job of a step, or creates one, and waits until the step's CPUs are free.
+//! `srun`: finds the job of a step, or creates one, and runs the step in it.
 
 mod tasks;
+mod waiting;
 
 use super::arguments::{self, Arguments, IN_NEW_JOB};
 use super::sbatch;
 use crate::cli::commands::CommandResult;
 use crate::cli::commands::jobs::interactive::Caller;
-use crate::cli::commands::jobs::submitted::pause;
 use crate::{Error, note};
 use admin::SocketPaths;
-use batch::slurm::step::{DEFAULTS, Demand, Layout, SETTINGS};
+use batch::slurm::step::{DEFAULTS, Demand, SETTINGS};
 use batch::slurm::table::RUN;
 use batch::slurm::{LINKS_DIRECTORY, Options, Problem, has_classes};
 use batch::{Job, JobNumber};
 use launcher::allocation::Allocation;
 use launcher::hosts::Resolver;
-use launcher::registry;
 use std::ffi::OsString;
-use std::time::{Duration, Instant};
 use tasks::Tasks;
 
-const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// A step that has waited for this long says so.
-const NOTE_DELAY: Duration = Duration::from_secs(5);
 /// The options that only a whole job can have.
 const OF_JOBS: [&str; 4] = ["begin", "dependency", "hold", "signal"];
 
@@ -47,6 +42,7 @@ pub fn run(sockets: &SocketPaths, arguments: Arguments<RUN>) -> CommandResult {
             .into());
     }
     match own {
+        Some(number) if arguments.is_proxy => waiting::serve_as_proxy(JobNumber(number), options.quiet),
         Some(number) if arguments.is_in_new_job && !options.pty => {
             let outcome = in_job(sockets, JobNumber(number), options, arguments);
             let code = outcome.inspect_err(|error| note!("srun: {error}")).unwrap_or(1);
@@ -99,48 +95,24 @@ fn in_job(
     let allocation =
         Allocation::from_environment(&mut resolver)?.expect("a job of the queue has a node file");
     let (number, job) = crate::client::jobs::connect(sockets)?.next_step(id, allocation.hosts[0].node)?;
+    // A task that starts a step would wait for its own CPUs.
+    options.overlap |= std::env::var_os("SLURM_STEP_ID").is_some();
     let mut defaults = Options::default();
     arguments::apply_variables(&mut defaults, DEFAULTS)?;
     let demand = Demand::new(&mut options, &defaults, job.slots.clone(), &mut resolver)?;
     if !arguments.is_in_new_job {
         check_step(&options, &arguments, &job)?;
     }
-    // A task that starts a step would wait for its own CPUs.
-    options.overlap |= std::env::var_os("SLURM_STEP_ID").is_some();
-    let (layout, turn) = wait_for_cpus(sockets, &allocation, &demand, &options);
+    let (holder, free) = match job.slots[0].node {
+        first if first == local => waiting::here(id, &demand, options.quiet)?,
+        first => waiting::through_proxy(&table.name_of(first), &demand, options.quiet)?,
+    };
+    let layout = demand.lay_out(&free).expect("a claim is taken only for a step that fits");
     let tasks =
         Tasks { sockets, table: &table, job, number, options, demand, layout, command: arguments.words };
     if tasks.options.pty {
-        drop(turn);
+        drop(holder);
         return tasks.run_on_terminal();
     }
-    Ok(tasks.launch(allocation)?.run(&sockets.admin_socket(), Some(turn)))
-}
-
-/// The returned connection keeps the job's other launches from choosing CPUs until this one has registered its own.
-fn wait_for_cpus(
-    sockets: &SocketPaths,
-    allocation: &Allocation,
-    demand: &Demand,
-    options: &Options,
-) -> (Layout, registry::Client) {
-    let (socket, start, mut is_silent) = (sockets.admin_socket(), Instant::now(), options.quiet);
-    loop {
-        let reason = match registry::Client::for_step(&socket, allocation) {
-            Some((turn, used)) => {
-                match demand
-                    .lay_out(&used)
-                    .or_else(|| options.overlap.then(|| demand.lay_out(&Default::default()))?)
-                {
-                    Some(layout) => return (layout, turn),
-                    None => "CPUs that the job's other steps use; --overlap would share them",
-                }
-            }
-            None => "a reply from the ssid of each of the job's nodes",
-        };
-        if start.elapsed() > NOTE_DELAY && !std::mem::replace(&mut is_silent, true) {
-            note!("srun: waiting for {reason}");
-        }
-        pause(start, POLL_INTERVAL_MAX);
-    }
+    Ok(tasks.launch(allocation)?.run(&sockets.admin_socket(), None))
 }

@@ -152,10 +152,15 @@ impl Tasks<'_> {
             .map(|pattern| pattern.filter(|pattern| pattern != "all"));
         launch.timeout = options.job.walltime.map(Duration::from_secs);
         launch.kill_on_bad_exit = options.kill_on_bad_exit;
-        launch.gpus_per_rank = self.demand.gpus_per_task;
+        launch.gpus_per_rank = self.demand.gpus_per_task().filter(|_| !options.unbound_gpus);
         launch.step = Some(Step {
             cpus_per_task: if options.overlap { 0 } else { self.demand.occupied_by_task() },
             cpus_on_nodes: nodes.iter().map(|slot| self.cpus_on(slot)).collect(),
+            gpus_on_nodes: nodes
+                .iter()
+                .map(|slot| if options.without_gpus { 0 } else { slot.gpus })
+                .collect(),
+            has_own_gpus: self.demand.has_own_gpus(),
             is_binding_optional: options.cpu_bind.is_none(),
             files: launch
                 .output_files
