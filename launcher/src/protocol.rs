@@ -116,6 +116,9 @@ pub struct LaunchPlan {
     /// An agent that cannot bind its ranks leaves them unbound.
     #[prost(bool, tag = "29")]
     pub is_binding_optional: bool,
+    /// The launch is in a job of the queue that has Slurm's variables, so those must describe each rank.
+    #[prost(bool, tag = "30")]
+    pub is_of_sbatch: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -52,7 +52,7 @@ pub fn has_pmi1(plan: &LaunchPlan) -> bool {
 
 /// The environment that the local ranks of one program share. `added` does not override the user's settings.
 pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added: &[String]) -> Vec<CString> {
-    let PlanNode { env: of_node, threads, .. } = &plan.nodes[node as usize];
+    let PlanNode { name, env: of_node, threads, .. } = &plan.nodes[node as usize];
     let dropped: Vec<&str> = STALE
         .into_iter()
         .chain((!threads.is_empty()).then_some(THREADS))
@@ -70,10 +70,21 @@ pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added
         format!("OMPI_COMM_WORLD_LOCAL_SIZE={local_size}"),
     ];
     env.extend(ours.into_iter().filter(|pair| is_given(plan, pair)).map(Bytes::from));
-    if plan.is_step {
+    if plan.is_of_sbatch {
         let tasks = Vec::from_iter(plan.ranks_of(node).iter().map(u32::to_string)).join(",");
-        let place = [format!("SLURM_NODEID={node}"), format!("SLURM_GTIDS={tasks}")];
+        let place = [
+            format!("SLURM_NODEID={node}"),
+            format!("SLURM_GTIDS={tasks}"),
+            format!("SLURM_NNODES={}", plan.nodes.len()),
+            format!("SLURMD_NODENAME={name}"),
+        ];
         replace(&mut env, place.map(Bytes::from));
+        if has(&env, "SLURM_NTASKS") {
+            replace(
+                &mut env,
+                [format!("SLURM_NTASKS={size}"), format!("SLURM_NPROCS={size}")].map(Bytes::from),
+            );
+        }
     }
     env.extend(has_pmi1(plan).then(|| format!("PMI_FD={PMI_FD}").into()));
     // MPICH 5 refuses to start if it finds both PMI_SIZE and PMIx, unless it is told which to use.
@@ -131,7 +142,7 @@ pub fn of_rank(plan: &LaunchPlan, rank: u32, local: usize, gpus: &RankGpus, has_
         .into_iter()
         .chain(sizes)
     });
-    let slurm = plan.is_step.then(|| [format!("SLURM_PROCID={rank}"), format!("SLURM_LOCALID={local}")]);
+    let slurm = plan.is_of_sbatch.then(|| [format!("SLURM_PROCID={rank}"), format!("SLURM_LOCALID={local}")]);
     pairs
         .into_iter()
         .filter(|pair| is_given(plan, pair))

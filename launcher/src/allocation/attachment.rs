@@ -147,8 +147,8 @@ impl<'a> BatchAttachment<'a> {
     pub fn extend(&self, plan: &mut LaunchPlan, nodes: &[NodeId]) {
         plan.attach.clone_from(&self.attach);
         plan.requires_step = self.requires_step;
-        let is_of_sbatch = crate::srun::own_job().is_some();
-        plan.needs_tmpdir |= self.allocation.system != BatchSystem::Ssi || is_of_sbatch;
+        plan.is_of_sbatch = crate::srun::own_job().is_some();
+        plan.needs_tmpdir |= self.allocation.system != BatchSystem::Ssi || plan.is_of_sbatch;
         plan.report_host_pid = self.torque.is_some();
         if self.allocation.system == BatchSystem::Ssi
             && let Some(nodes) = variable("PBS_NODEFILE")
@@ -162,7 +162,6 @@ impl<'a> BatchAttachment<'a> {
             HashMap::new()
         };
         for (entry, node) in plan.nodes.iter_mut().zip(nodes) {
-            entry.env.extend(is_of_sbatch.then(|| format!("SLURMD_NODENAME={}", entry.name)));
             entry.threads = threads.remove(self.name(*node)).unwrap_or_default();
             if let Some(task) = self.step.as_ref().and_then(|step| step.tasks.get(self.name(*node))) {
                 (entry.step_task, entry.step_env) = (Some(task.pid), task.env.clone());

@@ -105,7 +105,13 @@ bash -lc 'command -v srun' | tail -n 1"#;
         "abbb"
     );
     assert_eq!(ok(cluster, "salloc -Q -c2 srun -n2 printenv SLURM_CPUS_PER_TASK"), "1\n1");
-    assert_eq!(ok(cluster, "salloc -Q -N2 ssirun printenv SLURMD_NODENAME | sort"), "node1\nnode2");
+    let place = "sh -c 'echo $SLURM_PROCID/$SLURM_NTASKS:$SLURM_LOCALID:$SLURMD_NODENAME' | sort | xargs";
+    for options in ["", "--checkpoint saved"] {
+        assert_eq!(
+            ok(cluster, &format!("salloc -Q -N2 -n4 ssirun -n 3 {options} {place}")),
+            "0/3:0:node1 1/3:1:node1 2/3:0:node2"
+        );
+    }
     assert_eq!(ok(cluster, "echo hostname | srun -w node2 -n2 --pty sh"), "node2");
     write(
         cluster,
