@@ -59,6 +59,8 @@ ssirun hostname | sort >&2"#;
         ("sbatch --export=L=1,2 job", "commas"),
         ("SLURM_HOSTFILE=in srun true", "SLURM_HOSTFILE"),
         ("sbatch -N3 job", "can never run"),
+        ("srun echo lost >/dev/full", "cannot write"),
+        ("salloc echo lost >/dev/full", "cannot write"),
         ("scancel ''", "job id"),
     ] {
         fails(cluster, &format!("{PRELUDE}{line}"), 1, &[words]);

@@ -79,6 +79,7 @@ pub fn run(
     if caller == Caller::Qsub {
         note!("qsub: waiting for job {id} to start");
     }
+    let mut own_code = 0;
     if let Some(mut session) = wait_for_start(sockets, &mut queue, id, caller)? {
         caller.announce(id, "ready", "Granted");
         session.env.extend(std::env::var_os("TERM").map(|terminal| ("TERM".into(), terminal)));
@@ -111,6 +112,10 @@ pub fn run(
             // This fails if the job has ended already.
             let _ = queue.cancel(id, "its shell was lost");
         }
+        // The job does not know if its input or output was lost on this side.
+        if let Ok(TaskOutcome::Exited(code)) = ending {
+            own_code = code;
+        }
         if matches!(ending, Ok(TaskOutcome::Killed { .. })) {
             // A hang-up or Ctrl-C may have come before the shell had attached itself to the job. Leaving the queue
             // cancels the job, unless it is ending already.
@@ -119,5 +124,5 @@ pub fn run(
     }
     let code = super::submitted::wait(sockets, batch::Id { number: id, subscript: batch::Subscript::None })?;
     caller.announce(id, "completed", "Relinquishing");
-    Ok(code)
+    Ok(if code == 0 { own_code } else { code })
 }
