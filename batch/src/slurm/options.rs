@@ -8,7 +8,7 @@ use crate::job::{Dependency, DependencyCondition, Job, LABEL_BYTES_MAX, NAME_BYT
 use crate::script::options::{exported, time_warning};
 use Problem::{Expected, Unsupported};
 use launcher::{PmiMode, TopologyLevel};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
 /// The name under which Slurm's commands show the queue.
 pub const PARTITION: &str = "batch";
@@ -54,6 +54,7 @@ pub struct Options {
     pub(super) relative: usize,
     pub chdir: Option<String>,
     pub export: Vec<String>,
+    pub get_user_env: bool,
     pub output: Option<String>,
     pub error: Option<String>,
     pub input: Option<String>,
@@ -202,6 +203,7 @@ impl Options {
             ("error", _) => self.error = Some(value.into()),
             ("input", _) => self.input = Some(value.into()),
             ("open-mode", "append" | "a" | "truncate" | "t") => self.append = Some(value.starts_with('a')),
+            ("get-user-env", _) => self.get_user_env = true,
             ("wrap", _) => self.wrap = Some(value.into()),
             ("parsable", _) => self.parsable = true,
             ("wait", _) => self.wait = true,
@@ -288,20 +290,21 @@ impl Options {
         Ok(())
     }
 
+    /// True if `--export` passes this variable on, or sets it.
+    pub(super) fn exports(&self, name: &OsStr) -> bool {
+        let covers =
+            |word: &String| word.eq_ignore_ascii_case("ALL") || word.split('=').next() == name.to_str();
+        self.export.is_empty() || self.export.iter().any(covers)
+    }
+
     /// Applies `--export` to an environment. The variables that `is_basic` selects stay in any case.
     pub fn exported(
         &self,
         mut env: Vec<(OsString, OsString)>,
         is_basic: impl Fn(&str) -> bool,
     ) -> Vec<(OsString, OsString)> {
-        if !self.export.is_empty() && !self.export.iter().any(|word| word.eq_ignore_ascii_case("ALL")) {
-            let is_kept = |name: &str| {
-                crate::script::KEPT.contains(&name)
-                    || is_basic(name)
-                    || self.export.iter().any(|word| word == name)
-            };
-            env.retain(|(name, _)| name.to_str().is_some_and(is_kept));
-        }
+        let is_kept = |name: &str| crate::script::KEPT.contains(&name) || is_basic(name);
+        env.retain(|(name, _)| self.exports(name) || name.to_str().is_some_and(is_kept));
         let pairs = self.export.iter().filter_map(|word| word.split_once('='));
         env.extend(pairs.map(|(name, value)| (name.into(), value.into())));
         env

@@ -40,6 +40,8 @@ pub struct Submitter<'a> {
     pub directory: PathBuf,
     /// Its environment.
     pub env: Vec<(OsString, OsString)>,
+    /// That of its user's login shell, for `--get-user-env`.
+    pub login_env: Vec<(OsString, OsString)>,
     /// Its umask.
     pub umask: u32,
 }
@@ -109,6 +111,11 @@ impl Options {
                 || SETTINGS.iter().any(|setting| name == setting)
         });
         let mut env = self.exported(env, |name| SETTINGS.contains(&name));
+        for (name, value) in &from.login_env {
+            if !(self.exports(name) && env.iter().any(|(own, _)| own == name)) {
+                env.push((name.clone(), value.clone()));
+            }
+        }
         let path = env.iter().rfind(|(name, _)| name == "PATH");
         let path = path.map_or("/run/ssi/bin:/usr/bin:/bin".into(), |(_, path)| path.clone());
         if !path.as_bytes().starts_with(LINKS_DIRECTORY.as_bytes()) {

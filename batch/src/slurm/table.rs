@@ -137,6 +137,7 @@ pub const OPTIONS: &[Definition] = &[
     honoured("no-requeue", "", Flag, BATCH, "Never run the job again"),
     honoured("chdir", "D", Value("DIR"), ALL, "The directory to start in [default: this one]"),
     honoured("export", "", Value("LIST"), BATCH | RUN, "ALL or NONE, names and NAME=VALUE [default: ALL]"),
+    honoured("get-user-env", "", Optional("MODE"), BATCH, "Add the variables of your login profile"),
     honoured("output", "o", Value("PATTERN"), BATCH | RUN, "The file for standard output"),
     honoured(
         "error",
@@ -220,7 +221,6 @@ pub const OPTIONS: &[Definition] = &[
     other("workdir", "", ANY, Refused("it is called --chdir now")),
     other("nodefile", "F", ANY, Refused("name the nodes with --nodelist")),
     other("contiguous", "", Flag, Refused("name the nodes with --nodelist")),
-    other("get-user-env", "", Optional("VALUE"), Refused("begin the script with #!/bin/bash -l")),
     other("multi-prog", "", Flag, Refused("use ssirun -n 1 A : -n 4 B")),
     other("het-group", "", ANY, Refused("use ssirun -n 1 A : -n 4 B")),
     other("test-only", "", Flag, Refused("submit the job with --hold to check it")),

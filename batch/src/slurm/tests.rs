@@ -41,6 +41,7 @@ fn submit(words: &str) -> Result<Submission, Error> {
         user: "u".into(),
         directory: "/5%j".into(),
         env: Vec::new(),
+        login_env: Vec::new(),
         umask: 0,
     };
     options(words)?.submission(Vec::new(), SlurmOptions::default(), &from)

@@ -47,6 +47,9 @@ ssirun hostname | sort >&2"#;
     let own = "ulimit -Sn 777; TMPDIR=/ssi/mine sbatch -QW -o own --wrap 'ulimit -n; touch $TMPDIR/kept'
         cat own; ls mine";
     assert_eq!(ok(cluster, own), "777\nkept");
+    let login = "echo 'echo welcome; export A=profile B=profile' >.profile
+        A=own B=own HOME=/ssi SHELL=/bin/bash sbatch -QW -o own --export=A --get-user-env=L --wrap 'echo $A $B'";
+    assert_eq!(ok(cluster, &format!("{login}; cat own")), "own profile");
     fails(cluster, "ssi slurm scancel -A ''", 2, &["--accounts"]);
     write(cluster, "bad", "#SBATCH --no-such-option");
     write(cluster, "pbs", "#PBS -l nodes=2");

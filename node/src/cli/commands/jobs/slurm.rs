@@ -3,6 +3,7 @@
 mod arguments;
 mod job_row;
 mod listing;
+mod login;
 mod sacct;
 mod sbatch;
 mod scancel;

@@ -43,6 +43,7 @@ fn submit(
         user: user(rustix::process::geteuid().as_raw()),
         directory: std::env::current_dir().map_err(Error::step("find the working directory"))?,
         env: crate::daemon::view::environment::inherited(sockets),
+        login_env: if options.get_user_env { super::login::environment()? } else { Vec::new() },
         umask: umask.bits(),
     };
     let mut submission = options.submission(script.clone(), run.clone(), &submitter)?;
