@@ -19,6 +19,10 @@ pub struct ListingFilter {
     pub subjobs: bool,
 }
 
+/// The beginning of the refusal while the queue has no leader.
+#[doc(hidden)]
+pub const UNAVAILABLE: &str = "the batch queue is unavailable";
+
 /// How far an interactive job has got.
 #[derive(Debug)]
 pub enum InteractiveState {

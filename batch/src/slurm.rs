@@ -17,6 +17,7 @@ mod tests;
 pub mod values;
 
 pub use crate::allocation::has_classes;
+pub use crate::client::UNAVAILABLE;
 pub use crate::job::SlurmOptions;
 pub use crate::pattern::Writer;
 pub use crate::wiki::tasks::MAUI_REFUSAL;

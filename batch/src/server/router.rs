@@ -1,6 +1,7 @@
 //! Sends requests to the queue's leader, or to a given node.
 
 use crate::accounting::ResourcesUsed;
+use crate::client::UNAVAILABLE;
 use crate::job::Job;
 use crate::queue::Queue;
 use crate::wire::{NotUpgraded, Operation, Reply, Request, VERSION};
@@ -83,7 +84,7 @@ impl Router {
         self.0.call(&stamp(request)).await.unwrap_or_else(|error| match error {
             group::Error::Outdated(node) => Reply::refusal(NotUpgraded(format!("node {node}"))),
             cause => Reply::refusal(format!(
-                "the batch queue is unavailable ({cause}); check `ssi jobs` before you repeat a change"
+                "{UNAVAILABLE} ({cause}); check `ssi jobs` before you repeat a change"
             )),
         })
     }

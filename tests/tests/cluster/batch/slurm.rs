@@ -285,6 +285,10 @@ fn a_job_that_loses_a_node_fails_whatever_its_script_does() {
     stop.args(["node", "stop", "--force"]);
     assert_eq!(ssi_tests::run(stop).code, 0);
     wait_for_output(cluster, "sacct -n -j 1,2,3,4 -o State", "NODE_FAIL NODE_FAIL NODE_FAIL CANCELLED");
+    let mut squeue = cluster.ssi_on(3);
+    squeue.args(["slurm", "squeue"]);
+    let said = ssi_tests::run(squeue).err;
+    assert!(said.contains("slurm_load_jobs error: Unable to contact slurm controller"), "{said}");
 }
 
 #[test]

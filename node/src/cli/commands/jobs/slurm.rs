@@ -15,10 +15,12 @@ mod srun;
 
 pub(super) use sbatch::submit_script;
 
+use crate::Error;
 use crate::cli::commands::CommandResult;
 use crate::programs::SLURM_COMMANDS;
 use admin::{SocketPaths, restart};
 use arguments::Arguments;
+use batch::slurm::UNAVAILABLE;
 use batch::slurm::table::{ALLOC, BATCH, RUN};
 use std::ffi::OsString;
 use std::path::Path;
@@ -49,6 +51,20 @@ pub enum Slurm {
     Scontrol(scontrol::Scontrol),
 }
 
+/// Tools such as batchspawner take any other failure of `squeue` for the end of their job.
+fn report_outage(error: Error) -> CommandResult {
+    match &error {
+        Error::JobRequest(launcher::rpc::Error::Refused(reason)) if !reason.starts_with(UNAVAILABLE) => {
+            Err(error)
+        }
+        Error::Admin(_) | Error::Cluster(_) | Error::JobRequest(_) => {
+            crate::note!("slurm_load_jobs error: Unable to contact slurm controller: {error}");
+            Ok(1)
+        }
+        _ => Err(error),
+    }
+}
+
 impl Slurm {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         if !matches!(self, Slurm::Srun(_)) {
@@ -61,7 +77,7 @@ impl Slurm {
             Slurm::Sbatch(arguments) => sbatch::sbatch(sockets, &arguments),
             Slurm::Srun(arguments) => srun::run(sockets, arguments),
             Slurm::Salloc(arguments) => sbatch::salloc(sockets, &arguments),
-            Slurm::Squeue(squeue) => squeue.run(sockets),
+            Slurm::Squeue(squeue) => squeue.run(sockets).or_else(report_outage),
             Slurm::Scancel(scancel) => scancel.run(sockets),
             Slurm::Sinfo(sinfo) => sinfo.run(sockets),
             Slurm::Sacct(sacct) => sacct.run(sockets),
