@@ -317,6 +317,11 @@ impl Agent {
             let now = Instant::now();
             self.tick(now);
             self.flush(now).map_err(|_| Error::Abandoned)?;
+            // What the tasks of a step have left running would share the CPUs and GPUs of the next step.
+            if self.plan.is_step && self.is_finishing && self.abort.is_none() && !self.output.has_open_pipes()
+            {
+                self.abort = Some(AbortTimers { next_kill: now, give_up: now + KILL_GRACE });
+            }
             let is_clean = self.abort.is_none() || !self.has_children;
             let is_sent = self.output.sender.queue.is_empty() && self.channel.queue.is_empty();
             if self.is_finishing

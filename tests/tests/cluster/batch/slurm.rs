@@ -92,6 +92,7 @@ until [ -e busy ]; do sleep 0.05; done
 srun -n1 ls ended &
 srun --overlap -n1 true; srun --overlap -n1 touch free; wait
 srun -n1 --exact printenv SLURM_CPUS_ON_NODE
+srun -n1 sh -c 'exec 9>lock; flock 9; sleep 1296 >/dev/null 2>&1 &'; flock lock true
 srun -n5 true; echo $?
 bash -lc 'command -v srun' | tail -n 1"#;
     write(cluster, "job", script);
