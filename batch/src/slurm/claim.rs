@@ -1,8 +1,8 @@
 //! Keeps the steps of a job off each other's CPUs and GPUs.
 //!
 //! Each CPU and GPU of the job stands for one byte of an empty file on the job's first node, and a step locks as many
-//! bytes as it occupies. So the kernel has the only record. That outlasts a restart of `ssid` and a stopped `srun`, and
-//! ends with its process.
+//! bytes as it occupies. So the kernel has the only record. That outlasts a restart of `ssid`, and ends with its
+//! process.
 #![allow(unsafe_code)]
 
 use super::step::{Amount, Demand, Free};

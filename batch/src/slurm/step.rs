@@ -218,10 +218,8 @@ impl Demand {
             return self.lay_out(&Free::default()).map(drop).ok_or_else(|| exceeds(count, "GPUs"));
         }
         self.gpus = Gpus::of(defaults);
-        // Only an exclusive job has more GPUs than it has requested.
-        let present: u64 = layout.nodes.iter().map(|node| u64::from(node.gpus)).sum();
-        let takes_all = self.gpus.per_task == 0 && self.gpus.count(layout) >= present;
-        if takes_all || self.lay_out(&Free::default()).is_none() {
+        self.gpus.total = self.gpus.total.min(layout.nodes.iter().map(|node| node.gpus).sum());
+        if self.lay_out(&Free::default()).is_none() {
             self.gpus = Gpus::default();
         }
         Ok(())

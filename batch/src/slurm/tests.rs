@@ -163,6 +163,17 @@ fn a_step_of_an_exclusive_job_gets_the_gpus_that_were_requested() {
 }
 
 #[test]
+fn a_step_waits_for_the_gpus_that_it_inherits() {
+    for (words, waits) in [("", true), ("gres=none", false)] {
+        let slot = NodeAllocation { node: 1, cores: 2, gpus: 1, ..NodeAllocation::default() };
+        let (mut own, defaults) = (options(words).unwrap(), options("gres=gpu:1").unwrap());
+        let demand = Demand::new(&mut own, &defaults, vec![slot], &mut Resolver::new(&view(), NodeId(1)));
+        let free = Free { nodes: [(1, Amount { cpus: 1, gpus: 0 })].into() };
+        assert_eq!(demand.unwrap().lay_out(&free).is_none(), waits);
+    }
+}
+
+#[test]
 fn simultaneous_steps_claim_each_cpu_and_gpu_once() {
     for (words, wanted) in
         [("ntasks=1", 12), ("ntasks=1 cpus-per-task=3", 3), ("ntasks=1 gpus=1", 6), ("overlap", 16)]

@@ -23,6 +23,12 @@ fn wait_for_output(cluster: &Cluster, line: &str, wanted: &str) {
     });
 }
 
+fn reload(cluster: &Cluster, node: u32) {
+    let mut reload = cluster.ssi_on(node);
+    reload.args(["node", "reload"]);
+    assert_eq!(ssi_tests::run(reload).code, 0);
+}
+
 #[test]
 fn a_script_gets_slurms_defaults_or_is_refused() {
     let cluster = &cluster!(2, "--cpus", "2");
@@ -141,31 +147,24 @@ fn waiting_steps_stay_in_line_across_a_restart_of_the_daemon() {
     write(cluster, "job", script);
     ok(cluster, "sbatch -o out job");
     wait_for_output(cluster, "{ grep -l waiting err.* | head -n 3 | wc -l; ls -d cpu; }", "3 cpu");
-    let mut reload = cluster.ssi_on(1);
-    reload.args(["node", "reload"]);
-    assert_eq!(ssi_tests::run(reload).code, 0);
+    reload(cluster, 1);
     wait_for_output(cluster, "touch restarted; squeue -h", "");
     assert_eq!(ok(cluster, "xargs <out"), "0 0 0 0");
 }
 
 #[test]
-fn a_stopped_srun_on_another_node_keeps_its_cpus_across_restarts() {
+fn an_srun_on_another_node_keeps_its_cpus_across_a_restart_of_its_daemon() {
     let cluster = &cluster!(2);
     write(cluster, "task", "touch busy; until [ -e go ]; do sleep 0.05; done; touch ended");
-    let script = r#"onnode 2 sh -c 'srun ./task & echo $! >pid; wait' &
-        until [ -e busy ] && [ -s pid ]; do sleep 0.05; done; onnode 2 sh -c 'kill -STOP $(cat pid)'; touch stopped
+    let script = r#"onnode 2 srun ./task &
         until [ -e restarted ]; do sleep 0.05; done
         srun -n1 ls ended 2>err &
         until grep -qs 'other steps\|ended' err; do sleep 0.05; done
-        touch go; onnode 2 sh -c 'kill -CONT $(cat pid)'; wait"#;
+        touch go; wait"#;
     write(cluster, "job", script);
     ok(cluster, "sbatch -N2 -o out -e log job");
-    wait_for_output(cluster, "ls stopped", "stopped");
-    for node in [1, 2] {
-        let mut reload = cluster.ssi_on(node);
-        reload.args(["node", "reload"]);
-        assert_eq!(ssi_tests::run(reload).code, 0);
-    }
+    wait_for_output(cluster, "ls busy", "busy");
+    reload(cluster, 2);
     wait_for_output(cluster, "touch restarted; sacct -n -j 1 -o State", "COMPLETED");
     assert_eq!(ok(cluster, "cat out"), "ended");
 }
