@@ -170,6 +170,17 @@ fn an_srun_on_another_node_keeps_its_cpus_across_a_restart_of_its_daemon() {
 }
 
 #[test]
+fn an_srun_stays_in_the_queue_across_a_restart_of_the_daemon() {
+    let cluster = &cluster!(1);
+    let srun = crate::launch::start(cluster, 1, "cd /ssi; ssi slurm srun --hold hostname </dev/null 2>err");
+    wait_for_output(cluster, "grep -l 'job 1' err", "err");
+    reload(cluster, 1);
+    ok(cluster, "scontrol release 1");
+    let ran = crate::launch::finish(srun);
+    assert_eq!((ran.code, ran.out.trim()), (0, "node1"), "{}", ok(cluster, "cat err"));
+}
+
+#[test]
 fn a_step_sees_the_gpus_that_it_asks_for() {
     if !super::contains_jobs() {
         return println!("skipped: stand-ins for GPUs need root and cgroups");

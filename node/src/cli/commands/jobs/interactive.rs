@@ -60,7 +60,10 @@ fn wait_for_start(
                     note!("{}: job {id}: {}", caller.name(), told.insert(reason));
                 }
             }
-            Err(launcher::rpc::Error::Connection(_)) => *queue = connect(sockets)?,
+            Err(launcher::rpc::Error::Connection(_)) => {
+                *queue = super::submitted::despite_restarts(sockets, || connect(sockets))?
+            }
+            Err(launcher::rpc::Error::Refused(reason)) if reason.starts_with(batch::slurm::UNAVAILABLE) => {}
             Err(error) => return Err(error.into()),
         }
         super::submitted::pause(start, POLL_INTERVAL);

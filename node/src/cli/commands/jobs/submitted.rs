@@ -4,6 +4,7 @@ use crate::cli::commands::CommandResult;
 use crate::error::JobError;
 use crate::{Error, note};
 use admin::SocketPaths;
+use admin::restart::Outlook;
 use admin::wire::View;
 use batch::{Id, Submission};
 use std::os::unix::ffi::OsStrExt;
@@ -18,6 +19,33 @@ const NOT_RUN: u8 = 3;
 pub fn pause(start: Instant, longest: Duration) {
     #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
     std::thread::sleep((start.elapsed() / 8).clamp(Duration::from_millis(4), longest));
+}
+
+/// Repeats a request for as long as it fails because this node's daemon is being restarted.
+pub fn despite_restarts<T>(
+    sockets: &SocketPaths,
+    mut request: impl FnMut() -> Result<T, Error>,
+) -> Result<T, Error> {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
+    let is_absence = |error: &Error| match error {
+        Error::JobRequest(launcher::rpc::Error::Connection(cause))
+        | Error::Admin(admin::Error::Broken(cause) | admin::Error::NoDaemon { source: cause, .. }) => {
+            matches!(
+                cause.kind(),
+                BrokenPipe | ConnectionRefused | ConnectionReset | NotFound | UnexpectedEof
+            )
+        }
+        other => matches!(other, Error::Admin(admin::Error::Closed)),
+    };
+    let start = Instant::now();
+    loop {
+        match request() {
+            Err(error)
+                if is_absence(&error) && Outlook::of(&sockets.admin_socket()) == Outlook::Restarting => {}
+            outcome => return outcome,
+        }
+        pause(start, POLL_INTERVAL);
+    }
 }
 
 /// Gives the job the variables of the node view, and warns of what it cannot inherit.

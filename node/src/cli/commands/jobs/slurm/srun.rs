@@ -7,6 +7,7 @@ use super::arguments::{self, Arguments, IN_NEW_JOB};
 use super::sbatch;
 use crate::cli::commands::CommandResult;
 use crate::cli::commands::jobs::interactive::Caller;
+use crate::cli::commands::jobs::submitted::despite_restarts;
 use crate::{Error, note};
 use admin::SocketPaths;
 use batch::slurm::step::{DEFAULTS, Demand, SETTINGS};
@@ -90,11 +91,13 @@ fn in_job(
     mut options: Options,
     arguments: Arguments<RUN>,
 ) -> CommandResult {
-    let (table, local) = crate::client::view(sockets)?;
+    let (table, local) = despite_restarts(sockets, || crate::client::view(sockets))?;
     let mut resolver = Resolver::new(&table, base::NodeId(local));
     let allocation =
         Allocation::from_environment(&mut resolver)?.expect("a job of the queue has a node file");
-    let (number, job) = crate::client::jobs::connect(sockets)?.next_step(id, allocation.hosts[0].node)?;
+    let (number, job) = despite_restarts(sockets, || {
+        Ok(crate::client::jobs::connect(sockets)?.next_step(id, allocation.hosts[0].node)?)
+    })?;
     // A task that starts a step would wait for its own CPUs.
     options.overlap |= std::env::var_os("SLURM_STEP_ID").is_some();
     let mut defaults = Options::default();
