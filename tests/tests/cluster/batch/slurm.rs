@@ -202,6 +202,10 @@ fn a_step_sees_the_gpus_that_it_asks_for() {
 fn the_first_node_is_filled_unless_maui_could_not_schedule_that() {
     let cluster = &cluster!(2, "--cpus", "4");
     assert_eq!(ok(cluster, "srun -N2 -n4 hostname </dev/null | sort | uniq -c | xargs"), "3 node1 1 node2");
+    assert_eq!(
+        ok(cluster, "srun -w node2 -n6 hostname </dev/null | sort | uniq -c | xargs"),
+        "2 node1 4 node2"
+    );
     batch::Client::connect(&cluster.node_dir(1).join("run/admin.sock"))
         .unwrap()
         .set_external_scheduler(true)

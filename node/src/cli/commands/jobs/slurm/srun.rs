@@ -100,6 +100,10 @@ fn in_job(
     })?;
     // A task that starts a step would wait for its own CPUs.
     options.overlap |= std::env::var_os("SLURM_STEP_ID").is_some();
+    if arguments.is_in_new_job {
+        // The job may have needed more nodes than the options name.
+        options.set("", "nodes", &job.slots.len().to_string())?;
+    }
     let mut defaults = Options::default();
     arguments::apply_variables(&mut defaults, DEFAULTS)?;
     let demand = Demand::new(&mut options, &defaults, job.slots.clone(), &mut resolver)?;
