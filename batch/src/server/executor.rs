@@ -376,6 +376,10 @@ impl Executor {
             if exit.exit_code == Some(AGENT_LOST) && !exit.message.is_empty() {
                 exit.exit_code = Some(KILLED);
             }
+            // OUT_OF_MEMORY is a failure under Slurm, whatever the script has made of it.
+            if exit.exit_code == Some(0) && self.shares.entry(job.id()).is_of_slurm() {
+                exit.exit_code = Some(KILLED);
+            }
             exit.message = closing::memory_message(job, used.memory_kills);
             exit.set_cause(EndCause::MemoryLimit);
         }

@@ -54,6 +54,8 @@ fn a_job_keeps_to_its_cores_and_its_memory_on_every_node() {
         ignored["message"],
         "the job exceeded its memory limit, and the kernel killed 1 of its processes"
     );
+    let sbatch = format!("cd /; ssi slurm sbatch -QW -o /dev/null --wrap '{HOG}; true'; echo $?");
+    assert_eq!(cluster.ok(1, &sbatch), "137");
     // The file has no name, so its memory is freed with the job.
     let fill = "exec 3> /dev/shm/$PBS_JOBID.$$; rm /dev/shm/$PBS_JOBID.$$; head -c 200M /dev/zero >&3";
     let filled = wait_for(&cluster, &submit(&cluster, "", fill), "completed");
