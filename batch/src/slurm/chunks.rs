@@ -218,6 +218,9 @@ impl Options {
         } else {
             vec![self.set_for(None, 1, 0, &nodes); self.tasks.unwrap_or(1) as usize]
         };
+        if self.gpus > 0 && sets.iter().any(|set| set.gpus == 0) {
+            return Err(Problem::Expected("at least one GPU for each of the job's nodes").at("--gpus"));
+        }
         let (has_memory, has_gpus) =
             (sets.iter().any(|set| set.memory > 0), sets.iter().any(|set| set.gpus > 0));
         for equal in sets.chunk_by(Set::eq) {

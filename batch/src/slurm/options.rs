@@ -198,6 +198,12 @@ impl Options {
             ("output" | "error" | "input", _) if value.is_empty() || value.ends_with('/') => {
                 return Err(Expected("the name of a file"));
             }
+            // The job would create a directory with a name that is dangerous to remove.
+            ("output" | "error", _) if value.starts_with(['~', '$']) && value.contains('/') => {
+                return Err(Expected(
+                    "a path that is written out, because ~ and variables are not expanded here",
+                ));
+            }
             ("output" | "error" | "input", "none") => return self.set_attribute(name, "/dev/null"),
             ("output", _) => self.output = Some(value.into()),
             ("error", _) => self.error = Some(value.into()),

@@ -112,6 +112,9 @@ fn what_cannot_be_honoured_is_refused_by_its_name() {
         "nodes=1 ntasks=3 ntasks-per-node=2",
         "distribution=plane=2",
         "open-mode=x",
+        "gpus=1 nodes=2",
+        "output=~/log",
+        "error=$HOME/log",
     ] {
         let message = submit(words).unwrap_err().to_string();
         assert!(message.starts_with(&format!("--{}", words.split('=').next().unwrap())), "{message}");
@@ -236,7 +239,7 @@ proptest! {
     }
 
     #[test]
-    fn filling_keeps_the_totals(nodes in 1..4u32, tasks in 3..14u32, gpus in 0..8u32, more in "(mem=0|nodelist=n2)?") {
+    fn filling_keeps_the_totals(nodes in 1..4u32, tasks in 3..14u32, gpus in 3..8u32, more in "(mem=0|nodelist=n2)?") {
         let job = submit(&format!("nodes={nodes} ntasks={tasks} gpus={gpus} {more}")).unwrap().job;
         let sets: u32 = job.chunks.iter().map(|chunk| chunk.count).sum();
         prop_assert_eq!((sets, job.ranks(), job.gpus()), (nodes, tasks, gpus));
