@@ -222,6 +222,13 @@ impl Sacct {
         let lacks_subjobs = |job: &Job| job.array.is_some() && !with_subjobs.contains(&job.number);
         if ids.is_empty() || !ids.missing(&jobs).is_empty() || jobs.iter().any(lacks_subjobs) {
             self.add_forgotten(&mut queue, &mut jobs, start)?;
+            let is_forgotten_subjob = |job: &Job| job.number == 0 && ids.covers(job);
+            if !ids.is_empty() && (!ids.missing(&jobs).is_empty() || jobs.iter().any(is_forgotten_subjob)) {
+                crate::note!(
+                    "sacct: warning: jobs may be missing: before the last 1,000, only those that have run are \
+                     recorded, and subjobs only as ARRAY_INDEX"
+                );
+            }
         }
         // In Slurm one subjob has the array's number, and tools that read only raw ids wait for that one.
         let shows_arrays = format.has("JobIDRaw") && !format.has("JobID");
