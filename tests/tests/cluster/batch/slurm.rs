@@ -210,7 +210,7 @@ fn the_first_node_is_filled_unless_maui_could_not_schedule_that() {
         .unwrap()
         .set_external_scheduler(true)
         .unwrap();
-    ok(cluster, "sbatch -N2 -n4 --mem=0 -o out --wrap 'echo $SLURM_TASKS_PER_NODE'; ssi wikid --release");
+    ok(cluster, "sbatch -N2 -n4 --mem=0 --wrap 'echo $SLURM_TASKS_PER_NODE >out'; ssi wikid --release");
     wait_for_output(cluster, "cat out", "2(x2)");
 }
 
