@@ -9,6 +9,8 @@ use crate::rpc::{Damage, ObjectResponse, Scrub};
 
 impl ObjectReplicator {
     pub async fn scrub(&self, object: ObjectRef, scrub: Scrub) -> Result<ObjectResponse, ObjectError> {
+        // A store's registration marks its copies stale without telling the others, which may have become primaries.
+        self.placements.invalidate(object.into());
         let (entry, mut response) = (self.placements.entry(object.into()), ObjectResponse::default());
         let mut left = (scrub.extent.length + scrub.extent.offset % BLOCK).next_multiple_of(BLOCK);
         response.offset = Some(scrub.extent.offset / BLOCK * BLOCK);
