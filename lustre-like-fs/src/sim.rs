@@ -535,6 +535,8 @@ mod seeds_that_have_found_faults {
         a_store_is_exchanged_between_the_sync_and_the_end_of_a_restripe: 41_005_767,
         the_only_copy_of_a_new_keeper_is_rolled_back: 41_001_814,
         the_daemon_of_a_target_crashes_before_a_block_is_marked_lost: 41_008_078,
+        both_new_copies_of_a_restripe_are_rolled_back_during_an_election: 52_002_854,
+        a_rotten_copy_becomes_the_primary_by_the_registration_of_another: 52_005_444,
     }
 
     seeds! {

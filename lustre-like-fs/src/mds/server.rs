@@ -239,6 +239,9 @@ impl MetadataServer {
                 while call.grows() && self.leader.spare_bytes() == 0 {
                     Box::pin(self.trash.give_way_to_metadata()).await?;
                 }
+                if let MetadataCall::Substitute(replacement) = &call {
+                    Box::pin(self.stores.check_replacement(replacement.new)).await?;
+                }
                 let is_read_only = call.is_read_only();
                 let (response, batch) = self.leader.serve(requester, cache, call, is_resent).await?;
                 *seen = is_read_only.then_some(batch);

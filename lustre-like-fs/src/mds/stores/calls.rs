@@ -5,6 +5,7 @@ use crate::model::{Error, Inode, ObjectId, ObjectRef, ObjectStat, ObjectState, S
 use crate::namespace::{Namespace, ObjectCopies, read_all};
 use crate::rpc::{ObjectCall, ObjectList, VersionStamp};
 use futures_util::future::join_all;
+use rustix::io::Errno;
 use std::collections::{BTreeMap, HashMap};
 
 /// What a store has reported about its copy of an object.
@@ -53,6 +54,21 @@ impl Stores {
             }
         }
         self.ask_stores(asked, None, call).await
+    }
+
+    /// EIO unless the stores still have a file that is about to replace another. Its writer may have looked long ago.
+    pub async fn check_replacement(&self, ino: u64) -> Result<(), Error> {
+        let Some(inode) = self.leader.load(&[ino]).await?.pop().filter(|inode| inode.awaits_name) else {
+            return Ok(());
+        };
+        let answers = self.ask(std::slice::from_ref(&inode), ObjectCall::Stat).await?;
+        let is_present = |ObjectCopies { object, current, .. }: ObjectCopies| {
+            let mut seen = current.into_iter().filter_map(|store| answers.get(object.into(), store));
+            seen.any(|CopyObservation { stat, .. }| {
+                stat.state() != ObjectState::Lost && stat.length >= inode.object_length(object.stripe)
+            })
+        };
+        Ok(self.leader.copies_in(&inode)?.into_iter().all(is_present).then_some(()).ok_or(Errno::IO)?)
     }
 
     pub async fn stat(&self, copies: Vec<(StoreNumber, ObjectRef)>) -> Result<StoreReplies, Error> {
