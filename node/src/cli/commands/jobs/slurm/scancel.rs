@@ -3,6 +3,7 @@
 use super::job_row::state;
 use super::selection::{self, Filter, Ids};
 use crate::cli::commands::CommandResult;
+use crate::client::files::survey::Progress;
 use crate::{Error, note};
 use admin::SocketPaths;
 use batch::slurm::Problem;
@@ -96,11 +97,15 @@ impl Scancel {
         });
         let arrays = BTreeSet::from_iter(jobs.iter().filter(|job| job.array.is_some()).map(|job| job.number));
         jobs.retain(|job| job.subjob.is_none_or(|subjob| !arrays.contains(&subjob.array)));
+        let mut progress = Progress::start();
         // The later jobs go first, so that none starts because an earlier one has ended.
-        let results = jobs.iter().rev().map(|job| match signal {
-            Some(_) if !job.state().is_active() && !ids.names(job) => Ok(()),
-            Some(signal) => self.send(sockets, job, signal),
-            None => cancel(&mut queue, job),
+        let results = jobs.iter().rev().enumerate().map(|(done, job)| {
+            progress.show(|| format!("{done} of {} jobs are done", jobs.len()));
+            match signal {
+                Some(_) if !job.state().is_active() && !ids.names(job) => Ok(()),
+                Some(signal) => self.send(sockets, job, signal),
+                None => cancel(&mut queue, job),
+            }
         });
         Ok(u8::from(results.filter_map(Result::err).inspect(|error| note!("scancel: {error}")).count() > 0))
     }
