@@ -331,8 +331,8 @@ fn sacct_finds_the_jobs_that_the_queue_has_forgotten() {
         ok(cluster, "for _ in $(seq 100); do sbatch -QH --wrap true; done; scancel --me");
     }
     fails(cluster, "ssi slurm squeue -t all -j 1", 1, &["Invalid job id"]);
-    assert_contains(&ok(cluster, "sacct -j 1 2>&1"), &["jobs may be missing"]);
     for selection in ["-j 1", "--name old -S now-1day"] {
+        assert_contains(&ok(cluster, &format!("sacct {selection} 2>&1")), &["jobs may be missing"]);
         assert_eq!(ok(cluster, &format!("sacct -nPb {selection}")), "1_0|COMPLETED|0:0\n1_3|FAILED|3:0");
     }
 }

@@ -222,13 +222,6 @@ impl Sacct {
         let lacks_subjobs = |job: &Job| job.array.is_some() && !with_subjobs.contains(&job.number);
         if ids.is_empty() || !ids.missing(&jobs).is_empty() || jobs.iter().any(lacks_subjobs) {
             self.add_forgotten(&mut queue, &mut jobs, start)?;
-            let is_forgotten_subjob = |job: &Job| job.number == 0 && ids.covers(job);
-            if !ids.is_empty() && (!ids.missing(&jobs).is_empty() || jobs.iter().any(is_forgotten_subjob)) {
-                crate::note!(
-                    "sacct: warning: jobs may be missing: before the last 1,000, only those that have run are \
-                     recorded, and subjobs only as ARRAY_INDEX"
-                );
-            }
         }
         // In Slurm one subjob has the array's number, and tools that read only raw ids wait for that one.
         let shows_arrays = format.has("JobIDRaw") && !format.has("JobID");
@@ -239,6 +232,12 @@ impl Sacct {
                 && ids.covers(job)
                 && self.filter.admits(job, state(job), &nodes)
         };
+        if !ids.missing(&jobs).is_empty() || jobs.iter().any(|job| job.number == 0 && is_wanted(job)) {
+            crate::note!(
+                "sacct: warning: jobs may be missing: before the last 1,000, only those that have run are recorded, \
+                 and subjobs only as ARRAY_INDEX"
+            );
+        }
         let rows = JobRow::all(jobs, cluster.0, !self.array && !shows_arrays, is_wanted);
         if self.json {
             return print_as_json(&format, &rows);
