@@ -7,6 +7,7 @@
 use ssi_tests::{cannot_run, quoted, run, ssi_binary, time_limit};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -63,8 +64,10 @@ impl Step {
 
 /// A shell in a directory that looks like a checkout after `cargo xtask demo`.
 struct Reader {
-    dir: tempfile::TempDir,
+    _dir: tempfile::TempDir,
     shell: Child,
+    /// Cleans up when its input ends, which it also does if the test is killed.
+    cleaner: Child,
     lines: Receiver<String>,
 }
 
@@ -78,6 +81,12 @@ impl Reader {
         std::fs::write(&ssi, format!("#!/bin/sh\n{timeouts}\nexec {} \"$@\"\n", quoted(ssi_binary())))
             .unwrap();
         std::fs::set_permissions(&ssi, PermissionsExt::from_mode(0o755)).unwrap();
+        // A page that has failed halfway has left its mount and its cluster.
+        let clean = r#"read -r _; umount -cl "$1/mnt"; "$0" cluster down --dir "$1/cluster"; rm -rf --one-file-system "$1""#;
+        let mut cleaner = Command::new("sh");
+        cleaner.args(["-c", clean]).arg(ssi_binary()).arg(dir.path()).process_group(0);
+        let cleaner =
+            cleaner.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         let mut shell = Command::new("bash");
         shell.args(["-c", "exec bash 2>&1"]).current_dir(dir.path()).env_remove("BASH_ENV");
         shell.env("SHELL", "/bin/bash").env("HOME", dir.path()).env("SSI_DIR", dir.path().join("cluster"));
@@ -87,7 +96,7 @@ impl Reader {
         std::thread::spawn(move || {
             output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
-        Reader { dir, shell, lines }
+        Reader { _dir: dir, shell, cleaner, lines }
     }
 
     /// Types a command, and returns its output. After `ssi shell` and `exit`, the next shell reads the rest of the input.
@@ -111,11 +120,7 @@ impl Drop for Reader {
     fn drop(&mut self) {
         let _ = self.shell.kill();
         let _ = self.shell.wait();
-        // A page that has failed halfway has left its mount and its cluster.
-        let _ = rustix::mount::unmount(self.dir.path().join("mnt"), rustix::mount::UnmountFlags::DETACH);
-        let mut down = Command::new(ssi_binary());
-        down.args(["cluster", "down", "--dir"]).arg(self.dir.path().join("cluster"));
-        run(down);
+        let _ = self.cleaner.wait();
     }
 }
 
