@@ -232,7 +232,8 @@ fn compilers_archives_and_git_work() {
         mounted.sh("printf '#include <stdio.h>\\nint main(void){puts(\"hello\");return 0;}\\n' > h.c; gcc -O1 -c h.c; gcc -o h h.o; test $(./h) = hello; test $($TWO/h) = hello");
         mounted.sh("mkdir t; for i in 1 2 3; do mkdir t/$i; seq $i$i$i > t/$i/f; done; ln t/1/f t/l; ln -s 1/f t/s; tar cf t.tar t; mkdir u; tar xpf t.tar -C u; diff -r t $TWO/u/t; test $(stat -c %h u/t/l) = 2");
         mounted.sh("gzip -k t.tar; gunzip -c $TWO/t.tar.gz | cmp - t.tar");
-        let git = "git -c user.name=n -c user.email=e@e -c init.defaultBranch=main -c safe.directory='*'";
+        let git = "env GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_NOSYSTEM=1 \
+                   git -c user.name=n -c user.email=e@e -c init.defaultBranch=main -c safe.directory='*'";
         mounted.sh(&format!("mkdir g; cd g; {git} init -q; seq 1000 > a; {git} add a; {git} commit -qm one; seq 2000 > a; {git} commit -qam two; {git} gc -q; cd $TWO/g; {git} fsck 2>&1; test $({git} log --oneline | wc -l) = 2; test -z \"$({git} status --porcelain)\"; {git} clone -q . ../g2; diff a ../g2/a"));
     });
 }

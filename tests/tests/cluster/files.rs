@@ -132,7 +132,8 @@ fn the_usual_tools_work_on_it() {
         "cd /ssi && dd if=/dev/zero of=z bs=1M count=3 status=none && truncate -s 1500000 z && test $(stat -c %s z) = 1500000 && rm z",
         "cd /ssi && touch -d 2001-02-03 t && test $(stat -c %Y t) = $(date -d 2001-02-03 +%s) && chmod 640 t && test $(stat -c %a t) = 640 && rm t",
         "cd /ssi && find . -name passwd | grep -q a/c/passwd",
-        "mkdir /ssi/repo && cd /ssi/repo && git init -q && echo hi > f && git add f && git -c user.name=n -c user.email=e commit -qm m && git fsck",
+        "export GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_NOSYSTEM=1
+         mkdir /ssi/repo && cd /ssi/repo && git init -q && echo hi > f && git add f && git -c user.name=n -c user.email=e commit -qm m && git fsck",
         "cd /ssi && printf 'int main(){return 42;}' > m.c && gcc -o m m.c && { ./m; test $? = 42; }",
         "cd /ssi && for i in 1 2 3; do echo $i >> log; done && test $(wc -l < log) = 3",
         "df /ssi | grep -q ssi",

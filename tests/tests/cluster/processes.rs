@@ -64,6 +64,9 @@ fn who_outlives_the_node_of_his_parent_belongs_to_init() {
 
 #[test]
 fn the_core_dump_bit_comes_back() {
+    if rustix::process::getrlimit(rustix::process::Resource::Core).maximum.is_some() {
+        return println!("skipped: core dumps have a hard limit");
+    }
     let cluster = cluster!(2);
     let out = cluster.ok(
         1,
