@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     fn ssi<W: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = W>) -> Cmd {
-        Cmd::new([&self.ssi]).args(args)
+        Cmd::new([&self.ssi]).args(args).isolated()
     }
 
     fn shell(&self, node: u32, args: &[&str]) -> Cmd {

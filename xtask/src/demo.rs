@@ -58,7 +58,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
     let nodes = options.nodes;
     let dir = match &options.dir {
         Some(dir) => std::path::absolute(dir).map_err(Error::io("find the directory"))?,
-        None => std::env::temp_dir().join(format!("ssi-demo-{}", std::process::id())),
+        None => crate::surroundings::temporary_directory().join(format!("ssi-demo-{}", std::process::id())),
     };
     setup::ready_for(Prerequisites::Mpi)?;
     // The emulated machine is too slow for anything but a fully optimised build.

@@ -35,6 +35,7 @@ mod shares;
 mod sim;
 mod soak;
 mod summary;
+mod surroundings;
 mod sys;
 mod test;
 mod verbs;

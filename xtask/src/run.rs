@@ -21,6 +21,18 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(3);
 /// How often `until` checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// The variables that an isolated command inherits: who the user is, how to build, and the tests' own settings. A star
+/// stands for any text.
+const INHERITED: &str = "HOME USER LOGNAME SHELL TERM PATH TMPDIR LD_LIBRARY_PATH CC CFLAGS PKG_CONFIG* CARGO* RUST* \
+                         SSL_CERT_* SSI_TEST_* SSI_VERBS_* PROPTEST_* *_SEED *_SEEDS";
+
+fn is_inherited(name: &OsStr) -> bool {
+    let name = name.to_string_lossy();
+    INHERITED.split(' ').any(|pattern| match pattern.split_once('*') {
+        Some((start, end)) => name.starts_with(start) && name.ends_with(end),
+        None => name == pattern,
+    })
+}
 
 /// The exit status and output of a finished command.
 #[derive(Debug)]
@@ -55,6 +67,7 @@ pub struct Cmd {
     directory: Option<PathBuf>,
     timeout: Duration,
     interruptible: bool,
+    is_isolated: bool,
 }
 
 impl Cmd {
@@ -62,7 +75,14 @@ impl Cmd {
     pub fn new<W: AsRef<OsStr>>(argv: impl IntoIterator<Item = W>) -> Self {
         let argv: Vec<OsString> = argv.into_iter().map(|word| word.as_ref().to_owned()).collect();
         assert!(!argv.is_empty(), "a command has a name");
-        Self { argv, env: Vec::new(), directory: None, timeout: TIMEOUT, interruptible: true }
+        Self {
+            argv,
+            env: Vec::new(),
+            directory: None,
+            timeout: TIMEOUT,
+            interruptible: true,
+            is_isolated: false,
+        }
     }
 
     /// A command and its arguments, from one line that needs no quoting.
@@ -100,6 +120,12 @@ impl Cmd {
         self
     }
 
+    /// Hides the user's settings for other programs, such as those of a batch job, of MPI, Python, git or nohup.
+    pub fn isolated(mut self) -> Self {
+        self.is_isolated = true;
+        self
+    }
+
     /// The command line, quoted for a shell.
     pub fn command_line(&self) -> String {
         let env = self.env.iter().map(|(name, value)| format!("{}={}", name.display(), quoted(value)));
@@ -108,6 +134,10 @@ impl Cmd {
 
     fn command(&self) -> Command {
         let mut command = Command::new(&self.argv[0]);
+        if self.is_isolated {
+            command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_inherited(name)));
+            sys::heed_hangups(&mut command);
+        }
         // Cargo set these variables for xtask. Build scripts watch them, so passing them on would cause rebuilds whenever a task
         // alternates with a plain `cargo build`.
         for (name, _) in std::env::vars_os() {
@@ -120,6 +150,9 @@ impl Cmd {
             command.env_remove(name);
         }
         command.env_remove("LANGUAGE").env_remove("LOCPATH").env("LANG", "C.UTF-8");
+        // A relative path would mean another directory to a command that starts elsewhere.
+        let target = std::env::var_os("CARGO_TARGET_DIR").and_then(|path| std::path::absolute(path).ok());
+        command.envs(target.map(|path| ("CARGO_TARGET_DIR", path)));
         command.args(&self.argv[1..]).envs(self.env.iter().cloned()).stdin(Stdio::null());
         if let Some(directory) = &self.directory {
             command.current_dir(directory);
@@ -388,6 +421,21 @@ fn quoted(word: &OsStr) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_isolated_command_has_only_the_listed_variables_and_no_ignored_hangups() {
+        if std::env::var_os("SSI_TEST_INNER").is_some() {
+            sys::catch_interrupts().unwrap();
+            Cmd::new(["sh", "-c", "kill -HUP $PPID"]).checked().unwrap();
+            let script = "echo $GIT_DIR,$SLURM_JOB_ID,$FS_SEED,$OWN; kill -HUP $$; echo ignored";
+            let ran = Cmd::new(["sh", "-c", script]).isolated().env("OWN", "d").output().unwrap();
+            return assert_eq!(ran.text(), ",,c,d\n");
+        }
+        let outer = Cmd::line("env SSI_TEST_INNER=1 GIT_DIR=a SLURM_JOB_ID=b FS_SEED=c nohup");
+        let ran =
+            outer.args([std::env::current_exe().unwrap()]).args(["an_isolated_command"]).checked().unwrap();
+        assert!(ran.text().contains("1 passed"), "{}", ran.all());
+    }
 
     #[test]
     fn both_outputs_and_the_status_come_back() {

@@ -1,11 +1,13 @@
 //! The system calls that the standard library lacks: signals, poll, pidfd and processors.
 //!
 //! Invariant: after `catch_interrupts`, SIGINT, SIGTERM and SIGHUP no longer terminate this process. They make the descriptor of
-//! `interruption` permanently readable instead. Children start with the default dispositions.
+//! `interruption` permanently readable instead. Children start with the default dispositions. Under nohup,
+//! SIGHUP stays ignored.
 #![allow(unsafe_code)]
 
 use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
+use std::os::unix::process::CommandExt as _;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
@@ -22,7 +24,9 @@ pub fn catch_interrupts() -> io::Result<()> {
         return Err(io::Error::last_os_error());
     }
     INTERRUPTION.store(fd, Ordering::SeqCst);
-    for signal in TERMINATION_SIGNALS {
+    for signal in
+        TERMINATION_SIGNALS.into_iter().filter(|signal| *signal != libc::SIGHUP || !ignores_hangups())
+    {
         // SAFETY: an all-zero sigaction is valid; the handler only calls write, which is async-signal-safe.
         let outcome = unsafe {
             let mut action: libc::sigaction = std::mem::zeroed();
@@ -34,6 +38,38 @@ pub fn catch_interrupts() -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+fn ignores_hangups() -> bool {
+    // SAFETY: an all-zero sigaction is valid, and without a new action the call only fills it in.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &mut action) == 0
+            && action.sa_sigaction == libc::SIG_IGN
+    }
+}
+
+/// Gives a child the default action for SIGHUP, also under nohup.
+pub fn heed_hangups(command: &mut std::process::Command) {
+    if ignores_hangups() {
+        // SAFETY: signal(2) is async-signal-safe.
+        unsafe {
+            command.pre_exec(|| {
+                libc::signal(libc::SIGHUP, libc::SIG_DFL);
+                Ok(())
+            });
+        }
+    }
+}
+
+/// False if the directory cannot be opened, or is mounted with `noexec`.
+pub fn allows_execution(directory: &std::path::Path) -> bool {
+    let Ok(directory) = std::fs::File::open(directory) else { return false };
+    // SAFETY: an all-zero statvfs is valid, and it outlives the call.
+    unsafe {
+        let mut about: libc::statvfs = std::mem::zeroed();
+        libc::fstatvfs(directory.as_raw_fd(), &mut about) == 0 && about.f_flag & libc::ST_NOEXEC == 0
+    }
 }
 
 extern "C" fn note_interruption(_signal: libc::c_int) {

@@ -3,7 +3,6 @@
 mod changed;
 mod runner;
 mod starvation;
-mod surroundings;
 mod tmpfs;
 
 use std::hash::{BuildHasher as _, RandomState};
@@ -14,6 +13,7 @@ use crate::error::Error;
 use crate::paths::{self, cargo, root};
 use crate::setup::{self, Prerequisites};
 use crate::summary::TestSummary;
+use crate::surroundings;
 use crate::workspace::{self, Package};
 use crate::{dist, kernel_update, layers, lint, low_memory, mixed, shared_disk, shares, verbs};
 pub use runner::names;

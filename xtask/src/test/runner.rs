@@ -7,11 +7,11 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::surroundings::{self, Surroundings};
 use super::tmpfs::Tmpfs;
 use crate::error::Error;
 use crate::run::{self, Cmd};
 use crate::summary::TestSummary;
+use crate::surroundings::{self, Surroundings};
 
 /// Prefixes of `PACKAGE TEST` for tests that saturate the machine or need it idle.
 const ALONE: &[&str] = &["ssi-tests storms::on_a_machine_with_every_core_busy", "xtask test::starvation::"];
@@ -113,7 +113,8 @@ impl Test {
         let run = run.args(["--exact", &self.name, "--include-ignored", "--nocapture", "--quiet"]);
         let run = run.directory(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
         let run = if tmpfs.is_none() { run.env("TMPDIR", surroundings::temporary_directory()) } else { run };
-        let run = surroundings::for_any_test(run);
+        // The tests of xtask run cargo, which may need any of the user's settings to reach its registry.
+        let run = surroundings::for_any_test(if self.package == "xtask" { run } else { run.isolated() });
         let run = if self.package == "ssi-tests" { around.for_cluster_test(run) } else { run };
         match length {
             RunLength::Quick => outcome(&self.title(), &run, timeout),

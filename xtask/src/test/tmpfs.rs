@@ -13,7 +13,7 @@ pub struct Tmpfs(PathBuf);
 impl Tmpfs {
     /// `None` if this user cannot mount one.
     pub fn new() -> Option<Self> {
-        let path = super::surroundings::temporary_directory().join(format!("ssi{}", std::process::id()));
+        let path = crate::surroundings::temporary_directory().join(format!("ssi{}", std::process::id()));
         fs::create_dir(&path).ok()?;
         let tmpfs = Self(path);
         tmpfs.command("true").checked().is_ok().then_some(tmpfs)

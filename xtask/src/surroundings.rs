@@ -1,4 +1,4 @@
-//! Gives the tests the same surroundings, wherever the clone lies and whoever runs them.
+//! Gives the tests and the demo the same surroundings, wherever the clone lies and whoever runs them.
 
 use std::ffi::OsString;
 use std::fs;
@@ -36,7 +36,7 @@ impl Surroundings {
         {
             Cmd::line("chmod go+rx").args([file]).checked()?;
         }
-        let made = Cmd::line("mktemp -d ssi-tools.XXXXXX -p").args([temporary_directory()]).checked()?;
+        let made = Cmd::line("mktemp -d").args([temporary_directory().join("ssi-tools.XXXXXX")]).checked()?;
         let this = Self { tools: made.text().trim_end().into() };
         Cmd::line("chmod 755").args([&this.tools]).checked()?;
         for tree in TOOLS.iter().map(|name| target.join(name)).filter(|tree| tree.exists()) {
@@ -78,7 +78,7 @@ fn search_path(first: &str) -> OsString {
 pub fn temporary_directory() -> PathBuf {
     fs::canonicalize(std::env::temp_dir())
         .ok()
-        .filter(|path| is_usable(path))
+        .filter(|path| is_usable(path) && sys::allows_execution(path))
         .unwrap_or_else(|| "/tmp".into())
 }
 
