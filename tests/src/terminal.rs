@@ -50,6 +50,8 @@ impl Terminal {
         let ssi = cluster.command(k, command);
         session.args(["--ctty", "--wait"]).arg(ssi.get_program()).args(ssi.get_args());
         session.envs(ssi.get_envs().filter_map(|(name, value)| Some((name, value?)))).env("TERM", "xterm");
+        // An interactive shell would cut the user's history to its own default length.
+        session.env("HISTFILE", "");
         let child = session.stdin(copy()).stdout(copy()).stderr(copy()).spawn().expect("setsid starts");
         let (master, screen) = (Arc::new(master), OutputBuffer::default());
         let (ours, theirs) = UnixStream::pair().expect("a socket pair");
