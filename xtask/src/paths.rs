@@ -25,8 +25,9 @@ pub fn built(name: &str) -> Result<PathBuf, Error> {
 pub fn target() -> Result<PathBuf, Error> {
     // Programs are in target/debug or target/release, and test binaries one level deeper.
     let own = built("")?;
-    let target = own.ancestors().find(|path| path.join("CACHEDIR.TAG").exists());
-    target
+    let profile = own.ancestors().find(|path| path.join("deps").is_dir());
+    profile
+        .and_then(Path::parent)
         .map(Path::to_path_buf)
         .ok_or_else(|| Error::check("this program stands in cargo's target", own.display().to_string()))
 }

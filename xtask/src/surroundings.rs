@@ -15,6 +15,8 @@ const TOOLS: [&str; 8] = ["chrony", "fence", "nginx", "nss-systemd", "ocf", "ope
 const WORKING_DIRECTORY: &str = "/usr/share";
 /// A longer temporary directory leaves too little of the 107 bytes of a socket's path.
 const TEMPORARY_BYTES_MAX: usize = 24;
+/// A node does not see the host's files below these.
+const PRIVATE_TO_NODES: [&str; 2] = ["/dev", "/run"];
 
 /// The surroundings of one run. They include a directory with copies of the tools, which is removed on drop.
 pub struct Surroundings {
@@ -89,6 +91,7 @@ fn is_usable(directory: &Path) -> bool {
         |path: &Path, bit: u32| path.metadata().is_ok_and(|about| about.permissions().mode() & bit != 0);
     bytes.len() <= TEMPORARY_BYTES_MAX
         && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(byte))
+        && !PRIVATE_TO_NODES.iter().any(|top| directory.starts_with(top))
         && allows(directory, 0o002)
         && directory.ancestors().all(|path| allows(path, 0o001))
 }
@@ -109,6 +112,7 @@ mod tests {
         assert!(!usable("", 0o755) && usable("a", 0o1777));
         assert!(!usable("a b", 0o1777) && !usable("a-rather-long-name", 0o1777));
         assert!(!usable("b", 0o700) && !usable("b/c", 0o1777));
+        assert!(!is_usable(Path::new("/dev/shm")));
     }
 
     /// Such a test would pass for its author, and fail in a clone whose path has a space.
