@@ -557,7 +557,7 @@ fn a_write_needs_no_server_to_remove_the_capabilities_of_a_file_with_large_attri
 
 #[test]
 fn confirming_objects_with_versions_leaves_a_reader_its_lock_until_it_wants_to_write() {
-    for version in [0, 7] {
+    for (version, added_blocks, keeps_lock) in [(0, 0, false), (7, 0, true), (7, 8, false)] {
         let (mut leader, (id, mut state)) = (Leader::new(), one_file::clients().next().unwrap());
         let ino = leader.ino;
         let object = ObjectRef { ino, ..ObjectRef::default() };
@@ -566,7 +566,8 @@ fn confirming_objects_with_versions_leaves_a_reader_its_lock_until_it_wants_to_w
         let record = |leader: &mut Leader, is_synced| {
             let recorded = leader.server.run(START, |change| {
                 let version = change.inode(ino)?.objects.map_or(0, |map| map.version);
-                change.record_stats(ino, version, &stats, is_synced)
+                let blocks = if is_synced { added_blocks } else { 0 };
+                change.record_stats(ino, version, &stats.map(|stat| ObjectStat { blocks, ..stat }), is_synced)
             });
             recorded.unwrap().is_some()
         };
@@ -577,8 +578,8 @@ fn confirming_objects_with_versions_leaves_a_reader_its_lock_until_it_wants_to_w
         };
         assert!(record(&mut leader, false) && acquire(&mut leader, IoAccessMode::Pages));
         leader.server.namespace.update_history(object.into(), |history| history.version = version).unwrap();
-        assert_eq!(record(&mut leader, true), version > 0);
-        assert_eq!(leader.server.take_callbacks().is_empty(), version > 0);
+        assert_eq!(record(&mut leader, true), keeps_lock);
+        assert_eq!(leader.server.take_callbacks().is_empty(), keeps_lock);
         assert!(!acquire(&mut leader, IoAccessMode::Exclusive));
     }
 }

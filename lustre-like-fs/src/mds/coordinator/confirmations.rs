@@ -8,18 +8,12 @@ use crate::model::{Error, Inode, record};
 use crate::namespace::{Batch, Store};
 use prost::Message;
 
-/// The inode without what a sync of its objects changes.
+/// The inode without the record of a sync. A new count of blocks shows in `stat`, so readers have to see that.
 fn unconfirmed(mut inode: Inode) -> Inode {
     for object in inode.objects.iter_mut().flat_map(|map| &mut map.objects) {
-        (object.durable, object.stat.blocks) = (false, 0);
+        object.durable = false;
     }
     inode
-}
-
-/// This falls when a wrong count is corrected, which readers have to see.
-fn durable_blocks(inode: &Inode) -> u64 {
-    let objects = inode.objects.iter().flat_map(|map| &map.objects);
-    objects.filter(|object| object.durable).map(|object| object.stat.blocks).sum()
 }
 
 impl<S: Store> Coordinator<S> {
@@ -38,7 +32,6 @@ impl<S: Store> Coordinator<S> {
             }
             if has_versions
                 && let Some(old) = self.namespace.inode(ino)?
-                && durable_blocks(&new) >= durable_blocks(&old)
                 && unconfirmed(old) == unconfirmed(new)
             {
                 inos.push(ino);
