@@ -88,8 +88,8 @@ pub(super) fn has_group(processes: &dyn ProcessAccess, thread: u32, gid: u32) ->
     ThreadStatus::read(&processes.procfs(), thread).groups().any(|group| group == gid)
 }
 
-/// A link to an inode that the thread has open, or as its working directory, and the kernel's cached attributes. Blocks,
-/// but sends no request to the mount.
+/// A link to an inode that the thread has open, or as its working directory, and the kernel's cached attributes.
+/// Blocks, but sends no request to the mount.
 pub(super) fn held_inode(processes: &dyn ProcessAccess, thread: u32, ino: u64) -> Option<(PathBuf, Statx)> {
     let cached = |path: &Path| statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS).ok();
     let (root, task) = (cached(&processes.mount_point()?)?, processes.procfs().join(thread.to_string()));
