@@ -68,6 +68,11 @@ impl<S: Store> Namespace<S> {
         let Some(scope) = old.or(new).filter(|inode| !inode.is_for_snapshots()).map(Scope::of) else {
             return Ok(());
         };
+        // The snapshots of the tree that it enters would otherwise take it for theirs, and keep its data.
+        let scope = new
+            .map(Scope::of)
+            .filter(|new| new.spans_trees())
+            .map_or(scope, |new| new.as_it_was_in(scope.tree()));
         let Some(latest) = self.latest_snapshot(scope, SnapshotId::MAX) else { return Ok(()) };
         let key = record::inode_key(inode.ino);
         let Some(old) = old else {

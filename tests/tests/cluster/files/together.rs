@@ -467,6 +467,19 @@ fn old_data_is_not_kept_for_a_snapshot_that_was_taken_while_its_file_was_in_the_
 }
 
 #[test]
+fn a_directory_does_not_pay_for_old_data_of_a_file_that_was_restored_into_it_after_its_snapshot() {
+    let cluster = cluster!(2);
+    cluster.ok(
+        1,
+        "set -e; cd /ssi; ssi fs config --trash 1d; for d in a b; do mkdir $d; ssi fs quota set --dir $d; done
+         head -c 2M /dev/urandom > a/f; rm a/f; ssi fs snapshot create b early; ssi fs trash restore a/f --to b/f",
+    );
+    await_charges(&cluster, &[("a", 0), ("b", 2)]);
+    cluster.ok(1, "head -c 1M /dev/urandom > /ssi/b/f");
+    await_charges(&cluster, &[("a", 0), ("b", 1)]);
+}
+
+#[test]
 fn old_data_stays_with_its_snapshots_directory_when_the_file_is_restored_elsewhere() {
     let cluster = cluster!(2);
     cluster.ok(
