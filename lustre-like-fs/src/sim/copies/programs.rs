@@ -137,9 +137,10 @@ impl CopiesRun {
         file.snapshot = response.ok().and_then(|response| Some(SnapshotId(response.snapshots.first()?.id)));
         tracing::info!(?file.snapshot);
         let Some(id) = file.snapshot.filter(|_| self.habits.contains(&Habit::IsOverwritten)) else { return };
-        let read = self.read(id.number_of(self.oracle.ino(Habit::IsOverwritten)).unwrap(), 0).await;
+        let number = id.number_of(self.oracle.ino(Habit::IsOverwritten)).unwrap();
+        let read = self.read(number, FIRST_BLOCKS - 1).await;
         self.oracle.excuse(|expected| {
-            // An object that was lost at that moment stays lost in the snapshot.
+            // If the object was lost at that moment, the snapshot does not know where it ends.
             let was_lost = read.is_err() && (expected.has_rolled_back || expected.has_wiped);
             expected.in_snapshot = expected.synced.clone();
             expected.in_snapshot.retain(|(habit, _), _| *habit == Habit::IsOverwritten && !was_lost);
