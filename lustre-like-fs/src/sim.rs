@@ -537,6 +537,7 @@ mod seeds_that_have_found_faults {
         the_daemon_of_a_target_crashes_before_a_block_is_marked_lost: 41_008_078,
         both_new_copies_of_a_restripe_are_rolled_back_during_an_election: 52_002_854,
         a_rotten_copy_becomes_the_primary_by_the_registration_of_another: 52_005_444,
+        the_primary_dies_between_a_repair_and_its_sync: 52_025_660,
     }
 
     seeds! {

@@ -309,6 +309,7 @@ impl ObjectReplicator {
         bytes: Bytes,
         claim: Option<SpaceClaim<'_>>,
     ) -> Result<ObjectResponse, ObjectError> {
+        let is_current = request.basis.as_ref().is_some_and(|basis| basis.rebuild.is_none());
         let ObjectRequest {
             object, checksums, time, sequence, grant, is_repair, syncs, sync_tag, call, ..
         } = request;
@@ -326,7 +327,7 @@ impl ObjectReplicator {
                     None => store.claim(&open, range.clone(), grant.is_buffered).await?,
                 };
                 match is_repair {
-                    true => Box::pin(open.restore(offset, bytes, checksums, time)).await?,
+                    true => Box::pin(open.restore(offset, bytes, checksums, time, is_current)).await?,
                     false => open.write(offset, bytes, checksums, ChangeOrder { time, sequence }).await?,
                 }
                 response.has_room = claim.renew(grant);

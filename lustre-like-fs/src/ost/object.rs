@@ -63,6 +63,8 @@ struct ObjectMetadata {
     /// Counts the object's changes.
     version: u64,
     synced_version: u64,
+    /// The version of the latest repair of a current copy.
+    repaired_version: u64,
     /// All changes between these two versions were overwrites within the write intent.
     overwrites: Range<u64>,
     /// The data file is durable up to this version, perhaps without its checksums.
@@ -91,9 +93,11 @@ impl ObjectMetadata {
         !self.unverified.iter().any(|range| range.contains(&block))
     }
 
-    /// The checksum that a block has to match. If the stored one is in doubt, any contents but a placeholder are right.
+    /// The checksum that a block has to match. If the stored one is in doubt, any contents are right, except those
+    /// that [`Object::mark_lost`] has left.
     fn expected_checksum(&self, block: u64, stored: u32, actual: u32) -> u32 {
-        if self.is_verified(block) || actual == *PLACEHOLDER_CHECKSUM { stored } else { actual }
+        let is_marked_lost = actual == *PLACEHOLDER_CHECKSUM || stored == !actual;
+        if self.is_verified(block) || is_marked_lost { stored } else { actual }
     }
 
     /// To be called before the length grows to `end`.

@@ -348,7 +348,10 @@ pub async fn summarize(
         return Err(Errno::INVAL.into());
     }
     let summary = match store.get(object).await? {
-        Some(open) => open.summarize(extent.offset..extent.offset.saturating_add(extent.length)).await?,
+        Some(open) => {
+            let summary = open.summarize(extent.offset..extent.offset.saturating_add(extent.length)).await?;
+            Box::pin(store.sync_repairs(open)).await.map(|()| summary)?
+        }
         None => ExtentSummary { length: Some(0), ..ExtentSummary::default() },
     };
     let is_same = !digest.is_empty() && summary.digest() == *digest;

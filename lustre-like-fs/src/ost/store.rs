@@ -329,11 +329,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_lost_block_stays_lost_if_the_daemon_crashes_while_its_neighbours_are_overwritten() {
+        crash_beside_lost_block("\0").await
+    }
+
+    #[tokio::test]
+    async fn so_does_one_that_has_older_contents() {
+        crash_beside_lost_block("old").await
+    }
+
+    async fn crash_beside_lost_block(contents: &'static str) {
         let (directory, name) = (tempfile::tempdir().unwrap(), ObjectId { ino: 7, stripe: 0 });
         let store = Store::open(directory.path(), SetupStage::Create).unwrap();
         let open = store.salvage(name).await.unwrap();
         open.resize(3 << 12).await.unwrap();
-        store.mark_lost(name.into(), 1, &[5]).await.unwrap();
+        open.write(1 << 12, contents.into(), vec![0], Default::default()).await.unwrap();
+        // A rebuild can be repeated.
+        for _ in 0..2 {
+            store.mark_lost(name.into(), 1, &[5]).await.unwrap();
+        }
         for block in [0, 2] {
             open.write(block << 12, "new".into(), vec![0], Default::default()).await.unwrap();
         }

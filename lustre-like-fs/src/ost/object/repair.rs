@@ -113,12 +113,16 @@ impl Object {
         bytes: Bytes,
         checksums: Vec<u32>,
         time: i64,
+        is_current: bool,
     ) -> Result<(), ObjectError> {
         let (mut state, end) = (self.state.write().await, offset + bytes.len() as u64);
         if !offset.is_multiple_of(BLOCK) || (!end.is_multiple_of(BLOCK) && end < state.length) {
             return Err(Errno::INVAL.into());
         }
         state.version += 1;
+        if is_current {
+            state.repaired_version = state.version;
+        }
         self.note(&mut state, ChangeOrder { time, sequence: 0 });
         // Restore the length of a data file that was cut short, so that its holes read as holes again. Checksums tell holes from lost data.
         let has_checksums =
@@ -131,6 +135,12 @@ impl Object {
         self.disk.write(&self.data, offset, bytes).await?;
         state.length = state.length.max(end);
         self.store_checksums(offset / BLOCK, &checksums).await
+    }
+
+    /// Whether a power cut could bring back a bad block of a current copy.
+    pub async fn has_unsynced_repair(&self) -> bool {
+        let state = self.state.read().await;
+        state.repaired_version > state.synced_version
     }
 
     /// Frees the whole blocks of `range` that read as zeros. No byte and no checksum changes, whatever the range.
@@ -178,19 +188,25 @@ impl Object {
         Ok(())
     }
 
-    /// Gives blocks checksums that they do not match, so that reading them fails. The empty ones get a placeholder.
+    /// Gives blocks checksums that they do not match, so that reading them fails. The empty ones get a placeholder. One
+    /// with valid older contents keeps those, and gets the complement of their checksum.
     pub async fn mark_lost(&self, first: u64, checksums: &[u32]) -> Result<(), ObjectError> {
         let mut state = self.state.write().await;
         state.version += 1;
-        let count = checksums.len().min(state.length.div_ceil(BLOCK).saturating_sub(first) as usize);
-        for block in first..first + count as u64 {
+        let blocks = first..state.length.div_ceil(BLOCK).clamp(first, first + checksums.len() as u64);
+        let mut stored = self.stored_checksums(&blocks).await?;
+        for ((block, stored), wanted) in blocks.zip(&mut stored).zip(checksums) {
             let place = block * BLOCK..block * BLOCK + PLACEHOLDER.len() as u64;
-            let found = self.describe(&state, &(block..block + 1)).await.unwrap_or_default();
-            if place.end <= state.length && found == [BlockChecksums::default()] {
-                state.note_written(place.clone());
-                self.disk.write(&self.data, place.start, PLACEHOLDER.into()).await?;
-            }
+            *stored = match self.describe(&state, &(block..block + 1)).await.unwrap_or_default().pop() {
+                Some(found) if place.end <= state.length && found == BlockChecksums::default() => {
+                    state.note_written(place.clone());
+                    self.disk.write(&self.data, place.start, PLACEHOLDER.into()).await?;
+                    *wanted
+                }
+                Some(BlockChecksums { actual, .. }) if [actual, !actual].contains(stored) => !actual,
+                _ => *wanted,
+            };
         }
-        self.store_checksums(first, &checksums[..count]).await
+        self.store_checksums(first, &stored).await
     }
 }

@@ -171,7 +171,7 @@ async fn repairing_a_copy_that_was_cut_short_restores_its_holes_and_hides_no_los
     }
     object.end_sync(object.begin_sync().await.unwrap(), Ok(()), false).await.unwrap();
     let short = load(&block(7), &contents(&object.checksums), &disk);
-    short.restore(2 * BLOCK, block(7).into(), checksum::of_range(0, &block(7)), 1).await.unwrap();
+    short.restore(2 * BLOCK, block(7).into(), checksum::of_range(0, &block(7)), 1, true).await.unwrap();
     assert_eq!(read(&short, 2 * BLOCK..5 * BLOCK).await, Some([block(7), block(0), block(0)].concat()));
     assert_eq!(read(&short, 5 * BLOCK..6 * BLOCK).await, None);
 }

@@ -62,6 +62,13 @@ impl Store {
         }
     }
 
+    /// Another copy may be given up for a block that a comparison has seen here. So a repair must be durable by then,
+    /// also if the primary or this store's last daemon has died before its sync.
+    pub(in crate::ost) async fn sync_repairs(&self, open: Arc<OpenObject>) -> Result<(), ObjectError> {
+        self.sync_inherited().await?;
+        if open.has_unsynced_repair().await { self.sync(&[open], |_| false).await } else { Ok(()) }
+    }
+
     /// Makes reads of these blocks fail. They must be stable, or the recovery from a crash would compute checksums that
     /// fit whatever they hold.
     pub(in crate::ost) async fn mark_lost(
