@@ -1,5 +1,7 @@
 //! Reads the files in snapshots, and manages snapshots with a user's rights.
 
+mod holes;
+
 use super::Client;
 use super::access::SEARCH;
 use super::file::File;
@@ -75,24 +77,6 @@ impl Client {
             }
             before = after;
         }
-    }
-
-    /// lseek(2) with SEEK_HOLE, or else SEEK_DATA, in a snapshot. A file that has changed since counts as all data.
-    pub(crate) async fn seek_in_snapshot(&self, ino: u64, offset: u64, hole: bool) -> Result<u64, Error> {
-        let size = Some(self.getattr(ino).await?.size).filter(|size| offset < *size).ok_or(Errno::NXIO)?;
-        let unchanged =
-            async || Ok::<_, Error>(self.call_snapshots(SnapshotCall::Unchanged(ino)).await?.inodes.pop());
-        // The inline data may have changed without a chunk, so it counts as data too.
-        if let Some(present) = unchanged().await?.filter(|present| present.writers == 0)
-            && let start = offset.max(present.inline().length)
-            && (start == offset || (hole && start < size))
-        {
-            let found = self.seek(present.ino, start, hole).await;
-            if unchanged().await? == Some(present) {
-                return found;
-            }
-        }
-        Ok(if hole { size } else { offset })
     }
 
     /// The directory at a path, with its snapshots and its policy.

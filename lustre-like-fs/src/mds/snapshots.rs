@@ -120,7 +120,8 @@ impl Snapshots {
                 .map(|()| SnapshotResponse::default()),
             SnapshotCall::Changes(cursor) => self.changes(cursor).await,
             SnapshotCall::Locate(range) => self.leader.read(|namespace| namespace.locate(range)).await,
-            SnapshotCall::Unchanged(ino) => self.leader.read(|namespace| namespace.unchanged(ino)).await,
+            SnapshotCall::Unchanged(_) => Ok(SnapshotResponse::default()),
+            SnapshotCall::RunFrom(from) => self.leader.read(|namespace| namespace.run_from(from)).await,
             SnapshotCall::Unkept(chunks) => self.leader.read(|namespace| namespace.unkept(&chunks)).await,
             SnapshotCall::OpenKeeper(chunks) => {
                 self.leader.require_alive(client)?;

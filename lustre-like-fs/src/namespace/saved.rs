@@ -247,6 +247,13 @@ fn scan_saved(store: &impl Store, prefix: &[u8], from: &[u8], limit: usize) -> R
     store.scan(prefix, from, limit)?.iter().map(|(key, value)| Saved::decode(key, value)).collect()
 }
 
+/// The first chunk of an object from `number` on that has a saved value, for any snapshot.
+pub fn first_kept_chunk(store: &impl Store, object: ObjectId, number: u64) -> Result<Option<u64>, Error> {
+    let [prefix, from] =
+        [record::object_key(CHUNKS, object), chunk_key(object, number)].map(|key| [SAVED, &key].concat());
+    Ok(scan_saved(store, &prefix, &from, 1)?.pop().map(|saved| record::cookie_of(&saved.key)))
+}
+
 /// Some saved values of a record, the latest first.
 pub fn versions(store: &impl Store, key: &[u8], limit: usize) -> Result<Vec<Saved>, Error> {
     let prefix = versions_prefix(key);

@@ -15,7 +15,7 @@ pub const OWNER_SNAPSHOTS_MAX: usize = 1_024;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SnapshotRequest {
-    #[prost(oneof = "SnapshotCall", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "SnapshotCall", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub call: Option<SnapshotCall>,
 }
 
@@ -38,7 +38,7 @@ pub enum SnapshotCall {
     /// Where a range of a file in a snapshot is stored now.
     #[prost(message, tag = "6")]
     Locate(FileRange),
-    /// For a file in a snapshot: the present file, if no chunk of its objects has been overwritten since.
+    /// Release 0.4 asks whether a file is as in a snapshot. The empty reply makes it take the file for all data.
     #[prost(uint64, tag = "7")]
     Unchanged(u64),
     /// Which of these chunks have to be kept. This and the next two fail with EAGAIN while a snapshot is being taken.
@@ -56,6 +56,9 @@ pub enum SnapshotCall {
     /// EIO unless every copy of the object is current and in service, so that what none can read is lost for good.
     #[prost(message, tag = "12")]
     HasAllCopies(ObjectRef),
+    /// For an offset in an object of a file in a snapshot: one run from there, and the present file if that has it.
+    #[prost(message, tag = "13")]
+    RunFrom(SourceRun),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]

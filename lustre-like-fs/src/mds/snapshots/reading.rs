@@ -1,6 +1,6 @@
 //! Answers requests about the inodes in snapshots. They take no cache locks, because nothing of them changes.
 
-use crate::model::record::{self, COOKIE_FIRST};
+use crate::model::record::COOKIE_FIRST;
 use crate::model::{
     BLOCK, DIRECTORY, EntryName, Error, Extent, Inode, ObjectId, ObjectState, SnapshotId, checksum,
 };
@@ -254,16 +254,31 @@ impl<S: Store> Namespace<S> {
         }
     }
 
-    pub(super) fn unchanged(&self, number: u64) -> Result<SnapshotResponse, Error> {
-        let (id, ino) = SnapshotId::split(number).ok_or(Errno::INVAL)?;
-        let (then, mut has_chunks) = (self.inode_in(id, ino)?, false);
-        for kind in [saved::CHUNKS, saved::CUTS] {
-            let prefix = [record::SAVED, &record::key(kind[0], ino, &[])].concat();
-            has_chunks |= !self.store().scan(&prefix, &prefix, 1)?.is_empty();
+    /// The run that reaches from an offset of an object to the next chunk that may have another source.
+    pub(super) fn run_from(
+        &self,
+        SourceRun { ino, stripe, extent }: SourceRun,
+    ) -> Result<SnapshotResponse, Error> {
+        let (id, ino) = SnapshotId::split(ino).ok_or(Errno::INVAL)?;
+        let (inode, object, offset) = (self.inode_in(id, ino)?, ObjectId { ino, stripe }, extent.offset);
+        let mut records = inode.objects.iter().flat_map(|map| &map.objects);
+        if records.any(|record| record.stat.state() == ObjectState::Lost) {
+            return Err(Errno::IO.into());
         }
-        let is_like =
-            |now: &Inode| now.attr().size == then.attr().size && now.inline().length == then.inline().length;
-        let now = self.inode(ino)?.filter(|now| !has_chunks && !now.is_retained && is_like(now));
-        Ok(SnapshotResponse { inodes: Vec::from_iter(now), ..SnapshotResponse::default() })
+        let zeros_to =
+            |end: u64| SourceRun { ino: 0, stripe, extent: Extent { offset, length: end - offset } };
+        let (stored, number, mut run) =
+            (inode.object_length(stripe), offset / CHUNK_BYTES, zeros_to(u64::MAX));
+        if offset < stored {
+            let cut = Cuts::of(self.store(), object)?.first_in(id);
+            let next =
+                saved::first_kept_chunk(self.store(), object, number)?.map(|next| next.max(number + 1));
+            let ends = next.into_iter().chain(cut.filter(|first| *first > number));
+            let end = ends.map(|chunk| chunk * CHUNK_BYTES).fold(stored, u64::min);
+            let first_chunk = zeros_to(end.min((number + 1) * CHUNK_BYTES));
+            run = SourceRun { ino: self.run_in(id, object, cut, first_chunk)?.ino, ..zeros_to(end) };
+        }
+        let inodes = Vec::from_iter((run.ino == ino).then(|| self.source(id, ino)).transpose()?);
+        Ok(SnapshotResponse { runs: vec![run], inodes, ..SnapshotResponse::default() })
     }
 }
