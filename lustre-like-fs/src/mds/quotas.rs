@@ -223,6 +223,11 @@ impl Quotas {
         })?;
         self.tree_changing.notify_one();
         self.until_walked(|tree| *tree == subject).await?;
+        self.announce_limits().await
+    }
+
+    /// Returns when no client has credit from before a change of the limits.
+    pub async fn announce_limits(&self) -> Result<(), Error> {
         self.settle(&mut *self.ledger.lock().await).await
     }
 

@@ -70,7 +70,13 @@ impl MetadataServer {
         stores.apply_view()?;
         Ok(Arc::new(MetadataServer {
             registrar: Registrar::new(leader.clone(), stores.clone(), placements.clone()),
-            trash: Trash::new(leader.clone(), stores.clone(), rebuilder.clone(), removals.clone()),
+            trash: Trash::new(
+                leader.clone(),
+                stores.clone(),
+                rebuilder.clone(),
+                removals.clone(),
+                quotas.clone(),
+            ),
             snapshots: Snapshots::new(
                 leader.clone(),
                 stores.clone(),

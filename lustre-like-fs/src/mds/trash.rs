@@ -3,6 +3,7 @@
 mod giving_way;
 
 use super::leader::{FILES_PER_BATCH, Leader, logged};
+use super::quotas::Quotas;
 use super::rebuild::Rebuilder;
 use super::removals::Removals;
 use super::stores::Stores;
@@ -55,6 +56,7 @@ pub struct Trash {
     stores: Arc<Stores>,
     rebuilder: Arc<Rebuilder>,
     removals: Arc<Removals>,
+    quotas: Arc<Quotas>,
     /// Held while the trash gives way. For each store, it has the key at which the next search begins.
     searches: tokio::sync::Mutex<BTreeMap<StoreNumber, Vec<u8>>>,
 }
@@ -65,8 +67,9 @@ impl Trash {
         stores: Arc<Stores>,
         rebuilder: Arc<Rebuilder>,
         removals: Arc<Removals>,
+        quotas: Arc<Quotas>,
     ) -> Trash {
-        Trash { leader, stores, rebuilder, removals, searches: Default::default() }
+        Trash { leader, stores, rebuilder, removals, quotas, searches: Default::default() }
     }
 
     pub async fn serve(&self, call: TrashCall) -> Result<TrashResponse, Error> {
@@ -117,6 +120,9 @@ impl Trash {
 
     async fn restore(&self, TrashEntries { entries, targets }: &TrashEntries) -> Result<Vec<u32>, Error> {
         let (mut errnos, pairs) = (Vec::new(), Vec::from_iter(entries.iter().zip(targets)));
+        let has_quota = self
+            .leader
+            .index(|index| entries.iter().any(|entry| index.former_trees.contains_key(&entry.ino)))?;
         for pairs in pairs.chunks(FILES_PER_BATCH) {
             self.leader.namespace(|namespace| namespace.provide_inos())?;
             let restored = self.leader.run(|change| {
@@ -126,6 +132,9 @@ impl Trash {
                 }))
             });
             errnos.extend(restored.await?);
+        }
+        if has_quota {
+            self.quotas.announce_limits().await?;
         }
         Ok(errnos)
     }

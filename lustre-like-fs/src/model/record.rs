@@ -185,6 +185,9 @@ pub(crate) struct FormerTree {
     /// The latest snapshot that was taken before its removal.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
+    /// Its limits, while its directory is in the trash and has not been restored.
+    #[prost(message, optional, tag = "3")]
+    pub limits: Option<Limits>,
 }
 
 /// The copies that a removed file has left. Its first two fields are a [`Layout`], which is all that format 1 has.

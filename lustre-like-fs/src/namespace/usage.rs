@@ -31,7 +31,7 @@ impl<S: Store> Namespace<S> {
             }
             if let Some(root) = old.filter(|old| old.tree == old.ino && new.is_none_or(|new| new.nlink == 0))
             {
-                batch.extend(self.quota_rows(tree_subject(root.ino), None));
+                batch.extend(self.quota_rows(tree_subject(root.ino), None, new.is_some()));
             }
         }
         for (subject, total) in
@@ -76,18 +76,27 @@ impl<S: Store> Namespace<S> {
     }
 
     pub(crate) fn put_quota(&mut self, subject: Subject, quota: Option<QuotaRecord>) -> Result<(), Error> {
-        self.commit(self.quota_rows(subject, quota))
+        self.commit(self.quota_rows(subject, quota, false))
     }
 
     /// A tree that goes leaves a record of where it was, for the files and the saved records that still name it.
-    fn quota_rows(&self, subject: Subject, quota: Option<QuotaRecord>) -> Batch {
+    fn quota_rows(&self, subject: Subject, quota: Option<QuotaRecord>, may_return: bool) -> Batch {
         let (index, value) = (&self.index, quota.map(|quota| quota.encode_to_vec()));
         let mut rows = Batch::from([(record::subject_key(record::QUOTAS, subject), value)]);
         if subject.kind() == SubjectKind::Directory && index.format >= CUTS_FORMAT {
             match (index.quotas.get(&subject), quota) {
-                (Some(&QuotaRecord { outer, .. }), None) => {
-                    let former = FormerTree { outer, epoch: index.snapshots.epoch.0 };
+                (Some(&QuotaRecord { outer, limits, is_removed, .. }), None) => {
+                    let limits = (may_return && !is_removed).then_some(limits);
+                    let former = FormerTree { outer, epoch: index.snapshots.epoch.0, limits };
                     rows.insert(former_tree_key(subject.id), Some(former.encode_to_vec()));
+                }
+                (None, None) if !may_return => {
+                    rows.extend(index.former_trees.get(&subject.id).map(|former| {
+                        (
+                            former_tree_key(subject.id),
+                            Some(FormerTree { limits: None, ..*former }.encode_to_vec()),
+                        )
+                    }))
                 }
                 (None, Some(_)) => _ = rows.insert(former_tree_key(subject.id), None),
                 _ => {}
@@ -105,6 +114,7 @@ impl<S: Store> Namespace<S> {
         let unused = index.former_trees.iter().filter(|(tree, former)| {
             oldest.is_none_or(|oldest| *oldest > SnapshotId(former.epoch))
                 && !index.usage.contains_key(&tree_subject(**tree))
+                && former.limits.is_none()
                 && !outers.contains(tree)
         });
         self.commit(

@@ -83,7 +83,9 @@ impl<S: Store> MetadataTransaction<'_, S> {
         }
         let mut inode = if entry.is_directory() {
             directory.nlink = directory.nlink.checked_add(1).ok_or(Errno::MLINK)?;
-            Inode { parent: directory.ino, tree: directory.tree, ..self.successor_of(entry.ino)? }
+            let successor = self.successor_of(entry.ino)?;
+            let tree = self.pass_on_quota(entry.ino, successor.ino, directory.tree)?;
+            Inode { parent: directory.ino, tree, ..successor }
         } else {
             let stored = self.stored_inode(entry.ino)?.ok_or(Errno::NOENT)?;
             let tree = self.tree_after_restore(&stored, entry, directory.tree)?;
@@ -98,6 +100,18 @@ impl<S: Store> MetadataTransaction<'_, S> {
         Ok(())
     }
 
+    /// Gives a removed directory's quota to its first successor, which lies in the tree `outer`. Returns its tree.
+    fn pass_on_quota(&mut self, removed: u64, successor: u64, outer: u64) -> Result<u64, Error> {
+        let key = record::former_tree_key(removed);
+        let Some(former @ FormerTree { limits: Some(limits), .. }) = self.record(&key)? else {
+            return Ok(outer);
+        };
+        self.write(key, FormerTree { limits: None, ..former }.encode_to_vec());
+        let key = record::subject_key(record::QUOTAS, Subject::new(SubjectKind::Directory, successor));
+        self.write(key, QuotaRecord { limits, outer, ..QuotaRecord::default() }.encode_to_vec());
+        Ok(successor)
+    }
+
     /// As with link(2), a file that has another name gets none in a further quota tree: EXDEV. It may get back one that
     /// it had on the other side of a boundary, and then counts for the inner tree, so that both pay.
     fn tree_after_restore(&mut self, inode: &Inode, entry: &TrashEntry, target: u64) -> Result<u64, Error> {
@@ -105,7 +119,11 @@ impl<S: Store> MetadataTransaction<'_, S> {
         if inode.nlink == 0 || own == around_target {
             return Ok(target);
         }
+        // The tree that has gone with its directory may have come back under another number.
+        let has_lost_tree =
+            inode.tree != 0 && own.first() != Some(&inode.tree) && around_target.ends_with(&own);
         let had_it = inode.spans_trees
+            || has_lost_tree
             || self.stored_inode(entry.place.parent)?.is_some_and(|former| former.tree == target);
         match (had_it, own.ends_with(&around_target), around_target.ends_with(&own)) {
             (true, true, _) => Ok(inode.tree),

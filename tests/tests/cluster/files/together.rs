@@ -573,3 +573,51 @@ fn the_former_owner_cannot_remove_a_file_from_a_sticky_directory() {
     former.eval("os.rename('own', 'mine'), os.unlink('mine')");
     assert_eq!(cluster.ok(2, "cd /ssi/t && echo *"), "d f");
 }
+
+#[test]
+fn a_file_has_its_holes_in_a_snapshot_after_any_change() {
+    let cluster = cluster!(2);
+    cluster.ok(
+        1,
+        "set -e; ssi fs status --wait; cd /ssi; ssi fs setstripe -c 2 -S 1M f; truncate -s 1T f
+         for at in 4 5 9 3000; do dd if=/dev/urandom of=f bs=1M seek=$at count=1 conv=notrunc; done
+         ssi fs snapshot create . s",
+    );
+    let program = "import os
+f, at = os.open('/ssi/.snapshots/s/f', os.O_RDONLY), 1 << 20
+try:
+    while True:
+        for whence in os.SEEK_DATA, os.SEEK_HOLE: print((at := os.lseek(f, at, whence)) / 2 ** 20, end=' ')
+except OSError as error: print(error.errno, end='')";
+    for change in [
+        "true",
+        "dd if=/dev/urandom of=f bs=1M seek=5 count=2 conv=notrunc",
+        "fallocate -p -o 8M -l 100M f",
+        "truncate -s 20M f && dd if=/dev/urandom of=f bs=1M seek=50 count=1",
+        "rm f",
+    ] {
+        cluster.ok(1, &format!("cd /ssi && {change} && ssi fs sync"));
+        let ran = cluster.command(2, &["python3", "-c", program]).output().unwrap();
+        assert_eq!(
+            String::from_utf8_lossy(&ran.stdout),
+            "4.0 6.0 9.0 10.0 3000.0 3001.0 6",
+            "{change}: {ran:?}"
+        );
+    }
+}
+
+#[test]
+fn a_restored_directory_has_its_quota() {
+    let cluster = cluster!(2);
+    cluster.ok(
+        1,
+        "set -e; cd /ssi; ssi fs config --trash 1d; mkdir -p a/b; head -c 1M /dev/urandom | tee a/f > a/b/f; ln a/f link
+         ssi fs quota set --dir a --bytes 20M; ssi fs quota set --dir a/b --bytes 5M; rm -r a",
+    );
+    cluster.ok(2, "head -c 1M /dev/zero > /ssi/unlimited");
+    cluster.ok(1, "ssi fs trash restore /ssi/a && ssi fs trash empty /ssi");
+    assert_fails(&cluster, 2, "fallocate -l 6M /ssi/a/b/large", "Disk quota exceeded");
+    await_charges(&cluster, &[("a", 2), ("a/b", 1)]);
+    assert_eq!(json(&cluster, "quota --dir /ssi/a")[0]["bytes_limit"], 20 * MIB);
+    cluster.ok(1, "ssi fs check");
+}
