@@ -257,10 +257,11 @@ fn in_namespaces(test: &str, body: impl FnOnce(&Path, OwnedFd, &Path)) {
         Ok(role) => serve(role),
         Err(_) => {
             let unshare = ["unshare", "--user", "--map-root-user", "--mount"];
-            let probe =
-                Command::new(unshare[0]).args(&unshare[1..]).arg("true").stderr(Stdio::null()).status();
+            let mut probe = Command::new(unshare[0]);
+            probe.args(&unshare[1..]).args(["test", "-x"]).arg(std::env::current_exe().unwrap());
+            let probe = probe.stderr(Stdio::null()).status();
             if !probe.is_ok_and(|status| status.success()) {
-                return eprintln!("skipped: user namespaces are not allowed here");
+                return eprintln!("skipped: needs a user namespace that can reach this program");
             }
             if let Err(error) = fs::File::options().read(true).write(true).open("/dev/fuse") {
                 return eprintln!("skipped: /dev/fuse: {error}");

@@ -13,12 +13,16 @@ fn up_without(flags: &[&str], before: &str) -> Option<CommandOutput> {
     let dir = tempfile::tempdir().unwrap();
     let up = "$inside \"$0\" cluster up --nodes 2 --dir \"$1\"";
     let mut unshare = Command::new("unshare");
-    unshare.arg("-U").args(flags).args(["sh", "-c", &format!("{before} || exit 99; exec {up}")]);
+    unshare.arg("-U").args(flags).args([
+        "sh",
+        "-c",
+        &format!("test -x \"$0\" || exit 99; {before} || exit 99; exec {up}"),
+    ]);
     unshare.arg(ssi_binary()).arg(dir.path().join("c"));
     let start = Instant::now();
     let ran = run(unshare);
     if ran.code == 99 {
-        println!("skipped: needs mounts and sysctls in a user namespace: {}", ran.err);
+        println!("skipped: needs mounts, sysctls and access to `ssi` in a user namespace: {}", ran.err);
         return None;
     }
     assert_eq!(ran.code, 1, "{ran:?}");
