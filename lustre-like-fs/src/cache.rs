@@ -10,6 +10,7 @@ mod backend;
 mod background;
 mod file_locks;
 mod freeze;
+mod growth;
 mod inodes;
 mod io;
 mod listings;
@@ -32,6 +33,7 @@ mod writeback;
 
 pub use crate::host::now;
 pub use backend::Backend;
+pub use growth::PagedFile;
 pub use io::IoGuard;
 pub use queued_pages::{BACKGROUND_MAX, BackgroundRequest};
 pub use read_ahead::{ReadAhead, StreamRead};
@@ -126,6 +128,7 @@ pub struct Cache {
     gate: freeze::ChangeGate,
     background: queued_pages::BackgroundRequests,
     locked_pages: locked_pages::LockedPages,
+    paged_files: Mutex<HashMap<u64, PagedFile>>,
     counters: Counters,
 }
 
@@ -183,6 +186,7 @@ impl Cache {
             gate: Default::default(),
             background: Default::default(),
             locked_pages: Default::default(),
+            paged_files: Mutex::default(),
             counters: Counters::default(),
         }
     }

@@ -55,8 +55,8 @@ impl KernelInodes {
         self.0.entry(ino).and_modify(|known| known.size_bound = known.size.max(size));
     }
 
-    pub fn may_be_longer(&self, ino: u64, size: u64) -> bool {
-        self.0.get(&ino).is_none_or(|known| known.size_bound > size)
+    pub fn size_bound(&self, ino: u64) -> Option<u64> {
+        self.0.get(&ino).map(|known| known.size_bound)
     }
 
     /// Records where a lookup that has just been counted found a directory. The kernel may fail to move it there.

@@ -93,6 +93,7 @@ impl Cache {
         operation: &fuse::Operation,
     ) -> Option<BackgroundRequest> {
         use fuse::Operation::{Read, Release, Write};
+        self.note_for_paged_files(ino, operation);
         let write_back = match operation {
             Write { cached: true, .. } => {
                 let mut write_backs = self.background.write_backs.lock();

@@ -44,6 +44,15 @@ impl RequestTask {
         self.limit_caching(entry)
     }
 
+    /// Makes the kernel ignore attributes that would let its size pass a padded page. It then asks for them.
+    pub(super) fn withhold_growth(&self, &EntryOut { nodeid, ref attr, .. }: &EntryOut) {
+        if let Some(cache) = self.client().cache()
+            && cache.with_paged_file(nodeid, |file| file.grows_to(attr.size)) == Some(true)
+        {
+            let _ = cache.notifier().invalidate_attributes(nodeid);
+        }
+    }
+
     pub(super) async fn lookup(&self, name: OsString) -> ReplyResult {
         self.mount.knows_root_mode.store(true, Relaxed);
         let place = self.place(name);
@@ -65,6 +74,7 @@ impl RequestTask {
                 found => self.entry(&place, &found?),
             },
         };
+        self.withhold_growth(&entry);
         Ok(Box::new(move |reply| reply.entry(&entry)))
     }
 }

@@ -1,7 +1,7 @@
 //! What reads and writes share: the file's cache lock, and their caller.
 
 use super::RequestTask;
-use crate::cache::{IoGuard, LockDemand};
+use crate::cache::{IoGuard, LockDemand, PagedFile};
 use crate::model::Error;
 use std::ops::Range;
 
@@ -40,6 +40,18 @@ impl RequestTask {
             }
         }
         self.lock(&need).await
+    }
+
+    pub(super) fn note_paged_reader(&self, ino: u64, handle: u64) {
+        let directory = |thread| self.mount.processes.procfs().join(format!("{thread}/task/{thread}"));
+        self.client()
+            .cache()
+            .inspect(|cache| cache.note_paged_reader(ino, handle, self.thread().map(directory)));
+    }
+
+    /// Does nothing unless the request's file is being read through the page cache.
+    pub(super) fn with_paged_file(&self, work: impl FnOnce(&mut PagedFile)) {
+        self.client().cache().and_then(|cache| cache.with_paged_file(self.header.nodeid, work));
     }
 
     /// The calling thread, unless it is outside the mount's pid namespace.

@@ -113,6 +113,8 @@ impl RequestTask {
             Some(EntryOut { nodeid: entry.ino, generation: 0, entry_valid, attr_valid, attr })
         };
         let attr = fuse::Attr { ino: entry.ino, mode: entry.kind, ..fuse::Attr::default() };
-        cached().map_or(EntryOut { attr, ..EntryOut::default() }, |entry| self.limit_caching(entry))
+        cached()
+            .inspect(|entry| self.withhold_growth(entry))
+            .map_or(EntryOut { attr, ..EntryOut::default() }, |entry| self.limit_caching(entry))
     }
 }

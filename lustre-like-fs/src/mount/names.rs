@@ -50,6 +50,9 @@ impl RequestTask {
             Operation::Link { existing, new_name } => {
                 let link = Link { ino: existing, to: Some(self.place(new_name)) };
                 let attr = self.client().entry(once(self.caller, NamespaceOp::Link(link))).await?;
+                if let Some(cache) = self.client().cache() {
+                    cache.prepare_growth(&attr).await;
+                }
                 // Do not let the kernel cache these attributes: it would accept them even after a later invalidation.
                 let entry = self.uncached_entry(&attr);
                 Ok(Box::new(move |reply| reply.entry(&entry)))

@@ -29,8 +29,9 @@ impl RequestTask {
         if is_writable && handle & WRITING_HANDLE != 0 {
             self.mount.mappings.note_writable_pages(ino, handle);
         }
-        if !paged {
-            self.cache_if_due(handle, size, flags).await;
+        match paged {
+            true => self.note_paged_reader(ino, handle),
+            false => self.cache_if_due(handle, size, flags).await,
         }
         let mut correction = SizeCorrection::default();
         let (mut lock, pieces) = loop {
@@ -48,6 +49,7 @@ impl RequestTask {
                     Box::pin(self.correct_size(&mut correction, descriptor)).await?;
                     continue;
                 }
+                self.with_paged_file(|file| file.note_padding(offset + length as u64));
             }
             if !is_writable {
                 break (lock, pieces);

@@ -27,10 +27,14 @@ impl RequestTask {
     /// The caller's descriptor of the file, if the kernel's size is beyond `end`. The caller holds the file's lock.
     pub(super) async fn oversized_descriptor(&self, end: u64) -> Option<PathBuf> {
         let (processes, thread, ino) = (self.mount.processes.clone(), self.thread()?, self.header.nodeid);
-        let cache = self.client().cache().filter(|cache| cache.state().inodes.may_be_longer(ino, end))?;
+        let cache = self
+            .client()
+            .cache()
+            .filter(|cache| cache.state().inodes.size_bound(ino).is_none_or(|bound| bound > end))?;
         let find =
             move || processes::held_inode(&*processes, thread, ino).map(|(path, stat)| (path, stat.stx_size));
         let (path, size) = service::task::spawn_blocking(find).await.ok()??;
+        cache.with_paged_file(ino, |file| file.note_seen(size));
         if size > end {
             return Some(path);
         }

@@ -79,6 +79,10 @@ impl RequestTask {
         }
         let length = length?;
         drop((in_flight, admitted));
+        if let Some(cache) = client.cache().filter(|_| !is_paged) {
+            cache.outwait_readers(ino, offset + length).await;
+        }
+        self.with_paged_file(|file| file.note_write(offset + length, is_paged));
         self.mount.announcements.outdate(ino);
         client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset + length));
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.

@@ -82,13 +82,16 @@ impl Cache {
             Box::pin(self.update_size(client, attr.ino)).await?;
             self.state().inodes.size_given(attr.ino, missed);
         }
+        self.prepare_growth(attr).await;
         Ok(())
     }
 
-    async fn raise_size(&self, ino: u64, size: u64) {
+    pub(in crate::cache) async fn raise_size(&self, ino: u64, size: u64) {
+        self.outwait_readers(ino, size).await;
         self.state().inodes.note_growth(ino, size);
         if let Some(size) = NonZeroU64::new(size) {
             self.notify_blocking(move |notifier| notifier.raise_size(ino, size)).await;
         }
+        self.with_paged_file(ino, |file| file.grows_to(size).then(|| file.note_size(size)));
     }
 }

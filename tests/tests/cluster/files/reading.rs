@@ -125,6 +125,44 @@ fn the_last_page_of_a_truncated_file_has_no_zeros_if_the_kernel_ignores_its_shor
     }
 }
 
+/// The many mappings beyond the end delay a thread between storing a new size and zeroing the rest of the last page.
+const FOLLOWERS: &str = "import ctypes, os, subprocess, sys
+node, length = sys.argv[1], int(sys.argv[2])
+def follow(file):
+    data, wrong = b'', 0
+    while len(data) <= length: os.fstat(file); wrong |= 0 in (data := os.pread(file, 4096, 0))
+    os._exit(wrong)
+files = [os.open('/ssi/log' + node, os.O_RDONLY) for _ in range(4)]
+followers, libc = [os.fork() or follow(file) for file in files], ctypes.CDLL(None)
+for _ in range(30000): libc.mmap(None, ctypes.c_long(4096), 1, 2, files[0], ctypes.c_long(1 << 20))
+subprocess.run(['onnode', node, 'sh', '-c', f'for _ in $(seq {length}); do printf x; done >> /ssi/log{node}'])
+print(sum(os.waitpid(pid, 0)[1] != 0 for pid in followers))";
+
+#[test]
+fn followers_of_a_growing_file_read_no_zeros() {
+    let cluster = cluster!(2);
+    for node in ["1", "2"] {
+        cluster.ok(2, &format!("printf x > /ssi/log{node}; ssi fs sync"));
+        let words = ["python3", "-c", FOLLOWERS, node, ssi_tests::scaled("80", "800")];
+        let ran = cluster.command(1, &words).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&ran.stdout), "0\n", "writer on node {node}: {ran:?}");
+    }
+}
+
+#[test]
+fn a_new_mode_reaches_a_node_that_follows_the_growing_file() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "echo '#!/bin/sh' > /ssi/f");
+    let mut reader = Python::on(&cluster, 2, "other");
+    assert_eq!(reader.eval("len(os.read(g := os.open('/ssi/f', os.O_RDONLY), 99))"), "10");
+    for (mode, expected) in [("755", "True"), ("644", "False"), ("755", "True")] {
+        cluster.ok(1, &format!("chmod {mode} /ssi/f; echo >> /ssi/f"));
+        let mut writer = Python::on(&cluster, 1, "f");
+        writer.eval("os.pwrite(f, b' ', os.fstat(f).st_size)");
+        assert_eq!(reader.eval("os.access('/ssi/f', os.X_OK)"), expected);
+    }
+}
+
 #[test]
 fn a_reader_that_keeps_filling_pages_does_not_hold_up_a_writer() {
     let cluster = cluster!(2);

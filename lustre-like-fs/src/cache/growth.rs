@@ -1,0 +1,198 @@
+//! Keeps the zeros behind a file's end from readers while the kernel's size grows.
+//!
+//! The kernel pads the last page with zeros. A reader takes the page first and the size afterwards, so dropping the page
+//! does not stop one that was preempted in between. And a reply that changes the size makes its receiver zero the rest
+//! of the page, however much the file has grown by then.
+//!
+//! Invariant: the size passes a padded page only when that has been dropped, and each known reader has since been seen
+//! outside that step. It grows by a write or a notification, which zero nothing.
+
+use super::Cache;
+use crate::host;
+use crate::model::Attr;
+use base::status::StatusFile;
+use fuse::Operation;
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const POLL_PAUSE: Duration = Duration::from_micros(100);
+/// User and system time are rounded apart, so only this many ticks prove that a thread has run for a whole one.
+const PROGRESS_TICKS: u64 = 3;
+
+#[derive(Clone, Copy, PartialEq)]
+struct Permissions {
+    mode: u32,
+    uid: u32,
+    gid: u32,
+}
+
+impl Permissions {
+    fn of(&Attr { mode, uid, gid, .. }: &Attr) -> Permissions {
+        Permissions { mode, uid, gid }
+    }
+}
+
+/// A file that some handle reads through the page cache.
+pub struct PagedFile {
+    /// By handle, the directories in /proc of the threads that have used it.
+    readers: BTreeMap<u64, BTreeSet<PathBuf>>,
+    /// The offsets at which the padding may begin in a page that a reader holds.
+    paddings: Range<u64>,
+    /// The kernel's size is at most this.
+    bound: u64,
+    /// The kernel may not have stored the `bound` yet.
+    is_pending: bool,
+    /// Those that the kernel has. `None` once they have changed, because it then needs a reply that it does not ignore.
+    permissions: Option<Permissions>,
+}
+
+impl PagedFile {
+    pub fn note_padding(&mut self, at: u64) {
+        if !at.is_multiple_of(rustix::param::page_size() as u64) {
+            self.paddings = self.paddings.start.min(at)..self.paddings.end.max(at + 1);
+        }
+    }
+
+    /// The kernel has this size, or ignores all replies until it has.
+    pub fn note_size(&mut self, size: u64) {
+        (self.bound, self.is_pending) = (size, false);
+    }
+
+    /// Records what the kernel's size was a moment ago.
+    pub fn note_seen(&mut self, size: u64) {
+        (self.bound, self.is_pending) = (size, true);
+    }
+
+    /// The kernel stores this size when the program's call returns, unless its own is larger.
+    pub fn note_write(&mut self, end: u64, is_paged: bool) {
+        if end > self.bound {
+            (self.bound, self.is_pending) = (end, !is_paged);
+            if is_paged {
+                self.note_padding(end);
+            }
+        }
+    }
+
+    pub fn grows_to(&self, size: u64) -> bool {
+        size > self.bound || (size == self.bound && self.is_pending)
+    }
+}
+
+impl Cache {
+    pub(super) fn note_for_paged_files(&self, ino: u64, operation: &Operation) {
+        match *operation {
+            Operation::Release { fh, .. } => {
+                let mut files = self.paged_files.lock();
+                if files
+                    .get_mut(&ino)
+                    .is_some_and(|file| file.readers.remove(&fh).is_some() && file.readers.is_empty())
+                {
+                    files.remove(&ino);
+                }
+            }
+            Operation::Fallocate { offset, length, mode, .. }
+                if mode.cast_signed() & libc::FALLOC_FL_KEEP_SIZE == 0 =>
+            {
+                self.with_paged_file(ino, |file| file.note_write(offset.saturating_add(length), true));
+            }
+            _ => {}
+        }
+    }
+
+    pub fn with_paged_file<T>(&self, ino: u64, work: impl FnOnce(&mut PagedFile) -> T) -> Option<T> {
+        self.paged_files.lock().get_mut(&ino).map(work)
+    }
+
+    /// `thread` is the directory in /proc of one that is about to read a handle's pages.
+    pub fn note_paged_reader(&self, ino: u64, handle: u64, thread: Option<PathBuf>) {
+        let (given, bound) = {
+            let inodes = &self.state().inodes;
+            (inodes.last_given(ino), inodes.size_bound(ino).unwrap_or(0))
+        };
+        let mut files = self.paged_files.lock();
+        let file = files.entry(ino).or_insert_with(|| PagedFile {
+            readers: BTreeMap::new(),
+            paddings: 0..bound.saturating_add(1),
+            bound,
+            is_pending: false,
+            permissions: given.as_ref().map(Permissions::of),
+        });
+        file.readers.entry(handle).or_default().extend(thread);
+    }
+
+    /// To be called before a reply with these attributes.
+    pub async fn prepare_growth(&self, attr: &Attr) {
+        let plan = self.with_paged_file(attr.ino, |file| {
+            file.permissions = file.permissions.filter(|known| *known == Permissions::of(attr));
+            file.grows_to(attr.size).then_some((file.bound..attr.size, file.permissions.is_some()))
+        });
+        let Some((added, may_ignore_reply)) = plan.flatten() else { return };
+        // A direct write on this node shows in the size before it has dropped its pages.
+        if !added.is_empty() && self.state().has_pages(attr.ino, &added) {
+            Box::pin(self.invalidate_pages(attr.ino, added)).await;
+        }
+        if may_ignore_reply {
+            Box::pin(self.raise_size(attr.ino, attr.size)).await;
+        } else {
+            self.outwait_readers(attr.ino, attr.size).await;
+            self.with_paged_file(attr.ino, |file| file.note_write(attr.size, true));
+        }
+    }
+
+    /// Returns when no known reader holds a dropped page with padding below `size`. It waits for no sleeping thread.
+    pub async fn outwait_readers(&self, ino: u64, size: u64) {
+        let threads = self.with_paged_file(ino, |file| {
+            let is_padded = file.paddings.start < file.paddings.end.min(size);
+            is_padded.then(|| BTreeSet::from_iter(file.readers.values().flatten().cloned()))
+        });
+        let Some(threads) = threads.flatten().filter(|threads| !threads.is_empty()) else { return };
+        let others = Box::pin(outwait(threads)).await;
+        self.with_paged_file(ino, |file| {
+            file.paddings.start = file.paddings.start.max(size);
+            file.readers.values_mut().for_each(|threads| threads.retain(|thread| !others.contains(thread)));
+        });
+    }
+}
+
+enum ThreadState {
+    Gone,
+    Asleep,
+    Runnable { ticks: u64 },
+}
+
+fn state_of(thread: &Path) -> ThreadState {
+    // The file `stat` cannot be read while its thread sleeps in execve(2).
+    match std::fs::read(thread.join("status")).map(StatusFile::new) {
+        Ok(status) if !status.field("State").starts_with('R') => ThreadState::Asleep,
+        _ => Stat::from_file(thread.join("stat"))
+            .map_or(ThreadState::Gone, |stat| ThreadState::Runnable { ticks: stat.utime + stat.stime }),
+    }
+}
+
+/// Waits until each thread has slept or run. Returns those that have ended or compute, and so have stopped reading.
+async fn outwait(threads: BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
+    let mut left = Vec::from_iter(threads.into_iter().map(|thread| (thread, u64::MAX)));
+    let (mut others, mut pause) = (BTreeSet::new(), Duration::ZERO);
+    loop {
+        let asked = std::mem::take(&mut left).into_iter();
+        let look = || Vec::from_iter(asked.map(|(thread, first)| (state_of(&thread), thread, first)));
+        for (state, thread, first) in host::spawn_blocking(look).await.unwrap_or_default() {
+            match state {
+                ThreadState::Asleep => {}
+                ThreadState::Runnable { ticks } if ticks.saturating_sub(first) < PROGRESS_TICKS => {
+                    left.push((thread, first.min(ticks)))
+                }
+                ThreadState::Runnable { .. } | ThreadState::Gone => _ = others.insert(thread),
+            }
+        }
+        if left.is_empty() {
+            return others;
+        }
+        pause += POLL_PAUSE;
+        host::sleep_exactly_until(host::steady_now() + pause).await;
+    }
+}
