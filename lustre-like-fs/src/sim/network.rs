@@ -1,7 +1,7 @@
 //! Daemons that can be killed and paused, and the paths between them. As on the fabric, requests of one priority start in order,
 //! and run to their end also if the caller has gone.
 
-use crate::rpc::{MetadataRequest, MetadataResponse, ObjectRequest, ObjectResponse};
+use crate::rpc::{MetadataCall, MetadataRequest, MetadataResponse, ObjectRequest, ObjectResponse};
 use base::{NodeId, Prng};
 use fabric::{CallTarget, Error, Message, Peer, Priority, Reply, Role, Service, ServiceId, TimeoutStage};
 use futures_util::FutureExt;
@@ -46,6 +46,8 @@ pub type ChooseDelay = Arc<dyn Fn(&Message) -> Option<Delay> + Send + Sync>;
 pub struct NetworkState {
     /// Is asked about each request to an object server.
     pub delays: Option<ChooseDelay>,
+    /// The new file of each request to end a restripe, as they have arrived.
+    pub replacements: Vec<u64>,
     daemons: BTreeMap<NodeId, Link>,
     /// Nodes that are switched off or cut off.
     pub silent: BTreeSet<NodeId>,
@@ -64,6 +66,7 @@ impl Network {
         let (daemons, silent, broken, channels, trace) = Default::default();
         Network(Arc::new(Mutex::new(NetworkState {
             delays: None,
+            replacements: Vec::new(),
             daemons,
             silent,
             broken,
@@ -244,6 +247,12 @@ impl Link {
         let Some(server) = network.0.lock().daemons.get(&to).cloned() else { return };
         let Some(service) = server.daemon.lock().services.get(&id.0).cloned() else { return };
         tracing::trace!("{from} asks {to}: {}", show::<ObjectRequest, MetadataRequest>(id, &message));
+        if id == fabric::service::METADATA
+            && let Ok(MetadataRequest { call: Some(MetadataCall::Substitute(files)), .. }) =
+                prost::Message::decode(message.head.clone())
+        {
+            network.0.lock().replacements.push(files.new);
+        }
         let handler = server.spawn_task(async move {
             match service.handle(Peer { node: from, role: Role::Data }, message) {
                 Reply::Now(reply) => reply,

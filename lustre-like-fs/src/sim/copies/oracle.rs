@@ -39,6 +39,9 @@ pub struct Expectations {
     bystanders: BTreeSet<(BlockId, StoreNumber, u64)>,
     /// When a fault last destroyed a copy of each block.
     struck: BTreeMap<BlockId, Duration>,
+    /// The same for the new file of a restripe whose last request has arrived, with the count of such requests. Any
+    /// further one can look again.
+    struck_at_restripe: BTreeMap<(BlockId, usize), Duration>,
 }
 
 struct FreeTime {
@@ -123,7 +126,11 @@ impl Oracle {
 
     /// The intact copies of the needed blocks: those of a file in its own object, and those of a snapshot in a keeper.
     fn holdings(&self, expected: &Expectations) -> Holdings {
-        let (named, mut held) = (FILES.map(|habit| self.ino(habit)), Holdings::new());
+        self.holdings_of(&FILES.map(|habit| self.ino(habit)), expected)
+    }
+
+    fn holdings_of(&self, named: &[u64], expected: &Expectations) -> Holdings {
+        let mut held = Holdings::new();
         let is_live = |id: &BlockId| expected.synced.values().any(|other| other == id);
         let is_kept = |id: &BlockId| !is_live(id) && expected.in_snapshot.values().any(|other| other == id);
         for store in self.world.stores() {
@@ -164,7 +171,9 @@ impl Oracle {
         let held = self.holdings(expected);
         expected.bystanders.retain(|(_, store, ino)| !self.current(*ino).contains(store));
         for (id, store) in expected.held.difference(&held) {
-            let is_excused = expected.struck.get(id).is_some_and(|at| self.now() - *at < GRACE)
+            let restripes = self.world.network.0.lock().replacements.len();
+            let struck = expected.struck.get(id).max(expected.struck_at_restripe.get(&(*id, restripes)));
+            let is_excused = struck.is_some_and(|at| self.now() - *at < GRACE)
                 || (expected.has_rolled_back
                     && expected.bystanders.iter().any(|(other, on, _)| (other, on) == (id, store)));
             let is_left = held.iter().any(|(other, _)| other == id);
@@ -177,8 +186,15 @@ impl Oracle {
     pub fn excuse(&self, change: impl FnOnce(&mut Expectations)) {
         self.judge();
         let expected = &mut *self.expected.lock();
+        let replacements = self.world.network.0.lock().replacements.clone();
+        let restriped = |expected: &_| {
+            replacements.last().map(|ino| self.holdings_of(&[*ino], expected)).unwrap_or_default()
+        };
+        let before = restriped(expected);
         change(expected);
         let (held, now) = (self.holdings(expected), self.now());
+        let lost = &before - &restriped(expected);
+        expected.struck_at_restripe.extend(lost.iter().map(|(id, _)| ((*id, replacements.len()), now)));
         expected.struck.extend(expected.held.difference(&held).map(|(id, _)| (*id, now)));
         expected.held = held;
     }
