@@ -3,6 +3,7 @@
 use super::{FoundCopy, Reason, Records, Recovery};
 use crate::model::{Error, ObjectHistory, ObjectId, StoreNumber};
 use crate::namespace::Namespace;
+use futures_util::future::join_all;
 use std::time::{Duration, UNIX_EPOCH};
 
 pub fn describe_conflict(other: StoreNumber, current: StoreNumber) -> String {
@@ -30,11 +31,26 @@ impl Recovery {
     /// Asks all stores for copies of which there is no record, as a rollback leaves them, and marks those stale.
     /// Repairs can then take blocks from them. True if there was one. The caller holds the lock of the copies.
     pub async fn find_strays(&self, object: ObjectId) -> Result<bool, Error> {
-        let Some(Records { copies, marked, .. }) = self.records(object).await? else { return Ok(false) };
+        let Some(Records { copies, marked, history, .. }) = self.records(object).await? else {
+            return Ok(false);
+        };
         let mut unknown = Vec::from_iter(self.stores.latest().runs.keys().copied());
+        self.renew_checksums(object, &history, &unknown).await;
         unknown.retain(|store| !copies.listed.contains(store) && !marked.contains(store));
         let strays = Vec::from_iter(self.look_at_all(object, unknown).await.iter().map(|copy| copy.store));
         Ok(!strays.is_empty() && self.placements.mark_stale(object, &strays).await?)
+    }
+
+    /// Opens the copies so that one which has lost its checksum file gets a new one. It then has no version, so it can
+    /// be offered to the operator, and serves only by that choice.
+    async fn renew_checksums(&self, object: ObjectId, history: &ObjectHistory, stores: &[StoreNumber]) {
+        let needs_version = |store: &&StoreNumber| {
+            let note = history.note(**store);
+            history.former_version.unwrap_or(history.version) > 0
+                && note.fork.is_none()
+                && note.intact.is_none_or(|intact| intact.version > 0)
+        };
+        join_all(stores.iter().filter(needs_version).map(|store| self.look(object.into(), *store))).await;
     }
 
     /// Keeps current copies that differ from the primary for the operator, so that all nodes read the same bytes. The
