@@ -87,9 +87,11 @@ pub enum CanaryBug {
     OverwritesNewerCopy,
     /// A scrub clears the record of damage although it has not reached all copies.
     ForgetsDamage,
+    /// A client takes unsynced data that a power cut has cost for damage.
+    TrustsRecordedSize,
 }
 
-const CANARIES: [CanaryBug; 23] = [
+const CANARIES: [CanaryBug; 24] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -113,6 +115,7 @@ const CANARIES: [CanaryBug; 23] = [
     CanaryBug::DistrustsTouchedCopy,
     CanaryBug::OverwritesNewerCopy,
     CanaryBug::ForgetsDamage,
+    CanaryBug::TrustsRecordedSize,
 ];
 
 thread_local! {
@@ -514,6 +517,7 @@ mod stories {
         the_newer_copy_wins_without_a_look_at_the_older: RivalIsSilent, OverwritesNewerCopy;
         a_store_that_is_put_back_after_a_choice_is_kept: ReturnAfterChoice, OverwritesNewerCopy;
         damage_stays_on_record_while_its_copy_is_away: DamagedCopyLeaves, ForgetsDamage;
+        a_file_ends_where_a_power_cut_has_left_it: SizeOutlivesData, TrustsRecordedSize;
         a_write_for_an_earlier_life_of_a_copy_does_nothing: LateWrite, ObeysLateOrder;
     }
 }
@@ -538,6 +542,7 @@ mod seeds_that_have_found_faults {
         both_new_copies_of_a_restripe_are_rolled_back_during_an_election: 52_002_854,
         a_rotten_copy_becomes_the_primary_by_the_registration_of_another: 52_005_444,
         the_primary_dies_between_a_repair_and_its_sync: 52_025_660,
+        the_only_copy_returns_without_its_checksum_file: 60_008_685,
     }
 
     seeds! {

@@ -21,6 +21,7 @@ import struct
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 KINDS = "small large replaced mode name log mapped link strided followed dated scanned".split()
 LARGE_OFFSET = (1 << 20) - 4096
@@ -305,7 +306,7 @@ def find(directory: str, nodes: int) -> None:
     for kind in KINDS:
         for node in range(nodes):
             # The data of a file that was renamed without an fsync may be lost, as on a local disk.
-            is_empty = kind == "replaced" and os.stat(f"replaced{node}").st_size == 0
+            is_empty = kind == "replaced" and not Path(f"replaced{node}").read_bytes()
             if kind == "followed":
                 # Lines that were not synced may read as zeros.
                 value = os.stat(f"followed{node}").st_size // (LINES * LINE)

@@ -67,7 +67,7 @@ impl Client {
     async fn read_objects(&self, mut before: Arc<File>, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
         let ino = before.attr.ino;
         let pieces = before.layout.pieces(offset, size.into());
-        let mut round = 0;
+        let (mut round, mut trusts_record) = (0, true);
         loop {
             let mut parts = self.read_pieces(&before, &pieces).await?;
             let lacks = |expected: &dyn Fn(&ObjectExtent) -> u64| {
@@ -75,7 +75,10 @@ impl Client {
             };
             let Some(short) = lacks(&|piece| piece.length) else { return Ok(parts) };
             let data_end = pieces[short].file_offset + parts[short].len() as u64;
-            let after = Box::pin(self.current(ino)).await?;
+            let after = match trusts_record {
+                true => Box::pin(self.current(ino)).await?,
+                false => Box::pin(self.file_on_servers(ino)).await?,
+            };
             if after.attr.size <= data_end {
                 return Ok(fill(&pieces, parts, data_end));
             }
@@ -83,6 +86,16 @@ impl Client {
                 _ if round == 0 => {}
                 None => return Ok(fill(&pieces, parts, before.attr.size.min(after.attr.size).max(data_end))),
                 Some(lost) if !before.map.stale && before.map == after.map => {
+                    // The leader corrects the size after a power cut only once this read has given up its lock.
+                    let object = before.object(pieces[lost].stripe).ok_or(Errno::IO)?;
+                    let losses = Box::pin(self.peers.placement(object.into())).await?.losses;
+                    #[cfg(test)]
+                    let losses =
+                        if crate::sim::has(crate::sim::CanaryBug::TrustsRecordedSize) { 0 } else { losses };
+                    if trusts_record && losses > 0 {
+                        (round, trusts_record) = (0, false);
+                        continue;
+                    }
                     let (stripe, cause) = (pieces[lost].stripe, "the object is missing or too short");
                     return Err(self
                         .report_damage(&before, stripe, self.copies_of(&before, stripe)[0], cause)

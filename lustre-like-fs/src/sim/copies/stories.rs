@@ -36,6 +36,8 @@ pub enum Story {
     LateWrite,
     /// The intact copy returns while the damaged one is away.
     DamagedCopyLeaves,
+    /// Both stores lose an unsynced block of a closed file, which is read before the leader has corrected its size.
+    SizeOutlivesData,
 }
 
 /// What happens before the newer copy returns.
@@ -61,6 +63,7 @@ pub async fn run(story: Story) -> u64 {
             Story::RivalIsSilent => run.rival_is_silent(primary, other).await,
             Story::ReturnAfterChoice => run.return_after_choice([primary, other]).await,
             Story::DamagedCopyLeaves => run.damaged_copy_leaves(primary, other).await,
+            Story::SizeOutlivesData => run.size_outlives_data([primary, other]).await,
             Story::LateWrite => run.late_write(other).await,
         }
         run.end().await
@@ -225,6 +228,21 @@ impl CopiesRun {
         self.restart(damaged).await;
         assert!(self.rotten_pages(self.oracle.ino(Habit::Grows), damaged).is_empty());
         assert_eq!(health(&self.client).await.damaged, 0);
+    }
+
+    async fn size_outlives_data(&self, stores: [StoreNumber; 2]) {
+        self.configure(2, 600).await;
+        let file = &mut *self.files[Habit::Grows as usize].lock().await;
+        self.write_blocks(Habit::Grows, file, 2..3, false).await.unwrap();
+        self.set_open(Habit::Grows, file, false).await;
+        sleep(Duration::from_millis(50)).await;
+        self.world.network.0.lock().delays = Some(Arc::new(|message| {
+            let is_from_leader = ObjectRequest::decode(message.head.clone()).unwrap().is_direct;
+            is_from_leader.then_some(Delay { time: GRACE, is_duplicate: false })
+        }));
+        stores.iter().for_each(|store| self.stop(NodeFault::PowerCut, *store));
+        stores.iter().for_each(|store| self.world.boot(store.node()));
+        assert_eq!(self.read(self.oracle.ino(Habit::Grows), 2).await.unwrap(), None);
     }
 
     async fn late_write(&self, other: StoreNumber) {
