@@ -33,22 +33,24 @@ pub const PID_REGION: u32 = 16_384;
 /// The largest `node.toml` or key file, in MiB. The fence devices of 1,000 nodes take less than one.
 const FILE_MIB_MAX: u64 = 4;
 
-/// The contents of `node.toml`.
+/// The contents of `node.toml`. The manual's table of keys is generated from the comments of these fields.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
-    /// The cluster's name.
+    /// The cluster's name, of 1 to 63 bytes.
     pub cluster: String,
     /// The node's number, given at `ssi cluster init` (1) or `ssi node join`.
     pub id: u32,
-    /// The node's name, unique in the cluster; also the host name of its view.
+    /// The node's name, unique in the cluster; also the host name of its view. It has up to 63 letters, digits, `-`,
+    /// `_` and `.`.
     pub name: String,
     /// The address that the other nodes reach this one by.
     pub address: IpAddr,
-    /// Port of `ssid`; `ssid --data` takes the next one. Default 7100.
+    /// Port of `ssid`; the data daemon and `ssi-forward` use the next two. Default 7100.
     #[serde(default = "default_port")]
     pub port: u16,
-    /// Pids in each node's home region, a power of two, the same on all nodes. Default 16384.
+    /// Pids in each node's home region, a power of two from 512 to 1048576. It is the same on all nodes, and is fixed
+    /// at `ssi cluster init`. Default 16384.
     #[serde(default = "default_region")]
     pub pid_region: u32,
     /// Cores that this node gives to the cluster. Default: all it has.
@@ -61,31 +63,34 @@ pub struct NodeConfig {
     #[serde(default = "default_memory")]
     pub memory_mib: u64,
     /// The GPUs that this node gives to the batch queue: `"auto"` for all of NVIDIA and AMD, or a list of device files.
-    /// Default: none.
+    /// Jobs cannot open its other GPUs. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpus: Option<GpuConfig>,
     /// Relative speed of one core; 100 is the reference. Default 100.
     #[serde(default = "default_speed")]
     pub speed: u32,
-    /// Where the filesystem is mounted in the view. Default `/ssi`.
+    /// Where the filesystem is mounted in the view, directly below `/`. Default `/ssi`.
     #[serde(default = "default_mount")]
     pub mount: PathBuf,
-    /// Directory of this node's object store. Default `ost` in the state directory.
+    /// Directory of this node's object store, as an absolute path. Default `ost` in the state directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ost_dir: Option<PathBuf>,
     /// Directories of this node's object stores, one on each disk, in place of `ost_dir`. At most 256.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ost_dirs: Vec<PathBuf>,
-    /// Directory of the metadata store. Default `mdt` in the state directory.
+    /// Directory of the metadata store, which is synced for every change that is not cached. Default `mdt` in the
+    /// state directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mdt_dir: Option<PathBuf>,
-    /// Whether file data is placed on this node; `false` for login and diskless nodes. Default `true`.
+    /// Whether new file data is placed on this node; `false` for login and diskless nodes. Default `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<bool>,
-    /// The bound on the filesystem's I/O buffers, MiB, from 32 to 65536. Default 256.
+    /// The bound on the filesystem's I/O buffers, MiB, from 32 to 65536. A tenth is for buffered writes. Default 256,
+    /// or 16 for each core up to 512, or 32 for each I/O thread if that is more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub buffer_mib: Option<usize>,
-    /// The bound on the filesystem's cache of metadata and small files, MiB, from 1 to 4096. Default 192.
+    /// The bound on the filesystem's cache of metadata, small files and their locks, MiB, from 1 to 4096. An inode
+    /// takes about 1.5 KiB. Default 192.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_mib: Option<usize>,
     /// The cache of the metadata store, MiB, from 1 to 1048576. Default: a sixteenth of `memory_mib`.
@@ -110,8 +115,8 @@ pub struct NodeConfig {
     /// "tcp"]`.
     #[serde(default = "all_providers")]
     pub providers: Vec<Provider>,
-    /// Directory of the sockets over which nodes of the same host share memory; its path must be the same for all of them. Default `shm` in
-    /// the state directory.
+    /// Directory of the sockets over which nodes of the same host share memory; its path must be the same for
+    /// all of them, and have at most about 70 bytes. Default `shm` in the state directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shm_dir: Option<PathBuf>,
     /// RDMA ports, partition and quality of service. Default: ports are found from the addresses.
@@ -121,7 +126,7 @@ pub struct NodeConfig {
     /// processes. The supervisor feeds it. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watchdog: Option<WatchdogConfig>,
-    /// Fence devices for nodes that are DOWN: one table per device and node. The CLMS master uses its own file, so list them on
+    /// Fence devices for nodes that are DOWN: one table per device and node. The master uses its own file, so list them on
     /// every voter. If they contain passwords, the file must be readable only by its owner. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fence: Vec<FenceDeviceConfig>,

@@ -9,7 +9,7 @@ const KEYS: [&str; 1] = ["io_threads"];
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct AddedKeys {
-    /// Threads of each daemon for bulk data. Default: as many as the cores and the links call for.
+    /// Threads of each daemon for bulk data, 1 to 64. Default: as many as the cores and the links call for.
     pub io_threads: Option<ThreadCount>,
 }
 
