@@ -1,13 +1,17 @@
-//! The commands of the README and of Getting started run, and print what those pages show.
+//! The commands of the README and of the guide run, and print what those pages show.
 //!
 //! A page's `console` blocks are typed, in order, into one shell on the host. A line that starts with `$ ` is a command, one
 //! that starts with `# ` is a command for root, and the lines below it are its output. In the output, `...` stands for any
 //! text. If a command's comment says "may differ", so may the numbers in its output.
 
+mod generated;
+mod guide;
+
 use ssi_tests::{cannot_run, quoted, run, ssi_binary, time_limit};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -124,12 +128,21 @@ impl Drop for Reader {
     }
 }
 
-fn follow(page: &str) {
+fn checkout() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+/// A file of the checkout. It is read when the test runs, so that a changed page needs no build.
+fn read(path: &str) -> String {
+    std::fs::read_to_string(checkout().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+fn follow(page: &str, steps_min: usize) {
     if let Some(why) = cannot_run() {
         return println!("{why}");
     }
     let (steps, mut reader) = (steps(page), Reader::start());
-    assert!(steps.len() >= 10, "the page's commands were not found: {steps:?}");
+    assert!(steps.len() >= steps_min, "the page's commands were not found: {steps:?}");
     for step in steps.iter().filter(|step| !step.needs_root || rustix::process::geteuid().is_root()) {
         let printed = reader.enter(&step.command);
         assert!(
@@ -143,12 +156,12 @@ fn follow(page: &str) {
 
 #[test]
 fn the_readme_is_true() {
-    follow(include_str!("../../../README.md"));
+    follow(&read("README.md"), 10);
 }
 
 #[test]
 fn getting_started_is_true() {
-    follow(include_str!("../../../docs/getting-started.md"));
+    follow(&read("docs/getting-started.md"), 10);
 }
 
 #[test]

@@ -13,8 +13,13 @@ const READERS: &[(&str, &str)] = &[
     ("README.md", "ssi-tests"),
     ("capi", "ssi-tests"),
     ("capi/libssi/man", "node"),
+    ("docs/backup.md", "ssi-tests"),
+    ("docs/commands.md", "ssi-tests"),
+    ("docs/configuration.md", "ssi-tests"),
     ("docs/getting-started.md", "ssi-tests"),
+    ("docs/guide", "ssi-tests"),
     ("docs/install.md", "ssi-tests"),
+    ("docs/monitoring.md", "ssi-tests"),
     ("examples", "ssi-tests"),
     ("packaging", "xtask"),
 ];
@@ -39,7 +44,8 @@ pub fn affected(files: &[String], packages: &[Package]) -> BTreeSet<String> {
     let (mut rebuilt, mut retested) = (BTreeSet::new(), BTreeSet::new());
     let is_text =
         |file: &str| file.ends_with(".md") || file.starts_with("docs/") || file.starts_with("LICENSE");
-    let is_read = |file: &str| READERS.iter().any(|(path, _)| *path == file);
+    let is_read =
+        |file: &str| READERS.iter().any(|(path, _)| is_text(path) && Path::new(file).starts_with(path));
     for file in files.iter().filter(|file| !is_text(file) || is_read(file)).map(Path::new) {
         let readers: Vec<_> = READERS.iter().filter(|(prefix, _)| file.starts_with(prefix)).collect();
         retested.extend(readers.iter().map(|(_, name)| (*name).to_owned()));
@@ -78,6 +84,8 @@ mod tests {
             ("examples/heat/heat.c", "ssi-tests"),
             ("Cargo.lock", "dlm node ssi-sim ssi-tests"),
             ("dlm/README.md", ""),
+            ("capi/README.md", ""),
+            ("docs/guide/batch.md", "ssi-tests"),
             ("docs/install.md", "ssi-tests"),
         ] {
             assert_eq!(Vec::from_iter(affected(&[file.into()], &packages)).join(" "), expected, "{file}");
