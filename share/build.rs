@@ -1,13 +1,16 @@
 //! Compiles the library that the NFS server preloads.
 
-const SOURCES: [&str; 9] = [
+const SOURCES: [&str; 12] = [
     "access.c",
-    "changes.c",
+    "attributes.c",
     "commits.c",
     "descriptors.c",
+    "grace.c",
     "listings.c",
     "locks.c",
+    "opens.c",
     "process.c",
+    "proof.c",
     "snapshots.c",
     "writes.c",
 ];

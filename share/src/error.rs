@@ -46,7 +46,7 @@ pub enum Error {
     Lock(String),
     #[error("the NFS server is not installed; install the packages nfs-ganesha and nfs-ganesha-vfs")]
     NotInstalled,
-    #[error("SSI works with the versions 4.3 to 6 of nfs-ganesha, but `ganesha.nfsd -v` prints {0:?}")]
+    #[error("SSI works with the versions 4.3 and 6.5 of nfs-ganesha, but `ganesha.nfsd -v` prints {0:?}")]
     Version(String),
     #[error("no node can serve the share: {0}")]
     NoNode(String),
@@ -58,8 +58,8 @@ pub enum Error {
     OlderRelease,
     #[error("the directory of share {0} is new or gone, so the server starts again")]
     Replaced(ShareName),
-    #[error("the NFS server has ended with {0}")]
-    Ended(ExitStatus),
+    #[error("the NFS server has ended with {status}{}{last_words}", if last_words.is_empty() { "" } else { ": " })]
+    Ended { status: ExitStatus, last_words: String },
     #[error("cannot {0}: {1}")]
     System(&'static str, io::Error),
     #[error(transparent)]

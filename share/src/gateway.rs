@@ -13,6 +13,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The default time for which a silent client keeps its locks.
 pub const LEASE_SECONDS: u32 = 30;
+/// Linux renews a lease at most every 5 s, so with a shorter one than this a live client could lose its locks.
+pub const LEASE_SECONDS_MIN: u32 = 10;
 const NAME_BYTES_MAX: usize = 64;
 const PATH_BYTES_MAX: usize = 1_000;
 /// Three failed checks restart the server, which must not happen while it waits for a failover of the filesystem.
@@ -120,7 +122,13 @@ impl Gateway {
 
     /// The gateway that a service runs, if it runs one.
     pub fn of(definition: &Definition) -> Option<Gateway> {
-        serde_json::from_str(definition.program.shares()?).ok()
+        Gateway::parse(definition.program.shares()?).ok()
+    }
+
+    /// Raises a lease that is too short, as an earlier release may have stored it.
+    pub(crate) fn parse(stored: &str) -> serde_json::Result<Gateway> {
+        let gateway: Gateway = serde_json::from_str(stored)?;
+        Ok(Gateway { lease_seconds: gateway.lease_seconds.max(LEASE_SECONDS_MIN), ..gateway })
     }
 
     /// Adds a share.
@@ -180,7 +188,8 @@ mod tests {
         let stored = r#"{"id":7,"ip":"fd00::9","lease_seconds":30,"shares":{"a":{
             "clients":[{"ip":"fd00::","prefix":64}],
             "directory":"/a","export_id":3,"is_read_only":true,"squash":{"All":{"uid":5,"gid":6}}}}}"#;
-        let gateway: Gateway = serde_json::from_str(stored).unwrap();
+        let gateway = Gateway::parse(stored).unwrap();
+        assert_eq!(Gateway::parse(&stored.replace(":30,", ":3,")).unwrap().lease_seconds, 10);
         let definition = gateway.definition("fd00::9/64".parse().unwrap(), Vec::new()).unwrap();
         assert_eq!(definition.validate(&gateway.service_name()), Ok(()));
         assert_eq!(Gateway::of(&definition), Some(gateway));

@@ -20,4 +20,4 @@ pub mod server;
 
 pub use clients::ClientNetwork;
 pub use error::Error;
-pub use gateway::{Gateway, GatewayId, LEASE_SECONDS, Share, ShareName, Squash};
+pub use gateway::{Gateway, GatewayId, LEASE_SECONDS, LEASE_SECONDS_MIN, Share, ShareName, Squash};

@@ -1,6 +1,7 @@
 //! The program of a gateway's service. It starts nfs-ganesha, passes on its locks, and ends with it.
 
 mod ganesha;
+mod last_words;
 mod recovery;
 mod requests;
 mod sandbox;
@@ -12,13 +13,11 @@ use crate::{Error, Gateway, Share, daemon};
 use admin::SocketPaths;
 use base::NodeId;
 use recovery::Recovery;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::Timespec;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::ffi::OsString;
 use std::path::Path;
-use std::process::Child;
 use std::time::Duration;
 
 /// The first argument with which `ssi` runs [`main`].
@@ -36,7 +35,7 @@ const DIRECTORY_POLL: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
 pub fn main(arguments: &[OsString], unshare_mounts: fn() -> std::io::Result<()>) -> u8 {
     let run = || {
         let stored = std::env::var(keepalive::SHARES_VARIABLE).unwrap_or_default();
-        let gateway: Gateway = serde_json::from_str(&stored).map_err(step("read the list of shares"))?;
+        let gateway = Gateway::parse(&stored).map_err(step("read the list of shares"))?;
         if arguments != [SERVE] {
             return Ok(ganesha::ping(gateway.ip).is_err().into());
         }
@@ -49,7 +48,7 @@ pub fn main(arguments: &[OsString], unshare_mounts: fn() -> std::io::Result<()>)
 fn serve(gateway: &Gateway) -> Result<(), Error> {
     let _ = rustix::thread::set_name(c"ssi-share");
     let sockets = SocketPaths::find(None)?;
-    ganesha::check_host()?;
+    let version = ganesha::check_host()?;
     let mount_point = daemon::directories(&sockets, Vec::new(), DAEMON_TIMEOUT)?.mount_point;
     // This releases nothing, but fails if the leader could never release a lock.
     daemon::expire_locks(&sockets, gateway.id, 0)?;
@@ -65,17 +64,17 @@ fn serve(gateway: &Gateway) -> Result<(), Error> {
     }
     let recovery = Recovery::begin(Path::new(sandbox::ROOT), gateway.ip)?;
     requests::relay(sockets.clone(), gateway.id, recovery.epoch).map_err(step("listen for lock requests"))?;
-    let mut server = ganesha::start(&served, &recovery).map_err(step("start the NFS server"))?;
+    let mut server = ganesha::start(version, &served, &recovery).map_err(step("start the NFS server"))?;
     while !recovery.has_grace_ended().map_err(step("read the server's list of clients"))? {
-        watch(&mut server, GRACE_POLL)?;
+        server.watch(GRACE_POLL)?;
     }
     while let Err(error) = daemon::expire_locks(&sockets, gateway.id, recovery.epoch) {
         eprintln!("{error}");
-        watch(&mut server, DIRECTORY_POLL)?;
+        server.watch(DIRECTORY_POLL)?;
     }
     eprintln!("the grace period has ended, and the locks that no client has reclaimed are free");
     loop {
-        watch(&mut server, DIRECTORY_POLL)?;
+        server.watch(DIRECTORY_POLL)?;
         for ((name, share), before) in gateway.shares.iter().zip(&inodes) {
             if inode_of(share).is_ok_and(|now| now != *before) {
                 return Err(Error::Replaced(name.clone()));
@@ -92,14 +91,6 @@ fn inode_of(share: &Share) -> Result<Option<u64>, Errno> {
         Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::STALE) => Ok(None),
         directory => Ok(Some(rustix::fs::fstat(directory?)?.st_ino)),
     }
-}
-
-/// Waits for this long, and fails as soon as the server ends.
-fn watch(server: &mut Child, time: Timespec) -> Result<(), Error> {
-    const STEP: &str = "wait for the NFS server";
-    let process = pidfd_open(Pid::from_child(server), PidfdFlags::empty()).map_err(step(STEP))?;
-    let _ = poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&time));
-    server.try_wait().map_err(step(STEP))?.map_or(Ok(()), |status| Err(Error::Ended(status)))
 }
 
 /// Forgets the clients of a gateway whose service has stopped for good, and then releases their locks. `local` is the

@@ -4,11 +4,8 @@
 #include <sys/syscall.h>
 #include <sys/xattr.h>
 
-/* What is needed of the server's interface for its plug-ins. It is the same in the versions 4 to 6. */
+/* What is needed of the server's interface for its plug-ins. prove_structures checks it. */
 #define RIGHTS_SHIFT 24
-struct status {
-    int code, detail;
-};
 struct request_context {
     void *outer;
     /* The first member of the caller's credentials. */
@@ -25,12 +22,30 @@ static __thread struct {
     bool is_judged;
 } check;
 
-/* False in a server that was linked so that its calls do not reach this library. It makes some during its start. */
-static atomic_bool sees_checks;
+bool are_structures_proven;
+
+/* The server checks root's access to its own top directory during its start. This repeats that for another user. */
+static void prove_structures(void *top) {
+    const uid_t stranger = 54321;
+    are_structures_proven = true;
+    bool is_known = op_ctx->user == 0 && check_rights(top, W_OK, false).code == 0;
+    if (is_known) {
+        op_ctx->user = stranger;
+        is_known = check_rights(top, R_OK | X_OK, false).code == 0 && check_rights(top, W_OK, false).code == EACCES;
+    }
+    if (is_known) {
+        fsal_set_credentials(&op_ctx->user);
+        is_known = geteuid() == stranger;
+        fsal_restore_ganesha_credentials();
+    }
+    if (!is_known) refuse("its record of the caller", "has an unknown form");
+    op_ctx->user = 0;
+    prove_change_attribute();
+}
 
 struct status fsal_test_access(void *file, uint32_t rights, uint32_t *allowed, uint32_t *denied, bool skips_owner) {
     int wanted = rights >> RIGHTS_SHIFT & (R_OK | W_OK | X_OK);
-    sees_checks = true;
+    if (!is_serving && !are_structures_proven) prove_structures(file);
     check.wanted = wanted;
     check.is_judged = false;
     struct status status = NEXT(fsal_test_access)(file, rights, allowed, denied, skips_owner);
@@ -41,13 +56,18 @@ struct status fsal_test_access(void *file, uint32_t rights, uint32_t *allowed, u
     return (struct status){check.granted == wanted ? 0 : EACCES, 0};
 }
 
-static bool may_have_acl(int fd, const struct stat64 *file) {
-    return file->st_dev == root_device && (S_ISREG(file->st_mode) || S_ISDIR(file->st_mode)) &&
-           (fgetxattr(fd, "system.posix_acl_access", NULL, 0) >= 0 || errno != ENODATA);
+struct status check_rights(void *file, int rights, bool skips_owner) {
+    return fsal_test_access(file, rights << RIGHTS_SHIFT, NULL, NULL, skips_owner);
 }
 
-static void judge(int fd, struct stat64 *file) {
-    if (!sees_checks && may_have_acl(fd, file)) file->st_mode &= ~(S_IRWXG | S_IRWXO);
+static bool may_have_acl(int fd, const struct stat64 *file) {
+    char path[64];
+    sprintf(path, DESCRIPTOR_PATH, fd);
+    return file->st_dev == root_device && (S_ISREG(file->st_mode) || S_ISDIR(file->st_mode)) &&
+           (getxattr(path, "system.posix_acl_access", NULL, 0) >= 0 || errno != ENODATA);
+}
+
+static void judge(int fd, const struct stat64 *file) {
     /* An ACL changes nothing for the owner and for root. */
     if (!check.wanted || op_ctx->user == file->st_uid || op_ctx->user == 0 || !may_have_acl(fd, file)) return;
     check.is_judged = true;
@@ -81,6 +101,8 @@ int fstatat64(int at, const char *name, struct stat64 *file, int flags) {
 
 /* A change of size also reaches the object stores, which only a sync of the file itself covers. */
 int ftruncate64(int fd, off64_t size) {
+    /* The server truncates its pid file. */
+    if (!is_serving) return NEXT(ftruncate64)(fd, size);
     return AS_CALLER(NEXT(ftruncate64)(fd, size)) == 0 ? fsync(fd) : -1;
 }
 

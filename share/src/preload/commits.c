@@ -40,13 +40,6 @@ CHANGE(fchmodat, (int at, const char *name, mode_t mode, int flags), at, name, m
 CHANGE(fchownat, (int at, const char *name, uid_t user, gid_t group, int flags), at, name, user, group, flags)
 CHANGE(utimensat, (int at, const char *name, const struct timespec times[2], int flags), at, name, times, flags)
 
-/* This removes the record of a client that has expired. No reply follows, but its locks go to others. */
-int rmdir(const char *path) {
-    int result = NEXT(rmdir)(path);
-    if (result == 0 && fsync(root_fd) != 0) give_up("commit its changes");
-    return result;
-}
-
 int openat64(int at, const char *name, int flags, ...) {
     va_list rest;
     va_start(rest, flags);

@@ -25,6 +25,7 @@
 #define NEXT(name) ({ \
     static __typeof__(name) *_Atomic next; \
     if (!next) next = dlsym(RTLD_NEXT, #name); \
+    if (!next && plug_in) next = dlsym(plug_in, #name); \
     if (!next) give_up("find " #name); \
     (__typeof__(name) *)next; })
 
@@ -40,7 +41,30 @@ struct message {
 
 enum { SET_LOCK, TEST_LOCK, FIND_ROOT };
 
+/* The result of a function of the server. The code of a refusal is EACCES. */
+struct status {
+    int code, detail;
+};
+
 #pragma GCC visibility push(hidden)
+
+/* The handle of the server's plug-in for filesystems, once it is loaded. */
+extern void *plug_in;
+/* These change only during the start, before any request. */
+extern bool is_serving, are_structures_proven;
+
+/* Ends a server that this library cannot adapt. The two parts form a clause. */
+_Noreturn void refuse(const char *subject, const char *flaw);
+void prove_core(void);
+void prove_change_attribute(void);
+
+void watch_clients(void);
+
+/* Checks the caller's rights, as bits of access(2), to one of the server's files. */
+struct status check_rights(void *file, int rights, bool skips_owner);
+
+/* Opens an inode with O_PATH. */
+int open_inode(uint64_t ino);
 
 /* The filesystem's root directory and device, from before the server's first use of it. */
 extern int root_fd;

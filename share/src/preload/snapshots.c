@@ -9,14 +9,20 @@ struct fuse_handle {
     uint32_t high, low, generation;
 };
 
+#define FUSE_HANDLE_TYPE 0x81
+
+int open_inode(uint64_t ino) {
+    /* The filesystem reuses no inode number, so all have the generation 0. */
+    struct fuse_handle own = {sizeof own - sizeof(struct file_handle), FUSE_HANDLE_TYPE, ino >> 32, ino, 0};
+    return NEXT(open_by_handle_at)(root_fd, (struct file_handle *)&own, O_PATH);
+}
+
 int open_in_snapshot(int mount, struct file_handle *handle, int flags) {
     struct fuse_handle own;
     if (handle->handle_bytes != sizeof own - sizeof *handle) return -1;
     memcpy(&own, handle, sizeof own);
     uint64_t root = exchange((struct message){.ino = (uint64_t)own.high << 32 | own.low, .command = FIND_ROOT}).ino;
-    own.high = root >> 32;
-    own.low = root;
-    int directory = root ? NEXT(open_by_handle_at)(mount, (struct file_handle *)&own, O_PATH) : -1;
+    int directory = root ? open_inode(root) : -1;
     errno = ESTALE;
     if (directory < 0) return -1;
     /* The second name applies if a file has the first. */
