@@ -30,7 +30,16 @@ impl ShareStatus {
             ServiceState::Running | ServiceState::Starting | ServiceState::Failing if self.is_missing => {
                 "missing".into()
             }
+            _ if self.is_failing() => ServiceState::Failing.name(),
             state => state.name(),
+        }
+    }
+
+    /// True from a failure of its server until one is ready, and so also during each new attempt.
+    pub fn is_failing(&self) -> bool {
+        match self.service.state() {
+            ServiceState::Starting => self.service.instances.iter().any(|each| each.report.failures > 0),
+            state => state == ServiceState::Failing,
         }
     }
 

@@ -6,6 +6,7 @@ pub(super) use listing::findings;
 
 use super::services::{await_settled, call};
 use super::{CommandResult, find_node};
+use crate::client::jobs::printable;
 use crate::client::shares::gateway_of;
 use crate::client::{services, view};
 use crate::{Error, note, say};
@@ -15,7 +16,7 @@ use admin::wire::View;
 use base::NodeId;
 use clap::{Args, Subcommand};
 use keepalive::wire::{Action, Control, Define, LogRequest, Operation, ServiceStatus};
-use share::{ClientNetwork, Gateway, ShareName, Squash};
+use share::{ClientNetwork, Gateway, LEASE_SECONDS_MIN, ShareName, Squash};
 use std::path::Path;
 use std::time::Duration;
 
@@ -67,7 +68,7 @@ pub struct Add {
     /// The nodes that may serve this address, in order of preference [default: all].
     #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
     nodes: Vec<String>,
-    /// For how long a silent client of this address keeps its locks [default: 30].
+    /// For how long a silent client of this address keeps its locks; at least 10 [default: 30].
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(2..=120))]
     lease: Option<u32>,
 }
@@ -131,7 +132,13 @@ impl Placed {
 }
 
 impl Add {
-    fn run(self, sockets: &SocketPaths) -> Result<(), Error> {
+    fn run(mut self, sockets: &SocketPaths) -> Result<(), Error> {
+        if self.lease.is_some_and(|lease| lease < LEASE_SECONDS_MIN) {
+            note!(
+                "ssi: warning: the lease is raised to {LEASE_SECONDS_MIN} s, because Linux cannot keep a shorter one"
+            );
+            self.lease = Some(LEASE_SECONDS_MIN);
+        }
         let (all, lock) = Placed::lock_all(sockets)?;
         let gateways: Vec<_> = all.iter().map(|placed| &placed.gateway).collect();
         if gateways.iter().any(|gateway| gateway.shares.contains_key(&self.name)) {
@@ -172,7 +179,11 @@ impl Add {
         drop(lock);
         let source = placed.gateway.source(&self.name);
         await_settled(sockets, &[placed.gateway.service_name()])?.into_iter().try_for_each(|mut service| {
-            super::services::require_no_problem(&service).inspect_err(|_| print_cause(sockets, &service))?;
+            super::services::require_no_problem(&service).inspect_err(|_| {
+                if let Some(words) = last_words(sockets, &service) {
+                    note!("{}: {words}", share::server::NAME);
+                }
+            })?;
             service.name.clone_from(&source);
             say!("{}", services::progress::summary(&service))
         })
@@ -192,17 +203,17 @@ impl Add {
     }
 }
 
-/// Prints the server's last words, which the state of its service lacks.
-fn print_cause(sockets: &SocketPaths, service: &ServiceStatus) {
-    for instance in &service.instances {
+/// Why the server has last ended, which the state of its service lacks. Only root can read that.
+fn last_words(sockets: &SocketPaths, service: &ServiceStatus) -> Option<String> {
+    service.instances.iter().find_map(|instance| {
         let request = Operation::Log(LogRequest { name: service.name.clone(), node: instance.node });
-        let log = call(sockets, request).unwrap_or_default().log;
-        if let Some(line) =
-            String::from_utf8_lossy(&log).lines().rfind(|line| line.starts_with(share::server::NAME))
-        {
-            note!("{line}");
-        }
-    }
+        let log = call(sockets, request).ok()?.log;
+        let log = String::from_utf8_lossy(&log);
+        log.lines()
+            .rev()
+            .find_map(|line| line.strip_prefix(share::server::NAME)?.strip_prefix(": "))
+            .map(printable)
+    })
 }
 
 /// Looks for the server on the nodes that are UP and `allowed`; empty allows all. Returns those that can run it,

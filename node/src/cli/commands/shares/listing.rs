@@ -1,6 +1,7 @@
 //! What `ssi share list` and `ssi doctor` say about shares.
 
 use crate::cli::commands::{CommandResult, print_json, print_table};
+use crate::client::jobs::printable;
 use crate::client::shares::{ShareStatus, list};
 use crate::client::{services, view};
 use crate::say;
@@ -35,10 +36,18 @@ fn fstab(status: &ShareStatus) -> String {
     format!("{source} /mnt/{name} nfs {},vers=4.1,hard,lookupcache=positive,_netdev 0 0", access(status))
 }
 
-fn to_json(status: &ShareStatus) -> serde_json::Value {
+/// Why a share is failing, if it is.
+fn reason(sockets: &SocketPaths, status: &ShareStatus) -> Option<String> {
+    let service = Some(&status.service).filter(|_| status.is_failing())?;
+    let last_words = super::last_words(sockets, service).map(|words| format!("; {words}"));
+    Some(printable(&service.reason) + &last_words.unwrap_or_default())
+}
+
+fn to_json(sockets: &SocketPaths, status: &ShareStatus) -> serde_json::Value {
     json!({
         "name": status.name,
         "state": status.state(),
+        "reason": reason(sockets, status),
         "node": status.node(),
         "directory": status.path,
         "read_only": status.share.is_read_only,
@@ -66,9 +75,14 @@ fn cells(status: &ShareStatus) -> Vec<String> {
 pub fn print(sockets: &SocketPaths, json: bool) -> CommandResult {
     let all = list(sockets, &services::current(sockets)?)?;
     if json {
-        return print_json(&all.iter().map(to_json).collect());
+        return print_json(&all.iter().map(|status| to_json(sockets, status)).collect());
     }
     print_table(&HEAD, &all.iter().map(cells).collect::<Vec<_>>())?;
+    for status in &all {
+        if let Some(reason) = reason(sockets, status) {
+            say!("\nShare {} has failed: {reason}", status.name)?;
+        }
+    }
     if !all.is_empty() {
         say!("\nFor /etc/fstab on a client:")?;
     }
@@ -96,7 +110,11 @@ pub fn findings(sockets: &SocketPaths) -> Vec<Finding> {
                 format!("run `ssi service start {service}`, or remove the share"),
             ),
             state => {
-                let finding = if state.is_problem() { Finding::failed } else { Finding::warning };
+                let finding = if state.is_problem() || status.is_failing() {
+                    Finding::failed
+                } else {
+                    Finding::warning
+                };
                 finding(CHECK, detail, format!("see `ssi service logs {service}`"))
             }
         }
