@@ -1,5 +1,9 @@
 //! Shares, as libnfs sees them from outside the cluster. `cargo xtask test-shares` uses Linux's own client.
 
+mod leases;
+mod servers;
+mod trees;
+
 use crate::files::restart_daemon;
 use crate::services::addresses::{CLIENT, is_possible};
 use crate::services::{await_state, refused};
@@ -24,6 +28,18 @@ fn start(nodes: u32) -> Option<(Cluster, Workstation)> {
     let cluster = Cluster::start(nodes, &[]);
     cluster.ok(1, &format!("onall {install} || exit; ssi fs status --wait; mkdir -m 777 /ssi/lab"));
     let client = Workstation::start(&cluster, &cluster.plug_in(CLIENT));
+    Some((cluster, client))
+}
+
+/// A node that serves /ssi/lab, in which `script` has run, and a client that also has the class `Session`.
+fn serve(script: &str, lease: u32) -> Option<(Cluster, Workstation)> {
+    let (cluster, mut client) = start(1)?;
+    cluster
+        .ok(1, &format!("set -e; cd /ssi/lab; {script}; ssi share add lab /ssi/lab {PLACE} --lease {lease}"));
+    await_that("the grace period ends", || {
+        cluster.ok(1, &format!("ssi service logs {SERVICE}")).contains("has ended")
+    });
+    client.run(include_str!("../../src/nfs/session.py"));
     Some((cluster, client))
 }
 
@@ -94,7 +110,7 @@ fn a_client_has_only_the_rights_that_its_share_and_the_files_give() {
 #[test]
 fn the_commands_name_what_is_wrong_and_a_new_directory_is_served() {
     let Some((cluster, mut client)) = start(2) else { return };
-    let added = cluster.ok(1, &format!("ln -s lab /ssi/link; ssi share add lab /ssi/lab {PLACE} --lease 3"));
+    let added = cluster.ok(1, &format!("ln -s lab /ssi/link; ssi share add lab /ssi/lab {PLACE} --lease 11"));
     assert_eq!(added, "10.77.0.100:/lab is running on node1");
     let as_user = "setpriv --reuid 1001 --regid 1001 --clear-groups";
     for (script, message) in [
@@ -102,6 +118,7 @@ fn the_commands_name_what_is_wrong_and_a_new_directory_is_served() {
         (format!("ssi share add lab /ssi/lab {PLACE}"), "share lab exists"),
         (format!("ssi share add 'a;b' /ssi/lab {PLACE}"), "letters, digits"),
         (format!("ssi share add b /ssi/lab {PLACE} --lease 2"), "rely on its lease"),
+        (format!("ssi share add b /ssi/lab {PLACE} --lease 9"), "the lease is raised to 10 s"),
         (format!("ssi share add b /etc {PLACE}"), "begins with /ssi"),
         (format!("ssi share add b /ssi/link {PLACE}"), "symbolic link"),
         (format!("{as_user} ssi share remove lab"), "only root"),

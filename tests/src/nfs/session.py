@@ -1,0 +1,78 @@
+"""A client of NFS 4.1, for what libnfs lacks: sessions, reclaims and repeated opens. It uses the names of client.py.
+
+The numbers are the operations and attributes of RFC 8881.
+"""
+import io
+
+FOR_READING, FOR_WRITING, FOR_BOTH = 1, 2, 3
+SIZE, ACL, MODE, SPACE_TOTAL = 4, 12, 33, 44
+
+
+def xdr(*items: int | str | bytes) -> bytes:
+    """Encodes numbers as words and texts as strings. Bytes are encoded already."""
+    encoders = {int: struct.Struct(">I").pack, str: lambda text: opaque(text.encode()), bytes: bytes}
+    return b"".join(encoders[type(item)](item) for item in items)
+
+
+def mask(attribute: int) -> bytes:
+    return xdr(2, (1 << attribute) % 2**32, 1 << attribute >> 32)
+
+
+def valued(attribute: int, *words: int | str) -> bytes:
+    return mask(attribute) + opaque(xdr(*words))
+
+
+class Session:
+    """A machine with one user. A new object with the same name is the same machine after a reconnection."""
+
+    def __init__(self, name: str, uid: int = 1001, reclaims: bool = False) -> None:
+        self.uid, self.link, self.count = uid, socket.socket(), 0
+        assert ctypes.CDLL(None).bindresvport(self.link.fileno(), None) == 0
+        self.link.connect(("10.77.0.100", 2049))
+        self.replies = self.link.makefile("rb")
+        granted = self.send(xdr(42, bytes(8), name, 0, 0, 0))
+        self.id, limits = granted.read(8), xdr(0, 1 << 20, 1 << 20, 4096, 16, 1, 0)
+        self.session = self.send(xdr(43, self.id, granted.read(4), 0, limits, limits, 0, 1, 0)).read(16)
+        if not reclaims:
+            self.finish_reclaims()
+
+    def send(self, *operations: bytes) -> io.BytesIO:
+        """Returns the reply, from the result of the first operation on."""
+        user = opaque(xdr(0, "", self.uid, self.uid, 0))
+        call = xdr(os.urandom(4), 0, 2, 100003, 4, 1, 1, user, 0, 0, "", 1, len(operations), *operations)
+        self.link.sendall(xdr(1 << 31 | len(call), call))
+        reply = self.replies.read(struct.unpack(">I", self.replies.read(4))[0] % 2**31)
+        if status := int.from_bytes(reply[24:28], "big"):
+            raise OSError(lib.nfsstat4_to_str(status))
+        return io.BytesIO(reply[44:])
+
+    def call(self, path: str, operation: bytes) -> bytes:
+        """Applies an operation to a path in the share "lab", and returns its result."""
+        walk = [xdr(24), *(xdr(15, name) for name in f"lab/{path}".split("/") if name)]
+        self.count += 1
+        return self.send(xdr(53, self.session, self.count, 0, 0, 0), *walk, operation).read()[44 + 8 * len(walk) :]
+
+    def finish_reclaims(self) -> None:
+        self.call("", xdr(58, 0))
+
+    def unmount(self) -> None:
+        self.send(xdr(44, self.session))
+        self.send(xdr(57, self.id))
+
+    def get(self, path: str, attribute: int) -> int:
+        result = self.call(path, xdr(9, mask(attribute)))
+        return int.from_bytes(result[8 + 4 * result[3] :], "big")
+
+    def set(self, path: str, attributes: bytes) -> None:
+        self.call(path, xdr(34, bytes(16), attributes))
+
+    def open(self, name: str, access: int, create: bytes = b"") -> None:
+        how = xdr(1, 0, create) if create else xdr(0)
+        self.state = self.call("", xdr(18, 0, access, 0, self.id, "opener", how, 0, name))[:16]
+
+    def lock(self, name: str, byte: int, reclaims: bool = False) -> None:
+        if reclaims:
+            self.state = self.call(name, xdr(18, 0, FOR_BOTH, 0, self.id, "opener", 0, 1, 0))[:16]
+        else:
+            self.open(name, FOR_BOTH)
+        self.call(name, xdr(12, 2, int(reclaims), 0, byte, 0, 1, 1, 0, self.state, 0, self.id, "locker"))

@@ -1,0 +1,30 @@
+//! Files on which nfs-ganesha by itself goes wrong.
+
+use super::serve;
+
+#[test]
+fn odd_modes_acls_and_quotas_show_and_count_as_on_a_node() {
+    let tree = "install -d -o 1001 -m 1644 sticky; install -d -o 1001 -m 750 acl; setfacl -m u:1002:rx,d:u:1002:r acl
+        echo text > acl/f; echo kept | tee other > own; chmod 444 other own; chown 1001 acl/f own
+        mkdir small; ssi fs quota set --dir small --bytes 8M; touch small/f";
+    let Some((cluster, mut client)) = serve(tree, 120) else { return };
+    client.run("s, named = Session('a'), Mount('10.77.0.100:/lab', 1002)");
+    for (code, expected) in [
+        ("named.list('/')", "acl other own small sticky"),
+        ("oct(s.get('sticky', MODE)), s.set('sticky', valued(MODE, 0o755))", "('0o1644', None)"),
+        ("oct(s.get('acl/f', MODE))", "0o640"),
+        ("s.set('acl/f', valued(MODE, 0o740)); named.read('/acl/f')", "text"),
+        ("s.set('acl/f', valued(ACL, 1, 0, 0, 1, 'EVERYONE@'))", "ATTRNOTSUPP"),
+        ("s.get('small', SPACE_TOTAL), s.get('small/f', SPACE_TOTAL)", "(8388608, 8388608)"),
+        ("s.open('pack', FOR_BOTH, valued(MODE, 0o444)); s.open('pack', FOR_READING)", "None"),
+        ("s.open('log', FOR_WRITING, valued(MODE, 0o444)); s.open('log', FOR_READING)", "None"),
+        ("s.open('own', FOR_READING); s.open('other', FOR_READING)", "None"),
+        ("s.open('own', FOR_WRITING)", "ACCESS"),
+        ("s.open('other', FOR_WRITING, valued(SIZE, 0, 0))", "ACCESS"),
+    ] {
+        assert_eq!(client.ask(code), expected, "{code}");
+    }
+    assert_eq!(cluster.ok(1, "cd /ssi/lab; cat other; stat -c %a sticky acl/f"), "kept\n755\n740");
+    let ports = cluster.inside_ok(Some(&cluster.network(1)), "ss -Hlntup | awk '/ganesha/ { print $5 }'");
+    assert_eq!(ports.trim().replace("[::ffff:", "").replace(']', ""), "10.77.0.100:2049");
+}
