@@ -56,6 +56,8 @@ fn cluster_down_leaves_nothing() {
     let _guard = DownOnDrop(dir.path());
     let up = ssi(&["cluster", "up", "--nodes", "2"]);
     assert_eq!(up.code, 0, "{}", up.err);
+    let is_in_memory = rustix::fs::statfs(dir.path()).unwrap().f_type == libc::TMPFS_MAGIC;
+    assert_eq!(up.err.contains("take memory and end with a reboot"), is_in_memory, "{}", up.err);
     let down = ssi(&["cluster", "down"]);
     assert_eq!(down.code, 0, "{}", down.err);
     wait_until("nothing is left", WAIT_LIMIT, || mentions(dir.path()).is_empty());

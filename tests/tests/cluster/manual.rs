@@ -20,6 +20,8 @@ use std::time::Duration;
 const DONE: &str = "@done ";
 /// Part of the warning that, as Getting started says, `ssirun` may print on a busy machine.
 const OCCASIONAL_WARNING: &str = "ranks were let out of a PMI barrier";
+/// Part of the warning that depends on where the machine keeps its temporary files.
+const TMPFS_WARNING: &str = "is on a tmpfs";
 
 #[derive(Debug, Default)]
 struct Step {
@@ -113,7 +115,7 @@ impl Reader {
             match line.strip_prefix(DONE) {
                 Some("0") => return printed,
                 Some(code) => panic!("{command}: exit code {code}, after:\n{printed}"),
-                None if line.contains(OCCASIONAL_WARNING) => {}
+                None if line.contains(OCCASIONAL_WARNING) || line.contains(TMPFS_WARNING) => {}
                 None => printed += &format!("{line}\n"),
             }
         }

@@ -296,6 +296,15 @@ impl Up {
             security: self.security,
         };
         let guard = local_init::up(&plan, self.foreground)?;
+        if plan.ost_bytes == 0
+            && rustix::fs::statfs(&dir).is_ok_and(|found| found.f_type == libc::TMPFS_MAGIC)
+        {
+            crate::note!(
+                "ssi: warning: {} is on a tmpfs, so the cluster's files take memory and end with a reboot; \
+                 to keep them, give a --dir on a disk",
+                dir.display()
+            );
+        }
         say!("{} nodes are UP in {}", self.nodes, dir.display())?;
         if !self.foreground {
             say!(
