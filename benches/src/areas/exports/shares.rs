@@ -66,8 +66,12 @@ pub fn beside_local_disk() -> Result<(), Error> {
             PerformanceGoal::AtLeast(0.5),
         );
     }
-    let blocks = alternate(BLOCKS_MIN, || micros("unpack", SHARE), || micros("unpack", PEER))?;
-    print("exports.share.unpack", &blocks, "local", Unit::Micros, PerformanceGoal::AtMost(2.0));
+    let on_node = || -> Result<f64, Error> {
+        let ran = cluster.on(3, &["/usr/bin/python3", "-Sc", include_str!("unpack.py")]);
+        Ok(ran.out.trim().parse().map_err(|_| format!("unpack on a node: {}", ran.err))?)
+    };
+    let blocks = alternate(BLOCKS_MIN, || micros("unpack", SHARE), on_node)?;
+    print("exports.share.unpack", &blocks, "node", Unit::Micros, PerformanceGoal::AtMost(1.1));
     Ok(())
 }
 

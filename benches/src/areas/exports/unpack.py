@@ -1,0 +1,17 @@
+"""Does on a node what `unpack` of shares.py does, with the syncs that NFS requires. Prints the microseconds."""
+import os
+import time
+
+lab, top, start = os.open("/ssi/lab", os.O_RDONLY), "/ssi/lab/" + os.urandom(4).hex(), time.monotonic()
+for directory, _, names in os.walk("/usr/include/linux"):
+    target = directory.replace("/usr/include/linux", top)
+    os.mkdir(target)
+    os.fsync(lab)
+    for name in names:
+        with open(f"{directory}/{name}", "rb") as source, open(f"{target}/{name}", "wb", buffering=0) as copy:
+            os.fsync(lab)
+            copy.write(source.read())
+            os.fsync(copy)
+        os.utime(copy.name, (1, 1))
+        os.fsync(lab)
+print((time.monotonic() - start) * 1e6)
