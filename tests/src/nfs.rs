@@ -15,7 +15,7 @@ pub fn provide_server() -> Option<String> {
     let unpacked = unpacked("ganesha/usr");
     match unpacked.exists() {
         true => Some(format!("mount -t overlay -o lowerdir={}:/usr overlay /usr", quoted(unpacked))),
-        false => Path::new("/usr/bin/ganesha.nfsd").exists().then(|| ":".into()),
+        false => Path::new("/usr/bin/ganesha.nfsd").exists().then(|| "true".into()),
     }
 }
 

@@ -135,6 +135,9 @@ fn the_commands_name_what_is_wrong_and_a_new_directory_is_served() {
     assert!(cluster.sh(1, "ssi doctor").out.contains("the directory /ssi/lab of share lab is missing"));
     crate::monitor::Monitor::start(&cluster).await_metric("ssi_share_state{", "state=\"missing\"", 1.0);
 
+    // A client of the first server would give the second a whole grace period.
+    let log = || cluster.ok(1, &format!("ssi service logs {SERVICE}"));
+    await_that("the server starts again", || log().contains("is not a directory"));
     await_that("the share is closed", || client.ask("Mount('10.77.0.100:/lab')") == "NOENT");
     cluster.ok(1, "mkdir -p /ssi/lab/new");
     await_that("the new directory is served", || client.ask("Mount('10.77.0.100:/lab').list('/')") == "new");

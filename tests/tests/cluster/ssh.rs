@@ -20,6 +20,10 @@ AuthorizedKeysFile $PWD/key.pub
 StrictModes no
 SetEnv PATH=$PWD:/usr/bin:/bin
 Subsystem sftp $PWD/sftp-server
+$(for part in Session:session Auth:auth; do
+    program=$OPENSSH/usr/lib/openssh/sshd-${part#*:}
+    [ ! -e "$program" ] || echo "Sshd${part%:*}Path $program"
+done)
 $SETTING
 END
 cat > server <<END
