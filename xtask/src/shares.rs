@@ -48,6 +48,8 @@ fn run() -> Result<TestSummary, Error> {
     setup::packages_for(Prerequisites::Verbs).and_then(|()| setup::ready_for(Prerequisites::Shares))?;
     let (server, machine) = (unpack_server()?, MachineConfig::ready(0)?.uniprocessor());
     paths::build("build --workspace --bins --test cluster")?;
+    // The client must be able to read what the jobs write.
+    sys::set_umask(0o022);
     let directory = std::env::temp_dir().join(format!("ssi-shares-{}", std::process::id()));
     let cluster = Cluster::up_with(paths::built("ssi")?, directory.clone(), 3, &TIMEOUTS)?;
     let set_up = r#"onall mount -t overlay -o "lowerdir=$0:/usr" overlay /usr; ssi fs status --wait

@@ -47,6 +47,17 @@ subprocess.run(
 )
 os.chdir("/tmp/lab")
 assert os.listdir("/tmp/top/lab/..") == ["lab"] and os.path.islink("link") and not os.path.exists("link")
+# git reads its pack, which has the mode 0444, while it still writes it.
+subprocess.run(
+    "mkdir /tmp/origin && cp /usr/include/linux/a*.h /tmp/origin && git -C /tmp/origin init -q -b main && "
+    "git -C /tmp/origin add . && git -C /tmp/origin -c user.name=a -c user.email=a@b commit -qm first && "
+    "git -c pack.threads=2 clone -q --template= file:///tmp/origin clone && git -C clone fsck && "
+    "diff -r -x .git /tmp/origin clone",
+    shell=True,
+    check=True,
+    user=1001,
+    group=1001,
+)
 sources = sorted(f"{directory}/{name}" for directory, _, names in os.walk(TREE) for name in names)[::3]
 
 with open("locked", "wb", buffering=0) as locked:
