@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::debian::Release;
 use crate::error::Error;
 use crate::run::Cmd;
 use crate::{paths, sys};
@@ -18,33 +19,47 @@ pub enum AptIndex {
     Host,
     /// A private index for arm64, from the host's sources. The host's dpkg does not learn of the architecture.
     Arm64(PathBuf),
+    /// A private index of Debian 12, from the mirrors of a newer host.
+    Debian12(PathBuf),
 }
 
 impl AptIndex {
     /// The arm64 index under `target/`. It is downloaded when first needed.
     pub fn arm64() -> Result<Self, Error> {
-        let state = paths::target()?.join("apt-arm64");
-        fs::create_dir_all(state.join("lists/partial"))
-            .and_then(|()| fs::write(state.join("status"), ""))
-            .map_err(Error::io(format!("make {}", state.display())))?;
-        Ok(Self::Arm64(state))
+        private_state("apt-arm64").map(Self::Arm64)
+    }
+
+    /// The index of Debian 12, which has two series of kernels.
+    pub fn debian12() -> Result<Self, Error> {
+        let host = Release::of_host();
+        if host == Release::Debian12 {
+            return Ok(Self::Host);
+        }
+        let state = private_state("apt-bookworm")?;
+        let list = Cmd::line("apt-get indextargets --format").args(["deb $(REPO_URI) $(CODENAME) main"]);
+        let sources =
+            list.args(["Origin: Debian", "Identifier: Packages", "Component: main"]).checked()?.text();
+        fs::write(state.join("sources.list"), sources.replace(host.codename(), Release::Debian12.codename()))
+            .map_err(Error::io("write a list of sources"))?;
+        Ok(Self::Debian12(state))
     }
 
     /// An `apt-get` or `apt-cache` command that uses this index.
     pub fn command(&self, line: &str) -> Cmd {
         let run = Cmd::line(line).timeout(DOWNLOAD_TIMEOUT);
-        let Self::Arm64(state) = self else { return run };
+        let (Self::Arm64(state) | Self::Debian12(state)) = self else { return run };
         let state = state.display();
-        run.args([
+        let run = run.args([
             format!("-oDir::State::Lists={state}/lists"),
             format!("-oDir::State::status={state}/status"),
             format!("-oDir::Cache={state}"),
-        ])
-        .args([
-            "-oAPT::Architecture=arm64",
-            "-oAPT::Architectures=arm64",
-            "-oAPT::Sandbox::User=root",
-        ])
+            "-oAPT::Sandbox::User=root".into(),
+        ]);
+        match self {
+            Self::Arm64(_) => run.args(["-oAPT::Architecture=arm64", "-oAPT::Architectures=arm64"]),
+            _ => run
+                .args([&format!("-oDir::Etc::SourceList={state}/sources.list"), "-oDir::Etc::SourceParts=-"]),
+        }
     }
 
     /// Runs `work`. If that fails, updates the index, which may be absent or stale, and runs it again.
@@ -74,6 +89,23 @@ impl AptIndex {
         let names = plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next());
         Ok(names.map(str::to_owned).collect())
     }
+}
+
+/// The directory of a private index, in which no package is installed.
+fn private_state(name: &str) -> Result<PathBuf, Error> {
+    let state = paths::target()?.join(name);
+    fs::create_dir_all(state.join("lists/partial"))
+        .and_then(|()| fs::write(state.join("status"), ""))
+        .map_err(Error::io(format!("make {}", state.display())))?;
+    Ok(state)
+}
+
+/// Adds the links `bin` and `lib` to a tree that lacks them, because the packages of Debian 13 have only `usr`.
+pub fn link_to_usr(tree: &Path) -> Result<(), Error> {
+    let mut missing = ["bin", "lib"].into_iter().filter(|name| !tree.join(name).exists());
+    missing
+        .try_for_each(|name| std::os::unix::fs::symlink(format!("usr/{name}"), tree.join(name)))
+        .map_err(Error::io(format!("make links in {}", tree.display())))
 }
 
 /// Unpacks every package of a directory into a tree.

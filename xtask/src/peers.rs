@@ -87,10 +87,22 @@ fn write_wrapper(tree: &Path, name: &str, wrappers: &Path) -> Result<(), Error> 
     let program = candidates.find(|path| path.is_file()).ok_or_else(|| {
         Error::Missing(format!("{name} is not in {}: remove that directory and try again", tree.display()))
     })?;
+    // OpenSSH 10 consists of several programs, and some tools of MooseFS 4 are scripts that run others.
+    let parts = [("SshdSessionPath", "sshd-session"), ("SshdAuthPath", "sshd-auth")];
+    let options: String = parts
+        .map(|(key, part)| (key, tree.join("usr/lib/openssh").join(part)))
+        .iter()
+        .filter(|(_, path)| name == "sshd" && path.exists())
+        .map(|(key, path)| format!(" -o {}", quoted(format!("{key} \"{}\"", path.display()))))
+        .collect();
+    let tools = quoted(tree.join("usr/bin"));
     let (tree, arch) = (tree.display(), std::env::consts::ARCH);
     let libraries = format!("{tree}/usr/lib/{arch}-linux-gnu:{tree}/lib/{arch}-linux-gnu");
-    let script =
-        format!("#!/bin/sh\nexport LD_LIBRARY_PATH={}\nexec {} \"$@\"\n", quoted(libraries), quoted(program));
+    let script = format!(
+        "#!/bin/sh\nexport LD_LIBRARY_PATH={} PATH=\"$PATH\":{tools}\nexec {}{options} \"$@\"\n",
+        quoted(libraries),
+        quoted(program)
+    );
     let wrapper = wrappers.join(name);
     install::write(&wrapper, script.as_bytes())?;
     fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))

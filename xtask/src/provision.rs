@@ -1,25 +1,23 @@
 //! The systems and programs that the tests of provisioning need, below `target/`.
 
+use crate::debian::Release;
 use crate::error::Error;
-use crate::run::Cmd;
 use crate::setup::{self, Prerequisites};
 use crate::{apt, install, paths, sys, vm};
 
-/// Makes a minimal Debian 12 with sudo, an MPI library and NumPy, once. Only root can, and only root's tests need it.
+/// Makes a minimal Debian with sudo, an MPI library and NumPy, once. Only root can, and only root's tests need it.
 pub fn debian() -> Result<(), Error> {
     if !sys::is_root() || setup::program("apt-get").is_none() {
         return Ok(());
     }
     setup::packages_for(Prerequisites::SharedRoot)?;
     apt::staged(&paths::target()?.join("shared-root"), |_, tree| {
-        println!("setup: bootstrapping Debian for a shared root");
-        // In a mount namespace of its own, so that an interrupted run leaves nothing mounted.
-        Cmd::line("unshare --mount mmdebstrap --quiet --variant=apt --include=sudo,libcap2-bin,libmpich12,python3-numpy")
-            .args(["--dpkgopt=path-exclude=/usr/share/doc/*", "--dpkgopt=path-exclude=/usr/share/locale/*", "bookworm"])
-            .args([tree])
-            .timeout(apt::DOWNLOAD_TIMEOUT)
-            .checked()
-            .map(drop)
+        let options = [
+            "--include=sudo,libcap2-bin,libmpich12,python3-numpy",
+            "--dpkgopt=path-exclude=/usr/share/doc/*",
+            "--dpkgopt=path-exclude=/usr/share/locale/*",
+        ];
+        Release::of_host().bootstrap(&options, tree)
     })
 }
 
@@ -43,6 +41,7 @@ fn boot_tools() -> Result<(), Error> {
         let kernel = vm::download_kernel(stage, vm::Arch::X86_64)?;
         index.download(&index.with_dependencies(&["dnsmasq-base", "ipxe", "ipxe-qemu"])?, stage)?;
         apt::unpack(stage, tree)?;
+        apt::link_to_usr(tree)?;
         vm::depmod(tree, kernel.trim_start_matches("linux-image-"))
     })?;
     let qemu: Vec<_> = vm::qemu(vm::Arch::X86_64)?.into_iter().map(vm::quoted).collect();

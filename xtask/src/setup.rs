@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::apt;
+use crate::debian::Release;
 use crate::error::Error;
 use crate::paths;
 use crate::peers;
@@ -56,6 +57,8 @@ pub enum Prerequisites {
     Soak,
     /// A Debian system as a shared root.
     SharedRoot,
+    /// Another release of Debian, in which the tests run.
+    OtherSystem,
     /// `bench launch`.
     BenchLaunch,
     /// `bench fs`.
@@ -78,7 +81,7 @@ impl Prerequisites {
     /// The other sets that this one builds on.
     fn requires(self) -> &'static [Self] {
         match self {
-            Self::Cluster | Self::Package => &[],
+            Self::Cluster | Self::Package | Self::OtherSystem => &[],
             Self::Mpi | Self::Python | Self::Addresses | Self::Volumes | Self::Verbs => &[Self::Cluster],
             Self::OpenMpi | Self::SharedRoot | Self::PackageTest | Self::Mixed => &[Self::Mpi],
             Self::BenchLaunch => &[Self::OpenMpi],
@@ -110,7 +113,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("mpicc.mpich", "libmpich-dev", Prerequisites::Mpi),
     ("mpiexec.hydra", "mpich", Prerequisites::Mpi),
     ("/usr/bin/python3", "python3", Prerequisites::Python),
-    ("git", "git", Prerequisites::Tests),
+    ("git", "git", Prerequisites::Shares),
     ("fuser", "psmisc", Prerequisites::Tests),
     ("htop", "htop", Prerequisites::Tests),
     ("vim", "vim", Prerequisites::Tests),
@@ -157,6 +160,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("/sbin/mkfs.xfs", "xfsprogs", Prerequisites::LowMemory),
     ("mmdebstrap", "mmdebstrap", Prerequisites::SharedRoot),
     ("rsync", "rsync", Prerequisites::SharedRoot),
+    ("mmdebstrap", "mmdebstrap", Prerequisites::OtherSystem),
     ("strip", "binutils", Prerequisites::Package),
     ("mmdebstrap", "mmdebstrap", Prerequisites::PackageTest),
     ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu", Prerequisites::Mixed),
@@ -202,15 +206,10 @@ pub fn command() -> Result<(), Error> {
 /// Unpacks Debian's `dlm_tool`, `fence_dummy`, OCF agents, nginx and `sshd` below cargo's target: installing them would start daemons
 /// or pull in many packages. Without them their tests are skipped.
 pub fn unpack_test_tools() -> Result<(), Error> {
-    const PROGRAMS: [(&str, &str, &[&str]); 4] = [
+    const PROGRAMS: [(&str, &str, &[&str]); 3] = [
         ("nginx", "nginx", &["nginx"]),
         ("ocf-tester", "ocf", &["resource-agents"]),
         ("dlm_tool", "debian", &["dlm-controld", "libdlmcontrol3"]),
-        (
-            "fence_dummy",
-            "fence",
-            &["fence-agents", "python3-pexpect", "python3-ptyprocess", "python3-pycurl", "libcurl3-gnutls"],
-        ),
     ];
     if !uses_apt(&fs::read_to_string("/etc/os-release").unwrap_or_default()) {
         return Ok(());
@@ -227,9 +226,22 @@ pub fn unpack_test_tools() -> Result<(), Error> {
     for (name, directory, packages) in PROGRAMS.into_iter().filter(|(name, ..)| program(name).is_none()) {
         optional(name, apt::unpacked(packages, &target.join(directory)))?;
     }
+    optional("fence_dummy", unpack_fence_agent(&target.join("fence")))?;
     optional("nss-systemd", apt::unpacked(&["libnss-systemd"], &target.join("nss-systemd")))?;
     optional("nfs-ganesha", crate::shares::unpack_server().map(drop))?;
     optional("sshd", peers::OPENSSH.unpack().map(drop))
+}
+
+fn unpack_fence_agent(directory: &Path) -> Result<(), Error> {
+    let index = apt::AptIndex::Host;
+    let agent: &[&str] = match Release::of_host() {
+        Release::Debian12 => &["fence-agents"],
+        Release::Debian13 => &["fence-agents-common", "fence-agents-dummy"],
+    };
+    apt::staged(directory, |stage, tree| {
+        index.download(&index.with_dependencies(&["python3-pexpect", "python3-pycurl"])?, stage)?;
+        index.download(agent, stage).and_then(|()| apt::unpack(stage, tree))
+    })
 }
 
 /// Unpacks Slurm below cargo's target. Installing it would start its services.

@@ -13,6 +13,7 @@ use crate::vm::{GuestScript, MachineConfig, quoted};
 use crate::{paths, verbs};
 
 const TITLE: &str = "vm soak";
+const OLDER_KERNEL: &str = "linux-image-amd64";
 const NEWER_KERNEL: &str = "linux-image-6.12-amd64";
 /// An emulated machine can keep a node waiting for many seconds.
 const GUEST_FAILURE_TIMEOUT: &str = "--failure-timeout=60";
@@ -90,10 +91,10 @@ fn soak(options: &Options) -> Result<Cmd, Error> {
 }
 
 fn run_in_machine(kernel: Kernel, disk: &Path, soak: &Cmd, timeout: Duration) -> Result<TestSummary, Error> {
-    let older = MachineConfig::ready(0)?.with_disk(disk);
+    let machine = MachineConfig::ready(0)?.with_disk(disk);
     let machine = match kernel {
-        Kernel::Older => older,
-        Kernel::Newer => older.with_kernel(NEWER_KERNEL)?,
+        Kernel::Older => machine.with_kernel(OLDER_KERNEL)?,
+        Kernel::Newer => machine.with_kernel(NEWER_KERNEL)?,
     };
     // The images go on the machine's disk, because its /tmp is in memory.
     let line = format!(

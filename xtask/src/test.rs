@@ -9,13 +9,14 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use crate::debian::Release;
 use crate::error::Error;
 use crate::paths::{self, cargo, root};
 use crate::setup::{self, Prerequisites};
 use crate::summary::TestSummary;
 use crate::surroundings;
 use crate::workspace::{self, Package};
-use crate::{dist, kernel_update, layers, lint, low_memory, mixed, shared_disk, shares, verbs};
+use crate::{dist, kernel_update, layers, lint, low_memory, mixed, shared_disk, shares, system, verbs};
 pub use runner::names;
 use runner::{RunLength, Test};
 
@@ -56,9 +57,33 @@ pub struct Options {
     /// Skip the layer check, rustfmt and clippy
     #[arg(long)]
     no_lint: bool,
+    /// Build and test in a bootstrapped root of this system; needs root
+    #[arg(long, value_enum)]
+    system: Option<Release>,
 }
 
 impl Options {
+    /// The arguments that ask for the same run, without `--system`.
+    fn arguments(&self) -> Vec<String> {
+        let Self { filters, cluster, changed, since, long, rounds, starve, no_lint, system: _ } = self;
+        let flags = [
+            ("cluster", cluster),
+            ("changed", changed),
+            ("long", long),
+            ("starve", starve),
+            ("no-lint", no_lint),
+        ];
+        let mut words: Vec<_> =
+            flags.iter().filter(|(_, is_set)| **is_set).map(|(name, _)| format!("--{name}")).collect();
+        words.extend(since.iter().map(|commit| format!("--since={commit}")));
+        words.extend(rounds.map(|count| format!("--rounds={count}")));
+        words.into_iter().chain(["--".into()]).chain(filters.iter().cloned()).collect()
+    }
+
+    fn is_whole(&self) -> bool {
+        self.filters.is_empty() && !self.cluster
+    }
+
     fn build(&self) -> &'static str {
         if self.cluster { CLUSTER_BUILD } else { BUILD }
     }
@@ -66,6 +91,9 @@ impl Options {
 
 /// Runs `cargo xtask test`.
 pub fn command(options: &Options) -> Result<(), Error> {
+    if let Some(release) = options.system {
+        return in_system(release, options);
+    }
     let begin = Instant::now();
     let rounds = options.rounds.unwrap_or(if options.long { LONG_ROUNDS } else { 1 });
     let packages = selected_packages(options)?;
@@ -107,6 +135,18 @@ pub fn command(options: &Options) -> Result<(), Error> {
     if all.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
 }
 
+/// Runs the README's commands in another system. The demo is left out if only some tests are wanted.
+fn in_system(release: Release, options: &Options) -> Result<(), Error> {
+    if options.is_whole() {
+        system::cargo(release)?.args(["xtask", "demo"]).on_terminal()?;
+    }
+    match system::cargo(release)?.args(["xtask", "test"]).args(options.arguments()).on_terminal() {
+        // It has printed the reason or the summary, which must be the last line.
+        Err(Error::Command { .. }) => Err(Error::TestsFailed),
+        result => result,
+    }
+}
+
 /// Runs `cargo xtask test-netboot`.
 pub fn netboot() -> Result<(), Error> {
     setup::ready_for(Prerequisites::Tests)?;
@@ -136,7 +176,7 @@ fn selected_packages(options: &Options) -> Result<Vec<Package>, Error> {
 
 fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<TestSummary, Error> {
     let (filters, long) = (&options.filters, options.long);
-    let is_whole = filters.is_empty() && !options.cluster;
+    let is_whole = options.is_whole();
     let mut all = TestSummary::default();
     for round in 1..=rounds {
         let length = if long && round == 1 { long_run()? } else { RunLength::Quick };
@@ -158,13 +198,17 @@ fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<Tes
     }
     if long && is_whole {
         let target = paths::target()?;
-        all +=
-            dist::test(&dist::build(&target.join("debug"), &target.join("package/debug"), dist::SUPPORTED)?)?;
+        all += dist::test(&dist::build(
+            &target.join("debug"),
+            &target.join("package/debug"),
+            dist::Glibc::for_tests(),
+        )?)?;
         all += low_memory::test()?;
         all += shares::test()?;
         all += kernel_update::test()?;
         all += mixed::test()?;
         all += shared_disk::test(&shared_disk::Options::default())?;
+        all += system::test()?;
     }
     Ok(all)
 }

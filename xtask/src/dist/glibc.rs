@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
+use crate::debian::Release;
 use crate::error::Error;
 use crate::install;
 use crate::run::Cmd;
@@ -14,6 +15,16 @@ pub struct Glibc(u32, u32);
 
 /// That of RHEL 9, the oldest supported system.
 pub const SUPPORTED: Glibc = Glibc(2, 34);
+
+impl Glibc {
+    /// The limit for packages that are only tested. Rust's library uses newer functions where the host has them.
+    pub fn for_tests() -> Self {
+        match Release::of_host() {
+            Release::Debian12 => SUPPORTED,
+            Release::Debian13 => Glibc(2, 41),
+        }
+    }
+}
 
 impl FromStr for Glibc {
     type Err = String;

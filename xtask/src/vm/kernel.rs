@@ -53,15 +53,16 @@ const OPTIONAL_MODULES: [&str; 11] = [
 
 /// Returns the directory with `vmlinux`, `busybox`, the modules, and `order`, which lists them in loading order. Downloads them
 /// on first use.
-pub fn ready(cache: &Path, arch: Arch, package: &str) -> Result<PathBuf, Error> {
+pub fn ready(cache: &Path, arch: Arch, index: &AptIndex, package: &str) -> Result<PathBuf, Error> {
+    let origin = if matches!(index, AptIndex::Debian12(_)) { "-bookworm" } else { "" };
     // Raise the number in this name whenever a list of modules changes.
-    let kernel = cache.join(format!("kernel-5-{package}"));
+    let kernel = cache.join(format!("kernel-5-{package}{origin}"));
     if kernel.join("order").exists() {
         return Ok(kernel);
     }
     let stage = cache.join(format!("stage.{}", std::process::id()));
     fs::create_dir_all(&stage).map_err(Error::io(format!("make {}", stage.display())))?;
-    let outcome = fetch(&stage, arch, package).and_then(|whole| match fs::rename(&whole, &kernel) {
+    let outcome = fetch(&stage, arch, index, package).and_then(|whole| match fs::rename(&whole, &kernel) {
         // A concurrent run created the directory first.
         Err(_) if kernel.join("order").exists() => Ok(()),
         other => other.map_err(Error::io(format!("make {}", kernel.display()))),
@@ -71,11 +72,12 @@ pub fn ready(cache: &Path, arch: Arch, package: &str) -> Result<PathBuf, Error> 
 }
 
 /// Downloads and unpacks in `stage`, and returns the directory of the needed files.
-fn fetch(stage: &Path, arch: Arch, package: &str) -> Result<PathBuf, Error> {
-    let kernel = download_retrying(stage, arch, package)?;
+fn fetch(stage: &Path, arch: Arch, index: &AptIndex, package: &str) -> Result<PathBuf, Error> {
+    let kernel = download_retrying(stage, index, package)?;
     let (tree, whole) = (stage.join("tree"), stage.join("whole"));
     fs::create_dir(&whole).map_err(Error::io("make a directory"))?;
     apt::unpack(stage, &tree)?;
+    apt::link_to_usr(&tree)?;
     let version = kernel.trim_start_matches("linux-image-");
     copy(&tree.join("bin/busybox"), &whole.join("busybox"))?;
     let image = tree.join(format!("boot/vmlinuz-{version}"));
@@ -101,12 +103,11 @@ pub fn depmod(root: &Path, version: &str) -> Result<(), Error> {
 
 /// Downloads the packages and returns the kernel package's name. A failure is `Error::Missing`, so the tests are skipped.
 pub fn downloaded(stage: &Path, arch: Arch) -> Result<String, Error> {
-    download_retrying(stage, arch, arch.kernel_package())
+    download_retrying(stage, &arch.index()?, arch.kernel_package())
 }
 
-fn download_retrying(stage: &Path, arch: Arch, package: &str) -> Result<String, Error> {
-    let index = arch.index()?;
-    index.retrying(|| download(&index, package, stage)).map_err(|error| match error {
+fn download_retrying(stage: &Path, index: &AptIndex, package: &str) -> Result<String, Error> {
+    index.retrying(|| download(index, package, stage)).map_err(|error| match error {
         Error::Interrupted => error,
         error => Error::Missing(format!("cannot get a kernel: {error}")),
     })

@@ -71,7 +71,7 @@ impl MachineConfig {
         Ok(Self {
             arch,
             root: root.to_owned(),
-            kernel: kernel::ready(&cache, arch, arch.kernel_package())?,
+            kernel: kernel::ready(&cache, arch, &arch.index()?, arch.kernel_package())?,
             qemu: super::qemu(arch)?,
             cache,
             accelerator: EMULATED,
@@ -99,9 +99,12 @@ impl MachineConfig {
         Self { disk: Some(disk.to_owned()), ..self.clone() }
     }
 
-    /// The same machine with the newest kernel of another metapackage.
+    /// The same machine with the newest kernel of a metapackage of Debian 12.
     pub fn with_kernel(&self, package: &str) -> Result<Self, Error> {
-        Ok(Self { kernel: kernel::ready(&self.cache, self.arch, package)?, ..self.clone() })
+        Ok(Self {
+            kernel: kernel::ready(&self.cache, self.arch, &crate::apt::AptIndex::debian12()?, package)?,
+            ..self.clone()
+        })
     }
 
     /// The accelerator's name: `kvm`, `tcg`, or `tcg, counting instructions`.
