@@ -17,6 +17,7 @@ mod mapped_buffers;
 mod moves;
 mod names;
 mod open;
+mod own_files;
 mod ownership;
 mod pending;
 mod prefetch;
@@ -119,6 +120,7 @@ struct MountState {
     prefetcher: prefetch::Prefetcher,
     direct_writes: direct_writes::DirectWrites,
     idle_writers: open::IdleWriters,
+    writers: parking_lot::Mutex<own_files::FileWriters>,
     mappings: mapped_buffers::MappingActivity,
     reservations: reservations::Reservations,
     refusals: reservations::Refusals,
@@ -156,6 +158,7 @@ impl Mount {
             whole_slots: Semaphore::new(WHOLE_SLOTS_MAX),
             direct_writes: Default::default(),
             idle_writers: Default::default(),
+            writers: Default::default(),
             mappings: Default::default(),
             reservations: Default::default(),
             refusals: Default::default(),
@@ -250,6 +253,7 @@ impl Filesystem for Mount {
             let _inside = self.runtime.enter();
             mount.forget_handle(header.nodeid, fh);
         }
+        mount.track_writers(&header, &operation);
         mount.idle_writers.note(header.nodeid, &operation);
         if let Some(cache) = mount.client.cache() {
             let invalidate = || _ = cache.notifier().invalidate_attributes(header.nodeid);
@@ -402,6 +406,7 @@ impl RequestTask {
                     && let Some(&(ino, handle)) = self.opened.get()
                 {
                     self.mount.idle_writers.release(ino, handle);
+                    self.mount.writers.lock().release(ino, handle);
                     self.mount.mappings.release(handle);
                     self.mount.reservations.release(ino, handle);
                     let _ = Box::pin(self.mount.locks.release(ino, handle)).await;
@@ -489,10 +494,15 @@ impl RequestTask {
                 Box::pin(self.set_lock(self.file_lock(fh, owner, lock, flock), lock.kind, wait))
             }
             Operation::Flush { fh, lock_owner } => Box::pin(self.flush(fh, lock_owner)),
-            Operation::SetXattr { .. }
-            | Operation::GetXattr { .. }
-            | Operation::ListXattr { .. }
-            | Operation::RemoveXattr { .. } => Box::pin(self.xattr(operation)),
+            Operation::GetXattr { ref name, size } => {
+                match own_files::Command::parse(self.header.nodeid, name) {
+                    Some(command) => Box::pin(self.own_files(command, size)),
+                    None => Box::pin(self.xattr(operation)),
+                }
+            }
+            Operation::SetXattr { .. } | Operation::ListXattr { .. } | Operation::RemoveXattr { .. } => {
+                Box::pin(self.xattr(operation))
+            }
             Operation::Open { .. }
             | Operation::Release { .. }
             | Operation::Fsync { .. }

@@ -342,6 +342,13 @@ impl Cache {
         crate::host::until(&self.writeback.finished, have_ended).await
     }
 
+    /// The files for which [`Cache::drain`] would wait.
+    pub fn undrained_files(&self) -> Vec<u64> {
+        let mut inos = self.state().files_with_pending_times();
+        self.writeback.tables.iter().for_each(|table| inos.extend(table.lock().by_ino.keys()));
+        inos
+    }
+
     pub(super) async fn drain_all(self: &Arc<Self>, client: &impl Backend) {
         let times = self.state().files_with_pending_times();
         for ino in self.start_all_writes(client).into_iter().chain(times) {

@@ -1,6 +1,7 @@
 //! The objects that this node has written and not synced, each with the [`WriteVerifier`] of its first such write. If a later reply
 //! has another, the servers may have lost that write, and the next fsync or close has to fail.
 
+mod own_files;
 mod settle;
 
 use super::Client;

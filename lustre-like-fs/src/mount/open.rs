@@ -157,6 +157,9 @@ impl RequestTask {
 
     /// A descriptor that does not use the page cache is direct: each of its reads and writes reaches the daemon.
     pub(super) fn open_flags(&self, ino: u64, handle: u64, flags: i32) -> u32 {
+        if handle & WRITING_HANDLE != 0 {
+            self.mount.note_writer(&self.header, ino, Some(handle));
+        }
         let purpose = match flags & libc::O_ACCMODE {
             libc::O_RDONLY if flags & libc::O_DIRECT == 0 => OpenPurpose::Read,
             // A direct write carries its sync, while a paged one is followed by another request.

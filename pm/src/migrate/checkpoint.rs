@@ -19,6 +19,7 @@ pub mod job_logs;
 mod local_copies;
 mod manifest;
 mod open_files;
+mod own_files;
 mod protocol;
 mod relay;
 mod replay;

@@ -79,8 +79,14 @@ impl Client {
 
     /// Returns when each write that the servers have from this client is durable, or its loss is recorded.
     pub(in crate::client) async fn settle_all(&self) -> Result<(), Error> {
+        self.settle_where(|_| true).await
+    }
+
+    /// The same for the files whose inode numbers are wanted.
+    pub(super) async fn settle_where(&self, is_wanted: impl Fn(u64) -> bool) -> Result<(), Error> {
         let until = self.unsynced.lock().last;
-        let all = self.unsynced.lock().oldest(usize::MAX, until);
+        let mut all = self.unsynced.lock().oldest(usize::MAX, until);
+        all.retain(|(_, object)| is_wanted(object.ino));
         for batch in all.chunks(OBJECTS_PER_BATCH) {
             if let Some((_, _, error)) = self.settle(batch).await.pop() {
                 return Err(error);

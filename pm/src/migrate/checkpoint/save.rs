@@ -4,7 +4,7 @@ use super::format::{PAGE, RECORD_PAGES_MAX, Writer};
 use super::manifest::{self, Manifest, Positions};
 use super::store::Destination;
 use super::streams::{self, ReplacedStreams};
-use super::{CheckpointError, local_copies, open_files};
+use super::{CheckpointError, local_copies, open_files, own_files};
 use crate::image::arch::Registers;
 use crate::image::descriptors::{DescriptorClassifier, StandardStreams};
 use crate::image::files::{Digests, FileResolver};
@@ -219,6 +219,7 @@ impl Saver {
             for (written, output) in manifest.written.iter().zip(outputs) {
                 output.sync_data().context(format!("sync {}", shown(&written.file.path)))?;
             }
+            survey.status.ids("Uid").take(1).try_for_each(own_files::sync)?;
             manifest
                 .positions
                 .into_iter()

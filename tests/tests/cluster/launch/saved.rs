@@ -151,3 +151,31 @@ fn a_saved_job_outlives_an_upgrade_of_ssi() {
 fn full_tcp_queues_are_saved_with_little_memory() {
     play(&cluster!(2), include_str!("saved/queues.sh"), "");
 }
+
+#[test]
+#[ignore = "long"]
+fn a_save_waits_only_for_the_files_of_its_own_job() {
+    let cluster = cluster!(3, ssi_tests::QUICK_DETECTION);
+    cluster
+        .ok(1, "ssi fs status --wait && mkdir /ssi/lone && ssi fs setstripe --copies 1 -c 1 -i 3 /ssi/lone");
+    std::thread::scope(|scope| {
+        scope.spawn(|| play(&cluster, include_str!("saved/unavailable.sh"), ""));
+        cluster.ok(2, "until [ -e /ssi/ready ]; do sleep 0.1; done");
+        cluster.kill_node(3);
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn a_save_and_a_checkpoint_keep_closed_files_through_a_power_cut() {
+    let cluster = cluster!(3);
+    if !crate::files::stores::use_loop_devices(&cluster) {
+        return;
+    }
+    for kind in ["job", "process"] {
+        play(&cluster, include_str!("saved/closed_files.sh"), kind);
+        crate::files::stores::cut_power(&cluster, &[1, 2, 3]);
+        let last = cluster.ok(2, &format!("cd /ssi/{kind}; cat $(seq 20) | tr -cd x | wc -c"));
+        assert_eq!(last, "2000000", "{kind}");
+    }
+}

@@ -5,7 +5,7 @@
 //! 3. [`FrozenContainer::write`] writes the image.
 
 use super::super::format::PAGE;
-use super::super::{disk, open_files, save};
+use super::super::{disk, open_files, own_files, save};
 use super::descriptors::{Findings, Holder, OpenFileTable};
 use super::manifest::{Connection, ContainerManifest, PROCESSES_MAX, SavedProcess};
 use super::pages::{self, RECORD_BYTES};
@@ -200,9 +200,7 @@ impl FrozenContainer {
             }
             self.holders.push(holder);
         }
-        // Files that the job has closed must survive the restart of this node too.
-        let mount = crate::procfs::shared_mount().and_then(|mount| File::open(mount).ok());
-        mount.map_or(Ok(()), rustix::fs::syncfs).context("sync the cluster filesystem")
+        own_files::sync(rustix::process::geteuid().as_raw())
     }
 
     /// Describes the container, and returns its TCP connections to others. `link` is the caller's connection to the

@@ -78,6 +78,7 @@ pub fn enter(network: &Network, own: usize) -> Result<(), ContainerError> {
     rustix::system::sethostname(network.members[own].name.as_bytes()).context("set the host name")?;
     mount_private(network).context("mount the job's /proc, /sys, /tmp and /dev/shm")?;
     set_last_pid(0)?;
+    super::super::own_files::register_job();
     Ok(keep_only(CapabilitySet::NET_ADMIN | CapabilitySet::CHECKPOINT_RESTORE)?)
 }
 
