@@ -83,6 +83,13 @@ impl OpenDescriptor {
         DEVICES.iter().find(|known| known.0 == number).map(|known| known.1)
     }
 
+    /// True if this is the `/proc/self/mem` of `process`.
+    pub fn is_memory_of(&self, process: Process) -> bool {
+        let is_in = |procfs| self.path == format!("{procfs}/{}/mem", process.0).as_bytes();
+        self.path.ends_with(b"/mem")
+            && ["/proc", "/proc/.local", crate::procfs::LOCAL_PROC].into_iter().any(is_in)
+    }
+
     fn device(&self) -> Option<u64> {
         self.metadata.file_type().is_char_device().then(|| self.metadata.rdev())
     }
@@ -241,6 +248,9 @@ impl DescriptorClassifier {
             if let Some(index) = [open.number, 1, 2, 0].into_iter().find(is_it) {
                 return Ok(of_kind(DescriptionKind::Stream, index));
             }
+        }
+        if self.is_for_checkpoint() && open.is_memory_of(self.process) {
+            return Ok(FileDescription { offset: open.offset, ..of_kind(DescriptionKind::OwnMemory, 0) });
         }
         if files::is_of_kernel(&open.path) {
             return Err(Error::refused("a file that describes this node"));

@@ -27,6 +27,8 @@ const CALLS_WITHIN: Duration = Duration::from_secs(600);
 const OPTIONS: i32 = libc::PTRACE_O_TRACESYSGOOD | libc::PTRACE_O_TRACEEXEC;
 /// The signal mask during injected calls. A call list ends with a trap, and the kernel would reset the handler of a blocked SIGTRAP.
 const ALL_BUT_TRAP: u64 = !signal::bit(libc::SIGTRAP);
+/// `SIG_IGN`, as the first word of a `struct sigaction`.
+pub const IGNORING_HANDLER: [u8; 8] = (libc::SIG_IGN as u64).to_ne_bytes();
 
 const ENTRY_BYTES: u64 = 64;
 const LIST_ENTRIES: usize = 1_024;
@@ -126,6 +128,8 @@ pub struct Tracee {
     pub is_stopped: bool,
     /// Signals that cannot be blocked and arrived during injected calls. They are sent again on release.
     pub deferred: Vec<i32>,
+    /// The process ignores SIGTRAP. Each call list resets that, so [`Tracee::restore_threads`] sets it again.
+    pub ignores_trap: bool,
     memory: File,
     /// The address of a system call instruction.
     instruction: u64,
@@ -169,6 +173,7 @@ impl Tracee {
             threads,
             is_stopped,
             deferred: Vec::new(),
+            ignores_trap: false,
             memory,
             instruction: 0,
             scratch: 0,
@@ -208,7 +213,7 @@ impl Tracee {
     pub fn leave_vdso(&mut self) -> Result<bool, Error> {
         const STEPS_MAX: usize = 400;
         let (special, status) = (super::memory::special(self.process)?, self.process.status()?);
-        // A step would reset an ignored SIGTRAP, and swallow a pending one. Such a process is refused anyway.
+        // A step would reset an ignored SIGTRAP, and swallow a pending one.
         let has_trap = ["SigIgn", "ShdPnd"].iter().any(|set| status.number(set, 16) & !ALL_BUT_TRAP != 0);
         let is_inside = |registers: &Registers| {
             special.iter().any(|mapping| (mapping.start..mapping.end).contains(&registers.instruction()))
@@ -431,6 +436,12 @@ impl Tracee {
 
     /// Gives every thread the registers and signal mask in [`Tracee::threads`].
     pub fn restore_threads(&mut self) -> Result<(), Error> {
+        if self.ignores_trap && self.scratch != 0 {
+            let (trap, action) = (libc::SIGTRAP as u64, self.scratch + DATA_OFFSET);
+            self.call("read a signal handler", libc::SYS_rt_sigaction, [trap, 0, action, 8, 0, 0])?;
+            self.write(action, &IGNORING_HANDLER)?;
+            self.call("restore a signal handler", libc::SYS_rt_sigaction, [trap, action, 0, 8, 0, 0])?;
+        }
         self.unmap_scratch()?;
         // After a system call stop the kernel would not restart an interrupted call.
         self.interrupt(self.leader())?;

@@ -113,6 +113,8 @@ pub enum DescriptionKind {
     Segment = 10,
     /// [`Image::relayed`]`[index]`.
     Relayed = 11,
+    /// `/proc/self/mem`, through which a compiler such as Julia's writes its code. Only checkpoints have it.
+    OwnMemory = 12,
 }
 
 /// An open file description.

@@ -119,7 +119,9 @@ impl Objects {
             io::Result::Ok(made)
         };
         let opened = match wanted.kind() {
-            DescriptionKind::Stream | DescriptionKind::Terminal => return Ok(None),
+            DescriptionKind::Stream | DescriptionKind::Terminal | DescriptionKind::OwnMemory => {
+                return Ok(None);
+            }
             DescriptionKind::Device => {
                 rustix::fs::open(files::as_path(&file.path), flags | OFlags::CLOEXEC, Mode::empty())
                     .context("open a device")?

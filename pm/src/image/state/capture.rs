@@ -4,9 +4,9 @@ use super::semaphores;
 use crate::image::hooks::UncorrectedValues;
 use crate::image::hooks::cpu_clocks::ClockQuery;
 use crate::image::process::Process;
-use crate::image::tracee::Tracee;
+use crate::image::tracee::{IGNORING_HANDLER, Tracee};
 use crate::image::{Error, ErrorContext, arch, hooks, memory};
-use crate::sys::ptrace;
+use crate::sys::{ptrace, signal};
 use crate::wire::SchedulingAttributes;
 use crate::wire::process_image::{CallSite, CpuTime, FileId, Image, Thread, Timer};
 use base::status::StatusFile;
@@ -20,6 +20,14 @@ pub const TIMER_ID_MAX: u32 = 4_095;
 const GET_BARRIERS: u64 = 1 << 9;
 const SECURE_KEEP_CAPS: u64 = 1 << 4;
 const NICE: usize = 19;
+/// Where [`Image::actions`] has the handler of SIGTRAP.
+const TRAP_HANDLER: usize = (libc::SIGTRAP as usize - 1) * ACTION_BYTES;
+
+impl Image {
+    pub(crate) fn ignores_trap(&self) -> bool {
+        self.actions.get(TRAP_HANDLER..).is_some_and(|action| action.starts_with(&IGNORING_HANDLER))
+    }
+}
 
 /// Completes `image`. The process is left as it was, also after an error. `device` is the cluster filesystem's.
 pub fn capture(
@@ -35,6 +43,7 @@ pub fn capture(
     image.timers = timers(tracee.process)?;
     image.auxv = tracee.process.read("auxv")?;
     image.oom_score_adj = tracee.process.text("oom_score_adj")?.trim().parse().unwrap_or(0);
+    tracee.ignores_trap = tracee.process.status()?.number("SigIgn", 16) & signal::bit(libc::SIGTRAP) != 0;
     tracee.take_control(memory::vdso(&image.mappings)?)?;
     let captured = tracee.map_scratch(0).and_then(|()| {
         semaphores::check(tracee)?;
@@ -149,6 +158,9 @@ fn query_process(tracee: &mut Tracee, image: &mut Image, times: &mut Vec<CpuTime
         return Err(Error::refused("it has set securebits"));
     }
     image.actions = tracee.read(actions, 64 * ACTION_BYTES)?;
+    if tracee.ignores_trap {
+        image.actions[TRAP_HANDLER..][..IGNORING_HANDLER.len()].copy_from_slice(&IGNORING_HANDLER);
+    }
     (image.subreaper, image.features) = (tracee.read_word(subreaper)? != 0, tracee.read_word(features)?);
     (image.dumpable, image.huge_pages_disabled) = (results[dumpable] == 1, results[huge_pages] != 0);
     image.keeps_capabilities = results[secure_bits] != 0;

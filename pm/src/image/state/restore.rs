@@ -35,7 +35,7 @@ pub const SPARE_DESCRIPTORS: u32 = 8;
 /// Files that the migration helper has opened on this node for the process being restored.
 #[derive(Debug)]
 pub struct OpenedFiles {
-    /// One for each description; none for streams and terminals.
+    /// One for each description; none for streams, terminals and its own memory.
     pub descriptions: Vec<Option<OwnedFd>>,
     pub directory: OwnedFd,
     pub program: Option<OwnedFd>,
@@ -119,6 +119,7 @@ pub fn restore(
         .try_for_each(|hooks| hooks::restore(tracee, hooks, &native, opened.lent_devices.clone()))?;
     image.threads.iter().try_for_each(|thread| set_registers(tracee, thread))?;
     translation.iter().try_for_each(|translation| translation.install(tracee, image))?;
+    tracee.ignores_trap = image.ignores_trap();
     tracee.restore_threads()
 }
 
@@ -220,6 +221,17 @@ fn place_descriptors(
             (None, DescriptionKind::Terminal) if !is_terminal(description.index) => {
                 calls.must("open the terminal", libc::SYS_openat, &[0, terminal, flags]);
                 lowest_free
+            }
+            (None, DescriptionKind::OwnMemory) => {
+                match image.descriptors.iter().find(|first| first.description == descriptor.description) {
+                    Some(first) if first.number != descriptor.number => first.number.into(),
+                    _ => {
+                        let path = calls.bytes(format!("{}/self/mem", crate::procfs::LOCAL_PROC).as_bytes());
+                        calls.must("open its own memory", libc::SYS_openat, &[0, path, flags]);
+                        calls.may(libc::SYS_lseek, &[lowest_free, description.offset, 0]);
+                        lowest_free
+                    }
+                }
             }
             (None, _) => {
                 let stream = parked + u64::from(description.index);

@@ -49,6 +49,10 @@ pub fn survey(
     let mut reasons = Vec::new();
     let is_forbidden = !classifier.is_for_checkpoint() && check_placement(process, &image, &mut reasons)?;
     check_process(process, &status, is_frozen, &mut reasons)?;
+    // A target of an earlier release would reset the signal, and a move cannot tell the target's release.
+    if !classifier.is_for_checkpoint() && status.number("SigIgn", 16) & signal::bit(libc::SIGTRAP) != 0 {
+        reasons.push("it ignores SIGTRAP".into());
+    }
     check_threads(process, &threads, &image, &mut reasons)?;
     // Locate the working directory first, because finding a renamed directory corrects the paths of the files in it.
     let path = process.link("cwd")?;
@@ -168,11 +172,10 @@ fn check_process(
     refuse_if(status.field("State").starts_with('T'), "it is stopped; continue it first");
     let tracer = status.number("TracerPid", 10);
     refuse_if(!is_frozen && tracer != 0, &format!("process {tracer} traces it"));
-    let trap = signal::bit(libc::SIGTRAP);
-    let has_trap = ["SigIgn", "ShdPnd"].iter().any(|set| status.number(set, 16) & trap != 0);
+    let has_trap = status.number("ShdPnd", 16) & signal::bit(libc::SIGTRAP) != 0;
     let has_undo = std::path::Path::new(&crate::system_v::undo_marker(process.0)).exists();
     refuse_if(has_undo, "it has used SEM_UNDO on another node's semaphores");
-    refuse_if(has_trap, "it ignores SIGTRAP or has it pending");
+    refuse_if(has_trap, "it has SIGTRAP pending");
     refuse_if(process.link("root")? != b"/", "it runs in a chroot");
     refuse_if(!namespace::is_of_view(process), "it has its own mnt namespace");
     for name in NAMESPACES {

@@ -36,6 +36,7 @@ pub fn resume(tid: u32) -> Result<(), Error> {
         threads: [(tid, saved)].into(),
         is_stopped: false,
         deferred: Vec::new(),
+        ignores_trap: false,
         memory: open_memory(process)?,
         instruction: 0,
         scratch: 0,

@@ -28,9 +28,8 @@ pub const PAGE: usize = 4_096;
 pub const RECORD_PAGES_MAX: usize = 255;
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 const MAGIC: [u8; 8] = *b"SSICKPT\n";
-const VERSION: u64 = 1;
-/// The same layout, with a manifest that release 0.3 would misread.
-const EXTENDED_VERSION: u64 = 2;
+const VERSION: u64 = Version::First as u64;
+const NEWEST_VERSION: u64 = Version::Third as u64;
 /// How much of a section is read before its pages are dropped from the page cache.
 const CACHED_BYTES_MAX: u64 = 4 << 20;
 /// The words of a record's head before its addresses.
@@ -41,7 +40,7 @@ pub enum FormatError {
     #[error("it is not a checkpoint")]
     Foreign,
     #[error(
-        "it has format {0}, and this release reads up to {EXTENDED_VERSION}; restart it with a newer release"
+        "it has format {0}, and this release reads up to {NEWEST_VERSION}; restart it with a newer release"
     )]
     Version(u64),
     #[error("it is truncated: {found} of {expected} bytes are left")]
@@ -123,7 +122,7 @@ impl Reader {
         if checksum != xxh3_64_with_seed(&header[24..], version) {
             return Err(FormatError::Damaged(0));
         }
-        if ![VERSION, EXTENDED_VERSION].contains(&version) {
+        if !(VERSION..=NEWEST_VERSION).contains(&version) {
             return Err(FormatError::Version(version));
         }
         require(end)?;
@@ -220,9 +219,9 @@ impl Writer {
         Ok(Writer { file: reader.file, version: VERSION, committed: reader.end, end: reader.end, stored })
     }
 
-    /// Has release 0.3 refuse the image.
-    pub fn mark_extended(&mut self) {
-        self.version = EXTENDED_VERSION;
+    /// Sets the version for the next commit.
+    pub fn set_version(&mut self, version: Version) {
+        self.version = version as u64;
     }
 
     pub fn file(&self) -> &File {
@@ -285,6 +284,16 @@ impl Writer {
         disk::write(&self.file, &header(self.version, offset, self.end), 0)?;
         disk::sync(&self.file)
     }
+}
+
+/// All versions have one layout. An image has the lowest that keeps earlier releases from misreading its manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Version {
+    First = 1,
+    /// Release 0.4 has added shared pages, the files of sockets, and mapped locks.
+    Second = 2,
+    /// Release 0.5 has added closed TCP connections, an ignored SIGTRAP, and `/proc/self/mem`.
+    Third = 3,
 }
 
 fn header(version: u64, manifest: u64, end: u64) -> [u8; PAGE] {
@@ -381,7 +390,7 @@ mod tests {
         let (whole, _) = sample(&mut prng);
         let (manifest, end) = (word(&whole, 3), word(&whole, 4));
         let with_header = |header: [u8; PAGE]| load(&[&header, &whole[PAGE..]].concat());
-        assert!(matches!(with_header(header(3, manifest, end)), Err(FormatError::Version(3))));
+        assert!(matches!(with_header(header(4, manifest, end)), Err(FormatError::Version(4))));
         let first = &whole[2 * PAGE..][..word(&whole[PAGE..], 1) as usize];
         let hashes: Vec<u128> = first.chunks(PAGE).map(xxh3_128).collect();
         for _ in 0..300 {

@@ -1,5 +1,6 @@
 //! All of a checkpoint but its pages. These messages, and those of `wire::process_image`, are stored: their tags never change.
 
+use super::format::Version;
 use crate::image::arch::{ADDRESSES_END, PAGE};
 use crate::image::state::survey::THREADS_MAX;
 use crate::image::tracee::SCRATCH_BYTES;
@@ -85,8 +86,20 @@ pub struct WrittenFile {
 /// Why the image holds something that only a migration can carry. Whatever is not listed as restorable is refused.
 pub fn obstacles(image: &Image) -> Vec<String> {
     use DescriptionKind::*;
-    const RESTORABLE: [DescriptionKind; 11] =
-        [File, Device, Stream, Terminal, Pipe, EventCounter, Timer, Signals, Epoll, SocketPair, Segment];
+    const RESTORABLE: [DescriptionKind; 12] = [
+        File,
+        Device,
+        Stream,
+        Terminal,
+        Pipe,
+        EventCounter,
+        Timer,
+        Signals,
+        Epoll,
+        SocketPair,
+        Segment,
+        OwnMemory,
+    ];
     let is_lent =
         |file: &Option<FileId>| file.as_ref().is_some_and(|file| file.is_lent || file.loan.is_some());
     let mut reasons = Vec::new();
@@ -138,6 +151,11 @@ pub fn is_restorable(image: &Image, address: u64) -> bool {
         && image.credentials.as_ref().is_some_and(|ids| ids.uids.len() == 4 && ids.capabilities.len() == 5)
         && image.cpu_numbers.iter().all(|numbers| numbers.is_valid())
         && image.layout.len() == 11
+}
+
+pub fn version_of(image: &Image) -> Version {
+    let has_own_memory = image.descriptions.iter().any(|open| open.kind() == DescriptionKind::OwnMemory);
+    if has_own_memory || image.ignores_trap() { Version::Third } else { Version::First }
 }
 
 impl Manifest {

@@ -207,6 +207,7 @@ impl Destination {
     }
 
     pub fn commit(&mut self, manifest: &Manifest) -> io::Result<()> {
+        self.writer.set_version(super::manifest::version_of(&manifest.image));
         self.writer.commit(&manifest.encode_to_vec())?;
         if self.is_partial {
             disk::rename(&partial_path(&self.path), &self.path)?;

@@ -179,3 +179,8 @@ fn a_save_and_a_checkpoint_keep_closed_files_through_a_power_cut() {
         assert_eq!(last, "2000000", "{kind}");
     }
 }
+
+#[test]
+fn a_program_that_ignores_sigtrap_and_has_its_memory_open_is_saved() {
+    play(&cluster!(1), include_str!("saved/compiler.sh"), &other_user());
+}

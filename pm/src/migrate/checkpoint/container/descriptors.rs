@@ -146,6 +146,9 @@ impl OpenFileTable<'_> {
                 continue;
             }
             let known = &self.manifest.open[index as usize].description;
+            if first != process && known.kind() == DescriptionKind::OwnMemory {
+                return Err(Error::refused("the memory of another process").into());
+            }
             let is_posix = |lock: &Lock| lock.kind() == LockKind::Posix;
             if first != process && known.locks.iter().chain(&local_locks(open)).any(is_posix) {
                 return Err(Error::refused(
@@ -199,6 +202,10 @@ impl OpenFileTable<'_> {
             () if !open.path.starts_with(b"/") || !(kind.is_file() || kind.is_dir()) => {
                 refused("a kernel object")
             }
+            () if open.is_memory_of(process) => Ok(plain(FileDescription {
+                offset: open.offset,
+                ..of_kind(open, DescriptionKind::OwnMemory, 0)
+            })),
             () if files::is_of_kernel(&open.path) => refused("a file that describes this node"),
             // A restored directory has other offsets, so a walk would repeat or miss entries.
             () if kind.is_dir() && open.offset != 0 && self.storage.find(object).is_some() => {

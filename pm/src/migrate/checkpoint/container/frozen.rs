@@ -362,9 +362,7 @@ impl FrozenContainer {
         let private = self.stopped.iter().map(|process| (process.index, &process.pages)).collect();
         pages::write(&mut self.manifest, &private, &mut writer, &writing)?;
         self.manifest.files = std::mem::take(&mut self.storage.files);
-        if self.manifest.is_extended() {
-            writer.mark_extended();
-        }
+        writer.set_version(self.manifest.version());
         writer
             .commit(&self.manifest.encode_to_vec())
             .and_then(|()| disk::sync_name(path))

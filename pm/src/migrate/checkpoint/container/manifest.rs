@@ -4,6 +4,8 @@
 //! *space*, and an address in that. Space 0 has the content of the stored files, and space n + 1 the memory of process
 //! n. The records of [`StagedPages`] come last, and have plain addresses.
 
+use super::super::format::Version;
+use super::super::manifest::version_of;
 use super::FileMark;
 use crate::wire::process_image::{FileDescription, Image, Lock, MachineFeatures, Mapping, Pipe, SocketPair};
 use crate::wire::ranges::Range;
@@ -56,11 +58,12 @@ pub struct ContainerManifest {
 }
 
 impl ContainerManifest {
-    /// True if release 0.3 would resume it wrongly, by ignoring the fields that it does not know.
-    pub fn is_extended(&self) -> bool {
-        !self.regions.is_empty()
+    pub fn version(&self) -> Version {
+        let is_second = !self.regions.is_empty()
             || self.files.iter().any(|file| file.kind() == StoredKind::Socket)
-            || self.processes.iter().any(|saved| !saved.mapped_locks.is_empty())
+            || self.processes.iter().any(|saved| !saved.mapped_locks.is_empty());
+        let own = if is_second { Version::Second } else { Version::First };
+        self.processes.iter().flat_map(|saved| &saved.image).map(version_of).fold(own, Version::max)
     }
 }
 
