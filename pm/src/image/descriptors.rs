@@ -105,11 +105,20 @@ pub struct DescriptorClassifier {
     sharers: Sharers,
     /// The last classification has refused a descriptor of `/proc/PID/goto`.
     pub has_open_goto: bool,
+    /// The last classification has met an io_uring, which the caller must refuse.
+    pub has_ring: bool,
 }
 
 impl DescriptorClassifier {
     pub fn new(process: Process, streams: StandardStreams, caller: Option<u32>) -> DescriptorClassifier {
-        DescriptorClassifier { process, streams, caller, sharers: Sharers::default(), has_open_goto: false }
+        DescriptorClassifier {
+            process,
+            streams,
+            caller,
+            sharers: Sharers::default(),
+            has_open_goto: false,
+            has_ring: false,
+        }
     }
 
     pub fn is_for_checkpoint(&self) -> bool {
@@ -133,6 +142,7 @@ impl DescriptorClassifier {
                 Err(_) => {}
             }
         }
+        self.has_ring = all.extract_if(.., |open| open.path == files::RING_PATH).count() > 0;
         let has_own_streams = matches!(self.streams, StandardStreams::Own);
         let matters = |open: &&OpenDescriptor| {
             open.metadata.is_file()

@@ -27,6 +27,8 @@ use std::time::{Duration, Instant};
 
 /// Kernel filesystems, whose files describe whichever node reads them.
 const KERNEL_FILESYSTEMS: [&str; 3] = ["/proc", "/sys", crate::procfs::LOCAL_PROC];
+/// What procfs shows for the descriptor and the mappings of an io_uring.
+pub const RING_PATH: &[u8] = b"anon_inode:[io_uring]";
 
 pub fn as_path(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))

@@ -114,6 +114,11 @@ impl MemoryArea {
         }
     }
 
+    /// True for a queue of an io_uring.
+    pub fn is_ring(&self) -> bool {
+        self.path == super::files::RING_PATH
+    }
+
     /// The mapping without its file.
     pub fn mapping(&self) -> Mapping {
         let bits = [('r', libc::PROT_READ), ('w', libc::PROT_WRITE), ('x', libc::PROT_EXEC)];

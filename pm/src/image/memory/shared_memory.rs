@@ -41,7 +41,7 @@ pub fn survey(
     for (area, mapping) in areas
         .iter()
         .zip(&mut image.mappings)
-        .filter(|(area, _)| area.is_shared() && area.obstacle().is_none())
+        .filter(|(area, _)| area.is_shared() && area.obstacle().is_none() && !area.is_ring())
     {
         let name = name_of(process, area);
         let file = name.as_ref().map(|path| named_file(area, path, files)).transpose()?.flatten();

@@ -19,6 +19,8 @@ use std::os::unix::fs::MetadataExt;
 pub const THREADS_MAX: usize = 1_024;
 /// Relayed streams, children and lent open files together.
 const LOANS_MAX: usize = 256;
+const RING_OBSTACLE: &str = "it has an io_uring, whose state the kernel does not reveal; most programs, such as \
+    Node.js, do without one if they are started under the sysctl kernel.io_uring_disabled=2, or by ssirun --checkpoint";
 const NAMESPACES: [&str; 7] = ["pid", "pid_for_children", "net", "user", "ipc", "uts", "cgroup"];
 
 /// The part of an image that procfs shows.
@@ -77,6 +79,8 @@ pub fn survey(
     shared_memory::survey(process, &areas, files, &mut image, &mut reasons)?;
     image.children = children::survey(process, files.lender.as_ref(), is_frozen, &mut reasons)?;
     classifier.classify(files, is_frozen, &mut image, &mut reasons)?;
+    reasons
+        .extend((classifier.has_ring || areas.iter().any(MemoryArea::is_ring)).then(|| RING_OBSTACLE.into()));
     check_loans(&image, &mut reasons);
     let open = Vec::from_iter(image.descriptions.iter().flat_map(|open| &open.file).map(|file| file.inode));
     let closed = areas.iter().filter(|area| files.is_shared(&area.path) && !open.contains(&area.inode));

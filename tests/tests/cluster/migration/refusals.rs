@@ -50,6 +50,35 @@ print(input(), os.uname().nodename)"#;
 }
 
 #[test]
+fn an_io_uring_is_refused_by_name_and_with_a_remedy() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = r#"
+import ctypes, mmap, os
+ring = ctypes.CDLL(None).syscall(425, 8, ctypes.create_string_buffer(120))
+ctypes.CDLL(None).mmap(None, 4096, 3, mmap.MAP_SHARED, ring, ctypes.c_long(0))
+print(os.getpid() if ring >= 0 else "none", flush=True)
+input(), os.close(ring), print("only mapped", flush=True)
+print(input())"#;
+    let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 -c '{program}'; true"));
+    let pid = script.line();
+    if pid == "none" {
+        return println!("skipped: needs io_uring");
+    }
+    for answer in ["only mapped", "on"] {
+        for command in [format!("migrate {pid} 2"), format!("ssi checkpoint {pid} /ssi/image")] {
+            let ran = cluster.sh(1, &command);
+            assert!(ran.code != 0 && ran.err.contains("kernel.io_uring_disabled"), "{ran:?}");
+            assert!(!ran.err.contains("anon_inode"), "{ran:?}");
+        }
+        script.send("on");
+        assert_eq!(script.line(), answer);
+    }
+}
+
+#[test]
 fn a_process_stays_while_it_holds_a_semaphore_with_undo() {
     if !can_move() {
         return;
