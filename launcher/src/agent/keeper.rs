@@ -323,9 +323,10 @@ impl Keeper {
                 }
                 (Step::Inspect, Some(frozen)) => frozen
                     .inspect(&child.link.sender.fd, &mut self.digests)
-                    .map(|all| reply.connections = all),
+                    .map(|all| (reply.connections, reply.knows_survivors) = (all, true)),
                 (Step::Write, Some(frozen)) => {
                     reply.clocks = Some(frozen.clocks());
+                    frozen.add_closed_peers(&order.survivors);
                     frozen
                         .write(&self.image(&order), &order.undelivered)
                         .map(|bytes| reply.image_bytes = bytes)

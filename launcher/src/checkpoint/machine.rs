@@ -12,7 +12,6 @@
 
 use crate::protocol::saving::{Obstacle, Step, StepOrder, StepReply};
 use base::Time;
-use pm::migrate::checkpoint::container::Connection;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -238,17 +237,12 @@ impl SaveMachine {
             (_, Some(obstacle)) => self.retry(now, obstacle),
             (Step::Pause, None) => self.begin(Step::Freeze),
             (Step::Freeze, None) => self.begin(Step::Inspect),
-            (Step::Inspect, None) => match pair_connections(replies) {
+            (Step::Inspect, None) => match write_orders(self.attempt, replies) {
                 Err(obstacle) => self.retry(now, obstacle),
                 Ok(_) if self.request.as_ref().is_some_and(|request| request.is_check) => self.answer(Ok(())),
                 Ok(all) => {
                     self.state = State::Awaiting(Step::Write, BTreeMap::new());
-                    let order =
-                        |undelivered| StepOrder { undelivered, ..StepOrder::new(Step::Write, self.attempt) };
-                    (0..)
-                        .zip(all)
-                        .map(|(index, undelivered)| Effect::Order(index, order(undelivered)))
-                        .collect()
+                    (0..).zip(all).map(|(index, order)| Effect::Order(index, order)).collect()
                 }
             },
             (Step::Write, None) => {
@@ -291,20 +285,50 @@ impl SaveMachine {
     }
 }
 
-/// For each container and each of its connections, how many bytes the peer lacks.
-fn pair_connections(replies: &[StepReply]) -> Result<Vec<Vec<u32>>, Obstacle> {
+/// Pairs the connections that the inspections have found, and returns each container's order to write its image.
+fn write_orders(attempt: u64, replies: &[StepReply]) -> Result<Vec<StepOrder>, Obstacle> {
     let all = replies.iter().flat_map(|reply| &reply.connections);
     let ends: HashMap<_, _> = all.map(|end| ((&end.address, &end.peer), end)).collect();
-    let undelivered = |own: &Connection| {
-        ends.get(&(&own.peer, &own.address)).and_then(|other| own.undelivered(other)).ok_or_else(|| {
-            Obstacle {
-                text: format!(
-                    "the connection from {} to {} is not accepted yet, or is half closed",
-                    own.address, own.peer
-                ),
-                is_transient: true,
-            }
-        })
-    };
-    replies.iter().map(|reply| reply.connections.iter().map(undelivered).collect()).collect()
+    let mut orders = vec![StepOrder::new(Step::Write, attempt); replies.len()];
+    let can_stand_in = |index: &usize| replies.get(*index).is_some_and(|reply| reply.knows_survivors);
+    for (index, reply) in replies.iter().enumerate() {
+        for own in &reply.connections {
+            let bytes =
+                match (ends.get(&(&own.peer, &own.address)), own.peer_container().filter(can_stand_in)) {
+                    (Some(other), _) => own.undelivered(other),
+                    (None, Some(closer)) if own.has_received_end => {
+                        orders[closer].survivors.push(own.clone());
+                        Some(0)
+                    }
+                    (None, _) => None,
+                };
+            orders[index]
+                .undelivered
+                .push(bytes.ok_or_else(|| Obstacle { text: own.unpaired(), is_transient: true })?);
+        }
+    }
+    Ok(orders)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pm::migrate::checkpoint::container::Connection;
+
+    #[test]
+    fn a_closed_peer_is_replaced_only_after_its_last_byte_and_by_a_keeper_that_knows_how() {
+        let survivors = |has_received_end, knows_survivors| {
+            let (address, peer) = ("10.255.0.1:5".into(), "10.255.0.2:6".into());
+            let connections = vec![Connection { address, peer, has_received_end, ..Connection::default() }];
+            let replies = [
+                StepReply { connections, ..StepReply::default() },
+                StepReply { knows_survivors, ..StepReply::default() },
+            ];
+            write_orders(1, &replies).ok().map(|orders| [0, 1].map(|index| orders[index].survivors.len()))
+        };
+        assert_eq!(
+            [survivors(true, true), survivors(false, true), survivors(true, false)],
+            [Some([0, 1]), None, None]
+        );
+    }
 }

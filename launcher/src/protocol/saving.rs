@@ -51,6 +51,9 @@ pub struct StepOrder {
     /// For `Write`: how many bytes the peer lacks, for each of the container's [`StepReply::connections`].
     #[prost(uint32, repeated, tag = "3")]
     pub undelivered: Vec<u32>,
+    /// For `Write`: the connections whose other ends this container has closed.
+    #[prost(message, repeated, tag = "4")]
+    pub survivors: Vec<Connection>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -69,6 +72,9 @@ pub struct StepReply {
     pub clocks: Option<ProcessClocks>,
     #[prost(uint64, tag = "6")]
     pub image_bytes: u64,
+    /// Of `Inspect`: the keeper knows [`StepOrder::survivors`], which one of release 0.4 would ignore.
+    #[prost(bool, tag = "7")]
+    pub knows_survivors: bool,
 }
 
 /// Why a step has failed.
@@ -83,7 +89,7 @@ pub struct Obstacle {
 
 impl StepOrder {
     pub fn new(step: Step, attempt: u64) -> StepOrder {
-        StepOrder { step: step.into(), attempt, undelivered: Vec::new() }
+        StepOrder { step: step.into(), attempt, ..StepOrder::default() }
     }
 
     /// The reply if the step succeeds.

@@ -184,3 +184,8 @@ fn a_save_and_a_checkpoint_keep_closed_files_through_a_power_cut() {
 fn a_program_that_ignores_sigtrap_and_has_its_memory_open_is_saved() {
     play(&cluster!(1), include_str!("saved/compiler.sh"), &other_user());
 }
+
+#[test]
+fn connections_are_saved_at_every_stage_of_their_closing() {
+    play(&cluster!(2), include_str!("saved/closing.sh"), "");
+}

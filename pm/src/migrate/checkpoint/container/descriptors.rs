@@ -269,9 +269,15 @@ impl OpenFileTable<'_> {
             _ if is_tcp(&socket) => {
                 let (sent, holder) = (self.sent.remove(&inode), (process, open.number));
                 let (endpoint, connection) = Endpoint::of_tcp(&socket, sent)?;
-                self.found.connections.extend(connection.zip(sent).map(|(connection, sent)| {
-                    OpenConnection { endpoint: index, connection, holder, spooled: sent.place }
-                }));
+                if connection.is_some() || endpoint.unread_bytes > 0 {
+                    let spooled = sent.map(|sent| sent.place).unwrap_or_default();
+                    self.found.connections.push(OpenConnection {
+                        endpoint: index,
+                        connection,
+                        holder,
+                        spooled,
+                    });
+                }
                 endpoint
             }
             AddressFamily::UNIX if rustix::net::getpeername(&socket).is_err() => Endpoint::of_unix(

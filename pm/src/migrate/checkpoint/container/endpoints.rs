@@ -1,6 +1,6 @@
 //! The sockets of a container that are no socket pairs: TCP sockets, and Unix sockets without a peer.
 
-use super::manifest::{Connection, Datagram, Endpoint};
+use super::manifest::{Connection, Datagram, Ending, Endpoint};
 use super::queues::SentBytes;
 use super::{ContainerError, tcp};
 use crate::image::descriptors::sockets::{MESSAGE_BYTES_MAX, PEEK_OFFSET, has_event};
@@ -10,8 +10,8 @@ use libc::{IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET};
 use rustix::event::PollFlags;
 use rustix::io::Errno;
 use rustix::net::{
-    self, AddressFamily, RecvFlags, SendFlags, SocketAddrAny, SocketAddrUnix, SocketFlags, SocketType,
-    sockopt,
+    self, AddressFamily, RecvFlags, SendFlags, Shutdown, SocketAddrAny, SocketAddrUnix, SocketFlags,
+    SocketType, sockopt,
 };
 use std::io;
 use std::net::SocketAddr;
@@ -105,6 +105,8 @@ impl Endpoint {
         sent: Option<SentBytes>,
     ) -> Result<(Endpoint, Option<Connection>), ContainerError> {
         const READING: &str = "read a TCP socket";
+        // This comes first, so that a FIN which arrives in between is not taken for a shutdown(2) of this end.
+        let reads_no_more = has_event(socket, PollFlags::RDHUP);
         let status = tcp::status(socket).context(READING)?;
         let address = internet(Some(net::getsockname(socket).context(READING)?)).context(READING)?;
         let endpoint = Endpoint { address: address.to_string(), ..Endpoint::of(socket)? };
@@ -114,20 +116,52 @@ impl Endpoint {
             (tcp::LISTENING, _) => Ok((Endpoint { backlog: Some(status.backlog), ..endpoint }, None)),
             (tcp::CLOSED, _) if !has_event(socket, PollFlags::RDHUP) => Ok((endpoint, None)),
             _ if has_event(socket, PollFlags::PRI) => busy("holding urgent data"),
-            (tcp::ESTABLISHED, Some(sent)) => {
-                let peer = internet(net::getpeername(socket).context(READING)?).context(READING)?;
-                let (unread_bytes, received) = tcp::receive_queue(socket).context(READING)?;
+            (tcp::CLOSED, _) => {
+                let ending = if has_event(socket, PollFlags::ERR) { Ending::Reset } else { Ending::Closed };
+                let unread_bytes = rustix::io::ioctl_fionread(socket).context(READING)? as u32;
+                Ok((Endpoint { ending: ending.into(), unread_bytes, ..endpoint }, None))
+            }
+            (_, Some(sent)) if status.is_connected() => {
+                let (peer, queue) = (net::getpeername(socket), tcp::receive_queue(socket));
+                if tcp::status(socket).context(READING)?.state != status.state {
+                    return busy("being closed");
+                }
+                let peer = internet(peer.context(READING)?).context(READING)?;
+                let ((unread_bytes, received), has_received_end) =
+                    (queue.context(READING)?, status.has_received_end());
                 let connection = Connection {
                     address: canonical(address),
                     peer: canonical(peer),
                     written: sent.end,
                     retained: sent.place.len() as u32,
-                    received,
+                    received: received.wrapping_sub(has_received_end.into()),
+                    has_received_end,
                 };
-                Ok((Endpoint { peer: peer.to_string(), unread_bytes, ..endpoint }, Some(connection)))
+                let endpoint = Endpoint {
+                    peer: peer.to_string(),
+                    unread_bytes,
+                    ending: if status.has_sent_end() { Ending::ShutDown } else { Ending::Open }.into(),
+                    has_stopped_reading: reads_no_more && !has_received_end,
+                    ..endpoint
+                };
+                Ok((endpoint, Some(connection)))
             }
-            _ => busy("half open or half closed"),
+            _ => busy("being opened"),
         }
+    }
+
+    /// Stands in for the peer of `survivor`, which its process has closed. It is restored only to send its FIN again.
+    pub(super) fn closed_peer_of(survivor: &Connection) -> Endpoint {
+        Endpoint {
+            address: survivor.peer.clone(),
+            peer: survivor.address.clone(),
+            ending: Ending::ShutDown.into(),
+            ..Endpoint::default()
+        }
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        matches!(self.ending(), Ending::Closed | Ending::Reset)
     }
 
     /// `stored` is the path of its file, if the image holds that.
@@ -173,6 +207,10 @@ impl Endpoint {
             tcp::rebuild(&socket, address, peer, unread)?;
             return Ok(socket);
         }
+        if let Some(address) = address.filter(|_| self.is_over()) {
+            tcp::rebuild_ended(&socket, address, unread, self.ending() == Ending::Reset)?;
+            return self.set_options(&socket, 1).map(|()| socket);
+        }
         self.set_options(&socket, 0)?;
         if let Some(address) = address.filter(|address| address.port() != 0) {
             net::bind(&socket, &address)?;
@@ -203,6 +241,12 @@ impl Endpoint {
             return Ok(());
         }
         tcp::resume(socket, undelivered)?;
+        if self.has_stopped_reading {
+            net::shutdown(socket, Shutdown::Read)?;
+        }
+        if self.ending() == Ending::ShutDown {
+            net::shutdown(socket, Shutdown::Write)?;
+        }
         // The first option cannot be set on a socket that is bound.
         self.set_options(socket, 1)
     }

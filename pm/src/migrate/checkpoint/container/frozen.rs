@@ -7,7 +7,7 @@
 use super::super::format::PAGE;
 use super::super::{disk, open_files, own_files, save};
 use super::descriptors::{Findings, Holder, OpenFileTable};
-use super::manifest::{Connection, ContainerManifest, PROCESSES_MAX, SavedProcess};
+use super::manifest::{Connection, ContainerManifest, Endpoint, PROCESSES_MAX, SavedProcess};
 use super::pages::{self, RECORD_BYTES};
 use super::queues::{OpenConnection, Spool};
 use super::storage::{Storage, object_of};
@@ -62,8 +62,8 @@ pub struct FrozenContainer {
     manifest: ContainerManifest,
     storage: Storage,
     connections: Vec<OpenConnection>,
-    /// The indices of the connections to other containers.
-    outward: Vec<usize>,
+    /// The connections to other containers, each with the index of its endpoint.
+    outward: Vec<(usize, Connection)>,
     clocks: ProcessClocks,
 }
 
@@ -178,8 +178,7 @@ impl FrozenContainer {
             let holder = Holder::read(process)?;
             for open in holder.sockets() {
                 let socket = process.descriptor(open.number)?;
-                if endpoints::is_tcp(&socket)
-                    && tcp::status(&socket).is_ok_and(|found| found.state == tcp::ESTABLISHED)
+                if endpoints::is_tcp(&socket) && tcp::status(&socket).is_ok_and(|found| found.is_connected())
                 {
                     self.spool.add(open.metadata.ino(), &socket)?;
                 }
@@ -221,7 +220,7 @@ impl FrozenContainer {
         described?;
         self.manifest.machine = survey::machine()?;
         self.manifest.last_pid = namespaces::last_pid();
-        Ok(self.outward.iter().map(|index| self.connections[*index].connection.clone()).collect())
+        Ok(self.outward.iter().map(|(_, connection)| connection.clone()).collect())
     }
 
     fn describe(&mut self, link: &OwnedFd, files: &mut FileResolver) -> Result<(), ContainerError> {
@@ -316,21 +315,23 @@ impl FrozenContainer {
 
     /// Settles the connections within the container, and keeps the others.
     fn pair_connections(&mut self) -> Result<(), ContainerError> {
-        let all = self.connections.iter().map(|open| &open.connection);
-        let ends: HashMap<_, _> = all.map(|end| ((&end.address, &end.peer), end)).collect();
-        for (index, OpenConnection { endpoint, connection: own, .. }) in self.connections.iter().enumerate() {
-            match ends.get(&(&own.peer, &own.address)).and_then(|other| own.undelivered(other)) {
-                Some(bytes) => self.manifest.endpoints[*endpoint].undelivered_bytes = bytes,
-                None if own.peer.starts_with("127.") || own.peer.starts_with("[::1]") => {
-                    return Err(ContainerError::Busy(format!(
-                        "a connection to {} is half open or half closed",
-                        own.peer
-                    )));
-                }
-                None => self.outward.push(index),
+        let all = self.connections.iter().filter_map(|open| Some((open.endpoint, open.connection.as_ref()?)));
+        let ends: HashMap<_, _> = all.clone().map(|(_, end)| ((&end.address, &end.peer), end)).collect();
+        for (endpoint, own) in all {
+            let is_loopback = own.peer.starts_with("127.") || own.peer.starts_with("[::1]");
+            match ends.get(&(&own.peer, &own.address)).map(|other| own.undelivered(other)) {
+                Some(Some(bytes)) => self.manifest.endpoints[endpoint].undelivered_bytes = bytes,
+                _ if !is_loopback => self.outward.push((endpoint, own.clone())),
+                None if own.has_received_end => self.manifest.endpoints.push(Endpoint::closed_peer_of(own)),
+                _ => return Err(ContainerError::Busy(own.unpaired())),
             }
         }
         Ok(())
+    }
+
+    /// Has the image stand in for the peers of these connections, which processes of this container have closed.
+    pub fn add_closed_peers(&mut self, survivors: &[Connection]) {
+        self.manifest.endpoints.extend(survivors.iter().map(Endpoint::closed_peer_of));
     }
 
     /// Writes the image to a new file, durably, and returns its size. `undelivered` has the result of
@@ -342,8 +343,8 @@ impl FrozenContainer {
         if undelivered.len() != self.outward.len() || self.manifest.machine.vdso.is_empty() {
             return Err(Error::refused("the steps of the save are out of order").into());
         }
-        for (open, bytes) in self.outward.iter().map(|index| &self.connections[*index]).zip(undelivered) {
-            self.manifest.endpoints[open.endpoint].undelivered_bytes = open.connection.retained.min(*bytes);
+        for ((endpoint, connection), bytes) in self.outward.iter().zip(undelivered) {
+            self.manifest.endpoints[*endpoint].undelivered_bytes = connection.retained.min(*bytes);
         }
         // Once the image is whole, the save may be committed without our knowledge.
         self.stopped.iter().try_for_each(|process| process.tracee.kill_all_on_exit())?;

@@ -62,7 +62,13 @@ impl ContainerManifest {
         let is_second = !self.regions.is_empty()
             || self.files.iter().any(|file| file.kind() == StoredKind::Socket)
             || self.processes.iter().any(|saved| !saved.mapped_locks.is_empty());
-        let own = if is_second { Version::Second } else { Version::First };
+        let is_third =
+            self.endpoints.iter().any(|end| end.ending() != Ending::Open || end.has_stopped_reading);
+        let own = match () {
+            () if is_third => Version::Third,
+            () if is_second => Version::Second,
+            () => Version::First,
+        };
         self.processes.iter().flat_map(|saved| &saved.image).map(version_of).fold(own, Version::max)
     }
 }
@@ -256,6 +262,23 @@ pub struct Endpoint {
     /// The stored file to which a Unix socket is bound.
     #[prost(bytes = "vec", optional, tag = "10")]
     pub path: Option<Vec<u8>>,
+    #[prost(enumeration = "Ending", tag = "11")]
+    pub ending: i32,
+    /// The process has called shutdown(2) with `SHUT_RD`.
+    #[prost(bool, tag = "12")]
+    pub has_stopped_reading: bool,
+}
+
+/// How far a TCP connection has been closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum Ending {
+    Open = 0,
+    /// This end writes no more. Its FIN follows the undelivered bytes.
+    ShutDown = 1,
+    /// Both directions have ended, so it needs no peer. It may still have unread bytes.
+    Closed = 2,
+    /// The same, with an error that the process has yet to get.
+    Reset = 3,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -285,9 +308,25 @@ pub struct Connection {
     /// The number of the next byte to arrive.
     #[prost(uint32, tag = "5")]
     pub received: u32,
+    /// The peer has closed its direction, and all of its bytes have arrived.
+    #[prost(bool, tag = "6")]
+    pub has_received_end: bool,
 }
 
 impl Connection {
+    /// The container that has the peer's address.
+    pub fn peer_container(&self) -> Option<usize> {
+        super::network::member_at(*self.peer.parse::<std::net::SocketAddrV4>().ok()?.ip())
+    }
+
+    /// The obstacle if no process has the other end.
+    pub fn unpaired(&self) -> String {
+        let Connection { address, peer, .. } = self;
+        format!(
+            "the connection from {address} to {peer} is not accepted yet, or was closed with bytes under way"
+        )
+    }
+
     /// How many of the written bytes `other`, the peer, lacks. `None` if the two ends are not of one connection.
     pub fn undelivered(&self, other: &Connection) -> Option<u32> {
         let is_mirror = (&self.address, &self.peer) == (&other.peer, &other.address);
@@ -307,6 +346,7 @@ mod tests {
             written: 5,
             retained: 10,
             received,
+            has_received_end: false,
         };
         let lacks = |received| end("a", "b", 0).undelivered(&end("b", "a", received));
         assert_eq!(

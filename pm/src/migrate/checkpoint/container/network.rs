@@ -59,6 +59,10 @@ fn address(member: usize) -> Ipv4Addr {
     Ipv4Addr::from_bits(SUBNET.to_bits() + member as u32 + 1)
 }
 
+pub(super) fn member_at(address: Ipv4Addr) -> Option<usize> {
+    address.to_bits().checked_sub(SUBNET.to_bits() + 1).map(|member| member as usize)
+}
+
 fn mac_address(member: usize) -> Vec<u8> {
     [&[0x02, 0x53][..], &address(member).octets()].concat()
 }

@@ -38,7 +38,8 @@ pub struct Spool {
 pub struct OpenConnection {
     /// Its index among the manifest's endpoints.
     pub endpoint: usize,
-    pub connection: Connection,
+    /// Absent if the connection is over.
+    pub connection: Option<Connection>,
     /// A process that has it open, and the descriptor.
     pub holder: (Process, u32),
     pub spooled: Range,

@@ -142,7 +142,8 @@ impl ContainerManifest {
     }
 }
 
-/// Listeners come first, because only a connection can be bound to a port that is in use.
+/// Listeners come first, because only a connection can be bound to a port that is in use. Connections that are over
+/// come last, because each takes a free port for a moment.
 fn create_sockets(
     manifest: &ContainerManifest,
     image: &Reader,
@@ -150,7 +151,7 @@ fn create_sockets(
 ) -> Result<Vec<OwnedFd>, Error> {
     const RESTORING: &str = "restore a socket";
     let mut order: Vec<_> = manifest.endpoints.iter().enumerate().collect();
-    order.sort_by_key(|(_, endpoint)| !endpoint.peer.is_empty());
+    order.sort_by_key(|(_, endpoint)| (endpoint.is_over(), !endpoint.peer.is_empty()));
     let mut sockets = BTreeMap::new();
     for (index, endpoint) in order {
         let bytes = endpoint.unread_bytes.max(endpoint.undelivered_bytes) as usize;

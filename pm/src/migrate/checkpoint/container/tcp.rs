@@ -8,14 +8,20 @@
 use crate::procfs::LOCAL_PROC;
 use crate::sys::objects::{set_socket_option, socket_option, unacknowledged_bytes};
 use rustix::io::{Errno, Result, ioctl_fionread};
-use rustix::net::{self, RecvFlags, SendFlags, sockopt};
+use rustix::net::{self, RecvFlags, SendFlags, Shutdown, SocketType, sockopt};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
-pub const ESTABLISHED: u8 = 1;
+const ESTABLISHED: u8 = 1;
+const FIN_WAIT_1: u8 = 4;
+const FIN_WAIT_2: u8 = 5;
 pub const CLOSED: u8 = 7;
+const CLOSE_WAIT: u8 = 8;
+const LAST_ACK: u8 = 9;
 pub const LISTENING: u8 = 10;
+const CLOSING: u8 = 11;
 
 const RECEIVE_QUEUE: u32 = 1;
 const SEND_QUEUE: u32 = 2;
@@ -41,6 +47,22 @@ pub struct Status {
     /// Of a listener: the connections that wait for accept(2), and their limit.
     pub waiting: u32,
     pub backlog: u32,
+}
+
+impl Status {
+    pub fn is_connected(&self) -> bool {
+        self.state == ESTABLISHED || self.has_sent_end() || self.has_received_end()
+    }
+
+    /// True if the connection has queued its FIN, which takes a sequence number.
+    pub fn has_sent_end(&self) -> bool {
+        matches!(self.state, FIN_WAIT_1 | FIN_WAIT_2 | LAST_ACK | CLOSING)
+    }
+
+    /// True if the peer's FIN has arrived, and with it all of its bytes.
+    pub fn has_received_end(&self) -> bool {
+        matches!(self.state, CLOSE_WAIT | LAST_ACK | CLOSING)
+    }
 }
 
 pub fn status(socket: &OwnedFd) -> Result<Status> {
@@ -76,10 +98,11 @@ fn peek(socket: &OwnedFd, bytes_max: usize) -> Result<Vec<u8>> {
 pub fn send_queue(socket: &OwnedFd) -> Result<(Vec<u8>, u32)> {
     let length = unacknowledged_bytes(socket)? as usize;
     let room = if length == 0 { 0 } else { length + SEND_SLACK_BYTES };
-    in_repair(socket, SEND_QUEUE, || Ok((peek(socket, room)?, queue_end(socket)?)))
+    let fin = status(socket)?.has_sent_end().into();
+    in_repair(socket, SEND_QUEUE, || Ok((peek(socket, room)?, queue_end(socket)?.wrapping_sub(fin))))
 }
 
-/// The length of the receive queue, and the sequence number that follows its last byte.
+/// The length of the receive queue, and the sequence number that follows its last byte or its FIN.
 pub fn receive_queue(socket: &OwnedFd) -> Result<(u32, u32)> {
     // This ends because the sender is stopped, so that only its queue can still arrive.
     in_repair(socket, RECEIVE_QUEUE, || {
@@ -144,4 +167,32 @@ pub fn rebuild(socket: &OwnedFd, address: SocketAddr, peer: SocketAddr, unread: 
 pub fn resume(socket: &OwnedFd, undelivered: &[u8]) -> Result<()> {
     set(socket, libc::TCP_REPAIR, &[0])?;
     send_all(socket, undelivered)
+}
+
+/// Makes a new socket one whose connection is over, by connecting it to a local peer that ends at once.
+pub fn rebuild_ended(
+    socket: &OwnedFd,
+    mut address: SocketAddr,
+    unread: &[u8],
+    is_reset: bool,
+) -> io::Result<()> {
+    // A connect(2) that has failed may leave no address.
+    if address.ip().to_canonical().is_unspecified() {
+        let own = Ipv4Addr::LOCALHOST;
+        address.set_ip(if address.is_ipv4() { own.into() } else { own.to_ipv6_mapped().into() });
+    }
+    let mut free = address;
+    while free == address {
+        free = TcpListener::bind((address.ip(), 0))?.local_addr()?;
+    }
+    let peer = net::socket(sockopt::socket_domain(socket)?, SocketType::STREAM, None)?;
+    rebuild(socket, address, free, unread)?;
+    rebuild(&peer, free, net::getsockname(socket)?.try_into()?, &[])?;
+    [socket, &peer]
+        .into_iter()
+        .try_for_each(|end| set(end, libc::TCP_REPAIR, &[REPAIR_OFF_WITHOUT_PROBE]))?;
+    match is_reset {
+        true => Ok(sockopt::set_socket_linger(&peer, Some(Duration::ZERO))?),
+        false => Ok(net::shutdown(socket, Shutdown::Write)?),
+    }
 }
