@@ -249,7 +249,9 @@ impl<'a> Controller<'a> {
         step.end(|is_overdue| {
             let signal =
                 self.signals.take().into_iter().find(|own| [SIGINT, SIGTERM, SIGHUP, SIGQUIT].contains(own));
-            self.code = signal.map(|number| 128 + number as u8).or(self.code);
+            // A job with `--checkpoint` records its code, which must stay that of its ranks.
+            self.code =
+                signal.filter(|_| self.saving.is_none()).map(|number| 128 + number as u8).or(self.code);
             signal.is_none() && !(is_overdue && self.aborted.is_some())
         });
     }

@@ -21,6 +21,10 @@ const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const PERSISTENT_RETRY: Duration = Duration::from_secs(1);
+/// An obstacle that has lasted this long is reported, because the job may be killed before the save is given up.
+const OBSTACLE_REPORT: Duration = Duration::from_millis(500);
+/// The same for a step that has not ended.
+const STEP_REPORT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub enum Event {
@@ -51,6 +55,8 @@ pub enum Effect {
     /// Record that the job runs.
     Claim,
     DiscardImages,
+    /// This holds the save up, which is not given up yet.
+    Delayed(String),
     /// A request is done with, and the job runs on: the check has succeeded, or this is the obstacle.
     Answer(Result<(), String>),
     /// The containers have been told to end.
@@ -98,12 +104,21 @@ pub struct SaveMachine {
     attempt: u64,
     /// Until then, a save is tried again whatever its obstacle is.
     persists_until: Time,
+    /// When to report the present step of a save as slow.
+    slow_at: Option<Time>,
 }
 
 impl SaveMachine {
     /// For a job that starts afresh. Its attempts follow `attempt`, which should be random.
     pub fn new(names: Vec<String>, attempt: u64) -> SaveMachine {
-        SaveMachine { names, state: State::Running, request: None, attempt, persists_until: Time(0) }
+        SaveMachine {
+            names,
+            state: State::Running,
+            request: None,
+            attempt,
+            persists_until: Time(0),
+            slow_at: None,
+        }
     }
 
     /// Begins to resume the job from the images of `attempt`.
@@ -128,6 +143,10 @@ impl SaveMachine {
     }
 
     pub fn deadline(&self) -> Option<Time> {
+        self.slow_at.into_iter().chain(self.request_deadline()).min()
+    }
+
+    fn request_deadline(&self) -> Option<Time> {
         match (&self.state, self.request.as_ref()?) {
             (State::Running, request) => Some(request.retry),
             (State::Awaiting(Step::Pause, _), request) => Some(request.retry + TRANSIENT_TIMEOUT),
@@ -158,6 +177,7 @@ impl SaveMachine {
                     return Vec::new();
                 }
                 let (step, replies) = (*step, std::mem::take(replies));
+                self.slow_at = Some(now + STEP_REPORT);
                 self.finish_step(now, step, &Vec::from_iter(replies.into_values()))
             }
             (Event::Reply(..), _) => Vec::new(),
@@ -166,16 +186,30 @@ impl SaveMachine {
     }
 
     fn tick(&mut self, now: Time) -> Vec<Effect> {
-        match self.deadline() {
+        match self.request_deadline() {
             Some(deadline) if deadline <= now && self.is_running() => {
                 self.attempt = self.attempt.wrapping_add(1);
+                self.slow_at = Some(now + STEP_REPORT);
                 self.begin(Step::Pause)
             }
             Some(deadline) if deadline <= now => {
                 self.give_up("its output is not being read, or a node is stalled".into())
             }
-            _ => Vec::new(),
+            _ => Vec::from_iter(self.slow_at.take_if(|at| *at <= now).and_then(|_| self.slow_step())),
         }
+    }
+
+    fn slow_step(&self) -> Option<Effect> {
+        let State::Awaiting(step, replies) = &self.state else { return None };
+        let (_, name) = (0..).zip(&self.names).find(|(index, _)| !replies.contains_key(index))?;
+        let work = match step {
+            Step::Pause => "its output is still being written",
+            Step::Freeze => "its ranks are still being stopped, or its files synced",
+            Step::Inspect => "its processes and their files are still being inspected",
+            Step::Write => "its image is still being written",
+            _ => return None,
+        };
+        Some(Effect::Delayed(format!("{name}: {work}")))
     }
 
     fn order_all(&self, step: Step) -> Vec<Effect> {
@@ -195,7 +229,7 @@ impl SaveMachine {
     }
 
     fn end(&mut self, outcome: Outcome) -> Vec<Effect> {
-        self.state = State::Over;
+        (self.state, self.slow_at) = (State::Over, None);
         [self.order_all(Step::End), vec![Effect::Over(outcome)]].concat()
     }
 
@@ -210,17 +244,19 @@ impl SaveMachine {
 
     fn retry(&mut self, now: Time, obstacle: Obstacle) -> Vec<Effect> {
         let timeout = if obstacle.is_transient { TRANSIENT_TIMEOUT } else { RETRY_TIMEOUT };
-        match &mut self.request {
-            Some(request) if now.since(request.began) < timeout => {
-                request.retry = now + RETRY_MIN.max(now.since(request.began) / 4);
-                self.run_on()
+        let Some(request) = &mut self.request else { return self.give_up(obstacle.text) };
+        let waited = now.since(request.began);
+        request.retry = match () {
+            () if waited < timeout => now + RETRY_MIN.max(waited / 4),
+            () if !request.is_check && now < self.persists_until => {
+                self.persists_until.min(now + PERSISTENT_RETRY)
             }
-            Some(request) if !request.is_check && now < self.persists_until => {
-                request.retry = self.persists_until.min(now + PERSISTENT_RETRY);
-                self.run_on()
-            }
-            _ => self.give_up(obstacle.text),
-        }
+            () => return self.give_up(obstacle.text),
+        };
+        self.run_on()
+            .into_iter()
+            .chain((waited >= OBSTACLE_REPORT).then_some(Effect::Delayed(obstacle.text)))
+            .collect()
     }
 
     fn finish_step(&mut self, now: Time, step: Step, replies: &[StepReply]) -> Vec<Effect> {
@@ -314,6 +350,21 @@ fn write_orders(attempt: u64, replies: &[StepReply]) -> Result<Vec<StepOrder>, O
 mod tests {
     use super::*;
     use pm::migrate::checkpoint::container::Connection;
+
+    #[test]
+    fn a_step_that_hangs_is_reported_once_with_its_node() {
+        let mut machine = SaveMachine::new(vec!["quick".into(), "slow".into()], 0);
+        machine.handle(Time(0), Event::Request { is_check: false });
+        for (container, step) in [(0, Step::Pause), (1, Step::Pause), (0, Step::Freeze)] {
+            machine.handle(Time(0), Event::Reply(container, StepOrder::new(step, 1).reply()));
+        }
+        let effects = machine.handle(machine.deadline().unwrap(), Event::Tick);
+        assert_eq!(
+            effects,
+            [Effect::Delayed("slow: its ranks are still being stopped, or its files synced".into())]
+        );
+        assert_eq!(machine.deadline(), None);
+    }
 
     #[test]
     fn a_closed_peer_is_replaced_only_after_its_last_byte_and_by_a_keeper_that_knows_how() {

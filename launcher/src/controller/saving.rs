@@ -15,6 +15,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+/// How many reasons for its delay one save prints. Those that name a port or a file may differ in each attempt.
+const DELAYS_MAX: usize = 8;
+
 /// What the controller of a job with `--checkpoint` keeps.
 pub struct Saving<'a> {
     checkpoint: &'a Checkpoint,
@@ -40,6 +43,10 @@ pub struct Saving<'a> {
     pub is_cut_short: bool,
     /// The last obstacle that was printed.
     told: Option<String>,
+    /// The reasons that were printed for the delay of the present save.
+    delays: Vec<String>,
+    /// When a save was first asked for after the end of all ranks.
+    late_request: Option<Time>,
     outcome: Option<Outcome>,
 }
 
@@ -71,6 +78,8 @@ impl<'a> Saving<'a> {
             wants_requeue: false,
             is_cut_short: false,
             told: None,
+            delays: Vec::new(),
+            late_request: None,
             outcome: None,
         }
     }
@@ -142,14 +151,26 @@ impl Controller<'_> {
         self.output.say(&format!("ssirun: {text}"));
     }
 
-    /// Returns false if the job has no checkpoint directory, or is ending anyway.
+    /// Returns false if the job has no checkpoint directory, or is being aborted.
     pub(super) fn request_save(&mut self, is_check: bool, wants_requeue: bool) -> bool {
-        let (now, is_ending) = (self.now(), self.aborted.is_some() || self.code.is_some());
-        let Some(saving) = self.saving.as_mut().filter(|saving| !is_ending || saving.outcome.is_some())
+        let now = self.now();
+        let Some(saving) =
+            self.saving.as_mut().filter(|saving| self.aborted.is_none() || saving.outcome.is_some())
         else {
             return false;
         };
         saving.is_asked_to_save |= !is_check;
+        if self.code.is_some() && saving.outcome.is_none() {
+            // The ranks' result stands. Only processes that they have left behind can keep the job from ending.
+            if let Some(first) = saving.late_request {
+                return !saving.must_end || now.since(first) <= self.plan.kill_grace().max(crate::KILL_GRACE);
+            }
+            if !is_check {
+                saving.late_request = Some(now);
+                self.say("the job is not saved, because all of its ranks have ended");
+            }
+            return true;
+        }
         if wants_requeue && !std::mem::replace(&mut saving.wants_requeue, true) {
             saving.machine.persist_until(now + self.plan.kill_grace());
             // Stopped ranks cannot be saved, and this job has no time to wait for whoever has stopped them.
@@ -241,7 +262,15 @@ impl Controller<'_> {
                         saving.checkpoint.discard_all();
                     }
                 }
+                Effect::Delayed(why) => {
+                    let is_known = saving.delays.iter().chain(&saving.told).any(|told| *told == why);
+                    if saving.is_asked_to_save && !is_known && saving.delays.len() < DELAYS_MAX {
+                        saving.delays.push(why.clone());
+                        self.say(&format!("the job is not saved yet: {why}"));
+                    }
+                }
                 Effect::Answer(answer) => {
+                    saving.delays.clear();
                     // The queue asks again and again before a time limit.
                     let is_known = saving.wants_requeue
                         && !saving.must_end

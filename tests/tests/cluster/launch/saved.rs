@@ -189,3 +189,8 @@ fn a_program_that_ignores_sigtrap_and_has_its_memory_open_is_saved() {
 fn connections_are_saved_at_every_stage_of_their_closing() {
     play(&cluster!(2), include_str!("saved/closing.sh"), "");
 }
+
+#[test]
+fn a_late_signal_spoils_no_result_and_an_obstacle_is_named_early() {
+    play(&cluster!(1), include_str!("saved/unsaved.sh"), "");
+}
