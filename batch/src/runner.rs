@@ -8,6 +8,8 @@ pub(crate) mod environment;
 pub(crate) mod slurm;
 pub(crate) mod time_limit;
 
+pub use time_limit::is_save_due;
+
 use crate::job::{Job, JobNumber, JobPayload, SlurmOptions, Submission};
 use crate::wire::JobAssignment;
 use base::NodeId;

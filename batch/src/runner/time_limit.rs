@@ -20,6 +20,19 @@ const RAISE_INTERVAL: Duration = Duration::from_secs(1);
 const SAVE_TIME_MIN: Duration = Duration::from_secs(10);
 const SAVE_TIME_MAX: Duration = Duration::from_secs(30 * 60);
 
+fn save_time(limit: Duration) -> Duration {
+    (limit / 10).clamp(SAVE_TIME_MIN, SAVE_TIME_MAX).min(limit / 2)
+}
+
+/// True if a running job is so near its time limit that its launches are being saved for that.
+pub fn is_save_due(job: &Job) -> bool {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    job.walltime.zip(job.started).is_some_and(|(limit, started)| {
+        let limit = Duration::from_secs(limit);
+        now.saturating_sub(Duration::from_secs(started)) >= limit - save_time(limit)
+    })
+}
+
 pub fn path(job: &Job) -> PathBuf {
     Path::new(&super::spool_path(job.id())).join(FILE)
 }
@@ -105,8 +118,7 @@ pub fn save_in_time(job: &Job, start: Instant) -> Arc<AtomicBool> {
         pm::sys::signal::block_all();
         let mut asked = BTreeMap::new();
         while let Some(time @ TimeLimit { limit, .. }) = current(&job, start) {
-            let save_time = (limit / 10).clamp(SAVE_TIME_MIN, SAVE_TIME_MAX).min(limit / 2);
-            let left = time.until(save_time);
+            let left = time.until(save_time(limit));
             if left.is_zero() && !time.is_used_up() {
                 // The script may start further launches, and `ssid` may be restarting, so this is repeated.
                 // A reply that comes after the limit may lack the launches that it has ended.

@@ -36,3 +36,9 @@ fn a_save_is_tried_until_the_time_limit() {
 fn steps_and_logs_pass_only_to_the_job_that_continues_them() {
     play(include_str!("saves/steps.sh"));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_drain_costs_neither_of_two_launches_its_work() {
+    play(include_str!("saves/drain.sh"));
+}

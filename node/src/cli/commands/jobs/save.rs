@@ -13,12 +13,14 @@ use launcher::checkpoint::Checkpoint;
 use launcher::registry::{Client, JobControl, JobInfo, Query};
 use rustix::fs::FileType;
 use rustix::stdio::{stderr, stdout};
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const WAIT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const PROGRESS_EVERY: Duration = Duration::from_secs(3);
 /// An `ssirun` that was stopped in a terminal does not answer at all.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -145,24 +147,55 @@ fn continue_stopped(registry: &mut Client, job: &JobInfo) -> Result<(), Error> {
     Ok(())
 }
 
+/// The launches that must be saved with `job`, which is one of them. The requeue of its batch job, `run`, ends them all,
+/// so this fails if any of them would lose its work.
+fn saved_together(
+    registry: &mut Client,
+    job: &JobInfo,
+    run: Option<&batch::Job>,
+) -> Result<Vec<JobInfo>, Error> {
+    let Some(run) = run else { return Ok(vec![job.clone()]) };
+    let refusal = |why| Error::from(JobError::NotSaved { id: job.id, why });
+    if run.state() == batch::State::Suspended {
+        return Err(refusal(format!("the scheduler has suspended job {}; resume that first", run.full_id())));
+    }
+    let all = launches(registry, job.batch_job.clone())?;
+    for launch in all.iter().filter(|_| all.len() > 1) {
+        continue_stopped(registry, launch)
+            .and_then(|()| {
+                send(registry, &JobInfo { stopped: false, ..launch.clone() }, JobControl::CHECK_SAVE)
+            })
+            .and_then(|()| await_answer(registry, launch, true))
+            .map_err(|error| {
+                refusal(format!("a requeue of job {} would lose work: {error}", run.full_id()))
+            })?;
+    }
+    // The checks have changed their counts of answers.
+    launches(registry, job.batch_job.clone())
+}
+
 /// Saves the jobs with `--checkpoint` that have ranks on a drained node, and waits until their batch jobs are requeued.
 pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
     let mut registry = Client::connect(&sockets.admin_socket())?;
-    let mut jobs = launches(&mut registry, None)?;
-    jobs.retain(|job| job.save_status.is_some() && job.shares.iter().any(|share| share.node == node));
+    let mut here = launches(&mut registry, None)?;
+    here.retain(|job| job.save_status.is_some() && job.shares.iter().any(|share| share.node == node));
     let queued = |job: &JobInfo| batch_job(sockets, job.batch_job.as_ref()?);
-    let runs: Vec<_> =
-        jobs.iter().map(|job| queued(job).filter(batch::Job::may_requeue_when_saved)).collect();
-    let request = |(job, run): (&JobInfo, &Option<batch::Job>)| match run {
-        // The queue would stop it again. It saves a job that it is told to requeue.
-        Some(run) if run.state() == batch::State::Suspended => Ok(connect(sockets)?.requeue_saved(run.id())?),
-        _ => continue_stopped(&mut registry, job)
-            .and_then(|()| send(&mut registry, job, JobControl::SAVE_AND_REQUEUE)),
-    };
-    let sent: Vec<_> = jobs.iter().zip(&runs).map(request).collect();
+    let (mut asked, mut seen) = (Vec::new(), BTreeSet::new());
+    for job in &here {
+        let run = queued(job).filter(batch::Job::may_requeue_when_saved);
+        if run.as_ref().is_some_and(|run| !seen.insert(run.id())) {
+            continue;
+        }
+        let together = saved_together(&mut registry, job, run.as_ref());
+        for launch in together.inspect_err(|error| note!("ssi: {error}")).unwrap_or_default() {
+            let sent = continue_stopped(&mut registry, &launch)
+                .and_then(|()| send(&mut registry, &launch, JobControl::SAVE_AND_REQUEUE));
+            asked.push((launch, run.clone(), sent));
+        }
+    }
     let mut awaited = Vec::new();
-    for ((job, run), sent) in jobs.iter().zip(runs).zip(sent) {
-        match sent.and_then(|()| await_answer(&mut registry, job, false)) {
+    for (job, run, sent) in asked {
+        match sent.and_then(|()| await_answer(&mut registry, &job, false)) {
             Ok(outcome) => {
                 note!("{outcome}");
                 awaited.extend(run.map(|run| (job, run.restarts)));
@@ -172,7 +205,7 @@ pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
     }
     for (job, restarts) in awaited {
         // A launch that could not be saved keeps its batch job running.
-        while queued(job).is_some_and(|now| now.restarts == restarts && now.state().is_active())
+        while queued(&job).is_some_and(|now| now.restarts == restarts && now.state().is_active())
             && launches(&mut registry, job.batch_job.clone())?.is_empty()
         {
             pause();
@@ -206,9 +239,32 @@ pub(super) fn check_queued(sockets: &SocketPaths, id: &str, launch: &LaunchSpec)
     }
 }
 
+/// Waits until a requeue would cost the job's other launches nothing, or they are about to be ended anyway.
+fn await_other_launches(sockets: &SocketPaths, id: &str) {
+    // A daemon that does not answer may be restarting, which is a reason to wait.
+    let is_alone = || {
+        let query = Query { uid: None, id: Some(id.into()), control: None };
+        let listing = Client::connect(&sockets.admin_socket()).and_then(|mut registry| registry.query(query));
+        listing.is_ok_and(|all| all.incomplete.is_empty() && all.jobs.iter().all(|job| job.is_batch_script))
+    };
+    let is_ending =
+        |job: batch::Job| job.state() == batch::State::Cancelling || batch::runner::is_save_due(&job);
+    let mut interval = POLL_INTERVAL;
+    while !is_alone() && !batch_job(sockets, id).is_some_and(is_ending) {
+        std::thread::park_timeout(interval);
+        if interval < WAIT_INTERVAL_MAX && 2 * interval >= WAIT_INTERVAL_MAX {
+            note!("ssirun: job {id} is requeued once its other launches are saved or have ended");
+        }
+        interval = WAIT_INTERVAL_MAX.min(2 * interval);
+    }
+}
+
 /// Requeues the batch job of a saved launch. Unless that fails, this waits to be ended with the job, so that the script
 /// does not go on as if the launch had finished.
 pub(super) fn requeue_own(sockets: &SocketPaths, id: &str) -> Result<(), Error> {
+    if batch_job(sockets, id).is_some_and(|job| job.may_requeue_when_saved()) {
+        await_other_launches(sockets, id);
+    }
     let mut queue = connect(sockets)?;
     let job =
         id.parse().ok().map(|id| queue.find(id)).transpose()?.flatten().ok_or_else(|| no_such_job(id))?;
