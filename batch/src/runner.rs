@@ -5,6 +5,7 @@
 
 pub(crate) mod closing;
 pub(crate) mod environment;
+pub mod opening;
 pub(crate) mod slurm;
 pub(crate) mod time_limit;
 
@@ -15,8 +16,8 @@ use crate::wire::JobAssignment;
 use base::NodeId;
 use environment::carry_past_shell;
 use launcher::allocation::{Allocation, BatchSystem};
+use launcher::checkpoint::logs;
 use launcher::{App, LaunchSpec, PmiMode, StdinTarget};
-use pm::migrate::checkpoint::job_logs;
 use pm::wire::CgroupLimits;
 use prost::Message;
 use rustix::process::{Gid, Uid};
@@ -42,7 +43,7 @@ const TIMED_OUT: u8 = 124;
 /// Opens the output files inside the node view and runs the script, which is no rank of an MPI job. The arguments are
 /// stdout and stderr, each with its mode, the directory, a file to write to once they are open, the job's checkpoint, and the command. The files are opened for appending,
 /// because a program that shares a file offset with its parent must write through its home after a move.
-/// The test of the directory is that of `pm::cover::is_at`. It follows [`job_logs::PREPARE`].
+/// The test of the directory is that of `pm::cover::is_at`. It follows [`opening::PREPARE`].
 const WRAPPER: &str = r#"cd 2>/dev/null
 unset PMI_RANK PMI_SIZE MPI_LOCALNRANKS MPI_LOCALRANKID OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE
 unset OMPI_COMM_WORLD_LOCAL_RANK OMPI_COMM_WORLD_LOCAL_SIZE SSI_RANK0_HOST
@@ -87,7 +88,7 @@ pub fn main() -> u8 {
         );
     }
     let mut env = environment::of_script(&assignment);
-    for (name, log) in job_logs::VARIABLES.into_iter().zip(reusable_logs(&assignment.submission)) {
+    for (name, log) in logs::VARIABLES.into_iter().zip(reusable_logs(&assignment.submission)) {
         env.remove(OsStr::new(name));
         env.extend(log.map(|path| (name.into(), path)));
     }
@@ -123,7 +124,12 @@ pub fn main() -> u8 {
             .extend(options.iter().flat_map(|own| &own.arguments).map(|word| OsStr::from_bytes(word).into()));
     }
     let directories = if options.is_some() { slurm::CREATE_DIRECTORIES } else { "" };
-    let mut launch = shell_launch(job, &[job_logs::PREPARE, directories, WRAPPER].concat(), arguments, env);
+    let mut launch = shell_launch(
+        job,
+        &[crate::compat::KEEP_FOR_OLD_RELEASE, opening::PREPARE, directories, WRAPPER].concat(),
+        arguments,
+        env,
+    );
     launch.is_slurm_script = options.is_some();
     launch.timeout = job.walltime.map(Duration::from_secs);
     launch.raised_timeout = Some(time_limit::path(job));

@@ -6,6 +6,8 @@
 //! Invariant: while any rank runs, the directory's record says so, and a record that says so is never resumed.
 
 pub(crate) mod directory;
+#[doc(hidden)]
+pub mod logs;
 pub(crate) mod machine;
 mod owner;
 #[cfg(test)]

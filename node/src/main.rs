@@ -36,6 +36,11 @@ fn run() -> u8 {
     if arguments.first().is_some_and(|name| name == batch::runner::NAME) {
         return batch::runner::main();
     }
+    if arguments.get(1).is_some_and(|word| word == batch::runner::opening::ARGUMENT)
+        && node::cli::called_as(&arguments) == "ssi"
+    {
+        return batch::runner::opening::main(&arguments[2..]);
+    }
     if arguments.get(1).is_some_and(|word| word == keepalive::runner::ARGUMENT) {
         return keepalive::runner::main(&arguments[2..]);
     }

@@ -8,7 +8,7 @@ use super::{outputs, reusable_logs};
 use crate::accounting::EndCause;
 use crate::job::{Job, SlurmOptions, State, Submission};
 use crate::wire::{JobAssignment, JobExit};
-use pm::migrate::checkpoint::job_logs;
+use launcher::checkpoint::logs;
 use rustix::process::{Gid, Uid};
 use std::fs::File;
 use std::io::{self, Write};
@@ -79,7 +79,7 @@ fn close(submission: &Submission, releases: bool, notes: &str) -> io::Result<()>
     }
     let releases = releases && !crate::compat::may_restart_old_checkpoint(&submission.payload.script);
     let mut logs = reusable_logs(submission).into_iter().flatten().filter(|_| releases);
-    logs.try_for_each(|log| job_logs::close(log.as_ref(), &submission.job.full_id().to_string()))
+    logs.try_for_each(|log| logs::close(log.as_ref(), &submission.job.full_id().to_string()))
 }
 
 /// Returns the exit code, which is the number of the error, if any.

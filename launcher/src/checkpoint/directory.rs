@@ -4,7 +4,6 @@
 //! |---|---|
 //! | `ssi-lock` | nothing; the job's `ssirun` holds a `flock` on it |
 //! | `ssi-job` | the [`JobRecord`] |
-//! | `ssi-unfinished` | nothing; while it exists, the queue keeps the batch job's output files |
 //! | `ssi-input` | a copy of the standard input |
 //! | `ssi-image-ATTEMPT-N` | the image of container N |
 //! | `ssi-program-DIGEST` | a copy of the program that the agents run |
@@ -14,7 +13,6 @@ use super::owner::Owner;
 use crate::protocol::ReportFrame;
 use base::NodeId;
 use pm::migrate::checkpoint::container::{self, FileMark, PROGRAM_PREFIX, StoreError};
-use pm::migrate::checkpoint::job_logs;
 use pm::wire::ProcessClocks;
 use prost::{Enumeration, Message};
 use rustix::fs::FlockOperation;
@@ -28,7 +26,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const LOCK: &str = "ssi-lock";
 const RECORD: &str = "ssi-job";
-const UNFINISHED: &str = "ssi-unfinished";
+/// An empty file by which release 0.4 has marked a job that still needs its logs.
+pub const UNFINISHED: &str = "ssi-unfinished";
 const IMAGE_PREFIX: &str = "ssi-image-";
 /// What an image begins with once it must not be resumed. A hard link or the trash may still have it.
 const SPENT: [u8; 8] = *b"ssispent";
@@ -155,6 +154,11 @@ fn peek(directory: &Path) -> Option<JobRecord> {
     JobRecord::decode(&container::peek_record(&directory.join(RECORD))?[..]).ok()
 }
 
+/// False only if the directory is known to have no job, or a finished one.
+pub fn may_be_unfinished(directory: &Path) -> bool {
+    !load(directory).is_ok_and(|record| record.is_none_or(|record| record.state() == JobState::Finished))
+}
+
 impl Checkpoint {
     /// Creates the directory if it is missing, locks it, and reads its record. `addresses` are those of the cluster's
     /// nodes.
@@ -242,19 +246,6 @@ impl Checkpoint {
         self.wants_requeue.load(Ordering::Relaxed)
     }
 
-    /// Keeps later batch jobs from emptying the output files of this one. Once it has finished, that lasts only until
-    /// one of them starts afresh or succeeds. An error here has the same effect, so it is ignored.
-    pub(crate) fn claim_logs(&self, has_finished: bool) {
-        let path = self.path.join(UNFINISHED);
-        job_logs::claim(&path);
-        let _ = if has_finished { std::fs::remove_file(path) } else { File::create_new(path).map(drop) };
-    }
-
-    /// Releases the old output that the queue has kept for this directory.
-    pub(crate) fn release_logs(&self) {
-        job_logs::release(Some(&self.path.join(UNFINISHED)));
-    }
-
     pub(crate) fn image_inode(&self, attempt: u64) -> io::Result<u64> {
         image_path(&self.path, attempt, 0).metadata().map(|found| found.ino())
     }
@@ -290,12 +281,11 @@ impl Checkpoint {
     /// For a job that has ended, or has never been saved. It only frees space, so errors are ignored.
     pub(crate) fn discard_all(&self) {
         let files = entries(&self.path, IMAGE_PREFIX).chain(entries(&self.path, PROGRAM_PREFIX));
-        files.for_each(|path| _ = std::fs::remove_file(path));
+        files.chain([self.path.join(UNFINISHED)]).for_each(|path| _ = std::fs::remove_file(path));
     }
 
     /// Lets the same command start afresh.
     pub(crate) fn forget(&self) -> io::Result<()> {
-        let _ = std::fs::remove_file(self.path.join(UNFINISHED));
         std::fs::remove_file(self.path.join(RECORD))
     }
 }

@@ -1,6 +1,7 @@
 //! Decides whether a launch with `--checkpoint` starts, resumes or is refused, and plans its containers.
 
 use super::directory::{INPUT, JobRecord, JobState, SavedJob};
+use super::logs::{self, Claim};
 use super::{Checkpoint, CheckpointError};
 use crate::protocol::saving::ContainerPlan;
 use crate::protocol::{LaunchPlan, PlanNode};
@@ -76,8 +77,8 @@ impl Checkpoint {
     /// Checks the launch. Returns the exit code if its job has finished already.
     pub(crate) fn admit(&self, launch: &LaunchSpec) -> Result<Option<u8>, CheckpointError> {
         // Also if it is refused, so that a later attempt finds the output as it was.
-        if let Some(record) = &self.record {
-            self.claim_logs(record.state() == JobState::Finished);
+        if self.record.is_some() {
+            self.claim_logs();
         }
         let options = [
             (launch.gpus_per_rank.is_some(), "--gpus-per-task, because the state of a GPU cannot be saved"),
@@ -170,8 +171,7 @@ impl Checkpoint {
             }
             _ => {}
         }
-        self.release_logs();
-        self.claim_logs(false);
+        logs::release(&Claim::job(&self.path));
         if self.abandoned.is_some() {
             crate::messages::say(&format!(
                 "ssirun: the job of {} was not saved in its last run, so it starts afresh",
@@ -180,7 +180,14 @@ impl Checkpoint {
         }
         let record =
             JobRecord { command: command_of(launch), owner: Some(self.next_owner()), ..JobRecord::default() };
-        self.store(&record).map_err(|error| failed(error.source))
+        // A claim holds only once the record exists.
+        self.store(&record).map(|()| self.claim_logs()).map_err(|error| failed(error.source))
+    }
+
+    /// Keeps later batch jobs from emptying the output files of this one. Once it has finished, that lasts only until
+    /// one of them starts afresh or succeeds.
+    pub(crate) fn claim_logs(&self) {
+        logs::claim(&Claim::job(&self.path));
     }
 
     /// Makes each node of the plan a container. Those of a saved job are dealt out to the plan's `nodes`.

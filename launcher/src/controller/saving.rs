@@ -388,7 +388,7 @@ impl Controller<'_> {
             code = 1;
         }
         saving.checkpoint.discard_all();
-        saving.checkpoint.claim_logs(true);
+        saving.checkpoint.claim_logs();
         let recorded = match saving.unstarted_ranks >= self.plan.placement.len() && saving.status.saves == 0 {
             true => saving.checkpoint.forget().map_err(|error| error.to_string()),
             false => self

@@ -14,8 +14,6 @@ mod disk;
 mod format;
 pub mod helper;
 mod input;
-#[doc(hidden)]
-pub mod job_logs;
 mod local_copies;
 mod manifest;
 mod open_files;

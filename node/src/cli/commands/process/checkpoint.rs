@@ -7,6 +7,7 @@ use crate::error::ProcessError;
 use crate::units::format_bytes;
 use crate::{Error, note};
 use clap::Args;
+use launcher::checkpoint::logs::{self, Claim};
 use pm::migrate::checkpoint::{self, Progress, helper, is_shared};
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -86,7 +87,7 @@ impl Checkpoint {
             let spec = pm::wire::TaskSpec { cwd: "/".into(), ..spec(&sockets, command)? };
             return run_spec("ssi", tasks(&sockets)?, (node, &format!("node {node}")), spec, true);
         }
-        checkpoint::job_logs::claim_for(pid, &path);
+        logs::claim_for(pid, &Claim::image(&path));
         let began = Instant::now();
         let mut shown = began;
         let show = |Progress { read_bytes, memory_bytes }| {

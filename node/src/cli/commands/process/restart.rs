@@ -11,9 +11,10 @@ use admin::SocketPaths;
 use admin::wire::NodeState;
 use base::NodeId;
 use clap::{Args, ValueEnum};
+use launcher::checkpoint::logs::{self, Claim};
 use pm::client::{ForegroundOptions, TaskOutcome, foreground};
 use pm::migrate::checkpoint::{
-    Attempt, Checkpoint, CheckpointSupervisor, FilePolicy, Schedule, helper, is_shared, job_logs,
+    Attempt, Checkpoint, CheckpointSupervisor, FilePolicy, Schedule, helper, is_shared,
 };
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -114,7 +115,7 @@ impl Restart {
         let (sockets, policy) = (sockets_in_view(dir)?, self.options.policy());
         let (first, path) = (self.options.first_node(&sockets)?, resolve(&self.file)?);
         let run = Continuation { sockets, path, policy, role: None, first };
-        job_logs::claim(&run.path);
+        logs::claim(&Claim::image(&run.path));
         let checkpoint = Checkpoint::open(&run.path).map_err(|error| run.failure(error))?;
         let node = first.unwrap_or(run.own_node());
         if !is_shared(&run.path) && (node != run.own_node() || self.options.every.is_some()) {
@@ -168,8 +169,8 @@ impl Continuation {
     /// Ends the claim of a process that is done. The claim is renewed first, because a job that has started meanwhile
     /// has noted this process's output as old.
     fn release_logs(&self) {
-        job_logs::claim(&self.path);
-        job_logs::release(Some(&self.path));
+        logs::claim(&Claim::image(&self.path));
+        logs::release(&Claim::image(&self.path));
     }
 
     fn is_empty(&self) -> bool {
@@ -200,9 +201,9 @@ impl Continuation {
     /// Runs `command`, or continues the image, until the process ends; then ends the same way.
     pub fn supervise(mut self, command: Vec<OsString>, interval: Duration) -> CommandResult {
         if self.is_empty() {
-            job_logs::release(Some(&self.path));
+            logs::release(&Claim::image(&self.path));
         }
-        job_logs::claim(&self.path);
+        logs::claim(&Claim::image(&self.path));
         let ended = self.follow(command, interval);
         let is_over = match ended {
             Ok((TaskOutcome::Exited(code), was_interrupted)) => {
