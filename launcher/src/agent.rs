@@ -101,7 +101,10 @@ enum Error {
     SavesGpus,
     #[error("the checkpoint directory {} is not on the cluster filesystem; name one below /ssi", .0.display())]
     LocalCheckpoint(std::path::PathBuf),
-    #[error("the job's network does not reach {0}; allow UDP port 7103 between all nodes")]
+    #[error(
+        "the job's network does not reach {0}; allow UDP port 7103 between all nodes, \
+         also on their rails unless you set SSIRUN_NO_RAILS=1"
+    )]
     NoTunnel(String),
     #[error("malformed message from ssirun: {0}")]
     Malformed(#[from] prost::DecodeError),

@@ -27,6 +27,7 @@ mod mounts;
 mod path_test;
 mod programs;
 mod protection;
+mod rails;
 pub mod setup;
 #[doc(hidden)]
 pub mod shadow;

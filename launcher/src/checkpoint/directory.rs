@@ -193,6 +193,12 @@ impl Checkpoint {
         })
     }
 
+    /// Replaces the nodes' addresses, once it is known which nodes the job gets.
+    #[doc(hidden)]
+    pub fn set_addresses(&mut self, addresses: BTreeMap<NodeId, IpAddr>) {
+        self.addresses = addresses;
+    }
+
     /// With `is_allowed`, a copy of a saved job is resumed too. The caller vouches that no other copy ever is.
     pub fn allowing_copy(self, is_allowed: bool) -> Checkpoint {
         Checkpoint { may_be_copy: is_allowed, ..self }

@@ -136,6 +136,7 @@ async fn serve(
         state.0.clone(),
         local.clone(),
     );
+    crate::rails::publish(&config, membership.clone());
     let registry = launcher::registry::Registry::start(&context, load.clone())?;
     let cgroups = pm::cgroup::CgroupTree::of(&state.0);
     let queue = batch::Config {

@@ -194,3 +194,21 @@ fn connections_are_saved_at_every_stage_of_their_closing() {
 fn a_late_signal_spoils_no_result_and_an_obstacle_is_named_early() {
     play(&cluster!(1), include_str!("saved/unsaved.sh"), "");
 }
+
+#[test]
+fn the_network_of_a_job_uses_the_fastest_rail() {
+    let cluster = cluster!(2);
+    for k in [1, 2] {
+        cluster.inside_ok(Some(&cluster.network(k)), &format!("ip address add 10.78.0.{k}/24 dev eth0"));
+        cluster.ok(1, &format!("ssi node describe {k} 'ssi.rails=10.77.0.{k}/24@1000 10.78.0.{k}/24@25000'"));
+    }
+    for (is_off, subnet) in [(0, "10.78.0"), (1, "10.77.0")] {
+        let launch =
+            format!("SSIRUN_NO_RAILS={is_off} ssirun --checkpoint {is_off} -H node1,node2 bridge fdb");
+        let tunnels = cluster.ok(
+            1,
+            &format!("cd /ssi; PATH=$PATH:/usr/sbin {launch} </dev/null | grep -o 'dst [^ ]*' | sort"),
+        );
+        assert_eq!(tunnels, format!("dst {subnet}.1\ndst {subnet}.2"));
+    }
+}

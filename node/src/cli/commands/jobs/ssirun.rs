@@ -24,7 +24,6 @@ use launcher::{App, Binding, LaunchSpec, StdinTarget, TopologyLevel, Universe, r
 use options::ProgramArgs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
-use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -39,10 +38,7 @@ impl Ssirun {
         let mut resolver = Resolver::new(&table, NodeId(local));
         let mut launch = self.launch();
         launch.allocation = Allocation::from_environment(&mut resolver)?;
-        let address = |node: &admin::wire::Node| {
-            Some((node.node_id(), node.control_address.parse::<SocketAddr>().ok()?.ip()))
-        };
-        let open = |path: &Path| Checkpoint::open(path, table.nodes.iter().filter_map(address).collect());
+        let open = |path: &Path| Checkpoint::open(path, BTreeMap::new());
         launch.checkpoint =
             self.checkpoint.as_deref().map(open).transpose()?.map(|own| own.allowing_copy(self.resume_copy));
         let mut parts: Vec<ProgramDemand> =
@@ -85,6 +81,11 @@ impl Ssirun {
                 "ssirun: the job spans architectures, and MPI may not convert types such as long double between them; \
                  --arch keeps it on one"
             );
+        }
+        if let Some(checkpoint) = &mut launch.checkpoint {
+            let used =
+                BTreeSet::from_iter(placed.iter().flatten()).into_iter().filter_map(|node| table.node(*node));
+            checkpoint.set_addresses(crate::rails::job_addresses(&Vec::from_iter(used)));
         }
         let inherited = crate::daemon::view::environment::inherited(&sockets).into_iter().collect();
         for (program, nodes) in programs.iter().zip(placed) {
