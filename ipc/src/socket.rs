@@ -8,6 +8,7 @@ mod messages;
 mod relay;
 mod relay_rules;
 mod removals;
+mod resets;
 mod substitute;
 mod terminal;
 mod terminal_state;

@@ -7,7 +7,7 @@ use super::substitute::Substitute;
 use super::terminal::{Terminal, TerminalKey};
 use crate::blocking::on_thread;
 use crate::fifo::{Pipe, RemoteFifo, Stream};
-use crate::peer::{Answer, Call, Event, Handle, Resource};
+use crate::peer::{Answer, Call, Event, Handle, LOST, Resource};
 use crate::relays::Relays;
 use crate::sys;
 use crate::wire::{Closing, Descriptor, Envelope, HandleId, Operation, Reply};
@@ -50,6 +50,8 @@ pub struct Connection {
     offered: Mutex<HashMap<HandleId, Pipe>>,
     /// Our program has been sent a message since it last wrote one.
     is_answering: AtomicBool,
+    /// The remote program has said that it writes no more, so ours has all of its data.
+    is_complete: AtomicBool,
     /// Ends the wait before a release, after a long message.
     needs_room: Notify,
     misused: Event,
@@ -77,6 +79,7 @@ impl Connection {
             substitutes,
             offered,
             is_answering: AtomicBool::new(false),
+            is_complete: AtomicBool::new(false),
             needs_room: Notify::new(),
             misused,
             dropped,
@@ -121,9 +124,9 @@ impl Connection {
                 continue;
             }
             delay = RELEASE_DELAY;
-            // These two errors say that the remote program has hung up, so its closing decides.
+            // These errors say that the remote program has hung up or is lost, so the closing decides.
             let reply = self.handle.call(Operation::AwaitRead(()), Bytes::new()).await;
-            if !matches!(reply, Err(Errno::PIPE | Errno::BADF)) {
+            if !matches!(reply, Err(Errno::PIPE | Errno::BADF | LOST)) && !self.socket.needs_tail() {
                 self.socket.release(message);
             }
         }
@@ -234,6 +237,9 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
+        if self.handle.peer.lost.is_set() && !*self.is_complete.get_mut() {
+            self.socket.abort();
+        }
         self.dropped.set();
         alive(&self.terminals)
             .into_iter()
@@ -247,6 +253,7 @@ impl Resource for Connection {
     }
 
     fn closed_by_peer(&self, data: Bytes) {
+        self.is_complete.store(true, Relaxed);
         if !data.is_empty()
             && let Ok(closing) = Closing::decode(data)
         {
@@ -268,7 +275,10 @@ impl Resource for Connection {
                     let pipe = self.offered.lock().remove(&HandleId(id)).ok_or(Errno::BADF)?;
                     self.handle.peer.handle(id).insert(Arc::new(pipe))?;
                 }
-                Operation::Shutdown(()) => shutdown(self.socket.fd(), Shutdown::Write)?,
+                Operation::Shutdown(()) => {
+                    self.is_complete.store(true, Relaxed);
+                    shutdown(self.socket.fd(), Shutdown::Write)?
+                }
                 Operation::AwaitRead(()) => self.socket.until_read().await?,
                 _ => return Err(Errno::PROTO),
             }

@@ -202,6 +202,20 @@ impl Endpoint {
         *closing
     }
 
+    /// True if the program has shut its stream down for writing. It then needs no room, and only the tail can reset it.
+    pub fn needs_tail(&self) -> bool {
+        self.is_stream && !sys::poll_now(self.fd(), PollFlags::RDHUP).is_empty()
+    }
+
+    /// Makes the end of this connection a reset, whatever the program has written.
+    pub fn abort(&self) {
+        let mut reading = self.reading.lock();
+        reading.resets = true;
+        if reading.tail.is_none() {
+            self.fd().try_clone().into_iter().for_each(super::resets::close_with_reset);
+        }
+    }
+
     /// Makes the end of this connection a reset, if the remote program has not read all that ours has written.
     pub fn follow(&self, remote: Closing) {
         let mut reading = self.reading.lock();

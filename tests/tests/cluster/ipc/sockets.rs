@@ -163,9 +163,31 @@ fn a_connection_survives_the_daemons_and_ends_with_a_forwarder() {
     server.run("s.send(b'still')");
     client.ends_with("b'still'");
     ssi_tests::kill(cluster.process(2, "ssi-forward")[0]);
-    client.expect("s.recv(9)", "b''");
+    client.expect("s.recv(9)", "ECONNRESET");
     client.run("connect('s').send(b'again')");
     server.expect("l.accept()[0].recv(9)", "b'again'");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_lost_node_resets_each_connection_whose_data_may_be_incomplete() {
+    let cluster = cluster!(3, QUICK_DETECTION);
+    let (mut server, mut client) = (Program::on(&cluster, 1), Program::on(&cluster, 3));
+    server.run("l = serve('s'); p = serve('p', SOCK_SEQPACKET)");
+    client.run(
+        "idle, asked, whole, late = [connect('s') for _ in range(4)]; packets = connect('p', SOCK_SEQPACKET)",
+    );
+    server.run("idle, asked, whole, packets = [each.accept()[0] for each in (l, l, l, p)]");
+    server.run("asked.send(b'?'); asked.shutdown(SHUT_WR)");
+    client.run("asked.makefile('rb').read(); idle.send(b'half'); whole.shutdown(SHUT_WR)");
+    server.expect("idle.recv(9, MSG_PEEK), whole.recv(9)", "(b'half', b'')");
+    server.await_value("__import__('select').select([l], [], [], 0)[0] == [l]", "True");
+    cluster.kill_node(3);
+    server.expect("packets.recv(9)", "ECONNRESET");
+    server.expect("idle.recv(9), whole.recv(9)", "(b'half', b'')");
+    for socket in ["idle", "asked", "l.accept()[0]"] {
+        server.expect(&format!("{socket}.recv(9)"), "ECONNRESET");
+    }
 }
 
 #[test]
@@ -180,7 +202,7 @@ fn an_idle_relay_goes_and_a_lost_server_is_a_dead_one() {
     client.expect("s.recv(9)", "b'still'");
     client.block(&cluster, "s.recv(9)");
     cluster.kill_node(2);
-    client.ends_with("b''");
+    client.ends_with("ECONNRESET");
     client.expect("connect('s')", "ECONNREFUSED");
 }
 
