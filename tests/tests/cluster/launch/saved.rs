@@ -95,9 +95,12 @@ fn a_java_program_is_saved_as_it_comes() {
 }
 
 #[test]
-fn a_job_that_release_0_3_has_saved_is_resumed() {
+fn jobs_that_earlier_releases_have_saved_are_resumed() {
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/launch/saved/released");
-    play(&cluster!(1), include_str!("saved/released.sh"), &quoted(fixture));
+    let cluster = cluster!(1);
+    for release in ["0.3.0", "0.4.0"] {
+        play(&cluster, include_str!("saved/released.sh"), &format!("{} {release}", quoted(fixture)));
+    }
 }
 
 #[test]
