@@ -1,6 +1,6 @@
 //! The file `.NAME.ssi-keep`, which holds the record of the log `NAME`.
 //!
-//! Release 0.4 reads that file as lines, and appends to it. So the record is one line, `#` and its bytes in hexadecimal,
+//! Release 0.4 reads and appends lines to that file. So the record is one line, `#` and its bytes in hexadecimal,
 //! and follows the line `/`. That release takes the root for an image that exists, and leaves the log alone. Its own
 //! lines are converted when the file is read.
 

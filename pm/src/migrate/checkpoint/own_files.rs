@@ -17,7 +17,7 @@ pub fn register_job() {
     shared_mount().inspect(|mount| _ = command(mount, "job"));
 }
 
-/// Syncs what the caller's job has written on this node. Outside a job, all that the caller or `uid` has written counts.
+/// Syncs what the caller's job has written on this node. Outside a job, all writes of the caller or `uid` count.
 pub fn sync(uid: u32) -> Result<(), Error> {
     let Some(mount) = shared_mount() else { return Ok(()) };
     let synced = match command(&mount, &format!("sync.{uid}")) {

@@ -147,7 +147,7 @@ fn continue_stopped(registry: &mut Client, job: &JobInfo) -> Result<(), Error> {
     Ok(())
 }
 
-/// The launches that must be saved with `job`, which is one of them. The requeue of its batch job, `run`, ends them all,
+/// The launches that must be saved with `job`, itself included. The requeue of its batch job, `run`, ends them all,
 /// so this fails if any of them would lose its work.
 fn saved_together(
     registry: &mut Client,

@@ -27,4 +27,5 @@ ssi job save $id || fail "the second launch is gone"
 touch go second/go
 ssi node undrain 2
 ended $id 0
-[ "$(cat runs out second/out | xargs)" = 'run 0 run 1 started finished started blocked finished' ] || fail "work is lost"
+[ "$(cat runs out second/out | xargs)" = 'run 0 run 1 started finished started blocked finished' ] ||
+    fail "work is lost"

@@ -1,5 +1,5 @@
-# Like Julia, the program ignores SIGTRAP and writes through /proc/self/mem. Both outlast a check, a resume and a restart.
-# $1 is a command that changes the user.
+# Like Julia, the program ignores SIGTRAP and writes through /proc/self/mem. Both outlast a check, a resume and a
+# restart. $1 is a command that changes the user.
 as=$1
 cat >job.py <<'JOB'
 import ctypes, os, signal, time

@@ -11,7 +11,8 @@ ends_with 0
 
 # A batch system may kill the job long before its save is given up.
 rm -r saved
-start perl -MIO::Socket -e '$| = 1; @held = map IO::Socket::INET->new(@$_), [LocalPort, 7000, Listen, 1], ["127.0.0.1:7000"];
+start perl -MIO::Socket -e '$| = 1;
+    @held = map IO::Socket::INET->new(@$_), [LocalPort, 7000, Listen, 1], ["127.0.0.1:7000"];
     print "ready\n"; sleep'
 progress 1
 kill $launcher
