@@ -231,9 +231,13 @@ fn in_namespaces(test: &'static str, body: impl FnOnce(&Sandbox)) {
             let namespaces =
                 ["--user", "--map-root-user", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
             let unshare = [&["timeout", "-k", "1", "100", "unshare"][..], &namespaces].concat();
-            let probe = Command::new("unshare").args(namespaces).arg("true").stderr(Stdio::null()).status();
+            let mut probe = Command::new("unshare");
+            probe.args(namespaces).args(["test", "-x"]).arg(std::env::current_exe().unwrap());
+            let probe = probe.stderr(Stdio::null()).status();
             if !probe.is_ok_and(|status| status.success()) {
-                return eprintln!("skipped: user namespaces, or a procfs in them, are not allowed here");
+                return eprintln!(
+                    "skipped: needs a user namespace that has a procfs and can reach this program"
+                );
             }
             if let Err(error) = fs::File::options().read(true).write(true).open("/dev/fuse") {
                 return eprintln!("skipped: /dev/fuse: {error}");

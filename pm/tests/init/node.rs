@@ -294,12 +294,13 @@ pub fn shell(script: &str) -> TaskSpec {
 
 /// What an ordinary user may lack to run ssi-init.
 fn missing_prerequisite(request: &NodeOptions) -> Option<&'static str> {
-    if is_root() {
+    if is_root() && !request.user_namespace {
         return None;
     }
-    let probe = Command::new("unshare").args(["-Urmpf", "--mount-proc", "true"]).output();
+    let program = std::env::current_exe().unwrap();
+    let probe = Command::new("unshare").args(["-Urmpf", "--mount-proc", "test", "-x"]).arg(program).output();
     if !probe.is_ok_and(|probe| probe.status.success()) {
-        return Some("needs unprivileged user namespaces");
+        return Some("needs a user namespace that can reach this program");
     }
     let fuse = std::fs::File::options().read(true).write(true).open("/dev/fuse");
     (request.fuse && fuse.is_err()).then_some("needs access to /dev/fuse")
