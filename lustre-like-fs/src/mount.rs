@@ -407,6 +407,7 @@ impl RequestTask {
                 {
                     self.mount.idle_writers.release(ino, handle);
                     self.mount.writers.lock().release(ino, handle);
+                    self.client().cache().inspect(|cache| cache.release_paged_reader(ino, handle));
                     self.mount.mappings.release(handle);
                     self.mount.reservations.release(ino, handle);
                     let _ = Box::pin(self.mount.locks.release(ino, handle)).await;

@@ -85,15 +85,7 @@ impl PagedFile {
 impl Cache {
     pub(super) fn note_for_paged_files(&self, ino: u64, operation: &Operation) {
         match *operation {
-            Operation::Release { fh, .. } => {
-                let mut files = self.paged_files.lock();
-                if files
-                    .get_mut(&ino)
-                    .is_some_and(|file| file.readers.remove(&fh).is_some() && file.readers.is_empty())
-                {
-                    files.remove(&ino);
-                }
-            }
+            Operation::Release { fh, .. } => self.release_paged_reader(ino, fh),
             Operation::Fallocate { offset, length, mode, .. }
                 if mode.cast_signed() & libc::FALLOC_FL_KEEP_SIZE == 0 =>
             {
@@ -122,6 +114,16 @@ impl Cache {
             permissions: given.as_ref().map(Permissions::of),
         });
         file.readers.entry(handle).or_default().extend(thread);
+    }
+
+    pub fn release_paged_reader(&self, ino: u64, handle: u64) {
+        let mut files = self.paged_files.lock();
+        if files
+            .get_mut(&ino)
+            .is_some_and(|file| file.readers.remove(&handle).is_some() && file.readers.is_empty())
+        {
+            files.remove(&ino);
+        }
     }
 
     /// To be called before a reply with these attributes.

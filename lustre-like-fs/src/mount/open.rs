@@ -170,6 +170,9 @@ impl RequestTask {
         let state = self.client().cache().and_then(|cache| cache.state_for_kernel());
         let cacheable = state.map(|mut state| state.open_file(ino, purpose)).unwrap_or_default();
         let is_paged = handle & BUFFERED != 0 || cacheable.is_paged;
+        if is_paged {
+            self.note_paged_reader(ino, handle);
+        }
         if is_paged && handle & WRITING_HANDLE != 0 {
             self.mount.mappings.note_writable_pages(ino, handle);
         }
