@@ -126,8 +126,8 @@ pub struct NodeConfig {
     /// processes. The supervisor feeds it. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watchdog: Option<WatchdogConfig>,
-    /// Fence devices for nodes that are DOWN: one table per device and node. The master uses its own file, so list them on
-    /// every voter. If they contain passwords, the file must be readable only by its owner. Default: none.
+    /// Fence devices for nodes that are DOWN: one table per device and node. The master uses its own file, so list them
+    /// on every voter. If they contain passwords, the file must be readable only by its owner. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fence: Vec<FenceDeviceConfig>,
     /// Seconds that the slowest machine needs from power-on to a running node. After a cluster-wide power cut, missing nodes are

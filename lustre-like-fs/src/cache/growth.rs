@@ -1,8 +1,8 @@
 //! Keeps the zeros behind a file's end from readers while the kernel's size grows.
 //!
-//! The kernel pads the last page with zeros. A reader takes the page first and the size afterwards, so dropping the page
-//! does not stop one that was preempted in between. And a reply that changes the size makes its receiver zero the rest
-//! of the page, however much the file has grown by then.
+//! The kernel pads the last page with zeros. A reader takes the page first and the size afterwards, so dropping the
+//! page does not stop one that was preempted in between. And a reply that changes the size makes its receiver zero the
+//! rest of the page, however much the file has grown by then.
 //!
 //! Invariant: the size passes a padded page only when that has been dropped, and each known reader has since been seen
 //! outside that step. It grows by a write or a notification, which zero nothing.
