@@ -24,7 +24,7 @@ type Page = Arc<Vec<u8>>;
 #[derive(Clone, Default)]
 pub struct FileContents {
     pub pages: BTreeMap<u64, Page>,
-    length: u64,
+    pub length: u64,
     mtime: i64,
     attribute: Vec<u8>,
     /// Pages that the device cannot read until they are written.

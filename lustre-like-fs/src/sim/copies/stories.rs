@@ -7,7 +7,7 @@ use super::programs::Habit;
 use crate::model::{ObjectId, StoreNumber};
 use crate::rpc::admin::{Call, Request};
 use crate::rpc::{ObjectCall, ObjectRequest};
-use crate::sim::disk::Inode;
+use crate::sim::disk::{Inode, PAGE};
 use crate::sim::faults::{await_health, health, within};
 use crate::sim::network::Delay;
 use prost::Message;
@@ -243,6 +243,32 @@ impl CopiesRun {
         stores.iter().for_each(|store| self.stop(NodeFault::PowerCut, *store));
         stores.iter().for_each(|store| self.world.boot(store.node()));
         assert_eq!(self.read(self.oracle.ino(Habit::Grows), 2).await.unwrap(), None);
+        self.world.network.0.lock().delays = None;
+        sleep(SETTLE).await;
+        self.assert_cut_copies_fail().await;
+    }
+
+    /// A file that has once lost unsynced data does not end early in silence when synced data is gone.
+    async fn assert_cut_copies_fail(&self) {
+        let ino = self.oracle.ino(Habit::Grows);
+        let stores = self.oracle.current(ino);
+        stores.iter().for_each(|store| self.stop(NodeFault::PowerCut, *store));
+        self.oracle.excuse(|expected| {
+            expected.has_rotted = true;
+            for [_, data] in stores.iter().filter_map(|store| self.files_of(ino, *store)) {
+                let Inode { cached, durable, .. } = &mut *data.lock();
+                for contents in [cached, durable] {
+                    contents.length = PAGE;
+                    contents.pages.split_off(&1);
+                }
+            }
+        });
+        stores.iter().for_each(|store| self.world.boot(store.node()));
+        for _ in 0..2 {
+            let read = self.read(ino, 1).await;
+            assert!(read.is_err(), "a synced block that is gone reads as {read:?}");
+            sleep(SETTLE).await;
+        }
     }
 
     async fn late_write(&self, other: StoreNumber) {
