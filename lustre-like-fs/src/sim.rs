@@ -543,6 +543,7 @@ mod seeds_that_have_found_faults {
         a_rotten_copy_becomes_the_primary_by_the_registration_of_another: 52_005_444,
         the_primary_dies_between_a_repair_and_its_sync: 52_025_660,
         the_only_copy_returns_without_its_checksum_file: 60_008_685,
+        a_repaired_block_rots_during_its_sync: 61_017_227,
     }
 
     seeds! {

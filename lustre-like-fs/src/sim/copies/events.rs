@@ -222,6 +222,7 @@ impl CopiesRun {
         let blocks = Vec::from_iter(data.lock().durable.pages.range(stable).map(|(index, _)| *index));
         let block = (header.intent.is_empty() && !blocks.is_empty()).then(|| self.pick(&blocks))?;
         tracing::info!(?habit, block, "rot on store {store}");
+        let cached = data.lock().cached.pages.get(&block).and_then(|page| BlockId::of(page));
         self.oracle.excuse(|expected| {
             expected.has_rotted = true;
             let Inode { cached, durable, .. } = &mut *data.lock();
@@ -229,6 +230,7 @@ impl CopiesRun {
                 Arc::make_mut(page)[7] += 1;
             }
         });
+        cached.inspect(|id| self.oracle.strike(*id));
         Some(())
     }
 

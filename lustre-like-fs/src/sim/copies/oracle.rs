@@ -182,6 +182,12 @@ impl Oracle {
         expected.held = held;
     }
 
+    /// Records that rot has destroyed a copy of the block, which may have been a repair on its way to the disk.
+    pub fn strike(&self, id: BlockId) {
+        let now = self.now();
+        self.expected.lock().struck.insert(id, now);
+    }
+
     /// Makes a change for which the filesystem is not to blame: a fault, or what a user has asked for.
     pub fn excuse(&self, change: impl FnOnce(&mut Expectations)) {
         self.judge();
