@@ -544,6 +544,7 @@ mod seeds_that_have_found_faults {
         the_primary_dies_between_a_repair_and_its_sync: 52_025_660,
         the_only_copy_returns_without_its_checksum_file: 60_008_685,
         a_repaired_block_rots_during_its_sync: 61_017_227,
+        a_move_fails_after_the_repairs_have_looked_at_its_file: 70_002_247,
     }
 
     seeds! {

@@ -184,12 +184,16 @@ impl Rebuilder {
         if self.leader.namespace(|namespace| Ok(namespace.has_damage(object)))? {
             return Err(Errno::UCLEAN.into());
         }
-        // The repairs clean up whatever a failed move leaves.
-        self.leader.due.repairs.add(object.ino);
         let admission =
             if is_throttled { Some(self.admit(Delivery::AtOnce, &copies, to, 0).await?) } else { None };
-        let mut comparison = Some(self.copy(object, to, admission, true).await?);
-        self.unlist(object, from, &mut comparison).await?;
-        self.remove_garbage(Delivery::AtOnce, object, &mut comparison).await.map(drop)
+        let moving = async {
+            let mut comparison = Some(self.copy(object, to, admission, true).await?);
+            self.unlist(object, from, &mut comparison).await?;
+            self.remove_garbage(Delivery::AtOnce, object, &mut comparison).await.map(drop)
+        };
+        let moved = moving.await;
+        // The repairs clean up whatever a failed move leaves. Before the move they would find nothing to do.
+        self.leader.due.repairs.add(object.ino);
+        moved
     }
 }
