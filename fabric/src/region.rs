@@ -11,6 +11,7 @@
 
 mod attachment;
 mod cache;
+mod huge_pages;
 mod key;
 mod memory;
 mod table;
@@ -18,6 +19,8 @@ mod table;
 pub use attachment::{ATTACHMENTS_MAX, DeviceRegistration, RegistrationId};
 pub use cache::RegistrationCache;
 pub use key::{KEY_BYTES, KEY_DEVICES_MAX, KeyError, RailMemoryKey, RemoteKey, Rights};
+#[doc(hidden)]
+pub use memory::Contents;
 pub use memory::{Memory, Span};
 pub use table::{GRANTS_MAX, GrantError, REGIONS_MAX, RegionId, Regions};
 

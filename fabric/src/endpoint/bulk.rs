@@ -4,7 +4,7 @@ use super::Endpoint;
 use super::shared::EndpointState;
 use crate::engine::Transfer;
 use crate::region::{Memory, RegionId, RemoteKey, Rights, Span};
-use crate::{CallTarget, Error, Peer};
+use crate::{CallTarget, Error, Peer, Provider, Security};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,6 +102,12 @@ impl Endpoint {
         let (shared, length) = (self.shared().clone(), memory.length());
         let id = shared.with(|engine, _| engine.register_memory(memory.clone(), length));
         Ok(Region { id: id.map_err(|error| Error::NoMemory(Arc::new(error)))?, shared, memory, length })
+    }
+
+    /// The best transport that is connected to a peer, and whether this end has it encrypted.
+    #[doc(hidden)]
+    pub fn path_to(&self, peer: Peer) -> Option<(Provider, Security)> {
+        self.shared().with(|engine, _| engine.path_to(peer))
     }
 
     /// Gathers local spans and writes them contiguously into a remote region. On success all bytes have been placed.

@@ -3,8 +3,9 @@
 use super::Engine;
 use super::submit::verdict_to_result;
 use crate::frame::RegionAccessHeader;
-use crate::region::{Memory, RegionId, RemoteKey, Rights, Span};
-use crate::{CallTarget, Error, Message, Peer, Security};
+use crate::region::{Contents, Memory, RegionId, RemoteKey, Rights, Span};
+use crate::session::Lane;
+use crate::{CallTarget, Error, Message, Peer, Provider, Security};
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -50,8 +51,7 @@ impl Engine {
     pub fn grant(&mut self, id: RegionId, peer: Peer, rights: Rights) -> io::Result<RemoteKey> {
         let token = self.random();
         let mut key = self.regions.lock().grant(id, peer, rights, token).map_err(io::Error::other)?;
-        // A device would serve the region's plaintext to whoever has the key, so an encrypting end exposes nothing.
-        if let Some(memory) = self.memory_of(id).filter(|_| self.security == Security::Authenticated) {
+        if let Some(memory) = self.memory_of(id).filter(|memory| self.may_use_devices(memory)) {
             self.devices.expose(&mut key, &memory);
         }
         Ok(key.turned(peer))
@@ -59,8 +59,20 @@ impl Engine {
 
     /// See [`Region::register_ahead`](crate::Region::register_ahead).
     pub fn register_ahead(&self, memory: &Arc<Memory>, length: usize, remote: Option<Rights>) -> bool {
-        // As in `grant`, an encrypting end gives no device access to a region.
-        self.security == Security::Authenticated && self.devices.register(memory, length, remote)
+        self.may_use_devices(memory) && self.devices.register(memory, length, remote)
+    }
+
+    /// A device puts the memory on the wire as it is, and serves it to any host that has its key.
+    pub(super) fn may_use_devices(&self, memory: &Memory) -> bool {
+        self.security == Security::Authenticated || memory.contents() == Contents::Ciphertext
+    }
+
+    /// See [`Endpoint::path_to`](crate::Endpoint::path_to).
+    pub fn path_to(&self, peer: Peer) -> Option<(Provider, Security)> {
+        let remote = &self.outbound[*self.by_peer.get(&peer)?];
+        let (_, provider) =
+            [Lane::Bulk, Lane::Urgent].into_iter().filter_map(|lane| remote.best_up(lane)).min()?;
+        Some((provider, if provider == Provider::Shm { Security::Authenticated } else { self.security }))
     }
 
     /// Increments a region's epoch, which invalidates all earlier keys, including device keys.

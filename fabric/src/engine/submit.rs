@@ -110,7 +110,10 @@ impl Engine {
     /// It was rejected before anything was sent.
     pub fn transfer_remote(&mut self, at: usize, transfer: Transfer, now: Time) -> Result<CallId, Error> {
         let Transfer { write, key, offset, pieces, notify, timeout } = transfer;
-        let key = key.turned(self.identity.local);
+        let mut key = key.turned(self.identity.local);
+        if !pieces.iter().all(|piece| self.may_use_devices(piece.memory().0)) {
+            key.devices = Default::default();
+        }
         self.ensure_connected(at, Lane::Bulk, now)?;
         let info = CallInfo {
             remote: at,

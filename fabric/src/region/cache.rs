@@ -55,7 +55,7 @@ impl RegistrationCache {
         let length = memory.length();
         let class = class(length).filter(|class| CLASS_BYTES_MIN << class == length);
         let Some(class) = class.filter(|_| length <= self.bytes_max) else { return };
-        if !memory.conceal() || memory.file_offset().is_some() {
+        if !memory.conceal() || memory.file_offset().is_some() || memory.is_pooled() {
             return;
         }
         self.insertions += 1;

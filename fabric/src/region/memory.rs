@@ -15,10 +15,27 @@ use std::sync::Arc;
 pub struct Memory {
     start: NonNull<u8>,
     length: usize,
-    file: OwnedFd,
+    backing: Backing,
+    /// Set for the memory of a pool.
+    pooled: Option<Contents>,
     /// Where the mapping starts in a file that the caller supplied; `None` in a file of its own.
     file_offset: Option<u64>,
     attachments: AttachedRegistrations,
+}
+
+enum Backing {
+    /// The memory has its own mapping of this file.
+    File(OwnedFd),
+    PartOf(Arc<Memory>),
+}
+
+/// What a memory holds, for all of its life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contents {
+    /// An encrypted link encrypts it, and an encrypting endpoint lets no device access it.
+    Plaintext,
+    /// Only sealed payloads: see [`crate::payload`]. No link protects it.
+    Ciphertext,
 }
 
 // SAFETY: the mapping belongs to this value alone and is only accessed by raw copies, which assume no exclusive access;
@@ -39,11 +56,46 @@ impl Memory {
     /// # Errors
     /// The memory file cannot be created or mapped.
     pub fn new(length: usize) -> io::Result<Arc<Memory>> {
+        Memory::in_new_file(length, None)
+    }
+
+    /// As [`Memory::new`], in huge pages if there are any. A socket is lent these pages instead of a copy, so a transfer
+    /// that has failed may still deliver what they hold later.
+    ///
+    /// # Errors
+    /// As [`Memory::new`].
+    #[doc(hidden)]
+    pub fn for_pool(length: usize, contents: Contents) -> io::Result<Arc<Memory>> {
+        Memory::in_new_file(length, Some(contents))
+    }
+
+    /// A part of this memory that has registrations of its own; `None` if it is out of bounds.
+    #[doc(hidden)]
+    pub fn part(self: &Arc<Memory>, offset: usize, length: usize) -> Option<Arc<Memory>> {
+        Some(Arc::new(Memory {
+            start: NonNull::new(Span::of(self, offset, length)?.address())?,
+            length,
+            backing: Backing::PartOf(self.clone()),
+            pooled: self.pooled,
+            file_offset: Some(self.file_offset.unwrap_or(0) + offset as u64),
+            attachments: AttachedRegistrations::default(),
+        }))
+    }
+
+    pub(crate) fn is_pooled(&self) -> bool {
+        self.pooled.is_some()
+    }
+
+    pub(crate) fn contents(&self) -> Contents {
+        self.pooled.unwrap_or(Contents::Plaintext)
+    }
+
+    fn in_new_file(length: usize, pooled: Option<Contents>) -> io::Result<Arc<Memory>> {
         let file = memfd_create("ssi-region", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
         ftruncate(&file, length as u64)?;
-        let memory = Memory::map(file, None, length)?;
+        let memory = Memory::map(file, None, length, pooled)?;
         // Another process that maps the file relies on its length, and must only read it.
-        fcntl_add_seals(&memory.file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::FUTURE_WRITE)?;
+        fcntl_add_seals(memory.file(), SealFlags::SHRINK | SealFlags::GROW | SealFlags::FUTURE_WRITE)?;
         Ok(memory)
     }
 
@@ -61,7 +113,7 @@ impl Memory {
                 "the memory file is too short or may shrink",
             ));
         }
-        Memory::map(file, Some(offset), length)
+        Memory::map(file, Some(offset), length, None)
     }
 
     /// Where the memory starts in the file given to [`Memory::in_file`].
@@ -69,17 +121,27 @@ impl Memory {
         self.file_offset
     }
 
-    fn map(file: OwnedFd, file_offset: Option<u64>, length: usize) -> io::Result<Arc<Memory>> {
+    fn map(
+        file: OwnedFd,
+        file_offset: Option<u64>,
+        length: usize,
+        pooled: Option<Contents>,
+    ) -> io::Result<Arc<Memory>> {
         let offset = file_offset.unwrap_or(0);
         let protection = ProtFlags::READ | ProtFlags::WRITE;
-        // SAFETY: a fresh shared mapping at an address that the kernel chooses; it is unmapped once, in drop.
-        let start =
-            unsafe { mmap(std::ptr::null_mut(), length, protection, MapFlags::SHARED, &file, offset) }?;
-        let start = NonNull::new(start.cast()).ok_or_else(|| io::Error::other("mmap gave the null page"))?;
+        let start = match pooled {
+            Some(_) => super::huge_pages::map(&file, length)?,
+            // SAFETY: a fresh shared mapping at an address that the kernel chooses; it is unmapped once, in drop.
+            None => unsafe {
+                mmap(std::ptr::null_mut(), length, protection, MapFlags::SHARED, &file, offset)?.cast()
+            },
+        };
+        let start = NonNull::new(start).ok_or_else(|| io::Error::other("mmap gave the null page"))?;
         Ok(Arc::new(Memory {
             start,
             length,
-            file,
+            backing: Backing::File(file),
+            pooled,
             file_offset,
             attachments: AttachedRegistrations::default(),
         }))
@@ -92,7 +154,10 @@ impl Memory {
 
     /// The memory file.
     pub fn file(&self) -> BorrowedFd<'_> {
-        self.file.as_fd()
+        match &self.backing {
+            Backing::File(file) => file.as_fd(),
+            Backing::PartOf(whole) => whole.file(),
+        }
     }
 
     /// The start address, for devices and system calls.
@@ -120,7 +185,11 @@ impl Memory {
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        if !self.attachments.end_all() {
+        let has_ended = self.attachments.end_all();
+        if let Backing::PartOf(whole) = &self.backing {
+            return std::mem::forget((!has_ended).then(|| whole.clone()));
+        }
+        if !has_ended {
             // A device may still write here: leak the mapping, so that its address is never reused.
             return;
         }
@@ -161,6 +230,10 @@ impl Span {
     /// The length in bytes.
     pub fn length(&self) -> usize {
         self.length
+    }
+
+    pub(crate) fn contents(&self) -> Contents {
+        self.memory.contents()
     }
 
     /// The underlying memory, and the span's offset in it.
