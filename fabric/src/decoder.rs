@@ -172,7 +172,8 @@ impl StreamDecoder {
     fn record(&mut self, tag: usize, seen: &mut Vec<DecodedElement>) -> Result<bool, WireError> {
         let Some(prefix) = self.buffer.first_chunk::<PREFIX_BYTES>() else { return Ok(false) };
         let record = RecordPrefix::decode(*prefix, tag)?;
-        let Some(bytes) = self.take(PREFIX_BYTES + record.length + tag) else { return Ok(false) };
+        let trailer = if RecordPrefix::is_bare(*prefix) { 0 } else { tag };
+        let Some(bytes) = self.take(PREFIX_BYTES + record.length + trailer) else { return Ok(false) };
         if tag > 0 {
             seen.push(DecodedElement::Sealed(record.length));
         } else if record.direct {

@@ -57,6 +57,7 @@ pub struct TcpLink {
     traffic: TrafficCounters,
     /// Bytes read beyond the handshake have not been processed yet.
     early: bool,
+    has_lent: bool,
     error: Option<LinkError>,
 }
 
@@ -89,6 +90,7 @@ impl TcpLink {
             inbox: ReceiveState::new(opener, &early, reactor.buffers()),
             traffic: TrafficCounters::default(),
             early: !early.is_empty(),
+            has_lent: false,
             error: None,
         })
     }
@@ -105,6 +107,10 @@ impl TcpLink {
             let bytes = gather.bytes();
             if bytes == 0 {
                 return Ok(());
+            }
+            // A small buffer keeps copies in the processor's cache. With lent pages it only costs wake-ups.
+            if gather.lends() && !std::mem::replace(&mut self.has_lent, true) {
+                sys::unlock_send_buffer(self.socket.as_fd());
             }
             match sys::send(self.socket.as_fd(), &gather) {
                 Ok(sent) => {

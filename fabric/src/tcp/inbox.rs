@@ -18,7 +18,7 @@ use super::sys::{self, ReadTarget};
 use crate::frame::{ACCESS_BYTES, FrameKind, HEADER_BYTES, Header, RegionAccessHeader, WireError};
 use crate::provider::{FrameSink, PayloadDestination};
 use crate::reactor::{BufferPool, RECEIVE_BYTES, SPARE_BYTES_MIN};
-use crate::region::{Memory, Span};
+use crate::region::{Contents, Memory, Span};
 use bytes::{Buf, Bytes, BytesMut};
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -148,6 +148,7 @@ impl ReceiveState {
         loop {
             if let Some(mut apart) = self.detached.take() {
                 apart.take_from(&mut self.buffer);
+                let tag = if RecordPrefix::is_bare(apart.prefix) { 0 } else { tag };
                 if apart.filled < apart.record.length || self.buffer.len() < tag {
                     self.detached = Some(apart);
                     return Ok(());
@@ -193,8 +194,13 @@ impl ReceiveState {
                 if record.length > piece.header.bulk as usize - piece.done {
                     return Err(WireError("more bytes than the piece has"));
                 }
+                let is_bare = RecordPrefix::is_bare(prefix);
                 match &piece.place {
-                    Some(span) if self.opener.is_none() => {
+                    // Nothing authenticates a bare record but the seal of its payload.
+                    Some(span) if is_bare && span.contents() == Contents::Plaintext => {
+                        return Err(WireError("unprotected data for a region of plaintext"));
+                    }
+                    Some(span) if is_bare || self.opener.is_none() => {
                         span.part(piece.done, record.length).map(BodyDestination::Span)
                     }
                     // Ciphertext must not be read into the region: another link may already have placed the same bytes there.
@@ -214,7 +220,7 @@ impl ReceiveState {
 
     /// Processes a record whose body was read outside the shared buffer; its authentication tag is in that buffer.
     fn finish(&mut self, mut apart: DetachedRecord, sink: &mut dyn FrameSink) -> Result<(), WireError> {
-        if let Some(opener) = &mut self.opener {
+        if let Some(opener) = self.opener.as_mut().filter(|_| !RecordPrefix::is_bare(apart.prefix)) {
             let tag = self.buffer.first_chunk().copied().unwrap_or_default();
             self.buffer.advance(TAG_BYTES);
             if let BodyDestination::Buffer(fresh) = &mut apart.destination {

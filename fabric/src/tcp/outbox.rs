@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Small frames are appended to one open record, which ends when it is full, when a large frame follows, or on a flush. With
-//! encryption everything is copied, and then encrypted in place.
+//! encryption everything but a sealed payload is copied, and then encrypted in place.
 //!
 //! Invariant: records lie in the send buffer in the order in which they were begun, and only the last one may still grow.
 
@@ -19,7 +19,7 @@ use super::sys::{self, IoVector};
 use crate::frame::{FrameKind, HEADER_BYTES};
 use crate::provider::{Frame, FrameBody};
 use crate::reactor::BufferPool;
-use crate::region::Span;
+use crate::region::{Contents, Span};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -190,8 +190,11 @@ impl SendState {
 
     /// Appends a one-sided payload in records of its own (flag DIRECT).
     fn direct(&mut self, span: Span) {
-        let Some(sealer) = &mut self.sealer else {
-            self.copy(&RecordPrefix { length: span.length(), direct: true }.encode(0));
+        let Some(sealer) = self.sealer.as_mut().filter(|_| span.contents() == Contents::Plaintext) else {
+            self.copy(&match self.sealer {
+                Some(_) => RecordPrefix::bare(span.length()),
+                None => RecordPrefix { length: span.length(), direct: true }.encode(0),
+            });
             self.queued += span.length();
             self.buffer.parts.push_back(SendPart::Piece(span));
             return;

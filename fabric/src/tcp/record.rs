@@ -6,6 +6,7 @@
 //!
 //!  plain   body = whole frames; or, with flag DIRECT, payload of the preceding one-sided frame
 //!  sealed  body = the same, encrypted, followed by a 16-byte tag; the four-byte prefix is authenticated too
+//!          or, with the flags DIRECT and BARE, a piece of a sealed payload as it is, without a tag
 //! ```
 //!
 //! Small frames share a record. A one-sided payload of [`DIRECT_BYTES_MIN`] or more follows its frame in direct records, so that
@@ -31,6 +32,7 @@ pub const RECORD_BYTES_MAX: usize = CHUNK_BYTES + HEADER_BYTES;
 
 const LENGTH_BITS: u32 = 24;
 const DIRECT: u32 = 1 << LENGTH_BITS;
+const BARE: u32 = 2 << LENGTH_BITS;
 
 /// A decoded record prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,12 +51,23 @@ impl RecordPrefix {
         (length | if self.direct { DIRECT } else { 0 }).to_le_bytes()
     }
 
+    /// The prefix of a bare record: a direct one that its link does not encrypt, because it is ciphertext already.
+    pub(crate) fn bare(length: usize) -> [u8; PREFIX_BYTES] {
+        (length as u32 | DIRECT | BARE).to_le_bytes()
+    }
+
+    pub(crate) fn is_bare(bytes: [u8; PREFIX_BYTES]) -> bool {
+        u32::from_le_bytes(bytes) & !(DIRECT - 1) == DIRECT | BARE
+    }
+
     /// Decodes a prefix.
     ///
     /// # Errors
     /// An unknown flag, or an invalid length.
     pub fn decode(bytes: [u8; PREFIX_BYTES], tag: usize) -> Result<RecordPrefix, WireError> {
         let word = u32::from_le_bytes(bytes);
+        let (word, tag) =
+            if tag > 0 && RecordPrefix::is_bare(bytes) { (word & !BARE, 0) } else { (word, tag) };
         if word >> LENGTH_BITS > 1 {
             return Err(WireError("invalid record flag"));
         }
@@ -99,7 +112,8 @@ mod tests {
         fn any_bytes_are_a_prefix_or_none(bytes in any::<[u8; 4]>(), tag in prop::sample::select(vec![0usize, 16])) {
             let bytes = [bytes[0], bytes[1], bytes[2] & 7, bytes[3] & 3];
             if let Ok(record) = RecordPrefix::decode(bytes, tag) {
-                prop_assert_eq!(record.encode(tag), bytes);
+                let bare = RecordPrefix::is_bare(bytes).then(|| RecordPrefix::bare(record.length));
+                prop_assert_eq!(bare.unwrap_or(record.encode(tag)), bytes);
             }
         }
     }

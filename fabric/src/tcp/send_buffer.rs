@@ -63,6 +63,9 @@ impl SendBuffer {
         let mut gather = IoVector::new();
         for stretch in self.slices().take(GATHER_MAX) {
             gather.add(stretch);
+            if gather.lends() {
+                break;
+            }
         }
         gather
     }

@@ -3,6 +3,7 @@
 
 use crate::region::Span;
 use bytes::BytesMut;
+use rustix::io::Errno;
 use std::io;
 use std::marker::PhantomData;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -10,6 +11,8 @@ use std::time::Duration;
 
 /// The most parts that one call sends.
 pub const GATHER_MAX: usize = 32;
+/// Copying fewer bytes costs less than a further system call.
+const LENT_BYTES_MIN: usize = 32 << 10;
 const NOTHING: libc::iovec = libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 };
 
 /// A contiguous piece of memory to send.
@@ -35,21 +38,35 @@ pub struct IoVector<'a> {
     parts: [libc::iovec; GATHER_MAX],
     count: usize,
     bytes: usize,
+    /// Follows the parts. The socket gets its pages, and no copy.
+    lent: Option<&'a Span>,
     memory: PhantomData<&'a [u8]>,
 }
 
 impl<'a> IoVector<'a> {
     pub fn new() -> IoVector<'a> {
-        IoVector { parts: [NOTHING; GATHER_MAX], count: 0, bytes: 0, memory: PhantomData }
+        IoVector { parts: [NOTHING; GATHER_MAX], count: 0, bytes: 0, lent: None, memory: PhantomData }
     }
 
     /// The total length.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.lent.map_or(0, Span::length)
+    }
+
+    /// Whether it ends with lent pages, so that nothing can be added.
+    pub fn lends(&self) -> bool {
+        self.lent.is_some()
     }
 
     /// Appends a slice; at most [`GATHER_MAX`] fit.
     pub fn add(&mut self, stretch: SendSlice<'a>) {
+        if let SendSlice::Span(span) = stretch
+            && span.length() >= LENT_BYTES_MIN
+            && span.memory().0.is_pooled()
+        {
+            self.lent = Some(span);
+            return;
+        }
         let part = stretch.iovec();
         self.parts[self.count] = part;
         self.count += 1;
@@ -62,19 +79,51 @@ impl<'a> IoVector<'a> {
 /// # Errors
 /// send(2); `WouldBlock` if it takes none.
 pub fn send(socket: BorrowedFd<'_>, gather: &IoVector<'_>) -> io::Result<usize> {
-    const FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
+    let Some(span) = gather.lent else { return send_copies(socket, gather, 0) };
+    let copied = if gather.count > 0 { send_copies(socket, gather, libc::MSG_MORE)? } else { 0 };
+    if copied < gather.bytes {
+        return Ok(copied);
+    }
+    let (memory, at) = span.memory();
+    let mut offset = memory.file_offset().unwrap_or(0) + at as u64;
+    let end = offset + span.length() as u64;
+    // A signal can cut the call short, and the caller takes a short result for a full socket.
+    while offset < end {
+        let left = (end - offset) as usize;
+        match rustix::fs::sendfile(socket, memory.file(), Some(&mut offset), left) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(Errno::AGAIN) => break,
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Ok(gather.bytes() - (end - offset) as usize)
+}
+
+/// Lets the kernel size the send buffer again. Before Linux 5.14 the size stays.
+pub fn unlock_send_buffer(socket: BorrowedFd<'_>) {
+    const SO_BUF_LOCK: i32 = 72;
+    let (none, length) = (0i32, size_of::<i32>() as libc::socklen_t);
+    // SAFETY: the kernel reads `length` bytes of `none`, which lives for the call.
+    unsafe {
+        libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, SO_BUF_LOCK, (&raw const none).cast(), length)
+    };
+}
+
+fn send_copies(socket: BorrowedFd<'_>, gather: &IoVector<'_>, flags: i32) -> io::Result<usize> {
+    let flags = flags | libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
     retried(|| {
         if gather.count == 1 {
             let part = gather.parts[0];
             // SAFETY: the part is memory that `gather` borrows; the kernel only reads it, before the call returns.
-            return unsafe { libc::send(socket.as_raw_fd(), part.iov_base, part.iov_len, FLAGS) };
+            return unsafe { libc::send(socket.as_raw_fd(), part.iov_base, part.iov_len, flags) };
         }
         // SAFETY: a zeroed msghdr is valid: it has no address, I/O vector or control data.
         let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
         message.msg_iov = gather.parts.as_ptr().cast_mut();
         message.msg_iovlen = gather.count;
         // SAFETY: the header names `count` parts of memory that `gather` borrows; the kernel only reads, before the call returns.
-        unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const message, FLAGS) }
+        unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const message, flags) }
     })
 }
 

@@ -142,3 +142,22 @@ proptest! {
         let _ = outcome(false, &bytes);
     }
 }
+
+#[test]
+fn a_bare_record_reaches_only_memory_for_ciphertext() {
+    use crate::region::{Contents, Memory, Span};
+    let span = |contents| Span::of(&Memory::for_pool(70_000, contents).unwrap(), 0, 70_000).unwrap();
+    let mut frame = piece(7, 0, 70_000, 0);
+    let crate::provider::FrameBody::Piece(_, source) = &mut frame.body else { unreachable!() };
+    *source = span(Contents::Ciphertext);
+    source.fill(&[9; 70_000]);
+    let bytes = wire(&[frame, request(1, b"next", b"")], true);
+    assert_eq!(records(&bytes)[1][4..], [9; 70_000]);
+    for (contents, frames, byte) in [(Contents::Ciphertext, 2, 9), (Contents::Plaintext, 0, 0)] {
+        let (mut end, mut socket) = TestEnd::alone(true, false);
+        end.sink.regions.insert(7, span(contents));
+        assert_eq!(give(&mut socket, &bytes), bytes.len());
+        assert_eq!(end.receive().is_ok(), frames > 0);
+        assert_eq!((end.sink.delivered.len(), end.sink.bytes(7)), (frames, vec![byte; 70_000]));
+    }
+}
