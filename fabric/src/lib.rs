@@ -45,6 +45,8 @@ mod error;
 #[doc(hidden)]
 pub mod frame;
 mod key;
+#[doc(hidden)]
+pub mod payload;
 mod peer;
 #[doc(hidden)]
 pub mod provider;
