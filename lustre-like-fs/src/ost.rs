@@ -13,6 +13,7 @@ mod activity;
 mod allocation;
 pub mod append;
 mod copies;
+mod direct;
 pub(crate) mod disk;
 mod disks;
 mod extents;

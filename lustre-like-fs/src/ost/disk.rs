@@ -1,6 +1,7 @@
 //! File I/O that does not make a thread of the runtime wait for a disk, monitored by a [`Watchdog`].
 
 use super::ObjectError;
+use super::direct;
 use super::ring::Ring;
 use super::volume::SharedFile;
 use super::watchdog::{SyscallKind, Watchdog};
@@ -8,6 +9,7 @@ use crate::model::{BLOCK, Error};
 use crate::peers::Buffer;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rustix::fs::OFlags;
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use std::io::IoSliceMut;
 use std::path::Path;
@@ -175,6 +177,37 @@ impl DiskIo {
             Ok((buffer, cached + read))
         };
         self.run(read_rest).await
+    }
+
+    /// As [`DiskIo::read`], past the page cache if that works. The offset and the buffer are aligned to blocks.
+    pub async fn read_directly(
+        &self,
+        file: &SharedFile,
+        offset: u64,
+        mut buffer: Buffer,
+        length: usize,
+    ) -> Result<(Buffer, usize), ObjectError> {
+        if let Some(direct) = direct::reopen(&**file, OFlags::RDONLY) {
+            let rounded = length.next_multiple_of(BLOCK as usize);
+            let read;
+            (buffer, read) = match &self.engine {
+                IoBackend::Ring(ring) => {
+                    ring.read(&direct, offset, buffer, rounded, self.watchdog.begin(SyscallKind::Transfer))
+                        .await
+                }
+                _ => {
+                    let read = move || {
+                        let read = direct.read_fully(offset, &mut buffer[..rounded]);
+                        Ok((buffer, read))
+                    };
+                    self.run(read).await?
+                }
+            };
+            if read.is_ok_and(|read| read >= length) {
+                return Ok((buffer, length));
+            }
+        }
+        self.read(file, offset, buffer, length).await
     }
 
     pub async fn write(&self, file: &SharedFile, offset: u64, bytes: Bytes) -> Result<(), ObjectError> {

@@ -14,6 +14,8 @@ const CHUNK: u64 = 2 << 20;
 const WRITE_WINDOW: u64 = 16 * CHUNK;
 /// With more separate extents the access is random.
 const EXTENTS_MAX: usize = 512;
+/// A smaller transfer would keep the disk waiting.
+const DIRECT_BYTES_MIN: u64 = 512 << 10;
 const STREAMS_MAX: usize = 2_048;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -58,6 +60,18 @@ impl StreamTable {
     /// Without `drop_behind`, no pages are freed.
     pub fn new(drop_behind: bool) -> StreamTable {
         StreamTable { streams: HashMap::new(), drop_behind }
+    }
+
+    /// Whether a transfer is a large piece of a first pass, of an object that has not been left to the kernel.
+    pub fn may_bypass(&self, object: ObjectId, direction: Direction, range: &Range<u64>) -> bool {
+        let stream = |direction| self.streams.get(&(object, direction));
+        self.drop_behind
+            && range.end.saturating_sub(range.start.max(CHUNK)) >= DIRECT_BYTES_MIN
+            && stream(direction).is_none_or(|stream| !stream.extents.overlaps(range))
+            && [Direction::Read, Direction::Write]
+                .into_iter()
+                .filter_map(stream)
+                .all(|stream| !stream.is_abandoned)
     }
 
     /// Records a transfer that has succeeded.
@@ -125,6 +139,20 @@ mod tests {
             table.forget(OBJECT);
         }
         assert_eq!(freed(&mut StreamTable::new(false), Read), []);
+    }
+
+    #[test]
+    fn small_repeated_and_shared_transfers_stay_cached() {
+        let (mut table, second, third) = (StreamTable::new(true), CHUNK..2 * CHUNK, 2 * CHUNK..3 * CHUNK);
+        let bypass = |table: &StreamTable| {
+            [&(0..CHUNK), &(9 * CHUNK..9 * CHUNK + 4_096), &second, &third]
+                .map(|range| table.may_bypass(OBJECT, Read, range))
+        };
+        assert_eq!(bypass(&table), [false, false, true, true]);
+        table.record(OBJECT, Read, second.clone());
+        assert_eq!(bypass(&table), [false, false, false, true]);
+        table.record(OBJECT, Read, second.clone());
+        assert_eq!([bypass(&table), bypass(&StreamTable::new(false))], [[false; 4]; 2]);
     }
 
     proptest! {
