@@ -33,7 +33,7 @@ pub(crate) use write::WritePlan;
 use crate::cache::{Cache, IoGuard, LockDemand};
 use crate::host::{FileMutex, now_ns, steady_now};
 use crate::model::{Error, Handle, Layout, OperationId, StoreNumber};
-use crate::peers::{Options, Peers, Pool, Transport, must_retry};
+use crate::peers::{Options, Peers, Pools, Transport, must_retry};
 use crate::rpc::{
     CACHING_HANDLE, IoAccessMode, MetaReply, MetaRequest, MetadataCall, MetadataResponse, NamespaceOp,
     idempotent,
@@ -84,7 +84,7 @@ pub struct Client {
     /// Spares the changes of this node to copy the same old data twice.
     keeping: Arc<FileMutex>,
     stuck: Arc<room::StuckFiles>,
-    read_buffers: Arc<Pool>,
+    buffers: Pools,
     /// See [`Client::in_groups`].
     groups: Option<Arc<[u32]>>,
 }
@@ -110,7 +110,7 @@ impl Client {
 
     pub(crate) fn over(peers: Peers, options: &Options) -> Client {
         Client {
-            read_buffers: Arc::new(Pool::new(peers.transport.fabric().cloned(), options.buffers_per_pool())),
+            buffers: Pools::new(peers.transport.fabric(), options.buffers_per_pool()),
             peers: Arc::new(peers),
             options: Arc::new(options.clone()),
             cache: Arc::default(),

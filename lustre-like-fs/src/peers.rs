@@ -1,11 +1,17 @@
 //! Sends RPCs and retries them. A server that is restarting is waited for until the I/O timeout; one whose node is DOWN is
 //! not. Metadata requests follow the leader. A node without its lease sends nothing and waits without limit.
 
+mod access;
 mod buffers;
 mod leader;
 mod options;
+mod payload;
+mod pool;
 #[allow(missing_docs, reason = "only hidden aliases export it")]
 mod suspects;
+#[cfg(test)]
+mod tests;
+mod transfers;
 mod transport;
 mod waits;
 
@@ -34,9 +40,12 @@ use waits::SlowWaitTracker;
 
 #[doc(hidden)]
 pub use crate::compat::peers::*;
-pub(crate) use buffers::{Buffer, ONE_SIDED_BYTES_MIN, Pool, RemoteAccessGuard, WritePayload};
+pub(crate) use access::{ONE_SIDED_BYTES_MIN, RemoteAccessGuard};
+pub(crate) use buffers::Buffer;
 pub(crate) use options::CACHE_BYTES_DEFAULT;
 pub use options::Options;
+pub(crate) use payload::{WritePayload, aligned_range};
+pub(crate) use pool::Pools;
 pub(crate) use transport::Transport;
 
 /// The least timeout of a request that waits for a disk to write back its cache, or for a scan.
@@ -52,6 +61,7 @@ pub struct Peers {
     pub transport: Transport,
     pub waits: Arc<SlowWaitTracker>,
     pub suspects: Arc<SuspectedServers>,
+    pub(crate) ciphers: Arc<transfers::Ciphers>,
     pub lease: Option<Lease>,
     /// The disk of the object server that sends through this value.
     pub disk: DiskNumber,
@@ -111,6 +121,7 @@ impl Peers {
             transport,
             waits: options.waits.clone(),
             suspects: Arc::default(),
+            ciphers: Arc::new(transfers::Ciphers::new(options.cipher)),
             view,
             sender,
             timeout: options.io_timeout,

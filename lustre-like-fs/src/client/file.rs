@@ -4,7 +4,7 @@ use super::Client;
 use crate::model::layout::ObjectExtent;
 use crate::model::{Attr, BLOCK, Error, Extent, Inode, Layout, ObjectId, ObjectMap, ObjectRef, StoreNumber};
 use crate::namespace::{MemoryStore, MetadataTransaction};
-use crate::peers::{BACKOFF, RemoteAccessGuard};
+use crate::peers::{BACKOFF, RemoteAccessGuard, WritePayload};
 use crate::rpc::{
     self, MISDIRECTED, MetadataCall, MetadataResponse, ObjectCall, ObjectRequest, ObjectResponse, Placement,
     PlacementRequest, Scrub,
@@ -108,13 +108,13 @@ impl FileCache {
 }
 
 /// A request about one object.
+#[derive(Clone, Default)]
 pub(super) struct ObjectIo<'a> {
     pub request: ObjectRequest,
     /// The data of a write.
-    pub bulk: Bytes,
-    /// The part of the exposed buffer that a remote server may use for the data.
-    pub buffer: Option<Range<usize>>,
-    pub exposure: &'a RemoteAccessGuard<'a>,
+    pub payload: WritePayload,
+    /// The part of an exposed buffer that may receive the data of a read.
+    pub target: Option<(&'a RemoteAccessGuard<'a>, Range<usize>)>,
     /// Start this many copies further down the list. The earlier ones are tried last.
     pub skip: usize,
 }
@@ -178,7 +178,7 @@ impl Client {
             cache.commit_writers(file.attr.ino).await?;
         }
         let (object, overwritten, mut is_refused) =
-            (io.request.object, io.request.overwritten(io.bulk.len() as u64), false);
+            (io.request.object, io.request.overwritten(io.payload.len() as u64), false);
         let mut repeats = 0;
         loop {
             if let Some(range) =
@@ -314,17 +314,10 @@ impl Client {
         io: &ObjectIo<'_>,
         is_retry: bool,
     ) -> Result<(ObjectResponse, Bytes), Error> {
-        let mut is_resent = is_retry || io.request.is_resent;
-        let range = io.buffer.clone().filter(|_| store.node() != self.peers.local());
-        let mut buffer = range.and_then(|range| io.exposure.grant(store.node(), range));
-        loop {
-            let bulk = if buffer.is_some() { Bytes::new() } else { io.bulk.clone() };
-            let request = ObjectRequest { buffer: buffer.take(), is_resent, ..io.request.clone() };
-            let (response, bulk) = self.peers.object(store, request, bulk, io.exposure).await?;
-            if !response.transfer_failed || io.bulk.is_empty() {
-                return Ok((response, bulk));
-            }
-            is_resent |= !response.is_unplaced;
+        let request = ObjectRequest { is_resent: is_retry || io.request.is_resent, ..io.request.clone() };
+        match io.target.clone() {
+            Some(target) => self.peers.read_payload(store, request, target, &self.buffers).await,
+            None => self.peers.send_payload(store, request, io.payload.clone(), &self.buffers).await,
         }
     }
 
@@ -384,12 +377,12 @@ impl Client {
         file: &File,
         call: impl Fn(ObjectRef) -> Option<ObjectCall>,
     ) -> Result<Vec<(u32, ObjectResponse)>, Error> {
-        let (mut calls, nothing) = (Vec::new(), &RemoteAccessGuard::default());
+        let mut calls = Vec::new();
         for record in &file.map.objects {
             let object = record.reference(file.attr.ino);
             calls.extend(call(object).map(|call| async move {
                 let request = ObjectRequest::new(object, call);
-                let io = ObjectIo { request, bulk: Bytes::new(), buffer: None, exposure: nothing, skip: 0 };
+                let io = ObjectIo { request, ..ObjectIo::default() };
                 let (_, response, _) = self.call_object(file, io).await?;
                 Ok((object.stripe, response))
             }));

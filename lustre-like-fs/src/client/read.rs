@@ -11,13 +11,9 @@ use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::timeout;
 
 /// How often a read is repeated while the file changes under it.
 const ROUNDS_MAX: usize = 16;
-/// Reads that wait for a store may hold all buffers. After this long the data comes in the reply instead.
-const BUFFER_WAIT: Duration = Duration::from_secs(1);
 /// All holes are read from these zeros, which stay in the processor's cache.
 static HOLE: [u8; 64 << 10] = [0; 64 << 10];
 
@@ -138,7 +134,7 @@ impl Client {
             let mut buffer = if length < ONE_SIDED_BYTES_MIN as u64 {
                 Buffer::heap(0)
             } else {
-                timeout(BUFFER_WAIT, self.read_buffers.take()).await.unwrap_or_else(|_| Buffer::heap(0))
+                Buffer::or_heap(self.buffers.plain.take_unless_stalled(length as usize).await, 0)
             };
             let (exposure, mut reads) = (buffer.expose(), Vec::new());
             for (piece, skip) in pieces.iter().zip(&mismatches) {
@@ -189,8 +185,8 @@ impl Client {
         skip: usize,
     ) -> Result<(StoreNumber, ObjectResponse, Bytes), Error> {
         let Some(request) = read_request(file, piece) else { return Ok(Default::default()) };
-        let buffer = Some(at..at + piece.length as usize);
-        self.call_to_read(file, ObjectIo { request, bulk: Bytes::new(), buffer, exposure, skip }).await
+        let target = Some((exposure, at..at + piece.length as usize));
+        self.call_to_read(file, ObjectIo { request, target, skip, ..ObjectIo::default() }).await
     }
 
     /// lseek(2) with SEEK_HOLE, or else SEEK_DATA.

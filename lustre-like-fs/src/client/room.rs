@@ -100,7 +100,7 @@ impl Client {
             Some(ObjectCall::Allocate(allocate)) => allocate.extent.length,
             // The server that orders an append has tried this already.
             Some(ObjectCall::Append(_)) => return false,
-            _ => io.bulk.len() as u64,
+            _ => io.payload.len() as u64,
         };
         match self.call_trash(TrashCall::GiveWayTo(Shortage { object: io.request.object, bytes })).await {
             Err(Error::Errno(Errno::NOSYS)) => self.call_trash(TrashCall::GiveWay(bytes)).await.is_ok(),

@@ -18,7 +18,7 @@ impl Client {
         };
         if let Some(before) = held() {
             let request = ObjectRequest { voucher: Some(before.1), ..io.request.clone() };
-            let vouched = ObjectIo { request, bulk: io.bulk.clone(), buffer: io.buffer.clone(), ..io };
+            let vouched = ObjectIo { request, ..io.clone() };
             let reply = self.call_object(file, vouched).await?;
             // A read-ahead does not keep the lock.
             if held() == Some(before) {

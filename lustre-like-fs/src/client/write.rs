@@ -5,11 +5,11 @@
 use super::file::{File, ObjectIo};
 use super::{CallerContext, Client};
 use crate::model::layout::ObjectExtent;
-use crate::model::{Error, Extent, FILE_BYTES_MAX, ObjectRef, checksum};
-use crate::peers::{RemoteAccessGuard, WritePayload};
+use crate::model::{Error, Extent, FILE_BYTES_MAX, ObjectRef};
+use crate::peers::WritePayload;
 use crate::rpc::{
     Allocate, AllocateMode, Callback, ClientId, InlineIo, MetadataCall, NamespaceOp, ObjectCall,
-    ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX,
+    ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX, WRITE_BYTES_MAX,
 };
 use base::NodeId;
 use base::limits::shrinkable;
@@ -72,13 +72,14 @@ impl Client {
         request: ObjectRequest,
         at_once: usize,
     ) -> Result<u64, Error> {
-        let end = end_of(offset, payload.bytes.len() as u64)?;
+        let end = end_of(offset, payload.len() as u64)?;
         let mut file = self.file(ino).await?;
         let mut written = 0;
         if file.map.inline.growable || offset < file.map.inline.length {
-            written = Box::pin(self.write_head(&mut file, offset..end, &payload.bytes, request.time)).await?;
+            written = Box::pin(self.write_head(&mut file, offset..end, payload, request.time)).await?;
         }
-        let plan = self.plan_write(file, offset + written..end).await?;
+        let piece_bytes = if payload.is_contiguous() { TRANSFER_BYTES_MAX } else { WRITE_BYTES_MAX };
+        let plan = self.plan_write(file, offset + written..end, piece_bytes).await?;
         self.write_planned(&plan, payload, request, at_once).await
     }
 
@@ -87,10 +88,11 @@ impl Client {
         &self,
         mut file: Arc<File>,
         range: Range<u64>,
+        piece_bytes: usize,
     ) -> Result<WritePlan, Error> {
         let (end, mut pieces) = (end_of(0, range.end)?, Vec::<ObjectExtent>::new());
-        for start in range.clone().step_by(TRANSFER_BYTES_MAX) {
-            pieces.extend(file.layout.pieces(start, (end - start).min(TRANSFER_BYTES_MAX as u64)));
+        for start in range.clone().step_by(piece_bytes) {
+            pieces.extend(file.layout.pieces(start, (end - start).min(piece_bytes as u64)));
         }
         for piece in &pieces {
             self.assign(&mut file, piece.stripe).await?;
@@ -107,9 +109,8 @@ impl Client {
         request: ObjectRequest,
         at_once: usize,
     ) -> Result<u64, Error> {
-        let offset = range.end - payload.bytes.len() as u64;
+        let offset = range.end - payload.len() as u64;
         let mut written = range.start - offset;
-        let exposure = payload.expose();
         // A buffered write cannot turn out short any more, so its program gets the cause.
         let is_answered = request.grant.is_some_and(|grant| grant.is_buffered);
         for pieces in pieces.chunks(at_once) {
@@ -121,9 +122,7 @@ impl Client {
                     file,
                     piece.stripe,
                     ObjectRequest { call: Some(call), ..request.clone() },
-                    payload,
-                    start..start + piece.length as usize,
-                    &exposure,
+                    payload.slice(start..start + piece.length as usize),
                 ));
             }
             for result in join_all(writes).await {
@@ -139,13 +138,13 @@ impl Client {
         Ok(written)
     }
 
-    /// Writes the part of `bytes` that is inline data, and returns its length. If the rest needs an object, that is assigned
+    /// Writes the part of `payload` that is inline data, and returns its length. If the rest needs an object, that is assigned
     /// first, which fixes the length of the inline data.
     async fn write_head(
         &self,
         file: &mut Arc<File>,
         range: Range<u64>,
-        bytes: &[u8],
+        payload: &WritePayload,
         time: i64,
     ) -> Result<u64, Error> {
         if file.map.inline.growable && !file.map.inline.fits(range.end) {
@@ -153,7 +152,7 @@ impl Client {
             self.assign(file, stripe).await?;
         }
         let end = if file.map.inline.growable { range.end } else { range.end.min(file.map.inline.length) };
-        let data = bytes[..end.saturating_sub(range.start) as usize].to_vec();
+        let data = payload.slice(0..end.saturating_sub(range.start) as usize).bytes().to_vec();
         if data.is_empty() {
             return Ok(0);
         }
@@ -216,7 +215,7 @@ impl Client {
         payload: &WritePayload,
     ) -> Result<u64, Error> {
         let mut file = self.file(ino).await?;
-        if payload.bytes.is_empty() {
+        if payload.is_empty() {
             return Ok(0);
         }
         self.assign(&mut file, 0).await?;
@@ -224,7 +223,7 @@ impl Client {
         let mut request =
             ObjectRequest::new(file.object(0).ok_or(Errno::IO)?, ObjectCall::Append(caller.operation));
         (request.is_resent, request.may_move) = (is_resent, self.may_move(&request));
-        self.send(&file, 0, request, payload, 0..payload.bytes.len(), &payload.expose()).await
+        self.send(&file, 0, request, payload.clone()).await
     }
 
     /// Where an earlier [`Client::append_open`] of this caller was placed.
@@ -242,23 +241,17 @@ impl Client {
             .and_then(|(_, response)| response.offset))
     }
 
-    /// One write or append of `range` of the payload.
+    /// One write or append.
     async fn send(
         &self,
         file: &File,
         stripe: u32,
         mut request: ObjectRequest,
-        payload: &WritePayload,
-        range: Range<usize>,
-        exposure: &RemoteAccessGuard<'_>,
+        payload: WritePayload,
     ) -> Result<u64, Error> {
-        let bulk = payload.bytes.slice(range.clone());
-        request.checksums = checksum::of_range(
-            if let Some(ObjectCall::Write(offset)) = request.call { offset } else { 0 },
-            &bulk,
-        );
+        request.checksums = payload.checksums(request.payload_offset());
         request.object = file.object(stripe).ok_or(Errno::IO)?;
-        let io = ObjectIo { request, bulk, buffer: Some(range), exposure, skip: 0 };
+        let io = ObjectIo { request, payload, ..ObjectIo::default() };
         Ok(self.call_noting_room(file, io).await?.length)
     }
 
@@ -345,7 +338,8 @@ impl Client {
         }
         if mode == AllocateMode::PunchHole && offset < file.map.inline.length {
             let zeros = vec![0; (end.min(file.map.inline.length) - offset) as usize];
-            self.write_head(&mut file, offset..offset + zeros.len() as u64, &zeros, 0).await?;
+            self.write_head(&mut file, offset..offset + zeros.len() as u64, &Bytes::from(zeros).into(), 0)
+                .await?;
         }
         for stripe in 0..file.layout.count() {
             if mode != AllocateMode::PunchHole && !file.layout.object_range(stripe, offset..end).is_empty() {

@@ -30,6 +30,38 @@ pub fn of_range(offset: u64, bytes: &[u8]) -> Vec<u32> {
     checksums
 }
 
+/// [`of_range`] for bytes that come in parts.
+pub(crate) struct RangeChecksums {
+    /// Where `rest` begins in its block.
+    offset: u64,
+    /// Bytes that do not reach the end of their block.
+    rest: Vec<u8>,
+    checksums: Vec<u32>,
+}
+
+impl RangeChecksums {
+    pub fn at(offset: u64) -> RangeChecksums {
+        RangeChecksums { offset: offset % BLOCK, rest: Vec::new(), checksums: Vec::new() }
+    }
+
+    pub fn add(&mut self, bytes: &[u8]) {
+        let missing = ((self.offset + self.rest.len() as u64).wrapping_neg() % BLOCK) as usize;
+        let Some((head, bytes)) = bytes.split_at_checked(missing) else {
+            return self.rest.extend_from_slice(bytes);
+        };
+        self.rest.extend_from_slice(head);
+        let (blocks, tail) = bytes.split_at(bytes.len() - bytes.len() % ZEROS.len());
+        self.checksums.extend(self.rest.chunks(ZEROS.len()).map(of_block));
+        self.checksums.append(&mut of_range(0, blocks));
+        (self.offset, self.rest) = (0, tail.to_vec());
+    }
+
+    pub fn finish(mut self) -> Vec<u32> {
+        self.checksums.extend(self.rest.chunks(ZEROS.len()).map(of_block));
+        self.checksums
+    }
+}
+
 /// The library keeps the CRC unit busy by splitting a block, and joining the parts costs as much again. Separate blocks
 /// need no joining. Starting from 0 without a final inversion is the same as subtracting [`CRC_OF_ZEROS`].
 fn of_four_blocks(blocks: &[u8; 4 * BLOCK as usize]) -> [u32; 4] {

@@ -161,7 +161,7 @@ impl AppendSequencer {
     ) -> Result<ObjectResponse, ObjectError> {
         let object = request.object;
         let _turn = self.files.lock(object.ino).await;
-        let length = payload.bytes.len() as u64;
+        let length = payload.len() as u64;
         let (mut history, plan) = match self.find_place(copies, request, operation, length).await {
             Err(ObjectError::System(MISDIRECTED)) => {
                 let (errno, is_unplaced) = (MISDIRECTED.raw_os_error().unsigned_abs(), !request.is_resent);
@@ -252,7 +252,11 @@ impl AppendSequencer {
             );
         }
         let offset = recorded.unwrap_or(size.max(history.end()));
-        let plan = self.client.plan_write(file.into(), offset..offset.saturating_add(length));
+        let plan = self.client.plan_write(
+            file.into(),
+            offset..offset.saturating_add(length),
+            crate::rpc::TRANSFER_BYTES_MAX,
+        );
         Ok((history, self.giving_way(object.ino, plan).await?))
     }
 

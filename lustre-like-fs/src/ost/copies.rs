@@ -2,17 +2,17 @@
 //! that missed it marked stale before the client hears of success.
 
 use super::ObjectError;
+use super::direct::{self, Caching};
 use super::object::ChangeOrder;
 use super::placement::{CachedPlacement, PlacementCache, PlacementEntry};
 use super::store::{OpenObject, SpaceClaim, Store};
 use super::streams::{Direction, StreamTable};
 use crate::model::{BLOCK, Extent, FILE_BYTES_MAX, ObjectId, ObjectRef, StoreNumber, sync_tag};
-use crate::peers::{Peers, Pool, WritePayload};
+use crate::peers::{Peers, Pools, WritePayload, aligned_range};
 use crate::rpc::{
     self, AllocateMode, MISDIRECTED, ObjectCall, ObjectRequest, ObjectResponse, Placement, PlacementRequest,
     RepairBasis, Summarize,
 };
-use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -27,8 +27,8 @@ pub struct ObjectReplicator {
     pub store: Arc<Store>,
     pub peers: Peers,
     pub placements: PlacementCache,
-    /// The object server's buffer pool.
-    pub buffers: Arc<Pool>,
+    /// The object server's buffer pools.
+    pub buffers: Pools,
     pub streams: Mutex<StreamTable>,
     pub fence: super::fence::SnapshotFence,
 }
@@ -130,8 +130,9 @@ impl ObjectReplicator {
         #[cfg(test)]
         let others =
             if crate::sim::has(crate::sim::CanaryBug::AcknowledgesEarly) { Vec::new() } else { others };
-        if !others.is_empty() && !payload.is_registered() {
-            payload = self.buffers.share(payload.bytes);
+        match others.first() {
+            Some(next) => self.peers.prepare(next.node(), range.start, &mut payload, &self.buffers).await,
+            None => payload = payload.without_ciphertext(),
         }
         let (request, payload) = (&request, &payload);
         let on = |(holder, claim)| async move {
@@ -143,7 +144,7 @@ impl ObjectReplicator {
             let request = ObjectRequest { object, ..request.clone() };
             match claim {
                 None => (holder, self.apply_on(holder, request, payload).await),
-                claim => (holder, Box::pin(self.apply(request, payload.bytes.clone(), claim)).await),
+                claim => (holder, Box::pin(self.apply(request, payload, claim)).await),
             }
         };
         let (mut outcomes, mut own_claim) = (Vec::<CopyReply>::new(), None);
@@ -206,14 +207,14 @@ impl ObjectReplicator {
         };
         let _lock = entry.lock_under(&known, affected(&request, &payload)?.0).await?;
         if let Some(basis) = &request.basis {
-            let end = request.overwritten(payload.bytes.len() as u64).map_or(0, |range| range.end);
+            let end = request.overwritten(payload.len() as u64).map_or(0, |range| range.end);
             Box::pin(self.require_basis(object.into(), basis, end)).await?;
         }
         let _admitted = match request.epoch {
             Some(epoch) => Some(self.fence.follower.admit(epoch).await.ok_or(MISDIRECTED)?),
             None => None,
         };
-        self.apply(request, payload.bytes, None).await
+        self.apply(request, &payload, None).await
     }
 
     /// Fails unless the copy is still as a repair has found it. The repair writes up to `end`.
@@ -287,26 +288,24 @@ impl ObjectReplicator {
         payload: &WritePayload,
     ) -> Result<ObjectResponse, ObjectError> {
         if holder == self.peers.local_store() {
-            return self.apply(request, payload.bytes.clone(), None).await;
+            return self.apply(request, payload, None).await;
         }
-        let exposure = payload.expose();
-        let remote = Some(holder.node()).filter(|node| *node != self.peers.local());
-        let mut buffer = remote.and_then(|node| exposure.grant(node, 0..payload.bytes.len()));
-        loop {
-            let bulk = if buffer.is_some() { Bytes::new() } else { payload.bytes.clone() };
-            let request = ObjectRequest { buffer: buffer.take(), is_direct: true, ..request.clone() };
-            let (response, _) = Box::pin(self.peers.object(holder, request, bulk, &exposure)).await?;
-            if !response.transfer_failed {
-                return checked(response);
-            }
-        }
+        let request = ObjectRequest { is_direct: true, ..request };
+        checked(Box::pin(self.peers.send_payload(holder, request, payload.clone(), &self.buffers)).await?.0)
+    }
+
+    /// Whether a transfer goes through the page cache.
+    pub fn caching(&self, object: ObjectRef, direction: Direction, range: &Range<u64>) -> Caching {
+        let bypasses =
+            self.store.suits_direct_io && self.streams.lock().may_bypass(object.into(), direction, range);
+        if bypasses { Caching::Bypass } else { Caching::Keep }
     }
 
     /// Applies a change to this server's copy alone. Without a `claim` on its space, it makes one.
     async fn apply(
         &self,
         request: ObjectRequest,
-        bytes: Bytes,
+        payload: &WritePayload,
         claim: Option<SpaceClaim<'_>>,
     ) -> Result<ObjectResponse, ObjectError> {
         let is_current = request.basis.as_ref().is_some_and(|basis| basis.rebuild.is_none());
@@ -318,7 +317,7 @@ impl ObjectReplicator {
         match call.ok_or(Errno::NOSYS)? {
             ObjectCall::Sync(()) => Box::pin(store.sync_changes(object, sync_tag)).await?,
             ObjectCall::Write(offset) => {
-                response.length = bytes.len() as u64;
+                response.length = payload.len() as u64;
                 let range = range_of(Extent { offset, length: response.length })?;
                 let _changing = store.superblock.begin_change().await?;
                 let open = store.get_or_create(object).await?;
@@ -326,13 +325,26 @@ impl ObjectReplicator {
                     Some(claim) => claim,
                     None => store.claim(&open, range.clone(), grant.is_buffered).await?,
                 };
+                let (mut bytes, mut caching) = (payload.bytes(), Caching::Keep);
+                // Only a write for which no program waits may wait for the disk.
+                if grant.is_buffered && self.caching(object, Direction::Write, &range) == Caching::Bypass {
+                    if !direct::is_aligned(offset, &bytes)
+                        && let Some(buffer) =
+                            self.buffers.plain.borrow(aligned_range(offset, bytes.len()).end)
+                    {
+                        bytes = payload.copied_into(buffer, offset).bytes();
+                    }
+                    caching = Caching::Bypass.if_aligned(offset, &bytes);
+                }
                 match is_repair {
                     true => Box::pin(open.restore(offset, bytes, checksums, time, is_current)).await?,
-                    false => open.write(offset, bytes, checksums, ChangeOrder { time, sequence }).await?,
+                    false => {
+                        open.write(offset, bytes, checksums, ChangeOrder { time, sequence }, caching).await?
+                    }
                 }
                 response.has_room = claim.renew(grant);
                 let advice = self.streams.lock().record(object.into(), Direction::Write, range);
-                open.advise(advice).await?;
+                open.advise(advice, caching).await?;
                 if syncs {
                     Box::pin(store.sync_changes(object, sync_tag)).await?;
                     response.is_synced = true;
@@ -423,9 +435,7 @@ impl ObjectReplicator {
 /// The bytes that a change has to lock, and whether it fills them.
 fn affected(request: &ObjectRequest, payload: &WritePayload) -> Result<(Range<u64>, bool), Errno> {
     Ok(match request.call {
-        Some(ObjectCall::Write(offset)) => {
-            (range_of(Extent { offset, length: payload.bytes.len() as u64 })?, true)
-        }
+        Some(ObjectCall::Write(offset)) => (range_of(Extent { offset, length: payload.len() as u64 })?, true),
         Some(ObjectCall::Allocate(allocate)) => {
             (range_of(allocate.extent)?, allocate.mode() != AllocateMode::PunchHole)
         }

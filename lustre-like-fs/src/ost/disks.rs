@@ -57,6 +57,7 @@ impl Disks {
             sum.local_bytes += traffic.local_bytes;
             sum.inline_bytes += traffic.inline_bytes;
             sum.one_sided_bytes += traffic.one_sided_bytes;
+            sum.sealed_bytes += traffic.sealed_bytes;
             sum.disk_io = if sum.disk_io == "none" { traffic.disk_io } else { sum.disk_io };
         }
         sum
@@ -128,7 +129,11 @@ impl Service for Disks {
                 .execute(from.node, request)
                 .await
                 .unwrap_or_else(|fault| (pages::failure(&fault), Bytes::new()));
-            Message { head: ObjectResponse { protocol: PROTOCOL, ..response }.encode_to_vec().into(), bulk }
+            let cipher = Some(self.peers.ciphers.own.into());
+            Message {
+                head: ObjectResponse { protocol: PROTOCOL, cipher, ..response }.encode_to_vec().into(),
+                bulk,
+            }
         })
     }
 }

@@ -8,6 +8,7 @@ mod sync;
 mod write;
 
 use super::ObjectError;
+use super::direct::Caching;
 use super::disk::DiskIo;
 use super::header::{self, HEADER_BYTES, Header, STAMP_AT, TimedStamp};
 use super::streams::PageAdvice;
@@ -190,14 +191,19 @@ impl Object {
 
     /// Reads `wanted`, as far as the object reaches, into a buffer with room for all blocks that it touches. Whole blocks
     /// come with their stored checksums, for the client to verify. Partial ones are verified here.
-    pub async fn read(&self, wanted: Range<u64>, buffer: Buffer) -> Result<ReadResult, ObjectError> {
+    pub async fn read(
+        &self,
+        wanted: Range<u64>,
+        buffer: Buffer,
+        caching: Caching,
+    ) -> Result<ReadResult, ObjectError> {
         let state = self.state.read().await;
         let wanted = wanted.start..wanted.end.min(state.length);
         if wanted.is_empty() {
             return Ok(ReadResult { buffer, range: 0..0, checksums: Vec::new() });
         }
         let blocks = checksum::blocks(&wanted);
-        let (buffer, length) = self.read_blocks(&state, &blocks, buffer).await?;
+        let (buffer, length) = self.read_blocks_as(caching, &state, &blocks, buffer).await?;
         let mut checksums = self.stored_checksums(&blocks).await?;
         let range = (wanted.start % BLOCK) as usize..(wanted.end - blocks.start * BLOCK) as usize;
         for (index, bytes) in buffer[..length].chunks(BLOCK as usize).enumerate() {
@@ -212,8 +218,8 @@ impl Object {
     }
 
     /// Passes the advice to the kernel. The next sync reports a failed write-back.
-    pub async fn advise(&self, advice: PageAdvice) -> Result<(), ObjectError> {
-        if advice == PageAdvice::default() {
+    pub async fn advise(&self, advice: PageAdvice, caching: Caching) -> Result<(), ObjectError> {
+        if advice == PageAdvice::default() || caching == Caching::Bypass {
             return Ok(());
         }
         let data = self.data.clone();
@@ -292,7 +298,12 @@ impl Object {
         for edge in [range.start..whole.start, whole.end..range.end] {
             let zeros = &ZEROS[..edge.end.min(state.length).saturating_sub(edge.start) as usize];
             if !zeros.is_empty() {
-                let write = write::BlockWrite { offset: edge.start, bytes: zeros.into(), checksums: vec![0] };
+                let write = write::BlockWrite {
+                    offset: edge.start,
+                    bytes: zeros.into(),
+                    checksums: vec![0],
+                    caching: Caching::Keep,
+                };
                 self.write_locked(state, write).await?;
             }
         }
@@ -464,8 +475,23 @@ impl Object {
         blocks: &Range<u64>,
         buffer: Buffer,
     ) -> Result<(Buffer, usize), ObjectError> {
+        self.read_blocks_as(Caching::Keep, state, blocks, buffer).await
+    }
+
+    async fn read_blocks_as(
+        &self,
+        caching: Caching,
+        state: &ObjectMetadata,
+        blocks: &Range<u64>,
+        buffer: Buffer,
+    ) -> Result<(Buffer, usize), ObjectError> {
         let length = (state.length.min(blocks.end * BLOCK) - blocks.start * BLOCK) as usize;
-        let (buffer, read) = self.disk.read(&self.data, blocks.start * BLOCK, buffer, length).await?;
+        let (buffer, read) = match caching {
+            Caching::Keep => self.disk.read(&self.data, blocks.start * BLOCK, buffer, length).await?,
+            Caching::Bypass => {
+                Box::pin(self.disk.read_directly(&self.data, blocks.start * BLOCK, buffer, length)).await?
+            }
+        };
         if read == length { Ok((buffer, length)) } else { Err(ObjectError::Truncated) }
     }
 

@@ -277,7 +277,7 @@ impl ObjectReplicator {
                         is_repair: true,
                         ..task.order(copy, Some(blocks), ObjectCall::Write(offset))
                     };
-                    match self.apply_on(copy.holder, write, &self.buffers.share(bytes)).await {
+                    match self.apply_on(copy.holder, write, &bytes.into()).await {
                         // An earlier attempt at this order may have done it.
                         Err(ObjectError::System(OVERTAKEN)) if !is_target => is_complete = false,
                         written => drop(written?),

@@ -11,7 +11,7 @@ use super::streams::{Direction, StreamTable};
 use super::{ObjectError, reconcile};
 use crate::client::Client;
 use crate::model::{BLOCK, DiskNumber, Error, ObjectStat, ObjectState, StoreNumber, checksum};
-use crate::peers::{Buffer, ONE_SIDED_BYTES_MIN, Options, Peers, Pool, WritePayload};
+use crate::peers::{Buffer, ONE_SIDED_BYTES_MIN, Options, Peers, Pools, WritePayload};
 use crate::rpc::{
     ObjectCall, ObjectList, ObjectRequest, ObjectResponse, Registration, TRANSFER_BYTES_MAX, VersionStamp,
 };
@@ -24,7 +24,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The least size of a disk's main pool, however many disks share the node's buffers.
+/// The least MiB of a disk's share, however many disks share the node's buffers.
 const BUFFERS_MIN: usize = 8;
 
 /// What an object server has served since its daemon started.
@@ -39,6 +39,9 @@ pub struct TrafficCounters {
     pub inline_bytes: u64,
     /// Payload to and from other nodes, by one-sided reads and writes.
     pub one_sided_bytes: u64,
+    /// The part of that which was sealed once, instead of being encrypted by each link.
+    #[doc(hidden)]
+    pub sealed_bytes: u64,
     /// How the store is accessed: `io_uring`, `threads`, `memory`, or `none` without a store.
     pub disk_io: &'static str,
 }
@@ -52,11 +55,11 @@ pub struct ObjectServer {
     pub(super) state: watch::Sender<ServingState>,
     pub(super) setting: StoreSetting,
     pub(super) activity: ProgramActivity,
-    buffers: Arc<Pool>,
+    buffers: Pools,
     /// A separate pool, because an append holds its buffer while its writes wait for one on their primaries, and those hold
     /// theirs while they wait for one on the other copies.
-    append_buffers: Pool,
-    copy_buffers: Pool,
+    append_buffers: Pools,
+    copy_buffers: Pools,
     appends: AppendSequencer,
     traffic: Mutex<TrafficCounters>,
 }
@@ -77,9 +80,9 @@ impl ObjectServer {
         // Each disk has pools of its own, so that one that hangs holds up no other.
         let buffers = (options.buffers_per_pool() / setting.disks.max(1))
             .max(BUFFERS_MIN.min(options.buffers_per_pool()));
-        let pool = |share| Pool::new(peers.transport.fabric().cloned(), buffers / share);
-        let (buffers, disk_io) =
-            (Arc::new(pool(1)), store.as_ref().map_or("none", |store| store.disk.name()));
+        // With their ciphertext, the pools take two shares.
+        let pools = |twelfths: usize| Pools::new(peers.transport.fabric(), buffers * twelfths / 12);
+        let (buffers, disk_io) = (pools(9), store.as_ref().map_or("none", |store| store.disk.name()));
         let copies = store.map(|store| ObjectReplicator {
             store,
             peers: peers.clone(),
@@ -94,9 +97,9 @@ impl ObjectServer {
             state: watch::Sender::new(ServingState::Registering),
             setting,
             activity: ProgramActivity::default(),
+            append_buffers: Pools { sealed: buffers.sealed.clone(), ..pools(3) },
             buffers,
-            append_buffers: pool(2),
-            copy_buffers: pool(2),
+            copy_buffers: pools(5),
             appends: AppendSequencer::new(Client::over(peers.clone(), options)),
             traffic: Mutex::new(TrafficCounters { disk_io, ..TrafficCounters::default() }),
             peers,
@@ -170,20 +173,23 @@ impl ObjectServer {
             ObjectCall::Read(extent) => {
                 return self.read(copies, from, &request, range_of(extent)?).await;
             }
-            ObjectCall::Write(offset) => {
+            ObjectCall::Write(_) => {
                 let pool = if request.is_direct { &self.copy_buffers } else { &self.buffers };
-                match self.receive(pool, from, &request, offset, bulk).await? {
+                match self.receive(pool, from, &request, bulk).await? {
                     None => resend(),
                     Some(payload) if request.is_direct => {
-                        copies.follow(sender_of(from, &request), request, payload).await?
+                        copies
+                            .follow(sender_of(from, &request), request, payload.without_ciphertext())
+                            .await?
                     }
                     Some(payload) => copies.change(request, payload).await?,
                 }
             }
             ObjectCall::Append(operation) => {
-                match self.receive(&self.append_buffers, from, &request, 0, bulk).await? {
+                match self.receive(&self.append_buffers, from, &request, bulk).await? {
                     None => resend(),
                     Some(payload) => {
+                        let payload = payload.without_ciphertext();
                         Box::pin(self.appends.append(copies, from, &request, operation, &payload)).await?
                     }
                 }
@@ -272,32 +278,36 @@ impl ObjectServer {
         }
         let Some(object) = copies.store.get(request.object).await? else { return Ok(Default::default()) };
         let room = checksum::blocks(&wanted).count() * BLOCK as usize;
-        let buffer = match request.buffer {
+        let buffer = match request.remote_buffer() {
             Some(_) => {
                 // Leaves the task that drives the fabric, so that large reads use all worker threads.
                 tokio::task::yield_now().await;
-                Some(self.buffers.take().await)
+                self.buffers.plain.take(room).await
             }
             // A local client holds the buffers of some stripes while it waits for others, so this must not wait.
-            None if room >= ONE_SIDED_BYTES_MIN && from == self.peers.local() => self.buffers.try_take(),
+            None if room >= ONE_SIDED_BYTES_MIN && from == self.peers.local() => {
+                self.buffers.plain.borrow(room)
+            }
             None => None,
         };
-        let ReadResult { buffer, range, checksums } =
-            object.read(wanted.clone(), buffer.unwrap_or_else(|| Buffer::heap(room))).await?;
+        let buffer = Buffer::or_heap(buffer, room);
+        let caching = copies.caching(request.object, Direction::Read, &wanted).if_aligned(0, &buffer);
+        let ReadResult { buffer, range, checksums } = object.read(wanted.clone(), buffer, caching).await?;
         let read = wanted.start..wanted.start + range.len() as u64;
         let advice = copies.streams.lock().record(request.object.into(), Direction::Read, read);
-        object.advise(advice).await?;
+        object.advise(advice, caching).await?;
         let mut response =
             ObjectResponse { length: range.len() as u64, checksums, ..ObjectResponse::default() };
-        if let Some(target) = request.buffer.as_ref().filter(|_| range.len() >= ONE_SIDED_BYTES_MIN) {
-            if buffer.push(self.peers.endpoint(), range.clone(), target).await.is_some() {
-                self.count(from, true, range.len());
-                return Ok((response, Bytes::new()));
-            }
-            response.transfer_failed = true;
+        if range.len() >= ONE_SIDED_BYTES_MIN
+            && Box::pin(self.peers.push(request, (&buffer, range.clone()), &mut response, &self.buffers))
+                .await
+                .is_some()
+        {
+            self.count(from, Some(request), range.len());
+            return Ok((response, Bytes::new()));
         }
-        self.count(from, false, range.len());
-        match request.buffer {
+        self.count(from, None, range.len());
+        match request.remote_buffer() {
             // The fabric keeps a reply until the client confirms it, which is too long for a pooled buffer.
             Some(_) => Ok((response, Bytes::copy_from_slice(&buffer[range]))),
             None => Ok((response, Bytes::from_owner(buffer).slice(range))),
@@ -307,32 +317,40 @@ impl ObjectServer {
     /// The verified payload of a write; `None` if it could not be fetched.
     async fn receive(
         &self,
-        pool: &Pool,
+        pools: &Pools,
         from: NodeId,
         request: &ObjectRequest,
-        offset: u64,
         bulk: Bytes,
     ) -> Result<Option<WritePayload>, ObjectError> {
-        let payload = match &request.buffer {
-            None => Some(bulk.into()),
-            Some(source) => pool.pull(self.peers.endpoint(), source).await,
+        let (payload, checksums) = if request.remote_buffer().is_some() {
+            let Some((payload, checksums)) = Box::pin(self.peers.pull(from, request, pools)).await else {
+                return Ok(None);
+            };
+            (payload, Some(checksums))
+        } else {
+            let checksums =
+                (from != self.peers.local()).then(|| checksum::of_range(request.payload_offset(), &bulk));
+            (bulk.into(), checksums)
         };
-        let Some(payload) = payload else { return Ok(None) };
         // The client may have been declared DOWN while this waited.
         self.peers.admit(from, request.sender)?;
-        if payload.bytes.is_empty() {
+        if payload.is_empty() {
             return Err(Errno::INVAL.into());
         }
-        if from != self.peers.local() && checksum::of_range(offset, &payload.bytes) != request.checksums {
+        if checksums.is_some_and(|found| found != request.checksums) {
             return Err(ObjectError::CorruptInTransit);
         }
-        self.count(from, request.buffer.is_some(), payload.bytes.len());
+        self.count(from, request.remote_buffer().and(Some(request)), payload.len());
         Ok(Some(payload))
     }
 
-    fn count(&self, from: NodeId, one_sided: bool, bytes: usize) {
+    /// `one_sided` is the request, if its buffer was used.
+    fn count(&self, from: NodeId, one_sided: Option<&ObjectRequest>, bytes: usize) {
         let mut traffic = self.traffic.lock();
-        match (from == self.peers.local(), one_sided) {
+        if one_sided.is_some_and(|request| request.sealed.is_some()) {
+            traffic.sealed_bytes += bytes as u64;
+        }
+        match (from == self.peers.local(), one_sided.is_some()) {
             (true, _) => traffic.local_bytes += bytes as u64,
             (false, true) => traffic.one_sided_bytes += bytes as u64,
             (false, false) => traffic.inline_bytes += bytes as u64,

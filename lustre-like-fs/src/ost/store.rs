@@ -48,6 +48,7 @@ impl std::ops::Deref for OpenObject {
 
 pub struct Store {
     pub(super) volume: Arc<dyn Volume>,
+    pub(super) suits_direct_io: bool,
     pub(super) disk: Arc<DiskIo>,
     pub(super) superblock: Superblock,
     /// An earlier daemon has seen a sync fail, and the metadata server may not know.
@@ -101,6 +102,7 @@ impl Store {
         }
         let volume = Arc::new(DirectoryVolume::open(directory).map_err(failed(directory))?);
         Store::on(volume, IoBackend::for_directory(directory), stage != SetupStage::Ready)
+            .map(|store| Store { suits_direct_io: super::direct::suits(directory), ..store })
             .map_err(|errno| failed(directory)(errno.into()))
     }
 
@@ -111,6 +113,7 @@ impl Store {
         let (superblock, has_inherited_failure) = Superblock::open(&*volume, disk.clone(), is_new)?;
         Ok(Store {
             volume,
+            suits_direct_io: false,
             disk,
             superblock,
             has_inherited_failure,
@@ -296,6 +299,7 @@ fn load(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ost::direct::Caching::Keep;
     use crate::rpc::AllocateMode;
 
     #[tokio::test]
@@ -342,20 +346,20 @@ mod tests {
         let store = Store::open(directory.path(), SetupStage::Create).unwrap();
         let open = store.salvage(name).await.unwrap();
         open.resize(3 << 12).await.unwrap();
-        open.write(1 << 12, contents.into(), vec![0], Default::default()).await.unwrap();
+        open.write(1 << 12, contents.into(), vec![0], Default::default(), Keep).await.unwrap();
         // A rebuild can be repeated.
         for _ in 0..2 {
             store.mark_lost(name.into(), 1, &[5]).await.unwrap();
         }
         for block in [0, 2] {
-            open.write(block << 12, "new".into(), vec![0], Default::default()).await.unwrap();
+            open.write(block << 12, "new".into(), vec![0], Default::default(), Keep).await.unwrap();
         }
         let store = Store::open(directory.path(), SetupStage::Ready).unwrap();
         let open = store.salvage(name).await.unwrap();
         for has_doubts in [true, false] {
             let summary = open.summarize(0..3 << 12).await.unwrap();
             assert_eq!([0, 1, 2].map(|block| summary.block(block).is_valid()), [true, false, true]);
-            let read = open.read(4096..4100, crate::peers::Buffer::heap(4096)).await;
+            let read = open.read(4096..4100, crate::peers::Buffer::heap(4096), Keep).await;
             assert!(matches!(read, Err(ObjectError::Corrupt(1))));
             assert_eq!(open.recover_step().await.unwrap().is_some(), has_doubts);
         }

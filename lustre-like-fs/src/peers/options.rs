@@ -4,6 +4,7 @@ use super::waits::SlowWaitTracker;
 use crate::host::now_ns;
 use crate::model::{Error, refused};
 use base::Incarnation;
+use fabric::payload::Cipher;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +26,9 @@ pub struct Options {
     /// The threads of the endpoint that carry bulk data. One reader reads far enough ahead to keep them all busy.
     #[doc(hidden)]
     pub io_threads: usize,
+    /// The cipher for payloads to and from nodes that prefer the same. With others it is AES-GCM.
+    #[doc(hidden)]
+    pub cipher: Cipher,
     /// The bound on a mount's cached metadata and small files, in MiB. An inode with its lock counts about 1.5 KiB.
     pub cache_mib: usize,
     /// The cache of the metadata store, if this node has one, in MiB. It takes memory only as it fills.
@@ -39,7 +43,7 @@ pub struct Options {
     pub ost_dirs: Vec<PathBuf>,
     /// The node is meant to share its machine with others, and its stores their filesystem, as in a local cluster.
     pub shares_machine: bool,
-    /// Whether the object server frees the cached pages of large objects behind their first write and their first read.
+    /// Whether the object server keeps large objects out of the page cache at their first write and their first read.
     pub drop_behind: bool,
     /// The file that records which stores this node has. It must exist, empty, before a new node's first start.
     /// `None`: a file beside the object store, created when needed.
@@ -60,8 +64,8 @@ impl Options {
     /// The default of [`Options::cache_mib`].
     pub const CACHE_MIB: usize = 192;
 
-    /// Buffers of about 1 MiB in each of four pools: FUSE writes, reads, the object server, and its appends and copies
-    /// together. A fifth share is for write-back and idle journal slots, and the rest for small requests.
+    /// One of five shares, in MiB: FUSE writes; reads; write-back and the client's ciphertext; and two for the object
+    /// servers. The rest is for idle journal slots and small requests.
     pub(crate) fn buffers_per_pool(&self) -> usize {
         (self.buffer_mib.saturating_sub(16) / 5).max(2)
     }
@@ -87,6 +91,7 @@ impl Default for Options {
             metadata_cache_mib: (CACHE_BYTES_DEFAULT >> 20) as usize,
             lock_table_mib: 256,
             io_threads: 1,
+            cipher: Cipher::fastest(),
             storage: true,
             ost_dirs: Vec::new(),
             shares_machine: false,

@@ -5,6 +5,7 @@ use super::{
     Summarize, VersionStamp, WriteVerifier,
 };
 use crate::model::{DiskSpace, Extent, ObjectRef, ObjectStat, OperationId};
+use fabric::payload::{Cipher, Seal};
 use rustix::io::Errno;
 
 /// The answer of a server whose copy is not current, or that is not the primary for a change. Nothing is promised.
@@ -13,8 +14,10 @@ pub const MISDIRECTED: Errno = Errno::REMOTE;
 pub const APPENDER_ENDED: Errno = Errno::OWNERDEAD;
 /// The most objects that one store copies at a time.
 pub const COPIES_PER_STORE: usize = 8;
-/// The largest payload of one read or write.
+/// The largest payload of one read, and of a write that was not gathered from several.
 pub const TRANSFER_BYTES_MAX: usize = 1 << 20;
+/// The largest payload of a gathered write.
+pub const WRITE_BYTES_MAX: usize = base::limits::BULK_BYTES_MAX;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ObjectRequest {
@@ -83,6 +86,9 @@ pub struct ObjectRequest {
     /// From the primary, with a sync: the copy's new [`VersionStamp::sync_tag`], unless it is 0.
     #[prost(uint32, tag = "107")]
     pub sync_tag: u32,
+    /// In place of `buffer`. An older store ignores this, and so cannot take ciphertext for data.
+    #[prost(message, optional, boxed, tag = "108")]
+    pub sealed: Option<Box<SealedBuffer>>,
     #[prost(
         oneof = "ObjectCall",
         tags = "36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 73, 76, 77, 78, 103"
@@ -109,6 +115,16 @@ pub struct CopyVoucher {
 }
 
 impl ObjectRequest {
+    /// The sender's memory for the payload, be it plain or sealed.
+    pub fn remote_buffer(&self) -> Option<&RemoteBuffer> {
+        self.sealed.as_ref().map(|sealed| &sealed.buffer).or(self.buffer.as_ref())
+    }
+
+    /// The offset for which the payload's checksums are computed.
+    pub fn payload_offset(&self) -> u64 {
+        if let Some(ObjectCall::Write(offset)) = self.call { offset } else { 0 }
+    }
+
     pub fn new(object: ObjectRef, call: ObjectCall) -> ObjectRequest {
         ObjectRequest { object, call: Some(call), ..ObjectRequest::default() }
     }
@@ -325,6 +341,19 @@ pub struct RemoteBuffer {
     pub length: u32,
 }
 
+/// Memory for the ciphertext of a payload.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SealedBuffer {
+    #[prost(message, required, tag = "1")]
+    pub buffer: RemoteBuffer,
+    /// With a write.
+    #[prost(message, optional, tag = "2")]
+    pub seal: Option<Seal>,
+    /// With a read: the cipher that the reader prefers.
+    #[prost(enumeration = "Cipher", tag = "3")]
+    pub cipher: i32,
+}
+
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Allocate {
     #[prost(enumeration = "AllocateMode", tag = "1")]
@@ -416,6 +445,12 @@ pub struct ObjectResponse {
     /// After `Allocation`.
     #[prost(message, repeated, tag = "103")]
     pub extents: Vec<Extent>,
+    /// The cipher for payloads that the node prefers. An older one knows no sealed payloads.
+    #[prost(enumeration = "Cipher", optional, tag = "104")]
+    pub cipher: Option<i32>,
+    /// Opens what a read has placed in its [`SealedBuffer`].
+    #[prost(message, optional, boxed, tag = "105")]
+    pub seal: Option<Box<Seal>>,
 }
 
 impl Response for ObjectResponse {

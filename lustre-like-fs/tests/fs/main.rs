@@ -5,3 +5,4 @@ mod common;
 mod crash;
 mod mount;
 mod namespace_model;
+mod sealed;

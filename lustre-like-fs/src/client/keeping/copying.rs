@@ -125,17 +125,10 @@ impl Client {
             may_lack_room: !self.has_room_in(keeper, 0),
             ..ObjectRequest::new(object, ObjectCall::Write(offset))
         };
-        let payload = self.read_buffers.share(bytes);
-        let (exposure, mut has_moved, mut stuck) = (payload.expose(), false, None);
+        let io = ObjectIo { request, payload: bytes.into(), ..ObjectIo::default() };
+        let (mut has_moved, mut stuck) = (false, None);
         loop {
-            let io = ObjectIo {
-                request: request.clone(),
-                bulk: payload.bytes.clone(),
-                buffer: Some(0..payload.bytes.len()),
-                exposure: &exposure,
-                skip: 0,
-            };
-            match Box::pin(self.call_noting_room(keeper, io)).await {
+            match Box::pin(self.call_noting_room(keeper, io.clone())).await {
                 Err(Error::Errno(Errno::NOSPC))
                     if !has_moved && timeout(MOVE_TIMEOUT, self.make_room(object.ino)).await == Ok(true) =>
                 {

@@ -24,14 +24,20 @@ fn contents(file: &SharedFile) -> Vec<u8> {
 
 /// As a client reads: `None` on any mismatch.
 async fn read(object: &Object, range: Range<u64>) -> Option<Vec<u8>> {
-    let data = object.read(range.clone(), Buffer::heap(2 * LENGTH_MAX as usize)).await.ok()?;
+    let data = object.read(range.clone(), Buffer::heap(2 * LENGTH_MAX as usize), Caching::Keep).await.ok()?;
     let bytes = data.buffer[data.range].to_vec();
     (checksum::of_range(range.start, &bytes) == data.checksums).then_some(bytes)
 }
 
 async fn write(object: &Object, offset: u64, bytes: Vec<u8>) -> Result<(), ObjectError> {
     object
-        .write(offset, bytes.clone().into(), checksum::of_range(offset, &bytes), ChangeOrder::default())
+        .write(
+            offset,
+            bytes.clone().into(),
+            checksum::of_range(offset, &bytes),
+            ChangeOrder::default(),
+            Caching::Keep,
+        )
         .await
 }
 
@@ -154,7 +160,13 @@ async fn a_sync_makes_the_time_of_an_overwrite_durable() {
     let (disk, time) = (DiskIo::new(IoBackend::Memory), now_ns() + 86_400_000_000_000);
     let object = load(b"old", &[], &disk);
     object
-        .write(0, b"new"[..].into(), checksum::of_range(0, b"new"), ChangeOrder { time, sequence: 7 })
+        .write(
+            0,
+            b"new"[..].into(),
+            checksum::of_range(0, b"new"),
+            ChangeOrder { time, sequence: 7 },
+            Caching::Keep,
+        )
         .await
         .unwrap();
     object.end_sync(object.begin_sync().await.unwrap(), Ok(()), true).await.unwrap();

@@ -3,6 +3,7 @@
 
 use super::{ChangeOrder, Object, ObjectMetadata};
 use crate::model::{BLOCK, Error, checksum};
+use crate::ost::direct::{self, Caching};
 use crate::ost::{ObjectError, header};
 use crate::rpc::TRANSFER_BYTES_MAX;
 use bytes::Bytes;
@@ -15,6 +16,7 @@ pub(super) struct BlockWrite {
     pub bytes: Bytes,
     /// See [`checksum::of_range`].
     pub checksums: Vec<u32>,
+    pub caching: Caching,
 }
 
 impl BlockWrite {
@@ -42,9 +44,14 @@ impl Object {
         bytes: Bytes,
         checksums: Vec<u32>,
         order: ChangeOrder,
+        caching: Caching,
     ) -> Result<(), ObjectError> {
         let (done, mut result) = oneshot::channel();
-        self.queued.lock().push(QueuedWrite { write: BlockWrite { offset, bytes, checksums }, order, done });
+        self.queued.lock().push(QueuedWrite {
+            write: BlockWrite { offset, bytes, checksums, caching },
+            order,
+            done,
+        });
         loop {
             tokio::select! {
                 biased;
@@ -139,8 +146,11 @@ impl Object {
         state.note_growth(ranges.iter().map(|range| range.end).max().unwrap_or(0));
         ranges.iter().for_each(|range| state.note_written(range.clone()));
         let (data, sums) = (self.data.clone(), self.checksums.clone());
-        let store = move |BlockWrite { offset, bytes, checksums }| -> Result<(), ObjectError> {
-            data.write_fully(offset, &bytes)?;
+        let store = move |BlockWrite { offset, bytes, checksums, caching }| -> Result<(), ObjectError> {
+            match caching {
+                Caching::Keep => data.write_fully(offset, &bytes)?,
+                Caching::Bypass => direct::write(&*data, offset, &bytes)?,
+            }
             Ok(sums.write_fully(header::position(offset / BLOCK), &header::encode_checksums(&checksums))?)
         };
         let stored = self.disk.run(move || Ok(writes.into_iter().map(store).collect())).await;
