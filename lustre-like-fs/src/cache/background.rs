@@ -102,7 +102,7 @@ impl Cache {
             let _ = timeout(shrinkable(GATHER, GATHER / 100), self.work_urgent.notified()).await;
             if now().steady >= next_writes {
                 next_writes = now().steady + GATHER;
-                self.start_all_writes(client);
+                self.start_gathered_writes(client, GATHER);
             }
             let has_releases = self.state().has_releases();
             let flushed = self.send_changes(has_releases).await;

@@ -1,23 +1,28 @@
 //! Write-back under an exclusive lock or a range lock. A write is answered once it is retained in the FUSE journal; small consecutive
 //! writes are gathered there. The buffers of a file never overlap, so they can be sent in any order.
 
+mod runs;
+
 use super::unmappings::Unmappings;
 use super::{Backend, Cache, IoGuard, now};
 use crate::model::Error;
-use crate::peers::WritePayload;
-use crate::rpc::{ObjectRequest, TRANSFER_BYTES_MAX};
+use crate::rpc::ObjectRequest;
 use fuse::RetainedWrite;
 use parking_lot::{Mutex, MutexGuard};
+use runs::{Buffer, LARGE_BYTES, Run, STREAM_START, expected_buffers};
 use rustix::io::Errno;
+use slab::Slab;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
 
-/// A buffer of this size is sent at once.
-const FULL_BYTES: u64 = 512 << 10;
-/// Buffers of one file that wait for more data.
+/// A run that has been on its way for so long may be waiting for a store, so other files do not wait for its buffers.
+const STALL: Duration = Duration::from_secs(1);
+/// Runs of one file that wait for more data.
 const GATHERING_MAX: usize = 8;
 /// Files are spread over so many tables, because gathering copies a write under its table's lock.
 const TABLES: usize = 31;
@@ -36,33 +41,16 @@ pub struct Write<'a> {
     pub syncs: bool,
 }
 
-struct Buffer {
-    write: RetainedWrite,
-    _lock: IoGuard,
-    _permit: Option<OwnedSemaphorePermit>,
-}
-
-impl Buffer {
-    /// Frees the journal slot, and only then the lock and the permit. It takes the whole buffer, because an async block
-    /// that named only `write` would leave the other fields behind, to be dropped before the data is stored.
-    fn finish(self) {
-        self.write.finish();
-    }
-}
-
 #[derive(Default)]
 struct FileBuffers {
-    gathering: Vec<Buffer>,
+    gathering: Vec<Run>,
     /// The ranges being sent, each with its sequence number.
     sending: Vec<(u64, Range<u64>)>,
 }
 
 impl FileBuffers {
     fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
-        self.gathering
-            .iter()
-            .map(|buffer| buffer.write.range())
-            .chain(self.sending.iter().map(|(_, range)| range.clone()))
+        self.gathering.iter().map(Run::range).chain(self.sending.iter().map(|(_, range)| range.clone()))
     }
 }
 
@@ -75,6 +63,9 @@ struct BuffersByFile {
 pub struct WriteBack {
     tables: [Mutex<BuffersByFile>; TABLES],
     permits: Arc<Semaphore>,
+    buffers: usize,
+    /// When each run that is on its way was sent, and its permits.
+    in_flight: Mutex<Slab<(Instant, usize)>>,
     finished: Notify,
     unmappings: Unmappings,
 }
@@ -103,6 +94,8 @@ impl WriteBack {
         WriteBack {
             tables: Default::default(),
             permits: Arc::new(Semaphore::new(buffers)),
+            buffers,
+            in_flight: Mutex::default(),
             finished: Notify::new(),
             unmappings: Unmappings::default(),
         }
@@ -110,6 +103,12 @@ impl WriteBack {
 
     fn table(&self, ino: u64) -> MutexGuard<'_, BuffersByFile> {
         self.tables[(ino % TABLES as u64) as usize].lock()
+    }
+
+    /// The permits that are likely to be free soon.
+    fn returning(&self) -> usize {
+        let (in_flight, now) = (self.in_flight.lock(), Instant::now());
+        in_flight.iter().filter(|(_, (sent, _))| now < *sent + STALL).map(|(_, (_, permits))| permits).sum()
     }
 
     pub fn bytes(&self) -> u64 {
@@ -136,6 +135,11 @@ impl Cache {
         self.writeback.table(ino).by_ino.contains_key(&ino)
     }
 
+    /// Whether the kernel is about to send the rest of a buffered write.
+    pub fn has_cut_write(&self, ino: u64) -> bool {
+        self.writeback.table(ino).by_ino.get(&ino).is_some_and(|file| file.gathering.iter().any(Run::is_cut))
+    }
+
     /// Returns how many bytes were taken.
     pub async fn write(
         self: &Arc<Self>,
@@ -143,27 +147,57 @@ impl Cache {
         lock: &IoGuard,
         mut write: Write<'_>,
     ) -> Result<u64, Error> {
-        let mut permit = self.writeback.permits.clone().try_acquire_owned().ok();
+        let expected =
+            if write.through { 1 } else { expected_buffers(write.offset, write.data.len() as u64) };
+        let wanted = expected.min(self.writeback.buffers.div_ceil(3)) as u32;
+        let mut permit = self.writeback.permits.clone().try_acquire_many_owned(wanted).ok();
+        let (mut queued, is_large) = (None, write.data.len() as u64 >= LARGE_BYTES);
         loop {
             let finished = self.writeback.finished.notified();
-            if permit.is_none() {
-                // Write through instead of waiting for a buffer: other files may hold all buffers for long while their store is unavailable.
-                write.through |= !self.has_buffers(lock.ino());
+            // Write through instead of waiting for a buffer: other files may hold all buffers for long while their store
+            // is unavailable. A large write waits while buffers return, or its stream would go in small pieces.
+            if permit.is_none() && !write.through && !self.has_buffers(lock.ino()) {
+                write.through = !is_large || self.free_buffers(client) == 0;
             }
             match self.add(client, lock, &write, &mut permit) {
                 WriteOutcome::Buffered => return Ok(write.data.len() as u64),
-                WriteOutcome::Sending(task) => return task.await.map_err(|_| Error::Stopped)?,
-                WriteOutcome::Overlaps => self.drain(client, lock.ino()).await,
+                WriteOutcome::Sending(task) => {
+                    drop(queued);
+                    return task.await.map_err(|_| Error::Stopped)?;
+                }
+                WriteOutcome::Overlaps => {
+                    queued = None;
+                    self.drain(client, lock.ino()).await
+                }
                 WriteOutcome::NeedsPermit => {
-                    self.start_all_writes(client);
+                    self.free_buffers(client);
+                    let turn = queued.get_or_insert_with(|| {
+                        Box::pin(self.writeback.permits.clone().acquire_many_owned(wanted))
+                    });
                     permit = tokio::select! {
                         biased;
-                        permit = self.writeback.permits.clone().acquire_owned() => permit.ok(),
+                        permit = turn => permit.ok(),
                         () = finished => None,
+                        () = sleep(STALL) => None,
                     };
                 }
             }
         }
+    }
+
+    /// In a shortage, keeps a third of the buffers on their way. The longest runs go first, and cut writes last.
+    /// Returns how many permits are returning.
+    fn free_buffers(self: &Arc<Self>, client: &impl Backend) -> usize {
+        let is_short = || self.writeback.returning() < self.writeback.buffers.div_ceil(3);
+        if is_short() {
+            self.start_runs(client, |run| !run.is_growing());
+        }
+        for count in (0..4).rev().take_while(|_| is_short()) {
+            self.start_runs(client, |run| {
+                (count == 0 || !run.is_cut()) && run.count() >= count && is_short()
+            });
+        }
+        self.writeback.returning()
     }
 
     fn add(
@@ -182,27 +216,35 @@ impl Cache {
         {
             return WriteOutcome::Overlaps;
         }
-        // A large write is not copied into an existing buffer.
-        let continues = |buffer: &Buffer| {
-            buffer.write.range().end == range.start && buffer.write.room() >= write.data.len()
-        };
-        let gathers = !write.through && range.end - range.start < FULL_BYTES / 2;
-        let continued = file.filter(|_| gathers).and_then(|file| file.gathering.iter().position(continues));
-        if continued.is_none() && permit.is_none() && (file.is_some() || !write.through) {
+        let fits =
+            |run: &Run| range.end - range.start < LARGE_BYTES && run.last.write.room() >= write.data.len();
+        let continues =
+            |run: &Run| run.range().end == range.start && (fits(run) || run.range().start >= STREAM_START);
+        let gathering = file.filter(|_| !write.through).map_or(&[][..], |file| &file.gathering);
+        let continued = gathering.iter().position(continues);
+        if !continued.is_some_and(|at| fits(&gathering[at]) || gathering[at].has_spare_permit())
+            && permit.is_none()
+            && (file.is_some() || !write.through)
+        {
             return WriteOutcome::NeedsPermit;
         }
         let file = files.by_ino.entry(ino).or_default();
-        let mut buffer = match continued.map(|at| file.gathering.remove(at)) {
-            Some(mut buffer) => {
-                buffer.write.extend(write.unique, write.data);
-                buffer
-            }
-            None => {
-                let write = RetainedWrite::new(write.slot, write.unique, ino, range.start, write.data.len());
-                Buffer { write, _lock: lock.clone(), _permit: permit.take() }
-            }
+        let buffer = || {
+            let write = RetainedWrite::new(write.slot, write.unique, ino, range.start, write.data.len());
+            Buffer { write, _lock: lock.clone() }
         };
-        buffer.write.set_time(time);
+        let mut run = match continued.map(|at| file.gathering.remove(at)) {
+            Some(mut run) => {
+                match fits(&run) {
+                    true => run.last.write.extend(write.unique, write.data),
+                    false => run.push(buffer(), permit.take_if(|_| !run.has_spare_permit())),
+                }
+                run
+            }
+            None => Run::new(buffer(), permit.take()),
+        };
+        run.last.write.set_time(time);
+        run.latest_bytes = write.data.len();
         let is_awaited = {
             let mut state = self.state();
             if write.is_append {
@@ -213,20 +255,17 @@ impl Cache {
         };
         if write.through {
             let mode = if write.syncs { SendMode::ThroughAndSync } else { SendMode::Through };
-            return WriteOutcome::Sending(self.send(client, files, buffer, mode));
+            return WriteOutcome::Sending(self.send(client, files, run, mode));
         }
-        // The kernel cuts the largest write short by less than a page if the program's memory is not aligned. The rest follows.
-        let is_cut = continued.is_none()
-            && (1..rustix::param::page_size()).contains(&TRANSFER_BYTES_MAX.saturating_sub(write.data.len()));
-        if is_awaited || (!is_cut && (!gathers || buffer.write.range().count() as u64 >= FULL_BYTES)) {
-            self.send(client, files, buffer, SendMode::Back);
+        if is_awaited || run.is_complete() {
+            self.send(client, files, run, SendMode::Back);
             return WriteOutcome::Buffered;
         }
-        file.gathering.push(buffer);
+        file.gathering.push(run);
         if file.gathering.len() > GATHERING_MAX {
             // Writes that leave together share their system calls and wake-ups.
-            let older: Vec<Buffer> = file.gathering.drain(..GATHERING_MAX).collect();
-            older.into_iter().for_each(|buffer| _ = self.send(client, files, buffer, SendMode::Back));
+            let older: Vec<Run> = file.gathering.drain(..GATHERING_MAX).collect();
+            older.into_iter().for_each(|run| _ = self.send(client, files, run, SendMode::Back));
         }
         self.work_due.notify_one();
         WriteOutcome::Buffered
@@ -238,7 +277,7 @@ impl Cache {
         self.send(
             client,
             &mut self.writeback.table(write.ino()),
-            Buffer { write, _lock: lock, _permit: None },
+            Run::new(Buffer { write, _lock: lock }, None),
             SendMode::Back,
         );
     }
@@ -247,20 +286,20 @@ impl Cache {
         self: &Arc<Self>,
         client: &impl Backend,
         files: &mut BuffersByFile,
-        buffer: Buffer,
+        mut run: Run,
         mode: SendMode,
     ) -> JoinHandle<Result<u64, Error>> {
-        let (ino, range) = (buffer.write.ino(), buffer.write.range());
+        let (ino, range) = (run.last.write.ino(), run.range());
         let waits = matches!(mode, SendMode::Through | SendMode::ThroughAndSync);
         let syncs = matches!(mode, SendMode::ThroughAndSync | SendMode::BackAndSync);
         files.sent += 1;
         let (number, cache, client) = (files.sent, self.clone(), client.clone());
         files.by_ino.entry(ino).or_default().sending.push((number, range.clone()));
+        let flight = self.writeback.in_flight.lock().insert((Instant::now(), run.close()));
         service::task::spawn(async move {
-            let (slot, bytes) = buffer.write.data();
-            let payload = WritePayload::in_slot(cache.peers.transport.fabric(), &slot, bytes);
+            let payload = run.payload(cache.peers.transport.fabric());
             let request = ObjectRequest {
-                time: buffer.write.time(),
+                time: run.last.write.time(),
                 grant: Some(client.grant_request(!waits)),
                 syncs,
                 ..ObjectRequest::default()
@@ -280,7 +319,9 @@ impl Cache {
                     cache.state().set_failure(ino, Some(errno));
                 }
             }
-            buffer.finish();
+            drop(payload);
+            run.finish();
+            cache.writeback.in_flight.lock().remove(flight);
             let mut files = cache.writeback.table(ino);
             if let Some(file) = files.by_ino.get_mut(&ino) {
                 file.sending.retain(|(other, _)| *other != number);
@@ -297,10 +338,7 @@ impl Cache {
     pub(super) fn start_writes(self: &Arc<Self>, client: &impl Backend, ino: u64) {
         let files = &mut *self.writeback.table(ino);
         let gathered = files.by_ino.get_mut(&ino).map(|file| std::mem::take(&mut file.gathering));
-        gathered
-            .into_iter()
-            .flatten()
-            .for_each(|buffer| _ = self.send(client, files, buffer, SendMode::Back));
+        gathered.into_iter().flatten().for_each(|run| _ = self.send(client, files, run, SendMode::Back));
     }
 
     /// For an fsync: if the file has one buffer, not yet sent, sends it together with the sync. That saves a round trip.
@@ -308,13 +346,30 @@ impl Cache {
         self.state().note_fsync(ino);
         let files = &mut *self.writeback.table(ino);
         let file = files.by_ino.get_mut(&ino).filter(|file| file.ranges().count() == 1);
-        if let Some(buffer) = file.and_then(|file| file.gathering.pop()) {
-            self.send(client, files, buffer, SendMode::BackAndSync);
+        if let Some(run) = file.and_then(|file| file.gathering.pop()) {
+            self.send(client, files, run, SendMode::BackAndSync);
         }
     }
 
+    fn start_runs(self: &Arc<Self>, client: &impl Backend, is_due: impl Fn(&Run) -> bool) {
+        for table in &self.writeback.tables {
+            let files = &mut *table.lock();
+            let take = |file: &mut FileBuffers| {
+                Some(file.gathering.remove(file.gathering.iter().position(&is_due)?))
+            };
+            while let Some(run) = files.by_ino.values_mut().find_map(take) {
+                self.send(client, files, run, SendMode::Back);
+            }
+        }
+    }
+
+    /// Sends what has been gathered, except the growing runs that are younger than `age`.
+    pub(super) fn start_gathered_writes(self: &Arc<Self>, client: &impl Backend, age: Duration) {
+        self.start_runs(client, |run| !run.is_growing() || run.begun.elapsed() >= age);
+    }
+
     /// Returns the files that have buffers.
-    pub(super) fn start_all_writes(self: &Arc<Self>, client: &impl Backend) -> Vec<u64> {
+    fn start_all_writes(self: &Arc<Self>, client: &impl Backend) -> Vec<u64> {
         let mut inos: Vec<u64> = Vec::new();
         self.writeback.tables.iter().for_each(|table| inos.extend(table.lock().by_ino.keys()));
         inos.iter().for_each(|&ino| self.start_writes(client, ino));

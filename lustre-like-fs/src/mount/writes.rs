@@ -115,7 +115,8 @@ impl RequestTask {
     /// Holds back the reply to a large write that has succeeded, without keeping its buffer. Its program then sends no
     /// further write, so the mount need not stop reading everybody's requests to stay within its memory.
     async fn pace(&self) {
-        let Some(cache) = self.client().cache() else { return };
+        let cache = self.client().cache().filter(|cache| !cache.has_cut_write(self.header.nodeid));
+        let Some(cache) = cache else { return };
         self.client().drain(self.header.nodeid).await;
         cache.state().note_done(self.caller.operation.sequence);
         if self.pending.is_crowded() && self.slot.discard_payload() {
