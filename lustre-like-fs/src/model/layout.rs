@@ -19,7 +19,7 @@ use std::ops::Range;
 pub use crate::compat::layout::*;
 
 /// Bytes of a stripe unless somebody chose otherwise.
-pub const STRIPE_BYTES_DEFAULT: u64 = 1 << 20;
+pub const STRIPE_BYTES_DEFAULT: u64 = 4 << 20;
 /// The most objects of a file that has no [`StripePattern`]. Each costs a request in `fsync`, and a connection for each reader.
 pub const STRIPE_COUNT_DEFAULT: u32 = 8;
 /// The smallest stripe, and what every stripe size is a multiple of: 64 KiB, as in Lustre.

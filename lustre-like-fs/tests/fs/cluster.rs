@@ -18,6 +18,15 @@ fn errno<T: std::fmt::Debug>(result: Result<T, Error>) -> Errno {
     result.expect_err("it must fail").errno()
 }
 
+/// A file of which every MiB lies on the next node.
+async fn create_striped(client: &lustre_like_fs::Client, name: &str) -> u64 {
+    client
+        .setstripe(name, StripePattern { stripe_size: MIB, ..StripePattern::default() }, 0, 0)
+        .await
+        .unwrap();
+    client.resolve(name, 0, 0).await.unwrap().attr.unwrap().ino
+}
+
 fn pattern(length: u64) -> Vec<u8> {
     (0..length).map(|at| (at * 7 + at / 251) as u8).collect()
 }
@@ -26,7 +35,7 @@ fn pattern(length: u64) -> Vec<u8> {
 async fn what_one_node_writes_another_reads_over_all_stripes() {
     let cluster = Cluster::start(3).await;
     let (one, two) = (cluster.client(1), cluster.client(2));
-    let ino = create(&one, "file", REGULAR).await.unwrap();
+    let ino = create_striped(&one, "file").await;
     let bytes = pattern(5 * MIB + 12_345);
     let mut at = 0;
     for chunk in bytes.chunks(700_001) {
@@ -49,7 +58,7 @@ async fn what_one_node_writes_another_reads_over_all_stripes() {
 async fn a_hole_reads_as_zeros_and_the_end_is_the_end() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client(3);
-    let ino = create(&client, "sparse", REGULAR).await.unwrap();
+    let ino = create_striped(&client, "sparse").await;
     assert_eq!(read(&client, ino, 0, 100).await.unwrap(), b"");
     client.write(ino, 4 * MIB + 10, "end".into()).await.unwrap();
     assert_eq!(client.getattr(ino).await.unwrap().size, 4 * MIB + 13);
@@ -277,7 +286,7 @@ async fn the_restart_of_any_server_is_not_seen() {
 async fn a_server_that_is_not_expected_back_is_an_error_at_once_and_new_files_avoid_it() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client(1);
-    let ino = create(&client, "old", REGULAR).await.unwrap();
+    let ino = create_striped(&client, "old").await;
     client.set_copies_of(ino, 1, 0).await.unwrap();
     client.write(ino, 0, pattern(3 * MIB).into()).await.unwrap();
     until("the size is recorded", async || {
@@ -452,7 +461,7 @@ async fn a_reader_at_the_end_of_a_growing_file_sees_no_zeros() {
 async fn a_lost_object_is_an_error_and_not_a_hole() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client(1);
-    let ino = create(&client, "file", REGULAR).await.unwrap();
+    let ino = create_striped(&client, "file").await;
     client.set_copies_of(ino, 1, 0).await.unwrap();
     client.write(ino, 0, pattern(3 * MIB).into()).await.unwrap();
     until("the size is recorded", async || {

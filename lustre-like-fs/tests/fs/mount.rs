@@ -288,7 +288,7 @@ fn files_on_a_node_that_is_down_can_be_seen_and_removed() {
             Call::Configure(Settings { copies: Some(1), rebuild_delay_s: Some(0), ..Settings::default() });
         let cluster = mounted.cluster.as_ref().unwrap();
         mounted.runtime.block_on(async { administer(&cluster.client(1), one_copy).await });
-        mounted.sh("head -c 4M /dev/urandom > file; mkdir dir; head -c 4M /dev/urandom > dir/file");
+        mounted.sh("head -c 9M /dev/urandom > file; mkdir dir; head -c 9M /dev/urandom > dir/file");
         let mut cluster = mounted.cluster.take().unwrap();
         mounted.runtime.block_on(cluster.stop(3));
         cluster.set_state(3, membership::NodeState::Down);

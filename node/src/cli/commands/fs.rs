@@ -51,7 +51,7 @@ pub enum Fs {
     },
     /// Set the striping of new files in a directory, or make a new file with a striping.
     Setstripe {
-        /// Stripe size, a multiple of 64 KiB; suffixes K, M, G; 0: 1M.
+        /// Stripe size, a multiple of 64 KiB; suffixes K, M, G; 0: 4M.
         #[arg(long, short = 'S', value_name = "SIZE", default_value = "0", value_parser = size)]
         stripe_size: u64,
         /// Object servers to stripe over; 0 or -1: all.

@@ -102,6 +102,7 @@ fn a_node_may_store_nothing_and_large_payloads_move_one_sided() {
     }
     wait_until("both stores serve", PATIENCE, || cluster.ok(2, "ssi fs status | grep -cw up || true") == "2");
     let copy = "yes | head -c 4M | dd of=/ssi/f bs=1M iflag=fullblock; dd if=/ssi/f bs=1M | cmp - <(yes | head -c 4M)";
+    cluster.ok(2, "ssi fs setstripe -c 2 -S 1M /ssi/f");
     cluster.ok(2, copy);
     // Each object server receives all 4 MiB, as primary or copy, and serves half of the read. Read-ahead or retries may add to that.
     let moved = [1, 2, 3].map(|node| counter(&cluster, node, "one_sided_bytes"));

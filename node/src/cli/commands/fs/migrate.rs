@@ -26,7 +26,7 @@ pub struct Migrate {
     /// Copies of the data; 0: the default of `ssi fs config`.
     #[arg(long, value_name = "N", value_parser = copies(), group = "change")]
     copies: Option<u32>,
-    /// Restripe with this stripe size, a multiple of 64 KiB; suffixes K, M, G [default with -c: 1M].
+    /// Restripe with this stripe size, a multiple of 64 KiB; suffixes K, M, G [default with -c: 4M].
     #[arg(long, short = 'S', value_name = "SIZE", value_parser = size, group = "change")]
     stripe_size: Option<u64>,
     /// Restripe over so many object servers; -1: all [default with -S: all].
