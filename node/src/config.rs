@@ -8,7 +8,7 @@ mod keys;
 mod links;
 mod rdma;
 
-pub(crate) use additions::{AddedKeys, ThreadCount};
+pub(crate) use additions::{AddedKeys, CipherChoice, ThreadCount};
 pub use fences::{FenceAction, FenceDeviceConfig, WatchdogConfig, plan as fence_plan, unfencing};
 pub use gpus::GpuConfig;
 pub use keys::{KeyRing, RekeyStep};

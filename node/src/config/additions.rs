@@ -5,18 +5,30 @@ use super::NodeConfig;
 use serde::Deserialize;
 use toml::de::{DeTable, Deserializer, Error};
 
-const KEYS: [&str; 1] = ["io_threads"];
+const KEYS: [&str; 2] = ["io_threads", "cipher"];
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct AddedKeys {
     /// Threads of each daemon for bulk data, 1 to 64. Default: as many as the cores and the links call for.
     pub io_threads: Option<ThreadCount>,
+    /// The cipher for file data on encrypted links: `"fastest"`, or `"aes-gcm"` to allow no other. Default: `"fastest"`.
+    #[serde(default)]
+    pub cipher: CipherChoice,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum CipherChoice {
+    #[default]
+    Fastest,
+    AesGcm,
 }
 
 impl AddedKeys {
     /// The keys that are set, as lines for the start of the file.
     pub(super) fn lines(&self) -> String {
-        self.io_threads.map(|count| format!("io_threads = {}\n", count.0)).unwrap_or_default()
+        let cipher = if self.cipher == CipherChoice::AesGcm { "cipher = \"aes-gcm\"\n" } else { "" };
+        self.io_threads.map(|count| format!("io_threads = {}\n", count.0)).unwrap_or_default() + cipher
     }
 }
 
@@ -56,10 +68,11 @@ mod tests {
     fn storing_a_loaded_configuration_keeps_io_threads() {
         let directory = tempfile::tempdir().unwrap();
         let state = crate::config::StateDir(directory.path().into());
-        let text = "cluster='c'\nid=1\nname='n'\naddress='10.0.0.1'\nio_threads=8";
+        let text = "cluster='c'\nid=1\nname='n'\naddress='10.0.0.1'\nio_threads=8\ncipher='aes-gcm'";
         std::fs::write(state.config_file(), text).unwrap();
         state.store(&state.load().unwrap()).unwrap();
         assert_eq!(state.load_all().unwrap().1.io_threads, Some(ThreadCount(8)));
+        assert_eq!(state.load_all().unwrap().1.cipher, CipherChoice::AesGcm);
     }
 
     #[test]
@@ -67,7 +80,9 @@ mod tests {
         let read = |line| parse(&format!("cluster='c'\nid=1\nname='n'\naddress='::1'\n{line}"));
         assert_eq!(read("").unwrap().1.io_threads, None);
         assert_eq!(read("io_threads = 8").unwrap().1.io_threads, Some(ThreadCount(8)));
-        for wrong in ["io_threads = 0", "io_threads = 65", "io_threads = 'all'", "io_thread = 8"] {
+        for wrong in
+            ["io_threads = 0", "io_threads = 65", "io_threads = 'all'", "io_thread = 8", "cipher = 'des'"]
+        {
             let error = read(wrong).unwrap_err().to_string();
             assert!(error.contains("line 5") && error.contains(wrong), "{error}");
         }

@@ -78,6 +78,9 @@ async fn serve(state: StateDir, config: NodeConfig, threads: IoThreads) -> Resul
         options.buffer_mib -= threads.count * io_threads::LINK_MIB;
     }
     options.io_threads = threads.count;
+    if state.load_all()?.1.cipher == crate::config::CipherChoice::AesGcm {
+        options.cipher = fabric::payload::Cipher::AesGcm;
+    }
     options.cache_mib = config.cache_mib.unwrap_or(options.cache_mib);
     options.metadata_cache_mib = config
         .metadata_cache_mib
