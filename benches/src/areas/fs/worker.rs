@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `write FILE SIZE COUNT RANK RANKS` | opens, writes every RANKSth record, fsyncs, closes | start and end, seconds |
 //! | `read FILE SIZE COUNT RANK RANKS` | reads those records and checks their labels | the same |
+//! | `timed-write` or `timed-read ..` | as `write` and `read` | processor time, nanoseconds |
 //! | `create`, `verify`, `stat` or `unlink PREFIX COUNT SIZE` | that, on numbered files | the same |
 //! | `fill PREFIX COUNT SIZE MILLIS` | as `create`, for at most that long | their count, start and end |
 //! | `write-open` or `read-open PREFIX COUNT SIZE` | opens all the files, and goes through them by turns | start and end |
@@ -16,6 +17,7 @@
 //! | `random FILE COUNT` | 4 KiB reads with O_DIRECT | median latency, microseconds |
 
 use crate::Error;
+use crate::areas::cluster::ran_ns;
 use rustix::time::{ClockId, clock_gettime};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -37,13 +39,18 @@ pub fn run(words: &[&str]) -> Result<(), Error> {
     std::io::read_to_string(std::io::stdin())?;
     let start = now();
     match (*verb, numbers.as_slice()) {
-        ("write" | "read", &[size, count, rank, ranks]) => {
+        ("write" | "read" | "timed-write" | "timed-read", &[size, count, rank, ranks]) => {
             let offsets = (0..count).map(|record| (record * ranks + rank) * size);
             let mut record = vec![0xa5; usize::try_from(size)?];
-            if *verb == "write" {
+            let before = ran_ns(0);
+            if verb.ends_with("write") {
                 write(path, &mut record, offsets)?
             } else {
                 read(path, &mut record, offsets)?
+            }
+            if verb.starts_with("timed-") {
+                println!("{}", ran_ns(0) - before);
+                return Ok(());
             }
         }
         ("create", &[count, size]) => {
