@@ -8,7 +8,7 @@ use super::shard::ShardCommand;
 use super::{Engine, TimerEvent};
 use crate::session::Lane;
 use crate::setup::RouteNumber;
-use crate::{Error, Peer, Provider, RemoteKey, Security};
+use crate::{Error, Peer, Provider, RemoteKey};
 use base::time::Time;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -139,8 +139,7 @@ impl Engine {
         bytes: usize,
         now: Time,
     ) -> Option<RouteLease> {
-        let is_native = self.security == Security::Authenticated
-            && key.devices.iter().any(Option::is_some)
+        let is_native = key.devices.iter().any(Option::is_some)
             && self.outbound[at].best_up(Lane::Bulk) == Some((false, Provider::Verbs));
         if is_native { None } else { self.route(at, bytes, now) }
     }

@@ -104,11 +104,7 @@ impl QueuePair {
 
     pub(super) fn initialise(&self) -> Result<(), Error> {
         let atomic = self.device().limits().atomics != AtomicScope::None;
-        self.set_remote_access(RemoteAccess { atomic, ..RemoteAccess::READ_WRITE })
-    }
-
-    /// Chooses the one-sided operations that the queue pair will serve. It must not be connected yet.
-    pub(super) fn set_remote_access(&self, access: RemoteAccess) -> Result<(), Error> {
+        let access = RemoteAccess { atomic, ..RemoteAccess::READ_WRITE };
         let attr = QpAttr {
             qp_state: ffi::QPS_INIT,
             qp_access_flags: access.flags(),

@@ -1,7 +1,7 @@
 //! A link through an RDMA device.
 //!
-//! Frames are sent as messages over a reliable connection (RC). Reads and writes of regions are RDMA operations, unless
-//! the link is encrypted: then they are frames too. The TCP connection that set the link up stays open, and closing it
+//! Frames are sent as messages over a reliable connection (RC). Reads and writes of regions are RDMA operations, which
+//! the link does not encrypt, or else frames too. The TCP connection that set the link up stays open, and closing it
 //! ends the link. So does any failed request, since a queue pair does not recover: the engine makes a new link and
 //! retransmits.
 //!
@@ -300,7 +300,7 @@ impl Link for VerbsLink {
     }
 
     fn one_sided(&mut self) -> Option<&mut dyn OneSidedOps> {
-        if self.state.decryptor.is_some() { None } else { Some(self) }
+        Some(self)
     }
 
     fn traffic(&self) -> TrafficCounters {

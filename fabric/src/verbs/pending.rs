@@ -161,10 +161,10 @@ impl PendingConnection {
         }
     }
 
-    /// Makes the link an encrypted one, whose queue pair serves no one-sided operation. Call it before `connect`.
+    /// Makes the link encrypt its messages. One-sided operations carry their bytes as they are.
     ///
     /// # Errors
-    /// One of the ends does not allow encrypted RDMA, or the device is gone.
+    /// One of the ends does not allow encrypted RDMA.
     pub(crate) fn encrypt(
         &mut self,
         theirs: &setup::QueuePairParams,
@@ -174,7 +174,6 @@ impl PendingConnection {
             let why = "the link must be encrypted, which needs encrypted_rdma = true on both nodes";
             return Err(Error::Unavailable { why: why.into() });
         }
-        self.pair.set_remote_access(RemoteAccess::LOCAL)?;
         self.ciphers = Some((Encryptor::new(&keys.send), Decryptor::new(&keys.receive)));
         Ok(())
     }
@@ -326,15 +325,13 @@ mod tests {
     }
 
     #[test]
-    fn an_encrypted_verbs_connection_serves_no_read_even_with_a_valid_key() {
+    fn an_encrypted_verbs_connection_serves_reads_of_exposed_memory_only() {
         let Some(adapter) = adapter() else { return };
-        let exposed = MemoryRegion::allocate(adapter.domain(), 8, RemoteAccess::READ_WRITE).unwrap();
-        let is_served = |is_encrypted: bool| {
+        let is_served = |access: RemoteAccess| {
+            let exposed = MemoryRegion::allocate(adapter.domain(), 8, access).unwrap();
             let [mut near, mut far] =
                 [(); 2].map(|()| PendingConnection::new(&adapter, 0, Lane::Urgent).unwrap());
-            if is_encrypted {
-                far.encrypt(&near.terms(), &setup::RecordKeys { send: [1; 32], receive: [2; 32] }).unwrap();
-            }
+            far.encrypt(&near.terms(), &setup::RecordKeys { send: [1; 32], receive: [2; 32] }).unwrap();
             near.connect(&far.terms()).unwrap();
             far.connect(&near.terms()).unwrap();
             let into = [near.slots.segment(0, 8).unwrap()];
@@ -347,7 +344,7 @@ mod tests {
                 }
             }
         };
-        assert_eq!([false, true].map(is_served), [true, false]);
+        assert_eq!([RemoteAccess::READ_WRITE, RemoteAccess::LOCAL].map(is_served), [true, false]);
     }
 
     proptest! {
