@@ -271,8 +271,11 @@ impl Registration {
     ) -> Result<Self, Error> {
         let (start, length) = (memory.address().cast(), memory.length());
         let device = domain.device();
+        // A message is used only after its completion, which cannot overtake its bytes.
+        let ordering = if access == RemoteAccess::LOCAL { ffi::ACCESS_RELAXED_ORDERING } else { 0 };
+        let flags = (access.flags() | ordering) as c_int;
         // SAFETY: `Memory` is mapped as long as it lives, and it is held until the registration has ended.
-        let raw = unsafe { (device.library().reg_mr)(domain.raw(), start, length, access.flags() as c_int) };
+        let raw = unsafe { (device.library().reg_mr)(domain.raw(), start, length, flags) };
         let raw = NonNull::new(raw).ok_or_else(|| device.registration_failed())?;
         Ok(Self { raw, domain: Arc::clone(domain), memory: Arc::clone(memory), ended: false })
     }

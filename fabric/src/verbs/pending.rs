@@ -46,6 +46,11 @@ const DISCARDS_PATH_TEST: u32 = 1 << 24;
 /// Another such flag: this end encrypts the link if the `OpenReply` says so. Releases up to 0.2.0 would send plaintext.
 const CAN_ENCRYPT: u32 = 1 << 25;
 
+/// With more receive pools than this, new links get small windows. It suffices for 38 peers with four links each.
+const GENEROUS_POOLS: usize = 16;
+/// The same for routes. It suffices for the 160 that 32 threads share among their peers.
+const GENEROUS_ROUTE_POOLS: usize = 23;
+
 /// The buffer counts of a link.
 struct BufferCounts {
     /// The receive window in messages.
@@ -56,9 +61,10 @@ struct BufferCounts {
 
 /// A link's buffer counts. Small windows cost little: one-sided operations need no buffers, and the bulk lane's 512 KiB
 /// hold more than one core encrypts during a round trip.
-fn sizes(lane: Lane, is_crowded: bool) -> BufferCounts {
+fn sizes(lane: Lane, is_route: bool, pools: usize) -> BufferCounts {
     match lane {
-        _ if is_crowded => BufferCounts { window: 8, slots: 4 },
+        _ if is_route && pools > GENEROUS_ROUTE_POOLS => BufferCounts { window: 8, slots: 8 },
+        _ if !is_route && pools > GENEROUS_POOLS => BufferCounts { window: 8, slots: 4 },
         Lane::Urgent => BufferCounts { window: 32, slots: 16 },
         Lane::Bulk => BufferCounts { window: 64, slots: 32 },
     }
@@ -102,11 +108,11 @@ impl PendingConnection {
     ) -> Result<PendingConnection, Error> {
         adapter.reap();
         let pools = if is_route { &adapter.route_pools } else { &adapter.pools };
-        let BufferCounts { window, slots } = sizes(lane, pools.are_crowded());
+        let BufferCounts { window, slots } = sizes(lane, is_route, pools.count());
         let own = adapter.address()?;
         let path = adapter.queue_pair_defaults()?;
-        // Send slots are freed only when a signalled request completes, so signal at least once per `slots` requests.
-        let signal_every = path.signal_every.min(slots as u32);
+        // Only a signalled request frees send slots, so one half is refilled while the other travels.
+        let signal_every = path.signal_every.min(slots as u32 / 2);
         let reservation = pools.reserve(adapter.domain(), window + CONTROL_MESSAGES_MAX)?;
         let vector = NEXT_VECTOR.fetch_add(1, Relaxed) % VECTORS;
         let completions = CompletionQueue::create(adapter.device(), DEPTH + reservation.slots(), vector)?;

@@ -14,8 +14,6 @@ use std::sync::{Arc, Weak};
 
 /// Slots of one pool: 4 MiB.
 const SLOTS: u32 = 512;
-/// With more pools than this, new links get small windows. It suffices for 38 peers with four links each.
-const GENEROUS_POOLS: usize = 16;
 /// Maximum of pools per device address. 1,000 peers need about 110.
 const POOLS_MAX: usize = 256;
 
@@ -39,11 +37,6 @@ impl ReceivePools {
     /// The number of live pools.
     pub fn count(&self) -> usize {
         self.0.lock().iter().filter(|pool| pool.strong_count() > 0).count()
-    }
-
-    /// True if there are so many pools that new links should reserve few slots.
-    pub fn are_crowded(&self) -> bool {
-        self.count() > GENEROUS_POOLS
     }
 
     /// Reserves slots of an existing pool, or of a new one.
