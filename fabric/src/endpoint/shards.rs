@@ -130,12 +130,12 @@ impl EndpointState {
     pub async fn transfer(
         self: &Arc<Self>,
         remote: impl Fn(&mut Engine) -> usize,
-        mut transfer: Transfer,
+        transfer: Transfer,
     ) -> Result<(), Error> {
         let bytes = transfer.pieces.iter().map(Span::length).sum();
         let route = |engine: &mut Engine, now| {
             let at = remote(engine);
-            engine.route_transfer(at, &transfer.key, bytes, now)
+            engine.route(at, bytes, now)
         };
         // The tasks that wait for arrivals are known only to the peer's main engine.
         let lease = (self.spreads(bytes) && !transfer.notify).then(|| self.with(route)).flatten();
@@ -145,8 +145,6 @@ impl EndpointState {
                 engine.transfer_remote(at, transfer, now)
             }),
             Some(lease) => CallFuture::begin(&self.shards[lease.route.shard].state, |engine, now| {
-                // Only the main engine registers regions with a device.
-                transfer.key.devices = Default::default();
                 engine.transfer_remote(lease.remote()?, transfer, now)
             }),
         };

@@ -145,7 +145,8 @@ impl EndpointState {
         let now = self.now();
         let before = if drives { None } else { engine.next_deadline() };
         let result = work(&mut engine, now);
-        if !collects {
+        // A device works on a cancelled transfer until its link is closed, and the caller may reuse the memory.
+        if !collects || engine.has_links_to_close() {
             engine.pump(now);
         }
         // Remaining work and an earlier deadline need the driver to wake up.

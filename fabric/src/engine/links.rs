@@ -280,6 +280,11 @@ impl Links {
 }
 
 impl Engine {
+    /// True if the next `pump` will close a link.
+    pub fn has_links_to_close(&self) -> bool {
+        !self.links.lost.is_empty()
+    }
+
     /// Enables the wake-up (`Link::arm`) of every link that lacks it. True if work arrived meanwhile.
     pub(super) fn arm(&mut self, now: Time) -> bool {
         if self.links.are_busy() {

@@ -8,7 +8,7 @@ use super::shard::ShardCommand;
 use super::{Engine, TimerEvent};
 use crate::session::Lane;
 use crate::setup::RouteNumber;
-use crate::{Error, Peer, Provider, RemoteKey};
+use crate::{Error, Peer, Provider};
 use base::time::Time;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -131,25 +131,14 @@ impl Engine {
         self.route(at, bytes, now).inspect(|_| self.outbound[at].calls += 1)
     }
 
-    /// The route for a transfer. One that a device carries out takes no processor time, and stays with this engine.
-    pub fn route_transfer(
-        &mut self,
-        at: usize,
-        key: &RemoteKey,
-        bytes: usize,
-        now: Time,
-    ) -> Option<RouteLease> {
-        let is_native = key.devices.iter().any(Option::is_some)
-            && self.outbound[at].best_up(Lane::Bulk) == Some((false, Provider::Verbs));
-        if is_native { None } else { self.route(at, bytes, now) }
-    }
-
     /// How many routes to a peer are connected.
     pub fn routes_up(&self, at: usize) -> usize {
         self.routes.to(at).iter().filter(|open| open.route.state.lock().rank.is_some()).count()
     }
 
-    fn route(&mut self, at: usize, bytes: usize, now: Time) -> Option<RouteLease> {
+    /// The route for an operation with the outbound peer `at`. Transfers that a device carries out take one too: a
+    /// queue pair keeps to one path through the switches and to one member of a bond.
+    pub fn route(&mut self, at: usize, bytes: usize, now: Time) -> Option<RouteLease> {
         let (remote, Routes { shards, open, .. }) = (&mut self.outbound[at], &mut self.routes);
         // A relay has few connections to give, and each link over shared memory would map the peer's buffers again.
         let suits = |(is_relayed, provider): &Rank| !is_relayed && *provider != Provider::Shm;

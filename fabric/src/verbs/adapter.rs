@@ -293,6 +293,10 @@ impl Adapter {
                 // The memory may still be registered, so it must never be unmapped.
                 std::mem::forget(memory.clone());
             }
+            if memory.attached(which).is_some() {
+                // Another thread has registered the same memory meanwhile.
+                return self.attached(memory, length, access, exposed);
+            }
             return Err(Error::TooMuch { what: "registrations of one memory", value: 1, limit: 0 });
         }
         Ok(attached)

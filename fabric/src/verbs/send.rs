@@ -27,9 +27,9 @@ const ROOM_BYTES: usize = 128 << 10;
 const BATCH: usize = 16;
 /// Maximum of outstanding one-sided operations.
 pub const OPERATIONS_MAX: usize = 32;
-/// Limit of the bytes of outstanding one-sided operations, which the last may exceed: enough to fill any link, and few enough that
-/// rails share a long transfer.
-const OPERATION_BYTES_MAX: usize = 2 << 20;
+/// Limit of the bytes of outstanding one-sided operations, which the last may exceed. They last 170 µs at 200 Gb/s, and
+/// each route has as many. More would delay the calls behind them, and keep rails from sharing a long transfer.
+const OPERATION_BYTES_MAX: usize = 4 << 20;
 
 /// The memory that an outstanding request holds.
 enum InFlightMemory {
