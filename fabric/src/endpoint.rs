@@ -276,6 +276,9 @@ impl Endpoint {
         for shard in &self.inner.shared.shards {
             shard.state.closed().await;
         }
+        for reaper in self.inner.shared.with(|engine, _| engine.reapers()) {
+            reaper.flush().await;
+        }
         // Remove the services only after the links have closed, so that no peer gets `NoService` during shutdown.
         self.inner.shared.services.clear();
     }

@@ -28,6 +28,7 @@ mod memory;
 mod outbound;
 mod peers;
 mod poll_set;
+mod rdma_setup;
 mod receive;
 mod reconnect;
 mod relay_dial;
@@ -136,6 +137,7 @@ pub struct Engine {
     devices: Devices,
     hotplug: RdmaPortSearch,
     setups: ConnectionSetups,
+    rdma_setups: rdma_setup::RdmaSetups,
     dials: dial_queue::DialQueue,
     links: Links,
     outbound: Slab<OutboundPeer>,
@@ -202,6 +204,7 @@ impl Engine {
             devices: Devices::default(),
             hotplug: RdmaPortSearch::default(),
             setups: ConnectionSetups::default(),
+            rdma_setups: rdma_setup::RdmaSetups::default(),
             dials: dial_queue::DialQueue::default(),
             links: Links::default(),
             outbound: Slab::new(),

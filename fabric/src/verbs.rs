@@ -37,6 +37,7 @@ mod request;
 mod selection;
 mod send;
 mod srq;
+mod worker;
 
 pub use adapter::{Adapter, EventSummary};
 pub use completion::{
@@ -57,6 +58,7 @@ pub use queue_pair::{QueuePair, QueuePairConfig};
 pub use receive::VerbsReceiver;
 pub use request::{DataSource, Operation, WorkRequest};
 pub use srq::{REPOST_BATCH, ReceivedMessage, SharedReceiveQueue};
+pub(crate) use worker::{DropLater, Job, Worker};
 
 #[doc(hidden)]
 pub use crate::compat::verbs::*;

@@ -1,24 +1,20 @@
-//! An endpoint's RDMA adapters, one for each rail that has one, and the queue pairs being set up on them.
+//! An endpoint's RDMA adapters, one for each rail that has one.
 //!
-//! `hotplug.rs` opens the adapters. `fallback.rs` handles peers that RDMA does not reach.
-//!
-//! Invariant: a pending queue pair belongs to a connection setup, and is destroyed with it.
+//! `hotplug.rs` opens the adapters, and `rdma_setup.rs` makes links on them. `fallback.rs` handles peers that RDMA does
+//! not reach.
 
 use super::links::{LinkEntry, Links};
 use super::outbound::PathAddress;
-use super::setups::{ConnectionSetup, HandshakeResult, SetupError, SetupPhase};
 use super::{Engine, ShardCommand, TimerEvent};
 use crate::RdmaStatus;
 use crate::provider::Provider;
-use crate::reactor::{Reactor, Token};
+use crate::reactor::Token;
 use crate::region::{Memory, RailMemoryKey, RemoteKey, Rights};
-use crate::session::{Lane, LinkId};
-use crate::setup::{AcceptResult, OpenRequest, QueuePairParams, Security};
-use crate::verbs::{Adapter, PendingConnection, VerbsLink};
+use crate::session::LinkId;
+use crate::verbs::{Adapter, Worker};
 use base::time::Time;
-use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,8 +27,6 @@ pub struct Devices {
     pub rails: Vec<RdmaRail>,
     /// The counters of the rails that were removed.
     removed: RdmaStatus,
-    /// Queue pairs being connected, by setup number.
-    pending: BTreeMap<u64, PendingConnection>,
     /// True while the timer that detects stuck RDMA operations is set.
     watched: bool,
     /// The reasons why some listening addresses have no RDMA port.
@@ -128,22 +122,6 @@ impl Devices {
         };
         !self.rails.is_empty() && self.rails.iter().all(register)
     }
-
-    /// The error of a connection setup whose RDMA test packet was not acknowledged in time.
-    pub fn path_timed_out(&self, setup: u64) -> io::Error {
-        match self.pending.get(&setup) {
-            Some(pending) => io::Error::new(io::ErrorKind::TimedOut, pending.unreachable("timed out")),
-            None => io::ErrorKind::TimedOut.into(),
-        }
-    }
-
-    /// Destroys a setup's pending queue pair.
-    pub fn end(&mut self, setup: u64, reactor: &mut Reactor) {
-        if let Some(pending) = self.pending.remove(&setup) {
-            // Ignore the error: the pending connection may never have been registered with the reactor.
-            let _ = reactor.forget(&pending);
-        }
-    }
 }
 
 /// The length in bits of two addresses' common prefix.
@@ -156,6 +134,11 @@ fn common_bits(ours: IpAddr, theirs: IpAddr) -> u32 {
 }
 
 impl Engine {
+    /// The workers that finish the closing of RDMA links.
+    pub fn reapers(&self) -> Vec<Worker> {
+        self.devices.rails.iter().map(|rail| rail.adapter.reaper.clone()).collect()
+    }
+
     /// Handles the asynchronous events of this rail's device.
     pub(super) fn handle_device_events(&mut self, number: usize, now: Time) {
         let Some(rail) = self.devices.rails.iter().find(|rail| usize::from(rail.number) == number) else {
@@ -212,130 +195,6 @@ impl Engine {
                     self.link_lost(*id, &silent.into(), now);
                 }
             }
-        }
-    }
-
-    /// Dialling end: the parameters of the local queue pair, created on first use. `None` if the setup is not for RDMA.
-    pub(super) fn offer_queue_pair(
-        &mut self,
-        setup: &ConnectionSetup,
-        open: &OpenRequest,
-    ) -> Result<Option<QueuePairParams>, SetupError> {
-        if open.provider != super::handshake::provider_number(Provider::Verbs) {
-            return Ok(None);
-        }
-        if !self.devices.pending.contains_key(&setup.number) {
-            let pending = self.create_queue_pair(setup, open)?;
-            self.devices.pending.insert(setup.number, pending);
-        }
-        Ok(self.devices.pending.get(&setup.number).map(PendingConnection::terms))
-    }
-
-    /// Accepting end: creates a queue pair, connects it to the peer's, and returns its parameters.
-    pub(super) fn accept_queue_pair(
-        &mut self,
-        setup: &ConnectionSetup,
-        opened: &AcceptResult,
-    ) -> Result<QueuePairParams, io::Error> {
-        let open = &opened.open;
-        let theirs =
-            open.queue_pair.as_ref().ok_or(io::Error::other("there is no queue pair to connect to"))?;
-        let mut pending = self.create_queue_pair(setup, open)?;
-        if open.encrypted || self.security == Security::Encrypted {
-            pending.encrypt(theirs, &opened.keys).map_err(io::Error::other)?;
-        }
-        pending.connect(theirs).map_err(io::Error::other)?;
-        let terms = pending.terms();
-        self.devices.pending.insert(setup.number, pending);
-        Ok(terms)
-    }
-
-    fn create_queue_pair(
-        &self,
-        setup: &ConnectionSetup,
-        open: &OpenRequest,
-    ) -> io::Result<PendingConnection> {
-        let stream = setup.stream.as_ref().ok_or(io::ErrorKind::NotConnected)?;
-        let local = SocketAddr::try_from(rustix::net::getsockname(stream)?)?;
-        let rail = self
-            .devices
-            .at(local.ip())
-            .ok_or_else(|| io::Error::other(format!("no RDMA device has the address {}", local.ip())))?;
-        let lane = if open.lane == 0 { Lane::Urgent } else { Lane::Bulk };
-        PendingConnection::create(&rail.adapter, rail.number, lane, open.route().is_some())
-            .map_err(io::Error::other)
-    }
-
-    /// True if this setup is for an RDMA link.
-    pub(super) fn is_rdma_setup(&self, setup: &ConnectionSetup) -> bool {
-        self.devices.pending.contains_key(&setup.number)
-    }
-
-    /// After authentication, the accepting end starts its link; the dialling end tests the RDMA path first.
-    pub(super) fn start_rdma_link(
-        &mut self,
-        mut setup: ConnectionSetup,
-        authenticated: HandshakeResult,
-        now: Time,
-    ) {
-        let Some(pending) = self.devices.pending.get_mut(&setup.number) else { return };
-        let HandshakeResult::Dialled(dialled) = &authenticated else {
-            return self.finish_rdma_link(setup, authenticated, now);
-        };
-        let Some(theirs) = &dialled.welcome.queue_pair else {
-            let why = "the other end has no queue pair for it".to_owned();
-            return self.setup_failed(setup, SetupError::Unsupported(why), now);
-        };
-        let protected =
-            if dialled.welcome.encrypted { pending.encrypt(theirs, &dialled.keys) } else { Ok(()) };
-        let connected = protected.and_then(|()| pending.connect(theirs));
-        let trying = connected.and_then(|()| pending.try_path()).map_err(io::Error::other);
-        let trying = trying.and_then(|()| self.reactor.watch_level(&*pending, setup.token));
-        match trying {
-            Ok(()) => {
-                setup.phase = SetupPhase::PathTest(Box::new(authenticated));
-                self.poll_path_test(setup, now);
-            }
-            Err(error) => self.setup_failed(setup, error.into(), now),
-        }
-    }
-
-    /// Checks whether the path test has completed, and starts the link if so.
-    pub(super) fn poll_path_test(&mut self, mut setup: ConnectionSetup, now: Time) {
-        let Some(pending) = self.devices.pending.get_mut(&setup.number) else { return };
-        let through = setup.receive().and_then(|()| pending.is_through().map_err(io::Error::other));
-        match through {
-            Ok(_) if setup.ended => {
-                self.setup_failed(setup, io::Error::from(io::ErrorKind::ConnectionReset).into(), now);
-            }
-            Ok(false) => self.setups.insert(setup),
-            Ok(true) => {
-                // `start_rdma_link` registered the connection's descriptor with the reactor. The new link registers it again.
-                let _ = self.reactor.forget(&*pending);
-                if let SetupPhase::PathTest(authenticated) =
-                    std::mem::replace(&mut setup.phase, SetupPhase::Connecting)
-                {
-                    self.finish_rdma_link(setup, *authenticated, now);
-                }
-            }
-            Err(error) => self.setup_failed(setup, error.into(), now),
-        }
-    }
-
-    fn finish_rdma_link(&mut self, mut setup: ConnectionSetup, authenticated: HandshakeResult, now: Time) {
-        let (Some(stream), Some(pending)) = (setup.stream.take(), self.devices.pending.remove(&setup.number))
-        else {
-            return;
-        };
-        let lane = super::link_start::lane_of(&mut self.outbound, &setup, &authenticated);
-        let link = self
-            .reactor
-            .forget(&stream)
-            .and_then(|()| crate::tcp::tune(&stream, self.limits.silence))
-            .and_then(|()| VerbsLink::new(pending, stream, setup.token, &mut self.reactor));
-        match link {
-            Ok(link) => self.add_link(setup, Box::new(link), authenticated, lane, now),
-            Err(error) => self.setup_failed(setup, error.into(), now),
         }
     }
 }

@@ -60,6 +60,7 @@ impl Engine {
             let authenticated = match &mut setup.phase {
                 SetupPhase::Dialling(_) => self.step_dialler(setup)?,
                 SetupPhase::Accepting(_) => self.step_acceptor(setup)?,
+                SetupPhase::Preparing(_) => self.resume_welcome(setup)?.then_some(None),
                 SetupPhase::Welcoming(..) if sent => Some(finish_welcome(setup)),
                 SetupPhase::Welcoming(..)
                 | SetupPhase::Connecting
@@ -97,7 +98,13 @@ impl Engine {
     ) -> Result<Option<Option<HandshakeResult>>, SetupError> {
         let SetupOrigin::Outbound { remote } = setup.origin else { return Ok(None) };
         let mut terms = self.open_message(remote, setup.number)?;
-        terms.queue_pair = self.offer_queue_pair(setup, &terms)?;
+        if terms.provider == provider_number(Provider::Verbs) {
+            terms.queue_pair = self.offer_queue_pair(setup, &terms)?;
+            // A peer that has closed the connection may have said why, so its input is read without a queue pair.
+            if terms.queue_pair.is_none() && !setup.ended {
+                return Ok(None);
+            }
+        }
         let SetupPhase::Dialling(dialling) = &mut setup.phase else { return Ok(None) };
         Ok(match dialling.advance(&mut setup.input, &|_| terms.clone())? {
             HandshakeStep::More => None,
@@ -158,13 +165,24 @@ impl Engine {
         }
     }
 
-    /// Queues the `OpenReply` for an authenticated peer.
+    /// Queues the `OpenReply` if its queue pair has become ready, and returns whether it has.
+    fn resume_welcome(&mut self, setup: &mut ConnectionSetup) -> Result<bool, SetupError> {
+        if let SetupPhase::Preparing(opened) = std::mem::replace(&mut setup.phase, SetupPhase::Connecting) {
+            self.begin_welcome(setup, opened)?;
+        }
+        Ok(matches!(setup.phase, SetupPhase::Welcoming(..)))
+    }
+
+    /// Queues the `OpenReply` for an authenticated peer, or begins to wait for its queue pair.
     pub(super) fn begin_welcome(
         &mut self,
         setup: &mut ConnectionSetup,
         opened: Box<AcceptResult>,
     ) -> Result<(), SetupError> {
-        let welcome = self.welcome(&opened, setup)?;
+        let Some(welcome) = self.welcome(&opened, setup)? else {
+            setup.phase = SetupPhase::Preparing(opened);
+            return Ok(());
+        };
         setup.output.extend(opened.welcome(&welcome));
         if !welcome.refused.is_empty() {
             // Send the reason for the refusal only if the socket takes it at once.
@@ -177,15 +195,19 @@ impl Engine {
         Ok(())
     }
 
-    /// Builds the `OpenReply`, the handshake's last message, for an authenticated peer.
-    fn welcome(&mut self, opened: &AcceptResult, setup: &ConnectionSetup) -> Result<OpenReply, SetupError> {
+    /// Builds the `OpenReply`, the handshake's last message; `None` while its queue pair is being created.
+    fn welcome(
+        &mut self,
+        opened: &AcceptResult,
+        setup: &ConnectionSetup,
+    ) -> Result<Option<OpenReply>, SetupError> {
         let open = &opened.open;
         if open.lane > 1 {
             return Err(Refusal::Garbage.into());
         }
         if self.refuses_route(opened.peer, open) {
             let refused = super::shard::NO_ROOM.into();
-            return Ok(OpenReply { refused, encrypted: open.encrypted, ..OpenReply::default() });
+            return Ok(Some(OpenReply { refused, encrypted: open.encrypted, ..OpenReply::default() }));
         }
         let verbs = open.provider == provider_number(Provider::Verbs);
         let provider = match setup.origin {
@@ -199,11 +221,12 @@ impl Engine {
         let mut queue_pair = None;
         if carries && verbs {
             match self.accept_queue_pair(setup, opened) {
-                Ok(ours) => queue_pair = Some(ours),
+                Ok(None) => return Ok(None),
+                Ok(ours) => queue_pair = ours,
                 Err(error) => refused = error.to_string(),
             }
         }
-        Ok(OpenReply { refused, queue_pair, ..self.grant_session(opened.peer, open) })
+        Ok(Some(OpenReply { refused, queue_pair, ..self.grant_session(opened.peer, open) }))
     }
 
     /// Creates or resumes the inbound session, and returns an `OpenReply` with its call slots and credit.
@@ -242,9 +265,12 @@ impl Engine {
         }
         let error = match &setup.origin {
             SetupOrigin::Outbound { .. } if matches!(setup.phase, SetupPhase::PathTest(_)) => {
-                self.devices.path_timed_out(number).into()
+                self.rdma_setups.path_timed_out(number).into()
             }
             SetupOrigin::Outbound { .. } => io::Error::from(io::ErrorKind::TimedOut).into(),
+            SetupOrigin::Inbound { .. } if matches!(setup.phase, SetupPhase::Preparing(_)) => {
+                SetupError::Unsupported(super::rdma_setup::SLOW_DEVICE.into())
+            }
             SetupOrigin::Inbound { .. } => Refusal::TooSlow.into(),
         };
         self.setup_failed(setup, error, now);
@@ -294,7 +320,7 @@ impl Engine {
 
     pub(super) fn close_setup(&mut self, setup: ConnectionSetup) {
         self.release(setup.token);
-        self.devices.end(setup.number, &mut self.reactor);
+        self.rdma_setups.remove(setup.number, &mut self.reactor);
         if let Some(stream) = &setup.stream {
             // Ignore the error: the socket may never have been registered with the reactor.
             let _ = self.reactor.forget(stream);

@@ -34,7 +34,7 @@ impl Engine {
         if let Err(error) = self.check_peer(&setup, &authenticated) {
             return self.setup_failed(setup, error, now);
         }
-        if self.is_rdma_setup(&setup) {
+        if self.rdma_setups.has(setup.number) {
             return self.start_rdma_link(setup, authenticated, now);
         }
         let Some(stream) = setup.stream.take() else { return };

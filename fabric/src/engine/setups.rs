@@ -24,6 +24,8 @@ pub enum SetupPhase {
     Dialling(Box<DialHandshake>),
     /// The accepting end's handshake.
     Accepting(Box<AcceptHandshake>),
+    /// The peer is authenticated, and the `OpenReply` waits for this end's queue pair.
+    Preparing(Box<AcceptResult>),
     /// The `OpenReply` message is being sent to the inbound peer with this index; then the link starts.
     Welcoming(Box<AcceptResult>, usize),
     /// The peer is authenticated, and the shard with this index is to go on.

@@ -13,6 +13,7 @@ use super::pool::ReceivePools;
 use super::port::PortAddress;
 use super::receive_share::{DrainingConnection, QueuePairStatus};
 use super::selection::pkey_index;
+use super::worker::Worker;
 use super::{Device, DeviceEvent, Error, QueuePairConfig};
 use crate::provider::RemoteMemoryAddress;
 use crate::region::{DeviceRegistration, Memory, RegistrationId, Rights};
@@ -38,7 +39,11 @@ pub struct Adapter {
     pub(super) pools: ReceivePools,
     /// Routes have their own, so that they and the lasting links do not make each other's windows small.
     pub(super) route_pools: ReceivePools,
-    draining: Mutex<Vec<DrainingConnection>>,
+    /// Routes have a builder of their own, so that a burst of them delays no lasting link.
+    builders: [Worker; 2],
+    /// Destroys queues.
+    pub(crate) reaper: Worker,
+    draining: Arc<Mutex<Vec<DrainingConnection>>>,
     /// The status of the adapter's connections, by queue pair number.
     connections: Mutex<Vec<(u32, Weak<QueuePairStatus>)>>,
     pub(super) counters: Arc<RdmaByteCounters>,
@@ -81,7 +86,9 @@ impl Adapter {
             number: NEXT.fetch_add(1, Relaxed),
             pools: ReceivePools::default(),
             route_pools: ReceivePools::default(),
-            draining: Mutex::default(),
+            builders: Default::default(),
+            reaper: Worker::default(),
+            draining: Arc::default(),
             connections: Mutex::default(),
             counters: Arc::default(),
             registrations: AtomicU64::new(0),
@@ -172,9 +179,17 @@ impl Adapter {
         self.reap();
     }
 
-    /// Destroys the closed connections that have drained.
+    /// Has the reaper destroy the closed connections that have drained.
     pub(super) fn reap(&self) {
-        self.draining.lock().retain_mut(|connection| !connection.finish());
+        if self.draining.try_lock().is_none_or(|draining| !draining.is_empty()) {
+            let draining = self.draining.clone();
+            self.reaper.run(move || draining.lock().retain_mut(|connection| !connection.finish()));
+        }
+    }
+
+    /// The worker that creates and connects queues.
+    pub(crate) fn builder(&self, is_route: bool) -> &Worker {
+        &self.builders[usize::from(is_route)]
     }
 
     /// Registers a connection, and returns the status through which device events are reported to it.

@@ -14,6 +14,7 @@ use super::pending::PendingConnection;
 use super::receive::VerbsReceiver;
 use super::receive_share::ReceivePoolShare;
 use super::send::VerbsSender;
+use super::worker::DropLater;
 use super::{COMPLETIONS_MAX, Error, encryption};
 use crate::provider::{
     Frame, FrameSink, Link, LinkError, OneSidedOps, Provider, RemoteMemoryAddress, TrafficCounters,
@@ -30,12 +31,14 @@ use std::sync::atomic::Ordering::Relaxed;
 const POLLS_MAX: usize = 4;
 
 /// One end of a link through an RDMA device.
+///
+/// The adapter's reaper drops the fields in their order here, so the queue pair has failed before the socket closes.
 pub struct VerbsLink {
     polled: CompletionBuffer,
     state: LinkState,
-    completions: Arc<CompletionQueue>,
+    completions: DropLater<Arc<CompletionQueue>>,
     adapter: Arc<Adapter>,
-    socket: OwnedFd,
+    socket: DropLater<OwnedFd>,
     token: Token,
     their_rail: u8,
     armed: bool,
@@ -46,11 +49,11 @@ pub struct VerbsLink {
 
 /// The part of a link that completions update.
 struct LinkState {
-    send: VerbsSender,
+    receive_share: DropLater<ReceivePoolShare>,
+    send: DropLater<VerbsSender>,
     receive: VerbsReceiver,
     /// `None` if the link is not encrypted.
     decryptor: Option<Decryptor>,
-    receive_share: ReceivePoolShare,
     operations: OperationCounters,
     counters: Arc<RdmaByteCounters>,
     /// The peer is ready to receive: the path test has completed (dialling end) or has arrived (accepting end).
@@ -96,10 +99,10 @@ impl VerbsLink {
         reactor.watch_stream(&incarnation, token)?;
         let (encryptor, decryptor): (Option<Encryptor>, Option<Decryptor>) = ciphers.unzip();
         let state = LinkState {
-            send: VerbsSender::new(pair, slots, allowed, encryptor),
+            send: adapter.reaper.drop_later(VerbsSender::new(pair, slots, allowed, encryptor)),
             decryptor,
             receive: VerbsReceiver::new(window),
-            receive_share,
+            receive_share: adapter.reaper.drop_later(receive_share),
             operations: OperationCounters::default(),
             counters: adapter.counters.clone(),
             peer_ready: path_tested,
@@ -107,9 +110,9 @@ impl VerbsLink {
         Ok(VerbsLink {
             polled: CompletionBuffer::new(),
             state,
-            completions,
+            completions: adapter.reaper.drop_later(completions),
+            socket: adapter.reaper.drop_later(incarnation),
             adapter,
-            socket: incarnation,
             token,
             their_rail,
             armed: false,
@@ -317,15 +320,14 @@ impl Link for VerbsLink {
 
     fn close(&mut self, reactor: &mut Reactor) {
         // Ignore errors: the descriptors may never have been registered with the reactor.
-        let _ = reactor.forget(&self.completions);
-        let _ = reactor.forget_stream(&self.socket, self.token);
-        // Move the queue pair to the error state. The peer learns of the close from the TCP socket.
-        let _ = self.state.send.pair().fail();
+        let _ = reactor.forget(&*self.completions);
+        let _ = reactor.forget_stream(&*self.socket, self.token);
         self.state.receive_share.backlog.extend(self.polled.drain());
         if self.state.send.has_operations() {
             // Do not drain: the buffers of outstanding operations will be reused, which is safe only once the queue pair is
             // destroyed.
             self.state.receive_share.abort();
+            self.state.send.make_synchronous();
         }
     }
 }

@@ -72,7 +72,7 @@ fn sizes(lane: Lane, is_route: bool, pools: usize) -> BufferCounts {
 
 /// A connection that is being set up.
 pub struct PendingConnection {
-    pub(super) adapter: Arc<Adapter>,
+    pub(crate) adapter: Arc<Adapter>,
     pub(super) pair: QueuePair,
     pub(super) slots: MemoryRegion,
     pub(super) completions: Arc<CompletionQueue>,

@@ -108,11 +108,6 @@ impl VerbsSender {
         (self.frames, self.bytes)
     }
 
-    /// The link's queue pair.
-    pub fn pair(&self) -> &QueuePair {
-        &self.pair
-    }
-
     /// Bytes that may still be pushed.
     pub fn room(&self) -> usize {
         ROOM_BYTES.saturating_sub(self.waiting)
