@@ -15,7 +15,7 @@ pub struct RdmaSettings {
     pub pkey: Option<u16>,
     /// Service level, 0 to 15.
     pub service_level: u8,
-    /// Traffic class; on RoCEv2 the IP header's DSCP and ECN byte.
+    /// Traffic class; on RoCEv2 the IP header's DSCP and ECN byte, where 0 takes the class that the port was given.
     pub traffic_class: u8,
     /// Whether links that must be encrypted use RDMA too. Both ends must allow it; otherwise such links use TCP.
     pub encrypted: bool,
@@ -76,7 +76,7 @@ pub struct RdmaStatus {
     pub write_bytes: u64,
     /// How often this end has registered the memory of a region with a device.
     pub registrations: u64,
-    /// True if this end encrypts all its links, so that it exposes no memory and posts no one-sided operation.
+    /// True if this end encrypts all its links.
     pub encrypted: bool,
 }
 

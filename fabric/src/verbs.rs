@@ -37,6 +37,7 @@ mod request;
 mod selection;
 mod send;
 mod srq;
+mod tuning;
 mod worker;
 
 pub use adapter::{Adapter, EventSummary};
@@ -58,6 +59,7 @@ pub use queue_pair::{QueuePair, QueuePairConfig};
 pub use receive::VerbsReceiver;
 pub use request::{DataSource, Operation, WorkRequest};
 pub use srq::{REPOST_BATCH, ReceivedMessage, SharedReceiveQueue};
+pub(crate) use tuning::ServingThread;
 pub(crate) use worker::{DropLater, Job, Worker};
 
 #[doc(hidden)]

@@ -78,11 +78,12 @@ impl EndpointState {
 
     /// Wraps an existing engine.
     pub fn from_engine(
-        engine: Engine,
+        mut engine: Engine,
         driver_kind: DriverKind,
         clock: Clock,
         threads: &IoThreads,
     ) -> Result<Arc<EndpointState>, Error> {
+        engine.set_interrupt_cpus(threads.cpus);
         let mut main = EndpointState::around(engine, driver_kind, clock, Arc::default())?;
         while threads.count > 1 && main.shards.len() < threads.count {
             let kind = match &main.driver_kind {

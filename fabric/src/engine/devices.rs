@@ -11,20 +11,17 @@ use crate::provider::Provider;
 use crate::reactor::Token;
 use crate::region::{Memory, RailMemoryKey, RemoteKey, Rights};
 use crate::session::LinkId;
-use crate::verbs::{Adapter, Worker};
+use crate::verbs::{Adapter, ServingThread, Worker};
 use base::time::Time;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How long a device may go without completing any outstanding operation. Its last retransmission comes earlier than this.
-const STALL_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The devices of an endpoint.
 #[derive(Default)]
 pub struct Devices {
     pub rails: Vec<RdmaRail>,
+    pub thread: ServingThread,
     /// The counters of the rails that were removed.
     removed: RdmaStatus,
     /// True while the timer that detects stuck RDMA operations is set.
@@ -134,6 +131,11 @@ fn common_bits(ours: IpAddr, theirs: IpAddr) -> u32 {
 }
 
 impl Engine {
+    /// Directs the interrupts of RDMA links to these processors. Shards that are made afterwards do the same.
+    pub fn set_interrupt_cpus(&mut self, cpus: Option<rustix::thread::CpuSet>) {
+        self.devices.thread.cpus = cpus;
+    }
+
     /// The workers that finish the closing of RDMA links.
     pub fn reapers(&self) -> Vec<Worker> {
         self.devices.rails.iter().map(|rail| rail.adapter.reaper.clone()).collect()
@@ -178,7 +180,8 @@ impl Engine {
     /// Starts the timer that detects stuck RDMA operations, so that they end even if the device never completes them.
     pub(super) fn start_stall_timer(&mut self, now: Time) {
         if !std::mem::replace(&mut self.devices.watched, true) {
-            self.timers.set(now + STALL_TIMEOUT, TimerEvent::StallCheck);
+            // The second check without progress closes a link.
+            self.timers.set(now + self.limits.silence / 2, TimerEvent::StallCheck);
         }
     }
 

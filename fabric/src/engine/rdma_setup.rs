@@ -102,10 +102,10 @@ impl Engine {
             let missing = || io::Error::other(format!("no RDMA device has the address {local}"));
             let rail = self.devices.at(local).ok_or_else(missing)?.clone();
             let lane = if open.lane == 0 { Lane::Urgent } else { Lane::Bulk };
-            let is_route = open.route().is_some();
+            let (thread, silence) = (self.devices.thread, self.limits.silence);
             let (adapter, theirs) = (rail.adapter.clone(), open.queue_pair.clone());
             self.hand_to_worker(setup, &rail.adapter, move || {
-                let mut pending = PendingConnection::create(&adapter, rail.number, lane, is_route)?;
+                let mut pending = PendingConnection::create(&adapter, rail.number, lane, thread, silence)?;
                 theirs.iter().try_for_each(|theirs| pending.connect(theirs))?;
                 Ok(adapter.reaper.drop_later(pending))
             })?;

@@ -64,6 +64,8 @@ impl Engine {
         model.routes.shards += 1;
         shard.setups = ConnectionSetups::numbered_from((model.routes.shards as u64) << SETUP_ENGINE_SHIFT);
         (shard.regions, shard.simulated) = (model.regions.clone(), model.simulated.clone());
+        shard.devices.thread =
+            crate::verbs::ServingThread { number: model.routes.shards, ..model.devices.thread };
         shard.main = Some(main.clone());
         Ok(shard)
     }

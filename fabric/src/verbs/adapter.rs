@@ -10,9 +10,10 @@
 use super::attached::AttachedRegistration;
 use super::memory::{ProtectionDomain, RemoteAccess};
 use super::pool::ReceivePools;
-use super::port::PortAddress;
+use super::port::{AddressKind, PortAddress};
 use super::receive_share::{DrainingConnection, QueuePairStatus};
 use super::selection::pkey_index;
+use super::tuning::{self, ServingThread};
 use super::worker::Worker;
 use super::{Device, DeviceEvent, Error, QueuePairConfig};
 use crate::provider::RemoteMemoryAddress;
@@ -75,8 +76,12 @@ impl Adapter {
         device: Arc<Device>,
         gid: PortAddress,
         ip: IpAddr,
-        settings: RdmaSettings,
+        mut settings: RdmaSettings,
     ) -> Result<Arc<Adapter>, Error> {
+        if settings.traffic_class == 0 && gid.kind == AddressKind::RoceV2 {
+            settings.traffic_class =
+                tuning::port_traffic_class(tuning::read_sysfs, device.name(), gid.port).unwrap_or(0);
+        }
         Ok(Arc::new(Adapter {
             domain: ProtectionDomain::create(&device)?,
             device,
@@ -108,6 +113,16 @@ impl Adapter {
         status.read_bytes += self.counters.read.load(Relaxed);
         status.write_bytes += self.counters.written.load(Relaxed);
         status.registrations += self.registrations.load(Relaxed);
+    }
+
+    /// The completion vector for a link of this thread.
+    pub(super) fn completion_vector(&self, thread: ServingThread) -> u32 {
+        tuning::completion_vector(
+            tuning::read_sysfs,
+            self.device.name(),
+            self.device.completion_vectors(),
+            thread,
+        )
     }
 
     /// True if the settings allow encrypted links.

@@ -21,17 +21,15 @@ use super::queue_pair::{QueuePair, QueuePairConfig};
 use super::receive_share::ReceivePoolShare;
 use super::request::{DataSource, Operation, WorkRequest};
 use super::send::OPERATIONS_MAX;
+use super::tuning::{ServingThread, timeout_power};
 use super::{Error, SLOT_BYTES};
 use crate::session::Lane;
 use crate::setup;
 use crate::tcp::cipher::{Decryptor, Encryptor};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
 
-/// Links take turns among so many completion vectors, so that no one core gets all their interrupts.
-const VECTORS: u32 = 16;
-static NEXT_VECTOR: AtomicU32 = AtomicU32::new(0);
 /// Messages that may be in flight beyond the window: the path test, and a credit update for each half of the window.
 const CONTROL_MESSAGES_MAX: u32 = 4;
 /// The depth of the send queue.
@@ -96,17 +94,25 @@ impl PendingConnection {
     /// # Errors
     /// The port is down, or the device or the memory does not suffice.
     pub fn new(adapter: &Arc<Adapter>, rail: u8, lane: Lane) -> Result<PendingConnection, Error> {
-        PendingConnection::create(adapter, rail, lane, false)
+        PendingConnection::create(
+            adapter,
+            rail,
+            lane,
+            ServingThread::default(),
+            crate::Limits::default().silence,
+        )
     }
 
-    /// As [`PendingConnection::new`], also for a link of a route.
+    /// As [`PendingConnection::new`], for any thread, and with the time after which a silent bulk link fails.
     pub(crate) fn create(
         adapter: &Arc<Adapter>,
         rail: u8,
         lane: Lane,
-        is_route: bool,
+        thread: ServingThread,
+        silence: Duration,
     ) -> Result<PendingConnection, Error> {
         adapter.reap();
+        let is_route = thread.number > 0;
         let pools = if is_route { &adapter.route_pools } else { &adapter.pools };
         let BufferCounts { window, slots } = sizes(lane, is_route, pools.count());
         let own = adapter.address()?;
@@ -114,7 +120,7 @@ impl PendingConnection {
         // Only a signalled request frees send slots, so one half is refilled while the other travels.
         let signal_every = path.signal_every.min(slots as u32 / 2);
         let reservation = pools.reserve(adapter.domain(), window + CONTROL_MESSAGES_MAX)?;
-        let vector = NEXT_VECTOR.fetch_add(1, Relaxed) % VECTORS;
+        let vector = adapter.completion_vector(thread);
         let completions = CompletionQueue::create(adapter.device(), DEPTH + reservation.slots(), vector)?;
         let slots = MemoryRegion::allocate(adapter.domain(), slots * SLOT_BYTES, RemoteAccess::LOCAL)?;
         let mut number = [0; 4];
@@ -125,7 +131,7 @@ impl PendingConnection {
                 segments: 2,
                 inline,
                 signal_every,
-                timeout_power: 15,
+                timeout_power: timeout_power(lane, silence),
                 first_packet: u32::from_le_bytes(number),
                 ..path
             };
@@ -304,6 +310,19 @@ mod tests {
         assert!((100..=115).contains(&adapter.pools.count()), "{} pools", adapter.pools.count());
         drop(links);
         assert_eq!(adapter.pools.count(), 0);
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn the_routes_of_32_threads_get_full_windows_and_further_ones_do_not_stop_and_wait() {
+        let Some(adapter) = adapter() else { return };
+        let thread = ServingThread { number: 1, cpus: None };
+        let route = |_| PendingConnection::create(&adapter, 0, Lane::Bulk, thread, Duration::ZERO).unwrap();
+        let routes = Vec::from_iter((0..170).map(route));
+        let sizes = |link: &PendingConnection| {
+            (link.window, link.slots.length() / SLOT_BYTES, link.pair.config.signal_every)
+        };
+        assert_eq!([&routes[159], &routes[169]].map(sizes), [(64, 32, 16), (8, 8, 4)]);
     }
 
     #[test]

@@ -248,6 +248,53 @@ fn a_rail_that_fails_loses_no_call_and_comes_back() {
     });
 }
 
+/// Takes node 2's port off its switch until dropped. Its packets vanish, but its link stays up.
+struct Reroute;
+
+impl Reroute {
+    fn set_port(words: &[&str]) {
+        assert!(
+            std::process::Command::new("ip")
+                .args(["link", "set", "p2a"])
+                .args(words)
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+}
+
+impl Drop for Reroute {
+    fn drop(&mut self) {
+        Self::set_port(&["master", "swa"]);
+    }
+}
+
+/// Soft-RoCE takes seven retries for no limit, so only the check for stalled links could end the link here.
+#[test]
+#[ignore = "long"]
+fn a_bulk_link_outlasts_a_reroute() {
+    if std::env::var_os("SSI_VERBS_VM").is_none() {
+        return println!("skipped: needs the switch of the virtual machine");
+    }
+    run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
+        wait_for_rdma(&near).await;
+        let (there, key) = region(&far, 100_000, Rights::ALL);
+        let here = near.register(100_000).unwrap();
+        here.span().fill(&pattern(3, 100_000));
+        let (reroute, pieces) = (Reroute, [here.span()]);
+        Reroute::set_port(&["nomaster"]);
+        let outage = async {
+            tokio::time::sleep(Duration::from_millis(3_500)).await;
+            assert_eq!(near.rdma_status().write_bytes, 0);
+            drop(reroute);
+        };
+        tokio::join!(near.write(&key, 0, &pieces, TIMEOUT), outage).0.unwrap();
+        assert!(bytes(&there.span()) == pattern(3, 100_000));
+        assert_eq!(near.rdma_status().write_bytes, 100_000, "a transfer that loses its link ends in frames");
+    });
+}
+
 #[test]
 fn two_rails_share_bulk_and_stand_in_for_each_other() {
     run(2, async |EndpointPair { near, far, .. }: EndpointPair| {
