@@ -21,6 +21,7 @@ mod fallback;
 mod handshake;
 mod hotplug;
 mod idle;
+mod idle_rdma;
 mod inbound;
 mod link_start;
 mod links;
@@ -40,6 +41,8 @@ mod shard;
 mod simulated;
 mod submit;
 mod timers;
+#[cfg(test)]
+mod verbs_tests;
 
 use crate::provider::Provider;
 use crate::reactor::{Reactor, ReadinessEvent, Token};
@@ -347,6 +350,7 @@ impl Engine {
                 TimerEvent::Accept => self.resume_accepting(now),
                 TimerEvent::StallCheck => self.close_stalled_links(now),
                 TimerEvent::RouteSweep => self.sweep_routes(now),
+                TimerEvent::RdmaSweep => self.sweep_rdma_links(now),
                 TimerEvent::Hotplug => self.search_ports(now),
                 TimerEvent::SilenceCheck => self.check_silence(now),
             }

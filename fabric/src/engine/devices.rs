@@ -26,6 +26,8 @@ pub struct Devices {
     removed: RdmaStatus,
     /// True while the timer that detects stuck RDMA operations is set.
     watched: bool,
+    /// True while the timer that closes idle RDMA links is set.
+    pub is_sweep_due: bool,
     /// The reasons why some listening addresses have no RDMA port.
     pub problems: Vec<String>,
 }

@@ -115,6 +115,16 @@ impl PeerPath {
     }
 }
 
+/// How recently an operation has begun with a peer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum PeerUse {
+    /// One has begun since the last sweep of `idle_rdma.rs`.
+    Recent,
+    Idle,
+    /// The peer is idle, and RDMA links to it were closed.
+    Dormant,
+}
+
 /// A peer that this endpoint calls.
 pub struct OutboundPeer {
     /// `None` for a peer that is known only by its address.
@@ -156,6 +166,7 @@ pub struct OutboundPeer {
     pub routes_max: usize,
     /// Bytes that have found no idle route since the last one was opened.
     pub crowded_bytes: usize,
+    pub usage: PeerUse,
     /// In a shard: the route that this session is.
     pub route: Option<Arc<Route>>,
 }
@@ -183,6 +194,7 @@ impl OutboundPeer {
             first_loss: None,
             routes_max: 0,
             crowded_bytes: 0,
+            usage: PeerUse::Recent,
             route: None,
         }
     }

@@ -10,8 +10,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 impl Engine {
-    /// The index of an outbound peer, which is created if it is unknown.
+    /// The index of the outbound peer with which an operation begins.
     pub fn outbound_index(&mut self, peer: Peer) -> usize {
+        let at = self.find_or_add(peer);
+        self.note_use(at);
+        at
+    }
+
+    /// The index of an outbound peer, which is created if it is unknown.
+    fn find_or_add(&mut self, peer: Peer) -> usize {
         if let Some((_, at)) = self.last_found.filter(|(found, _)| *found == peer) {
             return at;
         }
@@ -174,7 +181,7 @@ impl Engine {
     /// Sets the addresses at which a peer is dialled.
     pub fn set_addresses(&mut self, peer: Peer, addresses: &[SocketAddr], now: Time) {
         let provider = self.inet_provider();
-        let at = self.outbound_index(peer);
+        let at = self.find_or_add(peer);
         let remote = &self.outbound[at];
         let known: Vec<SocketAddr> = remote.addresses.clone();
         if known == addresses {
@@ -220,7 +227,7 @@ impl Engine {
 
     /// Marks a peer as down or up.
     pub fn set_down(&mut self, peer: Peer, down: bool, now: Time) {
-        let at = self.outbound_index(peer);
+        let at = self.find_or_add(peer);
         if std::mem::replace(&mut self.outbound[at].down, down) == down {
             return;
         }
@@ -233,7 +240,7 @@ impl Engine {
 
     /// Keeps the link to a peer connected.
     pub fn keep_connected(&mut self, peer: Peer, now: Time) {
-        let at = self.outbound_index(peer);
+        let at = self.find_or_add(peer);
         self.outbound[at].keep_connected = true;
         self.dial_wanted(at, now);
     }

@@ -198,5 +198,6 @@ impl Engine {
             Ok(link) => self.add_link(setup, Box::new(link), authenticated, lane, now),
             Err(error) => self.setup_failed(setup, error.into(), now),
         }
+        self.schedule_rdma_sweep(now);
     }
 }

@@ -25,6 +25,8 @@ pub enum TimerEvent {
     DialQueue,
     /// Close the routes that are idle.
     RouteSweep,
+    /// Close the RDMA links to idle peers.
+    RdmaSweep,
 }
 
 /// Timers ordered by due time.
