@@ -252,6 +252,12 @@ impl Endpoint {
         self.inner.shared.with(|engine, _| engine.rdma_status())
     }
 
+    /// The count of work requests, and the ports with a lossy traffic class.
+    #[doc(hidden)]
+    pub fn rdma_details(&self) -> crate::rdma::RdmaDetails {
+        self.inner.shared.with(|engine, _| engine.rdma_details())
+    }
+
     /// A snapshot of peers, links and counters, for operators.
     pub fn status(&self) -> Status {
         let shards = self.inner.shared.shards.iter();

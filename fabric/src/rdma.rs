@@ -80,6 +80,14 @@ pub struct RdmaStatus {
     pub encrypted: bool,
 }
 
+/// What the daemons report beside [`RdmaStatus`]. This is plumbing, and no part of the crate's API.
+pub struct RdmaDetails {
+    /// The SENDs, READs and WRITEs that this end has posted.
+    pub work_requests: u64,
+    /// The RoCE ports whose packets have the priority of ordinary traffic, which switches drop under load.
+    pub best_effort_ports: Vec<DevicePort>,
+}
+
 /// The names of this machine's RDMA devices, whether or not libibverbs is installed.
 pub fn rdma_devices() -> Vec<String> {
     let entries = std::fs::read_dir("/sys/class/infiniband").into_iter().flatten().flatten();

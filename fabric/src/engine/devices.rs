@@ -8,6 +8,7 @@ use super::outbound::PathAddress;
 use super::{Engine, ShardCommand, TimerEvent};
 use crate::RdmaStatus;
 use crate::provider::Provider;
+use crate::rdma::RdmaDetails;
 use crate::reactor::Token;
 use crate::region::{Memory, RailMemoryKey, RemoteKey, Rights};
 use crate::session::LinkId;
@@ -24,6 +25,7 @@ pub struct Devices {
     pub thread: ServingThread,
     /// The counters of the rails that were removed.
     removed: RdmaStatus,
+    removed_work_requests: u64,
     /// True while the timer that detects stuck RDMA operations is set.
     watched: bool,
     /// True while the timer that closes idle RDMA links is set.
@@ -58,6 +60,7 @@ impl Devices {
     pub fn remove(&mut self, number: u8) -> Option<RdmaRail> {
         let rail = self.rails.remove(self.rails.iter().position(|rail| rail.number == number)?);
         rail.adapter.report(&mut self.removed);
+        self.removed_work_requests += rail.adapter.work_requests();
         self.removed.ports.clear();
         self.removed.problems.clear();
         Some(rail)
@@ -133,6 +136,18 @@ fn common_bits(ours: IpAddr, theirs: IpAddr) -> u32 {
 }
 
 impl Engine {
+    pub fn rdma_details(&self) -> RdmaDetails {
+        let adapters = || self.devices.rails.iter().map(|rail| &*rail.adapter);
+        RdmaDetails {
+            work_requests: self.devices.removed_work_requests
+                + adapters().map(Adapter::work_requests).sum::<u64>(),
+            best_effort_ports: adapters()
+                .filter(|adapter| adapter.is_best_effort())
+                .map(Adapter::port)
+                .collect(),
+        }
+    }
+
     /// Directs the interrupts of RDMA links to these processors. Shards that are made afterwards do the same.
     pub fn set_interrupt_cpus(&mut self, cpus: Option<rustix::thread::CpuSet>) {
         self.devices.thread.cpus = cpus;

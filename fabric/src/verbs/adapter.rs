@@ -59,6 +59,8 @@ pub struct Adapter {
 pub(super) struct RdmaByteCounters {
     pub read: AtomicU64,
     pub written: AtomicU64,
+    /// Work requests that were posted to the links' send queues, messages included.
+    pub work_requests: AtomicU64,
 }
 
 /// A summary of a device's asynchronous events.
@@ -113,6 +115,17 @@ impl Adapter {
         status.read_bytes += self.counters.read.load(Relaxed);
         status.write_bytes += self.counters.written.load(Relaxed);
         status.registrations += self.registrations.load(Relaxed);
+    }
+
+    /// How many work requests the adapter's links have posted to their send queues.
+    pub(crate) fn work_requests(&self) -> u64 {
+        self.counters.work_requests.load(Relaxed)
+    }
+
+    /// True on RoCE if neither the DSCP nor the VLAN priority sets the packets apart from ordinary traffic.
+    pub(crate) fn is_best_effort(&self) -> bool {
+        let RdmaSettings { traffic_class, service_level, .. } = self.settings;
+        self.gid.kind == AddressKind::RoceV2 && traffic_class >> 2 == 0 && service_level == 0
     }
 
     /// The completion vector for a link of this thread.

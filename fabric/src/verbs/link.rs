@@ -56,6 +56,8 @@ struct LinkState {
     decryptor: Option<Decryptor>,
     operations: OperationCounters,
     counters: Arc<RdmaByteCounters>,
+    /// The link's work requests that `counters` includes.
+    counted_requests: u64,
     /// The peer is ready to receive: the path test has completed (dialling end) or has arrived (accepting end).
     peer_ready: bool,
 }
@@ -105,6 +107,7 @@ impl VerbsLink {
             receive_share: adapter.reaper.drop_later(receive_share),
             operations: OperationCounters::default(),
             counters: adapter.counters.clone(),
+            counted_requests: 0,
             peer_ready: path_tested,
         };
         Ok(VerbsLink {
@@ -232,6 +235,12 @@ impl LinkState {
         if self.receive.needs_credit_update() {
             let told = self.receive.advertise();
             self.send.send_credit_update(told)?;
+        }
+        // This counts one-sided operations too, because the engine flushes a link after it has posted some.
+        let new = self.send.work_requests() - self.counted_requests;
+        if new > 0 {
+            self.counted_requests += new;
+            self.counters.work_requests.fetch_add(new, Relaxed);
         }
         Ok(())
     }

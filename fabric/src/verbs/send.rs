@@ -108,6 +108,11 @@ impl VerbsSender {
         (self.frames, self.bytes)
     }
 
+    /// How many work requests have been posted.
+    pub fn work_requests(&self) -> u64 {
+        self.pair.next_sequence()
+    }
+
     /// Bytes that may still be pushed.
     pub fn room(&self) -> usize {
         ROOM_BYTES.saturating_sub(self.waiting)

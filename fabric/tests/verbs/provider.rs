@@ -124,6 +124,50 @@ fn writes_and_reads_of_regions_are_the_devices_own() {
 }
 
 #[test]
+#[ignore = "long"]
+fn routes_carry_transfers_with_one_work_request_for_each_mib() {
+    run(1, async |EndpointPair { rails, .. }: EndpointPair| {
+        let [near, far] = [0, 1].map(|at| {
+            let key = fabric::ClusterKey::from_bytes([7; 32]);
+            let mut config = fabric::Config::new(peer(at as u32 + 1), (rails[0][at], 0).into(), key, "blue");
+            config.security = fabric::Security::Authenticated;
+            Endpoint::bind_with_threads(
+                config,
+                &Default::default(),
+                &fabric::IoThreads { count: 2, cpus: None },
+            )
+            .unwrap()
+        });
+        far.serve(crate::endpoints::ECHO, Arc::new(crate::endpoints::EchoService));
+        near.set_address(peer(2), far.address());
+        wait_for_rdma(&near).await;
+        let (there, key) = region(&far, 5 << 20, Rights::ALL);
+        let here = near.register(5 << 20).unwrap();
+        let (from, into) = ([here.part(0, 4 << 20).unwrap()], [here.part(4 << 20, 1 << 20).unwrap()]);
+        let exchange = async || {
+            tokio::try_join!(near.write(&key, 0, &from, TIMEOUT), near.read(&key, 4 << 20, &into, TIMEOUT))
+                .unwrap()
+        };
+        let with_routes = far.status().accepted + 2;
+        eventually("transfers open two routes", async || {
+            exchange().await;
+            far.status().accepted == with_routes
+        })
+        .await;
+        from[0].fill(&pattern(1, 4 << 20));
+        there.part(4 << 20, 1 << 20).unwrap().fill(&pattern(2, 1 << 20));
+        let posted = || near.rdma_details().work_requests + far.rdma_details().work_requests;
+        let before = posted();
+        exchange().await;
+        // The test packet of a route that has just opened may be among them.
+        assert!((5..=7).contains(&(posted() - before)), "{} work requests", posted() - before);
+        assert!(bytes(&here.span()) == bytes(&there.span()));
+        near.close().await;
+        far.close().await;
+    });
+}
+
+#[test]
 fn a_notifying_write_is_counted_when_its_bytes_are_there() {
     run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
         wait_for_rdma(&near).await;

@@ -91,6 +91,7 @@ fn a_configured_port_serves_an_address_of_another_network() {
         client.set_address(peer(2), server.address());
         wait_for_rdma(&client).await;
         assert_eq!(client.rdma_status().fallbacks, []);
+        assert_eq!([&client, &near].map(|end| end.rdma_details().best_effort_ports.len()), [0, 1]);
     });
 }
 
