@@ -28,6 +28,7 @@ mod path_test;
 mod programs;
 mod protection;
 mod rails;
+mod rdma_details;
 pub mod setup;
 #[doc(hidden)]
 pub mod shadow;

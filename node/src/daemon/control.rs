@@ -153,6 +153,7 @@ async fn serve(
     batch::Server::start_with_gpus(&context, queue, config.gpus.as_ref().map(|gpus| gpus.selection()))?;
     service::group::health::serve(&context)?;
     super::memlock::serve(&local)?;
+    crate::rdma_details::serve(&local, &endpoint)?;
     let table = records::Table::start(&context)?;
     system_v.join(&context, locks, table.clone())?;
     let root = super::services::provision::start(&context, &config, table.clone(), membership.clone())?;

@@ -113,6 +113,7 @@ async fn serve(state: StateDir, config: NodeConfig, threads: IoThreads) -> Resul
     service::task::spawn(restart_when_replaced(files.clone()));
     let registry = Registry::new(super::admin::handlers::sees_cluster);
     crate::path_test::serve(&registry, keyed_endpoint.endpoint(), &config)?;
+    crate::rdma_details::serve(&registry, keyed_endpoint.endpoint())?;
     crate::utilisation::serve(&registry, &state, &config)?;
     server::register(&registry, Arc::new(DataHandler { files: files.clone(), keyed_endpoint, started }))?;
     share::daemon::serve(&registry, files.client.clone(), &config.mount)?;

@@ -57,6 +57,7 @@ pub fn render(sample: &Sample) -> String {
     sample.health.iter().for_each(|health| self::health(&metrics, health));
     leader(&metrics, sample);
     fabric(&metrics, sample);
+    rdma(&metrics, sample);
     TextEncoder::new().encode_to_string(&metrics.0.gather()).expect("gathering leaves out empty families")
 }
 
@@ -321,5 +322,26 @@ fn fabric(metrics: &Metrics, sample: &Sample) {
         for refusal in &fabric.refused {
             count(&refused, &[&fabric.daemon, &refusal.cause], refusal.count);
         }
+    }
+}
+
+fn rdma(metrics: &Metrics, sample: &Sample) {
+    let labels = ["daemon", "operation"];
+    let bytes = metrics.counter(
+        "ssi_fabric_rdma_bytes_total",
+        "Bytes of this node's RDMA READs and WRITEs.",
+        &labels,
+    );
+    let requests = metrics.counter(
+        "ssi_fabric_rdma_work_requests_total",
+        "RDMA SENDs, READs and WRITEs that this node posted.",
+        &["daemon"],
+    );
+    for (fabric, details) in sample.fabrics.iter().zip(&sample.rdma_details) {
+        if let Some(rdma) = &fabric.rdma {
+            count(&bytes, &[&fabric.daemon, "read"], rdma.read_bytes);
+            count(&bytes, &[&fabric.daemon, "write"], rdma.write_bytes);
+        }
+        details.iter().for_each(|details| count(&requests, &[&fabric.daemon], details.work_requests));
     }
 }

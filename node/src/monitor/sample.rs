@@ -2,6 +2,7 @@
 
 use crate::client::clocks;
 use crate::client::jobs::{self, JobRow};
+use crate::rdma_details::{self, RdmaDetails};
 use admin::SocketPaths;
 use admin::wire::{FabricStatus, Load, ObjectServerSpace, RequestKind, View};
 use lustre_like_fs::health::Health;
@@ -35,6 +36,8 @@ pub struct Sample {
     pub stats: Option<Stats>,
     /// Fabric status of this node's two daemons.
     pub fabrics: Vec<FabricStatus>,
+    /// For each of `fabrics`, in the same order.
+    pub rdma_details: Vec<Option<RdmaDetails>>,
     /// Each source, and why it could not be read.
     pub sources: Vec<(&'static str, Option<String>)>,
 }
@@ -79,6 +82,7 @@ impl Sample {
         let clocks = if nodes.is_some() { clocks::offsets(sockets) } else { Vec::new() };
         health.iter_mut().for_each(|health| clocks::add_causes(health, &clocks));
         let nodes = nodes.unwrap_or_default();
+        let fabrics = Vec::from_iter(fabrics.into_iter().filter_map(|reply| reply.fabric));
         Sample {
             time: SystemTime::now(),
             view: nodes.view.unwrap_or_default(),
@@ -96,7 +100,8 @@ impl Sample {
             health,
             clocks,
             stats,
-            fabrics: fabrics.into_iter().filter_map(|reply| reply.fabric).collect(),
+            rdma_details: fabrics.iter().map(|status| rdma_details::fetch(sockets, status)).collect(),
+            fabrics,
             sources,
         }
     }

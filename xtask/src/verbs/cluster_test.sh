@@ -101,6 +101,9 @@ if grep ' calls ' /tmp/rails | grep -v ' verbs '; then fail "calls between nodes
 awk '{ bytes[$2] += $4 } END { exit !(bytes["verbs"] > 8388608 && bytes["tcp"] < bytes["verbs"] / 20) }' /tmp/rails ||
     fail "verbs did not carry nearly all bytes"
 
+[ "$(total work_requests fabric status)" -gt 0 ] || fail "no work request was counted"
+"$SSI" --dir /tmp/n1 doctor | grep -q '^WARNING .*rxe1a:1 .* lossy' || fail "the doctor accepts traffic class 0"
+
 # --- `ssi fabric test` names a switch port that drops full packets; it comes last, because links break
 ip link set p2b mtu 1500
 if "$SSI" --dir /tmp/n1 fabric test node1 node2 > /tmp/paths; then fail "no path failed: $(cat /tmp/paths)"; fi

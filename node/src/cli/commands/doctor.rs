@@ -174,6 +174,8 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
     match sockets.ask_data(RequestKind::Fabric(())) {
         Err(error) => findings.push(Finding::failed("node", error.to_string(), "read ssid-data.log")),
         Ok(Response { fabric, .. }) => {
+            let details = fabric.as_ref().and_then(|status| crate::rdma_details::fetch(sockets, status));
+            findings.extend(details.unwrap_or_default().best_effort_ports.into_iter().map(lossy_class));
             let rdma = fabric.and_then(|fabric| fabric.rdma).unwrap_or_default();
             let fallbacks = rdma.fallbacks.iter().map(|(peer, why)| format!("TCP is used for {peer}: {why}"));
             let problems = rdma.problems.iter().cloned().chain(fallbacks);
@@ -185,6 +187,14 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
         }
     }
     findings
+}
+
+fn lossy_class(port: String) -> Finding {
+    Finding::warning(
+        "rdma",
+        format!("RoCE port {port} sends in the default traffic class, which is lossy on most networks"),
+        "set traffic_class under [rdma] in node.toml to the network's lossless class, often 106, and reload the node",
+    )
 }
 
 /// The replicas of the batch queue and the table of records that do not run, although their nodes do.

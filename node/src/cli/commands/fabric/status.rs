@@ -27,6 +27,7 @@ pub struct Status {
 struct RateSample {
     now: FabricStatus,
     before: FabricStatus,
+    work_requests: Option<u64>,
 }
 
 impl Status {
@@ -43,7 +44,11 @@ impl Status {
             }
         };
         let (daemons, silent) = query_daemons(&sockets)?;
-        let samples: Vec<RateSample> = daemons.into_iter().map(|now| RateSample::new(now, &former)).collect();
+        let sample = |now| RateSample {
+            work_requests: crate::rdma_details::fetch(&sockets, &now).map(|details| details.work_requests),
+            ..RateSample::new(now, &former)
+        };
+        let samples: Vec<RateSample> = daemons.into_iter().map(sample).collect();
         if self.json {
             print_json(&as_json(&samples, &silent))?;
         } else {
@@ -90,7 +95,7 @@ impl RateSample {
     fn new(now: FabricStatus, former: &[FabricStatus]) -> RateSample {
         let same = |before: &&FabricStatus| before.daemon == now.daemon && before.age_us <= now.age_us;
         let before = former.iter().find(same).cloned().unwrap_or_default();
-        RateSample { now, before }
+        RateSample { now, before, work_requests: None }
     }
 
     fn us(&self) -> u64 {
@@ -120,7 +125,7 @@ impl RateSample {
             "node {node} {daemon} at {address}: {accepted} links of others, {half_open} more not proved yet; rates over {:.1} s",
             self.us() as f64 / 1e6
         )?;
-        self.now.rdma.iter().try_for_each(print_rdma)?;
+        self.now.rdma.iter().try_for_each(|rdma| print_rdma(rdma, self.work_requests))?;
         let peers: Vec<Vec<String>> = self.now.peers.iter().map(|peer| self.peer_row(peer)).collect();
         let head = ["PEER", "ADDRESS", "STATE", "IN FLIGHT", "CALLS", "SENT", "RECEIVED", "OUT/S", "IN/S"];
         print_table(&[&head[..], &["CONTROL", "LOCK", "META", "DATA"]].concat(), &peers)?;
@@ -194,7 +199,7 @@ impl RateSample {
         json!({
             "node": self.now.node, "daemon": self.now.daemon, "address": self.now.address, "age_us": self.now.age_us,
             "rates_over_us": self.us(), "accepted": self.now.accepted, "half_open": self.now.half_open, "refused": refused,
-            "rdma": self.now.rdma.as_ref().map(rdma_json),
+            "rdma": self.now.rdma.as_ref().map(|rdma| rdma_json(rdma, self.work_requests)),
             "peers": self.now.peers.iter().map(|peer| self.peer_json(peer)).collect::<Vec<_>>(),
         })
     }
@@ -218,23 +223,23 @@ impl RateSample {
     }
 }
 
-fn print_rdma(rdma: &RdmaReport) -> Result<(), Error> {
+fn print_rdma(rdma: &RdmaReport, work_requests: Option<u64>) -> Result<(), Error> {
     let ports: Vec<String> = rdma.ports.iter().map(|(ip, port)| format!("{port} for {ip}")).collect();
-    if !ports.is_empty() && rdma.encrypted {
-        say!("RDMA: {}; encrypted", ports.join(", "))?;
-    } else if !ports.is_empty() {
+    if !ports.is_empty() {
+        let mode = if rdma.encrypted { "; encrypted" } else { "" };
+        let requests = work_requests.map(|count| format!("; {count} work requests")).unwrap_or_default();
         let (read, written) = (format_bytes(rdma.read_bytes), format_bytes(rdma.write_bytes));
-        say!("RDMA: {}; one-sided: {read} read, {written} written", ports.join(", "))?;
+        say!("RDMA: {}{mode}; one-sided: {read} read, {written} written{requests}", ports.join(", "))?;
     }
     let state = if ports.is_empty() { "off" } else { "limited" };
     rdma.problems.iter().try_for_each(|problem| say!("RDMA {state}: {problem}"))?;
     rdma.fallbacks.iter().try_for_each(|(peer, why)| say!("RDMA fallback for {peer}: {why}"))
 }
 
-fn rdma_json(rdma: &RdmaReport) -> Value {
+fn rdma_json(rdma: &RdmaReport, work_requests: Option<u64>) -> Value {
     json!({
         "ports": rdma.ports, "problems": rdma.problems, "fallbacks": rdma.fallbacks,
-        "read_bytes": rdma.read_bytes, "write_bytes": rdma.write_bytes,
+        "read_bytes": rdma.read_bytes, "write_bytes": rdma.write_bytes, "work_requests": work_requests,
         "registrations": rdma.registrations, "encrypted": rdma.encrypted,
     })
 }
