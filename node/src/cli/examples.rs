@@ -41,7 +41,7 @@ const PAGES: &[(&str, &str, &[&str])] = &[
         DEFAULT_EXIT_CODES,
         &["ssi cluster up --nodes 3", "ssi cluster init --address 10.0.0.1", "ssi cluster voters 5"],
     ),
-    ("doctor", DEFAULT_EXIT_CODES, &["ssi doctor", "ssi doctor --json"]),
+    ("doctor", DEFAULT_EXIT_CODES, &["ssi doctor", "ssi doctor --json", "ssi doctor --report report.json"]),
     (
         "export",
         DEFAULT_EXIT_CODES,

@@ -7,6 +7,6 @@ pub(super) mod migration;
 pub(super) mod pids;
 pub(super) mod provision;
 pub(super) mod shared_disks;
-pub(super) mod supervised;
+pub(crate) mod supervised;
 pub(crate) mod timeouts;
 pub(super) mod views;

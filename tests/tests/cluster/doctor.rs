@@ -95,3 +95,36 @@ fn the_doctor_and_a_batch_jobs_ranks_have_the_nodes_memlock_limit_and_not_the_sh
         ssi pbs qsub -W block=true -o out > /dev/null; cat out";
     assert_eq!(cluster.ok(1, job), cluster.ok(1, "ulimit -Hl; ulimit -Hl"));
 }
+
+#[test]
+fn a_report_covers_nodes_paths_and_files_and_leaves_nothing_behind() {
+    let cluster = cluster!(2, "--no-shm", "--failure-timeout", "15s");
+    cluster.ok(1, "ssi fs status --wait; mkdir \"/ssi/it's here\"");
+    let command =
+        "TOKEN=hush-hush ssi doctor --report /ssi/report --size-mib 3 --work-dir \"/ssi/it's here\"";
+    let printed = cluster.ok(1, command);
+    assert!(printed.contains("2 paths over tcp") && printed.contains("every node's increments"), "{printed}");
+    assert_eq!(cluster.ok(2, "ls -A \"/ssi/it's here\""), "");
+    let again = cluster.sh(1, command);
+    assert!(again.code == 1 && again.err.contains("/ssi/report: File exists"), "{again:?}");
+
+    let text = cluster.ok(2, "cat /ssi/report");
+    let key = std::fs::read_to_string(cluster.node_dir(1).join("key")).unwrap();
+    assert!(!text.contains(key.trim()) && !text.contains("hush-hush"));
+    let report: Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(report["passed"], true);
+    for node in ["node1", "node2"] {
+        assert_eq!(report["nodes"][node][0]["check"], "kernel");
+        assert!(report["filesystem"]["steps"][1]["nodes"][node]["bytes_per_s"].as_u64() > Some(0), "{text}");
+        assert_eq!(report["filesystem"]["rdma_after"][node]["work_requests"], 0);
+    }
+}
+
+#[test]
+fn a_report_on_another_filesystem_fails() {
+    let cluster = cluster!(1);
+    let ran = cluster.sh(1, "ssi doctor --report /ssi/report --work-dir /dev/shm");
+    assert!(ran.code == 1 && ran.out.contains("not in the cluster's filesystem"), "{ran:?}");
+    let report: Value = serde_json::from_str(&cluster.ok(1, "cat /ssi/report")).unwrap();
+    assert!(report["passed"] == false && report["filesystem"].is_null(), "{report}");
+}

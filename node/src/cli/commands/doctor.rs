@@ -1,5 +1,8 @@
 //! `ssi doctor`: checks this machine and its paths to the other nodes.
 
+mod report;
+mod workload;
+
 use super::{CommandResult, print_json};
 use crate::client::addresses::AddressState;
 use crate::config::{NodeConfig, StateDir};
@@ -32,6 +35,11 @@ pub struct Doctor {
     /// Print only the problems that keep a starting node from reaching its peers.
     #[arg(long, hide = true)]
     startup: bool,
+    #[command(flatten)]
+    cluster: report::Options,
+    /// Do one node's part of a step of --report.
+    #[arg(long, hide = true, value_name = "JSON")]
+    report_task: Option<String>,
 }
 
 /// Prints the problems that keep the node in `state` from reaching the running nodes.
@@ -53,10 +61,16 @@ impl Doctor {
             warn_of_network(&state, state.load()?.id);
             return Ok(0);
         }
-        let findings = match SocketPaths::find(dir) {
-            Ok(sockets) => of_node(&sockets)?,
-            Err(error) if dir.is_some() => return Err(error.into()),
-            Err(_) => [host::all(None), vec![Finding::ok("node", "none is set up on this machine")]].concat(),
+        if let Some(task) = &self.report_task {
+            return print_json(&serde_json::json!(serde_json::from_str::<workload::Task>(task)?.run()?));
+        }
+        let findings = match (&self.cluster.report, SocketPaths::find(dir)) {
+            (Some(file), sockets) => self.cluster.run(file, dir, &sockets?)?,
+            (None, Ok(sockets)) => of_node(&sockets)?,
+            (None, Err(error)) if dir.is_some() => return Err(error.into()),
+            (None, Err(_)) => {
+                [host::all(None), vec![Finding::ok("node", "none is set up on this machine")]].concat()
+            }
         };
         if self.json {
             print_json(&serde_json::json!(findings))?;

@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 /// The program with which the node view was made. It is older than the daemon after `ssi node reload`.
-const BINARY_IN_VIEW: &str = "/run/ssi/bin/ssi";
+pub(crate) const BINARY_IN_VIEW: &str = "/run/ssi/bin/ssi";
 
 /// `procfs` is the node view's own, and `init_version` the protocol version of its `ssi-init`.
 pub fn start(
