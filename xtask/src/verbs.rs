@@ -27,6 +27,8 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(40);
 const BENCH_TIMEOUT: Duration = Duration::from_secs(400);
 /// The timeout of a command given on the command line.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
+/// The demo's script ends itself when it makes no progress. This limit is only for a guest whose kernel hangs.
+const DEMO_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
 /// The guest's RDMA nodes: two communicate, and the third takes no part.
 const NODES: u32 = 3;
 /// The name under which a skip or failure of the whole machine is reported.
@@ -203,7 +205,7 @@ pub fn checkpoint_demo(nodes: u32) -> Result<(), Error> {
         println!("booting a virtual machine with Soft-RoCE ({})", machine.accelerator());
         let mut script = cluster_test::with_heat("the checkpoint job", include_str!("verbs/checkpoint.sh"))?;
         script.line.insert_str(0, &format!("SECURITY={security}\n"));
-        run_printing(&machine, script)?;
+        run_printing(&machine, GuestScript { timeout: DEMO_TIMEOUT, ..script })?;
     }
     Ok(())
 }
@@ -240,8 +242,8 @@ pub fn bench_fabric() -> Result<(), Error> {
 
 /// Runs one script, which must succeed, and prints its output.
 fn run_printing(machine: &MachineConfig, script: GuestScript) -> Result<(), Error> {
-    let command = script.title.clone();
-    let outcomes = machine.run(&[script], COMMAND_TIMEOUT, &mut |_, line| println!("{line}"))?;
+    let (command, timeout) = (script.title.clone(), script.timeout + BOOT_TIMEOUT);
+    let outcomes = machine.run(&[script], timeout, &mut |_, line| println!("{line}"))?;
     match outcomes.first().and_then(|outcome| outcome.code) {
         Some(0) => Ok(()),
         code => {

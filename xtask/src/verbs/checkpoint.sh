@@ -1,12 +1,24 @@
 # Follows cluster.sh: heat ($HEAT) writes a checkpoint to /ssi and resumes from it with another rank count. Plate and images stay
 # in /tmp, so that the counters see the checkpoint alone.
-echo "[1] $nodes nodes on Soft-RoCE, security: $SECURITY"
+stage() { echo "$*" | tee /tmp/stage; }
+stage "[1] $nodes nodes on Soft-RoCE, security: $SECURITY"
 for node in $(seq "$nodes"); do
     echo "    node$node $("$SSI" --dir "/tmp/n$node" fabric status | grep '^RDMA' | tail -n 1 | cut -d';' -f1)"
 done
 
 between_nodes() { total 'inline_bytes|one_sided_bytes' fs stats; }
 by_devices() { total 'read_bytes|write_bytes' fabric status; }
+# A busy host may take any time, so the demo fails only if no stage begins and no byte of /ssi moves for 15 minutes.
+watch_progress() {
+    last= still=0
+    while [ "$still" -lt 15 ]; do
+        sleep 60
+        now="$(cat /tmp/stage) $(between_nodes 2> /dev/null)"
+        if [ "$now" = "$last" ]; then still=$((still + 1)); else last=$now still=0; fi
+    done
+    (fail "no progress for $still minutes") || kill $$
+}
+watch_progress &
 # MPICH's own messages use TCP: UCX does not run reliably on Soft-RoCE.
 heat() {
     ranks=$1; shift
@@ -29,7 +41,7 @@ for interface in swa swb lo; do
     captures="$captures $!"
     within 60 "the capture of $interface starts" grep -q listening /tmp/$interface.err
 done
-echo "[2] MPI-IO to one shared file, and a restart from it with another rank count"
+stage "[2] MPI-IO to one shared file, and a restart from it with another rank count"
 heat "$nodes" -c /ssi/checkpoints/heat -a 2
 expected=$checksum
 heat $((nodes - 1)) -r /ssi/checkpoints/heat
@@ -46,10 +58,10 @@ one_sided=$(($(by_devices) - one_sided))
 over_rdma=$(($(stat -c %s /tmp/swa.pcap) + $(stat -c %s /tmp/swb.pcap)))
 over_tcp=$(stat -c %s /tmp/lo.pcap)
 if [ "$SECURITY" = authenticated ]; then
-    echo "[3] transport: RDMA READ and WRITE moved $one_sided of the $moved bytes between nodes ($((one_sided * 100 / moved))%)"
+    stage "[3] transport: RDMA READ and WRITE moved $one_sided of the $moved bytes between nodes ($((one_sided * 100 / moved))%)"
     [ $((one_sided * 100)) -ge $((moved * 95)) ] || fail "less than 95% moved one-sided"
 else
-    echo "[3] transport: $over_rdma bytes of RDMA packets and $over_tcp of TCP carried the $moved bytes between nodes"
+    stage "[3] transport: $over_rdma bytes of RDMA packets and $over_tcp of TCP carried the $moved bytes between nodes"
     [ "$over_rdma" -ge "$moved" ] && [ $((over_tcp * 20)) -le "$moved" ] || fail "less than 95% moved over RDMA"
     [ "$one_sided" = 0 ] && [ "$(total registrations fabric status)" = 0 ] || fail "a node has exposed its memory"
 fi
@@ -60,16 +72,16 @@ on 1 cat /ssi/checkpoints/heat | perl -e '$/ = \4096;
     > /tmp/samples
 samples=$(wc -l < /tmp/samples)
 found=$(LC_ALL=C grep -ahoF -f /tmp/samples /tmp/*.pcap | LC_ALL=C sort -u | wc -l)
-echo "[4] a capture of all packets contains $found of $samples samples of the file"
+stage "[4] a capture of all packets contains $found of $samples samples of the file"
 [ "$samples" -ge 1000 ] || fail "the file has too few samples"
 if [ "$SECURITY" = authenticated ]; then
     # This shows that the search would find plaintext.
     [ $((found * 2)) -ge "$samples" ] || fail "the capture lacks the file, although it is not encrypted"
-    echo "[5] Open MPI sends its own messages by RDMA, and writes its restart file over the same devices"
+    stage "[5] Open MPI sends its own messages by RDMA, and writes its restart file over the same devices"
     mpi_over_rdma
 else
     [ "$found" = 0 ] || fail "the file's bytes were on the wire"
-    echo "[5] ssi fabric test node1 node2"
+    stage "[5] ssi fabric test node1 node2"
     "$SSI" --dir /tmp/n1 fabric test node1 node2 > /tmp/printed || fail "$(cat /tmp/printed)"
     sed 's/^/    /' /tmp/printed
     [ "$(grep -c ' verbs  *ok ' /tmp/printed)" = 4 ] || fail "not both rails work in both directions"

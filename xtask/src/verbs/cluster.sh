@@ -11,11 +11,11 @@ fail() {
 }
 progress() { echo "test vm main job: $* ($(($(cut -d. -f1 /proc/uptime) - begun)) s)"; }
 # `within SECONDS WHAT COMMAND..`: retries the command until it succeeds. Polling without a pause would load an emulated machine so much
-# that the nodes would miss heartbeats.
+# that the nodes would miss heartbeats. Only the pauses count, so a busy host gets more time.
 within() {
-    limit=$(($(cut -d. -f1 /proc/uptime) + $1)); what=$2; shift 2
+    pauses=$1; what=$2; shift 2
     until "$@"; do
-        [ "$(cut -d. -f1 /proc/uptime)" -lt "$limit" ] || fail "not in time: $what"
+        [ $((pauses -= 1)) -ge 0 ] || fail "not in time: $what"
         sleep 1
     done
 }
