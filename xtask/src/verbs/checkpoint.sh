@@ -8,6 +8,13 @@ done
 
 between_nodes() { total 'inline_bytes|one_sided_bytes' fs stats; }
 by_devices() { total 'read_bytes|write_bytes' fabric status; }
+# The work requests of the data daemons, which include their calls for metadata and locks.
+posted() {
+    for node in $(seq "$nodes"); do "$SSI" --dir "/tmp/n$node" fabric status --json; done | awk '
+        $1 == "\"daemon\":" { is_data = $2 ~ /ssid-data/ }
+        is_data && $1 == "\"work_requests\":" { sum += $2 }
+        END { printf "%.0f", sum }'
+}
 # A busy host may take any time, so the demo fails only if no stage begins and no byte of /ssi moves for 15 minutes.
 watch_progress() {
     last= still=0
@@ -33,6 +40,7 @@ pixels=$((2048 * 2048))
 on 1 sh -c 'mkdir /ssi/checkpoints && ssi fs setstripe -c -1 /ssi/checkpoints'
 moved=$(between_nodes)
 one_sided=$(by_devices)
+requests=$(posted)
 # RDMA packets cross the two switches. TCP between the nodes stays on the loopback interface.
 captures=
 for interface in swa swb lo; do
@@ -50,6 +58,7 @@ echo "    both runs reach $checksum"
 
 moved=$(($(between_nodes) - moved))
 one_sided=$(($(by_devices) - one_sided))
+requests=$(($(posted) - requests))
 # The file is written once and read once, and with three nodes or more, most of it is remote each time.
 [ "$moved" -ge $((pixels * 8)) ] || fail "only $moved bytes of the checkpoint crossed between nodes"
 # shellcheck disable=SC2086 # these are several pids
@@ -57,13 +66,17 @@ one_sided=$(($(by_devices) - one_sided))
 ! grep '^[1-9][0-9]* packets\? dropped' /tmp/*.err || fail "the capture is incomplete"
 over_rdma=$(($(stat -c %s /tmp/swa.pcap) + $(stat -c %s /tmp/swb.pcap)))
 over_tcp=$(stat -c %s /tmp/lo.pcap)
+percent=$((one_sided * 100 / moved))
+stage "[3] transport: RDMA READ and WRITE moved $one_sided of the $moved bytes between nodes ($percent%)"
+# The server that a hop ends or begins at counts its bytes, so `moved` has them once for each hop.
+tenths=$((requests * 10 * 1048576 / moved))
+echo "    $((tenths / 10)).$((tenths % 10)) work requests for each MiB and hop ($requests in all, with every call)"
 if [ "$SECURITY" = authenticated ]; then
-    stage "[3] transport: RDMA READ and WRITE moved $one_sided of the $moved bytes between nodes ($((one_sided * 100 / moved))%)"
-    [ $((one_sided * 100)) -ge $((moved * 95)) ] || fail "less than 95% moved one-sided"
+    [ "$percent" -ge 95 ] || fail "less than 95% moved one-sided"
 else
-    stage "[3] transport: $over_rdma bytes of RDMA packets and $over_tcp of TCP carried the $moved bytes between nodes"
+    [ "$percent" -ge 90 ] || fail "less than 90% moved one-sided"
+    echo "    $over_rdma bytes of RDMA packets and $over_tcp of TCP carried them"
     [ "$over_rdma" -ge "$moved" ] && [ $((over_tcp * 20)) -le "$moved" ] || fail "less than 95% moved over RDMA"
-    [ "$one_sided" = 0 ] && [ "$(total registrations fabric status)" = 0 ] || fail "a node has exposed its memory"
 fi
 
 # One sample of 32 bytes from each page of the file, unless it has a newline or is too plain to prove anything.
