@@ -1,4 +1,6 @@
 //! The public API for registered memory and one-sided transfers.
+//!
+//! A device may take milliseconds to register or release memory, so that is done before the engine is locked for it.
 
 use super::Endpoint;
 use super::shared::EndpointState;
@@ -50,6 +52,7 @@ impl Region {
     /// # Errors
     /// The region has too many keys: [`Error::NoMemory`].
     pub fn grant(&self, peer: Peer, rights: Rights) -> Result<RemoteKey, Error> {
+        self.register_ahead(Some(rights));
         let granted = self.shared.with(|engine, _| engine.grant(self.id, peer, rights));
         granted.map_err(|error| Error::NoMemory(Arc::new(error)))
     }
@@ -58,11 +61,17 @@ impl Region {
     /// rights `remote`, or else as the local side of transfers. False if transfers do not use a device, or if one
     /// refuses the memory.
     pub fn register_ahead(&self, remote: Option<Rights>) -> bool {
-        self.shared.with(|engine, _| engine.register_ahead(&self.memory, self.length, remote))
+        let adapters = self.shared.with(|engine, _| engine.adapters_for(&self.memory));
+        !adapters.is_empty()
+            && adapters.iter().all(|adapter| match remote {
+                Some(rights) => adapter.expose(&self.memory, self.length as u64, rights).is_ok(),
+                None => adapter.local_registration(&self.memory).is_ok(),
+            })
     }
 
     /// Revokes all keys of the region by incrementing its epoch. On return no peer writes into the region any more.
     pub fn revoke(&self) {
+        self.memory.conceal();
         self.shared.with(|engine, _| engine.revoke(self.id));
         self.stop_shards();
     }
@@ -88,6 +97,7 @@ impl Region {
 
 impl Drop for Region {
     fn drop(&mut self) {
+        self.memory.conceal();
         self.shared.with(|engine, _| engine.unregister(self.id));
         self.stop_shards();
     }

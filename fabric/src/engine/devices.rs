@@ -10,7 +10,7 @@ use crate::RdmaStatus;
 use crate::provider::Provider;
 use crate::rdma::RdmaDetails;
 use crate::reactor::Token;
-use crate::region::{Memory, RailMemoryKey, RemoteKey, Rights};
+use crate::region::{Memory, RailMemoryKey, RemoteKey};
 use crate::session::LinkId;
 use crate::verbs::{Adapter, ServingThread, Worker};
 use base::time::Time;
@@ -113,16 +113,6 @@ impl Devices {
                 Err(error) => tracing::debug!(%error, "a region falls back from RDMA to message transfers"),
             }
         }
-    }
-
-    /// Registers memory with every adapter, for peers with these rights or else for local use. False if there is no
-    /// adapter, or one has failed.
-    pub fn register(&self, memory: &Arc<Memory>, length: usize, remote: Option<Rights>) -> bool {
-        let register = |RdmaRail { adapter, .. }: &RdmaRail| match remote {
-            Some(rights) => adapter.expose(memory, length as u64, rights).is_ok(),
-            None => adapter.local_registration(memory).is_ok(),
-        };
-        !self.rails.is_empty() && self.rails.iter().all(register)
     }
 }
 

@@ -5,6 +5,7 @@ use super::submit::verdict_to_result;
 use crate::frame::RegionAccessHeader;
 use crate::region::{Contents, Memory, RegionId, RemoteKey, Rights, Span};
 use crate::session::Lane;
+use crate::verbs::Adapter;
 use crate::{CallTarget, Error, Message, Peer, Provider, Security};
 use std::io;
 use std::sync::Arc;
@@ -57,9 +58,10 @@ impl Engine {
         Ok(key.turned(peer))
     }
 
-    /// See [`Region::register_ahead`](crate::Region::register_ahead).
-    pub fn register_ahead(&self, memory: &Arc<Memory>, length: usize, remote: Option<Rights>) -> bool {
-        self.may_use_devices(memory) && self.devices.register(memory, length, remote)
+    /// The adapters that may access this memory.
+    pub fn adapters_for(&self, memory: &Memory) -> Vec<Arc<Adapter>> {
+        let rails = self.devices.rails.iter().filter(|_| self.may_use_devices(memory));
+        rails.map(|rail| rail.adapter.clone()).collect()
     }
 
     /// A device puts the memory on the wire as it is, and serves it to any host that has its key.
