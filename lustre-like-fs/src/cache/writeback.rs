@@ -135,9 +135,13 @@ impl Cache {
         self.writeback.table(ino).by_ino.contains_key(&ino)
     }
 
-    /// Whether the kernel is about to send the rest of a buffered write.
-    pub fn has_cut_write(&self, ino: u64) -> bool {
-        self.writeback.table(ino).by_ino.get(&ino).is_some_and(|file| file.gathering.iter().any(Run::is_cut))
+    /// Whether a run has room for the next write of its stream, or for the rest of a cut one.
+    pub fn has_open_run(&self, ino: u64) -> bool {
+        self.writeback
+            .table(ino)
+            .by_ino
+            .get(&ino)
+            .is_some_and(|file| file.gathering.iter().any(|run| run.is_cut() || run.has_spare_permit()))
     }
 
     /// Returns how many bytes were taken.

@@ -105,9 +105,13 @@ impl PendingRequest {
         ParkGuard(self)
     }
 
-    /// Whether the request uses a buffer, and so many others do that the bound is near.
+    pub fn is_large(&self) -> bool {
+        self.is_large
+    }
+
+    /// Whether so many requests use a buffer that the bound is near.
     pub fn is_crowded(&self) -> bool {
-        self.is_large && self.requests.large() > self.requests.large_max * 2 / 3
+        self.requests.large() > self.requests.large_max * 2 / 3
     }
 
     /// For a request that has freed its buffer: waits until there is room for its program's next one.

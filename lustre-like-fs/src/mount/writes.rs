@@ -64,6 +64,8 @@ impl RequestTask {
             }
             Ok::<_, Error>(written.end - written.start)
         };
+        let is_streamed =
+            self.pending.is_large() || client.cache().is_some_and(|cache| cache.has_open_run(ino));
         let length = match store().await {
             Ok(length) if flags & libc::O_APPEND == 0 && length < data.len() as u64 => {
                 Box::pin(prepare_move()).await;
@@ -89,7 +91,7 @@ impl RequestTask {
         if flags & libc::O_DSYNC != 0 {
             Box::pin(self.sync(handle)).await?;
         }
-        if !is_paged && length == data.len() as u64 && self.pending.is_crowded() {
+        if !is_paged && length == data.len() as u64 && is_streamed && self.pending.is_crowded() {
             drop(data);
             Box::pin(self.pace()).await;
         }
@@ -115,7 +117,7 @@ impl RequestTask {
     /// Holds back the reply to a large write that has succeeded, without keeping its buffer. Its program then sends no
     /// further write, so the mount need not stop reading everybody's requests to stay within its memory.
     async fn pace(&self) {
-        let cache = self.client().cache().filter(|cache| !cache.has_cut_write(self.header.nodeid));
+        let cache = self.client().cache().filter(|cache| !cache.has_open_run(self.header.nodeid));
         let Some(cache) = cache else { return };
         self.client().drain(self.header.nodeid).await;
         cache.state().note_done(self.caller.operation.sequence);
