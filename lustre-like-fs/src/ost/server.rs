@@ -91,6 +91,8 @@ impl ObjectServer {
             fence: Default::default(),
             streams: Mutex::new(StreamTable::new(options.drop_behind)),
         });
+        // Its client forwards only what lies in the buffers of the appends, and gets the smallest pools.
+        let for_appends = Options { buffer_mib: 0, ..options.clone() };
         ObjectServer {
             copies,
             registration: Mutex::new(registration),
@@ -100,7 +102,7 @@ impl ObjectServer {
             append_buffers: Pools { sealed: buffers.sealed.clone(), ..pools(3) },
             buffers,
             copy_buffers: pools(5),
-            appends: AppendSequencer::new(Client::over(peers.clone(), options)),
+            appends: AppendSequencer::new(Client::over(peers.clone(), &for_appends)),
             traffic: Mutex::new(TrafficCounters { disk_io, ..TrafficCounters::default() }),
             peers,
         }
@@ -282,7 +284,7 @@ impl ObjectServer {
             Some(_) => {
                 // Leaves the task that drives the fabric, so that large reads use all worker threads.
                 tokio::task::yield_now().await;
-                self.buffers.plain.take(room).await
+                self.buffers.plain.take_unless_stalled(room).await
             }
             // A local client holds the buffers of some stripes while it waits for others, so this must not wait.
             None if room >= ONE_SIDED_BYTES_MIN && from == self.peers.local() => {

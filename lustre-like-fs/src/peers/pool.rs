@@ -51,8 +51,8 @@ impl Size {
 
 struct PoolState {
     slabs: Vec<Slab>,
-    /// When a buffer of each [`Size`] was last taken, if ever.
-    taken: [Option<Instant>; 2],
+    /// When a waiter last got its buffer.
+    progress: Instant,
     /// The uses for which all slabs have been registered.
     registered: Vec<(Size, Option<Rights>)>,
 }
@@ -90,7 +90,7 @@ impl Pool {
         Arc::new(Pool {
             endpoint: endpoint.cloned(),
             contents,
-            state: Mutex::new(PoolState { slabs, taken: [None; 2], registered: Vec::new() }),
+            state: Mutex::new(PoolState { slabs, progress: Instant::now(), registered: Vec::new() }),
             turn: Default::default(),
             returned: Notify::new(),
         })
@@ -107,16 +107,16 @@ impl Pool {
                 None => returned.await,
             }
         };
+        self.state.lock().progress = Instant::now();
         drop(turn);
         self.buffer(reservation)
     }
 
     /// As [`Pool::take`], for a caller that can do without, and must not wait for requests that may wait for it.
     pub async fn take_unless_stalled(self: &Arc<Self>, length: usize) -> Option<PooledBuffer> {
+        self.can_hold(length).then_some(())?;
         let stalled = async {
-            let due = || {
-                *self.state.lock().taken[Size::of(length) as usize].get_or_insert_with(Instant::now) + STALL
-            };
+            let due = || self.state.lock().progress + STALL;
             while due() > Instant::now() {
                 sleep_until(due()).await;
             }
@@ -140,12 +140,11 @@ impl Pool {
 
     /// Fills the slabs that are partly in use first, and then the first ones, so that the others need no memory.
     fn reserve(self: &Arc<Self>, size: Size, usable: fn(usize) -> usize) -> Option<Reservation> {
-        let PoolState { slabs, taken, .. } = &mut *self.state.lock();
+        let slabs = &mut self.state.lock().slabs;
         let free = |slab: usize| Some((slab, size.regions().find(|(_, bits)| slabs[slab].used & bits == 0)?));
         let (slab, (region, bits)) =
             (0..usable(slabs.len())).filter_map(free).min_by_key(|(slab, _)| slabs[*slab].used == 0)?;
         slabs[slab].used |= bits;
-        taken[size as usize] = Some(Instant::now());
         Some((
             Claim { pool: self.clone(), slab, bits, is_reusable: false },
             slabs[slab].regions.clone(),

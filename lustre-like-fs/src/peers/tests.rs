@@ -54,6 +54,15 @@ async fn memory_that_a_failed_transfer_may_still_write_is_not_handed_out() {
     assert_eq!(next[0], 0);
 }
 
+#[tokio::test]
+async fn work_that_has_begun_outlives_its_caller() {
+    let ((go, wait), (done, ended)) = (tokio::sync::oneshot::channel(), tokio::sync::oneshot::channel());
+    let transport = Transport::Fabric(endpoint().await);
+    assert!(transport.finish(async { done.send(wait.await) }).now_or_never().is_none());
+    go.send(7).unwrap();
+    assert_eq!(ended.await, Ok(Ok(7)));
+}
+
 #[test]
 fn a_payload_in_parts_has_the_bytes_and_checksums_of_a_whole_one() {
     let mut random = base::Prng::new(1);

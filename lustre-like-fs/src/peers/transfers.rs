@@ -189,11 +189,17 @@ impl Peers {
     ) -> Result<Option<(ObjectResponse, Bytes)>, Error> {
         let Some(landing) = pools.sealed.take_unless_stalled(into.length()).await else { return Ok(None) };
         landing.register(Some(TARGET_RIGHTS));
-        let exposure = RemoteAccessGuard::new(Some(&landing.place), TARGET_RIGHTS);
-        let Some(buffer) = exposure.grant(store.node(), 0..into.length()) else { return Ok(None) };
-        request.sealed = Some(Box::new(SealedBuffer { buffer, seal: None, cipher: cipher.into() }));
-        let (mut response, bulk) = self.object(store, request, Bytes::new(), &exposure).await?;
-        drop(exposure);
+        let (peers, length) = (self.clone(), into.length());
+        let call = async move {
+            let exposure = RemoteAccessGuard::new(Some(&landing.place), TARGET_RIGHTS);
+            let wish = |buffer| Box::new(SealedBuffer { buffer, seal: None, cipher: cipher.into() });
+            request.sealed = exposure.grant(store.node(), 0..length).map(wish);
+            let reply = peers.object(store, request, Bytes::new(), &exposure).await;
+            drop(exposure);
+            reply.map(|reply| (reply, landing))
+        };
+        // Read-ahead is often cancelled. That would revoke the key, and the store's RDMA write would break its link.
+        let ((mut response, bulk), landing) = self.transport.finish(call).await?;
         self.ciphers.learn(store.node(), &response);
         let Some(seal) = response.seal.take() else { return Ok(Some((response, bulk))) };
         let into = into.part(0, response.length as usize).filter(|_| self.ciphers.accepts(&seal));
@@ -222,7 +228,8 @@ impl Peers {
             return Some((payload, checksums));
         };
         let seal = sealed.seal.clone().filter(|seal| self.ciphers.accepts(seal))?;
-        let (mut buffer, mut checksums) = (pools.sealed.take(range.len()).await?, RangeChecksums::at(offset));
+        let (mut buffer, mut checksums) =
+            (pools.sealed.take_unless_stalled(range.len()).await?, RangeChecksums::at(offset));
         self.pull_into(&mut buffer, 0..range.len(), source).await?;
         open(from, &seal, &buffer, &plain.place.span(range.clone())?, &mut |segment| checksums.add(segment))?;
         let mut payload = WritePayload::in_buffer(Buffer::Pooled(plain), range);

@@ -2,6 +2,7 @@
 
 use base::NodeId;
 use fabric::{Endpoint, Message, Peer, Priority, Role, ServiceId};
+use futures_util::future::BoxFuture;
 use std::time::Duration;
 
 #[derive(Clone)]
@@ -46,6 +47,14 @@ impl Transport {
         }
     }
 
+    /// Runs `work` in the caller's task. If that drops it, it goes on in a task of its own.
+    pub async fn finish<T: 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
+        let mut unfinished = Unfinished(self, None);
+        let result = unfinished.1.insert(Box::pin(work)).await;
+        unfinished.1 = None;
+        result
+    }
+
     pub async fn call(
         &self,
         node: NodeId,
@@ -59,6 +68,16 @@ impl Transport {
             Transport::Fabric(endpoint) => endpoint.call(peer, service, priority, message, timeout).await,
             #[cfg(test)]
             Transport::Simulated(link) => link.call(peer, service, priority, message, timeout).await,
+        }
+    }
+}
+
+struct Unfinished<'a, T: 'static>(&'a Transport, Option<BoxFuture<'static, T>>);
+
+impl<T> Drop for Unfinished<'_, T> {
+    fn drop(&mut self) {
+        if let Some(work) = self.1.take() {
+            self.0.spawn(async move { drop(work.await) });
         }
     }
 }
