@@ -86,7 +86,7 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<bool>,
     /// The bound on the filesystem's I/O buffers, MiB, from 32 to 65536. A tenth is for buffered writes. Default 256,
-    /// or 16 for each core up to 512, or 32 for each I/O thread if that is more.
+    /// or 16 for each core up to 512, or 32 for each I/O thread or 96 for each disk if that is more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub buffer_mib: Option<usize>,
     /// The bound on the filesystem's cache of metadata, small files and their locks, MiB, from 1 to 4096. An inode

@@ -14,7 +14,7 @@ pub struct RdmaConfig {
     pub pkey: Option<u16>,
     /// Service level, 0 to 15. Default 0.
     pub service_level: u8,
-    /// Traffic class; on RoCEv2, DSCP times 4 plus the ECN bits. Default 0.
+    /// Traffic class; on RoCEv2, DSCP times 4 plus the ECN bits, where 0 takes the port's class. Default 0.
     pub traffic_class: u8,
 }
 

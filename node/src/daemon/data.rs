@@ -25,6 +25,8 @@ const WORKERS_MAX: u32 = 16;
 const WORKERS_PER_READER: usize = 2;
 /// The default of `buffer_mib` grows by this much for each worker, since more cores have more transfers under way.
 const BUFFER_MIB_PER_WORKER: usize = 32;
+/// Each disk has buffers of its own. With this much, several large writes can be on their way to it.
+const BUFFER_MIB_PER_DISK: usize = 96;
 /// The metadata's cache takes this part of the node's memory by default, and the leader's lock table another.
 const METADATA_CACHE_DIVISOR: usize = 16;
 /// Programs on all nodes wait for this daemon. It ranks below `ssid`, whose heartbeats must not wait for a transfer.
@@ -72,8 +74,8 @@ async fn serve(state: StateDir, config: NodeConfig, threads: IoThreads) -> Resul
     let incarnation = Incarnation(welcome.incarnation);
     let mut options = lustre_like_fs::Options::default();
     options.storage = config.storage.unwrap_or(true);
-    options.buffer_mib =
-        config.buffer_mib.unwrap_or(options.buffer_mib.max(workers() * BUFFER_MIB_PER_WORKER));
+    let needed_mib = (workers() * BUFFER_MIB_PER_WORKER).max(config.ost_dirs.len() * BUFFER_MIB_PER_DISK);
+    options.buffer_mib = config.buffer_mib.unwrap_or(options.buffer_mib.max(needed_mib));
     if threads.count > 1 {
         options.buffer_mib -= threads.count * io_threads::LINK_MIB;
     }
