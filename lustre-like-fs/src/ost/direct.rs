@@ -68,3 +68,39 @@ pub fn write(file: &dyn StoredFile, offset: u64, bytes: &[u8]) -> Result<(), Err
     }
     file.write_fully(start + blocks.len() as u64, tail)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn direct_writes_are_coherent_with_cached_transfers_however_they_are_aligned() {
+        let (file, mut random) = (tempfile::tempfile().unwrap(), base::Prng::new(1));
+        let (mut model, mut read) = (vec![0; 100_000], vec![0; 100_000]);
+        for round in 1..60 {
+            let [offset, length] = [0, 1].map(|_| random.below(50_000) as usize);
+            let memory = vec![round; length + BLOCK as usize];
+            let start = (0..).find(|at| round % 4 == 0 || is_aligned(offset as u64, &memory[*at..])).unwrap();
+            match round % 3 {
+                0 => file.write_fully(offset as u64, &memory[..length]).unwrap(),
+                _ => write(&file, offset as u64, &memory[start..start + length]).unwrap(),
+            }
+            model[offset..offset + length].fill(round);
+            file.read_fully(0, &mut read).unwrap();
+            assert!(read == model, "round {round}");
+        }
+    }
+
+    #[test]
+    fn a_partition_is_judged_by_its_disk() {
+        let disk = tempfile::tempdir().unwrap();
+        let put = |name: &str, text| {
+            fs::create_dir_all(disk.path().join(name).parent().unwrap()).unwrap();
+            fs::write(disk.path().join(name), text).unwrap();
+            [is_solid(disk.path()), is_solid(&disk.path().join("p1"))]
+        };
+        assert_eq!(put("p1/partition", "1\n"), [false; 2]);
+        assert_eq!(put("queue/rotational", "1\n"), [false; 2]);
+        assert_eq!(put("queue/rotational", "0\n"), [true; 2]);
+    }
+}

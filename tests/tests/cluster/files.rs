@@ -23,6 +23,7 @@ mod reading;
 mod snapshots;
 mod space;
 pub mod stores;
+mod streams;
 mod together;
 mod trash;
 mod trees;
