@@ -44,8 +44,9 @@ pub fn suits(directory: &Path) -> bool {
 
 fn is_solid(device: &Path) -> bool {
     let disk = if device.join("partition").exists() { device.join("..") } else { device.into() };
-    // A virtio disk always claims to rotate.
-    fs::read_link(disk.join("device/driver")).is_ok_and(|driver| driver.ends_with("virtio_blk"))
+    // A virtio disk always claims to rotate, and a loop device has the cache of its file.
+    disk.join("loop").exists()
+        || fs::read_link(disk.join("device/driver")).is_ok_and(|driver| driver.ends_with("virtio_blk"))
         || fs::read(disk.join("queue/rotational")).is_ok_and(|flag| flag.starts_with(b"0"))
 }
 
