@@ -516,6 +516,7 @@ mod stories {
         an_exchanged_store_does_not_overwrite_an_absent_one: Exchange { is_other_away: true }, OverwritesNewerCopy;
         the_newer_copy_wins_without_a_look_at_the_older: RivalIsSilent, OverwritesNewerCopy;
         a_store_that_is_put_back_after_a_choice_is_kept: ReturnAfterChoice, OverwritesNewerCopy;
+        a_half_built_copy_is_kept_when_its_source_is_rolled_back: RollbackDuringRebuild, OverwritesNewerCopy;
         damage_stays_on_record_while_its_copy_is_away: DamagedCopyLeaves, ForgetsDamage;
         a_file_ends_where_a_power_cut_has_left_it: SizeOutlivesData, TrustsRecordedSize;
         a_write_for_an_earlier_life_of_a_copy_does_nothing: LateWrite, ObeysLateOrder;

@@ -22,7 +22,7 @@ use crate::model::retention::Comparison;
 use crate::model::{CopyNote, Error, ObjectId, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::namespace::file_groups::{FileCounters, FileGroup};
-use crate::rpc::{ObjectCall, RebuildStep};
+use crate::rpc::{ObjectCall, ObjectList, RebuildStep};
 use gathering::PageQueue;
 use parking_lot::Mutex;
 use progress::RepairProgress;
@@ -223,6 +223,28 @@ impl Rebuilder {
         Err(Errno::AGAIN.into())
     }
 
+    /// Records how new the source is, unless the object's version tells that. If the source is then rolled back, the
+    /// half-built copy may be the last with a synced change.
+    async fn note_source(
+        &self,
+        object: ObjectId,
+        source: StoreNumber,
+        target: StoreNumber,
+    ) -> Result<(), Error> {
+        if !self.leader.namespace(|namespace| {
+            Ok(namespace.keeps_notes() && namespace.index.unsynced.contains(object.ino))
+        })? {
+            return Ok(());
+        }
+        let stat = ObjectCall::Stat(ObjectList::of([object.into()]));
+        let stamp = self.leader.peers.store(source, stat).await?.stamps.pop().unwrap_or_default();
+        self.leader.namespace(|namespace| match namespace.marked_stores(object)?.contains(&target) {
+            true => namespace.update_history(object, |history| history.note_source(target, stamp)),
+            false => Err(Errno::NOENT.into()),
+        })?;
+        self.leader.sync().await
+    }
+
     /// Copies an object to `target`, at any rate if it has no `admission`.
     async fn copy(
         &self,
@@ -245,6 +267,7 @@ impl Rebuilder {
         let (mut step, mut whole) = (RebuildStep { rebuild, offset: None, requires_space }, vec![target]);
         let copied = async {
             let source = source.ok_or(Errno::NOENT)?;
+            Box::pin(self.note_source(object, source, target)).await?;
             loop {
                 let response =
                     self.leader.peers.copy(source, copies.object, ObjectCall::Rebuild(step)).await?;

@@ -163,6 +163,8 @@ impl Recovery {
         {
             return self.switch(records, copy, Reason::Newer).await.map(|()| true);
         }
+        let newer = newer
+            .or(found.filter(|copy| copy.seen.stat.blocks > 0 && note.has_newer_source(copy.seen.stamp)));
         self.leader.namespace(|namespace| {
             (namespace.history(object)?.note(store).fork == note.fork).then_some(()).ok_or(Errno::AGAIN)?;
             if newer.is_some() {

@@ -48,6 +48,9 @@ pub struct CopyNote {
     /// The copy differs from a current one, and only the operator can choose between them.
     #[prost(bool, tag = "5")]
     pub is_conflicting: bool,
+    /// The stamp of the copy from which this one is being rebuilt, if the file had changes after its version.
+    #[prost(message, optional, tag = "6")]
+    pub source: Option<VersionStamp>,
 }
 
 /// Nothing has been written since the copy was marked stale. The primary has this erased before the next change.
@@ -119,6 +122,15 @@ impl Fork {
 }
 
 impl CopyNote {
+    /// Whether an unfinished rebuild may have brought this copy a synced change that the `fork` lacked. Its `own` stamp
+    /// would show that only at the rebuild's end.
+    pub fn has_newer_source(&self, own: VersionStamp) -> bool {
+        self.fork.zip(self.source).is_some_and(|(fork, source)| {
+            fork.is_behind(source)
+                || fork.is_behind(VersionStamp { sequence: source.sequence, ..own }) && own.sequence == 0
+        })
+    }
+
     pub fn may_be_newer(&self) -> bool {
         self.fork.is_some() || self.is_conflicting
     }
@@ -183,7 +195,14 @@ impl ObjectHistory {
 
     /// Forgets how a copy compares with the others, because it is current or gone, or the operator has rejected it.
     pub fn settle(&mut self, store: StoreNumber) {
-        self.edit(store, |note| (note.intact, note.fork, note.is_conflicting) = (None, None, false));
+        self.edit(store, |note| *note = CopyNote { store: store.0, born: note.born, ..CopyNote::default() });
+    }
+
+    /// A rebuild of the copy on `target` begins, from a copy with this stamp.
+    pub fn note_source(&mut self, target: StoreNumber, stamp: VersionStamp) {
+        if stamp.sequence > self.note(target).source.map_or(0, |earlier| earlier.sequence) {
+            self.edit(target, |note| note.source = Some(stamp));
+        }
     }
 
     /// The store has come back with other contents. After a choice, those may be the newer ones despite their version.

@@ -38,6 +38,8 @@ pub enum Story {
     DamagedCopyLeaves,
     /// Both stores lose an unsynced block of a closed file, which is read before the leader has corrected its size.
     SizeOutlivesData,
+    /// The only current copy is rolled back when a rebuild has copied its blocks, but not its stamp.
+    RollbackDuringRebuild,
 }
 
 /// What happens before the newer copy returns.
@@ -64,6 +66,7 @@ pub async fn run(story: Story) -> u64 {
             Story::ReturnAfterChoice => run.return_after_choice([primary, other]).await,
             Story::DamagedCopyLeaves => run.damaged_copy_leaves(primary, other).await,
             Story::SizeOutlivesData => run.size_outlives_data([primary, other]).await,
+            Story::RollbackDuringRebuild => run.rollback_during_rebuild().await,
             Story::LateWrite => run.late_write(other).await,
         }
         run.end().await
@@ -269,6 +272,29 @@ impl CopiesRun {
             assert!(read.is_err(), "a synced block that is gone reads as {read:?}");
             sleep(SETTLE).await;
         }
+    }
+
+    async fn rollback_during_rebuild(&self) {
+        let ino = self.oracle.ino(Habit::Grows);
+        self.client.set_copies_of(ino, 1, 0).await.unwrap();
+        sleep(SETTLE).await;
+        let [source] = self.oracle.current(ino)[..] else { panic!("not one copy") };
+        self.write_past_image(source).await;
+        let is_copied = Arc::new(tokio::sync::Notify::new());
+        let copied = is_copied.clone();
+        self.world.network.0.lock().delays = Some(Arc::new(move |message| {
+            let is_end = matches!(
+                ObjectRequest::decode(message.head.clone()).unwrap().call,
+                Some(ObjectCall::Truncate(_))
+            );
+            is_end.then(|| copied.notify_one()).map(|()| Delay { time: SETTLE, is_duplicate: false })
+        }));
+        self.client.set_copies_of(ino, 2, 0).await.unwrap();
+        is_copied.notified().await;
+        self.world.network.0.lock().delays = None;
+        self.stop(NodeFault::Rollback, source);
+        self.restart(source).await;
+        assert!(self.repair().await.problems.iter().any(|problem| problem.what.contains("in conflict")));
     }
 
     async fn late_write(&self, other: StoreNumber) {
