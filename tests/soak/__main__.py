@@ -23,6 +23,7 @@ from disks import MKFS
 from faults import FaultRun
 from model import Model
 from races import Races
+from stream import Stream
 
 HISTORY_LINES_SHOWN = 400
 
@@ -72,7 +73,7 @@ class Soak:
             else:
                 model.apply(step)
         races = Races(model, self.options.seed + planned.number) if planned.has_races else None
-        FaultRun(model, planned, races).run()
+        FaultRun(model, planned, races, Stream(model, planned, self.options.seed + planned.number)).run()
         self.racing_reads += races.verify() if races else 0
 
 

@@ -37,7 +37,9 @@ class Cluster:
                 ip -n n{node} link set eth0 up; ip -n n{node} link set lo up"""
         subprocess.run(["sh", "-ec", script], check=True)
         for node in NODES:
-            machine = f"--address 10.0.0.{node} --name node{node} --security authenticated"
+            # Only a node that encrypts seals its own payloads.
+            security = "authenticated" if node == NODES[-1] else "encrypted"
+            machine = f"--address 10.0.0.{node} --name node{node} --security {security}"
             if node == NODES[0]:
                 timeouts = f"--failure-timeout {self.failure_timeout}s --lease {self.failure_timeout * 500}ms"
                 self.on_host(node, f"cluster init {machine} {timeouts}")

@@ -14,6 +14,7 @@ from model import Model, Trouble
 from operations import Operation
 from plan import Round
 from races import Races
+from stream import Stream
 
 # A store leaves this much of a disk free.
 STORE_RESERVE = DISK_BYTES // 20
@@ -25,7 +26,8 @@ LEADER_PAUSE_SECONDS = 3
 
 
 class FaultRun:
-    def __init__(self, model: Model, planned: Round, races: Races | None) -> None:
+    def __init__(self, model: Model, planned: Round, races: Races | None, stream: Stream) -> None:
+        self.stream = stream
         self.model, self.cluster, self.planned, self.races = model, model.cluster, planned, races
         self.node, self.degree = planned.fault.node, planned.fault.degree
         self.disk = self.cluster.object_disks[self.node][planned.fault.disk]
@@ -37,6 +39,7 @@ class FaultRun:
             self.races.stop()
         self.cluster.await_health()
         self.model.trouble = None
+        self.stream.verify()
 
     def _operate(self) -> None:
         for op in self.planned.during_fault:
@@ -76,9 +79,11 @@ class FaultRun:
         paused.result()
 
     def _add_copies(self) -> None:
+        self.stream.start()
         self._commands("config --copies 3", "status --wait", "config --copies 2")
 
     def _passing_snapshot(self) -> None:
+        self.stream.start()
         self._commands(*[f"snapshot create {MOUNT} passing", f"snapshot remove {MOUNT} passing"] * 2)
 
     def _kill_daemon(self, name: str) -> None:
@@ -87,6 +92,7 @@ class FaultRun:
             self.model.note(f"    killing {name} of node {self.node}")
             self.cluster.kill_daemon(self.node, name)
 
+        self.stream.start()
         self._beside(kill)
         self.cluster.start([self.node])
 
@@ -102,6 +108,7 @@ class FaultRun:
             disks.thaw(self.disk.point)
             self.model.note("    the disk works again")
 
+        self.stream.start()
         self.disk.freeze()
         self._beside(thaw)
 
@@ -184,6 +191,7 @@ class FaultRun:
                 self.model.apply(Operation("fsync", op.node, slot=op.slot))
         slot = self.model.slots.get((last.node, last.slot))
         old = slot.file.read_bytes() if slot else None
+        self.stream.start()
         self.model.apply(last)
         self.model.note(f"    killing the nodes {victims}")
         self.cluster.kill_nodes(victims)
