@@ -10,7 +10,7 @@ use super::payload::{SealedPayload, WritePayload, aligned_range};
 use super::pool::{PooledBuffer, Pools};
 use crate::model::checksum::RangeChecksums;
 use crate::model::{Error, StoreNumber};
-use crate::rpc::{ObjectRequest, ObjectResponse, RemoteBuffer, SealedBuffer, TRANSFER_BYTES_MAX};
+use crate::rpc::{ObjectCall, ObjectRequest, ObjectResponse, RemoteBuffer, SealedBuffer, TRANSFER_BYTES_MAX};
 use base::NodeId;
 use bytes::Bytes;
 use fabric::payload::{Cipher, Seal};
@@ -34,6 +34,11 @@ pub struct Ciphers {
 impl Ciphers {
     pub fn new(own: Cipher) -> Ciphers {
         Ciphers { own, others: Mutex::default() }
+    }
+
+    /// A node that has not answered yet is offered what all accept, so that the first burst moves one-sidedly too.
+    fn of(&self, node: NodeId) -> Option<Cipher> {
+        self.others.lock().get(&node).copied().unwrap_or(Some(Cipher::AesGcm))
     }
 
     fn learn(&self, node: NodeId, response: &ObjectResponse) {
@@ -60,13 +65,13 @@ impl Peers {
             return Carriage::InMessage;
         };
         let (provider, security) = endpoint.path_to(Peer { node, role: Role::Data }).unzip();
-        match self.ciphers.others.lock().get(&node) {
+        let is_encrypted = security
+            .map_or_else(|| endpoint.rdma_status().encrypted, |security| security == Security::Encrypted);
+        match self.ciphers.of(node) {
             _ if length < EMULATED_BYTES_MIN && provider != Some(Provider::Verbs) => Carriage::InMessage,
             // The buffers of release 0.4 are too small.
-            Some(None) if length > TRANSFER_BYTES_MAX => Carriage::InMessage,
-            Some(Some(other)) if security == Some(Security::Encrypted) => {
-                Carriage::Sealed(self.ciphers.own.agreed_with(*other))
-            }
+            None if length > TRANSFER_BYTES_MAX => Carriage::InMessage,
+            Some(other) if is_encrypted => Carriage::Sealed(self.ciphers.own.agreed_with(other)),
             _ => Carriage::Plain,
         }
     }
@@ -118,7 +123,10 @@ impl Peers {
         pools: &Pools,
     ) -> Result<(ObjectResponse, Bytes), Error> {
         let (node, offset) = (store.node(), request.payload_offset());
-        let carriage = self.carriage(node, payload.len());
+        // An append that release 0.4 has refused would count as resent.
+        let is_first_append = matches!(request.call, Some(ObjectCall::Append(_)))
+            && !self.ciphers.others.lock().contains_key(&node);
+        let carriage = if is_first_append { Carriage::InMessage } else { self.carriage(node, payload.len()) };
         let is_prepared = self.prepare_as(carriage, node, offset, &mut payload, pools).await.is_some();
         (request.buffer, request.sealed) = (None, None);
         if is_prepared && carriage != Carriage::InMessage {
@@ -149,7 +157,7 @@ impl Peers {
         let (response, _) = self.object(store, offer, Bytes::new(), &exposure).await?;
         self.ciphers.learn(store.node(), &response);
         request.is_resent |= !response.is_unplaced;
-        // A store that has gone back to release 0.4 sees no payload, and refuses the request.
+        // A store of release 0.4 sees no payload, and refuses the request.
         let is_ignored = sealed.is_some() && response.cipher.is_none();
         Ok((!response.transfer_failed && !is_ignored).then_some(response))
     }
