@@ -62,7 +62,7 @@ fn parse_absolute(text: &str) -> Result<PathBuf, &'static str> {
 enum CommandError {
     #[error("cannot run ssi: {0}")]
     Start(#[from] std::io::Error),
-    #[error("it runs an older release; upgrade it")]
+    #[error("its view has the commands of an older release")]
     TooOld,
     #[error("{message} ({status})")]
     Failed { message: String, status: ExitStatus },
@@ -184,7 +184,14 @@ impl<'a> ClusterTest<'a> {
         for (node, result) in nodes.iter().zip(results) {
             match result {
                 Ok(result) => drop(by_name.insert(node.name.as_str(), result)),
-                Err(error) => self.findings.push(failure(format!("{}: {error}", node.name))),
+                Err(error) => {
+                    let mut finding = failure(format!("{}: {error}", node.name));
+                    if matches!(error, CommandError::TooOld) {
+                        finding.remedy =
+                            Some("upgrade the node and restart it; a reload keeps its view".into());
+                    }
+                    self.findings.push(finding)
+                }
             }
         }
         by_name
