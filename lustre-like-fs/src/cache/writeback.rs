@@ -158,8 +158,8 @@ impl Cache {
         let (mut queued, is_large) = (None, write.data.len() as u64 >= LARGE_BYTES);
         loop {
             let finished = self.writeback.finished.notified();
-            // Write through instead of waiting for a buffer: other files may hold all buffers for long while their store
-            // is unavailable. A large write waits while buffers return, or its stream would go in small pieces.
+            // Write through instead of waiting for a buffer: other files may hold all buffers for long while their
+            // store is unavailable. A large write waits while buffers return, or its stream would go in small pieces.
             if permit.is_none() && !write.through && !self.has_buffers(lock.ino()) {
                 write.through = !is_large || self.free_buffers(client) == 0;
             }

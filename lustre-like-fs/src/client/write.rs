@@ -138,8 +138,8 @@ impl Client {
         Ok(written)
     }
 
-    /// Writes the part of `payload` that is inline data, and returns its length. If the rest needs an object, that is assigned
-    /// first, which fixes the length of the inline data.
+    /// Writes the part of `payload` that is inline data, and returns its length. If the rest needs an object, that is
+    /// assigned first, which fixes the length of the inline data.
     async fn write_head(
         &self,
         file: &mut Arc<File>,

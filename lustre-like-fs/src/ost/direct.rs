@@ -1,5 +1,6 @@
 //! Direct I/O, which passes the page cache by. The kernel keeps it coherent with cached I/O, since an object's lock
-//! lets no write run beside another transfer. A direct write is no more durable than a cached one: it needs the same sync.
+//! lets no write run beside another transfer. A direct write is no more durable than a cached one: it needs the same
+//! sync.
 
 use super::volume::{SharedFile, StoredFile};
 use crate::model::BLOCK;
@@ -30,8 +31,8 @@ pub fn is_aligned(offset: u64, bytes: &[u8]) -> bool {
     bytes.as_ptr().addr() as u64 % MEMORY_ALIGNMENT == offset % MEMORY_ALIGNMENT
 }
 
-/// Whether a store gains by direct I/O. A rotating disk needs the kernel's sorting and read-ahead, and other filesystems
-/// than these two have caches or checksums of their own.
+/// Whether a store gains by direct I/O. A rotating disk needs the kernel's sorting and read-ahead, and other
+/// filesystems than these two have caches or checksums of their own.
 pub fn suits(directory: &Path) -> bool {
     let (Ok(filesystem), Ok(stat)) = (rustix::fs::statfs(directory), rustix::fs::stat(directory)) else {
         return false;

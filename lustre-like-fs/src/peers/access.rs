@@ -17,8 +17,8 @@ pub const PAYLOAD_RIGHTS: Rights = Rights { read: true, write: false };
 /// What they may do with the buffer of a read.
 pub const TARGET_RIGHTS: Rights = Rights { read: false, write: true };
 
-/// A registered memory region that is safe to drop anywhere. A plain `Region` is not: the fabric drops sent messages while
-/// it holds the lock that unregistering takes.
+/// A registered memory region that is safe to drop anywhere. A plain `Region` is not: the fabric drops sent messages
+/// while it holds the lock that unregistering takes.
 pub struct RegisteredRegion(Option<Region>);
 
 impl RegisteredRegion {
@@ -63,8 +63,9 @@ impl RegisteredPlace {
     }
 }
 
-/// A guard during whose life servers may access a client's buffer. If an RPC went unanswered its transfer may still be running, so
-/// the remote keys are revoked before the buffer is reused. Otherwise they stay valid, because registering is slow.
+/// A guard during whose life servers may access a client's buffer. If an RPC went unanswered its transfer may still be
+/// running, so the remote keys are revoked before the buffer is reused. Otherwise they stay valid, because registering
+/// is slow.
 #[derive(Default)]
 pub struct RemoteAccessGuard<'a> {
     memory: Option<&'a RegisteredPlace>,

@@ -11,7 +11,8 @@ const KEYS: [&str; 2] = ["io_threads", "cipher"];
 pub(crate) struct AddedKeys {
     /// Threads of each daemon for bulk data, 1 to 64. Default: as many as the cores and the links call for.
     pub io_threads: Option<ThreadCount>,
-    /// The cipher for file data on encrypted links: `"fastest"`, or `"aes-gcm"` to allow no other. Default: `"fastest"`.
+    /// The cipher for file data on encrypted links: `"fastest"`, or `"aes-gcm"` to allow no other. Default:
+    /// `"fastest"`.
     #[serde(default)]
     pub cipher: CipherChoice,
 }
