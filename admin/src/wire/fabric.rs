@@ -56,7 +56,7 @@ pub struct RdmaReport {
     /// How often this daemon has registered a buffer with a device.
     #[prost(uint64, tag = "6")]
     pub registrations: u64,
-    /// True if this daemon encrypts its links, so that it posts no one-sided operation.
+    /// True if this daemon encrypts its links, so that only ciphertext moves one-sidedly.
     #[prost(bool, tag = "7")]
     pub encrypted: bool,
 }

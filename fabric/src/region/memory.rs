@@ -59,8 +59,8 @@ impl Memory {
         Memory::in_new_file(length, None)
     }
 
-    /// As [`Memory::new`], in huge pages if there are any. A socket is lent these pages instead of a copy, so a transfer
-    /// that has failed may still deliver what they hold later.
+    /// As [`Memory::new`], in huge pages if there are any. A socket is lent these pages instead of a copy, so a
+    /// transfer that has failed may still deliver what they hold later.
     ///
     /// # Errors
     /// As [`Memory::new`].
