@@ -546,6 +546,7 @@ mod seeds_that_have_found_faults {
         the_only_copy_returns_without_its_checksum_file: 60_008_685,
         a_repaired_block_rots_during_its_sync: 61_017_227,
         a_move_fails_after_the_repairs_have_looked_at_its_file: 70_002_247,
+        a_late_version_reaches_the_half_made_copy_of_a_later_life: 72_037_989,
     }
 
     seeds! {
