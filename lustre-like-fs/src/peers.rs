@@ -370,7 +370,7 @@ impl Peers {
         tokio::select! {
             biased;
             error = self.give_up_on(node), if may_give_up => Err(error),
-            reply = self.call(call, exposure) => reply,
+            reply = self.call(call, exposure) => reply.inspect(|(response, _)| self.ciphers.learn(node, response)),
             never = self.notice_wait(request.object.ino, || format!("the object server on node {store}")) => never,
         }
     }

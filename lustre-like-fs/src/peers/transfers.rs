@@ -41,7 +41,7 @@ impl Ciphers {
         self.others.lock().get(&node).copied().unwrap_or(Some(Cipher::AesGcm))
     }
 
-    fn learn(&self, node: NodeId, response: &ObjectResponse) {
+    pub fn learn(&self, node: NodeId, response: &ObjectResponse) {
         self.others.lock().insert(node, response.cipher.map(|_| response.cipher()));
     }
 
@@ -135,8 +135,7 @@ impl Peers {
                 return Ok((response, Bytes::new()));
             }
         }
-        let reply = self.object(store, request, payload.bytes(), &RemoteAccessGuard::default()).await;
-        reply.inspect(|(response, _)| self.ciphers.learn(node, response))
+        self.object(store, request, payload.bytes(), &RemoteAccessGuard::default()).await
     }
 
     /// Has the store fetch the payload. `None` if it has not, so that the request must be sent with it.
@@ -155,7 +154,6 @@ impl Peers {
             seal => offer.sealed = Some(Box::new(SealedBuffer { buffer, seal, ..SealedBuffer::default() })),
         }
         let (response, _) = self.object(store, offer, Bytes::new(), &exposure).await?;
-        self.ciphers.learn(store.node(), &response);
         request.is_resent |= !response.is_unplaced;
         // A store of release 0.4 sees no payload, and refuses the request.
         let is_ignored = sealed.is_some() && response.cipher.is_none();
@@ -182,8 +180,7 @@ impl Peers {
             (Carriage::Plain, _) => request.buffer = exposure.grant(store.node(), range),
             _ => {}
         }
-        let reply = self.object(store, request, Bytes::new(), exposure).await;
-        reply.inspect(|(response, _)| self.ciphers.learn(store.node(), response))
+        self.object(store, request, Bytes::new(), exposure).await
     }
 
     /// `None` if the read has to be made in another way.
@@ -208,7 +205,6 @@ impl Peers {
         };
         // Read-ahead is often cancelled. That would revoke the key, and the store's RDMA write would break its link.
         let ((mut response, bulk), landing) = self.transport.finish(call).await?;
-        self.ciphers.learn(store.node(), &response);
         let Some(seal) = response.seal.take() else { return Ok(Some((response, bulk))) };
         let into = into.part(0, response.length as usize).filter(|_| self.ciphers.accepts(&seal));
         Ok(into
