@@ -20,6 +20,7 @@ mod extents;
 mod fence;
 mod grants;
 pub(crate) mod header;
+mod lives;
 mod object;
 mod pages;
 mod placement;

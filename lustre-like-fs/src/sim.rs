@@ -520,6 +520,7 @@ mod stories {
         damage_stays_on_record_while_its_copy_is_away: DamagedCopyLeaves, ForgetsDamage;
         a_file_ends_where_a_power_cut_has_left_it: SizeOutlivesData, TrustsRecordedSize;
         a_write_for_an_earlier_life_of_a_copy_does_nothing: LateWrite, ObeysLateOrder;
+        neither_does_a_version: LateVersion, ObeysLateOrder;
     }
 }
 

@@ -275,13 +275,13 @@ impl Placements {
     ) -> Result<(), Error> {
         let target = StoreNumber(rebuild.target);
         let stands = || self.is_running(object, rebuild);
-        let version = || Ok::<_, Error>(self.leader.history(object)?.version);
         loop {
             // Unless the rebuild was cancelled, its target has every acknowledged change, and so can be given the object's version.
-            let (new_version, mut is_stamped) = (version()?, is_complete && stands());
+            let ObjectHistory { version: new_version, lives, .. } = self.leader.history(object)?;
+            let mut is_stamped = is_complete && stands();
             if is_stamped && new_version != 0 {
                 let run = self.leader.store_record(target)?.run;
-                let list = ObjectList { run, new_version, ..ObjectList::of([object.into()]) };
+                let list = ObjectList { run, new_version, objects: vec![object.into()], lives: vec![lives] };
                 let stamped =
                     self.leader.peers.store(target, ObjectCall::SyncAndStat(list)).await.unwrap_or_default();
                 is_stamped = stamped.stamps.iter().any(|stamp| stamp.version >= new_version);

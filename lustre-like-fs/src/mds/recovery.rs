@@ -205,10 +205,10 @@ impl Recovery {
     }
 
     /// With version 0, it only syncs the copy.
-    async fn give_version(&self, object: ObjectId, copy: FoundCopy, version: u64) -> Result<(), Error> {
+    async fn give_version(&self, records: &Records, copy: FoundCopy, version: u64) -> Result<(), Error> {
         let FoundCopy { store, run, .. } = copy;
-        let list = ObjectList::of([ObjectRef { must_exist: true, ..object.into() }]);
-        let list = ObjectList { run, new_version: version, ..list };
+        let list = ObjectList::of([ObjectRef { must_exist: true, ..records.object().into() }]);
+        let list = ObjectList { run, new_version: version, lives: vec![records.history.lives], ..list };
         let stamped = self.leader.peers.store(store, ObjectCall::SyncAndStat(list)).await?;
         stamped.stats.iter().find(|stat| stat.state() == ObjectState::Present).ok_or(Errno::AGAIN)?;
         self.stores.note_generation(store, run, stamped.generation)
@@ -233,7 +233,7 @@ impl Recovery {
         self.leader.read(is_unchanged).await?;
         // The version would let a rolled-back copy serve, so a chosen one gets it only once the choice is on record.
         let is_chosen = matches!(reason, Reason::Chosen(_));
-        self.give_version(object, copy, if is_chosen { 0 } else { records.history.version }).await?;
+        self.give_version(records, copy, if is_chosen { 0 } else { records.history.version }).await?;
         self.leader.namespace(|namespace| {
             is_unchanged(namespace)?;
             if is_chosen {
@@ -246,7 +246,7 @@ impl Recovery {
         let mut stamped = Ok(());
         if is_chosen {
             self.leader.sync().await?;
-            stamped = self.give_version(object, copy, records.history.version).await;
+            stamped = self.give_version(records, copy, records.history.version).await;
         }
         drop(placement);
         tracing::warn!(object.ino, object.stripe, %store, ?reason, "this copy is now the current one");

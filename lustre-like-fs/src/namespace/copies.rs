@@ -107,7 +107,6 @@ impl<S: Store> Namespace<S> {
             history.notes.retain(|note| known.contains(&StoreNumber(note.store)));
         }
         history.lives += u64::from(self.keeps_notes());
-        // A late request can give a half-made copy its version. A note also asks for its sequence number.
         history.unchanged_on.take_if(|unchanged| *unchanged == store.0 && self.keeps_notes());
         let born = history.lives;
         history.edit(store, |note| {

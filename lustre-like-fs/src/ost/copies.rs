@@ -31,6 +31,7 @@ pub struct ObjectReplicator {
     pub buffers: Pools,
     pub streams: Mutex<StreamTable>,
     pub fence: super::fence::SnapshotFence,
+    pub new_lives: super::lives::NewLives,
 }
 
 impl ObjectReplicator {
@@ -214,6 +215,7 @@ impl ObjectReplicator {
             Some(epoch) => Some(self.fence.follower.admit(epoch).await.ok_or(MISDIRECTED)?),
             None => None,
         };
+        self.new_lives.note(object.into(), &known.placement, local);
         self.apply(request, &payload, None).await
     }
 

@@ -71,7 +71,7 @@ impl ObjectReplicator {
 
     pub(super) async fn destroy_locked(&self, object: ObjectRef) -> Result<(), ObjectError> {
         self.streams.lock().forget(object.into());
-        self.store.destroy(object).await
+        self.store.destroy(object).await.map(|()| self.new_lives.forget(object.into()))
     }
 
     async fn ask_leader(&self, list: &ObjectList, removal: Removal) -> Result<Vec<bool>, Error> {

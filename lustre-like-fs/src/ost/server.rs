@@ -89,6 +89,7 @@ impl ObjectServer {
             placements: Default::default(),
             buffers: buffers.clone(),
             fence: Default::default(),
+            new_lives: Default::default(),
             streams: Mutex::new(StreamTable::new(options.drop_behind)),
         });
         // Its client forwards only what lies in the buffers of the appends, and gets the smallest pools.
@@ -392,9 +393,9 @@ impl ObjectServer {
                     response.offset = super::append::recorded_offset(store, &first, operation).await?;
                 }
             }
-            ObjectCall::Stat(list) => return stat(store, &list, false).await,
+            ObjectCall::Stat(list) => return stat(copies, &list, false).await,
             ObjectCall::SyncAndStat(list) => {
-                let response = stat(store, &list, true).await;
+                let response = stat(copies, &list, true).await;
                 // Drop the cached placements: they have the old version, and so would accept a copy that is restored from a backup.
                 list.objects.iter().for_each(|object| copies.placements.forget_if_idle((*object).into()));
                 return response;
@@ -450,8 +451,12 @@ fn is_for_program(request: &ObjectRequest) -> bool {
     }
 }
 
-async fn stat(store: &Store, list: &ObjectList, sync: bool) -> Result<ObjectResponse, ObjectError> {
-    let (mut response, mut opened) = (ObjectResponse::default(), Vec::new());
+async fn stat(
+    copies: &ObjectReplicator,
+    list: &ObjectList,
+    sync: bool,
+) -> Result<ObjectResponse, ObjectError> {
+    let (store, mut response, mut opened) = (&copies.store, ObjectResponse::default(), Vec::new());
     for &object in &list.objects {
         let open = store.get(object).await;
         let is_unreadable = matches!(open, Err(ObjectError::BadHeader));
@@ -473,6 +478,7 @@ async fn stat(store: &Store, list: &ObjectList, sync: bool) -> Result<ObjectResp
     response.stats = stats.await.into_iter().collect::<Result<_, _>>()?;
     let found = Vec::from_iter(opened.into_iter().map(|(_, open)| open.ok()));
     if sync {
+        copies.new_lives.admit_version(list)?;
         store.confirm(&found.iter().flatten().cloned().collect::<Vec<_>>(), list.new_version).await?;
         response.generation = store.superblock.contents().generation;
     }

@@ -163,6 +163,7 @@ impl ObjectServer {
             *registration
         };
         self.copies.iter().for_each(|copies| copies.placements.invalidate_all());
+        self.copies.iter().for_each(|copies| copies.new_lives.begin_run());
         let mut views = self.peers.watch();
         loop {
             // After lost writes, first check that the metadata server knows reports: one of format 2 would ignore the loss

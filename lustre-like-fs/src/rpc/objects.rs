@@ -321,6 +321,9 @@ pub struct ObjectList {
     /// For `SyncAndStat`, if not 0: the [`VersionStamp::version`] to give the objects.
     #[prost(uint64, tag = "3")]
     pub new_version: u64,
+    /// With a new version: each object's [`super::Placement::lives`] when the leader chose its copy.
+    #[prost(uint64, repeated, tag = "4")]
+    pub lives: Vec<u64>,
 }
 
 impl ObjectList {

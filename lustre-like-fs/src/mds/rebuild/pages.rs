@@ -25,6 +25,8 @@ pub struct PagedCopy {
     rebuild: RebuildAttempt,
     /// The object's version when the rebuild began.
     version: u64,
+    /// The number of the life that the rebuild begins.
+    life: u64,
     /// What the transfer shows, if the object stays in its page.
     comparison: Comparison,
     report: StageReport,
@@ -98,7 +100,15 @@ impl Rebuilder {
         let rebuild = RebuildAttempt { target: target.0, started: now_ns() };
         let report = StageReport { stage: Stage::Incomplete, task: Some(task) };
         let comparison = Comparison { whole: vec![target], runs: states.runs.clone() };
-        self.small_copies.push(PagedCopy { copies, source, rebuild, version: 0, comparison, report });
+        self.small_copies.push(PagedCopy {
+            copies,
+            source,
+            rebuild,
+            version: 0,
+            life: 0,
+            comparison,
+            report,
+        });
         let is_current = match stage.await.map_err(|_| Error::Stopped)? {
             Stage::Current => true,
             // The page may have waited in vain for the source, and then this is the only copy.
@@ -156,7 +166,7 @@ impl Rebuilder {
                     let history = namespace.history(copy.object());
                     let (wanted, history) = (copy.check(namespace)?, history?);
                     let may_overwrite = !history.note(copy.target()).may_be_newer();
-                    Ok((wanted.is_some() && may_overwrite).then_some(history.version))
+                    Ok((wanted.is_some() && may_overwrite).then_some((history.version, history.lives + 1)))
                 }))?;
                 let valid =
                     || batch.iter().zip(&versions).filter_map(|(copy, version)| version.and(Some(copy)));
@@ -169,7 +179,7 @@ impl Rebuilder {
             });
             for (version, mut copy) in versions.await?.into_iter().zip(batch) {
                 copy.copies.current.drain(..copy.lost().len());
-                begun.extend(version.map(|version| PagedCopy { version, ..copy }));
+                begun.extend(version.map(|(version, life)| PagedCopy { version, life, ..copy }));
             }
             tokio::task::yield_now().await;
         }
@@ -212,8 +222,10 @@ impl Rebuilder {
             Ok(targets.keys().map(|store| (*store, namespace.store_record(*store).run)).collect())
         })?;
         let stamp = |group: &Page| {
-            let list = ObjectList::of(group.iter().map(|copy| copy.object().into()));
-            let list = ObjectList { run: runs[&group[0].target()], new_version: group[0].version, ..list };
+            let (objects, lives) =
+                group.iter().map(|copy| (crate::model::ObjectRef::from(copy.object()), copy.life)).unzip();
+            let list =
+                ObjectList { objects, lives, run: runs[&group[0].target()], new_version: group[0].version };
             ObjectRequest::new(Default::default(), ObjectCall::SyncAndStat(list))
         };
         let mut generations = BTreeMap::new();

@@ -95,6 +95,7 @@ impl Stores {
                     .filter(|(new, _)| *new == store)
                     .map_or(namespace.store_record(store).run, |(_, run)| run);
                 list.objects.push(ObjectRef { version: history.version, ..object });
+                list.lives.push(history.lives);
             }
             Ok(())
         })?;

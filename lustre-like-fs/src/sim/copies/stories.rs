@@ -34,6 +34,8 @@ pub enum Story {
     ReturnAfterChoice,
     /// A write that the primary has forwarded arrives once more, after its store has restarted and been rebuilt.
     LateWrite,
+    /// The version that ended a rebuild arrives once more, during the next rebuild onto that store.
+    LateVersion,
     /// The intact copy returns while the damaged one is away.
     DamagedCopyLeaves,
     /// Both stores lose an unsynced block of a closed file, which is read before the leader has corrected its size.
@@ -67,6 +69,7 @@ pub async fn run(story: Story) -> u64 {
             Story::DamagedCopyLeaves => run.damaged_copy_leaves(primary, other).await,
             Story::SizeOutlivesData => run.size_outlives_data([primary, other]).await,
             Story::RollbackDuringRebuild => run.rollback_during_rebuild().await,
+            Story::LateVersion => run.late_version(primary, other).await,
             Story::LateWrite => run.late_write(other).await,
         }
         run.end().await
@@ -295,6 +298,39 @@ impl CopiesRun {
         self.stop(NodeFault::Rollback, source);
         self.restart(source).await;
         assert!(self.repair().await.problems.iter().any(|problem| problem.what.contains("in conflict")));
+    }
+
+    async fn late_version(&self, primary: StoreNumber, other: StoreNumber) {
+        let ino = self.oracle.ino(Habit::Grows);
+        self.set_open(Habit::Grows, &mut *self.files[Habit::Grows as usize].lock().await, false).await;
+        sleep(SETTLE).await;
+        let set_copies = async |copies, delay: fn(ObjectCall) -> Option<Delay>| {
+            self.world.network.0.lock().delays = Some(Arc::new(move |message| {
+                delay(ObjectRequest::decode(message.head.clone()).unwrap().call?)
+            }));
+            self.client.set_copies_of(ino, copies, 0).await.unwrap();
+            sleep(SETTLE).await;
+        };
+        let late = |call| {
+            matches!(call, ObjectCall::SyncAndStat(_))
+                .then_some(Delay { time: 3 * SETTLE, is_duplicate: true })
+        };
+        set_copies(3, late).await;
+        let mut stores = self.oracle.current(ino).into_iter();
+        let target = stores.find(|store| ![primary, other].contains(store)).unwrap();
+        set_copies(2, |_| None).await;
+        assert!(self.files_of(ino, target).is_none());
+        let stalled = |call| {
+            matches!(call, ObjectCall::Write(_)).then_some(Delay { time: 3 * SETTLE, is_duplicate: false })
+        };
+        set_copies(3, stalled).await;
+        sleep(SETTLE).await;
+        let stat = ObjectCall::Stat(crate::rpc::ObjectList::of([ObjectId { ino, stripe: 0 }.into()]));
+        let found = self.client.peers.store(target, stat).await.unwrap();
+        assert!(found.stats[0].length > 0, "the rebuild has not begun");
+        assert_eq!(found.stamps[0].version, 0, "a half-made copy passes for whole");
+        self.world.network.0.lock().delays = None;
+        sleep(2 * SETTLE).await;
     }
 
     async fn late_write(&self, other: StoreNumber) {
