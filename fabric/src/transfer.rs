@@ -54,6 +54,9 @@ pub const PIECES_MAX: usize = 1_024;
 /// The largest payload of a one-sided frame, which is copied or encrypted in one go. Whole pages, so that aligned transfers stay
 /// aligned.
 pub const PIECE_BYTES: u64 = 128 << 10;
+/// The same on a TCP link that holds up no other traffic. The format allows no more pages, and these fill four of the
+/// kernel's largest packets, whereas [`PIECE_BYTES`] just spill into a third.
+pub(crate) const LARGE_PIECE_BYTES: u64 = 252 << 10;
 /// The largest RDMA operation.
 pub const RDMA_OPERATION_BYTES: u64 = 1 << 20;
 /// Limit of disjoint placed ranges per transfer. Reordering between links cannot produce more, so a peer that does is faulty.

@@ -7,8 +7,9 @@ use super::Engine;
 use super::inbound::InboundPeer;
 use super::links::{BULK_BYTES, LinkEntry, LinkOwner};
 use super::outbound::OutboundPeer;
-use crate::provider::{Link, LinkError};
+use crate::provider::{Link, LinkError, Provider};
 use crate::session::{Lane, LinkId};
+use crate::transfer::LARGE_PIECE_BYTES;
 use base::time::Time;
 
 impl Engine {
@@ -33,7 +34,11 @@ impl Engine {
     /// Pushes one batch of frames into a link and flushes it.
     fn fill(&mut self, id: LinkId, now: Time) {
         let Some((mut link, side, lane)) = self.links.take(id) else { return };
-        let most = BULK_BYTES;
+        let most = if self.main.is_some() && link.provider() == Provider::Tcp {
+            LARGE_PIECE_BYTES
+        } else {
+            BULK_BYTES
+        };
         let filled = match side {
             LinkOwner::Outbound(at) => fill_out(&mut *link, &mut self.outbound[at], lane, id, most),
             LinkOwner::Inbound(at) => {

@@ -157,9 +157,9 @@ impl Target {
         Ok(())
     }
 
-    /// Sets the size limit of further read pieces: 1 to [`PIECE_BYTES`].
+    /// Sets the size limit of further read pieces, from 1 to what a frame can carry.
     pub fn cut_at(&mut self, piece_bytes: u64) {
-        self.piece_bytes = piece_bytes.clamp(1, PIECE_BYTES);
+        self.piece_bytes = piece_bytes.clamp(1, super::LARGE_PIECE_BYTES);
     }
 
     /// The next frame, which may go on any link of the bulk lane. Reads are served round-robin, piece by piece.
