@@ -285,7 +285,7 @@ impl Filesystem for Mount {
             Operation::OpenDir { .. } => reply.opened(header.unique, mount.directory_flags(header.nodeid)),
             operation => {
                 let slot = reply.slot().clone();
-                self.share_copying(slot.as_ref().len());
+                self.note_copy(slot.as_ref().len());
                 let is_large = slot.as_ref().len() >= ONE_SIDED_BYTES_MIN;
                 let pending = mount.requests.add(header.unique, is_large);
                 let caller = mount.client.mounted(&header);

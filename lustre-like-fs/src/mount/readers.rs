@@ -8,6 +8,7 @@ use fuse::ReceiveOutcome;
 use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 use tokio::io::Interest;
 use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
@@ -27,6 +28,8 @@ pub struct Standby {
     /// Whether the task has called for help since a thread last looked.
     is_called: Mutex<bool>,
     called: Condvar,
+    /// Whether a long write has been read since a reader last looked.
+    has_copied: AtomicBool,
 }
 
 impl Standby {
@@ -35,17 +38,37 @@ impl Standby {
         self.called.notify_one();
     }
 
+    /// Reading a write copies its data, so a request that has come meanwhile gets another thread.
+    fn share_copying(&self, device: impl AsFd) {
+        if self.has_copied.swap(false, Relaxed) && has_request(device, &Timespec::default()) {
+            self.call();
+        }
+    }
+
     fn wait(&self) {
         let mut is_called = self.is_called.lock();
         self.called.wait_while(&mut is_called, |is_called| !std::mem::take(is_called));
     }
 }
 
+fn has_request(device: impl AsFd, within: &Timespec) -> bool {
+    rustix::event::poll(&mut [PollFd::new(&device, PollFlags::IN)], Some(within)).is_ok_and(|ready| ready > 0)
+}
+
 impl Mount {
-    /// Called with the size of each request. Reading a write copies its data, so the next one gets another thread.
-    pub(super) fn share_copying(&self, bytes: usize) {
+    /// Called with the size of each request.
+    pub(super) fn note_copy(&self, bytes: usize) {
         if bytes >= LONG_COPY_BYTES && self.shared.client.options.io_threads > 1 {
-            self.standby.call();
+            self.standby.has_copied.store(true, Relaxed);
+        }
+    }
+
+    /// Whether so many large writes keep all workers busy. Writes that wait for a store leave one to watch the device.
+    fn is_busy_with(&self, writes: usize) -> bool {
+        self.shared.requests.large() >= writes && {
+            let metrics = self.runtime.metrics();
+            (0..metrics.num_workers())
+                .all(|worker| metrics.worker_park_unpark_count(worker).is_multiple_of(2))
         }
     }
 
@@ -70,8 +93,9 @@ impl Mount {
             match session.receive().map_err(std::io::Error::other)? {
                 ReceiveOutcome::Request => {
                     polling.note_request();
+                    self.standby.share_copying(&device);
                     backlog = (backlog + 1) % BACKLOG_REQUESTS;
-                    if (backlog == 0 && has_cores) || self.shared.requests.large() >= BUSY_WRITES {
+                    if (backlog == 0 && has_cores) || self.is_busy_with(BUSY_WRITES) {
                         self.standby.call();
                     }
                     tokio::task::coop::consume_budget().await;
@@ -98,16 +122,13 @@ impl Mount {
     #[doc(hidden)]
     pub fn assist(&self, session: &fuse::Session, device: impl AsFd) -> std::io::Result<()> {
         let requests = &self.shared.requests;
-        let has_request = || {
-            let polled = rustix::event::poll(&mut [PollFd::new(&device, PollFlags::IN)], Some(&LINGER));
-            polled.is_ok_and(|ready| ready > 0)
-        };
         loop {
             self.standby.wait();
             while !requests.is_full() {
                 match session.receive().map_err(std::io::Error::other)? {
-                    ReceiveOutcome::Request => {}
-                    ReceiveOutcome::Nothing if requests.large() >= BUSY_WRITES / 2 && has_request() => {}
+                    ReceiveOutcome::Request => self.standby.share_copying(&device),
+                    ReceiveOutcome::Nothing
+                        if self.is_busy_with(BUSY_WRITES / 2) && has_request(&device, &LINGER) => {}
                     ReceiveOutcome::Nothing => break,
                     ReceiveOutcome::Unmounted => return Ok(()),
                 }
