@@ -189,6 +189,14 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
         Err(error) => findings.push(Finding::failed("node", error.to_string(), "read ssid-data.log")),
         Ok(Response { fabric, .. }) => {
             let details = fabric.as_ref().and_then(|status| crate::rdma_details::fetch(sockets, status));
+            if details.is_none() && !fabric::rdma_devices().is_empty() {
+                let detail = "the traffic class was not checked, because ssid-data has not reported it";
+                findings.push(Finding::warning(
+                    "rdma",
+                    detail,
+                    "run this again, or reload the node after an upgrade",
+                ));
+            }
             findings.extend(details.unwrap_or_default().best_effort_ports.into_iter().map(lossy_class));
             let rdma = fabric.and_then(|fabric| fabric.rdma).unwrap_or_default();
             let fallbacks = rdma.fallbacks.iter().map(|(peer, why)| format!("TCP is used for {peer}: {why}"));
