@@ -15,6 +15,8 @@ posted() {
         is_data && $1 == "\"work_requests\":" { sum += $2 }
         END { printf "%.0f", sum }'
 }
+# `per_mib REQUESTS BYTES`. The server that a hop ends or begins at counts its bytes, so they count once for each hop.
+per_mib() { awk "BEGIN { printf \"%.1f work requests for each MiB and hop\", $1 * 1048576 / $2 }"; }
 # A busy host may take any time, so the demo fails only if no stage begins and no byte of /ssi moves for 15 minutes.
 watch_progress() {
     last= still=0
@@ -68,9 +70,7 @@ over_rdma=$(($(stat -c %s /tmp/swa.pcap) + $(stat -c %s /tmp/swb.pcap)))
 over_tcp=$(stat -c %s /tmp/lo.pcap)
 percent=$((one_sided * 100 / moved))
 stage "[3] transport: RDMA READ and WRITE moved $one_sided of the $moved bytes between nodes ($percent%)"
-# The server that a hop ends or begins at counts its bytes, so `moved` has them once for each hop.
-tenths=$((requests * 10 * 1048576 / moved))
-echo "    $((tenths / 10)).$((tenths % 10)) work requests for each MiB and hop ($requests in all, with every call)"
+echo "    $(per_mib "$requests" "$moved") ($requests in all, with every call and heartbeat)"
 if [ "$SECURITY" = authenticated ]; then
     [ "$percent" -ge 95 ] || fail "less than 95% moved one-sided"
 else
@@ -78,6 +78,12 @@ else
     echo "    $over_rdma bytes of RDMA packets and $over_tcp of TCP carried them"
     [ "$over_rdma" -ge "$moved" ] && [ $((over_tcp * 20)) -le "$moved" ] || fail "less than 95% moved over RDMA"
 fi
+moved=$(between_nodes)
+requests=$(posted)
+on 1 dd if=/dev/zero of=/ssi/stream bs=1M count=96 conv=fsync status=none
+requests=$(($(posted) - requests))
+echo "    a stream of 96 MiB takes $(per_mib "$requests" $(($(between_nodes) - moved))), counted in the same way"
+on 1 rm /ssi/stream
 
 # One sample of 32 bytes from each page of the file, unless it has a newline or is too plain to prove anything.
 on 1 cat /ssi/checkpoints/heat | perl -e '$/ = \4096;
