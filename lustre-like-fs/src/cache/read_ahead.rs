@@ -14,6 +14,8 @@ use std::time::Duration;
 /// A read continues a stream if it begins within this many chunks of the stream's end, because requests can overtake
 /// each other. The second is for the page cache, which the kernel fills for several readers at once.
 const REORDERING_CHUNKS: [u64; 2] = [4, 16];
+/// A long stream fetches so many chunks as one, which saves requests.
+const JOINED_CHUNKS: usize = crate::rpc::READ_BYTES_MAX / crate::rpc::TRANSFER_BYTES_MAX;
 /// A file's record of filled pages starts over with more ranges than this, which only random reads leave.
 const FILLED_RANGES_MAX: usize = 256;
 /// When chunks are scarce, a stream loses its own after being idle for this long.
@@ -30,6 +32,7 @@ pub struct StreamRead {
     pub file_bytes: u64,
     /// How far ahead it is useful to read in this file.
     pub window_bytes: u64,
+    pub stripe_bytes: u64,
 }
 
 /// The streams of a mount. `Data` stands for a chunk's bytes, which may still be on their way.
@@ -67,6 +70,8 @@ struct Stream<Data> {
     chunks: VecDeque<Chunk<Data>>,
     /// Where the next chunk begins, unless the reader has passed that offset.
     fetched_end: u64,
+    /// Its share has held it back. So it keeps that share, also at a moment when it has used up its chunks.
+    wants_more: bool,
 }
 
 struct Chunk<Data> {
@@ -89,6 +94,7 @@ impl<Data: Clone> Stream<Data> {
             last_read: Duration::ZERO,
             chunks,
             fetched_end: 0,
+            wants_more: false,
         }
     }
 
@@ -101,6 +107,14 @@ impl<Data: Clone> Stream<Data> {
         (self.is_paged, self.version) == (is_paged, version)
             && range.start >= self.span.start
             && (range.start.abs_diff(self.span.end) <= reordering || self.has_chunk_at(range.start))
+    }
+
+    /// The number of its chunks, in which a joined one counts for its parts.
+    fn weight(&self, chunk_bytes: u64) -> usize {
+        self.chunks
+            .iter()
+            .map(|chunk| (chunk.range.end - chunk.range.start).div_ceil(chunk_bytes) as usize)
+            .sum()
     }
 
     fn has_chunk_at(&self, offset: u64) -> bool {
@@ -161,8 +175,27 @@ impl<Data: Clone> ReadAhead<Data> {
         let end = if is_sequential { stream.span.end + window.min(read.window_bytes) } else { 0 };
         if next < end.min(read.file_bytes) {
             let (share, needless) = (self.share(now), self.needless(read));
-            while next < end.min(read.file_bytes) && stream.chunks.len() < share {
-                let whole = next..(next + 1).next_multiple_of(self.chunk_bytes).min(read.file_bytes);
+            let joined_bytes = JOINED_CHUNKS as u64 * self.chunk_bytes;
+            // Several joined chunks must be able to be on their way, of this stream or of others.
+            let may_join = share.min(self.chunks_max / 4) >= JOINED_CHUNKS
+                && read.stripe_bytes.is_multiple_of(joined_bytes)
+                && !self.is_shared(&stream);
+            while next < end.min(read.file_bytes) {
+                let joins = may_join
+                    && next.is_multiple_of(joined_bytes)
+                    && next >= stream.span.start + joined_bytes
+                    && next + joined_bytes <= read.file_bytes
+                    && !needless.overlaps(&(next..next + joined_bytes));
+                let count = if joins { JOINED_CHUNKS } else { 1 };
+                // A read that straddles two chunks needs the second before it has used up the first.
+                let is_awaited = joins && next < range.end && stream.chunks.len() == 1;
+                if stream.weight(self.chunk_bytes) + count > share
+                    && !(is_awaited && stream.chunks[0].unread_bytes <= next - range.start)
+                {
+                    break;
+                }
+                let whole =
+                    next..(next + 1).next_multiple_of(count as u64 * self.chunk_bytes).min(read.file_bytes);
                 let gap = needless.gaps(&whole).next();
                 next = gap.as_ref().map_or(whole.end, |gap| gap.end);
                 stream.fetched_end = next;
@@ -172,6 +205,7 @@ impl<Data: Clone> ReadAhead<Data> {
                 }
             }
         }
+        stream.wants_more = next < end.min(read.file_bytes) && !stream.chunks.is_empty();
         self.note_filled(read);
         let parts = stream.take(range);
         let (oldest, is_shared) = (stream.span.end.saturating_sub(reordering), self.is_shared(&stream));
@@ -245,11 +279,13 @@ impl<Data: Clone> ReadAhead<Data> {
     /// How many chunks a stream that is not in the table may have.
     fn share(&mut self, now: Duration) -> usize {
         let (mut others, mut chunks) = (0, 0);
-        for stream in self.streams.values_mut().filter(|stream| !stream.chunks.is_empty()) {
+        for stream in
+            self.streams.values_mut().filter(|stream| !stream.chunks.is_empty() || stream.wants_more)
+        {
             if now.saturating_sub(stream.last_read) > IDLE {
-                (stream.chunks, stream.fetched_end) = (VecDeque::new(), 0);
+                (stream.chunks, stream.fetched_end, stream.wants_more) = (VecDeque::new(), 0, false);
             } else {
-                (others, chunks) = (others + 1, chunks + stream.chunks.len());
+                (others, chunks) = (others + 1, chunks + stream.weight(self.chunk_bytes));
             }
         }
         self.streams.retain(|_, stream| stream.handles > 0 || !stream.chunks.is_empty());
@@ -294,7 +330,9 @@ mod tests {
         now: Duration,
         version: DataVersion,
         is_paged: bool,
+        stripe_bytes: u64,
         fetched_bytes: u64,
+        fetches: usize,
     }
 
     impl Readers {
@@ -305,7 +343,9 @@ mod tests {
                 now: Duration::ZERO,
                 version: DataVersion(1),
                 is_paged: false,
+                stripe_bytes: CHUNK,
                 fetched_bytes: 0,
+                fetches: 0,
             }
         }
 
@@ -319,9 +359,11 @@ mod tests {
                 range,
                 file_bytes: FILE,
                 window_bytes: 800,
+                stripe_bytes: self.stripe_bytes,
             };
             let parts = self.streams.read(self.now, &read, |range| {
                 self.fetched_bytes += range.end - range.start;
+                self.fetches += 1;
                 range
             });
             let mut at = start;
@@ -334,7 +376,7 @@ mod tests {
         }
 
         fn chunks(&self) -> usize {
-            self.streams.streams.values().map(|stream| stream.chunks.len()).sum()
+            self.streams.streams.values().map(|stream| stream.weight(CHUNK)).sum()
         }
     }
 
@@ -349,6 +391,19 @@ mod tests {
             assert!(served >= FILE - 130, "{length}: {served}");
             assert_eq!((readers.fetched_bytes, readers.chunks()), (served, 0), "{length}");
             assert!((8..=10).contains(&most), "{length}: {most}");
+        }
+    }
+
+    #[test]
+    fn long_streams_fetch_whole_stripes_while_each_has_room_for_one() {
+        for (streams, length, fetches) in [(1, 100, 28), (8, 50, 29), (8, 7, 29), (16, 100, 100)] {
+            let (mut readers, mut served) = (Readers { stripe_bytes: 4 * CHUNK, ..Readers::new(32) }, 0);
+            for start in (0..FILE).step_by(length as usize) {
+                served += (0..streams).map(|handle| readers.read(handle, start, length)).sum::<u64>();
+            }
+            assert_eq!(readers.fetched_bytes, served, "{streams} of {length}");
+            assert!(served / streams >= FILE - CHUNK, "{streams} of {length}: {served}");
+            assert_eq!(readers.fetches / streams as usize, fetches, "{streams} of {length}");
         }
     }
 

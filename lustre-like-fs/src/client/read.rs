@@ -58,6 +58,39 @@ impl Client {
         Ok(parts)
     }
 
+    /// Like [`Client::read_pooled`], for up to [`crate::rpc::READ_BYTES_MAX`]. It ends before the first error.
+    pub(crate) async fn read_chunk(&self, ino: u64, range: Range<u64>) -> Vec<Bytes> {
+        if range.end - range.start > TRANSFER_BYTES_MAX as u64
+            && let Some(bytes) = Box::pin(self.read_at_once(ino, &range)).await
+        {
+            return vec![bytes];
+        }
+        let read = |at| self.read_pooled(ino, at, (range.end - at).min(TRANSFER_BYTES_MAX as u64) as u32);
+        let mut all = Vec::new();
+        for pieces in join_all(range.clone().step_by(TRANSFER_BYTES_MAX).map(read)).await {
+            let pieces = pieces.unwrap_or_default();
+            let is_last = pieces.iter().map(Bytes::len).sum::<usize>() < TRANSFER_BYTES_MAX;
+            all.extend(pieces);
+            if is_last {
+                break;
+            }
+        }
+        all
+    }
+
+    /// `None` unless one request yields all these bytes. Ordinary reads deal with holes, damage and older stores.
+    async fn read_at_once(&self, ino: u64, range: &Range<u64>) -> Option<Bytes> {
+        (!crate::model::is_in_snapshot(ino)).then_some(())?;
+        let (file, length) = (self.file(ino).await.ok()?, range.end - range.start);
+        let [piece] = &file.layout.pieces(range.start, length)[..] else { return None };
+        (!file.map.inline.growable && range.start >= file.map.inline.length).then_some(())?;
+        let mut buffer = Buffer::Pooled(self.buffers.plain.take_if_free(length as usize)?);
+        let (_, response, bulk) = self.read_piece(&file, piece, 0, &buffer.expose(), 0).await.ok()?;
+        (response.length == length).then_some(())?;
+        let bytes = if bulk.is_empty() { Bytes::from_owner(buffer).slice(..length as usize) } else { bulk };
+        (checksum::of_range(piece.object_offset, &bytes) == response.checksums).then_some(bytes)
+    }
+
     /// An object that ends early means the end of the file, a hole, or lost data. The size tells which, but only one that
     /// was known *before* the read proves a hole: a later one may include a concurrent append.
     async fn read_objects(&self, mut before: Arc<File>, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {

@@ -16,7 +16,7 @@ pub struct Prefetcher(Mutex<ReadAhead<Arc<Fetch>>>);
 
 /// A chunk. Its transfer is cancelled when no read can use it any more.
 struct Fetch {
-    /// Empty if the transfer has failed. The read then asks the servers itself, and reports their error.
+    /// Short if the transfer has failed. The read then asks the servers itself, and reports their error.
     pieces: Arc<SetOnce<Vec<Bytes>>>,
     task: AbortHandle,
 }
@@ -32,8 +32,7 @@ impl Fetch {
         let (client, pieces) = (client.clone(), Arc::new(SetOnce::new()));
         let result = pieces.clone();
         let task = service::task::spawn(async move {
-            let read = client.read_pooled(ino, range.start, (range.end - range.start) as u32).await;
-            let _ = result.set(read.unwrap_or_default());
+            let _ = result.set(client.read_chunk(ino, range).await);
         });
         Arc::new(Fetch { pieces, task: task.abort_handle() })
     }

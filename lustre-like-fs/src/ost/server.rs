@@ -13,7 +13,7 @@ use crate::client::Client;
 use crate::model::{BLOCK, DiskNumber, Error, ObjectStat, ObjectState, StoreNumber, checksum};
 use crate::peers::{Buffer, ONE_SIDED_BYTES_MIN, Options, Peers, Pools, WritePayload};
 use crate::rpc::{
-    ObjectCall, ObjectList, ObjectRequest, ObjectResponse, Registration, TRANSFER_BYTES_MAX, VersionStamp,
+    ObjectCall, ObjectList, ObjectRequest, ObjectResponse, READ_BYTES_MAX, Registration, VersionStamp,
 };
 use base::NodeId;
 use bytes::Bytes;
@@ -276,7 +276,7 @@ impl ObjectServer {
         request: &ObjectRequest,
         wanted: Range<u64>,
     ) -> Result<(ObjectResponse, Bytes), ObjectError> {
-        if wanted.end - wanted.start > TRANSFER_BYTES_MAX as u64 {
+        if wanted.end - wanted.start > READ_BYTES_MAX as u64 {
             return Err(Errno::INVAL.into());
         }
         let Some(object) = copies.store.get(request.object).await? else { return Ok(Default::default()) };

@@ -134,6 +134,12 @@ impl Pool {
         self.buffer(self.reserve(Size::of(length), |slabs| slabs * 2 / 3)?)
     }
 
+    /// A buffer that is free now, for a caller that limits what it keeps.
+    pub fn take_if_free(self: &Arc<Self>, length: usize) -> Option<PooledBuffer> {
+        self.can_hold(length).then_some(())?;
+        self.buffer(self.reserve(Size::of(length), |slabs| slabs)?)
+    }
+
     fn can_hold(&self, length: usize) -> bool {
         self.endpoint.is_some() && BUFFER_OFFSET + length <= PARTS * PART_BYTES
     }

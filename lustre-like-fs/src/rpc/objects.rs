@@ -18,6 +18,8 @@ pub const COPIES_PER_STORE: usize = 8;
 pub const TRANSFER_BYTES_MAX: usize = 1 << 20;
 /// The largest payload of a gathered write.
 pub const WRITE_BYTES_MAX: usize = base::limits::BULK_BYTES_MAX;
+/// The largest read. A store of release 0.4 refuses more than [`TRANSFER_BYTES_MAX`].
+pub const READ_BYTES_MAX: usize = WRITE_BYTES_MAX;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ObjectRequest {

@@ -13,6 +13,7 @@ pub struct InodeSummary {
     pub has_inline_data: bool,
     /// The bytes of one stripe on each of the file's stores.
     pub stripe_width: u64,
+    pub stripe_bytes: u64,
 }
 
 impl InodeSummary {
@@ -23,6 +24,7 @@ impl InodeSummary {
             is_stale: inode.objects.as_ref().is_some_and(|map| map.stale),
             has_writers: inode.writers > 0,
             has_inline_data: inode.inline().length > 0,
+            stripe_bytes: layout.map_or(0, |layout| layout.stripe_size),
             stripe_width: layout.map_or(0, |layout| layout.stripe_size.saturating_mul(layout.count().into())),
         }
     }

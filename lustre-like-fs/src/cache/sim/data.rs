@@ -361,6 +361,7 @@ impl World {
         let (handle, part) = (page as u64, reads[page] % PARTS);
         reads[page] += 1;
         let read = StreamRead {
+            stripe_bytes: PARTS,
             handle,
             is_paged: false,
             version,

@@ -228,6 +228,7 @@ impl CacheState {
             version: DataVersion(entry.extent_version),
             range: range.start..range.end.min(file_bytes).max(range.start),
             file_bytes,
+            stripe_bytes: entry.summary()?.stripe_bytes,
             window_bytes: width.saturating_mul(2).clamp(WINDOW_BYTES[0], WINDOW_BYTES[1]),
         })
     }

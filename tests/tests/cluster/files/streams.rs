@@ -1,7 +1,9 @@
 //! Large sequential transfers, which go in gathered and sealed requests, and past the stores' page cache.
 
-use super::{data_log, restart_daemon};
-use ssi_tests::cluster;
+use super::disks::{create_on, object};
+use super::stores::{is_confirmed, on_host};
+use super::{PATIENCE, counter, data_log, restart_daemon};
+use ssi_tests::{cluster, wait_until};
 
 /// Writes the same 21 MiB to each file, in records of the size that is its name. Python's buffers are not aligned.
 const WRITE: &str = "import os, random, sys, threading
@@ -30,4 +32,21 @@ fn streams_of_any_record_size_are_stored_whole() {
     for log in [1, 2, 3].map(|node| data_log(&cluster, node)) {
         assert!(!log.contains("damaged copy") && !log.contains("does not open"), "{log}");
     }
+}
+
+#[test]
+fn a_stream_is_read_in_whole_stripes_and_around_a_rotten_block() {
+    let cluster = cluster!(3, "--no-shm");
+    create_on(&cluster, [1, 2]);
+    let fill = "head -c 48M /dev/urandom | dd of=/ssi/f bs=1M iflag=fullblock conv=notrunc,fsync status=none";
+    let sum = cluster.ok(1, &format!("{fill}; ssi fs sync; cksum < /ssi/f"));
+    wait_until("the file is confirmed", PATIENCE, || is_confirmed(&cluster, 1));
+    let read = "dd if=/ssi/f bs=1M iflag=direct status=none | cksum";
+    let before = counter(&cluster, 1, "requests");
+    assert_eq!(cluster.ok(3, read), sum);
+    let requests = counter(&cluster, 1, "requests") - before;
+    assert!((12..40).contains(&requests), "{requests} requests for 48 MiB");
+    let copy = object(&cluster, 1, "f");
+    on_host(&cluster, &format!("printf rottenness | dd of=$(echo {copy}) bs=1 seek=27000000 conv=notrunc"));
+    assert_eq!(cluster.ok(3, read), sum);
 }
