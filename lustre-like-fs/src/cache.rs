@@ -13,6 +13,7 @@ mod freeze;
 mod growth;
 mod inodes;
 mod io;
+pub mod job_table;
 mod listings;
 mod lock_ahead;
 mod locked_pages;
@@ -297,7 +298,7 @@ impl Cache {
                     let view = self.peers.view();
                     state.place_only_on(|node| view.node(node).is_some_and(membership::Node::is_alive));
                 }
-                let attempt = state.execute(now(), call);
+                let attempt = state.execute_for(rpc::undo::actor(), now(), call);
                 self.check_bounds(&state);
                 match attempt {
                     CacheAttempt::Done(Ok(listing)) if plus && !state.has_inodes_of(&listing) => {
@@ -357,6 +358,7 @@ impl Cache {
             plus,
             removes,
             user: USER.try_with(|user| *user).ok(),
+            actor: rpc::undo::actor(),
             ..self.state().begin_request(now().steady, call)
         };
         let under_way = InFlightRequest { cache: self, number: request.number };
@@ -382,8 +384,8 @@ impl Cache {
 
     /// Truncates a new file to nothing, if that needs no store. `lock` is from [`Cache::io_alone`].
     pub fn truncate_blank(&self, lock: &IoGuard, set: &rpc::Setattr) -> Option<Attr> {
-        let attr =
-            (lock.is_exclusive() && self.is_serving()).then(|| self.state().truncate_blank(now(), set))??;
+        let attr = (lock.is_exclusive() && self.is_serving() && rpc::undo::actor().is_none())
+            .then(|| self.state().truncate_blank(now(), set))??;
         self.work_due.notify_one();
         Some(attr)
     }

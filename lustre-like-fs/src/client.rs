@@ -21,6 +21,7 @@ mod room;
 pub(crate) mod snapshots;
 pub mod stripes;
 pub(crate) mod trash;
+pub(crate) mod undo;
 #[doc(hidden)]
 pub mod unmounted;
 mod unsynced;
@@ -166,7 +167,8 @@ impl Client {
 
     /// The number under which a file is opened for this request.
     pub(crate) fn handle_number(&self, caller: CallerContext) -> u64 {
-        caller.operation.sequence | if self.cache().is_some() { CACHING_HANDLE } else { 0 }
+        let of_job = crate::rpc::undo::actor().map_or(0, |_| crate::rpc::undo::JOB_HANDLE);
+        caller.operation.sequence | of_job | if self.cache().is_some() { CACHING_HANDLE } else { 0 }
     }
 
     /// The caller of a FUSE request. The kernel's request number identifies the change, so a request that is delivered

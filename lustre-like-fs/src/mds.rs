@@ -26,6 +26,7 @@ mod snapshots;
 pub mod store;
 pub(crate) mod stores;
 mod trash;
+mod undo;
 mod upgrade;
 
 #[doc(hidden)]

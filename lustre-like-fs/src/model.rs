@@ -16,6 +16,7 @@ pub mod retention;
 mod snapshot_id;
 mod store_number;
 pub mod topology;
+pub(crate) mod undo;
 
 pub(crate) use checksum::BLOCK;
 pub use copy_notes::*;

@@ -10,6 +10,7 @@ mod entries;
 mod io;
 #[doc(hidden)]
 pub mod ipc;
+pub(crate) mod jobs;
 mod listings;
 mod live_files;
 mod locks;
@@ -130,6 +131,7 @@ struct MountState {
     listings: listings::ListingEndCookies,
     retries: races::SyscallRetries,
     fifos: ipc::FifoState,
+    jobs: jobs::JobState,
     processes: Arc<dyn ProcessAccess>,
     /// Files that are open for direct I/O can have shared mappings: Linux 6.6 and later.
     maps_direct_files: AtomicBool,
@@ -168,6 +170,7 @@ impl Mount {
             listings: Default::default(),
             retries: Default::default(),
             fifos: Default::default(),
+            jobs: Default::default(),
             processes,
             maps_direct_files: AtomicBool::new(false),
             judges_acls: AtomicBool::new(false),
@@ -293,6 +296,7 @@ impl Filesystem for Mount {
                     mount.client.cache().and_then(|cache| cache.note_request(header.nodeid, &operation));
                 let task = RequestTask {
                     mount: mount.clone(),
+                    member: mount.member_of(&header, &operation),
                     caller,
                     header,
                     slot,
@@ -335,6 +339,8 @@ impl Drop for PendingReply {
 struct RequestTask {
     mount: Arc<MountState>,
     caller: CallerContext,
+    /// The member of a job that makes this change.
+    member: Option<u64>,
     header: Header,
     slot: fuse::Slot,
     pending: PendingRequest,
@@ -365,17 +371,22 @@ impl RequestTask {
             operation,
             Operation::Release { .. } | Operation::Flush { .. } | Operation::Write { cached: true, .. }
         );
-        let leaves_state = matches!(
-            operation,
-            Operation::Open { .. }
-                | Operation::Create { .. }
-                | Operation::TmpFile { .. }
-                | Operation::SetLock { .. }
-        );
+        // A job's recovery must know when the changes of its killed processes have ended.
+        let leaves_state = self.member.is_some()
+            || matches!(
+                operation,
+                Operation::Open { .. }
+                    | Operation::Create { .. }
+                    | Operation::TmpFile { .. }
+                    | Operation::SetLock { .. }
+            );
         // The kernel never interrupts a read-ahead, and keeps its pages locked. Another reader asks for them again.
         let fills_pages = matches!(operation, Operation::Read { lock_owner: None, .. });
         let (name, ino) = (name_of(&operation), self.header.nodeid);
-        let mut work = self.start(operation);
+        let mut work = match self.member {
+            Some(id) => Box::pin(self.for_member(id, operation)),
+            None => self.start(operation),
+        };
         let answer = tokio::select! {
             biased;
             answer = &mut work => Some(answer),
@@ -410,6 +421,7 @@ impl RequestTask {
                     self.client().cache().inspect(|cache| cache.release_paged_reader(ino, handle));
                     self.mount.mappings.release(handle);
                     self.mount.reservations.release(ino, handle);
+                    let _ = Box::pin(self.mount.release_for_job(handle)).await;
                     let _ = Box::pin(self.mount.locks.release(ino, handle)).await;
                 }
             }
@@ -488,6 +500,7 @@ impl RequestTask {
             Operation::Lookup { name } => Box::pin(self.lookup(name)),
             Operation::SetAttr(set) => Box::pin(self.setattr(set)),
             Operation::StatFs => Box::pin(self.statfs()),
+            Operation::Ioctl { fh, command: jobs::IOCTL, input, .. } => Box::pin(self.job_command(fh, input)),
             Operation::GetLock { fh, owner, lock, flock } => {
                 Box::pin(self.get_lock(self.file_lock(fh, owner, lock, flock)))
             }
@@ -522,7 +535,7 @@ fn check_interval(started: Instant) -> Duration {
 /// The operation's name in reports of slow requests; `None` if it may wait without limit.
 fn name_of(operation: &Operation) -> Option<&'static str> {
     Some(match operation {
-        Operation::SetLock { wait: true, .. } => return None,
+        Operation::SetLock { wait: true, .. } | Operation::Ioctl { command: jobs::IOCTL, .. } => return None,
         Operation::Read { .. } => "read",
         Operation::Write { .. } => "write",
         Operation::Fsync { .. } | Operation::FsyncDir { .. } => "fsync",

@@ -35,10 +35,12 @@ pub(crate) mod ops {
     mod lookup;
     mod objects;
     mod open;
+    mod recording;
     mod remove;
     pub mod rename;
     mod spare;
     pub mod trash;
+    mod undoing;
     mod xattr;
 }
 
@@ -49,6 +51,7 @@ pub(crate) use index::Index;
 pub use reads::read_all;
 pub use store::{Batch, MemoryStore, Row, Store, put_or_remove, read_record};
 
+use crate::model::undo::{AnchorState, anchor_key};
 use crate::model::{
     DIRECTORY, Error, Extent, FileLock, Handle, Inode, Layout, NodeRecord, ObjectId, OperationId,
     PurgeRecord, ROOT, StoreNumber, Topology, record,
@@ -378,6 +381,9 @@ impl<S: Store> Namespace<S> {
     /// Compares the inodes in a batch with those that it replaces, for their usage, removed names and renamed directories.
     fn follow_inodes(&mut self, inodes: &[ChangedInode], batch: &mut Batch) {
         for ChangedInode { ino, old, new } in inodes {
+            if self.index.anchors.contains_key(ino) && new.as_ref().is_none_or(|new| new.nlink == 0) {
+                batch.insert(anchor_key(*ino), Some(AnchorState::Removed.value()));
+            }
             let Some((old, new)) = old.as_ref().zip(new.as_ref().filter(|new| new.is_directory())) else {
                 continue;
             };

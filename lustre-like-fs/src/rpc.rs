@@ -21,6 +21,7 @@ mod repair;
 mod snapshots;
 mod stores;
 mod trash;
+pub(crate) mod undo;
 #[warn(missing_docs)]
 pub mod wire;
 

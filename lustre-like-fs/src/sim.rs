@@ -62,6 +62,14 @@ pub enum CanaryBug {
     IgnoresFence,
     /// A reader of a snapshot does not check that the present file has kept its data meanwhile.
     TrustsFirstSources,
+    /// A job overwrites a chunk without keeping it for a recovery.
+    KeepsNoOldData,
+    /// Another writer leaves a job's undo record in force.
+    OverlooksOtherWriter,
+    /// A recovery does not wait for the job's processes.
+    RecoversBesideOldRun,
+    /// The old data of a job outlasts its anchor.
+    LeaksOldData,
     /// A keeper outlasts its last chunk.
     LeaksKeepers,
     /// A new daemon's cache drops the writes that the last one had buffered.
@@ -91,7 +99,7 @@ pub enum CanaryBug {
     TrustsRecordedSize,
 }
 
-const CANARIES: [CanaryBug; 24] = [
+const CANARIES: [CanaryBug; 28] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -103,6 +111,10 @@ const CANARIES: [CanaryBug; 24] = [
     CanaryBug::IndexMissesMoves,
     CanaryBug::IgnoresFence,
     CanaryBug::TrustsFirstSources,
+    CanaryBug::KeepsNoOldData,
+    CanaryBug::OverlooksOtherWriter,
+    CanaryBug::RecoversBesideOldRun,
+    CanaryBug::LeaksOldData,
     CanaryBug::LeaksKeepers,
     CanaryBug::DropsInheritedWrites,
     CanaryBug::SkipsCallback,
@@ -482,6 +494,43 @@ fn giving_up_a_copy_without_a_comparison_is_caught() {
 #[ignore = "long"]
 fn an_intact_copy_that_does_not_serve_again_is_caught() {
     assert_oracle_catches(CanaryBug::DistrustsTouchedCopy, "is not served");
+}
+
+/// A job whose changes are undone; see [`mounts::jobs`].
+mod undo {
+    use super::*;
+
+    fn run(seed: u64, canary: Option<CanaryBug>) -> Outcome {
+        run_in_child("sim::undo::a_seed_gives_the_same_trace_twice", seed, canary)
+    }
+
+    /// Also the entry point of the processes of [`run`].
+    #[test]
+    fn a_seed_gives_the_same_trace_twice() {
+        if let Some((seed, canary)) = run_of_this_process() {
+            run_here(seed, canary, async { tokio::spawn(mounts::jobs::run(seed)).await.unwrap() });
+        }
+        assert_deterministic(run);
+    }
+
+    #[test]
+    fn a_recovery_undoes_all_changes_of_its_job_and_no_others() {
+        sweep(run, 4);
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn a_breach_of_each_invariant_is_caught() {
+        for (canary, symptom) in [
+            (CanaryBug::KeepsNoOldData, "not as at the save"),
+            (CanaryBug::OverlooksOtherWriter, "another writer's work is lost"),
+            (CanaryBug::RecoversBesideOldRun, "the old run writes"),
+            (CanaryBug::LeaksOldData, "outlives its anchor"),
+        ] {
+            let is_caught = |seed| run(seed, Some(canary)).is_err_and(|output| output.contains(symptom));
+            assert!((0..300).any(is_caught), "{canary:?} goes unnoticed");
+        }
+    }
 }
 
 /// Each runs under the oracle of `copies`, once as it is and once with its canary.

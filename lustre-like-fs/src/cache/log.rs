@@ -8,6 +8,7 @@
 //!
 //! A record is committed once the length in the first word includes it. When one half is full, the state is compacted into the other.
 
+use super::job_table::JobTable;
 use crate::model::{FileLock, FileLocksRecord, Handle, ObjectId};
 use crate::namespace::{Batch, put_or_remove};
 use crate::rpc::{MetaReply, MetadataRow};
@@ -60,6 +61,8 @@ pub struct Record {
     /// By inode number.
     #[prost(btree_map = "uint64, message", tag = "12")]
     pub times: BTreeMap<u64, PendingTime>,
+    #[prost(message, optional, boxed, tag = "20")]
+    pub jobs: Option<Box<JobTable>>,
 }
 
 /// This node's locks on a file, where the server may have others.
@@ -149,6 +152,7 @@ pub struct ReplayedState {
     pub failure_count: u64,
     pub unsynced: BTreeMap<ObjectId, u64>,
     pub file_locks: BTreeMap<u64, Vec<FileLock>>,
+    pub jobs: JobTable,
     pub times: BTreeMap<u64, PendingTime>,
 }
 
@@ -161,6 +165,7 @@ impl ReplayedState {
         if record.flush_ended {
             self.flushing.clear();
         }
+        record.jobs.into_iter().for_each(|change| self.jobs.apply(*change));
         self.replies.extend(record.replies);
         self.replies.drain(..self.replies.len().saturating_sub(REPLIES_MAX));
         record.failures.keys().for_each(|ino| _ = self.reported.remove(ino));
@@ -215,6 +220,7 @@ impl ReplayedState {
                 reported: self.reported.clone(),
                 merged_failures: self.merged_failures,
                 times: self.times.clone(),
+                jobs: Some(self.jobs.clone().into()),
                 unsynced: self
                     .unsynced
                     .iter()
@@ -296,6 +302,15 @@ impl Log {
         }
         fence(Ordering::Release);
         self.set_word(0, (self.half as u64) << 63 | self.length as u64);
+    }
+
+    /// Logs the change that `edit` fills in, if it does.
+    pub fn change_jobs(&mut self, edit: impl FnOnce(&JobTable, &mut JobTable)) {
+        let mut change = JobTable::default();
+        edit(&self.contents.jobs, &mut change);
+        if change != JobTable::default() {
+            self.append(Record { jobs: Some(change.into()), ..Record::default() });
+        }
     }
 
     /// Until when the kernel may use anything that a daemon has told it.

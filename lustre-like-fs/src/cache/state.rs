@@ -26,6 +26,7 @@ use super::names::KernelDentries;
 use super::records::{CachedInode, InodeCache};
 use super::sightings::RecentLookups;
 use crate::host::RequestTime;
+use crate::model::undo::Actor;
 use crate::model::{
     DentryRecord, Error, Extent, InodeCounters, ObjectId, ObjectMap, StoreNumber, Topology, record,
 };
@@ -183,16 +184,31 @@ impl CacheState {
     }
 
     pub fn execute(&mut self, now: RequestTime, call: &MetadataCall) -> CacheAttempt {
+        self.execute_for(None, now, call)
+    }
+
+    pub fn execute_for(
+        &mut self,
+        actor: Option<Actor>,
+        now: RequestTime,
+        call: &MetadataCall,
+    ) -> CacheAttempt {
         match (call, call.verb()) {
             (_, Some(NamespaceOp::Readdir(_))) => self.walks = true,
             (MetadataCall::OpenForWriting(_), _) | (_, Some(NamespaceOp::Open(_))) => self.walks = false,
             _ if call.creates() => self.walks = false,
             _ => {}
         }
-        self.execute_with_credit(now, call, self.credit)
+        self.execute_with_credit(actor, now, call, self.credit)
     }
 
-    fn execute_with_credit(&mut self, now: RequestTime, call: &MetadataCall, credit: u64) -> CacheAttempt {
+    fn execute_with_credit(
+        &mut self,
+        actor: Option<Actor>,
+        now: RequestTime,
+        call: &MetadataCall,
+        credit: u64,
+    ) -> CacheAttempt {
         if self.records.inos.is_empty()
             && let Some(spare) = self.spare_inos.take()
         {
@@ -205,7 +221,7 @@ impl CacheState {
         let has_spare = spare.is_some();
         let mut change = MetadataTransaction::new(&self.records, now.wall, (0, 0), &self.topology);
         (change.keeps_replaced, change.copies) = (true, self.copies);
-        (change.spare, change.has_trash) = (spare, self.has_trash);
+        (change.spare, change.has_trash, change.actor) = (spare, self.has_trash, actor);
         let result = change.execute(call);
         let (takes_spare, mut writes) = (has_spare && change.spare.is_none(), change.into_batch());
         let response = match result {

@@ -13,6 +13,10 @@ impl Cache {
         set: &Setattr,
         handle: Handle,
     ) -> Option<Attr> {
+        // The task that records the time would count as another writer of a job's file.
+        if crate::rpc::undo::actor().is_some() {
+            return None;
+        }
         let has_buffers = self.has_buffers(set.ino);
         let mut state = self.state_for_kernel()?;
         let is_new = !state.has_pending_time(set.ino);

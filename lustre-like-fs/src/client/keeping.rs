@@ -9,6 +9,8 @@
 mod copying;
 mod knowledge;
 
+pub(super) use copying::is_zero;
+
 pub use knowledge::KeptChunks;
 
 use super::Client;

@@ -20,6 +20,7 @@ mod vouchers;
 mod walks;
 
 use crate::host::RequestTime;
+use crate::model::undo::{Actor, AnchorState};
 use crate::model::{DiskNumber, Error, Handle, record};
 use crate::namespace::change::ReadSet;
 use crate::namespace::{Batch, MetadataTransaction, Namespace, Store};
@@ -139,7 +140,7 @@ impl<S: Store> Coordinator<S> {
         cache.iter().flat_map(|cache| &cache.released).for_each(|lock| self.table.release(client, *lock));
         let response = match (call, requester) {
             (MetadataCall::Acquire(acquire), Some(requester)) => self.acquire(now, requester, acquire)?,
-            _ => self.execute(now, client, requester, call)?,
+            _ => self.execute(now, client, requester, cache.and_then(|cache| cache.actor), call)?,
         };
         let Some(mut response) = response else { return Ok(None) };
         if matches!(call, MetadataCall::SyncFile(_) | MetadataCall::Close(_)) {
@@ -178,12 +179,18 @@ impl<S: Store> Coordinator<S> {
         now: RequestTime,
         client: ClientId,
         requester: Option<Requester<'_>>,
+        actor: Option<Actor>,
         call: &MetadataCall,
     ) -> Result<Option<MetadataResponse>, Error> {
         if let Some(response) = self.namespace.prepare(call)? {
             return Ok(Some(response));
         }
-        let (result, reads, writes) = self.namespace.attempt(now.wall, |change| change.execute(call));
+        let (result, reads, writes) = self.namespace.attempt(now.wall, |change| {
+            let state = actor.map(|actor| self.namespace.index.anchors.get(&actor.anchor));
+            (change.actor, change.is_actor_fenced) =
+                (actor, matches!(state, Some(None | Some(AnchorState::Sealed))));
+            change.execute(call)
+        });
         let mut response = match result {
             Err(error @ Error::Errno(_)) => {
                 MetadataResponse { errno: rpc::code(&error), ..Default::default() }

@@ -184,6 +184,9 @@ impl MetadataServer {
                 let call = request.call.ok_or(Errno::NOSYS)?;
                 response.trash = Some(Box::pin(self.trash.serve(call)).await?.into())
             }
+            MetadataCall::Undo(request) => {
+                response.undo = Some(Box::pin(super::undo::serve(&self.leader, request)).await?.into())
+            }
             MetadataCall::Snapshot(request) => {
                 let call = request.call.ok_or(Errno::NOSYS)?;
                 response.snapshot = Some(Box::pin(self.snapshots.serve(client, call)).await?.into())

@@ -7,6 +7,7 @@ use super::quotas::Quotas;
 use super::rebuild::Rebuilder;
 use super::removals::Removals;
 use super::stores::Stores;
+use super::undo;
 use crate::host::now_ns;
 use crate::model::{Error, Inode, StorageSettings, StoreNumber, decode, record};
 use crate::namespace::ops::trash::names_prefix;
@@ -25,13 +26,18 @@ const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// A trash that cannot make room is searched for at most a twentieth of the time.
 const PAUSE_PER_VAIN_SEARCH: u32 = 19;
 
-/// Discards the entries whose time is over, and older ones while space is short, until it is dropped.
+/// Discards the entries whose time is over, and older ones while space is short, until it is dropped. It also sweeps the
+/// undo records of removed anchors.
 pub async fn run(trash: &Trash) {
     let (mut from, mut rescanned, mut may_have_entries) = (Vec::new(), Instant::now(), true);
     let mut next_search = Instant::now();
     loop {
         sleep(CHECK_INTERVAL).await;
-        let retention_s = logged(trash.retention_s());
+        let (retention_s, anchors) =
+            logged(trash.leader.index(|index| (index.storage.trash_s, undo::removed_anchors(index))));
+        for anchor in anchors {
+            logged(Box::pin(undo::sweep(&trash.leader, anchor)).await);
+        }
         if rescanned.elapsed() >= RESCAN_INTERVAL {
             (from, rescanned, may_have_entries) = (Vec::new(), Instant::now(), true);
         }

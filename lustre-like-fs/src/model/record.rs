@@ -39,6 +39,8 @@
 //!  'j' !until:8 key 0 !after:8                        -> varint           the same, by snapshot; its scope
 //!  'J' scope:8 until:8 after:8 gaps                   -> varint           the bytes of data that such records keep
 //!  'K' keeper:8 chunk:8                               -> empty            a chunk whose space is to be freed
+//!  'Z' anchor:8                                       -> AnchorState
+//!  'z' anchor:8 kind:1 ino:8 [region:8]               -> see undo::RowKind
 //!  'R'                                                -> empty            restored from a dump, and not yet audited
 //!  'a'                                                -> AppliedPosition  this member's place in the Raft log
 //! ```
@@ -159,6 +161,11 @@ pub struct Inode {
     /// Not 0 for a *keeper*, which has the overwritten chunks of one object: how many saved records refer to it.
     #[prost(uint64, tag = "29")]
     pub(crate) keeps: u64,
+    #[prost(message, optional, boxed, tag = "30")]
+    pub(crate) undo: Option<Box<super::undo::UndoRecord>>,
+    /// The run that has opened all of its handles with [`crate::rpc::undo::JOB_HANDLE`]; 0 if several have.
+    #[prost(fixed64, tag = "31")]
+    pub(crate) writing_run: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -420,7 +427,12 @@ impl Inode {
 
     /// Whether a user could miss its data, as opposed to a file that only a handle keeps.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.nlink > 0 || self.trashed > 0 || self.is_for_snapshots()
+        self.nlink > 0 || self.trashed > 0 || self.is_for_snapshots() || self.may_get_name_back()
+    }
+
+    /// Whether the recovery of a job would give it a name.
+    pub(crate) fn may_get_name_back(&self) -> bool {
+        self.undo.as_ref().is_some_and(|record| !record.removed.is_empty())
     }
 
     /// Whether it waits for a create to take it over.

@@ -3,6 +3,7 @@
 use super::{NANOS, ReplyResult, RequestTask, fuse_attr, processes};
 use crate::cache::now;
 use crate::model::{Attr, BLOCK, DIRECTORY, Error, KIND_MASK, REGULAR};
+use crate::rpc::undo::WriterKind;
 use crate::rpc::{KERNEL_VALID, NamespaceOp, SetTime, Setattr, idempotent};
 use rustix::io::Errno;
 use std::sync::atomic::Ordering::Relaxed;
@@ -127,6 +128,9 @@ impl RequestTask {
             }
             Box::pin(self.drop_set_group_id(&mut change)).await?;
         }
+        if self.member.is_some() && change.mtime.is_some() {
+            Box::pin(self.mount.record_contents(change.ino, WriterKind::Rank)).await?;
+        }
         self.client().setattr(self.caller, change, None).await
     }
 
@@ -137,11 +141,19 @@ impl RequestTask {
             error => error,
         })?;
         self.drop_set_group_id(&mut change).await?;
+        self.before_truncation(ino, size).await?;
         let attr = client.resize(self.caller, lock.as_ref(), change, size).await?;
         if size == 0 {
             client.cache().inspect(|cache| cache.state().set_failure(ino, None));
         }
         Ok(attr)
+    }
+
+    /// Empties a file that a job's create has found to exist.
+    pub(super) async fn truncate_for_job(&self, ino: u64) -> Result<Attr, Error> {
+        let lock = self.client().io_alone(ino).await?;
+        self.before_truncation(ino, 0).await?;
+        self.client().resize(self.caller, lock.as_ref(), Setattr { ino, ..Setattr::default() }, 0).await
     }
 
     /// Prepares the reply for a removed inode that the caller holds open, since fstat(2) cannot start over. If only an earlier

@@ -137,18 +137,19 @@ impl RequestTask {
         };
         let exclusive = OFlags::from_bits_retain(flags).contains(OFlags::EXCL);
         let _charge = self.charge_create(&place).await?;
-        let reply = loop {
+        let response = loop {
             match self.client().call(self.make_call(create.clone(), umask, unnamed)).await {
                 Err(Error::Errno(Errno::EXIST)) if !exclusive => {}
-                other => break other?.reply,
+                other => break other?,
             }
             match Box::pin(self.open_existing(&place, number, flags.cast_signed())).await {
                 Err(Error::Errno(Errno::NOENT)) => {}
                 opened => return opened,
             }
         };
+        self.after_open(number, &response).await?;
         // The file is new and unwritten, so the metadata server's attributes are complete.
-        let attr = reply.attr.ok_or(Errno::IO)?;
+        let attr = response.reply.attr.ok_or(Errno::IO)?;
         let entry = match unnamed {
             // The kernel itself decrements the link count of an O_TMPFILE file.
             true => self.uncached_entry(&Attr { nlink: 1, ..attr }),
@@ -180,13 +181,16 @@ impl RequestTask {
         {
             return Err(self.retry_create());
         }
-        client.call(MetadataCall::OpenForWriting(client.handle(ino, number))).await?;
+        let response = client.call(MetadataCall::OpenForWriting(client.handle(ino, number))).await?;
+        self.after_open(number, &response).await?;
         // The kernel takes the file for new, and so does not truncate it.
         let attr = match flags & libc::O_TRUNC {
             0 => client.getattr(ino).await,
+            _ if self.member.is_some() => self.truncate_for_job(ino).await,
             _ => client.setattr(client.caller(0, 0), Setattr { ino, ..Setattr::default() }, Some(0)).await,
         };
         if attr.is_err() {
+            self.mount.release_for_job(number).await?;
             self.mount.locks.release(ino, number).await?;
         }
         let entry = self.uncached_entry(&attr?);

@@ -3,6 +3,7 @@
 use super::{Ending, MountState, ReplyResult, RequestTask, empty_answer, unknown};
 use crate::cache::{Cache, OpenPurpose};
 use crate::model::Error;
+use crate::rpc::undo::JOB_HANDLE;
 use crate::rpc::{
     CACHING_HANDLE, EXECUTING_HANDLE, IoAccessMode, MetadataCall, NamespaceOp, READING_HANDLE,
     WRITING_HANDLE, idempotent,
@@ -81,7 +82,7 @@ impl MountState {
 
 /// The number of the request that has opened a handle.
 pub(super) fn opened_by(handle: u64) -> u64 {
-    handle & !(BUFFERED | READING_HANDLE | WRITING_HANDLE | CACHING_HANDLE | EXECUTING_HANDLE)
+    handle & !(BUFFERED | READING_HANDLE | WRITING_HANDLE | CACHING_HANDLE | EXECUTING_HANDLE | JOB_HANDLE)
 }
 
 fn may_be_mapped(flags: i32) -> bool {
@@ -96,23 +97,30 @@ impl RequestTask {
             Operation::Lseek { offset, whence, .. } => {
                 return Box::pin(self.seek(offset, whence.cast_signed())).await;
             }
-            Operation::Release { fh, .. } => self.mount.locks.release(ino, fh).await?,
+            Operation::Release { fh, .. } => {
+                if fh & WRITING_HANDLE != 0 {
+                    self.mount.release_for_job(fh).await?;
+                }
+                self.mount.locks.release(ino, fh).await?
+            }
             Operation::Fsync { fh, .. } => Box::pin(self.sync(fh)).await?,
             Operation::FsyncDir { .. } => Box::pin(client.sync_metadata()).await?,
-            Operation::Fallocate { offset, length, mode, .. } => {
-                client.making_room(ino, || Box::pin(self.allocate(mode, offset, length))).await?
+            Operation::Fallocate { fh, offset, length, mode } => {
+                client.making_room(ino, || Box::pin(self.allocate(fh, mode, offset, length))).await?
             }
             _ => return unknown(),
         }
         empty_answer()
     }
 
-    async fn allocate(&self, mode: u32, offset: u64, length: u64) -> Result<(), Error> {
+    async fn allocate(&self, handle: u64, mode: u32, offset: u64, length: u64) -> Result<(), Error> {
         let (client, ino) = (self.client(), self.header.nodeid);
         let _lock = client.io(ino, IoAccessMode::Write).await?;
         self.drop_privileges(self.caller.uid != 0).await?;
         let takes_space = mode & libc::FALLOC_FL_PUNCH_HOLE.cast_unsigned() == 0;
         let _charge = client.charge_write(ino, Some(offset), if takes_space { length } else { 0 }).await?;
+        let removes = !takes_space || mode & libc::FALLOC_FL_ZERO_RANGE.cast_unsigned() != 0;
+        self.before_write(handle, if removes { offset..offset.saturating_add(length) } else { 0..0 }).await?;
         let allocated = Box::pin(client.allocate_open(ino, mode, offset, length)).await;
         self.mount.announcements.outdate(ino);
         client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset.saturating_add(length)));
@@ -204,9 +212,11 @@ impl RequestTask {
             0 => idempotent(NamespaceOp::Open(handle)),
             _ => MetadataCall::OpenForWriting(handle),
         };
-        self.unless_busy(|| self.client().call(call.clone()))
+        let response = self
+            .unless_busy(|| self.client().call(call.clone()))
             .await
             .map_err(|error| self.retry_if_gone(error))?;
+        self.after_open(number, &response).await?;
         let _ = self.opened.set((ino, number));
         if number & WRITING_HANDLE != 0 && self.client().cache().is_some_and(|cache| !cache.has_buffers(ino))
         {

@@ -166,6 +166,8 @@ impl RequestTask {
         data: &Bytes,
         flags: i32,
     ) -> Result<Range<u64>, Error> {
+        let replaced = if flags & libc::O_APPEND == 0 { data.len() as u64 } else { 0 };
+        self.before_write(handle, offset..offset.saturating_add(replaced)).await?;
         let Some((cache, lock)) = self.client().cache().zip(lock).filter(|(_, lock)| lock.may_buffer())
         else {
             return Ok(offset..offset + Box::pin(self.write_shared(offset, data.clone(), flags)).await?);

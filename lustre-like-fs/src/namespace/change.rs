@@ -2,6 +2,7 @@
 
 use super::{Batch, Row, Store, saved};
 use crate::model::record::{self, COUNTERS};
+use crate::model::undo::{Actor, RowKind};
 use crate::model::{
     DentryRecord, EntryName, Error, Inode, InodeCounters, ListingRecord, PurgeRecord, SnapshotId, Topology,
     decode,
@@ -50,6 +51,10 @@ pub struct MetadataTransaction<'a, S> {
     pub(crate) snapshot: Option<SnapshotId>,
     /// A spare file that a create may take over.
     pub(crate) spare: Option<Inode>,
+    /// The job that gets undo records of the changes.
+    pub(crate) actor: Option<Actor>,
+    /// The job's recovery has begun, so its changes fail.
+    pub(crate) is_actor_fenced: bool,
 }
 
 impl<'a, S: Store> MetadataTransaction<'a, S> {
@@ -73,6 +78,8 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
             has_trash: false,
             snapshot: None,
             spare: None,
+            actor: None,
+            is_actor_fenced: false,
         }
     }
 
@@ -254,6 +261,9 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
     /// Removes the inode with all its records, and queues its objects for the purge.
     pub(crate) fn destroy(&mut self, inode: &Inode) -> Result<(), Error> {
         self.erase(record::inode_key(inode.ino));
+        if let Some(record) = &inode.undo {
+            self.erase(RowKind::Changed.key(record.actor.anchor, inode.ino));
+        }
         for (key, _) in self.xattrs(inode)? {
             self.erase(key);
         }

@@ -3,6 +3,7 @@
 use super::file_groups::{FileCounters, FileGroup};
 use super::queue::InodeWorkQueue;
 use super::store::{decoded, put_or_remove, set, store};
+use crate::model::undo::{ANCHORS, AnchorState};
 use crate::model::{
     DamageRecord, FormerTree, Handle, InodeCounters, NodeRecord, ObjectId, QuotaRecord, ScrubRecord,
     StorageSettings, StoreIndexState, StoreNumber, Subject, Usage, record,
@@ -42,11 +43,13 @@ pub struct Index {
     pub counted: u64,
     /// The records come from a dump, and have not been compared with the stores yet.
     pub needs_audit: bool,
+    pub anchors: BTreeMap<u64, AnchorState>,
     pub snapshots: super::snapshots::SnapshotIndex,
 }
 
 impl Index {
-    pub const PREFIXES: [&[u8]; 22] = [
+    pub const PREFIXES: [&[u8]; 23] = [
+        ANCHORS,
         record::PURGES,
         record::REFRESHES,
         record::LOCKS,
@@ -137,6 +140,10 @@ impl Index {
             record::COUNTED => self.counted = decoded(value),
             record::EPOCH | record::SNAPSHOTS | record::SNAPSHOT_POLICIES | record::KEPT_BYTES => {
                 self.snapshots.follow(key, value)
+            }
+            ANCHORS => {
+                let state = value.and_then(|_| AnchorState::try_from(decoded::<i32>(value)).ok());
+                put_or_remove(&mut self.anchors, number, state)
             }
             record::AUDIT => self.needs_audit = value.is_some(),
             _ => {}

@@ -107,7 +107,7 @@ impl<S: Store> Namespace<S> {
                 let scope = scope.as_it_was_in(then.tree());
                 let (key, after) = (saved::objects_key(old.ino), coverage.born_after);
                 let mut retained =
-                    Inode { nlink: 0, trashed: 0, writers: 0, is_retained: true, ..old.clone() };
+                    Inode { nlink: 0, trashed: 0, writers: 0, is_retained: true, undo: None, ..old.clone() };
                 retained.objects.iter_mut().for_each(|map| map.inline.length = 0);
                 let bytes = retained.data_bytes();
                 savings

@@ -92,6 +92,8 @@ pub struct CacheRequest {
     /// The client has listed a directory and opened or created nothing since, so it probably wants only attributes.
     #[prost(bool, tag = "11")]
     pub walks: bool,
+    #[prost(message, optional, tag = "12")]
+    pub actor: Option<crate::model::undo::Actor>,
 }
 
 /// A directory's names up to the cookie `listed`, as they were after `removed` removals.

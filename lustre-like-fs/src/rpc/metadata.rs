@@ -17,7 +17,7 @@ pub struct MetadataRequest {
     pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80, 81, 82, 83, 84, 90"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80, 81, 82, 83, 84, 90, 95, 96"
     )]
     pub call: Option<MetadataCall>,
     /// The cache protocol's part of a request from a caching client.
@@ -146,6 +146,10 @@ pub enum MetadataCall {
     /// A store asks whether it may remove these copies, which it has locked.
     #[prost(message, tag = "84")]
     MayRemove(RemovalRequest),
+    #[prost(message, tag = "95")]
+    Undo(super::undo::UndoRequest),
+    #[prost(message, tag = "96")]
+    WillWrite(super::undo::WillWrite),
 }
 
 /// Gives a FIFO the host `to` if its host is `from`. The reply has the attributes either way.
@@ -196,6 +200,7 @@ impl MetadataCall {
             | (MetadataCall::Acquire(Acquire { ino, .. }), _)
             | (_, Some(Getattr(ino) | Readlink(ino) | Listxattr(ino))) => *ino,
             (MetadataCall::SetHost(set), _) => set.ino,
+            (MetadataCall::WillWrite(write), _) => write.ino,
             (_, Some(Readdir(readdir))) => readdir.ino,
             (_, Some(SetPattern(set))) => set.ino,
             (
@@ -514,6 +519,11 @@ pub struct MetadataResponse {
     /// After `Describe`.
     #[prost(message, optional, boxed, tag = "63")]
     pub inode: Option<Box<crate::model::Inode>>,
+    #[prost(message, optional, boxed, tag = "75")]
+    pub undo: Option<Box<super::undo::UndoResponse>>,
+    /// For a regular file in `reply` that has an undo record.
+    #[prost(message, optional, tag = "76")]
+    pub undo_summary: Option<super::undo::UndoSummary>,
 }
 
 impl From<MetaReply> for MetadataResponse {

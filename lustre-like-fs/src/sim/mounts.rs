@@ -3,6 +3,7 @@
 //! In each round the programs work on shared files while one fault strikes. The filesystem has two copies and heals
 //! between the rounds, so no call may fail, and only a node's death may lose its own unsynced writes.
 
+pub mod jobs;
 mod kernel;
 mod oracle;
 mod programs;
@@ -60,12 +61,13 @@ struct MountRun {
     oracle: Arc<Mutex<Oracle>>,
     kernels: BTreeMap<NodeId, Arc<Kernel>>,
     running: Vec<(NodeId, JoinHandle<()>)>,
+    processes: Option<Arc<dyn crate::mount::ProcessAccess>>,
 }
 
 /// Returns the hash of the trace.
 pub async fn run(seed: u64) -> u64 {
     let (world, (oracle, kernels, running)) = (World::new(seed, Model::new(true)), Default::default());
-    let mut run = MountRun { world: world.clone(), oracle, kernels, running };
+    let mut run = MountRun { world: world.clone(), oracle, kernels, running, processes: None };
     within("setting up", run.set_up()).await;
     for _ in 0..ROUNDS {
         within("a round", run.round()).await;
@@ -89,7 +91,10 @@ impl MountRun {
     /// Gives the node's mount to its new daemon. A node that has just booted gets a new kernel.
     fn mount(&mut self, node: NodeId) {
         let client = self.world.machine(node).daemon.as_ref().unwrap().client.clone();
-        self.kernels.entry(node).or_insert_with(|| Kernel::boot(self.world.below(2) == 0)).attach(client);
+        self.kernels
+            .entry(node)
+            .or_insert_with(|| Kernel::boot(self.world.below(2) == 0))
+            .attach(client, self.processes.clone());
     }
 
     async fn set_up(&mut self) {

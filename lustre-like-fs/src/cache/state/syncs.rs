@@ -35,6 +35,10 @@ impl CacheState {
                 self.remember_extent(&attr, version);
             }
         }
+        // An undo record, or its end, must be durable before an object changes.
+        if let MetadataCall::WillWrite(write) = call {
+            self.opened.dirty.insert(write.ino);
+        }
         let is_handle = matches!(call, MetadataCall::OpenForWriting(_) | MetadataCall::Close(_))
             || matches!(call.verb(), Some(NamespaceOp::Open(_)));
         if !is_handle {

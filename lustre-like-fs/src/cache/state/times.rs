@@ -94,7 +94,7 @@ impl CacheState {
 
     /// Opening the handle has passed the check of the credit, and the rest of the work must not stop halfway.
     fn execute_for_time(&mut self, now: RequestTime, call: &MetadataCall) {
-        let attempt = self.execute_with_credit(now, call, u64::MAX);
+        let attempt = self.execute_with_credit(None, now, call, u64::MAX);
         let has_failed = !matches!(attempt, CacheAttempt::Done(Ok(_)));
         assert!(!(has_failed && cfg!(test)), "{call:?} failed under an exclusive lock");
         if has_failed {

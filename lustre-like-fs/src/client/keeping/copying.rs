@@ -17,7 +17,7 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const _: () = assert!(CHUNK_BYTES / BLOCK == u64::BITS as u64 && STEP_BYTES.is_multiple_of(CHUNK_BYTES));
 
-fn is_zero(bytes: &[u8]) -> bool {
+pub fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(checksum::ZEROS.len()).all(|block| checksum::ZEROS.starts_with(block))
 }
 
@@ -116,7 +116,12 @@ impl Client {
     }
 
     /// Returns when all copies of the keeper have the bytes durably.
-    async fn write_keeper(&self, keeper: &File, offset: u64, bytes: Bytes) -> Result<(), Error> {
+    pub(in crate::client) async fn write_keeper(
+        &self,
+        keeper: &File,
+        offset: u64,
+        bytes: Bytes,
+    ) -> Result<(), Error> {
         let (object, checksums) = (keeper.object(0).ok_or(Errno::IO)?, checksum::of_range(offset, &bytes));
         let request = ObjectRequest {
             checksums,

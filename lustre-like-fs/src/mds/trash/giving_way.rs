@@ -67,6 +67,7 @@ impl<S: Store> Namespace<S> {
         let bytes: Option<u64> = copies.map(|object| object.stat.blocks * 512).reduce(u64::saturating_add);
         let is_free = bytes.is_some_and(|bytes| bytes > 0 || map.stale)
             && self.index.all_handles_of(ino).next().is_none()
+            && !inode.may_get_name_back()
             && !self.snapshots_need_objects(ino)?;
         Ok(is_free.then(|| Gain { bytes: bytes.filter(|_| !map.stale), entries: inode.trashed as usize }))
     }

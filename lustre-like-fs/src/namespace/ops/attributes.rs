@@ -17,6 +17,12 @@ impl<S: Store> MetadataTransaction<'_, S> {
         if set.resized && !inode.is_regular() {
             return Err(if inode.is_directory() { Errno::ISDIR } else { Errno::INVAL }.into());
         }
+        // The size and mtime of a regular file are recorded with its contents.
+        if inode.is_regular() && set.mode.or(set.uid).or(set.gid).is_none() && set.atime.is_none() {
+            self.note_change(&mut inode)?;
+        } else {
+            self.note_attributes(&mut inode)?;
+        }
         if let Some(mode) = set.mode {
             inode.mode = (inode.mode & KIND_MASK) | (mode & 0o7777);
             self.follow_mode(&mut inode)?;

@@ -83,7 +83,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
         let (old, new) = (self.inode(link.ino)?, self.inode(substitute.new)?);
         let is_unchanged =
             old.ino == substitute.old && old.objects.as_ref().is_some_and(|map| map.version == *version);
-        if !is_unchanged || !new.awaits_name || self.is_open(old.ino)? {
+        if !is_unchanged || !new.awaits_name || old.undo.is_some() || self.is_open(old.ino)? {
             return Err(Errno::BUSY.into());
         }
         if old.nlink > 1 {

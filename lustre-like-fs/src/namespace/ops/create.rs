@@ -31,6 +31,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
         }
         let mut inode = self.new_inode(create, &directory)?;
         self.inherit_acl(&mut inode, &directory, make.map_or(0, |make| make.umask))?;
+        self.note_creation(&mut inode, (!unnamed).then_some(place))?;
         if inode.is_directory() {
             directory.nlink = directory.nlink.checked_add(1).ok_or(Errno::MLINK)?;
         }
@@ -140,6 +141,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
         if inode.tree != directory.tree {
             return Err(Errno::XDEV.into());
         }
+        self.note_names(&mut inode, None, Some(place))?;
         inode.nlink += 1;
         inode.last_name = Some(place.clone());
         inode.ctime = self.now;

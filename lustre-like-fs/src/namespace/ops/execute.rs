@@ -37,6 +37,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
             MetadataCall::ReadInline(read) => return self.read_inline(read),
             MetadataCall::WriteInline(write) => return self.write_inline(write),
             MetadataCall::ResizeInline(resize) => return self.resize_inline(resize),
+            MetadataCall::WillWrite(write) => self.will_write(write),
             MetadataCall::SetHost(set) => self.set_host(set),
             MetadataCall::SetCopies(set) => self.set_copies(set),
             MetadataCall::Substitute(substitute) => self.substitute(substitute),
@@ -79,6 +80,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
         MetadataResponse {
             reply: Self::reply(&inode),
             names: inode.names_version(),
+            undo_summary: inode.undo_summary(),
             copies: inode.copies,
             tree: inode.tree,
             has_snapshots: inode.has_snapshots,

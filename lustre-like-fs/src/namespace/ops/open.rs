@@ -10,11 +10,17 @@ impl<S: Store> MetadataTransaction<'_, S> {
     pub(crate) fn open(&mut self, handle: &Handle, writes: bool) -> Result<MetaReply, Error> {
         let mut inode = self.inode(handle.ino)?;
         if inode.is_regular() && self.read(&record::open_key(handle))?.is_none() {
-            if inode.nlink == 0 && inode.trashed > 0 && !self.is_open(inode.ino)? {
+            if inode.nlink == 0
+                && (inode.trashed > 0 || inode.may_get_name_back())
+                && !self.is_open(inode.ino)?
+            {
                 return Err(Errno::NOENT.into());
             }
             if self.is_busy(&inode, handle, writes)? {
                 return Err(Errno::TXTBSY.into());
+            }
+            if writes {
+                self.note_writer(&mut inode, handle)?;
             }
             self.add_handle(&mut inode, handle, writes);
             if writes {

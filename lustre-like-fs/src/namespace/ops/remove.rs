@@ -14,6 +14,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
         let link = self.link_at(directory.ino, &place.name)?.ok_or(Errno::NOENT)?;
         let mut inode = self.inode(link.ino)?;
         check_removable(&inode, is_directory)?;
+        self.note_names(&mut inode, Some(place), None)?;
         self.keep_in_trash(&directory, &place.name, &mut inode);
         self.remove_name(&mut directory, &place.name, &link);
         directory.nlink = directory.nlink.saturating_sub(is_directory.into());

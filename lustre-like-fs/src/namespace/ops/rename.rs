@@ -27,8 +27,8 @@ impl<S: Store> MetadataTransaction<'_, S> {
         if self.directory(from.parent)?.tree != self.directory(to.parent)?.tree {
             return Err(Errno::XDEV.into());
         }
-        let source = self.resolve(from)?.ok_or(Errno::NOENT)?;
-        let target = self.resolve(to)?;
+        let mut source = self.resolve(from)?.ok_or(Errno::NOENT)?;
+        let mut target = self.resolve(to)?;
         if rename.flags & NOREPLACE != 0 && target.is_some() {
             return Err(Errno::EXIST.into());
         }
@@ -39,6 +39,12 @@ impl<S: Store> MetadataTransaction<'_, S> {
             return Ok(MetaReply::default());
         }
         self.check_no_loop(&source.inode, to.parent)?;
+        self.note_names(&mut source.inode, Some(from), Some(to))?;
+        self.put(&source.inode);
+        if let Some(target) = &mut target {
+            self.note_names(&mut target.inode, Some(to), (rename.flags == EXCHANGE).then_some(from))?;
+            self.put(&target.inode);
+        }
         match (rename.flags, target) {
             (EXCHANGE, None) => return Err(Errno::NOENT.into()),
             (EXCHANGE, Some(target)) => {

@@ -89,7 +89,9 @@ impl<S: Store> MetadataTransaction<'_, S> {
         } else {
             let stored = self.stored_inode(entry.ino)?.ok_or(Errno::NOENT)?;
             let tree = self.tree_after_restore(&stored, entry, directory.tree)?;
-            let inode = self.take_from_trash(entry)?.ok_or(Errno::NOENT)?;
+            (!self.is_being_restored(&stored)?).then_some(()).ok_or(Errno::BUSY)?;
+            let mut inode = self.take_from_trash(entry)?.ok_or(Errno::NOENT)?;
+            self.note_change(&mut inode)?;
             let spans_trees = inode.spans_trees || inode.tree != directory.tree;
             Inode { nlink: inode.nlink + 1, tree, spans_trees, ..inode }
         };
@@ -161,6 +163,6 @@ impl<S: Store> MetadataTransaction<'_, S> {
         for (key, value) in xattrs {
             self.write(record::xattr_key(ino, &key[prefix..]), value);
         }
-        Ok(Inode { ino, nlink: 2, trashed: 0, ..old })
+        Ok(Inode { ino, nlink: 2, trashed: 0, entries: 0, undo: None, ..old })
     }
 }

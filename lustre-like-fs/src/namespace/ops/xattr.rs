@@ -40,6 +40,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
             }
             _ => return Err(Errno::INVAL.into()),
         }
+        self.note_attributes(&mut inode)?;
         match is_acl {
             true => self.set_acl(&mut inode, &place.name, set.value.clone())?,
             false => self.put_xattr(&mut inode, &place.name, set.value.clone()),
@@ -75,6 +76,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
         {
             return Err(Errno::NODATA.into());
         }
+        self.note_attributes(&mut inode)?;
         self.erase(record::xattr_key(inode.ino, &place.name));
         if inode.xattr_bytes > 0 {
             inode.xattr_bytes = self.other_xattr_bytes(&inode, &place.name)?;

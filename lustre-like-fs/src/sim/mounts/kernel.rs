@@ -2,7 +2,7 @@
 //! long as the mount allows, so a missing invalidation gives a stale result. It caches no names, and maps no files.
 
 use crate::Client;
-use crate::mount::Mount;
+use crate::mount::{Mount, ProcessAccess};
 use fuse::abi::{self, opcode};
 use fuse::{NegotiatedParams, ReceiveOutcome, Session, open_flags};
 use parking_lot::Mutex;
@@ -75,17 +75,17 @@ struct State {
 }
 
 /// Two fields of 32 bits. The model treats all of the protocol's structures as words of 64 bits.
-fn pair(first: u32, second: u32) -> u64 {
+pub fn pair(first: u32, second: u32) -> u64 {
     u64::from(first) | u64::from(second) << 32
 }
 
-fn word(bytes: &[u8], index: usize) -> u64 {
+pub fn word(bytes: &[u8], index: usize) -> u64 {
     u64::from_le_bytes(*bytes[index * 8..].first_chunk().unwrap())
 }
 
-fn request(code: u32, unique: u64, ino: u64, arguments: &[u64], data: &[u8]) -> Vec<u8> {
+fn request(pid: u32, code: u32, unique: u64, ino: u64, arguments: &[u64], data: &[u8]) -> Vec<u8> {
     let length = size_of::<abi::InHeader>() + size_of_val(arguments) + data.len();
-    let header = [pair(length as u32, code), unique, ino, 0, 0];
+    let header = [pair(length as u32, code), unique, ino, 0, pid.into()];
     let words = Vec::from_iter(header.iter().chain(arguments).map(|word| word.to_le_bytes()));
     [words.as_flattened(), data].concat()
 }
@@ -114,7 +114,7 @@ impl State {
                         .pages
                         .retain(|at, _| at + PAGE_BYTES <= start || (length > 0 && *at >= start + length));
                 }
-                (0, NOTIFY_RETRIEVE) => self.send(request(NOTIFY_REPLY, word(&body, 0), 0, &[0; 5], &[])),
+                (0, NOTIFY_RETRIEVE) => self.send(request(0, NOTIFY_REPLY, word(&body, 0), 0, &[0; 5], &[])),
                 (unique, _) if unique == 0 || unique & abi::UNIQUE_INTERRUPT != 0 => {}
                 (unique, error) => {
                     let answer = if error == 0 { Ok(body) } else { Err(Errno::from_raw_os_error(-error)) };
@@ -173,7 +173,7 @@ impl Kernel {
     }
 
     /// Has a new daemon take over the mount.
-    pub fn attach(&self, client: Client) {
+    pub fn attach(&self, client: Client, processes: Option<Arc<dyn ProcessAccess>>) {
         let (own, device) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::NONBLOCK, None).unwrap();
         let mut state = self.state();
@@ -182,7 +182,10 @@ impl Kernel {
         let lacking = if self.is_old { abi::init_flags::DIRECT_IO_ALLOW_MMAP } else { 0 };
         let agreed =
             NegotiatedParams { minor: 40, flags: config.flags & !lacking, max_write: WRITE_BYTES_MAX };
-        let mount = Arc::new(Mount::new(client, tokio::runtime::Handle::current()));
+        let mount = Arc::new(match processes {
+            Some(processes) => Mount::with_processes(client, tokio::runtime::Handle::current(), processes),
+            None => Mount::new(client, tokio::runtime::Handle::current()),
+        });
         let session = Session::adopt(device, Some(agreed), mount, config).unwrap();
         while session.receive().unwrap() == ReceiveOutcome::Request {}
         state.daemon = Some((own, session));
@@ -197,13 +200,17 @@ impl Kernel {
     }
 
     async fn call(&self, code: u32, ino: u64, arguments: &[u64], data: &[u8]) -> Answer {
+        self.call_from(0, code, ino, arguments, data).await
+    }
+
+    pub async fn call_from(&self, pid: u32, code: u32, ino: u64, arguments: &[u64], data: &[u8]) -> Answer {
         let (done, answer) = oneshot::channel();
         {
             let mut state = self.state();
             state.last_unique += 2;
             let unique = state.last_unique;
             state.unanswered.insert(unique, done);
-            state.send(request(code, unique, ino, arguments, data));
+            state.send(request(pid, code, unique, ino, arguments, data));
         }
         let answer = answer.await.unwrap();
         tracing::debug!(code, ino, ?arguments, answer = ?answer.as_ref().map(Vec::len), "FUSE");

@@ -1,0 +1,122 @@
+//! Decides which of a job's changes are undone, which are left, and which refuse the recovery. It changes nothing.
+
+use crate::client::Client;
+use crate::client::paths::{PathFinder, User, joined};
+use crate::model::undo::{ChangedFile, Obstacle};
+use crate::model::{EntryName, Error, ROOT};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// By path from the filesystem's root.
+pub type Conflicts = BTreeMap<Vec<u8>, Obstacle>;
+
+/// A file or tree whose changes are not undone. It need not exist.
+pub struct KeptPath {
+    pub directory: u64,
+    /// The path from there on, which is empty or begins with a slash.
+    pub rest: Vec<u8>,
+}
+
+pub fn key_of(place: &EntryName) -> (u64, &[u8]) {
+    (place.parent, &place.name)
+}
+
+pub struct Survey<'a> {
+    client: &'a Client,
+    paths: PathFinder<'a>,
+    pub undone: Vec<ChangedFile>,
+    pub left: Vec<ChangedFile>,
+    /// The files with an obstacle of their own.
+    refused: Vec<ChangedFile>,
+    pub conflicts: Conflicts,
+    pub has_left_stream: bool,
+}
+
+impl<'a> Survey<'a> {
+    /// An inode may be among the `files` twice, with its record and with a conflict.
+    pub async fn of(
+        client: &'a Client,
+        kept: &[KeptPath],
+        mut files: Vec<ChangedFile>,
+    ) -> Result<Survey<'a>, Error> {
+        let (mut paths, mut trees) = (PathFinder::new(client, User { uid: 0, gid: 0 }, 0, ROOT), Vec::new());
+        for KeptPath { directory, rest } in kept {
+            trees.extend(paths.path_of(*directory).await?.map(|path| [&path, rest, &b"/"[..]].concat()));
+        }
+        let (undone, left, refused, conflicts) = Default::default();
+        let mut survey = Survey { client, paths, undone, left, refused, conflicts, has_left_stream: false };
+        files.sort_by_key(|file| file.ino);
+        for records in Vec::from_iter(files.chunk_by(|one, next| one.ino == next.ino)) {
+            survey.add(records, &trees).await?;
+        }
+        Ok(survey)
+    }
+
+    /// A directory that no longer exists gets a path that no other has, so that the user can still name it.
+    async fn path_of(&mut self, place: &EntryName) -> Result<Vec<u8>, Error> {
+        let gone = || format!("/(removed directory {})", place.parent).into();
+        Ok(joined(&self.paths.path_of(place.parent).await?.unwrap_or_else(gone), &place.name))
+    }
+
+    async fn add(&mut self, records: &[ChangedFile], kept_trees: &[Vec<u8>]) -> Result<(), Error> {
+        let mut names = Vec::from_iter(
+            records.iter().flat_map(|file| file.record.added.iter().chain(&file.record.removed)),
+        );
+        if names.is_empty() {
+            names.extend(&records[0].last_name);
+        }
+        let mut unkept = Vec::new();
+        for place in &names {
+            let path = self.path_of(place).await?;
+            if !kept_trees.iter().any(|tree| joined(&path, b"").starts_with(tree)) {
+                unkept.push(path);
+            }
+        }
+        let obstacle = records.iter().find_map(|file| file.record.obstacle.map(|_| file.record.obstacle()));
+        let is_stream = records.iter().all(|file| file.record.is_stream);
+        match obstacle.or((unkept.len() < names.len()).then_some(Obstacle::PartlyKept)) {
+            None => self.undone.push(records[0].clone()),
+            Some(_) if is_stream || unkept.is_empty() => {
+                self.has_left_stream |= is_stream;
+                self.left.push(records[0].clone());
+            }
+            Some(obstacle) => {
+                self.conflicts.extend(unkept.into_iter().map(|path| (path, obstacle)));
+                self.refused.extend_from_slice(records);
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the old names that cannot return, and the job's directories that would not be empty.
+    pub async fn check_names(&mut self) -> Result<(), Error> {
+        let records = BTreeMap::from_iter(self.undone.iter().map(|file| (file.ino, &file.record)));
+        let added = BTreeSet::from_iter(
+            self.undone.iter().chain(&self.refused).flat_map(|file| &file.record.added).map(key_of),
+        );
+        let (mut wanted, mut found) = (BTreeSet::new(), Vec::new());
+        for ChangedFile { ino, record, entries, .. } in &self.undone {
+            if record.is_new && *entries > added.range((*ino, &[][..])..(ino + 1, &[][..])).count() as u64 {
+                found.extend(record.added.iter().map(|place| (place.clone(), Obstacle::ForeignEntry)));
+            }
+            for place in &record.removed {
+                // The lookup comes first, because it has the directory's changes flushed.
+                let is_taken = !added.contains(&key_of(place))
+                    && self.client.find(place.parent, &place.name).await?.is_some();
+                let has_parent = match records.get(&place.parent) {
+                    Some(parent) => !parent.is_new,
+                    None => self.client.describe(place.parent).await?.is_some_and(|parent| parent.nlink > 0),
+                };
+                if !has_parent {
+                    found.push((place.clone(), Obstacle::ParentGone));
+                } else if is_taken || !wanted.insert(key_of(place)) {
+                    found.push((place.clone(), Obstacle::NameTaken));
+                }
+            }
+        }
+        for (place, obstacle) in found {
+            let path = self.path_of(&place).await?;
+            self.conflicts.entry(path).or_insert(obstacle);
+        }
+        Ok(())
+    }
+}

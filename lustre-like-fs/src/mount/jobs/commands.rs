@@ -1,0 +1,156 @@
+//! The ioctl by which the launcher controls undo records. `pm::migrate::checkpoint::container::anchor` is its client.
+//!
+//! The buffer has fields that end in a zero byte, up to an empty one. The first is the number of a [`Command`].
+
+use super::namespace_of;
+use crate::cache::job_table::{JobHandle, Member};
+use crate::client::paths::if_present;
+use crate::client::undo::{Conflicts, KeptPath, Recovery};
+use crate::model::Error;
+use crate::model::undo::Actor;
+use crate::mount::{ReplyResult, RequestTask};
+use crate::rpc::WRITING_HANDLE;
+use crate::rpc::undo::{ACTOR, UndoCall, WriterKind, is_write_only};
+use bytes::Bytes;
+use rustix::io::Errno;
+
+pub const BUFFER_BYTES: usize = 16_000;
+/// `_IOWR('S', 0xa1, [u8; BUFFER_BYTES])`.
+pub const IOCTL: u32 = 3 << 30 | (BUFFER_BYTES as u32) << 16 | (b'S' as u32) << 8 | 0xa1;
+const MEMBERS_MAX: usize = 4_096;
+
+/// The first four are followed by the run, and the next two by kept paths, each as `INODE[/REST]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub enum Command {
+    /// On an anchor that is open for writing: the caller is the run's launcher, until it closes the anchor.
+    JoinAsLauncher = 1,
+    /// The same for the other processes of the pid namespace of which the caller is the first.
+    JoinAsContainer = 2,
+    /// On a file that is open only for writing: the launcher writes the ranks' output through this handle.
+    AddOutput = 3,
+    AddStream = 4,
+    /// On an anchor, as is the next. The reply has the number of conflicts, and the paths and reasons that fit.
+    ListConflicts = 5,
+    /// The result is 0 if all is undone, 1 if all but a stream is, 2 after a refusal, and 3 after a late conflict.
+    Recover = 6,
+    /// Makes the file an anchor.
+    Begin = 7,
+}
+
+fn number<T: std::str::FromStr>(field: &[u8]) -> Result<T, Errno> {
+    std::str::from_utf8(field).ok().and_then(|text| text.parse().ok()).ok_or(Errno::INVAL)
+}
+
+fn kept_path(field: &[u8]) -> Result<KeptPath, Errno> {
+    let (directory, rest) =
+        field.split_at(field.iter().position(|byte| *byte == b'/').unwrap_or(field.len()));
+    Ok(KeptPath { directory: number(directory)?, rest: rest.into() })
+}
+
+fn answer(result: i32, conflicts: &Conflicts) -> ReplyResult {
+    let mut fields = format!("{}\0", conflicts.len()).into_bytes();
+    for (path, obstacle) in conflicts {
+        let pair = [path, &b"\0"[..], obstacle.text().as_bytes(), b"\0"].concat();
+        if fields.len() + pair.len() < BUFFER_BYTES {
+            fields.extend(pair);
+        }
+    }
+    fields.push(0);
+    Ok(Box::new(move |reply| reply.ioctl(result, &fields)))
+}
+
+impl RequestTask {
+    pub(in crate::mount) async fn job_command(&self, handle: u64, input: Bytes) -> ReplyResult {
+        let fields = Vec::from_iter(input.split(|byte| *byte == 0).take_while(|field| !field.is_empty()));
+        let (command, arguments) = fields.split_first().ok_or(Errno::INVAL)?;
+        let command = Command::try_from(number::<i32>(command)?).map_err(|_| Errno::INVAL)?;
+        let run = || number::<std::num::NonZeroU64>(arguments.first().ok_or(Errno::INVAL)?).map(u64::from);
+        let kept = || arguments.iter().copied().map(kept_path).collect::<Result<Vec<_>, _>>();
+        self.client().cache().ok_or(Errno::NOTTY)?;
+        match command {
+            Command::AddOutput => self.add_output(handle, run()?, WriterKind::Output).await?,
+            Command::AddStream => self.add_output(handle, run()?, WriterKind::Stream).await?,
+            _ if self.stored_attributes().await?.uid != self.caller.uid => return Err(Errno::PERM.into()),
+            Command::Begin => self.begin_anchor().await?,
+            Command::JoinAsLauncher => self.join(handle, run()?, 0, 0).await?,
+            Command::JoinAsContainer => {
+                let (procfs, pid) = (self.mount.processes.procfs(), self.header.pid);
+                let own = namespace_of(&procfs, pid).filter(|own| Some(*own) != namespace_of(&procfs, 1));
+                // Any other process could claim the changes of those who share its namespace.
+                let status =
+                    std::fs::read_to_string(procfs.join(format!("{pid}/status"))).unwrap_or_default();
+                let pids = status.lines().find_map(|line| line.strip_prefix("NStgid:")?.strip_suffix("\t1"));
+                let first = pids.and_then(|pids| pids.split_whitespace().next()?.parse().ok());
+                let (first, own) = first.zip(own).ok_or(Errno::PERM)?;
+                self.join(handle, run()?, first, own).await?
+            }
+            Command::ListConflicts => {
+                return answer(0, &self.client().known_conflicts(self.header.nodeid, &kept()?).await?);
+            }
+            Command::Recover => return self.recover(kept()?).await,
+        }
+        answer(0, &Conflicts::new())
+    }
+
+    /// The flush gives the leader the file, and the last records of an earlier anchor.
+    async fn begin_anchor(&self) -> Result<(), Error> {
+        self.client().sync_metadata().await?;
+        self.client().call_undo(self.header.nodeid, UndoCall::Begin(())).await.map(drop)
+    }
+
+    /// A member that joins again goes on under the new anchor, with its open files. It must stand still meanwhile.
+    async fn join(&self, handle: u64, run: u64, first_process: u32, namespace: u64) -> Result<(), Error> {
+        let (mount, id) = (&self.mount, Member::id_of(run, first_process));
+        let (actor, before) = (Actor { anchor: self.header.nodeid, run }, mount.member(id));
+        let is_taken = mount.job_table(|table| {
+            table.members.iter().any(|(other, own)| *other != id && own.handle == Some(handle))
+        });
+        (handle & WRITING_HANDLE != 0 && !is_taken).then_some(()).ok_or(Errno::BADF)?;
+        (before.is_some() || mount.job_table(|table| table.members.len() < MEMBERS_MAX))
+            .then_some(())
+            .ok_or(Errno::NFILE)?;
+        self.begin_anchor().await?;
+        mount.set_member(id, Member { actor, handle: Some(handle), first_process, namespace });
+        before.inspect(|before| mount.jobs.regions.forget(before.actor.anchor));
+        let open: Vec<(u64, JobHandle)> = mount.job_table(|table| {
+            table
+                .handles
+                .iter()
+                .map(|(number, own)| (*number, *own))
+                .filter(|(_, own)| own.member == id)
+                .collect()
+        });
+        for (number, old) in open {
+            // The kernel releases a file some time after it was closed, so it may be gone by now.
+            let new = if_present(ACTOR.scope(actor, mount.prepare_handle(old)).await)?;
+            mount.change_job_table(|table, change| {
+                change
+                    .handles
+                    .extend(new.filter(|_| table.handles.contains_key(&number)).map(|new| (number, new)))
+            });
+        }
+        mount.prune_watched().await
+    }
+
+    async fn add_output(&self, number: u64, run: u64, kind: WriterKind) -> Result<(), Error> {
+        let member = Member::id_of(run, 0);
+        let actor = self.mount.member(member).filter(|_| is_write_only(number)).ok_or(Errno::BADF)?.actor;
+        let handle = JobHandle { member, ino: self.header.nodeid, kind: kind.into(), ..JobHandle::default() };
+        self.mount.add_job_handle(number, ACTOR.scope(actor, self.mount.prepare_handle(handle)).await?)
+    }
+
+    /// It goes on if its caller is killed, so that no file is given up while writes to it are on their way.
+    async fn recover(&self, kept: Vec<KeptPath>) -> ReplyResult {
+        let (uncached, anchor) = (self.client().for_mount(), self.header.nodeid);
+        let (done, result) = tokio::sync::oneshot::channel();
+        self.client()
+            .peers
+            .transport
+            .spawn(async move { _ = done.send(Box::pin(uncached.recover(anchor, &kept)).await) });
+        match result.await.map_err(|_| Error::Stopped)?? {
+            Recovery::Done { has_left_stream } => answer(has_left_stream.into(), &Conflicts::new()),
+            Recovery::Refused(conflicts) => answer(2, &conflicts),
+            Recovery::Overtaken(conflicts) => answer(3, &conflicts),
+        }
+    }
+}
