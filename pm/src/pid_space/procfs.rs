@@ -53,7 +53,7 @@ pub(crate) use inode::{ProcInode, StartTime};
 #[doc(hidden)]
 pub use mounts::FORWARDED_TYPE;
 pub use mounts::HidePid;
-pub(crate) use mounts::{MOUNT_LINK, MountTable, SharedPaths, is_forwarded, shared_mount};
+pub(crate) use mounts::{MOUNT_LINK, MountTable, SharedPaths, foreign_mounts, is_forwarded, shared_mount};
 pub(crate) use open_files::open_files;
 pub use resources::read_machine;
 pub(crate) use rows::shown_to;

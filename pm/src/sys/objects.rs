@@ -25,6 +25,25 @@ fn ioctl(file: &OwnedFd, request: u32, input: &[u8]) -> Result<u32> {
     Ok(u32::from_ne_bytes(buffer.as_chunks().0[0]))
 }
 
+pub const UNDO_BUFFER_BYTES: usize = 16_000;
+
+/// The cluster filesystem's ioctl for undo records: `_IOWR('S', 0xa1, [u8; UNDO_BUFFER_BYTES])`.
+pub fn undo_command(file: &std::fs::File, buffer: &mut [u8; UNDO_BUFFER_BYTES]) -> Result<i64> {
+    const REQUEST: u64 = 3 << 30 | (UNDO_BUFFER_BYTES as u64) << 16 | (b'S' as u64) << 8 | 0xa1;
+    // SAFETY: the request's number has the size of the buffer, which is plain data.
+    unsafe { call(libc::SYS_ioctl, [file.as_raw_fd() as u64, REQUEST, buffer.as_mut_ptr() as u64, 0, 0]) }
+}
+
+/// Changes only the mount at `point`, and only in the caller's namespace.
+pub fn make_read_only(point: &std::path::Path) -> Result<()> {
+    let (path, change) = (rustix::path::Arg::into_c_str(point)?, [libc::MOUNT_ATTR_RDONLY, 0, 0, 0]);
+    let (at, flags, size) =
+        (libc::AT_FDCWD as u64, libc::AT_NO_AUTOMOUNT as u64, size_of_val(&change) as u64);
+    // SAFETY: the kernel reads the path, and the four words of a `mount_attr`.
+    unsafe { call(libc::SYS_mount_setattr, [at, path.as_ptr() as u64, flags, change.as_ptr() as u64, size]) }
+        .map(drop)
+}
+
 pub fn signalfd(mask: u64) -> Result<OwnedFd> {
     // SAFETY: the kernel reads eight bytes, and the new descriptor has no other owner.
     unsafe {

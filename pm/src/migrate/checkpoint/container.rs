@@ -10,6 +10,8 @@
 //! Invariant: all of this runs as the user. The keeper has capabilities that no process of the job ever gets, and no
 //! process with a capability is given code or registers from an image, or memory at an address that its code uses.
 
+#[doc(hidden)]
+pub mod anchor;
 mod descriptors;
 mod endpoints;
 mod frozen;
@@ -21,6 +23,7 @@ mod network;
 mod pages;
 mod program;
 mod queues;
+mod read_only;
 mod restorer;
 mod sharing;
 mod staging;
@@ -30,6 +33,8 @@ mod tcp;
 pub use frozen::{FileDigests, FrozenContainer};
 pub use manifest::Connection;
 pub use marks::FileMark;
+#[doc(hidden)]
+pub use namespaces::enter_confined;
 pub use namespaces::{PRIVATE_DIRECTORIES, drop_inheritance, enter};
 pub use network::{Member, Network};
 pub use program::PROGRAM_PREFIX;
@@ -82,6 +87,12 @@ pub(crate) fn keeper_task(spec: TaskSpec) -> TaskSpec {
         restored_ids: Vec::new(),
         ..spec
     }
+}
+
+/// Makes the files durable that the processes of the caller's container have written and closed.
+#[doc(hidden)]
+pub fn sync_files() -> Result<(), ContainerError> {
+    Ok(super::own_files::sync(rustix::process::geteuid().as_raw())?)
 }
 
 fn malformed() -> Error {

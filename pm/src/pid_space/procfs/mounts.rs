@@ -67,6 +67,15 @@ pub(crate) fn shared_mount() -> Option<PathBuf> {
     std::fs::read_link(MOUNT_LINK).ok()
 }
 
+/// The caller's mount points at which another filesystem than the shared one is on top.
+pub(crate) fn foreign_mounts() -> std::io::Result<Vec<PathBuf>> {
+    let text = std::fs::read(format!("{LOCAL_PROC}/self/mountinfo"))?;
+    let devices =
+        std::collections::BTreeMap::from_iter(parse(&text).map(|mount| (mount.path(), mount.device)));
+    let shared = shared_mount().and_then(|point| devices.get(&point).copied());
+    Ok(devices.into_iter().filter(|(_, device)| Some(*device) != shared).map(|(point, _)| point).collect())
+}
+
 /// Tells which paths of a node view are on the shared filesystem: those below its mount point, and most of a shared root.
 #[derive(Debug, Default)]
 pub(crate) struct SharedPaths(Vec<(PathBuf, bool)>);

@@ -12,7 +12,7 @@ use rustix::thread::{self, CapabilitySet, CapabilitySets};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 /// The directories that each container has for itself, and that its image holds.
@@ -65,6 +65,12 @@ pub fn set_last_pid(pid: u32) -> Result<(), Error> {
 /// # Errors
 /// The kernel lacks a feature, or this is no task with [`crate::wire::TaskSpec::keeps_container`].
 pub fn enter(network: &Network, own: usize) -> Result<(), ContainerError> {
+    enter_confined(network, own, None)
+}
+
+/// As [`enter`]. With `kept`, other filesystems than the cluster's are read-only outside these paths.
+#[doc(hidden)]
+pub fn enter_confined(network: &Network, own: usize, kept: Option<&[PathBuf]>) -> Result<(), ContainerError> {
     signal::block_all();
     // The user chooses the names, and owns the private directories. No set-user-id program may rely on those.
     thread::set_no_new_privs(true).context("give up new privileges")?;
@@ -77,6 +83,7 @@ pub fn enter(network: &Network, own: usize) -> Result<(), ContainerError> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).context("watch the task")?;
     rustix::system::sethostname(network.members[own].name.as_bytes()).context("set the host name")?;
     mount_private(network).context("mount the job's /proc, /sys, /tmp and /dev/shm")?;
+    kept.map_or(Ok(()), |kept| super::read_only::confine(&PRIVATE_DIRECTORIES, kept))?;
     set_last_pid(0)?;
     super::super::own_files::register_job();
     Ok(keep_only(CapabilitySet::NET_ADMIN | CapabilitySet::CHECKPOINT_RESTORE)?)

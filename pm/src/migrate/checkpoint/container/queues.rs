@@ -13,7 +13,7 @@ use rustix::fs::{Mode, OFlags};
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
 /// The copy of a send queue.
@@ -61,7 +61,9 @@ impl Spool {
 
     fn file(&mut self) -> io::Result<&File> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-        let create = || rustix::fs::open("/var/tmp", flags, Mode::RUSR | Mode::WUSR).map(File::from);
+        let (at, path) =
+            super::read_only::SPOOL.get().map_or((rustix::fs::CWD, "/var/tmp"), |own| (own.as_fd(), "."));
+        let create = || rustix::fs::openat(at, path, flags, Mode::RUSR | Mode::WUSR).map(File::from);
         let file = self.file.take().map_or_else(create, Ok)?;
         Ok(self.file.insert(file))
     }
