@@ -53,6 +53,8 @@ pub const NAME: &str = "ssi-job-agent";
 pub(crate) const NEW_AGENT_PREFIX: &str = "node-";
 /// The same for the launches of Slurm's commands, which release 0.4 does not know.
 pub(crate) const SLURM_AGENT_PREFIX: &str = "slurm-";
+/// The same for a job with `--every`, which an older keeper would run without undo records.
+pub(crate) const UNDO_AGENT_PREFIX: &str = "undo-";
 pub(crate) const USAGE_ERROR: u8 = 2;
 
 const ADMIN_SOCKET: &str = "/run/ssi/admin.sock";
@@ -99,6 +101,8 @@ enum Error {
     Container(#[from] pm::migrate::checkpoint::container::ContainerError),
     #[error("the job has GPUs, whose state cannot be saved; leave out --checkpoint")]
     SavesGpus,
+    #[error("the filesystem cannot record the job's changes: {0}")]
+    NoUndo(std::io::Error),
     #[error("the checkpoint directory {} is not on the cluster filesystem; name one below /ssi", .0.display())]
     LocalCheckpoint(std::path::PathBuf),
     #[error(
@@ -129,6 +133,7 @@ pub fn main(arguments: &[OsString]) -> u8 {
         word.to_str()?
             .trim_start_matches(NEW_AGENT_PREFIX)
             .trim_start_matches(SLURM_AGENT_PREFIX)
+            .trim_start_matches(UNDO_AGENT_PREFIX)
             .parse()
             .ok()
     }) else {

@@ -4,18 +4,23 @@
 //! connects them to the job, and `agent::keeper` carries the steps out.
 //!
 //! Invariant: while any rank runs, the directory's record says so, and a record that says so is never resumed.
+//! Only `protection` can make it say otherwise, by undoing what the job has done since a save.
 
 pub(crate) mod directory;
 #[doc(hidden)]
 pub mod logs;
 pub(crate) mod machine;
 mod owner;
+mod protection;
 #[cfg(test)]
 mod simulation;
 pub(crate) mod start;
 
 pub use directory::Checkpoint;
+#[doc(hidden)]
+pub use protection::recover_for_log;
 
+use pm::migrate::checkpoint::container::anchor::Conflicts;
 use std::io;
 use std::path::PathBuf;
 
@@ -72,4 +77,51 @@ pub enum CheckpointError {
     OtherJob { path: PathBuf, owner: String },
     #[error("{} belongs to {owner}, which is queued to continue it; let that job run, or cancel it first", path.display())]
     Requeued { path: PathBuf, owner: String },
+    #[doc(hidden)]
+    #[error(transparent)]
+    Recovery(#[from] RecoveryError),
+}
+
+/// Why a job with `--every` does not start, or does not go back to its save.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    #[error("--every needs {} to be on /ssi, and all nodes to run this release; see `ssi fs status`", .0.display())]
+    Unsupported(PathBuf),
+    #[error("--every needs two copies of the files in {}; see `ssi fs setstripe --copies`", .0.display())]
+    OneCopy(PathBuf),
+    #[error(
+        "--every must open the files of the standard output and error again, to undo its writes there: {0}"
+    )]
+    Stream(io::Error),
+    #[error(
+        "the job of {} cannot go back to its save, because that directory is a copy or has lost files; \
+         nothing was changed; remove its ssi-job to start afresh",
+        .0.display()
+    )]
+    NoRecords(PathBuf),
+    #[error(
+        "the job of {} cannot go back to its save, and nothing was changed; \
+         repeat the command with --keep for these paths to leave them as they are:{}",
+        path.display(),
+        conflict_lines(conflicts)
+    )]
+    Refused { path: PathBuf, conflicts: Conflicts },
+    #[error(
+        "only some changes of the job of {} are undone, because another program has got in the way; \
+         repeat the command with --keep for these paths to leave them as they are:{}",
+        path.display(),
+        conflict_lines(conflicts)
+    )]
+    Overtaken { path: PathBuf, conflicts: Conflicts },
+    #[error("the recovery of the job of {} is not complete: {source}; the same command continues it", path.display())]
+    Failed { path: PathBuf, source: io::Error },
+    #[error("the job of {} was lost {returns} times since its last save; the same command tries again", path.display())]
+    TooOften { path: PathBuf, returns: u32 },
+}
+
+/// One line for each path. Each begins with a line feed.
+pub(crate) fn conflict_lines(Conflicts { paths, count }: &Conflicts) -> String {
+    let lines = paths.iter().map(|(path, why)| format!("\n  {path:?}: {why}"));
+    lines.chain((*count > paths.len()).then(|| format!("\n  and {} more", count - paths.len()))).collect()
 }

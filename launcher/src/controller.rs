@@ -117,8 +117,12 @@ impl<'a> Controller<'a> {
         let saving = launch.checkpoint.as_ref().map(|checkpoint| Saving::new(checkpoint, &plan));
         let node_of = |index: &u32| (nodes[*index as usize], plan.nodes[*index as usize].name.clone());
         // Catch signals before the first rank starts, so that ^C always shuts the job down cleanly.
-        let signals =
-            CaughtSignals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;
+        let signals = match launch.checkpoint.as_ref().and_then(|own| own.run().signals.take()) {
+            Some(caught) => caught,
+            None => {
+                CaughtSignals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?
+            }
+        };
         let mut agents = Agents::open(socket, here, direct_max)?;
         agents.add_world(&plan, &nodes, 0);
         let info = JobInfo {
@@ -231,12 +235,22 @@ impl<'a> Controller<'a> {
             true => 1,
             false => self.code.unwrap_or(u8::MAX).max(self.has_lost_input.into()),
         });
-        Ok(self.record_end(code))
+        let code = self.record_end(code);
+        if let Some(checkpoint) = self.launch.checkpoint.as_ref().filter(|own| own.is_lost()) {
+            checkpoint.run().signals = Some(self.signals);
+        }
+        Ok(code)
+    }
+
+    /// Aborts the job for a user, a time limit or the batch system.
+    fn stop(&mut self, code: u8, why: String) {
+        self.periodic().into_iter().for_each(|periodic| periodic.is_stopped = true);
+        self.fail(code, why)
     }
 
     fn cancel(&mut self) {
         self.saving.iter_mut().for_each(|saving| saving.is_cut_short = true);
-        self.fail(128 + SIGTERM as u8, "the job was cancelled".into())
+        self.stop(128 + SIGTERM as u8, "the job was cancelled".into())
     }
 
     fn holds_output(&self) -> bool {
@@ -302,6 +316,10 @@ impl<'a> Controller<'a> {
                 JobControl::SAVE => _ = self.request_save(false, false),
                 JobControl::SAVE_AND_REQUEUE => _ = self.request_save(false, true),
                 JobControl::CHECK_SAVE => _ = self.request_save(true, false),
+                JobControl::SAVE_AND_CONTINUE => {
+                    self.saving.iter_mut().for_each(|saving| saving.is_awaited = true);
+                    self.save_and_continue()
+                }
                 JobControl::Signal(number) => self.forward(number),
             }
         }
@@ -320,7 +338,7 @@ impl<'a> Controller<'a> {
     }
 
     fn give_up_at(&self) -> Option<Instant> {
-        let is_due = self.aborted.is_some() && self.code.is_some();
+        let is_due = self.aborted.is_some() && self.code.is_some() && !self.needs_all_answers();
         is_due
             .then(|| self.last_progress + ABORT_TIMEOUT + self.plan.kill_grace().saturating_sub(KILL_GRACE))
             .filter(|_| self.was_interrupted || !self.output.outputs.is_waiting())
@@ -333,7 +351,7 @@ impl<'a> Controller<'a> {
         if let Some(first) = self.timeout.take_if(|timeout| *timeout <= now).and(self.launch.timeout) {
             let time = TimeLimit::read(first, self.start, self.launch.raised_timeout.as_deref());
             match time.until(Duration::ZERO) {
-                Duration::ZERO => self.fail(
+                Duration::ZERO => self.stop(
                     TIMED_OUT,
                     format!("the job exceeded its time limit of {} s", time.limit.as_secs_f64()),
                 ),
@@ -342,7 +360,7 @@ impl<'a> Controller<'a> {
         }
         for notice in self.attachment.as_mut().map(|attachment| attachment.check(now)).unwrap_or_default() {
             match notice {
-                BatchNotice::Abort(why) => self.fail(128 + SIGTERM as u8, why),
+                BatchNotice::Abort(why) => self.stop(128 + SIGTERM as u8, why),
                 BatchNotice::Signal(number) => self.forward(number),
             }
         }
@@ -461,6 +479,13 @@ impl<'a> Controller<'a> {
     }
 
     fn on_task(&mut self, TaskEvent { index: node, news }: TaskEvent) {
+        if let Some(periodic) = self.periodic() {
+            periodic.has_lost_node |= matches!(news, TaskEventKind::Lost(_));
+            if let TaskEventKind::Changed(change) = &news {
+                let code = TaskOutcome::of(change).map_or(0, |ending| ending.code());
+                periodic.has_lost_keeper |= ![0, crate::agent::USAGE_ERROR].contains(&code);
+            }
+        }
         let AgentLink { name, ranks, .. } = &self.agents.links[node as usize];
         if let (TaskEventKind::Failed(_), Some(saving)) = (&news, &mut self.saving) {
             saving.note_unstarted(ranks.len());
@@ -486,6 +511,11 @@ impl<'a> Controller<'a> {
                             || self.worlds.get(self.agents.links[node as usize].world).is_none() =>
                     {
                         self.agents.forget(node)
+                    }
+                    Some(TaskOutcome::Exited(crate::agent::USAGE_ERROR)) if self.launch.is_protected() => {
+                        let message = format!("{name} is too old for --every; upgrade and restart it");
+                        self.periodic().into_iter().for_each(|periodic| periodic.is_stopped = true);
+                        self.lose_agent(node, &TaskOutcome::NotStarted { code: 255, message });
                     }
                     Some(TaskOutcome::Exited(crate::agent::USAGE_ERROR)) if self.launch.is_for_slurm() => {
                         let message =
@@ -560,6 +590,9 @@ impl<'a> Controller<'a> {
     }
 
     fn lose_agent(&mut self, node: u32, ending: &TaskOutcome) {
+        self.periodic()
+            .into_iter()
+            .for_each(|own| own.has_lost_keeper |= matches!(ending, TaskOutcome::Lost { .. }));
         self.saving.iter_mut().for_each(|saving| saving.is_cut_short = true);
         self.drop_agent(node);
         for rank in self.agents.links[node as usize].ranks.clone() {

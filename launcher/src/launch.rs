@@ -216,6 +216,11 @@ impl LaunchSpec {
         Ok((plan, nodes))
     }
 
+    /// True for a job with `--every`.
+    pub(crate) fn is_protected(&self) -> bool {
+        self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.interval.is_some())
+    }
+
     /// True if an agent of release 0.4 would not do all that this launch needs.
     pub(crate) fn is_for_slurm(&self) -> bool {
         self.step.is_some() || self.is_slurm_script

@@ -10,11 +10,12 @@ mod settings;
 use super::affinity::Affinity;
 use super::io::FrameWriter;
 use super::{Error, NAME, USAGE_ERROR, membership, receive, spawn};
-use crate::checkpoint::directory::image_path;
+use crate::checkpoint::directory::{anchor_path, image_path};
 use crate::protocol::saving::{ContainerPlan, Obstacle, Step, StepOrder, StepReply};
 use crate::protocol::{
     AgentCommand, AgentCommandFrame, AgentReport, Decoder, LaunchPlan, RankEvent, ReportFrame,
 };
+use pm::migrate::checkpoint::container::anchor::{Anchor, RunId};
 use pm::migrate::checkpoint::container::{
     self, ContainerError, FileDigests, FrozenContainer, RestoredContainer,
 };
@@ -40,7 +41,13 @@ const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 
 /// Runs the keeper. The arguments are the agent's: the job and the node index.
 pub fn main(arguments: &[OsString]) -> u8 {
-    let index = |word: &OsString| word.to_str()?.trim_start_matches(super::NEW_AGENT_PREFIX).parse().ok();
+    let index = |word: &OsString| {
+        word.to_str()?
+            .trim_start_matches(super::NEW_AGENT_PREFIX)
+            .trim_start_matches(super::UNDO_AGENT_PREFIX)
+            .parse()
+            .ok()
+    };
     let Some(node) = arguments.get(1).and_then(index) else {
         crate::messages::say_last(&format!("{NAME}: only ssirun starts this program"));
         return USAGE_ERROR;
@@ -106,6 +113,8 @@ struct Keeper {
     /// Orders for the agent that came while it was stopped.
     held: Vec<AgentCommand>,
     digests: FileDigests,
+    /// With `--every`, the anchor that the container has joined, and its number.
+    anchor: Option<(u64, Anchor)>,
     /// Holds the ranks' processors against other jobs, which the agent cannot do from its private network.
     affinity: Affinity,
 }
@@ -125,6 +134,7 @@ impl Keeper {
             node,
             channel,
             held: Vec::new(),
+            anchor: None,
             digests: FileDigests::default(),
             affinity: Affinity::default(),
         })
@@ -198,7 +208,23 @@ impl Keeper {
         }
         (self.plan.attach, self.plan.report_host_pid) = Default::default();
         joined.into_iter().chain(stepped).for_each(|report| self.report(report));
-        Ok(container::enter(&container.network, self.node as usize)?)
+        let undo = container.undo.as_ref();
+        let kept =
+            undo.map(|undo| Vec::from_iter(undo.kept.iter().map(|path| OsStr::from_bytes(path).into())));
+        container::enter_confined(&container.network, self.node as usize, kept.as_deref())?;
+        self.join(undo.map(|undo| undo.anchor))
+    }
+
+    /// Has the container's changes recorded for this anchor from now on. Its processes must not be running.
+    fn join(&mut self, anchor: Option<u64>) -> Result<(), Error> {
+        let run = self.plan.container.as_ref().and_then(|own| own.undo.as_ref()).map(|undo| RunId(undo.run));
+        if let Some((number, run)) = anchor.zip(run)
+            && self.anchor.as_ref().is_none_or(|(joined, _)| *joined != number)
+        {
+            let joined = Anchor::join_as_container(anchor_path(self.directory(), number), run);
+            self.anchor = Some((number, joined.map_err(Error::NoUndo)?));
+        }
+        Ok(())
     }
 
     /// Without this check, a firewall would make the ranks wait for each other for good.
@@ -273,6 +299,10 @@ impl Keeper {
                 self.channel.drain()?;
                 let wait = || rustix::process::waitpid(Pid::from_raw(child.pid as i32), WaitOptions::empty());
                 let status = status.or_else(|| Some(wait().ok()??.1));
+                // With `--every`, the code 0 says that the ranks' files would outlast this node.
+                if self.anchor.is_some() {
+                    return Ok(container::sync_files().map(|()| 0)?);
+                }
                 let code = status
                     .and_then(|status| status.exit_status().or(Some(128 + status.terminating_signal()?)));
                 return Ok(code.map_or(FAILED, |code| code as u8));
@@ -332,6 +362,7 @@ impl Keeper {
                         .map(|bytes| reply.image_bytes = bytes)
                 }
                 (Step::Continue, _) => {
+                    self.join(order.anchor)?;
                     frozen.into_iter().for_each(FrozenContainer::release);
                     self.held.insert(0, AgentCommand::Step(order));
                     return Ok(true);

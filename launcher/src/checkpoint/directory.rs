@@ -6,32 +6,47 @@
 //! | `ssi-job` | the [`JobRecord`] |
 //! | `ssi-input` | a copy of the standard input |
 //! | `ssi-image-ATTEMPT-N` | the image of container N |
+//! | `ssi-anchor-NUMBER` | nothing; the filesystem keeps undo records for it |
 //! | `ssi-program-DIGEST` | a copy of the program that the agents run |
 
 use super::CheckpointError;
 use super::owner::Owner;
 use crate::protocol::ReportFrame;
 use base::NodeId;
+use pm::client::CaughtSignals;
+use pm::migrate::checkpoint::container::anchor::{Anchor, RunId};
 use pm::migrate::checkpoint::container::{self, FileMark, PROGRAM_PREFIX, StoreError};
 use pm::wire::ProcessClocks;
 use prost::{Enumeration, Message};
 use rustix::fs::FlockOperation;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 const LOCK: &str = "ssi-lock";
 const RECORD: &str = "ssi-job";
 /// An empty file by which release 0.4 has marked a job that still needs its logs.
 pub const UNFINISHED: &str = "ssi-unfinished";
+const ANCHOR_PREFIX: &str = "ssi-anchor-";
 const IMAGE_PREFIX: &str = "ssi-image-";
 /// What an image begins with once it must not be resumed. A hard link or the trash may still have it.
 const SPENT: [u8; 8] = *b"ssispent";
 pub const INPUT: &str = "ssi-input";
+
+pub fn random() -> u64 {
+    use std::hash::BuildHasher;
+    std::hash::RandomState::new().hash_one(0)
+}
+
+pub fn anchor_path(directory: &Path, number: u64) -> PathBuf {
+    directory.join(format!("{ANCHOR_PREFIX}{number:x}"))
+}
 
 pub fn image_path(directory: &Path, attempt: u64, container: u32) -> PathBuf {
     directory.join(format!("{IMAGE_PREFIX}{attempt:x}-{container}"))
@@ -66,6 +81,44 @@ pub struct JobRecord {
     /// A finished job was cancelled or has lost a node, so its exit code is not its program's result.
     #[prost(bool, tag = "7")]
     pub was_cut_short: bool,
+    /// Set for a job with `--every`, which has its save also while it runs. Without a save it begins at its start.
+    #[prost(message, optional, tag = "8")]
+    pub protection: Option<Protection>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Protection {
+    /// While the job runs, the number in the name of its anchor.
+    #[prost(uint64, tag = "1")]
+    pub anchor: u64,
+    #[prost(uint64, tag = "2")]
+    pub anchor_inode: u64,
+    /// The absolute paths of `--keep`.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub kept: Vec<Vec<u8>>,
+    /// The number of ranks of each program, which fewer nodes must not change.
+    #[prost(uint32, repeated, tag = "4")]
+    pub ranks: Vec<u32>,
+    /// How often the job has gone back to this save by itself.
+    #[prost(uint32, tag = "5")]
+    pub returns: u32,
+    /// The job is saved because it was recovered.
+    #[prost(bool, tag = "6")]
+    pub has_returned: bool,
+    /// That recovery has not cut back its standard output or error.
+    #[prost(bool, tag = "7")]
+    pub has_left_stream: bool,
+}
+
+/// What changes during a launch with `--every`.
+#[derive(Debug, Default)]
+pub struct ProtectedRun {
+    /// The anchor that `ssirun` has joined.
+    pub anchor: Option<(Anchor, Protection)>,
+    /// The message that says why the job was lost.
+    pub loss: Option<String>,
+    /// They pass from a lost launch to the next, so that none is missed in between.
+    pub signals: Option<CaughtSignals>,
 }
 
 /// What `ssirun` itself knows of a saved job.
@@ -135,6 +188,12 @@ pub struct Checkpoint {
     pub(crate) addresses: BTreeMap<NodeId, IpAddr>,
     pub(crate) wants_requeue: AtomicBool,
     pub(crate) may_be_copy: bool,
+    /// The job was lost, and `record` is what the directory will say after the recovery.
+    pub(crate) needs_undo: bool,
+    pub(crate) interval: Option<Duration>,
+    pub(crate) kept: Vec<PathBuf>,
+    pub(crate) run_id: RunId,
+    run: Mutex<ProtectedRun>,
     _lock: File,
 }
 
@@ -150,7 +209,7 @@ fn load(directory: &Path) -> Result<Option<JobRecord>, CheckpointError> {
     record.map(Some).ok_or_else(|| CheckpointError::Newer(directory.into()))
 }
 
-fn peek(directory: &Path) -> Option<JobRecord> {
+pub fn peek(directory: &Path) -> Option<JobRecord> {
     JobRecord::decode(&container::peek_record(&directory.join(RECORD))?[..]).ok()
 }
 
@@ -176,21 +235,48 @@ impl Checkpoint {
             io::ErrorKind::WouldBlock => CheckpointError::InUse(path.into()),
             _ => CheckpointError::Directory { path: path.into(), source },
         })?;
-        let (mut record, caller) = (load(&path)?, Owner::of_caller());
-        let abandoned = record.take_if(|record| {
-            (record.state() == JobState::Running || record.was_cut_short)
-                && record.owner.as_ref().is_some_and(|owner| caller.is_rerun_of(owner))
-        });
-        Ok(Checkpoint {
-            record,
-            abandoned,
-            caller,
+        let mut checkpoint = Checkpoint {
+            record: None,
+            abandoned: None,
+            caller: Owner::of_caller(),
             path,
             addresses,
             wants_requeue: AtomicBool::new(false),
             may_be_copy: false,
+            needs_undo: false,
+            interval: None,
+            kept: Vec::new(),
+            run_id: RunId(0),
+            run: Mutex::default(),
             _lock,
-        })
+        };
+        checkpoint.reload().map(|()| checkpoint)
+    }
+
+    /// Reads the record for a new launch.
+    pub(crate) fn reload(&mut self) -> Result<(), CheckpointError> {
+        self.run().anchor = None;
+        (self.record, self.needs_undo, self.run_id) = (load(&self.path)?, false, RunId(random().max(1)));
+        if let Some(record) = self.record.as_mut().filter(|record| record.state() == JobState::Running)
+            && let Some(protection) = &mut record.protection
+        {
+            (protection.has_returned, self.needs_undo) = (true, true);
+            record.set_state(JobState::Saved);
+        }
+        self.abandoned = self.record.take_if(|record| {
+            (record.state() == JobState::Running || record.was_cut_short)
+                && record.owner.as_ref().is_some_and(|owner| self.caller.is_rerun_of(owner))
+        });
+        Ok(())
+    }
+
+    pub(crate) fn run(&self) -> MutexGuard<'_, ProtectedRun> {
+        self.run.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What the record has to say of the present launch, if that has `--every`.
+    pub(crate) fn protection(&self) -> Option<Protection> {
+        self.run().anchor.as_ref().map(|(_, protection)| protection.clone())
     }
 
     /// Replaces the nodes' addresses, once it is known which nodes the job gets.
@@ -274,9 +360,24 @@ impl Checkpoint {
         image.and_then(|image| image.read_exact_at(&mut start, 0)).is_ok() && start == SPENT
     }
 
-    /// For a job that runs on. The record says so already, so errors are ignored.
-    pub(crate) fn spend_images(&self) {
-        for path in entries(&self.path, IMAGE_PREFIX) {
+    /// Removes what the record of a saved job does not name.
+    pub(crate) fn discard_unrecorded(&self) {
+        if let Some(record) = peek(&self.path).filter(|record| record.state() == JobState::Saved) {
+            self.discard_except(record.saved.as_ref(), None);
+        }
+    }
+
+    /// Removes all other images and anchors. The record has no use for them already, so errors are ignored.
+    pub(crate) fn discard_except(&self, save: Option<&SavedJob>, anchor: Option<u64>) {
+        let images = save.into_iter().flat_map(|save| {
+            (0..save.names.len() as u32).map(|number| image_path(&self.path, save.attempt, number))
+        });
+        let needed = BTreeSet::from_iter(images.chain(anchor.map(|number| anchor_path(&self.path, number))));
+        let others = |prefix| entries(&self.path, prefix).filter(|path| !needed.contains(path));
+        // The copy of the program may be only half made.
+        let program = others(PROGRAM_PREFIX).filter(|_| save.is_none() && anchor.is_some());
+        others(ANCHOR_PREFIX).chain(program).for_each(|path| _ = std::fs::remove_file(path));
+        for path in others(IMAGE_PREFIX) {
             let image =
                 File::options().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&path);
             let _ = image.and_then(|image| image.write_all_at(&SPENT, 0));
@@ -286,7 +387,9 @@ impl Checkpoint {
 
     /// For a job that has ended, or has never been saved. It only frees space, so errors are ignored.
     pub(crate) fn discard_all(&self) {
-        let files = entries(&self.path, IMAGE_PREFIX).chain(entries(&self.path, PROGRAM_PREFIX));
+        let files = [IMAGE_PREFIX, PROGRAM_PREFIX, ANCHOR_PREFIX]
+            .into_iter()
+            .flat_map(|prefix| entries(&self.path, prefix));
         files.chain([self.path.join(UNFINISHED)]).for_each(|path| _ = std::fs::remove_file(path));
     }
 

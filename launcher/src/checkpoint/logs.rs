@@ -74,6 +74,33 @@ pub fn claim_for(pid: u32, claim: &Claim) {
     claim_logs(environment.split(|byte| *byte == 0).filter_map(log), claim);
 }
 
+/// Has those of these `logs` that no later job could have lead to the job of `directory` too, until that has finished.
+/// A rerun finds the launches to recover in this way.
+pub(super) fn lead_to(logs: Vec<PathBuf>, directory: &Path) {
+    let (claim, reusable) =
+        (Claim::job(directory), Vec::from_iter(own_logs().flat_map(|log| log.canonicalize())));
+    for_each(logs.into_iter().filter(|log| !reusable.contains(log)), |log| {
+        store::update(log, |record| {
+            record.claim(claim.clone());
+            if !record.claims.iter().any(holds) {
+                *record = Default::default();
+            }
+        })
+    });
+}
+
+/// The directories of the jobs that claim a log.
+pub(super) fn directories_of(log: &Path) -> Vec<PathBuf> {
+    let claims =
+        store::is_own(log).then(|| store::update(log, |record| record.claims.clone()).unwrap_or_default());
+    claims
+        .iter()
+        .flatten()
+        .filter(|claim| claim.kind() == ClaimKind::Job)
+        .map(|claim| claim.path().into())
+        .collect()
+}
+
 /// Says that the caller's job has no use for the old content of its logs, nor for the checkpoint `spent`.
 pub fn release(spent: &Claim) {
     for_each(own_logs().filter(|log| store::is_own(log)), |log| {

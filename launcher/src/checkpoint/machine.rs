@@ -5,7 +5,8 @@
 //!                                    ^---------'--------'---------'---------'--------'  Continue
 //! ```
 //!
-//! Each step is a barrier over all containers. The *claim* and the *commit* replace the job's record.
+//! Each step is a barrier over all containers. The *claim* and the *commit* replace the job's record. A save
+//! after which the job runs on has an *advance* in the place of the commit, and then `Continue`.
 //!
 //! Invariant: `Continue` is ordered only while the record is known to say that the job runs. So if a commit fails in a
 //! way that may have taken effect, the job is claimed again first, and is ended if that fails too.
@@ -32,8 +33,12 @@ pub enum Event {
     Request {
         is_check: bool,
     },
+    /// Save a job with `--every`, and let it run on.
+    SaveAndContinue,
+    /// Instead of [`Event::Stored`]: the advance has succeeded, but later changes could not be undone.
+    Unprotected(String),
     Reply(u32, StepReply),
-    /// The outcome of [`Effect::Commit`] or [`Effect::Claim`], which must be the next event.
+    /// The outcome of [`Effect::Commit`], [`Effect::Advance`] or [`Effect::Claim`], which must be the next event.
     Stored(Result<(), StoreFailure>),
     /// The job has finished or is being aborted, for example because a container is lost.
     Ending,
@@ -52,12 +57,14 @@ pub enum Effect {
     Order(u32, StepOrder),
     /// Record that the job is saved in the images of this attempt.
     Commit(u64),
+    /// Record that the job runs, and would go back to the images of this attempt.
+    Advance(u64),
     /// Record that the job runs.
     Claim,
     DiscardImages,
     /// This holds the save up, which is not given up yet.
     Delayed(String),
-    /// A request is done with, and the job runs on: the check has succeeded, or this is the obstacle.
+    /// A request is done with, and the job runs on: it has succeeded, or this is the obstacle.
     Answer(Result<(), String>),
     /// The containers have been told to end.
     Over(Outcome),
@@ -79,6 +86,7 @@ enum State {
     Running,
     Awaiting(Step, BTreeMap<u32, StepReply>),
     Committing,
+    Advancing,
     /// The commit has failed for this reason, and the claim undoes it.
     Reclaiming(String),
     Claiming,
@@ -87,9 +95,17 @@ enum State {
     Over,
 }
 
+/// Of several requests, the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Goal {
+    Check,
+    Continue,
+    End,
+}
+
 #[derive(Debug)]
 struct Request {
-    is_check: bool,
+    goal: Goal,
     began: Time,
     /// When to begin the next attempt, while the job runs.
     retry: Time,
@@ -159,10 +175,9 @@ impl SaveMachine {
         match (event, &mut self.state) {
             (_, State::Over) => Vec::new(),
             (Event::Request { is_check: false }, _) if is_resuming => self.end(Outcome::StillSaved),
-            (Event::Request { is_check }, _) => {
-                self.request.get_or_insert(Request { is_check, began: now, retry: now }).is_check &= is_check;
-                self.tick(now)
-            }
+            (Event::Request { is_check }, _) => self.ask(now, if is_check { Goal::Check } else { Goal::End }),
+            (Event::SaveAndContinue, _) => self.ask(now, Goal::Continue),
+            (Event::Unprotected(why), _) => self.end(Outcome::Undecided(why)),
             (Event::Tick, _) => self.tick(now),
             (Event::Ending, _) if is_resuming => self.end(Outcome::NotResumed(None)),
             (Event::Ending, _) => {
@@ -183,6 +198,16 @@ impl SaveMachine {
             (Event::Reply(..), _) => Vec::new(),
             (Event::Stored(result), _) => self.stored(result),
         }
+    }
+
+    fn ask(&mut self, now: Time, goal: Goal) -> Vec<Effect> {
+        let request = self.request.get_or_insert(Request { goal, began: now, retry: now });
+        request.goal = request.goal.max(goal);
+        self.tick(now)
+    }
+
+    fn has_goal(&self, goal: Goal) -> bool {
+        self.request.as_ref().is_some_and(|request| request.goal == goal)
     }
 
     fn tick(&mut self, now: Time) -> Vec<Effect> {
@@ -248,7 +273,7 @@ impl SaveMachine {
         let waited = now.since(request.began);
         request.retry = match () {
             () if waited < timeout => now + RETRY_MIN.max(waited / 4),
-            () if !request.is_check && now < self.persists_until => {
+            () if request.goal == Goal::End && now < self.persists_until => {
                 self.persists_until.min(now + PERSISTENT_RETRY)
             }
             () => return self.give_up(obstacle.text),
@@ -275,12 +300,16 @@ impl SaveMachine {
             (Step::Freeze, None) => self.begin(Step::Inspect),
             (Step::Inspect, None) => match write_orders(self.attempt, replies) {
                 Err(obstacle) => self.retry(now, obstacle),
-                Ok(_) if self.request.as_ref().is_some_and(|request| request.is_check) => self.answer(Ok(())),
+                Ok(_) if self.has_goal(Goal::Check) => self.answer(Ok(())),
                 Ok(all) => {
                     self.state = State::Awaiting(Step::Write, BTreeMap::new());
                     (0..).zip(all).map(|(index, order)| Effect::Order(index, order)).collect()
                 }
             },
+            (Step::Write, None) if self.has_goal(Goal::Continue) => {
+                self.state = State::Advancing;
+                vec![Effect::Advance(self.attempt)]
+            }
             (Step::Write, None) => {
                 self.state = State::Committing;
                 vec![Effect::Commit(self.attempt)]
@@ -296,14 +325,14 @@ impl SaveMachine {
 
     fn stored(&mut self, result: Result<(), StoreFailure>) -> Vec<Effect> {
         match (std::mem::replace(&mut self.state, State::Over), result) {
+            (State::Advancing, Ok(())) => self.answer(Ok(())),
             (State::Committing, Ok(())) => self.end(Outcome::Saved),
-            (State::Committing, Err(failure)) if failure.is_undecided => {
+            (State::Committing | State::Advancing, Err(failure)) if failure.is_undecided => {
                 self.state = State::Reclaiming(failure.text);
                 vec![Effect::Claim]
             }
-            (State::Committing, Err(StoreFailure { text, .. })) | (State::Reclaiming(text), Ok(())) => {
-                self.give_up(text)
-            }
+            (State::Committing | State::Advancing, Err(StoreFailure { text, .. }))
+            | (State::Reclaiming(text), Ok(())) => self.give_up(text),
             (State::Reclaiming(text), Err(_)) => self.end(Outcome::Undecided(text)),
             (State::Claiming, Ok(())) => [self.run_on(), vec![Effect::DiscardImages]].concat(),
             (State::Claiming, Err(failure)) if failure.is_undecided => {

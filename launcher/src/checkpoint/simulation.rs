@@ -2,7 +2,8 @@
 //! disks.
 //!
 //! Each container counts, and sends its counts to the next one over a connection. Every count is an output that must
-//! never repeat, and every container must receive its neighbour's counts without a gap or a repeat.
+//! never repeat, and every container must receive its neighbour's counts without a gap or a repeat. A job with `--every`
+//! has its output cut back to its last save instead, which must be whole at every step.
 
 use super::machine::{Effect, Event, Outcome, SaveMachine, StoreFailure};
 use crate::protocol::saving::{Obstacle, Step, StepOrder, StepReply};
@@ -45,6 +46,12 @@ struct World {
     output: Vec<u32>,
     containers: Vec<Container>,
     outcome: Option<Outcome>,
+    is_periodic: bool,
+    /// The save to which a running job would go back, as the record has it, and as `ssirun` believes.
+    fallback: Option<u64>,
+    believed: Option<u64>,
+    /// A canary: the old images go before the new ones are committed.
+    discards_early: bool,
 }
 
 impl World {
@@ -52,10 +59,13 @@ impl World {
         self.prng.one_in(self.luck)
     }
 
-    fn store(&mut self, record: Option<u64>) -> Event {
+    fn store(&mut self, record: Option<u64>, fallback: Option<u64>) -> Event {
         let (fails, is_undecided) = (self.fails() || self.fails(), self.prng.one_in(2));
         if !fails || is_undecided && self.prng.one_in(2) {
-            self.record = record;
+            (self.record, self.fallback) = (record, fallback);
+        }
+        if !fails {
+            self.believed = fallback;
         }
         Event::Stored(if fails { Err(StoreFailure { text: "full".into(), is_undecided }) } else { Ok(()) })
     }
@@ -63,18 +73,25 @@ impl World {
     /// Returns false if `ssirun` is killed meanwhile.
     fn apply(&mut self, machine: &mut SaveMachine, effects: Vec<Effect>) -> bool {
         for effect in effects {
+            self.assert_save_is_whole();
             if self.prng.one_in(20 * self.luck) {
                 return false;
             }
             let stored = match effect {
-                Effect::Commit(attempt) => self.store(Some(attempt)),
-                Effect::Claim => self.store(None),
+                Effect::Commit(attempt) => self.store(Some(attempt), None),
+                Effect::Advance(attempt) => {
+                    self.images.retain(|(own, _), _| *own == attempt || !self.discards_early);
+                    self.store(None, Some(attempt))
+                }
+                Effect::Claim => self.store(None, self.believed),
                 other => {
                     match other {
                         Effect::Order(index, order) => {
                             self.containers[index as usize].orders.push_back(order)
                         }
-                        Effect::DiscardImages => self.images.clear(),
+                        Effect::DiscardImages => {
+                            self.images.retain(|(own, _), _| Some(*own) == self.believed)
+                        }
                         Effect::Over(outcome) => self.outcome = Some(outcome),
                         _ => {}
                     }
@@ -87,6 +104,24 @@ impl World {
             }
         }
         true
+    }
+
+    fn assert_save_is_whole(&self) {
+        let is_whole =
+            |attempt| (0..self.output.len()).all(|index| self.images.contains_key(&(attempt, index)));
+        assert!(self.record.or(self.fallback).is_none_or(is_whole), "the record names half a save");
+    }
+
+    /// Recovers a lost job with `--every`. False if the job cannot go on.
+    fn recover(&mut self) -> bool {
+        self.assert_save_is_whole();
+        if self.is_periodic && self.record.is_none() {
+            self.record = self.fallback.take();
+            for (index, output) in self.output.iter_mut().enumerate() {
+                *output = self.record.map_or(0, |attempt| self.images[&(attempt, index)].written);
+            }
+        }
+        self.is_periodic || self.record.is_some()
     }
 
     fn work(&mut self, index: usize) {
@@ -179,7 +214,7 @@ impl World {
             None => (SaveMachine::new(names, self.prng.next_u64()), Vec::new()),
         };
         let mut is_lost = false;
-        self.outcome = None;
+        (self.outcome, self.believed) = (None, resumed.filter(|_| self.is_periodic));
         for _ in 0..3_000 {
             if !self.apply(&mut machine, std::mem::take(&mut effects)) || self.outcome.is_some() {
                 break;
@@ -193,7 +228,10 @@ impl World {
             is_lost |= self.containers[index].is_cut && self.prng.one_in(100);
             let event = match self.prng.below(8) {
                 _ if is_lost => Event::Ending,
-                0 if self.prng.one_in(20) => Event::Request { is_check: self.prng.one_in(3) },
+                0 if self.is_periodic && self.prng.one_in(8) => Event::SaveAndContinue,
+                0 if self.prng.one_in(if self.is_periodic { 80 } else { 20 }) => {
+                    Event::Request { is_check: self.prng.one_in(3) }
+                }
                 1 | 2 if !self.containers[index].is_cut => self.containers[index]
                     .replies
                     .pop_front()
@@ -221,6 +259,21 @@ impl World {
 
 #[test]
 fn no_job_runs_twice_or_resumes_wrongly() {
+    sweep(false, false);
+}
+
+#[test]
+fn a_job_that_runs_on_always_has_a_whole_save() {
+    sweep(true, false);
+}
+
+#[test]
+#[should_panic(expected = "half a save")]
+fn discarding_a_save_before_the_next_is_committed_is_caught() {
+    sweep(true, true);
+}
+
+fn sweep(is_periodic: bool, discards_early: bool) {
     let mut cycles = 0;
     let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { 10_000 } else { 1_000 };
     for seed in 0..seeds {
@@ -234,12 +287,19 @@ fn no_job_runs_twice_or_resumes_wrongly() {
             images: BTreeMap::new(),
             containers: Vec::new(),
             outcome: None,
+            is_periodic,
+            fallback: None,
+            believed: None,
+            discards_early,
         };
         let run = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             world.launch();
-            (0..3).filter(|_| world.record.is_some() && world.launch()).count()
+            (0..3).filter(|_| world.recover() && world.launch()).count()
         }));
-        cycles += run.unwrap_or_else(|_| panic!("seed {seed}"));
+        cycles += run.unwrap_or_else(|panic| {
+            println!("seed {seed}");
+            std::panic::resume_unwind(panic)
+        });
     }
     assert!(cycles as u64 > seeds / 2, "only {cycles} jobs were resumed and saved again");
 }

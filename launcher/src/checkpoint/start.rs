@@ -1,9 +1,9 @@
 //! Decides whether a launch with `--checkpoint` starts, resumes or is refused, and plans its containers.
 
-use super::directory::{INPUT, JobRecord, JobState, SavedJob};
+use super::directory::{INPUT, JobRecord, JobState, SavedJob, random};
 use super::logs::{self, Claim};
 use super::{Checkpoint, CheckpointError};
-use crate::protocol::saving::ContainerPlan;
+use crate::protocol::saving::{ContainerPlan, UndoPlan};
 use crate::protocol::{LaunchPlan, PlanNode};
 use crate::{App, LaunchSpec, StdinTarget};
 use base::NodeId;
@@ -16,11 +16,6 @@ use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
-
-pub fn random() -> u64 {
-    use std::hash::BuildHasher;
-    std::hash::RandomState::new().hash_one(0)
-}
 
 fn kind_of(stream: BorrowedFd<'_>) -> Option<FileType> {
     rustix::fs::fstat(stream).ok().map(|found| FileType::from_raw_mode(found.st_mode))
@@ -107,7 +102,9 @@ impl Checkpoint {
         self.check_owner()?;
         match &self.record {
             Some(record) if record.state() == JobState::Finished => return Ok(Some(record.code as u8)),
-            Some(_) if self.saved().is_none() => return Err(CheckpointError::Lost(self.path.clone())),
+            Some(record) if self.saved().is_none() && record.protection.is_none() => {
+                return Err(CheckpointError::Lost(self.path.clone()));
+            }
             _ => {}
         }
         let streams = [(stdout(), "standard output"), (stderr(), "standard error")];
@@ -119,6 +116,7 @@ impl Checkpoint {
                 return Err(CheckpointError::Truncating(name));
             }
         }
+        self.undo()?;
         match self.saved() {
             Some(saved) if self.is_spent(saved.attempt) => Err(CheckpointError::Spent(self.path.clone())),
             Some(saved)
@@ -130,7 +128,7 @@ impl Checkpoint {
             Some(saved) => {
                 match saved.output.marks.iter().find(|mark| is_continued(mark, launch) && !mark.holds()) {
                     Some(mark) => Err(CheckpointError::OutputChanged(mark.path().into())),
-                    None => Ok(None),
+                    None => self.protect(launch).map(|()| None),
                 }
             }
             None => self.begin(launch).map(|()| None),
@@ -157,10 +155,14 @@ impl Checkpoint {
     fn begin(&self, launch: &LaunchSpec) -> Result<(), CheckpointError> {
         let failed = |source| CheckpointError::Directory { path: self.path.clone(), source };
         let copy = self.path.join(INPUT);
-        let _ = std::fs::remove_file(&copy);
+        // A job that has gone back to its start has its input already.
+        let is_first = self.record.is_none();
+        if is_first {
+            let _ = std::fs::remove_file(&copy);
+        }
         // An earlier job whose record was removed may have left half a copy of the program.
         self.discard_all();
-        match kind_of(stdin()).filter(|_| launch.stdin != StdinTarget::None) {
+        match kind_of(stdin()).filter(|_| is_first && launch.stdin != StdinTarget::None) {
             Some(FileType::Fifo | FileType::Socket) => return Err(CheckpointError::PipedInput),
             Some(FileType::RegularFile) => {
                 let mut file =
@@ -171,15 +173,22 @@ impl Checkpoint {
             }
             _ => {}
         }
-        logs::release(&Claim::job(&self.path));
+        if is_first {
+            logs::release(&Claim::job(&self.path));
+        }
         if self.abandoned.is_some() {
             crate::messages::say(&format!(
                 "ssirun: the job of {} was not saved in its last run, so it starts afresh",
                 self.path.display()
             ));
         }
-        let record =
-            JobRecord { command: command_of(launch), owner: Some(self.next_owner()), ..JobRecord::default() };
+        self.protect(launch)?;
+        let record = JobRecord {
+            command: command_of(launch),
+            protection: self.protection(),
+            owner: Some(self.next_owner()),
+            ..JobRecord::default()
+        };
         // A claim holds only once the record exists.
         self.store(&record).map(|()| self.claim_logs()).map_err(|error| failed(error.source))
     }
@@ -188,6 +197,9 @@ impl Checkpoint {
     /// one of them starts afresh or succeeds.
     pub(crate) fn claim_logs(&self) {
         logs::claim(&Claim::job(&self.path));
+        if self.interval.is_some() {
+            logs::lead_to(self.queue_logs(), &self.path);
+        }
     }
 
     /// Makes each node of the plan a container. Those of a saved job are dealt out to the plan's `nodes`.
@@ -224,6 +236,11 @@ impl Checkpoint {
             agent_env: Vec::new(),
             has_input: self.path.join(INPUT).exists(),
             is_resumed: self.saved().is_some(),
+            undo: self.protection().map(|own| UndoPlan {
+                run: self.run_id.0,
+                anchor: own.anchor,
+                kept: own.kept,
+            }),
         });
     }
 }

@@ -118,7 +118,9 @@ impl Agents {
         let is_direct =
             plan.nodes.len() <= self.direct_max || plan.stdin_to_all || launch.allowance.is_some();
         let mut relayed = Vec::new();
-        let prefix = if launch.is_for_slurm() {
+        let prefix = if launch.is_protected() {
+            agent::UNDO_AGENT_PREFIX
+        } else if launch.is_for_slurm() {
             agent::SLURM_AGENT_PREFIX
         } else if plan.needs_new_agent() {
             agent::NEW_AGENT_PREFIX

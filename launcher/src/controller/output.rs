@@ -7,7 +7,9 @@ use crate::protocol::{LaunchPlan, OutputChunk};
 use base::limits::shrinkable;
 use pm::client::{LineMux, OutputQueues};
 use pm::migrate::checkpoint::container::FileMark;
+use pm::migrate::checkpoint::container::anchor::RunId;
 use pm::wire::{STDERR, STDOUT};
+use rustix::io::Errno;
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
@@ -76,6 +78,8 @@ pub struct OutputMerger {
     job: String,
     by_path: HashMap<PathBuf, usize>,
     files: HashMap<usize, File>,
+    /// Set for a job with `--every`, whose writes to the files must be undone with it.
+    run: Option<RunId>,
     /// For each sink where ranks wait behind a partial line: when to break it.
     blocked: HashMap<usize, Instant>,
 }
@@ -105,6 +109,19 @@ fn create(path: &Path, appends: bool) -> io::Result<File> {
         || ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc/self/fd"].iter().any(|own| path.starts_with(own));
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     File::options().write(true).create(true).truncate(!appends).open(path)
+}
+
+fn open(path: &Path, run: Option<RunId>) -> io::Result<File> {
+    let file = File::options().append(true).open(path)?;
+    if let Some(run) = run
+        && file.metadata()?.is_file()
+    {
+        run.add_output(&file, false).map_err(|error| match error.raw_os_error() {
+            Some(libc::ENOTTY) => io::Error::other("with --every, output files must be on /ssi"),
+            _ => error,
+        })?;
+    }
+    Ok(file)
 }
 
 /// The path of one of our standard streams, if that is a file on the filesystem of `directory`.
@@ -144,6 +161,7 @@ impl OutputMerger {
             job: saved.map_or(job, |saved| saved.output.job.clone()),
             by_path: HashMap::new(),
             files: HashMap::new(),
+            run: launch.checkpoint.as_ref().and_then(Checkpoint::protected_run),
             blocked: HashMap::new(),
         }
     }
@@ -186,7 +204,10 @@ impl OutputMerger {
         let mut paths = sinks[known..].iter().filter_map(|sink| sink.path.clone());
         let appends = launch.step.as_ref().is_some_and(|step| step.appends);
         paths.try_for_each(|path| {
-            create(&path, appends).map(drop).map_err(|source| FileError { path, source })
+            create(&path, appends)
+                .and_then(|created| self.run.map_or(Ok(created), |run| open(&path, Some(run))))
+                .map(drop)
+                .map_err(|source| FileError { path, source })
         })
     }
 
@@ -262,6 +283,25 @@ impl OutputMerger {
         })
     }
 
+    /// Makes the output durable, as far as it goes to files.
+    pub fn sync(&self) -> Result<(), FileError> {
+        for (stream, name) in
+            [(rustix::stdio::stdout(), "/dev/stdout"), (rustix::stdio::stderr(), "/dev/stderr")]
+        {
+            match rustix::fs::fdatasync(stream) {
+                Ok(()) | Err(Errno::INVAL | Errno::ROFS | Errno::BADF) => {}
+                Err(errno) => return Err(FileError { path: name.into(), source: errno.into() }),
+            }
+        }
+        self.sinks.iter().filter_map(|sink| sink.path.clone()).filter(|path| path.is_file()).try_for_each(
+            |path| {
+                File::open(&path)
+                    .and_then(|file| file.sync_data())
+                    .map_err(|source| FileError { path, source })
+            },
+        )
+    }
+
     /// Drops the partial lines, which a resume will write.
     pub fn forget_unfinished(&mut self) {
         self.blocked.clear();
@@ -301,11 +341,7 @@ impl OutputMerger {
             return Ok(());
         };
         let failed = |source| FileError { path: path.clone(), source };
-        let mut file = self
-            .files
-            .remove(&index)
-            .map_or_else(|| File::options().append(true).open(path), Ok)
-            .map_err(failed)?;
+        let mut file = self.files.remove(&index).map_or_else(|| open(path, self.run), Ok).map_err(failed)?;
         file.write_all(&data).map_err(failed)?;
         if self.files.len() < shrinkable(OPEN_FILES_MAX, 0) {
             self.files.insert(index, file);

@@ -2,14 +2,17 @@
 //!
 //! The controller's own state follows from the agents' reports. So those are saved, and a resume handles them again.
 
+mod periodic;
+
 use super::Controller;
-use crate::checkpoint::directory::{JobRecord, JobState, PastReport, SavedJob};
+use crate::checkpoint::directory::{JobRecord, JobState, PastReport, Protection, SavedJob, random};
 use crate::checkpoint::machine::{Effect, Event, Outcome, SaveMachine, StoreFailure};
 use crate::checkpoint::{Checkpoint, SAVED, start};
 use crate::protocol::saving::{Obstacle, Step, StepOrder, StepReply};
 use crate::protocol::{AgentCommand, AgentReport, CollectiveKind, LaunchPlan, Operation, ReportFrame};
 use crate::registry::SaveStatus;
 use base::Time;
+use periodic::Periodic;
 use std::collections::{BTreeMap, HashMap};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::Ordering;
@@ -22,6 +25,10 @@ const DELAYS_MAX: usize = 8;
 pub struct Saving<'a> {
     checkpoint: &'a Checkpoint,
     machine: SaveMachine,
+    /// Set for a job with `--every`.
+    periodic: Option<Periodic>,
+    /// A command may be waiting for the next answer.
+    pub is_awaited: bool,
     /// The first effects of a resume.
     first_effects: Vec<Effect>,
     history: Vec<PastReport>,
@@ -55,7 +62,7 @@ impl<'a> Saving<'a> {
         let names = plan.nodes.iter().map(|node| node.name.clone()).collect();
         let (machine, first_effects) = match checkpoint.saved() {
             Some(saved) => SaveMachine::resume(names, saved.attempt),
-            None => (SaveMachine::new(names, start::random()), Vec::new()),
+            None => (SaveMachine::new(names, random()), Vec::new()),
         };
         let status = SaveStatus {
             directory: checkpoint.path.as_os_str().as_bytes().into(),
@@ -66,6 +73,8 @@ impl<'a> Saving<'a> {
             checkpoint,
             machine,
             first_effects,
+            periodic: Periodic::of(checkpoint),
+            is_awaited: false,
             history: Vec::new(),
             uses_names: false,
             markers: HashMap::new(),
@@ -160,6 +169,7 @@ impl Controller<'_> {
             return false;
         };
         saving.is_asked_to_save |= !is_check;
+        saving.is_awaited = true;
         if self.code.is_some() && saving.outcome.is_none() {
             // The ranks' result stands. Only processes that they have left behind can keep the job from ending.
             if let Some(first) = saving.late_request {
@@ -213,7 +223,9 @@ impl Controller<'_> {
     }
 
     pub(super) fn saving_deadline(&self) -> Option<Instant> {
-        self.saving.as_ref()?.machine.deadline().map(|at| self.start + at.since(Time(0)))
+        let saving = self.saving.as_ref()?;
+        let due = saving.periodic.as_ref().and_then(|periodic| periodic.due);
+        saving.machine.deadline().map(|at| self.start + at.since(Time(0))).into_iter().chain(due).min()
     }
 
     /// An agent counts as paused once all that it has sent is written.
@@ -228,35 +240,57 @@ impl Controller<'_> {
                 StepReply { obstacle: obstacle.clone(), ..StepOrder::new(Step::Pause, attempt).reply() };
             self.drive_saving(Event::Reply(agent, reply));
         }
+        if self.periodic().and_then(|periodic| periodic.due).is_some_and(|due| due <= Instant::now()) {
+            self.save_and_continue();
+        }
         self.drive_saving(Event::Tick);
     }
 
     fn drive_saving(&mut self, event: Event) {
         let (now, is_ending) = (self.now(), self.aborted.is_some() || self.code.is_some());
         let Some(saving) = &mut self.saving else { return };
-        let event = if is_ending && !matches!(event, Event::Stored(_)) { Event::Ending } else { event };
+        let event = if is_ending && !matches!(event, Event::Stored(_) | Event::Unprotected(_)) {
+            Event::Ending
+        } else {
+            event
+        };
         let effects = saving.machine.handle(now, event);
         self.apply_saving(effects);
     }
 
     fn apply_saving(&mut self, effects: Vec<Effect>) {
         for effect in effects {
+            if let Effect::Answer(answer) = &effect {
+                self.conclude_periodic(answer);
+            }
             let Some(saving) = &mut self.saving else { return };
             match effect {
-                Effect::Order(agent, order) => self.agents.send([agent], AgentCommand::Step(order)),
+                Effect::Order(agent, order) => {
+                    let anchor = saving.checkpoint.protection().map(|own| own.anchor);
+                    self.agents.send([agent], AgentCommand::Step(StepOrder { anchor, ..order }))
+                }
+                Effect::Advance(attempt) => self.advance(attempt),
                 Effect::Commit(attempt) => {
                     let stored = self.saved_record(attempt).and_then(|record| self.store(record));
                     self.drive_saving(Event::Stored(stored));
                 }
                 Effect::Claim => {
-                    let stored = self.store(self.record(JobState::Running));
+                    saving.periodic.iter_mut().for_each(Periodic::schedule);
+                    let saved = saving.periodic.as_ref().and_then(|periodic| periodic.save.clone());
+                    let protection = saving.checkpoint.protection();
+                    let stored =
+                        self.store(JobRecord { saved, protection, ..self.record(JobState::Running) });
                     self.drive_saving(Event::Stored(stored));
                 }
                 Effect::DiscardImages => {
                     // Removing large files takes a while, and the ranks need not wait for it.
                     self.agents.flush(false);
                     self.agents.tasks.flush(super::FLUSH_TIMEOUT);
-                    saving.checkpoint.spend_images();
+                    if saving.periodic.is_some() {
+                        self.discard_replaced();
+                        continue;
+                    }
+                    saving.checkpoint.discard_except(None, None);
                     // The agents of a resumed job may be running the copy of the program.
                     if saving.checkpoint.saved().is_none() {
                         saving.checkpoint.discard_all();
@@ -269,7 +303,9 @@ impl Controller<'_> {
                         self.say(&format!("the job is not saved yet: {why}"));
                     }
                 }
+                Effect::Answer(_) if !saving.is_awaited => {}
                 Effect::Answer(answer) => {
+                    saving.is_awaited = false;
                     saving.delays.clear();
                     // The queue asks again and again before a time limit.
                     let is_known = saving.wants_requeue
@@ -335,7 +371,13 @@ impl Controller<'_> {
                 .map_err(|error| failed(format!("cannot find the image: {error}")))?,
             output: self.output.save(&saving.checkpoint.path).map_err(|error| failed(error.to_string()))?,
         };
-        Ok(JobRecord { saves: saving.status.saves + 1, saved: Some(saved), ..self.record(JobState::Saved) })
+        let protection = saving.checkpoint.protection().map(|own| Protection { returns: 0, ..own });
+        Ok(JobRecord {
+            saves: saving.status.saves + 1,
+            protection,
+            saved: Some(saved),
+            ..self.record(JobState::Saved)
+        })
     }
 
     fn store(&self, record: JobRecord) -> Result<(), StoreFailure> {
@@ -350,7 +392,8 @@ impl Controller<'_> {
     /// message.
     pub(super) fn saving_exit_code(&mut self) -> Option<u8> {
         self.drive_saving(Event::Ending);
-        let saving = self.saving.as_ref()?;
+        self.judge_loss();
+        let saving = self.saving.as_ref().filter(|saving| !saving.checkpoint.is_lost())?;
         let (directory, outcome) = (saving.checkpoint.path.display(), saving.outcome.as_ref()?);
         let is_saved = matches!(outcome, Outcome::Saved | Outcome::StillSaved);
         saving.checkpoint.wants_requeue.store(is_saved && saving.wants_requeue, Ordering::Relaxed);
@@ -377,6 +420,9 @@ impl Controller<'_> {
     /// Records the exit code of a job that has run to its end, and returns ours. One whose ranks never started may be
     /// tried again.
     pub(super) fn record_end(&self, mut code: u8) -> u8 {
+        if let Some(code) = self.end_without_result(code) {
+            return code;
+        }
         let Some(saving) = self.saving.as_ref().filter(|saving| saving.outcome.is_none()) else {
             return code;
         };
@@ -387,8 +433,11 @@ impl Controller<'_> {
             ));
             code = 1;
         }
-        saving.checkpoint.discard_all();
-        saving.checkpoint.claim_logs();
+        // A job with `--every` needs its save until its end is recorded.
+        if saving.periodic.is_none() {
+            saving.checkpoint.discard_all();
+            saving.checkpoint.claim_logs();
+        }
         let recorded = match saving.unstarted_ranks >= self.plan.placement.len() && saving.status.saves == 0 {
             true => saving.checkpoint.forget().map_err(|error| error.to_string()),
             false => self
@@ -401,6 +450,10 @@ impl Controller<'_> {
         };
         if let Err(why) = recorded {
             crate::messages::say_last(&format!("ssirun: the job's end is not recorded: {why}"));
+        } else if saving.periodic.is_some() {
+            saving.checkpoint.discard_except(None, None);
+            saving.checkpoint.discard_all();
+            saving.checkpoint.claim_logs();
         }
         code
     }

@@ -22,6 +22,21 @@ pub struct ContainerPlan {
     /// The keeper starts no agent, and waits for [`Step::Restore`].
     #[prost(bool, tag = "5")]
     pub is_resumed: bool,
+    #[prost(message, optional, tag = "6")]
+    pub undo: Option<UndoPlan>,
+}
+
+/// What `--every` adds.
+#[derive(Clone, PartialEq, Message)]
+pub struct UndoPlan {
+    #[prost(fixed64, tag = "1")]
+    pub run: u64,
+    /// The number of the run's first anchor.
+    #[prost(fixed64, tag = "2")]
+    pub anchor: u64,
+    /// The absolute paths of `--keep`.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub kept: Vec<Vec<u8>>,
 }
 
 /// A step of a save or of a resume. Those up to `Connect` get a [`StepReply`].
@@ -54,6 +69,9 @@ pub struct StepOrder {
     /// For `Write`: the connections whose other ends this container has closed.
     #[prost(message, repeated, tag = "4")]
     pub survivors: Vec<Connection>,
+    /// For `Continue` with `--every`: the number of the anchor under which the processes run on.
+    #[prost(fixed64, optional, tag = "5")]
+    pub anchor: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -50,7 +50,7 @@ pub struct SaveStatus {
     /// How often it was saved before this run.
     #[prost(uint64, tag = "2")]
     pub saves: u64,
-    /// The number of checks and of failed saves in this run.
+    /// The number of checks, failed saves and saves with `--continue` in this run.
     #[prost(uint64, tag = "3")]
     pub answers: u64,
     /// Why the last of those has failed.
@@ -94,6 +94,9 @@ impl JobControl {
     pub const CHECK_SAVE: JobControl = JobControl::Signal(-3);
     /// Its batch job is being requeued: save the job, or else cancel it.
     pub const SAVE_OR_KILL: JobControl = JobControl::Signal(-4);
+    /// Save a job with `--every`, and let it run on.
+    #[doc(hidden)]
+    pub const SAVE_AND_CONTINUE: JobControl = JobControl::Signal(-5);
 }
 
 /// Selects jobs, and optionally acts on them.

@@ -105,7 +105,7 @@ pub fn update<T>(log: &Path, change: impl FnOnce(&mut LogRecord) -> T) -> io::Re
     let before = decode(&text);
     let mut record = before.clone();
     let result = change(&mut record);
-    if record == before {
+    if record == before && !text.is_empty() {
         return Ok(result);
     }
     if record == LogRecord::default() {

@@ -34,6 +34,9 @@ pub struct Save {
     /// Only tell whether the jobs could be saved now. They stop for a moment, and run on.
     #[arg(long)]
     check: bool,
+    /// Let the jobs run on after the save. They must have been started with --every.
+    #[arg(long = "continue", conflicts_with = "check")]
+    continues: bool,
 }
 
 fn pause() {
@@ -49,8 +52,12 @@ fn launches(registry: &mut Client, id: Option<String>) -> Result<Vec<JobInfo>, E
 }
 
 fn send(registry: &mut Client, job: &JobInfo, control: JobControl) -> Result<(), Error> {
-    if job.save_status.is_none() {
-        return Err(JobError::NoCheckpoint { id: job.id }.into());
+    let status = job.save_status.as_ref().ok_or(JobError::NoCheckpoint { id: job.id })?;
+    if control == JobControl::SAVE_AND_CONTINUE
+        && Checkpoint::is_protected_in(OsStr::from_bytes(&status.directory).as_ref()) == Some(false)
+    {
+        let why = "--continue needs a job that was started with --every".into();
+        return Err(JobError::NotSaved { id: job.id, why }.into());
     }
     if job.stopped && control != JobControl::SAVE_AND_REQUEUE {
         return Err(JobError::NotSaved { id: job.id, why: "it is stopped; continue it first".into() }.into());
@@ -60,7 +67,7 @@ fn send(registry: &mut Client, job: &JobInfo, control: JobControl) -> Result<(),
 }
 
 /// Waits until a job has answered a request, or has ended, and returns what has become of it.
-fn await_answer(registry: &mut Client, job: &JobInfo, is_check: bool) -> Result<String, Error> {
+fn await_answer(registry: &mut Client, job: &JobInfo, control: JobControl) -> Result<String, Error> {
     let (id, before) = (job.id, job.save_status.clone().unwrap_or_default());
     let directory = Path::new(OsStr::from_bytes(&before.directory));
     let mut shown = Instant::now();
@@ -74,11 +81,18 @@ fn await_answer(registry: &mut Client, job: &JobInfo, is_check: bool) -> Result<
         }
         let listing = registry.query(Query { uid: None, id: Some(id.to_string()), control: None })?;
         // A job keeps its id when it is resumed.
-        let statuses = listing.jobs.into_iter().filter(|now| now.id == id).filter_map(|now| now.save_status);
+        let statuses = listing
+            .jobs
+            .into_iter()
+            .filter(|now| (now.id, now.started) == (id, job.started))
+            .filter_map(|now| now.save_status);
         match statuses.into_iter().find(|now| now.saves == before.saves) {
             Some(now) if now.answers > before.answers => match now.obstacle {
                 Some(why) => return Err(JobError::NotSaved { id, why: printable(&why) }.into()),
-                None if is_check => return Ok(format!("job {id} can be saved")),
+                None if control == JobControl::SAVE_AND_CONTINUE => {
+                    return Ok(format!("job {id} is saved, and runs on"));
+                }
+                None if control == JobControl::CHECK_SAVE => return Ok(format!("job {id} can be saved")),
                 None => {}
             },
             Some(_) => {}
@@ -112,10 +126,16 @@ impl Save {
             if jobs.is_empty() {
                 return Err(no_such_job(id));
             }
-            let control = if self.check { JobControl::CHECK_SAVE } else { JobControl::SAVE };
+            let control = if self.check {
+                JobControl::CHECK_SAVE
+            } else if self.continues {
+                JobControl::SAVE_AND_CONTINUE
+            } else {
+                JobControl::SAVE
+            };
             jobs.iter().try_for_each(|job| send(&mut registry, job, control))?;
             for job in &jobs {
-                say!("{}", await_answer(&mut registry, job, self.check)?)?;
+                say!("{}", await_answer(&mut registry, job, control)?)?;
             }
             Ok(())
         }))
@@ -165,7 +185,7 @@ fn saved_together(
             .and_then(|()| {
                 send(registry, &JobInfo { stopped: false, ..launch.clone() }, JobControl::CHECK_SAVE)
             })
-            .and_then(|()| await_answer(registry, launch, true))
+            .and_then(|()| await_answer(registry, launch, JobControl::CHECK_SAVE))
             .map_err(|error| {
                 refusal(format!("a requeue of job {} would lose work: {error}", run.full_id()))
             })?;
@@ -195,7 +215,7 @@ pub(crate) fn off_node(sockets: &SocketPaths, node: u32) -> Result<(), Error> {
     }
     let mut awaited = Vec::new();
     for (job, run, sent) in asked {
-        match sent.and_then(|()| await_answer(&mut registry, &job, false)) {
+        match sent.and_then(|()| await_answer(&mut registry, &job, JobControl::SAVE_AND_REQUEUE)) {
             Ok(outcome) => {
                 note!("{outcome}");
                 awaited.extend(run.map(|run| (job, run.restarts)));
@@ -236,6 +256,15 @@ pub(super) fn check_queued(sockets: &SocketPaths, id: &str, launch: &LaunchSpec)
     match [stdout(), stderr()].into_iter().zip(&launch.output_files).any(is_piped) {
         true => Err(JobError::PipedSave.into()),
         false => Ok(()),
+    }
+}
+
+/// Has the queue run a job with `--every` again if it loses the node of its script, unless it has `-r n`.
+pub(super) fn make_rerunnable(sockets: &SocketPaths, id: &str) {
+    let alter = |job| Ok::<_, Error>(connect(sockets)?.alter(batch::Job { rerunnable: true, ..job })?);
+    let job = batch_job(sockets, id).filter(|job| !job.rerunnable && job.may_requeue_when_saved());
+    if let Some(Err(error)) = job.map(alter) {
+        note!("ssirun: warning: without -r y, job {id} will not outlive its first node: {error}");
     }
 }
 

@@ -17,7 +17,7 @@ use admin::wire::{NodeState, View};
 use base::NodeId;
 use launcher::allocation::{Allocation, BatchSystem};
 use launcher::arch::{self, ProgramBuilds};
-use launcher::checkpoint::Checkpoint;
+use launcher::checkpoint::{Checkpoint, SAVED};
 use launcher::hosts::{Host, Resolver};
 use launcher::placement::{PlacementOptions, ProgramDemand};
 use launcher::{App, Binding, LaunchSpec, StdinTarget, TopologyLevel, Universe, registry};
@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 type Environment = BTreeMap<OsString, OsString>;
 
@@ -34,13 +35,65 @@ impl Ssirun {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let programs = mpiexec_syntax::split_programs(&self).unwrap_or_else(|error| error.exit());
         let sockets = SocketPaths::find(dir)?;
-        let (table, local) = view(&sockets)?;
+        let (mut recovered, began) = (None, Instant::now());
+        loop {
+            let (mut launch, registry) = self.place(&sockets, &programs, recovered.take())?;
+            if self.every.is_some() {
+                launch.timeout = launch
+                    .timeout
+                    .map(|all| all.saturating_sub(Duration::from_secs(began.elapsed().as_secs())));
+            }
+            let queued =
+                launch.allocation.as_ref().filter(|allocation| allocation.system == BatchSystem::Ssi);
+            let queued =
+                queued.filter(|_| launch.checkpoint.is_some()).map(|allocation| allocation.job.clone());
+            queued.iter().try_for_each(|job| save::check_queued(&sockets, job, &launch))?;
+            queued
+                .iter()
+                .filter(|_| self.every.is_some())
+                .for_each(|job| save::make_rerunnable(&sockets, job));
+            let mut code = launch.run(&sockets.admin_socket(), Some(registry));
+            if let Some(lost) = launch.checkpoint.take_if(|checkpoint| checkpoint.is_lost()) {
+                match lost.go_back() {
+                    Ok(checkpoint) => recovered = Some(checkpoint),
+                    Err(error) => {
+                        note!("ssirun: {error}");
+                        return Ok(code);
+                    }
+                }
+                if launch.allocation.is_none() {
+                    continue;
+                }
+                note!("ssirun: the job is back at its last save; the same command resumes it");
+                code = SAVED;
+            }
+            // The next run needs the directory's lock.
+            let wants_requeue = recovered.take().is_some()
+                || launch.checkpoint.take().is_some_and(|checkpoint| checkpoint.wants_requeue());
+            if let Some(Err(error)) =
+                queued.filter(|_| wants_requeue).map(|job| save::requeue_own(&sockets, &job))
+            {
+                note!("ssirun: the batch job is not requeued: {error}");
+            }
+            return Ok(code);
+        }
+    }
+
+    /// Returns the launch, and the connection that has reserved its cores. `recovered` is the directory of a lost one.
+    fn place(
+        &self,
+        sockets: &SocketPaths,
+        programs: &[ProgramArgs],
+        recovered: Option<Checkpoint>,
+    ) -> Result<(LaunchSpec, registry::Client), crate::Error> {
+        let (table, local) = view(sockets)?;
         let mut resolver = Resolver::new(&table, NodeId(local));
         let mut launch = self.launch();
         launch.allocation = Allocation::from_environment(&mut resolver)?;
-        let open = |path: &Path| Checkpoint::open(path, BTreeMap::new());
+        let open = |path: &Path| recovered.map_or_else(|| Checkpoint::open(path, BTreeMap::new()), Ok);
+        let checkpoint = self.checkpoint.as_deref().map(open).transpose()?;
         launch.checkpoint =
-            self.checkpoint.as_deref().map(open).transpose()?.map(|own| own.allowing_copy(self.resume_copy));
+            checkpoint.map(|own| own.allowing_copy(self.resume_copy).saving_every(self.every, &self.keep));
         let mut parts: Vec<ProgramDemand> =
             programs.iter().map(|program| program.part(&mut resolver)).collect::<Result<_, _>>()?;
         let cores_per_rank = launch.binding.map_or(1, |binding| binding.width);
@@ -50,7 +103,7 @@ impl Ssirun {
             cores_per_rank,
         )?;
         let map_by = self.map_by.unwrap_or_default();
-        let policy = PlacementOptions {
+        let mut policy = PlacementOptions {
             view: &table,
             allocation: launch.allocation.as_ref(),
             per_node: self.ppn.filter(|count| *count > 0).or(map_by.per_node).or(self.pernode.then_some(1)),
@@ -60,6 +113,11 @@ impl Ssirun {
             oversubscribe: self.oversubscribe || map_by.oversubscribe,
         };
         launch.universe = self.universe(&policy, &parts);
+        if let Some(ranks) = launch.checkpoint.as_ref().and_then(Checkpoint::protected_ranks)
+            && launch.allocation.is_none()
+        {
+            fit_to_remaining_nodes(&mut policy, &mut parts, ranks);
+        }
         let suitable = programs.iter().map(|program| {
             let directory = program.wdir.as_deref().or(self.first.wdir.as_deref()).unwrap_or(Path::new(""));
             let builds = ProgramBuilds::find(&program.command[0], directory);
@@ -87,7 +145,7 @@ impl Ssirun {
                 BTreeSet::from_iter(placed.iter().flatten()).into_iter().filter_map(|node| table.node(*node));
             checkpoint.set_addresses(crate::rails::job_addresses(&Vec::from_iter(used)));
         }
-        let inherited = crate::daemon::view::environment::inherited(&sockets).into_iter().collect();
+        let inherited = crate::daemon::view::environment::inherited(sockets).into_iter().collect();
         for (program, nodes) in programs.iter().zip(placed) {
             program.check_arch(&table, &nodes)?;
             launch.apps.push(App {
@@ -97,18 +155,7 @@ impl Ssirun {
                 placement: nodes.into_iter().map(|node| (node, table.name_of(node.0))).collect(),
             });
         }
-        let queued = launch.allocation.as_ref().filter(|allocation| allocation.system == BatchSystem::Ssi);
-        let queued = queued.filter(|_| launch.checkpoint.is_some()).map(|allocation| allocation.job.clone());
-        queued.iter().try_for_each(|job| save::check_queued(&sockets, job, &launch))?;
-        let code = launch.run(&sockets.admin_socket(), Some(registry));
-        // The next run needs the directory's lock.
-        let wants_requeue = launch.checkpoint.take().is_some_and(|checkpoint| checkpoint.wants_requeue());
-        if let Some(Err(error)) =
-            queued.filter(|_| wants_requeue).map(|job| save::requeue_own(&sockets, &job))
-        {
-            note!("ssirun: the batch job is not requeued: {error}");
-        }
-        Ok(code)
+        Ok((launch, registry))
     }
 
     /// A saved job that is placed by load gets as many nodes as it had, if there are so many.
@@ -217,6 +264,23 @@ impl Ssirun {
         }
         env
     }
+}
+
+/// Lets a job with `--every` go on with its numbers of `ranks`, although nodes that its options ask for are missing.
+fn fit_to_remaining_nodes(policy: &mut PlacementOptions<'_>, parts: &mut [ProgramDemand], ranks: &[u32]) {
+    let up = policy.view.nodes.iter().filter(|node| node.state() == NodeState::Up && !node.draining);
+    let up = BTreeSet::from_iter(up.map(|node| node.node_id()));
+    let mut fewest = up.len();
+    for (part, ranks) in parts.iter_mut().zip(ranks) {
+        part.ranks.get_or_insert(*ranks);
+        policy.oversubscribe |= part.hosts.extract_if(.., |host| !up.contains(&host.node)).count() > 0;
+        if !part.hosts.is_empty() {
+            fewest = fewest.min(BTreeSet::from_iter(part.hosts.iter().map(|host| host.node)).len());
+        }
+    }
+    let nodes = policy.nodes.unwrap_or(u32::MAX).min(fewest.max(1) as u32);
+    policy.nodes = policy.nodes.map(|_| nodes);
+    policy.per_node = policy.per_node.map(|each| each.max(ranks.iter().sum::<u32>().div_ceil(nodes)));
 }
 
 impl ProgramArgs {

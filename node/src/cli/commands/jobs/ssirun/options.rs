@@ -40,6 +40,12 @@ pub struct Ssirun {
     /// Save the job to this directory on /ssi at SIGTERM or `ssi job save`, and resume it if it is saved there.
     #[arg(long, value_name = "DIR")]
     pub(super) checkpoint: Option<PathBuf>,
+    /// Also save the job at this interval. If a node dies, the job and its files on /ssi go back to the last save.
+    #[arg(long, requires = "checkpoint", value_name = "TIME", value_parser = values::interval)]
+    pub(super) every: Option<Duration>,
+    /// Never undo the job's changes to this file or tree. Outside /ssi, let the job write there.
+    #[arg(long, requires = "every", value_name = "PATH")]
+    pub(super) keep: Vec<PathBuf>,
     /// Resume the saved job although its directory is a copy. The original must never be resumed too.
     #[arg(long, requires = "checkpoint")]
     pub(super) resume_copy: bool,

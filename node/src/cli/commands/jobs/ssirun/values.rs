@@ -110,6 +110,10 @@ pub fn duration(text: &str) -> Result<Duration, &'static str> {
         .ok_or("expected a time such as 90, 15m, 2h or 1:30:00")
 }
 
+pub fn interval(text: &str) -> Result<Duration, &'static str> {
+    Some(duration(text)?).filter(|time| !time.is_zero()).ok_or("expected a time above zero, such as 30m")
+}
+
 pub fn ambiguous(in_srun: &str, in_open_mpi: &str) -> Result<u32, String> {
     Err(format!("this option means {in_srun} in srun and {in_open_mpi} in Open MPI; write one of those"))
 }
