@@ -14,7 +14,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 
-/// The runner's first argument for this work. The next says whether the logs are released, and the notes follow.
+/// The runner's first argument for this work. The next two say whether the logs are released and whether the job is
+/// requeued, and the notes follow.
 pub const ARGUMENT: &str = "--close";
 const UNLIMITED_MEMORY: &str =
     "the job's memory was reserved but not limited; that needs the memory cgroup, and a size for every chunk";
@@ -65,10 +66,13 @@ fn become_submitter(Submission { job, payload }: &Submission) -> io::Result<()> 
     super::set_credentials(Uid::from_raw(job.uid), Gid::from_raw(job.gid), &groups)
 }
 
-fn close(submission: &Submission, releases: bool, notes: &str) -> io::Result<()> {
+fn close(submission: &Submission, releases: bool, requeues: bool, notes: &str) -> io::Result<()> {
     become_submitter(submission)?;
     let [_, [stderr, _]] = outputs(submission, false);
     if !notes.is_empty() {
+        if requeues {
+            launcher::checkpoint::recover_for_log(stderr.as_ref(), &submission.job.full_id().to_string());
+        }
         let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
         File::options()
             .append(true)
@@ -85,7 +89,7 @@ fn close(submission: &Submission, releases: bool, notes: &str) -> io::Result<()>
 /// Returns the exit code, which is the number of the error, if any.
 pub fn main(submission: &Submission) -> u8 {
     let mut words = std::env::args().skip(2);
-    let (releases, notes) = (words.next().is_some_and(|word| word == "true"), words.collect::<String>());
-    close(submission, releases, &notes)
+    let [releases, requeues] = [(); 2].map(|()| words.next().is_some_and(|word| word == "true"));
+    close(submission, releases, requeues, &words.collect::<String>())
         .map_or_else(|error| error.raw_os_error().unwrap_or(libc::EIO) as u8, |()| 0)
 }

@@ -8,8 +8,9 @@ pub const ARGUMENT: &str = "job-log";
 
 /// The shell function `prepare LOG MODE IMAGE IS_SHARED`. It starts no program for a log without a record.
 pub(super) const PREPARE: &str = r#"prepare() (
-    [ "$2" = append ] || [ -s "$3" ] && exit
     record=${1%/*}/.${1##*/}.ssi-keep PATH=/usr/bin:/bin
+    [ "${SSI_RESTART_COUNT:-0}" = 0 ] || [ ! -f "$record" ] || /run/ssi/bin/ssi job-log "$1" "$PBS_JOBID" 2>/dev/null
+    [ "$2" = append ] || [ -s "$3" ] && exit
     if [ -s "$1" ]; then
         [ -f "$record" ] && /run/ssi/bin/ssi job-log "$1" "$PBS_JOBID" "$4" 2>/dev/null && exit
         keep_for_old_release "$1" "$record" "$4" && exit
@@ -19,8 +20,13 @@ pub(super) const PREPARE: &str = r#"prepare() (
 )
 "#;
 
-/// Runs `ssi job-log LOG JOB IS_SHARED` in the node view, and returns the exit code.
+/// Runs `ssi job-log LOG JOB IS_SHARED` in the node view, and returns the exit code. Without the last
+/// argument, it recovers the launches with `--every` that the last run of the job has lost.
 pub fn main(arguments: &[OsString]) -> u8 {
+    if let [log, job] = arguments {
+        launcher::checkpoint::recover_for_log(log.as_ref(), &job.to_string_lossy());
+        return 0;
+    }
     let [log, job, shared] = arguments else {
         eprintln!("ssi: only the batch queue starts {ARGUMENT}");
         return 2;

@@ -424,7 +424,9 @@ impl Executor {
         if notes.is_empty() && !releases || entry.has_begun_closing() {
             return Ok(());
         }
-        let mut closer = spawn_blocking(move || entry.spawn_closer(&procfs, releases, &notes)).await??;
+        let requeues = exit.requeues || job.requeues;
+        let mut closer =
+            spawn_blocking(move || entry.spawn_closer(&procfs, releases, requeues, &notes)).await??;
         match closer.wait().await?.code() {
             Some(0) => Ok(()),
             code => Err(std::io::Error::from_raw_os_error(code.unwrap_or(libc::EINTR))),

@@ -204,13 +204,20 @@ impl SpoolDirectory {
 
     /// Starts the process of [`runner::closing`], which holds a lock on `job` for as long as it lives. `procfs` is that
     /// of the node view.
-    pub fn spawn_closer(&self, procfs: &OwnedFd, releases: bool, notes: &[String]) -> io::Result<Child> {
+    pub fn spawn_closer(
+        &self,
+        procfs: &OwnedFd,
+        releases: bool,
+        requeues: bool,
+        notes: &[String],
+    ) -> io::Result<Child> {
         let root = openat(procfs, "1/root", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let mut command = Command::new("/proc/self/exe");
         command
             .arg0(runner::NAME)
             .arg(runner::closing::ARGUMENT)
             .arg(releases.to_string())
+            .arg(requeues.to_string())
             .args(notes)
             .env_clear();
         let job = File::open(self.file("job"))?;
