@@ -1,6 +1,9 @@
 //! The leader's part in undo records: the anchors, the steps of a recovery, and the sweep after an anchor's removal.
 
+mod giving_way;
 mod old_data;
+
+pub use giving_way::{give_way, unsealed_anchors};
 
 use super::leader::{FILES_PER_BATCH, Leader};
 use crate::model::undo::{AnchorState, ChangedFile, Region, RowKind, anchor_key};

@@ -76,7 +76,7 @@ impl<'a> Survey<'a> {
         match obstacle.or((unkept.len() < names.len()).then_some(Obstacle::PartlyKept)) {
             None => self.undone.push(records[0].clone()),
             Some(_) if is_stream || unkept.is_empty() => {
-                self.has_left_stream |= is_stream;
+                self.has_left_stream |= !unkept.is_empty();
                 self.left.push(records[0].clone());
             }
             Some(obstacle) => {

@@ -1,8 +1,8 @@
 //! Discards entries before their time, when that makes room where it is needed.
 
 use super::{ENTRIES_PER_PAGE, Trash};
-use crate::mds::purging;
 use crate::mds::stores::is_full;
+use crate::mds::{purging, undo};
 use crate::model::{DiskSpace, Error, StoreNumber};
 use crate::namespace::{Namespace, Store, read_all};
 use crate::rpc::{Callback, Shortage, TrashCursor, TrashEntry, TrashResponse};
@@ -77,15 +77,28 @@ impl Trash {
     /// See [`crate::rpc::TrashCall::GiveWayTo`].
     pub(super) async fn give_way_to(&self, Shortage { object, bytes }: Shortage) -> Result<(), Error> {
         let bytes = bytes.max(CHANGE_BYTES_MIN);
-        self.step(async |searches| {
+        self.step(async |searches, anchors| {
             let copies = self.leader.load_copies(object.into()).await?.ok_or(Errno::NOSPC)?;
             // Many writers find a store full at once, and one step may do for all.
             let (mut rooms, mut entries) = (self.rebuilder.spaces().await?.rooms, Vec::new());
             rooms.retain(|store, space| copies.current.contains(store) && space.available < bytes);
             (!rooms.is_empty()).then_some(()).ok_or(Errno::AGAIN)?;
             for (store, space) in rooms {
-                entries
-                    .extend(self.choose(searches, store, deficit(&space, bytes)).await?.ok_or(Errno::NOSPC)?);
+                let needed = deficit(&space, bytes);
+                match self.choose(searches, store, needed).await? {
+                    Some(chosen) => entries.extend(chosen),
+                    // One job's old data must not cost another its save.
+                    None if anchors.is_empty()
+                        || self.leader.load(&[object.ino]).await?.iter().any(|file| file.keeps > 0) =>
+                    {
+                        return Err(Errno::NOSPC.into());
+                    }
+                    None => {
+                        undo::give_way(&self.leader, anchors, store, needed).await?;
+                        // The change is sent again, and finds whatever else is lacking.
+                        return purging::await_purges(&self.leader, &self.stores, &self.removals).await;
+                    }
+                }
             }
             self.discard_for_space(&entries).await
         })
@@ -94,7 +107,7 @@ impl Trash {
 
     /// Makes room for so many bytes on the stores that are full. ENOSPC if it can on none.
     pub(super) async fn give_way_on_full_stores(&self, bytes: u64) -> Result<(), Error> {
-        self.step(async |searches| {
+        self.step(async |searches, _| {
             let (mut rooms, mut entries) = (self.rebuilder.spaces().await?.rooms, Vec::new());
             rooms.retain(|_, space| is_full(space) || space.available < bytes);
             for (store, space) in rooms {
@@ -108,7 +121,7 @@ impl Trash {
 
     /// Discards some of the oldest entries, since each takes room in the metadata. ENOSPC if there are none.
     pub async fn give_way_to_metadata(&self) -> Result<(), Error> {
-        self.step(async |_| {
+        self.step(async |_, _| {
             if self.leader.spare_bytes() >= METADATA_LOW_BYTES {
                 return Ok(());
             }
@@ -135,10 +148,12 @@ impl Trash {
 
     async fn step(
         &self,
-        work: impl AsyncFnOnce(&mut BTreeMap<StoreNumber, Vec<u8>>) -> Result<(), Error>,
+        work: impl AsyncFnOnce(&mut BTreeMap<StoreNumber, Vec<u8>>, &[u64]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        (self.retention_s()? > 0).then_some(()).ok_or(Errno::NOSPC)?;
-        let step = async { work(&mut *self.searches.lock().await).await };
+        let (retention_s, anchors) =
+            self.leader.index(|index| (index.storage.trash_s, undo::unsealed_anchors(index)))?;
+        (retention_s > 0 || !anchors.is_empty()).then_some(()).ok_or(Errno::NOSPC)?;
+        let step = async { work(&mut *self.searches.lock().await, &anchors).await };
         timeout(STEP_TIMEOUT, step).await.map_err(|_| Errno::NOSPC)?
     }
 

@@ -36,7 +36,8 @@ impl<S: Store> Namespace<S> {
         self.change(now_ns(), |change| {
             let mut keeper = match region.keeper {
                 0 => {
-                    let Inode { copies, last_name, .. } = change.inode(anchor)?;
+                    let copies = change.inode(anchor)?.copies;
+                    let last_name = change.stored_inode(chunks.ino)?.and_then(|file| file.last_name);
                     region.keeper = change.allocate_reserved()?;
                     change.write(key, region.encode_to_vec());
                     let pattern = StripePattern { stripe_count: 1, ..StripePattern::UNSET };
