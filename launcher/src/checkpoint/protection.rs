@@ -10,6 +10,7 @@ use crate::messages::say;
 use pm::migrate::checkpoint::container::anchor::{Anchor, Recovery, RunId};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
+use rustix::process::{Signal, getpid, kill_process};
 use rustix::stdio::{dup2_stderr, dup2_stdout, stderr, stdout};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -184,6 +185,19 @@ impl Checkpoint {
         self.store_recovered(&record).map(|()| self.discard_except(record.saved.as_ref(), None))
     }
 
+    /// Ends at a signal without a word, which would count as another writer's. SIGTERM asks for a saved job, which is
+    /// what the recovery makes, so it stays pending.
+    fn obey_signals(&self) {
+        let caught = self.run().signals.as_mut().map(|signals| signals.take()).unwrap_or_default();
+        for signal in caught {
+            match signal {
+                libc::SIGTERM => _ = kill_process(getpid(), Signal::TERM),
+                libc::SIGINT | libc::SIGHUP | libc::SIGQUIT => std::process::exit(128 + signal),
+                _ => {}
+            }
+        }
+    }
+
     /// Returns true if a standard stream was not cut back.
     fn undo_files(&self, protection: &Protection) -> Result<bool, RecoveryError> {
         let path = self.path.clone();
@@ -218,13 +232,7 @@ impl Checkpoint {
                     if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
                 Err(error) => return Err(failed(error)),
             }
-            let caught = self.run().signals.as_mut().map(|signals| signals.take()).unwrap_or_default();
-            if caught
-                .iter()
-                .any(|signal| [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT].contains(signal))
-            {
-                return Err(failed(io::ErrorKind::Interrupted.into()));
-            }
+            self.obey_signals();
             std::thread::park_timeout(POLL_INTERVAL);
         }
     }

@@ -138,8 +138,11 @@ impl Controller<'_> {
         else {
             return;
         };
-        if (periodic.has_lost_node || periodic.has_lost_keeper && saving.unstarted_ranks == 0)
-            && self.needs_all_answers()
+        let has_lost_ranks =
+            periodic.has_lost_node || periodic.has_lost_keeper && saving.unstarted_ranks == 0;
+        // The queue may be the first to notice. Its script must not go on as if the launch had failed.
+        let is_requeued = saving.must_end && periodic.is_stopped;
+        if (is_requeued || has_lost_ranks && self.needs_all_answers())
             && matches!(saving.outcome, None | Some(Outcome::NotResumed(_)))
         {
             saving.checkpoint.run().loss =
