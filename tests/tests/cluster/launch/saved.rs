@@ -1,5 +1,7 @@
 //! Jobs that are saved and resumed: `ssirun --checkpoint`. The scenarios are the scripts in `saved/`.
 
+mod recovery;
+
 use super::{OTHER_USER, file};
 use ssi_tests::slurm::Slurm;
 use ssi_tests::{Cluster, cluster, quoted, ssi_binary, time_limit};
@@ -119,6 +121,16 @@ fn a_drain_and_the_time_limit_save_and_requeue_a_batch_job() {
 #[test]
 #[ignore = "long"]
 fn a_job_passes_three_requeues_under_slurm() {
+    requeue_under_slurm("");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_job_that_loses_ranks_under_slurm_is_requeued_and_goes_back() {
+    requeue_under_slurm("--every=1h");
+}
+
+fn requeue_under_slurm(every: &str) {
     let cluster = cluster!(3);
     if !rustix::process::geteuid().is_root() {
         return println!("skipped: needs root");
@@ -133,8 +145,10 @@ fn a_job_passes_three_requeues_under_slurm() {
     };
     let program = build_traffic(&cluster, OPEN_MPI);
     let scenario = [include_str!("saved/prelude.sh"), include_str!("saved/slurm.sh")].concat();
-    let child = slurm
-        .command(&format!("cd /media/work && exec bash {} {program}", file(&cluster, "scenario", &scenario)));
+    let child = slurm.command(&format!(
+        "cd /media/work && exec bash {} {program} {every}",
+        file(&cluster, "scenario", &scenario)
+    ));
     let ran = ssi_tests::run(child);
     assert_eq!(ran.code, 0, "{}{}", ran.out, ran.err);
 }

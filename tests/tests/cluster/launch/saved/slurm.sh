@@ -1,4 +1,5 @@
-# The manual's lines requeue a Slurm job of the MPI program $1 three times.
+# The manual's lines requeue a Slurm job of the MPI program $1 three times. With --every as $2, it loses a keeper instead
+# of being signalled.
 # This host has no directory /ssi to mount on, so ssirun gets a root directory that has one.
 cat >rooted <<'ROOTED'
 set -e
@@ -14,13 +15,16 @@ cat >script <<SCRIPT
 #SBATCH --requeue --open-mode=append --signal=B:USR1@300
 export OMPI_MCA_mpi_yield_when_idle=1
 echo run \${SLURM_RESTART_COUNT:-0}
-PATH=\$PATH:/sbin unshare --mount bash rooted --checkpoint /ssi/work/run1 $1 stop & job=\$!
+PATH=\$PATH:/sbin unshare --mount bash rooted --checkpoint /ssi/work/run1 $2 $1 stop & job=\$!
 trap 'kill \$job' USR1
 wait \$job; code=\$?
 [ \$code -le 128 ] || { wait \$job; code=\$?; }
 [ \$code != 75 ] || exec scontrol requeue \$SLURM_JOB_ID
 echo after \$code
 SCRIPT
+ssi() {
+    (cd /; exec -a ssi ssirun "$@")
+}
 has_rounds() {
     grep -q ^after out 2>/dev/null && fail "the job has ended"
     sed -n "/^run $1/,\$p" out 2>/dev/null | grep -q ^round
@@ -28,7 +32,14 @@ has_rounds() {
 id=$(sbatch --parsable -N 2 -n 2 -o out -e err script)
 for run in 0 1 2; do
     await "has_rounds $run"
-    scancel --batch --signal=USR1 $id
+    if [ -z "$2" ]; then
+        scancel --batch --signal=USR1 $id
+    else
+        ssi job save --continue $(job_id) || fail "the save"
+        lines=$(wc -l <out)
+        await '[ $(wc -l <out) -gt $lines ]'
+        ssi shell -- sh -c "kill -KILL \$(pgrep -n -f 'job-keepe[r] $(job_id) ')" || fail "no keeper"
+    fi
     # Slurm would keep a requeued job waiting for two minutes, and refuses one that starts in the same second.
     await "squeue -h -j $id -o %T%r | grep -q PENDINGBeginTime"
     scontrol update job=$id StartTime=now+3 ExcNodeList=node$((run + 1))
