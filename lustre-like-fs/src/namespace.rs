@@ -381,7 +381,10 @@ impl<S: Store> Namespace<S> {
     /// Compares the inodes in a batch with those that it replaces, for their usage, removed names and renamed directories.
     fn follow_inodes(&mut self, inodes: &[ChangedInode], batch: &mut Batch) {
         for ChangedInode { ino, old, new } in inodes {
-            if self.index.anchors.contains_key(ino) && new.as_ref().is_none_or(|new| new.nlink == 0) {
+            // A hard link may keep an anchor, so the launcher also writes to one that it removes.
+            if self.index.anchors.contains_key(ino)
+                && new.as_ref().is_none_or(|new| new.nlink == 0 || new.attr().size > 0)
+            {
                 batch.insert(anchor_key(*ino), Some(AnchorState::Removed.value()));
             }
             let Some((old, new)) = old.as_ref().zip(new.as_ref().filter(|new| new.is_directory())) else {

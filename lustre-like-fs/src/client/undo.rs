@@ -1,4 +1,4 @@
-//! Undoes what a job has changed since its save: first the contents, then the names and attributes.
+//! Undoes what a job has changed since its save: first its new files, then contents, then names and attributes.
 
 mod old_data;
 mod survey;
@@ -77,16 +77,20 @@ impl Client {
         let mut survey = Survey::of(self, kept, files).await?;
         survey.check_names().await?;
         if !survey.conflicts.is_empty() {
+            self.call_undo(anchor, UndoCall::Refuse(())).await?;
             return Ok(Recovery::Refused(survey.conflicts));
         }
         self.for_files(anchor, UndoCall::Forget, &survey.left).await?;
+        // The old data may need the room of the new files.
+        let new = Vec::from_iter(survey.undone.iter().filter(|file| file.record.is_new).cloned());
+        self.for_files(anchor, UndoCall::Revert, &new).await?;
         let written = Vec::from_iter(survey.undone.iter().filter(|file| file.record.contents.is_some()));
         for files in written.chunks(RESTORES_AT_ONCE) {
             let restores = Vec::from_iter(files.iter().map(|file| self.restore_contents(anchor, file.ino)));
             join_all(restores).await.into_iter().collect::<Result<(), _>>()?;
         }
         let mut files = self.revert_names(anchor, survey.undone).await?;
-        files.iter_mut().for_each(|file| file.record.set_obstacle(Obstacle::NameTaken));
+        files.iter_mut().for_each(|file| _ = file.record.obstacle.get_or_insert(Obstacle::NameTaken.into()));
         files.extend(self.list_undo(anchor, UndoCall::Conflicts).await?);
         let late = Survey::of(self, &[], files).await?;
         Ok(match late.conflicts.is_empty() {

@@ -188,7 +188,7 @@ impl<S: Store> Coordinator<S> {
         let (result, reads, writes) = self.namespace.attempt(now.wall, |change| {
             let state = actor.map(|actor| self.namespace.index.anchors.get(&actor.anchor));
             (change.actor, change.is_actor_fenced) =
-                (actor, matches!(state, Some(None | Some(AnchorState::Sealed))));
+                (actor, matches!(state, Some(None | Some(AnchorState::Sealed | AnchorState::Refused))));
             change.execute(call)
         });
         let mut response = match result {

@@ -26,8 +26,8 @@ const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// A trash that cannot make room is searched for at most a twentieth of the time.
 const PAUSE_PER_VAIN_SEARCH: u32 = 19;
 
-/// Discards the entries whose time is over, and older ones while space is short, until it is dropped. It also sweeps the
-/// undo records of removed anchors.
+/// Discards the entries whose time is over, and older ones while space is short, until it is dropped. It also sweeps
+/// the undo records of removed anchors.
 pub async fn run(trash: &Trash) {
     let (mut from, mut rescanned, mut may_have_entries) = (Vec::new(), Instant::now(), true);
     let mut next_search = Instant::now();

@@ -62,6 +62,10 @@ pub async fn serve(
                 leader.run(|change| change.set_aside(anchor, ino)).await?;
             }
         }
+        UndoCall::Refuse(()) => leader.namespace(|namespace| match namespace.index.anchors.get(&anchor) {
+            Some(AnchorState::Sealed) => namespace.put(&anchor_key(anchor), &i32::from(AnchorState::Refused)),
+            _ => Ok(()),
+        })?,
         UndoCall::Forget(InodeList { inos }) => forget(leader, anchor, &inos).await?,
     }
     Ok(response)

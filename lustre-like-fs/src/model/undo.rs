@@ -27,6 +27,8 @@ pub enum AnchorState {
     Sealed = 1,
     /// The file is gone, and the records are yet to be swept.
     Removed = 2,
+    /// As `Sealed`, but the recovery was refused, so the old data may give way again.
+    Refused = 3,
 }
 
 /// Why a change cannot be undone.
@@ -130,6 +132,9 @@ pub struct ChangedFile {
     /// The number of names in a directory.
     #[prost(uint64, tag = "4")]
     pub entries: u64,
+    /// The number of names of any other file.
+    #[prost(uint32, tag = "5")]
+    pub links: u32,
 }
 
 /// The old data of a part of a file. The masks have one bit for each chunk.

@@ -21,8 +21,7 @@ use crate::peers::until_executed;
 use crate::rpc::undo::{ACTOR, WriterKind};
 use fuse::{Header, Operation};
 use parking_lot::Mutex;
-use procfs_core::FromRead;
-use procfs_core::process::Stat;
+
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -38,6 +37,13 @@ pub struct JobState {
     regions: KnownRegions,
     /// The mount's own pid namespace.
     outside: OnceLock<Option<u64>>,
+}
+
+/// Stands for a caller that may be in a container. Its change fails, as that of a member that has ended.
+const UNKNOWN_MEMBER: u64 = 0;
+
+fn parent_in(status: &str) -> Option<u32> {
+    status.lines().find_map(|line| line.strip_prefix("PPid:\t")?.parse().ok()).filter(|parent| *parent != 0)
 }
 
 fn namespace_of(procfs: &Path, thread: u32) -> Option<u64> {
@@ -112,16 +118,19 @@ impl MountState {
                     .then_some(*id);
             }
             // A rank may have made a pid namespace of its own.
-            ancestor = match Stat::from_file(procfs.join(format!("{ancestor}/stat"))) {
-                Ok(stat) => Some(stat.ppid.cast_unsigned()).filter(|parent| *parent != 0)?,
+            // Unlike `stat`, this file does not wait for an exec, which may be waiting for the mount.
+            ancestor = match std::fs::read(procfs.join(format!("{ancestor}/status"))) {
+                Ok(status) => parent_in(&String::from_utf8_lossy(&status))?,
                 // An ancestor has just exited, so its children have another parent now.
                 Err(_) if ancestor != thread && !procfs.join(ancestor.to_string()).exists() => thread,
-                Err(_) => return None,
+                Err(error) => {
+                    return (error.kind() != std::io::ErrorKind::NotFound).then_some(UNKNOWN_MEMBER);
+                }
             };
         }
     }
 
-    /// To be called before a handle that is open for writing is closed. If it is a member's on its anchor, the member ends.
+    /// To be called before a handle that is open for writing is closed. A member ends with that of its anchor.
     pub(super) async fn release_for_job(&self, handle: u64) -> Result<(), Error> {
         let mut ended = None;
         self.change_job_table(|table, change| {

@@ -68,7 +68,7 @@ pub struct UndoSummary {
 pub struct UndoRequest {
     #[prost(uint64, tag = "1")]
     pub anchor: u64,
-    #[prost(oneof = "UndoCall", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "UndoCall", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     pub call: Option<UndoCall>,
 }
 
@@ -113,6 +113,9 @@ pub enum UndoCall {
     /// Leave these inodes as they are.
     #[prost(message, tag = "14")]
     Forget(InodeList),
+    /// The recovery is refused.
+    #[prost(message, tag = "15")]
+    Refuse(()),
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -18,12 +18,12 @@ struct KeptData {
     bytes: u64,
 }
 
-/// The anchors whose recovery has not begun.
+/// The anchors that no recovery is working on, those first that are the least likely to be needed.
 pub fn unsealed_anchors(index: &Index) -> Vec<u64> {
-    index
-        .anchors
-        .iter()
-        .filter(|(_, state)| **state != AnchorState::Sealed)
+    let in_state = |wanted| index.anchors.iter().filter(move |(_, state)| **state == wanted);
+    [AnchorState::Removed, AnchorState::Refused, AnchorState::Open]
+        .into_iter()
+        .flat_map(in_state)
         .map(|(anchor, _)| *anchor)
         .collect()
 }
@@ -120,7 +120,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
             file = Some(inode.changed_file(*record));
         }
         // The sweep of a removed anchor may have passed its conflicts already.
-        if let Some(mut file) = file.filter(|_| state == AnchorState::Open.value()) {
+        if let Some(mut file) = file.filter(|_| state != AnchorState::Removed.value()) {
             file.record.set_obstacle(Obstacle::OldDataLost);
             self.write(conflict, file.encode_to_vec());
         }

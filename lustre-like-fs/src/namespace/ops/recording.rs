@@ -24,7 +24,13 @@ impl Inode {
     }
 
     pub(crate) fn changed_file(&self, record: UndoRecord) -> ChangedFile {
-        ChangedFile { ino: self.ino, record, last_name: self.last_name.clone(), entries: self.entries }
+        ChangedFile {
+            ino: self.ino,
+            record,
+            last_name: self.last_name.clone(),
+            entries: self.entries,
+            links: if self.is_directory() { 0 } else { self.nlink },
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! step the records describe what is left to do, and no file that had a name is without one.
 
 use super::rename::NOREPLACE;
+use crate::model::record::xattr_key;
 use crate::model::undo::{ChangedFile, Obstacle, RowKind, UndoRecord};
 use crate::model::{EntryName, Error, Handle, Inode};
 use crate::namespace::{MetadataTransaction, Store};
@@ -82,17 +83,29 @@ impl<S: Store> MetadataTransaction<'_, S> {
         let Some((mut inode, mut record)) = self.recorded(anchor, ino)? else { return Ok(true) };
         match (record.added.pop(), record.removed.pop()) {
             (Some(from), Some(to)) => self.move_name(ino, from, to)?,
+            // Another program has opened it since the check, and would write to a file without a name.
+            (Some(_), None) if record.is_new && inode.writers > 0 => return Err(Errno::EXIST.into()),
             (Some(name), None) => {
                 self.require_name(ino, &name)?;
                 self.remove(&name, inode.is_directory())?;
             }
             (None, Some(name)) => self.give_name_back(inode, &name)?,
             (None, None) => {
-                if let Some(old) = record.attributes {
-                    self.xattrs(&inode)?.into_iter().for_each(|(key, _)| self.erase(key));
+                if let Some(mut old) = record.attributes {
+                    // A recovery grants no privilege that its user could not.
+                    let user = self.inode(anchor)?.uid;
+                    if user != 0 && user != inode.uid {
+                        old.mode &= inode.mode | !(libc::S_ISUID | libc::S_ISGID);
+                    }
+                    let may_set = |key: &Vec<u8>| user == 0 || *key != xattr_key(ino, b"security.capability");
+                    self.xattrs(&inode)?
+                        .into_iter()
+                        .filter(|(key, _)| may_set(key))
+                        .for_each(|(key, _)| self.erase(key));
                     old.xattr_keys
                         .into_iter()
                         .zip(old.xattr_values)
+                        .filter(|(key, _)| may_set(key))
                         .for_each(|(key, value)| self.write(key, value));
                     (inode.mode, inode.uid, inode.gid) = (old.mode, old.uid, old.gid);
                     (inode.atime, inode.ctime, inode.xattr_bytes) = (old.atime, self.now, old.xattr_bytes);

@@ -1,4 +1,4 @@
-//! A job with undo records on the production mounts. Its two ranks change a small tree at random, and it is saved twice.
+//! A job with undo records on the production mounts. Two ranks change a small tree at random, and are saved twice.
 //!
 //! The seed chooses the request at which a node dies, so a sweep has a death at every step. The recovery begins while
 //! the other rank still runs, and meets a fault of its own. In some runs another writer gets in the way.
