@@ -101,7 +101,7 @@ pub enum RecoveryError {
     )]
     NoRecords(PathBuf),
     #[error(
-        "the job of {} cannot go back to its save, and nothing was changed; \
+        "the job of {} cannot go back to its save, and this attempt has changed nothing; \
          repeat the command with --keep for these paths to leave them as they are:{}",
         path.display(),
         conflict_lines(conflicts)

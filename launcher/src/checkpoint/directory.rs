@@ -35,7 +35,7 @@ const RECORD: &str = "ssi-job";
 pub const UNFINISHED: &str = "ssi-unfinished";
 const ANCHOR_PREFIX: &str = "ssi-anchor-";
 const IMAGE_PREFIX: &str = "ssi-image-";
-/// What an image begins with once it must not be resumed. A hard link or the trash may still have it.
+/// What an image or anchor begins with once it must not be used. A hard link or the trash may still have it.
 const SPENT: [u8; 8] = *b"ssispent";
 pub const INPUT: &str = "ssi-input";
 
@@ -376,8 +376,8 @@ impl Checkpoint {
         let others = |prefix| entries(&self.path, prefix).filter(|path| !needed.contains(path));
         // The copy of the program may be only half made.
         let program = others(PROGRAM_PREFIX).filter(|_| save.is_none() && anchor.is_some());
-        others(ANCHOR_PREFIX).chain(program).for_each(|path| _ = std::fs::remove_file(path));
-        for path in others(IMAGE_PREFIX) {
+        program.for_each(|path| _ = std::fs::remove_file(path));
+        for path in others(ANCHOR_PREFIX).chain(others(IMAGE_PREFIX)) {
             let image =
                 File::options().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&path);
             let _ = image.and_then(|image| image.write_all_at(&SPENT, 0));

@@ -67,6 +67,23 @@ impl Checkpoint {
         self.run().loss.is_some()
     }
 
+    /// True for a file that a recovery has left as it was.
+    pub(crate) fn has_kept(&self, file: &Path) -> bool {
+        let earlier = self.record.as_ref().and_then(|record| record.protection.as_ref());
+        earlier.filter(|own| own.has_returned).zip(file.canonicalize().ok()).is_some_and(|(earlier, file)| {
+            self.all_kept(earlier)
+                .iter()
+                .flat_map(|path| path.canonicalize())
+                .any(|path| file.starts_with(path))
+        })
+    }
+
+    /// The paths of `--keep` of this command, and of the run that was lost.
+    fn all_kept(&self, lost: &Protection) -> Vec<PathBuf> {
+        let earlier = lost.kept.iter().map(|path| PathBuf::from(OsStr::from_bytes(path)));
+        earlier.filter(|path| !self.kept.contains(path)).chain(self.kept.clone()).collect()
+    }
+
     fn is_on_filesystem(&self, file: &Path) -> bool {
         let device = self.path.metadata().ok().map(|found| found.dev());
         file.metadata().is_ok_and(|found| found.is_file() && Some(found.dev()) == device)
@@ -210,14 +227,15 @@ impl Checkpoint {
             (0..saved.names.len() as u32)
                 .all(|number| directory::image_path(&path, saved.attempt, number).is_file())
         };
-        if anchor.inode().map_err(failed)? != protection.anchor_inode || !self.saved().is_none_or(has_images)
+        let is_spent = anchor_path(&path, protection.anchor).metadata().map_err(failed)?.len() > 0
+            || self.saved().is_some_and(|saved| self.is_spent(saved.attempt));
+        if is_spent
+            || anchor.inode().map_err(failed)? != protection.anchor_inode
+            || !self.saved().is_none_or(has_images)
         {
             return Err(RecoveryError::NoRecords(path));
         }
-        let mut kept =
-            Vec::from_iter(protection.kept.iter().map(|path| PathBuf::from(OsStr::from_bytes(path))));
-        kept.retain(|path| !self.kept.contains(path));
-        kept.extend_from_slice(&self.kept);
+        let kept = self.all_kept(protection);
         if io::stderr().is_terminal() {
             say("ssirun: waiting until all ranks of the last run are gone, and then undoing their changes");
         }

@@ -2,8 +2,8 @@
 //! disks.
 //!
 //! Each container counts, and sends its counts to the next one over a connection. Every count is an output that must
-//! never repeat, and every container must receive its neighbour's counts without a gap or a repeat. A job with `--every`
-//! has its output cut back to its last save instead, which must be whole at every step.
+//! never repeat, and every container must receive its neighbour's counts without a gap or a repeat. A job with
+//! `--every` has its output cut back to its last save instead, which must be whole at every step.
 
 use super::machine::{Effect, Event, Outcome, SaveMachine, StoreFailure};
 use crate::protocol::saving::{Obstacle, Step, StepOrder, StepReply};

@@ -126,7 +126,12 @@ impl Checkpoint {
                 Err(CheckpointError::Copied(self.path.clone()))
             }
             Some(saved) => {
-                match saved.output.marks.iter().find(|mark| is_continued(mark, launch) && !mark.holds()) {
+                match saved
+                    .output
+                    .marks
+                    .iter()
+                    .find(|mark| is_continued(mark, launch) && !mark.holds() && !self.has_kept(mark.path()))
+                {
                     Some(mark) => Err(CheckpointError::OutputChanged(mark.path().into())),
                     None => self.protect(launch).map(|()| None),
                 }

@@ -204,7 +204,7 @@ impl OutputMerger {
         let mut paths = sinks[known..].iter().filter_map(|sink| sink.path.clone());
         let appends = launch.step.as_ref().is_some_and(|step| step.appends);
         paths.try_for_each(|path| {
-            create(&path, appends)
+            create(&path, appends || launch.checkpoint.as_ref().is_some_and(|own| own.has_kept(&path)))
                 .and_then(|created| self.run.map_or(Ok(created), |run| open(&path, Some(run))))
                 .map(drop)
                 .map_err(|source| FileError { path, source })

@@ -106,7 +106,7 @@ impl Controller<'_> {
         if let Some(lines) = conflicts.as_ref().filter(|all| all.count > 0).map(conflict_lines)
             && std::mem::replace(&mut periodic.conflicts, lines.clone()) != lines
         {
-            self.say(&format!("warning: without --keep for these paths, the job could not have gone back to its previous save:{lines}"));
+            self.say(&format!("warning: without --keep, these paths would have refused a recovery:{lines}"));
         }
     }
 

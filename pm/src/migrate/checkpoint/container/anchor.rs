@@ -119,7 +119,9 @@ impl Anchor {
 
     fn survey(&self, command: Command, kept: &[PathBuf]) -> io::Result<(i64, Conflicts)> {
         let device = self.file.metadata()?.dev();
-        let kept = Vec::from_iter(kept.iter().filter_map(|path| by_inode(path, device)));
+        let targets = kept.iter().filter(|path| path.is_symlink()).flat_map(|link| link.canonicalize());
+        let kept =
+            Vec::from_iter(kept.iter().cloned().chain(targets).filter_map(|path| by_inode(&path, device)));
         let (result, fields) = send(&self.file, command, &kept)?;
         let (count, pairs) = fields.split_first().ok_or(io::ErrorKind::InvalidData)?;
         let inside = self
@@ -138,8 +140,7 @@ impl Anchor {
 
 /// A path as the inode of its last directory that exists, and the rest. `None` if that is on another filesystem.
 fn by_inode(path: &Path, device: u64) -> Option<Vec<u8>> {
-    let path = path.canonicalize().unwrap_or_else(|_| path.into());
-    let directory = path.ancestors().find(|above| above.is_dir())?;
+    let directory = path.ancestors().skip(path.is_symlink().into()).find(|above| above.is_dir())?;
     let found = directory.metadata().ok().filter(|found| found.dev() == device)?;
     let mut field = PathBuf::from(found.ino().to_string());
     field.extend(path.strip_prefix(directory).ok()?);

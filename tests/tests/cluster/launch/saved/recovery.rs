@@ -170,3 +170,11 @@ fn old_data_gives_way_when_the_stores_are_full() {
         play(&cluster, 1, include_str!("recovery/full.sh"));
     }
 }
+
+#[test]
+#[ignore = "long"]
+fn links_mislead_no_recovery() {
+    let cluster = cluster!(2);
+    prepare(&cluster);
+    play(&cluster, 1, include_str!("recovery/links.sh"));
+}

@@ -1,5 +1,5 @@
-# The manual's lines requeue a Slurm job of the MPI program $1 three times. With --every as $2, it loses a keeper instead
-# of being signalled.
+# The manual's lines requeue a Slurm job of the MPI program $1 three times. With --every as $2, it loses a keeper
+# instead of being signalled.
 # This host has no directory /ssi to mount on, so ssirun gets a root directory that has one.
 cat >rooted <<'ROOTED'
 set -e
