@@ -10,6 +10,7 @@ mod job;
 mod levelling;
 mod ps;
 mod results;
+mod survivor;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -149,7 +150,9 @@ fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path, keep: bool) -
     let spread = step(6, "load levelling", || levelling::spread(cluster, nodes))?;
     show(6, "load levelling: running programs move, and keep their pids", spread);
     if !keep {
-        let lost = step(7, "the loss of a node", || failover::kill_leader_and_restart(cluster, &checksum))?;
+        let lost = step(7, "the loss of a node", || {
+            failover::kill_leader_and_restart(cluster, &checksum, steps, &printed)
+        })?;
         show(7, "a node dies and no file is lost", lost);
     }
     Ok(())

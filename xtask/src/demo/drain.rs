@@ -5,7 +5,7 @@ use super::{RANKS_PER_NODE, REPORTS};
 use crate::cluster::Cluster;
 use crate::error::Error;
 
-fn checksum(printed: &str) -> Option<&str> {
+pub fn checksum(printed: &str) -> Option<&str> {
     printed.split_once("checksum ")?.1.split(' ').next()
 }
 
