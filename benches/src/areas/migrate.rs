@@ -1,6 +1,7 @@
 //! Migration: a process's freeze time, the transfer rate of its memory, checkpoints, and automatic load levelling against manual placement.
 
 mod job_memory;
+mod recovery;
 mod saved_jobs;
 
 use super::cluster::cluster;
@@ -24,12 +25,16 @@ const JOB_SECONDS: f64 = 10.0;
 /// Measures and prints the groups of results that have `part` in their name.
 pub fn run(part: &str) -> Result<(), Error> {
     type BenchmarkGroup = fn() -> Result<(), Error>;
-    let groups: [(&str, BenchmarkGroup); 8] = [
+    let groups: [(&str, BenchmarkGroup); 12] = [
         ("small", small),
         ("large", large),
         ("home", home),
         ("checkpoint", checkpoint),
         ("job", saved_jobs::save_and_resume),
+        ("every.pause", recovery::pause),
+        ("every.files", recovery::file_rates),
+        ("every.return", recovery::return_after_loss),
+        ("every.run", recovery::run_time),
         ("sizes", job_memory::sizes),
         ("lammps", saved_jobs::lammps),
         ("level", level),
