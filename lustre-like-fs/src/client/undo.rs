@@ -1,12 +1,14 @@
 //! Undoes what a job has changed since its save: first its new files, then contents, then names and attributes.
 
 mod old_data;
+mod rights;
 mod survey;
 
 pub use old_data::KnownRegions;
 pub use survey::{Conflicts, KeptPath};
 
 use super::Client;
+use super::paths::User;
 use crate::model::Error;
 use crate::model::undo::{ChangedFile, Obstacle};
 use crate::peers::until_executed;
@@ -69,13 +71,18 @@ impl Client {
     /// It can be interrupted at any point, and repeated. EAGAIN while the job may still write.
     ///
     /// The client must have no cache, so that its changes revoke what its own node's kernel has cached.
-    pub(crate) async fn recover(&self, anchor: u64, kept: &[KeptPath]) -> Result<Recovery, Error> {
+    pub(crate) async fn recover(
+        &self,
+        user: User,
+        anchor: u64,
+        kept: &[KeptPath],
+    ) -> Result<Recovery, Error> {
         self.call_undo(anchor, UndoCall::Seal(())).await?;
         // Reading the inodes makes other writers flush their conflicts.
         let mut files = self.list_undo(anchor, UndoCall::Changes).await?;
         files.extend(self.list_undo(anchor, UndoCall::Conflicts).await?);
         let mut survey = Survey::of(self, kept, files).await?;
-        survey.check_names().await?;
+        survey.check_names(user).await?;
         if !survey.conflicts.is_empty() {
             self.call_undo(anchor, UndoCall::Refuse(())).await?;
             return Ok(Recovery::Refused(survey.conflicts));
@@ -89,6 +96,7 @@ impl Client {
             let restores = Vec::from_iter(files.iter().map(|file| self.restore_contents(anchor, file.ino)));
             join_all(restores).await.into_iter().collect::<Result<(), _>>()?;
         }
+        self.charge_returning(&survey.undone).await?;
         let mut files = self.revert_names(anchor, survey.undone).await?;
         files.iter_mut().for_each(|file| _ = file.record.obstacle.get_or_insert(Obstacle::NameTaken.into()));
         files.extend(self.list_undo(anchor, UndoCall::Conflicts).await?);

@@ -43,6 +43,7 @@ pub enum Obstacle {
     ParentGone = 6,
     ForeignEntry = 7,
     PartlyKept = 8,
+    Denied = 9,
 }
 
 impl Obstacle {
@@ -57,12 +58,13 @@ impl Obstacle {
             Obstacle::ParentGone => "the directory for it is gone, or is one that the job has made",
             Obstacle::ForeignEntry => "the job has made this directory, and it has files that must stay",
             Obstacle::PartlyKept => "the job has moved or linked it into or out of a kept path",
+            Obstacle::Denied => "you may no longer change this name in its directory",
         }
     }
 }
 
 /// What one job has done to an inode since its save. It is a part of the inode, so it changes in the same batch, and
-/// whoever changes the inode sees it.
+/// every writer of the inode sees it.
 #[derive(Clone, PartialEq, Message)]
 pub struct UndoRecord {
     #[prost(message, required, tag = "1")]

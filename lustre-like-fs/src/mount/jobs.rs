@@ -1,6 +1,6 @@
 //! Tells the changes of a job with undo records from everybody else's.
 //!
-//! A write belongs to whoever has opened its handle, because write-back has no caller. Any other change belongs to the
+//! A write belongs to the opener of its handle, because write-back has no caller. Any other change belongs to the
 //! container in whose pid namespace its caller runs.
 //!
 //! Invariant: when the leader sees a member's handle on the anchor closed, the member's requests have ended, their

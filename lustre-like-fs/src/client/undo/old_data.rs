@@ -184,6 +184,7 @@ impl Client {
             let Extent { offset, length } = extent_of(&step, old_size);
             let source = Extent { offset: offset_in_keeper(&step), length };
             let bytes = self.read_exactly(keeper.ok_or(Errno::IO)?, 0, source).await?;
+            let _charge = self.charge_write(ino, Some(offset), length).await?;
             if self.write_open(ino, offset, &bytes.into()).await? < length {
                 return Err(Errno::NOSPC.into());
             }

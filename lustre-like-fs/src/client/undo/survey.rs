@@ -157,7 +157,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Finds the old names that cannot return, and the job's directories that would not be empty.
-    pub async fn check_names(&mut self) -> Result<(), Error> {
+    pub async fn check_names(&mut self, user: User) -> Result<(), Error> {
         let records = BTreeMap::from_iter(self.undone.iter().map(|file| (file.ino, &file.record)));
         let added = BTreeSet::from_iter(
             self.undone.iter().chain(&self.refused).flat_map(|file| &file.record.added).map(key_of),
@@ -182,6 +182,8 @@ impl<'a> Survey<'a> {
                 }
             }
         }
+        let denied = self.client.denied_names(user, &self.undone).await?;
+        found.extend(denied.into_iter().map(|place| (place, Obstacle::Denied)));
         for (place, obstacle) in found {
             let path = self.path_of(&place).await?;
             self.conflicts.entry(path).or_insert(obstacle);

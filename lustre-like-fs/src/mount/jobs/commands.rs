@@ -4,13 +4,14 @@
 
 use super::namespace_of;
 use crate::cache::job_table::{JobHandle, Member};
-use crate::client::paths::if_present;
+use crate::client::paths::{User, if_present};
 use crate::client::undo::{Conflicts, KeptPath, Recovery};
 use crate::model::Error;
 use crate::model::undo::Actor;
 use crate::mount::{ReplyResult, RequestTask};
 use crate::rpc::WRITING_HANDLE;
 use crate::rpc::undo::{ACTOR, UndoCall, WriterKind, is_write_only};
+use base::status::StatusFile;
 use bytes::Bytes;
 use rustix::io::Errno;
 
@@ -141,12 +142,15 @@ impl RequestTask {
 
     /// It goes on if its caller is killed, so that no file is given up while writes to it are on their way.
     async fn recover(&self, kept: Vec<KeptPath>) -> ReplyResult {
-        let (uncached, anchor) = (self.client().for_mount(), self.header.nodeid);
+        let user = User { uid: self.caller.uid, gid: self.header.gid };
+        let status = self.mount.processes.procfs().join(format!("{}/status", self.header.pid));
+        let groups = Vec::from_iter(StatusFile::new(std::fs::read(status).unwrap_or_default()).ids("Groups"));
+        let (uncached, anchor) = (self.client().for_mount().in_groups(&groups), self.header.nodeid);
         let (done, result) = tokio::sync::oneshot::channel();
         self.client()
             .peers
             .transport
-            .spawn(async move { _ = done.send(Box::pin(uncached.recover(anchor, &kept)).await) });
+            .spawn(async move { _ = done.send(Box::pin(uncached.recover(user, anchor, &kept)).await) });
         match result.await.map_err(|_| Error::Stopped)?? {
             Recovery::Done { has_left_stream } => answer(has_left_stream.into(), &Conflicts::new()),
             Recovery::Refused(conflicts) => answer(2, &conflicts),

@@ -1,7 +1,7 @@
 //! Keeps an inode's undo record while the inode is changed.
 //!
-//! Invariant: an inode has a job's record only if nobody else has changed it since that record was begun. Whoever does
-//! takes the record off, and leaves a conflict for the job in the same batch.
+//! Invariant: an inode has a job's record only if nobody else has changed it since that record was begun. Another
+//! writer takes the record off, and leaves a conflict for the job in the same batch.
 
 use crate::model::undo::{ChangedFile, Obstacle, OldAttributes, RowKind, UndoRecord};
 use crate::model::{EntryName, Error, Handle, Inode, record};

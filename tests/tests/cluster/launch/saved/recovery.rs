@@ -178,3 +178,14 @@ fn links_mislead_no_recovery() {
     prepare(&cluster);
     play(&cluster, 1, include_str!("recovery/links.sh"));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_recovery_keeps_to_permissions_and_quotas() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: needs root");
+    }
+    let cluster = cluster!(2);
+    prepare(&cluster);
+    play(&cluster, 1, include_str!("recovery/rights.sh"));
+}
