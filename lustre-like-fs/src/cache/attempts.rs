@@ -100,8 +100,7 @@ mod tests {
     /// How many of 1,000 locks get a turn, if a turn serves this many reads.
     fn turns(reads: u32) -> usize {
         let mut turns = LockAttempts::default();
-        let locks =
-            (0..1_000).map(|number| CachedInode::new(dlm::Mode::CR, Duration::ZERO, number).generation);
+        let locks = (0..1_000).map(|number| CachedInode::new(Duration::ZERO, number).generation);
         locks.filter(|lock| turns.begins_turn(*lock) && (1..reads).all(|_| !turns.begins_turn(*lock))).count()
     }
 

@@ -5,7 +5,6 @@ use super::turn::Turn;
 use super::{Backend, Cache, InstalledReply, checked, now};
 use crate::model::{Error, FileState};
 use crate::rpc::{IoAccessMode, LockRef, RequestNumber};
-use dlm::Mode;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,7 +14,7 @@ use std::time::Duration;
 pub struct IoGuard {
     cache: Arc<Cache>,
     ino: u64,
-    mode: Mode,
+    state: FileState,
     /// When the lock was fetched from the server, if it was fetched to fill pages.
     turn: Option<Duration>,
     is_reserved: bool,
@@ -23,7 +22,7 @@ pub struct IoGuard {
 
 impl IoGuard {
     pub fn is_exclusive(&self) -> bool {
-        self.mode == Mode::EX
+        self.state == FileState::Exclusive
     }
 
     pub fn may_buffer(&self) -> bool {
@@ -37,8 +36,8 @@ impl IoGuard {
 
 impl Clone for IoGuard {
     fn clone(&self) -> IoGuard {
-        let mode = self.cache.state().begin_use(now().steady, self.ino);
-        self.cache.used(self.ino, mode)
+        let state = self.cache.state().begin_use(now().steady, self.ino);
+        self.cache.used(self.ino, state)
     }
 }
 
@@ -62,8 +61,8 @@ impl Drop for IoGuard {
 
 impl Cache {
     /// Makes the guard for a use of the lock that the state has already counted.
-    fn used(self: &Arc<Self>, ino: u64, mode: Mode) -> IoGuard {
-        IoGuard { cache: self.clone(), ino, mode, turn: None, is_reserved: false }
+    fn used(self: &Arc<Self>, ino: u64, state: FileState) -> IoGuard {
+        IoGuard { cache: self.clone(), ino, state, turn: None, is_reserved: false }
     }
 
     fn admit(self: &Arc<Self>, need: &LockDemand) -> Result<IoGuard, LockAdmission> {

@@ -5,10 +5,11 @@ mod rows;
 mod summary;
 
 use super::turn::Turn;
-use crate::model::{Attr, DentryRecord, Error, Inode, InodeCounters, ListingRecord, record};
+use crate::model::{
+    Attr, DentryRecord, Error, FileEvent, FileState, Inode, InodeCounters, ListingRecord, record,
+};
 use crate::namespace::{Batch, Row, Store};
 use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, LockGrant, StridedRange};
-use dlm::Mode;
 use prost::Message;
 use rows::Rows;
 use std::borrow::Cow;
@@ -41,9 +42,10 @@ pub struct LockGeneration(u64);
 
 /// The cache lock on one inode, and the records cached under it.
 pub struct CachedInode {
-    pub mode: Mode,
-    /// Of a range lock: the bytes that may be written. It allows no other I/O.
-    pub ranges: Option<Vec<StridedRange>>,
+    /// Only [`CachedInode::apply`] changes it.
+    state: FileState,
+    /// In the state `Ranges`, the bytes that may be written.
+    pub ranges: Vec<StridedRange>,
     rows: Rows,
     /// The directory's names are all cached up to this cookie.
     pub listed: u64,
@@ -81,10 +83,10 @@ pub struct CachedInode {
 }
 
 impl CachedInode {
-    pub fn new(mode: Mode, now: Duration, extent_version: u64) -> CachedInode {
+    pub fn new(now: Duration, extent_version: u64) -> CachedInode {
         CachedInode {
-            mode,
-            ranges: None,
+            state: FileState::Unlocked,
+            ranges: Vec::new(),
             rows: Rows::default(),
             listed: 0,
             all_xattrs: false,
@@ -109,9 +111,37 @@ impl CachedInode {
         }
     }
 
-    /// Marks all of the inode's records as cached, for an inode that this client has created.
-    pub fn complete(self) -> CachedInode {
+    /// For an inode that this client has created: it owns the inode, and has all its records.
+    pub fn complete(mut self) -> CachedInode {
+        self.apply(FileEvent::Own);
         CachedInode { listed: END_OF_LISTING, all_xattrs: true, ..self }
+    }
+
+    pub fn state(&self) -> FileState {
+        self.state
+    }
+
+    pub fn apply(&mut self, event: FileEvent) {
+        self.state = self.state.after(event);
+    }
+
+    pub fn is_exclusive(&self) -> bool {
+        self.state == FileState::Exclusive
+    }
+
+    /// Whether it keeps the records, and with `changes` may also change them.
+    pub fn covers(&self, changes: bool) -> bool {
+        self.state.allows(if changes { FileEvent::Own } else { FileEvent::Fill })
+    }
+
+    /// A revocation forgets the pages when it begins, and may need seconds to write them back.
+    pub fn may_have_pages(&self) -> bool {
+        self.pages.is_some() || self.invalidations.0 > 0
+    }
+
+    /// Whether a mapping may have stored into the file's pages under this lock.
+    pub fn may_be_stored_into(&self) -> bool {
+        self.state != FileState::Caching && self.summary().is_none_or(|inode| inode.has_writers)
     }
 
     /// Whether this node has not changed the file's data under the lock.
@@ -124,7 +154,7 @@ impl CachedInode {
     }
 
     pub fn caches(&self) -> bool {
-        self.mode.covers(Mode::PR)
+        self.covers(false)
     }
 
     /// Whether a record with this key would be here if it existed.
@@ -214,20 +244,15 @@ impl CachedInode {
 
     /// Adds what a grant has and this entry lacks. What is here already may have been changed since the server read it.
     pub fn merge(&mut self, grant: LockGrant, own_node: u32) {
-        let (mode, had_records) = (rpc::mode_of(grant.mode), self.caches());
-        let becomes_exclusive = mode == Mode::EX && self.mode != Mode::EX;
-        if mode.covers(self.mode) {
-            self.mode = mode;
-        }
-        if let Some(range) = grant.range {
-            self.ranges.get_or_insert_default().push(range);
-        }
+        let (had_records, was_exclusive) = (self.caches(), self.is_exclusive());
+        self.apply(FileEvent::Granted(FileState::of(rpc::mode_of(grant.mode), grant.range.is_some())));
+        self.ranges.extend(grant.range);
         for rpc::MetadataRow { key, value } in grant.rows {
             let is_new = match record::open_of_key(&key) {
                 Some(handle) if handle.node == own_node && handle.handle & CACHING_HANDLE != 0 => {
                     !had_records
                 }
-                Some(_) => becomes_exclusive,
+                Some(_) => self.is_exclusive() && !was_exclusive,
                 None if self.has_all(&key) => false,
                 None => {
                     self.rows.add(key, value);
@@ -259,6 +284,10 @@ impl InodeCache {
         self.entries.get(&ino).map(Box::as_ref).filter(|entry| entry.caches())
     }
 
+    pub fn exclusive(&self, ino: u64) -> Option<&CachedInode> {
+        self.cached(ino).filter(|entry| entry.is_exclusive())
+    }
+
     fn covering(&self, key: &[u8]) -> Result<&CachedInode, Error> {
         record::lock_of(key).and_then(|ino| self.cached(ino)).ok_or(Error::Uncached)
     }
@@ -277,7 +306,7 @@ impl Store for InodeCache {
     fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
         let entry = self.covering(prefix)?;
         let is_known = match &prefix[..1] {
-            record::OPENS => entry.mode == Mode::EX,
+            record::OPENS => entry.is_exclusive(),
             record::XATTRS => entry.all_xattrs,
             _ => false,
         };

@@ -36,7 +36,6 @@ use crate::rpc::{
     MetadataRow, NamespaceOp, RequestNumber, idempotent,
 };
 use base::NodeId;
-use dlm::Mode;
 use prost::Message;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -243,8 +242,7 @@ impl CacheState {
             .and_then(|value| InodeCounters::decode(&value[..]).ok());
         let created = self.records.inos.start..counters.map_or(0, |counters| counters.next_ino);
         for (key, ino) in writes.keys().filter_map(|key| Some((key, record::lock_of(key)?))) {
-            let needed = if key[..1] == *record::OPENS { Mode::PR } else { Mode::EX };
-            match self.records.entries.get(&ino).filter(|entry| entry.mode.covers(needed)) {
+            match self.records.entries.get(&ino).filter(|entry| entry.covers(key[..1] != *record::OPENS)) {
                 None if created.contains(&ino) => {}
                 None => return CacheAttempt::Miss,
                 // Running I/O and the write-back of pages may still change an inode whose lock is being revoked.
@@ -260,7 +258,7 @@ impl CacheState {
         }
         for ino in created {
             self.records.inos.start += 1;
-            self.insert(ino, Mode::EX, now.steady, CachedInode::complete);
+            self.insert(ino, now.steady, CachedInode::complete);
         }
         self.note_changes(call, &writes);
         if matches!(call.verb(), Some(NamespaceOp::Rmdir(_))) {
@@ -277,9 +275,9 @@ impl CacheState {
         CacheAttempt::Done(Ok(response.into()))
     }
 
-    fn insert(&mut self, ino: u64, mode: Mode, now: Duration, prepare: fn(CachedInode) -> CachedInode) {
+    fn insert(&mut self, ino: u64, now: Duration, prepare: fn(CachedInode) -> CachedInode) {
         self.extent_versions += 1;
-        let entry = prepare(CachedInode::new(mode, now, self.extent_versions));
+        let entry = prepare(CachedInode::new(now, self.extent_versions));
         self.bytes += entry.bytes();
         self.records.entries.insert(ino, Box::new(entry));
     }
@@ -459,7 +457,7 @@ impl CacheState {
             if self.is_dirty(ino) {
                 return false;
             }
-            self.insert(ino, Mode::NL, now, |entry| entry);
+            self.insert(ino, now, |entry| entry);
         }
         let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| !entry.is_being_revoked) else {
             return false;
@@ -473,7 +471,7 @@ impl CacheState {
         entry.last_used = now;
         self.bytes += entry.bytes();
         // A range lock that is being resumed has no ranges yet.
-        if entry.ranges.is_some()
+        if !entry.ranges.is_empty()
             || self.log.contents.page_locks.get(&ino).is_some_and(|mode| *mode != RANGE_LOCK)
         {
             self.log_page_lock(ino);

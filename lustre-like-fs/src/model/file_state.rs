@@ -25,6 +25,8 @@ pub enum FileEvent {
     Own,
     /// Another node enters this state.
     Other(FileState),
+    /// The leader's grant arrives. It may have been overtaken by that of a stronger lock.
+    Granted(FileState),
 }
 
 impl FileState {
@@ -49,7 +51,7 @@ impl FileState {
         }
     }
 
-    /// The state that the node must reach before `event` can happen.
+    /// The state that the node must reach before `event` can happen, or has after a grant.
     pub fn after(self, event: FileEvent) -> FileState {
         use {FileEvent::*, FileState::*};
         match (self, event) {
@@ -57,7 +59,9 @@ impl FileState {
             | (Reading, Other(Reading | Writing | Caching))
             | (Writing, Read | Other(Reading | Writing))
             | (Caching, Read | Other(Reading | Caching))
-            | (Ranges, Other(Ranges)) => self,
+            | (Ranges, Other(Ranges) | Granted(Writing)) => self,
+            (_, Granted(new)) if new.mode().covers(self.mode()) => new,
+            (_, Granted(_)) => self,
             (_, Other(_)) => Unlocked,
             (Exclusive, _) | (_, Own) => Exclusive,
             (_, Read) => Reading,

@@ -14,7 +14,6 @@ use crate::rpc::{
     NamespaceOp, RequestNumber, idempotent,
 };
 use base::Prng;
-use dlm::Mode;
 use std::time::Duration;
 
 const STEPS: u64 = 40_000;
@@ -233,7 +232,8 @@ impl World {
             Operation::Stat if self.objects.len() < going.least => return Err("a size is stale".into()),
             Operation::Stat => {}
             Operation::Append | Operation::Read => {
-                going.is_admitted = is_granted && state.admit(now, &going.need) != Mode::NL;
+                going.is_admitted =
+                    is_granted && state.admit(now, &going.need) != crate::model::FileState::Unlocked;
                 *call = Some(going);
             }
         }

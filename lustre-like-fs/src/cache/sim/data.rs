@@ -484,7 +484,7 @@ impl World {
                         .records
                         .entries
                         .get(&self.ino)
-                        .map(|entry| (entry.mode, entry.users, entry.invalidations));
+                        .map(|entry| (entry.state(), entry.users, entry.invalidations));
                     format!("{lock:?} {:?} {:?}", node.pages, node.threads)
                 };
                 let nodes: Vec<String> = self.nodes.iter().map(describe).collect();

@@ -129,6 +129,8 @@ impl Leader {
             state.end_request(now, request.number, self.server.resume(id, &request, &resume).ok());
             state.resume_locks(&locks, &writes);
         }
-        writes.iter().for_each(|_| assert_ne!(state.begin_use(now, self.ino), dlm::Mode::NL));
+        writes
+            .iter()
+            .for_each(|_| assert_ne!(state.begin_use(now, self.ino), crate::model::FileState::Unlocked));
     }
 }

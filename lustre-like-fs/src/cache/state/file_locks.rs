@@ -10,7 +10,6 @@ use crate::model::{Error, FileLock, FileLocksRecord, record};
 use crate::namespace::MetadataTransaction;
 use crate::rpc::{CLOSING, DELEGATED_LOCKS_MAX, LockRequest, MetadataResponse, MetadataRow, delegation_of};
 use base::limits::shrinkable;
-use dlm::Mode;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -47,10 +46,10 @@ impl CacheState {
     /// Executes a request other than `Wait` and `CancelWait`, if a delegation allows that.
     pub fn lock_file(&mut self, now: RequestTime, request: &LockRequest) -> CacheAttempt {
         let (ino, has_room) = (request.lock.ino, self.has_room_for_file_locks(request.lock.ino));
-        let needed = if request.may_conflict() && request.lock.exclusive { Mode::EX } else { Mode::PR };
+        let excludes_others = request.may_conflict() && request.lock.exclusive;
         match self.records.entries.get_mut(&delegation_of(ino)) {
             Some(entry) if entry.is_being_revoked => CacheAttempt::Blocked,
-            Some(entry) if entry.mode.covers(needed) && has_room => {
+            Some(entry) if entry.covers(excludes_others) && has_room => {
                 entry.last_used = now.steady;
                 let stored: FileLocksRecord = entry.decoded(&record::locks_key(ino)).unwrap_or_default();
                 CacheAttempt::Done(self.change_file_locks(request, stored.granted).map(Box::new))

@@ -4,7 +4,7 @@ use super::CacheState;
 use crate::cache::log::{RANGE_LOCK, Record};
 use crate::cache::records::{CachedInode, SizeAndMtime};
 use crate::host::RequestTime;
-use crate::model::{Attr, DIRECTORY, DentryRecord, EntryName, KIND_MASK, record};
+use crate::model::{Attr, DIRECTORY, DentryRecord, EntryName, FileState, KIND_MASK, record};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
 use base::limits::shrinkable;
 use std::ops::Range;
@@ -45,11 +45,7 @@ impl CacheState {
 
     /// Whether a mapping on this node may hold stores that the daemon has not seen.
     pub fn may_have_dirty_pages(&self, ino: u64) -> bool {
-        self.records.entries.get(&ino).is_some_and(|entry| {
-            entry.mode == dlm::Mode::EX
-                && (entry.pages.is_some() || entry.invalidations.0 > 0)
-                && entry.has_writers()
-        })
+        self.records.exclusive(ino).is_some_and(|entry| entry.may_have_pages() && entry.has_writers())
     }
 
     /// Gives a block to a file whose only data may be in a mapping: programs take a file without blocks for one hole.
@@ -60,7 +56,7 @@ impl CacheState {
 
     /// Whether this node knows that no other has the file open.
     pub fn is_sole_user(&self, ino: u64) -> bool {
-        let entry = self.records.entries.get(&ino).filter(|entry| entry.mode == dlm::Mode::EX);
+        let entry = self.records.exclusive(ino);
         // The handles of node 0 only keep a file for a while.
         entry.is_some_and(|entry| entry.opening_nodes(ino).all(|node| node == self.node.0 || node == 0))
     }
@@ -140,11 +136,8 @@ impl CacheState {
     }
 
     pub(super) fn log_page_lock(&mut self, ino: u64) {
-        let mode = self
-            .records
-            .entries
-            .get(&ino)
-            .map_or(0, |entry| entry.ranges.as_ref().map_or(entry.mode as u32, |_| RANGE_LOCK));
+        let state = self.file_state(ino);
+        let mode = if state == FileState::Ranges { RANGE_LOCK } else { state.mode() as u32 };
         let locks = &mut self.log.contents.page_locks;
         if locks.get(&ino) == Some(&mode) {
             return;

@@ -5,7 +5,6 @@ use crate::cache::read_ahead::StreamRead;
 use crate::cache::records::{CachedInode, DataVersion, RecentFills};
 use crate::model::Inode;
 use base::limits::shrinkable;
-use dlm::Mode;
 use rangemap::RangeSet;
 use std::collections::HashMap;
 use std::ops::Range;
@@ -133,7 +132,7 @@ impl CacheState {
         let inode = entry.inode(ino).unwrap_or_default();
         let is_first = entry.opening_nodes(ino).filter(|opener| *opener == node).count() == 1;
         let size = entry.extent.map_or(inode.attr().size, |extent| extent.size);
-        let is_only_writer = entry.mode == Mode::EX && inode.writers == 1;
+        let is_only_writer = entry.is_exclusive() && inode.writers == 1;
         entry.has_paged_users &= !is_first;
         let is_paged = match purpose {
             OpenPurpose::Direct => false,
@@ -160,8 +159,7 @@ impl CacheState {
 
     /// Whether a mapping may have stored into the file's pages under the lock that is here.
     pub fn may_have_written_back(&self, ino: u64) -> bool {
-        let entry = self.records.entries.get(&ino).filter(|entry| entry.mode != Mode::PR);
-        entry.is_some_and(|entry| entry.inode(ino).is_none_or(|inode| inode.writers > 0))
+        self.records.entries.get(&ino).is_some_and(|entry| entry.may_be_stored_into())
     }
 
     /// The kernel has dropped so many of its references to an inode.

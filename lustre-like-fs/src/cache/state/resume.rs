@@ -3,6 +3,7 @@
 use super::CacheState;
 use crate::cache::log::RANGE_LOCK;
 use crate::cache::records::RecentFills;
+use crate::model::{FileEvent, FileState};
 use crate::rpc::{LockGrant, ResumeLocks};
 use dlm::Mode;
 use std::ops::Range;
@@ -42,7 +43,10 @@ impl CacheState {
         for (&ino, &mode) in &locks.0 {
             let buffered = writes.iter().filter(|write| write.0 == ino).map(|write| write.1.clone().into());
             self.records.entries.entry(ino).and_modify(|entry| match mode {
-                RANGE_LOCK => entry.ranges = Some(buffered.collect()),
+                RANGE_LOCK => {
+                    entry.apply(FileEvent::Granted(FileState::Ranges));
+                    entry.ranges = buffered.collect()
+                }
                 _ => (entry.pages, entry.fills) = (Some(0..u64::MAX), Some(RecentFills::UNKNOWN)),
             });
             self.log_page_lock(ino);

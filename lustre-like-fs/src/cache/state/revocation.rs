@@ -3,8 +3,8 @@
 use super::CacheState;
 use crate::cache::log::Record;
 use crate::cache::records::CachedInode;
+use crate::model::FileState;
 use crate::rpc::{KeptLock, LockRef, RequestNumber, delegated_file};
-use dlm::Mode;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -64,8 +64,8 @@ impl CacheState {
 
     /// The lock on `ino`, for reporting as kept. The server then counts it as held until a later release.
     pub fn kept(&self, ino: u64) -> Option<KeptLock> {
-        let entry = self.records.entries.get(&ino)?;
-        let (mode, has_ranges) = (entry.mode as u32, entry.ranges.is_some());
+        let state = self.records.entries.get(&ino)?.state();
+        let (mode, has_ranges) = (state.mode() as u32, state == FileState::Ranges);
         Some(KeptLock { lock: LockRef { ino, number: self.last_number }, mode, has_ranges })
     }
 
@@ -122,7 +122,7 @@ impl CacheState {
             entry.invalidations = (1, entry.invalidations.1 + 1);
             return RevocationStep::InvalidatePages {
                 range: pages,
-                read_only: entry.mode == Mode::PR && entry.invalidations.1 == 1,
+                read_only: entry.state() == FileState::Caching && entry.invalidations.1 == 1,
             };
         }
         if listing || entry.valid_until > now {
@@ -133,7 +133,7 @@ impl CacheState {
         }
         if let Some((entry, inode)) = self.remove(ino).zip(inode) {
             self.names.lock_lost(ino, inode.names_version());
-            if entry.mode == Mode::EX && entry.invalidations.1 > 0 && inode.writers > 0 {
+            if entry.is_exclusive() && entry.invalidations.1 > 0 && inode.writers > 0 {
                 self.regained_pages.lose_all(ino);
             }
             if !tell {

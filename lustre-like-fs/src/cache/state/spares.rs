@@ -5,7 +5,6 @@ use crate::cache::records::SizeAndMtime;
 use crate::host::RequestTime;
 use crate::model::{Attr, INLINE_BYTES_MAX, Inode};
 use crate::rpc::{Create, MetaRequest, MetadataCall, MountCreate, NamespaceOp, Setattr, idempotent};
-use dlm::Mode;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -82,8 +81,7 @@ impl CacheState {
 
     /// The spare, if it is still locked and its copies are where a new file's might be.
     fn usable_spare(&self, ino: u64) -> Option<Inode> {
-        let entry =
-            self.records.cached(ino).filter(|entry| entry.mode == Mode::EX && !entry.is_being_revoked)?;
+        let entry = self.records.exclusive(ino).filter(|entry| !entry.is_being_revoked)?;
         let inode = entry.inode(ino).filter(|inode| inode.writers == 1)?;
         let (_, stores) = inode.placed_object(0)?;
         let copies = self.copies as usize;
@@ -150,7 +148,7 @@ mod tests {
         state.credit = 1_000;
         for ino in [7, 8] {
             let inode = Inode { ino, mode: REGULAR, nlink: 1, ..Inode::default() };
-            state.insert(ino, Mode::EX, Duration::ZERO, CachedInode::complete);
+            state.insert(ino, Duration::ZERO, CachedInode::complete);
             state.commit([(record::inode_key(ino), Some(inode.encode_to_vec()))].into(), None);
             state.add_spares(&[inode]);
             state.spare_taken(at(1));

@@ -8,7 +8,6 @@ use crate::cache::records::LockGeneration;
 use crate::model::record;
 use crate::namespace::Batch;
 use crate::rpc::{MetadataCall, NamespaceOp};
-use dlm::Mode;
 use std::collections::HashSet;
 
 /// Inodes with some kind of change since the start of the last complete flush.
@@ -57,17 +56,13 @@ impl CacheState {
 
     /// Identifies the exclusive lock on the file, if this node holds it.
     pub fn exclusive_lock(&self, ino: u64) -> Option<LockGeneration> {
-        self.records.entries.get(&ino).filter(|entry| entry.mode == Mode::EX).map(|entry| entry.generation)
+        self.records.exclusive(ino).map(|entry| entry.generation)
     }
 
     /// The files of which the kernel may have dirty pages: those with pages that are open for writing.
     pub fn files_with_writable_pages(&self) -> Vec<u64> {
         let entries = self.records.entries.iter();
-        // A revocation forgets the pages when it begins, and may need seconds to write them back.
-        let paged = entries.filter(|(_, entry)| {
-            (entry.pages.is_some() || entry.invalidations.0 > 0) && entry.mode != Mode::PR
-        });
-        let written = paged.filter(|(ino, entry)| entry.inode(**ino).is_none_or(|inode| inode.writers > 0));
+        let written = entries.filter(|(_, entry)| entry.may_have_pages() && entry.may_be_stored_into());
         written.map(|(ino, _)| *ino).collect()
     }
 

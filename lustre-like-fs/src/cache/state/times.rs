@@ -11,7 +11,6 @@ use crate::host::RequestTime;
 use crate::model::{Attr, Handle, ObjectStat};
 use crate::rpc::{MetadataCall, NamespaceOp, SetTime, SetTimes, Setattr, idempotent};
 use base::limits::shrinkable;
-use dlm::Mode;
 
 /// With this many pending times, a further one waits for the object servers.
 const PENDING_MAX: usize = 256;
@@ -36,8 +35,7 @@ impl CacheState {
         has_buffers: bool,
     ) -> Option<Attr> {
         let (ino, mtime) = (set.ino, set.mtime.map(|time| if time.now { now.wall } else { time.at })?);
-        let entry =
-            self.records.cached(ino).filter(|entry| entry.mode == Mode::EX && !entry.is_being_revoked)?;
+        let entry = self.records.exclusive(ino).filter(|entry| !entry.is_being_revoked)?;
         let would_wait = entry.inode(ino)?.objects?.stale || has_buffers;
         let earlier = self.log.contents.times.get(&ino).and_then(|pending| pending.handle.clone());
         let has_room = earlier.is_some() || self.log.contents.times.len() < shrinkable(PENDING_MAX, 1);

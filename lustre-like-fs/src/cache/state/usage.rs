@@ -8,7 +8,6 @@ use crate::cache::attempts::WritePermission;
 use crate::cache::turn::Turn;
 use crate::model::{FileEvent, FileState, record};
 use crate::rpc::{Acquire, IoAccessMode, MetadataCall, StridedRange};
-use dlm::Mode;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -71,7 +70,7 @@ impl CacheState {
     /// Whether the lock on `ino` allows this access without the server.
     fn allows(&self, need @ &LockDemand { ino, .. }: &LockDemand) -> bool {
         let Some(entry) = self.records.entries.get(&ino) else { return false };
-        let is_locked = |bytes| entry.ranges.iter().flatten().rev().any(|range| range.contains(bytes));
+        let is_locked = |bytes| entry.ranges.iter().rev().any(|range| range.contains(bytes));
         let event = match need.access {
             IoAccessMode::Read if need.prefers_caching => FileEvent::Fill,
             IoAccessMode::Read => FileEvent::Read,
@@ -87,12 +86,11 @@ impl CacheState {
             entry.summary().is_some_and(|inode| !inode.has_inline_data)
                 || entry.get(&record::inline_key(ino)).is_some()
         };
-        self.file_state(ino).allows(event) && (!entry.caches() || has_data())
+        entry.state().allows(event) && (!entry.caches() || has_data())
     }
 
     pub fn file_state(&self, ino: u64) -> FileState {
-        let entry = self.records.entries.get(&ino);
-        entry.map_or(FileState::Unlocked, |entry| FileState::of(entry.mode, entry.ranges.is_some()))
+        self.records.entries.get(&ino).map_or(FileState::Unlocked, |entry| entry.state())
     }
 
     pub fn write_permission(&self, need: &LockDemand) -> WritePermission {
@@ -128,13 +126,13 @@ impl CacheState {
     }
 
     /// [`CacheState::begin_use`] for a request that is admitted.
-    pub fn admit(&mut self, now: Duration, need: &LockDemand) -> Mode {
-        let Some(entry) = self.records.entries.get_mut(&need.ino) else { return Mode::NL };
+    pub fn admit(&mut self, now: Duration, need: &LockDemand) -> FileState {
+        let Some(entry) = self.records.entries.get_mut(&need.ino) else { return FileState::Unlocked };
         if need.is_urgent {
             entry.written_back_at = now;
         }
         let may_take_turn = need.may_take_turn || (need.access == IoAccessMode::Pages && entry.has_writers());
-        if (need.prefers_caching && entry.mode == Mode::EX)
+        if (need.prefers_caching && entry.is_exclusive())
             || (may_take_turn && self.read_turns.entry(need.ino).or_default().begins_turn(entry.generation))
         {
             entry.turn.begin(now, Turn::FILE);
@@ -152,10 +150,10 @@ impl CacheState {
     }
 
     /// Keeps the lock on `ino`, which is held, until [`CacheState::end_use`].
-    pub fn begin_use(&mut self, now: Duration, ino: u64) -> Mode {
-        self.records.entries.get_mut(&ino).map_or(Mode::NL, |entry| {
+    pub fn begin_use(&mut self, now: Duration, ino: u64) -> FileState {
+        self.records.entries.get_mut(&ino).map_or(FileState::Unlocked, |entry| {
             (entry.users, entry.last_used, entry.turn.io_ended) = (entry.users + 1, now, None);
-            entry.mode
+            entry.state()
         })
     }
 
