@@ -3,23 +3,22 @@
 //!
 //! `state` is the protocol's pure core, over `records`, `names` and `log`. This file runs it against the server. `io` holds
 //! locks for reads and writes, `writeback` buffers writes, `file_locks` executes flock and fcntl, `revoke` gives locks
-//! up, and `background` does the rest.
+//! up, `kernel` drops the kernel's copies, and `background` does the rest.
 
 mod attempts;
 mod backend;
 mod background;
 mod file_locks;
 mod freeze;
-mod growth;
 mod inodes;
 mod io;
 pub mod job_table;
+mod kernel;
 mod listings;
 mod lock_ahead;
-mod locked_pages;
 mod log;
 mod names;
-mod queued_pages;
+mod predecessor;
 mod read_ahead;
 mod records;
 mod revoke;
@@ -29,20 +28,20 @@ mod sim;
 mod state;
 mod times;
 mod turn;
-pub mod unmappings;
 mod writeback;
 
 pub use crate::host::now;
 pub use backend::Backend;
-pub use growth::PagedFile;
 pub use io::IoGuard;
-pub use queued_pages::{BACKGROUND_MAX, BackgroundRequest};
+pub use kernel::growth::PagedFile;
+pub use kernel::queued_pages::{BACKGROUND_MAX, BackgroundRequest};
+pub use kernel::unmappings;
 pub use read_ahead::{ReadAhead, StreamRead};
 pub use records::UntrackedChanges;
 pub use state::{LockDemand, OpenPurpose};
 pub use writeback::Write;
 
-use crate::host::{FileMutex, RequestTime, steady_now};
+use crate::host::{FileMutex, RequestTime};
 use crate::model::{Attr, Error};
 use crate::peers::{Options, Peers, checked};
 use crate::rpc::{
@@ -51,10 +50,11 @@ use crate::rpc::{
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 use state::{CacheAttempt, CacheState};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::{Notify, SetOnce};
+use tokio::sync::Notify;
 use writeback::WriteBack;
 
 /// A flush starts at once when the unflushed changes reach this size.
@@ -95,41 +95,43 @@ struct Counters {
     flushes: AtomicU64,
 }
 
-pub struct Cache {
-    state: Mutex<CacheState>,
-    peers: Peers,
-    notifier: fuse::Notifier,
-    writeback: WriteBack,
-    /// By handle.
-    patterns: Mutex<HashMap<u64, lock_ahead::WritePattern>>,
-    bytes_max: usize,
-    /// Set when the previous daemon's changes and locks have been taken over.
-    resumed: SetOnce<()>,
-    /// Until this time the kernel may still use what the previous daemon let it cache.
-    inherited_until: Duration,
-    started: Duration,
-    /// The requests that the last daemon may have executed.
-    unanswered: HashSet<u64>,
-    /// The node is stopping, so no lock is requested any more.
-    is_leaving: AtomicBool,
-    /// Notified when a request, a use of a lock that is being revoked, or a step of a revocation has ended.
-    changed: Notify,
-    acquiring: FileMutex,
-    /// Held for reading while the kernel's names are checked, which a program waits for at the start of its turn in a directory.
-    name_checks: tokio::sync::RwLock<()>,
-    flush_turn: tokio::sync::Mutex<()>,
-    /// Wake the background task: to work soon, or at once.
-    work_due: Notify,
-    work_urgent: Notify,
-    too_large: Notify,
-    spares_due: Notify,
+/// Wakes the background tasks.
+#[derive(Default)]
+struct DueWork {
+    flush_soon: Notify,
+    flush_now: Notify,
+    eviction: Notify,
+    spares: Notify,
     /// Directories that have been renamed, on any node.
     moved: Mutex<Vec<MovedDirectory>>,
     has_moved: Notify,
-    gate: freeze::ChangeGate,
-    background: queued_pages::BackgroundRequests,
-    locked_pages: locked_pages::LockedPages,
-    paged_files: Mutex<HashMap<u64, PagedFile>>,
+}
+
+/// The work with the server that must not overlap.
+#[derive(Default)]
+struct Exclusions {
+    acquiring: FileMutex,
+    flushing: tokio::sync::Mutex<()>,
+    /// Held for reading while the kernel's names are checked, which a program waits for at the start of its turn.
+    name_checks: tokio::sync::RwLock<()>,
+}
+
+pub struct Cache {
+    state: Arc<Mutex<CacheState>>,
+    /// Notified when a request, a use of a lock that is being revoked, or a step of a revocation has ended.
+    changed: Notify,
+    peers: Peers,
+    pub kernel: Arc<kernel::KernelCache>,
+    pub predecessor: predecessor::Predecessor,
+    pub gate: freeze::ChangeGate,
+    writeback: WriteBack,
+    /// By handle.
+    patterns: Mutex<HashMap<u64, lock_ahead::WritePattern>>,
+    due: DueWork,
+    exclusions: Exclusions,
+    bytes_max: usize,
+    /// The node is stopping, so no lock is requested any more.
+    is_leaving: AtomicBool,
     counters: Counters,
 }
 
@@ -161,33 +163,21 @@ impl Cache {
         area: impl AsMut<[u8]> + Send + 'static,
         unanswered: &[u64],
     ) -> Cache {
-        let mut state = CacheState::new(peers.local(), Box::new(area));
+        let state = Arc::new(Mutex::new(CacheState::new(peers.local(), Box::new(area))));
+        let predecessor = predecessor::Predecessor::new(state.lock().log.valid_until(), unanswered);
         Cache {
-            inherited_until: state.log.valid_until(),
-            started: steady_now(),
-            state: Mutex::new(state),
+            kernel: kernel::KernelCache::new(state.clone(), notifier),
+            state,
+            changed: Notify::new(),
             peers,
-            notifier,
+            predecessor,
+            gate: Default::default(),
             writeback: WriteBack::new(options.writeback_buffers()),
             patterns: Mutex::default(),
+            due: DueWork::default(),
+            exclusions: Exclusions::default(),
             bytes_max: options.cache_mib << 20,
-            resumed: SetOnce::new(),
-            unanswered: unanswered.iter().map(|unique| unique & !fuse::abi::UNIQUE_RESEND).collect(),
             is_leaving: AtomicBool::new(false),
-            changed: Notify::new(),
-            acquiring: FileMutex::default(),
-            name_checks: Default::default(),
-            flush_turn: tokio::sync::Mutex::new(()),
-            work_due: Notify::new(),
-            work_urgent: Notify::new(),
-            too_large: Notify::new(),
-            spares_due: Notify::new(),
-            moved: Mutex::default(),
-            has_moved: Notify::new(),
-            gate: Default::default(),
-            background: Default::default(),
-            locked_pages: Default::default(),
-            paged_files: Mutex::default(),
             counters: Counters::default(),
         }
     }
@@ -198,23 +188,23 @@ impl Cache {
 
     /// The state, if the kernel may be told to cache from it: a node without its lease may be about to lose its locks.
     pub fn state_for_kernel(&self) -> Option<MutexGuard<'_, CacheState>> {
-        self.work_due.notify_one();
+        self.due.flush_soon.notify_one();
         self.is_serving().then(|| self.state())
     }
 
     /// Whether what is cached is complete and may be used.
     pub fn is_serving(&self) -> bool {
-        self.resumed.initialized() && !self.peers.lacks_lease()
+        self.predecessor.resumed.initialized() && !self.peers.lacks_lease()
     }
 
     pub fn notifier(&self) -> &fuse::Notifier {
-        &self.notifier
+        &self.kernel.notifier
     }
 
     /// Waits for directories that have been renamed.
     pub async fn take_moved(&self) -> Vec<MovedDirectory> {
-        self.has_moved.notified().await;
-        std::mem::take(&mut self.moved.lock())
+        self.due.has_moved.notified().await;
+        std::mem::take(&mut self.due.moved.lock())
     }
 
     pub fn stats(&self) -> CacheStats {
@@ -228,31 +218,21 @@ impl Cache {
             flushes: flushes.load(Relaxed),
             locks: state.records.entries.len() as u64,
             bytes: state.bytes() as u64,
-            dirty_bytes: (state.dirty_bytes + state.flushing_bytes) as u64 + buffered,
+            dirty_bytes: (state.held.dirty_bytes + state.held.flushing_bytes) as u64 + buffered,
         }
-    }
-
-    /// Whether a request that arrived at time `then` may be part of a system call that began under the previous daemon.
-    pub fn may_continue_predecessor(&self, then: Duration) -> bool {
-        self.has_predecessor() && then < self.started + rpc::KERNEL_VALID
-    }
-
-    /// Whether the previous daemon had already read this FUSE request.
-    pub fn is_repeated(&self, sequence: u64) -> bool {
-        self.unanswered.contains(&sequence)
     }
 
     /// Whether the last daemon executed this request and died before it answered.
     pub fn was_executed(&self, sequence: u64) -> bool {
-        self.is_repeated(sequence) && self.state().stored_reply(sequence).is_some()
+        self.predecessor.has_read(sequence) && self.state().stored_reply(sequence).is_some()
     }
 
     /// Executes a cacheable call, in the cache if possible. `plus`: see [`CacheRequest::plus`].
     pub async fn call(&self, call: &MetadataCall, plus: bool) -> Result<MetadataResponse, Error> {
-        self.resumed.wait().await;
+        self.predecessor.resumed.wait().await;
         let repeated =
             call.request().and_then(|request| request.operation).map(|operation| operation.sequence);
-        let repeated = repeated.filter(|sequence| self.is_repeated(*sequence));
+        let repeated = repeated.filter(|sequence| self.predecessor.has_read(*sequence));
         if let Some(reply) = repeated.and_then(|sequence| self.state().stored_reply(sequence)) {
             return Ok(reply.into());
         }
@@ -296,7 +276,9 @@ impl Cache {
                 let mut state = self.state();
                 if matches!(call, MetadataCall::Make(_) | MetadataCall::Assign(_)) {
                     let view = self.peers.view();
-                    state.place_only_on(|node| view.node(node).is_some_and(membership::Node::is_alive));
+                    state
+                        .settings
+                        .place_only_on(|node| view.node(node).is_some_and(membership::Node::is_alive));
                 }
                 let attempt = state.execute_for(rpc::undo::actor(), now(), call);
                 self.check_bounds(&state);
@@ -310,7 +292,7 @@ impl Cache {
             match attempt {
                 CacheAttempt::Done(result) => {
                     if !call.is_read_only() {
-                        self.work_due.notify_one();
+                        self.due.flush_soon.notify_one();
                     }
                     let response = result?;
                     if call.is_durable() && !self.state().is_synced(call) {
@@ -320,7 +302,7 @@ impl Cache {
                 }
                 CacheAttempt::Miss => return Ok(None),
                 CacheAttempt::Blocked => changed.await,
-                CacheAttempt::NoCredit if has_flushed && call.grows() && !self.state().has_credit() => {
+                CacheAttempt::NoCredit if has_flushed && call.grows() && self.state().held.credit == 0 => {
                     return Err(Errno::NOSPC.into());
                 }
                 CacheAttempt::NoCredit => {
@@ -362,7 +344,8 @@ impl Cache {
             ..self.state().begin_request(now().steady, call)
         };
         let under_way = InFlightRequest { cache: self, number: request.number };
-        let is_resent = call.operation().is_some_and(|operation| self.is_repeated(operation.sequence));
+        let is_resent =
+            call.operation().is_some_and(|operation| self.predecessor.has_read(operation.sequence));
         let mut response = self.peers.send_metadata(call.clone(), Some(request), is_resent).await?;
         let delegated = response.cache.as_ref().is_some_and(|cache| cache.delegated);
         let mut state = self.state();
@@ -374,11 +357,11 @@ impl Cache {
     }
 
     fn check_bounds(&self, state: &CacheState) {
-        if state.dirty_bytes > FLUSH_BYTES {
-            self.work_urgent.notify_one();
+        if state.held.dirty_bytes > FLUSH_BYTES {
+            self.due.flush_now.notify_one();
         }
         if state.bytes() > self.bytes_max {
-            self.too_large.notify_one();
+            self.due.eviction.notify_one();
         }
     }
 
@@ -386,7 +369,7 @@ impl Cache {
     pub fn truncate_blank(&self, lock: &IoGuard, set: &rpc::Setattr) -> Option<Attr> {
         let attr = (lock.is_exclusive() && self.is_serving() && rpc::undo::actor().is_none())
             .then(|| self.state().truncate_blank(now(), set))??;
-        self.work_due.notify_one();
+        self.due.flush_soon.notify_one();
         Some(attr)
     }
 
@@ -402,7 +385,7 @@ impl Cache {
     }
 
     async fn send_changes(&self, even_if_none: bool) -> Result<(), Error> {
-        let _turn = self.flush_turn.lock().await;
+        let _turn = self.exclusions.flushing.lock().await;
         let mut flush = self.state().begin_flush();
         if flush.rows.is_empty() && !even_if_none {
             return Ok(());

@@ -273,7 +273,7 @@ impl Client {
     pub async fn close_abandoned_handles(self) {
         // The journal may still have some of them.
         if let Some(cache) = self.cache() {
-            cache.until_resumed().await;
+            cache.predecessor.resumed.wait().await;
         }
         while must_retry(&self.call(MetadataCall::CloseAbandoned(self.options.first_sequence)).await).await {}
     }

@@ -292,8 +292,10 @@ impl Filesystem for Mount {
                 let is_large = slot.as_ref().len() >= ONE_SIDED_BYTES_MIN;
                 let pending = mount.requests.add(header.unique, is_large);
                 let caller = mount.client.mounted(&header);
-                let background =
-                    mount.client.cache().and_then(|cache| cache.note_request(header.nodeid, &operation));
+                let background = mount
+                    .client
+                    .cache()
+                    .and_then(|cache| cache.kernel.note_request(header.nodeid, &operation));
                 let task = RequestTask {
                     mount: mount.clone(),
                     member: mount.member_of(&header, &operation),
@@ -418,7 +420,7 @@ impl RequestTask {
                 {
                     self.mount.idle_writers.release(ino, handle);
                     self.mount.writers.lock().release(ino, handle);
-                    self.client().cache().inspect(|cache| cache.release_paged_reader(ino, handle));
+                    self.client().cache().inspect(|cache| cache.kernel.release_paged_reader(ino, handle));
                     self.mount.mappings.release(handle);
                     self.mount.reservations.release(ino, handle);
                     let _ = Box::pin(self.mount.release_for_job(handle)).await;

@@ -31,17 +31,17 @@ impl Cache {
         client.inherit_unsynced(unsynced);
         let started = now().steady.as_nanos() as RequestNumber;
         let has_predecessor =
-            !self.state().log.is_unused() || !self.inherited_until.is_zero() || !writes.is_empty();
+            !self.state().log.is_unused() || self.predecessor.has_cached() || !writes.is_empty();
         if has_predecessor && let Err(error) = self.resume(&client, writes).await {
             return tracing::error!(%error, "cannot take over the file cache of the last daemon");
         }
         if has_predecessor {
             client.on_resumed();
         }
-        let _ = self.resumed.set(());
+        let _ = self.predecessor.resumed.set(());
         let release = async {
             if has_predecessor {
-                self.outlive_predecessor().await;
+                self.predecessor.outlive().await;
                 let request = CacheRequest { number: started - 1, ..CacheRequest::default() };
                 // If this call fails, the server revokes the previous daemon's locks one by one.
                 let _ = self.peers.send_metadata(MetadataCall::ReleaseAll(()), Some(request), false).await;
@@ -76,7 +76,7 @@ impl Cache {
         writes.sort_by_key(RetainedWrite::time);
         for mut write in writes {
             let last = write.last_unique();
-            if self.is_repeated(last) && !self.was_executed(last) {
+            if self.predecessor.has_read(last) && !self.was_executed(last) {
                 write = write.roll_back();
             }
             let need = LockDemand::new(now().steady, write.ino(), IoAccessMode::Write);
@@ -98,27 +98,27 @@ impl Cache {
     async fn flush_periodically(self: &Arc<Self>, client: &impl Backend) {
         let (mut next_sweep, mut next_writes) = (Duration::ZERO, Duration::ZERO);
         loop {
-            self.work_due.notified().await;
-            let _ = timeout(shrinkable(GATHER, GATHER / 100), self.work_urgent.notified()).await;
+            self.due.flush_soon.notified().await;
+            let _ = timeout(shrinkable(GATHER, GATHER / 100), self.due.flush_now.notified()).await;
             if now().steady >= next_writes {
                 next_writes = now().steady + GATHER;
                 self.start_gathered_writes(client, GATHER);
             }
-            let has_releases = self.state().has_releases();
+            let has_releases = self.state().requests.has_releases();
             let flushed = self.send_changes(has_releases).await;
             let has_names = now().steady < next_sweep || {
                 next_sweep = now().steady + SWEEP_INTERVAL;
                 self.state().sweep(now().steady)
             };
             if must_retry(&flushed).await || has_names || self.writeback.bytes() > 0 {
-                self.work_due.notify_one();
+                self.due.flush_soon.notify_one();
             }
         }
     }
 
     async fn keep_spares(&self) {
         loop {
-            self.spares_due.notified().await;
+            self.due.spares.notified().await;
             if !self.is_serving() || self.is_leaving.load(Relaxed) {
                 continue;
             }
@@ -138,14 +138,14 @@ impl Cache {
     }
 
     async fn evict(self: &Arc<Self>, client: &impl Backend) {
-        self.outlive_predecessor().await;
+        self.predecessor.outlive().await;
         loop {
-            self.too_large.notified().await;
+            self.due.eviction.notified().await;
             let inos = self.state().begin_eviction(self.bytes_max / 8 * 7);
             if inos.is_empty() || self.give_up(client, inos, true).await.is_err() {
                 sleep(GATHER).await;
             }
-            self.work_due.notify_one();
+            self.due.flush_soon.notify_one();
         }
     }
 
@@ -155,7 +155,7 @@ impl Cache {
         if self.is_leaving.swap(true, Relaxed) {
             return Ok(());
         }
-        self.resumed.wait().await;
+        self.predecessor.resumed.wait().await;
         self.drain_all(client).await;
         self.revoke_all(client, false, false).await?;
         self.exchange(&MetadataCall::Leave(()), |_, reply| checked(reply.response).map(drop)).await?

@@ -7,11 +7,6 @@ use crate::rpc::{CacheRequest, LockAction, LockRequest, MetadataCall, MetadataRe
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Cache {
-    /// Returns when the server has the file locks that the previous daemon had cached.
-    pub async fn until_resumed(&self) {
-        self.resumed.wait().await;
-    }
-
     /// Executes a request other than `Wait` and `CancelWait`. The caller sends one at a time for each file.
     pub async fn lock_file(&self, request: LockRequest) -> Result<MetadataResponse, Error> {
         let (handle, action) = (request.lock.handle, request.action());
@@ -31,7 +26,7 @@ impl Cache {
     }
 
     async fn execute_lock(&self, request: LockRequest) -> Result<MetadataResponse, Error> {
-        self.resumed.wait().await;
+        self.predecessor.resumed.wait().await;
         let (call, mut delegations) = (MetadataCall::Lock(request), 0);
         loop {
             if let Some(result) = self.lock_here(&request).await {

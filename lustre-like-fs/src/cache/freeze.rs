@@ -1,7 +1,7 @@
 //! Holds back the changes of a node's programs while a snapshot is taken, so that it has one instant of all nodes.
 
 use super::{Backend, Cache};
-use crate::model::{Error, FILE_BYTES_MAX};
+use crate::model::Error;
 use crate::rpc::Freeze;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -27,21 +27,23 @@ struct GateState {
     ended: (u64, bool),
 }
 
-impl Cache {
+impl ChangeGate {
     /// Waits while the node is frozen. A freeze waits for the guard.
     pub async fn admit_change(&self) -> RwLockReadGuard<'_, ()> {
-        self.gate.changes.read().await
+        self.changes.read().await
     }
 
-    /// Has the kernel write back the pages that mappings have changed.
-    pub async fn write_back_mappings(&self) {
-        let mapped = self.state().files_with_writable_pages();
-        for ino in mapped {
-            // The kernel writes a dirty page back before it drops it, and waits for the reply.
-            self.invalidate_pages(ino, 0..FILE_BYTES_MAX).await;
+    /// EAGAIN unless the node has been frozen for this attempt until now.
+    pub(super) fn thaw(&self, attempt: u64) -> Result<(), Error> {
+        let mut state = self.state.lock();
+        if state.ended.0 != attempt {
+            state.ended = (attempt, state.frozen.take_if(|(own, _)| *own == attempt).is_some());
         }
+        Ok(state.ended.1.then_some(()).ok_or(Errno::AGAIN)?)
     }
+}
 
+impl Cache {
     pub(super) async fn freeze(
         self: &Arc<Self>,
         client: &impl Backend,
@@ -75,14 +77,5 @@ impl Cache {
             cache.gate.state.lock().frozen.take_if(|(own, _)| *own == attempt);
         });
         Ok(())
-    }
-
-    /// EAGAIN unless the node has been frozen for this attempt until now.
-    pub(super) fn thaw(&self, attempt: u64) -> Result<(), Error> {
-        let mut state = self.gate.state.lock();
-        if state.ended.0 != attempt {
-            state.ended = (attempt, state.frozen.take_if(|(own, _)| *own == attempt).is_some());
-        }
-        Ok(state.ended.1.then_some(()).ok_or(Errno::AGAIN)?)
     }
 }

@@ -102,7 +102,7 @@ impl Cache {
             state.read_turns.remove(&ino);
             let size = state.attributes(ino).map(|attr| attr.size);
             if state.note_written(now().steady, ino, size) {
-                self.spares_due.notify_one();
+                self.due.spares.notify_one();
             }
             if state.file_state(ino) != FileState::Ranges {
                 return Ok(());
@@ -119,7 +119,7 @@ impl Cache {
 
     /// Waits for the lock on a file for I/O.
     pub async fn io(self: &Arc<Self>, need: &LockDemand) -> Result<IoGuard, Error> {
-        self.resumed.wait().await;
+        self.predecessor.resumed.wait().await;
         loop {
             if let Some(io) = self.admitted(need, true).await {
                 return Ok(io);
@@ -152,7 +152,7 @@ impl Cache {
     async fn acquire(self: &Arc<Self>, need: &LockDemand) -> Result<Option<IoGuard>, Error> {
         let &LockDemand { ino, access, .. } = need;
         // One acquisition per file at a time, so that the several requests of a read-ahead take one place in the server's queue.
-        let _first = self.acquiring.lock(ino).await;
+        let _first = self.exclusions.acquiring.lock(ino).await;
         if self.state().admission(now().steady, need) != LockAdmission::Acquire {
             return Ok(None);
         }

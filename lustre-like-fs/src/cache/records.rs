@@ -277,9 +277,20 @@ pub struct InodeCache {
     pub entries: HashMap<u64, Box<CachedInode>, foldhash::fast::FixedState>,
     /// The numbers for new inodes.
     pub inos: Range<u64>,
+    pub spare_inos: Option<crate::model::Extent>,
+    /// The sum of the entries' sizes.
+    pub bytes: usize,
+    pub extent_versions: u64,
 }
 
 impl InodeCache {
+    pub fn insert(&mut self, ino: u64, now: Duration, prepare: fn(CachedInode) -> CachedInode) {
+        self.extent_versions += 1;
+        let entry = prepare(CachedInode::new(now, self.extent_versions));
+        self.bytes += entry.bytes();
+        self.entries.insert(ino, Box::new(entry));
+    }
+
     pub fn cached(&self, ino: u64) -> Option<&CachedInode> {
         self.entries.get(&ino).map(Box::as_ref).filter(|entry| entry.caches())
     }

@@ -16,7 +16,6 @@ use base::limits::shrinkable;
 use fabric::{Message, Peer, Reply, Service};
 use prost::Message as _;
 use rustix::io::Errno;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -29,7 +28,6 @@ const REPLY_WAIT: Duration = Duration::from_millis(20);
 const IO_WAIT: Duration = Duration::from_secs(1);
 /// The records of dropped locks are freed after this time, so that the rest of a failover does not compete with that.
 const FREE_DELAY: Duration = Duration::from_secs(3);
-const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 /// Handles the callbacks to a client's cache.
 pub struct CallbackService<B>(pub B, pub Arc<Cache>, pub sizes::SizeUpdates);
@@ -58,7 +56,7 @@ impl<B: Backend> CallbackService<B> {
         if request.incarnation != 0 && request.incarnation != cache.peers.incarnation() {
             return Err(Errno::STALE.into());
         }
-        cache.resumed.wait().await;
+        cache.predecessor.resumed.wait().await;
         match request.call.ok_or(Errno::NOSYS)? {
             Callback::Revoke(rpc::Revoke { turn: Some(directory), .. }) => cache.finish_turn(directory).await,
             Callback::Revoke(rpc::Revoke { idle: Some(count @ 1..), .. }) => {
@@ -74,7 +72,7 @@ impl<B: Backend> CallbackService<B> {
                 cache.flush().await?
             }
             Callback::WriteBack(()) => {
-                cache.write_back_mappings().await;
+                cache.kernel.write_back_mappings().await;
                 cache.drain_all(client).await;
                 cache.flush().await?
             }
@@ -82,7 +80,7 @@ impl<B: Backend> CallbackService<B> {
             Callback::FlushMetadata(()) => cache.flush().await?,
             Callback::Thaw(attempt) => {
                 client.on_thaw();
-                cache.thaw(attempt)?
+                cache.gate.thaw(attempt)?
             }
             Callback::FlushFile(ino) => {
                 cache.drain(client, ino).await;
@@ -90,8 +88,8 @@ impl<B: Backend> CallbackService<B> {
             }
             Callback::Grown(ino) => cache.follow_growth(client, size_updates, ino).await?,
             Callback::Moved(moved) => {
-                cache.moved.lock().extend(moved.directories);
-                cache.has_moved.notify_one();
+                cache.due.moved.lock().extend(moved.directories);
+                cache.due.has_moved.notify_one();
             }
             Callback::Settle(round) => {
                 client.on_settle(round).await;
@@ -121,7 +119,7 @@ impl Cache {
         let (mut turn, mut used) = (Turn::default(), now().steady - IDLE / 2);
         turn.begin(now().steady, Turn::DIRECTORY);
         let rest_at = |now| {
-            let is_checking = self.name_checks.try_write().is_err();
+            let is_checking = self.exclusions.name_checks.try_write().is_err();
             used = if is_checking { now } else { used.max(self.state().last_use(now, directory)) };
             turn.io_ended = Some(used);
             turn.rest(now, used)
@@ -133,14 +131,14 @@ impl Cache {
         self.counters.revocations.fetch_add(locks.len() as u64, Relaxed);
         let has_arrived = || {
             let state = self.state();
-            !locks.iter().any(|lock| state.is_under_way(lock.number))
+            !locks.iter().any(|lock| state.requests.is_under_way(lock.number))
         };
         let _ =
             timeout(shrinkable(REPLY_WAIT, Duration::ZERO), crate::host::until(&self.changed, has_arrived))
                 .await;
         // The kernel caches nothing under a delegation of file locks.
         if locks.iter().any(|lock| rpc::delegated_file(lock.ino).is_none()) {
-            self.outlive_predecessor().await;
+            self.predecessor.outlive().await;
         }
         self.outlast(|now| locks.iter().find_map(|lock| self.state().rest_of_turn(now, lock.ino))).await;
         locks.iter().for_each(|lock| self.state().begin_revocation(*lock));
@@ -149,10 +147,10 @@ impl Cache {
 
     /// Gives up so many idle locks, and tells the leader.
     pub async fn recall(self: &Arc<Self>, client: &impl Backend, count: u32) -> Result<(), Error> {
-        self.outlive_predecessor().await;
+        self.predecessor.outlive().await;
         let inos = self.state().begin_recall(count as usize);
         self.give_up(client, inos, true).await?;
-        let has_releases = self.state().has_releases();
+        let has_releases = self.state().requests.has_releases();
         self.send_changes(has_releases).await
     }
 
@@ -162,7 +160,7 @@ impl Cache {
         only_caching: bool,
         may_keep: bool,
     ) -> Result<Vec<KeptLock>, Error> {
-        self.outlive_predecessor().await;
+        self.predecessor.outlive().await;
         let inos = {
             let mut state = self.state();
             let unused = state.drop_unused_locks(now().steady);
@@ -179,19 +177,6 @@ impl Cache {
             service::task::spawn(async move { cache.give_up(&client, vec![ino], true).await });
         }
         self.flush().await.map(|()| kept)
-    }
-
-    /// Whether an earlier daemon has let the kernel cache something.
-    pub fn has_predecessor(&self) -> bool {
-        !self.inherited_until.is_zero()
-    }
-
-    /// Waits until everything that the previous daemon let the kernel cache has expired. It is not known what that was, so
-    /// no lock may be given up earlier.
-    pub(super) async fn outlive_predecessor(&self) {
-        if let Some(rest) = self.inherited_until.checked_sub(now().steady) {
-            sleep(rest).await;
-        }
     }
 
     /// Completes revocations that have begun.
@@ -237,11 +222,11 @@ impl Cache {
                         if read_only {
                             self.secure_size(client, ino).await;
                         }
-                        self.invalidate_pages(ino, range).await;
+                        self.kernel.invalidate_pages(ino, range).await;
                         self.state().pages_invalidated(ino);
                     }
                     RevocationStep::InvalidateAttributes { until, listing } => {
-                        self.invalidate_attributes(ino, until, listing).await;
+                        self.kernel.invalidate_attributes(ino, until, listing).await;
                         self.state().attributes_invalidated(ino, listing);
                     }
                     RevocationStep::Flush => until_executed(|| self.flush()).await?,
@@ -254,46 +239,9 @@ impl Cache {
         Ok(kept)
     }
 
-    async fn invalidate_attributes(&self, ino: u64, until: Duration, listing: bool) {
-        let invalidate =
-            if listing { fuse::Notifier::invalidate_listing } else { fuse::Notifier::invalidate_attributes };
-        // The kernel creates an inode only when the thread that looked it up runs again.
-        while invalidate(&self.notifier, ino) == Err(Errno::NOENT)
-            && self.state().inodes.contains(ino)
-            && now().steady < until
-        {
-            sleep(RETRY_PAUSE).await;
-        }
-    }
-
-    /// As [`Cache::invalidate_pages`], but it also waits for a page that a write keeps locked while its file moves.
-    pub(super) async fn invalidate_all_of(&self, ino: u64, range: Range<u64>) {
-        let unmapping = Arc::new(self.unmappings().begin().await);
-        // The closure owns the unmapping, because the kernel goes on even if the caller stops waiting.
-        let invalidate = move |to: &fuse::Notifier| (&unmapping, to.invalidate_pages(ino, range.clone())).1;
-        self.notify_blocking(invalidate).await;
-        if self.state().may_have_written_back(ino) {
-            self.await_write_backs(ino).await;
-        }
-    }
-
-    async fn notify_blocking(
-        &self,
-        notify: impl Fn(&fuse::Notifier) -> Result<(), Errno> + Clone + Send + 'static,
-    ) {
-        loop {
-            let (notifier, notify) = (self.notifier.clone(), notify.clone());
-            match crate::host::spawn_blocking(move || notify(&notifier)).await {
-                Ok(Err(Errno::AGAIN | Errno::NOMEM | Errno::INTR)) => sleep(RETRY_PAUSE).await,
-                Ok(Ok(()) | Err(Errno::NOENT | Errno::NODEV)) | Err(_) => return,
-                Ok(Err(errno)) => return tracing::error!(%errno, "cannot invalidate the kernel's cache"),
-            }
-        }
-    }
-
     /// Drops those of the kernel's names in a directory that have changed since its lock was lost.
     pub async fn check_names(&self, parent: u64, version: NamesVersion) -> Result<(), Error> {
-        let _checking = self.name_checks.read().await;
+        let _checking = self.exclusions.name_checks.read().await;
         let (since, mut removed) = (self.state().names.outdated_since(parent, version), None);
         if let Some(since) = since {
             let call = MetadataCall::RemovedSince(RemovedSince { directory: parent, removed: since });
@@ -315,7 +263,7 @@ impl Cache {
                 // expire.
                 let invalidated = timeout(
                     rest,
-                    self.notify_blocking(move |notifier| notifier.invalidate_name(parent, &dropped)),
+                    self.kernel.notify_blocking(move |notifier| notifier.invalidate_name(parent, &dropped)),
                 )
                 .await;
                 let mut state = self.state();

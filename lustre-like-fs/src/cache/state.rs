@@ -5,11 +5,14 @@
 
 mod failures;
 mod file_locks;
+mod held;
 mod kernel;
 mod pages;
 mod recalls;
+mod requests;
 mod resume;
 mod revocation;
+mod settings;
 mod spares;
 mod syncs;
 mod times;
@@ -27,9 +30,7 @@ use super::records::{CachedInode, InodeCache};
 use super::sightings::RecentLookups;
 use crate::host::RequestTime;
 use crate::model::undo::Actor;
-use crate::model::{
-    DentryRecord, Error, Extent, InodeCounters, ObjectId, ObjectMap, StoreNumber, Topology, record,
-};
+use crate::model::{DentryRecord, Error, InodeCounters, record};
 use crate::namespace::{Batch, MetadataTransaction};
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Flush, LockGrant, LockRef, MetaReply, MetadataCall, MetadataResponse,
@@ -38,15 +39,12 @@ use crate::rpc::{
 use base::NodeId;
 use prost::Message;
 use rustix::io::Errno;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::Duration;
 
 /// With fewer inode numbers left, more are requested.
 const INOS_LOW: u64 = 2_048;
-/// The bytes of changes that may stay unflushed without credit from the server, so that files can be removed when the disk is full.
-const CREDIT_MIN: usize = 4_096;
 const RMDIR_GAP_MAX: Duration = Duration::from_millis(50);
-const RELEASES_PER_REQUEST: usize = 32_768;
 
 /// The result of trying an operation on the cache.
 pub enum CacheAttempt {
@@ -57,13 +55,6 @@ pub enum CacheAttempt {
     Blocked,
     /// The credit for held-back changes is used up: flush first.
     NoCredit,
-}
-
-/// The grants in a reply that must be ignored.
-#[derive(Default)]
-struct VoidedGrants {
-    all: bool,
-    inos: HashSet<u64>,
 }
 
 pub struct CacheState {
@@ -83,32 +74,10 @@ pub struct CacheState {
     pub inodes: KernelInodes,
     pub sightings: RecentLookups,
     pub closing: file_locks::ClosingHandles,
-    /// The sum of the entries' sizes.
-    bytes: usize,
-    /// Bytes logged since the last flush began, and bytes in the flush under way. Repeated changes of a record count once.
-    pub dirty_bytes: usize,
-    pub flushing_bytes: usize,
-    /// Dirty records that the server does not have, so that removing them leaves nothing to flush.
-    unborn: HashSet<Vec<u8>>,
-    /// Changed other than in their handles.
-    changed: syncs::ChangedInodes,
-    /// Opened for writing.
-    opened: syncs::ChangedInodes,
-    credit: u64,
-    topology: Topology,
-    /// The digest that the leader gave with the topology; 0 if it gave none, or the topology has been changed here.
-    topology_digest: u64,
-    /// The default number of copies.
-    copies: u32,
-    has_trash: bool,
-    /// It is never cleared, because replies can overtake each other.
-    pub may_have_snapshots: bool,
-    requests: BTreeMap<RequestNumber, VoidedGrants>,
-    last_number: RequestNumber,
-    released: Vec<LockRef>,
-    spare_inos: Option<Extent>,
+    pub held: held::HeldChanges,
+    pub settings: settings::LeaderSettings,
+    pub requests: requests::Requests,
     spares: spares::SpareFiles,
-    extent_versions: u64,
     /// Until this time a listing is taken for a part of a recursive removal.
     removes_tree_until: Duration,
     /// See [`CacheRequest::walks`].
@@ -127,29 +96,15 @@ impl CacheState {
             regained_pages: Default::default(),
             opened_after_failure: HashMap::new(),
             read_turns: HashMap::new(),
-            topology: Topology::default(),
-            topology_digest: 0,
-            copies: 1,
-            has_trash: false,
-            may_have_snapshots: false,
+            settings: Default::default(),
             log,
             names: KernelDentries::default(),
             inodes: KernelInodes::default(),
             sightings: RecentLookups::default(),
             closing: Default::default(),
-            bytes: 0,
-            dirty_bytes: 0,
-            flushing_bytes: 0,
-            unborn: HashSet::new(),
-            changed: Default::default(),
-            opened: Default::default(),
-            credit: 0,
-            requests: BTreeMap::new(),
-            last_number: 0,
-            released: Vec::new(),
-            spare_inos: None,
+            held: Default::default(),
+            requests: Default::default(),
             spares: Default::default(),
-            extent_versions: 0,
             removes_tree_until: Duration::ZERO,
             walks: false,
         };
@@ -161,25 +116,7 @@ impl CacheState {
 
     /// The estimated memory of all cached records.
     pub fn bytes(&self) -> usize {
-        self.bytes + self.listings.bytes()
-    }
-
-    /// Keeps new objects off nodes that the leader may not know to be DOWN yet.
-    pub fn place_only_on(&mut self, is_alive: impl Fn(NodeId) -> bool) {
-        if self.topology.retain_nodes(is_alive) {
-            self.topology_digest = 0;
-        }
-    }
-
-    /// The stores that an object would get if it were assigned now. `copies` is the file's own number, or 0.
-    pub fn stores_for(
-        &self,
-        object: ObjectId,
-        layout: &crate::Layout,
-        map: &ObjectMap,
-        copies: u32,
-    ) -> Vec<StoreNumber> {
-        self.topology.copies_in(object, layout, map, if copies == 0 { self.copies } else { copies } as usize)
+        self.records.bytes + self.listings.bytes()
     }
 
     pub fn execute(&mut self, now: RequestTime, call: &MetadataCall) -> CacheAttempt {
@@ -198,7 +135,7 @@ impl CacheState {
             _ if call.creates() => self.walks = false,
             _ => {}
         }
-        self.execute_with_credit(actor, now, call, self.credit)
+        self.execute_with_credit(actor, now, call, self.held.credit)
     }
 
     fn execute_with_credit(
@@ -209,7 +146,7 @@ impl CacheState {
         credit: u64,
     ) -> CacheAttempt {
         if self.records.inos.is_empty()
-            && let Some(spare) = self.spare_inos.take()
+            && let Some(spare) = self.records.spare_inos.take()
         {
             self.records.inos = spare.offset..spare.offset + spare.length;
         }
@@ -218,9 +155,9 @@ impl CacheState {
         }
         let spare = self.next_spare(call);
         let has_spare = spare.is_some();
-        let mut change = MetadataTransaction::new(&self.records, now.wall, (0, 0), &self.topology);
-        (change.keeps_replaced, change.copies) = (true, self.copies);
-        (change.spare, change.has_trash, change.actor) = (spare, self.has_trash, actor);
+        let mut change = MetadataTransaction::new(&self.records, now.wall, (0, 0), &self.settings.topology);
+        (change.keeps_replaced, change.copies) = (true, self.settings.copies);
+        (change.spare, change.has_trash, change.actor) = (spare, self.settings.has_trash, actor);
         let result = change.execute(call);
         let (takes_spare, mut writes) = (has_spare && change.spare.is_none(), change.into_batch());
         let response = match result {
@@ -252,13 +189,12 @@ impl CacheState {
                 Some(_) => {}
             }
         }
-        let held_back = self.dirty_bytes + self.flushing_bytes;
-        if held_back > (credit as usize).max(CREDIT_MIN) || (credit == 0 && call.grows()) {
+        if self.held.exceeds(credit) || (credit == 0 && call.grows()) {
             return CacheAttempt::NoCredit;
         }
         for ino in created {
             self.records.inos.start += 1;
-            self.insert(ino, now.steady, CachedInode::complete);
+            self.records.insert(ino, now.steady, CachedInode::complete);
         }
         self.note_changes(call, &writes);
         if matches!(call.verb(), Some(NamespaceOp::Rmdir(_))) {
@@ -275,31 +211,24 @@ impl CacheState {
         CacheAttempt::Done(Ok(response.into()))
     }
 
-    fn insert(&mut self, ino: u64, now: Duration, prepare: fn(CachedInode) -> CachedInode) {
-        self.extent_versions += 1;
-        let entry = prepare(CachedInode::new(now, self.extent_versions));
-        self.bytes += entry.bytes();
-        self.records.entries.insert(ino, Box::new(entry));
-    }
-
     fn commit(&mut self, writes: Batch, reply: Option<StoredReply>) {
         let (mut rows, mut destroyed, mut cancelled) = (Vec::new(), Vec::new(), Vec::new());
         for (key, value) in writes {
             let size = |value: &Option<Vec<u8>>| key.len() + value.as_ref().map_or(0, Vec::len);
             let dirty = self.log.contents.dirty.get(&key).map(size);
-            self.dirty_bytes = (self.dirty_bytes + size(&value)).saturating_sub(dirty.unwrap_or(0));
+            self.held.dirty_bytes = (self.held.dirty_bytes + size(&value)).saturating_sub(dirty.unwrap_or(0));
             let ino = record::lock_of(&key).unwrap_or(0);
             if let Some(entry) = self.records.entries.get_mut(&ino) {
-                if value.is_none() && self.unborn.remove(&key) {
-                    self.dirty_bytes = self.dirty_bytes.saturating_sub(key.len());
+                if value.is_none() && self.held.unborn.remove(&key) {
+                    self.held.dirty_bytes = self.held.dirty_bytes.saturating_sub(key.len());
                     cancelled.push(key.clone());
                 } else if dirty.is_none() && key[..1] == *record::OPENS && entry.get(&key) == Some(None) {
-                    self.unborn.insert(key.clone());
+                    self.held.unborn.insert(key.clone());
                 }
                 destroyed.extend((value.is_none() && key[..1] == *record::INODES).then_some(ino));
-                self.bytes -= entry.bytes();
+                self.records.bytes -= entry.bytes();
                 entry.set(key.clone(), value.clone());
-                self.bytes += entry.bytes();
+                self.records.bytes += entry.bytes();
             }
             rows.push(MetadataRow { key, value });
         }
@@ -328,14 +257,6 @@ impl CacheState {
 
     pub fn has_changes(&self) -> bool {
         !(self.log.contents.dirty.is_empty() && self.log.contents.flushing.is_empty())
-    }
-
-    pub fn has_credit(&self) -> bool {
-        self.credit > 0
-    }
-
-    pub fn has_releases(&self) -> bool {
-        !self.released.is_empty()
     }
 
     /// Whether the server lacks changes of this inode. Every change writes the inode or a handle, or under a
@@ -394,25 +315,17 @@ impl CacheState {
 
     /// Starts a request, which must be ended by [`CacheState::end_request`].
     pub fn begin_request(&mut self, now: Duration, call: &MetadataCall) -> CacheRequest {
-        self.last_number = (self.last_number + 1).max(now.as_nanos() as u64);
-        self.requests.insert(self.last_number, VoidedGrants::default());
         let inos = &self.records.inos;
         let creates = call.creates() || (matches!(call, MetadataCall::Flush(_)) && inos.end > 0);
         let listed = self.records.cached(call.subject()).map_or(0, |entry| entry.listed);
         CacheRequest {
-            topology: Some(self.topology_digest),
-            number: self.last_number,
-            released: self.released.split_off(self.released.len().saturating_sub(RELEASES_PER_REQUEST)),
+            topology: Some(self.settings.topology_digest),
             listed,
             walks: self.walks,
             retained: self.listings.version(call.subject()).filter(|retained| retained.listed > listed),
-            wants_inos: creates && inos.end - inos.start < INOS_LOW && self.spare_inos.is_none(),
-            ..CacheRequest::default()
+            wants_inos: creates && inos.end - inos.start < INOS_LOW && self.records.spare_inos.is_none(),
+            ..self.requests.begin(now)
         }
-    }
-
-    pub fn is_under_way(&self, number: RequestNumber) -> bool {
-        self.requests.contains_key(&number)
     }
 
     /// Takes the grants of a reply. Returns those that were ignored.
@@ -422,28 +335,19 @@ impl CacheState {
         number: RequestNumber,
         response: Option<CacheResponse>,
     ) -> Vec<LockRef> {
-        let (Some(voided), Some(response)) = (self.requests.remove(&number), response) else {
+        let (Some(voided), Some(mut response)) = (self.requests.end(number), response) else {
             return Vec::new();
         };
-        self.may_have_snapshots |= response.has_snapshots;
+        self.settings.may_have_snapshots |= response.has_snapshots;
         if !voided.all && response.copies != 0 {
-            (self.copies, self.has_trash) = (response.copies, response.has_trash);
-            match (response.topology_digest, response.topology) {
-                (Some(digest), Some(topology)) => (self.topology_digest, self.topology) = (digest, *topology),
-                (Some(_), None) => {}
-                (None, _) => {
-                    let (nodes, racks) = (response.servers.into_iter().map(NodeId), response.racks);
-                    (self.topology_digest, self.topology) =
-                        (0, Topology::of_nodes(nodes, racks.unwrap_or_default()));
-                }
-            }
+            self.settings.update(&mut response);
         }
-        self.credit = response.credit;
-        self.spare_inos = response.inos.or(self.spare_inos);
+        self.held.credit = response.credit;
+        self.records.spare_inos = response.inos.or(self.records.spare_inos);
         let mut ignored = Vec::new();
         for grant in response.grants {
             let ino = grant.ino;
-            if voided.all || voided.inos.contains(&ino) || !self.install(now, grant) {
+            if voided.contains(ino) || !self.install(now, grant) {
                 ignored.push(LockRef { ino, number });
             }
         }
@@ -457,19 +361,19 @@ impl CacheState {
             if self.is_dirty(ino) {
                 return false;
             }
-            self.insert(ino, now, |entry| entry);
+            self.records.insert(ino, now, |entry| entry);
         }
         let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| !entry.is_being_revoked) else {
             return false;
         };
-        self.bytes -= entry.bytes();
+        self.records.bytes -= entry.bytes();
         if let Some(update) = grant.update.take() {
             self.listings.restore(ino, entry, update);
         }
         entry.merge(grant, self.node.0);
         self.retained_pages.restore(ino, entry);
         entry.last_used = now;
-        self.bytes += entry.bytes();
+        self.records.bytes += entry.bytes();
         // A range lock that is being resumed has no ranges yet.
         if !entry.ranges.is_empty()
             || self.log.contents.page_locks.get(&ino).is_some_and(|mode| *mode != RANGE_LOCK)
@@ -484,18 +388,13 @@ impl CacheState {
         if !self.log.contents.dirty.is_empty() {
             self.log.append(Record { flush_started: true, ..Record::default() });
         }
-        self.unborn.clear();
-        self.changed.flushing.extend(self.changed.dirty.drain());
-        self.opened.flushing.extend(self.opened.dirty.drain());
-        self.flushing_bytes += std::mem::take(&mut self.dirty_bytes);
+        self.held.begin_flush();
         Flush { rows: rows_of(&self.log.contents.flushing), ..Flush::default() }
     }
 
     /// Ends a flush that the server has confirmed.
     pub fn end_flush(&mut self) {
         self.log.append(Record { flush_ended: true, ..Record::default() });
-        self.flushing_bytes = 0;
-        self.changed.flushing.clear();
-        self.opened.flushing.clear();
+        self.held.end_flush();
     }
 }

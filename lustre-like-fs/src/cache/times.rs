@@ -44,11 +44,11 @@ impl Cache {
                     state.set_extent(ino, None);
                     state.record_time(now(), ino, Vec::new());
                     drop(state);
-                    let _ = cache.notifier.invalidate_attributes(ino);
+                    let _ = cache.notifier().invalidate_attributes(ino);
                 }
             }
             cache.changed.notify_waiters();
-            cache.work_due.notify_one();
+            cache.due.flush_soon.notify_one();
             // The file may have been removed meanwhile.
             client.on_freed().await;
         });

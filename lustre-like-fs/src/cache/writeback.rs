@@ -3,7 +3,6 @@
 
 mod runs;
 
-use super::unmappings::Unmappings;
 use super::{Backend, Cache, IoGuard, now};
 use crate::model::Error;
 use crate::rpc::ObjectRequest;
@@ -67,7 +66,6 @@ pub struct WriteBack {
     /// When each run that is on its way was sent, and its permits.
     in_flight: Mutex<Slab<(Instant, usize)>>,
     finished: Notify,
-    unmappings: Unmappings,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -97,7 +95,6 @@ impl WriteBack {
             buffers,
             in_flight: Mutex::default(),
             finished: Notify::new(),
-            unmappings: Unmappings::default(),
         }
     }
 
@@ -126,11 +123,6 @@ impl WriteBack {
 }
 
 impl Cache {
-    /// The write-backs and invalidations of the kernel's pages.
-    pub fn unmappings(&self) -> &Unmappings {
-        &self.writeback.unmappings
-    }
-
     pub fn has_buffers(&self, ino: u64) -> bool {
         self.writeback.table(ino).by_ino.contains_key(&ino)
     }
@@ -271,7 +263,7 @@ impl Cache {
             let older: Vec<Run> = file.gathering.drain(..GATHERING_MAX).collect();
             older.into_iter().for_each(|run| _ = self.send(client, files, run, SendMode::Back));
         }
-        self.work_due.notify_one();
+        self.due.flush_soon.notify_one();
         WriteOutcome::Buffered
     }
 
@@ -317,7 +309,7 @@ impl Cache {
             };
             if let Some(errno) = errno {
                 cache.state().set_extent(ino, None);
-                let _ = cache.notifier.invalidate_attributes(ino);
+                let _ = cache.notifier().invalidate_attributes(ino);
                 if !waits {
                     tracing::error!(ino, ?range, %errno, "a buffered write failed; the next fsync of the file reports it");
                     cache.state().set_failure(ino, Some(errno));
@@ -390,7 +382,7 @@ impl Cache {
 
     /// Returns when the writes that the file has now have ended.
     pub async fn drain_buffers(self: &Arc<Self>, client: &impl Backend, ino: u64) {
-        self.resumed.wait().await;
+        self.predecessor.resumed.wait().await;
         if !self.has_buffers(ino) {
             return;
         }

@@ -159,7 +159,7 @@ impl Client {
     /// Like [`Client::copies_of`], and for a hole the stores that a write would assign.
     pub(super) fn future_copies_of(&self, file: &File, stripe: u32) -> Vec<StoreNumber> {
         match self.cache().filter(|_| file.object(stripe).is_none()) {
-            Some(cache) => cache.state().stores_for(
+            Some(cache) => cache.state().settings.stores_for(
                 ObjectId { ino: file.attr.ino, stripe },
                 &file.layout,
                 &file.map,

@@ -161,7 +161,7 @@ impl Client {
 
     /// False if this mount has never heard of a snapshot.
     pub(crate) fn may_have_snapshots(&self) -> bool {
-        self.cache().is_none_or(|cache| cache.state().may_have_snapshots)
+        self.cache().is_none_or(|cache| cache.state().settings.may_have_snapshots)
     }
 
     /// For a change that takes several requests to remove these bytes of a file: if there is no room for the old data,

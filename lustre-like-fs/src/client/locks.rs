@@ -62,7 +62,7 @@ impl Locks {
             return Ok(());
         }
         if let Some(cache) = self.client.cache() {
-            cache.until_resumed().await;
+            cache.predecessor.resumed.wait().await;
         }
         let mut held: HashMap<u64, Vec<FileLock>> = HashMap::new();
         for lock in Box::pin(self.client.call(MetadataCall::HeldLocks(()))).await?.held {

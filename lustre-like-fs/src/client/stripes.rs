@@ -285,7 +285,7 @@ impl Client {
         let failures = cache.state().failure_count();
         // A new daemon knows the kernel's pages once it has taken over the buffers.
         self.drain(ROOT).await;
-        cache.write_back_mappings().await;
+        cache.kernel.write_back_mappings().await;
         let is_out = |error: &Error| matches!(error, Error::Down { .. } | Error::Directory { .. });
         self.sync_stores().await?.into_iter().find(|error| !is_out(error)).map_or(Ok(()), Err)?;
         self.settle_all().await?;

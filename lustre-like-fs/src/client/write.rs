@@ -219,7 +219,8 @@ impl Client {
             return Ok(0);
         }
         self.assign(&mut file, 0).await?;
-        let is_resent = self.cache().is_some_and(|cache| cache.is_repeated(caller.operation.sequence));
+        let is_resent =
+            self.cache().is_some_and(|cache| cache.predecessor.has_read(caller.operation.sequence));
         let mut request =
             ObjectRequest::new(file.object(0).ok_or(Errno::IO)?, ObjectCall::Append(caller.operation));
         (request.is_resent, request.may_move) = (is_resent, self.may_move(&request));

@@ -90,7 +90,7 @@ impl RequestTask {
             },
         };
         if let Some(cache) = self.client().cache().filter(|_| set.size.is_none()) {
-            cache.prepare_growth(&attr).await;
+            cache.kernel.prepare_growth(&attr).await;
         }
         if set.size.is_some() {
             self.with_paged_file(|file| {

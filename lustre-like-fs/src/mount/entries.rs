@@ -47,7 +47,7 @@ impl RequestTask {
     /// Makes the kernel ignore attributes that would let its size pass a padded page. It then asks for them.
     pub(super) fn withhold_growth(&self, &EntryOut { nodeid, ref attr, .. }: &EntryOut) {
         if let Some(cache) = self.client().cache()
-            && cache.with_paged_file(nodeid, |file| file.grows_to(attr.size)) == Some(true)
+            && cache.kernel.with_paged_file(nodeid, |file| file.grows_to(attr.size)) == Some(true)
         {
             let _ = cache.notifier().invalidate_attributes(nodeid);
         }

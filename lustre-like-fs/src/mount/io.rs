@@ -27,13 +27,13 @@ impl RequestTask {
         let mut _passed = None;
         // The last daemon may have answered a repeated request, and so unlocked its pages.
         if let Some(cache) =
-            self.client().cache().filter(|cache| !cache.is_repeated(self.caller.operation.sequence))
+            self.client().cache().filter(|cache| !cache.predecessor.has_read(self.caller.operation.sequence))
             && cache.state().records.cached(need.ino).is_some()
         {
             if let Some(lock) = cache.is_serving().then(|| cache.try_io(&need)).flatten() {
                 return Ok(Some(lock));
             }
-            _passed = Some(cache.note_invalid_pages(need.ino, pages.clone()));
+            _passed = Some(cache.kernel.note_invalid_pages(need.ino, pages.clone()));
             // The revocation also raises the kernel's size, for which it needs the last page.
             if cache.state().inodes.last_given(need.ino).is_some_and(|attr| pages.end < attr.size) {
                 need.since += LockDemand::FILL_PATIENCE;
@@ -46,12 +46,12 @@ impl RequestTask {
         let directory = |thread| self.mount.processes.procfs().join(format!("{thread}/task/{thread}"));
         self.client()
             .cache()
-            .inspect(|cache| cache.note_paged_reader(ino, handle, self.thread().map(directory)));
+            .inspect(|cache| cache.kernel.note_paged_reader(ino, handle, self.thread().map(directory)));
     }
 
     /// Does nothing unless the request's file is being read through the page cache.
     pub(super) fn with_paged_file(&self, work: impl FnOnce(&mut PagedFile)) {
-        self.client().cache().and_then(|cache| cache.with_paged_file(self.header.nodeid, work));
+        self.client().cache().and_then(|cache| cache.kernel.with_paged_file(self.header.nodeid, work));
     }
 
     /// The calling thread, unless it is outside the mount's pid namespace.

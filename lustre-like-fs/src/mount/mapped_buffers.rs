@@ -79,11 +79,11 @@ impl RequestTask {
         let (mappings, access, thread) = (&self.mount.mappings, &*self.mount.processes, self.header.pid);
         let cache = self.client().cache().filter(|_| thread != 0 && !mappings.handles.lock().is_empty());
         let Some(cache) = cache else { return Ok(None) };
-        let previous = mappings.note_read(thread, cache.unmappings().count());
+        let previous = mappings.note_read(thread, cache.kernel.unmappings.count());
         // With O_DIRECT the kernel pins the buffers of several requests before the first is answered.
         let guard = previous
             .filter(|_| flags & libc::O_DIRECT == 0)
-            .and_then(|count| cache.unmappings().none_since(count));
+            .and_then(|count| cache.kernel.unmappings.none_since(count));
         if guard.is_some() {
             return Ok(guard);
         }

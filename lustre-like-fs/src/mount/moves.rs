@@ -62,8 +62,9 @@ impl RequestTask {
         // Thread 0 stands for many, among them the child that does the moving.
         let Some(cache) = self.client().cache().filter(|_| self.header.pid != 0) else { return false };
         let is_outside = cache.state().inodes.may_be_outside(ino, parent);
-        is_outside
-            .unwrap_or_else(|| cache.has_predecessor() && cache.notifier().invalidate_attributes(ino).is_ok())
+        is_outside.unwrap_or_else(|| {
+            cache.predecessor.has_cached() && cache.notifier().invalidate_attributes(ino).is_ok()
+        })
     }
 
     /// Prepares for the second attempt of a rename whose lookup has found such a directory.

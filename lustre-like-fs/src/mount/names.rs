@@ -51,7 +51,7 @@ impl RequestTask {
                 let link = Link { ino: existing, to: Some(self.place(new_name)) };
                 let attr = self.client().entry(once(self.caller, NamespaceOp::Link(link))).await?;
                 if let Some(cache) = self.client().cache() {
-                    cache.prepare_growth(&attr).await;
+                    cache.kernel.prepare_growth(&attr).await;
                 }
                 // Do not let the kernel cache these attributes: it would accept them even after a later invalidation.
                 let entry = self.uncached_entry(&attr);
@@ -110,7 +110,11 @@ impl RequestTask {
 
     async fn charge_create(&self, place: &EntryName) -> Result<Option<QuotaCharge>, Error> {
         // The previous daemon has charged a repeated request to the quota, and may have executed it.
-        match self.client().cache().is_some_and(|cache| cache.is_repeated(self.caller.operation.sequence)) {
+        match self
+            .client()
+            .cache()
+            .is_some_and(|cache| cache.predecessor.has_read(self.caller.operation.sequence))
+        {
             true => Ok(None),
             false => self.client().charge_create(place.parent, self.caller).await,
         }

@@ -75,7 +75,9 @@ impl RequestTask {
     pub(super) async fn check_sticky(&self, place: &EntryName) -> Result<(), Error> {
         let (client, uid) = (self.client(), self.caller.uid);
         // The previous daemon may have executed a repeated request, and the name may be another file's by now.
-        if uid == 0 || client.cache().is_some_and(|cache| cache.is_repeated(self.caller.operation.sequence)) {
+        if uid == 0
+            || client.cache().is_some_and(|cache| cache.predecessor.has_read(self.caller.operation.sequence))
+        {
             return Ok(());
         }
         // The kernel has just checked its permission to write the directory, so what it has of that is current.

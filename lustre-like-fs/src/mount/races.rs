@@ -92,7 +92,7 @@ impl RequestTask {
             (self.client(), &self.mount.retries, self.header.pid, now().steady);
         let Some(cache) = client.cache() else { return client.lookup(place.clone()).await };
         let previous = cache.state().sightings.thread_went_on(thread);
-        let is_unknown = cache.may_continue_predecessor(began) && retries.early.lock().insert(thread);
+        let is_unknown = cache.predecessor.may_have_begun(began) && retries.early.lock().insert(thread);
         // The refused lookup only revalidated a name, and the kernel asks again without starting over.
         if retries.has(thread, |cause| matches!(cause, RetryCause::Renamed(refused) if refused == place)) {
             retries.end(thread);

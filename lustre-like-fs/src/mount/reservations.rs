@@ -157,7 +157,7 @@ impl RequestTask {
             let Some(cache) = mount.client.cache() else { return };
             for (ino, ranges) in files {
                 for range in ranges {
-                    cache.invalidate_pages(ino, range).await;
+                    cache.kernel.invalidate_pages(ino, range).await;
                 }
             }
         });

@@ -34,7 +34,7 @@ impl RequestTask {
         let find =
             move || processes::held_inode(&*processes, thread, ino).map(|(path, stat)| (path, stat.stx_size));
         let (path, size) = service::task::spawn_blocking(find).await.ok()??;
-        cache.with_paged_file(ino, |file| file.note_seen(size));
+        cache.kernel.with_paged_file(ino, |file| file.note_seen(size));
         if size > end {
             return Some(path);
         }

@@ -49,7 +49,7 @@ fn entry_of(parent: u64, attr: &Attr) -> EntryOut {
 
 impl RequestTask {
     pub(super) async fn admit_change(&self) -> Option<RwLockReadGuard<'_, ()>> {
-        Some(self.client().cache()?.admit_change().await)
+        Some(self.client().cache()?.gate.admit_change().await)
     }
 
     /// Keeps the old data of a large truncation or hole before the change is admitted, so that it holds up no snapshot.

@@ -14,7 +14,7 @@ impl RequestTask {
     pub(super) async fn write_back(&self, handle: u64, offset: u64, data: Bytes) -> ReplyResult {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u32);
         self.mount.mappings.note_writable_pages(ino, handle);
-        client.cache().inspect(|cache| drop(cache.unmappings().note()));
+        client.cache().inspect(|cache| drop(cache.kernel.unmappings.note()));
         let _stuck = client.stuck(ino);
         self.store_pages(handle, offset, &data).await.inspect_err(|error| self.record_lost_pages(error))?;
         Ok(Box::new(move |reply| reply.written(length)))

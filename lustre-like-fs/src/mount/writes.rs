@@ -44,7 +44,7 @@ impl RequestTask {
         let locked_page = tokio::sync::OnceCell::new();
         let prepare_move = || async {
             if let Some(cache) = client.cache().filter(|_| is_paged) {
-                locked_page.get_or_init(|| cache.note_locked_page(ino, range.clone())).await;
+                locked_page.get_or_init(|| cache.kernel.note_locked_page(ino, range.clone())).await;
             }
         };
         let attempt = || async {
@@ -82,7 +82,7 @@ impl RequestTask {
         let length = length?;
         drop((in_flight, admitted));
         if let Some(cache) = client.cache().filter(|_| !is_paged) {
-            cache.outwait_readers(ino, offset + length).await;
+            cache.kernel.outwait_readers(ino, offset + length).await;
         }
         self.with_paged_file(|file| file.note_write(offset + length, is_paged));
         self.mount.announcements.outdate(ino);
@@ -101,8 +101,10 @@ impl RequestTask {
     /// The last daemon's append may still run on its server, and need the revocation of the lock that this one takes.
     /// On a server of release 0.3 it does not give way.
     async fn await_earlier_attempt(&self) {
-        let is_repeated =
-            self.client().cache().is_some_and(|cache| cache.is_repeated(self.caller.operation.sequence));
+        let is_repeated = self
+            .client()
+            .cache()
+            .is_some_and(|cache| cache.predecessor.has_read(self.caller.operation.sequence));
         if is_repeated && !self.was_executed() {
             let _parked = self.pending.park();
             // The append itself meets any error again.
@@ -199,7 +201,7 @@ impl RequestTask {
         let operation = self.caller.operation;
         if is_append {
             // The previous daemon may have sent this append already. Only the server that orders appends can tell.
-            if cache.is_repeated(operation.sequence)
+            if cache.predecessor.has_read(operation.sequence)
                 && let Some(offset) = Box::pin(client.recorded_append(self.caller, ino)).await?
             {
                 return Ok(

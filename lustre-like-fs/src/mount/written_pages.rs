@@ -62,11 +62,13 @@ impl RequestTask {
         };
         if copied.start < last_start {
             let _parked = self.pending.park();
-            Box::pin(cache.invalidate_pages(ino, copied.start..last_start)).await;
+            Box::pin(cache.kernel.invalidate_pages(ino, copied.start..last_start)).await;
         }
         if with_last && last_start < copied.end {
             let cache = cache.clone();
-            service::task::spawn(async move { cache.invalidate_pages(ino, last_start..copied.end).await });
+            service::task::spawn(
+                async move { cache.kernel.invalidate_pages(ino, last_start..copied.end).await },
+            );
         }
     }
 
@@ -89,7 +91,7 @@ impl RequestTask {
             // The invalidation may wait for a read that needs another lock, and for requests that are still unread.
             drop(lock);
             let _parked = self.pending.park();
-            Box::pin(cache.invalidate_pages(ino, written)).await;
+            Box::pin(cache.kernel.invalidate_pages(ino, written)).await;
         }
     }
 }

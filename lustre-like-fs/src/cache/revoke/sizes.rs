@@ -7,7 +7,6 @@ use base::limits::shrinkable;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
-use std::num::NonZeroU64;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -52,9 +51,9 @@ impl Cache {
         };
         // A write-back fills the rest of the page at the old end with zeros.
         if self.state().may_have_dirty_pages(ino) {
-            self.invalidate_pages(ino, 0..u64::MAX).await;
+            self.kernel.invalidate_pages(ino, 0..u64::MAX).await;
         }
-        self.raise_size(ino, size).await;
+        self.kernel.raise_size(ino, size).await;
         Ok(())
     }
 
@@ -67,7 +66,7 @@ impl Cache {
                 Ok(Ok(attr)) => attr.size,
                 _ => self.state().inodes.miss_size(ino).unwrap_or(0),
             };
-        self.raise_size(ino, size).await;
+        self.kernel.raise_size(ino, size).await;
     }
 
     /// Called before a reply with `attr`. Gives the kernel the size that [`Cache::secure_size`] could not get, if any.
@@ -82,16 +81,7 @@ impl Cache {
             Box::pin(self.update_size(client, attr.ino)).await?;
             self.state().inodes.size_given(attr.ino, missed);
         }
-        self.prepare_growth(attr).await;
+        self.kernel.prepare_growth(attr).await;
         Ok(())
-    }
-
-    pub(in crate::cache) async fn raise_size(&self, ino: u64, size: u64) {
-        self.outwait_readers(ino, size).await;
-        self.state().inodes.note_growth(ino, size);
-        if let Some(size) = NonZeroU64::new(size) {
-            self.notify_blocking(move |notifier| notifier.raise_size(ino, size)).await;
-        }
-        self.with_paged_file(ino, |file| file.grows_to(size).then(|| file.note_size(size)));
     }
 }

@@ -196,7 +196,7 @@ impl World {
                 ..Default::default()
             }),
             // The leader keeps a file's lock requests in order, so no repetition comes after a later request.
-            MetadataCall::Lock(request) if state.is_under_way(cache.number) => {
+            MetadataCall::Lock(request) if state.requests.is_under_way(cache.number) => {
                 let may_delegate = !self.random.one_in(10);
                 let response = self.server.lock(self.now, id, Some(&cache), &request, may_delegate).unwrap();
                 let mut executed = response.iter().filter(|response| response.cache.is_none());

@@ -106,7 +106,7 @@ impl Leader {
         let Callback::Revoke(revoke) = &callback else { panic!("no leader has changed") };
         // A revocation that arrives before its lock's grant usually waits for that grant.
         let is_in_turn = state.rest_of_turn(now, self.ino).is_some();
-        if is_in_turn || (state.is_under_way(revoke.locks[0].number) && !random.one_in(20)) {
+        if is_in_turn || (state.requests.is_under_way(revoke.locks[0].number) && !random.one_in(20)) {
             self.network.push((at, Packet::ToClient(Delivery::Revoke(callback))));
             return None;
         }

@@ -82,7 +82,7 @@ impl CacheState {
     pub(super) fn return_file_locks(&mut self, ino: u64) {
         if let Some(own) = self.log.contents.file_locks.get(&ino) {
             let row = MetadataRow { key: record::locks_key(ino), value: record::locks_value(own.clone()) };
-            self.dirty_bytes += row.key.len() + row.value.as_ref().map_or(0, Vec::len);
+            self.held.dirty_bytes += row.key.len() + row.value.as_ref().map_or(0, Vec::len);
             let file_locks = vec![DelegatedLocks { ino, locks: None }];
             self.log.append(Record { rows: vec![row], file_locks, ..Record::default() });
         }

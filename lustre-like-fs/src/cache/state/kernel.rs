@@ -131,7 +131,7 @@ impl CacheState {
     /// Forgets what has expired. True if something is left.
     pub fn sweep(&mut self, now: Duration) -> bool {
         // A lookup that waits for the server needs the recent lookups as they were at its start.
-        let oldest = self.requests.keys().next().map_or(now, |number| Duration::from_nanos(*number));
+        let oldest = self.requests.oldest().map_or(now, Duration::from_nanos);
         self.names.sweep(now) | self.sightings.sweep(oldest.min(now))
     }
 
@@ -197,13 +197,14 @@ impl CacheState {
         });
         self.set_extent(ino, extent);
         // As on ext4, the fsync of a write also commits the earlier changes of other files.
-        self.changed.dirty.insert(ino);
+        self.held.changed.dirty.insert(ino);
     }
 
     pub fn set_extent(&mut self, ino: u64, extent: Option<SizeAndMtime>) {
-        self.extent_versions += 1;
+        self.records.extent_versions += 1;
         if let Some(entry) = self.records.entries.get_mut(&ino) {
-            (entry.extent, entry.extent_version, entry.is_blank) = (extent, self.extent_versions, false);
+            (entry.extent, entry.extent_version, entry.is_blank) =
+                (extent, self.records.extent_versions, false);
         }
     }
 }

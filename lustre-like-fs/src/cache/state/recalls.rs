@@ -22,7 +22,7 @@ impl CacheState {
         idle.sort_unstable();
         #[cfg(test)]
         if crate::sim::has(crate::sim::CanaryBug::KeepsRecalledLocks) {
-            self.released.extend(idle.drain(..).map(|(_, ino)| LockRef { ino, number: self.last_number }));
+            idle.drain(..).for_each(|(_, ino)| self.requests.release(ino));
         }
         idle.iter().for_each(|&(_, ino)| self.begin_revocation(LockRef { ino, number: RequestNumber::MAX }));
         idle.into_iter().map(|(_, ino)| ino).collect()
@@ -31,7 +31,7 @@ impl CacheState {
     /// Drops the caching locks whose revocation has nothing to do, and voids all grants in flight. Returns their
     /// records, because freeing those takes much longer, and a new leader serves nobody until all caches have answered.
     pub fn drop_unused_locks(&mut self, now: Duration) -> impl Send + use<> {
-        self.requests.values_mut().for_each(|voided| voided.all = true);
+        self.requests.void_all();
         let log = &self.log.contents;
         let changed = log.dirty.keys().chain(log.flushing.keys()).filter_map(|key| record::lock_of(key));
         let used: HashSet<u64, FixedState> =
@@ -46,7 +46,10 @@ impl CacheState {
                 && !used.contains(ino)
         };
         Vec::from_iter(
-            self.records.entries.extract_if(is_unused).inspect(|(_, entry)| self.bytes -= entry.bytes()),
+            self.records
+                .entries
+                .extract_if(is_unused)
+                .inspect(|(_, entry)| self.records.bytes -= entry.bytes()),
         )
     }
 }

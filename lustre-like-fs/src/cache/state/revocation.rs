@@ -43,17 +43,17 @@ impl CacheState {
     /// When a program last used the directory; `now` if it may be waiting for the server in order to go on.
     pub fn last_use(&self, now: Duration, directory: u64) -> Duration {
         let last = self.records.cached(directory).map_or(Duration::ZERO, |entry| entry.last_used);
-        if self.requests.is_empty() { last } else { now }
+        if self.requests.oldest().is_none() { last } else { now }
     }
 
     pub fn begin_revocation(&mut self, lock: LockRef) {
-        self.requests.range_mut(..=lock.number).for_each(|(_, voided)| _ = voided.inos.insert(lock.ino));
+        self.requests.void(lock);
         self.records.entries.entry(lock.ino).and_modify(|entry| entry.is_being_revoked = true);
     }
 
     /// Returns all locks, or `only_caching` those that cache records.
     pub fn begin_revoking_all(&mut self, only_caching: bool) -> Vec<u64> {
-        self.requests.values_mut().for_each(|voided| voided.all = true);
+        self.requests.void_all();
         let entries = self.records.entries.iter_mut().filter(|(_, entry)| !only_caching || entry.caches());
         let begin = |(ino, entry): (&u64, &mut Box<CachedInode>)| {
             entry.is_being_revoked = true;
@@ -66,7 +66,7 @@ impl CacheState {
     pub fn kept(&self, ino: u64) -> Option<KeptLock> {
         let state = self.records.entries.get(&ino)?.state();
         let (mode, has_ranges) = (state.mode() as u32, state == FileState::Ranges);
-        Some(KeptLock { lock: LockRef { ino, number: self.last_number }, mode, has_ranges })
+        Some(KeptLock { lock: self.requests.lock(ino), mode, has_ranges })
     }
 
     /// The idle locks to be given up so that the cache has at most `bytes`, least recently used first.
@@ -76,7 +76,7 @@ impl CacheState {
             self.records.entries.iter().filter(|(_, entry)| entry.users == 0 && !entry.is_being_revoked);
         let mut idle: Vec<_> = idle.map(|(ino, entry)| (entry.last_used, *ino, entry.bytes())).collect();
         idle.sort_unstable();
-        let (mut left, mut evicted) = (self.bytes, Vec::new());
+        let (mut left, mut evicted) = (self.records.bytes, Vec::new());
         for (_, ino, size) in idle {
             if left <= bytes {
                 break;
@@ -140,7 +140,9 @@ impl CacheState {
                 self.listings.retain(&inode, entry);
             }
         }
-        self.released.extend(tell.then_some(LockRef { ino, number: self.last_number }));
+        if tell {
+            self.requests.release(ino);
+        }
         RevocationStep::Done
     }
 
@@ -157,10 +159,14 @@ impl CacheState {
 
     /// Drops the inode's entry, and voids the grants for it in replies that are in flight: their records may predate its last changes.
     pub(super) fn remove(&mut self, ino: u64) -> Option<CachedInode> {
-        self.requests.values_mut().for_each(|voided| _ = voided.inos.insert(ino));
+        self.requests.void(LockRef { ino, number: RequestNumber::MAX });
         if self.log.contents.page_locks.contains_key(&ino) {
             self.log.append(Record { page_locks: [(ino, 0)].into(), ..Record::default() });
         }
-        self.records.entries.remove(&ino).map(|entry| *entry).inspect(|entry| self.bytes -= entry.bytes())
+        self.records
+            .entries
+            .remove(&ino)
+            .map(|entry| *entry)
+            .inspect(|entry| self.records.bytes -= entry.bytes())
     }
 }

@@ -84,10 +84,11 @@ impl CacheState {
         let entry = self.records.exclusive(ino).filter(|entry| !entry.is_being_revoked)?;
         let inode = entry.inode(ino).filter(|inode| inode.writers == 1)?;
         let (_, stores) = inode.placed_object(0)?;
-        let copies = self.copies as usize;
+        let copies = self.settings.copies as usize;
         let has_all_copies =
-            stores.len() == copies || stores.len() == self.topology.nodes().len().min(copies);
-        (has_all_copies && stores.iter().all(|store| self.topology.contains(*store))).then_some(inode)
+            stores.len() == copies || stores.len() == self.settings.topology.nodes().len().min(copies);
+        (has_all_copies && stores.iter().all(|store| self.settings.topology.contains(*store)))
+            .then_some(inode)
     }
 
     /// The spare that this call may take.
@@ -145,10 +146,10 @@ mod tests {
     fn only_a_spare_that_is_unwritten_is_truncated_in_the_cache() {
         let at = |wall| RequestTime { wall, steady: Duration::ZERO };
         let mut state = CacheState::new(base::NodeId(1), Box::new(vec![0; 10_000]));
-        state.credit = 1_000;
+        state.held.credit = 1_000;
         for ino in [7, 8] {
             let inode = Inode { ino, mode: REGULAR, nlink: 1, ..Inode::default() };
-            state.insert(ino, Duration::ZERO, CachedInode::complete);
+            state.records.insert(ino, Duration::ZERO, CachedInode::complete);
             state.commit([(record::inode_key(ino), Some(inode.encode_to_vec()))].into(), None);
             state.add_spares(&[inode]);
             state.spare_taken(at(1));

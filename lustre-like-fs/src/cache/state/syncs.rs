@@ -8,25 +8,11 @@ use crate::cache::records::LockGeneration;
 use crate::model::record;
 use crate::namespace::Batch;
 use crate::rpc::{MetadataCall, NamespaceOp};
-use std::collections::HashSet;
-
-/// Inodes with some kind of change since the start of the last complete flush.
-#[derive(Default)]
-pub struct ChangedInodes {
-    pub dirty: HashSet<u64>,
-    pub flushing: HashSet<u64>,
-}
-
-impl ChangedInodes {
-    fn contains(&self, ino: u64) -> bool {
-        self.dirty.contains(&ino) || self.flushing.contains(&ino)
-    }
-}
 
 impl CacheState {
     pub(super) fn note_changes(&mut self, call: &MetadataCall, writes: &Batch) {
         if let MetadataCall::OpenForWriting(handle) = call {
-            self.opened.dirty.insert(handle.ino);
+            self.held.opened.dirty.insert(handle.ino);
             self.records.entries.entry(handle.ino).and_modify(|entry| entry.is_blank = false);
             // From now on the inode's size counts as stale, but nobody else can change it under this lock.
             if let Some(attr) = self.attributes(handle.ino) {
@@ -36,22 +22,22 @@ impl CacheState {
         }
         // An undo record, or its end, must be durable before an object changes.
         if let MetadataCall::WillWrite(write) = call {
-            self.opened.dirty.insert(write.ino);
+            self.held.opened.dirty.insert(write.ino);
         }
         let is_handle = matches!(call, MetadataCall::OpenForWriting(_) | MetadataCall::Close(_))
             || matches!(call.verb(), Some(NamespaceOp::Open(_)));
         if !is_handle {
-            self.changed.dirty.extend(writes.keys().filter_map(|key| record::lock_of(key)));
+            self.held.changed.dirty.extend(writes.keys().filter_map(|key| record::lock_of(key)));
         }
     }
 
     /// Whether the call is an fsync of a file whose changes the server has.
     pub fn is_synced(&self, call: &MetadataCall) -> bool {
-        matches!(call, MetadataCall::SyncFile(ino) if !self.changed.contains(*ino))
+        matches!(call, MetadataCall::SyncFile(ino) if !self.held.changed.contains(*ino))
     }
 
     pub fn has_uncommitted_writer(&self, ino: u64) -> bool {
-        self.opened.contains(ino)
+        self.held.opened.contains(ino)
     }
 
     /// Identifies the exclusive lock on the file, if this node holds it.

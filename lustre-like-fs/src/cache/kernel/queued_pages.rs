@@ -3,14 +3,13 @@
 //! Before Linux 6.16 the kernel sends a copy of a dirty page, and calls the page clean at once. An invalidation then drops
 //! it without waiting. So the daemon reads the kernel's queue up to a marker, and answers the write-backs that it finds.
 
-use super::Cache;
+use super::{KernelCache, RETRY_PAUSE};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::thread::CapabilitySet;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
@@ -18,7 +17,6 @@ use tokio::time::sleep;
 pub const BACKGROUND_MAX: u16 = 4_096;
 /// The kernel sends a page's next write-back only when the last has ended, and keeps at most two waiting.
 const PASSES_MAX: u32 = 3;
-const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 /// With this many background requests under way, the kernel holds further ones back behind a marker. It has a limit of
 /// its own for a daemon without privileges.
@@ -54,13 +52,13 @@ pub struct BackgroundRequests {
 
 /// To be held until its request has been answered.
 pub struct BackgroundRequest {
-    cache: Arc<Cache>,
+    kernel: Arc<KernelCache>,
     write_back: Option<WriteBackId>,
 }
 
 impl Drop for BackgroundRequest {
     fn drop(&mut self) {
-        let requests = &self.cache.background;
+        let requests = &self.kernel.background;
         requests.ended.fetch_add(1, SeqCst);
         if let Some(id) = self.write_back {
             requests.write_backs.lock().running.remove(&id);
@@ -85,7 +83,7 @@ impl BackgroundRequests {
     }
 }
 
-impl Cache {
+impl KernelCache {
     /// To be called as soon as a request has been read; `None` unless it may be one of the background.
     pub fn note_request(
         self: &Arc<Self>,
@@ -106,7 +104,7 @@ impl Cache {
             _ => return None,
         };
         self.background.begun.fetch_add(1, SeqCst);
-        Some(BackgroundRequest { cache: self.clone(), write_back })
+        Some(BackgroundRequest { kernel: self.clone(), write_back })
     }
 
     /// Returns when the write-backs of the file that the kernel has begun are answered. The caller must not keep the daemon

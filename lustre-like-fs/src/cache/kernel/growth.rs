@@ -7,7 +7,7 @@
 //! Invariant: the size passes a padded page only when that has been dropped, and each known reader has since been seen
 //! outside that step. It grows by a write or a notification, which zero nothing.
 
-use super::Cache;
+use super::KernelCache;
 use crate::host;
 use crate::model::Attr;
 use base::status::StatusFile;
@@ -82,7 +82,7 @@ impl PagedFile {
     }
 }
 
-impl Cache {
+impl KernelCache {
     pub(super) fn note_for_paged_files(&self, ino: u64, operation: &Operation) {
         match *operation {
             Operation::Release { fh, .. } => self.release_paged_reader(ino, fh),

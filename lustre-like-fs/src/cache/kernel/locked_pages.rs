@@ -4,7 +4,7 @@
 //! the file revokes its lock, so the move and the write would wait for each other. Such a page has no valid data, and
 //! needs no invalidation. The daemon cannot see which kind a page is, so the page also gets an invalidation of its own.
 
-use super::Cache;
+use super::KernelCache;
 use rangemap::RangeSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ pub struct LockedPages(watch::Sender<Vec<Page>>);
 
 /// While it exists, other invalidations leave its page out.
 pub struct LockedPage {
-    cache: Arc<Cache>,
+    kernel: Arc<KernelCache>,
     page: Page,
 }
 
 impl Drop for LockedPage {
     fn drop(&mut self) {
-        self.cache.locked_pages.0.send_modify(|all| {
+        self.kernel.locked_pages.0.send_modify(|all| {
             all.iter().position(|page| *page == self.page).into_iter().for_each(|at| _ = all.swap_remove(at))
         });
     }
@@ -43,7 +43,7 @@ fn first_unlocked_part(locked: &[Page], ino: u64, range: &Range<u64>) -> Option<
     RangeSet::from_iter(locked).gaps(range).next()
 }
 
-impl Cache {
+impl KernelCache {
     /// For a write through the page cache that is about to wait for a revocation. `None` if it keeps no page locked.
     pub async fn note_locked_page(self: &Arc<Self>, ino: u64, written: Range<u64>) -> Option<LockedPage> {
         let size = rustix::param::page_size() as u64;
@@ -52,9 +52,9 @@ impl Cache {
         if written.start <= start && written.end == page.bytes.end {
             return None;
         }
-        let (cache, bytes) = (self.clone(), page.bytes.clone());
+        let (kernel, bytes) = (self.clone(), page.bytes.clone());
         let may_be_valid = self.state().has_pages(ino, &bytes);
-        let dropped = service::task::spawn(async move { cache.invalidate_all_of(ino, bytes).await });
+        let dropped = service::task::spawn(async move { kernel.invalidate_all_of(ino, bytes).await });
         if may_be_valid && timeout(INVALIDATION_WAIT, dropped).await.is_ok() {
             return None;
         }
@@ -64,7 +64,7 @@ impl Cache {
     /// For pages that are locked, and hold no data until the result is dropped.
     pub fn note_invalid_pages(self: &Arc<Self>, ino: u64, bytes: Range<u64>) -> LockedPage {
         self.locked_pages.0.send_modify(|all| all.push(Page { ino, bytes: bytes.clone() }));
-        LockedPage { cache: self.clone(), page: Page { ino, bytes } }
+        LockedPage { kernel: self.clone(), page: Page { ino, bytes } }
     }
 
     /// Returns when the pages are gone, and the write-backs of their stores are answered.
