@@ -7,26 +7,23 @@
 mod attributes;
 mod direct_writes;
 mod entries;
-mod io;
 #[doc(hidden)]
 pub mod ipc;
 pub(crate) mod jobs;
 mod listings;
-mod live_files;
 mod locks;
 mod mapped_buffers;
 mod moves;
 mod names;
 mod open;
 mod own_files;
-mod ownership;
 mod pending;
 mod prefetch;
-mod privileges;
 mod processes;
 mod races;
 mod readers;
 mod reads;
+mod requester;
 mod reservations;
 mod shrinking;
 mod size_changes;
@@ -35,7 +32,6 @@ mod snapshots;
 mod submounts;
 mod write_backs;
 mod writes;
-mod written_pages;
 
 pub use processes::ProcessAccess;
 
@@ -47,6 +43,7 @@ use crate::peers::ONE_SIDED_BYTES_MIN;
 use fuse::{Filesystem, Header, Operation, Reply, Request, init_flags};
 use futures_util::future::BoxFuture;
 use pending::{PendingRequest, PendingRequests};
+use requester::Requester;
 use rustix::io::Errno;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -124,7 +121,6 @@ struct MountState {
     writers: parking_lot::Mutex<own_files::FileWriters>,
     mappings: mapped_buffers::MappingActivity,
     reservations: reservations::Reservations,
-    refusals: reservations::Refusals,
     announcements: sizes::Announcements,
     size_changes: size_changes::SizeChanges,
     moves: moves::PendingMoves,
@@ -163,7 +159,6 @@ impl Mount {
             writers: Default::default(),
             mappings: Default::default(),
             reservations: Default::default(),
-            refusals: Default::default(),
             announcements: Default::default(),
             size_changes: Default::default(),
             moves: Default::default(),
@@ -367,6 +362,11 @@ impl RequestTask {
         &self.mount.client
     }
 
+    fn requester(&self) -> Requester<'_> {
+        let RequestTask { mount, header, caller, pending, .. } = self;
+        Requester { client: &mount.client, processes: &mount.processes, header, caller, pending }
+    }
+
     async fn run(self, operation: Operation, mut owed: PendingReply) {
         // No process waits for these requests, or they end by themselves.
         let has_no_caller = matches!(
@@ -486,9 +486,15 @@ impl RequestTask {
     fn dispatch(&self, operation: Operation) -> BoxFuture<'_, ReplyResult> {
         match operation {
             // Only direct reads and writes name their process.
-            Operation::Read { fh, offset, size, flags, lock_owner: None } => {
-                Box::pin(self.fill_pages(fh, offset, size, flags.cast_signed()))
-            }
+            Operation::Read { fh, offset, size, flags, lock_owner: None } => Box::pin(async move {
+                let result = self.read(fh, offset, size, flags.cast_signed(), true).await;
+                self.mount
+                    .reservations
+                    .refusals
+                    .note_fill(self.requester(), offset, result.as_ref().err())
+                    .await;
+                result
+            }),
             Operation::Read { fh, offset, size, flags, .. } => {
                 Box::pin(self.read(fh, offset, size, flags.cast_signed(), false))
             }

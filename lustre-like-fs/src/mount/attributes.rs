@@ -14,7 +14,7 @@ impl RequestTask {
         let (client, ino) = (self.client(), self.header.nodeid);
         self.mount.retries.entered(ino);
         if let Some(moved) = self.mount.moves.take(self.header.pid, ino) {
-            Box::pin(self.complete_move(moved)).await;
+            Box::pin(self.mount.moves.complete_move(self.requester(), moved)).await;
         }
         let may_cache = ino != fuse::ROOT_ID || self.mount.knows_root_mode.load(Relaxed);
         let given =
@@ -25,7 +25,7 @@ impl RequestTask {
                 let attr = match Box::pin(self.fetch_attributes()).await {
                     Err(Error::Errno(Errno::NOENT)) => {
                         self.recall_held().await;
-                        self.removed_attributes()?
+                        self.mount.retries.removed_attributes(self.requester())?
                     }
                     fetched => fetched?,
                 };
@@ -40,7 +40,8 @@ impl RequestTask {
             cache.make_up_size(client, &attr).await?;
         }
         let awaits_move = attr.mode & KIND_MASK == DIRECTORY && self.mount.moves.concern(ino);
-        let is_cached = !valid.is_zero() && !awaits_move && self.may_cache_size(ino);
+        let is_cached =
+            !valid.is_zero() && !awaits_move && self.mount.size_changes.may_cache(ino, self.header.pid);
         self.attributes(attr, if is_cached { valid } else { Duration::ZERO })
     }
 
@@ -93,7 +94,7 @@ impl RequestTask {
             cache.kernel.prepare_growth(&attr).await;
         }
         if set.size.is_some() {
-            self.with_paged_file(|file| {
+            self.requester().with_paged_file(|file| {
                 file.note_size(attr.size);
                 file.note_padding(attr.size);
             });
@@ -116,7 +117,7 @@ impl RequestTask {
     async fn change_attributes(&self, change: Setattr) -> Result<Attr, Error> {
         match self.caller.uid {
             0 => self.apply_attributes(change).await,
-            _ => Box::pin(self.as_owner(&change, self.apply_attributes(change.clone()))).await,
+            _ => Box::pin(self.requester().as_owner(&change, self.apply_attributes(change.clone()))).await,
         }
     }
 
@@ -126,7 +127,7 @@ impl RequestTask {
             if let Some(gid) = change.gid.filter(|_| self.caller.uid != 0) {
                 _charge = Box::pin(self.client().charge_group(change.ino, gid)).await?;
             }
-            Box::pin(self.drop_set_group_id(&mut change)).await?;
+            Box::pin(self.requester().drop_set_group_id(&mut change)).await?;
         }
         if self.member.is_some() && change.mtime.is_some() {
             Box::pin(self.mount.record_contents(change.ino, WriterKind::Rank)).await?;
@@ -140,7 +141,7 @@ impl RequestTask {
             Error::Errno(Errno::STALE) => Errno::NOENT.into(),
             error => error,
         })?;
-        self.drop_set_group_id(&mut change).await?;
+        self.requester().drop_set_group_id(&mut change).await?;
         self.before_truncation(ino, size).await?;
         let attr = client.resize(self.caller, lock.as_ref(), change, size).await?;
         if size == 0 {

@@ -32,11 +32,11 @@ impl RequestTask {
             let now = now();
             entry.entry_valid = state.give_name(now, place, attr.ino);
             if entry.entry_valid.is_zero() {
-                state.sightings.add(attr.ino, place, now.steady + KERNEL_DELAY, self.thread());
+                state.sightings.add(attr.ino, place, now.steady + KERNEL_DELAY, self.requester().thread());
             }
             if let Some(attr) = state.give_attributes(now.steady, attr.ino)
                 && !awaits_move
-                && self.may_cache_size(attr.ino)
+                && self.mount.size_changes.may_cache(attr.ino, self.header.pid)
             {
                 (entry.attr, entry.attr_valid) = (fuse_attr(&attr), KERNEL_VALID);
             }
@@ -60,7 +60,7 @@ impl RequestTask {
             // The kernel asks for these two only to open a file handle.
             b"." => self.uncached_entry(&Box::pin(self.client().getattr(place.parent)).await?),
             b".." => self.uncached_entry(&Box::pin(self.client().lookup(place)).await?),
-            _ => match self.find(&place).await {
+            _ => match self.mount.retries.find(self.requester(), &self.mount.moves, &place).await {
                 Err(Error::Errno(Errno::NOENT)) if is_snapshots_name(&place.name) => {
                     Box::pin(self.snapshots_entry(&place)).await?
                 }

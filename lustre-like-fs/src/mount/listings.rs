@@ -109,7 +109,11 @@ impl RequestTask {
                 state.inodes.found_in(entry.ino, place.parent);
             }
             let attr = fuse_attr(&attr);
-            let attr_valid = if self.may_cache_size(entry.ino) { KERNEL_VALID } else { Duration::ZERO };
+            let attr_valid = if self.mount.size_changes.may_cache(entry.ino, self.header.pid) {
+                KERNEL_VALID
+            } else {
+                Duration::ZERO
+            };
             Some(EntryOut { nodeid: entry.ino, generation: 0, entry_valid, attr_valid, attr })
         };
         let attr = fuse::Attr { ino: entry.ino, mode: entry.kind, ..fuse::Attr::default() };

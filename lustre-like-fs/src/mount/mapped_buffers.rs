@@ -3,7 +3,7 @@
 //! The kernel pins the buffer's pages before it sends the request. If another node takes its turn with the mapping meanwhile, they are
 //! written back and unmapped, and the reply goes to pages that nobody sees. So such a reader first gets its data by address.
 
-use super::{RequestTask, processes};
+use super::{Requester, processes};
 use crate::cache::unmappings::{MappedGuard, UnmappingCount};
 use crate::model::Error;
 use base::limits::shrinkable;
@@ -65,21 +65,20 @@ impl MappingActivity {
         }
         last_reads.insert(thread, count)
     }
-}
 
-impl RequestTask {
     /// Makes sure that the data of a direct read arrives also in a buffer that is a mapping. The result is to be held until the
     /// reply has been sent.
     pub(super) async fn protect_buffer(
         &self,
+        from: Requester<'_>,
         offset: u64,
         pieces: &[Bytes],
         flags: i32,
     ) -> Result<Option<MappedGuard>, Error> {
-        let (mappings, access, thread) = (&self.mount.mappings, &*self.mount.processes, self.header.pid);
-        let cache = self.client().cache().filter(|_| thread != 0 && !mappings.handles.lock().is_empty());
+        let (access, thread) = (&**from.processes, from.header.pid);
+        let cache = from.client.cache().filter(|_| thread != 0 && !self.handles.lock().is_empty());
         let Some(cache) = cache else { return Ok(None) };
-        let previous = mappings.note_read(thread, cache.kernel.unmappings.count());
+        let previous = self.note_read(thread, cache.kernel.unmappings.count());
         // With O_DIRECT the kernel pins the buffers of several requests before the first is answered.
         let guard = previous
             .filter(|_| flags & libc::O_DIRECT == 0)
@@ -87,14 +86,14 @@ impl RequestTask {
         if guard.is_some() {
             return Ok(guard);
         }
-        let inos: Vec<u64> = mappings.handles.lock().values().copied().collect();
+        let inos: Vec<u64> = self.handles.lock().values().copied().collect();
         let task = access.procfs().join(thread.to_string());
         let examined = task.clone();
         let ranges = spawn_blocking(move || writable_mappings(&examined, |ino| inos.contains(&ino)));
         let ranges = ranges.await.map_err(|_| Errno::IO)?;
         if !ranges.is_empty() {
             let (call, ino, data) =
-                (processes::system_call(access, thread).await, self.header.nodeid, pieces.concat());
+                (processes::system_call(access, thread).await, from.header.nodeid, pieces.concat());
             let copied =
                 spawn_blocking(move || copy_by_address(&task, call, ino, offset, &data, &ranges)).await;
             copied.map_err(|_| Errno::IO)?.map_err(|error| {

@@ -4,8 +4,7 @@
 //! under way, also the one that makes the lookup. So the name is looked up here, by a child process: a daemon that is killed in
 //! a call to its own mount would never exit.
 
-use super::races::RETRY_DELAY_MAX;
-use super::{ProcessAccess, RequestTask, processes};
+use super::{ProcessAccess, Requester, processes};
 use crate::cache::{Cache, now};
 use crate::client::Client;
 use crate::model::EntryName;
@@ -19,6 +18,8 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A call that starts over may wait out a failover before it reaches its file.
+pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 const PATHS_PER_CHILD: usize = 64;
 /// The pause after a failed lookup starts at the first value, and doubles until it exceeds the second.
 const PAUSE: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(256)];
@@ -54,13 +55,11 @@ impl PendingMoves {
         moves.get(&thread).filter(|pending| pending.place.parent == parent)?;
         moves.remove(&thread)
     }
-}
 
-impl RequestTask {
     /// Whether the kernel may have this directory below another parent.
-    pub(super) fn may_have_to_move(&self, ino: u64, parent: u64) -> bool {
+    pub(super) fn may_have_to_move(&self, from: Requester<'_>, ino: u64, parent: u64) -> bool {
         // Thread 0 stands for many, among them the child that does the moving.
-        let Some(cache) = self.client().cache().filter(|_| self.header.pid != 0) else { return false };
+        let Some(cache) = from.client.cache().filter(|_| from.header.pid != 0) else { return false };
         let is_outside = cache.state().inodes.may_be_outside(ino, parent);
         is_outside.unwrap_or_else(|| {
             cache.predecessor.has_cached() && cache.notifier().invalidate_attributes(ino).is_ok()
@@ -68,18 +67,22 @@ impl RequestTask {
     }
 
     /// Prepares for the second attempt of a rename whose lookup has found such a directory.
-    pub(super) async fn expect_move(&self, ino: u64, place: &EntryName) {
-        if processes::may_be_renaming(&*self.mount.processes, self.header.pid).await {
+    pub(super) async fn expect_move(&self, from: Requester<'_>, ino: u64, place: &EntryName) {
+        if processes::may_be_renaming(&**from.processes, from.header.pid).await {
             let pending = PendingMove { ino, place: place.clone(), until: now().steady + RETRY_DELAY_MAX };
-            self.mount.moves.0.lock().insert(self.header.pid, pending);
-            self.client().cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(place.parent));
+            self.0.lock().insert(from.header.pid, pending);
+            from.client.cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(place.parent));
         }
     }
 
     /// Returns when the kernel has moved the directory, or it has lost that name again.
-    pub(super) async fn complete_move(&self, PendingMove { ino, place, .. }: PendingMove) {
-        let client = self.client();
-        let Some((cache, root)) = client.cache().zip(self.mount.processes.mount_point()) else { return };
+    pub(super) async fn complete_move(
+        &self,
+        from: Requester<'_>,
+        PendingMove { ino, place, .. }: PendingMove,
+    ) {
+        let client = from.client;
+        let Some((cache, root)) = client.cache().zip(from.processes.mount_point()) else { return };
         let loses_name = async {
             while client.lookup(place.clone()).await.is_ok_and(|attr| attr.ino == ino) {
                 tokio::time::sleep(NAME_CHECK).await;

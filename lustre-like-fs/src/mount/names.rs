@@ -74,7 +74,7 @@ impl RequestTask {
 
     async fn remove(&self, name: OsString, verb: fn(EntryName) -> NamespaceOp) -> ReplyResult {
         let place = self.place(name);
-        self.check_sticky(&place).await?;
+        self.requester().check_sticky(&place).await?;
         self.client().cache().inspect(|cache| cache.state().before_removal(&place));
         let answer = self.done(verb(place.clone())).await?;
         self.client().cache().inspect(|cache| cache.state().remove_name(now().steady, &place));
@@ -83,9 +83,9 @@ impl RequestTask {
 
     async fn rename(&self, from: EntryName, to: EntryName, flags: u32) -> ReplyResult {
         self.client().cache().inspect(|cache| _ = cache.state().sightings.thread_went_on(self.header.pid));
-        self.check_sticky(&from).await?;
+        self.requester().check_sticky(&from).await?;
         if flags & libc::RENAME_NOREPLACE == 0 {
-            self.check_sticky(&to).await?;
+            self.requester().check_sticky(&to).await?;
         }
         let mut _charge = None;
         if flags & WHITEOUT != 0 {
@@ -176,14 +176,14 @@ impl RequestTask {
             {
                 0
             }
-            false if self.is_in_group(gid) => mode >> 3,
+            false if self.requester().is_in_group(gid) => mode >> 3,
             false => mode >> 3 & mode,
         };
         if mode & KIND_MASK != REGULAR
             || bits & 0o6 != 0o6
             || mode & (libc::S_ISUID | libc::S_ISGID | 0o111) != 0
         {
-            return Err(self.retry_create());
+            return Err(self.mount.retries.retry_create(self.requester()));
         }
         let response = client.call(MetadataCall::OpenForWriting(client.handle(ino, number))).await?;
         self.after_open(number, &response).await?;
@@ -207,7 +207,7 @@ impl RequestTask {
         let ino = self.header.nodeid;
         let (value, size) = match operation {
             Operation::SetXattr { name, value, flags } => {
-                self.check_acl_owner(name.as_encoded_bytes()).await?;
+                self.requester().check_acl_owner(name.as_encoded_bytes()).await?;
                 // ACLs are not charged, so that permissions can be changed beyond a quota's limit.
                 let _charge = match name.as_encoded_bytes().starts_with(b"system.") {
                     true => None,
@@ -216,7 +216,7 @@ impl RequestTask {
                 let grants_privileges = name == "security.capability";
                 let set = Setxattr { place: Some(self.place(name)), value: value.to_vec(), flags };
                 if self.clears_set_id {
-                    Box::pin(self.clear_set_group_id()).await?;
+                    Box::pin(self.requester().clear_set_group_id()).await?;
                 }
                 // Unless the kernel decides whether set-group-id is cleared, the server does so by the caller's first
                 // group.
@@ -231,7 +231,7 @@ impl RequestTask {
                 return empty_answer();
             }
             Operation::RemoveXattr { name } => {
-                self.check_acl_owner(name.as_encoded_bytes()).await?;
+                self.requester().check_acl_owner(name.as_encoded_bytes()).await?;
                 return self.done(NamespaceOp::Removexattr(self.place(name))).await;
             }
             Operation::GetXattr { name, size } => {

@@ -116,7 +116,7 @@ impl RequestTask {
     async fn allocate(&self, handle: u64, mode: u32, offset: u64, length: u64) -> Result<(), Error> {
         let (client, ino) = (self.client(), self.header.nodeid);
         let _lock = client.io(ino, IoAccessMode::Write).await?;
-        self.drop_privileges(self.caller.uid != 0).await?;
+        self.requester().drop_privileges(self.caller.uid != 0).await?;
         let takes_space = mode & libc::FALLOC_FL_PUNCH_HOLE.cast_unsigned() == 0;
         let _charge = client.charge_write(ino, Some(offset), if takes_space { length } else { 0 }).await?;
         let removes = !takes_space || mode & libc::FALLOC_FL_ZERO_RANGE.cast_unsigned() != 0;
@@ -179,13 +179,13 @@ impl RequestTask {
         let cacheable = state.map(|mut state| state.open_file(ino, purpose)).unwrap_or_default();
         let is_paged = handle & BUFFERED != 0 || cacheable.is_paged;
         if is_paged {
-            self.note_paged_reader(ino, handle);
+            self.requester().note_paged_reader(ino, handle);
         }
         if is_paged && handle & WRITING_HANDLE != 0 {
             self.mount.mappings.note_writable_pages(ino, handle);
         }
         self.client().cache().inspect(|cache| cache.state().note_opening(ino, opened_by(handle)));
-        let may_keep = self.may_keep_pages(ino, handle);
+        let may_keep = self.mount.reservations.may_keep_pages(self.requester(), ino, handle);
         (if is_paged { 0 } else { open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES })
             | (if cacheable.keep && may_keep { open_flags::KEEP_CACHE } else { 0 })
     }
@@ -215,14 +215,18 @@ impl RequestTask {
         let response = self
             .unless_busy(|| self.client().call(call.clone()))
             .await
-            .map_err(|error| self.retry_if_gone(error))?;
+            .map_err(|error| self.mount.retries.retry_if_gone(self.requester(), error))?;
         self.after_open(number, &response).await?;
         let _ = self.opened.set((ino, number));
         if number & WRITING_HANDLE != 0 && self.client().cache().is_some_and(|cache| !cache.has_buffers(ino))
         {
             self.mount.idle_writers.0.lock().insert(ino, number);
         }
-        let dropped = if self.has_unkept_pages(ino, number).await { open_flags::KEEP_CACHE } else { 0 };
+        let dropped = if self.mount.reservations.has_unkept_pages(self.requester(), ino, number).await {
+            open_flags::KEEP_CACHE
+        } else {
+            0
+        };
         let flags = self.open_flags(ino, number, flags) & !dropped;
         Ok(Box::new(move |reply| reply.opened(number, flags)))
     }

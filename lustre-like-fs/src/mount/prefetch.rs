@@ -1,6 +1,6 @@
 //! Fetches the chunks that [`ReadAhead`] asks for, and serves reads from them.
 
-use super::RequestTask;
+use super::Requester;
 use crate::cache::{ReadAhead, StreamRead, now};
 use crate::client::Client;
 use crate::peers::Options;
@@ -58,15 +58,12 @@ impl Prefetcher {
     pub fn release(&self, handle: u64) {
         self.0.lock().end(handle);
     }
-}
 
-impl RequestTask {
     /// The beginning of the read's data, as far as it has been fetched ahead. The writes that the file had buffered
     /// when its version was taken must have ended.
-    pub(super) async fn prefetched(&self, read: &StreamRead) -> Vec<Bytes> {
-        let fetch = |range| Fetch::start(self.client(), self.header.nodeid, range);
-        let (parts, mut pieces) =
-            (self.mount.prefetcher.0.lock().read(now().steady, read, fetch), Vec::new());
+    pub(super) async fn prefetched(&self, from: Requester<'_>, read: &StreamRead) -> Vec<Bytes> {
+        let fetch = |range| Fetch::start(from.client, from.header.nodeid, range);
+        let (parts, mut pieces) = (self.0.lock().read(now().steady, read, fetch), Vec::new());
         for (chunk, wanted) in parts {
             let Some(slices) = chunk.slices(wanted).await else { break };
             pieces.extend(slices);

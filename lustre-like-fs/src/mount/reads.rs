@@ -30,8 +30,8 @@ impl RequestTask {
             self.mount.mappings.note_writable_pages(ino, handle);
         }
         match paged {
-            true => self.note_paged_reader(ino, handle),
-            false => self.cache_if_due(handle, size, flags).await,
+            true => self.requester().note_paged_reader(ino, handle),
+            false => self.requester().cache_if_due(handle, size, flags).await,
         }
         let mut correction = SizeCorrection::default();
         let (mut lock, pieces) = loop {
@@ -44,22 +44,26 @@ impl RequestTask {
                 if length.max(1) + page <= size as usize {
                     return Err(rustix::io::Errno::STALE.into());
                 }
-                if let Some(descriptor) = self.oversized_descriptor(offset + length as u64).await {
+                if let Some(descriptor) =
+                    SizeCorrection::oversized_descriptor(self.requester(), offset + length as u64).await
+                {
                     drop((lock, pieces));
-                    Box::pin(self.correct_size(&mut correction, descriptor)).await?;
+                    Box::pin(correction.correct_size(self.requester(), descriptor)).await?;
                     continue;
                 }
-                self.with_paged_file(|file| file.note_padding(offset + length as u64));
+                self.requester().with_paged_file(|file| file.note_padding(offset + length as u64));
             }
             if !is_writable {
                 break (lock, pieces);
             }
-            match Box::pin(self.reserve(handle, range.clone(), &pieces)).await? {
+            match Box::pin(self.mount.reservations.reserve(self.requester(), handle, range.clone(), &pieces))
+                .await?
+            {
                 Reserved::Done => break (lock, pieces),
                 Reserved::AfterRecall(owner) => {
                     // A truncation would wait for the lock, and hold up the write-back meanwhile.
                     drop((lock, pieces));
-                    Box::pin(self.recall_pages(owner)).await;
+                    Box::pin(self.mount.reservations.recall_pages(self.requester(), owner)).await;
                 }
             }
         };
@@ -68,7 +72,9 @@ impl RequestTask {
             // The buffer may be a mapping of this very file, whose pages need another lock.
             lock = None;
             if self.mount.mappings.may_exist() {
-                mapped = Box::pin(self.protect_buffer(offset, &pieces, flags)).await?;
+                mapped =
+                    Box::pin(self.mount.mappings.protect_buffer(self.requester(), offset, &pieces, flags))
+                        .await?;
             }
         }
         let send = move |reply: fuse::Reply| {
@@ -98,13 +104,16 @@ impl RequestTask {
             may_take_turn: handle & WRITING_HANDLE != 0,
             ..LockDemand::new(now().steady, ino, access)
         };
-        let lock =
-            if paged { Box::pin(self.lock_for_fill(need, &rest)).await? } else { self.lock(&need).await? };
+        let lock = if paged {
+            Box::pin(self.requester().lock_for_fill(need, &rest)).await?
+        } else {
+            self.requester().lock(&need).await?
+        };
         if let Some(cache) = client.cache().filter(|_| paged) {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
             let failure = cache.state().failure_while_open(ino, super::open::opened_by(handle));
             failure.filter(|_| handle & WRITING_HANDLE != 0).map_or(Ok(()), Err)?;
-            cache.state().fill_pages(ino, rest.clone(), self.thread());
+            cache.state().fill_pages(ino, rest.clone(), self.requester().thread());
         }
         // The version is taken first: it covers only those writes that the drain waits for.
         let stream =
@@ -117,7 +126,7 @@ impl RequestTask {
             if !updates_directly && stream.file_bytes > TRANSFER_BYTES_MAX as u64 {
                 stream.window_bytes =
                     stream.window_bytes.max(client.options.io_threads as u64 * WINDOW_BYTES_PER_THREAD);
-                pieces = self.prefetched(&stream).await;
+                pieces = self.mount.prefetcher.prefetched(self.requester(), &stream).await;
             }
             rest = offset + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>()..stream.range.end;
         }

@@ -4,7 +4,7 @@
 //! since the request. No notification lowers a size, so a child process calls stat(2). It waits for the locked page
 //! after it has stored the size, and cannot be killed meanwhile, which is why no thread of the daemon does this.
 
-use super::{RequestTask, processes};
+use super::{Requester, processes};
 use crate::model::Error;
 use rustix::io::Errno;
 use std::path::PathBuf;
@@ -23,12 +23,12 @@ pub(super) struct SizeCorrection {
     child: Option<JoinHandle<()>>,
 }
 
-impl RequestTask {
+impl SizeCorrection {
     /// The caller's descriptor of the file, if the kernel's size is beyond `end`. The caller holds the file's lock.
-    pub(super) async fn oversized_descriptor(&self, end: u64) -> Option<PathBuf> {
-        let (processes, thread, ino) = (self.mount.processes.clone(), self.thread()?, self.header.nodeid);
-        let cache = self
-            .client()
+    pub(super) async fn oversized_descriptor(from: Requester<'_>, end: u64) -> Option<PathBuf> {
+        let (processes, thread, ino) = (from.processes.clone(), from.thread()?, from.header.nodeid);
+        let cache = from
+            .client
             .cache()
             .filter(|cache| cache.state().inodes.size_bound(ino).is_none_or(|bound| bound > end))?;
         let find =
@@ -44,28 +44,28 @@ impl RequestTask {
 
     /// Makes one attempt. The caller holds no lock, because a truncation that waits for it would void the reply.
     pub(super) async fn correct_size(
-        &self,
-        correction: &mut SizeCorrection,
+        &mut self,
+        from: Requester<'_>,
         descriptor: PathBuf,
     ) -> Result<(), Error> {
-        correction.attempts += 1;
-        if correction.attempts > ATTEMPTS_MAX {
+        self.attempts += 1;
+        if self.attempts > ATTEMPTS_MAX {
             tracing::error!(
-                ino = self.header.nodeid,
+                ino = from.header.nodeid,
                 "a read fails, because stat(1) has not updated the file's size"
             );
             return Err(Errno::STALE.into());
         }
-        if correction.child.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.client()
+        if self.child.as_ref().is_none_or(JoinHandle::is_finished) {
+            from.client
                 .cache()
-                .inspect(|cache| _ = cache.notifier().invalidate_attributes(self.header.nodeid));
+                .inspect(|cache| _ = cache.notifier().invalidate_attributes(from.header.nodeid));
             let mut stat = Command::new("stat");
             stat.args(["-L", "-c", "%s"]).arg(descriptor).stdin(Stdio::null());
-            correction.child = Some(service::task::spawn_blocking(move || drop(stat.output())));
+            self.child = Some(service::task::spawn_blocking(move || drop(stat.output())));
         }
-        let _parked = self.pending.park();
-        tokio::time::sleep(Duration::from_millis(correction.attempts)).await;
+        let _parked = from.pending.park();
+        tokio::time::sleep(Duration::from_millis(self.attempts)).await;
         Ok(())
     }
 }

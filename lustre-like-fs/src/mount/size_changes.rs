@@ -5,7 +5,6 @@
 //!
 //! Invariant: from the first request of such a call until its return, the kernel has no valid attributes of the file.
 
-use super::RequestTask;
 use fuse::{Header, Operation};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -68,16 +67,9 @@ impl SizeChanges {
         has_ended
     }
 
-    fn may_cache(&self, ino: u64, thread: u32) -> bool {
+    /// Whether a reply to the thread may let the kernel cache the attributes. If so, the next write invalidates them.
+    pub fn may_cache(&self, ino: u64, thread: u32) -> bool {
         self.end(ino, |write| write.is_paged || write.is_by(thread))
-    }
-}
-
-impl RequestTask {
-    /// Whether this request's reply may let the kernel cache the attributes of `ino`. If so, the next write invalidates
-    /// them.
-    pub(super) fn may_cache_size(&self, ino: u64) -> bool {
-        self.mount.size_changes.may_cache(ino, self.header.pid)
     }
 }
 

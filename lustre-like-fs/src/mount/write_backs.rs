@@ -16,14 +16,16 @@ impl RequestTask {
         self.mount.mappings.note_writable_pages(ino, handle);
         client.cache().inspect(|cache| drop(cache.kernel.unmappings.note()));
         let _stuck = client.stuck(ino);
-        self.store_pages(handle, offset, &data).await.inspect_err(|error| self.record_lost_pages(error))?;
+        self.store_pages(handle, offset, &data)
+            .await
+            .inspect_err(|error| self.requester().record_lost_pages(error))?;
         Ok(Box::new(move |reply| reply.written(length)))
     }
 
     async fn store_pages(&self, handle: u64, offset: u64, data: &Bytes) -> Result<(), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
         let need = LockDemand { is_urgent: true, ..LockDemand::new(now().steady, ino, IoAccessMode::Write) };
-        let (lock, range) = (self.lock(&need).await?, offset..offset + length);
+        let (lock, range) = (self.requester().lock(&need).await?, offset..offset + length);
         if client.cache().is_some_and(|cache| cache.state().regained_pages.is_late(ino, &range)) {
             tracing::error!(ino, offset, "the kernel has written a page back after its lock was given up");
             return Err(Errno::IO.into());

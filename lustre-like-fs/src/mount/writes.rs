@@ -24,7 +24,7 @@ impl RequestTask {
     ) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         let range = offset..offset + data.len() as u64;
-        let _paged = self.note_paged_write(range.clone(), is_paged);
+        let _paged = self.requester().note_paged_write(range.clone(), is_paged);
         if flags & libc::O_APPEND != 0 && !is_paged {
             self.await_earlier_attempt().await;
         }
@@ -58,8 +58,8 @@ impl RequestTask {
             let (lock, written) = client.making_room(ino, attempt).await?;
             if let Some((cache, lock)) = client.cache().zip(lock) {
                 match is_paged {
-                    true => self.check_written_pages(cache, lock, offset, written.clone()).await,
-                    false => self.drop_pages(cache, lock, written.clone()).await,
+                    true => self.requester().check_written_pages(cache, lock, offset, written.clone()).await,
+                    false => self.requester().drop_pages(cache, lock, written.clone()).await,
                 }
             }
             Ok::<_, Error>(written.end - written.start)
@@ -77,14 +77,14 @@ impl RequestTask {
         let refused = offset + length.as_ref().unwrap_or(&0)..offset + data.len() as u64;
         if let Some(cache) = client.cache().filter(|_| is_paged && !refused.is_empty()) {
             // The kernel has put these bytes into its pages, where a mapping would show them and write them back.
-            self.drop_copied_pages(cache, refused, true).await;
+            self.requester().drop_copied_pages(cache, refused, true).await;
         }
         let length = length?;
         drop((in_flight, admitted));
         if let Some(cache) = client.cache().filter(|_| !is_paged) {
             cache.kernel.outwait_readers(ino, offset + length).await;
         }
-        self.with_paged_file(|file| file.note_write(offset + length, is_paged));
+        self.requester().with_paged_file(|file| file.note_write(offset + length, is_paged));
         self.mount.announcements.outdate(ino);
         client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset + length));
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
@@ -139,8 +139,8 @@ impl RequestTask {
         need: &LockDemand,
     ) -> Result<(Option<IoGuard>, Range<u64>), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
-        let lock = self.lock(need).await?;
-        self.drop_privileges(clears_set_id).await?;
+        let lock = self.requester().lock(need).await?;
+        self.requester().drop_privileges(clears_set_id).await?;
         let was_executed = self.was_executed();
         let at = (flags & libc::O_APPEND == 0).then_some(offset);
         let _charge = client.charge_write(ino, at, if was_executed { 0 } else { length }).await?;

@@ -71,7 +71,9 @@ impl RequestTask {
         match command {
             Command::AddOutput => self.add_output(handle, run()?, WriterKind::Output).await?,
             Command::AddStream => self.add_output(handle, run()?, WriterKind::Stream).await?,
-            _ if self.stored_attributes().await?.uid != self.caller.uid => return Err(Errno::PERM.into()),
+            _ if self.requester().stored_attributes().await?.uid != self.caller.uid => {
+                return Err(Errno::PERM.into());
+            }
             Command::Begin => self.begin_anchor().await?,
             Command::JoinAsLauncher => self.join(handle, run()?, 0, 0).await?,
             Command::JoinAsContainer => {

@@ -1,7 +1,7 @@
 //! Finds out from procfs why a thread asks for pages. FUSE sends the same request for a read and for a page fault.
 
 use crate::mount::mapped_buffers::{may_be_reading, writable_mappings};
-use crate::mount::{RequestTask, processes};
+use crate::mount::{Requester, processes};
 use crate::rpc::WRITING_HANDLE;
 use base::limits::shrinkable;
 use fuse::ThreadCall;
@@ -13,12 +13,12 @@ use tokio::time::timeout;
 /// reading them needs.
 const MAPS_WAIT: Duration = Duration::from_secs(1);
 
-impl RequestTask {
+impl Requester<'_> {
     /// Whether the caller is in `mlock`, or maps with `MAP_POPULATE`. The kernel then repeats a refused read for ever.
     pub(super) async fn is_populating(&self) -> bool {
         const CALLS: [libc::c_long; 5] =
             [libc::SYS_mmap, libc::SYS_mremap, libc::SYS_mlock, libc::SYS_mlock2, libc::SYS_mlockall];
-        let call = processes::system_call(&*self.mount.processes, self.header.pid).await;
+        let call = processes::system_call(&**self.processes, self.header.pid).await;
         matches!(call, ThreadCall::Known { number, .. } if CALLS.contains(&number))
     }
 
@@ -29,17 +29,19 @@ impl RequestTask {
 
     /// `None` if the caller cannot be seen.
     async fn is_in_read(&self) -> Option<bool> {
-        let (access, thread) = (&*self.mount.processes, self.header.pid);
+        let (access, thread) = (&**self.processes, self.header.pid);
         let (task, call) =
             (access.procfs().join(thread.to_string()), processes::system_call(access, thread).await);
         (!matches!(call, ThreadCall::Gone | ThreadCall::Unknown))
             .then(|| may_be_reading(&task, call, self.header.nodeid))
     }
+}
 
+impl super::Reservations {
     /// False if the caller cannot store into the file through a mapping, is reading the file, or cannot be seen.
     /// A read-ahead may count as a fault: when it is refused, the kernel asks again for the page that it needs.
-    pub(super) async fn may_be_page_fault(&self, handle: u64) -> bool {
-        let (access, thread, ino) = (&*self.mount.processes, self.header.pid, self.header.nodeid);
+    pub(super) async fn may_be_page_fault(&self, from: Requester<'_>, handle: u64) -> bool {
+        let (access, thread, ino) = (&**from.processes, from.header.pid, from.header.nodeid);
         if handle & WRITING_HANDLE == 0 {
             return false;
         }
@@ -49,8 +51,8 @@ impl RequestTask {
             Ok(Ok(mappings)) => !mappings.is_empty(),
             // The first attempt of a fault does not hold the lock, so a repeated one has been judged already. Any other
             // caller is served like a reader.
-            _ => self.mount.refusals.contains(thread, ino),
+            _ => self.refusals.contains(thread, ino),
         };
-        may_store && self.is_in_read().await == Some(false)
+        may_store && from.is_in_read().await == Some(false)
     }
 }

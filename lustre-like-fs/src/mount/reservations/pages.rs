@@ -1,7 +1,7 @@
 //! The pages that the kernel has of files that a mapping can store into, and the quota credit that covers them. Pure.
 
+use super::Reservations;
 use crate::rpc::{QuotaOwner, Round, WRITING_HANDLE};
-use parking_lot::Mutex;
 use rangemap::RangeSet;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -15,10 +15,7 @@ const OVERDRAFT_BYTES_MAX: u64 = 16 << 20;
 const IDLE_RECALLS_MAX: u32 = 2;
 
 #[derive(Default)]
-pub struct Reservations(Mutex<PageTable>);
-
-#[derive(Default)]
-struct PageTable {
+pub(super) struct PageTable {
     /// By inode, the files that are open for reading and writing on this node.
     files: HashMap<u64, FilledFile>,
     /// The bytes that each owner has stored into holes without credit, since it last had credit for a hole.
@@ -74,14 +71,14 @@ pub(super) fn length(ranges: &RangeSet<u64>) -> u64 {
 impl Reservations {
     /// Records a handle through which a mapping can store. True if the file has no other.
     pub(super) fn open(&self, ino: u64, handle: u64) -> bool {
-        let mut table = self.0.lock();
+        let mut table = self.pages.lock();
         let handles = &mut table.files.entry(ino).or_default().handles;
         handles.insert(handle);
         handles.len() == 1
     }
 
     pub fn release(&self, ino: u64, handle: u64) {
-        let files = &mut self.0.lock().files;
+        let files = &mut self.pages.lock().files;
         if files.get_mut(&ino).is_some_and(|file| file.handles.remove(&handle) && file.handles.is_empty()) {
             files.remove(&ino);
         }
@@ -94,7 +91,7 @@ impl Reservations {
             // An earlier daemon may have opened the handle.
             self.open(ino, handle);
         }
-        let mut table = self.0.lock();
+        let mut table = self.pages.lock();
         let Some(file) = table.files.get_mut(&ino) else { return false };
         if !range.is_empty() {
             file.unreserved.iter_mut().for_each(|(_, holes)| holes.remove(range.clone()));
@@ -104,7 +101,7 @@ impl Reservations {
     }
 
     pub(super) fn end_fill(&self, ino: u64, range: Range<u64>) {
-        if let Some(file) = self.0.lock().files.get_mut(&ino).filter(|_| !range.is_empty()) {
+        if let Some(file) = self.pages.lock().files.get_mut(&ino).filter(|_| !range.is_empty()) {
             if file.ever_filled.gaps(&range).next().is_some() {
                 file.ever_filled.insert(range.clone());
                 file.idle_recalls = 0;
@@ -116,12 +113,12 @@ impl Reservations {
     /// Whether recalls keep dropping pages that are needed again. One instruction can need several pages at once, and
     /// would never end if the credit covered only the read-ahead of one.
     pub(super) fn is_thrashing(&self, ino: u64) -> bool {
-        self.0.lock().files.get(&ino).is_some_and(|file| file.idle_recalls > IDLE_RECALLS_MAX)
+        self.pages.lock().files.get(&ino).is_some_and(|file| file.idle_recalls > IDLE_RECALLS_MAX)
     }
 
     /// Records that a quota has no room for the write-back of `range` through `handle`, which goes on all the same.
     pub fn note_beyond_quota(&self, ino: u64, handle: u64, range: Range<u64>) {
-        let PageTable { files, overdrafts } = &mut *self.0.lock();
+        let PageTable { files, overdrafts } = &mut *self.pages.lock();
         let file = files.entry(ino).or_default();
         file.handles.insert(handle);
         file.is_beyond_quota = true;
@@ -135,17 +132,17 @@ impl Reservations {
 
     /// Whether a write-back need not ask for credit after such a refusal. Each refusal costs a settlement.
     pub fn is_exempt(&self, ino: u64) -> bool {
-        self.0.lock().files.get(&ino).is_some_and(|file| file.is_beyond_quota)
+        self.pages.lock().files.get(&ino).is_some_and(|file| file.is_beyond_quota)
     }
 
     /// Whether only read(2) gets more of this owner's holes without credit.
     pub(super) fn is_overdrawn(&self, owner: QuotaOwner) -> bool {
-        self.0.lock().overdrafts.get(&owner).is_some_and(|bytes| *bytes > OVERDRAFT_BYTES_MAX)
+        self.pages.lock().overdrafts.get(&owner).is_some_and(|bytes| *bytes > OVERDRAFT_BYTES_MAX)
     }
 
     /// Records holes that a reader gets without credit. False if the owner's earlier ones have to be recalled first.
     pub(super) fn admit_without_credit(&self, ino: u64, owner: QuotaOwner, holes: &RangeSet<u64>) -> bool {
-        let (mut table, bytes) = (self.0.lock(), length(holes));
+        let (mut table, bytes) = (self.pages.lock(), length(holes));
         let held: u64 = table.holes_of(owner).map(|holes| holes.unreserved_bytes).sum();
         if held > 0 && held + bytes > UNRESERVED_BYTES_MAX {
             return false;
@@ -161,12 +158,12 @@ impl Reservations {
 
     /// The bytes of an owner's holes whose credit is not from this round.
     pub(super) fn uncovered(&self, owner: QuotaOwner, round: Round) -> u64 {
-        self.0.lock().holes_of(owner).filter(|holes| holes.round != round).map(|holes| holes.bytes).sum()
+        self.pages.lock().holes_of(owner).filter(|holes| holes.round != round).map(|holes| holes.bytes).sum()
     }
 
     /// Records `bytes` more holes of a file, and that all of the owner's holes with credit have it from `round`.
     pub(super) fn cover(&self, ino: u64, owner: QuotaOwner, bytes: u64, round: Round) {
-        let mut table = self.0.lock();
+        let mut table = self.pages.lock();
         if let Some(file) = table.files.get_mut(&ino) {
             file.holes_of(owner).bytes += bytes;
             file.is_beyond_quota = false;
@@ -182,6 +179,6 @@ impl Reservations {
             file.idle_recalls = file.idle_recalls.saturating_add(1);
             Some((*ino, std::mem::take(&mut file.pages)))
         };
-        self.0.lock().files.iter_mut().filter_map(begin).collect()
+        self.pages.lock().files.iter_mut().filter_map(begin).collect()
     }
 }

@@ -3,7 +3,7 @@
 //! `MAP_POPULATE` and `mlock` repeat a failed read until it succeeds, and no signal but SIGKILL ends that loop.
 
 use crate::model::Error;
-use crate::mount::{ReplyResult, RequestTask};
+use crate::mount::Requester;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::process::{Signal, pidfd_send_signal};
@@ -38,35 +38,23 @@ impl Refusals {
     pub(super) fn contains(&self, thread: u32, ino: u64) -> bool {
         self.0.lock().get(&thread).is_some_and(|read| read.ino == ino)
     }
-}
 
-impl RequestTask {
-    /// Handles a FUSE read that fills the page cache.
-    pub(in crate::mount) async fn fill_pages(
-        &self,
-        handle: u64,
-        offset: u64,
-        size: u32,
-        flags: i32,
-    ) -> ReplyResult {
-        let (refusals, thread) = (&self.mount.refusals, self.header.pid);
-        let result = self.read(handle, offset, size, flags, true).await;
-        match &result {
-            Err(error) if is_lasting(error) => {
-                if refusals.add(thread, self.header.nodeid, offset) > FAULT_ATTEMPTS {
-                    Box::pin(self.kill_if_populating(error)).await;
-                }
+    /// To be called with the result of each read that fills the page cache.
+    pub async fn note_fill(&self, from: Requester<'_>, offset: u64, error: Option<&Error>) {
+        match error.filter(|error| is_lasting(error)) {
+            Some(error) if self.add(from.header.pid, from.header.nodeid, offset) > FAULT_ATTEMPTS => {
+                Box::pin(self.kill_if_populating(from, error)).await
             }
-            _ => _ = refusals.0.lock().remove(&thread),
+            Some(_) => {}
+            None => _ = self.0.lock().remove(&from.header.pid),
         }
-        result
     }
 
-    async fn kill_if_populating(&self, error: &Error) {
-        let (thread, ino) = (self.header.pid, self.header.nodeid);
+    async fn kill_if_populating(&self, from: Requester<'_>, error: &Error) {
+        let (thread, ino) = (from.header.pid, from.header.nodeid);
         // The open directory keeps the signal from a later process with the same pid.
-        let Ok(process) = File::open(self.mount.processes.procfs().join(thread.to_string())) else { return };
-        if self.is_populating().await {
+        let Ok(process) = File::open(from.processes.procfs().join(thread.to_string())) else { return };
+        if from.is_populating().await {
             match pidfd_send_signal(&process, Signal::KILL) {
                 Ok(()) => {
                     tracing::error!(ino, thread, %error, "killed a program whose MAP_POPULATE or mlock cannot end")

@@ -1,13 +1,13 @@
 //! Keeps the kernel's pages right after a write.
 
-use super::RequestTask;
+use super::Requester;
 use crate::cache::{Cache, IoGuard};
 use crate::model::Error;
 use std::ops::Range;
 use std::sync::Arc;
 
 /// Until this is dropped, a write-back of the write's pages does not count as late.
-pub(super) struct PagedWrite<'a> {
+pub struct PagedWrite<'a> {
     cache: &'a Cache,
     request: u64,
 }
@@ -18,16 +18,16 @@ impl Drop for PagedWrite<'_> {
     }
 }
 
-impl RequestTask {
-    pub(super) fn note_paged_write(&self, range: Range<u64>, is_paged: bool) -> Option<PagedWrite<'_>> {
-        let (cache, request) = (self.client().cache().filter(|_| is_paged)?, self.header.unique);
+impl<'a> Requester<'a> {
+    pub fn note_paged_write(&self, range: Range<u64>, is_paged: bool) -> Option<PagedWrite<'a>> {
+        let (cache, request) = (self.client.cache().filter(|_| is_paged)?, self.header.unique);
         cache.state().regained_pages.begin_write(request, self.header.nodeid, range);
         Some(PagedWrite { cache, request })
     }
 
     /// After a write that the kernel has copied into its pages at `offset`: records those pages, or drops them if they
     /// may differ from the file.
-    pub(super) async fn check_written_pages(
+    pub async fn check_written_pages(
         &self,
         cache: &Arc<Cache>,
         lock: IoGuard,
@@ -52,7 +52,7 @@ impl RequestTask {
     }
 
     /// Invalidates the pages that this write has been copied into. The caller holds no lock.
-    pub(super) async fn drop_copied_pages(&self, cache: &Arc<Cache>, copied: Range<u64>, with_last: bool) {
+    pub async fn drop_copied_pages(&self, cache: &Arc<Cache>, copied: Range<u64>, with_last: bool) {
         let (ino, page) = (self.header.nodeid, rustix::param::page_size() as u64);
         // The kernel may keep a partly written last page locked until the reply, so the reply cannot wait for that one.
         let whole_end = copied.end / page * page;
@@ -73,9 +73,9 @@ impl RequestTask {
     }
 
     /// The kernel drops the pages of a failed write-back, and no program may be waiting for the result.
-    pub(super) fn record_lost_pages(&self, error: &Error) {
+    pub fn record_lost_pages(&self, error: &Error) {
         let (ino, errno) = (self.header.nodeid, error.errno());
-        let Some(cache) = self.client().cache().filter(|_| !matches!(error, Error::Stopped)) else { return };
+        let Some(cache) = self.client.cache().filter(|_| !matches!(error, Error::Stopped)) else { return };
         let mut state = cache.state();
         if state.failure(ino, u64::MAX).is_none() {
             tracing::error!(ino, %errno, "stores into a mapping are lost; the next msync, fsync or close of the file reports it");
@@ -84,7 +84,7 @@ impl RequestTask {
     }
 
     /// Invalidates the kernel's pages after a direct write.
-    pub(super) async fn drop_pages(&self, cache: &Cache, lock: IoGuard, written: Range<u64>) {
+    pub async fn drop_pages(&self, cache: &Cache, lock: IoGuard, written: Range<u64>) {
         let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
         let pages = written.start / page * page..written.end.next_multiple_of(page);
         if !written.is_empty() && cache.state().has_pages(ino, &pages) {

@@ -1,13 +1,31 @@
-//! What reads and writes share: the file's cache lock, and their caller.
+//! Who has sent a request, and what is done for it without the mount's state: locks, rights, and the kernel's pages.
 
-use super::RequestTask;
+mod live_files;
+mod ownership;
+mod privileges;
+mod written_pages;
+
+use super::pending::PendingRequest;
+use super::processes::ProcessAccess;
 use crate::cache::{IoGuard, LockDemand, PagedFile};
+use crate::client::{CallerContext, Client};
 use crate::model::Error;
 use std::ops::Range;
+use std::sync::Arc;
 
-impl RequestTask {
-    pub(super) async fn lock(&self, need: &LockDemand) -> Result<Option<IoGuard>, Error> {
-        let Some(cache) = self.client().cache() else { return Ok(None) };
+/// All that the mount's components get of a request, so that none can reach another's state.
+#[derive(Clone, Copy)]
+pub struct Requester<'a> {
+    pub client: &'a Client,
+    pub processes: &'a Arc<dyn ProcessAccess>,
+    pub header: &'a fuse::Header,
+    pub caller: &'a CallerContext,
+    pub pending: &'a PendingRequest,
+}
+
+impl Requester<'_> {
+    pub async fn lock(&self, need: &LockDemand) -> Result<Option<IoGuard>, Error> {
+        let Some(cache) = self.client.cache() else { return Ok(None) };
         if cache.is_serving()
             && let Some(lock) = cache.try_io(need)
         {
@@ -19,7 +37,7 @@ impl RequestTask {
 
     /// Lets a revocation pass these pages. Filling them under the old lock would need another invalidation, which
     /// a busy reader would block again.
-    pub(super) async fn lock_for_fill(
+    pub async fn lock_for_fill(
         &self,
         mut need: LockDemand,
         pages: &Range<u64>,
@@ -27,7 +45,7 @@ impl RequestTask {
         let mut _passed = None;
         // The last daemon may have answered a repeated request, and so unlocked its pages.
         if let Some(cache) =
-            self.client().cache().filter(|cache| !cache.predecessor.has_read(self.caller.operation.sequence))
+            self.client.cache().filter(|cache| !cache.predecessor.has_read(self.caller.operation.sequence))
             && cache.state().records.cached(need.ino).is_some()
         {
             if let Some(lock) = cache.is_serving().then(|| cache.try_io(&need)).flatten() {
@@ -42,20 +60,20 @@ impl RequestTask {
         self.lock(&need).await
     }
 
-    pub(super) fn note_paged_reader(&self, ino: u64, handle: u64) {
-        let directory = |thread| self.mount.processes.procfs().join(format!("{thread}/task/{thread}"));
-        self.client()
+    pub fn note_paged_reader(&self, ino: u64, handle: u64) {
+        let directory = |thread| self.processes.procfs().join(format!("{thread}/task/{thread}"));
+        self.client
             .cache()
             .inspect(|cache| cache.kernel.note_paged_reader(ino, handle, self.thread().map(directory)));
     }
 
     /// Does nothing unless the request's file is being read through the page cache.
-    pub(super) fn with_paged_file(&self, work: impl FnOnce(&mut PagedFile)) {
-        self.client().cache().and_then(|cache| cache.kernel.with_paged_file(self.header.nodeid, work));
+    pub fn with_paged_file(&self, work: impl FnOnce(&mut PagedFile)) {
+        self.client.cache().and_then(|cache| cache.kernel.with_paged_file(self.header.nodeid, work));
     }
 
     /// The calling thread, unless it is outside the mount's pid namespace.
-    pub(super) fn thread(&self) -> Option<u32> {
+    pub fn thread(&self) -> Option<u32> {
         Some(self.header.pid).filter(|thread| *thread != 0)
     }
 }

@@ -3,7 +3,7 @@
 //! The kernel checks that against the owner that it has last been told, however long ago. So after another node's chown,
 //! it would let the former owner change the mode, or even make the file set-user-id for the new one.
 
-use super::RequestTask;
+use super::Requester;
 use crate::model::{Attr, EntryName, Error};
 use crate::rpc::{NamespaceOp, Setattr, idempotent};
 use rustix::io::Errno;
@@ -42,16 +42,15 @@ fn is_privileged(thread: &Path, caller: u32, owner: u32) -> Option<bool> {
     Some(fs::read_to_string(thread.join("uid_map")).ok()?.lines().any(has_owner))
 }
 
-impl RequestTask {
+impl Requester<'_> {
     fn acts_for(&self, owner: u32) -> bool {
         let (caller, thread) = (self.caller.uid, self.header.pid);
         caller == owner
-            || is_privileged(&self.mount.processes.procfs().join(thread.to_string()), caller, owner)
-                == Some(true)
+            || is_privileged(&self.processes.procfs().join(thread.to_string()), caller, owner) == Some(true)
     }
 
     /// Runs `apply`, which makes the change. EPERM if only the owner may make it, and the caller is not that any more.
-    pub(super) async fn as_owner(
+    pub async fn as_owner(
         &self,
         change: &Setattr,
         apply: impl Future<Output = Result<Attr, Error>>,
@@ -65,15 +64,15 @@ impl RequestTask {
         // Another node's chown may have come in between.
         if change.uid.is_none() && change.mode.is_some() && new.uid != old.uid && !self.acts_for(new.uid) {
             let back = Setattr { ino: new.ino, mode: Some(old.mode & !SET_ID), ..Setattr::default() };
-            self.client().ask(NamespaceOp::Setattr(back)).await?;
+            self.client.ask(NamespaceOp::Setattr(back)).await?;
             return Err(Errno::PERM.into());
         }
         Ok(new)
     }
 
     /// EPERM if the name is in a sticky directory, and the caller owns neither that nor the file.
-    pub(super) async fn check_sticky(&self, place: &EntryName) -> Result<(), Error> {
-        let (client, uid) = (self.client(), self.caller.uid);
+    pub async fn check_sticky(&self, place: &EntryName) -> Result<(), Error> {
+        let (client, uid) = (self.client, self.caller.uid);
         // The previous daemon may have executed a repeated request, and the name may be another file's by now.
         if uid == 0
             || client.cache().is_some_and(|cache| cache.predecessor.has_read(self.caller.operation.sequence))
@@ -97,7 +96,7 @@ impl RequestTask {
     }
 
     /// EPERM if the attribute is an ACL, and the caller is not the owner any more.
-    pub(super) async fn check_acl_owner(&self, name: &[u8]) -> Result<(), Error> {
+    pub async fn check_acl_owner(&self, name: &[u8]) -> Result<(), Error> {
         let may = self.caller.uid == 0
             || !name.starts_with(b"system.posix_acl_")
             || self.acts_for(Box::pin(self.stored_attributes()).await?.uid);

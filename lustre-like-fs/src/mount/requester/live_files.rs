@@ -3,7 +3,7 @@
 //! The leader offers no such lock by itself, because a busy writer would have to revoke it at once. Nothing here
 //! decides what a read returns: the next write revokes the lock, like any other.
 
-use super::RequestTask;
+use super::Requester;
 use crate::cache::{LockDemand, now};
 use crate::model::FileState;
 use crate::rpc::{IoAccessMode, NamespaceOp, TRANSFER_BYTES_MAX, idempotent};
@@ -16,11 +16,11 @@ const CALL_BYTES: u32 = if cfg!(test) { 4 << 10 } else { 128 << 10 };
 /// The size needs all of the file's stores, and one that hangs must not hold up reads from the others.
 const SIZE_WAIT: Duration = Duration::from_secs(1);
 
-impl RequestTask {
+impl Requester<'_> {
     /// Called before each direct read. Asks for the lock, and for the size that bounds the read-ahead. Errors are left
     /// to the read, which needs neither.
-    pub(super) async fn cache_if_due(&self, handle: u64, size: u32, flags: i32) {
-        let (client, ino) = (self.client(), self.header.nodeid);
+    pub async fn cache_if_due(&self, handle: u64, size: u32, flags: i32) {
+        let (client, ino) = (self.client, self.header.nodeid);
         let only_reads = flags & (libc::O_ACCMODE | libc::O_DIRECT) == libc::O_RDONLY;
         let Some(cache) = client.cache().filter(|_| only_reads) else { return };
         let is_large = cache.state().inodes.last_given(ino).is_some_and(|attr| attr.size > FILE_BYTES_MIN);
