@@ -75,6 +75,8 @@ pub struct CachedInode {
     /// The file has taken over a spare under this lock, and no store has been sent a change of it.
     pub is_blank: bool,
     pub generation: LockGeneration,
+    /// The request that has got the lock; for an inode that was created here, the latest one before that.
+    pub since: rpc::RequestNumber,
     pub voucher: Option<rpc::FileVoucher>,
     /// The count at the start of the last sync of all objects under this lock in exclusive mode.
     pub full_sync: Option<UntrackedChanges>,
@@ -104,6 +106,7 @@ impl CachedInode {
             extent: None,
             extent_version,
             generation: LockGeneration(extent_version),
+            since: 0,
             voucher: None,
             is_blank: false,
             full_sync: None,
@@ -284,11 +287,11 @@ pub struct InodeCache {
 }
 
 impl InodeCache {
-    pub fn insert(&mut self, ino: u64, now: Duration, prepare: fn(CachedInode) -> CachedInode) {
+    pub fn insert(&mut self, lock: rpc::LockRef, now: Duration, prepare: fn(CachedInode) -> CachedInode) {
         self.extent_versions += 1;
         let entry = prepare(CachedInode::new(now, self.extent_versions));
         self.bytes += entry.bytes();
-        self.entries.insert(ino, Box::new(entry));
+        self.entries.insert(lock.ino, Box::new(CachedInode { since: lock.number, ..entry }));
     }
 
     pub fn cached(&self, ino: u64) -> Option<&CachedInode> {

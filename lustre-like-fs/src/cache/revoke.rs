@@ -76,6 +76,7 @@ impl<B: Backend> CallbackService<B> {
                 cache.drain_all(client).await;
                 cache.flush().await?
             }
+            Callback::Confirm(seen) => return cache.confirm(&seen.files).await,
             Callback::Freeze(freeze) => cache.freeze(client, freeze).await?,
             Callback::FlushMetadata(()) => cache.flush().await?,
             Callback::Thaw(attempt) => {
@@ -143,6 +144,20 @@ impl Cache {
         self.outlast(|now| locks.iter().find_map(|lock| self.state().rest_of_turn(now, lock.ino))).await;
         locks.iter().for_each(|lock| self.state().begin_revocation(*lock));
         self.give_up(client, locks.iter().map(|lock| lock.ino).collect(), false).await
+    }
+
+    /// Returns the locks under which the confirmations have been recorded.
+    async fn confirm(&self, files: &[rpc::Confirmation]) -> Result<Vec<KeptLock>, Error> {
+        let confirm = |seen: &rpc::Confirmation| {
+            let mut state = self.state();
+            if state.confirm(seen)? {
+                let _ = self.notifier().invalidate_attributes(seen.ino);
+            }
+            state.kept(seen.ino)
+        };
+        let kept = files.iter().filter_map(confirm).collect();
+        self.due.flush_soon.notify_one();
+        self.flush().await.map(|()| kept)
     }
 
     /// Gives up so many idle locks, and tells the leader.

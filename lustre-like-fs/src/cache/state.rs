@@ -3,6 +3,7 @@
 //! Invariants: a change is in the log before it is answered; a lock is given up only when its changes are flushed, nothing
 //! uses it and the kernel has nothing that depends on it; a grant that a revocation has overtaken is ignored.
 
+mod confirmations;
 mod failures;
 mod file_locks;
 mod held;
@@ -194,7 +195,7 @@ impl CacheState {
         }
         for ino in created {
             self.records.inos.start += 1;
-            self.records.insert(ino, now.steady, CachedInode::complete);
+            self.records.insert(self.requests.lock(ino), now.steady, CachedInode::complete);
         }
         self.note_changes(call, &writes);
         if matches!(call.verb(), Some(NamespaceOp::Rmdir(_))) {
@@ -347,21 +348,21 @@ impl CacheState {
         let mut ignored = Vec::new();
         for grant in response.grants {
             let ino = grant.ino;
-            if voided.contains(ino) || !self.install(now, grant) {
+            if voided.contains(ino) || !self.install(now, number, grant) {
                 ignored.push(LockRef { ino, number });
             }
         }
         ignored
     }
 
-    fn install(&mut self, now: Duration, mut grant: LockGrant) -> bool {
+    fn install(&mut self, now: Duration, number: RequestNumber, mut grant: LockGrant) -> bool {
         let ino = grant.ino;
         if !self.records.entries.contains_key(&ino) {
             // The inode was destroyed by a cached change that is not flushed yet.
             if self.is_dirty(ino) {
                 return false;
             }
-            self.records.insert(ino, now, |entry| entry);
+            self.records.insert(LockRef { ino, number }, now, |entry| entry);
         }
         let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| !entry.is_being_revoked) else {
             return false;

@@ -262,6 +262,30 @@ impl Leader {
         self.when_clear(|core, now| core.coordinator.run(now, &work)).await
     }
 
+    /// Records what has been seen of these files' objects. It revokes only the locks whose owners cannot do that.
+    pub async fn confirm(&self, files: &[rpc::Confirmation]) -> Result<(), Error> {
+        let owned = self.with(|core| Ok(core.coordinator.for_owners(files)))?;
+        if !owned.is_empty() {
+            // An owner may flush to the next leader, which must have the versions and marks that go with the record.
+            self.sync().await?;
+        }
+        let asked =
+            owned.into_iter().map(|(client, own)| self.peers.callback(client, Callback::Confirm(own)));
+        let kept = join_all(asked).await.into_iter().flatten().flat_map(|response| response.kept);
+        let recorded = Vec::from_iter(kept.map(|kept| kept.lock.ino));
+        for files in
+            Vec::from_iter(files.iter().filter(|file| !recorded.contains(&file.ino))).chunks(FILES_PER_BATCH)
+        {
+            let recorded = self.run(|change| {
+                files.iter().try_for_each(|file| {
+                    change.record_stats(file.ino, file.version, &file.stats, file.is_synced)
+                })
+            });
+            recorded.await?;
+        }
+        Ok(())
+    }
+
     /// To be called before a stale copy of the file is changed.
     pub async fn revoke_vouchers(&self, ino: u64) -> Result<(), Error> {
         self.when_clear(|core, now| Ok(core.coordinator.revoke_vouchers(now, ino))).await

@@ -308,7 +308,7 @@ pub struct CallbackRequest {
     /// The incarnation of the client that the callback is for.
     #[prost(uint64, tag = "33")]
     pub incarnation: u64,
-    #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45")]
+    #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46")]
     pub call: Option<Callback>,
     /// The sender understands [`CallbackResponse::kept`].
     #[prost(bool, tag = "64")]
@@ -351,6 +351,32 @@ pub enum Callback {
     /// As `Flush`, but without the buffered writes, which may be waiting for the sender.
     #[prost(message, tag = "45")]
     FlushMetadata(()),
+    /// Record these under their exclusive locks, and flush. The reply lists the locks of those that are recorded.
+    #[prost(message, tag = "46")]
+    Confirm(Confirmations),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Confirmations {
+    #[prost(message, repeated, tag = "1")]
+    pub files: Vec<Confirmation>,
+}
+
+/// What the leader has seen of a file's objects.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Confirmation {
+    #[prost(uint64, tag = "1")]
+    pub ino: u64,
+    /// The version of the object map before the stores were asked.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub stats: Vec<crate::model::ObjectStat>,
+    #[prost(bool, tag = "4")]
+    pub is_synced: bool,
+    /// As [`LockRef::number`]. A lock from a later request may be from a later leader, which knows better.
+    #[prost(uint64, tag = "5")]
+    pub number: RequestNumber,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -387,6 +413,7 @@ pub struct CallbackResponse {
     #[prost(uint32, tag = "32")]
     pub protocol: u32,
     /// The locks that the client could not give up with all others, because I/O under them is waiting for a store.
+    /// See also [`Callback::Confirm`].
     #[prost(message, repeated, tag = "33")]
     pub kept: Vec<KeptLock>,
 }

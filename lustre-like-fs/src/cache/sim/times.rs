@@ -189,10 +189,15 @@ impl World {
     /// What the leader does for a file that has been closed.
     fn record_stats(&mut self) {
         let (ino, stats) = (self.ino, [self.object]);
-        let record = self.leader.server.run(self.now, |change| {
-            let version = change.inode(ino)?.objects.map_or(0, |map| map.version);
-            change.record_stats(ino, version, &stats, false)
-        });
+        let version = self.leader.server.namespace.inode(ino).unwrap().unwrap().objects.unwrap().version;
+        let seen = crate::rpc::Confirmation { ino, version, stats: stats.into(), ..Default::default() };
+        for (owner, own) in self.leader.server.for_owners(&[seen]) {
+            if self.nodes[owner.node.0 as usize - 1].state.confirm(&own.files[0]).is_some() {
+                return;
+            }
+        }
+        let record =
+            self.leader.server.run(self.now, |change| change.record_stats(ino, version, &stats, false));
         record.unwrap();
     }
 

@@ -149,7 +149,7 @@ mod tests {
         state.held.credit = 1_000;
         for ino in [7, 8] {
             let inode = Inode { ino, mode: REGULAR, nlink: 1, ..Inode::default() };
-            state.records.insert(ino, Duration::ZERO, CachedInode::complete);
+            state.records.insert(state.requests.lock(ino), Duration::ZERO, CachedInode::complete);
             state.commit([(record::inode_key(ino), Some(inode.encode_to_vec()))].into(), None);
             state.add_spares(&[inode]);
             state.spare_taken(at(1));

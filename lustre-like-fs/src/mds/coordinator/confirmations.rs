@@ -1,4 +1,6 @@
-//! Records that a closed file's objects are durable without taking the file from its readers, who would lose its pages.
+//! Records that a file's objects are durable without taking the file from its users, who would lose its pages.
+//!
+//! The holder of an exclusive lock is asked to make the record itself.
 //!
 //! A reader can do without that record: it notices a missing object by its recorded length, and the stores by its
 //! version. But it must not write its old copy of the inode back, so its lock is revoked instead of being converted.
@@ -6,7 +8,10 @@
 use super::Coordinator;
 use crate::model::{Error, Inode, record};
 use crate::namespace::{Batch, Store};
+use crate::rpc::{ClientId, Confirmation, Confirmations};
+use dlm::Mode;
 use prost::Message;
+use std::collections::BTreeMap;
 
 /// The inode without the record of a sync. A new count of blocks shows in `stat`, so readers have to see that.
 fn unconfirmed(mut inode: Inode) -> Inode {
@@ -17,6 +22,24 @@ fn unconfirmed(mut inode: Inode) -> Inode {
 }
 
 impl<S: Store> Coordinator<S> {
+    /// Those of the confirmations whose files a client owns, by that client.
+    pub fn for_owners(&self, files: &[Confirmation]) -> BTreeMap<ClientId, Confirmations> {
+        let mut owned = BTreeMap::<ClientId, Confirmations>::new();
+        for file in files {
+            if let [held] = self.table.holders().of(file.ino)
+                && held.mode == Mode::EX
+                && !held.is_being_revoked
+            {
+                owned
+                    .entry(held.client)
+                    .or_default()
+                    .files
+                    .push(Confirmation { number: held.number, ..file.clone() });
+            }
+        }
+        owned
+    }
+
     /// The inodes in which `writes` change nothing that a reader needs.
     pub(super) fn merely_confirmed(&self, writes: &Batch) -> Result<Vec<u64>, Error> {
         let mut inos = Vec::new();

@@ -20,7 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const MOVE_PAUSE: Duration = Duration::from_millis(50);
 /// The pause between two looks at a lock table that is nearly full.
 const RECALL_PAUSE: Duration = Duration::from_millis(50);
-/// The least and the most. It doubles while files keep being closed: each round revokes their writers' locks, and commits.
+/// The least and the most. It doubles while files keep being closed: each round calls their writers back, and commits.
 const CLOSE_PAUSE: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(250)];
 
 /// Runs the leader's background tasks until it is dropped.
@@ -249,15 +249,14 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
         }
         seen.extend(agrees.then_some((inode, stats)));
     }
-    for files in seen.chunks(FILES_PER_BATCH) {
-        let recorded = server.leader.run(|change| {
-            files.iter().try_for_each(|(inode, stats)| {
-                let version = inode.objects.as_ref().map_or(0, |map| map.version);
-                change.record_stats(inode.ino, version, stats, sync)
-            })
-        });
-        recorded.await?;
-    }
+    let confirmations = seen.iter_mut().map(|(inode, stats)| rpc::Confirmation {
+        ino: inode.ino,
+        version: inode.objects.as_ref().map_or(0, |map| map.version),
+        stats: std::mem::take(stats),
+        is_synced: sync,
+        number: 0,
+    });
+    server.leader.confirm(&Vec::from_iter(confirmations)).await?;
     server.leader.namespace(|namespace| {
         let closed = seen.iter().filter(|(inode, _)| sync && inode.writers == 0);
         for object in closed.flat_map(|(inode, _)| inode.object_ids()) {
