@@ -104,13 +104,14 @@ impl Cache {
                 next_writes = now().steady + GATHER;
                 self.start_gathered_writes(client, GATHER);
             }
+            let may_lower = self.state().lower_idle_locks(now().steady);
             let has_releases = self.state().requests.has_releases();
             let flushed = self.send_changes(has_releases).await;
             let has_names = now().steady < next_sweep || {
                 next_sweep = now().steady + SWEEP_INTERVAL;
                 self.state().sweep(now().steady)
             };
-            if must_retry(&flushed).await || has_names || self.writeback.bytes() > 0 {
+            if must_retry(&flushed).await || has_names || may_lower || self.writeback.bytes() > 0 {
                 self.due.flush_soon.notify_one();
             }
         }

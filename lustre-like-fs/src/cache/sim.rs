@@ -541,7 +541,8 @@ impl World {
         match self.random.below(400) {
             0 | 1 if with_faults => self.inject_fault(at),
             0..12 => self.clients[at].is_cut_off = false,
-            12..20 => self.flush(at),
+            12..18 => self.flush(at),
+            18..20 => _ = self.clients[at].state.lower_idle_locks(Duration::MAX),
             20..26 => self.send_callbacks(0),
             26..110 => self.advance_revocation(at),
             // One client is much busier than the others for a while, and so gets delegations.

@@ -198,6 +198,7 @@ impl CacheState {
             self.records.insert(self.requests.lock(ino), now.steady, CachedInode::complete);
         }
         self.note_changes(call, &writes);
+        self.held.last_change = now.steady;
         if matches!(call.verb(), Some(NamespaceOp::Rmdir(_))) {
             self.removes_tree_until = now.steady + RMDIR_GAP_MAX;
         }
@@ -226,6 +227,7 @@ impl CacheState {
                 } else if dirty.is_none() && key[..1] == *record::OPENS && entry.get(&key) == Some(None) {
                     self.held.unborn.insert(key.clone());
                 }
+                self.held.recent.extend(entry.is_exclusive().then_some(ino));
                 destroyed.extend((value.is_none() && key[..1] == *record::INODES).then_some(ino));
                 self.records.bytes -= entry.bytes();
                 entry.set(key.clone(), value.clone());

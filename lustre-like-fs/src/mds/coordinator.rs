@@ -137,7 +137,7 @@ impl<S: Store> Coordinator<S> {
             self.namespace.store().read(record::COUNTERS)?;
         }
         let requester = cache.filter(|_| grants).map(|request| Requester { client, request });
-        cache.iter().flat_map(|cache| &cache.released).for_each(|lock| self.table.release(client, *lock));
+        cache.iter().for_each(|cache| self.table.take_back(client, cache));
         let response = match (call, requester) {
             (MetadataCall::Acquire(acquire), Some(requester)) => self.acquire(now, requester, acquire)?,
             _ => self.execute(now, client, requester, cache.and_then(|cache| cache.actor), call)?,

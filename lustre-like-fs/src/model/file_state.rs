@@ -27,6 +27,8 @@ pub enum FileEvent {
     Other(FileState),
     /// The leader's grant arrives. It may have been overtaken by that of a stronger lock.
     Granted(FileState),
+    /// The file is closed and flushed, and the node has stopped making changes.
+    Idle,
 }
 
 impl FileState {
@@ -51,7 +53,7 @@ impl FileState {
         }
     }
 
-    /// The state that the node must reach before `event` can happen, or has after a grant.
+    /// The state that the node must reach before `event` can happen, or has after a grant or a pause.
     pub fn after(self, event: FileEvent) -> FileState {
         use {FileEvent::*, FileState::*};
         match (self, event) {
@@ -61,7 +63,8 @@ impl FileState {
             | (Caching, Read | Other(Reading | Caching))
             | (Ranges, Other(Ranges) | Granted(Writing)) => self,
             (_, Granted(new)) if new.mode().covers(self.mode()) => new,
-            (_, Granted(_)) => self,
+            (Exclusive, Idle) => Caching,
+            (_, Granted(_) | Idle) => self,
             (_, Other(_)) => Unlocked,
             (Exclusive, _) | (_, Own) => Exclusive,
             (_, Read) => Reading,

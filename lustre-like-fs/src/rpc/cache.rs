@@ -94,6 +94,9 @@ pub struct CacheRequest {
     pub walks: bool,
     #[prost(message, optional, tag = "12")]
     pub actor: Option<crate::model::undo::Actor>,
+    /// Exclusive locks that the client now holds only for reading. An older leader goes on revoking them.
+    #[prost(message, repeated, tag = "13")]
+    pub lowered: Vec<LockRef>,
 }
 
 /// A directory's names up to the cookie `listed`, as they were after `removed` removals.

@@ -1,6 +1,6 @@
 //! How much the cache holds back from the leader, and of which inodes. The changes themselves are in the log.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 /// The bytes of changes that may stay unflushed without credit from the server, so that files can be removed when the disk is full.
 const CREDIT_MIN: usize = 4_096;
@@ -30,6 +30,9 @@ pub struct HeldChanges {
     pub(super) changed: ChangedInodes,
     /// Opened for writing.
     pub(super) opened: ChangedInodes,
+    /// The cached inodes that have changed since the node was last idle, and when a program last changed one.
+    pub(super) recent: BTreeSet<u64>,
+    pub(super) last_change: std::time::Duration,
 }
 
 impl HeldChanges {

@@ -1,14 +1,45 @@
-//! Giving up many locks at once: the idle ones when the leader needs room, and all of them for a new leader.
+//! Giving up many locks at once: the right to write when the node is idle, unused locks when the leader needs room,
+//! and all of them for a new leader.
 
 use super::CacheState;
 use crate::cache::records::CachedInode;
-use crate::model::record;
+use crate::model::{DIRECTORY, FileEvent, KIND_MASK, record};
 use crate::rpc::{LockRef, RequestNumber, delegated_file};
 use foldhash::fast::FixedState;
 use std::collections::HashSet;
 use std::time::Duration;
 
+/// A node that has changed no metadata for this long is idle.
+const IDLE: Duration = Duration::from_millis(700);
+/// So many locks are lowered at a time, because all requests wait meanwhile.
+const LOWERED_MAX: usize = 8_192;
+
 impl CacheState {
+    /// On an idle node, keeps the closed files only for reading, so that other nodes can read them without a
+    /// revocation. Directories stay, so that work in them goes on without the leader. True if it is due again.
+    pub fn lower_idle_locks(&mut self, now: Duration) -> bool {
+        let is_idle = now >= self.held.last_change + IDLE && !self.has_changes();
+        for _ in (0..LOWERED_MAX).take_while(|_| is_idle) {
+            let Some(ino) = self.held.recent.pop_first() else { break };
+            let is_unused =
+                |entry: &&mut CachedInode| entry.is_exclusive() && entry.users == 0 && !entry.is_open(ino);
+            // A file with a stale size comes up again with its confirmation.
+            if let Some(entry) = self.lasting(ino).filter(is_unused)
+                && entry.summary().is_some_and(|inode| {
+                    !inode.is_stale && inode.attr.nlink > 0 && inode.attr.mode & KIND_MASK != DIRECTORY
+                })
+            {
+                entry.apply(FileEvent::Idle);
+                self.requests.void(self.requests.lock(ino));
+                self.requests.lowered.push(self.requests.lock(ino));
+                if self.log.contents.page_locks.contains_key(&ino) {
+                    self.log_page_lock(ino);
+                }
+            }
+        }
+        !self.held.recent.is_empty()
+    }
+
     /// Begins to give up so many locks, least recently used first. The kernel uses the pages of an open file unseen.
     pub fn begin_recall(&mut self, count: usize) -> Vec<u64> {
         let idle = self.records.entries.iter().filter(|(ino, entry)| {

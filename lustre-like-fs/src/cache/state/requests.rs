@@ -24,14 +24,17 @@ pub struct Requests {
     under_way: BTreeMap<RequestNumber, VoidedGrants>,
     last_number: RequestNumber,
     released: Vec<LockRef>,
+    pub(super) lowered: Vec<LockRef>,
 }
 
 impl Requests {
     pub(super) fn begin(&mut self, now: Duration) -> CacheRequest {
         self.last_number = (self.last_number + 1).max(now.as_nanos() as u64);
         self.under_way.insert(self.last_number, VoidedGrants::default());
-        let released = self.released.split_off(self.released.len().saturating_sub(RELEASES_PER_REQUEST));
-        CacheRequest { number: self.last_number, released, ..CacheRequest::default() }
+        let take =
+            |locks: &mut Vec<LockRef>| locks.split_off(locks.len().saturating_sub(RELEASES_PER_REQUEST));
+        let (released, lowered) = (take(&mut self.released), take(&mut self.lowered));
+        CacheRequest { number: self.last_number, released, lowered, ..CacheRequest::default() }
     }
 
     pub(super) fn end(&mut self, number: RequestNumber) -> Option<VoidedGrants> {
@@ -64,6 +67,6 @@ impl Requests {
     }
 
     pub fn has_releases(&self) -> bool {
-        !self.released.is_empty()
+        !(self.released.is_empty() && self.lowered.is_empty())
     }
 }

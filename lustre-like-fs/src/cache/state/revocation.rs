@@ -160,6 +160,7 @@ impl CacheState {
     /// Drops the inode's entry, and voids the grants for it in replies that are in flight: their records may predate its last changes.
     pub(super) fn remove(&mut self, ino: u64) -> Option<CachedInode> {
         self.requests.void(LockRef { ino, number: RequestNumber::MAX });
+        self.held.recent.remove(&ino);
         if self.log.contents.page_locks.contains_key(&ino) {
             self.log.append(Record { page_locks: [(ino, 0)].into(), ..Record::default() });
         }

@@ -186,7 +186,7 @@ impl<S: Store> Coordinator<S> {
                 }
             }
         }
-        request.released.iter().for_each(|lock| self.table.release(client, *lock));
+        self.table.take_back(client, request);
         let mut response = CacheResponse::default();
         self.complete(request, &mut response)?;
         Ok(response)

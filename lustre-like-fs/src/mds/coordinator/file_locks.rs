@@ -37,7 +37,7 @@ impl<S: Store> Coordinator<S> {
         if self.has_unknown_caches() {
             return Ok(None);
         }
-        cache.iter().flat_map(|cache| &cache.released).for_each(|lock| self.table.release(client, *lock));
+        cache.iter().for_each(|cache| self.table.take_back(client, cache));
         let (ino, delegation) = (request.lock.ino, delegation_of(request.lock.ino));
         let may_conflict = |held: &Holder| {
             held.client != client

@@ -6,7 +6,7 @@ mod holders;
 
 use super::contention::{Contention, InodeAccess};
 use crate::model::{FileEvent, FileState};
-use crate::rpc::{ClientId, LockRef, RequestNumber, Revoke, StridedRange};
+use crate::rpc::{CacheRequest, ClientId, LockRef, RequestNumber, Revoke, StridedRange};
 use dlm::Mode;
 use holders::Holders;
 use std::collections::{BTreeMap, HashMap};
@@ -216,6 +216,18 @@ impl LockTable {
     pub fn range_holders(&self, ino: u64) -> impl Iterator<Item = ClientId> {
         let holders = self.holders.of(ino).iter();
         holders.filter(|holder| holder.ranges.is_some()).map(|holder| holder.client)
+    }
+
+    /// Applies what a request says that its client has given up.
+    pub fn take_back(&mut self, client: ClientId, request: &CacheRequest) {
+        request.released.iter().for_each(|lock| self.release(client, *lock));
+        for lock in &request.lowered {
+            if let Some(held) =
+                self.holders.get_mut(lock.ino, client).filter(|held| held.is_released_by(lock.number))
+            {
+                held.mode = FileState::of(held.mode, false).after(FileEvent::Idle).mode();
+            }
+        }
     }
 
     /// The client gave a lock up by itself. One that is being revoked stays until that is confirmed.
