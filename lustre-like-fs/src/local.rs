@@ -16,6 +16,7 @@ pub use crate::rpc::local::*;
 pub use crate::rpc::{
     LeaderLoad, Miscount, NodeList, OWNER_SNAPSHOTS_MAX, RequestSource, SNAPSHOTS_MAX, Snapshot,
     SnapshotPolicy, SnapshotResponse, StorageChanges, StoreSpace, StoresCall, StoresRequest, StoresSurvey,
+    WorkerStatus,
 };
 pub use server::LocalFileService;
 

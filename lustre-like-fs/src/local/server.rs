@@ -159,6 +159,12 @@ impl LocalFileService {
                 let timeout = Duration::from_millis(timeout_ms).min(HEALTH_TIMEOUT_MAX);
                 response.health = self.client.health_with(timeout, with_sole).await;
                 response.health.problems.retain(|_| is_owner);
+                // An error may name a record, and so a file.
+                response
+                    .health
+                    .workers
+                    .iter_mut()
+                    .for_each(|worker| _ = worker.last_error.take_if(|_| !is_owner));
                 response
                     .health
                     .leader

@@ -6,7 +6,7 @@
 //! because its inode and its inline data are older than its objects. Objects that no inode knows are set aside, not
 //! destroyed.
 
-use super::leader::{Leader, logged};
+use super::leader::{Leader, Work};
 use super::removals::Removals;
 use super::stores::{StoreReplies, Stores};
 use crate::host::now_ns;
@@ -29,8 +29,9 @@ const GONE: &str = "it was removed or truncated after the dump that the metadata
 
 /// Returns when no audit is due. A new leader starts one over, which does no harm.
 pub async fn run(audit: &Audit) {
+    let worker = audit.leader.worker(Work::Audit);
     while audit.is_due() {
-        match logged(audit.audit().await) {
+        match worker.step(audit.audit()).await {
             true => audit.is_due.store(false, Relaxed),
             false => tokio::time::sleep(RETRY_PAUSE).await,
         }

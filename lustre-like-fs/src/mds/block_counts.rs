@@ -1,6 +1,6 @@
 //! Corrects the sizes on disk that format 4 has recorded, once. On XFS they included speculative preallocation.
 
-use super::leader::{FILES_PER_BATCH, Leader, logged};
+use super::leader::{FILES_PER_BATCH, Leader, Work};
 use super::stores::Stores;
 use crate::model::record::BLOCK_COUNTS;
 use crate::model::{BLOCK, Error, Inode, ObjectStat, ObjectState, decode};
@@ -16,11 +16,12 @@ const RETRY_PAUSE: Duration = Duration::from_secs(600);
 
 /// Returns when all files have been looked at. A new leader goes on.
 pub async fn run(leader: &Leader, stores: &Stores) {
-    while logged(leader.format()) < CUTS_FORMAT {
+    let worker = leader.worker(Work::Blocks);
+    while worker.note(leader.format()) < CUTS_FORMAT {
         sleep(FORMAT_POLL).await;
     }
     let mut pause = FORMAT_POLL;
-    while !logged(walk(leader, stores).await) {
+    while !worker.step(walk(leader, stores)).await {
         sleep(pause).await;
         pause = RETRY_PAUSE.min(pause * 2);
     }

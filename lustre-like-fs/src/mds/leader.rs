@@ -13,12 +13,14 @@ mod requests;
 mod slices;
 mod wait_queue;
 mod waiters;
+mod workers;
 
 pub use commits::TAKEOVER_DELAY;
 pub use due::InodeSet;
 pub use file_lists::{ListWalk, build_index};
 pub use group_status::GroupStatus;
 pub use requests::Requester;
+pub use workers::Work;
 
 use super::coordinator::Coordinator;
 use super::departures::DepartureTimes;
@@ -64,6 +66,7 @@ pub struct Leader {
     /// Keeps the lock requests for each file in the order of their arrival.
     lock_requests: FileMutex,
     slices: slices::TimeSlices,
+    workers: workers::Workers,
     pub peers: Peers,
     pub group: Mutex<GroupStatus>,
     pub due: DueWork,
@@ -140,6 +143,7 @@ impl Leader {
             group: Mutex::default(),
             lock_requests: FileMutex::default(),
             due: DueWork::default(),
+            workers: Default::default(),
             slices: Default::default(),
             meter: meter::LoadMeter::new(steady_now()),
         }))
@@ -263,7 +267,7 @@ impl Leader {
     }
 
     /// Records what has been seen of these files' objects. It revokes only the locks whose owners cannot do that.
-    pub async fn confirm(&self, files: &[rpc::Confirmation]) -> Result<(), Error> {
+    pub async fn confirm_files(&self, files: &[rpc::Confirmation]) -> Result<(), Error> {
         let owned = self.with(|core| Ok(core.coordinator.for_owners(files)))?;
         if !owned.is_empty() {
             // An owner may flush to the next leader, which must have the versions and marks that go with the record.
@@ -435,15 +439,6 @@ impl Leader {
             self.peers.view().node(node).is_some_and(|row| row.is_alive() && row.incarnation == incarnation);
         if is_alive { Ok(()) } else { Err(Error::Stopped) }
     }
-}
-
-pub fn logged<T: Default>(result: Result<T, Error>) -> T {
-    result.unwrap_or_else(|error| {
-        if !matches!(error, Error::Stopped) {
-            tracing::error!(%error, "background work of the metadata server failed");
-        }
-        T::default()
-    })
 }
 
 /// Whether a call succeeds within `limit`, or its node is DOWN.

@@ -1,6 +1,6 @@
 //! Destroys the objects of removed files. The queue is in the records, so a new leader goes on.
 
-use super::leader::{FILES_PER_PAGE, Leader, logged};
+use super::leader::{FILES_PER_PAGE, Leader, Work};
 use super::removals::Removals;
 use super::stores::Stores;
 use crate::model::retention::{CopyFacts, may_give_up};
@@ -16,8 +16,9 @@ const COPIES_PER_BATCH: usize = 8_192;
 const PURGE_PAUSE: Duration = Duration::from_millis(100);
 /// Destroys the objects of removed files.
 pub async fn purge(leader: &Leader, stores: &Stores, removals: &Removals) {
+    let worker = leader.worker(Work::Purges);
     loop {
-        while logged(purge_round(leader, stores, removals).await) == FILES_PER_PAGE {}
+        while worker.step(purge_round(leader, stores, removals)).await == FILES_PER_PAGE {}
         sleep(PURGE_PAUSE).await;
         leader.due.files_removed.notified().await;
     }
@@ -43,9 +44,9 @@ async fn purge_round(leader: &Leader, stores: &Stores, removals: &Removals) -> R
     let files = leader.read(|namespace| namespace.purges_of(&inos)).await?;
     let (states, mut permits) = (stores.latest(), Vec::new());
     for (ino, purge) in &files {
-        let copies = purge
-            .copies()
-            .filter(|(_, store)| states.health.contains_key(store) || !logged(stores.is_removed(*store)));
+        let copies = purge.copies().filter(|(_, store)| {
+            states.health.contains_key(store) || !leader.worker(Work::Purges).note(stores.is_removed(*store))
+        });
         let facts = copies.map(|(stripe, store)| CopyFacts::of_unused(ObjectId { ino: *ino, stripe }, store));
         permits.extend(facts.flat_map(|facts| may_give_up(&facts)));
     }

@@ -5,7 +5,7 @@ mod periodic;
 mod salvage;
 mod survey;
 
-use super::leader::{Leader, ListWalk, logged};
+use super::leader::{Leader, ListWalk, Work};
 use super::placements::Placements;
 use super::recovery::Recovery;
 use super::stores::Stores;
@@ -28,19 +28,23 @@ const NANOS: u64 = 1_000_000_000;
 
 /// Runs periodic and on-demand scrubs until it is dropped.
 pub async fn run(scrubber: &Scrubber) {
+    let worker = scrubber.leader.worker(Work::Scrub);
     let (due, is_due) = (&scrubber.leader.due, &scrubber.leader.due.suspects.is_due);
-    logged(scrubber.leader.suspect_damaged_objects());
+    worker.note(scrubber.leader.suspect_damaged_objects());
     let on_demand = async {
         loop {
-            match scrubber.check_suspects().await {
-                Ok(()) => is_due.notified().await,
-                Err(_) => drop(timeout(RETRY, is_due.notified()).await),
+            let checked = async { scrubber.check_suspects().await.map(|()| true) };
+            match scrubber.leader.worker(Work::Suspects).step(checked).await {
+                true => is_due.notified().await,
+                false => drop(timeout(RETRY, is_due.notified()).await),
             }
         }
     };
     let periodic = async {
         loop {
-            if let Some(pause) = logged(scrubber.scrub_if_due().await.map(Some)).unwrap_or(Some(RETRY)) {
+            if let Some(pause) =
+                worker.step(async { scrubber.scrub_if_due().await.map(Some) }).await.unwrap_or(Some(RETRY))
+            {
                 let _ = timeout(pause.min(SLEEP_MAX), due.scrub_schedule_changed.notified()).await;
             }
         }

@@ -2,12 +2,11 @@
 
 mod giving_way;
 
-use super::leader::{FILES_PER_BATCH, Leader, logged};
+use super::leader::{FILES_PER_BATCH, Leader, Work};
 use super::quotas::Quotas;
 use super::rebuild::Rebuilder;
 use super::removals::Removals;
 use super::stores::Stores;
-use super::undo;
 use crate::host::now_ns;
 use crate::model::{Error, Inode, StorageSettings, StoreNumber, decode, record};
 use crate::namespace::ops::trash::names_prefix;
@@ -26,26 +25,22 @@ const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// A trash that cannot make room is searched for at most a twentieth of the time.
 const PAUSE_PER_VAIN_SEARCH: u32 = 19;
 
-/// Discards the entries whose time is over, and older ones while space is short, until it is dropped. It also sweeps
-/// the undo records of removed anchors.
+/// Discards the entries whose time is over, and older ones while space is short, until it is dropped.
 pub async fn run(trash: &Trash) {
+    let worker = trash.leader.worker(Work::Trash);
     let (mut from, mut rescanned, mut may_have_entries) = (Vec::new(), Instant::now(), true);
     let mut next_search = Instant::now();
     loop {
         sleep(CHECK_INTERVAL).await;
-        let (retention_s, anchors) =
-            logged(trash.leader.index(|index| (index.storage.trash_s, undo::removed_anchors(index))));
-        for anchor in anchors {
-            logged(Box::pin(undo::sweep(&trash.leader, anchor)).await);
-        }
+        let retention_s = worker.note(trash.leader.index(|index| index.storage.trash_s));
         if rescanned.elapsed() >= RESCAN_INTERVAL {
             (from, rescanned, may_have_entries) = (Vec::new(), Instant::now(), true);
         }
         if retention_s > 0 || may_have_entries {
-            may_have_entries = logged(trash.expire_trash(&mut from).await) || retention_s > 0;
+            may_have_entries = worker.step(trash.expire_trash(&mut from)).await || retention_s > 0;
         }
         let begun = Instant::now();
-        if retention_s > 0 && begun >= next_search && logged(trash.give_way_to_new_files().await) {
+        if retention_s > 0 && begun >= next_search && worker.step(trash.give_way_to_new_files()).await {
             next_search = Instant::now() + begun.elapsed() * PAUSE_PER_VAIN_SEARCH;
         }
     }

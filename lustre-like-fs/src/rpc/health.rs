@@ -60,6 +60,10 @@ pub struct Health {
     #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "16")]
     pub leader: Option<Box<super::LeaderLoad>>,
+    /// An older leader lists none.
+    #[doc(hidden)]
+    #[prost(message, repeated, tag = "17")]
+    pub workers: Vec<super::WorkerStatus>,
 }
 
 /// The object store on one disk.

@@ -35,3 +35,31 @@ pub struct RequestSource {
     #[prost(double, tag = "2")]
     pub requests_per_second: f64,
 }
+
+/// One of the leader's background loops, since its election.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct WorkerStatus {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The steps that are under way.
+    #[prost(uint32, tag = "2")]
+    pub running: u32,
+    /// No step has succeeded since the last error.
+    #[prost(bool, tag = "3")]
+    pub is_failing: bool,
+    #[prost(uint64, tag = "4")]
+    pub errors: u64,
+    #[prost(string, optional, tag = "5")]
+    pub last_error: Option<String>,
+    /// Absent for a loop that has no queue in memory.
+    #[prost(uint64, optional, tag = "6")]
+    pub backlog: Option<u64>,
+}
+
+impl WorkerStatus {
+    pub const STATES: [&str; 3] = ["idle", "busy", "failing"];
+
+    pub fn state(&self) -> &'static str {
+        WorkerStatus::STATES[if self.is_failing { 2 } else { usize::from(self.running > 0) }]
+    }
+}

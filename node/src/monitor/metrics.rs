@@ -56,6 +56,7 @@ pub fn render(sample: &Sample) -> String {
     filesystem(&metrics, sample);
     sample.health.iter().for_each(|health| self::health(&metrics, health));
     leader(&metrics, sample);
+    workers(&metrics, sample);
     fabric(&metrics, sample);
     rdma(&metrics, sample);
     TextEncoder::new().encode_to_string(&metrics.0.gather()).expect("gathering leaves out empty families")
@@ -301,6 +302,24 @@ fn leader(metrics: &Metrics, sample: &Sample) {
         &["user"],
     );
     load.users.iter().for_each(|user| add(&users, &[&user_name(user.id)], user.requests_per_second));
+}
+
+fn workers(metrics: &Metrics, sample: &Sample) {
+    let states = metrics.gauge(
+        "ssi_fs_worker_state",
+        "1 for the state of a background loop of the leader.",
+        &["worker", "state"],
+    );
+    let backlog = metrics.gauge("ssi_fs_worker_backlog", "The items that wait for that loop.", &["worker"]);
+    let errors =
+        metrics.counter("ssi_fs_worker_errors_total", "Its errors since the leader's election.", &["worker"]);
+    for worker in sample.health.iter().flat_map(|health| &health.workers) {
+        for state in lustre_like_fs::local::WorkerStatus::STATES {
+            add(&states, &[&worker.name, state], worker.state() == state);
+        }
+        worker.backlog.inspect(|items| add(&backlog, &[&worker.name], *items as f64));
+        count(&errors, &[&worker.name], worker.errors);
+    }
 }
 
 fn fabric(metrics: &Metrics, sample: &Sample) {

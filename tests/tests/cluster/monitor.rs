@@ -99,6 +99,7 @@ fn metrics_and_page_follow_the_cluster() {
         assert!(monitor.request(line, host).starts_with(&format!("HTTP/1.1 {status}")), "{line} {host}");
     }
     cluster.ok(1, "seq 50000 > /ssi/f; sync /ssi/f");
+    monitor.await_metric("ssi_fs_worker_backlog{", "purges", 0.0);
     monitor.await_metric("ssi_fs_leader_recalled_locks_total ", "", 0.0);
     assert!(monitor.get("/").contains("<th>table-fill</th>"));
     cluster.kill_node(2);

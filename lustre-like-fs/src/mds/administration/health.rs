@@ -81,6 +81,7 @@ impl Administration {
                 .collect(),
             stores: self.stores.store_statuses()?,
             leader: Some(self.leader.load_report()?.into()),
+            workers: self.leader.worker_statuses(counts.degraded.max(0).unsigned_abs())?,
             ..Health::default()
         };
         let mut damaged =

@@ -1,6 +1,6 @@
 //! Builds the store index where it is missing, and goes through its lists.
 
-use super::{FILES_PER_PAGE, Leader, logged};
+use super::{FILES_PER_PAGE, Leader, Work};
 use crate::model::{Error, Inode, StoreNumber};
 use crate::namespace::file_groups::FileGroup;
 use std::collections::BTreeSet;
@@ -35,10 +35,11 @@ impl ListWalk {
 
 /// Builds the index whenever it is incomplete, until it is dropped.
 pub async fn build_index(leader: &Leader) {
+    let worker = leader.worker(Work::Index);
     loop {
-        if !logged(leader.namespace(|namespace| Ok(namespace.is_indexed()))) {
+        if !worker.note(leader.namespace(|namespace| Ok(namespace.is_indexed()))) {
             tracing::info!("building the index of the stores");
-            if !logged(leader.complete_index().await.map(|()| true)) {
+            if !worker.step(async { leader.complete_index().await.map(|()| true) }).await {
                 tokio::time::sleep(RETRY).await;
                 continue;
             }

@@ -1,7 +1,7 @@
 //! Assigns the inodes below a directory to the right quota tree when the directory's quota is set or removed. A new leader resumes the work.
 
 use super::Quotas;
-use crate::mds::leader::{FILES_PER_BATCH, Leader, logged};
+use crate::mds::leader::{FILES_PER_BATCH, Leader, Work};
 use crate::model::{Error, Inode, QuotaRecord, Subject, SubjectKind, record};
 use crate::namespace::{MetadataTransaction, Store};
 use crate::rpc::{Entry, Readdir};
@@ -20,12 +20,15 @@ struct TreeChange {
 
 /// Assigns inodes to directory trees whose quota is added or removed, until it is dropped.
 pub async fn run(quotas: &Quotas) {
+    let worker = quotas.leader.worker(Work::Quotas);
     loop {
-        let changing = logged(quotas.leader.index(|index| {
+        let changing = worker.note(quotas.leader.index(|index| {
             index.quotas.iter().find(|(_, quota)| quota.is_changing).map(|(tree, quota)| (*tree, *quota))
         }));
         match changing {
-            Some((tree, quota)) if !logged(finish(&quotas.leader, tree, quota).await.map(|()| true)) => {
+            Some((tree, quota))
+                if !worker.step(async { finish(&quotas.leader, tree, quota).await.map(|()| true) }).await =>
+            {
                 tokio::time::sleep(RETRY_PAUSE).await
             }
             Some(_) => quotas.tree_finished.notify_waiters(),

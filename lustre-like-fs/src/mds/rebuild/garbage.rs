@@ -2,7 +2,7 @@
 
 use super::Rebuilder;
 use super::schedule::Delivery;
-use crate::mds::leader::{FILES_PER_BATCH, FILES_PER_PAGE, LeaderStore, logged};
+use crate::mds::leader::{FILES_PER_BATCH, FILES_PER_PAGE, LeaderStore, Work};
 use crate::model::retention::{Comparison, CopyFacts, Permit, Wait, may_give_up};
 use crate::model::{Error, ObjectHistory, ObjectId, StoreNumber};
 use crate::namespace::Namespace;
@@ -148,7 +148,7 @@ impl Rebuilder {
             let count = page.partition_point(|copy| copy.permit.store() == store).min(FILES_PER_PAGE);
             parts.push(self.destroy(page.drain(..count).collect()));
         }
-        join_all(parts).await.into_iter().for_each(logged);
+        join_all(parts).await.into_iter().for_each(|result| self.leader.worker(Work::Repairs).note(result));
     }
 
     /// For some copies on one store.

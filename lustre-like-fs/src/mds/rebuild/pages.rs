@@ -5,7 +5,7 @@
 use super::Rebuilder;
 use super::garbage::JudgedObject;
 use crate::host::now_ns;
-use crate::mds::leader::{FILES_PER_BATCH, LeaderStore, logged};
+use crate::mds::leader::{FILES_PER_BATCH, LeaderStore, Work};
 use crate::mds::placements::LockedPlacements;
 use crate::mds::stores::{PAGE_PATIENCE, StoreHealth, StoreStates, by_store};
 use crate::model::retention::Comparison;
@@ -139,7 +139,7 @@ impl Rebuilder {
             let page = self.stamp(page).await?;
             self.end_page(page).await
         };
-        logged(steps.await)
+        self.leader.worker(Work::Repairs).step(steps).await
     }
 
     async fn lock_page(&self, page: &mut Page, with_targets: bool) -> LockedPlacements<'_> {

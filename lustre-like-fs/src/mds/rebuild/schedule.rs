@@ -3,7 +3,7 @@
 //! The lists of the store index are the queue, so a new leader forgets nothing and no event walks the other files.
 
 use super::Rebuilder;
-use crate::mds::leader::{FILES_PER_PAGE, ListWalk, logged};
+use crate::mds::leader::{FILES_PER_PAGE, ListWalk, Work};
 use crate::mds::stores::{RebuildAction, StoreHealth, StoreStates, WEIGHT_MAX};
 use crate::model::record::marks_prefix;
 use crate::model::{Error, ObjectId};
@@ -141,7 +141,7 @@ async fn work(rebuilder: &Arc<Rebuilder>, mut objects: mpsc::Receiver<Job>) {
 async fn repair_while_due(rebuilder: Arc<Rebuilder>, mut job: Job) {
     let object = job.object;
     loop {
-        let is_done = logged(rebuilder.repair(job).await);
+        let is_done = rebuilder.leader.worker(Work::Repairs).step(rebuilder.repair(job)).await;
         let mut running = rebuilder.running.lock();
         match running.remove(&object).flatten() {
             _ if !is_done => return rebuilder.failed.lock().add(object.ino),
@@ -160,7 +160,12 @@ async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<Job>) {
         };
         if inos.is_empty() {
             rebuilder.leader.due.repairs.files_due.notified().await;
-        } else if !logged(rebuilder.feed(&inos, Urgency::Any, objects).await.map(|_| true)) {
+        } else if !rebuilder
+            .leader
+            .worker(Work::Repairs)
+            .step(async { rebuilder.feed(&inos, Urgency::Any, objects).await.map(|_| true) })
+            .await
+        {
             inos.iter().for_each(|ino| rebuilder.failed.lock().add(*ino));
         }
     }
@@ -168,18 +173,19 @@ async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<Job>) {
 
 /// Walks the lists again whenever the stores change. What has been repaired has left them, so that costs little.
 async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<Job>) {
+    let worker = rebuilder.leader.worker(Work::Repairs);
     let (repairs, mut retry_at, mut pause) = (&rebuilder.leader.due.repairs, Instant::now(), RETRY[0]);
     let mut planned_for = rebuilder.stores.latest();
     loop {
         repairs.files.lock().all = false;
-        let Some(stores) = logged(rebuilder.stores.states().map(Some)) else {
+        let Some(stores) = worker.note(rebuilder.stores.states().map(Some)) else {
             // The server has stopped. This task can be dropped only while it waits.
             sleep(IDLE_CHECK).await;
             continue;
         };
         // Incomplete lists would not bring back the jobs that give way.
         if !std::mem::replace(&mut planned_for, stores.clone()).is_like(&stores)
-            && logged(rebuilder.leader.namespace(|namespace| Ok(namespace.is_indexed())))
+            && worker.note(rebuilder.leader.namespace(|namespace| Ok(namespace.is_indexed())))
         {
             rebuilder.plan.send_replace(());
         }
@@ -189,11 +195,11 @@ async fn feed_lists(rebuilder: &Rebuilder, objects: &mpsc::Sender<Job>) {
                 biased;
                 is_whole = &mut walk, if !has_ended => {
                     has_ended = true;
-                    rebuilder.failed.lock().all |= !logged(is_whole);
+                    rebuilder.failed.lock().all |= !worker.note(is_whole);
                 }
                 _ = timeout(IDLE_CHECK, repairs.stores_changed.notified()) => {}
             }
-            logged(rebuilder.stores.weigh_stores());
+            worker.note(rebuilder.stores.weigh_stores());
             let has_jobs = !rebuilder.running.lock().is_empty();
             rebuilder.progress.sample(has_jobs);
             if !rebuilder.stores.latest().is_like(&stores) {

@@ -2,10 +2,10 @@
 
 use super::MetadataServer;
 use crate::host::now_ns;
-use crate::mds::leader::{self, FILES_PER_BATCH, FILES_PER_PAGE, Leader, logged};
+use crate::mds::leader::{self, FILES_PER_BATCH, FILES_PER_PAGE, Leader, Work};
 use crate::mds::purging::purge;
 use crate::mds::stores::{CopyObservation, StoreReplies};
-use crate::mds::{audit, block_counts, quotas, rebuild, scrubber, snapshots, trash};
+use crate::mds::{audit, block_counts, quotas, rebuild, scrubber, snapshots, trash, undo};
 use crate::model::{Error, Handle, Inode, ObjectId, ObjectStat, ObjectState, StoreNumber};
 use crate::namespace::ObjectCopies;
 use crate::rpc::{self, Callback, ClientId, MovedDirectories, ObjectCall, ObjectList, VERSIONS_FORMAT};
@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const HANDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const ANCHOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause before failed work is retried. A new membership view retries at once.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -43,6 +44,7 @@ async fn maintain(server: &MetadataServer) {
         quotas::trees::run(&server.quotas),
         block_counts::run(&server.leader, &server.stores),
         trash::run(&server.trash),
+        sweep_anchors(&server.leader),
         snapshots::run(&server.snapshots),
         announce_moves(&server.leader),
         purge(&server.leader, &server.stores, &server.removals),
@@ -52,38 +54,42 @@ async fn maintain(server: &MetadataServer) {
 }
 
 async fn follow_views(server: &MetadataServer) {
+    let worker = server.leader.worker(Work::Views);
     let mut views = server.leader.peers.watch();
     loop {
         tokio::select! {
-            Ok(()) = views.changed() => logged(server.stores.apply_view().and_then(|()| server.leader.adopt_format())),
+            Ok(()) = views.changed() => worker.note(server.stores.apply_view().and_then(|()| server.leader.adopt_format())),
             () = sleep(RETRY_INTERVAL) => {
-                logged(server.leader.namespace(|namespace| {
+                worker.note(server.leader.namespace(|namespace| {
                     namespace.retry_background_work();
                     Ok(())
                 }));
-                logged(server.leader.age_reads());
+                worker.step(async { server.leader.age_reads() }).await;
             }
         }
     }
 }
 
 async fn keep_room(leader: &Leader) {
+    let worker = leader.worker(Work::Recalls);
     loop {
         leader.due.table_crowded.notified().await;
-        logged(leader.recall_idle_locks());
+        worker.step(async { leader.recall_idle_locks() }).await;
         sleep(RECALL_PAUSE).await;
     }
 }
 
 async fn expire_clients(leader: &Leader) {
+    let worker = leader.worker(Work::Clients);
     loop {
-        let next = logged(leader.expire_clients().await).unwrap_or(RETRY_INTERVAL);
+        let next = worker.step(leader.expire_clients()).await.unwrap_or(RETRY_INTERVAL);
         let _ = tokio::time::timeout(next, leader.due.view_changed.notified()).await;
     }
 }
 
 /// Closes the handles of nodes that have ended, and those that keep files replaced by a rename.
 async fn close_handles(leader: &Leader) {
+    let worker = leader.worker(Work::Handles);
     let (mut views, mut view_changed) = (leader.peers.watch(), true);
     loop {
         let view = {
@@ -92,7 +98,7 @@ async fn close_handles(leader: &Leader) {
             view_changed |= latest.has_changed();
             latest.clone()
         };
-        let handles = logged(leader.namespace(|namespace| {
+        let handles = worker.note(leader.namespace(|namespace| {
             let mut handles = namespace.expired_handles(now_ns());
             if view_changed {
                 handles.extend(
@@ -101,7 +107,7 @@ async fn close_handles(leader: &Leader) {
             }
             Ok(handles)
         }));
-        logged(close_all(leader, &handles).await);
+        worker.step(close_all(leader, &handles)).await;
         view_changed = tokio::select! {
             Ok(()) = views.changed() => true,
             // Whatever failed is tried again.
@@ -130,14 +136,26 @@ async fn close_all(leader: &Leader, handles: &[Handle]) -> Result<(), Error> {
     result
 }
 
+/// Drops the undo records of the saves that have been removed.
+async fn sweep_anchors(leader: &Leader) {
+    let worker = leader.worker(Work::Undo);
+    loop {
+        sleep(ANCHOR_CHECK_INTERVAL).await;
+        for anchor in worker.note(leader.index(|index| undo::removed_anchors(index))) {
+            worker.step(Box::pin(undo::sweep(leader, anchor))).await;
+        }
+    }
+}
+
 /// Tells the caching clients of renamed directories.
 async fn announce_moves(leader: &Leader) {
+    let worker = leader.worker(Work::Renames);
     loop {
         leader.due.directories_moved.notified().await;
-        let moved =
-            logged(leader.namespace(|namespace| Ok(namespace.moved.replace(Vec::new()).unwrap_or_default())));
+        let moved = worker
+            .note(leader.namespace(|namespace| Ok(namespace.moved.replace(Vec::new()).unwrap_or_default())));
         for directories in moved.chunks(FILES_PER_PAGE) {
-            for client in logged(leader.live_clients()) {
+            for client in worker.note(leader.live_clients()) {
                 let (peers, moved) =
                     (leader.peers.clone(), MovedDirectories { directories: directories.to_vec() });
                 tokio::spawn(async move { peers.callback(client, Callback::Moved(moved)).await.is_ok() });
@@ -149,12 +167,13 @@ async fn announce_moves(leader: &Leader) {
 
 /// Fetches size and mtime of files whose last writer has gone, so that `stat` needs no object server.
 async fn record_sizes(server: &MetadataServer) {
+    let worker = server.leader.worker(Work::Sizes);
     let mut pause = CLOSE_PAUSE[0];
     loop {
         let inos = server
             .leader
             .index(|index| std::iter::from_fn(|| index.closed.pop_first()).take(FILES_PER_PAGE).collect());
-        let inos: Vec<u64> = logged(inos);
+        let inos: Vec<u64> = worker.note(inos);
         if inos.is_empty() {
             let idle_since = Instant::now();
             server.leader.due.files_closed.notified().await;
@@ -162,7 +181,7 @@ async fn record_sizes(server: &MetadataServer) {
                 pause = CLOSE_PAUSE[0];
             }
         } else {
-            logged(refresh(server, &inos, false).await);
+            worker.step(refresh(server, &inos, false)).await;
             sleep(if inos.len() < FILES_PER_PAGE { pause } else { CLOSE_PAUSE[0] }).await;
             pause = CLOSE_PAUSE[1].min(pause * 2);
         }
@@ -172,11 +191,12 @@ async fn record_sizes(server: &MetadataServer) {
 /// Like `record_sizes`, after syncing the objects and giving them a new version. From then on a missing object or an older
 /// copy is an error, and not the result of a power cut. Files that stay open come up again at every retry.
 async fn confirm_objects(server: &MetadataServer) {
+    let worker = server.leader.worker(Work::Confirmations);
     loop {
-        let due = logged(server.leader.index(|index| index.unsynced.len()));
+        let due = worker.note(server.leader.index(|index| index.unsynced.len()));
         for _ in 0..due.div_ceil(FILES_PER_PAGE) {
-            let inos = logged(server.leader.index(|index| index.unsynced.take(FILES_PER_PAGE)));
-            logged(refresh(server, &inos, true).await);
+            let inos = worker.note(server.leader.index(|index| index.unsynced.take(FILES_PER_PAGE)));
+            worker.step(refresh(server, &inos, true)).await;
             tokio::task::yield_now().await;
         }
         sleep(CONFIRM_INTERVAL).await;
@@ -190,7 +210,9 @@ async fn changed_among(server: &MetadataServer, mut inodes: Vec<Inode>) -> Resul
         let mut seen = copies.current.iter().filter_map(|store| answers.get(copies.object.into(), *store));
         copies.current != copies.listed || seen.any(|seen| seen.stamp.is_changed)
     };
-    inodes.retain(|inode| logged(server.leader.copies_in(inode)).iter().any(is_changed));
+    inodes.retain(|inode| {
+        server.leader.worker(Work::Confirmations).note(server.leader.copies_in(inode)).iter().any(is_changed)
+    });
     Ok(inodes)
 }
 
@@ -243,7 +265,11 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
                 Ok(copies.current.iter().all(|store| namespace.topology().0.contains(*store)))
             })
         };
-        if sync && copies.iter().any(|copies| copies.current.len() != wanted || !logged(is_in_place(copies)))
+        if sync
+            && copies.iter().any(|copies| {
+                copies.current.len() != wanted
+                    || !server.leader.worker(Work::Confirmations).note(is_in_place(copies))
+            })
         {
             server.leader.due.repairs.add(inode.ino);
         }
@@ -256,7 +282,7 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
         is_synced: sync,
         number: 0,
     });
-    server.leader.confirm(&Vec::from_iter(confirmations)).await?;
+    server.leader.confirm_files(&Vec::from_iter(confirmations)).await?;
     server.leader.namespace(|namespace| {
         let closed = seen.iter().filter(|(inode, _)| sync && inode.writers == 0);
         for object in closed.flat_map(|(inode, _)| inode.object_ids()) {

@@ -2,7 +2,7 @@
 
 use super::Snapshots;
 use crate::host::now_ns;
-use crate::mds::leader::logged;
+use crate::mds::leader::Work;
 use crate::model::{Error, SnapshotId};
 use crate::rpc::{Snapshot, SnapshotPolicy};
 use std::collections::HashMap;
@@ -15,12 +15,13 @@ const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 /// Follows the schedules until it is dropped.
 pub async fn run(snapshots: &Snapshots) {
+    let worker = snapshots.leader.worker(Work::Schedules);
     let mut failures: HashMap<u64, Instant> = HashMap::new();
     loop {
         sleep(CHECK_INTERVAL).await;
         failures.retain(|_, failed| failed.elapsed() < RETRY_PAUSE);
-        for policy in logged(policies(snapshots)) {
-            if !failures.contains_key(&policy.root) && !logged(follow(snapshots, &policy).await) {
+        for policy in worker.note(policies(snapshots)) {
+            if !failures.contains_key(&policy.root) && !worker.step(follow(snapshots, &policy)).await {
                 failures.insert(policy.root, Instant::now());
             }
         }

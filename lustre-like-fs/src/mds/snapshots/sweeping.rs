@@ -3,7 +3,7 @@
 use super::Snapshots;
 use crate::client::Client;
 use crate::host::now_ns;
-use crate::mds::leader::{Leader, logged};
+use crate::mds::leader::{Leader, Work};
 use crate::model::record::{self, UNUSED_CHUNKS};
 use crate::model::{Error, Inode, SnapshotId};
 use crate::namespace::saved::{self, Saved};
@@ -22,20 +22,21 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Sweeps until it is dropped.
 pub async fn run(snapshots: &Snapshots) {
+    let worker = snapshots.leader.worker(Work::Snapshots);
     // A store that is out of service holds up only the second.
     let (chunks_due, removed) = (tokio::sync::Notify::new(), &snapshots.removed);
     let records = async {
         loop {
-            if logged(sweep_all(snapshots).await) {
+            if worker.step(sweep_all(snapshots)).await {
                 chunks_due.notify_one();
             }
-            logged(snapshots.leader.namespace(|namespace| namespace.forget_former_trees()));
+            worker.note(snapshots.leader.namespace(|namespace| namespace.forget_former_trees()));
             let _ = timeout(RETRY_INTERVAL, removed.notified()).await;
         }
     };
     let chunks = async {
         loop {
-            match logged(free_chunks(&snapshots.leader).await) {
+            match snapshots.leader.worker(Work::Chunks).step(free_chunks(&snapshots.leader)).await {
                 true => chunks_due.notified().await,
                 false => _ = timeout(RETRY_INTERVAL, chunks_due.notified()).await,
             }

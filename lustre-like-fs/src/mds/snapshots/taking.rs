@@ -11,7 +11,7 @@
 
 use super::Snapshots;
 use crate::host::now_ns;
-use crate::mds::leader::{FILES_PER_PAGE, is_answered, logged};
+use crate::mds::leader::{FILES_PER_PAGE, Work, is_answered};
 use crate::mds::stores::{CopyObservation, StoreReplies};
 use crate::model::{Error, Inode, ObjectId, ObjectStat, ObjectState, SnapshotId, StoreNumber, record};
 use crate::namespace::change::check_name;
@@ -173,7 +173,10 @@ impl Snapshots {
                     failure = obstacle.to_string();
                     if let Obstacle::Uncompared(objects) = obstacle {
                         for object in objects {
-                            logged(self.scrubber.scrub_object(object).await.map(drop));
+                            self.leader
+                                .worker(Work::Suspects)
+                                .step(async { self.scrubber.scrub_object(object).await.map(drop) })
+                                .await;
                         }
                     }
                 }

@@ -145,3 +145,19 @@ fn a_rebalance_succeeds_when_a_file_is_removed_during_its_move() {
     });
     wait_until("the partial copy is destroyed", PATIENCE, || !has_copy());
 }
+
+#[test]
+fn background_work_shows_its_state_and_backlog() {
+    let cluster = cluster!(1);
+    let mut writer = super::python::Python::on(&cluster, 1, "f");
+    writer.ok("os.write(f, bytes(50000)) and os.fsync(f)");
+    let worker = || {
+        let all = json(&cluster, "status")["workers"].clone();
+        all.as_array().unwrap().iter().find(|worker| worker["name"] == "confirmations").unwrap().clone()
+    };
+    assert_eq!(["backlog", "errors"].map(|field| worker()[field].as_u64()), [Some(1), Some(0)]);
+    writer.ok("os.close(f)");
+    wait_until("the work is done", PATIENCE, || worker()["backlog"] == 0 && worker()["state"] == "idle");
+    let row = cluster.ok(1, "ssi fs status --verbose | grep ^purges | xargs");
+    assert_eq!(row, "purges idle 0 0 -");
+}

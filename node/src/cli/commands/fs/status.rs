@@ -11,6 +11,7 @@ use admin::SocketPaths;
 use clap::Args;
 use lustre_like_fs::admin::{MetadataRole, NodeStatus, Overview, StoreState};
 use lustre_like_fs::health::{Health, HealthLevel, HealthProblem, HealthProblemKind, StoreStatus};
+use lustre_like_fs::local::WorkerStatus;
 use std::time::Duration;
 
 /// Long enough for the metadata servers to elect a leader.
@@ -26,6 +27,9 @@ pub struct Status {
     /// Wait until the metadata and every file have their copies.
     #[arg(long)]
     wait: bool,
+    /// Also show the state, backlog and last error of the leader's background work.
+    #[arg(long)]
+    verbose: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -112,6 +116,10 @@ impl StatusReport {
                     "store": store.state(), "draining": store.draining, "files": store.files, "copies": store.copies,
                     "bytes": store.bytes, "stale_copies": store.stale_copies})
             };
+            let worker = |worker: &WorkerStatus| {
+                serde_json::json!({"name": worker.name, "state": worker.state(), "backlog": worker.backlog,
+                    "errors": worker.errors, "last_error": worker.last_error})
+            };
             let rebuild = health.rebuild.map(|rebuild| {
                 serde_json::json!({"bytes_left": rebuild.bytes_left, "bytes_per_second": rebuild.bytes_per_second,
                     "seconds_left": rebuild.seconds_left()})
@@ -123,6 +131,7 @@ impl StatusReport {
                 "verdict": health.verdict(), "causes": health.causes.iter().map(cause).collect::<Vec<_>>(),
                 "files": health.files, "degraded": health.degraded, "unavailable": health.unavailable,
                 "unconfirmed": health.unconfirmed, "rebuild": rebuild,
+                "workers": health.workers.iter().map(worker).collect::<Vec<_>>(),
                 "disks": health.stores.iter().map(disk).collect::<Vec<_>>(),
                 "damaged": health.damaged, "slow_requests": health.slow_requests, "format": health.format, "scrub": scrub,
                 "nodes": overview.nodes.iter().map(row).collect::<Vec<_>>(), "problems": as_json(&health.problems)}),
@@ -172,6 +181,16 @@ fn disk_row(store: &StoreStatus) -> Vec<String> {
     ]
 }
 
+fn worker_row(worker: &WorkerStatus) -> Vec<String> {
+    vec![
+        worker.name.clone(),
+        worker.state().into(),
+        worker.backlog.map_or("-".into(), |backlog| backlog.to_string()),
+        worker.errors.to_string(),
+        worker.last_error.as_deref().unwrap_or("-").into(),
+    ]
+}
+
 impl Status {
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         let report = wait(|| {
@@ -186,6 +205,10 @@ impl Status {
                 survey_stores(sockets, &report.health, out.map(StoreStatus::store).collect(), 0)?.problems;
             report.health.problems.retain(|problem| !problem.what.starts_with("no copy is in service"));
             report.health.problems.extend(all);
+        }
+        if self.verbose && !self.json {
+            let rows = Vec::from_iter(report.health.workers.iter().map(worker_row));
+            print_table(&["WORKER", "STATE", "BACKLOG", "ERRORS", "LAST-ERROR"], &rows)?;
         }
         report.print(self.json)
     }
