@@ -28,3 +28,20 @@ pub async fn until(changes: &tokio::sync::Notify, holds: impl Fn() -> bool) {
         changed.await;
     }
 }
+
+/// The size of the kernel's pages. The simulated kernel has the same on every machine.
+pub fn page_bytes() -> u64 {
+    if cfg!(test) { 4_096 } else { rustix::param::page_size() as u64 }
+}
+
+/// Whether the simulation has asked for this bug. Always false in the product.
+macro_rules! has_canary {
+    ($bug:ident) => {{
+        #[cfg(test)]
+        let is_on = crate::sim::has(crate::sim::CanaryBug::$bug);
+        #[cfg(not(test))]
+        let is_on = false;
+        is_on
+    }};
+}
+pub(crate) use has_canary;

@@ -97,9 +97,25 @@ pub enum CanaryBug {
     ForgetsDamage,
     /// A client takes unsynced data that a power cut has cost for damage.
     TrustsRecordedSize,
+    /// A revocation does not wait for the write-backs that an old kernel has queued.
+    LeavesQueuedWriteBacks,
+    /// The pages keep the bytes of a write that has failed.
+    KeepsRefusedPages,
+    /// A file's move waits for the page of the write that has asked for it.
+    WaitsForLockedPage,
+    /// The write-back of a page counts as late while the write that has filled it waits for its lock.
+    OverlooksWaitingWrite,
+    /// A snapshot does not wait for the pages that a revocation is writing back.
+    ForgetsRevokedPages,
+    /// On full stores, a snapshot's old data is kept only at the write-back.
+    KeepsOldDataLate,
+    /// A quota refuses the write-back of a mapping.
+    RefusesWriteBack,
+    /// The kernel keeps a name that another node has changed.
+    KeepsChangedNames,
 }
 
-const CANARIES: [CanaryBug; 28] = [
+const CANARIES: [CanaryBug; 36] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -128,6 +144,14 @@ const CANARIES: [CanaryBug; 28] = [
     CanaryBug::OverwritesNewerCopy,
     CanaryBug::ForgetsDamage,
     CanaryBug::TrustsRecordedSize,
+    CanaryBug::LeavesQueuedWriteBacks,
+    CanaryBug::KeepsRefusedPages,
+    CanaryBug::WaitsForLockedPage,
+    CanaryBug::OverlooksWaitingWrite,
+    CanaryBug::ForgetsRevokedPages,
+    CanaryBug::KeepsOldDataLate,
+    CanaryBug::RefusesWriteBack,
+    CanaryBug::KeepsChangedNames,
 ];
 
 thread_local! {
@@ -159,7 +183,9 @@ pub fn spawn_blocking<T: Send + 'static>(
     }
     tokio::spawn(async {
         tokio::time::sleep(Duration::from_millis(1)).await;
-        work()
+        let result = work();
+        mounts::await_notifications().await;
+        result
     })
 }
 
@@ -474,6 +500,12 @@ fn a_leader_that_revokes_without_a_callback_is_caught() {
     assert_mounts_catch(CanaryBug::SkipsCallback);
 }
 
+#[test]
+#[ignore = "long"]
+fn a_kernel_that_keeps_a_changed_name_is_caught() {
+    assert_mounts_catch(CanaryBug::KeepsChangedNames);
+}
+
 fn assert_oracle_catches(canary: CanaryBug, symptom: &str) {
     let is_caught = |seed| run_copies(seed, Some(canary)).is_err_and(|output| output.contains(symptom));
     assert!((0..5_000).any(is_caught), "{canary:?} goes unnoticed");
@@ -494,6 +526,46 @@ fn giving_up_a_copy_without_a_comparison_is_caught() {
 #[ignore = "long"]
 fn an_intact_copy_that_does_not_serve_again_is_caught() {
     assert_oracle_catches(CanaryBug::DistrustsTouchedCopy, "is not served");
+}
+
+/// See [`mounts::mappings`].
+mod mappings {
+    use super::*;
+
+    pub fn run(seed: u64, canary: Option<CanaryBug>) -> Outcome {
+        run_in_child("sim::mappings::a_seed_gives_the_same_trace_twice", seed, canary)
+    }
+
+    /// Also the entry point of the processes of [`run`].
+    #[test]
+    fn a_seed_gives_the_same_trace_twice() {
+        if let Some((seed, canary)) = run_of_this_process() {
+            run_here(seed, canary, async { tokio::spawn(mounts::mappings::run(seed)).await.unwrap() });
+        }
+        assert_deterministic(run);
+    }
+
+    #[test]
+    fn no_store_is_lost_or_stale_without_an_error() {
+        sweep(run, 6);
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn the_faults_of_earlier_releases_are_caught() {
+        for (canary, symptom) in [
+            (CanaryBug::LeavesQueuedWriteBacks, "stale data"),
+            (CanaryBug::KeepsRefusedPages, "refused data"),
+            (CanaryBug::WaitsForLockedPage, "a hang"),
+            (CanaryBug::OverlooksWaitingWrite, "a store is lost"),
+            (CanaryBug::ForgetsRevokedPages, "stale data"),
+            (CanaryBug::KeepsOldDataLate, "a store is lost"),
+            (CanaryBug::RefusesWriteBack, "a store is lost"),
+        ] {
+            let is_caught = |seed| run(seed, Some(canary)).is_err_and(|output| output.contains(symptom));
+            assert!((0..2_000).any(is_caught), "{canary:?} goes unnoticed");
+        }
+    }
 }
 
 /// A job whose changes are undone; see [`mounts::jobs`].

@@ -6,6 +6,7 @@ pub mod queued_pages;
 pub mod unmappings;
 
 use super::state::CacheState;
+use crate::host::has_canary;
 use crate::host::now;
 use crate::model::FILE_BYTES_MAX;
 use parking_lot::{Mutex, MutexGuard};
@@ -56,7 +57,7 @@ impl KernelCache {
         // The closure owns the unmapping, because the kernel goes on even if the caller stops waiting.
         let invalidate = move |to: &fuse::Notifier| (&unmapping, to.invalidate_pages(ino, range.clone())).1;
         self.notify_blocking(invalidate).await;
-        if self.state().may_have_written_back(ino) {
+        if self.state().may_have_written_back(ino) && !has_canary!(LeavesQueuedWriteBacks) {
             self.await_write_backs(ino).await;
         }
     }

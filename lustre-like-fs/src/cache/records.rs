@@ -5,6 +5,7 @@ mod rows;
 mod summary;
 
 use super::turn::Turn;
+use crate::host::has_canary;
 use crate::model::{
     Attr, DentryRecord, Error, FileEvent, FileState, Inode, InodeCounters, ListingRecord, record,
 };
@@ -139,7 +140,7 @@ impl CachedInode {
 
     /// A revocation forgets the pages when it begins, and may need seconds to write them back.
     pub fn may_have_pages(&self) -> bool {
-        self.pages.is_some() || self.invalidations.0 > 0
+        self.pages.is_some() || (self.invalidations.0 > 0 && !has_canary!(ForgetsRevokedPages))
     }
 
     /// Whether a mapping may have stored into the file's pages under this lock.

@@ -6,6 +6,7 @@ use super::names::KernelDentry;
 use super::state::RevocationStep;
 use super::turn::{IDLE, Turn};
 use super::{Backend, Cache, now};
+use crate::host::has_canary;
 use crate::model::{EntryName, Error, NamesVersion};
 use crate::peers::until_executed;
 use crate::rpc::{
@@ -271,7 +272,7 @@ impl Cache {
                 Err(Error::Errno(Errno::NOENT)) => 0,
                 found => found?.reply.attr.map_or(0, |attr| attr.ino),
             };
-            if current != ino {
+            if current != ino && !has_canary!(KeepsChangedNames) {
                 self.state().names.set_contended(parent, now().steady);
                 let dropped = name.clone();
                 // The caller may hold the directory's kernel lock, which blocks the invalidation. The name then has to

@@ -8,7 +8,6 @@ use crate::model::Error;
 use crate::rpc::{IoAccessMode, TRANSFER_BYTES_MAX, WRITING_HANDLE};
 use bytes::Bytes;
 
-const SIMULATED_PAGE_BYTES: usize = 32 << 10;
 /// One chunk on its way, and one that the server is reading.
 const WINDOW_BYTES_PER_THREAD: u64 = 2 * TRANSFER_BYTES_MAX as u64;
 
@@ -40,8 +39,7 @@ impl RequestTask {
             if paged && length < size as usize {
                 // The kernel reads ahead only within its size of the file, so a missing page means that the file has
                 // shrunk. It would fill those pages with zeros. After an error it asks for a single page.
-                let page = if cfg!(test) { SIMULATED_PAGE_BYTES } else { rustix::param::page_size() };
-                if length.max(1) + page <= size as usize {
+                if length.max(1) + crate::host::page_bytes() as usize <= size as usize {
                     return Err(rustix::io::Errno::STALE.into());
                 }
                 if let Some(descriptor) =

@@ -14,6 +14,7 @@ mod pages;
 mod refusals;
 
 use super::Requester;
+use crate::host::has_canary;
 use crate::model::checksum::ZEROS;
 use crate::model::{BLOCK, Error, FILE_BYTES_MAX, INLINE_BYTES_MAX};
 use crate::rpc::{AllocateMode, QuotaOwner, READING_HANDLE, WRITING_HANDLE};
@@ -92,6 +93,7 @@ impl Reservations {
     ) -> Result<(), Error> {
         let (client, ino) = (from.client, from.header.nodeid);
         if client.may_have_snapshots()
+            && !has_canary!(KeepsOldDataLate)
             && self.may_be_page_fault(from, handle).await
             && client.is_short_of_space(ino, filled).await?
         {

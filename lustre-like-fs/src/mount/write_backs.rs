@@ -4,6 +4,7 @@
 
 use super::{ReplyResult, RequestTask};
 use crate::cache::{LockDemand, now};
+use crate::host::has_canary;
 use crate::model::Error;
 use crate::rpc::IoAccessMode;
 use bytes::Bytes;
@@ -36,7 +37,7 @@ impl RequestTask {
             false => client.charge_write(ino, Some(offset), if was_executed { 0 } else { length }).await,
         };
         let _charge = match charged {
-            Err(Error::Errno(Errno::DQUOT)) => {
+            Err(Error::Errno(Errno::DQUOT)) if !has_canary!(RefusesWriteBack) => {
                 self.mount.reservations.note_beyond_quota(ino, handle, range.clone());
                 None
             }

@@ -3,6 +3,7 @@
 use super::open::opened_by;
 use super::{ReplyResult, RequestTask};
 use crate::cache::{Cache, IoGuard, LockDemand, Write, now};
+use crate::host::has_canary;
 use crate::model::{Error, FILE_BYTES_MAX};
 use crate::peers::WritePayload;
 use crate::rpc::{InlineIo, IoAccessMode, MetadataCall};
@@ -43,7 +44,7 @@ impl RequestTask {
         let clears_set_id = self.clears_set_id || (is_paged && self.caller.uid != 0);
         let locked_page = tokio::sync::OnceCell::new();
         let prepare_move = || async {
-            if let Some(cache) = client.cache().filter(|_| is_paged) {
+            if let Some(cache) = client.cache().filter(|_| is_paged && !has_canary!(WaitsForLockedPage)) {
                 locked_page.get_or_init(|| cache.kernel.note_locked_page(ino, range.clone())).await;
             }
         };
@@ -75,7 +76,9 @@ impl RequestTask {
         };
         drop(locked_page);
         let refused = offset + length.as_ref().unwrap_or(&0)..offset + data.len() as u64;
-        if let Some(cache) = client.cache().filter(|_| is_paged && !refused.is_empty()) {
+        if let Some(cache) =
+            client.cache().filter(|_| is_paged && !refused.is_empty() && !has_canary!(KeepsRefusedPages))
+        {
             // The kernel has put these bytes into its pages, where a mapping would show them and write them back.
             self.requester().drop_copied_pages(cache, refused, true).await;
         }

@@ -5,10 +5,12 @@
 
 pub mod jobs;
 mod kernel;
+pub mod mappings;
 mod oracle;
+mod procfs;
 mod programs;
 
-pub use kernel::deliver_replies;
+pub use kernel::{await_notifications, deliver_replies};
 
 use super::faults::{await_health, within};
 use super::workload::Model;

@@ -52,7 +52,7 @@ pub struct PagedFile {
 
 impl PagedFile {
     pub fn note_padding(&mut self, at: u64) {
-        if !at.is_multiple_of(rustix::param::page_size() as u64) {
+        if !at.is_multiple_of(crate::host::page_bytes()) {
             self.paddings = self.paddings.start.min(at)..self.paddings.end.max(at + 1);
         }
     }

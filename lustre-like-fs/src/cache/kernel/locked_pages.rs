@@ -46,7 +46,7 @@ fn first_unlocked_part(locked: &[Page], ino: u64, range: &Range<u64>) -> Option<
 impl KernelCache {
     /// For a write through the page cache that is about to wait for a revocation. `None` if it keeps no page locked.
     pub async fn note_locked_page(self: &Arc<Self>, ino: u64, written: Range<u64>) -> Option<LockedPage> {
-        let size = rustix::param::page_size() as u64;
+        let size = crate::host::page_bytes();
         let start = written.end.checked_sub(1)? / size * size;
         let page = Page { ino, bytes: start..start + size };
         if written.start <= start && written.end == page.bytes.end {

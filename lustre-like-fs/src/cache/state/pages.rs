@@ -3,6 +3,7 @@
 use super::CacheState;
 use crate::cache::read_ahead::StreamRead;
 use crate::cache::records::{CachedInode, DataVersion, RecentFills};
+use crate::host::has_canary;
 use crate::model::Inode;
 use base::limits::shrinkable;
 use rangemap::RangeSet;
@@ -111,7 +112,7 @@ impl RegainedPages {
             *file == ino && other.start < range.end && range.start < other.end
         };
         self.by_file.get(&ino).is_some_and(|pages| !pages.overlaps(range))
-            && !self.writing.values().any(overlaps)
+            && (!self.writing.values().any(overlaps) || has_canary!(OverlooksWaitingWrite))
     }
 }
 

@@ -53,7 +53,7 @@ impl<'a> Requester<'a> {
 
     /// Invalidates the pages that this write has been copied into. The caller holds no lock.
     pub async fn drop_copied_pages(&self, cache: &Arc<Cache>, copied: Range<u64>, with_last: bool) {
-        let (ino, page) = (self.header.nodeid, rustix::param::page_size() as u64);
+        let (ino, page) = (self.header.nodeid, crate::host::page_bytes());
         // The kernel may keep a partly written last page locked until the reply, so the reply cannot wait for that one.
         let whole_end = copied.end / page * page;
         let last_start = match whole_end.checked_sub(page) {
@@ -85,7 +85,7 @@ impl<'a> Requester<'a> {
 
     /// Invalidates the kernel's pages after a direct write.
     pub async fn drop_pages(&self, cache: &Cache, lock: IoGuard, written: Range<u64>) {
-        let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
+        let (ino, page) = (lock.ino(), crate::host::page_bytes());
         let pages = written.start / page * page..written.end.next_multiple_of(page);
         if !written.is_empty() && cache.state().has_pages(ino, &pages) {
             // The invalidation may wait for a read that needs another lock, and for requests that are still unread.

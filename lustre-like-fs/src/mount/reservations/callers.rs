@@ -1,11 +1,11 @@
 //! Finds out from procfs why a thread asks for pages. FUSE sends the same request for a read and for a page fault.
 
+use crate::host::spawn_blocking;
 use crate::mount::mapped_buffers::{may_be_reading, writable_mappings};
 use crate::mount::{Requester, processes};
 use crate::rpc::WRITING_HANDLE;
 use base::limits::shrinkable;
 use fuse::ThreadCall;
-use service::task::spawn_blocking;
 use std::time::Duration;
 use tokio::time::timeout;
 

@@ -1,5 +1,7 @@
-//! A model of the kernel's FUSE client, with a socket in the place of `/dev/fuse`. It keeps attributes and pages for as
-//! long as the mount allows, so a missing invalidation gives a stale result. It caches no names, and maps no files.
+//! A model of the kernel's FUSE client, with a socket in the place of `/dev/fuse`. It keeps names, attributes and
+//! pages for as long as the mount allows, so a missing invalidation gives a stale result.
+
+mod pages;
 
 use crate::Client;
 use crate::mount::{Mount, ProcessAccess};
@@ -18,8 +20,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
-/// Reads have this size, and so have the model's pages.
-const PAGE_BYTES: u64 = 32 << 10;
+/// The size of a direct read, and of the read-ahead.
+const READ_BYTES: u64 = 32 << 10;
 const WRITE_BYTES_MAX: u32 = 64 << 10;
 /// The distance between the journal's slots, which is the same in all builds.
 const SLOT_BYTES: usize = 32 << 20;
@@ -35,6 +37,28 @@ pub fn deliver_replies() {
     KERNELS.lock().iter().filter_map(Weak::upgrade).for_each(|kernel| drop(kernel.state()));
 }
 
+/// Carries out the notifications that have just been sent and that block their sender.
+pub async fn await_notifications() {
+    let kernels = Vec::from_iter(KERNELS.lock().iter().filter_map(Weak::upgrade));
+    let sent = Vec::from_iter(kernels.iter().map(|kernel| std::mem::take(&mut kernel.state().blocking)));
+    for (kernel, notifications) in kernels.iter().zip(sent) {
+        for notification in notifications {
+            match notification {
+                Notification::Pages(ino, range) => kernel.invalidate(ino, range).await,
+                Notification::Name(parent, name) => {
+                    let _directory = kernel.lock_inode(parent).await;
+                    kernel.state().names.remove(&name);
+                }
+            }
+        }
+    }
+}
+
+enum Notification {
+    Pages(u64, std::ops::Range<u64>),
+    Name(u64, String),
+}
+
 type Answer = Result<Vec<u8>, Errno>;
 
 #[derive(Clone, Copy)]
@@ -43,6 +67,8 @@ pub struct Descriptor {
     handle: u64,
     flags: u32,
     is_direct: bool,
+    /// The caller of its writes and page faults.
+    pub thread: u32,
 }
 
 #[derive(Default)]
@@ -50,12 +76,12 @@ struct Inode {
     size: u64,
     mtime: (u64, u64),
     valid_until: Option<Instant>,
-    pages: BTreeMap<u64, Vec<u8>>,
+    pages: BTreeMap<u64, pages::Page>,
     /// A reply that an invalidation has overtaken is not cached.
     invalidations: u64,
     changing: Arc<tokio::sync::Mutex<()>>,
-    /// By offset. A page is locked, and has no data, while it is being filled.
-    page_locks: Arc<crate::host::FileMutex>,
+    /// The handles with a shared mapping. A write-back names any of them.
+    mappers: Vec<u64>,
 }
 
 impl Inode {
@@ -71,6 +97,11 @@ struct State {
     unread: Vec<Vec<u8>>,
     unanswered: BTreeMap<u64, oneshot::Sender<Answer>>,
     inodes: BTreeMap<u64, Inode>,
+    /// The root's names, each with its inode and the end of its validity.
+    names: BTreeMap<String, (u64, Instant)>,
+    blocking: Vec<Notification>,
+    /// The daemon reads no requests.
+    is_stalled: bool,
     buffer: Vec<u8>,
 }
 
@@ -96,7 +127,9 @@ impl State {
     }
 
     fn send(&mut self, request: Vec<u8>) {
-        let Some((device, session)) = &self.daemon else { return self.unread.push(request) };
+        let Some((device, session)) = self.daemon.as_ref().filter(|_| !self.is_stalled) else {
+            return self.unread.push(request);
+        };
         rustix::io::write(device, &request).unwrap();
         assert_eq!(session.receive().unwrap(), ReceiveOutcome::Request);
     }
@@ -108,11 +141,15 @@ impl State {
             let body = self.buffer[size_of::<abi::OutHeader>()..length].to_vec();
             match (word(&self.buffer, 1), (word(&self.buffer, 0) >> 32) as i32) {
                 (0, abi::NOTIFY_INVAL_INODE) => {
-                    let (inode, start, length) = (self.inode(word(&body, 0)), word(&body, 1), word(&body, 2));
-                    inode.invalidate_attributes();
-                    inode
-                        .pages
-                        .retain(|at, _| at + PAGE_BYTES <= start || (length > 0 && *at >= start + length));
+                    let (ino, start, length) = (word(&body, 0), word(&body, 1), word(&body, 2));
+                    self.inode(ino).invalidate_attributes();
+                    let range = start..if length == 0 { u64::MAX } else { start + length };
+                    self.blocking.extend((!range.is_empty()).then_some(Notification::Pages(ino, range)));
+                }
+                (0, abi::NOTIFY_INVAL_ENTRY) => {
+                    let name =
+                        String::from_utf8_lossy(&body[size_of::<abi::InvalEntryOut>()..body.len() - 1]);
+                    self.blocking.push(Notification::Name(word(&body, 0), name.into()));
                 }
                 (0, NOTIFY_RETRIEVE) => self.send(request(0, NOTIFY_REPLY, word(&body, 0), 0, &[0; 5], &[])),
                 (unique, _) if unique == 0 || unique & abi::UNIQUE_INTERRUPT != 0 => {}
@@ -151,15 +188,27 @@ impl State {
 /// One boot of a node.
 pub struct Kernel {
     state: Mutex<State>,
-    /// Before Linux 6.6, every reader uses the pages.
+    /// Before Linux 6.6, every reader uses the pages. Nor does an invalidation wait for a write-back that has begun.
     is_old: bool,
 }
 
 impl Kernel {
     pub fn boot(is_old: bool) -> Arc<Kernel> {
-        let (daemon, last_unique, unread, unanswered, inodes) = Default::default();
-        let (journal, buffer) = (fuse::new_journal().unwrap().into(), vec![0; 2 * PAGE_BYTES as usize]);
-        let state = Mutex::new(State { daemon, journal, last_unique, unread, unanswered, inodes, buffer });
+        let (daemon, last_unique, unread, unanswered, inodes, names, blocking, is_stalled) =
+            Default::default();
+        let (journal, buffer) = (fuse::new_journal().unwrap().into(), vec![0; 2 * READ_BYTES as usize]);
+        let state = Mutex::new(State {
+            daemon,
+            journal,
+            last_unique,
+            unread,
+            unanswered,
+            inodes,
+            names,
+            blocking,
+            is_stalled,
+            buffer,
+        });
         let kernel = Arc::new(Kernel { state, is_old });
         KERNELS.lock().push(Arc::downgrade(&kernel));
         kernel
@@ -203,18 +252,38 @@ impl Kernel {
         self.call_from(0, code, ino, arguments, data).await
     }
 
-    pub async fn call_from(&self, pid: u32, code: u32, ino: u64, arguments: &[u64], data: &[u8]) -> Answer {
-        let (done, answer) = oneshot::channel();
-        {
-            let mut state = self.state();
-            state.last_unique += 2;
-            let unique = state.last_unique;
-            state.unanswered.insert(unique, done);
-            state.send(request(pid, code, unique, ino, arguments, data));
+    /// The request is queued at once.
+    pub fn call_from(
+        &self,
+        pid: u32,
+        code: u32,
+        ino: u64,
+        arguments: &[u64],
+        data: &[u8],
+    ) -> impl Future<Output = Answer> + use<> {
+        let ((done, answer), mut state) = (oneshot::channel(), self.state());
+        state.last_unique += 2;
+        let unique = state.last_unique;
+        state.unanswered.insert(unique, done);
+        tracing::debug!(unique, code, ino, ?arguments, "FUSE request");
+        state.send(request(pid, code, unique, ino, arguments, data));
+        async move {
+            let answer: Answer = answer.await.unwrap_or(Err(Errno::NOTCONN));
+            tracing::debug!(unique, answer = ?answer.as_ref().map(Vec::len), "FUSE reply");
+            answer
         }
-        let answer = answer.await.unwrap();
-        tracing::debug!(code, ino, ?arguments, answer = ?answer.as_ref().map(Vec::len), "FUSE");
-        answer
+    }
+
+    /// Keeps the daemon from reading requests for a while, as a busy machine does.
+    pub fn stall(self: &Arc<Self>, time: Duration) {
+        let kernel = self.clone();
+        self.state().is_stalled = true;
+        tokio::spawn(async move {
+            tokio::time::sleep(time).await;
+            let mut state = kernel.state();
+            state.is_stalled = false;
+            std::mem::take(&mut state.unread).into_iter().for_each(|request| state.send(request));
+        });
     }
 
     async fn lock_inode(&self, ino: u64) -> OwnedMutexGuard<()> {
@@ -229,13 +298,13 @@ impl Kernel {
         answer.unwrap_or_else(|errno| panic!("request {code} for inode {ino} fails: {errno}"))
     }
 
-    fn opened(&self, ino: u64, flags: i32, reply: &[u8]) -> Descriptor {
+    async fn opened(&self, ino: u64, flags: i32, reply: &[u8]) -> Descriptor {
         let granted = word(reply, 1) as u32;
         if granted & open_flags::KEEP_CACHE == 0 {
-            self.state().inode(ino).pages.clear();
+            self.invalidate(ino, 0..u64::MAX).await;
         }
         let is_direct = granted & open_flags::DIRECT_IO != 0;
-        Descriptor { ino, handle: word(reply, 0), flags: flags as u32, is_direct }
+        Descriptor { ino, handle: word(reply, 0), flags: flags as u32, is_direct, thread: 0 }
     }
 
     /// All names are in the root. ESTALE makes the call start over.
@@ -243,41 +312,59 @@ impl Kernel {
         loop {
             // The check of the permissions needs the attributes.
             self.size(fuse::ROOT_ID).await;
-            let directory = self.lock_inode(fuse::ROOT_ID).await;
-            let entry = self.call(opcode::LOOKUP, fuse::ROOT_ID, &[], format!("{name}\0").as_bytes()).await;
-            drop(directory);
-            if entry == Err(Errno::STALE) {
-                continue;
-            }
-            let ino = word(&entry.unwrap(), 0);
-            assert_ne!(ino, 0, "{name} is missing");
+            let Some(ino) = self.look_up(name).await else { continue };
             match self.call(opcode::OPEN, ino, &[flags as u64], &[]).await {
-                Err(Errno::STALE) => {}
-                reply => return self.opened(ino, flags, &reply.unwrap()),
+                Err(Errno::STALE) => _ = self.state().names.remove(name),
+                reply => return self.opened(ino, flags, &reply.unwrap()).await,
             }
         }
     }
 
+    /// `None` after ESTALE.
+    async fn look_up(&self, name: &str) -> Option<u64> {
+        if let Some(&(ino, _)) = self.state().names.get(name).filter(|(_, until)| Instant::now() < *until) {
+            return Some(ino);
+        }
+        let _directory = self.lock_inode(fuse::ROOT_ID).await;
+        let entry = self.call(opcode::LOOKUP, fuse::ROOT_ID, &[], format!("{name}\0").as_bytes()).await;
+        (entry != Err(Errno::STALE)).then(|| self.add_name(name, &entry.unwrap()))
+    }
+
+    fn add_name(&self, name: &str, entry: &[u8]) -> u64 {
+        let (ino, valid) = (word(entry, 0), Duration::new(word(entry, 2), word(entry, 4) as u32));
+        assert_ne!(ino, 0, "{name} is missing");
+        self.state().names.insert(name.into(), (ino, Instant::now() + valid));
+        ino
+    }
+
     pub async fn create(&self, name: &str) -> Descriptor {
-        let (flags, name) = (libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL, format!("{name}\0"));
+        let (flags, text) = (libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL, format!("{name}\0"));
         let reply = self
-            .change(opcode::CREATE, fuse::ROOT_ID, &[pair(flags as u32, 0o644), 0], name.as_bytes())
+            .change(opcode::CREATE, fuse::ROOT_ID, &[pair(flags as u32, 0o644), 0], text.as_bytes())
             .await;
-        self.opened(word(&reply, 0), flags, &reply[size_of::<abi::Entry>()..])
+        self.opened(self.add_name(name, &reply), flags, &reply[size_of::<abi::Entry>()..]).await
     }
 
     pub async fn rename(&self, from: &str, to: &str) {
         self.change(opcode::RENAME, fuse::ROOT_ID, &[fuse::ROOT_ID], format!("{from}\0{to}\0").as_bytes())
             .await;
+        let names = &mut self.state().names;
+        let (_replaced, moved) = (names.remove(to), names.remove(from));
+        names.extend(moved.map(|entry| (to.into(), entry)));
     }
 
-    pub async fn close(&self, Descriptor { ino, handle, flags, .. }: Descriptor) {
-        self.call(opcode::FLUSH, ino, &[handle, 0, 1], &[]).await.unwrap();
+    /// Also ends the descriptor's mapping.
+    pub async fn close(&self, Descriptor { ino, handle, flags, .. }: Descriptor) -> Result<(), Errno> {
+        self.unmap(ino, handle).await;
+        let flushed = self.call(opcode::FLUSH, ino, &[handle, 0, 1], &[]).await;
         self.call(opcode::RELEASE, ino, &[handle, flags.into(), 0], &[]).await.unwrap();
+        flushed.map(drop)
     }
 
-    pub async fn fsync(&self, file: Descriptor) {
-        self.call(opcode::FSYNC, file.ino, &[file.handle, 0], &[]).await.unwrap();
+    /// Only the daemon reports a failed write-back, because a real kernel may have told another descriptor.
+    pub async fn fsync(&self, file: Descriptor) -> Result<(), Errno> {
+        self.write_and_wait(file.ino, 0..u64::MAX).await;
+        self.call(opcode::FSYNC, file.ino, &[file.handle, 0], &[]).await.map(drop)
     }
 
     pub async fn flock(&self, Descriptor { ino, handle, .. }: Descriptor, kind: i32) {
@@ -289,19 +376,13 @@ impl Kernel {
         const SIZE_AND_HANDLE: u64 = 1 << 3 | 1 << 6;
         let arguments = [SIZE_AND_HANDLE, file.handle, size, 0, 0, 0, 0, 0, 0, 0, 0];
         self.change(opcode::SETATTR, file.ino, &arguments, &[]).await;
-        self.state().inode(file.ino).pages.clear();
-    }
-
-    pub async fn write(&self, file: Descriptor, offset: u64, data: &[u8]) {
-        assert!(file.is_direct, "the model has no paged writes");
-        let arguments = [file.handle, offset, pair(data.len() as u32, HAS_LOCK_OWNER), 1, file.flags.into()];
-        assert_eq!(word(&self.change(opcode::WRITE, file.ino, &arguments, data).await, 0), data.len() as u64);
+        self.invalidate(file.ino, 0..u64::MAX).await;
     }
 
     /// The kernel sends the size that it knows as the offset, which may be out of date.
     pub async fn append(&self, file: Descriptor, data: &[u8]) {
         let size = self.state().inode(file.ino).size;
-        self.write(file, size, data).await
+        self.write(file, size, data).await.unwrap()
     }
 
     pub async fn size(&self, ino: u64) -> u64 {
@@ -310,53 +391,20 @@ impl Kernel {
             inode => inode.invalidations,
         };
         let reply = self.call(opcode::GETATTR, ino, &[0, 0], &[]).await.unwrap();
-        let (size, mtime, mut state) =
-            (word(&reply, 3), (word(&reply, 6), word(&reply, 8) >> 32), self.state());
-        let inode = state.inode(ino);
-        if inode.invalidations == invalidations {
-            if (inode.size, inode.mtime) != (size, mtime) {
-                inode.pages.clear();
-            }
-            inode.invalidate_attributes();
-            (inode.size, inode.mtime) = (size, mtime);
-            inode.valid_until = Some(Instant::now() + Duration::new(word(&reply, 0), word(&reply, 1) as u32));
-        }
-        size
-    }
-
-    pub async fn read_all(&self, file: Descriptor) -> Vec<u8> {
-        let (size, mut bytes) =
-            (if file.is_direct { u64::MAX } else { self.size(file.ino).await }, Vec::new());
-        for offset in (0..size).step_by(PAGE_BYTES as usize) {
-            let page = self.read_page(file, offset, PAGE_BYTES.min(size - offset) as usize).await;
-            bytes.extend_from_slice(&page);
-            if page.len() < PAGE_BYTES as usize {
-                break;
-            }
-        }
-        bytes.truncate(size as usize);
-        bytes
-    }
-
-    async fn read_page(&self, file: Descriptor, offset: u64, wanted: usize) -> Vec<u8> {
-        let locks = self.state().inode(file.ino).page_locks.clone();
-        let _locked = if file.is_direct { None } else { Some(locks.lock(offset).await) };
-        let invalidations = {
-            let mut state = self.state();
-            let inode = state.inode(file.ino);
-            inode.pages.retain(|at, page| file.is_direct || *at != offset || page.len() >= wanted);
-            match inode.pages.get(&offset) {
-                Some(page) if !file.is_direct && page.len() >= wanted => return page.clone(),
-                _ => inode.invalidations,
+        let (size, mtime) = (word(&reply, 3), (word(&reply, 6), word(&reply, 8) >> 32));
+        let has_changed = match self.state().inode(ino) {
+            inode if inode.invalidations != invalidations => false,
+            inode => {
+                inode.invalidate_attributes();
+                inode.valid_until =
+                    Some(Instant::now() + Duration::new(word(&reply, 0), word(&reply, 1) as u32));
+                (std::mem::replace(&mut inode.size, size), std::mem::replace(&mut inode.mtime, mtime))
+                    != (size, mtime)
             }
         };
-        let size = pair(PAGE_BYTES as u32, if file.is_direct { HAS_LOCK_OWNER } else { 0 });
-        let arguments = [file.handle, offset, size, 1, file.flags.into()];
-        let page = self.call(opcode::READ, file.ino, &arguments, &[]).await.unwrap();
-        let mut state = self.state();
-        if !file.is_direct && state.inode(file.ino).invalidations == invalidations {
-            state.inode(file.ino).pages.insert(offset, page.clone());
+        if has_changed {
+            self.invalidate(ino, 0..u64::MAX).await;
         }
-        page
+        size
     }
 }

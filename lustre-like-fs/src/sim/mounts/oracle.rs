@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Item {
-    /// A block of the table.
+    /// A block of the table, or a cell of the mapped file.
     Block(u64),
     /// How often the log has the record with this number.
     Record(u64),
@@ -32,6 +32,8 @@ pub struct Oracle {
     /// A node that is about to be declared DOWN, so what it still writes may never be seen.
     doomed: Option<NodeId>,
     lock_holder: Option<NodeId>,
+    /// The writes that have failed, and must have left nothing behind.
+    pub refused: Vec<(Item, u64)>,
 }
 
 impl Oracle {
@@ -78,6 +80,7 @@ impl Oracle {
 
     /// `before` is the oracle as it was when the read began.
     pub fn check(&self, before: &Oracle, item: Item, value: u64) {
+        assert!(!before.refused.contains(&(item, value)), "refused data: {item:?} is {value}");
         let [before, now] = [before, self].map(|oracle| oracle.items.get(&item).copied().unwrap_or_default());
         let least = if before.deaths == now.deaths { before.written } else { before.synced };
         assert!(value >= least, "stale data: {item:?} is {value}, but {least} was written");

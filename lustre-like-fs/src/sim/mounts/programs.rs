@@ -65,9 +65,9 @@ impl Program {
     pub async fn create_files(&self) {
         for (shared, size) in [(SharedFile::Replaced, BLOCK), (SharedFile::Shrinking, FIRST_SIZE as usize)] {
             let file = self.kernel.create(&shared.name()).await;
-            self.kernel.write(file, 0, &vec![0; size]).await;
-            self.kernel.fsync(file).await;
-            self.kernel.close(file).await;
+            self.kernel.write(file, 0, &vec![0; size]).await.unwrap();
+            self.kernel.fsync(file).await.unwrap();
+            self.kernel.close(file).await.unwrap();
         }
     }
 
@@ -87,7 +87,7 @@ impl Program {
     }
 
     /// Most pauses are shorter than the cache's timers, and a few outlast the kernel's attributes.
-    async fn pause(&self) {
+    pub async fn pause(&self) {
         let most = match self.world.below(32) {
             0 => 3_000,
             1..6 => 200,
@@ -108,27 +108,29 @@ impl Program {
             let value = self.oracle.lock().begin_write(self.node, item);
             tracing::debug!(?item, value, "writing");
             match item {
-                Item::Block(block) => self.kernel.write(file, block * BLOCK as u64, &block_of(value)).await,
+                Item::Block(block) => {
+                    self.kernel.write(file, block * BLOCK as u64, &block_of(value)).await.unwrap()
+                }
                 Item::Record(record) => self.kernel.append(file, &block_of(record)).await,
                 _ => self.kernel.truncate(file, FIRST_SIZE - value * TRUNCATED_BYTES).await,
             }
             self.oracle.lock().end_write(item);
             written.push(item);
             if self.world.below(6) == 0 {
-                self.kernel.fsync(file).await;
+                self.kernel.fsync(file).await.unwrap();
                 written.drain(..).for_each(|item| self.oracle.lock().note_synced(item));
             }
             self.pause().await;
         }
-        self.kernel.close(file).await;
+        self.kernel.close(file).await.unwrap();
     }
 
     async fn replace(&self) {
         let version = self.oracle.lock().begin_write(self.node, Item::Version);
         let name = format!("version {version}");
         let file = self.kernel.create(&name).await;
-        self.kernel.write(file, 0, &block_of(version).repeat(blocks_of_version(version))).await;
-        self.kernel.close(file).await;
+        self.kernel.write(file, 0, &block_of(version).repeat(blocks_of_version(version))).await.unwrap();
+        self.kernel.close(file).await.unwrap();
         self.kernel.rename(&name, &SharedFile::Replaced.name()).await;
         self.oracle.lock().end_write(Item::Version);
         self.pause().await;
@@ -143,7 +145,7 @@ impl Program {
             self.oracle.lock().note_lock(self.node, false);
             self.kernel.flock(file, libc::F_UNLCK).await;
         }
-        self.kernel.close(file).await;
+        self.kernel.close(file).await.unwrap();
     }
 
     pub async fn read(&self, shared: SharedFile, times: u64) {
@@ -161,7 +163,7 @@ impl Program {
                 self.oracle.lock().check(&before, item, value);
             }
         }
-        self.kernel.close(file).await;
+        self.kernel.close(file).await.unwrap();
     }
 
     async fn observe(&self, shared: SharedFile, file: Descriptor) -> BTreeMap<Item, u64> {
@@ -169,7 +171,8 @@ impl Program {
             return [(Item::Truncations, (FIRST_SIZE - self.kernel.size(file.ino).await) / TRUNCATED_BYTES)]
                 .into();
         }
-        let values = Vec::from_iter(self.kernel.read_all(file).await.chunks(BLOCK).map(value_of));
+        let values =
+            Vec::from_iter(self.kernel.read(file, 0..u64::MAX).await.unwrap().chunks(BLOCK).map(value_of));
         tracing::debug!(?shared, ?values, "read");
         let at = |block: u64| values.get(block as usize).copied().unwrap_or(0);
         match shared {

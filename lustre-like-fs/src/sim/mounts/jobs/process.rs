@@ -6,11 +6,8 @@ use crate::mount::jobs::{BUFFER_BYTES, Command, IOCTL};
 use crate::sim::mounts::kernel::{Kernel, pair, word};
 use crate::sim::world::World;
 use fuse::abi::{self, opcode};
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use std::io::Write;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -18,30 +15,12 @@ use tokio::sync::watch;
 pub const KEEPER: u32 = 10;
 pub const RANK: u32 = 11;
 
-struct Procfs(PathBuf);
-
-impl ProcessAccess for Procfs {
-    fn procfs(&self) -> PathBuf {
-        self.0.clone()
-    }
-
-    fn make_visible(&self, _: base::Pid) -> BoxFuture<'_, bool> {
-        Box::pin(async { true })
-    }
-}
-
-/// A procfs with one container. All runs share it, among the build's files, because a run ends without cleaning up.
+/// A procfs with one container.
 pub fn procfs() -> Arc<dyn ProcessAccess> {
-    let top = std::env::current_exe().unwrap().with_file_name("simulated-procfs");
-    for (path, text) in
-        [("1/ns/pid", ""), ("10/ns/pid", ""), ("10/task/10", ""), ("10/status", "NStgid:\t10\t1\n")]
-    {
-        std::fs::create_dir_all(top.join(path).parent().unwrap()).unwrap();
-        let file = std::fs::File::options().write(true).create(true).truncate(false).open(top.join(path));
-        file.unwrap().write_all(text.as_bytes()).unwrap();
-    }
-    let _ = std::os::unix::fs::symlink(KEEPER.to_string(), top.join(RANK.to_string()));
-    Arc::new(Procfs(top))
+    let files = [("1/ns/pid", ""), ("10/ns/pid", ""), ("10/task/10", ""), ("10/status", "NStgid:\t10\t1\n")];
+    let access = crate::sim::mounts::procfs::with(&files);
+    let _ = std::os::unix::fs::symlink(KEEPER.to_string(), access.procfs().join(RANK.to_string()));
+    access
 }
 
 #[derive(Clone, Copy)]
