@@ -694,6 +694,7 @@ mod seeds_that_have_found_faults {
 
     seeds! {
         run_mounts;
+        a_daemon_restarts_before_it_has_checked_the_names_of_a_revoked_directory: 4,
         a_read_asks_for_the_size_while_its_lock_becomes_exclusive_and_is_revoked: 7_000_494,
         an_append_waits_for_the_leader_until_its_node_is_down: 7_001_192,
         a_killed_daemons_append_waits_for_the_lock_of_its_repetition: 7_002_107,

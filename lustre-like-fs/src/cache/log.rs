@@ -61,6 +61,9 @@ pub struct Record {
     /// By inode number.
     #[prost(btree_map = "uint64, message", tag = "12")]
     pub times: BTreeMap<u64, PendingTime>,
+    /// By directory, the nanosecond until which the kernel may have names that no lock covers.
+    #[prost(btree_map = "uint64, uint64", tag = "13")]
+    pub unlocked_names: BTreeMap<u64, u64>,
     #[prost(message, optional, boxed, tag = "20")]
     pub jobs: Option<Box<JobTable>>,
 }
@@ -153,6 +156,7 @@ pub struct ReplayedState {
     pub unsynced: BTreeMap<ObjectId, u64>,
     pub file_locks: BTreeMap<u64, Vec<FileLock>>,
     pub jobs: JobTable,
+    pub unlocked_names: BTreeMap<u64, u64>,
     pub times: BTreeMap<u64, PendingTime>,
 }
 
@@ -166,6 +170,7 @@ impl ReplayedState {
             self.flushing.clear();
         }
         record.jobs.into_iter().for_each(|change| self.jobs.apply(*change));
+        self.unlocked_names.extend(record.unlocked_names);
         self.replies.extend(record.replies);
         self.replies.drain(..self.replies.len().saturating_sub(REPLIES_MAX));
         record.failures.keys().for_each(|ino| _ = self.reported.remove(ino));
@@ -219,6 +224,7 @@ impl ReplayedState {
                 failures: self.failures.clone(),
                 reported: self.reported.clone(),
                 merged_failures: self.merged_failures,
+                unlocked_names: self.unlocked_names.clone(),
                 times: self.times.clone(),
                 jobs: Some(self.jobs.clone().into()),
                 unsynced: self

@@ -33,6 +33,8 @@ struct DirectoryDentries {
     right_at: Option<NamesVersion>,
     /// Until this time the kernel may cache no name here, because other nodes keep changing the directory.
     contended_until: Duration,
+    /// Until this time the kernel may use wrong names that only the previous daemon knew.
+    unknown_until: Duration,
 }
 
 #[derive(Default)]
@@ -85,8 +87,20 @@ impl KernelDentries {
         self.0.keys().copied()
     }
 
-    pub fn lock_lost(&mut self, directory: u64, version: NamesVersion) {
-        self.0.entry(directory).and_modify(|directory| _ = directory.right_at.get_or_insert(version));
+    /// True if the kernel may have names in the directory.
+    pub fn lock_lost(&mut self, directory: u64, version: NamesVersion) -> bool {
+        let Some(directory) = self.0.get_mut(&directory) else { return false };
+        directory.right_at.get_or_insert(version);
+        !directory.names.is_empty()
+    }
+
+    pub fn inherit(&mut self, directory: u64, until: Duration) {
+        self.0.entry(directory).or_default().unknown_until = until;
+    }
+
+    /// How long the directory's attributes have to be withheld, so that the kernel uses none of its unknown names.
+    pub fn unknown_for(&self, directory: u64, now: Duration) -> Option<Duration> {
+        self.0.get(&directory)?.unknown_until.checked_sub(now)
     }
 
     /// The count of removals at which the kernel's names were right, if it has grown since and they are many.
@@ -149,10 +163,10 @@ impl KernelDentries {
 
     /// Forgets what has expired. True if something is left.
     pub fn sweep(&mut self, now: Duration) -> bool {
-        self.0.retain(|_, DirectoryDentries { names, missed, contended_until, .. }| {
+        self.0.retain(|_, DirectoryDentries { names, missed, contended_until, unknown_until, .. }| {
             names.retain(|_, given| given.until > now);
             missed.retain(|_, until| *until > now);
-            !(names.is_empty() && missed.is_empty()) || now < *contended_until
+            !(names.is_empty() && missed.is_empty()) || now < *contended_until.max(unknown_until)
         });
         !self.0.is_empty()
     }

@@ -257,6 +257,10 @@ impl Cache {
 
     /// Drops those of the kernel's names in a directory that have changed since its lock was lost.
     pub async fn check_names(&self, parent: u64, version: NamesVersion) -> Result<(), Error> {
+        let unknown_for = self.state().names.unknown_for(parent, now().steady);
+        if let Some(rest) = unknown_for {
+            sleep(rest).await;
+        }
         let _checking = self.exclusions.name_checks.read().await;
         let (since, mut removed) = (self.state().names.outdated_since(parent, version), None);
         if let Some(since) = since {

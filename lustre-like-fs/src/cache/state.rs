@@ -109,6 +109,9 @@ impl CacheState {
             removes_tree_until: Duration::ZERO,
             walks: false,
         };
+        for (directory, until) in &state.log.contents.unlocked_names {
+            state.names.inherit(*directory, Duration::from_nanos(*until));
+        }
         // A daemon takes over no delegation, so its first flush has the file locks that its predecessor had cached.
         let inherited = Vec::from_iter(state.log.contents.file_locks.keys().copied());
         inherited.into_iter().for_each(|ino| state.return_file_locks(ino));

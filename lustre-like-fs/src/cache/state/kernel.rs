@@ -35,7 +35,10 @@ impl CacheState {
         let entry =
             self.records.entries.get_mut(&ino).filter(|entry| entry.caches() && !entry.is_being_revoked)?;
         let attr = entry.attributes()?;
-        if attr.mode & KIND_MASK == DIRECTORY && !self.names.confirm(ino, entry.inode(ino)?.names_version()) {
+        if attr.mode & KIND_MASK == DIRECTORY
+            && (self.names.unknown_for(ino, now).is_some()
+                || !self.names.confirm(ino, entry.inode(ino)?.names_version()))
+        {
             return None;
         }
         (entry.valid_until, entry.last_used) = (now + KERNEL_VALID + KERNEL_DELAY, now);
@@ -125,11 +128,18 @@ impl CacheState {
             self.names.put(*parent, name, given, is_right);
             doubtful.extend((!is_right).then_some(*parent));
         }
+        doubtful.iter().for_each(|directory| self.log_unlocked_names(*directory));
         doubtful
+    }
+
+    pub(super) fn log_unlocked_names(&mut self, directory: u64) {
+        let unlocked_names = [(directory, self.log.valid_until().as_nanos() as u64)].into();
+        self.log.append(Record { unlocked_names, ..Record::default() });
     }
 
     /// Forgets what has expired. True if something is left.
     pub fn sweep(&mut self, now: Duration) -> bool {
+        self.log.contents.unlocked_names.retain(|_, until| now < Duration::from_nanos(*until));
         // A lookup that waits for the server needs the recent lookups as they were at its start.
         let oldest = self.requests.oldest().map_or(now, Duration::from_nanos);
         self.names.sweep(now) | self.sightings.sweep(oldest.min(now))

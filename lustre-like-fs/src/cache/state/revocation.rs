@@ -132,7 +132,9 @@ impl CacheState {
             return RevocationStep::Flush;
         }
         if let Some((entry, inode)) = self.remove(ino).zip(inode) {
-            self.names.lock_lost(ino, inode.names_version());
+            if self.names.lock_lost(ino, inode.names_version()) {
+                self.log_unlocked_names(ino);
+            }
             if entry.is_exclusive() && entry.invalidations.1 > 0 && inode.writers > 0 {
                 self.regained_pages.lose_all(ino);
             }
