@@ -330,6 +330,15 @@ fn a_write_under_way_does_not_bring_a_destroyed_object_back() {
         .unwrap_or_else(|output| panic!("{output}"));
 }
 
+#[test]
+fn an_idle_node_gives_up_its_write_locks() {
+    if let Some((seed, canary)) = run_of_this_process() {
+        run_here(seed, canary, async { tokio::spawn(mounts::run_idle_writer(seed)).await.unwrap() });
+    }
+    run_in_child("sim::an_idle_node_gives_up_its_write_locks", 16, None)
+        .unwrap_or_else(|output| panic!("{output}"));
+}
+
 fn assert_deterministic(run: Scenario) {
     let trace = |seed| run(seed, None).unwrap_or_else(|output| panic!("{output}\nfailing seed: {seed}"));
     let traces = [1, 1, 2].map(trace);

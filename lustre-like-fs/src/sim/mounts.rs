@@ -84,6 +84,27 @@ pub async fn run(seed: u64) -> u64 {
     world.network.trace()
 }
 
+/// A node writes a small and a large file, and is cut off two seconds later. Their attributes do not need it.
+pub async fn run_idle_writer(seed: u64) -> u64 {
+    let (world, (oracle, kernels, running)) = (World::new(seed, Model::new(true)), Default::default());
+    let mut run = MountRun { world: world.clone(), oracle, kernels, running, processes: None };
+    within("setting up", run.set_up()).await;
+    let (node, mut files) = (NodeId(1 + world.group.leader().unwrap().node().0 % STORAGE_NODES), Vec::new());
+    for size in [100, 50_000] {
+        let file = run.kernels[&node].create(&size.to_string()).await;
+        run.kernels[&node].write(file, 0, &vec![1; size]).await.unwrap();
+        run.kernels[&node].close(file).await.unwrap();
+        files.push((file.ino, size as u64));
+    }
+    sleep(Duration::from_secs(2)).await;
+    world.silence(node);
+    for (ino, size) in files {
+        let attr = tokio::time::timeout(Duration::from_secs(1), world.observer().getattr(ino)).await;
+        assert_eq!(attr.expect("a stat waits for the writer").unwrap().size, size);
+    }
+    world.network.trace()
+}
+
 impl MountRun {
     fn program(&self, node: NodeId, number: u64) -> Program {
         let (world, oracle, kernel) = (self.world.clone(), self.oracle.clone(), self.kernels[&node].clone());

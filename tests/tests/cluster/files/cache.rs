@@ -25,8 +25,7 @@ fn renew_room(writer: &mut Python, file: &str) {
     writer.ok(&format!("os.write({file}, b'a') and os.close(os.dup({file}))"));
 }
 
-/// Pauses node 3's object server, after the writer has learnt by writing `name` that the server has free space. The test must then use
-/// another file: as soon as an object is on disk, the metadata server may revoke its file's lock to record that.
+/// Pauses node 3's object server, after the writer has learnt by writing `name` that the server has free space.
 pub fn pause_with_room(cluster: &Cluster, writer: &mut Python, name: &str) -> Vec<i32> {
     let server = cluster.process(3, "ssid-data");
     writer.eval(&format!("os.write(first := opened('{name}'), bytes(50000)), os.fsync(first)"));
@@ -120,7 +119,6 @@ fn writes_in_flight_keep_their_lock_and_their_share_of_the_buffers() {
     renew_room(&mut writer, "f");
 
     cluster.set_deaf(&network, "10.77.0.3", true);
-    // The leader's confirmation of the object may call the lock back before the reader does.
     let revocations = counter(&cluster, 2, "revocations");
     assert_eq!(writer.eval("os.pwrite(f, b'new', 49997)"), "3");
     std::thread::scope(|scope| {
@@ -521,4 +519,30 @@ fn a_sole_appender_buffers_until_a_follower_looks() {
         }
         assert_eq!(follower.eval(&format!("os.read(g, 99999) == b''.join({lines})")), "True");
     }
+}
+
+#[test]
+fn a_lone_writer_keeps_its_lock_while_the_leader_confirms_its_file() {
+    let cluster = cluster!(2);
+    keep_one_copy(&cluster);
+    cluster.ok(2, "ssi fs setstripe -c 1 -i 2 /ssi");
+    let mut writer = Python::on(&cluster, 2, "f");
+    let revocations = counter(&cluster, 2, "revocations");
+    writer.ok("os.write(f, b'x' * 100000) and os.fsync(f)");
+    // This handle keeps the lock exclusive after the writer's close.
+    writer.ok("(r := os.open('/ssi/f', os.O_RDONLY)) and os.close(f)");
+    super::stores::await_confirmations(&cluster);
+    assert_eq!(counter(&cluster, 2, "revocations"), revocations);
+    assert_eq!(cluster.ok(1, "stat -c '%s %b %y' /ssi/f"), cluster.ok(2, "stat -c '100000 %b %y' /ssi/f"));
+}
+
+#[test]
+fn a_name_that_was_replaced_just_before_a_restart_leads_to_the_new_file() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "cd /ssi; echo old > f; echo new > g; ln f kept");
+    let mut reader = Python::on(&cluster, 2, "other");
+    assert_eq!(reader.eval("open('/ssi/f').read() == 'old\\n'"), "True");
+    cluster.ok(1, "mv /ssi/g /ssi/f");
+    restart_daemon(&cluster, 2, "ssid-data");
+    assert_eq!(reader.eval("open('/ssi/f').read() == 'new\\n'"), "True");
 }

@@ -199,7 +199,6 @@ fn programs_that_wait_for_a_store_hold_up_no_others_also_when_the_leader_changes
     let [one, other] = [away % 3 + 1, (away + 1) % 3 + 1];
     cluster.ok(one, &format!("ssi fs setstripe -c 1 -i {away} --copies 1 /ssi/f"));
     let mut writer = Python::on(&cluster, one, "f");
-    // The search is slow, and the leader takes the lock within two seconds of the write unless it is stopped.
     let server = cluster.process(away, "ssid-data");
     writer.eval("os.write(f, bytes(50000)), os.fsync(f)");
     ssi_tests::faults::signal(&server, rustix::process::Signal::STOP);

@@ -2,7 +2,6 @@
 
 use super::mappings::fill_mapping;
 use super::python::Python;
-use super::stores::await_confirmations;
 use super::{is_root, leader, restart_daemon};
 use ssi_tests::{Cluster, cluster};
 
@@ -238,18 +237,10 @@ for name, size in ("small", 32768), ("sparse", 1 << 20):
     assert_eq!(store("sparse", MIB).0, 128 + libc::SIGBUS);
 }
 
-/// Makes sparse files in `/ssi/d` whose pages stay on the node that maps them. Each has a single object, so that a
-/// write-back adds none that the leader would have to confirm.
-fn make_settled_holes(cluster: &Cluster, size: &str, names: &str) {
-    cluster.ok(1, "ssi fs status --wait && mkdir /ssi/d && ssi fs setstripe -c 1 /ssi/d");
-    cluster.ok(1, &format!("cd /ssi/d && truncate -s {size} {names} && sync {names}"));
-    await_confirmations(cluster);
-}
-
 #[test]
 fn stores_into_pages_that_a_reader_has_filled_are_kept_beyond_a_limit() {
     let cluster = cluster!(2);
-    make_settled_holes(&cluster, "4M", "f");
+    cluster.ok(1, "mkdir /ssi/d && cd /ssi/d && truncate -s 4M f");
     cluster.ok(1, "ssi fs quota set --dir /ssi/d --bytes 1M");
     let mut python = Python::on(&cluster, 2, "d/f");
     python.eval("(r := os.open('/ssi/d/f', os.O_RDONLY), m := mmap.mmap(f, 0))");
@@ -277,7 +268,7 @@ print([memoryview(m)[(n << 20) - 4:][:8].cast("Q")[0] for n in (1, 2, 3)])"#;
 #[test]
 fn populating_a_mapping_beyond_a_limit_ends_and_keeps_its_stores() {
     let cluster = cluster!(2);
-    make_settled_holes(&cluster, "2M", "populated locked");
+    cluster.ok(1, "mkdir /ssi/d && cd /ssi/d && truncate -s 2M populated locked");
     cluster.ok(1, "head -c 2M /dev/zero > /ssi/d/fill; ssi fs quota set --dir /ssi/d --bytes 1M");
     let program = r#"import ctypes, mmap, os, signal
 signal.alarm(60)

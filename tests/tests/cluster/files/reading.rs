@@ -36,8 +36,6 @@ print(hashlib.md5(b''.join(os.pread(f.fileno(), 4096, at) for at in pages)).hexd
         );
         for _ in 0..passes {
             assert_eq!(cluster.ok(2, &format!("python3 -c \"{pass}\" && ssi fs sync")), sum, "{mode}");
-            // The leader takes the lock to record a writer's close. A file that is open again by then loses its pages.
-            wait_until("the close is confirmed", PATIENCE, || super::stores::is_confirmed(&cluster, 3));
         }
         let (bytes, requests) = (served_bytes(&cluster) - bytes, counter(&cluster, 3, "requests") - requests);
         // The kernel may reclaim some pages between the passes.

@@ -219,7 +219,6 @@ fn mapped_stores_without_a_reservation_fail_the_close_and_never_read_back_as_zer
     let cluster = cluster!(3);
     use_small_disks(&cluster, [16, 16, 16]);
     cluster.ok(1, "truncate -s 8M /ssi/f && sync /ssi/f");
-    super::stores::await_confirmations(&cluster);
     cluster.ok(1, "! stdbuf -o1M head -c 50M /dev/zero > /ssi/filler");
     let mut python = Python::on(&cluster, 2, "f");
     python.eval("(r := os.open('/ssi/f', os.O_RDONLY), m := mmap.mmap(f, 0))");

@@ -38,7 +38,7 @@ pub fn on_host(cluster: &Cluster, script: &str) -> String {
     cluster.inside_ok(None, &format!("set -e; cd {}; {script}", cluster.dir.display()))
 }
 
-/// Waits until the leader has recorded all new objects as durable. That takes a writer's lock, and so drops its pages.
+/// Waits until the leader has recorded all new objects as durable.
 pub fn await_confirmations(cluster: &Cluster) {
     wait_until("the objects are durable", PATIENCE, || {
         cluster.ok(1, "ssi fs status --json").contains("\"unconfirmed\": 0")

@@ -308,9 +308,6 @@ fn a_snapshot_keeps_nothing_of_a_file_that_has_no_name_in_it() {
 fn a_mapping_neither_shows_nor_writes_back_a_write_that_was_refused() {
     let cluster = cluster!(2);
     cluster.ok(1, "mkdir /ssi/d; head -c 64K /dev/zero | tr '\\0' o > /ssi/d/f; ssi fs quota set --dir /ssi/d --bytes 64K");
-    // A later confirmation would drop the pages. The kernel would then send the write's first page alone, which fits.
-    cluster.ok(1, "ssi fs sync");
-    super::stores::await_confirmations(&cluster);
     let mut python = Python::on(&cluster, 2, "d/f");
     assert_eq!(python.eval("(m := mmap.mmap(f, 0))[:].count(b'o')"), "65536");
     assert_eq!(python.eval("os.pwrite(f, b'n' * (512 << 10), 100)"), "EDQUOT");
@@ -341,7 +338,6 @@ fn a_store_whose_old_data_finds_no_room_gets_sigbus_and_no_earlier_one_is_lost()
          head -c 14M /dev/zero > filler; sync filler",
     );
     // A reader has brought the pages in, as numpy does for a file's header before it maps the file.
-    await_confirmations(&cluster);
     cluster.ok(1, "cat /ssi/f > /dev/null");
     let (code, found) = fill_mapping(&cluster, "/ssi/f", 12 * MIB, 4096);
     let count = "tr -dc o < /ssi/.snapshots/s/f | wc -c";
