@@ -227,6 +227,7 @@ impl Peers {
                 | MetadataCall::Register(_)
                 | MetadataCall::RegisterDisk(_)
                 | MetadataCall::Flush(_)
+                | MetadataCall::WriteBackClients(())
                 | MetadataCall::MakeRoom(_)
                 | MetadataCall::Rebalance(_)
                 | MetadataCall::Quota(_)

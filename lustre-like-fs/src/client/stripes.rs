@@ -256,11 +256,20 @@ impl Client {
         self.sync_stores().await?.into_iter().next().map_or(Ok(()), Err)
     }
 
+    async fn flush_all_mounts(&self) -> Result<(), Error> {
+        match self.call(MetadataCall::WriteBackClients(())).await {
+            // A leader of release 0.4 does not know this call.
+            Ok(_) | Err(Error::Errno(Errno::NOSYS)) => {}
+            Err(error) => return Err(error),
+        }
+        self.call(MetadataCall::FlushClients(())).await.map(drop)
+    }
+
     /// As [`Client::sync_all`], and returns the errors of the stores that could not be synced.
     async fn sync_stores(&self) -> Result<Vec<Error>, Error> {
         // If a client's node goes DOWN meanwhile, the second attempt leaves it out.
-        if self.call(MetadataCall::FlushClients(())).await.is_err() {
-            self.call(MetadataCall::FlushClients(())).await?;
+        if self.flush_all_mounts().await.is_err() {
+            self.flush_all_mounts().await?;
         }
         let nodes: Vec<NodeId> = self.peers.view().lives().map(|(node, ..)| node).collect();
         let results = join_all(
@@ -278,7 +287,8 @@ impl Client {
     }
 
     /// sync(2) or syncfs(2) of the mount that has this client. Like [`Client::sync_all`], but it includes this node's
-    /// mappings, and succeeds without a store that is out of service if other copies have this node's writes.
+    /// mappings under an older leader too, and succeeds without a store that is out of service if other copies have
+    /// this node's writes.
     /// With the id of a call in `reports_to`, it also fails if this node has lost a write of which the caller has not heard.
     pub(crate) async fn sync_mount(&self, SyncMount { reports_to, caller }: SyncMount) -> Result<(), Error> {
         let cache = self.cache().ok_or(Errno::NOSYS)?;

@@ -205,6 +205,18 @@ impl Leader {
         join_all(flushes).await.into_iter().try_for_each(|flushed| flushed.map(drop))
     }
 
+    /// Has all clients send the pages that mappings have changed, except those whose release cannot do that.
+    pub async fn write_back_clients(&self) -> Result<(), Error> {
+        let calls = self
+            .live_clients()?
+            .into_iter()
+            .map(|client| self.peers.callback(client, Callback::WriteBack(())));
+        join_all(calls).await.into_iter().try_for_each(|written| match written {
+            Ok(_) | Err(Error::Down { .. } | Error::Errno(Errno::NOSYS)) => Ok(()),
+            Err(error) => Err(error),
+        })
+    }
+
     /// Runs work on the namespace that no cache lock concerns.
     pub fn namespace<T>(
         &self,

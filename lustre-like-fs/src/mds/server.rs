@@ -159,6 +159,7 @@ impl MetadataServer {
                 )
             }
             MetadataCall::FlushClients(()) => self.leader.flush_clients().await?,
+            MetadataCall::WriteBackClients(()) => self.leader.write_back_clients().await?,
             MetadataCall::Lock(lock) => return self.leader.lock(requester, cache, lock).await,
             MetadataCall::ExpireLocks(owner) => self.leader.namespace(|all| all.expire_locks(owner))?,
             MetadataCall::HeldLocks(()) => {

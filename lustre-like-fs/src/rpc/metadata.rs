@@ -17,7 +17,7 @@ pub struct MetadataRequest {
     pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80, 81, 82, 83, 84, 90, 95, 96"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66, 70, 75, 76, 77, 78, 79, 80, 81, 82, 83, 84, 85, 90, 95, 96"
     )]
     pub call: Option<MetadataCall>,
     /// The cache protocol's part of a request from a caching client.
@@ -146,6 +146,9 @@ pub enum MetadataCall {
     /// A store asks whether it may remove these copies, which it has locked.
     #[prost(message, tag = "84")]
     MayRemove(RemovalRequest),
+    /// Have all clients send the pages that mappings have changed.
+    #[prost(message, tag = "85")]
+    WriteBackClients(()),
     #[prost(message, tag = "95")]
     Undo(super::undo::UndoRequest),
     #[prost(message, tag = "96")]

@@ -84,6 +84,25 @@ fn what_sync_and_syncfs_have_confirmed_survives_the_writers_node() {
 }
 
 #[test]
+fn a_sync_writes_back_the_mappings_of_other_nodes() {
+    let cluster = cluster!(3);
+    for (round, command) in ["sync -f /ssi", "ssi fs sync"].into_iter().enumerate() {
+        cluster.ok(1, "ssi fs status --wait");
+        let mut writer = Python::on(&cluster, 3, &format!("mapped{round}"));
+        writer.eval("os.write(f, bytes(50000)), os.fsync(f), (m := mmap.mmap(f, 0))");
+        assert_eq!(writer.eval("m.write(b'y' * 50000)"), "50000");
+        cluster.ok(1, command);
+        signal(&cluster.pids(3), Signal::STOP);
+        let networks = halt(&cluster, &[3]);
+        assert_eq!(cluster.ok(1, &format!("tr -dc y < /ssi/mapped{round} | wc -c")), "50000", "{command}");
+        if round == 0 {
+            cluster.start_node(&networks[0]);
+            super::stores::await_up(&cluster);
+        }
+    }
+}
+
+#[test]
 fn syncfs_fails_once_after_a_loss_and_leaves_the_error_for_others_and_for_fsync() {
     let cluster = cluster!(3);
     let mut writer = lose_a_write(&cluster);
