@@ -54,6 +54,12 @@ fn serve(queue: &Receiver<OwnedFd>) {
             }
             reset_in(pid, &mut by_peer);
         }
+        by_peer.retain(|_, socket| sys::poll_now(&*socket, PollFlags::RDHUP).is_empty());
+        for inode in by_peer.keys() {
+            tracing::warn!(
+                "cannot reset socket:[{inode}], whose peer is lost; its data may end early without an error"
+            );
+        }
     }
 }
 

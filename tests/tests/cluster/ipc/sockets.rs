@@ -169,6 +169,18 @@ fn a_connection_survives_the_daemons_and_ends_with_a_forwarder() {
 }
 
 #[test]
+fn a_connection_that_cannot_be_reset_is_logged() {
+    let cluster = cluster!(2);
+    let (_server, mut client) = connected(&cluster);
+    client.run("here, there = socketpair(); send_fds(here, [b'x'], [s.fileno()]); s.close()");
+    ssi_tests::kill(cluster.process(2, "ssi-forward")[0]);
+    let log = cluster.node_dir(1).join("ssi-forward.log");
+    ssi_tests::wait_until("the log names the socket", std::time::Duration::from_secs(30), || {
+        std::fs::read_to_string(&log).is_ok_and(|text| text.contains("cannot reset socket:["))
+    });
+}
+
+#[test]
 #[ignore = "long"]
 fn a_lost_node_resets_each_connection_whose_data_may_be_incomplete() {
     let cluster = cluster!(3, QUICK_DETECTION);
