@@ -78,6 +78,8 @@ pub struct CachedInode {
     pub generation: LockGeneration,
     /// The request that has got the lock; for an inode that was created here, the latest one before that.
     pub since: rpc::RequestNumber,
+    /// The version of the object map whose sync is recorded. What was seen before that may still arrive.
+    pub synced_version: u64,
     pub voucher: Option<rpc::FileVoucher>,
     /// The count at the start of the last sync of all objects under this lock in exclusive mode.
     pub full_sync: Option<UntrackedChanges>,
@@ -108,6 +110,7 @@ impl CachedInode {
             extent_version,
             generation: LockGeneration(extent_version),
             since: 0,
+            synced_version: 0,
             voucher: None,
             is_blank: false,
             full_sync: None,
@@ -151,6 +154,12 @@ impl CachedInode {
     /// Whether this node has not changed the file's data under the lock.
     pub fn is_unwritten(&self) -> bool {
         self.generation == LockGeneration(self.extent_version)
+    }
+
+    /// The inode now has the results of all writes, as if the lock were new.
+    pub fn settle(&mut self, synced_version: u64) {
+        (self.extent, self.generation, self.synced_version) =
+            (None, LockGeneration(self.extent_version), synced_version);
     }
 
     pub fn bytes(&self) -> usize {

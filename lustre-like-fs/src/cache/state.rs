@@ -201,7 +201,9 @@ impl CacheState {
             self.records.insert(self.requests.lock(ino), now.steady, CachedInode::complete);
         }
         self.note_changes(call, &writes);
-        self.held.last_change = now.steady;
+        if writes.keys().any(|key| key.starts_with(record::INODES)) {
+            self.held.last_change = now.steady;
+        }
         if matches!(call.verb(), Some(NamespaceOp::Rmdir(_))) {
             self.removes_tree_until = now.steady + RMDIR_GAP_MAX;
         }

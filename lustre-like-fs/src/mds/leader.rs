@@ -293,7 +293,12 @@ impl Leader {
             Vec::from_iter(files.iter().filter(|file| !recorded.contains(&file.ino))).chunks(FILES_PER_BATCH)
         {
             let recorded = self.run(|change| {
-                files.iter().try_for_each(|file| {
+                // A look from before the sync must not replace the one after it.
+                let queued = crate::namespace::read_all(
+                    files.iter().map(|file| change.read(&record::refresh_key(file.ino))),
+                )?;
+                let mut due = files.iter().zip(queued).filter(|(file, row)| file.is_synced || row.is_some());
+                due.try_for_each(|(file, _)| {
                     change.record_stats(file.ino, file.version, &file.stats, file.is_synced)
                 })
             });

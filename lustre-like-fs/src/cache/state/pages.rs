@@ -38,7 +38,7 @@ pub struct PageCachePolicy {
 
 /// The pages that the kernel still has of closed files whose locks have gone, each with the version of its object map.
 ///
-/// The leader revokes a lock after every writer's close, and for any change of the inode. But only a writer changes the
+/// The leader revokes a lock for any change of the inode. But only a writer changes the
 /// version, so the next lock can adopt the pages if that is the same.
 #[derive(Default)]
 pub struct RetainedPages(HashMap<u64, (u64, Range<u64>)>);
