@@ -77,6 +77,12 @@ pub enum Task {
     TestNetboot,
     /// Check the layers, the minimum Rust version and what releases offered, and run rustfmt and clippy
     Lint,
+    /// Run the checks of a release in a fresh clone of HEAD, or resume them
+    ///
+    /// Refuses uncommitted changes. Results and logs go to target/check-release/COMMIT. It ends with a table, and exits
+    /// with 0 if all checks have passed, with 1 if any has failed or not run, and otherwise with 3: some work was
+    /// skipped. Run it as root on an idle machine; it takes hours.
+    CheckRelease(crate::release::Options),
     /// Record what a release offers, so that the lint guards it
     ///
     /// Writes the Rust items that its documentation shows, its JSON fields, configuration keys and metrics to
@@ -132,6 +138,7 @@ impl Task {
             Self::TestKernelUpdate => kernel_update::command(),
             Self::TestNetboot => test::netboot(),
             Self::Lint => lint::command(),
+            Self::CheckRelease(options) => crate::release::command(options),
             Self::RecordRelease(options) => crate::promise::record_release(options),
             Self::Bench(options) => bench::command(options),
             Self::Book => book::command(),
@@ -168,6 +175,7 @@ mod tests {
             "test-mixed",
             "test-shared-disk --script s --no-build",
             "lint",
+            "check-release demo long --json",
             "record-release 8ba218d",
             "bench fs launch --only stream,rdma",
             "book",
@@ -201,6 +209,8 @@ mod tests {
             "demo --nodes 9",
             "demo --rdma --keep",
             "demo --rdma --dir d",
+            "check-release dance",
+            "check-release demo --status",
             "test --rounds 0",
             "test --long --starve",
         ] {

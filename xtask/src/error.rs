@@ -32,6 +32,8 @@ pub enum Error {
     Step { number: u32, title: String, cause: Box<Error> },
     /// Tests failed. The report and the summary line were printed already.
     TestsFailed,
+    /// No check of a release has failed, but some have skipped work.
+    Incomplete,
     /// SIGINT, SIGTERM or SIGHUP arrived.
     Interrupted,
     /// A system call failed.
@@ -67,6 +69,7 @@ impl Error {
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
+            Self::Incomplete => 3,
             error if error.is_interruption() => 130,
             _ => 1,
         }
@@ -90,6 +93,7 @@ impl fmt::Display for Error {
             }
             Self::Step { number, title, cause } => write!(out, "step {number} ({title}) failed: {cause}"),
             Self::TestsFailed => write!(out, "there are failed tests"),
+            Self::Incomplete => write!(out, "no check has failed, but some work was skipped"),
             Self::Interrupted => write!(out, "interrupted"),
             Self::Io { what, source } => write!(out, "{what}: {source}"),
         }

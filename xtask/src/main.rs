@@ -28,6 +28,7 @@ mod peers;
 mod picture;
 mod promise;
 mod provision;
+mod release;
 mod run;
 mod rust_version;
 mod setup;
