@@ -16,6 +16,8 @@ const TRANSFER_BYTES: usize = 1 << 20;
 /// The least number of transfers in flight at once. Further ones move the same parts of the buffer again.
 const STREAMS: usize = 4;
 const STREAMS_PER_THREAD: usize = 2;
+/// The fabric gives a connection only a second, which a busy node can miss although its cable is good.
+const CONNECT_ATTEMPTS: u32 = 3;
 const WARM_UP: Duration = Duration::from_millis(200);
 pub const BUFFER_BYTES: usize = STREAMS * TRANSFER_BYTES;
 
@@ -32,8 +34,12 @@ pub async fn pair(endpoint: &Endpoint, request: PairRequest) -> PairReport {
     links.sort_by_key(|link| link.provider);
     let mut paths = Vec::new();
     for link in links {
-        let Some(probe) = endpoint.probe_path(link.provider, &link.place) else { continue };
-        let (measured, cause) = match path(endpoint, &probe, link.provider, request).await {
+        let result = match connect(endpoint, &link).await {
+            None => continue,
+            Some(Ok(probe)) => path(endpoint, &probe, request).await,
+            Some(Err(error)) => Err(connect_error(error, link.provider)),
+        };
+        let (measured, cause) = match result {
             Ok(measured) => (Some(measured), String::new()),
             Err(error) => (None, error.to_string()),
         };
@@ -53,13 +59,30 @@ fn is_offered(link: &LinkStatus, node: &NodeReport) -> bool {
     }
 }
 
+/// `None` if the fabric no longer knows the path.
+async fn connect<'a>(
+    endpoint: &'a Endpoint,
+    link: &LinkStatus,
+) -> Option<Result<PathProbe<'a>, fabric::Error>> {
+    let mut attempts = 1;
+    loop {
+        let probe = endpoint.probe_path(link.provider, &link.place)?;
+        match ping(&probe).await {
+            Err(fabric::Error::Unreachable { source, .. })
+                if source.kind() == ErrorKind::TimedOut && attempts < CONNECT_ATTEMPTS =>
+            {
+                attempts += 1
+            }
+            result => return Some(result.map(|()| probe)),
+        }
+    }
+}
+
 async fn path(
     endpoint: &Endpoint,
     probe: &PathProbe<'_>,
-    provider: Provider,
     request: PairRequest,
 ) -> Result<Measurement, TestError> {
-    ping(probe).await.map_err(|error| connect_error(error, provider))?;
     let lend = Operation::Lend(request.path_timeout().as_secs());
     let loan = Loan::decode(probe.call(PATH_TESTS, message(lend), STEP_TIMEOUT).await?.head)?;
     let key = loan.key[..].try_into().ok().and_then(|key| RemoteKey::decode(key).ok());
