@@ -78,11 +78,16 @@ else
     echo "    $over_rdma bytes of RDMA packets and $over_tcp of TCP carried them"
     [ "$over_rdma" -ge "$moved" ] && [ $((over_tcp * 20)) -le "$moved" ] || fail "less than 95% moved over RDMA"
 fi
-moved=$(between_nodes)
-requests=$(posted)
+# The emulator moves about a MiB a second, so heartbeats outnumber the transfers. They are counted on their own first.
+idle=$(posted) begun=$(date +%s)
+sleep 30
+moved=$(between_nodes) requests=$(posted) started=$(date +%s)
+idle=$((requests - idle))
 on 1 dd if=/dev/zero of=/ssi/stream bs=1M count=96 conv=fsync status=none
-requests=$(($(posted) - requests))
-echo "    a stream of 96 MiB takes $(per_mib "$requests" $(($(between_nodes) - moved))), counted in the same way"
+requests=$(($(posted) - requests)) seconds=$(($(date +%s) - started)) moved=$(($(between_nodes) - moved))
+idle=$((idle * seconds / (started - begun)))
+echo "    a stream of 96 MiB takes $(per_mib "$requests" "$moved"), counted in the same way"
+echo "    idle nodes post $idle in those $seconds s, which leaves $(per_mib $((requests - idle)) "$moved")"
 on 1 rm /ssi/stream
 
 # One sample of 32 bytes from each page of the file, unless it has a newline or is too plain to prove anything.
