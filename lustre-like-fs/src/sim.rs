@@ -568,7 +568,7 @@ mod mappings {
             (CanaryBug::WaitsForLockedPage, "a hang"),
             (CanaryBug::OverlooksWaitingWrite, "a store is lost"),
             (CanaryBug::ForgetsRevokedPages, "stale data"),
-            (CanaryBug::KeepsOldDataLate, "a store is lost"),
+            (CanaryBug::KeepsOldDataLate, "stale data"),
             (CanaryBug::RefusesWriteBack, "a store is lost"),
         ] {
             let is_caught = |seed| run(seed, Some(canary)).is_err_and(|output| output.contains(symptom));

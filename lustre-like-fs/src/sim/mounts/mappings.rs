@@ -219,7 +219,9 @@ impl Mapper {
     }
 
     fn note_report(&mut self, result: Result<(), Errno>, is_sync: bool) {
-        assert!(result.is_ok() || self.shortage == Shortage::Filling, "a store is lost: {result:?}");
+        // A disk without a free block can fail a sync that has lost nothing. The reads tell whether it has.
+        let may_fail = matches!(self.shortage, Shortage::Filling | Shortage::Full);
+        assert!(result.is_ok() || may_fail, "a store is lost: {result:?}");
         let mut oracle = self.program.oracle.lock();
         for item in self.unsynced.drain(..).filter(|_| is_sync && result.is_ok()) {
             oracle.end_write(item);
