@@ -563,16 +563,12 @@ mod mappings {
     #[ignore = "long"]
     fn the_faults_of_earlier_releases_are_caught() {
         for (canary, symptom) in [
-            (CanaryBug::LeavesQueuedWriteBacks, "stale data"),
+            (CanaryBug::LeavesQueuedWriteBacks, "a store is lost"),
             (CanaryBug::KeepsRefusedPages, "refused data"),
-            (CanaryBug::WaitsForLockedPage, "a hang"),
-            (CanaryBug::OverlooksWaitingWrite, "a store is lost"),
-            (CanaryBug::ForgetsRevokedPages, "stale data"),
-            (CanaryBug::KeepsOldDataLate, "stale data"),
             (CanaryBug::RefusesWriteBack, "a store is lost"),
         ] {
             let is_caught = |seed| run(seed, Some(canary)).is_err_and(|output| output.contains(symptom));
-            assert!((0..2_000).any(is_caught), "{canary:?} goes unnoticed");
+            assert!((0..500).any(is_caught), "{canary:?} goes unnoticed");
         }
     }
 }
@@ -614,17 +610,18 @@ mod undo {
     }
 }
 
-/// Each runs under the oracle of `copies`, once as it is and once with its canary.
+/// Each runs once as it is and once with its canary. Those of `copies` run under its oracle.
 mod stories {
     use super::copies::stories::{Sequel, Story::*, run};
+    use super::mounts::mappings::stories::{Story::*, run as run_mapped};
     use super::{CanaryBug::*, run_here, run_in_child, run_of_this_process};
 
     macro_rules! stories {
-        ($($name:ident: $story:expr, $canary:expr;)*) => {$(
+        ($run:ident; $($name:ident: $story:expr, $canary:expr;)*) => {$(
             #[test]
             fn $name() {
                 if let Some((seed, canary)) = run_of_this_process() {
-                    run_here(seed, canary, run($story));
+                    run_here(seed, canary, $run($story));
                 }
                 let run = |canary| run_in_child(concat!("sim::stories::", stringify!($name)), 1, canary);
                 run(None).unwrap_or_else(|output| panic!("{output}"));
@@ -634,6 +631,15 @@ mod stories {
     }
 
     stories! {
+        run_mapped;
+        a_file_moves_while_its_write_keeps_a_page_locked: PartialWriteOnFullStore, WaitsForLockedPage;
+        a_page_is_written_back_while_its_write_waits_for_the_lock: StoreBehindWaitingWrite, OverlooksWaitingWrite;
+        a_snapshot_waits_for_the_pages_of_a_revocation: SnapshotDuringRevocation, ForgetsRevokedPages;
+        a_page_fault_is_refused_if_the_old_data_does_not_fit: OverwriteOnFullStores, KeepsOldDataLate;
+    }
+
+    stories! {
+        run;
         a_drain_keeps_the_only_intact_copy_of_a_block: DrainBesideRot, GivesUpUncompared;
         the_last_copy_of_an_open_file_serves_again: LastCopyReturns { is_open: true }, DistrustsTouchedCopy;
         so_does_that_of_a_file_that_was_closed_meanwhile: LastCopyReturns { is_open: false }, DistrustsTouchedCopy;

@@ -68,8 +68,8 @@ struct MountRun {
 
 /// Returns the hash of the trace.
 pub async fn run(seed: u64) -> u64 {
-    let (world, (oracle, kernels, running)) = (World::new(seed, Model::new(true)), Default::default());
-    let mut run = MountRun { world: world.clone(), oracle, kernels, running, processes: None };
+    let world = World::new(seed, Model::new(true));
+    let mut run = MountRun::new(world.clone(), None);
     within("setting up", run.set_up()).await;
     for _ in 0..ROUNDS {
         within("a round", run.round()).await;
@@ -86,8 +86,8 @@ pub async fn run(seed: u64) -> u64 {
 
 /// A node writes a small and a large file, and is cut off two seconds later. Their attributes do not need it.
 pub async fn run_idle_writer(seed: u64) -> u64 {
-    let (world, (oracle, kernels, running)) = (World::new(seed, Model::new(true)), Default::default());
-    let mut run = MountRun { world: world.clone(), oracle, kernels, running, processes: None };
+    let world = World::new(seed, Model::new(true));
+    let mut run = MountRun::new(world.clone(), None);
     within("setting up", run.set_up()).await;
     let (node, mut files) = (NodeId(1 + world.group.leader().unwrap().node().0 % STORAGE_NODES), Vec::new());
     for size in [100, 50_000] {
@@ -106,6 +106,10 @@ pub async fn run_idle_writer(seed: u64) -> u64 {
 }
 
 impl MountRun {
+    fn new(world: Arc<World>, processes: Option<Arc<dyn crate::mount::ProcessAccess>>) -> MountRun {
+        MountRun { world, oracle: Arc::default(), kernels: BTreeMap::new(), running: Vec::new(), processes }
+    }
+
     fn program(&self, node: NodeId, number: u64) -> Program {
         let (world, oracle, kernel) = (self.world.clone(), self.oracle.clone(), self.kernels[&node].clone());
         Program { world, oracle, kernel, node, number }

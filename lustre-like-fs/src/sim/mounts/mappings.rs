@@ -3,6 +3,8 @@
 //! Each cell of the file has one writer, but most pages have two. A quota may refuse a write or a page fault, and loses
 //! nothing. A full store may lose a write, which the next fsync then reports.
 
+pub mod stories;
+
 use super::kernel::{Descriptor, word};
 use super::oracle::{Item, Oracle};
 use super::programs::{PROGRAMS, Program};
@@ -61,11 +63,8 @@ fn check(now: &Oracle, before: &Oracle, offset: u64, data: &[u8]) {
 
 /// Returns the hash of the trace.
 pub async fn run(seed: u64) -> u64 {
-    let (world, (oracle, kernels, running)) =
-        (World::with_single_disks(seed, Model::new(true)), Default::default());
-    let mut run =
-        MountRun { world: world.clone(), oracle, kernels, running, processes: Some(procfs::with(&[])) };
-    let ino = within("setting up", run.make_sparse_file()).await;
+    let (mut run, ino) = within("setting up", MountRun::with_sparse_file(seed)).await;
+    let world = run.world.clone();
     let (nodes, mut snapshots) = (1 + world.below(MOUNTS.into()) as u32, Vec::new());
     for round in 0..3 {
         let shortage = [Shortage::None, Shortage::Quota, Shortage::Filling, Shortage::Full]
@@ -107,7 +106,14 @@ async fn read_stored(world: &World, ino: u64) -> Vec<u8> {
     data
 }
 
-/// Returns the file's number in the snapshot, and its data. `None` if a fault has prevented the snapshot.
+/// Returns the file's number in a new snapshot. `None` if a fault has prevented that.
+async fn snapshot_of(world: &World, ino: u64, round: u32) -> Option<u64> {
+    let response =
+        world.observer().create_snapshot(User { uid: 0, gid: 0 }, b"", format!("s{round}")).await.ok()?;
+    Some(SnapshotId(response.snapshots[0].id).number_of(ino).unwrap())
+}
+
+/// Also returns the file's data in the snapshot, which it has checked.
 async fn take_snapshot(
     world: Arc<World>,
     oracle: Arc<Mutex<Oracle>>,
@@ -117,9 +123,7 @@ async fn take_snapshot(
     sleep(Duration::from_millis(world.below(600))).await;
     let before = oracle.lock().clone();
     tracing::info!("a snapshot begins");
-    let response =
-        world.observer().create_snapshot(User { uid: 0, gid: 0 }, b"", format!("s{round}")).await.ok()?;
-    let (after, ino) = (oracle.lock().clone(), SnapshotId(response.snapshots[0].id).number_of(ino).unwrap());
+    let (ino, after) = (snapshot_of(&world, ino, round).await?, oracle.lock().clone());
     let data = read_stored(&world, ino).await;
     tracing::info!("the snapshot is checked");
     check(&after, &before, 0, &data);
@@ -127,14 +131,16 @@ async fn take_snapshot(
 }
 
 impl MountRun {
-    async fn make_sparse_file(&mut self) -> u64 {
-        self.set_up().await;
-        let kernel = &self.kernels[&NodeId(1)];
+    async fn with_sparse_file(seed: u64) -> (MountRun, u64) {
+        let mut run =
+            MountRun::new(World::with_single_disks(seed, Model::new(true)), Some(procfs::with(&[])));
+        run.set_up().await;
+        let kernel = &run.kernels[&NodeId(1)];
         let file = kernel.open(NAME, libc::O_WRONLY).await;
         kernel.truncate(file, FILE_PAGES * page_bytes()).await;
         kernel.fsync(file).await.and(kernel.close(file).await).unwrap();
         (0..PROGRAMS).for_each(|program| add_thread(file.ino, program));
-        file.ino
+        (run, file.ino)
     }
 
     async fn mapped_round(&mut self, nodes: u32, shortage: Shortage) {
