@@ -174,6 +174,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("git", "git", Prerequisites::BenchFs),
     ("mawk", "mawk", Prerequisites::BenchFs),
     ("sqlite3", "sqlite3", Prerequisites::BenchFs),
+    ("rsync", "rsync", Prerequisites::BenchFs),
     ("/usr/lib/python3/dist-packages/numpy", "python3-numpy", Prerequisites::BenchFs),
     ("/usr/share/doc/python3-venv", "python3-venv", Prerequisites::BenchFs),
     ("apt-get", "apt", Prerequisites::Verbs),

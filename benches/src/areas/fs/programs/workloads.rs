@@ -72,7 +72,7 @@ const GIT_STATUS: &str = "git -C clone status --porcelain --branch";
 const IMPORT: &str =
     "venv/bin/python -c 'import pip._internal.commands.install as module; print(module.__name__)'";
 
-pub const GROUPS: [Group; 10] = [
+pub const GROUPS: [Group; 11] = [
     Group {
         name: "programs.text",
         inputs: "py make_table large.csv 64; py make_table small.csv 15",
@@ -167,6 +167,18 @@ pub const GROUPS: [Group; 10] = [
             untimed(Writer, "ls; cp -rp $IN/tree searched"),
             cold("find", "find searched -type f -printf '%p %s %Ts\\n' | sort | cksum"),
             cold("grep", "grep -rc 77 searched | sort | cksum"),
+        ],
+    },
+    Group {
+        name: "programs.walk",
+        inputs: "py make_tree walked",
+        steps: &[
+            untimed(Writer, "cp -rp $IN/walked found; sleep 2"),
+            timed("find", Reader, "find found -type f -printf '%p %s %Ts\\n' | sort | cksum").at_most(1.3),
+            untimed(Writer, "cp -rp $IN/walked counted; sleep 2"),
+            timed("du", Reader, "du counted | wc -l").at_most(1.3),
+            untimed(Writer, "cp -rp $IN/walked synced; sleep 2"),
+            timed("rsync", Reader, "rsync -rti --omit-dir-times $IN/walked/ synced").at_most(1.3),
         ],
     },
     Group {
