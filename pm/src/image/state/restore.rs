@@ -197,10 +197,14 @@ fn place_descriptors(
 ) -> Result<(), Error> {
     let is_terminal =
         |number: u32| number <= 2 && tracee.descriptor(number).is_ok_and(rustix::termios::isatty);
-    // First move the standard streams and the mover's pidfd above all descriptor numbers that the process uses.
-    let parked = image.descriptors.last().map_or(0, |last| u64::from(last.number)).max(MOVER) + 1;
-    for number in 0..=MOVER {
-        calls.must("move a descriptor", libc::SYS_dup3, &[number, parked + number, 0]);
+    // First move the standard streams and the mover's pidfd to numbers that the process does not use. Its limit may
+    // leave none above its highest. The lowest stays free, because new descriptors arrive there.
+    let is_unused =
+        |number: &u64| image.descriptors.binary_search_by_key(number, |used| used.number.into()).is_err();
+    let spare = (0..).filter(is_unused).skip(1).filter(|number| *number > MOVER);
+    let parked = Vec::from_iter(spare.take(MOVER as usize + 1));
+    for (number, place) in (0..).zip(&parked) {
+        calls.must("move a descriptor", libc::SYS_dup3, &[number, *place, 0]);
     }
     calls.must("close descriptors", libc::SYS_close_range, &[0, MOVER, 0]);
     let (terminal, mut lowest_free) = (calls.bytes(b"/dev/tty"), 0);
@@ -214,7 +218,7 @@ fn place_descriptors(
                 calls.must(
                     "take a file",
                     libc::SYS_pidfd_getfd,
-                    &[parked + MOVER, file.as_raw_fd() as u64, 0],
+                    &[parked[MOVER as usize], file.as_raw_fd() as u64, 0],
                 );
                 lowest_free
             }
@@ -234,7 +238,9 @@ fn place_descriptors(
                 }
             }
             (None, _) => {
-                let stream = parked + u64::from(description.index);
+                let stream = *parked
+                    .get(description.index as usize)
+                    .ok_or_else(|| Error::refused("the image is malformed"))?;
                 if flags & libc::O_NONBLOCK as u64 != 0 {
                     let on = calls.words(&[1]);
                     calls.may(libc::SYS_ioctl, &[stream, libc::FIONBIO, on]);
@@ -255,7 +261,11 @@ fn place_descriptors(
         );
         lowest_free += u64::from(number == lowest_free);
     }
-    calls.must("close descriptors", libc::SYS_close_range, &[parked, u32::MAX.into(), 0]);
+    let end = image.descriptors.last().map_or(0, |last| u64::from(last.number) + 1);
+    for place in parked.into_iter().filter(|place| *place < end) {
+        calls.must("close descriptors", libc::SYS_close, &[place]);
+    }
+    calls.must("close descriptors", libc::SYS_close_range, &[end, u32::MAX.into(), 0]);
     Ok(())
 }
 
