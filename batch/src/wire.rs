@@ -229,6 +229,7 @@ impl Operation {
             Operation::SubmitExtended(submission) => submission.required_version().max(1),
             Operation::Configure(change) => change.required_version(),
             Operation::SubmitVersion3(_) | Operation::NextStep(_) => 3,
+            Operation::Alter(job) if job.subjob.is_some() && job.rerunnable && job.state().is_active() => 3,
             Operation::SubmitVersion2(submission) => submission.required_version().max(2),
             Operation::ConfigureVersion2(_)
             | Operation::Rerun(_)

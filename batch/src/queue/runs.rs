@@ -124,7 +124,8 @@ impl Queue {
         self.set_state(number, State::Queued, time);
     }
 
-    /// Gives a job, or an array and its queued subjobs, the attributes of `wanted`.
+    /// Gives a job, or an array and its queued subjobs, the attributes of `wanted`. A subjob that runs can only be made
+    /// rerunnable, which `ssirun --every` does.
     pub(super) fn alter(
         &mut self,
         number: u64,
@@ -134,7 +135,14 @@ impl Queue {
     ) -> Result<(), Refusal> {
         let job = self.job(number).expect("the caller has found the job");
         if job.subjob.is_some() {
-            return Err(Refusal::WrongState(job.full_id(), "a subjob; alter its whole array"));
+            let mut changed = job.clone();
+            copy_attributes(&mut changed, wanted);
+            let is_only_rerunnable = !job.rerunnable && changed == Job { rerunnable: true, ..job.clone() };
+            if self.version() < 3 || !job.state().is_active() || !is_only_rerunnable {
+                return Err(Refusal::WrongState(job.full_id(), "a subjob; alter its whole array"));
+            }
+            *self.job_mut(number) = Job { updated: time, ..changed };
+            return Ok(());
         }
         if job.array.is_none() && job.state().is_active() {
             let mut changed = Job { warning: wanted.warning, ..job.clone() };
@@ -147,14 +155,19 @@ impl Queue {
         for (_, entry) in self.stored.jobs.range_mut(number..job.subjobs().end) {
             let job = &mut entry.job;
             if job.number == number || job.state() == State::Queued {
-                job.copy_placement(wanted);
-                (job.name, job.account) = (wanted.name.clone(), wanted.account.clone());
-                (job.walltime, job.rerunnable, job.warning) =
-                    (wanted.walltime, wanted.rerunnable, wanted.warning);
-                (job.forbids_rerun, job.updated) = (wanted.forbids_rerun, time);
+                copy_attributes(job, wanted);
+                job.updated = time;
                 self.queued.update(job);
             }
         }
         Ok(())
     }
+}
+
+/// Copies all that an alteration can change.
+fn copy_attributes(job: &mut Job, wanted: &Job) {
+    job.copy_placement(wanted);
+    (job.name, job.account) = (wanted.name.clone(), wanted.account.clone());
+    (job.walltime, job.warning) = (wanted.walltime, wanted.warning);
+    (job.rerunnable, job.forbids_rerun) = (wanted.rerunnable, wanted.forbids_rerun);
 }
