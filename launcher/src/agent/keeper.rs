@@ -363,13 +363,27 @@ impl Keeper {
                 }
                 (Step::Continue, _) => {
                     self.join(order.anchor)?;
+                    let files = frozen.as_ref().map(FrozenContainer::rewritable_files).unwrap_or_default();
                     frozen.into_iter().for_each(FrozenContainer::release);
+                    self.warn_of_kept(&files);
                     self.held.insert(0, AgentCommand::Step(order));
                     return Ok(true);
                 }
                 _ => return Ok(false),
             };
             order = self.next_step(Some(StepReply { obstacle: outcome.err().map(obstacle), ..reply }))?;
+        }
+    }
+
+    /// A recovery leaves a kept file as it is, but the resume needs these `files` as they were at the save.
+    fn warn_of_kept(&mut self, files: &[PathBuf]) {
+        let kept = self.plan.container.iter().flat_map(|own| &own.undo).flat_map(|undo| &undo.kept);
+        let kept = Vec::from_iter(kept.flat_map(|path| Path::new(OsStr::from_bytes(path)).canonicalize()));
+        for file in files.iter().filter(|file| kept.iter().any(|tree| file.starts_with(tree))) {
+            self.report(AgentReport::Warning(format!(
+                "warning: the kept file {file:?} is open for writing, so the job cannot go back to this save once \
+                 that has changed; open it only for appending, or leave it out of --keep"
+            )));
         }
     }
 

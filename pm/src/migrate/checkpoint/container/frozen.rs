@@ -128,6 +128,19 @@ impl FrozenContainer {
         self.stopped.drain(..).for_each(|process| process.tracee.release());
     }
 
+    /// The files that the processes can change, and whose change refuses a resume, as the inspection has found them.
+    #[doc(hidden)]
+    pub fn rewritable_files(&self) -> Vec<std::path::PathBuf> {
+        let open = self.manifest.open.iter().map(|open| &open.description).filter(|description| {
+            let flags = OFlags::from_bits_retain(description.flags);
+            flags.contains(OFlags::RDWR) || flags.contains(OFlags::WRONLY) && !flags.contains(OFlags::APPEND)
+        });
+        let images = self.manifest.processes.iter().flat_map(|process| &process.image);
+        let mapped = images.flat_map(|image| &image.mappings).filter(|mapping| mapping.may_write);
+        let files = open.flat_map(|open| &open.file).chain(mapped.flat_map(|mapping| &mapping.file));
+        files.map(|file| as_path(&file.path).into()).collect()
+    }
+
     /// The container's monotonic clocks at the freeze.
     pub fn clocks(&self) -> ProcessClocks {
         // Without a boot id the clocks continue from these values, on the same machine too.
