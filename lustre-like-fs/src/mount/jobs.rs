@@ -8,10 +8,11 @@
 
 mod commands;
 mod contents;
+mod ioctl;
 
-pub(crate) use commands::IOCTL;
+pub(crate) use ioctl::IOCTL;
 #[cfg(test)]
-pub(crate) use commands::{BUFFER_BYTES, Command};
+pub(crate) use ioctl::{BUFFER_BYTES, Command};
 
 use super::{MountState, ReplyResult, RequestTask, snapshots};
 use crate::cache::job_table::{JobTable, Member};
@@ -19,6 +20,7 @@ use crate::client::undo::KnownRegions;
 use crate::model::Error;
 use crate::peers::until_executed;
 use crate::rpc::undo::{ACTOR, WriterKind};
+use base::status::StatusFile;
 use fuse::{Header, Operation};
 use parking_lot::Mutex;
 
@@ -34,6 +36,8 @@ use tokio::sync::RwLock;
 pub struct JobState {
     /// By member. Each of its requests holds this for reading.
     requests: Mutex<BTreeMap<u64, Arc<RwLock<()>>>>,
+    /// By member, the owner of its anchor.
+    users: Mutex<BTreeMap<u64, u32>>,
     regions: KnownRegions,
     /// The mount's own pid namespace.
     outside: OnceLock<Option<u64>>,
@@ -41,10 +45,6 @@ pub struct JobState {
 
 /// Stands for a caller that may be in a container. Its change fails, as that of a member that has ended.
 const UNKNOWN_MEMBER: u64 = 0;
-
-fn parent_in(status: &str) -> Option<u32> {
-    status.lines().find_map(|line| line.strip_prefix("PPid:\t")?.parse().ok()).filter(|parent| *parent != 0)
-}
 
 fn namespace_of(procfs: &Path, thread: u32) -> Option<u64> {
     procfs.join(format!("{thread}/ns/pid")).metadata().ok().map(|found| found.ino())
@@ -120,7 +120,7 @@ impl MountState {
             // A rank may have made a pid namespace of its own.
             // Unlike `stat`, this file does not wait for an exec, which may be waiting for the mount.
             ancestor = match std::fs::read(procfs.join(format!("{ancestor}/status"))) {
-                Ok(status) => parent_in(&String::from_utf8_lossy(&status))?,
+                Ok(status) => StatusFile::new(status).ids("PPid").find(|parent| *parent != 0)?,
                 // An ancestor has just exited, so its children have another parent now.
                 Err(_) if ancestor != thread && !procfs.join(ancestor.to_string()).exists() => thread,
                 Err(error) => {
@@ -153,6 +153,7 @@ impl MountState {
         let Some((id, anchor)) = ended else { return Ok(()) };
         let requests = self.jobs.requests.lock().remove(&id).unwrap_or_default();
         drop(requests.write().await);
+        self.jobs.users.lock().remove(&id);
         self.jobs.regions.forget(anchor);
         Box::pin(until_executed(|| self.client.sync_metadata())).await
     }
@@ -166,6 +167,20 @@ impl RequestTask {
             let member = self.mount.member(id).filter(|member| member.handle.is_some()).ok_or(Errno::IO)?;
             (member, requests.entry(id).or_default().clone().try_read_owned().map_err(|_| Errno::IO)?)
         };
+        // What an administrator does after entering the container is not for the job's user to undo.
+        let has_handle = matches!(operation, Operation::Write { .. } | Operation::Fallocate { .. });
+        if !has_handle && ![0, self.caller.uid].contains(&self.user_of(id, member.actor.anchor).await?) {
+            return self.start(operation).await;
+        }
         ACTOR.scope(member.actor, self.start(operation)).await
+    }
+
+    async fn user_of(&self, member: u64, anchor: u64) -> Result<u32, Error> {
+        if let Some(uid) = self.mount.jobs.users.lock().get(&member) {
+            return Ok(*uid);
+        }
+        let uid = Box::pin(self.client().getattr(anchor)).await?.uid;
+        self.mount.jobs.users.lock().insert(member, uid);
+        Ok(uid)
     }
 }

@@ -25,11 +25,12 @@ fn ioctl(file: &OwnedFd, request: u32, input: &[u8]) -> Result<u32> {
     Ok(u32::from_ne_bytes(buffer.as_chunks().0[0]))
 }
 
-pub const UNDO_BUFFER_BYTES: usize = 16_000;
+#[path = "../../../lustre-like-fs/src/mount/jobs/ioctl.rs"]
+pub(crate) mod undo_ioctl;
 
-/// The cluster filesystem's ioctl for undo records: `_IOWR('S', 0xa1, [u8; UNDO_BUFFER_BYTES])`.
-pub fn undo_command(file: &std::fs::File, buffer: &mut [u8; UNDO_BUFFER_BYTES]) -> Result<i64> {
-    const REQUEST: u64 = 3 << 30 | (UNDO_BUFFER_BYTES as u64) << 16 | (b'S' as u64) << 8 | 0xa1;
+/// The cluster filesystem's ioctl for undo records.
+pub fn undo_command(file: &std::fs::File, buffer: &mut [u8; undo_ioctl::BUFFER_BYTES]) -> Result<i64> {
+    const REQUEST: u64 = undo_ioctl::IOCTL as u64;
     // SAFETY: the request's number has the size of the buffer, which is plain data.
     unsafe { call(libc::SYS_ioctl, [file.as_raw_fd() as u64, REQUEST, buffer.as_mut_ptr() as u64, 0, 0]) }
 }

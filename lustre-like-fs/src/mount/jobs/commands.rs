@@ -1,7 +1,6 @@
-//! The ioctl by which the launcher controls undo records. `pm::migrate::checkpoint::container::anchor` is its client.
-//!
-//! The buffer has fields that end in a zero byte, up to an empty one. The first is the number of a [`Command`].
+//! Carries out the commands of the ioctl.
 
+use super::ioctl::{BUFFER_BYTES, Command, Outcome};
 use super::namespace_of;
 use crate::cache::job_table::{JobHandle, Member};
 use crate::client::paths::{User, if_present};
@@ -15,27 +14,12 @@ use base::status::StatusFile;
 use bytes::Bytes;
 use rustix::io::Errno;
 
-pub const BUFFER_BYTES: usize = 16_000;
-/// `_IOWR('S', 0xa1, [u8; BUFFER_BYTES])`.
-pub const IOCTL: u32 = 3 << 30 | (BUFFER_BYTES as u32) << 16 | (b'S' as u32) << 8 | 0xa1;
 const MEMBERS_MAX: usize = 4_096;
 
-/// The first four are followed by the run, and the next two by kept paths, each as `INODE[/REST]`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-pub enum Command {
-    /// On an anchor that is open for writing: the caller is the run's launcher, until it closes the anchor.
-    JoinAsLauncher = 1,
-    /// The same for the other processes of the pid namespace of which the caller is the first.
-    JoinAsContainer = 2,
-    /// On a file that is open only for writing: the launcher writes the ranks' output through this handle.
-    AddOutput = 3,
-    AddStream = 4,
-    /// On an anchor, as is the next. The reply has the number of conflicts, and the paths and reasons that fit.
-    ListConflicts = 5,
-    /// The result is 0 if all is undone, 1 if all but a stream is, 2 after a refusal, and 3 after a late conflict.
-    Recover = 6,
-    /// Makes the file an anchor.
-    Begin = 7,
+/// The run as the records name it. Another user who learns its number can neither join it nor pass for it.
+fn run_of(uid: u32, number: u64) -> u64 {
+    let digest = ring::digest::digest(&ring::digest::SHA256, format!("{uid} {number}").as_bytes());
+    u64::from_le_bytes(digest.as_ref().as_chunks().0[0]).max(1)
 }
 
 fn number<T: std::str::FromStr>(field: &[u8]) -> Result<T, Errno> {
@@ -48,7 +32,7 @@ fn kept_path(field: &[u8]) -> Result<KeptPath, Errno> {
     Ok(KeptPath { directory: number(directory)?, rest: rest.into() })
 }
 
-fn answer(result: i32, conflicts: &Conflicts) -> ReplyResult {
+fn answer(outcome: Outcome, conflicts: &Conflicts) -> ReplyResult {
     let mut fields = format!("{}\0", conflicts.len()).into_bytes();
     for (path, obstacle) in conflicts {
         let pair = [path, &b"\0"[..], obstacle.text().as_bytes(), b"\0"].concat();
@@ -57,7 +41,7 @@ fn answer(result: i32, conflicts: &Conflicts) -> ReplyResult {
         }
     }
     fields.push(0);
-    Ok(Box::new(move |reply| reply.ioctl(result, &fields)))
+    Ok(Box::new(move |reply| reply.ioctl(outcome.into(), &fields)))
 }
 
 impl RequestTask {
@@ -65,7 +49,7 @@ impl RequestTask {
         let fields = Vec::from_iter(input.split(|byte| *byte == 0).take_while(|field| !field.is_empty()));
         let (command, arguments) = fields.split_first().ok_or(Errno::INVAL)?;
         let command = Command::try_from(number::<i32>(command)?).map_err(|_| Errno::INVAL)?;
-        let run = || number::<std::num::NonZeroU64>(arguments.first().ok_or(Errno::INVAL)?).map(u64::from);
+        let run = || number(arguments.first().ok_or(Errno::INVAL)?).map(|run| run_of(self.caller.uid, run));
         let kept = || arguments.iter().copied().map(kept_path).collect::<Result<Vec<_>, _>>();
         self.client().cache().ok_or(Errno::NOTTY)?;
         match command {
@@ -80,19 +64,25 @@ impl RequestTask {
                 let (procfs, pid) = (self.mount.processes.procfs(), self.header.pid);
                 let own = namespace_of(&procfs, pid).filter(|own| Some(*own) != namespace_of(&procfs, 1));
                 // Any other process could claim the changes of those who share its namespace.
-                let status =
-                    std::fs::read_to_string(procfs.join(format!("{pid}/status"))).unwrap_or_default();
-                let pids = status.lines().find_map(|line| line.strip_prefix("NStgid:")?.strip_suffix("\t1"));
-                let first = pids.and_then(|pids| pids.split_whitespace().next()?.parse().ok());
+                let pids = Vec::from_iter(self.caller_status().ids("NStgid"));
+                let first = if let [first, .., 1] = pids[..] { Some(first) } else { None };
                 let (first, own) = first.zip(own).ok_or(Errno::PERM)?;
                 self.join(handle, run()?, first, own).await?
             }
             Command::ListConflicts => {
-                return answer(0, &self.client().known_conflicts(self.header.nodeid, &kept()?).await?);
+                return answer(
+                    Outcome::Done,
+                    &self.client().known_conflicts(self.header.nodeid, &kept()?).await?,
+                );
             }
             Command::Recover => return self.recover(kept()?).await,
         }
-        answer(0, &Conflicts::new())
+        answer(Outcome::Done, &Conflicts::new())
+    }
+
+    fn caller_status(&self) -> StatusFile {
+        let path = self.mount.processes.procfs().join(format!("{}/status", self.header.pid));
+        StatusFile::new(std::fs::read(path).unwrap_or_default())
     }
 
     /// The flush gives the leader the file, and the last records of an earlier anchor.
@@ -113,6 +103,7 @@ impl RequestTask {
             .then_some(())
             .ok_or(Errno::NFILE)?;
         self.begin_anchor().await?;
+        mount.jobs.users.lock().insert(id, self.caller.uid);
         mount.set_member(id, Member { actor, handle: Some(handle), first_process, namespace });
         before.inspect(|before| mount.jobs.regions.forget(before.actor.anchor));
         let open: Vec<(u64, JobHandle)> = mount.job_table(|table| {
@@ -145,8 +136,7 @@ impl RequestTask {
     /// It goes on if its caller is killed, so that no file is given up while writes to it are on their way.
     async fn recover(&self, kept: Vec<KeptPath>) -> ReplyResult {
         let user = User { uid: self.caller.uid, gid: self.header.gid };
-        let status = self.mount.processes.procfs().join(format!("{}/status", self.header.pid));
-        let groups = Vec::from_iter(StatusFile::new(std::fs::read(status).unwrap_or_default()).ids("Groups"));
+        let groups = Vec::from_iter(self.caller_status().ids("Groups"));
         let (uncached, anchor) = (self.client().for_mount().in_groups(&groups), self.header.nodeid);
         let (done, result) = tokio::sync::oneshot::channel();
         self.client()
@@ -154,9 +144,10 @@ impl RequestTask {
             .transport
             .spawn(async move { _ = done.send(Box::pin(uncached.recover(user, anchor, &kept)).await) });
         match result.await.map_err(|_| Error::Stopped)?? {
-            Recovery::Done { has_left_stream } => answer(has_left_stream.into(), &Conflicts::new()),
-            Recovery::Refused(conflicts) => answer(2, &conflicts),
-            Recovery::Overtaken(conflicts) => answer(3, &conflicts),
+            Recovery::Done { has_left_stream: false } => answer(Outcome::Done, &Conflicts::new()),
+            Recovery::Done { has_left_stream: true } => answer(Outcome::LeftStream, &Conflicts::new()),
+            Recovery::Refused(conflicts) => answer(Outcome::Refused, &conflicts),
+            Recovery::Overtaken(conflicts) => answer(Outcome::Overtaken, &conflicts),
         }
     }
 }

@@ -1,24 +1,14 @@
 //! An *anchor* is an empty file that stands for a job's save. For as long as it exists, the cluster filesystem records
-//! how to undo the job's later changes. The filesystem's `mount::jobs::commands` defines the commands.
+//! how to undo the job's later changes.
 
 use crate::image::files::as_path;
-use crate::sys::objects::{UNDO_BUFFER_BYTES, undo_command};
+use crate::sys::objects::undo_command;
+use crate::sys::objects::undo_ioctl::{BUFFER_BYTES, Command, Outcome};
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-
-#[derive(Clone, Copy)]
-enum Command {
-    JoinAsLauncher = 1,
-    JoinAsContainer = 2,
-    AddOutput = 3,
-    AddStream = 4,
-    ListConflicts = 5,
-    Recover = 6,
-    Begin = 7,
-}
 
 /// A random number other than 0, which all members of a job share from a start or resume until they end.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +30,7 @@ pub enum Recovery {
     },
     /// Nothing has been changed.
     Refused(Conflicts),
-    /// Another writer has got in the way after the check, so only some changes are undone.
+    /// Only some changes are undone, by this recovery or by an earlier one that was interrupted.
     Overtaken(Conflicts),
 }
 
@@ -54,7 +44,7 @@ pub struct Anchor {
 /// Returns the result and the fields of the reply.
 fn send(file: &File, command: Command, arguments: &[Vec<u8>]) -> io::Result<(i64, Vec<Vec<u8>>)> {
     let request = [format!("{}\0", command as u8).into_bytes(), arguments.join(&0), vec![0; 2]].concat();
-    let mut buffer = [0; UNDO_BUFFER_BYTES];
+    let mut buffer = [0; BUFFER_BYTES];
     let too_long = || io::Error::other("the paths of --keep are too many; name directories above them");
     buffer.get_mut(..request.len()).ok_or_else(too_long)?.copy_from_slice(&request);
     let result = undo_command(file, &mut buffer)?;
@@ -110,10 +100,12 @@ impl Anchor {
 
     /// Undoes the job's changes outside the `kept` paths. It fails with `WouldBlock` while the job may still write.
     pub fn recover(&self, kept: &[PathBuf]) -> io::Result<Recovery> {
-        Ok(match self.survey(Command::Recover, kept)? {
-            (result @ (0 | 1), _) => Recovery::Done { has_left_stream: result == 1 },
-            (2, conflicts) => Recovery::Refused(conflicts),
-            (_, conflicts) => Recovery::Overtaken(conflicts),
+        let (result, conflicts) = self.survey(Command::Recover, kept)?;
+        Ok(match Outcome::try_from(result as i32).map_err(|_| io::ErrorKind::InvalidData)? {
+            Outcome::Done => Recovery::Done { has_left_stream: false },
+            Outcome::LeftStream => Recovery::Done { has_left_stream: true },
+            Outcome::Refused => Recovery::Refused(conflicts),
+            Outcome::Overtaken => Recovery::Overtaken(conflicts),
         })
     }
 
