@@ -96,7 +96,7 @@ pub enum RecoveryError {
     Stream(io::Error),
     #[error(
         "the job of {} cannot go back to its save, because that directory is a copy or has lost files; \
-         nothing was changed; remove its ssi-job to start afresh",
+         remove its ssi-job to start afresh",
         .0.display()
     )]
     NoRecords(PathBuf),
@@ -108,7 +108,7 @@ pub enum RecoveryError {
     )]
     Refused { path: PathBuf, conflicts: Conflicts },
     #[error(
-        "only some changes of the job of {} are undone, because another program has got in the way; \
+        "only some changes of the job of {} are undone, and its recovery cannot go on; \
          repeat the command with --keep for these paths to leave them as they are:{}",
         path.display(),
         conflict_lines(conflicts)

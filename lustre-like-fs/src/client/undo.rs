@@ -29,7 +29,7 @@ pub enum Recovery {
     },
     /// Nothing has been changed.
     Refused(Conflicts),
-    /// Another writer has got in the way after the check, so only some changes are undone.
+    /// Only some changes are undone, by this recovery or by an earlier one that was interrupted.
     Overtaken(Conflicts),
 }
 
@@ -77,7 +77,7 @@ impl Client {
         anchor: u64,
         kept: &[KeptPath],
     ) -> Result<Recovery, Error> {
-        self.call_undo(anchor, UndoCall::Seal(())).await?;
+        let is_undoing = self.call_undo(anchor, UndoCall::Seal(())).await?.is_undoing;
         // Reading the inodes makes other writers flush their conflicts.
         let mut files = self.list_undo(anchor, UndoCall::Changes).await?;
         files.extend(self.list_undo(anchor, UndoCall::Conflicts).await?);
@@ -85,8 +85,12 @@ impl Client {
         survey.check_names(user).await?;
         if !survey.conflicts.is_empty() {
             self.call_undo(anchor, UndoCall::Refuse(())).await?;
-            return Ok(Recovery::Refused(survey.conflicts));
+            return Ok(match is_undoing {
+                true => Recovery::Overtaken(survey.conflicts),
+                false => Recovery::Refused(survey.conflicts),
+            });
         }
+        self.call_undo(anchor, UndoCall::Proceed(())).await?;
         self.for_files(anchor, UndoCall::Forget, &survey.left).await?;
         // The old data may need the room of the new files.
         let new = Vec::from_iter(survey.undone.iter().filter(|file| file.record.is_new).cloned());
@@ -96,7 +100,6 @@ impl Client {
             let restores = Vec::from_iter(files.iter().map(|file| self.restore_contents(anchor, file.ino)));
             join_all(restores).await.into_iter().collect::<Result<(), _>>()?;
         }
-        self.charge_returning(&survey.undone).await?;
         let mut files = self.revert_names(anchor, survey.undone).await?;
         files.iter_mut().for_each(|file| _ = file.record.obstacle.get_or_insert(Obstacle::NameTaken.into()));
         files.extend(self.list_undo(anchor, UndoCall::Conflicts).await?);
@@ -105,6 +108,22 @@ impl Client {
             true => Recovery::Done { has_left_stream: survey.has_left_stream || late.has_left_stream },
             false => Recovery::Overtaken(late.conflicts),
         })
+    }
+
+    /// Returns the files that must wait for others. A charge is held until its files count again, so that nobody else
+    /// gets their room. Only one is held at a time, because it would keep the next one's settlement waiting.
+    async fn revert_within_quotas(
+        &self,
+        anchor: u64,
+        mut files: &[ChangedFile],
+    ) -> Result<Vec<ChangedFile>, Error> {
+        let mut left = Vec::new();
+        while !files.is_empty() {
+            let (count, _charge) = self.charge_returning(&files[..files.len().min(FILES_PER_CALL)]).await?;
+            left.extend(self.for_files(anchor, UndoCall::Revert, &files[..count]).await?);
+            files = &files[count..];
+        }
+        Ok(left)
     }
 
     /// Returns the files whose names cannot be put back.
@@ -116,7 +135,7 @@ impl Client {
         loop {
             // A chain of renames is undone in one pass if that goes in its direction.
             files.reverse();
-            let mut left = self.for_files(anchor, UndoCall::Revert, &files).await?;
+            let mut left = self.revert_within_quotas(anchor, &files).await?;
             if left != files {
                 files = left;
                 continue;
@@ -124,6 +143,7 @@ impl Client {
             let wanted =
                 BTreeSet::from_iter(files.iter().flat_map(|file| &file.record.removed).map(survey::key_of));
             left.retain(|file| file.record.added.iter().any(|name| wanted.contains(&survey::key_of(name))));
+            left.retain(|file| file.record.obstacle.is_none());
             if left.is_empty() {
                 return Ok(files);
             }

@@ -6,7 +6,7 @@ mod old_data;
 pub use giving_way::{give_way, unsealed_anchors};
 
 use super::leader::{FILES_PER_BATCH, Leader};
-use crate::model::undo::{AnchorState, ChangedFile, Region, RowKind, anchor_key};
+use crate::model::undo::{AnchorState, ChangedFile, Region, RowKind, anchor_key, undoing_key};
 use crate::model::{Error, decode};
 use crate::namespace::{Batch, Index, Row, read_all};
 use crate::rpc::undo::{InodeList, UNDO_FORMAT, UndoCall, UndoRequest, UndoResponse};
@@ -34,7 +34,7 @@ pub async fn serve(
             response.files = read_all(rows.iter().map(|(key, value)| decode(key, value)))?;
             response.next = rows.last().map(|row| ino_of(row) + 1);
         }
-        UndoCall::Seal(()) => seal(leader, anchor).await?,
+        UndoCall::Seal(()) => response.is_undoing = seal(leader, anchor).await?,
         _ if leader.index(|index| index.anchors.get(&anchor) != Some(&AnchorState::Sealed))? => {
             return Err(Errno::IDRM.into());
         }
@@ -46,7 +46,9 @@ pub async fn serve(
             response.next = rows.last().map(|row| ino_of(row) + 1);
         }
         UndoCall::Claim(handle) => {
-            response.files.extend(leader.run(|change| change.claim_contents(anchor, &handle)).await?)
+            response.files.extend(leader.run(|change| change.claim_contents(anchor, &handle)).await?);
+            // After a power cut, only the claim tells that the file is half restored.
+            leader.sync().await?;
         }
         UndoCall::NextRegion(from) => {
             return leader.read(|namespace| namespace.next_region(anchor, &from)).await;
@@ -66,6 +68,7 @@ pub async fn serve(
             Some(AnchorState::Sealed) => namespace.put(&anchor_key(anchor), &i32::from(AnchorState::Refused)),
             _ => Ok(()),
         })?,
+        UndoCall::Proceed(()) => proceed(leader, anchor).await?,
         UndoCall::Forget(InodeList { inos }) => forget(leader, anchor, &inos).await?,
     }
     Ok(response)
@@ -96,7 +99,8 @@ async fn begin(leader: &Leader, anchor: u64) -> Result<(), Error> {
 }
 
 /// A member closes the anchor only after it has flushed its changes. The leader closes it for a node that is DOWN.
-async fn seal(leader: &Leader, anchor: u64) -> Result<(), Error> {
+/// Returns true if an earlier recovery has proceeded.
+async fn seal(leader: &Leader, anchor: u64) -> Result<bool, Error> {
     let sealed = leader.run(|change| {
         let members = change.inode(anchor)?.writers;
         #[cfg(test)]
@@ -106,9 +110,24 @@ async fn seal(leader: &Leader, anchor: u64) -> Result<(), Error> {
             .filter(|state| *state != AnchorState::Removed.value())
             .ok_or(Errno::IDRM)?;
         change.write(anchor_key(anchor), AnchorState::Sealed.value());
-        Ok((members == 0).then_some(()).ok_or(Errno::AGAIN)?)
+        (members == 0).then_some(()).ok_or(Errno::AGAIN)?;
+        Ok(change.read(&undoing_key(anchor))?.is_some())
     });
     sealed.await
+}
+
+async fn proceed(leader: &Leader, anchor: u64) -> Result<(), Error> {
+    let noted = leader.run(|change| {
+        change
+            .read(&anchor_key(anchor))?
+            .filter(|state| *state == AnchorState::Sealed.value())
+            .ok_or(Errno::IDRM)?;
+        change.write(undoing_key(anchor), Vec::new());
+        Ok(())
+    });
+    noted.await?;
+    // The stores must not get ahead of the note.
+    leader.sync().await.map(drop)
 }
 
 /// Returns what is left if a name or a directory is in the way.
@@ -170,5 +189,7 @@ pub async fn sweep(leader: &Leader, anchor: u64) -> Result<(), Error> {
         freed.await?;
         from = [last, &[0][..]].concat();
     }
-    leader.namespace(|namespace| namespace.commit(Batch::from([(anchor_key(anchor), None)])))
+    leader.namespace(|namespace| {
+        namespace.commit(Batch::from([(anchor_key(anchor), None), (undoing_key(anchor), None)]))
+    })
 }

@@ -44,6 +44,8 @@ pub enum Obstacle {
     ForeignEntry = 7,
     PartlyKept = 8,
     Denied = 9,
+    CarriesForeignEntry = 10,
+    HalfRestored = 11,
 }
 
 impl Obstacle {
@@ -59,6 +61,12 @@ impl Obstacle {
             Obstacle::ForeignEntry => "the job has made this directory, and it has files that must stay",
             Obstacle::PartlyKept => "the job has moved or linked it into or out of a kept path",
             Obstacle::Denied => "you may no longer change this name in its directory",
+            Obstacle::CarriesForeignEntry => {
+                "the job has renamed this directory, and another program has put files into it since"
+            }
+            Obstacle::HalfRestored => {
+                "only a part of its old data is back, so it cannot be kept unless you remove or replace it"
+            }
         }
     }
 }
@@ -87,9 +95,13 @@ pub struct UndoRecord {
     /// The file is only a standard stream of the launcher, so an obstacle leaves it as it is, and refuses nothing.
     #[prost(bool, tag = "8")]
     pub is_stream: bool,
-    /// While this handle is open, a recovery writes the old data back, and nobody else may change the file.
+    /// While this handle is open, a recovery writes the old data back, and nobody else may change the file. It stays
+    /// here if that recovery is interrupted.
     #[prost(message, optional, tag = "9")]
     pub restorer: Option<super::Handle>,
+    /// The names that others have put into a directory since the job has renamed it.
+    #[prost(bytes = "vec", repeated, tag = "10")]
+    pub foreign_names: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -183,6 +195,11 @@ impl RowKind {
     pub fn key(self, anchor: u64, ino: u64) -> Vec<u8> {
         [&self.prefix(anchor)[..], &ino.to_be_bytes()].concat()
     }
+}
+
+/// The key of an empty row, which says that a recovery has begun to change files.
+pub fn undoing_key(anchor: u64) -> Vec<u8> {
+    [ROWS, &anchor.to_be_bytes(), b"u"].concat()
 }
 
 pub fn anchor_key(anchor: u64) -> Vec<u8> {

@@ -229,6 +229,7 @@ impl<'a, S: Store> MetadataTransaction<'a, S> {
 
     /// Points a name at an inode. An existing name that is given its old cookie keeps its place in listings.
     pub(crate) fn put_name(&mut self, directory: &mut Inode, name: &[u8], link: DentryRecord) {
+        self.note_entry(directory, name);
         // `next_cookie - entries` counts the names that were removed or replaced.
         directory.next_cookie += 1;
         self.stamp(directory);

@@ -68,7 +68,7 @@ pub struct UndoSummary {
 pub struct UndoRequest {
     #[prost(uint64, tag = "1")]
     pub anchor: u64,
-    #[prost(oneof = "UndoCall", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "UndoCall", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
     pub call: Option<UndoCall>,
 }
 
@@ -116,6 +116,9 @@ pub enum UndoCall {
     /// The recovery is refused.
     #[prost(message, tag = "15")]
     Refuse(()),
+    /// The recovery has passed its check, and is about to change files.
+    #[prost(message, tag = "16")]
+    Proceed(()),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -155,4 +158,7 @@ pub struct UndoResponse {
     pub region: Option<Region>,
     #[prost(message, optional, tag = "4")]
     pub keeper: Option<Inode>,
+    /// Of `Seal`: an earlier recovery has proceeded.
+    #[prost(bool, tag = "5")]
+    pub is_undoing: bool,
 }

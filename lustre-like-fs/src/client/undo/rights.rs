@@ -3,6 +3,7 @@
 use crate::client::Client;
 use crate::client::access::{SEARCH, WRITE};
 use crate::client::paths::User;
+use crate::client::quota::QuotaCharge;
 use crate::model::undo::ChangedFile;
 use crate::model::{EntryName, Error, Usage};
 use std::collections::hash_map::{Entry, HashMap};
@@ -55,22 +56,25 @@ impl Client {
         Ok(denied)
     }
 
-    /// EDQUOT unless the quotas have room for those of the files that the job has removed.
-    pub(super) async fn charge_returning(&self, files: &[ChangedFile]) -> Result<(), Error> {
-        let mut needed = HashMap::<_, Usage>::new();
+    /// Charges the files that the job has removed, up to the first of another owner. Returns how far it has got.
+    pub(super) async fn charge_returning(
+        &self,
+        files: &[ChangedFile],
+    ) -> Result<(usize, Option<QuotaCharge>), Error> {
+        let (mut count, mut owner, mut needed) = (0, None, Usage::default());
         for ChangedFile { ino, record, .. } in files {
-            if !record.removed.is_empty()
+            if record.removed.len() > record.added.len()
                 && !self.is_unlimited()
                 && let Some(inode) = self.describe(*ino).await?.filter(|inode| inode.nlink == 0)
             {
-                let sum = needed.entry(inode.owner()).or_default();
-                *sum = sum.plus(Usage { bytes: inode.data_bytes(), inodes: 1 });
+                if *owner.get_or_insert(inode.owner()) != inode.owner() {
+                    break;
+                }
+                needed = needed.plus(Usage { bytes: inode.data_bytes(), inodes: 1 });
             }
+            count += 1;
         }
-        for (owner, usage) in needed {
-            // A charge that is held would keep the next one's settlement waiting.
-            drop(self.charge(owner, usage).await?);
-        }
-        Ok(())
+        let Some(owner) = owner else { return Ok((count, None)) };
+        Ok((count, self.charge(owner, needed).await?))
     }
 }

@@ -97,8 +97,15 @@ impl<'a> Survey<'a> {
             |path: &Vec<u8>| kept_trees.iter().any(|tree| tree.starts_with(&joined(path, b"")));
         is_partly_kept |= paths.len() > 1 && unkept.iter().any(is_above_kept);
         let is_stream = records.iter().all(|file| file.record.is_stream);
+        let is_half_restored = !is_stream
+            && records.iter().any(|file| file.record.restorer.is_some())
+            && self.client.describe(file.ino).await?.is_some_and(|inode| inode.nlink > 0);
         match obstacle.or((is_partly_kept || unkept.len() < paths.len()).then_some(Obstacle::PartlyKept)) {
             None => self.undone.push(records[0].clone()),
+            Some(_) if is_half_restored => {
+                self.conflicts.extend(paths.into_iter().map(|path| (path, Obstacle::HalfRestored)));
+                self.refused.extend_from_slice(records);
+            }
             Some(_) if is_stream || unkept.is_empty() => {
                 self.has_left_stream |= !unkept.is_empty();
                 self.left.push(records[0].clone());

@@ -11,8 +11,9 @@ use crate::rpc::undo::{UndoSummary, WillWrite, WriterKind, is_job_handle, is_wri
 use prost::Message;
 use rustix::io::Errno;
 
-/// These two bound the size of an inode.
+/// These three bound the size of an inode.
 const NAMES_MAX: usize = 64;
+const FOREIGN_NAMES_MAX: usize = 16;
 const XATTR_BYTES_MAX: u64 = 2_048;
 
 impl Inode {
@@ -119,6 +120,21 @@ impl<S: Store> MetadataTransaction<'_, S> {
             self.note_obstacle(inode, Obstacle::QuotaDirectory);
         }
         Ok(())
+    }
+
+    /// The directory is about to get this name, or to have it replaced.
+    pub(crate) fn note_entry(&mut self, directory: &mut Inode, name: &[u8]) {
+        if let Some(record) = directory.undo.as_deref_mut()
+            && !record.is_new
+            && !record.added.is_empty()
+            && self.actor.is_none_or(|actor| actor.run != record.actor.run)
+            && !record.foreign_names.iter().any(|known| known == name)
+        {
+            match record.foreign_names.len() < FOREIGN_NAMES_MAX {
+                true => record.foreign_names.push(name.into()),
+                false => self.note_obstacle(directory, Obstacle::OtherWriter),
+            }
+        }
     }
 
     pub(super) fn note_attributes(&mut self, inode: &mut Inode) -> Result<(), Error> {

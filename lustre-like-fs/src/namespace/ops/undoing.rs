@@ -38,8 +38,20 @@ impl<S: Store> MetadataTransaction<'_, S> {
             record.set_obstacle(Obstacle::OtherWriter);
         } else if record.is_new && inode.tree == ino {
             record.set_obstacle(Obstacle::QuotaDirectory);
+        } else if self.carries_foreign_entry(ino, &record)? {
+            record.set_obstacle(Obstacle::CarriesForeignEntry);
         }
         Ok(Some(inode.changed_file(record)))
+    }
+
+    /// Whether a directory would take another program's file along to its old name.
+    fn carries_foreign_entry(&self, ino: u64, record: &UndoRecord) -> Result<bool, Error> {
+        for name in record.foreign_names.iter().filter(|_| !record.added.is_empty()) {
+            if self.link_at(ino, name)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     pub(crate) fn claim_contents(
@@ -81,6 +93,9 @@ impl<S: Store> MetadataTransaction<'_, S> {
     /// Undoes one change of a name. If none is left, it restores the attributes, drops the record, and returns true.
     pub(crate) fn revert_step(&mut self, anchor: u64, ino: u64) -> Result<bool, Error> {
         let Some((mut inode, mut record)) = self.recorded(anchor, ino)? else { return Ok(true) };
+        if self.carries_foreign_entry(ino, &record)? {
+            return Err(Errno::NOTEMPTY.into());
+        }
         match (record.added.pop(), record.removed.pop()) {
             (Some(from), Some(to)) => self.move_name(ino, from, to)?,
             // Another program has opened it since the check, and would write to a file without a name.
