@@ -115,24 +115,42 @@ fn the_same_command_recovers_after_a_power_cut() {
 #[test]
 #[ignore = "long"]
 fn a_batch_job_outlives_its_first_node() {
-    lose_node_of_batch_job(1);
+    lose_node_of_batch_job(1, "");
 }
 
 #[test]
 #[ignore = "long"]
 fn a_batch_job_outlives_its_second_node() {
-    lose_node_of_batch_job(2);
+    lose_node_of_batch_job(2, "");
 }
 
-fn lose_node_of_batch_job(place: u32) {
+#[test]
+#[ignore = "long"]
+fn a_subjob_outlives_its_first_node() {
+    lose_node_of_batch_job(1, "-J 1-2:2");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_job_of_openpbs_goes_on_when_it_is_submitted_again_or_requeued() {
+    let cluster = cluster!(3, QUICK_DETECTION);
+    prepare(&cluster);
+    let job = begin(&cluster, 1, include_str!("recovery/openpbs.sh"));
+    play(&cluster, 1, "save_and_go_on; sync watch/*");
+    cluster.kill_node(3);
+    succeeds(job);
+}
+
+fn lose_node_of_batch_job(place: u32, flags: &str) {
     let cluster = cluster!(3, QUICK_DETECTION);
     prepare(&cluster);
     let script = "echo begin; uniq $PBS_NODEFILE >../watch/nodes; sync ../watch/nodes\n\
         ssirun --checkpoint ../saved --every 1h --keep ../watch /usr/bin/python3 ../worker.py; echo end $?";
     let script = file(&cluster, "script", script);
-    let submit =
-        format!("ssi job submit -d run -j oe -o /ssi/ -N log -l select=2:ncpus=1,place=scatter {script}");
-    play(&cluster, 1, &format!("ssi node drain 1; umask 0; save_and_go_on $({submit})"));
+    let submit = format!(
+        "ssi job submit -d run -j oe -o /ssi/ -N log -l select=2:ncpus=1,place=scatter {flags} {script}"
+    );
+    play(&cluster, 1, &format!("ssi node drain 1; umask 0; save_and_go_on $({submit} | sed 's/]/1]/')"));
     cluster.ok(1, "ssi node undrain 1; sync /ssi/watch/*");
     cluster.kill_node(cluster.ok(1, &format!("sed -n {place}s/node//p /ssi/watch/nodes")).parse().unwrap());
     play(&cluster, 1, "reach 6 2");
@@ -188,4 +206,47 @@ fn a_recovery_keeps_to_permissions_and_quotas() {
     let cluster = cluster!(2);
     prepare(&cluster);
     play(&cluster, 1, include_str!("recovery/rights.sh"));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_renamed_directory_takes_no_file_of_another_program_back() {
+    let cluster = cluster!(2);
+    prepare(&cluster);
+    play(&cluster, 1, include_str!("recovery/renamed.sh"));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_half_restored_file_is_not_kept() {
+    let cluster = cluster!(2);
+    prepare(&cluster);
+    play(&cluster, 1, include_str!("recovery/interrupted.sh"));
+}
+
+#[test]
+#[ignore = "long"]
+fn concurrent_recoveries_share_a_quota() {
+    let cluster = cluster!(2);
+    prepare(&cluster);
+    play(&cluster, 1, include_str!("recovery/quota.sh"));
+}
+
+#[test]
+#[ignore = "long"]
+fn kept_open_files_are_warned_of_and_the_highest_descriptor_returns() {
+    let cluster = cluster!(2);
+    prepare(&cluster);
+    play(&cluster, 1, include_str!("recovery/descriptors.sh"));
+}
+
+#[test]
+#[ignore = "long"]
+fn other_users_are_no_part_of_a_job() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: needs root");
+    }
+    let cluster = cluster!(2);
+    prepare(&cluster);
+    play(&cluster, 1, include_str!("recovery/users.sh"));
 }
