@@ -11,9 +11,21 @@ use std::time::{Duration, Instant};
 
 const JOB: &str = "$(ssi jobs | awk 'NR == 2 { print $1 }')";
 const WRITE_GIB: &str = "dd if=/dev/zero of=/ssi/file bs=1M count=1024 conv=fsync";
-/// It holds 1 GiB, and shows that it runs by removing a file.
-const HOLDER: &str = "import os, time\nmemory = b'x' * (1 << 30)\nwhile True:\n \
-    time.sleep(0.01)\n if os.listdir('/ssi/ping'): os.remove('/ssi/ping/ping')";
+const WRITE_OLD: &str = "rm -f /ssi/old; yes | dd of=/ssi/old bs=1M count=256 iflag=fullblock conv=fsync";
+/// It holds 1 GiB, and shows that it runs by removing a file. On request it overwrites 256 MiB.
+const HOLDER: &str = "import os, time
+memory = b'x' * (1 << 30)
+while True:
+    time.sleep(0.01)
+    names = os.listdir('/ssi/ping')
+    if 'ping' in names: os.remove('/ssi/ping/ping')
+    if names == ['overwrite']:
+        os.system('dd if=/dev/zero of=/ssi/old bs=1M count=256 conv=notrunc,fsync; touch /ssi/ping/done')";
+const OVERWRITE: &str =
+    "cd /ssi/ping; touch overwrite; until [ -e done ]; do sleep 0.1; done; rm overwrite; ssi fs sync";
+/// What a return has to do: to read as much as the image, and to copy the old data.
+const READ_AND_COPY: &str =
+    "dd if=/ssi/file of=/dev/null bs=1M && dd if=/ssi/old of=/ssi/copy bs=1M conv=fsync";
 const PING: &str =
     "echo >/ssi/new; mv /ssi/new /ssi/ping/ping; while [ -e /ssi/ping/ping ]; do sleep 0.01; done";
 /// For each workload: how its file is opened, how often its statement runs, that statement, and the goal.
@@ -70,7 +82,7 @@ pub fn file_rates() -> Result<(), Error> {
     });
     for ((name, .., goal), program) in WORKLOADS.into_iter().zip(&programs) {
         let rate = |flags| {
-            cluster.ok(1, "rm -f /ssi/old; yes | dd of=/ssi/old bs=1M count=256 iflag=fullblock conv=fsync");
+            cluster.ok(1, WRITE_OLD);
             Ok::<f64, Error>(cluster.ok(1, &python(flags, program)).parse()?)
         };
         let rates = alternate(5, || rate("-H1 --every 1d"), || rate("-H1"))?;
@@ -92,17 +104,19 @@ pub fn file_rates() -> Result<(), Error> {
     Ok(())
 }
 
-/// From DOWN until the rank runs, without old data to put back. The goal's 5 s are added to the peer.
+/// From DOWN until the rank runs, with 256 MiB of old data to put back. The goal's 5 s are added to the peer.
 pub fn return_after_loss() -> Result<(), Error> {
     let mut times = BlockMeasurements { ours: Vec::new(), peer: Vec::new() };
     for _ in 0..3 {
         let cluster = cluster(3, &TCP)?;
         let holder = start_holder(&cluster, "-H3 --every 1d")?;
-        cluster.ok(3, &format!("{WRITE_GIB}; ssi job save --continue {JOB}"));
-        times.peer.push(micros(&cluster, 2, "dd if=/ssi/file of=/dev/null bs=1M; rm /ssi/file") + 5e6 / 1.5);
+        cluster.ok(3, &format!("{WRITE_GIB}; {WRITE_OLD}; ssi job save --continue {JOB}"));
+        times.peer.push(micros(&cluster, 2, READ_AND_COPY) + 5e6 / 1.5);
+        cluster.ok(1, &format!("rm /ssi/file /ssi/copy; {OVERWRITE}"));
         cluster.kill_node(3);
         cluster.wait_state(1, 3, "DOWN", Duration::from_secs(120));
         times.ours.push(micros(&cluster, 1, PING));
+        cluster.ok(1, "yes | cmp -n 256M - /ssi/old");
         end_holder(&cluster, holder)?;
     }
     print("job.every.return.1GiB", &times, "dd+3.33s", Unit::Micros, PerformanceGoal::AtMost(1.5));
