@@ -154,15 +154,23 @@ fn tests(
     timeout: Duration,
     print: &mut dyn FnMut(&str),
 ) -> Result<TestSummary, Error> {
-    let suite = Suite::built(filters, long)?;
+    let mut suite = Suite::built(filters, long)?;
+    let timed = suite.split_off_timed();
     let timeout = if long { LONG_TIMEOUT } else { timeout.min(TESTS_TIMEOUT) };
-    let scripts = suite.scripts(long, timeout.saturating_sub(BOOT_TIMEOUT));
+    let mut run = |machine: &MachineConfig, suite: &Suite| {
+        if suite.is_empty() {
+            return Ok(TestSummary::default());
+        }
+        let scripts = suite.scripts(long, timeout.saturating_sub(BOOT_TIMEOUT));
+        let outcomes = machine.run(&scripts, timeout, &mut |_, line| print(line));
+        outcomes.map(|outcomes| suite.count(&scripts, &outcomes)).or_else(as_failure)
+    };
     std::thread::scope(|scope| {
         let one_node =
             suite.one_node.as_ref().map(|script| scope.spawn(|| on_one_processor(machine, script)));
-        let (begin, outcomes) = (Instant::now(), machine.run(&scripts, timeout, &mut |_, line| print(line)));
-        let mut all = outcomes.map(|outcomes| suite.count(&scripts, &outcomes)).or_else(as_failure)?;
+        let (begin, mut all) = (Instant::now(), run(machine, &suite)?);
         all.note_duration(SUITE_TITLE, begin.elapsed(), timeout);
+        all += run(&machine.counting(), &timed)?;
         if let Some(one_node) = one_node {
             all += one_node.join().expect("running a machine does not panic")?;
         }
@@ -199,7 +207,8 @@ fn run_command(machine: &MachineConfig, words: &[String]) -> Result<(), Error> {
 
 /// Runs the demo's checkpoint job on a cluster in the machine: with the default security, and then without encryption.
 pub fn checkpoint_demo(nodes: u32) -> Result<(), Error> {
-    let machine = machine(nodes)?.map_err(Error::Missing)?;
+    // With the host's clock, a busy host would make the nodes miss their leases and handshakes.
+    let machine = machine(nodes)?.map_err(Error::Missing)?.counting();
     setup::packages_for(Prerequisites::VerbsObservers)?;
     for security in ["default", "authenticated"] {
         println!("booting a virtual machine with Soft-RoCE ({})", machine.accelerator());

@@ -49,7 +49,7 @@ for interface in swa swb lo; do
     tcpdump -Z root -B 65536 -i $interface -w /tmp/$interface.pcap 'udp port 4791 or tcp portrange 7100-7102' \
         2> /tmp/$interface.err &
     captures="$captures $!"
-    within 60 "the capture of $interface starts" grep -q listening /tmp/$interface.err
+    within 60 "the capture of $interface starts" grep -qs listening /tmp/$interface.err
 done
 stage "[2] MPI-IO to one shared file, and a restart from it with another rank count"
 heat "$nodes" -c /ssi/checkpoints/heat -a 2
@@ -78,16 +78,11 @@ else
     echo "    $over_rdma bytes of RDMA packets and $over_tcp of TCP carried them"
     [ "$over_rdma" -ge "$moved" ] && [ $((over_tcp * 20)) -le "$moved" ] || fail "less than 95% moved over RDMA"
 fi
-# The emulator moves about a MiB a second, so heartbeats outnumber the transfers. They are counted on their own first.
-idle=$(posted) begun=$(date +%s)
-sleep 30
-moved=$(between_nodes) requests=$(posted) started=$(date +%s)
-idle=$((requests - idle))
+moved=$(between_nodes)
+requests=$(posted)
 on 1 dd if=/dev/zero of=/ssi/stream bs=1M count=96 conv=fsync status=none
-requests=$(($(posted) - requests)) seconds=$(($(date +%s) - started)) moved=$(($(between_nodes) - moved))
-idle=$((idle * seconds / (started - begun)))
-echo "    a stream of 96 MiB takes $(per_mib "$requests" "$moved"), counted in the same way"
-echo "    idle nodes post $idle in those $seconds s, which leaves $(per_mib $((requests - idle)) "$moved")"
+requests=$(($(posted) - requests))
+echo "    a stream of 96 MiB takes $(per_mib "$requests" $(($(between_nodes) - moved))), counted in the same way"
 on 1 rm /ssi/stream
 
 # One sample of 32 bytes from each page of the file, unless it has a newline or is too plain to prove anything.

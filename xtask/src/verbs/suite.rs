@@ -20,6 +20,8 @@ const PROGRAM: &str = "verbs";
 /// The fabric's only other tests that run over verbs without `--long`. The test binary `verbs` covers the rest more
 /// briefly.
 const QUICK_SUITES: [&str; 2] = ["calls::verbs::", "verbs::pending::tests::an_encrypted"];
+/// This test bounds a latency, which by the host's clock is mostly that of the emulator.
+const TIMED_TEST: &str = "::urgent_calls_pass_bulk_that_saturates";
 /// Cargo only lists finished artifacts here, but may have to wait for another build's lock.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -110,6 +112,17 @@ impl Suite {
         }
         let one_node = filters.is_empty().then(cluster_test::one_node).transpose()?;
         Ok(Self { programs, one_node, cluster_test: ClusterTest::chosen(filters, long)? })
+    }
+
+    /// Takes out the tests that need a machine whose clock counts its instructions.
+    pub fn split_off_timed(&mut self) -> Suite {
+        let split = |TestBinary { path, tests }: &mut TestBinary| {
+            let tests = Vec::from_iter(tests.extract_if(.., |name| name.ends_with(TIMED_TEST)));
+            (!tests.is_empty()).then(|| TestBinary { path: path.clone(), tests })
+        };
+        let programs = self.programs.iter_mut().filter_map(split).collect();
+        self.programs.retain(|program| !program.tests.is_empty());
+        Suite { programs, one_node: None, cluster_test: ClusterTest::NotSelected }
     }
 
     /// True if no test was chosen.
