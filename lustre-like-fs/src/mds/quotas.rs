@@ -150,9 +150,13 @@ impl Quotas {
         self.may_have_freed.store(false, SeqCst);
         let mut clients: BTreeSet<ClientId> = self.leader.live_clients()?.into_iter().collect();
         clients.extend(ledger.clients());
-        let ask = |client| async move {
+        let ask = |client: ClientId| async move {
             let call = self.leader.peers.callback(client, Callback::Settle(round));
-            is_answered(ANSWER_WAIT, call).await.then_some(client)
+            let has_answered = is_answered(ANSWER_WAIT, call).await;
+            if !has_answered {
+                tracing::warn!("node {} has not given its quota credit back", client.node);
+            }
+            has_answered.then_some(client)
         };
         let answered: Vec<ClientId> =
             join_all(clients.into_iter().map(ask)).await.into_iter().flatten().collect();

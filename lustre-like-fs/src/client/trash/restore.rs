@@ -316,7 +316,8 @@ impl Restoration<'_> {
     async fn within_quota(&self, list: &TrashEntries, directory: u64) -> Result<Vec<u32>, Error> {
         let (client, mut errnos) = (self.client, Vec::new());
         let tree = client.describe(directory).await?.ok_or(Errno::NOENT)?.tree;
-        for entries in list.entries.chunk_by(|one, other| (one.uid, one.gid) == (other.uid, other.gid)) {
+        let kind = |entry: &TrashEntry| (entry.uid, entry.gid, entry.mode & KIND_MASK == DIRECTORY);
+        for entries in list.entries.chunk_by(|one, other| kind(one) == kind(other)) {
             let (mut needed, targets) =
                 (Usage::default(), list.targets[errnos.len()..][..entries.len()].to_vec());
             let mut charged = HashSet::new();
@@ -333,7 +334,8 @@ impl Restoration<'_> {
                     errnos.extend(std::iter::repeat_n(rpc::code(&error), entries.len()));
                     continue;
                 }
-                charged => charged?,
+                // A directory may bring its quota back, and the settlement for that would wait for this charge.
+                charged => charged?.filter(|_| entries[0].mode & KIND_MASK != DIRECTORY),
             };
             errnos.extend(
                 client

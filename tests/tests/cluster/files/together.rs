@@ -612,6 +612,7 @@ fn a_restored_directory_has_its_quota() {
     );
     cluster.ok(2, "head -c 1M /dev/zero > /ssi/unlimited");
     cluster.ok(1, "ssi fs trash restore /ssi/a && ssi fs trash empty /ssi");
+    assert!(!super::data_log(&cluster, super::leader(&cluster, 1)).contains("quota credit back"));
     assert_fails(&cluster, 2, "fallocate -l 6M /ssi/a/b/large", "Disk quota exceeded");
     await_charges(&cluster, &[("a", 2), ("a/b", 1)]);
     assert_eq!(json(&cluster, "quota --dir /ssi/a")[0]["bytes_limit"], 20 * MIB);
