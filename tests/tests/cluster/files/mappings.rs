@@ -254,3 +254,15 @@ pub fn fill_mapping(cluster: &Cluster, path: &str, size: u64, step: u64) -> (i32
     let code = cluster.on(1, &["python3", "-c", FILL, path, &size.to_string(), &step.to_string()]).code;
     (code, cluster.ok(2, &format!("tr -dc x < {path} | wc -c")).parse().unwrap())
 }
+
+#[test]
+fn a_time_that_is_set_after_stores_into_a_mapping_stays() {
+    let cluster = cluster!(2);
+    let mut python = Python::on(&cluster, 2, "f");
+    python.ok("os.ftruncate(f, 200000)");
+    assert_eq!(python.eval("(m := mmap.mmap(f, 0)).write(b'x' * 200000)"), "200000");
+    python.ok("os.utime('/ssi/f', (5, 5)) or m.close() or os.close(f)");
+    for node in [2, 1] {
+        assert_eq!(cluster.ok(node, "stat -c %Y /ssi/f; tr -dc x < /ssi/f | wc -c"), "5\n200000");
+    }
+}
