@@ -633,7 +633,7 @@ mod stories {
     stories! {
         run_mapped;
         a_file_moves_while_its_write_keeps_a_page_locked: PartialWriteOnFullStore, WaitsForLockedPage;
-        a_page_is_written_back_while_its_write_waits_for_the_lock: StoreBehindWaitingWrite, OverlooksWaitingWrite;
+        a_page_is_written_back_while_its_write_is_under_way: StoreBehindWaitingWrite, OverlooksWaitingWrite;
         a_snapshot_waits_for_the_pages_of_a_revocation: SnapshotDuringRevocation, ForgetsRevokedPages;
         a_page_fault_is_refused_if_the_old_data_does_not_fit: OverwriteOnFullStores, KeepsOldDataLate;
     }

@@ -75,6 +75,8 @@ impl Stage {
     async fn store_behind_a_write(&self) {
         let (Stage { kernel, file, .. }, page) = (self, vec![2; page_bytes() as usize]);
         assert_eq!(self.first_bytes(file.ino).await[0], 1);
+        // The write then has to wait for its stores.
+        sleep(SPACE_KNOWN).await;
         let store = async {
             kernel.store(*file, 1, &[3]).await?;
             kernel.fsync(*file).await
