@@ -51,7 +51,7 @@ impl KernelCache {
         }
     }
 
-    /// As [`KernelCache::invalidate_pages`], but it also waits for a page that a write keeps locked while its file moves.
+    /// As [`KernelCache::invalidate_pages`], but also waits for a page that a write keeps locked while its file moves.
     async fn invalidate_all_of(&self, ino: u64, range: Range<u64>) {
         let unmapping = Arc::new(self.unmappings.begin().await);
         // The closure owns the unmapping, because the kernel goes on even if the caller stops waiting.

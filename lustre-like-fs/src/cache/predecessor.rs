@@ -38,8 +38,8 @@ impl Predecessor {
         self.unanswered.contains(&sequence)
     }
 
-    /// Waits until everything that the previous daemon let the kernel cache has expired. It is not known what that was, so
-    /// no lock may be given up earlier.
+    /// Waits until everything that the previous daemon let the kernel cache has expired. It is not known what that was,
+    /// so no lock may be given up earlier.
     pub(super) async fn outlive(&self) {
         if let Some(rest) = self.inherited_until.checked_sub(now().steady) {
             sleep(rest).await;

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-/// The bytes of changes that may stay unflushed without credit from the server, so that files can be removed when the disk is full.
+/// The bytes of changes that may stay unflushed without credit from the server, so that files can be removed when the
+/// disk is full.
 const CREDIT_MIN: usize = 4_096;
 
 /// Inodes with some kind of change since the start of the last complete flush.

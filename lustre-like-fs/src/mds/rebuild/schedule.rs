@@ -153,6 +153,7 @@ async fn repair_while_due(rebuilder: Arc<Rebuilder>, mut job: Job) {
 }
 
 async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<Job>) {
+    let worker = rebuilder.leader.worker(Work::Repairs);
     loop {
         let inos = {
             let mut due = rebuilder.leader.due.repairs.files.lock();
@@ -160,9 +161,7 @@ async fn feed_files(rebuilder: &Rebuilder, objects: &mpsc::Sender<Job>) {
         };
         if inos.is_empty() {
             rebuilder.leader.due.repairs.files_due.notified().await;
-        } else if !rebuilder
-            .leader
-            .worker(Work::Repairs)
+        } else if !worker
             .step(async { rebuilder.feed(&inos, Urgency::Any, objects).await.map(|_| true) })
             .await
         {

@@ -58,7 +58,9 @@ async fn follow_views(server: &MetadataServer) {
     let mut views = server.leader.peers.watch();
     loop {
         tokio::select! {
-            Ok(()) = views.changed() => worker.note(server.stores.apply_view().and_then(|()| server.leader.adopt_format())),
+            Ok(()) = views.changed() => {
+                worker.note(server.stores.apply_view().and_then(|()| server.leader.adopt_format()))
+            }
             () = sleep(RETRY_INTERVAL) => {
                 worker.note(server.leader.namespace(|namespace| {
                     namespace.retry_background_work();
