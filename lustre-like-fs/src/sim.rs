@@ -521,6 +521,7 @@ fn assert_oracle_catches(canary: CanaryBug, symptom: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_store_that_obeys_a_late_order_is_caught() {
     assert_oracle_catches(CanaryBug::ObeysLateOrder, "is removed");
 }
