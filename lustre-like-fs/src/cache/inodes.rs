@@ -27,6 +27,8 @@ struct KernelInode {
     missed_sizes: u32,
     /// This daemon has seen pages of the file being filled or written.
     has_had_pages: bool,
+    /// A job has removed the directory, and no lookup has found it since.
+    is_removed: bool,
 }
 
 #[derive(Default)]
@@ -34,7 +36,8 @@ pub struct KernelInodes(HashMap<u64, KernelInode>);
 
 impl KernelInodes {
     pub fn count_lookup(&mut self, attr: &Attr) {
-        self.0.entry(attr.ino).or_default().lookups += 1;
+        let known = self.0.entry(attr.ino).or_default();
+        (known.lookups, known.is_removed) = (known.lookups + 1, false);
         self.update(attr);
     }
 
@@ -106,6 +109,14 @@ impl KernelInodes {
 
     pub fn has_had_pages(&self, ino: u64) -> bool {
         self.0.get(&ino).is_none_or(|known| known.has_had_pages)
+    }
+
+    pub fn note_removed(&mut self, ino: u64) {
+        self.0.entry(ino).and_modify(|known| known.is_removed = true);
+    }
+
+    pub fn is_removed(&self, ino: u64) -> bool {
+        self.0.get(&ino).is_some_and(|known| known.is_removed)
     }
 
     pub fn forget(&mut self, ino: u64, lookups: u64) {

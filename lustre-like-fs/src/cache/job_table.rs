@@ -18,6 +18,9 @@ pub struct JobTable {
     /// The files that others may have open for writing only, each with the anchor whose record a write would void.
     #[prost(btree_map = "uint64, uint64", tag = "3")]
     pub watched: BTreeMap<u64, u64>,
+    /// The FUSE generations of directories that jobs have removed while the kernel still had them.
+    #[prost(btree_map = "uint64, uint64", tag = "4")]
+    pub generations: BTreeMap<u64, u64>,
 }
 
 /// A container of a job, or its launcher.
@@ -68,5 +71,6 @@ impl JobTable {
         merge(&mut self.members, change.members);
         merge(&mut self.handles, change.handles);
         merge(&mut self.watched, change.watched);
+        merge(&mut self.generations, change.generations);
     }
 }

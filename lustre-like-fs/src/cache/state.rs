@@ -6,6 +6,7 @@
 mod confirmations;
 mod failures;
 mod file_locks;
+mod generations;
 mod held;
 mod kernel;
 mod pages;

@@ -12,12 +12,13 @@ use std::time::Duration;
 
 impl RequestTask {
     pub(super) fn uncached_entry(&self, attr: &Attr) -> EntryOut {
-        let mut attr = attr.clone();
+        let (mut attr, mut generation) = (attr.clone(), 0);
         if let Some(mut state) = self.client().cache().map(|cache| cache.state()) {
             state.inodes.count_lookup(&attr);
+            generation = state.generation(attr.ino);
             attr = state.with_dirty_pages(attr);
         }
-        EntryOut { nodeid: attr.ino, attr: fuse_attr(&attr), ..EntryOut::default() }
+        EntryOut { nodeid: attr.ino, generation, attr: fuse_attr(&attr), ..EntryOut::default() }
     }
 
     /// The reply for a name that was found to have `attr`. What the cache has by now takes precedence.

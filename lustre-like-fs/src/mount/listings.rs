@@ -114,7 +114,13 @@ impl RequestTask {
             } else {
                 Duration::ZERO
             };
-            Some(EntryOut { nodeid: entry.ino, generation: 0, entry_valid, attr_valid, attr })
+            Some(EntryOut {
+                nodeid: entry.ino,
+                generation: state.generation(entry.ino),
+                entry_valid,
+                attr_valid,
+                attr,
+            })
         };
         let attr = fuse::Attr { ino: entry.ino, mode: entry.kind, ..fuse::Attr::default() };
         cached()

@@ -165,7 +165,7 @@ impl CacheState {
 
     /// The kernel has dropped so many of its references to an inode.
     pub fn forget_inode(&mut self, ino: u64, lookups: u64) {
-        self.inodes.forget(ino, lookups);
+        self.forget_lookups(ino, lookups);
         if !self.inodes.contains(ino) {
             self.regained_pages.forget(ino);
             self.read_turns.remove(&ino);
