@@ -47,7 +47,7 @@ impl Client {
     }
 
     /// What has this name, with the size that was last recorded.
-    pub(super) async fn find(&self, parent: u64, name: &[u8]) -> Result<Option<Attr>, Error> {
+    pub(crate) async fn find(&self, parent: u64, name: &[u8]) -> Result<Option<Attr>, Error> {
         let reply = self.ask(NamespaceOp::Lookup(EntryName { parent, name: name.to_vec() })).await;
         Ok(if_present(reply)?.and_then(|reply| reply.attr))
     }

@@ -1,5 +1,6 @@
 //! Undoes what a job has changed since its save: first its new files, then contents, then names and attributes.
 
+mod carried;
 mod old_data;
 mod rights;
 mod survey;

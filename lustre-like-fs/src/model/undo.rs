@@ -62,7 +62,7 @@ impl Obstacle {
             Obstacle::PartlyKept => "the job has moved or linked it into or out of a kept path",
             Obstacle::Denied => "you may no longer change this name in its directory",
             Obstacle::CarriesForeignEntry => {
-                "the job has renamed this directory, and another program has put files into it since"
+                "the job has renamed this directory, and another program has put files into its tree since"
             }
             Obstacle::HalfRestored => {
                 "only a part of its old data is back, so it cannot be kept unless you remove or replace it"
@@ -99,9 +99,23 @@ pub struct UndoRecord {
     /// here if that recovery is interrupted.
     #[prost(message, optional, tag = "9")]
     pub restorer: Option<super::Handle>,
-    /// The names that others have put into a directory since the job has renamed it.
+    /// The names that others have put into a directory since the job has renamed it, or one above it.
     #[prost(bytes = "vec", repeated, tag = "10")]
     pub foreign_names: Vec<Vec<u8>>,
+    /// The directory is in a tree that the job was about to rename.
+    #[prost(bool, tag = "11")]
+    pub is_carried: bool,
+}
+
+impl UndoRecord {
+    pub fn is_renamed(&self) -> bool {
+        !self.is_new && !self.added.is_empty()
+    }
+
+    /// Whether the job has not changed the directory itself, so that there is nothing to undo.
+    pub fn is_only_carried(&self) -> bool {
+        self.is_carried && self.added.is_empty() && self.removed.is_empty() && self.attributes.is_none()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

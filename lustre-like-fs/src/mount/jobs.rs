@@ -8,6 +8,7 @@
 
 mod commands;
 mod contents;
+mod directories;
 mod ioctl;
 
 pub(crate) use ioctl::IOCTL;
@@ -172,7 +173,7 @@ impl RequestTask {
         if !has_handle && ![0, self.caller.uid].contains(&self.user_of(id, member.actor.anchor).await?) {
             return self.start(operation).await;
         }
-        ACTOR.scope(member.actor, self.start(operation)).await
+        ACTOR.scope(member.actor, self.change_for_job(operation)).await
     }
 
     async fn user_of(&self, member: u64, anchor: u64) -> Result<u32, Error> {

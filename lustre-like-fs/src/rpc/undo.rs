@@ -39,7 +39,7 @@ pub enum WriterKind {
     Stream = 2,
 }
 
-/// Says that the sender is about to change a file's contents. Idempotent.
+/// Says that the sender is about to change a file's contents, or a directory's path. Idempotent.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct WillWrite {
     #[prost(uint64, tag = "1")]

@@ -54,6 +54,7 @@ impl<'a> Survey<'a> {
             has_left_stream: false,
             kept_links: None,
         };
+        client.lift_obstacles(&mut files).await?;
         files.sort_by_key(|file| file.ino);
         for records in Vec::from_iter(files.chunk_by(|one, next| one.ino == next.ino)) {
             survey.add(records, &trees).await?;

@@ -125,8 +125,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
     /// The directory is about to get this name, or to have it replaced.
     pub(crate) fn note_entry(&mut self, directory: &mut Inode, name: &[u8]) {
         if let Some(record) = directory.undo.as_deref_mut()
-            && !record.is_new
-            && !record.added.is_empty()
+            && (record.is_renamed() || record.is_carried)
             && self.actor.is_none_or(|actor| actor.run != record.actor.run)
             && !record.foreign_names.iter().any(|known| known == name)
         {
@@ -193,6 +192,10 @@ impl<S: Store> MetadataTransaction<'_, S> {
                     self.note_obstacle(&mut inode, Obstacle::OtherWriter);
                 }
             }
+        } else if before.is_directory()
+            && let Some(record) = self.note_change(&mut inode)?
+        {
+            record.is_carried = !record.is_new;
         }
         if inode != before {
             self.put(&inode);

@@ -38,15 +38,15 @@ impl<S: Store> MetadataTransaction<'_, S> {
             record.set_obstacle(Obstacle::OtherWriter);
         } else if record.is_new && inode.tree == ino {
             record.set_obstacle(Obstacle::QuotaDirectory);
-        } else if self.carries_foreign_entry(ino, &record)? {
+        } else if record.obstacle.is_none() && self.carries_foreign_entry(ino, &record)? {
             record.set_obstacle(Obstacle::CarriesForeignEntry);
         }
         Ok(Some(inode.changed_file(record)))
     }
 
-    /// Whether a directory would take another program's file along to its old name.
+    /// Whether a directory would take another program's file along to its old path.
     fn carries_foreign_entry(&self, ino: u64, record: &UndoRecord) -> Result<bool, Error> {
-        for name in record.foreign_names.iter().filter(|_| !record.added.is_empty()) {
+        for name in &record.foreign_names {
             if self.link_at(ino, name)?.is_some() {
                 return Ok(true);
             }
@@ -93,7 +93,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
     /// Undoes one change of a name. If none is left, it restores the attributes, drops the record, and returns true.
     pub(crate) fn revert_step(&mut self, anchor: u64, ino: u64) -> Result<bool, Error> {
         let Some((mut inode, mut record)) = self.recorded(anchor, ino)? else { return Ok(true) };
-        if self.carries_foreign_entry(ino, &record)? {
+        if record.is_renamed() && self.carries_foreign_entry(ino, &record)? {
             return Err(Errno::NOTEMPTY.into());
         }
         match (record.added.pop(), record.removed.pop()) {

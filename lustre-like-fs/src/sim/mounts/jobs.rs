@@ -252,6 +252,7 @@ impl JobRun {
         self.await_old_run().await;
         await_health(&self.mounts.world.observer(), |_| false).await;
         let other = Rank::new(self.process(1 + self.mounts.world.below(4) as u32, 0), self.top);
+        let earlier = self.tree().await;
         let Some(marked) = other.append_somewhere(&MARK).await else { return };
         let (before, mut kept) = (self.tree().await, Vec::new());
         while let conflicts = self.process(3, 0).recover(anchor, kept.clone()).await
@@ -264,6 +265,9 @@ impl JobRun {
         let mut after = self.tree().await;
         let own = |tree: &Tree| tree.values().find(|entry| entry.ino == marked).cloned();
         assert_eq!(own(&after), own(&before), "another writer's work is lost");
+        for (path, entry) in before.iter().filter(|(path, _)| !earlier.contains_key(*path)) {
+            assert_eq!(after.get(path), Some(entry), "another writer's work is lost: its name {path}");
+        }
         if kept.is_empty() {
             [&mut after, &mut saved].into_iter().for_each(|tree| tree.retain(|_, entry| entry.ino != marked));
             assert_same(&after, &saved, "not as at the save");

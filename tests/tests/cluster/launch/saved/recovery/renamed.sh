@@ -1,16 +1,20 @@
 # A directory is not renamed back while it has a file that another program has put there under its new name.
 as=
-mkdir work
-job=(--every 1h sh -c '[ -e second ] && exit; mv work done; touch done/own; echo; exec sleep 1000')
+mkdir -p work/a/b undisturbed/a
+job=(--every 1h sh -c '[ -e second ] && exit; mv work done; touch done/own done/a/b/own
+    mv undisturbed away; mv away undisturbed; echo; exec sleep 1000')
 start "${job[@]}"
 progress 1
 kill -KILL $launcher
 wait
 touch second
-for put in 'echo mine >done/report' 'ln second done/report' 'touch new; mv new done/report'; do
-    onnode 2 sh -c "cd /ssi; $put"
-    refused 1 'done": the job has renamed this directory' 'ssirun --checkpoint saved "${job[@]}"'
-    [ -e done/own ] && rm done/report || fail "the refusal has changed files"
+touch undisturbed/a/report
+for report in done/report done/a/b/report; do
+    for put in 'echo mine >' 'ln second' 'touch new; mv new'; do
+        onnode 2 sh -c "cd /ssi; $put $report"
+        refused 1 'done": the job has renamed this directory' 'ssirun --checkpoint saved "${job[@]}"'
+        [ -e done/own ] && rm $report || fail "the refusal has changed files"
+    done
 done
 refused 0 "gone back to its start" 'ssirun --checkpoint saved "${job[@]}"'
-rmdir work || fail "the directory is not as it was"
+rmdir -p work/a/b && rm undisturbed/a/report || fail "the directory is not as it was"
