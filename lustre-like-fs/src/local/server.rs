@@ -4,8 +4,8 @@ use super::{StoresCall, StoresRequest};
 use crate::Client;
 use crate::Error;
 use crate::Servers;
-use crate::client::paths::User;
-use crate::model::{Quota, StoreNumber, Subject, SubjectKind};
+use crate::client::paths::{User, if_present};
+use crate::model::{Quota, StoreNumber, Subject, SubjectKind, refused};
 use crate::mount::Mount;
 use crate::rpc::admin::{self, SurveyDepth};
 use crate::rpc::local::{Call, CopyNodes, MigrateRequest, QuotaRequest, Request, Response, Stats};
@@ -16,6 +16,7 @@ use service::local::{Connection, is_administrator};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::net::unix::UCred;
 
 /// A client sends its request together with its hello.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -136,6 +137,7 @@ impl LocalFileService {
                     (copies.wanted, copies.stores.iter().map(nodes).collect());
             }
             Call::SetCopies(set) => {
+                self.check_creation(peer, &session.client, &set.path).await?;
                 session.client.set_copies(&set.path, set.copies, peer.uid(), peer.gid()).await?
             }
             Call::Migrate(migrate) if is_owner => self.migrate(migrate).await?,
@@ -204,6 +206,9 @@ impl LocalFileService {
             }
             Call::ListTrash(below) => session.list_trash(&below, false).await?,
             Call::EmptyTrash(below) => session.list_trash(&below, true).await?,
+            Call::Restore(_) if self.is_in_job(peer) => {
+                return Err(not_undoable("restore the files before the job"));
+            }
             Call::Restore(order) => response.restored = session.restore(&order).await?,
             Call::Admin(_)
             | Call::Dump(())
@@ -245,6 +250,20 @@ impl LocalFileService {
         Ok(response)
     }
 
+    fn is_in_job(&self, peer: UCred) -> bool {
+        self.mount.as_ref().zip(peer.pid()).is_some_and(|(mount, pid)| mount.is_in_job(pid.cast_unsigned()))
+    }
+
+    /// Refuses to create a missing `path` for a job with undo records, because only the mount makes those.
+    pub async fn check_creation(&self, peer: UCred, client: &Client, path: &str) -> Result<(), Error> {
+        match self.is_in_job(peer)
+            && if_present(client.resolve(path, peer.uid(), peer.gid()).await)?.is_none()
+        {
+            true => Err(not_undoable("give the layout to a directory, and create the file in that")),
+            false => Ok(()),
+        }
+    }
+
     async fn migrate(
         &self,
         MigrateRequest { ino, place, copies, pattern }: MigrateRequest,
@@ -262,6 +281,10 @@ impl LocalFileService {
                 .map(drop),
         }
     }
+}
+
+fn not_undoable(remedy: &str) -> Error {
+    refused("a job with --every cannot do this, because a recovery could not undo it", remedy)
 }
 
 /// Whether any user may send this request.

@@ -15,7 +15,7 @@ pub(crate) use ioctl::IOCTL;
 #[cfg(test)]
 pub(crate) use ioctl::{BUFFER_BYTES, Command};
 
-use super::{MountState, ReplyResult, RequestTask, snapshots};
+use super::{Mount, MountState, ReplyResult, RequestTask, snapshots};
 use crate::cache::job_table::{JobTable, Member};
 use crate::client::undo::KnownRegions;
 use crate::model::Error;
@@ -157,6 +157,17 @@ impl MountState {
         self.jobs.users.lock().remove(&id);
         self.jobs.regions.forget(anchor);
         Box::pin(until_executed(|| self.client.sync_metadata())).await
+    }
+}
+
+impl Mount {
+    /// Whether a process of the daemon's own pid namespace is in the container of a job with undo records.
+    pub(crate) fn is_in_job(&self, pid: u32) -> bool {
+        let status = StatusFile::new(std::fs::read(format!("/proc/{pid}/status")).unwrap_or_default());
+        let (own, procfs) = (namespace_of("/proc".as_ref(), pid), self.shared.processes.procfs());
+        // One of these is its pid for the mount. Any other process of its namespace is in the same container.
+        let mut pids = status.ids("NSpid").filter(|pid| own.is_some() && namespace_of(&procfs, *pid) == own);
+        pids.any(|pid| self.shared.container_of(pid).is_some())
     }
 }
 

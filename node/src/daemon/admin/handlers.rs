@@ -273,7 +273,12 @@ impl DataHandler {
                 request.size
             ));
         }
-        match self.files.client.in_groups(groups).setstripe(path, pattern, peer.uid(), peer.gid()).await {
+        let client = self.files.client.in_groups(groups);
+        let set = async {
+            self.files.check_creation(peer, &client, path).await?;
+            client.setstripe(path, pattern, peer.uid(), peer.gid()).await
+        };
+        match set.await {
             Ok(()) => Response::default(),
             Err(error) => refuse(format!("/ssi/{path}: {error}")),
         }

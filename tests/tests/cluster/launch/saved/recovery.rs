@@ -218,6 +218,22 @@ fn a_renamed_directory_takes_no_file_of_another_program_back() {
 
 #[test]
 #[ignore = "long"]
+fn a_restored_directory_takes_new_names_while_its_old_inode_is_held() {
+    let cluster = cluster!(2);
+    prepare(&cluster);
+    play(&cluster, 1, include_str!("recovery/held.sh"));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_rank_makes_no_name_without_an_undo_record() {
+    let cluster = cluster!(2);
+    prepare(&cluster);
+    play(&cluster, 1, include_str!("recovery/commands.sh"));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_half_restored_file_is_not_kept() {
     let cluster = cluster!(2);
     prepare(&cluster);
