@@ -10,6 +10,7 @@ mod commands;
 mod contents;
 mod directories;
 mod ioctl;
+mod outsiders;
 
 pub(crate) use ioctl::IOCTL;
 #[cfg(test)]
@@ -42,6 +43,7 @@ pub struct JobState {
     regions: KnownRegions,
     /// The mount's own pid namespace.
     outside: OnceLock<Option<u64>>,
+    outsiders: outsiders::Outsiders,
 }
 
 /// Stands for a caller that may be in a container. Its change fails, as that of a member that has ended.
@@ -97,7 +99,7 @@ impl MountState {
                 .filter(|(_, own)| own.namespace != 0)
                 .collect()
         });
-        if thread == 0 || containers.is_empty() {
+        if thread == 0 || containers.is_empty() || self.jobs.outsiders.contains(thread) {
             return None;
         }
         let (procfs, mut ancestor) = (self.processes.procfs(), thread);
@@ -110,6 +112,7 @@ impl MountState {
         loop {
             let namespace = namespace_of(&procfs, ancestor);
             if namespace.is_some() && namespace == outside {
+                self.jobs.outsiders.add(&procfs, thread, outside);
                 return None;
             }
             let is_inside = |own: &Member| Some(own.namespace) == namespace && has_processes(&procfs, own);
