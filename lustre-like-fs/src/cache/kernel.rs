@@ -85,6 +85,13 @@ impl KernelCache {
         self.with_paged_file(ino, |file| file.grows_to(size).then(|| file.note_size(size)));
     }
 
+    /// Has the kernel write back one file's pages, if a mapping may have changed some.
+    pub async fn write_back(&self, ino: u64) {
+        if self.state().may_have_dirty_pages(ino) {
+            Box::pin(self.invalidate_pages(ino, 0..u64::MAX)).await;
+        }
+    }
+
     /// Has the kernel write back the pages that mappings have changed.
     pub async fn write_back_mappings(&self) {
         let mapped = self.state().files_with_writable_pages();

@@ -133,12 +133,8 @@ impl RequestTask {
             Box::pin(self.mount.record_contents(change.ino, WriterKind::Rank)).await?;
         }
         // A later write-back of a mapping's earlier stores would replace the time.
-        if let Some(cache) = self
-            .client()
-            .cache()
-            .filter(|cache| change.mtime.is_some() && cache.state().may_have_dirty_pages(change.ino))
-        {
-            Box::pin(cache.kernel.invalidate_pages(change.ino, 0..u64::MAX)).await;
+        if let Some(cache) = self.client().cache().filter(|_| change.mtime.is_some()) {
+            cache.kernel.write_back(change.ino).await;
         }
         self.client().setattr(self.caller, change, None).await
     }

@@ -237,8 +237,8 @@ impl RequestTask {
         }
         let ino = self.header.nodeid;
         // The stores would report a hole where a mapping has data.
-        if let Some(cache) = self.client().cache().filter(|cache| cache.state().may_have_dirty_pages(ino)) {
-            cache.kernel.invalidate_pages(ino, 0..u64::MAX).await;
+        if let Some(cache) = self.client().cache() {
+            cache.kernel.write_back(ino).await;
         }
         let found = self.client().seek(ino, offset, whence == libc::SEEK_HOLE).await?;
         Ok(Box::new(move |reply| reply.seeked(found)))

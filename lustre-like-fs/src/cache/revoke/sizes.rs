@@ -50,9 +50,7 @@ impl Cache {
             attr => attr?.size,
         };
         // A write-back fills the rest of the page at the old end with zeros.
-        if self.state().may_have_dirty_pages(ino) {
-            self.kernel.invalidate_pages(ino, 0..u64::MAX).await;
-        }
+        self.kernel.write_back(ino).await;
         self.kernel.raise_size(ino, size).await;
         Ok(())
     }
