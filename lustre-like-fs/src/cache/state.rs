@@ -46,6 +46,8 @@ use std::time::Duration;
 
 /// With fewer inode numbers left, more are requested.
 const INOS_LOW: u64 = 2_048;
+/// See [`CacheRequest::only_stats`].
+const BARE_LOOKUPS_MIN: u8 = 8;
 const RMDIR_GAP_MAX: Duration = Duration::from_millis(50);
 
 /// The result of trying an operation on the cache.
@@ -84,6 +86,8 @@ pub struct CacheState {
     removes_tree_until: Duration,
     /// See [`CacheRequest::walks`].
     walks: bool,
+    /// The lookups that were sent since the last open or create.
+    bare_lookups: u8,
 }
 
 impl CacheState {
@@ -109,6 +113,7 @@ impl CacheState {
             spares: Default::default(),
             removes_tree_until: Duration::ZERO,
             walks: false,
+            bare_lookups: 0,
         };
         for (directory, until) in &state.log.contents.unlocked_names {
             state.names.inherit(*directory, Duration::from_nanos(*until));
@@ -136,8 +141,10 @@ impl CacheState {
     ) -> CacheAttempt {
         match (call, call.verb()) {
             (_, Some(NamespaceOp::Readdir(_))) => self.walks = true,
-            (MetadataCall::OpenForWriting(_), _) | (_, Some(NamespaceOp::Open(_))) => self.walks = false,
-            _ if call.creates() => self.walks = false,
+            (MetadataCall::OpenForWriting(_), _) | (_, Some(NamespaceOp::Open(_))) => {
+                (self.walks, self.bare_lookups) = (false, 0)
+            }
+            _ if call.creates() => (self.walks, self.bare_lookups) = (false, 0),
             _ => {}
         }
         self.execute_with_credit(actor, now, call, self.held.credit)
@@ -327,10 +334,13 @@ impl CacheState {
         let inos = &self.records.inos;
         let creates = call.creates() || (matches!(call, MetadataCall::Flush(_)) && inos.end > 0);
         let listed = self.records.cached(call.subject()).map_or(0, |entry| entry.listed);
+        let is_lookup = matches!(call.verb(), Some(NamespaceOp::Lookup(_)));
+        self.bare_lookups = self.bare_lookups.saturating_add(is_lookup.into());
         CacheRequest {
             topology: Some(self.settings.topology_digest),
             listed,
             walks: self.walks,
+            only_stats: self.bare_lookups >= BARE_LOOKUPS_MIN,
             retained: self.listings.version(call.subject()).filter(|retained| retained.listed > listed),
             wants_inos: creates && inos.end - inos.start < INOS_LOW && self.records.spare_inos.is_none(),
             ..self.requests.begin(now)

@@ -97,6 +97,9 @@ pub struct CacheRequest {
     /// Exclusive locks that the client now holds only for reading. An older leader goes on revoking them.
     #[prost(message, repeated, tag = "13")]
     pub lowered: Vec<LockRef>,
+    /// The client has asked for several names without opening or creating anything, as `rsync` and `make` do.
+    #[prost(bool, tag = "14")]
+    pub only_stats: bool,
 }
 
 /// A directory's names up to the cookie `listed`, as they were after `removed` removals.

@@ -119,7 +119,7 @@ impl<S: Store> Coordinator<S> {
             return Ok(Prefetch { plan, ..prefetch });
         }
         let writes = removed.is_some() || (request.removes && !plus);
-        let walks = request.walks
+        let mut walks = request.walks
             && !writes
             && matches!(call.verb(), Some(NamespaceOp::Lookup(_)))
             && self.sequences.get(&(client, call.subject(), false)).is_some_and(|scan| scan.is_in_walk(now));
@@ -149,7 +149,18 @@ impl<S: Store> Coordinator<S> {
                 let scanner = (client, place.parent, writes);
                 let (inos, position) = self.continue_scan(now, scanner, &place.name, cookie, walks)?;
                 prefetch.sequences.push((scanner, position));
-                inos
+                let may_walk = request.only_stats && !writes && !is_held && call.verb().is_some();
+                match target
+                    .filter(|_| may_walk)
+                    .map(|ino| self.walked_by_name(now, scanner, ino, cookie))
+                    .transpose()?
+                {
+                    Some(Some(directory)) => {
+                        walks = true;
+                        self.continue_walk(Requester { client, request }, &directory)?
+                    }
+                    _ => inos,
+                }
             }
             _ => Vec::new(),
         };
@@ -182,6 +193,24 @@ impl<S: Store> Coordinator<S> {
             }
         }
         Ok(prefetch)
+    }
+
+    /// The scanner's directory, if it is small, and the client has just asked for another of its files. A program
+    /// that watches files while they are written is not taken to walk.
+    fn walked_by_name(
+        &self,
+        now: RequestTime,
+        scanner: DirectoryScanner,
+        ino: u64,
+        cookie: u64,
+    ) -> Result<Option<Inode>, Error> {
+        let last = self.sequences.get(&scanner).filter(|last| now.steady <= last.time + WALK_GAP_MAX);
+        if last.is_none_or(|last| *last.cookies.start() == cookie + 1)
+            || self.namespace.shared_inode(ino)?.is_none_or(|file| file.writers > 0)
+        {
+            return Ok(None);
+        }
+        Ok(self.namespace.inode(scanner.1)?.filter(|directory| directory.entries <= SMALL_DIRECTORY))
     }
 
     /// The inodes that go with a listing.

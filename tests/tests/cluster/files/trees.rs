@@ -78,6 +78,17 @@ fn a_walk_in_any_order_fetches_the_directories_among_many_files_together() {
 }
 
 #[test]
+fn a_walk_that_lists_nothing_takes_no_request_for_each_file() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "cd /ssi; mkdir -p t/{e..a}/{e..a}; touch t/{,{e..a}/{,{e..a}/}}{z..q}; sync .");
+    let before = counter(&cluster, 2, "cache_misses");
+    let sizes = cluster.ok(2, "stat -c %s /ssi/t/{,{a..e}/{,{a..e}/}}{q..z} | uniq -c");
+    let misses = counter(&cluster, 2, "cache_misses") - before;
+    assert_eq!(sizes.trim(), "310 0");
+    assert!(misses < 60, "{misses} requests for 310 files");
+}
+
+#[test]
 fn new_files_of_a_run_are_truncated_before_and_after_their_first_change() {
     let cluster = cluster!(2);
     let script = "import os
