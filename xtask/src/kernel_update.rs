@@ -7,12 +7,10 @@ use crate::error::Error;
 use crate::run::Cmd;
 use crate::setup::{self, Prerequisites};
 use crate::summary::TestSummary;
-use crate::vm::{GuestScript, MachineConfig, quoted};
+use crate::vm::{GuestScript, Kernel, MachineConfig, quoted};
 use crate::{paths, verbs};
 
 const TITLE: &str = "vm checkpoints survive a kernel update";
-const OLDER_KERNEL: &str = "linux-image-amd64";
-const NEWER_KERNEL: &str = "linux-image-6.12-amd64";
 const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Runs `cargo xtask test-kernel-update`.
@@ -28,8 +26,8 @@ pub fn test() -> Result<TestSummary, Error> {
 fn run(directory: &Path, disk: &Path) -> Result<TestSummary, Error> {
     setup::packages_for(Prerequisites::LowMemory)?;
     let sources = paths::root().join("xtask/src/kernel_update");
-    let older = MachineConfig::ready(0)?.uniprocessor().with_disk(disk).with_kernel(OLDER_KERNEL)?;
-    let newer = older.with_kernel(NEWER_KERNEL)?;
+    let older = MachineConfig::ready(0)?.uniprocessor().with_disk(disk).with_kernel(Kernel::Older)?;
+    let newer = older.with_kernel(Kernel::Newer)?;
     paths::build("build --workspace --bins --test cluster")?;
     let program = directory.join("clocks");
     Cmd::line("cc -O1 -o").args([&program, &sources.join("clocks.c")]).checked()?;

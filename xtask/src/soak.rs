@@ -3,18 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::ValueEnum;
-
 use crate::error::Error;
 use crate::run::Cmd;
 use crate::setup::{self, Prerequisites};
 use crate::summary::TestSummary;
-use crate::vm::{GuestScript, MachineConfig, quoted};
+use crate::vm::{GuestScript, Kernel, MachineConfig, quoted};
 use crate::{paths, verbs};
 
 const TITLE: &str = "vm soak";
-const OLDER_KERNEL: &str = "linux-image-amd64";
-const NEWER_KERNEL: &str = "linux-image-6.12-amd64";
 /// An emulated machine can keep a node waiting for many seconds.
 const GUEST_FAILURE_TIMEOUT: &str = "--failure-timeout=60";
 /// The time for starting the cluster, for the last round, and for a failure to show.
@@ -46,14 +42,6 @@ pub struct Options {
     /// Print each step
     #[arg(long)]
     verbose: bool,
-}
-
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum Kernel {
-    #[value(name = "6.1")]
-    Older,
-    #[value(name = "6.12")]
-    Newer,
 }
 
 /// Runs `cargo xtask soak`.
@@ -91,11 +79,7 @@ fn soak(options: &Options) -> Result<Cmd, Error> {
 }
 
 fn run_in_machine(kernel: Kernel, disk: &Path, soak: &Cmd, timeout: Duration) -> Result<TestSummary, Error> {
-    let machine = MachineConfig::ready(0)?.with_disk(disk);
-    let machine = match kernel {
-        Kernel::Older => machine.with_kernel(OLDER_KERNEL)?,
-        Kernel::Newer => machine.with_kernel(NEWER_KERNEL)?,
-    };
+    let machine = MachineConfig::ready(0)?.with_disk(disk).with_kernel(kernel)?;
     // The images go on the machine's disk, because its /tmp is in memory.
     let line = format!(
         "modprobe -d {} -a virtio_blk crc32c_generic loop ext4 xfs && mkfs.ext4 -q /dev/vda && mkdir /tmp/disk && \

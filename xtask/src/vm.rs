@@ -19,7 +19,7 @@ mod switch;
 pub use arch::Arch;
 pub use cable::VirtualCable;
 pub use guest::{GuestScript, ScriptResult, quoted};
-pub use kernel::{depmod, downloaded as download_kernel};
+pub use kernel::{Kernel, depmod, downloaded as download_kernel};
 pub use machine::{MachineConfig, RunningMachine};
 pub use qemu::qemu;
 pub use switch::VirtualSwitch;

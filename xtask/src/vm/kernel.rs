@@ -51,6 +51,25 @@ const OPTIONAL_MODULES: [&str; 11] = [
     "nfsv4",
 ];
 
+/// A series of Linux that Debian 12 has for x86-64.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub enum Kernel {
+    #[value(name = "6.1")]
+    Older,
+    #[value(name = "6.12")]
+    Newer,
+}
+
+impl Kernel {
+    /// The metapackage that names its newest release.
+    pub(super) fn package(self) -> &'static str {
+        match self {
+            Self::Older => Arch::X86_64.kernel_package(),
+            Self::Newer => "linux-image-6.12-amd64",
+        }
+    }
+}
+
 /// Returns the directory with `vmlinux`, `busybox`, the modules, and `order`, which lists them in loading order. Downloads them
 /// on first use.
 pub fn ready(cache: &Path, arch: Arch, index: &AptIndex, package: &str) -> Result<PathBuf, Error> {

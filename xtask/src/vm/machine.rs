@@ -99,10 +99,15 @@ impl MachineConfig {
         Self { disk: Some(disk.to_owned()), ..self.clone() }
     }
 
-    /// The same machine with the newest kernel of a metapackage of Debian 12.
-    pub fn with_kernel(&self, package: &str) -> Result<Self, Error> {
+    /// The same machine with a kernel of Debian 12.
+    pub fn with_kernel(&self, version: kernel::Kernel) -> Result<Self, Error> {
         Ok(Self {
-            kernel: kernel::ready(&self.cache, self.arch, &crate::apt::AptIndex::debian12()?, package)?,
+            kernel: kernel::ready(
+                &self.cache,
+                self.arch,
+                &crate::apt::AptIndex::debian12()?,
+                version.package(),
+            )?,
             ..self.clone()
         })
     }
