@@ -6,13 +6,14 @@ use ssi_tests::{Cluster, cluster};
 const GROUPS: &str = r#"#include <pmix.h>
 #include <stdio.h>
 int main(void) {
-    pmix_proc_t me, all, next; pmix_info_t asked[2], own, qualifier, *results; pmix_value_t *found; size_t count, id = 0;
+    pmix_proc_t me, all, next; pmix_info_t asked[2], own[2], qualifier, *results; pmix_value_t *found[2];
+    const char *keys[2] = {PMIX_GROUP_LOCAL_CID, "ordinary"}; size_t count, id = 0;
     if (PMIx_Init(&me, NULL, 0)) return 1;
     all = next = me, all.rank = PMIX_RANK_WILDCARD, next.rank = (me.rank + 1) % 3;
     for (size_t round = 0; round < 2; round++) {
         size_t local = 10 * round + me.rank;
-        pmix_data_array_t list = {PMIX_INFO, 1, &own};
-        PMIx_Info_load(&own, PMIX_GROUP_LOCAL_CID, &local, PMIX_SIZE);
+        pmix_data_array_t list = {PMIX_INFO, 2, own};
+        for (int k = 0; k < 2; k++) PMIx_Info_load(&own[k], keys[k], &local, PMIX_SIZE);
         PMIx_Info_load(&asked[0], PMIX_GROUP_ASSIGN_CONTEXT_ID, NULL, PMIX_BOOL);
         PMIx_Info_load(&asked[1], PMIX_GROUP_INFO, &list, PMIX_DATA_ARRAY);
         if (PMIx_Group_construct("group", &all, 1, asked, 2, &results, &count)) return 2;
@@ -20,8 +21,13 @@ int main(void) {
             if (PMIX_CHECK_KEY(&results[i], PMIX_GROUP_CONTEXT_ID)) id = results[i].value.data.size;
         PMIx_Info_load(&qualifier, PMIX_GROUP_CONTEXT_ID, &id, PMIX_SIZE);
         qualifier.flags |= PMIX_INFO_QUALIFIER;
-        if (PMIx_Get(&next, PMIX_GROUP_LOCAL_CID, &qualifier, 1, &found)) return 3;
-        printf("%zx/%zu\n", id, found->data.size);
+        /* From 5.0.3 on, OpenPMIx 5 sends a reserved key without its qualifier, and its client then misses it, under
+         * any launcher. The request for an ordinary key brings all of the rank's values whole. */
+        int first = PMIX_VERSION_MAJOR == 5 && PMIX_NUMERIC_VERSION >= 0x50003;
+        if (PMIx_Get(&next, keys[first], &qualifier, 1, &found[first])) return 3;
+        if (PMIx_Get(&next, keys[!first], &qualifier, 1, &found[!first])) return 3;
+        if (found[0]->data.size != found[1]->data.size) return 5;
+        printf("%zx/%zu\n", id, found[0]->data.size);
         if (PMIx_Group_destruct("group", NULL, 0)) return 4;
     }
     return PMIx_Finalize(NULL, 0);
