@@ -49,14 +49,16 @@ pub fn beside_local_disk() -> Result<(), Error> {
     let (cluster, mut client) = start()?;
     start_peer(&cluster)?;
     wait_until("the peer serves", FAILURE_TIMEOUT, || client.ask(&format!("m = Mount('{PEER}')")) == "None");
+    client.run(include_str!("../../../../tests/src/nfs/session.py"));
     client.run(&format!("STREAM_MIB = {STREAM_MIB}\n{}", include_str!("shares.py")));
     let client = RefCell::new(client);
-    let micros = |work: &str, source: &str| -> Result<f64, Error> {
-        let reply = client.borrow_mut().ask(&format!("{work}(Mount('{source}', 1000)) * 1e6"));
-        Ok(reply.parse().map_err(|_| format!("{work} on {source}: {reply}"))?)
+    let micros = |call: &str| -> Result<f64, Error> {
+        let reply = client.borrow_mut().ask(&format!("{call} * 1e6"));
+        Ok(reply.parse().map_err(|_| format!("{call}: {reply}"))?)
     };
+    let mounted = |work: &str, source: &str| format!("{work}(Mount('{source}', 1000))");
     for work in ["write1m", "read1m"] {
-        let rate = |source| micros(work, source).map(|micros| STREAM_MIB * 1e6 / micros);
+        let rate = |source| micros(&mounted(work, source)).map(|micros| STREAM_MIB * 1e6 / micros);
         let blocks = alternate(BLOCKS_MIN, || rate(SHARE), || rate(PEER))?;
         print(
             &format!("exports.share.{work}"),
@@ -66,12 +68,14 @@ pub fn beside_local_disk() -> Result<(), Error> {
             PerformanceGoal::AtLeast(0.5),
         );
     }
-    let on_node = || -> Result<f64, Error> {
-        let ran = cluster.on(3, &["/usr/bin/python3", "-Sc", include_str!("unpack.py")]);
-        Ok(ran.out.trim().parse().map_err(|_| format!("unpack on a node: {}", ran.err))?)
-    };
-    let blocks = alternate(BLOCKS_MIN, || micros("unpack", SHARE), on_node)?;
-    print("exports.share.unpack", &blocks, "node", Unit::Micros, PerformanceGoal::AtMost(1.1));
+    for (work, call) in [("unpack", mounted("unpack", SHARE)), ("untar", "untar()".into())] {
+        let on_node = || -> Result<f64, Error> {
+            let ran = cluster.on(3, &["/usr/bin/python3", "-Sc", include_str!("unpack.py"), work]);
+            Ok(ran.out.trim().parse().map_err(|_| format!("{work} on a node: {}", ran.err))?)
+        };
+        let blocks = alternate(BLOCKS_MIN, || micros(&call), on_node)?;
+        print(&format!("exports.share.{work}"), &blocks, "node", Unit::Micros, PerformanceGoal::AtMost(1.1));
+    }
     Ok(())
 }
 
