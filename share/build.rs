@@ -1,18 +1,15 @@
 //! Compiles the library that the NFS server preloads.
 
-const SOURCES: [&str; 12] = [
+const SOURCES: [&str; 9] = [
     "access.c",
     "attributes.c",
-    "commits.c",
     "descriptors.c",
     "grace.c",
     "listings.c",
-    "locks.c",
     "opens.c",
     "process.c",
     "proof.c",
     "snapshots.c",
-    "writes.c",
 ];
 
 fn main() {

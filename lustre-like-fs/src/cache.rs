@@ -10,6 +10,7 @@ mod backend;
 mod background;
 mod file_locks;
 mod freeze;
+pub mod gateway_table;
 mod inodes;
 mod io;
 pub mod job_table;

@@ -7,6 +7,7 @@
 mod attributes;
 mod direct_writes;
 mod entries;
+mod gateways;
 #[doc(hidden)]
 pub mod ipc;
 pub(crate) mod jobs;
@@ -128,6 +129,7 @@ struct MountState {
     retries: races::SyscallRetries,
     fifos: ipc::FifoState,
     jobs: jobs::JobState,
+    gateways: gateways::GatewayState,
     processes: Arc<dyn ProcessAccess>,
     /// Files that are open for direct I/O can have shared mappings: Linux 6.6 and later.
     maps_direct_files: AtomicBool,
@@ -166,6 +168,7 @@ impl Mount {
             retries: Default::default(),
             fifos: Default::default(),
             jobs: Default::default(),
+            gateways: Default::default(),
             processes,
             maps_direct_files: AtomicBool::new(false),
             judges_acls: AtomicBool::new(false),
@@ -224,6 +227,7 @@ impl Filesystem for Mount {
             self.shared.mappings.note_inherited_pages();
         }
         if client.cache.set(cache.clone()).is_ok() {
+            self.shared.inherit_gateways();
             ipc::serve_handovers(&self.shared);
             let follow = moves::follow(client.clone(), cache.clone(), self.shared.processes.clone());
             self.tasks
@@ -251,6 +255,7 @@ impl Filesystem for Mount {
             let _inside = self.runtime.enter();
             mount.forget_handle(header.nodeid, fh);
         }
+        mount.track_servers(&header, &operation);
         mount.track_writers(&header, &operation);
         mount.idle_writers.note(header.nodeid, &operation);
         if let Some(cache) = mount.client.cache() {
@@ -373,21 +378,23 @@ impl RequestTask {
             operation,
             Operation::Release { .. } | Operation::Flush { .. } | Operation::Write { cached: true, .. }
         );
-        // A job's recovery must know when the changes of its killed processes have ended.
+        let server = self.mount.server_of(&self.header, &operation);
+        // A job's recovery must know when the changes of its killed processes have ended. The lock request of a killed
+        // NFS server must not be repeated into the time of its successor.
         let leaves_state = self.member.is_some()
             || matches!(
                 operation,
-                Operation::Open { .. }
-                    | Operation::Create { .. }
-                    | Operation::TmpFile { .. }
-                    | Operation::SetLock { .. }
-            );
+                Operation::Open { .. } | Operation::Create { .. } | Operation::TmpFile { .. }
+            )
+            || matches!((&operation, server), (Operation::SetLock { .. }, Ok(None)));
         // The kernel never interrupts a read-ahead, and keeps its pages locked. Another reader asks for them again.
         let fills_pages = matches!(operation, Operation::Read { lock_owner: None, .. });
         let (name, ino) = (name_of(&operation), self.header.nodeid);
-        let mut work = match self.member {
-            Some(id) => Box::pin(self.for_member(id, operation)),
-            None => self.start(operation),
+        let mut work: BoxFuture<'_, ReplyResult> = match (self.member, server) {
+            (Some(id), _) => Box::pin(self.for_member(id, operation)),
+            (None, Ok(Some(server))) => Box::pin(self.for_server(server, operation)),
+            (None, Ok(None)) => self.start(operation),
+            (None, Err(errno)) => Box::pin(async move { Err(errno.into()) }),
         };
         let answer = tokio::select! {
             biased;
@@ -509,6 +516,9 @@ impl RequestTask {
             Operation::SetAttr(set) => Box::pin(self.setattr(set)),
             Operation::StatFs => Box::pin(self.statfs()),
             Operation::Ioctl { fh, command: jobs::IOCTL, input, .. } => Box::pin(self.job_command(fh, input)),
+            Operation::Ioctl { fh, command: gateways::REGISTER, input, .. } => {
+                Box::pin(async move { self.register_server(fh, &input) })
+            }
             Operation::GetLock { fh, owner, lock, flock } => {
                 Box::pin(self.get_lock(self.file_lock(fh, owner, lock, flock)))
             }

@@ -1,4 +1,7 @@
-//! What the data daemon does for shares: it finds their directories, and passes their locks to the metadata leader.
+//! What the data daemon does for shares: it finds their directories, and has the metadata leader drop their old locks.
+//!
+//! A reload leaves the servers of an earlier release running. Those do not register with the mount, so they ask here
+//! for each lock and for the roots of snapshots.
 
 use crate::error::step;
 use crate::{Error, GatewayId};
@@ -45,11 +48,11 @@ struct LockCall {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct LockReply {
+struct LockReply {
     #[prost(int32, tag = "1")]
-    pub errno: i32,
+    errno: i32,
     #[prost(message, optional, tag = "2")]
-    pub conflict: Option<FileLock>,
+    conflict: Option<FileLock>,
 }
 
 /// Serves shares on the data daemon's socket. `mount_point` is where the node view has the filesystem.
@@ -100,18 +103,10 @@ async fn resolve(
 }
 
 async fn find_snapshot_root(client: Client, mut connection: Connection) {
-    use lustre_like_fs::Error::{Down, Stopped, Unreachable};
-    let Some(start) = connection.receive::<u64>().await else { return };
-    let mut ino = start;
-    while lustre_like_fs::is_in_snapshot(ino) {
-        ino = match client.lookup(EntryName { parent: ino, name: b"..".into() }).await {
-            Ok(parent) => parent.ino,
-            // Without a reply the server asks again, so the client's handle does not go stale.
-            Err(Stopped | Down { .. } | Unreachable { .. }) => return,
-            Err(_) => 0,
-        };
-    }
-    let _ = connection.send(&if ino == start { 0 } else { ino }).await;
+    let Some(directory) = connection.receive::<u64>().await else { return };
+    // Without a reply the server asks again, so the client's handle does not go stale.
+    let Ok(root) = client.snapshot_root(directory).await else { return };
+    let _ = connection.send(&root).await;
 }
 
 async fn execute(client: Client, mut connection: Connection) {
@@ -159,16 +154,6 @@ pub fn directories(
     admin::Client::connect(&sockets.data_socket())?;
     call(sockets, DIRECTORIES, &Paths { paths }, Some(timeout))
         .map_err(step("look for the shared directories"))
-}
-
-/// The directory in whose `.snapshots` another one lies, or 0.
-pub(crate) fn snapshot_root(sockets: &SocketPaths, ino: u64) -> io::Result<u64> {
-    call(sockets, SNAPSHOTS, &ino, None)
-}
-
-/// Executes a lock request. It may be repeated.
-pub(crate) fn lock(sockets: &SocketPaths, request: LockRequest) -> io::Result<LockReply> {
-    call(sockets, LOCKS, &LockCall { request: Some(request), expire_before: None }, None)
 }
 
 /// Drops the locks that a gateway's servers have taken before an epoch.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  command --> service definition --> supervisor (node view) --> nfs-ganesha, with the library of preload/
-//!                                        |   ^------------------------' locks
+//!                                        |                         '--> the node's mount, in its gateway mode
 //!                                        '--> data daemon --> metadata leader
 //! ```
 //!

@@ -1,9 +1,8 @@
-//! The program of a gateway's service. It starts nfs-ganesha, passes on its locks, and ends with it.
+//! The program of a gateway's service. It starts nfs-ganesha, frees the locks of its predecessors, and ends with it.
 
 mod ganesha;
 mod last_words;
 mod recovery;
-mod requests;
 mod sandbox;
 
 pub use ganesha::probe;
@@ -63,7 +62,6 @@ fn serve(gateway: &Gateway) -> Result<(), Error> {
         inodes.push(inode);
     }
     let recovery = Recovery::begin(Path::new(sandbox::ROOT), gateway.ip)?;
-    requests::relay(sockets.clone(), gateway.id, recovery.epoch).map_err(step("listen for lock requests"))?;
     let mut server = ganesha::start(version, &served, &recovery).map_err(step("start the NFS server"))?;
     while !recovery.has_grace_ended().map_err(step("read the server's list of clients"))? {
         server.watch(GRACE_POLL)?;

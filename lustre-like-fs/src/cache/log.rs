@@ -8,6 +8,7 @@
 //!
 //! A record is committed once the length in the first word includes it. When one half is full, the state is compacted into the other.
 
+use super::gateway_table::GatewayTable;
 use super::job_table::JobTable;
 use crate::model::{FileLock, FileLocksRecord, Handle, ObjectId};
 use crate::namespace::{Batch, put_or_remove};
@@ -66,6 +67,8 @@ pub struct Record {
     pub unlocked_names: BTreeMap<u64, u64>,
     #[prost(message, optional, boxed, tag = "20")]
     pub jobs: Option<Box<JobTable>>,
+    #[prost(message, optional, boxed, tag = "21")]
+    pub gateways: Option<Box<GatewayTable>>,
 }
 
 /// This node's locks on a file, where the server may have others.
@@ -156,6 +159,7 @@ pub struct ReplayedState {
     pub unsynced: BTreeMap<ObjectId, u64>,
     pub file_locks: BTreeMap<u64, Vec<FileLock>>,
     pub jobs: JobTable,
+    pub gateways: GatewayTable,
     pub unlocked_names: BTreeMap<u64, u64>,
     pub times: BTreeMap<u64, PendingTime>,
 }
@@ -170,6 +174,7 @@ impl ReplayedState {
             self.flushing.clear();
         }
         record.jobs.into_iter().for_each(|change| self.jobs.apply(*change));
+        record.gateways.into_iter().for_each(|change| self.gateways.apply(*change));
         self.unlocked_names.extend(record.unlocked_names);
         self.replies.extend(record.replies);
         self.replies.drain(..self.replies.len().saturating_sub(REPLIES_MAX));
@@ -227,6 +232,7 @@ impl ReplayedState {
                 unlocked_names: self.unlocked_names.clone(),
                 times: self.times.clone(),
                 jobs: Some(self.jobs.clone().into()),
+                gateways: Some(self.gateways.clone().into()),
                 unsynced: self
                     .unsynced
                     .iter()
@@ -317,6 +323,13 @@ impl Log {
         if change != JobTable::default() {
             self.append(Record { jobs: Some(change.into()), ..Record::default() });
         }
+    }
+
+    /// Logs the change that `edit` fills in.
+    pub fn change_gateways(&mut self, edit: impl FnOnce(&GatewayTable, &mut GatewayTable)) {
+        let mut change = GatewayTable::default();
+        edit(&self.contents.gateways, &mut change);
+        self.append(Record { gateways: Some(change.into()), ..Record::default() });
     }
 
     /// Until when the kernel may use anything that a daemon has told it.

@@ -19,6 +19,22 @@ use std::time::Duration;
 const SWEEP_POLL: Duration = Duration::from_millis(50);
 
 impl Client {
+    /// The directory in whose `.snapshots` another one lies, or 0. Fails only if asking again may help.
+    #[doc(hidden)]
+    pub async fn snapshot_root(&self, directory: u64) -> Result<u64, Error> {
+        let mut ino = directory;
+        while crate::model::is_in_snapshot(ino) {
+            ino = match self.lookup(EntryName { parent: ino, name: b"..".into() }).await {
+                Ok(parent) => parent.ino,
+                Err(error @ (Error::Stopped | Error::Down { .. } | Error::Unreachable { .. })) => {
+                    return Err(error);
+                }
+                Err(_) => 0,
+            };
+        }
+        Ok(if ino == directory { 0 } else { ino })
+    }
+
     pub(crate) async fn call_snapshots(&self, call: SnapshotCall) -> Result<SnapshotResponse, Error> {
         let response =
             Box::pin(self.peers.metadata(MetadataCall::Snapshot(SnapshotRequest { call: Some(call) })))

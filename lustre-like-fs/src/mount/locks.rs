@@ -9,7 +9,8 @@ use std::time::Duration;
 
 const READ: u32 = libc::F_RDLCK as u32;
 const WRITE: u32 = libc::F_WRLCK as u32;
-const UNLOCK: u32 = libc::F_UNLCK as u32;
+pub const UNLOCK: u32 = libc::F_UNLCK as u32;
+pub const UNLOCK_ALL: fuse::Lock = fuse::Lock { start: 0, end: u64::MAX, kind: UNLOCK, pid: 0 };
 /// A process that is exiting cannot be killed again, so its unlock goes on without it after this time.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
 /// An F_OFD_GETLK at an offset with these top 16 bits is a command of `pm::migrate::locks`. No other request names both
@@ -22,6 +23,17 @@ const LIST_POSIX: u16 = 2;
 const SET_HEIR: u16 = 3;
 /// Finds a lock of this node on the file, through any handle. The argument is the pid that has taken it, or 0 for any.
 const FIND_ANY: u16 = 4;
+
+/// The reply to `F_GETLK`, which names `pid` as the holder.
+pub fn conflict_answer(held: Option<FileLock>, pid: u32) -> ReplyResult {
+    let found = held.map_or(fuse::Lock { end: 0, ..UNLOCK_ALL }, |held| fuse::Lock {
+        start: held.first,
+        end: held.last,
+        kind: if held.exclusive { WRITE } else { READ },
+        pid,
+    });
+    Ok(Box::new(move |reply| reply.lock(found)))
+}
 
 impl RequestTask {
     pub(super) fn file_lock(&self, handle: u64, owner: u64, lock: fuse::Lock, flock: bool) -> FileLock {
@@ -40,20 +52,16 @@ impl RequestTask {
     }
 
     pub(super) async fn get_lock(&self, wanted: FileLock) -> ReplyResult {
-        let mut found = fuse::Lock { start: 0, end: 0, kind: UNLOCK, pid: 0 };
         // Anybody may list the locks of a file that they have open, as the save of a job does.
         let is_allowed = self.header.uid == 0 || (wanted.first >> 32) as u16 != SET_HEIR;
         let held = match wanted.first >> 48 == MIGRATION_COMMAND && is_allowed {
             true => self.migration_command(wanted).await?,
             false => self.mount.locks.attempt(LockAction::Test, wanted).await?,
         };
-        if let Some(held) = held {
-            let visible = held.owner.node == wanted.owner.node
-                || self.mount.processes.make_visible(Pid(held.pid)).await;
-            let (kind, pid) = (if held.exclusive { WRITE } else { READ }, if visible { held.pid } else { 0 });
-            found = fuse::Lock { start: held.first, end: held.last, kind, pid };
-        }
-        Ok(Box::new(move |reply| reply.lock(found)))
+        let Some(held) = held else { return conflict_answer(None, 0) };
+        let visible =
+            held.owner.node == wanted.owner.node || self.mount.processes.make_visible(Pid(held.pid)).await;
+        conflict_answer(Some(held), if visible { held.pid } else { 0 })
     }
 
     async fn migration_command(&self, request: FileLock) -> Result<Option<FileLock>, Error> {
@@ -91,12 +99,7 @@ impl RequestTask {
 
     /// Closing any descriptor of a file releases the process's fcntl locks on it.
     pub(super) async fn flush(&self, handle: u64, owner: u64) -> ReplyResult {
-        let all = self.file_lock(
-            handle,
-            owner,
-            fuse::Lock { start: 0, end: u64::MAX, kind: UNLOCK, pid: 0 },
-            false,
-        );
+        let all = self.file_lock(handle, owner, UNLOCK_ALL, false);
         if self.mount.locks.may_hold(self.header.nodeid) {
             let locks = self.mount.locks.clone();
             // It is polled here first, so that it keeps its place before the process's later requests for locks.

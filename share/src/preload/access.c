@@ -106,9 +106,19 @@ int ftruncate64(int fd, off64_t size) {
     return AS_CALLER(NEXT(ftruncate64)(fd, size)) == 0 ? fsync(fd) : -1;
 }
 
+/* The server opens a name as root, and a job may just have made it a symbolic link. */
+int openat64(int at, const char *name, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    mode_t mode = flags & O_CREAT ? va_arg(rest, mode_t) : 0;
+    va_end(rest);
+    int fd = NEXT(openat64)(at, name, flags | O_NOFOLLOW, mode);
+    return fd >= 0 && (flags & (O_TRUNC | O_EXCL)) == O_TRUNC && fsync(fd) != 0 ? discard(fd) : fd;
+}
+
 int linkat(int from, const char *old, int to, const char *name, int flags) {
     /* Only root may link a bare descriptor. */
     char path[64];
     sprintf(path, DESCRIPTOR_PATH, from);
-    return counted(AS_CALLER(NEXT(linkat)(from, *old ? old : path, to, name, *old ? flags : AT_SYMLINK_FOLLOW)));
+    return AS_CALLER(NEXT(linkat)(from, *old ? old : path, to, name, *old ? flags : AT_SYMLINK_FOLLOW));
 }

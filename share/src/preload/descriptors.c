@@ -25,13 +25,6 @@ int open_by_handle_at(int mount, struct file_handle *handle, int flags) {
     return retried_in_listing(fd);
 }
 
-int close(int fd) {
-    end_listing(fd);
-    forget_writes(fd);
-    release_locks(fd);
-    return NEXT(close)(fd);
-}
-
 int discard(int fd) {
     int error = errno;
     close(fd);
@@ -42,7 +35,7 @@ int discard(int fd) {
 int fchmod(int fd, mode_t mode) {
     char path[64];
     sprintf(path, DESCRIPTOR_PATH, fd);
-    return counted(chmod(path, mode));
+    return chmod(path, mode);
 }
 
 int fchown(int fd, uid_t user, gid_t group) {

@@ -47,7 +47,7 @@ static void forget_former_client(const char *record) {
 int rmdir(const char *path) {
     if (is_serving) forget_former_client(path);
     int result = NEXT(rmdir)(path), error = errno;
-    if (fsync(root_fd) != 0) give_up("commit its changes");
+    commit_changes();
     errno = error;
     return result;
 }

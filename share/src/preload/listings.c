@@ -20,8 +20,9 @@ bool to_vfs_dirent(char *buffer, int offset, void *entry, off64_t position) {
            (NEXT(fstatat64)(listed, name, &file, AT_SYMLINK_NOFOLLOW) == 0 || errno != ENOENT);
 }
 
-void end_listing(int fd) {
+int close(int fd) {
     if (fd == listed) listed = -1;
+    return NEXT(close)(fd);
 }
 
 int retried_in_listing(int result) {

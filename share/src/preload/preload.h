@@ -5,18 +5,17 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <stdarg.h>
-#include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 /* These paths are those of server/sandbox.rs. */
 #define ROOT "/tmp/ssi"
-#define REQUEST_SOCKET "/tmp/requests.sock"
 #define LOADED_MARK "/tmp/loaded"
 
 #define DESCRIPTOR_PATH "/run/ssi/localproc/self/fd/%d"
@@ -29,17 +28,10 @@
     if (!next) give_up("find " #name); \
     (__typeof__(name) *)next; })
 
-#define DESCRIPTORS_MAX (1 << 20)
-
-/* A request to the supervisor, and its reply: `Message` in server/requests.rs. */
-struct message {
-    uint64_t ino, owner, first, last;
-    int16_t type;
-    uint16_t command;
-    int32_t error;
-};
-
-enum { SET_LOCK, TEST_LOCK, FIND_ROOT };
+/* The commands of the mount's gateway mode, as in mount/gateways.rs of the filesystem. */
+#define REGISTER _IOW('S', 0xb0, uint64_t[2])
+#define COMMIT _IO('S', 0xb1)
+#define FIND_SNAPSHOT_ROOT _IOWR('S', 0xb2, uint64_t)
 
 /* The result of a function of the server. The code of a refusal is EACCES. */
 struct status {
@@ -73,23 +65,17 @@ extern dev_t root_device;
 /* Ends the server without a reply, so that its clients repeat their requests at the next one. */
 _Noreturn void give_up(const char *step);
 
-struct message exchange(struct message request);
+/* The file through which the server has registered with the mount. */
+extern int gateway_fd;
+void commit_changes(void);
 
 /* Repeats an open_by_handle_at(2) that has failed with ESTALE. */
 int open_in_snapshot(int mount, struct file_handle *handle, int flags);
-
-/* Takes the result of a change, and sees to it that its effect is committed. */
-int counted(int result);
 
 /* Takes the result of a call. If an entry has vanished in the middle of a listing, the client is told to ask again. */
 int retried_in_listing(int result);
 
 /* Closes a descriptor without changing errno, and returns -1. */
 int discard(int fd);
-
-/* For a descriptor that is being closed. */
-void end_listing(int fd);
-void forget_writes(int fd);
-void release_locks(int fd);
 
 #pragma GCC visibility pop

@@ -2,13 +2,13 @@
 #include "preload.h"
 #include <mntent.h>
 #include <signal.h>
-#include <sys/un.h>
+#include <stdlib.h>
 #include <sys/vfs.h>
 
 /* This is part of every file handle that a client holds, so it must never change. */
 #define FILESYSTEM_ID 0x535349
 
-int root_fd;
+int root_fd, gateway_fd;
 dev_t root_device;
 
 void give_up(const char *step) {
@@ -16,15 +16,14 @@ void give_up(const char *step) {
     _exit(1);
 }
 
-struct message exchange(struct message message) {
-    struct sockaddr_un address = {AF_UNIX, REQUEST_SOCKET};
-    int link = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    if (link < 0 || TEMP_FAILURE_RETRY(connect(link, (struct sockaddr *)&address, sizeof address)) != 0 ||
-        TEMP_FAILURE_RETRY(send(link, &message, sizeof message, MSG_NOSIGNAL)) != sizeof message ||
-        TEMP_FAILURE_RETRY(recv(link, &message, sizeof message, MSG_WAITALL)) != sizeof message)
-        give_up("reach its supervisor");
-    close(link);
-    return message;
+void commit_changes(void) {
+    if (ioctl(gateway_fd, COMMIT) != 0) give_up("commit its changes");
+}
+
+/* All replies leave through this call. A client takes each change but an unsynced write for permanent. */
+ssize_t sendmsg(int socket, const struct msghdr *message, int flags) {
+    commit_changes();
+    return NEXT(sendmsg)(socket, message, flags);
 }
 
 __attribute__((constructor)) static void start(void) {
@@ -32,6 +31,11 @@ __attribute__((constructor)) static void start(void) {
     root_fd = open(ROOT, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (root_fd < 0 || NEXT(fstat64)(root_fd, &root) != 0) give_up("open the filesystem");
     root_device = root.st_dev;
+    uint64_t server[2];
+    gateway_fd = open(getenv("SSI_EPOCH_FILE"), O_RDONLY | O_CLOEXEC);
+    if (gateway_fd < 0 || sscanf(getenv("SSI_GATEWAY"), "%lu %lu", &server[0], &server[1]) != 2 ||
+        ioctl(gateway_fd, REGISTER, server) != 0)
+        give_up("register with the filesystem");
     prove_core();
     /* The configuration includes this file, so a server that has not loaded the library does not start. */
     if (close(creat(LOADED_MARK, 0600)) != 0) give_up("create " LOADED_MARK);

@@ -4,15 +4,13 @@
 #include <link.h>
 
 /* The calls that each part of the server must make to this library. */
-static const char CORE_CALLS[] = "fsal_test_access fsal_open2 fsal_reopen2 fsal_supported_attrs dlopen mkdir rmdir "
+static const char CORE_CALLS[] = "fsal_test_access fsal_open2 fsal_reopen2 fsal_supported_attrs dlopen rmdir "
                                  "rpcb_unset setmntent sigwait statfs64 strncmp svc_reg";
 static const char RPC_CALLS[] = "listen sendmsg";
 static const char PLUG_IN_CALLS[] =
-    "close fchmod fchmodat fchown fchownat fcntl64 fsal_common_is_referral fstat64 fstatat64 fsync ftruncate64 linkat "
-    "mkdirat mknodat name_to_handle_at open_by_handle_at openat64 posix2fsal_attributes_all pwritev64 readlinkat "
-    "renameat symlinkat to_vfs_dirent unlinkat vfs_close2 vfs_getattr2 vfs_readents vfs_setattr2 vfs_sub_getattrs";
-/* The place of these calls depends on the version. */
-static const char TIME_CALLS[] = "futimens utimensat";
+    "close fchmod fchown fsal_common_is_referral fstat64 fstatat64 ftruncate64 linkat name_to_handle_at "
+    "open_by_handle_at openat64 posix2fsal_attributes_all readlinkat to_vfs_dirent vfs_close2 vfs_getattr2 "
+    "vfs_readents vfs_setattr2 vfs_sub_getattrs";
 
 void *plug_in;
 bool is_serving;
@@ -71,7 +69,8 @@ void *dlopen(const char *path, int flags) {
     if (!handle) refuse("its plug-in does not load:", dlerror());
     plug_in = handle;
     prove_calls(object_at(dlsym(handle, "vfs_close2")), PLUG_IN_CALLS);
-    prove_calls(object_at(dlsym(RTLD_DEFAULT, "vfs_utimes") ?: dlsym(handle, "vfs_utimes")), TIME_CALLS);
+    /* The place of this call depends on the version. */
+    prove_calls(object_at(dlsym(RTLD_DEFAULT, "vfs_utimes") ?: dlsym(handle, "vfs_utimes")), "futimens");
     return handle;
 }
 

@@ -21,7 +21,8 @@ int open_in_snapshot(int mount, struct file_handle *handle, int flags) {
     struct fuse_handle own;
     if (handle->handle_bytes != sizeof own - sizeof *handle) return -1;
     memcpy(&own, handle, sizeof own);
-    uint64_t root = exchange((struct message){.ino = (uint64_t)own.high << 32 | own.low, .command = FIND_ROOT}).ino;
+    uint64_t root = (uint64_t)own.high << 32 | own.low;
+    if (ioctl(gateway_fd, FIND_SNAPSHOT_ROOT, &root) != 0) give_up("find a snapshot");
     int directory = root ? open_inode(root) : -1;
     errno = ESTALE;
     if (directory < 0) return -1;

@@ -1,7 +1,7 @@
 //! How nfs-ganesha is found, configured, started and checked.
 
 use super::last_words;
-use super::recovery::{CURRENT, PREVIOUS, Recovery};
+use super::recovery::{CURRENT, EPOCH, PREVIOUS, Recovery};
 use super::sandbox::{CONFIGURATION, LIBRARY, LOADED_MARK, PID_FILE, ROOT};
 use crate::error::step;
 use crate::{ClientNetwork, Error, Gateway, Share, ShareName, Squash};
@@ -29,7 +29,6 @@ if grep -qs ': 0*:0801 0*:0000 0A' /run/ssi/localproc/net/tcp /run/ssi/localproc
 echo $number"#;
 const PORT: u16 = 2049;
 const NOBODY: u32 = 65_534;
-/// As in `preload/preload.h`.
 const DESCRIPTORS_MAX: u64 = 1 << 20;
 
 /// The versions with which the tests run. Each differs from the next in ways that only tests have revealed.
@@ -94,6 +93,8 @@ pub fn start(version: Version, gateway: &Gateway, recovery: &Recovery) -> io::Re
         .env("LD_PRELOAD", LIBRARY)
         // The library checks at the start where each call leads.
         .env("LD_BIND_NOW", "1")
+        .env("SSI_GATEWAY", format!("{} {}", gateway.id.0, recovery.epoch))
+        .env("SSI_EPOCH_FILE", recovery.directory.join(EPOCH))
         .env("SSI_CLIENTS", recovery.directory.join(CURRENT))
         .env("SSI_FORMER_CLIENTS", recovery.directory.join(PREVIOUS))
         .env("SSI_GRACE_MARK", recovery.grace_mark())

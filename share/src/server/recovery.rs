@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 const DIRECTORY: &str = ".shares";
+pub const EPOCH: &str = "epoch";
 pub const CURRENT: &str = "clients";
 pub const PREVIOUS: &str = "reclaiming";
 /// Keeps [`PREVIOUS`] from being empty before the grace period. The server takes no name with this first byte for a
@@ -52,7 +53,7 @@ impl Recovery {
             .write(true)
             .create(true)
             .truncate(false)
-            .open(directory.join("epoch"))?;
+            .open(directory.join(EPOCH))?;
         let mut last = [0; 8];
         file.read_at(&mut last, 0)?;
         // The time only matters if the file was removed, or restored from a backup.
@@ -60,7 +61,7 @@ impl Recovery {
         file.write_all_at(&epoch.to_le_bytes(), 0)?;
         let recovery = Recovery { directory, epoch };
         // A link needs no new inode, which a full quota would refuse.
-        fs::hard_link(recovery.directory.join("epoch"), recovery.grace_mark())?;
+        fs::hard_link(recovery.directory.join(EPOCH), recovery.grace_mark())?;
         file.sync_all()?;
         Ok(recovery)
     }

@@ -6,7 +6,6 @@ use std::{fs, io};
 
 /// The cluster's filesystem, without the mounts below it, into which the server would follow.
 pub const ROOT: &str = "/tmp/ssi";
-pub const REQUEST_SOCKET: &str = "/tmp/requests.sock";
 pub const LOADED_MARK: &str = "/tmp/loaded";
 pub const LIBRARY: &str = "/tmp/preload.so";
 pub const CONFIGURATION: &str = "/tmp/ganesha.conf";

@@ -70,6 +70,15 @@ class Session:
         how = xdr(1, 0, create) if create else xdr(0)
         self.state = self.call("", xdr(18, 0, access, 0, self.id, "opener", how, 0, name))[:16]
 
+    def write(self, name: str, data: bytes) -> None:
+        self.call(name, xdr(38, self.state, 0, 0, 0, opaque(data)))
+
+    def commit(self, name: str) -> None:
+        self.call(name, xdr(5, 0, 0, 0))
+
+    def close(self, name: str) -> None:
+        self.call(name, xdr(4, 0, self.state))
+
     def lock(self, name: str, byte: int, reclaims: bool = False) -> None:
         if reclaims:
             self.state = self.call(name, xdr(18, 0, FOR_BOTH, 0, self.id, "opener", 0, 1, 0))[:16]

@@ -6,7 +6,7 @@ mod catch_up;
 mod clients;
 mod copies;
 mod disks;
-mod durability;
+pub mod durability;
 mod failover;
 pub mod history;
 mod io_threads;

@@ -1,5 +1,6 @@
 //! Shares, as libnfs sees them from outside the cluster. `cargo xtask test-shares` uses Linux's own client.
 
+mod gateway_mode;
 mod leases;
 mod servers;
 mod trees;
@@ -36,11 +37,16 @@ fn serve(script: &str, lease: u32) -> Option<(Cluster, Workstation)> {
     let (cluster, mut client) = start(1)?;
     cluster
         .ok(1, &format!("set -e; cd /ssi/lab; {script}; ssi share add lab /ssi/lab {PLACE} --lease {lease}"));
+    await_sessions(&cluster, &mut client);
+    Some((cluster, client))
+}
+
+/// Waits until the server lets files be opened, and gives the client the class `Session`.
+fn await_sessions(cluster: &Cluster, client: &mut Workstation) {
     await_that("the grace period ends", || {
         cluster.ok(1, &format!("ssi service logs {SERVICE}")).contains("has ended")
     });
     client.run(include_str!("../../src/nfs/session.py"));
-    Some((cluster, client))
 }
 
 fn await_that(what: &str, condition: impl FnMut() -> bool) {
@@ -241,9 +247,13 @@ fn handles_changes_and_locks_outlive_the_server_and_its_node() {
     cluster.ok(1, "cd /ssi/lab; mkdir s; ssi fs quota set --dir . && ssi fs snapshot create . monday");
     client.run("old = [Raw(m).handle('/.snapshots' + path) for path in ['/monday/g', '/monday/s', '']]");
     client.run("m.call('mkdir', '/d'); m.call('mkdir', '/d/e'); m.call('rename', '/d/e', '/d/last')");
+    client.run("n = Mount('10.77.0.100:/lab', 1001); n.open('/t', os.O_WRONLY | os.O_CREAT)");
+    client.run("Raw(n).write('/t', 0, bytes(50000))");
+    client.run("n.call('utimes', '/t', struct.pack('4q', 7, 0, 7, 0))");
     cluster.kill_node(3);
     await_state(&cluster, 1, SERVICE, "running", &[2]);
     assert_eq!(client.ask("m = Mount('10.77.0.100:/lab'); f.size_through(m), m.list('/d')"), "(11, 'last')");
+    assert_eq!(cluster.ok(1, "stat -c %Y /ssi/lab/t"), "7");
     client.run("for handle in old: Raw(m).call('/', handle)");
     assert!(!job_can_lock(&cluster, 0));
 

@@ -8,7 +8,7 @@ use ssi_tests::faults::signal;
 use ssi_tests::{Cluster, cluster, wait_until};
 
 /// Writes once to the file `f` on node 2, and crashes node 3, which has its only copy. Node 2 hears nothing of that yet.
-fn lose_a_write(cluster: &Cluster) -> Python {
+pub fn lose_a_write(cluster: &Cluster) -> Python {
     keep_one_copy(cluster);
     cluster.ok(2, "cd /ssi; mkdir safe; ssi fs setstripe -c 1 -i 1 safe; ssi fs setstripe -c 1 -i 3 .");
     // An idle store would sync its writes and record a clean state, so another node keeps it busy.
