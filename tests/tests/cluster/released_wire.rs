@@ -1,7 +1,8 @@
-//! Fails if a message of release 0.1 (commit ad6680d) changes on the wire. Every expected value comes from that commit: repair the
-//! code, never the value.
+//! Fails if a message of a release changes on the wire. Every expected value comes from a release: repair the code,
+//! never the value.
 //!
-//! `released_wire/schema.txt` lists the release's protobuf messages, and `headers` has examples of the other formats.
+//! `released_wire/COMMIT.txt` lists the protobuf messages of the last release, and of the oldest one from which an
+//! upgrade can roll. `headers` has that one's examples of the other formats.
 
 mod extract;
 mod headers;
@@ -12,16 +13,16 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-const RELEASE: &str = "ad6680d";
-const RELEASED_SCHEMA: &str = include_str!("released_wire/schema.txt");
+const OLDEST_SCHEMA: &str = include_str!("released_wire/ad6680d.txt");
+const LAST_SCHEMA: &str = include_str!("released_wire/4765d7e.txt");
 
 fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-/// The released schema, with the changes that are known to be compatible.
+/// The oldest schema, with the changes that are known to be compatible.
 fn expected_schema() -> Schema {
-    let mut schema = schema::parse(RELEASED_SCHEMA);
+    let mut schema = schema::parse(OLDEST_SCHEMA);
     // This field was widened to 64 bits. Both types are varints, and the upper half is 0 for ranks that were not spawned dynamically.
     schema.get_mut("launcher::protocol::Fence").unwrap().get_mut(&2).unwrap().kind = "uint64,repeated".into();
     // `service::Group` decodes its own fields from the batch queue's messages. The `moved` tags are now only its own; both decode the `shared` tag.
@@ -36,27 +37,34 @@ fn expected_schema() -> Schema {
 
 #[test]
 fn protobuf_messages_keep_their_tags_types_and_values() {
-    let problems = schema::incompatibilities(&expected_schema(), &extract::schema(workspace()));
+    let current = extract::schema(workspace());
+    let releases = [expected_schema(), schema::parse(LAST_SCHEMA)];
+    let problems = releases.map(|released| schema::incompatibilities(&released, &current)).concat();
     assert!(problems.is_empty(), "released messages have changed:\n{}", problems.join("\n"));
 }
 
 #[test]
-fn the_stored_schema_is_that_of_the_release() {
+fn the_stored_schemas_are_those_of_the_releases() {
+    assert_is_schema_of("ad6680d", OLDEST_SCHEMA);
+    assert_is_schema_of("4765d7e", LAST_SCHEMA);
+}
+
+fn assert_is_schema_of(release: &str, stored: &str) {
     let tree = tempfile::tempdir().unwrap();
     let archive = tree.path().join("release.tar");
     let git =
-        Command::new("git").current_dir(workspace()).args(["archive", RELEASE, "-o"]).arg(&archive).output();
+        Command::new("git").current_dir(workspace()).args(["archive", release, "-o"]).arg(&archive).output();
     if !git.is_ok_and(|output| output.status.success()) {
-        println!("skipped: git cannot read commit {RELEASE}");
+        println!("skipped: git cannot read commit {release}");
         return;
     }
     assert!(Command::new("tar").current_dir(&tree).arg("-xf").arg(&archive).status().unwrap().success());
     let extracted = schema::format(&extract::schema(tree.path()));
-    if extracted != RELEASED_SCHEMA {
+    if extracted != stored {
         let correct = Path::new(env!("CARGO_TARGET_TMPDIR")).join("schema.txt");
         fs::write(&correct, extracted).unwrap();
         panic!(
-            "released_wire/schema.txt is not the schema of {RELEASE}; replace it with {}",
+            "released_wire/{release}.txt is not the schema of {release}; replace it with {}",
             correct.display()
         );
     }
@@ -70,6 +78,10 @@ fn fabric_services_keep_their_numbers() {
     assert_eq!(lower.map(|service| service.0), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
     let upper = [JOBS, QUEUE, MIGRATION, LEVELLER, FILE_CALLBACKS, METADATA_GROUP];
     assert_eq!(upper.map(|service| service.0), [20, 21, 28, 29, 0x100, 0x101]);
+    let later = [RECORDS, RECORD_NOTICES, SERVICE_LOGS, ADDRESS_POLLS, ADDRESS_INSPECTIONS, FORWARDERS];
+    assert_eq!(later.map(|service| service.0), [22, 23, 24, 25, 26, 42]);
+    let later = [MOUNT_INSPECTIONS, SYSTEM_V_OBJECTS, FENCING_CHECKS, PROVISION, PATH_TESTS, FIFO_HANDOVERS];
+    assert_eq!(later.map(|service| service.0), [43, 47, 50, 60, 70, 0x110]);
 }
 
 #[test]
@@ -80,8 +92,26 @@ fn local_services_keep_their_names() {
     assert_eq!(launcher::registry::SERVICE, "jobs");
     assert_eq!(lustre_like_fs::local::SERVICE, "files");
     assert_eq!(pm::migrate::SERVICE, "migration");
-    // These constants are private, so look for their definitions.
-    for (directory, name) in [("pm/src", "tasks"), ("node/src", "pids"), ("node/src", "timeouts")] {
+    // These constants are private or in other crates, so look for their definitions.
+    for (directory, name) in [
+        ("pm/src", "tasks"),
+        ("node/src", "pids"),
+        ("node/src", "timeouts"),
+        ("address/src", "addresses"),
+        ("exports/src", "mounts"),
+        ("ipc/src", "ipc"),
+        ("ipc/src", "ipc-keys"),
+        ("keepalive/src", "services"),
+        ("keepalive/src", "services-halt"),
+        ("node/src", "memlock"),
+        ("node/src", "fabric-test"),
+        ("node/src", "utilisation"),
+        ("pm/src", "forwarders"),
+        ("provision/src", "provision"),
+        ("service/src", "replicas"),
+        ("shared-disk/src", "shared-disk"),
+        ("volume/src", "volumes"),
+    ] {
         let definition = format!("SERVICE: &str = {name:?};");
         let files = extract::files(&workspace().join(directory));
         let is_defined = files.iter().any(|file| fs::read_to_string(file).unwrap().contains(&definition));

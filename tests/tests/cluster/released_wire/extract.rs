@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use syn::{Attribute, Expr, GenericArgument, Item, LitStr, PathArguments, Type, UseTree};
 
 /// The crates that may define messages.
-const CRATES: &str =
-    "admin base batch dlm fabric launcher loadlevel lustre-like-fs membership node pm replog service";
+const CRATES: &str = "address admin base batch dlm exports fabric forwarder ipc keepalive launcher loadlevel \
+    lustre-like-fs membership node pm provision records replog service share shared-disk volume";
 
 /// A type that derives `Message`, `Oneof` or `Enumeration`.
 struct TypeDefinition {

@@ -50,8 +50,12 @@ pub fn parse(text: &str) -> Schema {
 ///
 /// The comparison starts at the roots, the released types that no other type contains, and follows the tags from there.
 pub fn incompatibilities(released: &Schema, current: &Schema) -> Vec<String> {
-    let nested: BTreeSet<_> =
-        released.values().flat_map(Fields::values).filter_map(|field| field.target.as_ref()).collect();
+    let nested: BTreeSet<_> = released
+        .iter()
+        .flat_map(|(path, fields)| {
+            fields.values().filter_map(move |field| field.target.as_ref().filter(|target| *target != path))
+        })
+        .collect();
     let roots = released.iter().filter(|(path, _)| !nested.contains(path));
     let mut pending: Vec<_> =
         roots.map(|(path, fields)| (path, most_similar(path, fields, current))).collect();
