@@ -45,4 +45,8 @@ pub enum LocalError {
     Fuse { device: &'static str, error: std::io::Error, remedy: String },
     #[error("make namespaces: {error}; {remedy}")]
     Namespaces { remedy: String, error: std::io::Error },
+    #[error(
+        "{dir} holds a local cluster: name one of its nodes, as in `ssi node {command} --dir {dir}/node1`"
+    )]
+    NoNodeNamed { dir: PathBuf, command: &'static str },
 }

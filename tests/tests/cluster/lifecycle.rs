@@ -65,6 +65,17 @@ fn a_cluster_with_stores_in_memory_is_not_stopped() {
 }
 
 #[test]
+fn stop_and_reload_of_a_whole_local_cluster_say_how_to_name_a_node() {
+    let cluster = cluster!(1);
+    assert_refused(ssi(&cluster, "node reload --dir /no/such/node"), "`ssi cluster init`");
+    for command in ["node reload", "node stop"] {
+        let remedy = format!("{command} --dir {}", cluster.node_dir(1).display());
+        assert_refused(ssi(&cluster, command), &format!("`ssi {remedy}`"));
+        ok(&cluster, &remedy);
+    }
+}
+
+#[test]
 fn inside_a_view_stop_and_reload_concern_that_node() {
     let cluster = cluster!(3);
     assert_refused(cluster.sh(3, "env -u SSI_DIR ssi node reload"), "on the node's host");

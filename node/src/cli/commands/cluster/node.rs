@@ -4,7 +4,7 @@ use super::NodeOptions;
 use super::members::{Describe, NodeArg, Rename, drain};
 use crate::cli::commands::CommandResult;
 use crate::config::{StateDir, read_key};
-use crate::error::{SetupError, UsageError};
+use crate::error::{LocalError, SetupError, UsageError};
 use crate::setup;
 use crate::setup::doctor::{self, CheckStatus, host};
 use crate::supervisor::Supervisor;
@@ -108,11 +108,25 @@ impl Join {
     }
 }
 
-/// Prints the problems that `ssi doctor` would find, and runs the node.
-fn start(state: StateDir) -> Result<(), Error> {
-    if !state.config_file().exists() {
+fn require_node(state: &StateDir) -> Result<(), Error> {
+    if matches!(state.config_file().try_exists(), Ok(false)) {
         return Err(SetupError::NotNode { file: state.config_file() }.into());
     }
+    Ok(())
+}
+
+/// Fails if `state` is no node, and other commands would take `dir` for a whole local cluster.
+fn refuse_local_cluster(state: &StateDir, dir: Option<&Path>, command: &'static str) -> Result<(), Error> {
+    let dir = dir.map_or_else(admin::default_local_dir, Path::to_path_buf);
+    if !state.config_file().exists() && StateDir(dir.join("node1")).is_local() {
+        return Err(LocalError::NoNodeNamed { dir, command }.into());
+    }
+    Ok(())
+}
+
+/// Prints the problems that `ssi doctor` would find, and runs the node.
+fn start(state: StateDir) -> Result<(), Error> {
+    require_node(&state)?;
     let config = state.load()?;
     let supervisor = Supervisor::new(state.clone())?;
     pm::cgroup::claim_origin();
@@ -148,9 +162,16 @@ impl Node {
             }
             Node::Start => start(state)?,
             Node::Reload if enclosing_view.is_some() => return Err(UsageError::ReloadInView.into()),
-            Node::Reload => crate::supervisor::reload(&state)?,
+            Node::Reload => {
+                refuse_local_cluster(&state, dir, "reload")?;
+                require_node(&state)?;
+                crate::supervisor::reload(&state)?;
+            }
             Node::OkToStop(question) => return question.run(&SocketPaths::find(dir)?),
             Node::Stop { force } => {
+                if enclosing_view.is_none() {
+                    refuse_local_cluster(&state, dir, "stop")?;
+                }
                 let sockets = enclosing_view
                     .unwrap_or_else(|| SocketPaths { run_dir: state.run_dir(), in_view: false });
                 super::stop::run(&state, &sockets, force)?;
