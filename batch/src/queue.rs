@@ -15,7 +15,7 @@ pub use load::RunningTotals;
 use crate::accounting::Ledger;
 use crate::job::{
     DEPENDENCIES_MAX, Dependency, DependencyCondition, Id, Job, JobNumber, JobPayload, SlurmOptions, State,
-    SubjobPosition, Submission, WaitReason,
+    SubjobPosition, Submission, Subscript, WaitReason,
 };
 use crate::runner::is_common_output;
 use crate::settings::Settings;
@@ -452,7 +452,12 @@ impl Queue {
         let verdict =
             |dependency: &Dependency| (dependency.job == target).then(|| self.is_met(dependency)).flatten();
         if let Some(failed) = open.iter().find(|dependency| verdict(dependency) == Some(false)) {
-            self.cancel(number, &format!("its dependency {failed} can never be met"), time);
+            let mut id = failed.target();
+            if self.outcome(failed).is_some_and(|outcome| outcome.is_array) {
+                id.subscript = Subscript::All;
+            }
+            let condition = failed.condition().name();
+            self.cancel(number, &format!("its dependency {condition}:{id} can never be met"), time);
             return true;
         }
         open.retain(|dependency| verdict(dependency).is_none());

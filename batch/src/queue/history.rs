@@ -22,6 +22,9 @@ pub struct JobOutcome {
     pub has_ended: bool,
     #[prost(bool, tag = "4")]
     pub has_succeeded: bool,
+    /// Only a message depends on this, so an older voter may drop it.
+    #[prost(bool, tag = "5")]
+    pub is_array: bool,
 }
 
 impl JobOutcome {
@@ -31,6 +34,7 @@ impl JobOutcome {
             has_started: job.started.is_some(),
             has_ended: job.state().is_final(),
             has_succeeded: job.has_succeeded(),
+            is_array: job.array.is_some(),
         }
     }
 }

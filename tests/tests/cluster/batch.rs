@@ -12,6 +12,7 @@ mod full_disks;
 mod gpus;
 mod hooks;
 mod interactive;
+mod listings;
 mod maui;
 mod queue;
 mod reruns;

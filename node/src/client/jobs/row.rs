@@ -159,8 +159,15 @@ impl JobRow {
         ]
     }
 
+    /// The row in `ssi jobs`. That has no column for the exit code, so its state tells a failure from a success.
     pub fn cells_with_reason(&self) -> Vec<String> {
         let mut cells = self.cells();
+        if let (Some(code @ 1..), [_, _, _, state, .., command]) = (self.exit_code, &mut cells[..])
+            && self.state == batch::State::Completed.name()
+        {
+            *state = batch::State::Failed.name().into();
+            *command = format!("{command} (exit code {code})");
+        }
         let more = self.message.as_deref().map(|text| format!("; {}", printable(text))).unwrap_or_default();
         cells
             .last_mut()
