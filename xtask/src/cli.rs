@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 use crate::error::Error;
 use crate::{
     audit, bench, book, demo, dist, fuzz, install, kernel_update, lint, low_memory, mixed, setup,
-    shared_disk, shares, sim, soak, test, verbs,
+    shared_disk, shares, sim, soak, test, upgrade, verbs,
 };
 
 /// Development tasks.
@@ -75,6 +75,11 @@ pub enum Task {
     ///
     /// Part of `test --long`; needs root. The last line is `N passed, N failed, N skipped`.
     TestNetboot,
+    /// Upgrade three nodes from the last release's package, under running jobs and an NFS client
+    ///
+    /// The first run builds that package from the git history, and keeps it in target/upgrade. Part of `check-release`;
+    /// needs root and dpkg. The last line is `N passed, N failed, N skipped`.
+    TestUpgrade,
     /// Check the layers, the minimum Rust version and what releases offered, and run rustfmt and clippy
     Lint,
     /// Run the checks of a release in a fresh clone of HEAD, or resume them
@@ -137,6 +142,7 @@ impl Task {
             Self::TestShares => shares::command(),
             Self::TestKernelUpdate => kernel_update::command(),
             Self::TestNetboot => test::netboot(),
+            Self::TestUpgrade => upgrade::command(),
             Self::Lint => lint::command(),
             Self::CheckRelease(options) => crate::release::command(options),
             Self::RecordRelease(options) => crate::promise::record_release(options),

@@ -74,10 +74,12 @@ pub fn build(built: &Path, out: &Path, max_glibc: Glibc) -> Result<Packages, Err
     let debug = stage.join("debug");
     debug_info::extract(built, &debug.join("usr"))?;
     let system = stage.join("system");
-    fill(built, &system.join("usr"), "/usr")?;
-    install::put(&root().join("packaging/logrotate"), &system.join("etc/logrotate.d/ssi"), 0o644)?;
+    fill_system(built, &system)?;
     let debs = || {
-        Ok::<_, Error>([deb(&system, glibc, out)?, pack_deb(&debug, "ssi-dbg", "control-dbg", glibc, out)?])
+        Ok::<_, Error>([
+            deb(&system, glibc, "gzip", out)?,
+            pack_deb(&debug, "ssi-dbg", "control-dbg", glibc, "gzip", out)?,
+        ])
     };
     let packages = Packages {
         // The RPM comes first, because the Debian packages add files of their own to the trees.
@@ -88,6 +90,23 @@ pub fn build(built: &Path, out: &Path, max_glibc: Glibc) -> Result<Packages, Err
     };
     fs::remove_dir_all(&stage).map_err(Error::io(format!("remove {}", stage.display())))?;
     Ok(packages)
+}
+
+/// As [`build`], for a test that needs only the Debian package.
+pub fn uncompressed_deb(built: &Path, out: &Path) -> Result<PathBuf, Error> {
+    setup::packages_for(Prerequisites::Package)?;
+    let stage = out.join("stage");
+    let _ = fs::remove_dir_all(&stage);
+    fill_system(built, &stage)?;
+    let file = deb(&stage, glibc::needed(built, Glibc::for_tests())?, "none", out)?;
+    fs::remove_dir_all(&stage).map_err(Error::io(format!("remove {}", stage.display())))?;
+    Ok(file)
+}
+
+/// Fills `tree` with the files that the Debian package and the RPM have in common.
+fn fill_system(built: &Path, tree: &Path) -> Result<(), Error> {
+    fill(built, &tree.join("usr"), "/usr")?;
+    install::put(&root().join("packaging/logrotate"), &tree.join("etc/logrotate.d/ssi"), 0o644)
 }
 
 /// Fills the staging directory `tree` with the files that a package installs under `prefix`.
@@ -131,7 +150,7 @@ fn maintainer_address() -> String {
     words.find(|word| word.contains('@')).unwrap_or("root@localhost").to_owned()
 }
 
-fn deb(tree: &Path, glibc: Glibc, out: &Path) -> Result<PathBuf, Error> {
+fn deb(tree: &Path, glibc: Glibc, compressor: &str, out: &Path) -> Result<PathBuf, Error> {
     let source = root().join("packaging");
     install::put(&source.join("debian/copyright"), &tree.join("usr/share/doc/ssi/copyright"), 0o644)?;
     let debian = tree.join("DEBIAN");
@@ -140,11 +159,18 @@ fn deb(tree: &Path, glibc: Glibc, out: &Path) -> Result<PathBuf, Error> {
     for script in ["postinst", "prerm", "postrm"] {
         install::put(&source.join("scripts").join(script), &debian.join(script), 0o755)?;
     }
-    pack_deb(tree, "ssi", "control", glibc, out)
+    pack_deb(tree, "ssi", "control", glibc, compressor, out)
 }
 
 /// Packs `tree` as the Debian package `package`. `template` names its control file in packaging/debian.
-fn pack_deb(tree: &Path, package: &str, template: &str, glibc: Glibc, out: &Path) -> Result<PathBuf, Error> {
+fn pack_deb(
+    tree: &Path,
+    package: &str,
+    template: &str,
+    glibc: Glibc,
+    compressor: &str,
+    out: &Path,
+) -> Result<PathBuf, Error> {
     let word = |run: Cmd, at: usize| {
         run.checked().map(|output| output.text().split_whitespace().nth(at).unwrap_or_default().to_owned())
     };
@@ -160,7 +186,7 @@ fn pack_deb(tree: &Path, package: &str, template: &str, glibc: Glibc, out: &Path
     install::write(&tree.join("DEBIAN/control"), control.as_bytes())?;
     normalise(tree)?;
     let file = out.join(format!("{package}_{VERSION}_{arch}.deb"));
-    Cmd::line("dpkg-deb --root-owner-group -Zgzip --build")
+    Cmd::line(&format!("dpkg-deb --root-owner-group -Z{compressor} --build"))
         .args([tree, &file])
         .timeout(COMPRESS_TIMEOUT)
         .checked()?;

@@ -41,6 +41,7 @@ mod surroundings;
 mod sys;
 mod system;
 mod test;
+mod upgrade;
 mod verbs;
 mod vm;
 mod workspace;

@@ -19,13 +19,13 @@ use results::{Outcome, Record, clock};
 /// One row of the table.
 struct Check {
     name: &'static str,
-    /// One command of the shell. `None` if the project has no test for it, which keeps the sequence from passing.
-    command: Option<&'static str>,
+    /// One command of the shell.
+    command: &'static str,
 }
 
 impl Check {
     const fn new(name: &'static str, command: &'static str) -> Self {
-        Self { name, command: Some(command) }
+        Self { name, command }
     }
 }
 
@@ -36,7 +36,7 @@ const CHECKS: [Check; 8] = [
     // This includes the tests in virtual machines. The lint has run already.
     Check::new("long", "cargo xtask test --long --no-lint"),
     Check::new("rdma", "cargo xtask demo --rdma"),
-    Check { name: "upgrade", command: None },
+    Check::new("upgrade", "cargo xtask test-upgrade"),
     Check::new("bench-fs", "cargo xtask bench fs --only programs,io500"),
     Check::new("bench-launch", "cargo xtask bench launch --only starts,array1000"),
     Check::new("bench-failure", "cargo xtask bench membership --only node_killed.3.p99"),
@@ -119,7 +119,10 @@ impl Candidate {
                 [] => !options.status && record.outcome == Outcome::NotRun,
                 names => names.iter().any(|name| name == check.name),
             };
-            let Some(command) = check.command.filter(|_| is_wanted) else { continue };
+            if !is_wanted {
+                continue;
+            }
+            let command = check.command;
             let title = format!("[{}/{}] {}", index + 1, checks.len(), check.name);
             let mut logs = (1..u32::MAX).map(|attempt| self.file(check, &format!("{attempt}.log")));
             let log = logs.find(|log| !log.exists()).expect("a number is free");

@@ -6,12 +6,13 @@ mod starvation;
 mod tmpfs;
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::debian::Release;
 use crate::error::Error;
 use crate::paths::{self, cargo, root};
+use crate::run::Cmd;
 use crate::setup::{self, Prerequisites};
 use crate::summary::TestSummary;
 use crate::surroundings;
@@ -23,7 +24,7 @@ use runner::{RunLength, Test};
 /// Always the whole workspace: cargo skips what is unchanged, while `-p` would rebuild dependencies with other features.
 pub const BUILD: &str = "build --workspace --lib --bin ssi --bin ssi-quick --tests";
 /// The part of it that the cluster tests need.
-const CLUSTER_BUILD: &str = "build --workspace --lib --bin ssi --bin ssi-quick --test cluster";
+pub const CLUSTER_BUILD: &str = "build --workspace --lib --bin ssi --bin ssi-quick --test cluster";
 /// How often `--long` runs every test. The first round is at full length.
 const LONG_ROUNDS: u32 = 20;
 /// Only a hung step takes this long, even on a slow machine.
@@ -159,6 +160,20 @@ pub fn netboot() -> Result<(), Error> {
     let run = surroundings::for_any_test(run);
     let summary = runner::outcome("netboot", &run.env("SSI_TEST_LONG", "1"), TIMEOUT)?;
     summary.conclude()
+}
+
+/// Runs one test of [`CLUSTER_BUILD`], with further variables.
+pub fn one_cluster_test(name: &str, variables: &[(&str, &Path)]) -> Result<TestSummary, Error> {
+    let built =
+        cargo(CLUSTER_BUILD).args(["--quiet", "--message-format=json"]).timeout(TIMEOUT).checked()?.text();
+    let missing = || Error::check("the cluster tests include this one", name);
+    let (_, program) = built.lines().find_map(test_program).ok_or_else(missing)?;
+    let run = Cmd::new([program]).args(["--exact", name, "--include-ignored", "--nocapture", "--quiet"]);
+    let run = run.isolated().env("TMPDIR", surroundings::temporary_directory());
+    let run = variables.iter().fold(run, |run, (variable, value)| run.env(variable, value));
+    let around = surroundings::Surroundings::new()?;
+    let summary = runner::outcome(name, &around.for_cluster_test(surroundings::for_any_test(run)), TIMEOUT)?;
+    if summary == TestSummary::default() { Err(missing()) } else { Ok(summary) }
 }
 
 fn selected_packages(options: &Options) -> Result<Vec<Package>, Error> {

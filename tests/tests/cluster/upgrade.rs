@@ -1,5 +1,8 @@
 //! The daemons are replaced by those of another copy of the binary, one node at a time: no process, waiter or stream notices.
 
+mod host;
+mod packages;
+
 use admin::wire::NodeState;
 use rustix::process::Signal;
 use ssi_tests::faults::signal;

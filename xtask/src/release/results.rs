@@ -57,10 +57,7 @@ impl Record {
             outcome: ended.find(|outcome| stored["result"] == outcome.name()).unwrap_or(Outcome::NotRun),
             seconds: stored["seconds"].as_u64(),
             log: stored["log"].as_str().map(str::to_owned),
-            notes: match check.command {
-                Some(_) => serde_json::from_value(stored["notes"].clone()).unwrap_or_default(),
-                None => vec!["no test does this; see \"Releases\" in CONTRIBUTING.md".into()],
-            },
+            notes: serde_json::from_value(stored["notes"].clone()).unwrap_or_default(),
         })
     }
 

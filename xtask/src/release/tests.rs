@@ -45,7 +45,7 @@ fn outcomes(records: &[Record]) -> Vec<Outcome> {
 
 #[test]
 fn the_real_checks_are_valid_tasks() {
-    for command in CHECKS.iter().filter_map(|check| check.command) {
+    for command in CHECKS.iter().map(|check| check.command) {
         assert!(crate::cli::Cli::try_parse_from(command.split(' ').skip(1)).is_ok(), "{command}");
     }
 }
@@ -119,10 +119,10 @@ fn only_a_check_that_has_done_all_its_work_passes() {
         Check::new("tests", "echo 5 passed, 0 failed, 10 skipped"),
         Check::new("bench", "echo '# skipped: no peer'"),
         Check::new("row", "echo 'job.peak: skipped, because'"),
-        Check { name: "missing", command: None },
+        Check::new("omitted", "true"),
         Check::new("whole", "echo 5 passed, 0 failed, 0 skipped"),
     ];
-    let records = Project::new().run(&checks, &[]);
+    let records = Project::new().run(&checks, &["fails", "tests", "bench", "row", "whole"]);
     assert_eq!(outcomes(&records), [Failed, Incomplete, Incomplete, Incomplete, NotRun, Passed]);
     let code = |records: &[Record]| results::verdict(records).err().map_or(0, |error| error.exit_code());
     assert_eq!(Vec::from_iter(records.chunks(1).map(code)), [1, 3, 3, 3, 1, 0]);
