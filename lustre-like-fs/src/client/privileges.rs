@@ -21,6 +21,9 @@ pub struct FilesWithoutCapabilities(Mutex<HashMap<u64, i64>>);
 impl Client {
     /// Removes the file's capabilities, and clears `bits` in its mode.
     pub(crate) async fn drop_privileges(&self, ino: u64, bits: impl Fn(&Attr) -> u32) -> Result<(), Error> {
+        if self.cache().is_some_and(|cache| cache.is_serving() && cache.state().is_unprivileged(ino)) {
+            return Ok(());
+        }
         let mut file = self.file(ino).await?;
         if bits(&file.attr) != 0 || file.fetched.elapsed() >= shrinkable(MODE_VALID, Duration::ZERO) {
             file = Box::pin(self.fetch(ino)).await?.into();

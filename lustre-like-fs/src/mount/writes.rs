@@ -212,7 +212,11 @@ impl RequestTask {
                 );
             }
             // The kernel sends nothing else that changes the size meanwhile.
-            offset = Box::pin(client.getattr(ino)).await?.size;
+            let known = cache.is_serving().then(|| cache.state().attributes(ino)).flatten();
+            offset = match known {
+                Some(attr) => attr.size,
+                None => Box::pin(client.getattr(ino)).await?.size,
+            };
         }
         let range = offset
             ..offset

@@ -11,6 +11,8 @@ pub struct InodeSummary {
     pub is_stale: bool,
     pub has_writers: bool,
     pub has_inline_data: bool,
+    /// It has a set-id bit, or may have capabilities.
+    pub may_be_privileged: bool,
     /// The bytes of one stripe on each of the file's stores.
     pub stripe_width: u64,
     pub stripe_bytes: u64,
@@ -24,6 +26,7 @@ impl InodeSummary {
             is_stale: inode.objects.as_ref().is_some_and(|map| map.stale),
             has_writers: inode.writers > 0,
             has_inline_data: inode.inline().length > 0,
+            may_be_privileged: inode.mode & (libc::S_ISUID | libc::S_ISGID) != 0 || !inode.never_had_xattrs,
             stripe_bytes: layout.map_or(0, |layout| layout.stripe_size),
             stripe_width: layout.map_or(0, |layout| layout.stripe_size.saturating_mul(layout.count().into())),
         }

@@ -172,6 +172,13 @@ impl CacheState {
         })
     }
 
+    pub fn is_unprivileged(&self, ino: u64) -> bool {
+        self.records
+            .cached(ino)
+            .and_then(|entry| entry.summary())
+            .is_some_and(|inode| !inode.may_be_privileged)
+    }
+
     pub fn fits_inline(&self, ino: u64, size: u64) -> bool {
         self.records
             .cached(ino)
