@@ -57,6 +57,8 @@ pub enum Upcall {
 }
 
 enum Callback {
+    /// The upcall has been answered by its return value.
+    None,
     Status(StatusCallback),
     Data(DataCallback),
     Group(InfoCallback, GroupOperation),
@@ -97,6 +99,7 @@ impl Completion {
         // the others it lives in the arena until `release`.
         unsafe {
             match callback {
+                Callback::None => {}
                 Callback::Status(callback) => callback(status, argument),
                 Callback::Spawn(callback) => {
                     callback(status, Proc::new(&namespace, 0).namespace.as_ptr(), argument)
@@ -253,6 +256,14 @@ unsafe extern "C" fn group(
     };
     let (group, data) = GroupOperation::new(procs, infos);
     let fence = Fence { kind: kind.into(), group: text(&name), data, ..Fence::default() };
+    // Unless it is answered at once, OpenPMIx 5 makes this upcall twice for the end of a group that it takes for local,
+    // and the second answer uses freed memory. It takes a whole world for local too, so others may await the fence.
+    if kind == CollectiveKind::GroupDestruct
+        && find(infos, "pmix.grp.lcl").is_some_and(|flag| !flag.is_false())
+    {
+        queue(Upcall::Fence(procs.into(), fence, Completion(Callback::None, null_mut())));
+        return OPERATION_SUCCEEDED;
+    }
     queue(Upcall::Fence(procs.into(), fence, Completion(Callback::Group(callback, group), argument)))
 }
 

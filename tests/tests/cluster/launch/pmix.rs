@@ -59,10 +59,12 @@ fn compile(cluster: &Cluster, source: &str) -> String {
 fn each_group_gets_a_context_id_and_its_members_data() {
     let cluster = cluster!(2);
     let program = compile(&cluster, GROUPS);
-    assert_eq!(
-        cluster.ok(1, &format!("ssirun -H 1:2,2 {program} | sort | xargs")),
-        "fffffffe/10 fffffffe/11 fffffffe/12 ffffffff/0 ffffffff/1 ffffffff/2"
-    );
+    for hosts in ["1:2,2", "1:3"] {
+        assert_eq!(
+            cluster.ok(1, &format!("lines=$(ssirun -H {hosts} {program}) && echo \"$lines\" | sort | xargs")),
+            "fffffffe/10 fffffffe/11 fffffffe/12 ffffffff/0 ffffffff/1 ffffffff/2"
+        );
+    }
 }
 
 #[test]
