@@ -31,8 +31,8 @@ const BUFFER_MIB_PER_DISK: usize = 96;
 const METADATA_CACHE_DIVISOR: usize = 16;
 /// Programs on all nodes wait for this daemon. It ranks below `ssid`, whose heartbeats must not wait for a transfer.
 const NICE: i32 = -5;
-/// The daemon reads further ahead itself. With less, mappings need too many requests.
-const READ_AHEAD_KIB: &str = "512";
+/// The daemon reads further ahead of a stream itself, but this also bounds what the kernel reads around a page fault.
+const READ_AHEAD_KIB: &str = "4096";
 /// Time to let the reply to `ssi fs replace` go out before exiting.
 const REPLY_TIME: Duration = Duration::from_millis(300);
 
