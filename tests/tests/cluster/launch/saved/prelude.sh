@@ -36,9 +36,10 @@ ends_with() {
 }
 
 save() {
+    local earlier=$(cat err 2>/dev/null | wc -l)
     kill -TERM $launcher
     [ -z "$1" ] || { await "ls saved/ssi-image-* >/dev/null 2>&1"; kill -$1 $launcher; }
-    await "! kill -0 $launcher 2>/dev/null || grep -q 'cannot be saved' err"
+    await "! kill -0 $launcher 2>/dev/null || tail -n +$((earlier + 1)) err | grep -q 'cannot be saved'"
     kill -0 $launcher 2>/dev/null && fail "the save was refused"
     ends_with 75
 }
