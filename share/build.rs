@@ -5,11 +5,11 @@ const SOURCES: [&str; 9] = [
     "attributes.c",
     "descriptors.c",
     "grace.c",
+    "handles.c",
     "listings.c",
     "opens.c",
     "process.c",
     "proof.c",
-    "snapshots.c",
 ];
 
 fn main() {

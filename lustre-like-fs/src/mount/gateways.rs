@@ -24,6 +24,8 @@ pub const REGISTER: u32 = 0x4010_53b0;
 const COMMIT: u32 = 0x53b1;
 /// `_IOWR('S', 0xb2, u64)` on that file: gives the directory in whose `.snapshots` another one lies, or 0.
 const FIND_SNAPSHOT_ROOT: u32 = 0xc008_53b2;
+/// `_IOWR('S', 0xb3, u64)` on that file: gives the generation that an inode has in this node's kernel.
+const FIND_GENERATION: u32 = 0xc008_53b3;
 
 /// So many handles take about a quarter of the cache's log.
 const HANDLES_MAX: usize = 65_536;
@@ -127,6 +129,11 @@ impl RequestTask {
                 let directory = word(&input, 0)?;
                 let root = Box::pin(until_executed(|| self.client().snapshot_root(directory))).await?;
                 ioctl_answer(root.to_ne_bytes().into())
+            }
+            Operation::Ioctl { command: FIND_GENERATION, input, .. } => {
+                let file = word(&input, 0)?;
+                let generation = self.client().cache().map_or(0, |cache| cache.state().generation(file));
+                ioctl_answer(generation.to_ne_bytes().into())
             }
             Operation::GetLock { fh, lock, .. } => {
                 locks::conflict_answer(self.lock_for_server(server, LockAction::Test, fh, lock).await?, 0)

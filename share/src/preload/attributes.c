@@ -38,7 +38,7 @@ void prove_change_attribute(void) {
  * the attributes of the file that the client means. */
 int statvfs64(const char *path, struct statvfs64 *space) {
     if (!last_inode || strcmp(path, ROOT) != 0) return NEXT(statvfs64)(path, space);
-    int fd = open_inode(last_inode);
+    int fd = open_inode(last_inode, O_PATH);
     if (fd < 0) return -1;
     return fstatvfs64(fd, space) == 0 ? close(fd) : discard(fd);
 }

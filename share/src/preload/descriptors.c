@@ -18,7 +18,7 @@ int open_by_handle_at(int mount, struct file_handle *handle, int flags) {
     /* The server gives O_NONBLOCK only for a FIFO. */
     if ((needs_only_attributes && flags == O_RDONLY) || flags & O_NONBLOCK) flags = O_PATH;
     int fd = NEXT(open_by_handle_at)(mount, handle, flags & ~O_TRUNC);
-    if (fd < 0 && errno == ESTALE) fd = open_in_snapshot(mount, handle, flags & ~O_TRUNC);
+    if (fd < 0 && errno == ESTALE) fd = open_stale_handle(handle, flags & ~O_TRUNC);
     /* The server tries this mode for a read lock too, and falls back to reading only after EACCES. */
     if (fd < 0 && flags == O_RDWR && (errno == EROFS || errno == ETXTBSY)) errno = EACCES;
     if (fd >= 0 && flags & O_TRUNC && ftruncate64(fd, 0) != 0) fd = discard(fd);

@@ -30,10 +30,6 @@ int retried_in_listing(int result) {
     return result;
 }
 
-int name_to_handle_at(int at, const char *name, struct file_handle *handle, int *mount, int flags) {
-    return retried_in_listing(NEXT(name_to_handle_at)(at, name, handle, mount, flags));
-}
-
 ssize_t readlinkat(int at, const char *name, char *target, size_t size) {
     return retried_in_listing(NEXT(readlinkat)(at, name, target, size));
 }

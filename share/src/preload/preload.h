@@ -32,6 +32,7 @@
 #define REGISTER _IOW('S', 0xb0, uint64_t[2])
 #define COMMIT _IO('S', 0xb1)
 #define FIND_SNAPSHOT_ROOT _IOWR('S', 0xb2, uint64_t)
+#define FIND_GENERATION _IOWR('S', 0xb3, uint64_t)
 
 /* The result of a function of the server. The code of a refusal is EACCES. */
 struct status {
@@ -55,8 +56,7 @@ void watch_clients(void);
 /* Checks the caller's rights, as bits of access(2), to one of the server's files. */
 struct status check_rights(void *file, int rights, bool skips_owner);
 
-/* Opens an inode with O_PATH. */
-int open_inode(uint64_t ino);
+int open_inode(uint64_t ino, int flags);
 
 /* The filesystem's root directory and device, from before the server's first use of it. */
 extern int root_fd;
@@ -70,7 +70,7 @@ extern int gateway_fd;
 void commit_changes(void);
 
 /* Repeats an open_by_handle_at(2) that has failed with ESTALE. */
-int open_in_snapshot(int mount, struct file_handle *handle, int flags);
+int open_stale_handle(struct file_handle *handle, int flags);
 
 /* Takes the result of a call. If an entry has vanished in the middle of a listing, the client is told to ask again. */
 int retried_in_listing(int result);

@@ -28,3 +28,20 @@ fn odd_modes_acls_and_quotas_show_and_count_as_on_a_node() {
     let ports = cluster.inside_ok(Some(&cluster.network(1)), "ss -Hlntup | awk '/ganesha/ { print $5 }'");
     assert_eq!(ports.trim().replace("[::ffff:", "").replace(']', ""), "10.77.0.100:2049");
 }
+
+#[test]
+fn a_directory_keeps_its_handle_when_a_recovery_puts_it_back() {
+    let Some((cluster, mut client)) = serve("mkdir work", 120) else { return };
+    client.run("raw = Raw(Mount('10.77.0.100:/lab')); before = raw.handle('/work')");
+    // The shell holds the removed inode, so the node's kernel gets a new one.
+    let scenario = r#"exec 3<work
+        job=(--every 1h sh -c '[ -e second ] && exec touch work/new; rmdir work; echo; exec sleep 1000')
+        start "${job[@]}" 3<&-; progress 1; kill -KILL $launcher; wait; touch second
+        refused 0 "gone back to its start" 'ssirun --checkpoint saved "${job[@]}"'"#;
+    let script = format!("cd /ssi/lab\n{}{scenario}", include_str!("../launch/saved/prelude.sh"));
+    let ran = cluster.on(1, &["bash", "-c", &script]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+    client.run("raw.call('/', before, xdr(15, 'new'))");
+    assert_eq!(client.ask("raw.handle('/work') == before"), "True");
+    assert_eq!(client.ask("Session('a').get('work', SPACE_TOTAL) > 0"), "True");
+}
