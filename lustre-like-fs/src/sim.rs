@@ -113,9 +113,11 @@ pub enum CanaryBug {
     RefusesWriteBack,
     /// The kernel keeps a name that another node has changed.
     KeepsChangedNames,
+    /// The holder of an exclusive lock places its appends itself, although another node has the file open for writing.
+    AppendsBesideOtherWriter,
 }
 
-const CANARIES: [CanaryBug; 36] = [
+const CANARIES: [CanaryBug; 37] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -152,6 +154,7 @@ const CANARIES: [CanaryBug; 36] = [
     CanaryBug::KeepsOldDataLate,
     CanaryBug::RefusesWriteBack,
     CanaryBug::KeepsChangedNames,
+    CanaryBug::AppendsBesideOtherWriter,
 ];
 
 thread_local! {
@@ -614,6 +617,7 @@ mod undo {
 /// Each runs once as it is and once with its canary. Those of `copies` run under its oracle.
 mod stories {
     use super::copies::stories::{Sequel, Story::*, run};
+    use super::mounts::interrupted_append::{Appender, run as run_appends};
     use super::mounts::mappings::stories::{Story::*, run as run_mapped};
     use super::{CanaryBug::*, run_here, run_in_child, run_of_this_process};
 
@@ -637,6 +641,12 @@ mod stories {
         a_page_is_written_back_while_its_write_is_under_way: StoreBehindWaitingWrite, OverlooksWaitingWrite;
         a_snapshot_waits_for_the_pages_of_a_revocation: SnapshotDuringRevocation, ForgetsRevokedPages;
         a_page_fault_is_refused_if_the_old_data_does_not_fit: OverwriteOnFullStores, KeepsOldDataLate;
+    }
+
+    stories! {
+        run_appends;
+        an_append_beside_a_mapping_leaves_an_interrupted_one_its_place: Appender::Direct, AppendsBesideOtherWriter;
+        so_does_one_that_keeps_a_page_locked: Appender::Paged, AppendsBesideOtherWriter;
     }
 
     stories! {
@@ -714,5 +724,6 @@ mod seeds_that_have_found_faults {
         a_read_asks_for_the_size_while_its_lock_becomes_exclusive_and_is_revoked: 7_000_494,
         an_append_waits_for_the_leader_until_its_node_is_down: 7_001_192,
         a_killed_daemons_append_waits_for_the_lock_of_its_repetition: 7_002_107,
+        a_follower_gets_the_exclusive_lock_while_another_nodes_append_is_interrupted: 820_002_700,
     }
 }

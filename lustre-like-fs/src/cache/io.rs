@@ -3,6 +3,7 @@
 use super::state::{CacheState, LockAdmission, LockDemand};
 use super::turn::Turn;
 use super::{Backend, Cache, InstalledReply, checked, now};
+use crate::host::has_canary;
 use crate::model::{Error, FileState};
 use crate::rpc::{IoAccessMode, LockRef, RequestNumber};
 use std::ops::Range;
@@ -27,6 +28,21 @@ impl IoGuard {
 
     pub fn may_buffer(&self) -> bool {
         self.is_exclusive() || self.cache.state().file_state(self.ino) == FileState::Ranges
+    }
+
+    /// Another writer may have an interrupted append, whose place only the object server knows. That server cannot
+    /// place an append under an exclusive lock, such as pages and truncations get.
+    pub fn allows_append(&self) -> bool {
+        !self.cache.state().excludes_other_writer(self.ino) || has_canary!(AppendsBesideOtherWriter)
+    }
+
+    /// Ends this use, and returns the lock to the leader when all others have ended.
+    pub async fn give_up(self, client: &impl Backend) -> Result<(), Error> {
+        let (cache, ino) = (self.cache.clone(), self.ino);
+        cache.state().begin_revocation(LockRef { ino, number: RequestNumber::MAX });
+        drop(self);
+        cache.predecessor.outlive().await;
+        cache.give_up(client, vec![ino], true).await
     }
 
     pub fn ino(&self) -> u64 {

@@ -7,7 +7,7 @@ mod summary;
 use super::turn::Turn;
 use crate::host::has_canary;
 use crate::model::{
-    Attr, DentryRecord, Error, FileEvent, FileState, Inode, InodeCounters, ListingRecord, record,
+    Attr, DentryRecord, Error, FileEvent, FileState, Handle, Inode, InodeCounters, ListingRecord, record,
 };
 use crate::namespace::{Batch, Row, Store};
 use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, LockGrant, StridedRange};
@@ -148,7 +148,7 @@ impl CachedInode {
 
     /// Whether a mapping may have stored into the file's pages under this lock.
     pub fn may_be_stored_into(&self) -> bool {
-        self.state != FileState::Caching && self.summary().is_none_or(|inode| inode.has_writers)
+        self.state != FileState::Caching && self.summary().is_none_or(|inode| inode.writers > 0)
     }
 
     /// Whether this node has not changed the file's data under the lock.
@@ -211,7 +211,7 @@ impl CachedInode {
     }
 
     pub fn has_writers(&self) -> bool {
-        self.summary().is_some_and(|inode| inode.has_writers)
+        self.summary().is_some_and(|inode| inode.writers > 0)
     }
 
     pub fn set(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
@@ -255,6 +255,17 @@ impl CachedInode {
         self.rows.range(prefix.clone(), &prefix).filter_map(|(key, _)| Some(record::open_of_key(key)?.node))
     }
 
+    /// For one of this cache's writers: whether the lock is exclusive although another client has the file open for
+    /// writing too.
+    pub fn excludes_other_writer(&self, ino: u64, own_node: u32) -> bool {
+        if !self.is_exclusive() || self.summary().is_some_and(|inode| inode.writers <= 1) {
+            return false;
+        }
+        let prefix = record::opens_prefix(ino);
+        let writers = self.rows.range(prefix.clone(), &prefix).filter(|(_, kind)| *kind == record::WRITER);
+        writers.filter_map(|(key, _)| record::open_of_key(key)).any(|handle| !is_own(&handle, own_node))
+    }
+
     /// Adds what a grant has and this entry lacks. What is here already may have been changed since the server read it.
     pub fn merge(&mut self, grant: LockGrant, own_node: u32) {
         let (had_records, was_exclusive) = (self.caches(), self.is_exclusive());
@@ -262,9 +273,7 @@ impl CachedInode {
         self.ranges.extend(grant.range);
         for rpc::MetadataRow { key, value } in grant.rows {
             let is_new = match record::open_of_key(&key) {
-                Some(handle) if handle.node == own_node && handle.handle & CACHING_HANDLE != 0 => {
-                    !had_records
-                }
+                Some(handle) if is_own(&handle, own_node) => !had_records,
                 Some(_) => self.is_exclusive() && !was_exclusive,
                 None if self.has_all(&key) => false,
                 None => {
@@ -282,6 +291,10 @@ impl CachedInode {
             self.listed = self.listed.max(grant.listed);
         }
     }
+}
+
+fn is_own(handle: &Handle, own_node: u32) -> bool {
+    handle.node == own_node && handle.handle & CACHING_HANDLE != 0
 }
 
 #[derive(Default)]

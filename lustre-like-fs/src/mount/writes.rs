@@ -43,15 +43,24 @@ impl RequestTask {
         // The kernel does not tell whether the caller of a paged write may keep set-id bits.
         let clears_set_id = self.clears_set_id || (is_paged && self.caller.uid != 0);
         let locked_page = tokio::sync::OnceCell::new();
-        let prepare_move = || async {
+        let prepare_revocation = || async {
             if let Some(cache) = client.cache().filter(|_| is_paged && !has_canary!(WaitsForLockedPage)) {
                 locked_page.get_or_init(|| cache.kernel.note_locked_page(ino, range.clone())).await;
             }
         };
         let attempt = || async {
-            let result = self.write_locked(handle, offset, &data, flags, clears_set_id, &need).await;
+            let mut lock = self.requester().lock(&need).await?;
+            while let Some(unfit) = lock.take_if(|lock| flags & libc::O_APPEND != 0 && !lock.allows_append())
+            {
+                let parked = self.pending.park();
+                Box::pin(prepare_revocation()).await;
+                Box::pin(unfit.give_up(client)).await?;
+                drop(parked);
+                lock = self.requester().lock(&need).await?;
+            }
+            let result = self.write_locked(lock, handle, offset, &data, flags, clears_set_id).await;
             if matches!(result, Err(Error::Errno(Errno::NOSPC))) {
-                Box::pin(prepare_move()).await;
+                Box::pin(prepare_revocation()).await;
             }
             result
         };
@@ -69,7 +78,7 @@ impl RequestTask {
             self.pending.is_large() || client.cache().is_some_and(|cache| cache.has_open_run(ino));
         let length = match store().await {
             Ok(length) if flags & libc::O_APPEND == 0 && length < data.len() as u64 => {
-                Box::pin(prepare_move()).await;
+                Box::pin(prepare_revocation()).await;
                 client.completing(ino, length, data.len() as u64, store).await
             }
             stored => stored,
@@ -134,15 +143,14 @@ impl RequestTask {
     /// Returns the lock, and where the data went.
     async fn write_locked(
         &self,
+        lock: Option<IoGuard>,
         handle: u64,
         offset: u64,
         data: &Bytes,
         flags: i32,
         clears_set_id: bool,
-        need: &LockDemand,
     ) -> Result<(Option<IoGuard>, Range<u64>), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
-        let lock = self.requester().lock(need).await?;
         self.requester().drop_privileges(clears_set_id).await?;
         let was_executed = self.was_executed();
         let at = (flags & libc::O_APPEND == 0).then_some(offset);

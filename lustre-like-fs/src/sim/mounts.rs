@@ -3,6 +3,7 @@
 //! In each round the programs work on shared files while one fault strikes. The filesystem has two copies and heals
 //! between the rounds, so no call may fail, and only a node's death may lose its own unsynced writes.
 
+pub mod interrupted_append;
 pub mod jobs;
 mod kernel;
 pub mod mappings;

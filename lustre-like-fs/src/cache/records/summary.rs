@@ -9,7 +9,8 @@ pub struct InodeSummary {
     pub attr: Attr,
     /// The objects may have a newer size and mtime than `attr`.
     pub is_stale: bool,
-    pub has_writers: bool,
+    /// The handles that are open for writing, on all nodes.
+    pub writers: u32,
     pub has_inline_data: bool,
     /// It has a set-id bit, or may have capabilities.
     pub may_be_privileged: bool,
@@ -24,7 +25,7 @@ impl InodeSummary {
         InodeSummary {
             attr: inode.attr(),
             is_stale: inode.objects.as_ref().is_some_and(|map| map.stale),
-            has_writers: inode.writers > 0,
+            writers: inode.writers,
             has_inline_data: inode.inline().length > 0,
             may_be_privileged: inode.mode & (libc::S_ISUID | libc::S_ISGID) != 0 || !inode.never_had_xattrs,
             stripe_bytes: layout.map_or(0, |layout| layout.stripe_size),

@@ -93,6 +93,10 @@ impl CacheState {
         self.records.entries.get(&ino).map_or(FileState::Unlocked, |entry| entry.state())
     }
 
+    pub fn excludes_other_writer(&self, ino: u64) -> bool {
+        self.records.entries.get(&ino).is_some_and(|entry| entry.excludes_other_writer(ino, self.node.0))
+    }
+
     pub fn write_permission(&self, need: &LockDemand) -> WritePermission {
         match self.file_state(need.ino) {
             _ if !self.allows(need) || self.records.entries[&need.ino].is_being_revoked => {

@@ -65,7 +65,7 @@ type Answer = Result<Vec<u8>, Errno>;
 pub struct Descriptor {
     pub ino: u64,
     handle: u64,
-    flags: u32,
+    pub flags: u32,
     is_direct: bool,
     /// The caller of its writes and page faults.
     pub thread: u32,
