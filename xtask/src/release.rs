@@ -30,16 +30,25 @@ impl Check {
 }
 
 /// The first check gets a fresh clone, and the others use its builds.
-const CHECKS: [Check; 8] = [
+const CHECKS: [Check; 17] = [
     Check::new("demo", "cargo xtask demo"),
     Check::new("test", "cargo xtask test"),
-    // This includes the tests in virtual machines. The lint has run already.
-    Check::new("long", "cargo xtask test --long --no-lint"),
+    Check::new("local", "cargo xtask test --long --no-lint --part=local"),
+    Check::new("verbs", "cargo xtask test --long --no-lint --part=verbs"),
+    Check::new("packages", "cargo xtask test --long --no-lint --part=packages"),
+    Check::new("low-memory", "cargo xtask test --long --no-lint --part=low-memory"),
+    Check::new("shares", "cargo xtask test --long --no-lint --part=shares"),
+    Check::new("kernel-update", "cargo xtask test --long --no-lint --part=kernel-update"),
+    Check::new("mixed", "cargo xtask test --long --no-lint --part=mixed"),
+    Check::new("shared-disk", "cargo xtask test --long --no-lint --part=shared-disk"),
+    Check::new("debian13", "cargo xtask test --long --no-lint --part=debian13"),
     Check::new("rdma", "cargo xtask demo --rdma"),
     Check::new("upgrade", "cargo xtask test-upgrade"),
     Check::new("bench-fs", "cargo xtask bench fs --only programs,io500"),
     Check::new("bench-launch", "cargo xtask bench launch --only starts,array1000"),
     Check::new("bench-failure", "cargo xtask bench membership --only node_killed.3.p99"),
+    // This is by far the longest.
+    Check::new("repeats", "cargo xtask test --long --no-lint --part=repeats"),
 ];
 /// Prefixes of the variables with which a developer changes what is built, tested or measured.
 const HIDDEN: [&str; 5] = ["SSI_", "CARGO_PROFILE_", "CARGO_INCREMENTAL", "RUSTFLAGS", "GIT_"];

@@ -1,6 +1,7 @@
 //! `cargo xtask test`: set-up, lint, build and tests. The last line is `N passed, N failed, N skipped`.
 
 mod changed;
+mod parts;
 mod runner;
 mod starvation;
 mod tmpfs;
@@ -8,6 +9,8 @@ mod tmpfs;
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+
+use clap::ValueEnum as _;
 
 use crate::debian::Release;
 use crate::error::Error;
@@ -18,6 +21,7 @@ use crate::summary::TestSummary;
 use crate::surroundings;
 use crate::workspace::{self, Package};
 use crate::{dist, kernel_update, layers, lint, low_memory, mixed, shared_disk, shares, system, verbs};
+pub use parts::Part;
 pub use runner::names;
 use runner::{RunLength, Test};
 
@@ -49,6 +53,9 @@ pub struct Options {
     /// Add soak tests and a sweep of fresh seeds
     #[arg(long)]
     long: bool,
+    /// Run only this part of --long
+    #[arg(long, value_enum, requires = "long", conflicts_with_all = ["filters", "cluster"])]
+    part: Option<Part>,
     /// Run each test N times, and the simulations once [default: 1; with --long: 20]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: Option<u32>,
@@ -66,7 +73,7 @@ pub struct Options {
 impl Options {
     /// The arguments that ask for the same run, without `--system`.
     fn arguments(&self) -> Vec<String> {
-        let Self { filters, cluster, changed, since, long, rounds, starve, no_lint, system: _ } = self;
+        let Self { filters, cluster, changed, since, long, part, rounds, starve, no_lint, system: _ } = self;
         let flags = [
             ("cluster", cluster),
             ("changed", changed),
@@ -77,12 +84,17 @@ impl Options {
         let mut words: Vec<_> =
             flags.iter().filter(|(_, is_set)| **is_set).map(|(name, _)| format!("--{name}")).collect();
         words.extend(since.iter().map(|commit| format!("--since={commit}")));
+        words.extend(part.map(Part::flag));
         words.extend(rounds.map(|count| format!("--rounds={count}")));
         words.into_iter().chain(["--".into()]).chain(filters.iter().cloned()).collect()
     }
 
     fn is_whole(&self) -> bool {
         self.filters.is_empty() && !self.cluster
+    }
+
+    fn includes(&self, part: Part) -> bool {
+        self.part.is_none_or(|chosen| chosen == part)
     }
 
     fn build(&self) -> &'static str {
@@ -127,7 +139,8 @@ pub fn command(options: &Options) -> Result<(), Error> {
     } else {
         run()?
     };
-    if all == TestSummary::default() {
+    // A part may have nothing to do, as that of Debian 13 on Debian 13.
+    if all == TestSummary::default() && options.part.is_none() {
         return Err(Error::Usage(format!("no test matches `{}`", options.filters.join(" "))));
     }
     print!("{}{}{}", all.report(), all.near_limits(), all.recap());
@@ -193,7 +206,7 @@ fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<Tes
     let (filters, long) = (&options.filters, options.long);
     let is_whole = options.is_whole();
     let mut all = TestSummary::default();
-    for round in 1..=rounds {
+    for round in (1..=rounds).filter(|round| options.includes(Part::of_round(*round))) {
         let length = if long && round == 1 { long_run()? } else { RunLength::Quick };
         let mut tests = selected_tests(packages, options, length)?;
         tests.retain(|test| round == 1 || !test.is_simulation());
@@ -208,24 +221,27 @@ fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<Tes
             save_times(times)
         })?;
     }
-    if packages.iter().any(|package| VM_PACKAGES.contains(&package.name.as_str())) {
-        all += verbs::conformance(filters, long, TIMEOUT)?;
-    }
-    if long && is_whole {
-        let target = paths::target()?;
-        all += dist::test(&dist::build(
-            &target.join("debug"),
-            &target.join("package/debug"),
-            dist::Glibc::for_tests(),
-        )?)?;
-        all += low_memory::test()?;
-        all += shares::test()?;
-        all += kernel_update::test()?;
-        all += mixed::test()?;
-        all += shared_disk::test(&shared_disk::Options::default())?;
-        all += system::test()?;
+    let concerns_verbs = packages.iter().any(|package| VM_PACKAGES.contains(&package.name.as_str()));
+    for &part in Part::value_variants().iter().filter(|part| options.includes(**part)) {
+        all += match part {
+            Part::Verbs if concerns_verbs => verbs::conformance(filters, long, TIMEOUT)?,
+            Part::Local | Part::Repeats | Part::Verbs => continue,
+            _ if !(long && is_whole) => break,
+            Part::Packages => test_packages()?,
+            Part::LowMemory => low_memory::test()?,
+            Part::Shares => shares::test()?,
+            Part::KernelUpdate => kernel_update::test()?,
+            Part::Mixed => mixed::test()?,
+            Part::SharedDisk => shared_disk::test(&shared_disk::Options::default())?,
+            Part::Debian13 => system::test()?,
+        };
     }
     Ok(all)
+}
+
+fn test_packages() -> Result<TestSummary, Error> {
+    let target = paths::target()?;
+    dist::test(&dist::build(&target.join("debug"), &target.join("package/debug"), dist::Glibc::for_tests())?)
 }
 
 fn doc_examples() -> Result<TestSummary, Error> {

@@ -150,3 +150,10 @@ fn the_table_and_the_json_have_commit_result_duration_and_log() {
     });
     assert_eq!(records[0].to_json(), expected);
 }
+
+#[test]
+fn each_part_of_the_long_tests_is_a_check() {
+    for part in <crate::test::Part as clap::ValueEnum>::value_variants() {
+        assert!(CHECKS.iter().any(|check| check.command.ends_with(&part.flag())), "{part:?}");
+    }
+}
