@@ -1,12 +1,13 @@
 //! Compiles the library that the NFS server preloads.
 
-const SOURCES: [&str; 9] = [
+const SOURCES: [&str; 10] = [
     "access.c",
     "attributes.c",
     "descriptors.c",
     "grace.c",
     "handles.c",
     "listings.c",
+    "locks.c",
     "opens.c",
     "process.c",
     "proof.c",

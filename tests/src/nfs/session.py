@@ -85,3 +85,6 @@ class Session:
         else:
             self.open(name, FOR_BOTH)
         self.call(name, xdr(12, 2, int(reclaims), 0, byte, 0, 1, 1, 0, self.state, 0, self.id, "locker"))
+
+    def test_lock(self, name: str, byte: int, owner: str = "locker") -> None:
+        self.call(name, xdr(13, 2, 0, byte, 0, 1, self.id, owner))

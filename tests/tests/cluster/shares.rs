@@ -61,6 +61,15 @@ fn job_can_lock(cluster: &Cluster, byte: u32) -> bool {
     ran.code == 0
 }
 
+/// Starts a job on node 1 that keeps a lock on one byte of /ssi/lab/f.
+fn job_locks(cluster: &Cluster, byte: u32) {
+    let hold = format!(
+        "import fcntl, signal; f = open('/ssi/lab/f', 'a'); fcntl.lockf(f, fcntl.LOCK_EX, 1, {byte}); \
+         print(flush=True); signal.pause()"
+    );
+    cluster.ok(1, &format!("setsid -f /usr/bin/python3 -Sc \"{hold}\" 2>&1 < /dev/null | head -n 1"));
+}
+
 #[test]
 fn a_client_has_only_the_rights_that_its_share_and_the_files_give() {
     let Some((cluster, mut client)) = start(1) else { return };
@@ -235,9 +244,7 @@ fn handles_changes_and_locks_outlive_the_server_and_its_node() {
     assert_eq!(cluster.ok(1, "cd /ssi/lab; cat f; echo ' job' >> f; touch g"), "client");
     assert_eq!(client.ask("m.read('/f'), m.list('/')"), "('client job', 'f g')");
 
-    let hold = "import fcntl, os, signal; f = open('/ssi/lab/f', 'a'); fcntl.lockf(f, fcntl.LOCK_EX, 1, 9); \
-                print(flush=True); signal.pause()";
-    cluster.ok(1, &format!("setsid -f /usr/bin/python3 -Sc \"{hold}\" 2>&1 < /dev/null | head -n 1"));
+    job_locks(&cluster, 9);
     assert_eq!(client.ask("Mount('10.77.0.100:/lab', 1001).open('/f').lock(READ, 9, 1)"), "DENIED");
     client.run("f = m.open('/f'); f.lock(WRITE, 0, 2)");
     restart_daemon(&cluster, 3, "ssid-data");

@@ -1,6 +1,6 @@
 //! For how long a client keeps its locks.
 
-use super::{SERVICE, await_that, job_can_lock, serve};
+use super::{SERVICE, await_that, job_can_lock, job_locks, serve};
 
 const FILE: &str = "install -m 666 /dev/null f";
 
@@ -33,4 +33,14 @@ fn the_lock_of_a_silent_client_ends_with_its_lease() {
         job_can_lock(&cluster, 1)
     });
     assert!(!job_can_lock(&cluster, 0));
+}
+
+#[test]
+fn a_client_that_tests_for_a_lock_sees_those_of_jobs_but_not_its_own() {
+    let Some((cluster, mut client)) = serve(FILE, 120) else { return };
+    job_locks(&cluster, 9);
+    client.run("s = Session('a'); s.lock('f', 0)");
+    for (arguments, expected) in [("9", "DENIED"), ("9, 'new'", "DENIED"), ("8", "None"), ("0", "None")] {
+        assert_eq!(client.ask(&format!("s.test_lock('f', {arguments})")), expected, "{arguments}");
+    }
 }
