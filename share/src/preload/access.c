@@ -113,6 +113,7 @@ int openat64(int at, const char *name, int flags, ...) {
     mode_t mode = flags & O_CREAT ? va_arg(rest, mode_t) : 0;
     va_end(rest);
     int fd = NEXT(openat64)(at, name, flags | O_NOFOLLOW, mode);
+    if (fd >= 0 && flags & O_CREAT) progress.created_fd = fd;
     return fd >= 0 && (flags & (O_TRUNC | O_EXCL)) == O_TRUNC && fsync(fd) != 0 ? discard(fd) : fd;
 }
 

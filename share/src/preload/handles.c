@@ -13,7 +13,10 @@ struct fuse_handle {
 
 /* The filesystem reuses no inode number. A generation means something only to one kernel, so no client gets it. */
 int name_to_handle_at(int at, const char *name, struct file_handle *handle, int *mount, int flags) {
+    /* A new file's name may be another's by now, or gone. The server would then remove whatever has it next. */
+    if (progress.created_fd) at = progress.created_fd, name = "", flags = AT_EMPTY_PATH;
     int result = NEXT(name_to_handle_at)(at, name, handle, mount, flags);
+    progress = (struct progress){.has_found_name = result == 0};
     if (result == 0 && handle->handle_type == FUSE_HANDLE_TYPE)
         memset((char *)handle + offsetof(struct fuse_handle, generation), 0, sizeof(uint32_t));
     return retried_in_listing(result);

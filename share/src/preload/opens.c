@@ -10,6 +10,7 @@
 #define RECLAIM 8
 
 extern void fsal2posix_openflags(uint16_t flags, int *posix);
+extern int posix2fsal_error(int error);
 
 /* The server's states that are open for reading, and those that are open for writing. */
 static void *readers, *writers;
@@ -49,13 +50,20 @@ static int rights_for(uint16_t flags) {
     return (mode != O_WRONLY ? R_OK : 0) | (mode != O_RDONLY ? W_OK : 0);
 }
 
+/* If the file has gone since its lookup, the client is told to ask again. It would take its directory for stale. */
+static struct status end_open(struct status status, void *state, uint16_t flags) {
+    if (status.code == 0) set_rights(state, rights_for(flags));
+    else if (progress.has_found_name && status.code == posix2fsal_error(ESTALE)) status.code = posix2fsal_error(EAGAIN);
+    progress = (struct progress){0};
+    return status;
+}
+
 /* Version 4.3 lacks the last two parameters. They are only copied from stack to stack, so that does no harm. */
 struct status fsal_open2(void *place, void *state, uint16_t flags, int creation, char *name, void *attributes,
                          void *verifier, void *file, void *found, void *parent_before, void *parent_after) {
     struct status status = NEXT(fsal_open2)(place, state, flags, creation, name, attributes, verifier, file, found,
                                             parent_before, parent_after);
-    if (status.code == 0) set_rights(state, rights_for(flags));
-    return status;
+    return end_open(status, state, flags);
 }
 
 struct status fsal_reopen2(void *file, void *state, uint16_t flags, bool checks __attribute__((unused))) {
@@ -64,8 +72,7 @@ struct status fsal_reopen2(void *file, void *state, uint16_t flags, bool checks 
     /* A client must read a program to run it. */
     if (status.code == EACCES && added == R_OK) status = check_rights(file, X_OK, false);
     if (status.code == 0) status = NEXT(fsal_reopen2)(file, state, flags, false);
-    if (status.code == 0) set_rights(state, rights_for(flags));
-    return status;
+    return end_open(status, state, flags);
 }
 
 struct status vfs_close2(void *file, void *state) {

@@ -69,6 +69,14 @@ _Noreturn void give_up(const char *step);
 extern int gateway_fd;
 void commit_changes(void);
 
+/* What this thread has done for its present request. A job may remove or replace a name between two steps. */
+struct progress {
+    bool has_found_name;
+    /* The file that it has created last, or 0. */
+    int created_fd;
+};
+extern __thread struct progress progress;
+
 /* Repeats an open_by_handle_at(2) that has failed with ESTALE. */
 int open_stale_handle(struct file_handle *handle, int flags);
 

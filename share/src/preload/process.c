@@ -10,6 +10,7 @@
 
 int root_fd, gateway_fd;
 dev_t root_device;
+__thread struct progress progress;
 
 void give_up(const char *step) {
     dprintf(STDERR_FILENO, "ssi: the NFS server cannot %s: %m\n", step);
@@ -23,6 +24,7 @@ void commit_changes(void) {
 /* All replies leave through this call. A client takes each change but an unsynced write for permanent. */
 ssize_t sendmsg(int socket, const struct msghdr *message, int flags) {
     commit_changes();
+    progress = (struct progress){0};
     return NEXT(sendmsg)(socket, message, flags);
 }
 

@@ -45,3 +45,19 @@ fn a_directory_keeps_its_handle_when_a_recovery_puts_it_back() {
     assert_eq!(client.ask("raw.handle('/work') == before"), "True");
     assert_eq!(client.ask("Session('a').get('work', SPACE_TOTAL) > 0"), "True");
 }
+
+#[test]
+fn a_client_creates_a_name_that_a_job_keeps_removing() {
+    let Some((cluster, mut client)) = serve("true", 120) else { return };
+    client.run("s = Session('a')");
+    let mut results = std::collections::BTreeSet::new();
+    std::thread::scope(|scope| {
+        let job =
+            scope.spawn(|| cluster.ok(1, "cd /ssi/lab; umask 0; for _ in $(seq 200); do >x; rm x; done"));
+        while !job.is_finished() || results.iter().all(|result| result == "DELAY") {
+            results.insert(client.ask("s.open('x', FOR_BOTH, valued(MODE, 0o666))"));
+        }
+    });
+    results.remove("DELAY");
+    assert_eq!(Vec::from_iter(results), ["None"]);
+}
