@@ -1,6 +1,6 @@
 //! Compiles the library that the NFS server preloads.
 
-const SOURCES: [&str; 10] = [
+const SOURCES: [&str; 11] = [
     "access.c",
     "attributes.c",
     "descriptors.c",
@@ -11,6 +11,7 @@ const SOURCES: [&str; 10] = [
     "opens.c",
     "process.c",
     "proof.c",
+    "writes.c",
 ];
 
 fn main() {

@@ -10,7 +10,6 @@
 #define RECLAIM 8
 
 extern void fsal2posix_openflags(uint16_t flags, int *posix);
-extern int posix2fsal_error(int error);
 
 /* The server's states that are open for reading, and those that are open for writing. */
 static void *readers, *writers;

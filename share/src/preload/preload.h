@@ -39,6 +39,8 @@ struct status {
     int code, detail;
 };
 
+extern int posix2fsal_error(int error);
+
 #pragma GCC visibility push(hidden)
 
 /* The handle of the server's plug-in for filesystems, once it is loaded. */

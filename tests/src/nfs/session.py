@@ -70,8 +70,8 @@ class Session:
         how = xdr(1, 0, create) if create else xdr(0)
         self.state = self.call("", xdr(18, 0, access, 0, self.id, "opener", how, 0, name))[:16]
 
-    def write(self, name: str, data: bytes) -> None:
-        self.call(name, xdr(38, self.state, 0, 0, 0, opaque(data)))
+    def write(self, name: str, data: bytes, is_stable: bool = False) -> None:
+        self.call(name, xdr(38, self.state, 0, 0, 2 * is_stable, opaque(data)))
 
     def commit(self, name: str) -> None:
         self.call(name, xdr(5, 0, 0, 0))

@@ -17,6 +17,7 @@ fn each_writer_hears_of_a_loss_that_a_job_has_heard_of_first() {
     assert_eq!(job.eval("os.fsync(f)"), "EIO");
     assert_eq!(["a.commit('f')", "b.commit('f')"].map(|code| client.ask(code)), ["IO", "IO"]);
     assert_eq!(job.eval("os.fsync(f)"), "ok");
+    assert_eq!(client.ask("a.write('f', b'a', is_stable=True)"), "IO");
     client.run("a.close('f'); b.close('f')");
     await_that("the file can be synced again", || client.ask("idle.commit('f')") == "None");
 }
