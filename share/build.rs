@@ -1,6 +1,6 @@
 //! Compiles the library that the NFS server preloads.
 
-const SOURCES: [&str; 11] = [
+const SOURCES: [&str; 12] = [
     "access.c",
     "attributes.c",
     "descriptors.c",
@@ -11,6 +11,7 @@ const SOURCES: [&str; 11] = [
     "opens.c",
     "process.c",
     "proof.c",
+    "waits.c",
     "writes.c",
 ];
 

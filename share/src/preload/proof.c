@@ -4,9 +4,9 @@
 #include <link.h>
 
 /* The calls that each part of the server must make to this library. */
-static const char CORE_CALLS[] = "fsal_test_access fsal_open2 fsal_reopen2 fsal_supported_attrs dlopen rmdir "
+static const char CORE_CALLS[] = "fsal_test_access fsal_open2 fsal_reopen2 fsal_supported_attrs dlopen fputs rmdir "
                                  "rpcb_unset setmntent sigwait statfs64 strncmp svc_reg";
-static const char RPC_CALLS[] = "listen sendmsg";
+static const char RPC_CALLS[] = "listen recv sendmsg";
 static const char PLUG_IN_CALLS[] =
     "close fchmod fchown fcntl64 fsal_common_is_referral fstat64 fstatat64 fsync ftruncate64 linkat name_to_handle_at "
     "open_by_handle_at openat64 posix2fsal_attributes_all readlinkat to_vfs_dirent vfs_close2 vfs_getattr2 "

@@ -25,6 +25,8 @@ def valued(attribute: int, *words: int | str) -> bytes:
 class Session:
     """A machine with one user. A new object with the same name is the same machine after a reconnection."""
 
+    is_fragmenting = False
+
     def __init__(self, name: str, uid: int = 1001, reclaims: bool = False) -> None:
         self.uid, self.link, self.count = uid, socket.socket(), 0
         assert ctypes.CDLL(None).bindresvport(self.link.fileno(), None) == 0
@@ -40,8 +42,12 @@ class Session:
         """Returns the reply, from the result of the first operation on."""
         user = opaque(xdr(0, "", self.uid, self.uid, 0))
         call = xdr(os.urandom(4), 0, 2, 100003, 4, 1, 1, user, 0, 0, "", 1, len(operations), *operations)
+        if self.is_fragmenting:
+            self.link.sendall(xdr(8, call[:8]))
+            call = call[8:]
         self.link.sendall(xdr(1 << 31 | len(call), call))
-        reply = self.replies.read(struct.unpack(">I", self.replies.read(4))[0] % 2**31)
+        if not (reply := self.replies.read(int.from_bytes(self.replies.read(4), "big") % 2**31)):
+            raise OSError("no reply")
         if status := int.from_bytes(reply[24:28], "big"):
             raise OSError(lib.nfsstat4_to_str(status))
         return io.BytesIO(reply[44:])
@@ -88,3 +94,8 @@ class Session:
 
     def test_lock(self, name: str, byte: int, owner: str = "locker") -> None:
         self.call(name, xdr(13, 2, 0, byte, 0, 1, self.id, owner))
+
+    def poll_lock(self, name: str, byte: int) -> None:
+        """Makes one attempt of a client that waits."""
+        self.open(name, FOR_BOTH)
+        self.call(name, xdr(12, 4, 0, 0, byte, 0, 1, 1, 0, self.state, 0, self.id, "locker"))

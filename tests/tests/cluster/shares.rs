@@ -61,13 +61,13 @@ fn job_can_lock(cluster: &Cluster, byte: u32) -> bool {
     ran.code == 0
 }
 
-/// Starts a job on node 1 that keeps a lock on one byte of /ssi/lab/f.
-fn job_locks(cluster: &Cluster, byte: u32) {
+/// Starts a job on node 1 that keeps a lock on one byte of /ssi/lab/f. Returns its pid.
+fn job_locks(cluster: &Cluster, byte: u32) -> String {
     let hold = format!(
-        "import fcntl, signal; f = open('/ssi/lab/f', 'a'); fcntl.lockf(f, fcntl.LOCK_EX, 1, {byte}); \
-         print(flush=True); signal.pause()"
+        "import fcntl, os, signal; f = open('/ssi/lab/f', 'a'); fcntl.lockf(f, fcntl.LOCK_EX, 1, {byte}); \
+         print(os.getpid(), flush=True); signal.pause()"
     );
-    cluster.ok(1, &format!("setsid -f /usr/bin/python3 -Sc \"{hold}\" 2>&1 < /dev/null | head -n 1"));
+    cluster.ok(1, &format!("setsid -f /usr/bin/python3 -Sc \"{hold}\" 2>&1 < /dev/null | head -n 1"))
 }
 
 #[test]

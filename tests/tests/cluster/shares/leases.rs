@@ -44,3 +44,23 @@ fn a_client_that_tests_for_a_lock_sees_those_of_jobs_but_not_its_own() {
         assert_eq!(client.ask(&format!("s.test_lock('f', {arguments})")), expected, "{arguments}");
     }
 }
+
+#[test]
+fn a_client_that_waits_gets_its_lock_as_soon_as_it_is_free_and_never_beside_a_job() {
+    let Some((cluster, mut client)) = serve(FILE, 120) else { return };
+    client.run("first, waiting, odd = map(Session, 'abc'); odd.is_fragmenting = True");
+    client.run("first.lock('f', 0); first.lock('f', 1)");
+    let polls = ["waiting.poll_lock('f', 0)", "odd.poll_lock('f', 1)"];
+    assert_eq!(polls.map(|poll| client.ask(poll)), ["DENIED", "DENIED"]);
+    client.run("first.close('f')");
+    await_that("the locks end", || job_can_lock(&cluster, 0) && job_can_lock(&cluster, 1));
+    let [job, _] = [0, 1].map(|byte| job_locks(&cluster, byte));
+    assert_eq!(client.ask(polls[0]), "DENIED");
+    cluster.ok(1, &format!("kill {job}"));
+    await_that("the job ends", || job_can_lock(&cluster, 0));
+    client.run(polls[0]);
+    assert!(!job_can_lock(&cluster, 0));
+    // Version 6.5 has queued this one.
+    let answer = client.ask(polls[1]);
+    assert!(["DENIED", "no reply"].contains(&&*answer), "{answer}");
+}
