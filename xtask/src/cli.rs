@@ -181,7 +181,7 @@ mod tests {
             "test-mixed",
             "test-shared-disk --script s --no-build",
             "lint",
-            "check-release demo long --json",
+            "check-release demo test --json",
             "record-release 8ba218d",
             "bench fs launch --only stream,rdma",
             "book",

@@ -90,7 +90,10 @@ class Session:
             self.state = self.call(name, xdr(18, 0, FOR_BOTH, 0, self.id, "opener", 0, 1, 0))[:16]
         else:
             self.open(name, FOR_BOTH)
-        self.call(name, xdr(12, 2, int(reclaims), 0, byte, 0, 1, 1, 0, self.state, 0, self.id, "locker"))
+        self.locks = self.call(name, xdr(12, 2, int(reclaims), 0, byte, 0, 1, 1, 0, self.state, 0, self.id, "locker"))
+
+    def unlock(self, name: str, length: int) -> None:
+        self.call(name, xdr(14, 2, 0, self.locks[:16], 0, 0, 0, length))
 
     def test_lock(self, name: str, byte: int, owner: str = "locker") -> None:
         self.call(name, xdr(13, 2, 0, byte, 0, 1, self.id, owner))

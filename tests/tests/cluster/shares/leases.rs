@@ -52,7 +52,7 @@ fn a_client_that_waits_gets_its_lock_as_soon_as_it_is_free_and_never_beside_a_jo
     client.run("first.lock('f', 0); first.lock('f', 1)");
     let polls = ["waiting.poll_lock('f', 0)", "odd.poll_lock('f', 1)"];
     assert_eq!(polls.map(|poll| client.ask(poll)), ["DENIED", "DENIED"]);
-    client.run("first.close('f')");
+    client.run("first.unlock('f', 2)");
     await_that("the locks end", || job_can_lock(&cluster, 0) && job_can_lock(&cluster, 1));
     let [job, _] = [0, 1].map(|byte| job_locks(&cluster, byte));
     assert_eq!(client.ask(polls[0]), "DENIED");
