@@ -2,6 +2,7 @@
 
 pub mod affinity;
 pub mod capture;
+mod landlock;
 pub mod restore;
 pub mod semaphores;
 pub mod survey;

@@ -427,6 +427,24 @@ impl Tracee {
         traced("release a child", ptrace::set_mask(pid, u64::MAX).and_then(|()| ptrace::detach(pid, 0)))
     }
 
+    /// Runs `calls` in a thread that `creator` starts, and that ends afterwards.
+    pub(crate) fn run_in_new_thread(
+        &mut self,
+        creator: u32,
+        calls: &SyscallBatch,
+    ) -> Result<Vec<u64>, Error> {
+        let shared = libc::CLONE_VM | libc::CLONE_SIGHAND | libc::CLONE_FS | libc::CLONE_FILES;
+        let (mut clone, flags) = (self.calls(), shared | libc::CLONE_THREAD | libc::CLONE_PTRACE);
+        let created = clone.must("start a thread in the process", libc::SYS_clone, &[flags as u64]);
+        let tid = self.run(creator, &clone)?[created] as u32;
+        next_stop(tid, CALLS_WITHIN)?;
+        let results = self.run(tid, calls);
+        self.enter_call(tid, libc::SYS_exit, [0; 6])?;
+        traced("end a thread", ptrace::proceed(tid, 0))?;
+        while next_stop(tid, CALLS_WITHIN).is_ok() {}
+        results
+    }
+
     /// Takes over a thread that an injected call has created.
     pub fn adopt(&mut self, tid: u32) -> Result<(), Error> {
         next_stop(tid, CALLS_WITHIN)?;

@@ -1,6 +1,6 @@
 //! Reads the state of a stopped process that the kernel reveals only to the process itself.
 
-use super::semaphores;
+use super::{landlock, semaphores};
 use crate::image::hooks::UncorrectedValues;
 use crate::image::hooks::cpu_clocks::ClockQuery;
 use crate::image::process::Process;
@@ -49,6 +49,7 @@ pub fn capture(
         semaphores::check(tracee)?;
         let mut times = Vec::new();
         image.threads.iter_mut().try_for_each(|thread| query_thread(tracee, thread, &mut times))?;
+        landlock::check(tracee)?;
         query_process(tracee, image, &mut times)?;
         let shares_offset =
             image.descriptions.iter().any(|open| open.file.as_ref().is_some_and(FileId::has_shared_offset));

@@ -181,6 +181,9 @@ fn check_process(
     refuse_if(has_undo, "it has used SEM_UNDO on another node's semaphores");
     refuse_if(has_trap, "it has SIGTRAP pending");
     refuse_if(process.link("root")? != b"/", "it runs in a chroot");
+    let profile = |of: Process| of.text("attr/apparmor/current").unwrap_or_default();
+    let is_confined = profile(process).contains("(enforce)") && profile(process) != profile(Process::own());
+    refuse_if(is_confined, "an AppArmor profile confines it");
     refuse_if(!namespace::is_of_view(process), "it has its own mnt namespace");
     for name in NAMESPACES {
         let link = |of: Process| of.link(&format!("ns/{name}")).ok();

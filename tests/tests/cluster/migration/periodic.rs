@@ -114,27 +114,27 @@ fn checkpoints_do_not_prolong_a_timeout() {
 
 #[test]
 #[ignore = "long"]
-fn xz_loses_its_node_twice_and_its_output_is_exact() {
+fn zstd_loses_its_node_twice_and_its_output_is_exact() {
     if !can_move() {
         return;
     }
     let cluster = cluster!(3);
-    let xz = "xz -T2 -1 --block-size=200000";
+    let zstd = "zstd -T2 -9 -B512K";
     let feed = "while read part; do seq ${part}00000 ${part}99999; echo fed >&3; done";
     let command =
-        format!("cd /ssi; exec 3>&1; {feed} | ssi checkpoint --every 2s {xz} >out.xz; echo status $?");
+        format!("cd /ssi; exec 3>&1; {feed} | ssi checkpoint --every 2s {zstd} >out.zst; echo status $?");
     let mut script = Script::start(&cluster, 1, &command);
     for part in 1..=9 {
         script.send(&part.to_string());
         assert_eq!(script.line(), "fed");
         match part {
             2 | 6 => await_checkpoint(&cluster),
-            4 | 8 => crash(&cluster, node_of(&cluster, "xz")),
+            4 | 8 => crash(&cluster, node_of(&cluster, "zstd")),
             _ => {}
         }
     }
     assert_eq!(script.finish(), "status 0");
-    cluster.ok(1, &format!("seq 100000 999999 | {xz} | cmp - /ssi/out.xz"));
+    cluster.ok(1, &format!("seq 100000 999999 | {zstd} | cmp - /ssi/out.zst"));
 }
 
 #[test]

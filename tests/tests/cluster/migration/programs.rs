@@ -37,8 +37,8 @@ fn compare(program: &str, name: &str) {
 }
 
 #[test]
-fn xz_with_two_threads() {
-    compare("xz -T2 -1 --block-size=200000", "xz");
+fn zstd_with_two_threads() {
+    compare("zstd -T2 -9 -B512K", "zstd");
 }
 
 #[test]

@@ -79,6 +79,39 @@ print(input())"#;
 }
 
 #[test]
+fn a_process_in_a_landlock_sandbox_stays_in_it() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = r#"
+import ctypes, os, sys, threading
+libc = ctypes.CDLL(None); libc.prctl(38, 1, 0, 0, 0)
+def work():
+    rules = libc.syscall(444, (5).to_bytes(8, "little"), 8, 0)
+    if rules < 0: return print("none")
+    libc.syscall(446, rules, 0), os.close(rules), print(os.getpid()), input()
+    print(libc.open(b"/dev/null", 0), os.dup(0) == rules)
+threading.Thread(target=work).start() if sys.argv[1:] else work()"#;
+    for mode in ["", "thread"] {
+        let mut script =
+            Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 -uc '{program}' {mode}; true"));
+        let pid = script.line();
+        if pid == "none" {
+            return println!("skipped: needs Landlock");
+        }
+        let threads = cluster.ok(1, &format!("ls /proc/{pid}/task"));
+        for command in [format!("migrate {pid} 2"), format!("ssi checkpoint {pid} /ssi/image --kill")] {
+            let ran = cluster.sh(1, &command);
+            assert!(ran.code != 0 && ran.err.contains("Landlock sandbox"), "{ran:?}");
+        }
+        assert_eq!(cluster.ok(1, &format!("ls /proc/{pid}/task")), threads);
+        script.send("on");
+        assert_eq!(script.line(), "-1 True");
+    }
+}
+
+#[test]
 fn a_process_stays_while_it_holds_a_semaphore_with_undo() {
     if !can_move() {
         return;
