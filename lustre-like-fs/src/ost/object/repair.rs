@@ -94,11 +94,21 @@ impl Object {
 
     /// The parts of `range` that have space of their own, as far as the filesystem tells.
     pub async fn allocation(&self, range: Range<u64>) -> Result<Vec<Range<u64>>, ObjectError> {
-        let (data, remembered) = (self.data.clone(), self.allocated.lock().clone());
+        let remembered = self.allocated.lock().clone();
+        self.allocation_assuming(range, remembered).await
+    }
+
+    /// If the filesystem does not tell, `assumed` counts as allocated, besides the data.
+    async fn allocation_assuming(
+        &self,
+        range: Range<u64>,
+        assumed: RangeSet<u64>,
+    ) -> Result<Vec<Range<u64>>, ObjectError> {
+        let data = self.data.clone();
         let look = move || {
             let range = range.start..data.own_end()?.clamp(range.start, range.end);
             let extents = data.extents(range.clone())?;
-            Ok((extents.map_or_else(|| infer_extents(&*data, remembered, &range), Ok)?, range))
+            Ok((extents.map_or_else(|| infer_extents(&*data, assumed, &range), Ok)?, range))
         };
         let (extents, range) = self.disk.run_as(SyscallKind::Long, look).await?;
         let inside =
@@ -145,7 +155,8 @@ impl Object {
 
     /// Frees the whole blocks of `range` that read as zeros. No byte and no checksum changes, whatever the range.
     pub async fn release_zeros(&self, range: Range<u64>) -> Result<(), ObjectError> {
-        for extent in self.allocation(range).await? {
+        // An earlier daemon may have reserved any part.
+        for extent in self.allocation_assuming(range, std::iter::once(0..u64::MAX).collect()).await? {
             let (mut at, last) = (extent.start.div_ceil(BLOCK), extent.end / BLOCK);
             loop {
                 let mut state = self.state.write().await;
