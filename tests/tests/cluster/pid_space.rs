@@ -143,8 +143,13 @@ fn a_node_without_a_free_id_says_so_and_works_again_when_it_gets_some() {
     let cluster = cluster!(2, "--pid-region", "512");
     let go = cluster.dir.join("go");
     assert!(Command::new("mkfifo").arg(&go).status().unwrap().success());
-    let fill = "import os, sys, time\nprint('ready', flush=True)\nopen(sys.argv[1]).read()\nwhile True:\n try:\n  \
-                if os.fork() == 0: time.sleep(1000)\n except OSError as e:\n  os.mkdir(sys.argv[1] + '.refused'); print(e.errno, flush=True); sys.stdin.read(); sys.exit()";
+    // From Python 3.12 on, `os.fork` reads /proc, which waits for the daemon.
+    let fill = "import ctypes, os, sys, time
+fork = ctypes.PyDLL(None, use_errno=True).fork
+print('ready', flush=True); open(sys.argv[1]).read()
+while (pid := fork()) > 0: pass
+if pid == 0: time.sleep(1000)
+os.mkdir(sys.argv[1] + '.refused'); print(ctypes.get_errno(), flush=True); sys.stdin.read()";
     let go_word = go.display().to_string();
     let mut command = cluster.command(1, &["/usr/bin/python3", "-c", fill, &go_word]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

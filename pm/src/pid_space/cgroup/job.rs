@@ -247,7 +247,8 @@ mod tests {
         let Some(top) = top.filter(|_| rustix::process::geteuid().is_root()) else {
             return println!("skipped: it needs root and cgroup v2");
         };
-        let state = tempfile::tempdir().unwrap();
+        // Many systems mount /tmp with `nodev`.
+        let state = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         // No driver has major 60, so an open that is allowed fails with ENXIO.
         for minor in 0..2 {
             let path = state.path().join(minor.to_string());

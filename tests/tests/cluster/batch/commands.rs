@@ -124,7 +124,9 @@ fn the_mpirun_of_each_mpi_uses_the_jobs_slots() {
         }
         let hosts =
             output_of(&cluster, "-l nodes=node3:ppn=2+node2", &format!("{mpirun} hostname | sort | xargs"));
-        assert_eq!(hosts, "node2 node3 node3", "{mpirun}");
+        // Open MPI 5 warns if its child executes ssh before the parent has set the child's process group too.
+        let hosts = Vec::from_iter(hosts.lines().filter(|line| !line.contains("plm:ssh: Warning: setpgid")));
+        assert_eq!(hosts, ["node2 node3 node3"], "{mpirun}");
     }
 }
 
