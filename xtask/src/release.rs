@@ -46,7 +46,7 @@ const CHECKS: [Check; 17] = [
     Check::new("upgrade", "cargo xtask test-upgrade"),
     Check::new("bench-fs", "cargo xtask bench fs --only programs,io500"),
     Check::new("bench-launch", "cargo xtask bench launch --only starts,array1000"),
-    Check::new("bench-failure", "cargo xtask bench membership --only node_killed.3.p99"),
+    Check::new("bench-failure", "cargo xtask bench membership --only default_timeouts"),
     // This is by far the longest.
     Check::new("repeats", "cargo xtask test --long --no-lint --part=repeats"),
 ];

@@ -29,6 +29,9 @@ const BUSY: Duration = Duration::from_secs(60);
 const IDLE: Duration = Duration::from_secs(10);
 const IDLE_RUNS: usize = 3;
 
+/// The defaults of real machines. Those of a local cluster are shorter.
+const REAL_TIMEOUTS: [&str; 4] = ["--lease", "3s", "--failure-timeout", "15s"];
+
 const SECOND: f64 = 1e6;
 const PEER: &str = "corosync";
 
@@ -40,6 +43,7 @@ pub fn run(part: &str) -> Result<(), Error> {
     );
     [3, 30].into_iter().try_for_each(|nodes| idle_costs(part, nodes))?;
     against_corosync(part)?;
+    with_default_timeouts(part)?;
     for (nodes, runs) in [(3, RUNS_ALONE), (32, RUNS_MANY)] {
         without_peer(part, nodes, runs)?;
     }
@@ -76,6 +80,22 @@ fn against_corosync(part: &str) -> Result<(), Error> {
         });
         print(&limited(&format!("{name}.itself"), ours, PerformanceGoal::Limit(SECOND)));
     }
+    Ok(())
+}
+
+/// Kills each of three nodes once, with the timeouts that a site gets unless it sets others.
+fn with_default_timeouts(part: &str) -> Result<(), Error> {
+    let name = "membership.default_timeouts.3.median";
+    if !name.contains(part) {
+        return Ok(());
+    }
+    let (mut cluster, mut corosync) =
+        (SsiCluster::start_with(3, &REAL_TIMEOUTS)?, CorosyncCluster::start(3)?);
+    let ours = [1, 2, 3].map(|victim| cluster.node_killed(victim));
+    let theirs: Vec<f64> = (1..=3).map(|victim| corosync.node_killed(victim)).collect::<Result<_, _>>()?;
+    let median = |values: &[f64]| MedianAndRange::of(values).ok_or("no runs");
+    let peer = Some((PEER.into(), median(&theirs)?));
+    print(&BenchmarkResult { peer, ..limited(name, median(&ours)?, PerformanceGoal::None) });
     Ok(())
 }
 
@@ -144,7 +164,7 @@ fn idle_costs(part: &str, nodes: u32) -> Result<(), Error> {
     if !cpu.contains(part) && !memory.contains(part) {
         return Ok(());
     }
-    let cluster = SsiCluster::start_with(nodes, &["--lease", "3s", "--failure-timeout", "15s"])?;
+    let cluster = SsiCluster::start_with(nodes, &REAL_TIMEOUTS)?;
     println!(
         "# per idle node: thousandths of a core in {IDLE_RUNS} spans of {} s; memory resident in its processes",
         IDLE.as_secs()
