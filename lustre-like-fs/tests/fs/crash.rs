@@ -21,6 +21,8 @@ fn servers_process() {
     let Some(directory) = std::env::var_os(DIRECTORY_VARIABLE) else { return };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let cluster = runtime.block_on(Cluster::start_in(NODES, Path::new(&directory)));
+    // The leader tells only members where an object is.
+    cluster.view.send_modify(|view| *view = with_client(View::clone(view)));
     let addresses: Vec<String> = cluster.endpoints.iter().map(|end| end.address().to_string()).collect();
     println!("\naddresses {}", addresses.join(" "));
     std::io::stdout().flush().unwrap();
@@ -56,13 +58,15 @@ impl ServersProcess {
     }
 }
 
+fn with_client(mut view: View) -> Arc<View> {
+    view.nodes.push(Node { id: NODES + 1, incarnation: INCARNATION.0, ..Node::default() });
+    Arc::new(View { epoch: view.epoch + 1, ..view })
+}
+
 /// A client on a node of its own, without servers.
 async fn client(servers: &ServersProcess) -> Client {
     let endpoint = bind(NODES + 1).await;
-    let own = Node { id: NODES + 1, incarnation: INCARNATION.0, ..Node::default() };
-    let view = view(&servers.addresses);
-    let nodes = view.nodes.iter().cloned().chain([own]).collect();
-    let view = watch::Sender::new(Arc::new(View { nodes, ..view }));
+    let view = watch::Sender::new(with_client(view(&servers.addresses)));
     Client::new(endpoint, INCARNATION, view.subscribe())
 }
 
