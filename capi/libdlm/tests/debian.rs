@@ -172,7 +172,7 @@ fn the_next_holder_learns_that_the_last_one_died() {
 /// starts a daemon.
 fn dlm_tool() -> Option<(PathBuf, PathBuf)> {
     let test = std::env::current_exe().unwrap();
-    let target = test.ancestors().find(|path| path.join("CACHEDIR.TAG").exists())?;
+    let target = test.ancestors().nth(3).expect("the test is in target/PROFILE/deps");
     let roots = [Path::new("/"), &target.join("debian")];
     let place = |root: &&Path| (root.join("usr/sbin/dlm_tool"), root.join("usr/lib/x86_64-linux-gnu"));
     roots.iter().map(place).find(|(tool, _)| tool.exists())
