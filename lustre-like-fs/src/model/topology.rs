@@ -233,6 +233,13 @@ impl Topology {
         Topology::pick(&self.best(others, admits), object, others.len())
     }
 
+    /// Whether a new object could get these stores: they all take objects, and are as far apart as the racks allow.
+    pub(crate) fn allows(&self, stores: &[StoreNumber]) -> bool {
+        stores.iter().enumerate().all(|(copy, store)| {
+            self.best(&stores[..copy], |_| true).0.iter().any(|arc| arc.store() == *store)
+        })
+    }
+
     fn best(&self, others: &[StoreNumber], admits: impl Fn(StoreNumber) -> bool) -> Circle {
         let is_apart = |store: StoreNumber| others.iter().all(|other| other.node() != store.node());
         let mut arcs = self.stores.clone();
@@ -310,6 +317,7 @@ mod tests {
                 prop_assert_eq!(distinct_nodes(stores.iter().copied()), stores.len());
                 let used = BTreeSet::from_iter(stores.iter().map(|store| topology.racks.of_node(store.node())));
                 prop_assert_eq!(used.len(), racks.min(stores.len()));
+                prop_assert!(topology.allows(&stores));
             }
         }
     }

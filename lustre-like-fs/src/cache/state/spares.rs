@@ -87,8 +87,7 @@ impl CacheState {
         let copies = self.settings.copies as usize;
         let has_all_copies =
             stores.len() == copies || stores.len() == self.settings.topology.nodes().len().min(copies);
-        (has_all_copies && stores.iter().all(|store| self.settings.topology.contains(*store)))
-            .then_some(inode)
+        (has_all_copies && self.settings.topology.allows(&stores)).then_some(inode)
     }
 
     /// The spare that this call may take.
@@ -125,7 +124,7 @@ impl CacheState {
 mod tests {
     use super::*;
     use crate::cache::records::CachedInode;
-    use crate::model::{REGULAR, record};
+    use crate::model::{ObjectMap, ObjectRecord, REGULAR, Racks, Topology, record};
     use prost::Message;
 
     #[test]
@@ -140,6 +139,24 @@ mod tests {
         assert_eq!(write(&[("1.jpg", true), ("1.json", false)].repeat(RUN_MIN + 1)), [true, false, true]);
         assert_eq!(write(&[("2.json", true)]), [true; 3]);
         assert_eq!(write(&[("2.jpg", false)]), [false; 3]);
+    }
+
+    #[test]
+    fn a_spare_is_not_used_once_its_copies_share_a_rack() {
+        let mut state = CacheState::new(base::NodeId(1), Box::new(vec![0; 10_000]));
+        (state.held.credit, state.settings.copies) = (1_000, 2);
+        let layout = Some(crate::Layout { stripe_size: 1 << 20, osts: vec![1] });
+        let objects = vec![ObjectRecord { replicas: vec![2], ..ObjectRecord::new(0) }];
+        let objects = Some(ObjectMap { objects, ..ObjectMap::default() });
+        let inode = Inode { ino: 7, mode: REGULAR, writers: 1, layout, objects, ..Inode::default() };
+        state.records.insert(state.requests.lock(7), Duration::ZERO, CachedInode::complete);
+        state.commit([(record::inode_key(7), Some(inode.encode_to_vec()))].into(), None);
+        let is_usable = |racks: [u32; 3]| {
+            let racks = Racks { first: (1..).zip(racks).collect() };
+            state.settings.topology = Topology::of_nodes([1, 2, 3].map(base::NodeId), racks);
+            state.usable_spare(7).is_some()
+        };
+        assert_eq!([[1, 2, 3], [1, 1, 3], [1, 2, 2], [1, 1, 1]].map(is_usable), [true, false, true, true]);
     }
 
     #[test]
