@@ -19,11 +19,12 @@ impl RequestTask {
         let may_cache = ino != fuse::ROOT_ID || self.mount.knows_root_mode.load(Relaxed);
         let given =
             || client.cache().filter(|_| may_cache)?.state_for_kernel()?.give_attributes(now().steady, ino);
-        let (attr, valid) = match given() {
+        let (attr, mut valid) = match given() {
             Some(attr) => (attr, KERNEL_VALID),
             None => {
                 let attr = match Box::pin(self.fetch_attributes()).await {
                     Err(Error::Errno(Errno::NOENT)) => {
+                        self.mount.hide_from_servers(&self.header)?;
                         self.recall_held().await;
                         self.mount.retries.removed_attributes(self.requester())?
                     }
@@ -32,6 +33,10 @@ impl RequestTask {
                 given().map_or((attr, Duration::ZERO), |attr| (attr, KERNEL_VALID))
             }
         };
+        if attr.nlink == 0 && client.cache().is_some_and(|cache| !cache.state().may_have_open(&attr)) {
+            self.mount.hide_from_servers(&self.header)?;
+            valid = Duration::ZERO;
+        }
         if self.watches_use(attr.mode, attr.rdev) {
             Box::pin(self.before_use(&attr)).await?;
             return self.attributes(attr, Duration::ZERO);

@@ -22,6 +22,7 @@ void posix2fsal_attributes_all(const struct stat64 *file, uint64_t *attributes) 
     NEXT(posix2fsal_attributes_all)(file, attributes);
     if (change_index >= 0) attributes[change_index] = nanoseconds(file->st_ctim);
     last_inode = file->st_ino;
+    progress.is_removed = file->st_nlink == 0;
 }
 
 void prove_change_attribute(void) {

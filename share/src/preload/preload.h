@@ -74,6 +74,8 @@ void commit_changes(void);
 /* What this thread has done for its present request. A job may remove or replace a name between two steps. */
 struct progress {
     bool has_found_name;
+    /* The file whose attributes it has read last has no name. */
+    bool is_removed;
     /* The file that it has created last, or 0. */
     int created_fd;
 };

@@ -22,6 +22,10 @@ def valued(attribute: int, *words: int | str) -> bytes:
     return mask(attribute) + opaque(xdr(*words))
 
 
+def lookups(path: str) -> list[bytes]:
+    return [xdr(15, name) for name in path.split("/") if name]
+
+
 class Session:
     """A machine with one user. A new object with the same name is the same machine after a reconnection."""
 
@@ -52,9 +56,9 @@ class Session:
             raise OSError(lib.nfsstat4_to_str(status))
         return io.BytesIO(reply[44:])
 
-    def call(self, path: str, operation: bytes) -> bytes:
-        """Applies an operation to a path in the share "lab", and returns its result."""
-        walk = [xdr(24), *(xdr(15, name) for name in f"lab/{path}".split("/") if name)]
+    def call(self, path: str | bytes, operation: bytes) -> bytes:
+        """Applies an operation to a path in the share "lab", or to a file handle, and returns its result."""
+        walk = [xdr(22, path)] if isinstance(path, bytes) else [xdr(24), *lookups(f"lab/{path}")]
         self.count += 1
         return self.send(xdr(53, self.session, self.count, 0, 0, 0), *walk, operation).read()[44 + 8 * len(walk) :]
 
@@ -65,16 +69,25 @@ class Session:
         self.send(xdr(44, self.session))
         self.send(xdr(57, self.id))
 
-    def get(self, path: str, attribute: int) -> int:
+    def get(self, path: str | bytes, attribute: int) -> int:
         result = self.call(path, xdr(9, mask(attribute)))
         return int.from_bytes(result[8 + 4 * result[3] :], "big")
 
-    def set(self, path: str, attributes: bytes) -> None:
+    def set(self, path: str | bytes, attributes: bytes) -> None:
         self.call(path, xdr(34, bytes(16), attributes))
 
     def open(self, name: str, access: int, create: bytes = b"") -> None:
         how = xdr(1, 0, create) if create else xdr(0)
         self.state = self.call("", xdr(18, 0, access, 0, self.id, "opener", how, 0, name))[:16]
+
+    def handle(self, path: str) -> bytes:
+        return self.call(path, xdr(10))
+
+    def open_handle(self, handle: bytes, access: int) -> None:
+        self.state = self.call(handle, xdr(18, 0, access, 0, self.id, "opener", 0, 4))[:16]
+
+    def read(self, path: str | bytes, count: int) -> bytes:
+        return self.call(path, xdr(25, self.state, 0, 0, count))[8 : 8 + count]
 
     def write(self, name: str, data: bytes, is_stable: bool = False) -> None:
         self.call(name, xdr(38, self.state, 0, 0, 2 * is_stable, opaque(data)))

@@ -4,7 +4,7 @@ use super::CacheState;
 use crate::cache::log::{RANGE_LOCK, Record};
 use crate::cache::records::{CachedInode, SizeAndMtime};
 use crate::host::RequestTime;
-use crate::model::{Attr, DIRECTORY, DentryRecord, EntryName, FileState, KIND_MASK, record};
+use crate::model::{Attr, DIRECTORY, DentryRecord, EntryName, FileState, KIND_MASK, REGULAR, record};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
 use base::limits::shrinkable;
 use std::ops::Range;
@@ -55,6 +55,12 @@ impl CacheState {
     pub fn with_dirty_pages(&self, attr: Attr) -> Attr {
         let may_hide_data = attr.blocks == 0 && attr.size > 0 && self.may_have_dirty_pages(attr.ino);
         if may_hide_data { Attr { blocks: 1, ..attr } } else { attr }
+    }
+
+    /// Whether this node may have a handle of the inode. Only regular files have any.
+    pub fn may_have_open(&self, attr: &Attr) -> bool {
+        let is_open = |entry: &CachedInode| entry.opening_nodes(attr.ino).any(|node| node == self.node.0);
+        attr.mode & KIND_MASK == REGULAR && self.records.cached(attr.ino).is_none_or(is_open)
     }
 
     /// Whether this node knows that no other has the file open.

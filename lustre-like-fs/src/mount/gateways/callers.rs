@@ -87,6 +87,12 @@ impl MountState {
         }
     }
 
+    /// Refuses a server the attributes of a removed inode, which the kernel needs for every use of its file handle. The
+    /// client then looks the name up again, instead of working on what is in the trash or about to vanish.
+    pub(in crate::mount) fn hide_from_servers(&self, header: &Header) -> Result<(), Errno> {
+        self.gateways.threads.server_of(&*self.processes, header.pid)?.map_or(Ok(()), |_| Err(Errno::STALE))
+    }
+
     /// Called for every request, before it is executed. Ends the registration of a server that closes its file.
     pub(in crate::mount) fn track_servers(&self, header: &Header, operation: &Operation) {
         let (Operation::Flush { fh, .. } | Operation::Release { fh, .. }) = *operation else { return };

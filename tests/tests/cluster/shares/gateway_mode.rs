@@ -34,3 +34,37 @@ fn only_the_locks_of_a_server_outlive_their_process_also_under_the_next_daemon()
     cluster.ok(1, &format!("ssi service stop {SERVICE}"));
     assert_eq!([0, 1, 2].map(|byte| job_can_lock(&cluster, byte)), [false, false, true]);
 }
+
+#[test]
+fn the_handle_of_what_a_job_has_removed_or_replaced_is_stale_unless_it_is_open() {
+    let Some((cluster, mut client)) = start(2) else { return };
+    cluster.ok(1, &format!("ssi share add lab /ssi/lab {PLACE} --nodes 1 --lease 120"));
+    await_sessions(&cluster, &mut client);
+    client.run("s, reader = Session('a'), Session('b')");
+    for (node, trash) in [(1, "0s"), (2, "0s"), (1, "1d"), (2, "1d")] {
+        let top = format!("{node}-{trash}");
+        let job = |script: &str| cluster.ok(node, &format!("set -e; umask 0; cd /ssi/lab/{top}; {script}"));
+        cluster.ok(node, &format!("ssi fs config --trash {trash}; mkdir -m 777 /ssi/lab/{top}"));
+        job("echo old | tee replaced removed held read; mkdir directory; ln -s old link");
+        client.run(&format!(
+            "replaced, removed, held, read, directory, link = (s.handle('{top}/' + name) for name in \
+             'replaced removed held read directory link'.split()); reader.open_handle(read, FOR_READING)"
+        ));
+        job("{ setsid -f sleep 1000 > /dev/null 2>&1 < /dev/null; } 3< held
+            for name in replaced held read; do echo new > next; mv next $name; done
+            rm removed link; rmdir directory; mkdir directory; touch removed directory/f; ln -s new link");
+        for (code, expected) in [
+            ("s.open_handle(replaced, FOR_WRITING)", "STALE"),
+            ("s.set(replaced, valued(SIZE, 0, 0))", "STALE"),
+            ("s.get(removed, MODE)", "STALE"),
+            ("s.get(link, MODE)", "STALE"),
+            ("s.call(directory, *lookups('f'))", "STALE"),
+            ("s.open_handle(held, FOR_WRITING)", "STALE"),
+            ("s.open_handle(read, FOR_READING)", "STALE"),
+            ("reader.open_handle(read, FOR_WRITING)", "STALE"),
+            ("reader.get(read, SIZE), reader.read(read, 3)", "(4, b'old')"),
+        ] {
+            assert_eq!(client.ask(code), expected, "{top}: {code}");
+        }
+    }
+}
