@@ -59,28 +59,29 @@ static struct status end_open(struct status status, void *state, uint16_t flags)
 
 /* A client opens a file by the handle that it has cached. If a job has replaced the file since, and something still
  * holds it open, the client's writes would be lost with it. */
-static bool is_removed(void *file, uint16_t flags) {
-    if (progress.has_found_name || flags & RECLAIM) return false;
+static struct status check_name(void *file, uint16_t flags) {
     /* This reads the attributes. */
     check_rights(file, R_OK, false);
-    return progress.is_removed;
+    bool is_stale = progress.is_removed && !(flags & RECLAIM);
+    return is_stale ? (struct status){posix2fsal_error(ESTALE), ESTALE} : (struct status){0, 0};
 }
 
 /* Version 4.3 lacks the last two parameters. They are only copied from stack to stack, so that does no harm. */
 struct status fsal_open2(void *place, void *state, uint16_t flags, int creation, char *name, void *attributes,
                          void *verifier, void *file, void *found, void *parent_before, void *parent_after) {
-    if (!name && is_removed(place, flags)) return (struct status){posix2fsal_error(ESTALE), ESTALE};
-    struct status status = NEXT(fsal_open2)(place, state, flags, creation, name, attributes, verifier, file, found,
-                                            parent_before, parent_after);
+    struct status status = name ? (struct status){0, 0} : check_name(place, flags);
+    if (status.code == 0)
+        status = NEXT(fsal_open2)(place, state, flags, creation, name, attributes, verifier, file, found,
+                                  parent_before, parent_after);
     return end_open(status, state, flags);
 }
 
 struct status fsal_reopen2(void *file, void *state, uint16_t flags, bool checks __attribute__((unused))) {
     int added = (rights_for(flags) & ~rights_of(state)) | (posix_flags(flags) & O_TRUNC ? W_OK : 0);
-    if (added && is_removed(file, flags)) return (struct status){posix2fsal_error(ESTALE), ESTALE};
     struct status status = added ? check_rights(file, added, flags & RECLAIM) : (struct status){0, 0};
     /* A client must read a program to run it. */
     if (status.code == EACCES && added == R_OK) status = check_rights(file, X_OK, false);
+    if (status.code == 0 && added) status = check_name(file, flags);
     if (status.code == 0) status = NEXT(fsal_reopen2)(file, state, flags, false);
     return end_open(status, state, flags);
 }

@@ -24,7 +24,6 @@ void commit_changes(void) {
 /* All replies leave through this call. A client takes each change but an unsynced write for permanent. */
 ssize_t sendmsg(int socket, const struct msghdr *message, int flags) {
     commit_changes();
-    progress = (struct progress){0};
     return NEXT(sendmsg)(socket, message, flags);
 }
 

@@ -54,6 +54,8 @@ static void remove_hint(struct request request) {
 
 /* The server waits only for the header of a fragment. */
 ssize_t recv(int fd, void *buffer, size_t size, int flags) {
+    /* The thread that receives a request executes it, but another may send the reply. */
+    progress = (struct progress){0};
     ssize_t length = NEXT(recv)(fd, buffer, size, flags);
     if (length <= 0 || fd >= DESCRIPTORS_MAX) return length;
     bool is_header = flags == MSG_WAITALL && length == 4;

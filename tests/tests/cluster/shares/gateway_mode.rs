@@ -66,5 +66,8 @@ fn the_handle_of_what_a_job_has_removed_or_replaced_is_stale_unless_it_is_open()
         ] {
             assert_eq!(client.ask(code), expected, "{top}: {code}");
         }
+        // The server's threads take turns, and none may remember a name from an earlier request.
+        let after_lookup = format!("s.handle('{top}/held'); s.open_handle(held, FOR_WRITING)");
+        (0..50).for_each(|_| assert_eq!(client.ask(&after_lookup), "STALE", "{top}"));
     }
 }
