@@ -110,7 +110,8 @@ async fn read_stored(world: &World, ino: u64) -> Vec<u8> {
 async fn snapshot_of(world: &World, ino: u64, round: u32) -> Option<u64> {
     let response =
         world.observer().create_snapshot(User { uid: 0, gid: 0 }, b"", format!("s{round}")).await.ok()?;
-    Some(SnapshotId(response.snapshots[0].id).number_of(ino).unwrap())
+    assert_eq!(response.snapshots.is_empty(), !response.failure.is_empty());
+    Some(SnapshotId(response.snapshots.first()?.id).number_of(ino).unwrap())
 }
 
 /// Also returns the file's data in the snapshot, which it has checked.
