@@ -26,7 +26,7 @@ use fuse::{Operation, SetAttr, abi};
 use futures_util::future::BoxFuture;
 use lease::{Admission, Holder, Lease, Turn};
 use parking_lot::Mutex;
-use pm::loans::{FileUse, ObjectId};
+use pm::loans::{FileUse, ObjectId, RETURN_PAGES};
 use rustix::io::{Errno, Result};
 use service::task::spawn_blocking;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -202,7 +202,12 @@ impl Server {
             _ => return Continue(Vec::new()),
         };
         let inode = tree.inodes.cached(&job.request.inode);
-        let others = inode.map(|inode| self.mappings.of(&inode, job.mount()).1).unwrap_or_default();
+        let (own, others) = inode.map(|inode| self.mappings.of(&inode, job.mount())).unwrap_or_default();
+        let leaving = RETURN_PAGES.bits();
+        if matches!(job.operation, Operation::Open { flags } if flags & leaving == leaving) {
+            // A process that still runs may keep its pages. The mover opens the file again at the freeze.
+            make_way(own, Access::Opening).await;
+        }
         let only_reads = matches!(job.operation, Operation::Open { flags } if watcher::only_reads(flags));
         match make_way(others, access).await {
             None if !only_reads => Break(Reply::failed(Errno::PERM)),

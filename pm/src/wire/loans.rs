@@ -8,7 +8,7 @@
 use crate::wire::Credentials;
 use base::descriptors;
 use prost::{Enumeration, Message};
-use rustix::fs::{AtFlags, StatxFlags, makedev, statx};
+use rustix::fs::{AtFlags, OFlags, StatxFlags, makedev, statx};
 use rustix::net::{RecvFlags, SendFlags};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -30,6 +30,9 @@ pub const KILLED: u8 = 1;
 /// lseek(2) for a file that is lent with a shared offset. It reads and writes three words: the offset, `whence`, and the
 /// result, which is a negative error number if the seek has failed.
 pub const SEEK_IOCTL: u32 = 0xc018_b953;
+/// An open of a borrowed file with these flags has the host recall the pages of this mount's mappings too. A mover does
+/// that before the process leaves, so that its next node's open meets no lease.
+pub const RETURN_PAGES: OFlags = OFlags::NONBLOCK.union(OFlags::SYNC);
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 /// Asks for a node's forwarder.

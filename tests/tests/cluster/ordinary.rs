@@ -88,6 +88,14 @@ fn a_process_moves_without_root() {
     crate::migration::belongings::tour_with_everything();
 }
 
+#[test]
+fn a_process_comes_home_with_its_mapped_files_without_root() {
+    if geteuid().is_root() {
+        return rerun_unprivileged("a_process_comes_home_with_its_mapped_files_without_root", false);
+    }
+    crate::migration::belongings::tour_with_mappings();
+}
+
 /// Without cgroups, a node that has no lease freezes its processes by SIGSTOP.
 #[test]
 fn commands_go_on_after_a_freeze_without_root() {

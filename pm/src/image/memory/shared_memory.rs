@@ -8,7 +8,7 @@ use crate::image::files::{FileResolver, as_path};
 use crate::image::process::{Process, shown};
 use crate::image::tracee::SyscallBatch;
 use crate::image::{Error, ErrorContext};
-use crate::wire::loans::ObjectId;
+use crate::wire::loans::{ObjectId, RETURN_PAGES};
 use crate::wire::process_image::{FileId, Image, Mapping, Segment};
 use crate::wire::ranges;
 use crate::wire::ranges::Range;
@@ -130,10 +130,10 @@ fn named_file(area: &MemoryArea, path: &[u8], files: &mut FileResolver) -> Resul
         let access = if may_write { Access::READ_OK | Access::WRITE_OK } else { Access::READ_OK };
         let (file, is_borrowed) =
             (lender.by_path(path, area.inode, access), lender.borrowed(area.device)?.is_some());
-        if is_borrowed && may_write && file.is_some() {
+        if is_borrowed && file.is_some() {
             lender
-                .open(path, OFlags::RDWR | OFlags::NONBLOCK)
-                .and_then(fs::fdatasync)
+                .open(path, RETURN_PAGES | if may_write { OFlags::RDWR } else { OFlags::RDONLY })
+                .and_then(|opened| if may_write { fs::fdatasync(opened) } else { Ok(()) })
                 .context(format!("write {} back", shown(path)))?;
         }
         if file.is_some() || is_borrowed {

@@ -53,6 +53,16 @@ def memory():
         assert reader[1] == os.pread(memfd, 1, 1)[0] == turn and os.pread(memfd, 99, 8192) == b"unmapped"
 
 
+def viewer():
+    writer = os.open("/dev/shm/viewed", os.O_RDWR | os.O_CREAT)
+    os.ftruncate(writer, 1)
+    view = mmap.mmap(os.open("/dev/shm/viewed", os.O_RDONLY), 0, prot=mmap.PROT_READ)
+    for turn in range(1, 99):
+        os.pwrite(writer, bytes([turn]), 0)
+        yield
+        assert view[0] == turn
+
+
 def turns():
     run("printf 0 >/dev/shm/read; printf 00 >/dev/shm/written")
     read = mmap.mmap(os.open("/dev/shm/read", os.O_RDONLY), 0, prot=mmap.PROT_READ)

@@ -53,9 +53,14 @@ pub fn tour_with_everything() {
     check_order(&["1,9 pipe,signal,exit 2"]);
 }
 
+/// Without root, the home learns of an open only afterwards, and that includes the one of a process that returns.
+pub fn tour_with_mappings() {
+    tour("true", "memory viewer");
+}
+
 #[test]
 fn event_descriptors_shared_memory_and_affinity_move() {
-    tour("true", "events memory");
+    tour("true", "events memory viewer");
 }
 
 #[test]
