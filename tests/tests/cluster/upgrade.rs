@@ -234,7 +234,7 @@ signal.pthread_sigmask(signal.SIG_BLOCK, kinds)
 print(os.getpid(), flush=True)
 got = dict.fromkeys(kinds, 0)
 while not got[kinds[8]]: got[signal.sigwait(kinds)] += 1
-print(*got.values())
+print(*got.values(), flush=True)
 os._exit(7)
 "#;
 
