@@ -143,6 +143,23 @@ fn thousands_of_processes_and_threads_are_all_shown() {
 }
 
 #[test]
+fn thousands_of_descriptors_are_all_shown_with_their_modes() {
+    let cluster = cluster!(2);
+    let many = scaled("500", "3000");
+    let hold = format!(
+        "ulimit -Sn hard; for i in $(seq {many}); do exec {{r}}</dev/zero {{w}}>/dev/zero; done; echo $$; exec sleep 1000"
+    );
+    let mut child = cluster.command(2, &["bash", "-c", &hold]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut pid = String::new();
+    BufReader::new(child.stdout.take().unwrap()).read_line(&mut pid).unwrap();
+    let fd = format!("/proc/{}/fd", pid.trim());
+    let modes = cluster.ok(1, &format!("find {fd} -lname '/dev/zero*' -printf '%m\\n' | sort | uniq -c"));
+    assert_eq!(modes.split_whitespace().collect::<Vec<_>>(), [many, "300", many, "500"]);
+    assert_eq!(cluster.ok(1, &format!("[ -L {fd}/9999 ] || echo closed")), "closed");
+    end(child);
+}
+
+#[test]
 #[ignore = "long"]
 fn one_of_thousands_is_found_and_all_are_signalled_as_a_group() {
     let cluster = cluster!(2);

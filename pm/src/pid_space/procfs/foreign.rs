@@ -5,7 +5,7 @@ use super::binding::BoundInode;
 use super::files::FILES;
 use super::inode::{FD_LIMIT, Fd, ProcInode, StartTime};
 use super::scan::{ProcScan, ProcessOrThread};
-use super::snapshot::{ReaderIds, parse_fd, parse_pid};
+use super::snapshot::{ONE_FD, ReaderIds, parse_fd, parse_pid};
 use super::table::{NodeRows, ProcessTable};
 use base::NodeId;
 use bytes::Bytes;
@@ -202,9 +202,37 @@ impl RemoteCache {
         Ok(tids)
     }
 
+    /// Fails unless a foreign process has this thread. The cost does not grow with the number of its threads.
+    pub(crate) async fn find_thread(
+        &self,
+        inode: BoundInode,
+        tid: u32,
+        header: &Header,
+    ) -> Result<(), Errno> {
+        // The leader is listed as long as its process exists.
+        if inode.node.pid() == Some(tid) {
+            return Ok(());
+        }
+        self.file(inode, format!("task/{tid}/comm"), header).await.map(drop)
+    }
+
     /// The descriptors of a foreign process, ascending.
     pub(crate) async fn fds(&self, inode: BoundInode, header: &Header) -> Result<Vec<Fd>, Errno> {
-        let text = self.file(inode, "fd".to_owned(), header).await?;
+        self.list_fds(inode, "fd".to_owned(), header).await
+    }
+
+    /// One descriptor of a foreign process. The cost does not grow with the number of its descriptors.
+    pub(crate) async fn find_fd(&self, inode: BoundInode, number: u32, header: &Header) -> Result<Fd, Errno> {
+        let fds = match self.list_fds(inode, format!("{ONE_FD}{number}"), header).await {
+            // A node of release 0.4 or older offers only the whole list.
+            Err(Errno::NOENT) => self.fds(inode, header).await,
+            fds => fds,
+        };
+        fds?.into_iter().find(|fd| fd.number == number).ok_or(Errno::NOENT)
+    }
+
+    async fn list_fds(&self, inode: BoundInode, name: String, header: &Header) -> Result<Vec<Fd>, Errno> {
+        let text = self.file(inode, name, header).await?;
         let fd = |line: &[u8]| {
             let at = line.iter().position(|&byte| byte == b' ')?;
             let access = line.get(at + 1)?.wrapping_sub(b'0') & 3;
@@ -334,9 +362,16 @@ mod tests {
             Box::pin(async { Err(Errno::SRCH) })
         }
 
-        fn file(&self, _: u32, _: String, _: u32, _: u32) -> BoxFuture<'static, Result<Bytes, Errno>> {
+        fn file(&self, _: u32, name: String, _: u32, _: u32) -> BoxFuture<'static, Result<Bytes, Errno>> {
             self.asked(1);
-            Box::pin(async { Ok(Bytes::new()) })
+            let content = match name.as_str() {
+                "task" | "fd" => panic!("the list `{name}` was fetched whole"),
+                "task/8/comm" => Err(Errno::SRCH),
+                "task/9/comm" => Err(Errno::IO),
+                "fd=5" => Ok("5 3\n"),
+                _ => Ok(""),
+            };
+            Box::pin(async move { content.map(Bytes::from) })
         }
 
         fn everywhere(&self, _: &'static str) -> BoxFuture<'static, Vec<Bytes>> {
@@ -372,6 +407,20 @@ mod tests {
             assert_eq!(questions.load(Ordering::Relaxed), wanted, "{files:?} of {} processes", NODES * EACH);
         }
     }
+
+    /// `ps -L` and lsof(8) look up every entry, so fetching the list for each would take quadratic time.
+    #[tokio::test]
+    async fn one_thread_or_descriptor_is_found_without_the_list_of_all() {
+        let foreign = RemoteCache::new(Arc::new(CountingTable::default()));
+        let header = Header { unique: 1, nodeid: 1, uid: 0, gid: 0, pid: 77 };
+        let inode = BoundInode { node: ProcInode::Tasks { pid: 6 }, start: StartTime::Local(1) };
+        for (tid, found) in [(6, Ok(())), (7, Ok(())), (8, Err(Errno::SRCH)), (9, Err(Errno::IO))] {
+            assert_eq!(foreign.find_thread(inode, tid, &header).await, found, "{tid}");
+        }
+        assert_eq!(foreign.find_fd(inode, 5, &header).await, Ok(Fd { number: 5, access: 3 }));
+        assert_eq!(foreign.find_fd(inode, 4, &header).await, Err(Errno::NOENT));
+    }
+
     /// killall(1) opens the directory of every process; that must cost only one more request per node.
     #[tokio::test]
     async fn to_open_everybody_costs_one_question_a_node_more() {

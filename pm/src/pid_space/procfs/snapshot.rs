@@ -7,6 +7,9 @@ use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, Dir, Mode, OFlags};
 use rustix::io::Errno;
 
+/// Followed by a number, the name of the list `fd` with only that descriptor. The list is empty if it is not open.
+pub(super) const ONE_FD: &str = "fd=";
+
 /// What process `pid` shows under `name` to a reader with this uid and gid: a file's contents (`stat`, `task/<tid>/stat`,
 /// `fdinfo/<fd>`), a link's target (`exe`, `cwd`, `root`, `fd/<fd>`), or a list with one entry per line. `task` lists threads,
 /// and `fd` descriptors with their access mode (1 read, 2 write, 3 both).
@@ -19,8 +22,11 @@ pub fn read_file(procfs: BorrowedFd<'_>, pid: u32, name: &str, uid: u32, gid: u3
     let reader = ReaderIds { uid, gid };
     match name.split_once('/') {
         None if name == "task" => numbers(dir.as_fd(), "task").map(|tids| lines(tids.iter())),
-        None if name == "fd" => descriptors(dir.as_fd(), reader),
-        None => read_of(dir.as_fd(), name, FileScope::Process, reader),
+        None if name == "fd" => descriptors(dir.as_fd(), None, reader),
+        None => match name.strip_prefix(ONE_FD).and_then(|fd| parse_fd(fd.as_bytes())) {
+            Some(fd) => descriptors(dir.as_fd(), Some(fd), reader),
+            None => read_of(dir.as_fd(), name, FileScope::Process, reader),
+        },
         Some(("task", rest)) => {
             let (tid, name) = rest.split_once('/').ok_or(Errno::NOENT)?;
             let tid = parse_pid(tid.as_bytes()).ok_or(Errno::NOENT)?;
@@ -109,14 +115,15 @@ pub(crate) fn mask_stat(stat: &[u8]) -> Vec<u8> {
     [fields.join(), b"\n".to_vec()].concat()
 }
 
-/// The descriptors of the process with this directory.
-fn descriptors(dir: BorrowedFd<'_>, reader: ReaderIds) -> Result<Vec<u8>, Errno> {
+/// The descriptors of the process with this directory: all of them, or `only` one.
+fn descriptors(dir: BorrowedFd<'_>, only: Option<u32>, reader: ReaderIds) -> Result<Vec<u8>, Errno> {
     reader.check_ptrace_access(dir)?;
     let access = |fd: &u32| {
         let link = rustix::fs::statat(dir, format!("fd/{fd}"), AtFlags::SYMLINK_NOFOLLOW).ok()?;
         Some(format!("{fd} {}", (link.st_mode >> 8 & 1) | (link.st_mode >> 6 & 2)))
     };
-    Ok(lines(numbers(dir, "fd")?.iter().filter_map(access)))
+    let wanted = only.map_or_else(|| numbers(dir, "fd"), |fd| Ok(vec![fd]))?;
+    Ok(lines(wanted.iter().filter_map(access)))
 }
 
 fn lines(entries: impl Iterator<Item = impl std::fmt::Display>) -> Vec<u8> {
@@ -252,6 +259,21 @@ mod tests {
             "children",
         ] {
             assert!(matches!(read(bad, 0), Err(Errno::NOENT | Errno::SRCH)), "{bad}");
+        }
+    }
+
+    #[test]
+    fn one_descriptor_is_listed_alone_and_only_for_its_owner() {
+        let (procfs, me) = (procfs(), std::process::id());
+        let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+        let read = |fd: &str, uid| read_file(procfs.as_fd(), me, &format!("{ONE_FD}{fd}"), uid, gid);
+        let written = std::fs::File::create("/dev/null").unwrap();
+        let fd = rustix::fd::AsRawFd::as_raw_fd(&written).to_string();
+        assert_eq!(read(&fd, uid), Ok(format!("{fd} 2\n").into_bytes()));
+        assert_eq!(read("999999", uid), Ok(Vec::new()));
+        assert_eq!(read(&fd, 12_345), Err(Errno::ACCESS));
+        for bad in ["", "x", "..", "0/..", "-1"] {
+            assert_eq!(read(bad, uid), Err(Errno::NOENT), "{bad}");
         }
     }
 

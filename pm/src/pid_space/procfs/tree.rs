@@ -239,13 +239,12 @@ impl ProcTree {
             }
             (ProcInode::Tasks { pid }, _) => {
                 let tid = parse_pid(name.as_bytes()).ok_or(Errno::NOENT)?;
-                let tids = self.foreign.tids(directory, header).await?;
-                tids.contains(&tid).then_some(ProcInode::Task { pid, tid }).ok_or(Errno::NOENT)?
+                self.foreign.find_thread(directory, tid, header).await?;
+                ProcInode::Task { pid, tid }
             }
             (ProcInode::Fds { pid } | ProcInode::FdInfos { pid }, _) => {
                 let number = parse_fd(name.as_bytes()).ok_or(Errno::NOENT)?;
-                let fds = self.foreign.fds(directory, header).await?;
-                let fd = *fds.iter().find(|fd| fd.number == number).ok_or(Errno::NOENT)?;
+                let fd = self.foreign.find_fd(directory, number, header).await?;
                 of_descriptor(parent, pid, fd, salt)
             }
             _ => return Err(Errno::NOTDIR),
