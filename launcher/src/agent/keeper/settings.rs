@@ -9,7 +9,7 @@ use std::process::Command;
 
 /// These replace the user's own settings. They keep the MPI libraries to TCP and POSIX shared memory, and temporary
 /// files to the directory that is saved.
-const VARIABLES: [&str; 18] = [
+const VARIABLES: [&str; 17] = [
     "TMPDIR=/tmp",
     "UCX_TLS=tcp,posix,cma,self",
     "UCX_NET_DEVICES=eth0",
@@ -27,7 +27,6 @@ const VARIABLES: [&str; 18] = [
     "OMPI_MCA_osc=^ucx",
     "OMPI_MCA_coll=^hcoll,ucc",
     "OMPI_MCA_shmem=mmap",
-    "PYTHONUNBUFFERED=1",
 ];
 /// Open MPI drops TCP if both parameters are set, and no variable can unset one that a file sets. So the one in its
 /// files is overridden. Without either, it finds the container's only interface itself.
@@ -35,6 +34,9 @@ const INTERFACES: [(&str, &str); 2] = [("btl_tcp_if_include", "eth0"), ("btl_tcp
 const PARAMETER_FILES: &str = "OMPI_MCA_mca_base_param_files";
 /// Open MPI 4 prefers XPMEM, whose device it keeps open.
 const SINGLE_COPY: &str = "OMPI_MCA_btl_vader_single_copy_mechanism";
+/// In the node view: the directory of a start-up module that makes Python flush by line. `PYTHONUNBUFFERED` would split
+/// lines, and lose the rest of a write that a stop interrupts.
+const PYTHON_MODULES: &str = "/run/ssi/admin/python";
 
 fn variables(env: &[Bytes]) -> impl DoubleEndedIterator<Item = (&OsStr, &OsStr)> {
     env.iter().filter_map(|pair| {
@@ -94,7 +96,18 @@ pub fn apply(env: &mut Vec<Bytes>, directory: &Path) {
     if !value(env, SINGLE_COPY).is_some_and(|own| own == "none" || own == "emulated") {
         added.push(format!("{SINGLE_COPY}=cma"));
     }
-    replace(env, added.into_iter().map(Bytes::from));
+    let python = python_path(env);
+    replace(env, added.into_iter().map(Bytes::from).chain([python]));
+}
+
+/// `PYTHONPATH` with [`PYTHON_MODULES`] first. It adds no empty entry, which would mean the working directory.
+fn python_path(env: &[Bytes]) -> Bytes {
+    let mut pair = format!("PYTHONPATH={PYTHON_MODULES}").into_bytes();
+    if let Some(own) = value(env, "PYTHONPATH").filter(|own| !own.is_empty()) {
+        pair.push(b':');
+        pair.extend_from_slice(own.as_bytes());
+    }
+    pair.into()
 }
 
 #[cfg(test)]
@@ -124,6 +137,13 @@ mod tests {
                     (parameter == name && !["# ", "x"].contains(&start)).then_some(OsStr::new(own));
                 assert_eq!(value(&env, &format!("OMPI_MCA_{parameter}")), expected, "{text}");
             }
+        }
+    }
+
+    #[test]
+    fn the_users_python_path_is_kept_and_gains_no_empty_entry() {
+        for (own, rest) in [("OTHER=1", ""), ("PYTHONPATH=", ""), ("PYTHONPATH=a:b c", ":a:b c")] {
+            assert_eq!(python_path(&[own.into()]), format!("PYTHONPATH={PYTHON_MODULES}{rest}"));
         }
     }
 

@@ -106,10 +106,29 @@ fn link_slurm_commands(run_dir: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
+/// Writes the start-up module that `ssirun --checkpoint` puts into `PYTHONPATH`. Python never sees a part of it.
+fn write_python_module(run_dir: &Path) -> std::io::Result<()> {
+    const MODULE: &str = include_str!("sitecustomize.py");
+    let directory = run_dir.join("python");
+    let (path, staged) = (directory.join("sitecustomize.py"), directory.join("staged"));
+    if fs::read(&path).is_ok_and(|old| old == MODULE.as_bytes()) {
+        return Ok(());
+    }
+    if !directory.is_dir() {
+        fs::create_dir(&directory)?;
+    }
+    fs::set_permissions(&directory, fs::Permissions::from_mode(0o755))?;
+    update(&staged, MODULE)?;
+    fs::rename(staged, path)
+}
+
 /// Writes the files for a membership view.
 pub fn write_files(run_dir: &Path, view: &View) {
     if let Err(error) = link_slurm_commands(run_dir) {
         tracing::warn!("cannot link Slurm's commands in {}: {error}", run_dir.display());
+    }
+    if let Err(error) = write_python_module(run_dir) {
+        tracing::warn!("cannot write Python's start-up module in {}: {error}", run_dir.display());
     }
     let of_host = |name: &str| String::from_utf8_lossy(&fs::read(name).unwrap_or_default()).into_owned();
     let addresses: Vec<_> =

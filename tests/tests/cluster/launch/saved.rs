@@ -86,6 +86,11 @@ fn a_standard_error_that_hangs_or_is_full_costs_no_work() {
 }
 
 #[test]
+fn python_prints_whole_lines_at_once() {
+    play(&cluster!(1), include_str!("saved/printing.sh"), &other_user());
+}
+
+#[test]
 fn the_sockets_and_locks_of_ordinary_runtimes_are_saved() {
     play(&cluster!(2), include_str!("saved/runtimes.sh"), &other_user());
 }
