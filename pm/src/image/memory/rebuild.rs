@@ -13,8 +13,6 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 /// Descriptors 0 to 2 of a stub are its streams; this one is a pidfd of the mover, from which it takes files.
 pub const MOVER: u64 = 3;
-/// Files that the stub has open at once while it maps them.
-const FILES_AT_ONCE: usize = 256;
 const MADV_GUARD_INSTALL: u64 = 102;
 const RSEQ_UNREGISTER: u64 = 1;
 const MOVE_TO: u64 = (libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED) as u64;
@@ -181,17 +179,15 @@ impl TracedStub {
                 calls.must("protect memory", libc::SYS_mprotect, &arguments);
             }
         }
-        for group in files.iter().collect::<Vec<_>>().chunks(FILES_AT_ONCE) {
-            for (number, (path, file)) in (MOVER + 1..).zip(group) {
-                calls.must("take a mapped file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
-                for mapping in fresh
-                    .iter()
-                    .filter(|mapping| mapping.file.as_ref().is_some_and(|file| file.path == **path))
-                {
-                    map(&mut calls, mapping, mapping.range(), Some(number));
-                }
+        // A shadow has the process's own limit on descriptors, so it takes only one file at a time.
+        for (path, file) in files {
+            calls.must("take a mapped file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
+            for mapping in
+                fresh.iter().filter(|mapping| mapping.file.as_ref().is_some_and(|file| file.path == *path))
+            {
+                map(&mut calls, mapping, mapping.range(), Some(MOVER + 1));
             }
-            calls.must("close descriptors", libc::SYS_close_range, &[MOVER + 1, u32::MAX.into(), 0]);
+            calls.must("close a descriptor", libc::SYS_close, &[MOVER + 1]);
         }
         plain.iter().for_each(|mapping| advise(&mut calls, mapping));
         for guard in plain.iter().flat_map(|mapping| &mapping.guards) {

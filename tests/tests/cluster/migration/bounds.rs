@@ -168,3 +168,28 @@ os.system(f"migrate --check {pid} 2>&1")"#;
     let checked = cluster.ok(1, &format!("cd /; /usr/bin/python3 {}", file(&cluster, "raw.py", raw)));
     assert!(checked.contains("stty sane"), "{checked}");
 }
+
+#[test]
+fn a_process_returns_home_with_more_mapped_files_than_it_may_open() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = "import ctypes, os, resource, sys
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+resource.setrlimit(resource.RLIMIT_NOFILE, (16, 16))
+pages = []
+for number in range(40):
+    with open(f'/ssi/{number}', 'w+') as file:
+        print(number, file=file, flush=True)
+        pages.append(libc.mmap(None, 4096, 1, 1 + number % 2, file.fileno(), 0))
+print(os.getpid(), flush=True)
+sys.stdin.read()
+print(sum(int(ctypes.string_at(page)) for page in pages))";
+    let program = file(&cluster, "many.py", program);
+    let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 {program}; echo status $?"));
+    let pid = script.line();
+    cluster.ok(1, &format!("migrate {pid} 2 && migrate {pid} 1"));
+    assert_eq!([script.finish(), script.line()], ["780", "status 0"]);
+}
