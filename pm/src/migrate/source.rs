@@ -24,7 +24,7 @@ use crate::wire::migration::{
 };
 use crate::wire::modes::TerminalModes;
 use crate::wire::placeholder::Ancestry;
-use crate::wire::process_image::{CallSite, DescriptionKind, Image};
+use crate::wire::process_image::{CallSite, DescriptionKind, Image, Thread};
 use crate::wire::ranges::Range;
 use crate::wire::{Credentials, Signal, StdioMode, TaskSpec, ranges};
 use prost::Message;
@@ -113,7 +113,7 @@ impl SourceMover {
                 Ok(self.next_pages())
             }
             MoveStep::More => Ok(self.next_pages()),
-            MoveStep::Freeze => self.freeze(&order.missing, order.mover),
+            MoveStep::Freeze => self.freeze(&order),
             MoveStep::Commit => {
                 self.frozen.as_ref().ok_or(Error::Ended)?.0.kill_on_exit(true).map(|()| StepReply::default())
             }
@@ -382,13 +382,13 @@ impl SourceMover {
         StepReply { pages, more: !self.unlisted.is_empty(), ..StepReply::default() }
     }
 
-    fn freeze(&mut self, missing: &[Vec<u8>], mover: u32) -> Result<StepReply, Error> {
+    fn freeze(&mut self, order: &StepRequest) -> Result<StepReply, Error> {
         self.check_identity()?;
         let wait_channel = |tid| (tid, Process(tid).text("wchan").unwrap_or_default());
         let wait_channels: BTreeMap<u32, String> =
             self.process.list("task")?.into_iter().map(wait_channel).collect();
         let mut tracee = Tracee::stop(self.process, true)?;
-        match self.capture(&mut tracee, &wait_channels, missing, mover) {
+        match self.capture(&mut tracee, &wait_channels, order) {
             Ok((image, discard)) => {
                 let clocks = Some(clock::read(self.process.0));
                 self.frozen = Some((tracee, image.clone()));
@@ -407,9 +407,9 @@ impl SourceMover {
         &mut self,
         tracee: &mut Tracee,
         wait_channels: &BTreeMap<u32, String>,
-        missing: &[Vec<u8>],
-        mover: u32,
+        order: &StepRequest,
     ) -> Result<(Image, Vec<Range>), Error> {
+        let (missing, mover) = (&order.missing, order.mover);
         if tracee.is_stopped {
             return Err(Error::refused("it is stopped; continue it first"));
         }
@@ -448,6 +448,9 @@ impl SourceMover {
             Some(tracker) => tracker.remainder(&pages),
             None => (pages.all, Vec::new()),
         };
+        if order.trims_registers {
+            image.threads.iter_mut().for_each(Thread::trim_registers);
+        }
         if image.encoded_len() > IMAGE_BYTES_MAX || discard.len() > RANGES_MAX {
             return Err(Error::refused(
                 "its mappings, threads and pipe contents take more than 2 MiB to describe",

@@ -162,6 +162,7 @@ impl<'a> TargetMover<'a> {
             missing,
             mover: Process::own().0,
             can_share_input: true,
+            takes_trimmed_registers: true,
             ..StepReply::default()
         })
     }

@@ -210,6 +210,9 @@ pub struct StepRequest {
     /// `Freeze`: the [`StepReply::mover`] of the target.
     #[prost(uint32, tag = "30")]
     pub mover: u32,
+    /// `Freeze`: the [`StepReply::takes_trimmed_registers`] of the target.
+    #[prost(bool, tag = "31")]
+    pub trims_registers: bool,
 }
 
 /// The kind of reason for which a move was refused.
@@ -299,6 +302,9 @@ pub struct StepReply {
     /// In the reply to `Begin`, and in a refusal. Releases before 0.3 send none.
     #[prost(message, optional, tag = "31")]
     pub findings: Option<MoveFindings>,
+    /// In the reply to `Offer`: the target understands a thread's `omitted_zeros`.
+    #[prost(bool, tag = "32")]
+    pub takes_trimmed_registers: bool,
 }
 
 impl StepRequest {

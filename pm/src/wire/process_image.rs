@@ -196,6 +196,18 @@ pub struct Thread {
     /// The cores to which it is bound, if it is.
     #[prost(uint32, repeated, tag = "30")]
     pub cpus: Vec<u32>,
+    /// The number of zeros that were cut from the end of `extended`.
+    #[prost(uint32, tag = "31")]
+    pub omitted_zeros: u32,
+}
+
+impl Thread {
+    /// Cuts the unused registers from the end of `extended`. Those of AMX alone take 8 KiB.
+    pub(crate) fn trim_registers(&mut self) {
+        let used = self.extended.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        self.omitted_zeros += (self.extended.len() - used) as u32;
+        self.extended.truncate(used);
+    }
 }
 
 /// A POSIX timer.

@@ -242,7 +242,14 @@ impl MoveDriver {
         let is_tracked = !mappings.is_empty();
         self.at_target(StepRequest { mappings, ..self.order(MoveStep::Stage) }).await?;
         let unsent = if is_tracked { self.precopy(&memory).await? } else { Vec::new() };
-        self.stop_and_copy(&memory, accepted.missing, accepted.mover, unsent).await?;
+        let freeze = StepRequest {
+            missing: accepted.missing,
+            mover: accepted.mover,
+            trims_registers: accepted.takes_trimmed_registers,
+            ranges: unsent,
+            ..self.order(MoveStep::Freeze)
+        };
+        self.stop_and_copy(&memory, freeze).await?;
         self.plan.incarnation = accepted.incarnation;
         self.at_source(StepRequest { plan: Some(self.plan), ..self.order(MoveStep::Commit) }).await.map(drop)
     }
@@ -319,15 +326,11 @@ impl MoveDriver {
     async fn stop_and_copy(
         &mut self,
         memory: &Arc<ProcessMemory>,
-        missing: Vec<Vec<u8>>,
-        mover: u32,
-        unsent: Vec<Range>,
+        freeze: StepRequest,
     ) -> Result<(), MoveFailure> {
         self.enter(Phase::Freeze).await;
         self.frozen_at = Some(Instant::now());
-        let mut frozen = self
-            .at_source(StepRequest { missing, mover, ranges: unsent, ..self.order(MoveStep::Freeze) })
-            .await?;
+        let mut frozen = self.at_source(freeze).await?;
         let (mut clocks, read_at) = (frozen.clocks.take(), Instant::now());
         let limits = frozen.image.iter_mut().flat_map(|image| &mut image.limits);
         limits.filter(|_| self.request.levelled).for_each(MovePolicy::opt_in);

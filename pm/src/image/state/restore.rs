@@ -421,11 +421,12 @@ fn set_registers(tracee: &mut Tracee, thread: &Thread) -> Result<(), Error> {
     {
         registers.complete();
     }
-    if arch::has_tiles(&thread.extended) {
+    let zeros = vec![0; (thread.omitted_zeros as usize).min(arch::EXTENDED_BYTES_MAX)];
+    let extended = [&thread.extended[..], &zeros].concat();
+    if arch::has_tiles(&extended) {
         tracee.use_tiles(thread.id)?;
     }
-    ptrace::set_register_set(thread.id, arch::EXTENDED_SET, &thread.extended)
-        .context("restore vector registers")?;
+    ptrace::set_register_set(thread.id, arch::EXTENDED_SET, &extended).context("restore vector registers")?;
     tracee.threads.insert(thread.id, SavedThread { registers, blocked: thread.blocked });
     Ok(())
 }

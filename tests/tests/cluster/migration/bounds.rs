@@ -193,3 +193,30 @@ print(sum(int(ctypes.string_at(page)) for page in pages))";
     cluster.ok(1, &format!("migrate {pid} 2 && migrate {pid} 1"));
     assert_eq!([script.finish(), script.line()], ["780", "status 0"]);
 }
+
+/// With AMX, all registers of so many threads would exceed the size of an image.
+#[test]
+fn a_process_moves_with_two_threads_for_each_of_128_cores() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = "import os, sys, threading
+threading.stack_size(65536)
+go, results = threading.Event(), []
+def work(number):
+    go.wait()
+    results.append(number / 2)
+threads = [threading.Thread(target=work, args=[number]) for number in range(256)]
+[thread.start() for thread in threads]
+print(os.getpid(), flush=True)
+sys.stdin.read()
+go.set()
+[thread.join() for thread in threads]
+print(sum(results))";
+    let program = file(&cluster, "threads.py", program);
+    let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 {program}; echo status $?"));
+    let pid = script.line();
+    cluster.ok(1, &format!("migrate {pid} 2 && migrate {pid} 1"));
+    assert_eq!([script.finish(), script.line()], ["16320.0", "status 0"]);
+}
