@@ -1,5 +1,6 @@
 //! The address space of a process: its mappings, and which pages must travel.
 
+pub mod copies;
 pub mod file_use;
 pub mod reader;
 pub mod rebuild;
@@ -145,6 +146,7 @@ impl MemoryArea {
             guards: Vec::new(),
             may_write: self.is_shared() && self.has("mw"),
             content: Vec::new(),
+            copied_inode: 0,
         }
     }
 }
@@ -239,6 +241,9 @@ pub fn mappings(
                         && !matches!(lender.borrowed(area.device), Ok(None)) => {}
                 _ if missing.contains(&area.path) => {}
                 _ => mapping.file = files.identify(&area.path).filter(|file| file.inode == area.inode),
+            }
+            if mapping.file.is_none() && !area.is_anonymous() {
+                mapping.copied_inode = area.inode;
             }
         }
         if let Some(what) = obstacle {

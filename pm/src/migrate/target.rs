@@ -10,6 +10,7 @@ use crate::image::files::reopen::{fill, give_to_user};
 use crate::image::files::{FileResolver, reopen};
 use crate::image::lender::namespace::Borrower;
 use crate::image::lender::{children, namespace};
+use crate::image::memory::copies;
 use crate::image::memory::rebuild::TracedStub;
 use crate::image::process::Process;
 use crate::image::state::capture::TIMER_ID_MAX;
@@ -92,6 +93,7 @@ impl<'a> TargetMover<'a> {
             }
             MoveStep::Layout => {
                 self.image = order.image.unwrap_or_default();
+                copies::add_segments(&mut self.image);
                 self.open_files()?;
                 self.stub.as_mut().ok_or(Error::Ended)?.lay_out(
                     &self.image.mappings,
@@ -258,7 +260,9 @@ impl<'a> TargetMover<'a> {
                 .context("restore unread input")?;
         }
         let (mut stub, opened) = self.stub.take().zip(self.opened.take()).ok_or(Error::Ended)?;
-        let completed = self.complete(&mut stub.tracee, opened, &clocks);
+        let completed = stub
+            .make_copies_private(&self.image.mappings, &self.mapped)
+            .and_then(|()| self.complete(&mut stub.tracee, opened, &clocks));
         self.stub = Some(stub);
         // Covers the locks that the copy has just taken, in case the original resumes.
         completed.and_then(|()| self.locked.set_heirs(self.plan.pid, Process::own().0))
@@ -276,6 +280,7 @@ impl<'a> TargetMover<'a> {
             let mut stub =
                 TracedStub::clear(process, self.offer.scratch, &self.offer.special, Default::default())?;
             stub.lay_out(&self.image.mappings, &[], &self.mapped)?;
+            stub.make_copies_private(&self.image.mappings, &self.mapped)?;
             let pages = pages?;
             let lazy = PostCopy::prepare(&mut stub.tracee, &mut holder.tracee, &self.image, &pages)?;
             stub.take_pages(

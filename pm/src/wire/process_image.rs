@@ -73,6 +73,9 @@ pub struct Mapping {
     /// The pages of a segment that travel through this mapping.
     #[prost(message, repeated, tag = "31")]
     pub content: Vec<Range>,
+    /// The inode number of a file that travels as a copy, or else 0.
+    #[prost(uint64, tag = "32")]
+    pub copied_inode: u64,
 }
 
 impl Mapping {

@@ -1,5 +1,6 @@
 //! Replaces the address space of a stub by that of a moving process.
 
+use super::copies;
 use super::vdso::RedirectedVdso;
 use crate::image::arch::{ADDRESSES_END, PAGE};
 use crate::image::process::Process;
@@ -199,6 +200,24 @@ impl TracedStub {
         }
         self.tracee.run(self.tracee.leader(), &calls)?;
         self.old_vdso.iter().try_for_each(|old| self.tracee.write(old.address, &old.code))
+    }
+
+    /// Maps the [`copies`] privately, once their pages have arrived.
+    pub fn make_copies_private(
+        &mut self,
+        mappings: &[Mapping],
+        files: &BTreeMap<Vec<u8>, OwnedFd>,
+    ) -> Result<(), Error> {
+        let mut calls = self.tracee.calls();
+        for mapping in mappings.iter().filter(|mapping| mapping.copied_inode != 0) {
+            let file = mapping.file.as_ref().and_then(|file| files.get(&file.path));
+            let file = file.ok_or_else(|| Error::refused("the image is malformed"))?;
+            calls.must("take a mapped file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
+            map(&mut calls, &copies::as_private(mapping), mapping.range(), Some(MOVER + 1));
+            calls.must("close a descriptor", libc::SYS_close, &[MOVER + 1]);
+            advise(&mut calls, mapping);
+        }
+        self.tracee.run(self.tracee.leader(), &calls).map(drop)
     }
 
     /// Touches the [`sparse_pages`] of those that are about to be written.

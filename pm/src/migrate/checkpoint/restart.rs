@@ -80,6 +80,7 @@ pub fn rebuild(
     // With all its cores at hand, a single process gets the least used ones, as in a move.
     image.cpu_numbers.take_if(|numbers| numbers.are_native_in(stub.tracee.process));
     let user = crate::wire::Credentials { uid: rustix::process::geteuid().as_raw(), ..Default::default() };
+    memory::copies::add_segments(&mut image);
     let (opened, mapped) = reopen::open_all(&image, &mut files, &user)?;
     stub.lay_out(&image.mappings, &[], &mapped)?;
     stub.keep_sparse(&sparse_pages(&manifest.pages))?;
@@ -93,6 +94,7 @@ pub fn rebuild(
     if let Some(missing) = ranges::subtract(&manifest.pages, &ranges::union(&filled, &[])).first() {
         return Err(Error::refused(format!("it lacks the page at {:#x}", missing.start)));
     }
+    stub.make_copies_private(&image.mappings, &mapped)?;
     // `ssi-init` has set the clocks.
     restore::restore(&mut stub.tracee, &image, &opened, &ProcessClocks::default(), false)?;
     repairs.apply()?;

@@ -67,6 +67,13 @@ fn shared_pages_stay_shared_and_unwritten_ones_are_not_saved() {
 }
 
 #[test]
+fn discarded_pages_of_a_removed_file_come_back_with_their_content() {
+    let cluster = cluster!(1);
+    let program = file(&cluster, "copies.py", include_str!("../migration/copies.py"));
+    play(&cluster, include_str!("saved/copies.sh"), &program);
+}
+
+#[test]
 fn a_job_keeps_its_cpu_numbers_on_other_cores() {
     if rustix::thread::sched_getaffinity(None).unwrap().count() < 2 {
         return println!("skipped: needs two processors");

@@ -220,3 +220,21 @@ print(sum(results))";
     cluster.ok(1, &format!("migrate {pid} 2 && migrate {pid} 1"));
     assert_eq!([script.finish(), script.line()], ["16320.0", "status 0"]);
 }
+
+#[test]
+fn discarded_pages_of_a_copied_file_come_back_with_their_content() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let program = file(&cluster, "copies.py", include_str!("copies.py"));
+    let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 {program} /dev/shm"));
+    let pid = script.line().replace("ready ", "");
+    for (order, node) in (1..).zip([2, 3, 1]) {
+        cluster.ok(1, &format!("migrate {pid} {node} && touch /ssi/order{order}"));
+        assert_eq!(script.line(), "'abXde'", "on node {node}");
+    }
+    cluster.ok(1, &format!("ssi checkpoint {pid} /ssi/image --kill && touch /ssi/order4"));
+    script = Script::start(&cluster, 2, "cd /; ssi restart /ssi/image");
+    assert_eq!(script.line(), "'abXde'", "after a restart");
+}

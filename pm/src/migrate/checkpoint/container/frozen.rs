@@ -414,7 +414,8 @@ impl Stopped {
         for (area, mapping) in
             areas.iter().zip(&mut image.mappings).filter(|(area, _)| area.obstacle().is_none())
         {
-            match mapped_file(process, area, files, storage) {
+            let is_copy = std::mem::take(&mut mapping.copied_inode) != 0;
+            match mapped_file(process, area, is_copy, files, storage) {
                 Ok(file) => mapping.file = file.or(mapping.file.take()),
                 Err(what) => reasons.push(format!("it has mapped {what}: {}", shown(&area.path))),
             }
@@ -428,6 +429,7 @@ impl Stopped {
         for mapping in &mut image.mappings {
             (mapping.guards, mapping.tracked) = (ranges::intersect(&[mapping.range()], &pages.guards), false);
         }
+        storage.leave_out(process, &pages.all);
         self.pages = pages;
         hooks::place(image)?;
         saved.private_devices = storage.devices.seen(&DeviceMap::read(process, &sites)?);
@@ -436,18 +438,18 @@ impl Stopped {
     }
 }
 
-/// The file of a mapping that is shared, or is of a stored file.
+/// The file of a mapping that is shared, or is of a stored file. `is_copy`: a resume could not find its file.
 fn mapped_file(
     process: Process,
     area: &MemoryArea,
+    is_copy: bool,
     files: &mut FileResolver,
     storage: &mut Storage,
 ) -> Result<Option<FileId>, Error> {
     let is_shared_file = files.is_shared(&area.path);
     let index = match storage.find(area.object()) {
-        None if !area.is_shared() => return Ok(None),
-        Some(index) if !area.is_shared() => index,
-        None if is_shared_file || !shared_memory::has_no_name(area) => {
+        None if !area.is_shared() && !is_copy => return Ok(None),
+        None if area.is_shared() && (is_shared_file || !shared_memory::has_no_name(area)) => {
             let file = files.identify(last_name(&area.path)).filter(|file| file.inode == area.inode);
             let file = file.filter(|_| is_shared_file || !area.mapping().may_write);
             return file.map(Some).ok_or_else(|| Error::refused("shared memory that others can reach"));

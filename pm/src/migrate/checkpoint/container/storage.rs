@@ -130,13 +130,12 @@ impl Storage {
         Ok(self.add_file(stored, path, &file.metadata().context("inspect a removed file")?))
     }
 
-    /// Adds the file of a shared mapping, which has no name unless it is known already. All descriptors must have been
-    /// seen.
+    /// Adds the file of a mapping, which has no name unless it is known already. All descriptors must have been seen.
     pub fn add_mapped(&mut self, process: Process, area: &MemoryArea) -> Result<u32, Error> {
         let link = mapped_file(process, area);
         let index = match self.find(area.object()) {
             Some(index) => index,
-            None if link.metadata().is_ok() => self.add_removed(&link)?,
+            None if area.is_shared() && link.metadata().is_ok() => self.add_removed(&link)?,
             None => {
                 let file = StoredFile { mode: 0o600, ..StoredFile::default() };
                 self.add(area.object(), file, Source::Mappings(Vec::new()))
@@ -148,6 +147,17 @@ impl Storage {
             file.size = file.size.max(offset + area.range.len());
         }
         Ok(index)
+    }
+
+    /// Reads no file through the `private` pages of a process, which it has changed.
+    pub fn leave_out(&mut self, process: Process, private: &[Range]) {
+        for source in &mut self.sources {
+            let Source::Mappings(parts) = source else { continue };
+            for (owner, range, offset) in std::mem::take(parts) {
+                let kept = ranges::subtract(&[range], if owner.0 == process.0 { private } else { &[] });
+                parts.extend(kept.into_iter().map(|part| (owner, part, offset + part.start - range.start)));
+            }
+        }
     }
 
     /// Assigns the files' keys, and passes their content to `write` in runs of at most `bytes_max`. Holes are left out.
@@ -187,6 +197,10 @@ impl Storage {
                             // The read ends early, or fails, at pages beyond the end of the file.
                             let length =
                                 memory.read_at(&mut buffer[..run.len() as usize], address).unwrap_or(0);
+                            if length < run.len() as usize && memory.read_at(&mut [0], range.end - 1).is_ok()
+                            {
+                                return Err(Error::refused("a page of a mapped file cannot be read"));
+                            }
                             if buffer[..length].chunks(PAGE as usize).any(|page| page != [0; PAGE as usize]) {
                                 write(file.base + run.start, &buffer[..length])?;
                             }
