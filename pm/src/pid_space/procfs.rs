@@ -26,6 +26,7 @@
 pub(crate) mod access;
 mod binding;
 mod files;
+mod following;
 mod foreign;
 mod handles;
 mod holders;

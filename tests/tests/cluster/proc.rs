@@ -110,6 +110,31 @@ fn files_of_other_nodes_are_none_of_this_one() {
 }
 
 #[test]
+fn a_link_never_leads_to_a_file_that_has_taken_the_name() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "cd /ssi; mkdir work; echo old >log; echo kept >kept; touch gone; cp /bin/bash shell");
+    let open = "cd /ssi/work; exec 5<>../log 6<>../gone 7<>../kept 8>/dev/shm/own; echo $$; sleep 1000; :";
+    let mut child = cluster.command(2, &["/ssi/shell", "-c", open]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut pid = String::new();
+    BufReader::new(child.stdout.take().unwrap()).read_line(&mut pid).unwrap();
+    let process = format!("/proc/{}", pid.trim());
+    cluster.ok(3, "cd /ssi; mv log log.1; echo new >log; rm gone; mv work work.1; mkdir work");
+    cluster.ok(3, "cd /ssi; mv shell shell.1; echo new >shell");
+    // On its own node, the links lead to the open files.
+    cluster.ok(2, &format!("cmp {process}/exe /bin/bash && [ $(cat {process}/fd/5) = old ]"));
+    for link in ["fd/5", "fd/6", "fd/8", "exe"] {
+        let ran = cluster.sh(1, &format!("echo wrong >{process}/{link}"));
+        assert!(ran.err.contains("No such file"), "{link}: {ran:?}");
+    }
+    assert_eq!(cluster.ok(1, &format!("cat {process}/fd/7 /ssi/log /ssi/shell")), "kept\nnew\nnew");
+    cluster.ok(1, &format!("touch {process}/cwd/made"));
+    let files = cluster.ok(1, "find /ssi /dev/shm -type f | sort | xargs");
+    assert_eq!(files, "/ssi/kept /ssi/log /ssi/log.1 /ssi/shell /ssi/shell.1 /ssi/work.1/made");
+    assert_eq!(cluster.ok(1, &format!("readlink {process}/fd/8")), "/dev/shm/own (node 2)");
+    end(child);
+}
+
+#[test]
 fn htop_lists_processes_and_threads_of_every_node() {
     let cluster = cluster!(2);
     let (there, here) =

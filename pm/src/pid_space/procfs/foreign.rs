@@ -176,7 +176,12 @@ impl RemoteCache {
     }
 
     /// Fetches a file of the process of `inode`. A start time on that process's node is confirmed.
-    async fn file(&self, inode: BoundInode, name: String, header: &Header) -> Result<Bytes, Errno> {
+    pub(super) async fn file(
+        &self,
+        inode: BoundInode,
+        name: String,
+        header: &Header,
+    ) -> Result<Bytes, Errno> {
         let pid = inode.node.pid().ok_or(Errno::INVAL)?;
         let read = self.table.file_and_start_time(pid, name, header.uid, header.gid);
         let (content, ticks) = self.with_deadline(read).await??;

@@ -1,16 +1,17 @@
 //! The local part of /proc: symlinks into the real procfs.
 
-use super::LOCAL_PROC;
 use super::files::FILES;
 use super::inode::{ProcInode, StartTime, hash};
 use super::listing;
 use super::snapshot::{self, parse_pid};
+use super::{LOCAL_PROC, SharedPaths};
 use base::status::StatusFile;
 use fuse::{EntryOut, Errno, Header};
 use parking_lot::Mutex;
-use rustix::fd::{AsFd, OwnedFd};
+use rustix::fd::{AsFd, AsRawFd, OwnedFd};
 use rustix::fs::AtFlags;
 use std::collections::{BTreeSet, HashMap};
+use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -41,6 +42,15 @@ impl LocalProc {
     pub(crate) fn new(procfs: OwnedFd) -> LocalProc {
         let (names, file_names, task_names, process_names) = Default::default();
         LocalProc { procfs, names, file_names, task_names, process_names, salts: AtomicU32::new(1) }
+    }
+
+    /// A path of the real procfs, for this process.
+    pub(super) fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.procfs.as_raw_fd()).into()
+    }
+
+    pub(super) fn shared_paths(&self) -> SharedPaths {
+        SharedPaths::of_view(self.procfs.as_fd())
     }
 
     /// Owner (uid, gid) of a process directory.
@@ -181,8 +191,13 @@ impl LocalProc {
     }
 
     /// Where a symlink into the real procfs leads. The target stays within /proc, so that it also holds in a container
-    /// that has bound only /proc.
-    pub(crate) fn target(&self, node: ProcInode, header: &Header) -> Result<Vec<u8>, Errno> {
+    /// that has bound only /proc. A reader that `is_following` a process's link gets the kernel's own.
+    pub(crate) fn target(
+        &self,
+        node: ProcInode,
+        is_following: bool,
+        header: &Header,
+    ) -> Result<Vec<u8>, Errno> {
         let outside = |name: &[u8]| Ok([LOCAL_PROC.as_bytes(), b"/", name].concat());
         let path = match node {
             ProcInode::RealEntry { hash } => return outside(&self.entry_name(hash)?),
@@ -194,7 +209,7 @@ impl LocalProc {
             ProcInode::LocalLink { pid, file, .. } => {
                 let name = FILES[usize::from(file)].name;
                 let text = snapshot::local_link(self.procfs.as_fd(), pid, name, header.uid, header.gid);
-                match text.map_err(absent)? {
+                match text.map_err(absent)?.filter(|_| !is_following) {
                     Some(text) => return Ok(text),
                     None => format!("{pid}/{name}").into_bytes(),
                 }

@@ -2,6 +2,7 @@
 
 use super::FILE_BYTES_MAX;
 use super::files::{BASIC, FILES, FileScope, file_index};
+use super::following::{FOLLOW, verified_path};
 use super::stat::StatFields;
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, Dir, Mode, OFlags};
@@ -18,6 +19,9 @@ pub(super) const ONE_FD: &str = "fd=";
 /// ENOENT for a name that is not offered, ESRCH if there is no such process, EACCES if the reader fails the ptrace access check,
 /// EFBIG above `FILE_BYTES_MAX`, or the kernel's error.
 pub fn read_file(procfs: BorrowedFd<'_>, pid: u32, name: &str, uid: u32, gid: u32) -> Result<Vec<u8>, Errno> {
+    if let Some(link) = name.strip_prefix(FOLLOW) {
+        return verified_path(procfs, pid, link, (uid, gid));
+    }
     let dir = open_dir(procfs, &pid.to_string()).map_err(gone)?;
     let reader = ReaderIds { uid, gid };
     match name.split_once('/') {
@@ -257,6 +261,9 @@ mod tests {
             "fd/../mem",
             "root/etc/shadow",
             "children",
+            "follow=stat",
+            "follow=fd/../mem",
+            "follow=follow=cwd",
         ] {
             assert!(matches!(read(bad, 0), Err(Errno::NOENT | Errno::SRCH)), "{bad}");
         }

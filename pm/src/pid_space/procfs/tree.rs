@@ -375,10 +375,12 @@ impl ProcTree {
             | ProcInode::RealEntry { .. }
             | ProcInode::RealProcess { .. }
             | ProcInode::LocalTaskFile { .. } => {
-                let target = self.local.target(inode.node, header)?;
+                let is_link = matches!(inode.node, ProcInode::LocalLink { .. });
+                let target =
+                    self.local.target(inode.node, is_link && self.is_following(header).await, header)?;
                 self.confirm_local(inode).map(|()| target.into())
             }
-            _ => self.content(inode, header).await,
+            _ => self.follow(inode, self.content(inode, header).await?, header).await,
         }
     }
 
