@@ -7,7 +7,8 @@ import os
 import sys
 
 for stream in (sys.stdout, sys.stderr):
-    if hasattr(stream, "reconfigure"):
+    # Output that the job redirects to a file would not be on a terminal either.
+    if hasattr(stream, "reconfigure") and not stream.seekable():
         stream.reconfigure(line_buffering=True)
 
 sys.path[:] = [entry for entry in sys.path if entry != os.path.dirname(__file__)]

@@ -25,7 +25,9 @@ cat >job.sh <<'JOB'
     wc -c
 }
 /usr/bin/python3 short.py
+/usr/bin/python3 -c 'import sys; print("by line" if sys.stdout.line_buffering else "by block")' >file
 JOB
 PYTHONPATH=$PWD/own start sh job.sh
 ends_with 0
 [ "$(xargs <out)" = "4000000 first one own" ] || fail "wrong output"
+[ "$(cat file)" = "by block" ] || fail "a file is written $(cat file)"
