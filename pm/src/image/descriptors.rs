@@ -73,6 +73,12 @@ impl OpenDescriptor {
         })
     }
 
+    /// False if a running process has closed the file meanwhile.
+    fn is_still_open(&self, process: Process) -> bool {
+        let now = ObjectId::cached(rustix::fs::CWD, &process.path(&format!("fd/{}", self.number)));
+        now == Ok(ObjectId { device: self.metadata.dev(), number: self.metadata.ino() })
+    }
+
     pub fn access(&self) -> OFlags {
         self.flags & OFlags::RWMODE
     }
@@ -188,7 +194,7 @@ impl DescriptorClassifier {
             if known.is_none() {
                 let found = match self.describe(open, terminal as u64, files, &mut channels, image) {
                     Ok(found) => found,
-                    Err(what @ Error::Refused(_)) => {
+                    Err(what @ Error::Refused(_)) if is_frozen || open.is_still_open(self.process) => {
                         reasons.push(format!("descriptor {} is {what}: {}", open.number, shown(&open.path)));
                         self.has_open_goto |= open.path.ends_with(b"/goto");
                         FileDescription::default()

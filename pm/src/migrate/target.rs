@@ -137,9 +137,11 @@ impl<'a> TargetMover<'a> {
             ));
         }
         for file in &offer.required {
-            reasons.extend(
-                self.files.open(file, OFlags::PATH, &self.user).err().into_iter().flat_map(Error::reasons),
-            );
+            // The running process may have closed and removed a shared file, as SQLite does with its journal. If it
+            // has not, the move fails at the freeze.
+            let may_be_gone = file.shared && !file.is_directory && self.files.device().is_some();
+            let failure = self.files.open(file, OFlags::PATH, &self.user).err().filter(|_| !may_be_gone);
+            reasons.extend(failure.into_iter().flat_map(Error::reasons));
         }
         let is_missing = |file: &&FileId| self.files.open(file, OFlags::RDONLY, &self.user).is_err();
         let missing = offer.mapped.iter().filter(is_missing).map(|file| file.path.clone()).collect();

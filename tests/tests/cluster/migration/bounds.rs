@@ -238,3 +238,23 @@ fn discarded_pages_of_a_copied_file_come_back_with_their_content() {
     script = Script::start(&cluster, 2, "cd /; ssi restart /ssi/image");
     assert_eq!(script.line(), "'abXde'", "after a restart");
 }
+
+#[test]
+fn files_that_a_process_keeps_making_and_removing_do_not_prevent_its_moves() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = "import os, time
+print(os.getpid(), flush=True)
+while True:
+    with open('/ssi/journal', 'w'):
+        time.sleep(0.005)
+    os.unlink('/ssi/journal')";
+    let program = file(&cluster, "journal.py", program);
+    let script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 {program}"));
+    let pid = script.line();
+    for node in [2, 1].repeat(ssi_tests::scaled(3, 50)) {
+        assert_eq!(cluster.ok(1, &format!("migrate {pid} {node} && where_pid {pid}")), node.to_string());
+    }
+}
