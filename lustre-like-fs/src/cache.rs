@@ -276,10 +276,7 @@ impl Cache {
             let attempt = {
                 let mut state = self.state();
                 if matches!(call, MetadataCall::Make(_) | MetadataCall::Assign(_)) {
-                    let view = self.peers.view();
-                    state
-                        .settings
-                        .place_only_on(|node| view.node(node).is_some_and(membership::Node::is_alive));
+                    state.settings.follow_view(&self.peers.view());
                 }
                 let attempt = state.execute_for(rpc::undo::actor(), now(), call);
                 self.check_bounds(&state);

@@ -1,8 +1,9 @@
 //! The settings that come with each of the leader's replies.
 
-use crate::model::{ObjectId, ObjectMap, StoreNumber, Topology};
+use crate::model::{ObjectId, ObjectMap, Racks, StoreNumber, Topology};
 use crate::rpc::CacheResponse;
 use base::NodeId;
+use membership::{Node, View};
 
 pub struct LeaderSettings {
     pub topology: Topology,
@@ -13,12 +14,14 @@ pub struct LeaderSettings {
     pub has_trash: bool,
     /// It is never cleared, because replies can overtake each other.
     pub may_have_snapshots: bool,
+    /// The epoch of the last membership view that was followed, and its racks.
+    viewed_racks: (u64, Racks),
 }
 
 impl Default for LeaderSettings {
     fn default() -> LeaderSettings {
-        let (topology, topology_digest, has_trash, may_have_snapshots) = Default::default();
-        LeaderSettings { topology, topology_digest, copies: 1, has_trash, may_have_snapshots }
+        let (topology, topology_digest, has_trash, may_have_snapshots, viewed_racks) = Default::default();
+        LeaderSettings { topology, topology_digest, copies: 1, has_trash, may_have_snapshots, viewed_racks }
     }
 }
 
@@ -36,9 +39,15 @@ impl LeaderSettings {
         }
     }
 
-    /// Keeps new objects off nodes that the leader may not know to be DOWN yet.
-    pub fn place_only_on(&mut self, is_alive: impl Fn(NodeId) -> bool) {
-        if self.topology.retain_nodes(is_alive) {
+    /// Places new objects by the view's live nodes and racks. The leader may not know those yet, or may not have
+    /// replied since they changed.
+    pub fn follow_view(&mut self, view: &View) {
+        if self.viewed_racks.0 != view.epoch {
+            self.viewed_racks = (view.epoch, Racks::of(view));
+        }
+        let has_lost_nodes = self.topology.retain_nodes(|node| view.node(node).is_some_and(Node::is_alive));
+        if has_lost_nodes || self.topology.racks != self.viewed_racks.1 {
+            self.topology.racks.clone_from(&self.viewed_racks.1);
             self.topology_digest = 0;
         }
     }

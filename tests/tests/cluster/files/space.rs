@@ -257,3 +257,33 @@ fn zeroing_a_range_on_a_full_store_keeps_its_space_or_else_its_data() {
     cluster.ok(1, &format!("{read} skip=1 | cmp -n 1M - /dev/zero"));
     cluster.ok(1, "dd if=/dev/urandom of=/ssi/f bs=1M seek=1 count=1 conv=notrunc,fsync");
 }
+
+/// A node that has the directory in its cache creates and places a file without asking the leader.
+#[test]
+fn the_first_file_after_a_change_of_racks_is_placed_by_the_new_ones() {
+    let cluster = cluster!(4);
+    cluster.ok(2, "ssi fs status --wait; mkdir /ssi/own");
+    let write =
+        |name: &str| format!("stdbuf -o1M head -c 4M /dev/zero > /ssi/own/{name}; sync /ssi/own/{name}");
+    for round in 0..ssi_tests::scaled(3, 30) {
+        cluster.ok(2, &write(&format!("before{round}")));
+        let partner = 2 + round % 3;
+        let rack = |node| usize::from(node == 1 || node == partner);
+        for node in 1..=4 {
+            cluster.ok(2, &format!("ssi node describe {node} rack=round{round}-{}", rack(node)));
+        }
+        let name = format!("after{round}");
+        let stripes = cluster.ok(2, &format!("{}; ssi fs getstripe /ssi/own/{name}", write(&name)));
+        let copies = stripes
+            .lines()
+            .filter(|line| line.contains("copies of"))
+            .filter_map(|line| line.rsplit_once(':'));
+        let racks =
+            |nodes: &str| Vec::from_iter(nodes.split_whitespace().map(|node| rack(node.parse().unwrap())));
+        let racks = Vec::from_iter(copies.map(|(_, nodes)| racks(nodes)));
+        assert!(
+            !racks.is_empty() && racks.iter().all(|racks| racks[0] != racks[1]),
+            "1 is with {partner}: {stripes}"
+        );
+    }
+}
