@@ -135,6 +135,18 @@ fn a_link_never_leads_to_a_file_that_has_taken_the_name() {
 }
 
 #[test]
+fn each_thread_of_a_remote_process_has_its_links() {
+    let cluster = cluster!(2);
+    let (child, pid) = family(&cluster, 2, &["2", "0"]);
+    for link in ["cwd", "exe", "root"] {
+        let own = cluster.ok(1, &format!("readlink /proc/{pid}/{link}"));
+        assert_eq!(cluster.ok(1, &format!("readlink /proc/{pid}/task/*/{link}")), [&own[..]; 3].join("\n"));
+    }
+    assert_eq!(cluster.ok(1, &format!("ls -l /proc/{pid}/task/* | grep -c ' exe -> '")), "3");
+    end(child);
+}
+
+#[test]
 fn htop_lists_processes_and_threads_of_every_node() {
     let cluster = cluster!(2);
     let (there, here) =

@@ -44,7 +44,7 @@ const fn guarded(name: &'static str, mode: u32, scope: FileScope) -> ProcFile {
 }
 
 const fn link(name: &'static str) -> ProcFile {
-    ProcFile { name, mode: 0o777, guarded: true, link: true, scope: FileScope::Process }
+    ProcFile { name, mode: 0o777, guarded: true, link: true, scope: FileScope::Both }
 }
 
 /// The files that every process table includes, because every process-listing tool reads them.

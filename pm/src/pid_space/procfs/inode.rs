@@ -139,6 +139,15 @@ impl ProcInode {
         }
     }
 
+    /// A file in the directory of a foreign thread. Its links are found by its own id.
+    pub(crate) fn of_task(pid: u32, tid: u32, file: u8, salt: u32) -> ProcInode {
+        if FILES[usize::from(file)].link {
+            ProcInode::ProcessLink { pid: tid, salt, file }
+        } else {
+            ProcInode::TaskFile { pid, tid, file }
+        }
+    }
+
     /// The entry `name` of the directory of a local process.
     pub(crate) fn of_local(pid: u32, name: &[u8], salt: u32) -> ProcInode {
         let index = str::from_utf8(name).ok().and_then(file_index);
@@ -338,7 +347,7 @@ mod tests {
                 nodes.push(ProcInode::of_process(pid, file, tid));
             }
             if FILES[usize::from(file)].is_in(true) {
-                nodes.push(ProcInode::TaskFile { pid, tid, file });
+                nodes.push(ProcInode::of_task(pid, tid, file, tid));
             }
             for start in [StartTime::Unknown, StartTime::Local(ticks), StartTime::Remote(ticks)] {
                 nodes.extend([ProcInode::Local { pid, start }, ProcInode::Process { pid, start }]);

@@ -92,7 +92,7 @@ impl Listing {
 
     /// The directory of a foreign thread.
     pub(crate) fn task(pid: u32, tid: u32, uid: u32, gid: u32) -> Listing {
-        let mut listing = Listing::files(uid, gid, true, |file| ProcInode::TaskFile { pid, tid, file });
+        let mut listing = Listing::files(uid, gid, true, |file| ProcInode::of_task(pid, tid, file, 0));
         // A thread id can be used like a pid to list the descriptors.
         listing.add("fd", ProcInode::Fds { pid: tid }, uid, gid);
         listing.add("fdinfo", ProcInode::FdInfos { pid: tid }, uid, gid);

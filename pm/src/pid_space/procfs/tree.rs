@@ -235,7 +235,7 @@ impl ProcTree {
                 ProcInode::of_process(pid, file_index(name).ok_or(Errno::NOENT)?, salt)
             }
             (ProcInode::Task { pid, tid }, _) => {
-                ProcInode::TaskFile { pid, tid, file: file_index(name).ok_or(Errno::NOENT)? }
+                ProcInode::of_task(pid, tid, file_index(name).ok_or(Errno::NOENT)?, salt)
             }
             (ProcInode::Tasks { pid }, _) => {
                 let tid = parse_pid(name.as_bytes()).ok_or(Errno::NOENT)?;
