@@ -4,7 +4,7 @@ use super::affinity::Affinity;
 use super::environment;
 use super::gpus::RankGpus;
 use super::master_port::{self, MasterPort};
-use super::spawn::{InheritedAttributes, Program, StartFailure, c_string};
+use super::spawn::{InheritedAttributes, PMI_FD, Program, StartFailure, c_string};
 use super::stdio::OutputCollector;
 use crate::checkpoint::directory::INPUT;
 use crate::pmi::RankPhase;
@@ -157,6 +157,9 @@ pub fn explain(failure: StartFailure, plan: &LaunchPlan, rank: u32) -> (u32, Str
         }
         StartFailure::Chdir(errno) => (255, format!("chdir {}", String::from_utf8_lossy(&app.cwd)), errno),
         StartFailure::Bind(errno) => (255, "bind to its CPUs".into(), errno),
+        StartFailure::FewDescriptors => {
+            (255, format!("open descriptor {PMI_FD} for MPI (raise `ulimit -Hn` above that)"), Errno::MFILE)
+        }
         StartFailure::Fork(errno) => (255, "start a process".into(), errno),
     };
     let reason = errno.to_string();

@@ -24,6 +24,8 @@ pub const PMI_FD: c_int = 47;
 #[derive(Clone, Copy, Debug)]
 pub enum StartFailure {
     Fork(Errno),
+    /// The limit on open files does not allow [`PMI_FD`].
+    FewDescriptors,
     Bind(Errno),
     Chdir(Errno),
     Exec(Errno),
@@ -151,7 +153,12 @@ impl ChildArguments<'_> {
             // if the descriptor has that number already.
             if unsafe { libc::dup2(fd.as_raw_fd(), number) < 0 || libc::fcntl(number, libc::F_SETFD, 0) < 0 }
             {
-                return Err(StartFailure::Fork(errno()));
+                let is_beyond_limit = number == PMI_FD && errno() == Errno::BADF;
+                return Err(if is_beyond_limit {
+                    StartFailure::FewDescriptors
+                } else {
+                    StartFailure::Fork(errno())
+                });
             }
         }
         // SAFETY: as above. libpmix opens descriptors without O_CLOEXEC.

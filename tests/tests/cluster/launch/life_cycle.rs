@@ -175,3 +175,11 @@ fn a_container_that_binds_proc_can_read_it() {
         program
     );
 }
+
+#[test]
+fn a_limit_that_leaves_no_descriptor_for_mpi_is_named() {
+    let cluster = cluster!(1);
+    let ran = cluster.sh(1, "ulimit -n 40; ssirun true");
+    assert!(ran.code == 255 && ran.err.contains("raise `ulimit -Hn`"), "{ran:?}");
+    assert_eq!(cluster.ok(1, "ulimit -Sn 40; ssirun sh -c 'ulimit -n'"), "40");
+}
