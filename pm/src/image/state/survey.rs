@@ -133,8 +133,10 @@ fn check_loans(image: &Image, reasons: &mut Vec<String>) {
         image.mappings.iter().filter_map(|mapping| mapping.file.as_ref()).filter(|file| file.is_lent)
     {
         if lent.clone().any(|file| (file.device, file.inode) == (mapped.device, mapped.inode)) {
-            reasons
-                .push(format!("it has both locked and mapped the node-local file {}", shown(&mapped.path)));
+            let path = shown(&mapped.path);
+            reasons.push(format!(
+                "it has mapped the node-local file {path}, which it has locked or which was renamed"
+            ));
         }
     }
 }
