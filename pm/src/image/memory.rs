@@ -92,6 +92,22 @@ impl MemoryArea {
         self.inode == 0 || self.path == b"/dev/zero" && !self.is_shared()
     }
 
+    /// True if discarding a page of this area of a file could undo a change. The kernel discards no locked page.
+    pub fn hides_originals(&self) -> bool {
+        self.private_bytes > 0 && !self.is_shared() && !self.has("lo")
+    }
+
+    /// The area as [`Tracee::add_aliases`](super::tracee::Tracee::add_aliases) has mapped it again at `range`.
+    pub fn alias_at(&self, range: Range) -> MemoryArea {
+        MemoryArea {
+            range,
+            permissions: "r--p".into(),
+            flags: String::new(),
+            private_bytes: 0,
+            ..self.clone()
+        }
+    }
+
     fn may_have_guards(&self) -> bool {
         self.has("gu") || self.inode == 0 && self.has("wr") && self.range.len() <= UNMARKED_GUARDED_BYTES_MAX
     }
@@ -147,6 +163,7 @@ impl MemoryArea {
             may_write: self.is_shared() && self.has("mw"),
             content: Vec::new(),
             copied_inode: 0,
+            alias: 0,
         }
     }
 }
@@ -286,7 +303,7 @@ pub fn pages(process: Process, areas: &[MemoryArea], mappings: &[Mapping]) -> Re
     let (reader, mut pages, mut zeros) = (PageReader::of(process)?, PrivatePages::default(), Vec::new());
     for (area, mapping) in areas.iter().zip(mappings).filter(|(area, _)| !area.is_special()) {
         mapping.content.iter().for_each(|range| ranges::push(&mut pages.all, *range));
-        if !area.is_anonymous() && mapping.file.is_none() {
+        if !area.is_anonymous() && mapping.file.is_none() && mapping.alias == 0 {
             // Pages beyond the end of the file cannot be read.
             let ends_before =
                 |end| reader.read_shared(&[Range { start: end - PAGE, end }], &mut Vec::new()).is_err();

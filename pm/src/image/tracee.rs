@@ -3,6 +3,7 @@
 //! Invariant: between two methods every thread is stopped. A caller that injects system calls puts the registers and signal masks back with
 //! [`Tracee::restore_threads`]; until then the process is killed if the mover dies, so that it never continues in a corrupted state.
 
+mod aliases;
 mod following;
 mod transfers;
 
@@ -134,6 +135,7 @@ pub struct Tracee {
     /// The address of a system call instruction.
     instruction: u64,
     scratch: u64,
+    aliases: Vec<crate::wire::ranges::Range>,
 }
 
 impl Tracee {
@@ -177,6 +179,7 @@ impl Tracee {
             memory,
             instruction: 0,
             scratch: 0,
+            aliases: Vec::new(),
         };
         for (tid, mut saved) in tracee.threads.clone() {
             let next = || tracee.read(saved.registers.instruction(), arch::SYSCALL.len());
@@ -279,6 +282,10 @@ impl Tracee {
         let code = self.read(vdso.start, vdso.len() as usize)?;
         let offset = code.windows(arch::SYSCALL.len()).position(|bytes| bytes == arch::SYSCALL);
         self.instruction = vdso.start + offset.ok_or_else(|| Error::refused("its vDSO is unusable"))? as u64;
+        self.block_signals()
+    }
+
+    fn block_signals(&self) -> Result<(), Error> {
         self.kill_on_exit(true)?;
         self.threads.keys().try_for_each(|tid| traced("block signals", ptrace::set_mask(*tid, ALL_BUT_TRAP)))
     }
@@ -393,6 +400,7 @@ impl Tracee {
                     self.memory = open_memory(self.process)?;
                     self.threads.retain(|other, _| *other == tid);
                     self.scratch = 0;
+                    self.aliases.clear();
                 }
                 _ => {}
             }
@@ -485,6 +493,10 @@ impl Tracee {
 
     /// Lets the process run.
     pub fn release(mut self) {
+        if self.remove_aliases().is_err() {
+            // Its registers may be those of an injected call.
+            self.send_kill();
+        }
         self.send_deferred();
         for tid in self.threads.keys() {
             // Detaching fails only for a thread that was killed.
@@ -494,8 +506,12 @@ impl Tracee {
 
     /// Kills the process and waits for its end.
     pub fn kill(self) {
-        signal::kill(self.pidfd.as_fd());
+        self.send_kill();
         while next_stop(self.leader(), CALLS_WITHIN).is_ok() {}
+    }
+
+    fn send_kill(&self) {
+        signal::kill(self.pidfd.as_fd());
     }
 }
 

@@ -414,7 +414,7 @@ impl SourceMover {
             return Err(Error::refused("it is stopped; continue it first"));
         }
         children::await_local(self.process, self.lender()?);
-        let ProcessSurvey { mut image, areas, mut reasons, .. } = self.survey(missing, true)?;
+        let ProcessSurvey { mut image, mut areas, mut reasons, .. } = self.survey(missing, true)?;
         if self.spec.is_none() && self.offered != Some(streams_of(&self.first(&image)?)) {
             reasons.push("its standard streams or its relatives changed during the move".into());
         }
@@ -436,6 +436,9 @@ impl SourceMover {
             shared_output::mark(self.process, &mut image);
         }
         capture::capture(tracee, &mut image, &self.sites, self.files.device())?;
+        if order.adds_aliases {
+            memory::copies::add_aliases(tracee, &mut areas, &mut image.mappings)?;
+        }
         let pages = memory::pages(self.process, &areas, &image.mappings)?;
         for mapping in image.mappings.iter_mut().filter(|_| !pages.guards.is_empty()) {
             mapping.guards = ranges::intersect(&[mapping.range()], &pages.guards);

@@ -167,6 +167,7 @@ impl<'a> TargetMover<'a> {
             mover: Process::own().0,
             can_share_input: true,
             takes_trimmed_registers: true,
+            takes_aliases: true,
             ..StepReply::default()
         })
     }
@@ -246,6 +247,7 @@ impl<'a> TargetMover<'a> {
         let taken = self.image.threads.iter().skip(1).filter(|thread| Process(thread.id).exists());
         reasons.extend(taken.map(|thread| format!("its thread id {} is in use", thread.id)));
         refuse_if_any(reasons)?;
+        self.stub.as_mut().ok_or(Error::Ended)?.settle_copies(&mut self.image.mappings, &self.mapped)?;
         if self.plan.hop() == MoveKind::Home {
             self.clocks = Some((clocks, Instant::now()));
             return children::reclaim(&self.image, &self.files.borrower()?.forwarder);
@@ -262,9 +264,7 @@ impl<'a> TargetMover<'a> {
                 .context("restore unread input")?;
         }
         let (mut stub, opened) = self.stub.take().zip(self.opened.take()).ok_or(Error::Ended)?;
-        let completed = stub
-            .make_copies_private(&self.image.mappings, &self.mapped)
-            .and_then(|()| self.complete(&mut stub.tracee, opened, &clocks));
+        let completed = self.complete(&mut stub.tracee, opened, &clocks);
         self.stub = Some(stub);
         // Covers the locks that the copy has just taken, in case the original resumes.
         completed.and_then(|()| self.locked.set_heirs(self.plan.pid, Process::own().0))
@@ -282,7 +282,6 @@ impl<'a> TargetMover<'a> {
             let mut stub =
                 TracedStub::clear(process, self.offer.scratch, &self.offer.special, Default::default())?;
             stub.lay_out(&self.image.mappings, &[], &self.mapped)?;
-            stub.make_copies_private(&self.image.mappings, &self.mapped)?;
             let pages = pages?;
             let lazy = PostCopy::prepare(&mut stub.tracee, &mut holder.tracee, &self.image, &pages)?;
             stub.take_pages(

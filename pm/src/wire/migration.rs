@@ -213,6 +213,9 @@ pub struct StepRequest {
     /// `Freeze`: the [`StepReply::takes_trimmed_registers`] of the target.
     #[prost(bool, tag = "31")]
     pub trims_registers: bool,
+    /// `Freeze`: the [`StepReply::takes_aliases`] of the target.
+    #[prost(bool, tag = "32")]
+    pub adds_aliases: bool,
 }
 
 /// The kind of reason for which a move was refused.
@@ -305,6 +308,9 @@ pub struct StepReply {
     /// In the reply to `Offer`: the target understands a thread's `omitted_zeros`.
     #[prost(bool, tag = "32")]
     pub takes_trimmed_registers: bool,
+    /// In the reply to `Offer`: the target understands a mapping's `alias`.
+    #[prost(bool, tag = "33")]
+    pub takes_aliases: bool,
 }
 
 impl StepRequest {

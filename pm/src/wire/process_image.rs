@@ -76,6 +76,9 @@ pub struct Mapping {
     /// The inode number of a file that travels as a copy, or else 0.
     #[prost(uint64, tag = "32")]
     pub copied_inode: u64,
+    /// For a copy with changed pages, the start of the mapping that has the file's content, or else 0.
+    #[prost(uint64, tag = "33")]
+    pub alias: u64,
 }
 
 impl Mapping {

@@ -246,6 +246,7 @@ impl MoveDriver {
             missing: accepted.missing,
             mover: accepted.mover,
             trims_registers: accepted.takes_trimmed_registers,
+            adds_aliases: accepted.takes_aliases,
             ranges: unsent,
             ..self.order(MoveStep::Freeze)
         };

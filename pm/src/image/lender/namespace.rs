@@ -200,7 +200,7 @@ impl Borrower {
             return Ok(());
         }
         let mut calls = tracee.calls();
-        crate::image::state::restore::with_file(&mut calls, &self.namespace, |calls, number| {
+        crate::image::memory::rebuild::with_file(&mut calls, &self.namespace, |calls, number| {
             calls.must("enter its mount namespace", libc::SYS_setns, &[number, libc::CLONE_NEWNS as u64]);
         });
         tracee.run(tracee.leader(), &calls).map(drop)

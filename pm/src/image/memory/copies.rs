@@ -2,14 +2,41 @@
 //!
 //! In anonymous memory, a page that the process discards with `MADV_DONTNEED` would come back as zeros. So each file
 //! gets a segment. Its mappings are shared while the pages arrive, and become private before the process runs.
+//!
+//! A mapping with changed pages is private from the start. The file's content then travels through an *alias*, a second
+//! mapping that exists only while the process is stopped.
 
+use super::MemoryArea;
+use crate::image::Error;
+use crate::image::tracee::Tracee;
 use crate::wire::process_image::{FileId, Image, Mapping, Segment};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+
+/// Gives an alias to each copy with changed pages. `mappings` correspond to `areas`, also afterwards.
+pub fn add_aliases(
+    tracee: &mut Tracee,
+    areas: &mut Vec<MemoryArea>,
+    mappings: &mut Vec<Mapping>,
+) -> Result<(), Error> {
+    let is_changed = |index: &usize| mappings[*index].copied_inode != 0 && areas[*index].hides_originals();
+    let changed = Vec::from_iter((0..areas.len()).filter(is_changed));
+    let aliases = tracee.add_aliases(&Vec::from_iter(changed.iter().map(|index| areas[*index].range)))?;
+    for (index, range) in changed.into_iter().zip(aliases) {
+        let alias = areas[index].alias_at(range);
+        mappings[index].alias = range.start;
+        mappings.push(Mapping { copied_inode: alias.inode, ..alias.mapping() });
+        areas.push(alias);
+    }
+    areas.sort_by_key(|area| area.range.start);
+    mappings.sort_by_key(|mapping| mapping.start);
+    Ok(())
+}
 
 /// Gives the copies of an image their segments.
 pub fn add_segments(image: &mut Image) {
-    let mut indices = HashMap::new();
-    for mapping in image.mappings.iter_mut().filter(|mapping| mapping.copied_inode != 0) {
+    let (mut indices, mut parts) = (HashMap::new(), HashMap::new());
+    for mapping in image.mappings.iter_mut().filter(|mapping| mapping.copied_inode != 0 && mapping.alias == 0)
+    {
         let index = *indices.entry(mapping.copied_inode).or_insert_with(|| {
             image.segments.push(Segment::default());
             image.segments.len() - 1
@@ -17,14 +44,27 @@ pub fn add_segments(image: &mut Image) {
         // Two mappings of one page may differ, so each gets a part of its own.
         mapping.offset = image.segments[index].size;
         image.segments[index].size += mapping.range().len();
-        mapping.flags = mapping.flags & !(libc::MAP_TYPE as u32) | libc::MAP_SHARED as u32;
+        set_sharing(mapping, libc::MAP_SHARED);
         let path = format!("segment {index}").into();
         mapping.file = Some(FileId { path, segment: Some(index as u32), ..FileId::default() });
+        parts.insert(mapping.start, (mapping.file.clone(), mapping.offset));
+    }
+    for mapping in image.mappings.iter_mut().filter(|mapping| mapping.alias != 0) {
+        (mapping.file, mapping.offset) = parts.remove(&mapping.alias).unwrap_or_default();
     }
 }
 
-/// A copy as the process is to have it.
-pub fn as_private(mapping: &Mapping) -> Mapping {
-    let flags = mapping.flags & !(libc::MAP_TYPE as u32) | libc::MAP_PRIVATE as u32;
-    Mapping { flags, file: None, ..mapping.clone() }
+/// Makes the copies ordinary private mappings of their segments' files, and takes out the aliases.
+pub fn settle(mappings: &mut Vec<Mapping>) -> Vec<Mapping> {
+    for mapping in mappings.iter_mut().filter(|mapping| mapping.copied_inode != 0) {
+        set_sharing(mapping, libc::MAP_PRIVATE);
+        mapping.file.iter_mut().for_each(|file| file.segment = None);
+    }
+    let aliases: HashSet<u64> =
+        mappings.iter().map(|mapping| mapping.alias).filter(|start| *start != 0).collect();
+    mappings.extract_if(.., |mapping| aliases.contains(&mapping.start)).collect()
+}
+
+fn set_sharing(mapping: &mut Mapping, sharing: i32) {
+    mapping.flags = mapping.flags & !(libc::MAP_TYPE as u32) | sharing as u32;
 }

@@ -158,11 +158,7 @@ impl TracedStub {
                 libc::SYS_mremap,
                 &[source.start, source.len(), length, MOVE_TO, mapping.start],
             );
-            calls.must(
-                "protect memory",
-                libc::SYS_mprotect,
-                &[mapping.start, length, mapping.protection.into()],
-            );
+            protect(&mut calls, mapping);
         }
         for range in ranges::intersect(discard, &reused).iter().chain(&self.inherited.surplus) {
             calls.must(
@@ -176,19 +172,16 @@ impl TracedStub {
                 map(&mut calls, mapping, range, None);
             }
             if mapping.tracked {
-                let arguments = [mapping.start, mapping.range().len(), mapping.protection.into()];
-                calls.must("protect memory", libc::SYS_mprotect, &arguments);
+                protect(&mut calls, mapping);
             }
         }
         // A shadow has the process's own limit on descriptors, so it takes only one file at a time.
         for (path, file) in files {
-            calls.must("take a mapped file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
-            for mapping in
-                fresh.iter().filter(|mapping| mapping.file.as_ref().is_some_and(|file| file.path == *path))
-            {
-                map(&mut calls, mapping, mapping.range(), Some(MOVER + 1));
-            }
-            calls.must("close a descriptor", libc::SYS_close, &[MOVER + 1]);
+            let own =
+                fresh.iter().filter(|mapping| mapping.file.as_ref().is_some_and(|file| file.path == *path));
+            with_file(&mut calls, file, |calls, number| {
+                own.for_each(|mapping| map(calls, mapping, mapping.range(), Some(number)));
+            });
         }
         plain.iter().for_each(|mapping| advise(&mut calls, mapping));
         for guard in plain.iter().flat_map(|mapping| &mapping.guards) {
@@ -202,20 +195,25 @@ impl TracedStub {
         self.old_vdso.iter().try_for_each(|old| self.tracee.write(old.address, &old.code))
     }
 
-    /// Maps the [`copies`] privately, once their pages have arrived.
-    pub fn make_copies_private(
+    /// Maps the [`copies`] as the process is to have them, once their pages have arrived.
+    pub fn settle_copies(
         &mut self,
-        mappings: &[Mapping],
+        mappings: &mut Vec<Mapping>,
         files: &BTreeMap<Vec<u8>, OwnedFd>,
     ) -> Result<(), Error> {
         let mut calls = self.tracee.calls();
+        unmap(&mut calls, &Vec::from_iter(copies::settle(mappings).iter().map(Mapping::range)));
         for mapping in mappings.iter().filter(|mapping| mapping.copied_inode != 0) {
             let file = mapping.file.as_ref().and_then(|file| files.get(&file.path));
             let file = file.ok_or_else(|| Error::refused("the image is malformed"))?;
-            calls.must("take a mapped file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
-            map(&mut calls, &copies::as_private(mapping), mapping.range(), Some(MOVER + 1));
-            calls.must("close a descriptor", libc::SYS_close, &[MOVER + 1]);
-            advise(&mut calls, mapping);
+            if mapping.alias == 0 {
+                with_file(&mut calls, file, |calls, number| {
+                    map(calls, mapping, mapping.range(), Some(number))
+                });
+                advise(&mut calls, mapping);
+            } else {
+                protect(&mut calls, mapping);
+            }
         }
         self.tracee.run(self.tracee.leader(), &calls).map(drop)
     }
@@ -260,6 +258,13 @@ impl TracedStub {
     }
 }
 
+/// Gives the stub one of the mover's files for the duration of `work`.
+pub fn with_file(calls: &mut SyscallBatch, file: &impl AsRawFd, work: impl FnOnce(&mut SyscallBatch, u64)) {
+    calls.must("take a file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
+    work(calls, MOVER + 1);
+    calls.may(libc::SYS_close, &[MOVER + 1]);
+}
+
 fn unmap(calls: &mut SyscallBatch, set: &[Range]) {
     for range in set {
         calls.must("unmap memory", libc::SYS_munmap, &[range.start, range.len()]);
@@ -279,6 +284,11 @@ fn map(calls: &mut SyscallBatch, mapping: &Mapping, range: Range, file: Option<u
         libc::SYS_mmap,
         &[range.start, range.len(), protection.into(), flags, number, offset],
     );
+}
+
+pub(super) fn protect(calls: &mut SyscallBatch, mapping: &Mapping) {
+    let arguments = [mapping.start, mapping.range().len(), mapping.protection.into()];
+    calls.must("protect memory", libc::SYS_mprotect, &arguments);
 }
 
 fn advise(calls: &mut SyscallBatch, mapping: &Mapping) {

@@ -13,6 +13,7 @@ use crate::wire::process_image::{FileId, Image, Mapping, Segment};
 use crate::wire::ranges;
 use crate::wire::ranges::Range;
 use rustix::fs::{self, Access, MemfdFlags, OFlags, SealFlags, SeekFrom};
+use rustix::process::{Resource, getrlimit};
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
@@ -240,6 +241,11 @@ impl Segment {
     }
 
     pub fn create(&self) -> io::Result<OwnedFd> {
+        // Beyond the limit, the kernel would end this process with SIGXFSZ.
+        if getrlimit(Resource::Fsize).current.is_some_and(|limit| limit < self.size) {
+            let size_kib = self.size.div_ceil(1 << 10);
+            return Err(io::Error::other(format!("it needs a file of {size_kib} KiB; raise `ulimit -f`")));
+        }
         let file = File::from(fs::memfd_create("moved", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
         file.set_len(self.size)?;
         self.unmapped.iter().try_for_each(|(offset, bytes)| file.write_all_at(bytes, *offset))?;
@@ -251,10 +257,6 @@ impl Segment {
 /// Segments are writable while they are filled.
 pub fn protect(calls: &mut SyscallBatch, image: &Image) {
     for mapping in image.mappings.iter().filter(|mapping| mapping.is_segment()) {
-        calls.must(
-            "protect memory",
-            libc::SYS_mprotect,
-            &[mapping.start, mapping.range().len(), mapping.protection.into()],
-        );
+        super::rebuild::protect(calls, mapping);
     }
 }

@@ -10,7 +10,7 @@ use crate::image::files::locks;
 use crate::image::hooks::UncorrectedValues;
 use crate::image::hooks::cpu_clocks::ClockQuery;
 use crate::image::hooks::cpu_numbers::CpuTranslation;
-use crate::image::memory::rebuild::MOVER;
+use crate::image::memory::rebuild::{MOVER, with_file};
 use crate::image::memory::shared_memory;
 use crate::image::process::Process;
 use crate::image::tracee::{SavedThread, SyscallBatch, Tracee};
@@ -140,13 +140,6 @@ fn continue_clocks(tracee: &mut Tracee, clocks: &ProcessClocks) -> Result<(), Er
         calls.must("enter a time namespace", libc::SYS_setns, &[number, libc::CLONE_NEWTIME as u64]);
     });
     tracee.run(tracee.leader(), &calls).map(drop)
-}
-
-/// Gives the stub one of the mover's files for the duration of `work`.
-pub fn with_file(calls: &mut SyscallBatch, file: &impl AsRawFd, work: impl FnOnce(&mut SyscallBatch, u64)) {
-    calls.must("take a file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
-    work(calls, MOVER + 1);
-    calls.may(libc::SYS_close, &[MOVER + 1]);
 }
 
 fn set_attributes(calls: &mut SyscallBatch, image: &Image, opened: &OpenedFiles) {

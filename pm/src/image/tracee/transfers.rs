@@ -40,6 +40,7 @@ pub fn resume(tid: u32) -> Result<(), Error> {
         memory: open_memory(process)?,
         instruction: 0,
         scratch: 0,
+        aliases: Vec::new(),
     };
     if !has_code(&thread, registers.instruction().wrapping_sub(AFTER_TRANSFER)) {
         let (address, frame) = registers.enter_transfer(place_code(&mut thread)?, rest);

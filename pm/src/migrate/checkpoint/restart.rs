@@ -94,7 +94,7 @@ pub fn rebuild(
     if let Some(missing) = ranges::subtract(&manifest.pages, &ranges::union(&filled, &[])).first() {
         return Err(Error::refused(format!("it lacks the page at {:#x}", missing.start)));
     }
-    stub.make_copies_private(&image.mappings, &mapped)?;
+    stub.settle_copies(&mut image.mappings, &mapped)?;
     // `ssi-init` has set the clocks.
     restore::restore(&mut stub.tracee, &image, &opened, &ProcessClocks::default(), false)?;
     repairs.apply()?;

@@ -277,7 +277,7 @@ impl Saver {
         preparation: &mut Preparation,
         copier: &mut PageCopier<'_>,
     ) -> Result<Snapshot, Error> {
-        let ProcessSurvey { mut image, areas, .. } =
+        let ProcessSurvey { mut image, mut areas, .. } =
             self.survey(&mut preparation.files, &mut preparation.classifier, true)?;
         if call_sites::searched_code(self.process, &areas) != preparation.searched {
             preparation.sites = call_sites::find(self.process, &areas)?;
@@ -295,6 +295,7 @@ impl Saver {
         refuse_if_any(reasons.chain(device::obstacle(&image, &areas, &preparation.sites)).collect())?;
         capture::capture(tracee, &mut image, &preparation.sites, preparation.files.device())?;
         image.threads.iter_mut().for_each(|thread| thread.registers = registers[&thread.id].0.into());
+        memory::copies::add_aliases(tracee, &mut areas, &mut image.mappings)?;
         let pages = memory::pages(self.process, &areas, &image.mappings)?;
         for mapping in &mut image.mappings {
             (mapping.guards, mapping.tracked) = (ranges::intersect(&[mapping.range()], &pages.guards), false);

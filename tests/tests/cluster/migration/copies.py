@@ -26,6 +26,10 @@ read_only, writable = map_removed("ab", mmap.PROT_READ), map_removed("cde", mmap
 is_parent = sys.argv[2:] != ["fork"] or os.fork() != 0
 own = writable + (0 if is_parent else PAGE)
 ctypes.memset(own, ord("X"), PAGE)
+# A loader changes pages and then protects them, as here.
+protected = map_removed("fg" if is_parent else "fh", mmap.PROT_READ | mmap.PROT_WRITE)
+ctypes.memset(protected, ord("Z"), PAGE)
+libc.mprotect(ctypes.c_void_p(protected), 2 * PAGE, mmap.PROT_READ)
 print("ready", os.getpid(), flush=True)
 for number in range(1, 10):
     while not os.path.exists(f"/ssi/order{number}"):
@@ -34,5 +38,8 @@ for number in range(1, 10):
     ctypes.memset(writable + 2 * PAGE, ord("Y"), PAGE)
     seen = discard_and_read(read_only, 2) + ctypes.string_at(own, PAGE)
     seen += discard_and_read(writable + (PAGE if is_parent else 0), 1) + discard_and_read(writable + 2 * PAGE, 1)
+    # The original of a page that was changed before the move must come back too.
+    seen += discard_and_read(own, 1) + discard_and_read(protected, 1)
+    ctypes.memset(own, ord("X"), PAGE)
     pages = [set(seen[start : start + PAGE]) for start in range(0, len(seen), PAGE)]
     print(ascii("".join(chr(byte) for page in pages for byte in page)), flush=True)

@@ -1,6 +1,7 @@
 //! A move changes no file's contents.
 
 use super::{Script, can_move, compile_source, start_state};
+use crate::launch::file;
 use ssi_tests::{Cluster, cluster};
 
 /// Writes a header, waits for input, and seeks back to complete the header.
@@ -316,4 +317,24 @@ fn a_file_that_is_opened_after_a_move_is_on_the_disk_of_the_home() {
 
     let warned = cluster.sh(1, &format!("onnode 2 rmdir /var/scratch; migrate {pid} 2"));
     assert!(warned.code == 0 && warned.err.contains("it cannot use /var/scratch of node 1"), "{warned:?}");
+}
+
+#[test]
+fn files_that_a_process_keeps_making_and_removing_do_not_prevent_its_moves() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = "import os, time
+print(os.getpid(), flush=True)
+while True:
+    with open('/ssi/journal', 'w'):
+        time.sleep(0.005)
+    os.unlink('/ssi/journal')";
+    let program = file(&cluster, "journal.py", program);
+    let script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 {program}"));
+    let pid = script.line();
+    for node in [2, 1].repeat(ssi_tests::scaled(3, 50)) {
+        assert_eq!(cluster.ok(1, &format!("migrate {pid} {node} && where_pid {pid}")), node.to_string());
+    }
 }

@@ -1,6 +1,7 @@
 //! Memory and registers that a plain copy would get wrong.
 
-use super::{SLOW_DETECTION, Script, WAIT_LIMIT, compile_source, start_state};
+use super::{SLOW_DETECTION, Script, WAIT_LIMIT, can_move, compile_source, start_state};
+use crate::launch::file;
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
 use ssi_tests::{cluster, wait_until};
@@ -93,4 +94,81 @@ fn guard_pages_stay_guard_pages() {
 #[test]
 fn amx_tiles_keep_their_content() {
     tour("tiles", "AMX");
+}
+
+#[test]
+fn a_process_returns_home_with_more_mapped_files_than_it_may_open() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = "import ctypes, os, resource, sys
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+resource.setrlimit(resource.RLIMIT_NOFILE, (16, 16))
+pages = []
+for number in range(40):
+    with open(f'/ssi/{number}', 'w+') as file:
+        print(number, file=file, flush=True)
+        pages.append(libc.mmap(None, 4096, 1, 1 + number % 2, file.fileno(), 0))
+print(os.getpid(), flush=True)
+sys.stdin.read()
+print(sum(int(ctypes.string_at(page)) for page in pages))";
+    let program = file(&cluster, "many.py", program);
+    let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 {program}; echo status $?"));
+    let pid = script.line();
+    cluster.ok(1, &format!("migrate {pid} 2 && migrate {pid} 1"));
+    assert_eq!([script.finish(), script.line()], ["780", "status 0"]);
+}
+
+/// With AMX, all registers of so many threads would exceed the size of an image.
+#[test]
+fn a_process_moves_with_two_threads_for_each_of_128_cores() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = "import os, sys, threading
+threading.stack_size(65536)
+go, results = threading.Event(), []
+def work(number):
+    go.wait()
+    results.append(number / 2)
+threads = [threading.Thread(target=work, args=[number]) for number in range(256)]
+[thread.start() for thread in threads]
+print(os.getpid(), flush=True)
+sys.stdin.read()
+go.set()
+[thread.join() for thread in threads]
+print(sum(results))";
+    let program = file(&cluster, "threads.py", program);
+    let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 {program}; echo status $?"));
+    let pid = script.line();
+    cluster.ok(1, &format!("migrate {pid} 2 && migrate {pid} 1"));
+    assert_eq!([script.finish(), script.line()], ["16320.0", "status 0"]);
+}
+
+#[test]
+fn discarded_pages_of_a_copied_file_come_back_with_their_content() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let program = file(&cluster, "copies.py", include_str!("copies.py"));
+    let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 {program} /dev/shm"));
+    let pid = script.line().replace("ready ", "");
+    for (order, node) in (1..).zip([2, 3, 1]) {
+        cluster.ok(1, &format!("migrate {pid} {node} && touch /ssi/order{order}"));
+        assert_eq!(script.line(), "'abXdecf'", "on node {node}");
+    }
+    // A process that runs on has its own pages, and no further mapping.
+    let copies = || cluster.ok(1, &format!("grep memfd /proc/{pid}/maps"));
+    let before = copies();
+    cluster.ok(1, &format!("ssi checkpoint {pid} /ssi/earlier && touch /ssi/order4"));
+    assert_eq!([script.line(), copies()], ["'abXdecf'".into(), before], "after a checkpoint");
+    cluster.ok(1, &format!("ssi checkpoint {pid} /ssi/image --kill && touch /ssi/order5"));
+    let refused = cluster.sh(2, "cd /; ulimit -f 1; ssi restart /ssi/image");
+    assert!(refused.code != 0 && refused.err.contains("raise `ulimit -f`"), "{refused:?}");
+    script = Script::start(&cluster, 2, "cd /; ssi restart /ssi/image");
+    assert_eq!(script.line(), "'abXdecf'", "after a restart");
 }

@@ -430,6 +430,7 @@ impl Stopped {
             (mapping.guards, mapping.tracked) = (ranges::intersect(&[mapping.range()], &pages.guards), false);
         }
         storage.leave_out(process, &pages.all);
+        storage.add_originals(&mut self.tracee, areas)?;
         self.pages = pages;
         hooks::place(image)?;
         saved.private_devices = storage.devices.seen(&DeviceMap::read(process, &sites)?);

@@ -9,6 +9,7 @@ use crate::image::files::{as_path, modified_ns, reopen};
 use crate::image::memory::MemoryArea;
 use crate::image::memory::shared_memory::{data_of, mapped_file};
 use crate::image::process::{Process, shown};
+use crate::image::tracee::Tracee;
 use crate::image::{Error, ErrorContext};
 use crate::wire::loans::ObjectId;
 use crate::wire::ranges::{self, Range};
@@ -158,6 +159,19 @@ impl Storage {
                 parts.extend(kept.into_iter().map(|part| (owner, part, offset + part.start - range.start)));
             }
         }
+    }
+
+    /// Reads the originals of the pages that a process has changed through aliases, where their file cannot be opened.
+    pub fn add_originals(&mut self, tracee: &mut Tracee, areas: &[MemoryArea]) -> Result<(), Error> {
+        let is_closed = |index: u32| matches!(self.sources[index as usize], Source::Mappings(_));
+        let is_changed =
+            |area: &&MemoryArea| area.hides_originals() && self.find(area.object()).is_some_and(is_closed);
+        let changed = Vec::from_iter(areas.iter().filter(is_changed));
+        let aliases = tracee.add_aliases(&Vec::from_iter(changed.iter().map(|area| area.range)))?;
+        for (area, range) in changed.into_iter().zip(aliases) {
+            self.add_mapped(tracee.process, &area.alias_at(range))?;
+        }
+        Ok(())
     }
 
     /// Assigns the files' keys, and passes their content to `write` in runs of at most `bytes_max`. Holes are left out.

@@ -8,6 +8,6 @@ for order in 1 2; do
     start /usr/bin/python3 copies.py . fork
     touch /ssi/order$order
     progress 2
-    [ "$(tail -n 2 out | sort | xargs)" = "abXce abXde" ] || fail "wrong pages after resume $order"
+    [ "$(tail -n 2 out | sort | xargs)" = "abXcedf abXdecf" ] || fail "wrong pages after resume $order"
 done
 save
