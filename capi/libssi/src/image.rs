@@ -11,6 +11,7 @@
 #![allow(unsafe_code)]
 
 use libc::{c_int, c_long, c_void};
+use rustix::io::Errno;
 use std::ptr::{null, null_mut};
 
 /// The callee-saved registers, and the address and length of the restorer's trampoline. The assembly below depends on the
@@ -63,13 +64,49 @@ std::arch::global_asm!(
     "mov rax, rsi",
     "cld",
     "ret",
+    // Three calls of mremap(2) on one page: move it away, move what is left of its mapping away too, and move it back.
+    ".hidden ssi_duplicate_page",
+    ".globl ssi_duplicate_page",
+    "ssi_duplicate_page:",
+    "mov esi, 4096",
+    "mov edx, esi",
+    "mov r10d, {leave_mapped}",
+    "xor r8d, r8d",
+    "mov eax, {mremap}",
+    "syscall",
+    "test rax, rax",
+    "js 3f",
+    "mov r9, rax",
+    "mov eax, {mremap}",
+    "syscall",
+    "mov r8, rdi",
+    "mov rdi, r9",
+    "mov r9, rax",
+    "mov r10d, {to_address}",
+    "mov eax, {mremap}",
+    "syscall",
+    "cmp rax, r8",
+    "jne 4f",
+    "mov rax, r9",
+    "3:",
+    "ret",
+    // The process has lost a page, and must not go on.
+    "4:",
+    "mov edi, 255",
+    "mov eax, {exit}",
+    "syscall",
+    mremap = const libc::SYS_mremap,
+    exit = const libc::SYS_exit_group,
+    leave_mapped = const libc::MREMAP_MAYMOVE | libc::MREMAP_DONTUNMAP,
+    to_address = const libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED,
 );
 
 #[cfg(target_arch = "x86_64")]
-// SAFETY: both are defined in the assembly above, with these signatures.
+// SAFETY: all are defined in the assembly above, with these signatures.
 unsafe extern "C" {
     fn ssi_image_point(registers: *mut Registers, ready: c_int) -> c_long;
     fn ssi_image_resume();
+    fn ssi_duplicate_page(address: usize) -> isize;
 }
 
 /// True on architectures where a process can be copied.
@@ -92,6 +129,20 @@ pub fn snapshot_point(registers: &mut Registers, ready: c_int) -> c_int {
 #[cfg(target_arch = "x86_64")]
 pub fn entry() -> u64 {
     ssi_image_resume as *const () as u64
+}
+
+/// Maps the file's original of a private page a second time, and returns where. That is written in assembly, because
+/// the page is away for a moment, and may be one through which calls go.
+#[cfg(target_arch = "x86_64")]
+pub fn duplicate_page(address: usize) -> Result<usize, Errno> {
+    // SAFETY: the function follows the calling convention, and returns only with the page in its place.
+    let result = unsafe { ssi_duplicate_page(address) };
+    usize::try_from(result).map_err(|_| Errno::from_raw_os_error(-result as c_int))
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+pub fn duplicate_page(_address: usize) -> Result<usize, Errno> {
+    Err(Errno::OPNOTSUPP)
 }
 
 #[cfg(not(target_arch = "x86_64"))]

@@ -16,6 +16,7 @@
 //! ```
 
 mod errno;
+mod file_mappings;
 mod image;
 mod layout;
 mod nodes;

@@ -11,6 +11,7 @@
 #![allow(unsafe_code)]
 
 use crate::errno::guard;
+use crate::file_mappings::FileMapping;
 use crate::image::{CAN_COPY, KernelState, Registers, entry, snapshot_point};
 use crate::layout::NodeNumber;
 use crate::processes::{SHADOW, decimal, last_errno, target};
@@ -103,11 +104,14 @@ fn child(node: u32, status_write: c_int) -> Result<pid_t, c_int> {
         Ok(([_, ready], 0)) => {
             // SAFETY: the call takes only integers. Without it this paused clone would stay forever if its parent, the shadow process, were killed.
             unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
+            let mappings =
+                FileMapping::prepare_all().unwrap_or_else(|errno| fail(status_write, errno.raw_os_error()));
             let channel = snapshot_point(&mut registers, ready);
+            if let Err(errno) = mappings.iter().try_for_each(FileMapping::restore) {
+                fail(channel, errno.raw_os_error());
+            }
             kernel_state.restore();
-            let here = 0i32;
-            // SAFETY: the copy owns the descriptor; `here` is live.
-            unsafe { libc::write(channel, (&raw const here).cast(), size_of_val(&here)) };
+            report(channel, 0);
             close(channel);
             return Ok(0);
         }
@@ -125,11 +129,18 @@ fn child(node: u32, status_write: c_int) -> Result<pid_t, c_int> {
         }
         Err(errno) => errno,
     };
-    // SAFETY: `errno` is live; `_exit` runs none of the program's handlers.
-    unsafe {
-        libc::write(status_write, (&raw const errno).cast(), size_of_val(&errno));
-        libc::_exit(255)
-    }
+    fail(status_write, errno)
+}
+
+fn report(fd: c_int, errno: c_int) {
+    // SAFETY: this module owns the descriptor; `errno` is live.
+    unsafe { libc::write(fd, (&raw const errno).cast(), size_of_val(&errno)) };
+}
+
+fn fail(fd: c_int, errno: c_int) -> ! {
+    report(fd, errno);
+    // SAFETY: `_exit` runs none of the program's handlers.
+    unsafe { libc::_exit(255) }
 }
 
 /// Copies this process with a raw clone(2). Unlike fork(3), that leaves the caller's pid cached in the copy's C library, which is the

@@ -215,3 +215,34 @@ fn children_of_rfork_are_children_like_any_other() {
         assert!(id.len() == 2 && id[0] == id[1], "{id:?}");
     }
 }
+
+#[test]
+fn pages_that_the_child_of_rfork_discards_come_back_from_their_file() {
+    let Some(dir) = programs(&[]).filter(|_| cfg!(target_arch = "x86_64")) else { return };
+    let cluster = cluster!(3);
+    let program = "import ctypes as c, mmap, os, resource
+ssi, page = c.CDLL('./libssi.so.1'), mmap.PAGESIZE
+with open('/ssi/letters', 'w+b') as file:
+    file.write(b'a' * page + b'b' * page + b'c' * page)
+    file.flush()
+    own, hidden = [mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE) for _ in range(2)]
+    shared = mmap.mmap(file.fileno(), 0, mmap.MAP_SHARED, mmap.PROT_READ)
+os.unlink(file.name)
+address = c.c_void_p(c.addressof(c.c_char.from_buffer(hidden)))
+resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
+for node in [2, 3]:
+    own[0] = own[2 * page] = ord('X')
+    ssi.mprotect(address, 3 * page, 0)
+    child = ssi.rfork(c.c_long(node))
+    assert child >= 0
+    if child:
+        os._exit(os.wait()[1] != 0)
+    ssi.mprotect(address, 3 * page, mmap.PROT_READ)
+    before = own[::page]
+    [each.madvise(mmap.MADV_DONTNEED) for each in (own, hidden, shared)]
+    after = [each[::page].decode() for each in (own, hidden, shared)]
+    print(os.uname().nodename, *after, before.decode(), flush=True)";
+    let program = crate::launch::file(&cluster, "discard.py", program);
+    let told = lines(&cluster, &dir, &format!("/usr/bin/python3 {program}"));
+    assert_eq!(told, ["node2 abc abc abc XbX", "node3 abc abc abc XbX"]);
+}

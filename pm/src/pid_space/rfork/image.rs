@@ -173,7 +173,7 @@ fn describe(paused: &mut PausedProcess) -> Result<(Image, File), Errno> {
             // Send our own vDSO, because that of a process that has migrated is patched.
             "[vdso]" => image.vdso = crate::rfork::restorer::own_vdso()?,
             _ if !part.mapping.kernel.is_empty() => {}
-            _ => part.content(&pages, &mut image.runs)?,
+            _ => part.content(&memory, &pages, &mut image.runs)?,
         }
         image.mappings.push(part.mapping);
     }
@@ -209,19 +209,19 @@ impl MapsEntry<'_> {
         }
         let kernel = if name.starts_with("[v") { name.to_owned() } else { String::new() };
         let mapping = Mapping { start, length: end - start, protection, grows: name == "[stack]", kernel };
-        Ok(MapsEntry { mapping, file: inode != "0", name })
+        Ok(MapsEntry { mapping, file: inode != "0" && name != "/dev/zero", name })
     }
 
-    /// Adds the ranges to send: all of a file mapping, and the touched pages of other memory.
-    fn content(&self, pages: &File, runs: &mut Vec<PageRun>) -> Result<(), Errno> {
-        let Mapping { start, length, protection, .. } = self.mapping;
+    /// Adds the ranges to send: a file mapping up to the end of its file, and the touched pages of other memory.
+    fn content(&self, memory: &File, pages: &File, runs: &mut Vec<PageRun>) -> Result<(), Errno> {
+        let Mapping { start, length, .. } = self.mapping;
+        let page = rustix::param::page_size() as u64;
         if self.file {
-            if protection != 0 {
-                runs.push(PageRun { start, length });
-            }
+            let is_readable = |end: &u64| memory.read_exact_at(&mut [0], start + end - 1).is_ok();
+            let readable = (1..=length / page).rev().map(|count| count * page).find(is_readable);
+            runs.extend(readable.map(|length| PageRun { start, length }));
             return Ok(());
         }
-        let page = rustix::param::page_size() as u64;
         let mut entries = vec![0; 64 << 10];
         let (first, count) = (start / page, length / page);
         let mut at = 0;
