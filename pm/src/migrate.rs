@@ -16,6 +16,7 @@ pub(crate) mod api;
 pub mod checkpoint;
 pub(crate) mod mover;
 mod postcopy;
+mod shadow_limits;
 mod source;
 mod target;
 

@@ -1,6 +1,6 @@
 //! The mover on the node that a process leaves.
 
-use super::{DEPENDENCY, SHADOW_FLAG};
+use super::{DEPENDENCY, SHADOW_FLAG, shadow_limits};
 use crate::image::descriptors::shared_input::InputSharing;
 use crate::image::descriptors::{DescriptorClassifier, StandardStreams, shared_input, shared_output};
 use crate::image::files::FileResolver;
@@ -146,6 +146,9 @@ impl SourceMover {
             && uids.iter().any(|uid| Some(*uid) != self.plan.task.map(|task| task.uid))
         {
             survey.reasons.push("it runs set-user-id".into());
+        }
+        if self.plan.hop() == MoveKind::First {
+            survey.reasons.extend(shadow_limits::obstacles(&survey.image));
         }
         Ok(survey)
     }
@@ -546,12 +549,7 @@ impl SourceMover {
         for number in 0..3 {
             calls.may(libc::SYS_fcntl, &[number, libc::F_SETFD as u64, 0]);
         }
-        for resource in [libc::RLIMIT_AS, libc::RLIMIT_DATA, libc::RLIMIT_NOFILE] {
-            let hard =
-                image.limits.iter().find(|limit| limit.resource == resource).map_or(0, |limit| limit.hard);
-            let limit = calls.words(&[hard, hard]);
-            calls.may(libc::SYS_prlimit64, &[0, resource.into(), limit, 0]);
-        }
+        shadow_limits::raise(&mut calls, image);
         let root = calls.bytes(b"/");
         calls.may(libc::SYS_chdir, &[root]);
         tracee.run(leader, &calls)?;

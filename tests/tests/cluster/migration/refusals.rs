@@ -229,3 +229,33 @@ fn without_the_set_user_id_stub_only_roots_processes_return_home() {
     cluster.ok(1, &format!("migrate {pid} 3"));
     assert_eq!(guest.node(), 3);
 }
+
+#[test]
+fn a_process_stays_if_its_limits_leave_no_room_for_a_shadow() {
+    if !super::can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let echo = |limits: &str| {
+        let mut script = Script::start(&cluster, 1, &format!("cd /; echo $$; ulimit {limits}; exec cat"));
+        let pid = script.line();
+        script.send("ready");
+        assert_eq!(script.line(), "ready", "{limits}");
+        (script, pid)
+    };
+    for (option, value) in [('v', 12_000), ('d', 3_000), ('s', 64), ('n', 5)] {
+        let (mut script, pid) = echo(&format!("-{option} {value}"));
+        let ran = cluster.sh(1, &format!("migrate {pid} 2"));
+        assert!(ran.code == 1 && ran.err.contains(&format!("needs `ulimit -H{option}` of")), "{ran:?}");
+        script.send("alive");
+        assert_eq!(script.line(), "alive");
+    }
+    for limits in ["-v 65536 -d 16384 -s 256 -n 16", "-S -v 12000 -d 3000 -s 64 -n 5"] {
+        let (mut script, pid) = echo(limits);
+        for node in [2, 1] {
+            cluster.ok(1, &format!("migrate {pid} {node}"));
+            script.send("alive");
+            assert_eq!(script.line(), "alive", "{limits} on node {node}");
+        }
+    }
+}
