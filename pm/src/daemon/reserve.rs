@@ -77,7 +77,7 @@ impl RuntimeState {
     }
 
     /// Creates pidfd proxies for those pids that no live local process holds.
-    async fn create_proxies(self: &Arc<Self>, pids: Vec<u32>) {
+    pub(super) async fn create_proxies(self: &Arc<Self>, pids: Vec<u32>) {
         // A shadow may have just been killed. Its task is then killed too, and reported again only if it survives.
         let routes = self.routes();
         let needs_watch = |pid: u32| routes.directory.place(pid).is_some() && !routes.is_seized(pid);

@@ -167,7 +167,7 @@ impl RuntimeState {
         process: Arc<OwnedFd>,
         mut turns: UnboundedReceiver<WatchEvent>,
     ) {
-        let _turn = loop {
+        let turn = loop {
             match turns.recv().await {
                 Some(WatchEvent::Gone(gone)) => {
                     if gone.killed {
@@ -179,8 +179,10 @@ impl RuntimeState {
                     return self.end_watch(remote.pid, &process);
                 }
                 Some(WatchEvent::Unknown) if !self.has_ended(&remote).await => {}
+                // A move ends the process on its old node.
+                Some(WatchEvent::Ended) if self.reserves(remote.pid) && !self.has_ended(&remote).await => {}
                 // Keep the proxy even though no pidfd refers to it: it reserves one of this node's pids.
-                Some(WatchEvent::Unwanted) if self.routes().is_home(remote.pid as i32) => {}
+                Some(WatchEvent::Unwanted) if self.reserves(remote.pid) => {}
                 Some(WatchEvent::Unwanted) => {
                     let turn = self.watches.proxy_lock.lock().await;
                     // A pidfd may have been given out since the review.
@@ -199,11 +201,27 @@ impl RuntimeState {
         }));
         while !matches!(turns.recv().await, Some(WatchEvent::Gone(_)) | None) {}
         self.end_watch(remote.pid, &process);
+        drop(turn);
+        if self.reserves(remote.pid) {
+            // Its new node may have reported it only while the proxy was being released.
+            self.create_proxies(vec![remote.pid]).await;
+        }
+    }
+
+    /// True if a proxy with this pid keeps it from being reused. The pid alone then identifies the process, whose start
+    /// time changes with each move.
+    fn reserves(&self, pid: u32) -> bool {
+        self.routes().is_home(pid.cast_signed())
     }
 
     /// Checks for the process's exit, renewing the watch if it is alive.
     async fn has_ended(&self, remote: &RemoteProcess) -> bool {
-        self.request_watch(remote.pid, remote.start_time).await == Err(Errno::SRCH)
+        let start_time = if self.reserves(remote.pid) { 0 } else { remote.start_time };
+        let found = self.request_watch(remote.pid, start_time).await;
+        if let (Ok(found), Some(watched)) = (&found, self.watches.here.lock().get_mut(&remote.pid)) {
+            watched.start_time = found.start_time;
+        }
+        found == Err(Errno::SRCH)
     }
 
     /// Removes the watch, unless another proxy has this pid by now.
@@ -217,8 +235,11 @@ impl RuntimeState {
     }
 
     /// Forwards a proxy's signal to the process, after the earlier ones.
-    fn forward_proxy_signal(self: &Arc<Self>, signal: Signal) {
+    fn forward_proxy_signal(self: &Arc<Self>, mut signal: Signal) {
         let pid = signal.target.unsigned_abs();
+        if self.reserves(pid) {
+            signal.start_time = 0;
+        }
         match self.watches.signals.lock().entry(pid) {
             Entry::Occupied(mut waiting) => waiting.get_mut().push_back(signal),
             Entry::Vacant(none) => {

@@ -228,3 +228,37 @@ fn blocked_transfers_are_completed_after_a_save_a_move_and_a_restart() {
     assert_eq!(script.finish(), "status 7");
     assert_fails(&cluster, "ssi restart image </dev/null", 7, "");
 }
+
+/// No shadow holds its pid on the node that has allocated it, but a proxy.
+#[test]
+fn signals_reach_a_restarted_process_after_each_move() {
+    if !super::can_move() {
+        return;
+    }
+    let cluster = cluster!(3);
+    let program = "import os, signal, time
+signal.signal(signal.SIGUSR1, lambda *_: os.write(1, os.uname().nodename.encode() + b'\\n'))
+print(os.getpid(), flush=True)
+while True:
+    if os.path.exists('/ssi/once'):
+        os.unlink('/ssi/once')
+        os.write(1, b'restarted\\n')
+    time.sleep(0.02)";
+    let program = crate::launch::file(&cluster, "answer.py", program);
+    let first = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 {program}; :"));
+    let pid = first.line();
+    cluster.ok(1, &format!("ssi checkpoint {pid} /ssi/image --kill && touch /ssi/once"));
+    let script = Script::start(&cluster, 1, "cd /; ssi restart /ssi/image --node 2");
+    assert_eq!(script.line(), "restarted");
+    ssi_tests::wait_until("its pid is reserved", super::WAIT_LIMIT, || {
+        cluster.sh(1, &format!("kill -0 {pid}")).code == 0
+    });
+    for node in [3, 2].repeat(ssi_tests::scaled(2, 25)) {
+        cluster.ok(1, &format!("migrate {pid} {node} && kill -USR1 {pid}"));
+        assert_eq!(script.line(), format!("node{node}"));
+    }
+    cluster.ok(1, &format!("kill -KILL {pid}"));
+    ssi_tests::wait_until("its pid is free", super::WAIT_LIMIT, || {
+        cluster.sh(1, &format!("kill -0 {pid}")).code == 1
+    });
+}
