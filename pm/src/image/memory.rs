@@ -92,9 +92,14 @@ impl MemoryArea {
         self.inode == 0 || self.path == b"/dev/zero" && !self.is_shared()
     }
 
-    /// True if discarding a page of this area of a file could undo a change. The kernel discards no locked page.
+    /// True if discarding a page of this area of a file could undo a change.
     pub fn hides_originals(&self) -> bool {
-        self.private_bytes > 0 && !self.is_shared() && !self.has("lo")
+        self.private_bytes > 0 && !self.is_shared()
+    }
+
+    /// The flags of mlock2(2), if the area is locked.
+    pub fn lock_flags(&self) -> Option<u32> {
+        self.has("lo").then(|| if self.has("lf") { libc::MLOCK_ONFAULT } else { 0 })
     }
 
     /// The area as [`Tracee::add_aliases`](super::tracee::Tracee::add_aliases) has mapped it again at `range`.

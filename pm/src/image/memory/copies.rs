@@ -20,7 +20,7 @@ pub fn add_aliases(
 ) -> Result<(), Error> {
     let is_changed = |index: &usize| mappings[*index].copied_inode != 0 && areas[*index].hides_originals();
     let changed = Vec::from_iter((0..areas.len()).filter(is_changed));
-    let aliases = tracee.add_aliases(&Vec::from_iter(changed.iter().map(|index| areas[*index].range)))?;
+    let aliases = tracee.add_aliases(&Vec::from_iter(changed.iter().map(|index| &areas[*index])))?;
     for (index, range) in changed.into_iter().zip(aliases) {
         let alias = areas[index].alias_at(range);
         mappings[index].alias = range.start;
@@ -45,8 +45,7 @@ pub fn add_segments(image: &mut Image) {
         mapping.offset = image.segments[index].size;
         image.segments[index].size += mapping.range().len();
         set_sharing(mapping, libc::MAP_SHARED);
-        let path = format!("segment {index}").into();
-        mapping.file = Some(FileId { path, segment: Some(index as u32), ..FileId::default() });
+        mapping.file = Some(FileId::of_segment(index as u32));
         parts.insert(mapping.start, (mapping.file.clone(), mapping.offset));
     }
     for mapping in image.mappings.iter_mut().filter(|mapping| mapping.alias != 0) {

@@ -76,7 +76,26 @@ pub fn survey(
             Err(error) => reasons.extend(error.reasons()),
         }
     }
+    attach_private_mappings(areas, image, |object| descriptors.contains_key(&object));
     Ok(())
+}
+
+/// Has each private mapping of a segment map that segment again, so that it goes on showing the process's writes to it.
+/// Without a descriptor, only the parts that are mapped shared travel.
+fn attach_private_mappings(areas: &[MemoryArea], image: &mut Image, is_open: impl Fn(ObjectId) -> bool) {
+    let span = |area: &MemoryArea| Range { start: area.offset, end: area.offset + area.range.len() };
+    for (area, mapping) in
+        areas.iter().zip(&mut image.mappings).filter(|(_, mapping)| mapping.copied_inode != 0)
+    {
+        let Some(index) = image.segments.iter().position(|segment| segment.object == area.object()) else {
+            continue;
+        };
+        let shared = areas.iter().filter(|other| other.is_shared() && other.object() == area.object());
+        let shared = ranges::union(&Vec::from_iter(shared.map(span)), &[]);
+        if is_open(area.object()) || ranges::subtract(&[span(area)], &shared).is_empty() {
+            (mapping.file, mapping.copied_inode) = (Some(FileId::of_segment(index as u32)), 0);
+        }
+    }
 }
 
 /// The removed files that a process has open, each with a descriptor and whether it is a memfd.
@@ -181,6 +200,12 @@ pub fn data_of(file: Option<&File>, size: u64) -> Vec<Range> {
     std::iter::successors(from(0), |last| from(last.end)).collect()
 }
 
+impl FileId {
+    pub(crate) fn of_segment(index: u32) -> FileId {
+        FileId { path: format!("segment {index}").into(), segment: Some(index), ..FileId::default() }
+    }
+}
+
 impl Segment {
     pub fn with_content(content: Vec<u8>) -> Segment {
         Segment { size: content.len() as u64, unmapped: [(0, content)].into(), ..Segment::default() }
@@ -212,22 +237,17 @@ impl Segment {
                 .iter()
                 .map(|part| Range { start: address(part.start), end: address(part.end) })
                 .collect();
-            mapping.file = Some(FileId {
-                path: format!("segment {index}").into(),
-                segment: Some(index),
-                ..FileId::default()
-            });
+            mapping.file = Some(FileId::of_segment(index));
             left = ranges::subtract(&left, &content);
         }
         let mut segment = Segment { size, ..Segment::default() };
         let Some(file) = file.filter(|_| descriptor.is_some()) else { return Ok(segment) };
         let seals = fs::fcntl_get_seals(&file).unwrap_or(SealFlags::SEAL);
-        if seals.intersects(SealFlags::WRITE | SealFlags::FUTURE_WRITE)
-            || ranges::bytes(&left) > UNMAPPED_BYTES_MAX
-        {
-            return Err(Error::refused(
-                "it has shared memory that is sealed against writes, or has over 1 MiB unmapped",
-            ));
+        if seals.intersects(SealFlags::WRITE | SealFlags::FUTURE_WRITE) {
+            return Err(Error::refused("it has shared memory that is sealed against writes"));
+        }
+        if ranges::bytes(&left) > UNMAPPED_BYTES_MAX {
+            return Err(Error::refused("it has shared memory that has over 1 MiB unmapped"));
         }
         for part in left {
             let mut bytes = vec![0; part.end.min(size).saturating_sub(part.start) as usize];

@@ -8,17 +8,18 @@
 use super::Tracee;
 use crate::image::Error;
 use crate::image::arch::PAGE;
+use crate::image::memory::MemoryArea;
 use crate::wire::ranges::Range;
 
 const MAY_MOVE: u64 = libc::MREMAP_MAYMOVE as u64;
 
 impl Tracee {
     /// Maps the file's content of each private area again, and returns where. The tracee must have been captured.
-    pub fn add_aliases(&mut self, areas: &[Range]) -> Result<Vec<Range>, Error> {
+    pub fn add_aliases(&mut self, areas: &[&MemoryArea]) -> Result<Vec<Range>, Error> {
         if areas.is_empty() {
             return Ok(Vec::new());
         }
-        self.with_control(|tracee| areas.iter().map(|area| tracee.add_alias(*area)).collect())
+        self.with_control(|tracee| areas.iter().map(|area| tracee.add_alias(area)).collect())
     }
 
     pub(super) fn remove_aliases(&mut self) -> Result<(), Error> {
@@ -41,18 +42,31 @@ impl Tracee {
         outcome
     }
 
-    fn add_alias(&mut self, area: Range) -> Result<Range, Error> {
-        let own_page = self.take_page(area.start)?;
-        let seed = self.take_page(area.start);
-        self.aliases.extend(&seed);
-        self.return_page(own_page, area.start)?;
+    fn add_alias(&mut self, area: &MemoryArea) -> Result<Range, Error> {
+        let (address, length) = (area.range.start, area.range.len());
+        // Duplicating a locked page would unlock its whole area.
+        if area.lock_flags().is_some() {
+            self.call("unlock a page", libc::SYS_munlock, [address, PAGE, 0, 0, 0, 0])?;
+        }
+        let seed = self.duplicate_page(address);
+        if let Some(flags) = area.lock_flags() {
+            // That fails only if the process has lowered its limit since, and a restored process has no lock then either.
+            let _ = self.call("lock a page", libc::SYS_mlock2, [address, PAGE, flags.into(), 0, 0, 0]);
+        }
         let seed = seed?.start;
         self.call("protect memory", libc::SYS_mprotect, [seed, PAGE, libc::PROT_READ as u64, 0, 0, 0])?;
-        let start = self.remap([seed, PAGE, area.len(), MAY_MOVE, 0, 0])?;
-        let alias = Range { start, end: start + area.len() };
+        let start = self.remap([seed, PAGE, length, MAY_MOVE, 0, 0])?;
+        let alias = Range { start, end: start + length };
         self.aliases.pop();
         self.aliases.push(alias);
         Ok(alias)
+    }
+
+    fn duplicate_page(&mut self, address: u64) -> Result<Range, Error> {
+        let own_page = self.take_page(address)?;
+        let duplicate = self.take_page(address);
+        self.aliases.extend(&duplicate);
+        self.return_page(own_page, address).and(duplicate)
     }
 
     /// Moves a page elsewhere. Its address stays mapped, and shows the file again.
@@ -73,7 +87,11 @@ impl Tracee {
     }
 
     fn remap(&mut self, arguments: [u64; 6]) -> Result<u64, Error> {
-        self.call("map a copied file a second time", libc::SYS_mremap, arguments)
+        self.call(
+            "map a copied file a second time, for which `ulimit -v` must leave room",
+            libc::SYS_mremap,
+            arguments,
+        )
     }
 
     fn unmap(&mut self, range: Range) -> Result<u64, Error> {

@@ -172,3 +172,37 @@ fn discarded_pages_of_a_copied_file_come_back_with_their_content() {
     script = Script::start(&cluster, 2, "cd /; ssi restart /ssi/image");
     assert_eq!(script.line(), "'abXdecf'", "after a restart");
 }
+
+#[test]
+fn private_mappings_keep_their_originals_under_a_lock_and_follow_their_own_memfd() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = "import ctypes, mmap, os, sys
+libc, page = ctypes.CDLL(None), 4096
+libc.mmap.restype = ctypes.c_void_p
+def map_new(letter):
+    file = os.memfd_create('own')
+    os.write(file, letter * 2 * page)
+    address = libc.mmap(None, 2 * page, 3, mmap.MAP_PRIVATE, file, 0)
+    ctypes.memset(address, ord('X'), 1)
+    return file, ctypes.c_void_p(address)
+(kept, follower), (closed, locked) = map_new(b'a'), map_new(b'b')
+os.close(closed)
+assert libc.mlock(locked, 2 * page) == 0
+print(os.getpid(), flush=True)
+sys.stdin.read()
+os.pwrite(kept, b'c', page)
+first_bytes = lambda: ''.join(ctypes.string_at(each, 2 * page)[::page].decode() for each in (follower, locked))
+before = first_bytes()
+is_locked = libc.madvise(locked, page, mmap.MADV_DONTNEED) != 0
+libc.munlock(locked, 2 * page)
+[libc.madvise(each, 2 * page, mmap.MADV_DONTNEED) for each in (follower, locked)]
+print(before, is_locked, first_bytes())";
+    let program = file(&cluster, "locked.py", program);
+    let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 {program}; :"));
+    let pid = script.line();
+    cluster.ok(1, &format!("ssi checkpoint {pid} /ssi/image && migrate {pid} 2 && migrate {pid} 1"));
+    assert_eq!(script.finish(), "XcXb True acbb");
+}

@@ -457,5 +457,5 @@ fn mapped_file(
         }
         _ => storage.add_mapped(process, area)?,
     };
-    Ok(Some(FileId { path: format!("segment {index}").into(), segment: Some(index), ..FileId::default() }))
+    Ok(Some(FileId::of_segment(index)))
 }

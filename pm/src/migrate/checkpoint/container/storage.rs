@@ -167,7 +167,7 @@ impl Storage {
         let is_changed =
             |area: &&MemoryArea| area.hides_originals() && self.find(area.object()).is_some_and(is_closed);
         let changed = Vec::from_iter(areas.iter().filter(is_changed));
-        let aliases = tracee.add_aliases(&Vec::from_iter(changed.iter().map(|area| area.range)))?;
+        let aliases = tracee.add_aliases(&changed)?;
         for (area, range) in changed.into_iter().zip(aliases) {
             self.add_mapped(tracee.process, &area.alias_at(range))?;
         }
