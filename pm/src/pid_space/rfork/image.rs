@@ -204,7 +204,8 @@ impl MapsEntry<'_> {
         let protection: u32 = protection.map(|(_, bit)| bit).sum();
         // Writable shared memory would diverge between the nodes; a read-only mapping is as good as a copy.
         let written = permissions.ends_with('s') && permissions.contains('w');
-        if written || name.starts_with("/dev/") && name != "/dev/zero" {
+        let is_plain = name == "/dev/zero" || name.starts_with("/dev/shm/") && permissions.ends_with('p');
+        if written || name.starts_with("/dev/") && !is_plain {
             return Err(Errno::OPNOTSUPP);
         }
         let kernel = if name.starts_with("[v") { name.to_owned() } else { String::new() };
@@ -276,6 +277,7 @@ mod tests {
         assert_eq!(kind("1000-3000 r--s 00000000 08:01 7 /usr/cache"), Ok((1, true, "/usr/cache")));
         assert_eq!(kind("1000-3000 rw-s 00000000 00:01 7 /dev/shm/x"), Err(Errno::OPNOTSUPP));
         assert_eq!(kind("1000-3000 rw-p 00000000 00:01 7 /dev/mem"), Err(Errno::OPNOTSUPP));
+        assert_eq!(kind("1000-3000 rw-p 00000000 00:01 7 /dev/shm/x"), Ok((3, true, "/dev/shm/x")));
         assert_eq!(kind("nonsense"), Err(Errno::PROTO));
         assert!(
             MapsEntry::parse("1000-3000 r--p 00000000 00:00 0 [vvar]").unwrap().mapping.kernel == "[vvar]"
