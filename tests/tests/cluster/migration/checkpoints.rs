@@ -248,9 +248,11 @@ while True:
     let first = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 {program}; :"));
     let pid = first.line();
     cluster.ok(1, &format!("ssi checkpoint {pid} /ssi/image --kill && touch /ssi/once"));
-    let script = Script::start(&cluster, 1, "cd /; ssi restart /ssi/image --node 2");
+    let script = Script::start(&cluster, 1, "cd /; ssi restart /ssi/image --node 1");
     assert_eq!(script.line(), "restarted");
-    ssi_tests::wait_until("its pid is reserved", super::WAIT_LIMIT, || {
+    cluster.ok(1, &format!("migrate {pid} 2"));
+    // The periodic review would take up to 10 s.
+    ssi_tests::wait_until("its pid is reserved", std::time::Duration::from_secs(2), || {
         cluster.sh(1, &format!("kill -0 {pid}")).code == 0
     });
     for node in [3, 2].repeat(ssi_tests::scaled(2, 25)) {
