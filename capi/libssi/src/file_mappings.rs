@@ -12,7 +12,8 @@ use crate::image::duplicate_page;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::io::Errno;
 use rustix::mm::{
-    MapFlags, MprotectFlags, MremapFlags, ProtFlags, mmap, mprotect, mremap, mremap_fixed, munmap,
+    Advice, MapFlags, MprotectFlags, MremapFlags, ProtFlags, madvise, mmap, mprotect, mremap, mremap_fixed,
+    munmap,
 };
 use rustix::process::{Resource, getrlimit};
 use std::ffi::c_void;
@@ -28,6 +29,9 @@ pub struct FileMapping {
     length: usize,
     protection: MprotectFlags,
     is_changed: bool,
+    is_left_out_of_dumps: bool,
+    /// How many of its bytes lie before the end of the file.
+    content_length: usize,
     alias: Option<usize>,
 }
 
@@ -47,6 +51,7 @@ fn parse(smaps: &str) -> Vec<FileMapping> {
             (["Anonymous:" | "Swap:", kib, _], Some(FileMapping { is_changed, .. })) => {
                 *is_changed |= *kib != "0"
             }
+            (["VmFlags:", flags @ ..], Some(area)) => area.is_left_out_of_dumps = flags.contains(&"dd"),
             ([range, permissions, _, _, inode, path @ ..], _) if !range.ends_with(':') => {
                 found.extend(area.take());
                 area =
@@ -71,6 +76,8 @@ impl FileMapping {
             length: end?.checked_sub(start?)?,
             protection,
             is_changed: false,
+            is_left_out_of_dumps: false,
+            content_length: 0,
             alias: None,
         })
     }
@@ -85,6 +92,14 @@ impl FileMapping {
                 Err(Errno::PERM) => None,
                 alias => Some(alias?),
             };
+        }
+        // Through this file even protected pages can be read, but none beyond the end of their file.
+        let memory = File::open("/proc/self/mem").map_err(errno_of)?;
+        for mapping in &mut mappings {
+            let is_readable =
+                |end: &usize| memory.read_exact_at(&mut [0], (mapping.start + end - 1) as u64).is_ok();
+            let mut ends = (1..=mapping.length / PAGE).rev().map(|pages| pages * PAGE);
+            mapping.content_length = ends.find(is_readable).unwrap_or(0);
         }
         Ok(mappings)
     }
@@ -121,21 +136,22 @@ impl FileMapping {
         let bytes =
             |start: usize, length: usize| unsafe { std::slice::from_raw_parts(start as *const u8, length) };
         let file = File::from(memfd_create("copied", MemfdFlags::CLOEXEC)?);
-        // Addresses beyond the end of the file need no memory.
-        let last_page = bytes(original, length).chunks(PAGE).rposition(|page| page != [0; PAGE]);
-        let content = bytes(original, last_page.map_or(0, |last| (last + 1) * PAGE));
-        file.set_len(length as u64).and_then(|()| file.write_all_at(content, 0)).map_err(errno_of)?;
+        let content_length = self.content_length.saturating_sub(offset).min(length);
+        file.write_all_at(bytes(original, content_length), 0).map_err(errno_of)?;
         let access = if self.alias.is_some() { ProtFlags::READ | ProtFlags::WRITE } else { ProtFlags::READ };
         // SAFETY: the new mapping has the content of the old one when it takes its place, in one system call. The old
         // one may hold the C library's data, so nothing that changes those is called after the comparison has begun.
         unsafe {
             let new = mmap(null_mut(), length, access, MapFlags::PRIVATE | MapFlags::NORESERVE, &file, 0)?;
-            for at in (0..length).step_by(PAGE).filter(|_| self.alias.is_some()) {
+            for at in (0..content_length).step_by(PAGE).filter(|_| self.alias.is_some()) {
                 if bytes(own + at, PAGE) != bytes(original + at, PAGE) {
                     new.byte_add(at).copy_from_nonoverlapping(pointer(own + at), PAGE);
                 }
             }
             mprotect(new, length, self.protection)?;
+            if self.is_left_out_of_dumps {
+                madvise(new, length, Advice::LinuxDontDump)?;
+            }
             mremap_fixed(new, length, length, MremapFlags::MAYMOVE, pointer(own)).map(drop)
         }
     }

@@ -169,6 +169,7 @@ impl MemoryArea {
             content: Vec::new(),
             copied_inode: 0,
             alias: 0,
+            bytes_beyond_end: 0,
         }
     }
 }
@@ -297,6 +298,19 @@ pub struct PrivatePages {
     pub clean: Vec<Range>,
     /// Guard pages, which have no content.
     pub guards: Vec<Range>,
+    /// The pages of copies that lie beyond the end of their file, and have no content either.
+    beyond_end: Vec<Range>,
+}
+
+impl PrivatePages {
+    /// Records in the `mappings` which of their pages have no content.
+    pub fn mark_empty(&self, mappings: &mut [Mapping]) {
+        for mapping in mappings {
+            mapping.guards = ranges::intersect(&[mapping.range()], &self.guards);
+            mapping.bytes_beyond_end =
+                ranges::bytes(&ranges::intersect(&[mapping.range()], &self.beyond_end));
+        }
+    }
 }
 
 /// Finds the pages of a stopped process. `mappings` correspond to `areas`.
@@ -318,6 +332,7 @@ pub fn pages(process: Process, areas: &[MemoryArea], mappings: &[Mapping]) -> Re
             }
             ranges::push(&mut pages.all, copied);
             ranges::push(&mut pages.shared, copied);
+            ranges::push(&mut pages.beyond_end, Range { start: copied.end, end: area.range.end });
             continue;
         }
         if area.private_bytes == 0 && !area.may_have_guards() || area.has("dp") || area.is_shared() {

@@ -443,9 +443,7 @@ impl SourceMover {
             memory::copies::add_aliases(tracee, &mut areas, &mut image.mappings)?;
         }
         let pages = memory::pages(self.process, &areas, &image.mappings)?;
-        for mapping in image.mappings.iter_mut().filter(|_| !pages.guards.is_empty()) {
-            mapping.guards = ranges::intersect(&[mapping.range()], &pages.guards);
-        }
+        pages.mark_empty(&mut image.mappings);
         // A target of release 0.2 writes no hooks.
         if mover != 0 {
             hooks::place(&mut image)?;

@@ -79,6 +79,9 @@ pub struct Mapping {
     /// For a copy with changed pages, the start of the mapping that has the file's content, or else 0.
     #[prost(uint64, tag = "33")]
     pub alias: u64,
+    /// How many bytes at the end of a copy lie beyond the end of its file.
+    #[prost(uint64, tag = "34")]
+    pub bytes_beyond_end: u64,
 }
 
 impl Mapping {

@@ -227,6 +227,8 @@ with open('/ssi/letters', 'w+b') as file:
     file.flush()
     own, hidden = [mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE) for _ in range(2)]
     shared = mmap.mmap(file.fileno(), 0, mmap.MAP_SHARED, mmap.PROT_READ)
+    ssi.mmap.restype = c.c_void_p
+    beyond_end = c.c_void_p(ssi.mmap(None, 4 * page, 1, mmap.MAP_PRIVATE, file.fileno(), 0) + 3 * page)
 os.unlink(file.name)
 address = c.c_void_p(c.addressof(c.c_char.from_buffer(hidden)))
 resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
@@ -238,6 +240,7 @@ for node in [2, 3]:
     if child:
         os._exit(os.wait()[1] != 0)
     ssi.mprotect(address, 3 * page, mmap.PROT_READ)
+    assert ssi.write(1, beyond_end, 1) == -1
     before = own[::page]
     [each.madvise(mmap.MADV_DONTNEED) for each in (own, hidden, shared)]
     after = [each[::page].decode() for each in (own, hidden, shared)]

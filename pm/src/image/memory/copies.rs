@@ -8,6 +8,7 @@
 
 use super::MemoryArea;
 use crate::image::Error;
+use crate::image::arch::ADDRESSES_END;
 use crate::image::tracee::Tracee;
 use crate::wire::process_image::{FileId, Image, Mapping, Segment};
 use std::collections::{HashMap, HashSet};
@@ -46,10 +47,11 @@ pub fn add_segments(image: &mut Image) {
         image.segments[index].size += mapping.range().len();
         set_sharing(mapping, libc::MAP_SHARED);
         mapping.file = Some(FileId::of_segment(index as u32));
-        parts.insert(mapping.start, (mapping.file.clone(), mapping.offset));
+        parts.insert(mapping.start, (mapping.file.clone(), mapping.offset, mapping.bytes_beyond_end));
     }
     for mapping in image.mappings.iter_mut().filter(|mapping| mapping.alias != 0) {
-        (mapping.file, mapping.offset) = parts.remove(&mapping.alias).unwrap_or_default();
+        (mapping.file, mapping.offset, mapping.bytes_beyond_end) =
+            parts.remove(&mapping.alias).unwrap_or_default();
     }
 }
 
@@ -62,6 +64,12 @@ pub fn settle(mappings: &mut Vec<Mapping>) -> Vec<Mapping> {
     let aliases: HashSet<u64> =
         mappings.iter().map(|mapping| mapping.alias).filter(|start| *start != 0).collect();
     mappings.extract_if(.., |mapping| aliases.contains(&mapping.start)).collect()
+}
+
+/// The part of a settled copy in which an access must raise SIGBUS, as a mapping beyond the end of its segment.
+pub fn part_beyond_end(copy: &Mapping) -> Option<Mapping> {
+    let start = copy.end - copy.bytes_beyond_end.min(copy.range().len());
+    (start < copy.end).then(|| Mapping { start, offset: ADDRESSES_END.next_power_of_two(), ..copy.clone() })
 }
 
 fn set_sharing(mapping: &mut Mapping, sharing: i32) {

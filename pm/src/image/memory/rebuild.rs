@@ -180,7 +180,7 @@ impl TracedStub {
             let own =
                 fresh.iter().filter(|mapping| mapping.file.as_ref().is_some_and(|file| file.path == *path));
             with_file(&mut calls, file, |calls, number| {
-                own.for_each(|mapping| map(calls, mapping, mapping.range(), Some(number)));
+                own.for_each(|mapping| map_file(calls, mapping, number));
             });
         }
         plain.iter().for_each(|mapping| advise(&mut calls, mapping));
@@ -206,14 +206,14 @@ impl TracedStub {
         for mapping in mappings.iter().filter(|mapping| mapping.copied_inode != 0) {
             let file = mapping.file.as_ref().and_then(|file| files.get(&file.path));
             let file = file.ok_or_else(|| Error::refused("the image is malformed"))?;
-            if mapping.alias == 0 {
-                with_file(&mut calls, file, |calls, number| {
-                    map(calls, mapping, mapping.range(), Some(number))
-                });
-                advise(&mut calls, mapping);
-            } else {
-                protect(&mut calls, mapping);
+            // One with an alias is private already, and has its changed pages.
+            let replaced =
+                if mapping.alias == 0 { Some(mapping.clone()) } else { copies::part_beyond_end(mapping) };
+            if let Some(replaced) = replaced {
+                with_file(&mut calls, file, |calls, number| map_file(calls, &replaced, number));
             }
+            protect(&mut calls, mapping);
+            advise(&mut calls, mapping);
         }
         self.tracee.run(self.tracee.leader(), &calls).map(drop)
     }
@@ -268,6 +268,12 @@ pub fn with_file(calls: &mut SyscallBatch, file: &impl AsRawFd, work: impl FnOnc
 fn unmap(calls: &mut SyscallBatch, set: &[Range]) {
     for range in set {
         calls.must("unmap memory", libc::SYS_munmap, &[range.start, range.len()]);
+    }
+}
+
+fn map_file(calls: &mut SyscallBatch, mapping: &Mapping, file: u64) {
+    for part in [mapping].into_iter().chain(&copies::part_beyond_end(mapping)) {
+        map(calls, part, part.range(), Some(file));
     }
 }
 

@@ -50,7 +50,7 @@ impl Tracee {
         }
         let seed = self.duplicate_page(address);
         if let Some(flags) = area.lock_flags() {
-            // That fails only if the process has lowered its limit since, and a restored process has no lock then either.
+            // That fails only if the process has since lowered its limit on locked memory.
             let _ = self.call("lock a page", libc::SYS_mlock2, [address, PAGE, flags.into(), 0, 0, 0]);
         }
         let seed = seed?.start;

@@ -297,9 +297,8 @@ impl Saver {
         image.threads.iter_mut().for_each(|thread| thread.registers = registers[&thread.id].0.into());
         memory::copies::add_aliases(tracee, &mut areas, &mut image.mappings)?;
         let pages = memory::pages(self.process, &areas, &image.mappings)?;
-        for mapping in &mut image.mappings {
-            (mapping.guards, mapping.tracked) = (ranges::intersect(&[mapping.range()], &pages.guards), false);
-        }
+        pages.mark_empty(&mut image.mappings);
+        image.mappings.iter_mut().for_each(|mapping| mapping.tracked = false);
         image.cpu_numbers =
             Some(cpu_numbers::capture(tracee, &areas, &cpu_numbers::bound_cores([&*tracee]))?);
         hooks::place(&mut image)?;

@@ -129,7 +129,7 @@ fn conclude(paused: &mut PausedProcess, errno: i32) {
     let _ = paused.outcome.write_all(&errno.to_ne_bytes());
 }
 
-/// Unreadable pages lie beyond the end of their file; the copy gets zeros there instead of SIGBUS.
+/// Unreadable pages are guard pages, or lie beyond the end of a file that has just shrunk; the copy gets zeros there.
 fn read_pages(memory: &File, start: u64, bytes: &mut [u8]) {
     let mut done = 0;
     while done < bytes.len() {

@@ -12,7 +12,7 @@ def map_removed(letters, protection):
     with open(path, "w+b") as file:
         file.write(b"".join(letter.encode() * PAGE for letter in letters))
         file.flush()
-        address = libc.mmap(None, len(letters) * PAGE, protection, mmap.MAP_PRIVATE, file.fileno(), 0)
+        address = libc.mmap(None, (len(letters) + 1) * PAGE, protection, mmap.MAP_PRIVATE, file.fileno(), 0)
     os.unlink(path)
     return address
 
@@ -41,5 +41,9 @@ for number in range(1, 10):
     # The original of a page that was changed before the move must come back too.
     seen += discard_and_read(own, 1) + discard_and_read(protected, 1)
     ctypes.memset(own, ord("X"), PAGE)
+    # The kernel must refuse to read a page beyond the end of a file.
+    with open("/proc/self/mem", "rb", buffering=0) as memory:
+        for end in (read_only + 2 * PAGE, writable + 3 * PAGE):
+            assert libc.pread(memory.fileno(), ctypes.create_string_buffer(1), 1, ctypes.c_long(end)) == -1
     pages = [set(seen[start : start + PAGE]) for start in range(0, len(seen), PAGE)]
     print(ascii("".join(chr(byte) for page in pages for byte in page)), flush=True)

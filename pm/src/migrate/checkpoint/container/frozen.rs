@@ -27,7 +27,7 @@ use crate::sys::signal;
 use crate::wire::ProcessClocks;
 use crate::wire::migration::DeviceMap;
 use crate::wire::process_image::{FileId, Image};
-use crate::wire::ranges::{self, Range};
+use crate::wire::ranges::Range;
 use prost::Message;
 use rustix::fs::OFlags;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -426,9 +426,8 @@ impl Stopped {
         capture::capture(&mut self.tracee, image, &sites, files.device())?;
         image.threads.iter_mut().for_each(|thread| thread.registers = self.registers[&thread.id].0.into());
         let pages = memory::pages(process, areas, &image.mappings)?;
-        for mapping in &mut image.mappings {
-            (mapping.guards, mapping.tracked) = (ranges::intersect(&[mapping.range()], &pages.guards), false);
-        }
+        pages.mark_empty(&mut image.mappings);
+        image.mappings.iter_mut().for_each(|mapping| mapping.tracked = false);
         storage.leave_out(process, &pages.all);
         storage.add_originals(&mut self.tracee, areas)?;
         self.pages = pages;

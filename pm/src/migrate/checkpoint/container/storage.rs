@@ -203,6 +203,8 @@ impl Storage {
                 }
                 Source::Mappings(parts) => {
                     let mut done = Vec::new();
+                    // The file ends where its mappings can no longer be read.
+                    file.size = 0;
                     for (process, range, offset) in parts {
                         let memory = File::open(process.path("mem")).context("open the process's memory")?;
                         let span = [Range { start: *offset, end: offset + range.len() }];
@@ -214,6 +216,9 @@ impl Storage {
                             if length < run.len() as usize && memory.read_at(&mut [0], range.end - 1).is_ok()
                             {
                                 return Err(Error::refused("a page of a mapped file cannot be read"));
+                            }
+                            if length > 0 {
+                                file.size = file.size.max(run.start + length as u64);
                             }
                             if buffer[..length].chunks(PAGE as usize).any(|page| page != [0; PAGE as usize]) {
                                 write(file.base + run.start, &buffer[..length])?;
