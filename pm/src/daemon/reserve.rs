@@ -7,6 +7,7 @@
 //! `ssi-init` reserves them (`init::placeholders::reserved_pids`).
 
 use super::Event;
+use super::core::routes::Routes;
 use super::runtime::RuntimeState;
 use super::syscalls::exit_watch::REVIEW_INTERVAL;
 use super::syscalls::forward::Backoff;
@@ -43,6 +44,11 @@ pub(super) async fn find_groups(shared: Arc<RuntimeState>) {
     }
 }
 
+/// True if the process runs elsewhere, and has no shadow here.
+fn needs_proxy(routes: &Routes, pid: u32) -> bool {
+    routes.directory.place(pid).is_some() && !routes.is_seized(pid)
+}
+
 impl RuntimeState {
     /// The ids of process groups and sessions that have local members, but whose pids another node allocated.
     pub(super) fn foreign_groups(&self) -> BTreeSet<u32> {
@@ -63,8 +69,18 @@ impl RuntimeState {
 
     /// Reserves these pids, which run elsewhere, and then notifies the core.
     pub(super) async fn reserve(self: Arc<Self>, pids: Vec<u32>) {
-        self.create_proxies(pids).await;
+        self.create_proxies(pids.clone()).await;
         self.drive(Event::Reserved);
+        // The original of a process that is leaving this node holds the pid until it has been killed.
+        let (mut held, mut backoff) = (pids, Backoff::begin());
+        loop {
+            let routes = self.routes();
+            held.retain(|pid| needs_proxy(&routes, *pid) && !routes.is_kin(*pid));
+            if held.is_empty() || !backoff.pause().await {
+                return;
+            }
+            self.create_proxies(held.extract_if(.., |pid| !self.lives(*pid)).collect()).await;
+        }
     }
 
     /// Reserves remote processes' pids whose shadows have disappeared unnoticed.
@@ -80,8 +96,7 @@ impl RuntimeState {
     pub(super) async fn create_proxies(self: &Arc<Self>, pids: Vec<u32>) {
         // A shadow may have just been killed. Its task is then killed too, and reported again only if it survives.
         let routes = self.routes();
-        let needs_watch = |pid: u32| routes.directory.place(pid).is_some() && !routes.is_seized(pid);
-        let free = pids.into_iter().filter(|pid| needs_watch(*pid) && !self.lives(*pid));
+        let free = pids.into_iter().filter(|pid| needs_proxy(&routes, *pid) && !self.lives(*pid));
         // Query in parallel, so that an unresponsive node costs one timeout.
         let asked = join_all(free.map(async |pid| (pid, self.request_watch(pid, 0).await))).await;
         for (pid, reply) in asked {

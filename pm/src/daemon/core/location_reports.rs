@@ -181,18 +181,12 @@ impl ProcessControl {
         self.routes.directory.take_moved(from, moved);
         self.routes_version += 1;
         let pid = moved.process.as_ref().map_or(0, |process| process.pid);
-        if !moved.ended {
-            self.reserve_if_unheld(pid);
-        }
-        self.keep_groups();
-    }
-
-    /// Reserves the pid of a process that runs elsewhere, if no shadow holds it here.
-    pub(in crate::daemon) fn reserve_if_unheld(&mut self, pid: u32) {
-        let has_shadow = self.routes.seized.contains_key(&pid);
+        let has_shadow = moved.ended || self.routes.seized.contains_key(&pid);
         if self.location_reports.is_open() && self.routes.is_home(pid as i32) && !has_shadow {
+            // The remote process has outlived its shadow, so nothing else holds its pid here.
             self.effects.push(Effect::Reserve(vec![pid]));
         }
+        self.keep_groups();
     }
 
     /// Starts waiting for the other nodes' reports, after `ssi-init` has reported its tasks.

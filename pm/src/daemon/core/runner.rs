@@ -325,9 +325,6 @@ impl ProcessControl {
         if self.routes.hosted.remove(&started.pid) {
             self.routes_version += 1;
             self.send_location_update(started, true);
-        } else if self.routes.directory.place(started.pid).is_some() {
-            // A restarted process has left its origin, where it has held its own pid.
-            self.reserve_if_unheld(started.pid);
         }
     }
 }
