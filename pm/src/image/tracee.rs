@@ -164,6 +164,7 @@ impl Tracee {
                     Ok(saved) => drop(threads.insert(tid, saved)),
                     // A thread that is exiting cannot be traced.
                     Err(_) if tid != process.0 && is_exiting(tid) => {}
+                    Err(_) if is_exiting(tid) => return Err(Error::Ended),
                     Err(error) => return Err(error),
                 }
             }

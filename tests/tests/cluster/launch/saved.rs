@@ -93,6 +93,11 @@ fn a_standard_error_that_hangs_or_is_full_costs_no_work() {
 }
 
 #[test]
+fn processes_that_exit_during_a_save_keep_their_status() {
+    play(&cluster!(1), include_str!("saved/exits.sh"), &ssi_tests::scaled(3, 40).to_string());
+}
+
+#[test]
 fn python_prints_whole_lines_at_once() {
     play(&cluster!(1), include_str!("saved/printing.sh"), &other_user());
 }

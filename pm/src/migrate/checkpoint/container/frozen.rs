@@ -172,13 +172,18 @@ impl FrozenContainer {
                 Error::refused(format!("it has more than {PROCESSES_MAX} processes on one node")).into()
             );
         }
-        let is_zombie = process.status()?.field("State").starts_with('Z');
-        if is_zombie && process.list("task")?.len() > 1 {
+        let is_zombie = || process.status().map(|status| status.field("State").starts_with('Z'));
+        let has_threads = || process.list("task").map(|threads| threads.len() > 1);
+        if is_zombie()? && has_threads()? {
             return Err(ContainerError::Busy(format!("the main thread of {} has exited", name_of(process))));
         }
-        if !is_zombie {
-            let (tracee, registers) = save::freeze(process).map_err(|error| not_stopped(process, error))?;
-            self.stopped.push(Stopped { tracee, registers, index, pages: PrivatePages::default() });
+        // A process can exit until it is stopped, so only the attempt tells whether it is saved as a zombie.
+        match save::freeze(process) {
+            Ok((tracee, registers)) => {
+                self.stopped.push(Stopped { tracee, registers, index, pages: PrivatePages::default() })
+            }
+            Err(Error::Ended) if is_zombie()? && !has_threads()? => {}
+            Err(error) => return Err(not_stopped(process, error).into()),
         }
         self.manifest.processes.push(SavedProcess { pid: process.0, ..SavedProcess::default() });
         Ok(())
