@@ -74,6 +74,10 @@ impl ProcTree {
                 let fh = self.open(number, flags, &header).await;
                 send_reply(reply, fh, |reply, fh| reply.opened(fh, open_flags::DIRECT_IO));
             }
+            Operation::OpenDir { .. } => {
+                let fh = self.open_directory(number, &header).await;
+                send_reply(reply, fh, |reply, fh| reply.opened(fh, 0));
+            }
             Operation::Read { fh, offset, size, .. } => {
                 let content = self.read(number, fh, offset, &header).await;
                 send_reply(reply, content, |reply, content| {
@@ -93,20 +97,13 @@ impl ProcTree {
                 };
                 send_reply(reply, entries.await.map_err(absent), |reply, entries| reply.directory(&entries));
             }
-            _ => self.handle_generic(node, &operation, &header, reply),
+            _ => self.handle_generic(&operation, &header, reply),
         }
     }
 
     /// Handles operations that are the same for every inode, or concern only open handles.
-    fn handle_generic(&self, node: ProcInode, operation: &Operation, header: &Header, reply: Reply) {
+    fn handle_generic(&self, operation: &Operation, header: &Header, reply: Reply) {
         match *operation {
-            Operation::OpenDir { .. } => match self.handles.open(header.nodeid, HandleState::Unread) {
-                Ok(fh) => {
-                    self.guard_directory(node, fh, header);
-                    reply.opened(fh, 0);
-                }
-                Err(errno) => reply.error(errno),
-            },
             Operation::Release { fh, .. } | Operation::ReleaseDir { fh, .. } => {
                 self.handles.close(fh);
                 self.guards.closed(header.nodeid, fh);
@@ -382,6 +379,14 @@ impl ProcTree {
             }
             _ => self.follow(inode, self.content(inode, header).await?, header).await,
         }
+    }
+
+    async fn open_directory(&self, number: InodeNumber, header: &Header) -> Result<u64, Errno> {
+        // The kernel may have cached the name for an earlier process with this pid, and looks it up again after ESTALE.
+        let inode = self.resolve(number, header).await.map_err(absent)?;
+        let fh = self.handles.open(header.nodeid, HandleState::Unread)?;
+        self.guard_directory(inode.node, fh, header);
+        Ok(fh)
     }
 
     async fn open(&self, number: InodeNumber, flags: u32, header: &Header) -> Result<u64, Errno> {
