@@ -57,7 +57,7 @@ impl Tracee {
         self.call("protect memory", libc::SYS_mprotect, [seed, PAGE, libc::PROT_READ as u64, 0, 0, 0])?;
         let start = self.remap([seed, PAGE, length, MAY_MOVE, 0, 0])?;
         let alias = Range { start, end: start + length };
-        self.aliases.pop();
+        self.aliases.retain(|other| other.start != seed);
         self.aliases.push(alias);
         Ok(alias)
     }
