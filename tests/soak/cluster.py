@@ -8,10 +8,11 @@ import signal
 import subprocess
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 from basics import DISKS_PER_NODE, NODES, ROOT, SHARED_GROUP, NodeId, Uid, Violation, eventually, require
 from disks import Disk
+from sandbox import fuse_connections
 
 LOG_LINES_SHOWN = 15
 
@@ -27,6 +28,8 @@ class Cluster:
             for node in NODES
         }
         self.keepers: dict[NodeId, subprocess.Popen[bytes]] = {}
+        # Each aborts the FUSE connection of a running node. It stays open, since a later one may get the same number.
+        self.abort_files: dict[NodeId, BinaryIO] = {}
 
     def create(self) -> None:
         script = "mount -t tmpfs -o mode=755 run /run; ip link add br0 type bridge; ip link set br0 up"
@@ -107,7 +110,8 @@ class Cluster:
                 states = self.states(asked)
                 require(all(states.get(node) == "UP" for node in self.keepers), f"node {asked} sees {states}")
             for node in nodes:
-                self.checked(self.in_view(node, ["true"]))
+                device = self.checked(self.in_view(node, ["stat", "--cached=always", "--format=%Ld", "/ssi"])).strip()
+                self.abort_files[node] = (fuse_connections(self.directory) / device / "abort").open("wb", buffering=0)
 
         eventually(self.patience, check)
 
@@ -164,11 +168,15 @@ class Cluster:
             left = {pid: name for node in nodes for pid, name in self.processes(node).items()}
             # The daemons go first, so that they cannot store what the dying programs leave behind.
             _kill(sorted(left, key=lambda pid: (left[pid] != "ssi-keeper", left[pid] != "ssid-data")))
+            # A machine's kernel would die too. Here an invalidation can wait unkillably for a page of a dead daemon.
+            for node in nodes:
+                self.abort_files[node].write(b"1")
             require(not left, f"these processes survive SIGKILL: {left}")
 
         eventually(self.patience, check)
         for node in nodes:
             self.keepers.pop(node).wait()
+            self.abort_files.pop(node).close()
 
     def log_tails(self) -> str:
         logs = [log for node in NODES for log in sorted(self._state(node).glob("ssid*.log"))]

@@ -78,12 +78,18 @@ def _supervise(work: Callable[[Path], int], directory: Path, stop_reader: int) -
         time.sleep(0.05)
 
 
-def _abort_mounts(directory: Path) -> None:
-    """A killed daemon of a deadlocked mount cannot exit. Only newer kernels name the connection that it holds."""
+def fuse_connections(directory: Path) -> Path:
+    """The directory that has the machine's FUSE connections, by their minor device numbers."""
     control = directory / "fusectl"
     if not control.exists():
         control.mkdir()
         libc.mount(b"none", bytes(control), b"fusectl", ctypes.c_ulong(0), None)
+    return control
+
+
+def _abort_mounts(directory: Path) -> None:
+    """A killed daemon of a deadlocked mount cannot exit. Only newer kernels name the connection that it holds."""
+    control = fuse_connections(directory)
     for info in map(Path, glob.glob("/proc/[0-9]*/fdinfo/*")):
         with contextlib.suppress(OSError):
             found = re.search(r"^fuse_connection:\s*(\d+)", info.read_text(), re.MULTILINE)
