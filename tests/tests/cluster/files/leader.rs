@@ -49,9 +49,10 @@ fn first_reads_need_no_placements_and_a_drain_keeps_their_data() {
         let before = of_leader(&cluster, "requests");
         (cluster.ok(2, script), of_leader(&cluster, "requests") - before)
     };
-    // A placement for each file would be more.
-    let (read, requests) = requests_of("cat /ssi/x* | md5sum");
-    assert!(read == sum && requests < FILES, "{read} after {requests} requests");
+    // Without vouchers, most files would cost a placement. The locks that come with a listing have none.
+    let by_name = format!("cat {} | md5sum", cluster.ok(1, "echo /ssi/x*"));
+    let (read, requests) = requests_of(&by_name);
+    assert!(read == sum && requests < FILES / 2, "{read} after {requests} requests");
     assert_eq!(
         cluster.ok(2, "ssi fs drain 3 >/dev/null; ssi fs check >/dev/null; cat /ssi/x* | md5sum"),
         sum
