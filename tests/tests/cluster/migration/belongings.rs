@@ -154,19 +154,16 @@ fn a_busy_mapping_can_be_read_and_ends_with_its_forwarder() {
         return println!("skipped: only root gets fanotify's permission events");
     }
     let cluster = cluster!(2);
-    // If the recall ends before the kill, the process has its busy pages again, and only another page raises SIGBUS.
-    let program = "import mmap, os, signal
-file = open('/dev/shm/f', 'w+b'); file.truncate(64 << 20); memory = mmap.mmap(file.fileno(), 0); print(os.getpid())
-signal.signal(signal.SIGUSR1, lambda *_: memory[-1])
+    let program = "import mmap, os
+file = open('/dev/shm/f', 'w+b'); file.truncate(2 << 20); memory = mmap.mmap(file.fileno(), 0); print(os.getpid())
 memory[0] = ord(input()); print()
-while True: memory[1 : 2 << 20 : 4096] = bytes(512)";
+while True: memory[1::4096] = bytes(512)";
     let mut script = Script::start(
         &cluster,
         1,
         &format!("cd /; ulimit -c 0; /usr/bin/python3 -uc \"{program}\"; kill -l $?"),
     );
-    let pid = script.line();
-    cluster.ok(1, &format!("migrate {pid} 2"));
+    cluster.ok(1, &format!("migrate {} 2", script.line()));
     script.send("a");
     script.line();
     assert_eq!(cluster.ok(1, "head -c1 /dev/shm/f"), "a");
@@ -177,10 +174,7 @@ while True: memory[1 : 2 << 20 : 4096] = bytes(512)";
     let opener = Script::start(&cluster, 1, &format!("{wait}; echo; wait $!; echo $?"));
     opener.line();
     ssi_tests::kill(cluster.process(2, "ssi-forward")[0]);
-    assert_eq!(opener.line(), "0");
-    // It may have ended already.
-    cluster.sh(1, &format!("kill -USR1 {pid}"));
-    assert_eq!(script.line(), "BUS");
+    assert_eq!([opener.line(), script.line()], ["0", "BUS"]);
 }
 
 #[test]
