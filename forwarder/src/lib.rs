@@ -33,6 +33,8 @@ mod loans;
 mod mount;
 mod peers;
 pub mod process;
+#[doc(hidden)]
+pub mod sentinel;
 mod server;
 mod sys;
 mod view;

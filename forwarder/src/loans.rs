@@ -8,6 +8,7 @@
 
 mod child;
 mod host;
+mod mapping_guard;
 mod orders;
 mod relay;
 mod sequencer;
@@ -17,10 +18,12 @@ mod stream;
 mod stream_state;
 mod wire;
 
+pub use mapping_guard::MappingGuard;
 pub use sequencer::Sequencer;
 
 use crate::mount::Mount;
 use crate::peers::{Link, Peers};
+use crate::sentinel::Sentinel;
 use crate::server::Server;
 use crate::wire::{Purpose, Reply, Request, RunId, TreeId};
 use base::NodeId;
@@ -51,6 +54,7 @@ pub struct Loans {
     borrowed: Mutex<HashMap<ObjectId, Weak<Hold>>>,
     /// By the call's ticket.
     waiting: Mutex<HashMap<u64, oneshot::Sender<()>>>,
+    sentinel: Arc<Sentinel>,
 }
 
 fn errno_of(error: io::Error) -> Errno {
@@ -61,7 +65,7 @@ impl Loans {
     /// Serves the movers that connect to `listener`.
     pub fn start(peers: Arc<Peers>, server: Arc<Server>, listener: tokio::net::UnixListener) -> Arc<Loans> {
         let (host, (borrowed, waiting)) = (Host::start(peers.clone(), server), Default::default());
-        let loans = Arc::new(Loans { peers, host, borrowed, waiting });
+        let loans = Arc::new(Loans { peers, host, borrowed, waiting, sentinel: Arc::default() });
         service::task::spawn(orders::accept(loans.clone(), listener));
         loans
     }

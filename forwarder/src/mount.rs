@@ -45,6 +45,7 @@ pub struct Lender {
     pub sequencer: Arc<crate::loans::Sequencer>,
     /// The loan is a file whose offset stays on the host.
     pub has_shared_offset: bool,
+    pub guard: Arc<crate::loans::MappingGuard>,
 }
 
 pub struct Mount {

@@ -56,6 +56,9 @@ fn run() -> u8 {
     if arguments.get(1).is_some_and(|word| word == forwarder::process::ARGUMENT) {
         return node::daemon::forwarder::main(&arguments[2..]);
     }
+    if arguments.get(1).is_some_and(|word| word == forwarder::sentinel::ARGUMENT) {
+        return forwarder::sentinel::main();
+    }
     if arguments.get(1).is_some_and(|word| word == pm::migrate::checkpoint::helper::ARGUMENT) {
         return node::cli::commands::process::checkpoint::helper_main(&arguments[2..]);
     }

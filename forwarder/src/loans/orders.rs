@@ -5,7 +5,7 @@ use super::host::{Borrower, Host, Lent};
 use super::relay::LoanRelay;
 use super::stream::{LentStream, Pause};
 use super::wire::{Call, CallKind};
-use super::{Hold, Loans, Sequencer, errno_of};
+use super::{Hold, Loans, MappingGuard, Sequencer, errno_of};
 use crate::NodeView;
 use crate::mount::{Channel, Lender, Mount};
 use crate::server::SharedOffset;
@@ -209,13 +209,16 @@ async fn mount(hold: Arc<Hold>, view: NodeView, sequencer: Arc<Sequencer>) -> Re
     hold.stands_for(ObjectId::mount(number));
     let channel = Channel::for_loan(device).map_err(errno_of)?;
     let has_shared_offset = hold.loan.role() == StreamRole::Shared;
-    let lender = Lender { host: NodeId(hold.loan.host), device: number, sequencer, has_shared_offset };
+    let (host, guard) =
+        (NodeId(hold.loan.host), Arc::new(MappingGuard::new(&hold, number, channel.device())));
+    let lender = Lender { host, device: number, sequencer, has_shared_offset, guard: guard.clone() };
     let mount = Mount::new(TreeId(hold.loan.id), Some(lender), hold.loans.peers.clone(), &channel);
     hold.mount.get_or_init(|| mount.clone());
     service::task::spawn(async move {
-        mount.run(channel).await;
+        guard.during(&hold, mount.run(channel)).await;
         // The kernel gives the device number to the next mount.
         hold.loans.borrowed.lock().retain(|_, other| other.as_ptr() != Arc::as_ptr(&hold));
+        guard.release().await;
         mount.close_files().await;
     });
     Ok(root)

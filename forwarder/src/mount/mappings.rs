@@ -6,7 +6,6 @@ use crate::sys;
 use crate::wire::Request;
 use pm::loans::{ObjectId, shared_mappings};
 use rustix::fs::{Mode, OFlags};
-use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use service::task::spawn_blocking;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -108,13 +107,6 @@ impl Mount {
     pub async fn signal_mappers(&self, inode: u64) {
         let is_known = |file: &LocalFile| file.number.is_some() || inode == fuse::ROOT_ID;
         let Some(file) = self.local_file(inode).filter(is_known) else { return };
-        let signal = move |(pid, process): (_, PathBuf)| {
-            if let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty())
-                && file.is_mapped_by(&process)
-            {
-                let _ = pidfd_send_signal(pidfd, Signal::BUS);
-            }
-        };
-        let _ = spawn_blocking(move || sys::other_processes().for_each(signal)).await;
+        let _ = spawn_blocking(move || crate::sentinel::signal_mappers(|object| file.is(object))).await;
     }
 }

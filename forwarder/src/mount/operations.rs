@@ -86,6 +86,9 @@ impl Call {
             // Only a read for the page cache has no lock owner.
             Operation::Read { lock_owner: None, .. } => {
                 let request = Request { is_mapped: self.is_mapped().await, ..Request::default() };
+                if let Some(lender) = self.mount.lender.as_ref().filter(|_| request.is_mapped) {
+                    lender.guard.arm().await;
+                }
                 self.send(Effect::None, request).await.map(payload).inspect(|_| self.note_page_read())
             }
             Operation::Write { flags, .. }

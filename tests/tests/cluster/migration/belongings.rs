@@ -148,6 +148,36 @@ fn a_program_that_was_executed_away_keeps_its_device_numbers_at_home() {
 }
 
 #[test]
+fn a_mapping_whose_pages_are_present_ends_with_either_forwarder() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = "import mmap, os, time
+file = open('/dev/shm/f', 'w+b'); file.truncate(4096); memory = mmap.mmap(file.fileno(), 0); print(os.getpid())
+memory[0] = ord(input()); print()
+while True: time.sleep(1)";
+    let command = format!("cd /; ulimit -c 0; /usr/bin/python3 -uc \"{program}\"; kill -l $?");
+    for lost in [1, 2] {
+        let mut script = Script::start(&cluster, 1, &command);
+        cluster.ok(1, &format!("migrate {} 2", script.line()));
+        script.send("a");
+        script.line();
+        let sentinels = || cluster.process(2, "ssi-sentinel");
+        wait_until("the sentinel runs", WAIT_LIMIT, || !sentinels().is_empty());
+        let first = sentinels()[0];
+        ssi_tests::kill(first);
+        let has_mount = |pid: &i32| std::fs::read_link(format!("/proc/{pid}/fd/3")).is_ok();
+        wait_until("another has taken over", WAIT_LIMIT, || {
+            sentinels().iter().any(|pid| *pid != first && has_mount(pid))
+        });
+        ssi_tests::kill(cluster.process(lost, "ssi-forward")[0]);
+        assert_eq!(script.line(), "BUS", "node {lost}");
+    }
+    wait_until("the sentinel has ended", WAIT_LIMIT, || cluster.process(2, "ssi-sentinel").is_empty());
+}
+
+#[test]
 #[ignore = "long"]
 fn a_busy_mapping_can_be_read_and_ends_with_its_forwarder() {
     if !can_move() || !rustix::process::geteuid().is_root() {
