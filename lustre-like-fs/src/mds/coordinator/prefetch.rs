@@ -185,7 +185,7 @@ impl<S: Store> Coordinator<S> {
                 |inode: &Inode| plus || walks || !inode.is_directory() || (writes && inode.entries == 0);
             if let Some(inode) = inode.filter(|inode| inode.writers == 0 && is_idle(inode)) {
                 // A file without inline data gets its voucher instead, which is small.
-                let with_data = !plus && !writes && (!walks || inode.inline().length == 0);
+                let with_data = !writes && (!(plus || walks) || inode.inline().length == 0);
                 prefetch.with_data.extend(with_data.then_some(inode.ino));
                 prefetch
                     .plan

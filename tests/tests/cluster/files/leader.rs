@@ -45,14 +45,13 @@ fn first_reads_need_no_placements_and_a_drain_keeps_their_data() {
     let sum =
         cluster.ok(1, &format!("cd /ssi; {{ ssi fs status --wait; {fill}; }} >/dev/null; cat x* | md5sum"));
     wait_until("the objects have versions", PATIENCE, || json(&cluster, "status")["unconfirmed"] == 0);
-    let requests_of = |script| {
+    // Without vouchers, most files would cost a placement. The pattern gets its locks from a listing.
+    for (node, names) in [(2, "/ssi/x*"), (3, &cluster.ok(1, "echo /ssi/x*"))] {
         let before = of_leader(&cluster, "requests");
-        (cluster.ok(2, script), of_leader(&cluster, "requests") - before)
-    };
-    // Without vouchers, most files would cost a placement. The locks that come with a listing have none.
-    let by_name = format!("cat {} | md5sum", cluster.ok(1, "echo /ssi/x*"));
-    let (read, requests) = requests_of(&by_name);
-    assert!(read == sum && requests < FILES / 2, "{read} after {requests} requests");
+        let read = cluster.ok(node, &format!("cat {names} | md5sum"));
+        let requests = of_leader(&cluster, "requests") - before;
+        assert!(read == sum && requests < FILES / 2, "node {node}: {read} after {requests} requests");
+    }
     assert_eq!(
         cluster.ok(2, "ssi fs drain 3 >/dev/null; ssi fs check >/dev/null; cat /ssi/x* | md5sum"),
         sum
