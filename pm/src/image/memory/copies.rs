@@ -1,7 +1,7 @@
 //! Private mappings of a file that the target lacks, whose content therefore travels with the memory.
 //!
 //! In anonymous memory, a page that the process discards with `MADV_DONTNEED` would come back as zeros. So each file
-//! gets a segment. Its mappings are shared while the pages arrive, and become private before the process runs.
+//! gets segments. Its mappings are shared while the pages arrive, and become private before the process runs.
 //!
 //! A mapping with changed pages is private from the start. The file's content then travels through an *alias*, a second
 //! mapping that exists only while the process is stopped.
@@ -33,18 +33,24 @@ pub fn add_aliases(
     Ok(())
 }
 
-/// Gives the copies of an image their segments.
+/// Gives the copies of an image their segments. Only mappings that follow each other in their file share one, so a
+/// mapping that `mremap` extends shows either the file's next pages or none.
 pub fn add_segments(image: &mut Image) {
+    // A segment is found by its file, and by the offset at which it ends there.
     let (mut indices, mut parts) = (HashMap::new(), HashMap::new());
-    for mapping in image.mappings.iter_mut().filter(|mapping| mapping.copied_inode != 0 && mapping.alias == 0)
-    {
-        let index = *indices.entry(mapping.copied_inode).or_insert_with(|| {
+    let mut copies = Vec::from_iter(
+        image.mappings.iter_mut().filter(|mapping| mapping.copied_inode != 0 && mapping.alias == 0),
+    );
+    copies.sort_by_key(|mapping| mapping.offset);
+    for mapping in copies {
+        let index = indices.remove(&(mapping.copied_inode, mapping.offset)).unwrap_or_else(|| {
             image.segments.push(Segment::default());
             image.segments.len() - 1
         });
-        // Two mappings of one page may differ, so each gets a part of its own.
+        let length = mapping.range().len().saturating_sub(mapping.bytes_beyond_end);
+        indices.insert((mapping.copied_inode, mapping.offset.wrapping_add(length)), index);
         mapping.offset = image.segments[index].size;
-        image.segments[index].size += mapping.range().len();
+        image.segments[index].size += length;
         set_sharing(mapping, libc::MAP_SHARED);
         mapping.file = Some(FileId::of_segment(index as u32));
         parts.insert(mapping.start, (mapping.file.clone(), mapping.offset, mapping.bytes_beyond_end));

@@ -174,6 +174,30 @@ fn discarded_pages_of_a_copied_file_come_back_with_their_content() {
 }
 
 #[test]
+fn a_copied_mapping_that_grows_shows_no_other_part_of_its_file() {
+    if !can_move() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let program = "import ctypes, mmap, os
+libc, page = ctypes.CDLL(None), 4096
+libc.mmap.restype = libc.mremap.restype = ctypes.c_void_p
+with open('/dev/shm/f', 'w+b', buffering=0) as file:
+    file.write(b''.join(bytes([letter]) * page for letter in b'abcdef'))
+    parts = [libc.mmap(None, page, 1, mmap.MAP_PRIVATE, file.fileno(), n * page) for n in (0, 1, 3, 5)]
+os.unlink(file.name); print(os.getpid()); input()
+for part in parts:
+    grown = libc.mremap(ctypes.c_void_p(part), page, 2 * page, 1)
+    for address in (grown, grown + page):
+        if libc.write(1, ctypes.c_void_p(address), 1) != 1: print(end='-')
+print()";
+    let mut script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 -uc \"{program}\""));
+    cluster.ok(1, &format!("migrate {} 2", script.line()));
+    script.send("");
+    assert_eq!(script.line(), "abb-d-f-");
+}
+
+#[test]
 fn private_mappings_keep_their_originals_under_a_lock_and_follow_their_own_memfd() {
     if !can_move() {
         return;
