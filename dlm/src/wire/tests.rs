@@ -296,8 +296,11 @@ proptest! {
             // Any decoded message must encode without a panic.
             read.iter().for_each(|message| put(message, &mut Vec::new()));
         }
-        bytes.truncate(cut.index(bytes.len()));
-        prop_assert!(messages(&bytes.into()).is_err());
+        // A damaged length can make a shorter batch valid, so only that of an intact batch must be refused.
+        let end = cut.index(bytes.len());
+        bytes.truncate(end);
+        let _ = messages(&bytes.into());
+        prop_assert!(messages(&batch(&all).slice(..end)).is_err());
     }
 }
 
