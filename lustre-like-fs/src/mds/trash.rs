@@ -109,9 +109,14 @@ impl Trash {
             for (key, value) in &rows {
                 let entry: TrashEntry = decode(key, value)?;
                 let inode: Option<Inode> = read_record(store, &record::inode_key(entry.ino))?;
-                let (bytes, has_name) =
-                    inode.map_or((0, false), |inode| (inode.data_bytes(), inode.nlink > 0));
-                entries.push(TrashEntry { bytes, has_name, ..entry });
+                let inode = inode.unwrap_or_default();
+                let is_written = inode.writers > 0 || inode.objects.as_ref().is_some_and(|map| map.stale);
+                entries.push(TrashEntry {
+                    bytes: inode.data_bytes(),
+                    has_name: inode.nlink > 0,
+                    is_written,
+                    ..entry
+                });
             }
             let next = rows.get(ENTRIES_PER_PAGE - 1).map(|(key, _)| [&key[..], &[0]].concat());
             Ok(TrashResponse { entries, next, ..TrashResponse::default() })

@@ -31,6 +31,9 @@ pub struct TrashEntry {
     /// The file has another name, so its space counts already. It is filled in for a listing too.
     #[prost(bool, tag = "10")]
     pub has_name: bool,
+    /// The file is being written or has just been, so `bytes` may be too low. It is filled in for a listing too.
+    #[prost(bool, tag = "11")]
+    pub is_written: bool,
 }
 
 impl TrashEntry {

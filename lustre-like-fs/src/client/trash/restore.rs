@@ -312,6 +312,15 @@ impl Restoration<'_> {
         Ok(is_like && acl(found.ino).await? == acl(entry.ino).await?)
     }
 
+    /// Includes what the file's writers have not reported to the leader yet.
+    async fn present_bytes(&self, entry: &TrashEntry) -> Result<u64, Error> {
+        if !entry.is_written {
+            return Ok(entry.bytes);
+        }
+        let attr = if_present(self.client.entry(rpc::idempotent(NamespaceOp::Getattr(entry.ino))).await)?;
+        Ok(attr.map_or(0, |attr| attr.blocks * 512).max(entry.bytes))
+    }
+
     /// Restores the entries, and charges them to their quotas. Returns the errno of each.
     async fn within_quota(&self, list: &TrashEntries, directory: u64) -> Result<Vec<u32>, Error> {
         let (client, mut errnos) = (self.client, Vec::new());
@@ -325,7 +334,7 @@ impl Restoration<'_> {
                 entries.iter().zip(&targets).filter(|(entry, _)| !entry.has_name && !client.is_unlimited())
             {
                 if client.find(to.parent, &to.name).await?.is_none() && charged.insert(entry.ino) {
-                    needed = needed.plus(Usage { bytes: entry.bytes, inodes: 1 });
+                    needed = needed.plus(Usage { bytes: self.present_bytes(entry).await?, inodes: 1 });
                 }
             }
             let owner = QuotaOwner { uid: entries[0].uid, gid: entries[0].gid, tree };

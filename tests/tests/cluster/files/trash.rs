@@ -180,3 +180,23 @@ fn ten_thousand_files_come_back_after_the_leader_and_a_disk_are_lost() {
     assert_eq!(cluster.ok(3, "ssi fs trash restore /ssi/t"), "restored 10101 files and directories");
     assert!(cluster.ok(2, &describe) == before);
 }
+
+#[test]
+fn a_file_that_is_still_being_written_is_restored_only_within_the_quota() {
+    if !is_root() {
+        return println!("skipped: needs root");
+    }
+    let cluster = cluster!(2);
+    let set_up =
+        "cd /ssi; ssi fs config --trash 1d; mkdir small; ssi fs quota set --dir /ssi/small --bytes 3M";
+    cluster.ok(1, set_up);
+    for (node, name) in [(1, "own"), (2, "other")] {
+        let write = format!("cd /ssi; exec 3>{name}; head -c 4M /dev/urandom >&3; rm {name}");
+        let restore = format!("onnode {node} ssi fs trash restore {name} --to small/{name} 3>&-");
+        assert_fails(&cluster, 1, &format!("{write}; {restore}"), "quota");
+    }
+    assert_eq!(
+        cluster.ok(1, "cd /ssi; ssi fs trash restore own >/dev/null; ls small; wc -c <own"),
+        "4194304"
+    );
+}
