@@ -15,6 +15,8 @@ pub struct BatchScript {
     pub has_pbs_directives: bool,
     /// The first line that looks like a directive, but that Slurm takes for a comment.
     pub stray_line: Option<usize>,
+    /// The first line that has lost a carriage return, in a script that begins with a Unix line end.
+    converted_line: Option<usize>,
     /// The number and the options of each `#SBATCH` line before the first command.
     lines: Vec<(usize, String)>,
 }
@@ -32,6 +34,10 @@ impl BatchScript {
             text: crate::script::normalize(&bytes),
             ..BatchScript::default()
         };
+        if !bytes.contains(&0) {
+            let first = bytes.split_inclusive(|byte| *byte == b'\n').position(|line| line.ends_with(b"\r\n"));
+            script.converted_line = first.filter(|index| *index > 0).map(|index| index + 1);
+        }
         let mut is_header = true;
         for (number, line) in (1..).zip(String::from_utf8_lossy(&script.text).replace('\u{a0}', " ").lines())
         {
@@ -48,6 +54,15 @@ impl BatchScript {
             }
         }
         Ok(script)
+    }
+
+    /// A shell can run such a script as it is, so its carriage returns may be data, as in a here-document.
+    pub fn line_end_warning(&self) -> Option<String> {
+        Some(format!(
+            "{}, line {}: the job runs without the carriage returns at the ends of lines; if they are data, \
+             put that in a file of its own",
+            self.file, self.converted_line?
+        ))
     }
 
     /// True if it has `#SBATCH` lines before its first command.

@@ -272,3 +272,12 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_a_carriage_return_that_may_be_data_gives_a_warning() {
+    let warning = |text: &str| BatchScript::read("job", text.as_bytes()).unwrap().line_end_warning();
+    assert!(warning("#!/bin/sh\ncat <<E\na,b\r\nE\n").unwrap().starts_with("job, line 3: "));
+    for plain in ["#!/bin/sh\ntrue\n", "#!/bin/sh\r\ntrue\r\ntrue\n", "#!/bin/sh\nexit\n\0\r\n"] {
+        assert_eq!(warning(plain), None, "{plain:?}");
+    }
+}

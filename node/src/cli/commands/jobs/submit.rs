@@ -280,6 +280,7 @@ impl Submit {
         let mut script =
             Script::read(&text.file, &text.text[..], Resolver::new(&table, base::NodeId(local)))?;
         self.options().iter().try_for_each(|(letter, value)| script.option(*letter, value))?;
+        script.warnings.extend(text.line_end_warning());
         for warning in script.all_warnings() {
             note!("ssi: warning: {warning}");
         }

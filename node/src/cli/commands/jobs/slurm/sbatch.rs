@@ -118,6 +118,7 @@ pub fn submit_script(
         format!("{file}, line {number}: this is a comment, because only #SBATCH, in capitals, at the start of a line \
              and before the first command, is a directive")
     }));
+    options.warnings.extend(script.line_end_warning());
     name_after(&mut options, file.as_ref());
     let path = std::path::absolute(file).ok().filter(|_| file != WRAPPED && file != PIPED);
     let run = SlurmOptions {
