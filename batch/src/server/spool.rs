@@ -198,7 +198,10 @@ impl SpoolDirectory {
             Err(_) if is_ours() => Ok(()),
             Err(error) => Err(error),
         };
-        created.map_err(|error| io::Error::new(error.kind(), format!("TMPDIR {path}: {error}")))?;
+        created.map_err(|error| {
+            let remedy = "`ssi job config --tmpdir` must name a directory on each node's own disk";
+            io::Error::new(error.kind(), format!("TMPDIR {path}: {error}; {remedy}"))
+        })?;
         symlink(path, self.path.join("tmpdir")).or_else(allow_existing)
     }
 
