@@ -206,7 +206,8 @@ impl Restore {
             paths.iter().for_each(|path| note!("ssi: {path} exists"));
             if *taken > 0 {
                 note!(
-                    "ssi: {taken} stay in the trash because their names are in use; restore one with --to NEW-PATH"
+                    "ssi: {taken} stay in the trash because their names are in use, by a file or by a directory with \
+                     another owner or wider permissions; restore one with --to NEW-PATH"
                 );
             }
             if *denied > 0 {
