@@ -167,7 +167,10 @@ while True: time.sleep(1)";
         wait_until("the sentinel runs", WAIT_LIMIT, || !sentinels().is_empty());
         let first = sentinels()[0];
         ssi_tests::kill(first);
-        let has_mount = |pid: &i32| std::fs::read_link(format!("/proc/{pid}/fd/3")).is_ok();
+        let has_mount = |pid: &i32| {
+            let mut fds = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+            fds.any(|fd| std::fs::read_link(fd.path()).is_ok_and(|file| file.ends_with("fuse")))
+        };
         wait_until("another has taken over", WAIT_LIMIT, || {
             sentinels().iter().any(|pid| *pid != first && has_mount(pid))
         });
