@@ -187,9 +187,11 @@ fn a_busy_mapping_can_be_read_and_ends_with_its_forwarder() {
         return println!("skipped: only root gets fanotify's permission events");
     }
     let cluster = cluster!(2);
-    let program = "import mmap, os
+    let program = "import mmap, os, select
 file = open('/dev/shm/f', 'w+b'); file.truncate(2 << 20); memory = mmap.mmap(file.fileno(), 0); print(os.getpid())
 memory[0] = ord(input()); print()
+while not select.select([0], [], [], 0)[0]: memory[1::4096] = bytes(512)
+memory[1::4096] = bytes(512); print()
 while True: memory[1::4096] = bytes(512)";
     let mut script = Script::start(
         &cluster,
@@ -200,6 +202,9 @@ while True: memory[1::4096] = bytes(512)";
     script.send("a");
     script.line();
     assert_eq!(cluster.ok(1, "head -c1 /dev/shm/f"), "a");
+    // That read has taken the pages away. Without new stores, the next open would have nothing to write back.
+    script.send("");
+    script.line();
     // The first page that is written back changes the file's time.
     let changed = "stat -c %y /dev/shm/f";
     let wait =
