@@ -73,9 +73,8 @@ fn the_agent_frees_the_data_of_fences() {
     let cluster = cluster!(2);
     let program = compile(&cluster, FENCES);
     let [few, many] = [5, 45].map(|rounds| {
-        let job =
-            format!("ssirun -H 1,2 sh -c '{program} {rounds} && ps -o rss= -p $PPID' | sort -n | tail -n 1");
-        cluster.ok(1, &job).trim().parse::<u32>().unwrap()
+        let job = format!("ssirun -H 1,2 sh -c '{program} {rounds} && ps -o rss= -p $PPID'");
+        cluster.ok(1, &job).lines().map(|line| line.trim().parse::<u32>().unwrap()).max().unwrap()
     });
     // OpenPMIx 4.2.2 itself leaks 3 MiB per fence. If the agent also leaked the fence's data it would be 4 MiB, so allow 3.5.
     assert!(many < few + 40 * 3_584, "{few} KiB after 5 fences, {many} after 45");
