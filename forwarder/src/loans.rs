@@ -16,6 +16,7 @@ mod sequencer;
 mod sim;
 mod stream;
 mod stream_state;
+mod unconfirmed_stores;
 mod wire;
 
 pub use mapping_guard::MappingGuard;
@@ -162,6 +163,10 @@ impl Hold {
         let mut borrowed = self.loans.borrowed.lock();
         borrowed.retain(|_, hold| hold.strong_count() > 0);
         borrowed.insert(object, Arc::downgrade(self));
+    }
+
+    async fn is_lost(&self) -> bool {
+        self.call(Call::of(CallKind::Probe, 0)).await == Err(Errno::HOSTDOWN)
     }
 
     /// EHOSTDOWN if the host or its forwarder has ended.

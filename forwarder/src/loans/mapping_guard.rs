@@ -1,11 +1,11 @@
 //! Sends SIGBUS to the processes that map a loan's files, when the forwarder at either end of the loan is lost.
 
-use super::Hold;
-use super::wire::{Call, CallKind};
+use super::wire::HoldId;
+use super::{Hold, Sequencer};
 use crate::sentinel::{self, GuardedMount, Sentinel};
-use rustix::io::Errno;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -18,20 +18,36 @@ pub struct MappingGuard {
     /// The mount's FUSE device.
     connection: Arc<OwnedFd>,
     armed: Notify,
+    /// Counts the reads for shared mappings.
+    pages: AtomicU64,
+    hold: Weak<Hold>,
+    sequencer: Arc<Sequencer>,
 }
 
 impl MappingGuard {
-    pub(super) fn new(hold: &Hold, device: u64, connection: Arc<OwnedFd>) -> MappingGuard {
-        let mount = GuardedMount { device, serial: hold.id.0 };
-        MappingGuard { sentinel: hold.loans.sentinel.clone(), mount, connection, armed: Notify::new() }
+    pub(super) fn new(
+        hold: &Arc<Hold>,
+        device: u64,
+        connection: Arc<OwnedFd>,
+        sequencer: Arc<Sequencer>,
+    ) -> MappingGuard {
+        let (sentinel, mount) = (hold.loans.sentinel.clone(), GuardedMount { device, serial: hold.id.0 });
+        let (armed, pages) = Default::default();
+        MappingGuard { sentinel, mount, connection, armed, pages, hold: Arc::downgrade(hold), sequencer }
     }
 
     /// Precedes each page that goes to a shared mapping.
     pub async fn arm(&self) {
+        self.pages.fetch_add(1, Relaxed);
+        self.sequencer.change_stores(|stores| stores.add(HoldId(self.mount.serial), &self.hold));
+        self.keep_sentinel().await;
+        self.armed.notify_one();
+    }
+
+    async fn keep_sentinel(&self) {
         if let Err(error) = self.sentinel.guard(self.mount, &self.connection).await {
             tracing::warn!("cannot start ssi-sentinel, and will try again: {error}");
         }
-        self.armed.notify_one();
     }
 
     /// Guards the mappings until `serving` ends, which it does with the mount.
@@ -43,15 +59,34 @@ impl MappingGuard {
         }
     }
 
-    pub(super) async fn release(&self) {
-        self.sentinel.release(self.mount).await;
+    /// Follows the close of the mount's files.
+    pub(super) async fn release(&self, hold: &Hold) {
+        if self.pages.load(Relaxed) > 0 {
+            self.sentinel.release(self.mount).await;
+            self.check_host(hold).await;
+        }
+    }
+
+    /// False if the host is lost. Otherwise this confirms the stores, unless a file is or has meanwhile been mapped.
+    async fn check_host(&self, hold: &Hold) -> bool {
+        let pages = self.pages.load(Relaxed);
+        let is_idle = hold.mount.get().is_none_or(|mount| !mount.has_mappings());
+        if hold.is_lost().await {
+            return false;
+        }
+        self.sequencer.change_stores(|stores| {
+            if is_idle && self.pages.load(Relaxed) == pages {
+                stores.confirm(hold.id);
+            }
+        });
+        true
     }
 
     async fn signal_if_host_is_lost(&self, hold: &Hold) {
         self.armed.notified().await;
-        while hold.call(Call::of(CallKind::Probe, 0)).await != Err(Errno::HOSTDOWN) {
+        while self.check_host(hold).await {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            self.arm().await;
+            self.keep_sentinel().await;
         }
         let (device, host) = (self.mount.device, hold.loan.host);
         tracing::warn!(

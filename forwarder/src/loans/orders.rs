@@ -109,7 +109,7 @@ impl Session {
             }
             Action::TakeBack => return Ok((answer, self.take_back(&order)?)),
             Action::Start => {
-                self.sequencer.start(fd()?)?;
+                self.sequencer.start(fd()?, order.number == 1)?;
                 self.prepared.drain(..).for_each(|work| drop(service::task::spawn(work)));
                 self.pauses.drain(..).for_each(Pause::make_permanent);
             }
@@ -209,8 +209,8 @@ async fn mount(hold: Arc<Hold>, view: NodeView, sequencer: Arc<Sequencer>) -> Re
     hold.stands_for(ObjectId::mount(number));
     let channel = Channel::for_loan(device).map_err(errno_of)?;
     let has_shared_offset = hold.loan.role() == StreamRole::Shared;
-    let (host, guard) =
-        (NodeId(hold.loan.host), Arc::new(MappingGuard::new(&hold, number, channel.device())));
+    let guard = Arc::new(MappingGuard::new(&hold, number, channel.device(), sequencer.clone()));
+    let host = NodeId(hold.loan.host);
     let lender = Lender { host, device: number, sequencer, has_shared_offset, guard: guard.clone() };
     let mount = Mount::new(TreeId(hold.loan.id), Some(lender), hold.loans.peers.clone(), &channel);
     hold.mount.get_or_init(|| mount.clone());
@@ -218,8 +218,8 @@ async fn mount(hold: Arc<Hold>, view: NodeView, sequencer: Arc<Sequencer>) -> Re
         guard.during(&hold, mount.run(channel)).await;
         // The kernel gives the device number to the next mount.
         hold.loans.borrowed.lock().retain(|_, other| other.as_ptr() != Arc::as_ptr(&hold));
-        guard.release().await;
         mount.close_files().await;
+        guard.release(&hold).await;
     });
     Ok(root)
 }

@@ -1,10 +1,11 @@
 //! Keeps a moved process's output ahead of what the process causes afterwards on its home node.
 //!
 //! Its writes return before they arrive. So whatever could make a child write waits for the output that the two share, and the
-//! process's end waits for its relays. `ssi-init` carries the standard streams and the end.
+//! process's end waits for its relays and its [stores](UnconfirmedStores). `ssi-init` carries the standard streams and the end.
 
 use super::Hold;
 use super::relay::LoanRelay;
+use super::unconfirmed_stores::UnconfirmedStores;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use pm::loans::{EXITED, FLUSHED, StreamRole};
@@ -31,6 +32,7 @@ pub struct Sequencer {
     relays: Mutex<Vec<(Weak<LoanRelay>, StreamRole)>>,
     init: OnceLock<AsyncFd<Arc<OwnedFd>>>,
     requests: watch::Sender<Requests>,
+    stores: Mutex<UnconfirmedStores>,
 }
 
 impl Sequencer {
@@ -44,10 +46,19 @@ impl Sequencer {
         self.relays.lock().push((Arc::downgrade(relay), role));
     }
 
-    pub(super) fn start(self: &Arc<Self>, init: OwnedFd) -> Result<()> {
+    pub(super) fn start(self: &Arc<Self>, init: OwnedFd, init_knows_stores: bool) -> Result<()> {
         let _ = self.init.set(crate::sys::register(init).map_err(super::errno_of)?);
+        if init_knows_stores {
+            self.change_stores(UnconfirmedStores::start_reports);
+        }
         service::task::spawn(self.clone().listen());
         Ok(())
+    }
+
+    pub(super) fn change_stores(&self, change: impl FnOnce(&mut UnconfirmedStores)) {
+        let mut stores = self.stores.lock();
+        change(&mut stores);
+        stores.report(|notice| self.send(notice));
     }
 
     pub fn has_children(&self) -> bool {
@@ -97,6 +108,10 @@ impl Sequencer {
     async fn finish(self: Arc<Self>, has_exited: bool) {
         if has_exited {
             self.flush_shared_relays().await;
+            let probes = self.stores.lock().probe_hosts();
+            if probes.await {
+                self.change_stores(UnconfirmedStores::close);
+            }
         }
         let relays: Vec<_> = self.relays.lock().iter().filter_map(|each| each.0.upgrade()).collect();
         join_all(relays.into_iter().map(LoanRelay::flush_unless_full)).await;

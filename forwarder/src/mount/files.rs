@@ -52,6 +52,10 @@ impl FileTable {
         self.mapped.get(&inode).cloned()
     }
 
+    pub fn has_mappings(&self) -> bool {
+        !self.mapped.is_empty()
+    }
+
     pub fn note_mapped(&mut self, inode: u64, handle: Option<OwnedFd>) {
         if self.by_inode.contains_key(&inode) {
             self.mapped.insert(inode, handle.map(Arc::new));

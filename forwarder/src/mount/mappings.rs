@@ -69,6 +69,10 @@ impl Mount {
         Some(LocalFile { device: self.lender.as_ref()?.device, number: self.inodes.lock().number(inode) })
     }
 
+    pub fn has_mappings(&self) -> bool {
+        self.files.lock().has_mappings()
+    }
+
     pub async fn recall(self: Arc<Self>, &Request { number, file: inode, invalidation, .. }: &Request) {
         let mount = self.clone();
         let start = || {

@@ -231,9 +231,13 @@ impl<'a> TargetMover<'a> {
 
     /// Starts the relays, just before the process runs.
     fn connect(&mut self, tracee: &mut Tracee) -> Result<(), Error> {
+        let start = Order { number: 1, ..Order::for_object(ObjectId::default(), Action::Start) };
+        let forwarder = &self.files.borrower()?.forwarder;
         if !self.image.relayed.is_empty() || !self.image.children.is_empty() {
-            let start = Order::for_object(ObjectId::default(), Action::Start);
-            self.files.borrower()?.forwarder.call(&start, &[self.flushes]).context("start its relays")?;
+            forwarder.call(&start, &[self.flushes]).context("start its relays")?;
+        } else if forwarder.has_mounted() {
+            // A process can outlive the loss of its mounts, so it runs even if the forwarder has just died.
+            let _ = forwarder.call(&start, &[self.flushes]);
         }
         self.locked.settle();
         children::report_late_ends(tracee, &self.image);

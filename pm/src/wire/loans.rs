@@ -27,6 +27,9 @@ pub const FLUSHED: u8 = 0x80;
 /// The requests of `ssi-init`, before it reports the task's end.
 pub const EXITED: u8 = 0;
 pub const KILLED: u8 = 1;
+/// A forwarder's notices, which get no answer: the task's loans may hold stores that their hosts lack, or they do not.
+pub const STORES_UNCONFIRMED: u8 = 0x81;
+pub const STORES_CONFIRMED: u8 = 0x82;
 /// lseek(2) for a file that is lent with a shared offset. It reads and writes three words: the offset, `whence`, and the
 /// result, which is a negative error number if the seek has failed.
 pub const SEEK_IOCTL: u32 = 0xc018_b953;
@@ -146,6 +149,7 @@ pub enum Action {
     /// For a file with a shared offset, `number` has the process's flags.
     TakeBack = 10,
     /// Starts what this connection has prepared. Without it, closing the connection undoes everything. Takes the socket for [`FLUSHED`].
+    /// The number 1 says that `ssi-init` knows [`STORES_UNCONFIRMED`].
     Start = 11,
     /// Takes a pipe, for the pids of this connection's children once their proxies are reaped.
     ReportReaped = 12,

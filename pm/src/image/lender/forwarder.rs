@@ -6,7 +6,7 @@ use crate::wire::Credentials;
 use crate::wire::loans;
 use crate::wire::loans::{Action, Answer, Loan, LoanKind, Locate, ObjectId, Order, StreamRole};
 use rustix::fs::OFlags;
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -22,6 +22,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(12);
 pub struct Forwarder {
     pub node: u32,
     socket: OnceCell<UnixStream>,
+    has_mounted: Cell<bool>,
 }
 
 impl Order {
@@ -36,7 +37,7 @@ impl Order {
 
 impl Forwarder {
     pub fn new(node: u32) -> Forwarder {
-        Forwarder { node, socket: OnceCell::new() }
+        Forwarder { node, socket: OnceCell::new(), has_mounted: Cell::new(false) }
     }
 
     fn connect(&self) -> io::Result<&UnixStream> {
@@ -127,7 +128,12 @@ impl Forwarder {
         Ok(Order { user, ..Order::about(&loan, Action::Lend, 0) })
     }
 
+    pub fn has_mounted(&self) -> bool {
+        self.has_mounted.get()
+    }
+
     pub fn mount(&self, loan: &Loan) -> io::Result<OwnedFd> {
+        self.has_mounted.set(true);
         self.call(&Order::about(loan, Action::Mount, 0), &[])?.1.ok_or(io::ErrorKind::InvalidData.into())
     }
 

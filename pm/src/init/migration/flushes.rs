@@ -3,11 +3,12 @@
 use crate::init::poller::{EpollRegistration, Readiness};
 use crate::init::server::{EventSource, Server};
 use crate::sys::wait::WaitResult;
-use crate::wire::loans::{EXITED, FLUSHED, KILLED};
+use crate::wire::loans::{EXITED, FLUSHED, KILLED, STORES_CONFIRMED, STORES_UNCONFIRMED};
 use crate::wire::migration::MoveKind;
 use crate::wire::{StreamOffset, TaskId};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
+use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
 /// Each side has at most one request outstanding.
@@ -21,6 +22,7 @@ pub(super) struct FlushChannel {
     /// The task's end, while its relays deliver.
     end: Option<WaitResult>,
     has_asked: bool,
+    has_unconfirmed_stores: bool,
 }
 
 impl FlushChannel {
@@ -30,14 +32,22 @@ impl FlushChannel {
 }
 
 impl Server {
-    /// Keeps our end if the move brings a task here. The other closes with the mover, unless the task has relays or children.
+    /// Keeps our end if the move brings a task here. The other closes with the mover, unless the task has loans.
     pub(super) fn open_flush_channel(&mut self, id: u64, socket: UnixStream) -> std::io::Result<()> {
         let arrival = self.moves.arrivals.get(&id).filter(|arrival| arrival.plan.hop() != MoveKind::Home);
         let Some(task) = arrival.and_then(|arrival| arrival.plan.task) else { return Ok(()) };
         let mut registration = self.poller.register();
         self.poller.watch(&mut registration, &socket, Readiness::READ)?;
         self.sources.insert(registration.key(), EventSource::Flushes(id));
-        let channel = FlushChannel { task, socket, registration, awaited: None, end: None, has_asked: false };
+        let channel = FlushChannel {
+            task,
+            socket,
+            registration,
+            awaited: None,
+            end: None,
+            has_asked: false,
+            has_unconfirmed_stores: false,
+        };
         self.moves.flushes.insert(id, channel);
         Ok(())
     }
@@ -47,7 +57,13 @@ impl Server {
         match recv(&channel.socket, &mut message, RecvFlags::DONTWAIT) {
             Err(Errno::AGAIN | Errno::INTR) => {}
             Ok((1, _)) if message == [FLUSHED] => {
-                channel.end.take().iter().for_each(|end| self.handle_wait_result(end))
+                if let Some(end) = channel.end.take() {
+                    let (task, has_lost_stores) = (channel.task, channel.has_unconfirmed_stores);
+                    self.stop_waiting(task, has_lost_stores, Some(end));
+                }
+            }
+            Ok((1, _)) if matches!(message, [STORES_UNCONFIRMED | STORES_CONFIRMED]) => {
+                channel.has_unconfirmed_stores = message == [STORES_UNCONFIRMED]
             }
             Ok((1, _)) => {
                 let endpoints =
@@ -70,9 +86,14 @@ impl Server {
         let Some(mut channel) = self.moves.flushes.remove(&id) else { return };
         self.sources.remove(&channel.registration.key());
         let _ = self.poller.watch(&mut channel.registration, &channel.socket, Readiness::default());
-        if let Some(end) = channel.end.filter(|_| self.tasks.contains_key(&channel.task)) {
-            self.handle_wait_result(&end);
-        }
+        self.stop_waiting(channel.task, channel.has_unconfirmed_stores, channel.end);
+    }
+
+    /// The forwarder has no more to say about the task, so the stores that it has not confirmed count as lost.
+    fn stop_waiting(&mut self, task: TaskId, has_lost_stores: bool, end: Option<WaitResult>) {
+        let Some(task) = self.tasks.get_mut(&task) else { return };
+        task.has_lost_stores |= has_lost_stores;
+        end.iter().for_each(|end| self.handle_wait_result(end));
     }
 
     /// Answers the forwarder where the output has been written, and closes the channels of tasks that are gone.
@@ -101,7 +122,11 @@ impl Server {
             return false;
         };
         channel.has_asked = true;
-        channel.end = channel.send(if end.status & 0x7f == 0 { EXITED } else { KILLED }).then_some(*end);
-        channel.end.is_some()
+        channel.end = Some(*end);
+        // What the forwarder has sent is read first. The end of the channel then stands for the answer.
+        if !channel.send(if end.status & 0x7f == 0 { EXITED } else { KILLED }) {
+            let _ = channel.socket.shutdown(Shutdown::Read);
+        }
+        true
     }
 }

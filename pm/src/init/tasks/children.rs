@@ -217,6 +217,9 @@ impl Server {
             }
         }
         let mut status = waited.status & 0xffff;
+        if status == 0 && self.tasks.get(&id).is_some_and(|task| task.has_lost_stores) {
+            status = libc::SIGBUS as u32;
+        }
         // A freeze is no stop of the job. A caller on the host would stop with its task, and nobody would continue it.
         if status & 0xff == 0x7f && self.freezer.has_stopped(waited.pid) {
             return;

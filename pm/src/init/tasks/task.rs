@@ -57,6 +57,8 @@ pub struct Task {
     born: Instant,
     /// The task has its terminal, or has asked for it: see [`TaskSpec::has_keys`].
     pub has_keys: bool,
+    /// Stores into mapped files of another node may not have arrived, so an exit is not reported as a success.
+    pub has_lost_stores: bool,
     /// The client has detached from its terminal, so the loss of its node does not hang up the task.
     pub detached: bool,
     /// PBS adopts the task's session.
@@ -108,6 +110,7 @@ impl Task {
             signals: SignalInput::default(),
             born: Instant::now(),
             has_keys,
+            has_lost_stores: false,
             detached,
             is_adopted,
             asked_to_stop: false,
