@@ -103,6 +103,9 @@ impl Drop for Event {
 
 pub struct Watcher {
     group: Arc<OwnedFd>,
+    /// Only a group that names files by their handles hears of truncate(2), which opens no file. `None` if `group` is of
+    /// that kind, or if the kernel has none.
+    truncations: Option<Arc<OwnedFd>>,
     pub openers: Arc<Openers>,
     handle: Mutex<Box<dyn Fn(Event) + Send>>,
 }
@@ -110,23 +113,29 @@ pub struct Watcher {
 impl Watcher {
     /// It has a thread, because the forwarder's own opens and reads wait for it too.
     pub fn start(handle: impl Fn(Event) + Send + 'static) -> Result<Arc<Watcher>> {
-        let group = sys::fanotify_init(libc::FAN_CLASS_CONTENT)
-            .or_else(|_| sys::fanotify_init(libc::FAN_REPORT_FID))?;
+        let by_handle = sys::fanotify_init(libc::FAN_REPORT_FID);
+        let (group, truncations) = match sys::fanotify_init(libc::FAN_CLASS_CONTENT) {
+            Ok(group) => (group, by_handle.ok()),
+            Err(_) => (by_handle?, None),
+        };
         let watcher = Arc::new(Watcher {
             group: Arc::new(group),
+            truncations: truncations.map(Arc::new),
             openers: Arc::default(),
             handle: Mutex::new(Box::new(handle)),
         });
         let own = watcher.clone();
         let run = move || {
-            while matches!(
-                poll(&mut [PollFd::new(&own.group, PollFlags::IN)], None),
-                Ok(_) | Err(Errno::INTR)
-            ) {
+            let mut polled: Vec<_> = own.groups().map(|group| PollFd::new(group, PollFlags::IN)).collect();
+            while matches!(poll(&mut polled, None), Ok(_) | Err(Errno::INTR)) {
                 own.catch_up();
             }
         };
         std::thread::Builder::new().spawn(run).map(|_| watcher).map_err(|_| Errno::AGAIN)
+    }
+
+    fn groups(&self) -> impl Iterator<Item = &Arc<OwnedFd>> {
+        std::iter::once(&self.group).chain(&self.truncations)
     }
 
     pub fn set_watched(&self, inode: &Inode, is_watched: bool) -> Result<()> {
@@ -135,13 +144,19 @@ impl Watcher {
         if !is_watched {
             self.openers.forget(ObjectId { device: inode.identity.0, number: inode.identity.1 });
         }
+        if let Some(group) = &self.truncations {
+            // A filesystem without handles refuses this mark.
+            let _ = sys::fanotify_mark(group, action, libc::FAN_MODIFY, inode.path());
+        }
         mark(BEFORE | libc::FAN_CLOSE).or_else(|_| mark(AFTER))
     }
 
     /// Returns when all earlier events have been handled.
     pub fn catch_up(&self) {
         let handle = self.handle.lock();
-        for raw in std::iter::from_fn(|| sys::fanotify_read(&self.group).ok()).flatten() {
+        for raw in
+            std::iter::from_fn(|| self.groups().find_map(|group| sys::fanotify_read(group).ok())).flatten()
+        {
             let event =
                 Event { raw, group: self.group.clone(), openers: self.openers.clone(), is_denied: false };
             if let Some(file) = event.file().filter(|_| event.raw.mask & libc::FAN_CLOSE != 0) {
