@@ -28,7 +28,10 @@ pub enum DaemonError {
     StateDirInUse { dir: PathBuf },
     #[error("cannot create a node view on this machine")]
     NoView,
-    #[error("start the view: {error}")]
+    #[error("start the view: {error}{}", match error.kind() {
+        std::io::ErrorKind::PermissionDenied => "; start the node as root, or a local cluster with `ssi cluster up`",
+        _ => "",
+    })]
     StartView { error: std::io::Error },
     #[error(
         "node {id} ({name}) was removed from cluster {cluster}: to come back, empty {dir} and join again (`ssi addnode` on a node of the cluster)"
