@@ -165,10 +165,6 @@ impl Hold {
         borrowed.insert(object, Arc::downgrade(self));
     }
 
-    async fn is_lost(&self) -> bool {
-        self.call(Call::of(CallKind::Probe, 0)).await == Err(Errno::HOSTDOWN)
-    }
-
     /// EHOSTDOWN if the host or its forwarder has ended.
     async fn call(&self, call: Call) -> Result<CallResult> {
         loop {

@@ -117,6 +117,10 @@ impl Host {
         let (hold, mut result) = (HoldId(call.hold), CallResult::default());
         match (CallKind::try_from(call.kind).map_err(|_| Errno::PROTO)?, self.get(call.loan)?) {
             (CallKind::Probe, Lent::Stream(stream)) => result.number = stream.has_room().into(),
+            (CallKind::Probe, Lent::Tree(_)) if call.number != 0 => {
+                let mount = (from.run, call.number);
+                result.number = self.server.has_failed_mapping(TreeId(call.loan), mount).await.into();
+            }
             (CallKind::Probe, _) => {}
             (CallKind::Attach, lent) => {
                 if let Lent::Stream(stream) = lent {

@@ -1,6 +1,6 @@
 //! Sends SIGBUS to the processes that map a loan's files, when the forwarder at either end of the loan is lost.
 
-use super::wire::HoldId;
+use super::unconfirmed_stores::WriteBacks;
 use super::{Hold, Sequencer};
 use crate::sentinel::{self, GuardedMount, Sentinel};
 use std::os::fd::OwnedFd;
@@ -37,9 +37,11 @@ impl MappingGuard {
     }
 
     /// Precedes each page that goes to a shared mapping.
-    pub async fn arm(&self) {
+    pub async fn arm(&self, is_writable: bool) {
         self.pages.fetch_add(1, Relaxed);
-        self.sequencer.change_stores(|stores| stores.add(HoldId(self.mount.serial), &self.hold));
+        if is_writable {
+            self.sequencer.change_stores(|stores| stores.add(self.mount, &self.hold));
+        }
         self.keep_sentinel().await;
         self.armed.notify_one();
     }
@@ -67,19 +69,17 @@ impl MappingGuard {
         }
     }
 
-    /// False if the host is lost. Otherwise this confirms the stores, unless a file is or has meanwhile been mapped.
+    /// False if the host is lost. This confirms the stores if they have arrived, and no more can be on their way.
     async fn check_host(&self, hold: &Hold) -> bool {
         let pages = self.pages.load(Relaxed);
-        let is_idle = hold.mount.get().is_none_or(|mount| !mount.has_mappings());
-        if hold.is_lost().await {
-            return false;
-        }
+        let is_idle = hold.mount.get().is_none_or(|mount| !mount.has_writable_mappings());
+        let found = WriteBacks::probe(hold, self.mount).await;
         self.sequencer.change_stores(|stores| {
-            if is_idle && self.pages.load(Relaxed) == pages {
-                stores.confirm(hold.id);
+            if found == WriteBacks::Arrived && is_idle && self.pages.load(Relaxed) == pages {
+                stores.confirm(self.mount);
             }
         });
-        true
+        found != WriteBacks::HostIsLost
     }
 
     async fn signal_if_host_is_lost(&self, hold: &Hold) {

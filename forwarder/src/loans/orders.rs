@@ -78,6 +78,11 @@ impl Session {
                 answer.loan = Some(self.lend(order, fd()?, fd()).await?);
             }
             Action::Probe => drop(found.ok_or(Errno::HOSTDOWN)?.call(Call::of(CallKind::Probe, 0)).await?),
+            Action::CheckStores => {
+                if let Some(sequencer) = found.as_ref().and_then(|hold| hold.mount.get()?.sequencer()) {
+                    answer.number = sequencer.has_lost_stores().await.into();
+                }
+            }
             Action::InspectLocks => {
                 let call = Call::of(CallKind::InspectLocks, order.number);
                 answer.number = loans.new_hold(order.loan).await?.call(call).await?.number;

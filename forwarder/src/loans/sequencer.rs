@@ -61,6 +61,11 @@ impl Sequencer {
         stores.report(|notice| self.send(notice));
     }
 
+    pub(super) async fn has_lost_stores(&self) -> bool {
+        let probes = self.stores.lock().probe_hosts();
+        !probes.await
+    }
+
     pub fn has_children(&self) -> bool {
         self.children.lock().iter().any(|child| child.strong_count() > 0)
     }
@@ -108,8 +113,7 @@ impl Sequencer {
     async fn finish(self: Arc<Self>, has_exited: bool) {
         if has_exited {
             self.flush_shared_relays().await;
-            let probes = self.stores.lock().probe_hosts();
-            if probes.await {
+            if !self.has_lost_stores().await {
                 self.change_stores(UnconfirmedStores::close);
             }
         }

@@ -10,7 +10,8 @@ pub struct HoldId(pub u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 pub enum CallKind {
-    /// For a stream, returns the number 1 if it can take more output.
+    /// For a stream, returns the number 1 if it can take more output. For a tree, `number` may be the device number of
+    /// the caller's mount, and the result is then 1 if a shared mapping in that has failed.
     Probe = 0,
     /// For a stream, `number` is the offset from which the holder will read.
     Attach = 1,

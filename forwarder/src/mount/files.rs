@@ -52,8 +52,14 @@ impl FileTable {
         self.mapped.get(&inode).cloned()
     }
 
-    pub fn has_mappings(&self) -> bool {
-        !self.mapped.is_empty()
+    pub fn is_open_for_writing(&self, inode: u64) -> bool {
+        let mut files = self.by_inode.get(&inode).into_iter().flatten();
+        files.any(|file| self.open[file].state.flags.cast_signed() & libc::O_ACCMODE != libc::O_RDONLY)
+    }
+
+    /// A file that is no longer mapped counts too, since a new mapping would find its pages without a request.
+    pub fn has_writable_mappings(&self) -> bool {
+        self.mapped.keys().any(|inode| self.is_open_for_writing(*inode))
     }
 
     pub fn note_mapped(&mut self, inode: u64, handle: Option<OwnedFd>) {

@@ -69,8 +69,12 @@ impl Mount {
         Some(LocalFile { device: self.lender.as_ref()?.device, number: self.inodes.lock().number(inode) })
     }
 
-    pub fn has_mappings(&self) -> bool {
-        self.files.lock().has_mappings()
+    pub fn sequencer(&self) -> Option<&Arc<crate::loans::Sequencer>> {
+        self.lender.as_ref().map(|lender| &lender.sequencer)
+    }
+
+    pub fn has_writable_mappings(&self) -> bool {
+        self.files.lock().has_writable_mappings()
     }
 
     pub async fn recall(self: Arc<Self>, &Request { number, file: inode, invalidation, .. }: &Request) {

@@ -87,7 +87,8 @@ impl Call {
             Operation::Read { lock_owner: None, .. } => {
                 let request = Request { is_mapped: self.is_mapped().await, ..Request::default() };
                 if let Some(lender) = self.mount.lender.as_ref().filter(|_| request.is_mapped) {
-                    lender.guard.arm().await;
+                    let is_writable = self.mount.files.lock().is_open_for_writing(self.header.nodeid);
+                    lender.guard.arm(is_writable).await;
                 }
                 self.send(Effect::None, request).await.map(payload).inspect(|_| self.note_page_read())
             }

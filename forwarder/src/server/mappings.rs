@@ -2,7 +2,8 @@
 //!
 //! Invariant: a mount has a file's pages only while nobody else can write the file. Another's open first recalls the
 //! pages, its read waits for the stores, and a page fault waits for the other writers. If an access comes to light too
-//! late, or a store cannot be written, the mapping processes get SIGBUS.
+//! late, or a store cannot be written, the mapping processes get SIGBUS. Pages that another's change has outdated are
+//! never written back.
 //!
 //! No event reports a load from a mapping. So a read-only mapping on the host has all stores from before its open, and
 //! gets later ones with each sweep.
@@ -19,7 +20,7 @@ use super::files::OpenFile;
 use super::inodes::Inode;
 use super::tree::{Job, Tree};
 use crate::peers::Peers;
-use crate::wire::{Invalidation, Outcome, Purpose, Reply, Request, RunId};
+use crate::wire::{Invalidation, Outcome, Purpose, Reply, Request, RunId, TreeId};
 use base::NodeId;
 use bytes::Bytes;
 use fuse::{Operation, SetAttr, abi};
@@ -31,6 +32,7 @@ use rustix::io::{Errno, Result};
 use service::task::spawn_blocking;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Once, OnceLock, Weak};
 use watcher::{Access, Event, Watcher};
 use zerocopy::FromBytes;
@@ -49,6 +51,8 @@ struct MappedFile {
     recall: Request,
     /// The log has named a reader that gets the stores late.
     reported: Once,
+    /// Another process has changed the file while the mount had pages of it.
+    is_outdated: AtomicBool,
 }
 
 fn name_of(inode: &Inode) -> PathBuf {
@@ -78,6 +82,13 @@ impl MappedFile {
             .collect()
     }
 
+    /// The signal misses a process that has unmapped the file or is exiting, so the mount's probes report this too.
+    fn note_failure(&self) {
+        if let Some(tree) = self.tree.upgrade() {
+            tree.failed_mounts.lock().insert(self.mount);
+        }
+    }
+
     async fn send(&self, mut request: Request) {
         if let Some(link) = self.peers.link(self.node, false).await.filter(|link| link.run == self.mount.0) {
             let _ = self.peers.deliver(&link, &mut request, &Bytes::new(), fabric::Priority::Lock).await;
@@ -92,6 +103,7 @@ impl Holder for MappedFile {
     }
 
     fn fail(&self, reason: &'static str) -> BoxFuture<'_, ()> {
+        self.note_failure();
         tracing::warn!("a moved process that has mapped {:?} gets SIGBUS: {reason}", name_of(&self.inode));
         Box::pin(self.send(Request { purpose: Purpose::FailMapping.into(), ..self.recall.clone() }))
     }
@@ -106,6 +118,10 @@ pub struct Mappings {
 /// Whether an access came too late is decided at once, before pages can go out again. `None` if a mount has kept some.
 fn make_way(mut leases: Leases, access: Access) -> impl Future<Output = Option<Vec<Turn>>> + Send {
     leases.retain(|lease| access == Access::Opening || lease.has_pages());
+    for lease in leases.iter().filter(|_| access == Access::HasWritten) {
+        lease.holder.is_outdated.store(true, Relaxed);
+        lease.holder.note_failure();
+    }
     async move {
         let mut turns = Vec::new();
         for lease in leases {
@@ -142,6 +158,13 @@ impl Mappings {
         self.watcher.get_or_init(|| Watcher::start(handle)).clone()
     }
 
+    /// Returns when all earlier accesses of other processes are known.
+    async fn catch_up(&self) {
+        if let Some(Ok(watcher)) = self.watcher.get().cloned() {
+            let _ = spawn_blocking(move || watcher.catch_up()).await;
+        }
+    }
+
     /// The leases of a file: that of `mount`, and the others.
     fn of(&self, inode: &Inode, mount: MountId) -> (Leases, Leases) {
         let leases = self.leases.lock();
@@ -174,6 +197,7 @@ impl Mappings {
                         .is_ok_and(|out| (out.size as usize) < data.len())
                 };
                 if reply.is_none_or(is_short) {
+                    lease.holder.note_failure();
                     service::task::spawn(
                         async move { lease.holder.fail("its stores cannot be written").await },
                     );
@@ -185,6 +209,13 @@ impl Mappings {
 }
 
 impl Server {
+    /// Whether a mapping in this mount of the tree has ever missed a write or lost a store.
+    pub async fn has_failed_mapping(&self, tree: TreeId, mount: MountId) -> bool {
+        self.mappings.catch_up().await;
+        let tree = self.trees.lock().get(&tree).cloned().flatten();
+        tree.is_some_and(|tree| tree.failed_mounts.lock().contains(&mount))
+    }
+
     /// Precedes each job. Returns the turns to keep while it runs, or the reply to one that may not run now.
     pub(super) async fn check_mappings(&self, tree: &Arc<Tree>, job: &Job) -> ControlFlow<Reply, Vec<Turn>> {
         let access = match job.operation {
@@ -199,10 +230,21 @@ impl Server {
                 Ok(false) => return Break(Reply::of(Outcome::NotServed)),
                 Err(errno) => return Break(Reply::failed(errno)),
             },
+            // The lease may end with it, and a change that is reported later would find none.
+            Operation::Release { .. } if tree.loan.is_some() => {
+                self.mappings.catch_up().await;
+                return Continue(Vec::new());
+            }
             _ => return Continue(Vec::new()),
         };
         let inode = tree.inodes.cached(&job.request.inode);
         let (own, others) = inode.map(|inode| self.mappings.of(&inode, job.mount())).unwrap_or_default();
+        if let (Operation::Write { cached: true, .. }, Some(lease)) = (&job.operation, own.first()) {
+            self.mappings.catch_up().await;
+            if lease.holder.is_outdated.load(Relaxed) {
+                return Break(Reply::failed(Errno::IO));
+            }
+        }
         let leaving = RETURN_PAGES.bits();
         if matches!(job.operation, Operation::Open { flags } if flags & leaving == leaving) {
             // A process that still runs may keep its pages. The mover opens the file again at the freeze.
@@ -269,6 +311,7 @@ impl Server {
             inode,
             recall,
             reported: Once::new(),
+            is_outdated: AtomicBool::new(false),
         }));
         self.mappings.leases.lock().push(lease.clone());
         Ok(Some(lease))

@@ -55,6 +55,8 @@ pub struct Tree {
     pub inodes: Inodes,
     pub orphans: Option<Orphans>,
     pub loan: Option<Arc<Terms>>,
+    /// The mounts in which a shared mapping has missed a write or lost a store.
+    pub failed_mounts: Mutex<HashSet<super::mappings::MountId>>,
     /// Notified when a lock may have become free.
     pub unlocked: Notify,
     pub threads: Arc<Semaphore>,
@@ -86,6 +88,7 @@ impl Tree {
             inodes,
             orphans,
             loan: None,
+            failed_mounts: Mutex::default(),
             unlocked,
             sweeping,
             changing,

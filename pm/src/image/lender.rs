@@ -59,6 +59,16 @@ impl Lender {
         if rustix::fs::major(device) == 0 { self.forwarder.find(ObjectId::mount(device)) } else { Ok(None) }
     }
 
+    /// False if the forwarder cannot tell, as that of an older release.
+    pub fn has_lost_stores(&self) -> bool {
+        let Directories { lent, lost } = &self.directories;
+        let devices = lost.iter().map(|(_, device)| *device).chain(lent.iter().map(|lent| lent.device));
+        devices.filter(|device| rustix::fs::major(*device) == 0).any(|device| {
+            let check = Order::for_object(ObjectId::mount(device), Action::CheckStores);
+            self.forwarder.call(&check, &[]).is_ok_and(|(answer, _)| answer.number == 1)
+        })
+    }
+
     /// Opens a path as the process would.
     pub fn open(&self, path: &[u8], flags: OFlags) -> rustix::io::Result<OwnedFd> {
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;

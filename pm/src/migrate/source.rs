@@ -421,6 +421,9 @@ impl SourceMover {
         if self.spec.is_none() && self.offered != Some(streams_of(&self.first(&image)?)) {
             reasons.push("its standard streams or its relatives changed during the move".into());
         }
+        if self.lender()?.has_lost_stores() {
+            reasons.push(crate::wire::loans::LOST_STORES.into());
+        }
         let Lender { directories, user, .. } = self.lender()?;
         let new = directories.missing(self.process, user)?;
         reasons.extend(new.iter().map(|path| format!("it began to use {path:?} during the move")));

@@ -30,6 +30,9 @@ pub const KILLED: u8 = 1;
 /// A forwarder's notices, which get no answer: the task's loans may hold stores that their hosts lack, or they do not.
 pub const STORES_UNCONFIRMED: u8 = 0x81;
 pub const STORES_CONFIRMED: u8 = 0x82;
+/// Why such a task stays where it is: its next node would report its exit as a success.
+pub(crate) const LOST_STORES: &str =
+    "it may have lost stores into a mapped file of another node; run it again";
 /// lseek(2) for a file that is lent with a shared offset. It reads and writes three words: the offset, `whence`, and the
 /// result, which is a negative error number if the seek has failed.
 pub const SEEK_IOCTL: u32 = 0xc018_b953;
@@ -155,6 +158,8 @@ pub enum Action {
     ReportReaped = 12,
     /// Returns when the parent of the child `object` has no shared output on its way.
     Flush = 13,
+    /// Returns the number 1 if the task that has the mount `object` has lost stores in any of its mounts.
+    CheckStores = 14,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]

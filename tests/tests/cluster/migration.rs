@@ -6,6 +6,7 @@ mod checkpoints;
 mod faults;
 mod files;
 mod levelling;
+mod lost_stores;
 mod memory;
 mod periodic;
 mod programs;

@@ -66,6 +66,9 @@ impl Server {
             Some((_, task, _)) if task.launching.is_some() => {
                 return StepDisposition::refuse("it is still starting");
             }
+            Some((_, task, _)) if task.has_lost_stores => {
+                return StepDisposition::refuse(crate::wire::loans::LOST_STORES);
+            }
             Some((id, task, spec)) => {
                 // A process that was restarted from a checkpoint has no shadow, and so no family.
                 let is_return = id.home == plan.target && !task.orphan && spec.family.is_some();

@@ -181,38 +181,6 @@ while True: time.sleep(1)";
 }
 
 #[test]
-fn an_exit_is_a_success_only_if_its_stores_have_arrived() {
-    if !can_move() {
-        return;
-    }
-    let cluster = cluster!(2);
-    // With SIGBUS ignored, the process stands for one that exits before the signal comes.
-    let program = "import mmap, os, signal
-signal.signal(signal.SIGBUS, signal.SIG_IGN)
-with open('/dev/shm/f', 'w+b') as file: file.truncate(4096); memory = mmap.mmap(file.fileno(), 0)
-print(os.getpid()); memory[0] = ord(input()); print()
-exec(input()); os._exit(0)";
-    let command = format!("cd /; /usr/bin/python3 -uc \"{program}\"; echo $?; head -c2 /dev/shm/f; echo");
-    for (lost, last_step) in [
-        (None, "memory[1] = 98"),
-        (Some(1), "memory[1] = 98"),
-        (Some(1), "memory[1] = 98; memory.close()"),
-        (Some(2), "memory[1] = 98"),
-    ] {
-        let mut script = Script::start(&cluster, 1, &command);
-        cluster.ok(1, &format!("migrate {} 2", script.line()));
-        script.send("a");
-        script.line();
-        lost.into_iter().for_each(|node| ssi_tests::kill(cluster.process(node, "ssi-forward")[0]));
-        script.send(last_step);
-        match lost {
-            None => assert_eq!([script.line(), script.line()], ["0", "ab"]),
-            Some(node) => assert_eq!(script.line(), "135", "node {node}, {last_step}"),
-        }
-    }
-}
-
-#[test]
 #[ignore = "long"]
 fn a_busy_mapping_can_be_read_and_ends_with_its_forwarder() {
     if !can_move() || !rustix::process::geteuid().is_root() {
