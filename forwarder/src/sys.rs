@@ -30,6 +30,15 @@ struct FileHandle {
 
 /// name_to_handle_at(2).
 pub fn handle_of(file: &OwnedFd) -> Result<Vec<u8>> {
+    handle_with(file, 0)
+}
+
+/// The handle by which fanotify names a file. Since Linux 6.5 that need not be one that can be opened.
+pub fn fanotify_handle_of(file: &OwnedFd) -> Result<Vec<u8>> {
+    handle_with(file, libc::AT_HANDLE_FID).or_else(|_| handle_of(file))
+}
+
+fn handle_with(file: &OwnedFd, flags: libc::c_int) -> Result<Vec<u8>> {
     let mut handle = FileHandle { length: HANDLE_BYTES_MAX as u32, ..FileHandle::new_zeroed() };
     let (fd, path, mut mount) = (file.as_raw_fd(), c"".as_ptr(), 0i32);
     // SAFETY: the handle has the room that it states, and all pointers are live.
@@ -40,7 +49,7 @@ pub fn handle_of(file: &OwnedFd) -> Result<Vec<u8>> {
             path,
             &raw mut handle,
             &raw mut mount,
-            libc::AT_EMPTY_PATH,
+            libc::AT_EMPTY_PATH | flags,
         )
     })?;
     Ok(handle.as_bytes()[..HANDLE_HEADER_BYTES + handle.length as usize].to_vec())

@@ -82,9 +82,9 @@ impl Event {
             (Some(file), _) => {
                 rustix::fs::fstat(file).is_ok_and(|stat| (stat.st_dev, stat.st_ino) == inode.identity)
             }
-            (_, handle) => {
-                handle.zip(sys::handle_of(&inode.fd).ok()).is_some_and(|(found, own)| found.starts_with(&own))
-            }
+            (_, handle) => handle
+                .zip(sys::fanotify_handle_of(&inode.fd).ok())
+                .is_some_and(|(found, own)| found.starts_with(&own)),
         }
     }
 }
@@ -145,7 +145,7 @@ impl Watcher {
             self.openers.forget(ObjectId { device: inode.identity.0, number: inode.identity.1 });
         }
         if let Some(group) = &self.truncations {
-            // A filesystem without handles refuses this mark.
+            // Before Linux 6.8, some filesystems refuse this mark.
             let _ = sys::fanotify_mark(group, action, libc::FAN_MODIFY, inode.path());
         }
         mark(BEFORE | libc::FAN_CLOSE).or_else(|_| mark(AFTER))

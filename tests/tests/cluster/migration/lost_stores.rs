@@ -92,12 +92,15 @@ fn a_truncation_at_home_is_not_undone_and_fails_the_process() {
         return;
     }
     let cluster = cluster!(2);
-    for last_step in ["pass", "memory.close()"] {
+    // Like an overlay, ramfs has no file handles that could be opened.
+    let ramfs = "mount -t ramfs none /dev/shm";
+    for (setup, last_step) in [("true", "pass"), ("true", "memory.close()"), (ramfs, "pass")] {
+        cluster.ok(1, setup);
         let (mut script, _) = start_mapper(&cluster, "r+");
         run(&mut script, "memory[:] = b'new'");
         cluster.ok(1, "/usr/bin/python3 -c 'import os; os.truncate(\"/dev/shm/f\", 0)'");
         run(&mut script, last_step);
-        assert_eq!(run(&mut script, ""), "135", "{last_step}");
-        assert_eq!(cluster.ok(1, "wc -c </dev/shm/f"), "0", "{last_step}");
+        assert_eq!(run(&mut script, ""), "135", "{setup}, {last_step}");
+        assert_eq!(cluster.ok(1, "wc -c </dev/shm/f"), "0", "{setup}, {last_step}");
     }
 }
