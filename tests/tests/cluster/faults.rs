@@ -345,5 +345,7 @@ fn what_goes_round_arrives_whole_though_who_passes_it_on_is_restarted() {
     });
     assert_eq!((bytes(&out), bytes(&back)), (12_000_000, 12_000_000));
     watch.check_agreement();
-    watch.check_troubles(|node, state| (node, state) == (by, "STALLED"));
+    // A master at one end of the cut has no link to the other until the relay is back.
+    let master = watch.nodes[0].last().master;
+    watch.check_troubles(|node, state| state == "STALLED" && (node == by || master != by && node != master));
 }
