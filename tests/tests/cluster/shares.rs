@@ -155,6 +155,8 @@ fn the_commands_name_what_is_wrong_and_a_new_directory_is_served() {
     await_that("the server starts again", || log().contains("is not a directory"));
     await_that("the share is closed", || client.ask("Mount('10.77.0.100:/lab')") == "NOENT");
     cluster.ok(1, "mkdir -p /ssi/lab/new");
+    // Each mount before the restart would leave a client, which the next server has to read and to wait for.
+    await_that("the server starts once more", || log().matches("so the server starts again").count() == 2);
     await_that("the new directory is served", || client.ask("Mount('10.77.0.100:/lab').list('/')") == "new");
 
     cluster.ok(1, "ssi share remove lab");
