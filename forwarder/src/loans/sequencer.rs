@@ -1,7 +1,8 @@
 //! Keeps a moved process's output ahead of what the process causes afterwards on its home node.
 //!
 //! Its writes return before they arrive. So whatever could make a child write waits for the output that the two share, and the
-//! process's end waits for its relays and its [stores](UnconfirmedStores). `ssi-init` carries the standard streams and the end.
+//! process's end waits for its relays and its [stores](UnconfirmedStores). `ssi-init` carries the standard streams
+//! and the end.
 
 use super::Hold;
 use super::relay::LoanRelay;

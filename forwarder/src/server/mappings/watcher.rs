@@ -103,8 +103,8 @@ impl Drop for Event {
 
 pub struct Watcher {
     group: Arc<OwnedFd>,
-    /// Only a group that names files by their handles hears of truncate(2), which opens no file. `None` if `group` is of
-    /// that kind, or if the kernel has none.
+    /// Only a group that names files by their handles hears of truncate(2), which opens no file. `None` if `group`
+    /// is of that kind, or if the kernel has none.
     truncations: Option<Arc<OwnedFd>>,
     pub openers: Arc<Openers>,
     handle: Mutex<Box<dyn Fn(Event) + Send>>,
