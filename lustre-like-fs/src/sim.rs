@@ -666,6 +666,7 @@ mod stories {
         a_half_built_copy_is_kept_when_its_source_is_rolled_back: RollbackDuringRebuild, OverwritesNewerCopy;
         damage_stays_on_record_while_its_copy_is_away: DamagedCopyLeaves, ForgetsDamage;
         a_file_ends_where_a_power_cut_has_left_it: SizeOutlivesData, TrustsRecordedSize;
+        so_does_a_new_file_whose_object_is_gone: SizeOutlivesObject, TrustsRecordedSize;
         a_write_for_an_earlier_life_of_a_copy_does_nothing: LateWrite, ObeysLateOrder;
         neither_does_a_version: LateVersion, ObeysLateOrder;
     }

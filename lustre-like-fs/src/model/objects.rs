@@ -178,7 +178,7 @@ impl ObjectMap {
         self.objects.iter().map(|object| object.stat.blocks).sum::<u64>() + self.inline.length.div_ceil(512)
     }
 
-    /// Records the objects that are present, and returns the time of the latest write since they were last recorded. An
+    /// Records the objects' lengths, and returns the time of the latest write since they were last recorded. An
     /// object was written if its mtime *differs*, so a time that was set in the future does not hide a write.
     pub fn update(&mut self, stats: &[ObjectStat]) -> Option<i64> {
         let mut written = None;
@@ -187,6 +187,12 @@ impl ObjectMap {
                 && std::mem::replace(&mut object.stat, *stat).mtime != stat.mtime
             {
                 written = written.max(Some(stat.mtime));
+            }
+        }
+        // A power cut can take an object whole whose length was recorded before its sync.
+        for stat in stats.iter().filter(|stat| stat.state() == ObjectState::Absent) {
+            if let Some(object) = self.get_mut(stat.stripe).filter(|object| !object.durable) {
+                (object.stat.length, object.stat.blocks) = (0, 0);
             }
         }
         // The length of a lost object may never have been recorded. One byte of it makes a reader meet the loss.

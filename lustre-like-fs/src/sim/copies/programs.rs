@@ -70,6 +70,20 @@ impl CopiesRun {
             .extend(self.oracle.current(ino).iter().map(|store| (ino, *store)));
     }
 
+    /// Writes and closes a file that the oracle does not judge, without a sync. Returns its inode number.
+    pub(super) async fn write_new_file(&self, number: u32) -> u64 {
+        let name = format!("new{number}");
+        self.client.setstripe(&name, PATTERN, 0, 0).await.unwrap();
+        let ino = self.client.lookup(EntryName { parent: ROOT, name: name.into() }).await.unwrap().ino;
+        self.client.call(MetadataCall::OpenForWriting(self.client.handle(ino, 2))).await.unwrap();
+        self.client
+            .write_open(ino, INLINE_BYTES_MAX, &Bytes::from(vec![1; BLOCK as usize]).into())
+            .await
+            .unwrap();
+        self.client.call(MetadataCall::Close(self.client.handle(ino, 2))).await.unwrap();
+        ino
+    }
+
     pub(super) async fn set_open(&self, habit: Habit, file: &mut FileState, is_open: bool) {
         if std::mem::replace(&mut file.is_open, is_open) != is_open {
             let call = if is_open { MetadataCall::OpenForWriting } else { MetadataCall::Close };

@@ -4,13 +4,15 @@ use super::CopiesRun;
 use super::events::NodeFault;
 use super::oracle::GRACE;
 use super::programs::Habit;
-use crate::model::{ObjectId, StoreNumber};
+use crate::model::{Error, INLINE_BYTES_MAX, ObjectId, StoreNumber};
 use crate::rpc::admin::{Call, Request};
 use crate::rpc::{ObjectCall, ObjectRequest};
 use crate::sim::disk::{Inode, PAGE};
 use crate::sim::faults::{await_health, health, within};
 use crate::sim::network::Delay;
+use futures_util::future::join_all;
 use prost::Message;
+use rustix::io::Errno;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -40,6 +42,8 @@ pub enum Story {
     DamagedCopyLeaves,
     /// Both stores lose an unsynced block of a closed file, which is read before the leader has corrected its size.
     SizeOutlivesData,
+    /// The same for new files, of whose objects the stores lose any part, or all.
+    SizeOutlivesObject,
     /// The only current copy is rolled back when a rebuild has copied its blocks, but not its stamp.
     RollbackDuringRebuild,
 }
@@ -68,6 +72,7 @@ pub async fn run(story: Story) -> u64 {
             Story::ReturnAfterChoice => run.return_after_choice([primary, other]).await,
             Story::DamagedCopyLeaves => run.damaged_copy_leaves(primary, other).await,
             Story::SizeOutlivesData => run.size_outlives_data([primary, other]).await,
+            Story::SizeOutlivesObject => run.size_outlives_object([primary, other]).await,
             Story::RollbackDuringRebuild => run.rollback_during_rebuild().await,
             Story::LateVersion => run.late_version(primary, other).await,
             Story::LateWrite => run.late_write(other).await,
@@ -241,6 +246,15 @@ impl CopiesRun {
         let file = &mut *self.files[Habit::Grows as usize].lock().await;
         self.write_blocks(Habit::Grows, file, 2..3, false).await.unwrap();
         self.set_open(Habit::Grows, file, false).await;
+        self.cut_power_after_close(&stores).await;
+        assert_eq!(self.read(self.oracle.ino(Habit::Grows), 2).await.unwrap(), None);
+        self.world.network.0.lock().delays = None;
+        sleep(SETTLE).await;
+        self.assert_cut_copies_fail().await;
+    }
+
+    /// The leader has recorded the sizes by then. It is slow to correct them until the delays are removed.
+    async fn cut_power_after_close(&self, stores: &[StoreNumber]) {
         sleep(Duration::from_millis(50)).await;
         self.world.network.0.lock().delays = Some(Arc::new(|message| {
             let is_from_leader = ObjectRequest::decode(message.head.clone()).unwrap().is_direct;
@@ -248,10 +262,27 @@ impl CopiesRun {
         }));
         stores.iter().for_each(|store| self.stop(NodeFault::PowerCut, *store));
         stores.iter().for_each(|store| self.world.boot(store.node()));
-        assert_eq!(self.read(self.oracle.ino(Habit::Grows), 2).await.unwrap(), None);
+    }
+
+    async fn size_outlives_object(&self, stores: [StoreNumber; 2]) {
+        self.configure(2, 600).await;
+        let inos = join_all((0..64).map(|number| self.write_new_file(number))).await;
+        self.cut_power_after_close(&stores).await;
+        let read = async |ino: &u64| {
+            let (data, found) = tokio::join!(
+                self.client.read(*ino, 0, 1 << 20),
+                self.client.seek(*ino, INLINE_BYTES_MAX, false)
+            );
+            assert!(matches!(found, Ok(_) | Err(Error::Errno(Errno::NXIO))), "inode {ino}: {found:?}");
+            data.unwrap().concat().len() as u64
+        };
+        assert!(join_all(inos.iter().map(read)).await.contains(&0), "no object is lost");
         self.world.network.0.lock().delays = None;
         sleep(SETTLE).await;
-        self.assert_cut_copies_fail().await;
+        for ino in &inos {
+            assert_eq!(self.client.getattr(*ino).await.unwrap().size, read(ino).await, "inode {ino}");
+        }
+        assert_eq!(health(&self.client).await.damaged, 0);
     }
 
     /// A file that has once lost unsynced data does not end early in silence when synced data is gone.
