@@ -224,13 +224,7 @@ impl Client {
 
     /// lseek(2) with SEEK_HOLE, or else SEEK_DATA.
     pub(crate) async fn seek(&self, ino: u64, offset: u64, hole: bool) -> Result<u64, Error> {
-        let mut file = self.current(ino).await?;
-        // As for a read, an object with a recorded length is no hole when it is missing.
-        let is_recorded = !file.map.stale;
-        file.map
-            .objects
-            .iter_mut()
-            .for_each(|object| object.durable |= is_recorded && object.stat.length > 0);
+        let file = self.current(ino).await?;
         let (layout, size) = (&file.layout, file.attr.size);
         if offset >= size {
             return Err(Errno::NXIO.into());
@@ -251,6 +245,11 @@ impl Client {
             self.call_objects(&file, |object| Some(call(layout.object_length(object.stripe, offset)))).await?
         {
             found[stripe as usize] = response.offset.or(found[stripe as usize]);
+            // An object that is missing has no answer either. A read of its last byte tells whether that is damage.
+            let end = file.map.get(stripe).map_or(0, |object| layout.file_end(stripe, object.stat.length));
+            if response.offset.is_none() && end > offset {
+                Box::pin(self.read_pooled(ino, end - 1, 1)).await?;
+            }
         }
         let in_file = (0..)
             .zip(found)
