@@ -16,7 +16,7 @@ mod sim;
 mod watcher;
 
 use super::Server;
-use super::files::OpenFile;
+use super::files::{FileId, OpenFile};
 use super::inodes::Inode;
 use super::tree::{Job, Tree};
 use crate::peers::Peers;
@@ -231,8 +231,11 @@ impl Server {
                 Err(errno) => return Break(Reply::failed(errno)),
             },
             // The lease may end with it, and a change that is reported later would find none.
-            Operation::Release { .. } if tree.loan.is_some() => {
-                self.mappings.catch_up().await;
+            Operation::Release { fh, .. } => {
+                let file = tree.file(FileId(job.client(), fh));
+                if file.is_ok_and(|file| !self.mappings.of(&file.inode, job.mount()).0.is_empty()) {
+                    self.mappings.catch_up().await;
+                }
                 return Continue(Vec::new());
             }
             _ => return Continue(Vec::new()),
