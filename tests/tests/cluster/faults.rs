@@ -7,7 +7,7 @@ use admin::wire::{NodeState, View};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
 use ssi_tests::views::{ViewWatcher, all_up, is};
-use ssi_tests::{Cluster, QUICK_DETECTION, cluster, kill, sleep_for, time_limit, wait_until};
+use ssi_tests::{Cluster, QUICK_DETECTION, cluster, is_long, kill, sleep_for, time_limit, wait_until};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Stdio};
@@ -340,12 +340,21 @@ fn what_goes_round_arrives_whole_though_who_passes_it_on_is_restarted() {
     std::thread::scope(|scope| {
         let running = commands.each_ref().map(|command| scope.spawn(|| cluster.ok(here, command)));
         wait_until("a part has arrived", WAIT_LIMIT, || bytes(&out).min(bytes(&back)) > 3_000_000);
+        watch.check_troubles(|_, _| false);
         signal(&cluster.process(by, "ssid"), Signal::KILL);
         running.into_iter().for_each(|one| drop(one.join().unwrap()));
     });
     assert_eq!((bytes(&out), bytes(&back)), (12_000_000, 12_000_000));
+    watch.listen(Duration::from_millis(20));
     watch.check_agreement();
-    // A master at one end of the cut has no link to the other until the relay is back.
+    watch.nodes.retain(|views| views.node != by);
+    watch.wait("all nodes are UP while the link is still cut", WAIT_LIMIT, all_up);
+    // A master at one end of the cut has no link to the other until the relay is back, which happens once.
     let master = watch.nodes[0].last().master;
+    for end in [here, there].into_iter().filter(|_| is_long()) {
+        let states = watch.nodes[0].states_of(end);
+        let was_cut_off = ![by, end].contains(&master) && states == ["UP", "STALLED", "UP"];
+        assert!(states == ["UP"] || was_cut_off, "node {end} under master {master}: {states:?}");
+    }
     watch.check_troubles(|node, state| state == "STALLED" && (node == by || master != by && node != master));
 }
