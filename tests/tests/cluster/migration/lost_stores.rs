@@ -3,7 +3,7 @@
 use super::{Script, can_move};
 use ssi_tests::{Cluster, cluster};
 
-/// Moves to node 2, and stores into /dev/shm/f. It then runs the statements that it reads, and exits at the end of its
+/// Moves to node 2, and maps /dev/shm/f. It then runs the statements that it reads, and exits at the end of its
 /// input. With SIGBUS ignored, it stands for a process that exits before the signal comes.
 fn start_mapper(cluster: &Cluster, access: &str) -> (Script, String) {
     let program = format!(
