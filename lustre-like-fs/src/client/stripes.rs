@@ -8,8 +8,8 @@ use crate::model::{
 };
 use crate::rpc::local::SyncMount;
 use crate::rpc::{
-    Create, MetaReply, MetadataCall, NamespaceOp, ObjectCall, PlacementRequest, SetPattern, StoreSpace,
-    idempotent,
+    Create, FIRST_NODE_FORMAT, MetaReply, MetadataCall, NamespaceOp, ObjectCall, PlacementRequest,
+    SetPattern, StoreSpace, StoresCall, StoresRequest, idempotent,
 };
 use base::NodeId;
 use futures_util::future::join_all;
@@ -246,6 +246,20 @@ impl Client {
     /// The metadata server cannot be reached.
     pub async fn object_servers(&self) -> Result<Vec<NodeId>, Error> {
         Ok(self.call(MetadataCall::Servers(())).await?.servers.into_iter().map(NodeId).collect())
+    }
+
+    /// The [`StripePattern::start`] that stands for `node`; `None` if that takes no new objects.
+    #[doc(hidden)]
+    pub async fn start_on(&self, node: NodeId) -> Result<Option<u32>, Error> {
+        let Some(index) = self.object_servers().await?.iter().position(|server| *server == node) else {
+            return Ok(None);
+        };
+        let health = StoresRequest { call: Some(StoresCall::Health(())) };
+        let knows_numbers = match self.administer_stores(health).await {
+            Err(Error::Errno(Errno::NOSYS)) => false,
+            response => response?.health.unwrap_or_default().format >= FIRST_NODE_FORMAT,
+        };
+        Ok(Some(if knows_numbers { StripePattern::start_on(node) } else { index as u32 + 1 }))
     }
 
     /// Makes the metadata and the data on all live nodes durable.

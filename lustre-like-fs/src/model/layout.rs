@@ -49,7 +49,8 @@ pub struct StripePattern {
     /// Objects in each file; 0: one in every store. A file has at most 1,000.
     #[prost(uint32, tag = "2")]
     pub stripe_count: u32,
-    /// The object server (index into the ordered list of servers) of object 0, plus one; 0: any.
+    /// The object server (index into the ordered list of servers) of object 0, plus one; 0: any. If the highest bit is
+    /// set, the others are that server's node number, which stays right when the list changes.
     #[prost(uint32, tag = "3")]
     pub start: u32,
 }
@@ -71,6 +72,21 @@ impl StripePattern {
     /// What a file gets if neither it nor its directory has a pattern.
     pub(crate) const UNSET: StripePattern =
         StripePattern { stripe_size: 0, stripe_count: STRIPE_COUNT_DEFAULT, start: 0 };
+
+    const BY_NUMBER: u32 = 1 << 31;
+
+    /// The `start` that names a node by its number.
+    pub(crate) fn start_on(node: NodeId) -> u32 {
+        StripePattern::BY_NUMBER | node.0
+    }
+
+    /// The index of the first stripe's node in the ordered `nodes`. The next one stands in for a node that is missing.
+    pub(super) fn first_among(&self, nodes: impl FnOnce() -> Vec<NodeId>) -> Option<usize> {
+        match self.start.checked_sub(StripePattern::BY_NUMBER) {
+            Some(number) => Some(nodes().partition_point(|node| node.0 < number)),
+            None => (self.start as usize).checked_sub(1),
+        }
+    }
 
     /// Whether files can be laid out with this pattern.
     pub fn is_valid(&self) -> bool {

@@ -151,8 +151,8 @@ impl Topology {
     pub fn layout(&self, ino: u64, pattern: &StripePattern) -> Option<Layout> {
         let wanted = if pattern.stripe_count == 0 { usize::MAX } else { pattern.stripe_count as usize };
         let count = Some(wanted.min(self.stores.len()).min(STRIPE_COUNT_MAX)).filter(|count| *count > 0)?;
-        let stores: Vec<StoreNumber> = match pattern.start.checked_sub(1) {
-            Some(start) => self.stripes_from(ino, start as usize, count)?,
+        let stores: Vec<StoreNumber> = match pattern.first_among(|| self.nodes()) {
+            Some(start) => self.stripes_from(ino, start, count)?,
             None if pattern.stripe_count == 0 => {
                 self.circle(ino).0[..count].iter().map(WeightedStore::store).collect()
             }

@@ -15,6 +15,8 @@ pub const CUTS_FORMAT: u32 = 5;
 pub const LIVES_FORMAT: u32 = 6;
 /// From this format on, old data is not kept for the snapshots that were taken while its file was in the trash.
 pub const GAPS_FORMAT: u32 = 6;
+/// From this format on, a striping pattern names its first node by number.
+pub const FIRST_NODE_FORMAT: u32 = 6;
 
 /// An object server and its store.
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -261,7 +261,7 @@ impl DataHandler {
 
     async fn set_stripe(&self, request: &SetStripe, peer: UCred, groups: &[u32]) -> Response {
         let Ok(path) = std::str::from_utf8(&request.path) else { return refuse("the path is not UTF-8") };
-        let start = match self.index_of(request.first).await {
+        let start = match self.start_on(request.first).await {
             Ok(start) => start,
             Err(why) => return refuse(why),
         };
@@ -284,16 +284,14 @@ impl DataHandler {
         }
     }
 
-    /// The 1-based index of `node` in the list of object servers; 0 for node 0.
-    async fn index_of(&self, node: u32) -> Result<u32, String> {
+    /// The [`StripePattern::start`] for `node`; 0 for node 0.
+    async fn start_on(&self, node: u32) -> Result<u32, String> {
         if node == 0 {
             return Ok(0);
         }
-        let servers = self.files.client.object_servers().await.map_err(|error| error.to_string())?;
-        match servers.iter().position(|server| server.0 == node) {
-            Some(index) => Ok(index as u32 + 1),
-            None => Err(format!("node {node} has no object server that is there")),
-        }
+        let start =
+            self.files.client.start_on(base::NodeId(node)).await.map_err(|error| error.to_string())?;
+        start.ok_or_else(|| format!("node {node} has no object server that is there"))
     }
 
     async fn space(&self) -> Response {

@@ -225,6 +225,17 @@ fn a_full_disk_takes_from_the_trash_only_what_lies_on_it_and_only_if_nothing_can
 }
 
 #[test]
+fn the_chosen_first_node_stays_the_same_when_another_takes_no_more_files() {
+    let cluster = cluster!(3);
+    cluster.ok(
+        2,
+        "set -e; ssi fs status --wait; mkdir /ssi/d; ssi fs setstripe -c 1 -i 2 /ssi/d; ssi fs drain 1",
+    );
+    let copies = cluster.ok(3, "seq 10000 > /ssi/d/f; ssi fs getstripe /ssi/d/f | grep 'copies of object 0'");
+    assert_eq!(copies, "copies of object 0: 2 3");
+}
+
+#[test]
 fn a_file_that_is_removed_on_full_stores_stays_in_the_trash_until_a_write_needs_its_room() {
     let cluster = cluster!(2, "--ost-mib", "32");
     cluster.ok(
