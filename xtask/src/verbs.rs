@@ -161,7 +161,9 @@ fn tests(
         if suite.is_empty() {
             return Ok(TestSummary::default());
         }
-        let scripts = suite.scripts(long, timeout.saturating_sub(BOOT_TIMEOUT));
+        let mut scripts = suite.scripts(long, timeout.saturating_sub(BOOT_TIMEOUT));
+        let modules = format!("MODULES={}\n", quoted(machine.module_root()));
+        scripts.iter_mut().for_each(|script| script.line.insert_str(0, &modules));
         let outcomes = machine.run(&scripts, timeout, &mut |_, line| print(line));
         outcomes.map(|outcomes| suite.count(&scripts, &outcomes)).or_else(as_failure)
     };

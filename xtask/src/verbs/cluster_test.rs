@@ -30,6 +30,7 @@ pub fn script() -> Result<GuestScript, Error> {
     let mut script = with_heat(TITLE, &line)?;
     // By default, the machine's two processors would give each daemon one I/O thread.
     script.line.insert_str(0, "export SSI_TEST_IO_THREADS=2\n");
+    script.line.insert_str(0, include_str!("disks.sh"));
     Ok(script)
 }
 
