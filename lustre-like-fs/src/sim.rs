@@ -21,7 +21,7 @@ mod network;
 mod workload;
 mod world;
 
-pub use disk::DiskQueue;
+pub use disk::{Disk, DiskQueue};
 pub use network::Link;
 
 use rustix::process::{Resource, Rlimit, setrlimit};

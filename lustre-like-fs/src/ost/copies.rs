@@ -356,10 +356,7 @@ impl ObjectReplicator {
             ObjectCall::Truncate(0) if matches!(store.get(object).await, Ok(None)) => {
                 response.is_synced = true
             }
-            call => {
-                Box::pin(self.apply_rare(object, call, ChangeOrder { time, sequence }, claim.is_some()))
-                    .await?
-            }
+            call => Box::pin(self.apply_rare(object, call, ChangeOrder { time, sequence }, claim)).await?,
         }
         Ok(response)
     }
@@ -369,7 +366,7 @@ impl ObjectReplicator {
         object: ObjectRef,
         call: ObjectCall,
         mark: ChangeOrder,
-        is_claimed: bool,
+        claim: Option<SpaceClaim<'_>>,
     ) -> Result<(), ObjectError> {
         let store = &*self.store;
         let _changing = store.superblock.begin_change().await?;
@@ -392,9 +389,7 @@ impl ObjectReplicator {
             ObjectCall::Allocate(allocate) => {
                 let mode = AllocateMode::try_from(allocate.mode).map_err(|_| Errno::OPNOTSUPP)?;
                 let (open, range) = (store.get_or_create(object).await?, range_of(allocate.extent)?);
-                let needed = if is_claimed || mode == AllocateMode::PunchHole { 0..0 } else { range.clone() };
-                let _claim = store.claim(&open, needed, false).await?;
-                open.allocate(mode, range.clone()).await?;
+                store.allocate(&open, mode, range.clone(), claim).await?;
                 if allocate.keeps_space {
                     match open.allocate(AllocateMode::KeepSize, range).await {
                         // This copy has the same bytes as the others, and the client allocates the range again.

@@ -22,10 +22,10 @@ pub struct SpaceGrants {
 }
 
 impl SpaceGrants {
-    /// How much of the `usable` space a change may take. A write that was buffered may take what was granted.
-    pub fn room(&mut self, now: Duration, usable: u64, is_buffered: bool) -> u64 {
+    /// How much of the `usable` space a change may take, unless its space was granted.
+    pub fn room(&mut self, now: Duration, usable: u64) -> u64 {
         self.held.retain(|_, (_, until)| now < *until);
-        let granted = if is_buffered { 0 } else { self.held.values().map(|(bytes, _)| bytes).sum() };
+        let granted = self.held.values().map(|(bytes, _)| bytes).sum();
         usable.saturating_sub(self.claimed).saturating_sub(granted)
     }
 
@@ -38,7 +38,7 @@ impl SpaceGrants {
     pub fn renew(&mut self, now: Duration, usable: u64, request: GrantRequest) -> bool {
         // Reserve twice the amount: replies can be reordered, so a client may fill its buffers once more after a refusal.
         let bytes = request.bytes.saturating_mul(2);
-        let has_room = self.room(now, usable, false) >= ROOM_BYTES.saturating_add(bytes);
+        let has_room = self.room(now, usable) >= ROOM_BYTES.saturating_add(bytes);
         if has_room && bytes > 0 {
             self.held.insert(request.node, (bytes, now + base::limits::shrinkable(HELD, Duration::ZERO)));
         }
@@ -56,7 +56,7 @@ mod tests {
         let request = |node| GrantRequest { node, bytes: 100, is_buffered: false };
         assert!(grants.renew(now, usable, request(1)) && !grants.renew(now, usable, request(2)));
         grants.claimed = ROOM_BYTES;
-        assert_eq!((grants.room(now, usable, false), grants.room(now, usable, true)), (100, 300));
-        assert_eq!(grants.room(HELD, usable, false), 300);
+        assert_eq!(grants.room(now, usable), 100);
+        assert_eq!(grants.room(HELD, usable), 300);
     }
 }

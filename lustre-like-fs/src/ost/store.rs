@@ -16,7 +16,7 @@ use super::watchdog::SyscallKind;
 use crate::host::identity::{SetupStage, sync_directory};
 use crate::host::{space, steady_now};
 use crate::model::{DiskSpace, Error, ObjectId, ObjectRef, failed};
-use crate::rpc::GrantRequest;
+use crate::rpc::{AllocateMode, GrantRequest};
 use parking_lot::Mutex;
 use rangemap::RangeSet;
 use rustix::io::Errno;
@@ -54,6 +54,8 @@ pub struct Store {
     /// An earlier daemon has seen a sync fail, and the metadata server may not know.
     pub(super) has_inherited_failure: bool,
     grants: Mutex<SpaceGrants>,
+    /// Shared by the allocations that the disk is carrying out. Their space counts twice, as claimed and as used.
+    allocating: tokio::sync::RwLock<()>,
     open: Mutex<HashMap<ObjectId, Arc<OpenObject>>>,
     open_max: usize,
     /// [`Object::allocated`] of the objects that have been closed.
@@ -118,6 +120,7 @@ impl Store {
             superblock,
             has_inherited_failure,
             grants: Mutex::default(),
+            allocating: tokio::sync::RwLock::default(),
             open: Mutex::default(),
             allocated: Mutex::default(),
             open_max: descriptors.current.map_or(OPEN_MAX, |limit| OPEN_MAX.min(limit / 8)) as usize,
@@ -243,7 +246,7 @@ impl Store {
     /// The usable space, less what is claimed or granted.
     pub(super) fn room(&self) -> Result<DiskSpace, Errno> {
         let usable = self.usable_space()?;
-        Ok(DiskSpace { available: self.grants.lock().room(steady_now(), usable.available, false), ..usable })
+        Ok(DiskSpace { available: self.grants.lock().room(steady_now(), usable.available), ..usable })
     }
 
     /// ENOSPC unless there is room to fill `range` of an object.
@@ -256,17 +259,42 @@ impl Store {
         let claim = |bytes: u64| {
             // The disk is asked outside the mutex, so its answer may lack the changes that end meanwhile.
             let ended = self.grants.lock().ended;
-            let usable = self.usable_space()?.available;
+            let reported = self.usable_space()?.available;
             let mut grants = self.grants.lock();
-            let usable = usable.saturating_sub(grants.ended.wrapping_sub(ended));
-            (bytes <= grants.room(steady_now(), usable, is_buffered)).then_some(()).ok_or(Errno::NOSPC)?;
+            let usable = reported.saturating_sub(grants.ended.wrapping_sub(ended));
+            // The other changes were admitted beside the granted space, so they do not count against a buffered write.
+            let room = if is_buffered { reported } else { grants.room(steady_now(), usable) };
+            (bytes <= room).then_some(()).ok_or(Errno::NOSPC)?;
             grants.claimed += bytes;
             Ok(SpaceClaim { store: self, bytes, usable })
         };
         match claim(range.end - range.start) {
-            Err(Errno::NOSPC) => Ok(claim(Box::pin(open.space_for(range)).await?)?),
-            claim => Ok(claim?),
+            Err(Errno::NOSPC) => {}
+            claim => return Ok(claim?),
         }
+        let bytes = Box::pin(open.space_for(range)).await?;
+        let _settled = if bytes > 0 { Some(Box::pin(self.allocating.write()).await) } else { None };
+        Ok(claim(bytes)?)
+    }
+
+    /// fallocate(2) of a range that is not empty. Without a `claim` on its space, it makes one.
+    pub(super) async fn allocate(
+        &self,
+        open: &OpenObject,
+        mode: AllocateMode,
+        range: Range<u64>,
+        claim: Option<SpaceClaim<'_>>,
+    ) -> Result<(), ObjectError> {
+        let claim = match claim {
+            None if mode == AllocateMode::PunchHole => return open.allocate(mode, range).await,
+            None => self.claim(open, range.clone(), false).await?,
+            Some(claim) => claim,
+        };
+        let _allocating = self.allocating.read().await;
+        let allocated = open.allocate(mode, range).await;
+        // A change that has waited for this allocation must not find its claim.
+        drop(claim);
+        allocated
     }
 }
 
@@ -300,7 +328,6 @@ fn load(
 mod tests {
     use super::*;
     use crate::ost::direct::Caching::Keep;
-    use crate::rpc::AllocateMode;
 
     #[tokio::test]
     async fn a_copy_of_a_store_has_another_location() {
@@ -363,6 +390,24 @@ mod tests {
             assert!(matches!(read, Err(ObjectError::Corrupt(1))));
             assert_eq!(open.recover_step().await.unwrap().is_some(), has_doubts);
         }
+    }
+
+    #[tokio::test]
+    async fn a_buffered_write_finds_its_space_while_the_disk_counts_a_change_that_has_not_ended() {
+        let disk = crate::sim::Disk::new(0);
+        let store = Store::on(Arc::new(disk.clone()), IoBackend::Memory, true).unwrap();
+        let open = store.get_or_create(ObjectId { ino: 7, stripe: 0 }.into()).await.unwrap();
+        let grant = GrantRequest { node: 1, bytes: 4096, is_buffered: false };
+        assert!(store.claim(&open, 0..1, false).await.unwrap().renew(grant));
+        let room = store.room().unwrap().available;
+        let _other = store.claim(&open, 0..room, false).await.unwrap();
+        disk.0.lock().used += room;
+        let refusal = Some(ObjectError::System(Errno::NOSPC));
+        assert_eq!(store.claim(&open, 0..4096, false).await.err(), refusal);
+        assert_eq!(store.claim(&open, 0..4096, true).await.err(), None);
+        // Another program takes the granted space.
+        disk.0.lock().used += 8192;
+        assert_eq!(store.claim(&open, 0..4096, true).await.err(), refusal);
     }
 
     #[tokio::test]

@@ -79,6 +79,27 @@ print(os.fstat(file).st_size == written)
 }
 
 #[test]
+fn writes_succeed_while_most_of_the_disk_is_being_allocated() {
+    let cluster = cluster!(3);
+    // The files are too large to move to the other stores.
+    use_small_disks(&cluster, [1_300, 8, 8]);
+    cluster.ok(1, "ssi fs config --copies 1; ssi fs setstripe -c 1 -i 1 /ssi");
+    let script = r#"
+import os, subprocess
+files = [os.open(f"file{flags}", os.O_WRONLY | os.O_CREAT | flags) for flags in (0, os.O_DSYNC)]
+for file in files: os.write(file, bytes(8 << 20))
+allocation = subprocess.Popen(["fallocate", "-l", "1G", "large"])
+for _ in range(5000):
+    for file in files:
+        assert os.write(file, bytes(4096)) == 4096
+        os.fsync(file)
+    if allocation.poll() is not None: break
+print(allocation.wait())
+"#;
+    assert_eq!(cluster.ok(2, &format!("cd /ssi; python3 -c '{script}'")), "0");
+}
+
+#[test]
 #[ignore = "long"]
 fn a_drain_finds_the_one_store_with_room_for_a_reservation() {
     let cluster = cluster!(5);
