@@ -5,12 +5,13 @@ mod disks;
 use crate::host::blocking;
 use crate::host::identity::{SetupStage, StoreKind, StoreRegistry};
 use crate::mds::replica::Replica;
-use crate::model::{DiskNumber, Error};
+use crate::model::Error;
 use crate::ost::TrafficCounters;
 use crate::peers::{Options, Peers, Transport};
 use base::NodeId;
 use disks::DiskKeeper;
 use fabric::{Endpoint, service};
+use futures_util::future::join_all;
 use membership::View;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// How long the first start waits until the metadata server knows the new store.
+/// How long the first start waits until the metadata server knows the new stores.
 const REGISTER_WAIT: Duration = Duration::from_secs(5);
 
 /// What the servers of a node are and where they keep things.
@@ -101,10 +102,10 @@ impl Servers {
             async move { _ = keeper.withdrawn.send_replace(Some(member.diverged().await)) },
         ));
         let metadata_task = tokio::spawn(metadata.clone().run());
-        if let Some(first) =
-            objects.disks.get(DiskNumber::FIRST).filter(|_| is_first_start && refused.is_none())
-        {
-            let _ = tokio::time::timeout(REGISTER_WAIT, first.registered()).await;
+        if is_first_start && refused.is_none() {
+            let servers = objects.disks.listed();
+            let registered = join_all(servers.iter().map(|server| server.registered()));
+            let _ = tokio::time::timeout(REGISTER_WAIT, registered).await;
         }
         Ok((Servers { metadata, metadata_task, objects, tasks }, refused))
     }

@@ -34,6 +34,14 @@ const FILL: &str = "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 .; for 
 const VERIFY: &str = "cd /ssi; for i in $(seq 60); do seq $i 30000 | cmp - <(dd if=f$i iflag=direct bs=1M status=none) || exit; done";
 
 #[test]
+fn a_new_cluster_has_all_its_disks_in_service() {
+    let cluster = cluster!(1, "--disks", "3");
+    let status = json(&cluster, "status");
+    let states: Vec<_> = status["disks"].as_array().unwrap().iter().map(|disk| &disk["store"]).collect();
+    assert_eq!(states, ["up"; 3], "{status}");
+}
+
+#[test]
 fn every_disk_takes_copies_and_is_drained_added_and_removed_alone() {
     let cluster = cluster!(3, "--disks", "2");
     cluster.ok(1, FILL);
