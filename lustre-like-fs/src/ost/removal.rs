@@ -23,8 +23,10 @@ impl ObjectReplicator {
         let results = self.remove_each(&list, removal).await;
         list.objects.iter().for_each(|object| self.placements.forget_if_idle((*object).into()));
         let results = results?;
-        if removal == Removal::SetAside {
-            self.store.sync_disk().await?;
+        // After the reply the leader forgets these copies, so a power cut must not bring them back.
+        match removal {
+            Removal::Destroy => self.store.sync_removals(&list.objects).await?,
+            Removal::SetAside => self.store.sync_disk().await?,
         }
         if results.len() == 1 || removal == Removal::SetAside {
             results.iter().cloned().collect::<Result<(), _>>()?;

@@ -7,6 +7,8 @@ use crate::ost::disk::in_groups;
 use crate::ost::superblock::IdleChangeCount;
 use crate::ost::watchdog::SyscallKind;
 use futures_util::future::{join_all, try_join_all};
+use rustix::io::Errno;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -106,6 +108,22 @@ impl Store {
             })
         });
         try_join_all(syncs).await.map(drop)
+    }
+
+    /// Syncs each directory that has held a file of these objects. Unlike syncfs(2), that waits for no other data.
+    pub(in crate::ost) async fn sync_removals(&self, objects: &[ObjectRef]) -> Result<(), ObjectError> {
+        let mut names = Vec::from_iter(objects.iter().flat_map(|object| file_names((*object).into())));
+        names.sort_unstable();
+        names.dedup_by(|one, other| Path::new(one).parent() == Path::new(other).parent());
+        let sync = |name: &String| {
+            let (volume, name) = (self.volume.clone(), name.clone());
+            // A failure here loses no write, so the store stays in service.
+            self.disk.run_as(SyscallKind::Sync, move || match volume.sync_entry(&name) {
+                Err(Errno::NOENT) => Ok(()),
+                synced => Ok(synced?),
+            })
+        };
+        in_groups(&names, sync).await.into_iter().collect()
     }
 
     /// Syncs the objects, and then gives them a version durably. In one step a crash could keep the version without the data.

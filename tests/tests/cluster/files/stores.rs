@@ -103,14 +103,19 @@ fn with_one_copy_lost_stores_and_damaged_objects_are_errors() {
 
 /// Moves the stores of a three-node cluster onto loop devices. Returns false if there are none, and the test is then skipped.
 pub fn use_loop_devices(cluster: &Cluster) -> bool {
+    move_to_loop_devices(cluster, "[om][sd]t")
+}
+
+/// The same for the stores whose directories match a pattern of the shell.
+fn move_to_loop_devices(cluster: &Cluster, stores: &str) -> bool {
     if !is_root() || !Path::new("/dev/loop-control").exists() {
         println!("skipped: needs root and loop devices");
         return false;
     }
     cluster.ok(1, "ssi fs status --wait");
     let disks = "for k in 1 2 3; do truncate -s 256M disk$k; mkfs.ext4 -q disk$k; mkdir m$k; mount -o loop disk$k m$k; \
-        for s in node$k/[om][sd]t; do mv $s m$k; ln -s ../m$k/${s#*/} $s; done; sync -f m$k; done";
-    reboot(cluster, &[1, 2, 3], disks);
+        for s in node$k/$stores; do mv $s m$k; ln -s ../m$k/${s#*/} $s; done; sync -f m$k; done";
+    reboot(cluster, &[1, 2, 3], &format!("stores={}; {disks}", quoted(stores)));
     true
 }
 
@@ -124,6 +129,24 @@ pub fn cut_power(cluster: &Cluster, nodes: &[u32]) {
         )
     };
     reboot(cluster, nodes, &nodes.iter().map(each).collect::<String>());
+}
+
+#[test]
+fn a_power_cut_does_not_bring_back_the_objects_of_removed_files() {
+    let cluster = cluster!(3);
+    // On the same disk, a sync of the metadata would commit the removals too.
+    if !move_to_loop_devices(&cluster, "ost") {
+        return;
+    }
+    let stored = || on_host(&cluster, "find m3/ost/objects m3/ost/checksums -type f | wc -l");
+    let fill = "cd /ssi; ssi fs setstripe -c 1 --copies 3 .; for i in 1 2 3 4; do seq 50000 > f$i; done";
+    cluster.ok(1, &format!("ssi fs status --wait; {fill}; ssi fs sync"));
+    await_confirmations(&cluster);
+    assert_eq!(stored(), "8\n");
+    cluster.ok(1, "rm /ssi/f*");
+    wait_until("the objects are destroyed", PATIENCE, || stored() == "0\n");
+    cut_power(&cluster, &[3]);
+    wait_until("the objects are gone for good", PATIENCE, || stored() == "0\n");
 }
 
 #[test]
