@@ -11,6 +11,7 @@ use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -109,6 +110,8 @@ pub struct DiskState {
     pub on_discard: Option<DiscardWatcher>,
     discarded: Option<Vec<String>>,
     pub files: BTreeMap<String, Arc<Mutex<Inode>>>,
+    /// What a power cut may bring back, because the directory has not been synced since.
+    removed: BTreeMap<String, Arc<Mutex<Inode>>>,
     pub condition: DiskCondition,
     /// The space that other programs use.
     pub used: u64,
@@ -122,6 +125,10 @@ pub struct DiskState {
 impl DiskState {
     fn works(&self) -> Result<(), Errno> {
         if self.condition == DiskCondition::Dead { Err(Errno::IO) } else { Ok(()) }
+    }
+
+    fn unlink(&mut self, name: &str) -> Option<Arc<Mutex<Inode>>> {
+        self.files.remove(name).inspect(|inode| _ = self.removed.entry(name.into()).or_insert(inode.clone()))
     }
 
     fn sync(&mut self, inode: &mut Inode) {
@@ -146,6 +153,7 @@ impl Disk {
             on_discard: None,
             discarded: None,
             files,
+            removed: BTreeMap::new(),
             condition,
             used: 0,
             exchanges: 0,
@@ -157,13 +165,19 @@ impl Disk {
 
     /// What a power cut would leave now.
     pub fn snapshot(&self) -> DurableImage {
-        let DiskState { files, random, .. } = &mut *self.0.lock();
+        let DiskState { files, removed, random, .. } = &mut *self.0.lock();
         let survivor = |(name, inode): (&String, &Arc<Mutex<Inode>>)| {
             let inode = inode.lock();
             (inode.is_entry_durable || random.one_in(2))
                 .then(|| (name.clone(), inode.written_back(|| random.one_in(2))))
         };
-        DurableImage(files.iter().filter_map(survivor).collect())
+        let mut image = BTreeMap::from_iter(files.iter().filter_map(survivor));
+        for (name, inode) in &*removed {
+            if random.one_in(2) {
+                image.insert(name.clone(), inode.lock().written_back(|| random.one_in(2)));
+            }
+        }
+        DurableImage(image)
     }
 
     pub fn restore(&self, image: &DurableImage) {
@@ -179,6 +193,7 @@ impl Disk {
             .iter()
             .map(|(name, contents)| (name.clone(), Arc::new(Mutex::new(inode(contents)))))
             .collect();
+        state.removed.clear();
         state.has_error = false;
     }
 
@@ -203,7 +218,7 @@ impl Volume for Disk {
         if state.works().is_ok() && state.files.contains_key(name) {
             state.discarded.get_or_insert_default().push(name.into());
         }
-        state.works().map(|()| _ = state.files.remove(name).inspect(|inode| inode.lock().is_removed = true))
+        state.works().map(|()| _ = state.unlink(name).inspect(|inode| inode.lock().is_removed = true))
     }
 
     fn list(&self, directory: &str) -> Result<Vec<String>, Errno> {
@@ -215,16 +230,17 @@ impl Volume for Disk {
 
     fn move_into(&self, name: &str, directory: &str) -> Result<(), Errno> {
         let mut state = self.0.lock();
-        let file = state.works().map(|()| state.files.remove(name))?;
+        let file = state.works().map(|()| state.unlink(name))?;
         state.files.extend(file.map(|file| (format!("{directory}/{name}"), file)));
         Ok(())
     }
 
     fn sync_entry(&self, name: &str) -> Result<(), Errno> {
-        let state = self.0.lock();
-        state
-            .works()
-            .map(|()| _ = state.files.get(name).inspect(|inode| inode.lock().is_entry_durable = true))
+        let mut state = self.0.lock();
+        state.works()?;
+        state.removed.retain(|removed, _| Path::new(removed).parent() != Path::new(name).parent());
+        state.files.get(name).inspect(|inode| inode.lock().is_entry_durable = true);
+        Ok(())
     }
 
     fn sync_all(&self) -> Result<(), Errno> {
@@ -233,6 +249,9 @@ impl Volume for Disk {
             let inode = &mut *inode.lock();
             state.sync(inode);
             inode.is_entry_durable |= state.works().is_ok();
+        }
+        if state.works().is_ok() {
+            state.removed.clear();
         }
         if std::mem::take(&mut state.has_error) { Err(Errno::IO) } else { state.works() }
     }
