@@ -97,6 +97,8 @@ pub enum CanaryBug {
     ForgetsDamage,
     /// A client takes unsynced data that a power cut has cost for damage.
     TrustsRecordedSize,
+    /// A store reports a copy as removed before that is durable.
+    LeavesRemovalUnsynced,
     /// A revocation does not wait for the write-backs that an old kernel has queued.
     LeavesQueuedWriteBacks,
     /// The pages keep the bytes of a write that has failed.
@@ -117,7 +119,7 @@ pub enum CanaryBug {
     AppendsBesideOtherWriter,
 }
 
-const CANARIES: [CanaryBug; 37] = [
+const CANARIES: [CanaryBug; 38] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -146,6 +148,7 @@ const CANARIES: [CanaryBug; 37] = [
     CanaryBug::OverwritesNewerCopy,
     CanaryBug::ForgetsDamage,
     CanaryBug::TrustsRecordedSize,
+    CanaryBug::LeavesRemovalUnsynced,
     CanaryBug::LeavesQueuedWriteBacks,
     CanaryBug::KeepsRefusedPages,
     CanaryBug::WaitsForLockedPage,
@@ -667,6 +670,7 @@ mod stories {
         damage_stays_on_record_while_its_copy_is_away: DamagedCopyLeaves, ForgetsDamage;
         a_file_ends_where_a_power_cut_has_left_it: SizeOutlivesData, TrustsRecordedSize;
         so_does_a_new_file_whose_object_is_gone: SizeOutlivesObject, TrustsRecordedSize;
+        a_power_cut_does_not_refill_a_copy_that_a_rebuild_has_emptied: EmptiedCopyLosesPower, LeavesRemovalUnsynced;
         a_write_for_an_earlier_life_of_a_copy_does_nothing: LateWrite, ObeysLateOrder;
         neither_does_a_version: LateVersion, ObeysLateOrder;
     }

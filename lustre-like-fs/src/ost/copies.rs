@@ -374,7 +374,11 @@ impl ObjectReplicator {
             ObjectCall::RecordAppends(history) => {
                 return save_history(store, &*store.get_or_create(object).await?, history).await;
             }
-            ObjectCall::Destroy(_) => return self.destroy_locked(object).await,
+            // A rebuild empties its target. That counts as current from then on, whatever a power cut brings back.
+            ObjectCall::Destroy(_) => {
+                self.destroy_locked(object).await?;
+                return store.sync_removals(&[object]).await;
+            }
             ObjectCall::Release(list) => {
                 let open = store.get(object).await?.ok_or(ObjectError::Missing)?;
                 for extent in list.extents {

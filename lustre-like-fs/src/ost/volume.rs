@@ -313,7 +313,7 @@ fn errno(error: io::Error) -> Errno {
     Errno::from_io_error(&error).unwrap_or(Errno::IO)
 }
 
-fn if_present<T>(result: Result<T, Errno>) -> Result<Option<T>, Errno> {
+pub(super) fn if_present<T>(result: Result<T, Errno>) -> Result<Option<T>, Errno> {
     match result {
         Err(Errno::NOENT) => Ok(None),
         result => result.map(Some),

@@ -5,9 +5,9 @@ use crate::model::{ObjectId, ObjectRef};
 use crate::ost::ObjectError;
 use crate::ost::disk::in_groups;
 use crate::ost::superblock::IdleChangeCount;
+use crate::ost::volume::if_present;
 use crate::ost::watchdog::SyscallKind;
 use futures_util::future::{join_all, try_join_all};
-use rustix::io::Errno;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -112,16 +112,17 @@ impl Store {
 
     /// Syncs each directory that has held a file of these objects. Unlike syncfs(2), that waits for no other data.
     pub(in crate::ost) async fn sync_removals(&self, objects: &[ObjectRef]) -> Result<(), ObjectError> {
+        #[cfg(test)]
+        if crate::sim::has(crate::sim::CanaryBug::LeavesRemovalUnsynced) {
+            return Ok(());
+        }
         let mut names = Vec::from_iter(objects.iter().flat_map(|object| file_names((*object).into())));
         names.sort_unstable();
         names.dedup_by(|one, other| Path::new(one).parent() == Path::new(other).parent());
         let sync = |name: &String| {
             let (volume, name) = (self.volume.clone(), name.clone());
             // A failure here loses no write, so the store stays in service.
-            self.disk.run_as(SyscallKind::Sync, move || match volume.sync_entry(&name) {
-                Err(Errno::NOENT) => Ok(()),
-                synced => Ok(synced?),
-            })
+            self.disk.run_as(SyscallKind::Sync, move || Ok(if_present(volume.sync_entry(&name)).map(drop)?))
         };
         in_groups(&names, sync).await.into_iter().collect()
     }

@@ -44,6 +44,8 @@ pub enum Story {
     SizeOutlivesData,
     /// The same for new files, of whose objects the stores lose any part, or all.
     SizeOutlivesObject,
+    /// A rebuild removes unsynced objects that its source has lost, and then its target loses power.
+    EmptiedCopyLosesPower,
     /// The only current copy is rolled back when a rebuild has copied its blocks, but not its stamp.
     RollbackDuringRebuild,
 }
@@ -73,6 +75,7 @@ pub async fn run(story: Story) -> u64 {
             Story::DamagedCopyLeaves => run.damaged_copy_leaves(primary, other).await,
             Story::SizeOutlivesData => run.size_outlives_data([primary, other]).await,
             Story::SizeOutlivesObject => run.size_outlives_object([primary, other]).await,
+            Story::EmptiedCopyLosesPower => run.emptied_copy_loses_power(primary, other).await,
             Story::RollbackDuringRebuild => run.rollback_during_rebuild().await,
             Story::LateVersion => run.late_version(primary, other).await,
             Story::LateWrite => run.late_write(other).await,
@@ -283,6 +286,28 @@ impl CopiesRun {
             assert_eq!(self.client.getattr(*ino).await.unwrap().size, read(ino).await, "inode {ino}");
         }
         assert_eq!(health(&self.client).await.damaged, 0);
+    }
+
+    async fn emptied_copy_loses_power(&self, source: StoreNumber, target: StoreNumber) {
+        self.configure(2, 600).await;
+        let inos = join_all((0..64).map(|number| self.write_new_file(number))).await;
+        [source, target].iter().for_each(|store| self.stop(NodeFault::PowerCut, *store));
+        let has_data = |ino, store| {
+            let [_, data] = crate::ost::file_names(ObjectId { ino, stripe: 0 });
+            self.world.disk(store).0.lock().files.contains_key(&data)
+        };
+        let mut emptied =
+            Vec::from_iter(inos.into_iter().filter(|ino| has_data(*ino, target) && !has_data(*ino, source)));
+        self.restart(source).await;
+        self.restart(target).await;
+        emptied.retain(|ino| !has_data(*ino, target));
+        assert!(!emptied.is_empty(), "no copy is emptied");
+        self.stop(NodeFault::PowerCut, target);
+        self.restart(target).await;
+        for ino in emptied {
+            assert!(self.oracle.current(ino).contains(&target));
+            assert!(!has_data(ino, target), "only one current copy of inode {ino} has data");
+        }
     }
 
     /// A file that has once lost unsynced data does not end early in silence when synced data is gone.
