@@ -281,6 +281,8 @@ pub async fn next_event(events: &mut broadcast::Receiver<LinkEvent>) -> LinkEven
 
 /// Bytes of memory that this process holds.
 pub fn resident_bytes() -> usize {
+    // The kernel would otherwise fill the gaps that earlier tests have left in the heap, at any time.
+    rustix::thread::disable_transparent_huge_pages(true).expect("any process may go without huge pages");
     let statm = std::fs::read_to_string("/proc/self/statm").expect("a process may read about itself");
     let pages = statm.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok());
     pages.expect("its second number is resident pages") * 4_096
