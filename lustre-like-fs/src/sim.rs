@@ -99,6 +99,8 @@ pub enum CanaryBug {
     TrustsRecordedSize,
     /// A store reports a copy as removed before that is durable.
     LeavesRemovalUnsynced,
+    /// The leader takes a store's answer about a copy that is gone for one about its successor.
+    TrustsEarlierLife,
     /// A revocation does not wait for the write-backs that an old kernel has queued.
     LeavesQueuedWriteBacks,
     /// The pages keep the bytes of a write that has failed.
@@ -119,7 +121,7 @@ pub enum CanaryBug {
     AppendsBesideOtherWriter,
 }
 
-const CANARIES: [CanaryBug; 38] = [
+const CANARIES: [CanaryBug; 39] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -149,6 +151,7 @@ const CANARIES: [CanaryBug; 38] = [
     CanaryBug::ForgetsDamage,
     CanaryBug::TrustsRecordedSize,
     CanaryBug::LeavesRemovalUnsynced,
+    CanaryBug::TrustsEarlierLife,
     CanaryBug::LeavesQueuedWriteBacks,
     CanaryBug::KeepsRefusedPages,
     CanaryBug::WaitsForLockedPage,
@@ -673,6 +676,7 @@ mod stories {
         a_power_cut_does_not_refill_a_copy_that_a_rebuild_has_emptied: EmptiedCopyLosesPower, LeavesRemovalUnsynced;
         a_write_for_an_earlier_life_of_a_copy_does_nothing: LateWrite, ObeysLateOrder;
         neither_does_a_version: LateVersion, ObeysLateOrder;
+        a_new_copy_need_not_have_the_version_of_its_earlier_life: SlowConfirmation, TrustsEarlierLife;
     }
 }
 
@@ -700,6 +704,7 @@ mod seeds_that_have_found_faults {
         a_repaired_block_rots_during_its_sync: 61_017_227,
         a_move_fails_after_the_repairs_have_looked_at_its_file: 70_002_247,
         a_late_version_reaches_the_half_made_copy_of_a_later_life: 72_037_989,
+        the_only_copy_moves_away_and_back_during_a_confirmation: 80_002_610,
     }
 
     seeds! {

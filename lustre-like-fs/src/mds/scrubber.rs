@@ -154,6 +154,7 @@ impl Scrubber {
             for object in objects.iter().map(|copies| ObjectId::from(copies.object)) {
                 let seen = answers.get(object, store).ok_or(Errno::AGAIN)?;
                 if seen.stat.state() == ObjectState::Lost
+                    && answers.of_present_life(object, store, &self.leader.history(object)?).is_some()
                     && !self.placements.mark_stale(object, &[store]).await?
                 {
                     self.leader.namespace(|namespace| {

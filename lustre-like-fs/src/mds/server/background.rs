@@ -306,17 +306,19 @@ fn record_version(
 ) -> Result<bool, Error> {
     leader.namespace(|namespace| {
         let current = namespace.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
+        let history = namespace.history(object)?;
+        let seen =
+            Vec::from_iter(current.iter().map(|store| answers.of_present_life(object, *store, &history)));
         namespace.update_history(object, |history| {
             history.unchanged_on = None;
-            for &store in current.iter().filter(|store| answers.has(object, **store)) {
-                let stamp = answers.get(object, store).map(|seen| seen.stamp).unwrap_or_default();
+            for (&store, seen) in current.iter().zip(&seen).filter(|(store, _)| answers.has(object, **store))
+            {
+                let Some(CopyObservation { stamp, .. }) = *seen else { continue };
                 history.note_sync(stamp.sequence, false);
                 history.edit(store, |note| note.fork = note.fork.filter(|fork| fork.is_behind(stamp)));
             }
         })?;
-        let seen: Option<Vec<CopyObservation>> =
-            current.iter().map(|store| answers.get(object, *store)).collect();
-        let Some(seen) = seen else { return Ok(false) };
+        let Some(seen) = seen.into_iter().collect::<Option<Vec<_>>>() else { return Ok(false) };
         if seen.iter().all(|seen| seen.stamp.version >= version) {
             namespace.update_history(object, |history| {
                 (history.version, history.former_version) = (history.version.max(version), None);

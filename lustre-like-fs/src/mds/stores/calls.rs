@@ -1,7 +1,7 @@
 //! Asks many stores about their copies at once.
 
 use super::Stores;
-use crate::model::{Error, Inode, ObjectId, ObjectRef, ObjectStat, ObjectState, StoreNumber};
+use crate::model::{Error, Inode, ObjectHistory, ObjectId, ObjectRef, ObjectStat, ObjectState, StoreNumber};
 use crate::namespace::{Namespace, ObjectCopies, read_all};
 use crate::rpc::{ObjectCall, ObjectList, VersionStamp};
 use futures_util::future::join_all;
@@ -18,6 +18,8 @@ pub struct CopyObservation {
 #[derive(Default)]
 pub struct StoreReplies {
     seen: HashMap<(ObjectId, StoreNumber), CopyObservation>,
+    /// Each object's [`ObjectHistory::lives`] when its stores were asked.
+    lives: HashMap<ObjectId, u64>,
     /// The stores that have not answered, and are not known to be out of service either.
     pub silent: Vec<StoreNumber>,
 }
@@ -26,6 +28,20 @@ impl StoreReplies {
     /// `None` if the store was not asked about the object, or has failed.
     pub fn get(&self, object: ObjectId, store: StoreNumber) -> Option<CopyObservation> {
         self.seen.get(&(object, store)).copied()
+    }
+
+    /// Like [`StoreReplies::get`], but `None` too if the copy has begun a new life since the store was asked. A page
+    /// waits for its slowest store, and a copy can be removed and made again meanwhile.
+    pub fn of_present_life(
+        &self,
+        object: ObjectId,
+        store: StoreNumber,
+        history: &ObjectHistory,
+    ) -> Option<CopyObservation> {
+        let is_present = history.note(store).born <= *self.lives.get(&object)?;
+        #[cfg(test)]
+        let is_present = is_present || crate::sim::has(crate::sim::CanaryBug::TrustsEarlierLife);
+        self.get(object, store).filter(|_| is_present)
     }
 
     /// `None` unless the copy can be read.
@@ -88,6 +104,7 @@ impl Stores {
         };
         let (histories, mut lists) =
             (self.leader.read(history).await?, BTreeMap::<StoreNumber, ObjectList>::new());
+        let mut answers = StoreReplies::default();
         self.leader.namespace(|namespace| {
             for ((store, object), history) in copies.into_iter().zip(histories) {
                 let list = lists.entry(store).or_default();
@@ -96,12 +113,12 @@ impl Stores {
                     .map_or(namespace.store_record(store).run, |(_, run)| run);
                 list.objects.push(ObjectRef { version: history.version, ..object });
                 list.lives.push(history.lives);
+                answers.lives.insert(object.into(), history.lives);
             }
             Ok(())
         })?;
         let calls: Vec<_> =
             lists.iter().map(|(store, list)| self.leader.peers.store(*store, call(list.clone()))).collect();
-        let mut answers = StoreReplies::default();
         for (response, (store, list)) in join_all(calls).await.into_iter().zip(lists) {
             let copies = list.objects.into_iter().map(|object| (object.into(), store));
             match response {

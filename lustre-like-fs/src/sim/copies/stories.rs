@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use rustix::io::Errno;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -38,6 +39,8 @@ pub enum Story {
     LateWrite,
     /// The version that ended a rebuild arrives once more, during the next rebuild onto that store.
     LateVersion,
+    /// A copy takes a new version, and is removed and made again before the primary has taken it too.
+    SlowConfirmation,
     /// The intact copy returns while the damaged one is away.
     DamagedCopyLeaves,
     /// Both stores lose an unsynced block of a closed file, which is read before the leader has corrected its size.
@@ -78,6 +81,7 @@ pub async fn run(story: Story) -> u64 {
             Story::EmptiedCopyLosesPower => run.emptied_copy_loses_power(primary, other).await,
             Story::RollbackDuringRebuild => run.rollback_during_rebuild().await,
             Story::LateVersion => run.late_version(primary, other).await,
+            Story::SlowConfirmation => run.slow_confirmation(primary).await,
             Story::LateWrite => run.late_write(other).await,
         }
         run.end().await
@@ -387,6 +391,39 @@ impl CopiesRun {
         assert_eq!(found.stamps[0].version, 0, "a half-made copy passes for whole");
         self.world.network.0.lock().delays = None;
         sleep(2 * SETTLE).await;
+    }
+
+    async fn slow_confirmation(&self, primary: StoreNumber) {
+        const DELAY: Duration = Duration::from_secs(8);
+        self.configure(2, 600).await;
+        let (ino, is_delayed) = (self.oracle.ino(Habit::Grows), Arc::new(tokio::sync::Notify::new()));
+        let remake_second_copy = async || {
+            for copies in [1, 2] {
+                self.client.set_copies_of(ino, copies, 0).await.unwrap();
+                sleep(DELAY / 3).await;
+                assert_eq!(self.oracle.current(ino).len(), copies as usize);
+            }
+            self.oracle.current(ino)[1]
+        };
+        let other = remake_second_copy().await;
+        self.write_synced(Habit::Grows, 2).await;
+        let (delayed, asked) = (is_delayed.clone(), AtomicBool::new(false));
+        self.world.network.0.lock().delays = Some(Arc::new(move |message| {
+            let call = ObjectRequest::decode(message.head.clone()).unwrap().call;
+            // The leader asks the stores in the order of their numbers.
+            let is_slow = matches!(call, Some(ObjectCall::SyncAndStat(_)))
+                && asked.swap(true, Relaxed) == (primary > other);
+            is_slow.then(|| delayed.notify_one()).map(|()| Delay { time: DELAY, is_duplicate: false })
+        }));
+        is_delayed.notified().await;
+        self.world.network.0.lock().delays = None;
+        let confirmed = sleep(DELAY + Duration::from_millis(500));
+        assert_eq!(remake_second_copy().await, other);
+        confirmed.await;
+        self.stop(NodeFault::PowerCut, primary);
+        sleep(SETTLE).await;
+        self.assert_all_is_served().await;
+        self.restart(primary).await;
     }
 
     async fn late_write(&self, other: StoreNumber) {
