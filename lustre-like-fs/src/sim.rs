@@ -101,6 +101,8 @@ pub enum CanaryBug {
     LeavesRemovalUnsynced,
     /// The leader takes a store's answer about a copy that is gone for one about its successor.
     TrustsEarlierLife,
+    /// A copy that a rebuild has begun on an empty disk counts as one that has lost its stamp.
+    SuspectsHalfBuiltCopy,
     /// A revocation does not wait for the write-backs that an old kernel has queued.
     LeavesQueuedWriteBacks,
     /// The pages keep the bytes of a write that has failed.
@@ -121,7 +123,7 @@ pub enum CanaryBug {
     AppendsBesideOtherWriter,
 }
 
-const CANARIES: [CanaryBug; 39] = [
+const CANARIES: [CanaryBug; 40] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -152,6 +154,7 @@ const CANARIES: [CanaryBug; 39] = [
     CanaryBug::TrustsRecordedSize,
     CanaryBug::LeavesRemovalUnsynced,
     CanaryBug::TrustsEarlierLife,
+    CanaryBug::SuspectsHalfBuiltCopy,
     CanaryBug::LeavesQueuedWriteBacks,
     CanaryBug::KeepsRefusedPages,
     CanaryBug::WaitsForLockedPage,
@@ -670,6 +673,7 @@ mod stories {
         the_newer_copy_wins_without_a_look_at_the_older: RivalIsSilent, OverwritesNewerCopy;
         a_store_that_is_put_back_after_a_choice_is_kept: ReturnAfterChoice, OverwritesNewerCopy;
         a_half_built_copy_is_kept_when_its_source_is_rolled_back: RollbackDuringRebuild, OverwritesNewerCopy;
+        it_is_no_conflict_when_its_source_only_loses_power: PowerCutDuringRebuild, SuspectsHalfBuiltCopy;
         damage_stays_on_record_while_its_copy_is_away: DamagedCopyLeaves, ForgetsDamage;
         a_file_ends_where_a_power_cut_has_left_it: SizeOutlivesData, TrustsRecordedSize;
         so_does_a_new_file_whose_object_is_gone: SizeOutlivesObject, TrustsRecordedSize;
@@ -726,6 +730,7 @@ mod seeds_that_have_found_faults {
         a_store_returns_from_a_power_cut_while_only_clients_reach_the_other_copy: 5_000_138,
         a_store_is_expelled_just_after_its_disk_has_recovered: 7_000_040,
         after_a_power_cut_one_store_returns_while_the_leader_cannot_reach_the_other: 9_002_287,
+        a_power_cut_interrupts_a_rebuild_onto_a_new_disk: 81_000_089,
     }
 
     seeds! {

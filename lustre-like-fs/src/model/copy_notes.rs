@@ -103,7 +103,7 @@ pub struct Fork {
     /// The operator has chosen the other copy. It may be half rebuilt, so its stamp tells nothing.
     #[prost(bool, tag = "4")]
     pub is_chosen: bool,
-    /// This copy had a version then. If it has data but no version now, it has lost its stamp.
+    /// This copy had a version then, and may have been newer. If it has data but no version now, it has lost its stamp.
     #[prost(bool, tag = "5")]
     pub had_version: bool,
 }
@@ -129,6 +129,23 @@ impl CopyNote {
             fork.is_behind(source)
                 || fork.is_behind(VersionStamp { sequence: source.sequence, ..own }) && own.sequence == 0
         })
+    }
+
+    /// Whether it takes a stamp to show that this stale copy is no newer than `fork`. A rebuild may have begun to make
+    /// the copy anew, without one. But nothing has been written since it was intact, so the notes then tell.
+    fn needs_stamp(&self, fork: Fork) -> bool {
+        let Some(intact) = self.intact.filter(|intact| intact.version != 0) else { return false };
+        #[cfg(test)]
+        if crate::sim::has(crate::sim::CanaryBug::SuspectsHalfBuiltCopy) {
+            return true;
+        }
+        let may_be_newer = match (intact.synced, self.source) {
+            (None, None) => intact.rollbacks.is_some(),
+            (synced, source) => {
+                synced > Some(fork.sequence) || source.is_some_and(|source| fork.is_behind(source))
+            }
+        };
+        may_be_newer || fork.is_chosen
     }
 
     pub fn may_be_newer(&self) -> bool {
@@ -237,12 +254,8 @@ impl ObjectHistory {
         if crate::sim::has(crate::sim::CanaryBug::OverwritesNewerCopy) {
             return;
         }
-        let version = if is_current {
-            self.version
-        } else {
-            self.note(store).intact.map_or(0, |intact| intact.version)
-        };
-        let fork = Fork { had_version: version != 0, ..fork };
+        let had_version = if is_current { self.version != 0 } else { self.note(store).needs_stamp(fork) };
+        let fork = Fork { had_version, ..fork };
         self.edit(store, |note| {
             let has_missed = !is_current && note.intact.is_none();
             note.fork = Some(note.fork.map_or(fork, |old| Fork {

@@ -5,6 +5,7 @@ use super::events::NodeFault;
 use super::oracle::GRACE;
 use super::programs::Habit;
 use crate::model::{Error, INLINE_BYTES_MAX, ObjectId, StoreNumber};
+use crate::ost::volume::Volume;
 use crate::rpc::admin::{Call, Request};
 use crate::rpc::{ObjectCall, ObjectRequest};
 use crate::sim::disk::{Inode, PAGE};
@@ -51,6 +52,8 @@ pub enum Story {
     EmptiedCopyLosesPower,
     /// The only current copy is rolled back when a rebuild has copied its blocks, but not its stamp.
     RollbackDuringRebuild,
+    /// The only current copy loses power when a rebuild onto a replaced disk has begun.
+    PowerCutDuringRebuild,
 }
 
 /// What happens before the newer copy returns.
@@ -80,6 +83,7 @@ pub async fn run(story: Story) -> u64 {
             Story::SizeOutlivesObject => run.size_outlives_object([primary, other]).await,
             Story::EmptiedCopyLosesPower => run.emptied_copy_loses_power(primary, other).await,
             Story::RollbackDuringRebuild => run.rollback_during_rebuild().await,
+            Story::PowerCutDuringRebuild => run.power_cut_during_rebuild(primary, other).await,
             Story::LateVersion => run.late_version(primary, other).await,
             Story::SlowConfirmation => run.slow_confirmation(primary).await,
             Story::LateWrite => run.late_write(other).await,
@@ -358,6 +362,33 @@ impl CopiesRun {
         self.stop(NodeFault::Rollback, source);
         self.restart(source).await;
         assert!(self.repair().await.problems.iter().any(|problem| problem.what.contains("in conflict")));
+    }
+
+    async fn power_cut_during_rebuild(&self, source: StoreNumber, target: StoreNumber) {
+        self.configure(2, 600).await;
+        for store in self.world.stores().into_iter().filter(|store| ![source, target].contains(store)) {
+            self.client.administer(Request { call: Some(Call::Drain(store.node().0)) }).await.unwrap();
+        }
+        self.write_synced(Habit::Grows, 2).await;
+        let is_begun = Arc::new(tokio::sync::Notify::new());
+        let begun = is_begun.clone();
+        self.world.network.0.lock().delays = Some(Arc::new(move |message| {
+            let is_copying = ObjectRequest::decode(message.head.clone()).unwrap().is_repair;
+            is_copying.then(|| begun.notify_one()).map(|()| Delay { time: SETTLE, is_duplicate: false })
+        }));
+        self.stop(NodeFault::NewDisk, target);
+        self.world.boot(target.node());
+        is_begun.notified().await;
+        self.world.network.0.lock().delays = None;
+        assert!(self.files_of(self.oracle.ino(Habit::Grows), target).is_some(), "the copy is made elsewhere");
+        self.world.disk(target).sync_all().unwrap();
+        for store in [source, target] {
+            self.stop(NodeFault::PowerCut, store);
+        }
+        self.restart(source).await;
+        self.restart(target).await;
+        assert_eq!(health(&self.client).await.damaged, 0);
+        self.assert_all_is_served().await;
     }
 
     async fn late_version(&self, primary: StoreNumber, other: StoreNumber) {
