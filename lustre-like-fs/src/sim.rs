@@ -731,6 +731,8 @@ mod seeds_that_have_found_faults {
         a_store_is_expelled_just_after_its_disk_has_recovered: 7_000_040,
         after_a_power_cut_one_store_returns_while_the_leader_cannot_reach_the_other: 9_002_287,
         a_power_cut_interrupts_a_rebuild_onto_a_new_disk: 81_000_089,
+        the_leader_expels_a_store_just_after_its_daemon_has_recovered: 81_000_144,
+        both_stores_fail_during_an_fsync: 82_000_097,
     }
 
     seeds! {

@@ -3,6 +3,7 @@
 //! Faults that destroy synced data strike only while every block has another good copy, so nothing may be lost for good. The
 //! exception is a rollback of a filesystem with one copy, which may give errors, and never old data.
 
+mod conflicts;
 mod disasters;
 mod snapshots;
 
@@ -139,6 +140,7 @@ pub async fn run(seed: u64) -> u64 {
     within("the writers", until(async || world.model.is_idle())).await;
     let snapshots = within("the snapshots", OptionFuture::from(snapshots)).await.map(Result::unwrap);
     world.model.phase.send_replace(Phase::Stopped);
+    within("the conflicts", run.settle_conflicts()).await;
     run.check_the_end().await;
     run.check_snapshots(snapshots.as_deref().unwrap_or_default()).await;
     if seed % 16 == 2 {
@@ -314,11 +316,9 @@ impl FaultRun {
 
     /// Injects one fault and waits for full recovery. Checks that programs stalled only for a bounded time.
     async fn strike_alone(self: &Arc<Self>, fault: Fault) {
-        // A watchdog may expel a store just after its disk has recovered and the filesystem was found healthy.
-        if self.has_expelled_store() {
-            within("the return of a store", until(async || !self.has_expelled_store())).await;
-            await_health(&self.client, |_| false).await;
-        }
+        // A watchdog or the leader may expel a store just after the filesystem was found healthy again.
+        within("the return of a store", until(async || !self.has_expelled_store())).await;
+        await_health(&self.client, |_| false).await;
         *self.world.model.longest_wait.lock() = Duration::ZERO;
         self.clone().strike(fault).await;
         await_health(&self.client, |_| false).await;

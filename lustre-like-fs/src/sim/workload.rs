@@ -56,6 +56,8 @@ pub struct File {
     /// A read has shown that a write was lost, and no fsync has failed since.
     has_lost: bool,
     is_running: bool,
+    /// The fsyncs that have not succeeded at once, as when a fault has struck one of their stores.
+    pub interrupted_syncs: u32,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -82,7 +84,7 @@ pub struct Model {
 impl File {
     pub fn new(ino: u64, habit: AccessPattern, node: NodeId) -> File {
         let units = vec![ExpectedValues { latest: [0].into(), since_sync: [0].into() }; UNITS as usize];
-        File { ino, habit, node, units, grown: 0, has_lost: false, is_running: true }
+        File { ino, habit, node, units, grown: 0, has_lost: false, is_running: true, interrupted_syncs: 0 }
     }
 
     /// Lets reads return any value since the last fsync, because the writer has been told of a lost write, or has died.
@@ -279,7 +281,12 @@ impl Program {
     }
 
     pub async fn sync(&self) {
+        // It counts from the start, because this program may die first.
+        self.file(|file| file.interrupted_syncs += 1);
+        let started = Instant::now();
         let result = self.timed("fsync", self.client.sync(self.ino)).await;
+        let is_prompt = result.is_ok() && started.elapsed() < Duration::from_secs(1);
+        self.file(|file| file.interrupted_syncs -= u32::from(is_prompt));
         self.file(|file| match result {
             Ok(()) => {
                 assert!(!file.has_lost, "fsync of inode {} succeeds, but a write was lost", self.ino);
