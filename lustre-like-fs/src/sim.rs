@@ -111,6 +111,8 @@ pub enum CanaryBug {
     WaitsForLockedPage,
     /// The write-back of a page counts as late while the write that has filled it waits for its lock.
     OverlooksWaitingWrite,
+    /// A page that is dropped while its write is under way is filled again without that write.
+    FillsWithOldData,
     /// A snapshot does not wait for the pages that a revocation is writing back.
     ForgetsRevokedPages,
     /// On full stores, a snapshot's old data is kept only at the write-back.
@@ -123,7 +125,7 @@ pub enum CanaryBug {
     AppendsBesideOtherWriter,
 }
 
-const CANARIES: [CanaryBug; 40] = [
+const CANARIES: [CanaryBug; 41] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -159,6 +161,7 @@ const CANARIES: [CanaryBug; 40] = [
     CanaryBug::KeepsRefusedPages,
     CanaryBug::WaitsForLockedPage,
     CanaryBug::OverlooksWaitingWrite,
+    CanaryBug::FillsWithOldData,
     CanaryBug::ForgetsRevokedPages,
     CanaryBug::KeepsOldDataLate,
     CanaryBug::RefusesWriteBack,
@@ -648,6 +651,7 @@ mod stories {
         run_mapped;
         a_file_moves_while_its_write_keeps_a_page_locked: PartialWriteOnFullStore, WaitsForLockedPage;
         a_page_is_written_back_while_its_write_is_under_way: StoreBehindWaitingWrite, OverlooksWaitingWrite;
+        a_page_is_filled_again_while_its_write_is_under_way: RefillBehindWaitingWrite, FillsWithOldData;
         a_snapshot_waits_for_the_pages_of_a_revocation: SnapshotDuringRevocation, ForgetsRevokedPages;
         a_page_fault_is_refused_if_the_old_data_does_not_fit: OverwriteOnFullStores, KeepsOldDataLate;
     }

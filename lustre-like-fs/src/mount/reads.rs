@@ -1,9 +1,11 @@
 //! Reads, direct or for the page cache, under the file's cache lock.
 
+use super::direct_writes::DroppedBytes;
 use super::reservations::Reserved;
 use super::shrinking::SizeCorrection;
 use super::{ReplyResult, RequestTask};
 use crate::cache::{IoGuard, LockDemand, now};
+use crate::host::has_canary;
 use crate::model::Error;
 use crate::rpc::{IoAccessMode, TRANSFER_BYTES_MAX, WRITING_HANDLE};
 use bytes::Bytes;
@@ -34,7 +36,7 @@ impl RequestTask {
         }
         let mut correction = SizeCorrection::default();
         let (mut lock, pieces) = loop {
-            let (lock, pieces) = self.read_locked(handle, offset, size, flags, paged).await?;
+            let (lock, pieces, dropped) = self.read_locked(handle, offset, size, flags, paged).await?;
             let length: usize = pieces.iter().map(Bytes::len).sum();
             if paged && length < size as usize {
                 // The kernel reads ahead only within its size of the file, so a missing page means that the file has
@@ -52,12 +54,12 @@ impl RequestTask {
                 self.requester().with_paged_file(|file| file.note_padding(offset + length as u64));
             }
             if !is_writable {
-                break (lock, pieces);
+                break (lock, dropped.restore(offset, pieces));
             }
             match Box::pin(self.mount.reservations.reserve(self.requester(), handle, range.clone(), &pieces))
                 .await?
             {
-                Reserved::Done => break (lock, pieces),
+                Reserved::Done => break (lock, dropped.restore(offset, pieces)),
                 Reserved::AfterRecall(owner) => {
                     // A truncation would wait for the lock, and hold up the write-back meanwhile.
                     drop((lock, pieces));
@@ -87,7 +89,7 @@ impl RequestTask {
         Ok(Box::new(send))
     }
 
-    /// Returns the lock, and the data.
+    /// Returns the lock, the data, and what a fill has to add to that.
     async fn read_locked(
         &self,
         handle: u64,
@@ -95,7 +97,7 @@ impl RequestTask {
         size: u32,
         flags: i32,
         paged: bool,
-    ) -> Result<(Option<IoGuard>, Vec<Bytes>), Error> {
+    ) -> Result<(Option<IoGuard>, Vec<Bytes>, DroppedBytes), Error> {
         let (client, ino, mut rest) = (self.client(), self.header.nodeid, offset..offset + u64::from(size));
         let access = if paged { IoAccessMode::Pages } else { IoAccessMode::Read };
         let need = LockDemand {
@@ -107,11 +109,15 @@ impl RequestTask {
         } else {
             self.requester().lock(&need).await?
         };
+        let mut dropped = DroppedBytes::default();
         if let Some(cache) = client.cache().filter(|_| paged) {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
             let failure = cache.state().failure_while_open(ino, super::open::opened_by(handle));
             failure.filter(|_| handle & WRITING_HANDLE != 0).map_or(Ok(()), Err)?;
             cache.state().fill_pages(ino, rest.clone(), self.requester().thread());
+            if !has_canary!(FillsWithOldData) {
+                dropped = self.mount.direct_writes.dropped_within(ino, &rest);
+            }
         }
         // The version is taken first: it covers only those writes that the drain waits for.
         let stream =
@@ -136,6 +142,6 @@ impl RequestTask {
             }
             _ => pieces.extend(Box::pin(client.read(ino, rest.start, size)).await?),
         }
-        Ok((lock, pieces))
+        Ok((lock, pieces, dropped))
     }
 }

@@ -1,5 +1,6 @@
 //! A program's writes, buffered or sent through, under the file's cache lock.
 
+use super::direct_writes::DirectWriteGuard;
 use super::open::opened_by;
 use super::{ReplyResult, RequestTask};
 use crate::cache::{Cache, IoGuard, LockDemand, Write, now};
@@ -35,7 +36,7 @@ impl RequestTask {
         let is_direct = may_overlap && !is_paged;
         // The data of a write that the last daemon has stored may be gone from the journal.
         let in_flight = (may_overlap && !self.was_executed())
-            .then(|| self.mount.direct_writes.begin(ino, offset, data.clone()));
+            .then(|| self.mount.direct_writes.begin(ino, offset, data.clone(), is_paged));
         let need = match client.cache().filter(|_| flags & (libc::O_DIRECT | libc::O_DSYNC) == 0) {
             Some(cache) => cache.write_demand(ino, handle, is_direct.then_some(range.clone())),
             None => LockDemand::new(now().steady, ino, IoAccessMode::Write),
@@ -65,7 +66,9 @@ impl RequestTask {
             result
         };
         let store = || async {
-            let (lock, written) = client.making_room(ino, attempt).await?;
+            let stored = client.making_room(ino, attempt).await;
+            in_flight.iter().filter(|_| is_paged).for_each(DirectWriteGuard::note_executed);
+            let (lock, written) = stored?;
             if let Some((cache, lock)) = client.cache().zip(lock) {
                 match is_paged {
                     true => self.requester().check_written_pages(cache, lock, offset, written.clone()).await,

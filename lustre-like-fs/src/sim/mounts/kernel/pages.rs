@@ -90,7 +90,7 @@ impl Kernel {
         self.await_write_backs(ino, range).await
     }
 
-    pub(super) async fn invalidate(&self, ino: u64, range: Range<u64>) {
+    pub async fn invalidate(&self, ino: u64, range: Range<u64>) {
         for at in self.pages_in(ino, range) {
             let _locked = self.lock_page(ino, at).await;
             self.page(ino, at, |page| page.is_mapped = false);

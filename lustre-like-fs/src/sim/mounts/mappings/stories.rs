@@ -2,10 +2,12 @@
 
 use super::{FILE_PAGES, NAME, SPACE_KNOWN, read_stored, snapshot_of, thread_of};
 use crate::host::page_bytes;
+use crate::model::{Limits, ROOT, Subject, SubjectKind};
 use crate::sim::disk::DiskCondition;
 use crate::sim::faults::within;
 use crate::sim::mounts::MountRun;
 use crate::sim::mounts::kernel::{Descriptor, Kernel};
+use crate::sim::network::Delay;
 use base::NodeId;
 use rustix::io::Errno;
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use tokio::time::sleep;
 pub enum Story {
     PartialWriteOnFullStore,
     StoreBehindWaitingWrite,
+    RefillBehindWaitingWrite,
     SnapshotDuringRevocation,
     OverwriteOnFullStores,
 }
@@ -44,6 +47,7 @@ pub async fn run(story: Story) -> u64 {
         match story {
             Story::PartialWriteOnFullStore => stage.write_part_of_a_page().await,
             Story::StoreBehindWaitingWrite => stage.store_behind_a_write().await,
+            Story::RefillBehindWaitingWrite => stage.refill_behind_a_write().await,
             Story::SnapshotDuringRevocation => stage.take_snapshot_beside_a_reader().await,
             Story::OverwriteOnFullStores => stage.overwrite_old_data().await,
         }
@@ -83,6 +87,28 @@ impl Stage {
         };
         assert_eq!(tokio::join!(biased; kernel.write(*file, 0, &page), store), (Ok(()), Ok(())));
         assert_eq!(self.first_bytes(file.ino).await[0], 2);
+    }
+
+    async fn refill_behind_a_write(&self) {
+        let Stage { run: MountRun { world, .. }, kernel, file } = self;
+        kernel.fsync(*file).await.unwrap();
+        // Near a quota, the write has to wait until the old data is kept, and the fill does not.
+        let limits = Limits { bytes: Some(1 << 20), inodes: None };
+        world.observer().set_quota(Subject::new(SubjectKind::Directory, ROOT), Some(limits)).await.unwrap();
+        snapshot_of(world, file.ino, 0).await.unwrap();
+        kernel.load(*file, 0).await.unwrap();
+        world.network.0.lock().delays =
+            Some(Arc::new(|_| Some(Delay { time: Duration::from_secs(1), is_duplicate: false })));
+        let store = async {
+            sleep(Duration::from_millis(10)).await;
+            world.network.0.lock().delays = None;
+            kernel.invalidate(file.ino, 0..page_bytes()).await;
+            let mut other = *file;
+            other.thread = thread_of(file.ino, 1);
+            kernel.store(other, 1, &[3]).await
+        };
+        assert_eq!(tokio::join!(biased; kernel.write(*file, 2, &[2]), store), (Ok(()), Ok(())));
+        assert_eq!(read_stored(world, file.ino).await[..3], [1, 3, 2]);
     }
 
     async fn take_snapshot_beside_a_reader(&self) {
