@@ -612,6 +612,11 @@ mod undo {
     }
 
     #[test]
+    fn the_claim_of_a_killed_recovery_is_granted_after_its_successor_has_started() {
+        run(812_585_907, None).unwrap_or_else(|output| panic!("{output}"));
+    }
+
+    #[test]
     #[ignore = "long"]
     fn a_breach_of_each_invariant_is_caught() {
         for (canary, symptom) in [

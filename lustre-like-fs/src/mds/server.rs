@@ -2,6 +2,7 @@
 //! that the request saw. It lasts for one term at most.
 
 pub(crate) mod background;
+mod requests;
 
 use super::administration::Administration;
 use super::audit::Audit;
@@ -23,6 +24,7 @@ use crate::model::{DiskNumber, Error, StoreNumber, is_in_snapshot};
 use crate::peers::Peers;
 use crate::rpc::{ClientId, MetadataCall, MetadataRequest, MetadataResponse, NamespaceOp};
 use base::NodeId;
+use requests::RunningRequests;
 use rustix::io::Errno;
 use std::sync::Arc;
 
@@ -40,6 +42,7 @@ pub struct MetadataServer {
     trash: Trash,
     snapshots: Snapshots,
     administration: Administration,
+    requests: RunningRequests,
 }
 
 impl MetadataServer {
@@ -99,6 +102,7 @@ impl MetadataServer {
             rebuilder,
             quotas,
             audit,
+            requests: RunningRequests::default(),
         }))
     }
 
@@ -143,6 +147,9 @@ impl MetadataServer {
         let client = ClientId { node: from, incarnation: sender.incarnation };
         let requester = Requester { client, sender, is_taking_snapshot: &|| self.snapshots.is_taking() };
         let mut response = MetadataResponse::default();
+        // These two wait for others, and open no handle.
+        let waits = matches!(call, Some(MetadataCall::Lock(_) | MetadataCall::CloseAbandoned(_)));
+        let _running = (!waits).then(|| self.requests.begin(from));
         match call.ok_or(Errno::NOSYS)? {
             // The client tries again, as it does while there is no leader.
             call if self.audit.is_due() && !super::audit::admits(&call) => {
@@ -166,7 +173,11 @@ impl MetadataServer {
                 response.held = self.leader.namespace(|namespace| namespace.locks_of(from))?
             }
             MetadataCall::CloseAbandoned(first) => {
-                Box::pin(background::close_abandoned(&self.leader, client, first)).await?
+                let close = || Box::pin(background::close_abandoned(&self.leader, client, first));
+                close().await?;
+                // The dead daemon's request for a further handle may still be waiting for a revocation.
+                self.requests.await_earlier(from).await;
+                close().await?
             }
             MetadataCall::Register(registration) | MetadataCall::RegisterDisk(registration) => {
                 response.standing = Some(Box::pin(self.registrar.register(client, registration)).await?)
