@@ -321,10 +321,20 @@ fn a_mapping_neither_shows_nor_writes_back_a_write_that_was_refused() {
     cluster.ok(1, "mkdir /ssi/d; head -c 64K /dev/zero | tr '\\0' o > /ssi/d/f; ssi fs quota set --dir /ssi/d --bytes 64K");
     let mut python = Python::on(&cluster, 2, "d/f");
     assert_eq!(python.eval("(m := mmap.mmap(f, 0))[:].count(b'o')"), "65536");
-    assert_eq!(python.eval("os.pwrite(f, b'n' * (512 << 10), 100)"), "EDQUOT");
+    assert_eq!(python.eval("os.pwrite(f, b'n' * (512 << 10), 0)"), "EDQUOT");
     assert_eq!(python.eval("m[:].count(b'o')"), "65536");
     python.ok("m.__setitem__(0, ord('s')) or m.flush()");
     assert_eq!(cluster.ok(1, "tr -d o < /ssi/d/f"), "s");
+
+    // The kernel may drop a page at any time. It then sends the part of a write for that page alone, and this fits.
+    assert_eq!(python.eval("m[:].count(b'o')"), "65535");
+    let page: usize = python.eval("mmap.PAGESIZE").parse().unwrap();
+    let written = python.eval("os.pwrite(f, b'n' * (512 << 10), 100)");
+    let stored = if written == "EDQUOT" { 0 } else { page - 100 };
+    assert!(stored == 0 || written == stored.to_string(), "{written}");
+    assert_eq!(python.eval("m[:].count(b'o')"), (65535 - stored).to_string());
+    python.ok("m.__setitem__(0, ord('t')) or m.flush()");
+    assert_eq!(cluster.ok(1, "tr -d o < /ssi/d/f"), format!("t{}", "n".repeat(stored)));
 }
 
 #[test]
