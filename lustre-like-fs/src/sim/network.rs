@@ -7,6 +7,7 @@ use fabric::{CallTarget, Error, Message, Peer, Priority, Reply, Role, Service, S
 use futures_util::FutureExt;
 use membership::View;
 use parking_lot::Mutex;
+use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -79,6 +80,25 @@ impl Network {
     /// A hash of all messages and their times.
     pub fn trace(&self) -> u64 {
         self.0.lock().trace.finish()
+    }
+
+    /// From now on, delays the requests to object servers that `is_slow` picks. That ends with the returned future,
+    /// which waits for the first of them.
+    pub fn delay_next<Pick: Fn(ObjectRequest) -> bool + Send + Sync + 'static>(
+        &self,
+        time: Duration,
+        is_slow: Pick,
+    ) -> impl Future<Output = ()> + use<Pick> {
+        let (network, is_delayed) = (self.clone(), Arc::new(tokio::sync::Notify::new()));
+        let delayed = is_delayed.clone();
+        self.0.lock().delays = Some(Arc::new(move |message| {
+            let is_slow = is_slow(ObjectRequest::decode(message.head.clone()).unwrap());
+            is_slow.then(|| delayed.notify_one()).map(|()| Delay { time, is_duplicate: false })
+        }));
+        async move {
+            is_delayed.notified().await;
+            network.0.lock().delays = None;
+        }
     }
 
     pub fn start_daemon(&self, node: NodeId, view: watch::Receiver<Arc<View>>) -> Link {

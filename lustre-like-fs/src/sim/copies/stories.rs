@@ -347,18 +347,10 @@ impl CopiesRun {
         sleep(SETTLE).await;
         let [source] = self.oracle.current(ino)[..] else { panic!("not one copy") };
         self.write_past_image(source).await;
-        let is_copied = Arc::new(tokio::sync::Notify::new());
-        let copied = is_copied.clone();
-        self.world.network.0.lock().delays = Some(Arc::new(move |message| {
-            let is_end = matches!(
-                ObjectRequest::decode(message.head.clone()).unwrap().call,
-                Some(ObjectCall::Truncate(_))
-            );
-            is_end.then(|| copied.notify_one()).map(|()| Delay { time: SETTLE, is_duplicate: false })
-        }));
+        let is_end = |request: ObjectRequest| matches!(request.call, Some(ObjectCall::Truncate(_)));
+        let copied = self.world.network.delay_next(SETTLE, is_end);
         self.client.set_copies_of(ino, 2, 0).await.unwrap();
-        is_copied.notified().await;
-        self.world.network.0.lock().delays = None;
+        copied.await;
         self.stop(NodeFault::Rollback, source);
         self.restart(source).await;
         assert!(self.repair().await.problems.iter().any(|problem| problem.what.contains("in conflict")));
@@ -370,16 +362,10 @@ impl CopiesRun {
             self.client.administer(Request { call: Some(Call::Drain(store.node().0)) }).await.unwrap();
         }
         self.write_synced(Habit::Grows, 2).await;
-        let is_begun = Arc::new(tokio::sync::Notify::new());
-        let begun = is_begun.clone();
-        self.world.network.0.lock().delays = Some(Arc::new(move |message| {
-            let is_copying = ObjectRequest::decode(message.head.clone()).unwrap().is_repair;
-            is_copying.then(|| begun.notify_one()).map(|()| Delay { time: SETTLE, is_duplicate: false })
-        }));
+        let begun = self.world.network.delay_next(SETTLE, |request| request.is_repair);
         self.stop(NodeFault::NewDisk, target);
         self.world.boot(target.node());
-        is_begun.notified().await;
-        self.world.network.0.lock().delays = None;
+        begun.await;
         assert!(self.files_of(self.oracle.ino(Habit::Grows), target).is_some(), "the copy is made elsewhere");
         self.world.disk(target).sync_all().unwrap();
         for store in [source, target] {
@@ -427,7 +413,7 @@ impl CopiesRun {
     async fn slow_confirmation(&self, primary: StoreNumber) {
         const DELAY: Duration = Duration::from_secs(8);
         self.configure(2, 600).await;
-        let (ino, is_delayed) = (self.oracle.ino(Habit::Grows), Arc::new(tokio::sync::Notify::new()));
+        let ino = self.oracle.ino(Habit::Grows);
         let remake_second_copy = async || {
             for copies in [1, 2] {
                 self.client.set_copies_of(ino, copies, 0).await.unwrap();
@@ -438,16 +424,13 @@ impl CopiesRun {
         };
         let other = remake_second_copy().await;
         self.write_synced(Habit::Grows, 2).await;
-        let (delayed, asked) = (is_delayed.clone(), AtomicBool::new(false));
-        self.world.network.0.lock().delays = Some(Arc::new(move |message| {
-            let call = ObjectRequest::decode(message.head.clone()).unwrap().call;
-            // The leader asks the stores in the order of their numbers.
-            let is_slow = matches!(call, Some(ObjectCall::SyncAndStat(_)))
-                && asked.swap(true, Relaxed) == (primary > other);
-            is_slow.then(|| delayed.notify_one()).map(|()| Delay { time: DELAY, is_duplicate: false })
-        }));
-        is_delayed.notified().await;
-        self.world.network.0.lock().delays = None;
+        let asked = AtomicBool::new(false);
+        // The leader asks the stores in the order of their numbers.
+        let is_slow = move |request: ObjectRequest| {
+            matches!(request.call, Some(ObjectCall::SyncAndStat(_)))
+                && asked.swap(true, Relaxed) == (primary > other)
+        };
+        self.world.network.delay_next(DELAY, is_slow).await;
         let confirmed = sleep(DELAY + Duration::from_millis(500));
         assert_eq!(remake_second_copy().await, other);
         confirmed.await;
