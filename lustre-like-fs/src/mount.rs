@@ -24,6 +24,7 @@ mod processes;
 mod races;
 mod readers;
 mod reads;
+mod refills;
 mod requester;
 mod reservations;
 mod shrinking;
@@ -118,6 +119,7 @@ struct MountState {
     whole_slots: Semaphore,
     prefetcher: prefetch::Prefetcher,
     direct_writes: direct_writes::DirectWrites,
+    refills: refills::Refills,
     idle_writers: open::IdleWriters,
     writers: parking_lot::Mutex<own_files::FileWriters>,
     mappings: mapped_buffers::MappingActivity,
@@ -157,6 +159,7 @@ impl Mount {
             requests,
             whole_slots: Semaphore::new(WHOLE_SLOTS_MAX),
             direct_writes: Default::default(),
+            refills: Default::default(),
             idle_writers: Default::default(),
             writers: Default::default(),
             mappings: Default::default(),

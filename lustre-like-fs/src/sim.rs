@@ -657,6 +657,8 @@ mod stories {
         a_file_moves_while_its_write_keeps_a_page_locked: PartialWriteOnFullStore, WaitsForLockedPage;
         a_page_is_written_back_while_its_write_is_under_way: StoreBehindWaitingWrite, OverlooksWaitingWrite;
         a_page_is_filled_again_while_its_write_is_under_way: RefillBehindWaitingWrite, FillsWithOldData;
+        a_write_arrives_while_its_page_is_filled_again: RefillAroundWrite, FillsWithOldData;
+        a_page_is_filled_again_while_a_snapshot_holds_its_write_up: RefillBehindUnadmittedWrite, FillsWithOldData;
         a_snapshot_waits_for_the_pages_of_a_revocation: SnapshotDuringRevocation, ForgetsRevokedPages;
         a_page_fault_is_refused_if_the_old_data_does_not_fit: OverwriteOnFullStores, KeepsOldDataLate;
     }

@@ -1,6 +1,6 @@
 //! Reads, direct or for the page cache, under the file's cache lock.
 
-use super::direct_writes::DroppedBytes;
+use super::refills::FillGuard;
 use super::reservations::Reserved;
 use super::shrinking::SizeCorrection;
 use super::{ReplyResult, RequestTask};
@@ -35,8 +35,8 @@ impl RequestTask {
             false => self.requester().cache_if_due(handle, size, flags).await,
         }
         let mut correction = SizeCorrection::default();
-        let (mut lock, pieces) = loop {
-            let (lock, pieces, dropped) = self.read_locked(handle, offset, size, flags, paged).await?;
+        let (mut lock, mut pieces, fill) = loop {
+            let (lock, pieces, fill) = self.read_locked(handle, offset, size, flags, paged).await?;
             let length: usize = pieces.iter().map(Bytes::len).sum();
             if paged && length < size as usize {
                 // The kernel reads ahead only within its size of the file, so a missing page means that the file has
@@ -54,12 +54,12 @@ impl RequestTask {
                 self.requester().with_paged_file(|file| file.note_padding(offset + length as u64));
             }
             if !is_writable {
-                break (lock, dropped.restore(offset, pieces));
+                break (lock, pieces, fill);
             }
             match Box::pin(self.mount.reservations.reserve(self.requester(), handle, range.clone(), &pieces))
                 .await?
             {
-                Reserved::Done => break (lock, dropped.restore(offset, pieces)),
+                Reserved::Done => break (lock, pieces, fill),
                 Reserved::AfterRecall(owner) => {
                     // A truncation would wait for the lock, and hold up the write-back meanwhile.
                     drop((lock, pieces));
@@ -67,6 +67,9 @@ impl RequestTask {
                 }
             }
         };
+        if let Some(fill) = fill {
+            pieces = fill.complete(pieces);
+        }
         let mut mapped = None;
         if !paged {
             // The buffer may be a mapping of this very file, whose pages need another lock.
@@ -89,7 +92,7 @@ impl RequestTask {
         Ok(Box::new(send))
     }
 
-    /// Returns the lock, the data, and what a fill has to add to that.
+    /// Returns the lock, the data, and for a fill what completes that.
     async fn read_locked(
         &self,
         handle: u64,
@@ -97,7 +100,7 @@ impl RequestTask {
         size: u32,
         flags: i32,
         paged: bool,
-    ) -> Result<(Option<IoGuard>, Vec<Bytes>, DroppedBytes), Error> {
+    ) -> Result<(Option<IoGuard>, Vec<Bytes>, Option<FillGuard<'_>>), Error> {
         let (client, ino, mut rest) = (self.client(), self.header.nodeid, offset..offset + u64::from(size));
         let access = if paged { IoAccessMode::Pages } else { IoAccessMode::Read };
         let need = LockDemand {
@@ -109,15 +112,13 @@ impl RequestTask {
         } else {
             self.requester().lock(&need).await?
         };
-        let mut dropped = DroppedBytes::default();
+        let mut fill = None;
         if let Some(cache) = client.cache().filter(|_| paged) {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
             let failure = cache.state().failure_while_open(ino, super::open::opened_by(handle));
             failure.filter(|_| handle & WRITING_HANDLE != 0).map_or(Ok(()), Err)?;
             cache.state().fill_pages(ino, rest.clone(), self.requester().thread());
-            if !has_canary!(FillsWithOldData) {
-                dropped = self.mount.direct_writes.dropped_within(ino, &rest);
-            }
+            fill = (!has_canary!(FillsWithOldData)).then(|| self.mount.refills.begin_fill(ino, rest.clone()));
         }
         // The version is taken first: it covers only those writes that the drain waits for.
         let stream =
@@ -142,6 +143,6 @@ impl RequestTask {
             }
             _ => pieces.extend(Box::pin(client.read(ino, rest.start, size)).await?),
         }
-        Ok((lock, pieces, dropped))
+        Ok((lock, pieces, fill))
     }
 }

@@ -1,6 +1,5 @@
 //! A program's writes, buffered or sent through, under the file's cache lock.
 
-use super::direct_writes::DirectWriteGuard;
 use super::open::opened_by;
 use super::{ReplyResult, RequestTask};
 use crate::cache::{Cache, IoGuard, LockDemand, Write, now};
@@ -27,6 +26,8 @@ impl RequestTask {
         let (client, ino) = (self.client(), self.header.nodeid);
         let range = offset..offset + data.len() as u64;
         let _paged = self.requester().note_paged_write(range.clone(), is_paged);
+        let unstored = (is_paged && !self.was_executed())
+            .then(|| self.mount.refills.begin_write(ino, offset, data.clone(), flags & libc::O_APPEND != 0));
         if flags & libc::O_APPEND != 0 && !is_paged {
             self.await_earlier_attempt().await;
         }
@@ -36,7 +37,7 @@ impl RequestTask {
         let is_direct = may_overlap && !is_paged;
         // The data of a write that the last daemon has stored may be gone from the journal.
         let in_flight = (may_overlap && !self.was_executed())
-            .then(|| self.mount.direct_writes.begin(ino, offset, data.clone(), is_paged));
+            .then(|| self.mount.direct_writes.begin(ino, offset, data.clone()));
         let need = match client.cache().filter(|_| flags & (libc::O_DIRECT | libc::O_DSYNC) == 0) {
             Some(cache) => cache.write_demand(ino, handle, is_direct.then_some(range.clone())),
             None => LockDemand::new(now().steady, ino, IoAccessMode::Write),
@@ -66,9 +67,8 @@ impl RequestTask {
             result
         };
         let store = || async {
-            let stored = client.making_room(ino, attempt).await;
-            in_flight.iter().filter(|_| is_paged).for_each(DirectWriteGuard::note_executed);
-            let (lock, written) = stored?;
+            let (lock, written) = client.making_room(ino, attempt).await?;
+            unstored.iter().for_each(|unstored| unstored.note_stored(written.end - written.start));
             if let Some((cache, lock)) = client.cache().zip(lock) {
                 match is_paged {
                     true => self.requester().check_written_pages(cache, lock, offset, written.clone()).await,
@@ -86,7 +86,7 @@ impl RequestTask {
             }
             stored => stored,
         };
-        drop(locked_page);
+        drop((locked_page, unstored));
         let refused = offset + length.as_ref().unwrap_or(&0)..offset + data.len() as u64;
         if let Some(cache) =
             client.cache().filter(|_| is_paged && !refused.is_empty() && !has_canary!(KeepsRefusedPages))

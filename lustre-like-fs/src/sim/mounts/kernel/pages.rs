@@ -162,6 +162,17 @@ impl Kernel {
 
     /// A paged write has to stay within one page.
     pub async fn write(&self, file: Descriptor, offset: u64, data: &[u8]) -> Result<(), Errno> {
+        self.write_preempted(file, offset, data, async {}).await
+    }
+
+    /// The writer does not run during `pause`, which begins when the data is in the page and ends before it is sent.
+    pub async fn write_preempted(
+        &self,
+        file: Descriptor,
+        offset: u64,
+        data: &[u8],
+        pause: impl Future<Output = ()>,
+    ) -> Result<(), Errno> {
         let (ino, range, mut locked) = (file.ino, offset..offset + data.len() as u64, None);
         let _alone = self.lock_inode(ino).await;
         match file.is_direct {
@@ -177,6 +188,7 @@ impl Kernel {
         };
         // A page that is still incomplete stays locked until the reply.
         locked.take_if(|_| self.page(ino, offset, copy));
+        pause.await;
         let size = pair(data.len() as u32, if file.is_direct { HAS_LOCK_OWNER } else { 0 });
         let answer = self
             .call_from(

@@ -7,7 +7,6 @@ use crate::sim::disk::DiskCondition;
 use crate::sim::faults::within;
 use crate::sim::mounts::MountRun;
 use crate::sim::mounts::kernel::{Descriptor, Kernel};
-use crate::sim::network::Delay;
 use base::NodeId;
 use rustix::io::Errno;
 use std::sync::Arc;
@@ -19,12 +18,15 @@ pub enum Story {
     PartialWriteOnFullStore,
     StoreBehindWaitingWrite,
     RefillBehindWaitingWrite,
+    RefillAroundWrite,
+    RefillBehindUnadmittedWrite,
     SnapshotDuringRevocation,
     OverwriteOnFullStores,
 }
 
 /// Node 1 has the file mapped, and has stored a 1 at the start of these pages.
 const STORED: [u64; 2] = [0, 6];
+const DELAY: Duration = Duration::from_millis(400);
 
 struct Stage {
     run: MountRun,
@@ -48,6 +50,8 @@ pub async fn run(story: Story) -> u64 {
             Story::PartialWriteOnFullStore => stage.write_part_of_a_page().await,
             Story::StoreBehindWaitingWrite => stage.store_behind_a_write().await,
             Story::RefillBehindWaitingWrite => stage.refill_behind_a_write().await,
+            Story::RefillAroundWrite => stage.refill_around_a_write().await,
+            Story::RefillBehindUnadmittedWrite => stage.refill_behind_an_unadmitted_write().await,
             Story::SnapshotDuringRevocation => stage.take_snapshot_beside_a_reader().await,
             Story::OverwriteOnFullStores => stage.overwrite_old_data().await,
         }
@@ -97,17 +101,58 @@ impl Stage {
         world.observer().set_quota(Subject::new(SubjectKind::Directory, ROOT), Some(limits)).await.unwrap();
         snapshot_of(world, file.ino, 0).await.unwrap();
         kernel.load(*file, 0).await.unwrap();
-        world.network.0.lock().delays =
-            Some(Arc::new(|_| Some(Delay { time: Duration::from_secs(1), is_duplicate: false })));
         let store = async {
-            sleep(Duration::from_millis(10)).await;
-            world.network.0.lock().delays = None;
-            kernel.invalidate(file.ino, 0..page_bytes()).await;
-            let mut other = *file;
-            other.thread = thread_of(file.ino, 1);
-            kernel.store(other, 1, &[3]).await
+            self.delay_next_call().await;
+            self.drop_page_and_store().await
         };
-        assert_eq!(tokio::join!(biased; kernel.write(*file, 2, &[2]), store), (Ok(()), Ok(())));
+        assert_eq!(tokio::join!(biased; store, kernel.write(*file, 2, &[2])), (Ok(()), Ok(())));
+        assert_eq!(read_stored(world, file.ino).await[..3], [1, 3, 2]);
+    }
+
+    /// Returns when a call to a store has begun that takes long.
+    async fn delay_next_call(&self) {
+        self.run.world.network.delay_next(DELAY, |_| true).await
+    }
+
+    /// Another thread stores a 3 into the second byte, after the kernel has dropped its page.
+    async fn drop_page_and_store(&self) -> Result<(), Errno> {
+        let mut other = self.file;
+        other.thread = thread_of(other.ino, 1);
+        self.kernel.invalidate(other.ino, 0..page_bytes()).await;
+        self.kernel.store(other, 1, &[3]).await
+    }
+
+    async fn refill_around_a_write(&self) {
+        let Stage { run: MountRun { world, .. }, kernel, file } = self;
+        kernel.fsync(*file).await.unwrap();
+        kernel.load(*file, 0).await.unwrap();
+        let write = kernel.write_preempted(*file, 2, &[2], async {
+            self.delay_next_call().await;
+            // The written byte must not overtake the fill's read on their way to the store.
+            tokio::spawn(world.network.delay_next(2 * DELAY, |_| true));
+        });
+        assert_eq!(tokio::join!(biased; write, self.drop_page_and_store()), (Ok(()), Ok(())));
+        assert_eq!(read_stored(world, file.ino).await[..3], [1, 3, 2]);
+    }
+
+    async fn refill_behind_an_unadmitted_write(&self) {
+        let Stage { run: MountRun { world, .. }, kernel, file } = self;
+        kernel.fsync(*file).await.unwrap();
+        let other = kernel.open("Log", libc::O_WRONLY).await;
+        let race = async {
+            sleep(DELAY / 2).await;
+            kernel.load(*file, 0).await.unwrap();
+            tokio::join!(biased; kernel.write(*file, 2, &[2]), self.drop_page_and_store())
+        };
+        // A snapshot admits no write while it waits for an earlier change.
+        let beside_snapshot = async {
+            self.delay_next_call().await;
+            tokio::join!(biased; race, snapshot_of(world, file.ino, 0)).0
+        };
+        assert_eq!(
+            tokio::join!(biased; beside_snapshot, kernel.truncate(other, 1 << 20)).0,
+            (Ok(()), Ok(()))
+        );
         assert_eq!(read_stored(world, file.ino).await[..3], [1, 3, 2]);
     }
 
