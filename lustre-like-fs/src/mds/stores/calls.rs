@@ -2,7 +2,7 @@
 
 use super::Stores;
 use crate::model::{Error, Inode, ObjectHistory, ObjectId, ObjectRef, ObjectStat, ObjectState, StoreNumber};
-use crate::namespace::{Namespace, ObjectCopies, read_all};
+use crate::namespace::{Namespace, ObjectCopies, Store, read_all};
 use crate::rpc::{ObjectCall, ObjectList, VersionStamp};
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -55,6 +55,23 @@ impl StoreReplies {
     }
 }
 
+struct AskedCopy {
+    store: StoreNumber,
+    /// With the version that the copy should have.
+    object: ObjectRef,
+    lives: u64,
+}
+
+fn with_histories<S: Store>(
+    namespace: &Namespace<S>,
+    copies: impl Iterator<Item = (StoreNumber, ObjectRef)>,
+) -> Result<Vec<AskedCopy>, Error> {
+    read_all(copies.map(|(store, object)| {
+        let ObjectHistory { version, lives, .. } = namespace.history(object.into())?;
+        Ok(AskedCopy { store, object: ObjectRef { version, ..object }, lives })
+    }))
+}
+
 impl Stores {
     /// Calls the stores in service about their current copies in these files.
     pub async fn ask(
@@ -62,14 +79,18 @@ impl Stores {
         inodes: &[Inode],
         call: impl Fn(ObjectList) -> ObjectCall,
     ) -> Result<StoreReplies, Error> {
-        let mut asked = Vec::new();
-        for inode in inodes {
-            for ObjectCopies { object, current, .. } in self.leader.copies_in(inode)? {
-                let serving = current.into_iter().filter(|store| self.is_up(*store));
-                asked.extend(serving.map(|store| (store, object)));
-            }
-        }
-        self.ask_stores(asked, None, call).await
+        // Read apart, the number of a rebuild that has begun in between would let its half-made copy take a version.
+        let current_copies = |namespace: &mut Namespace<_>| {
+            let objects = read_all(inodes.iter().map(|inode| namespace.copies_in(inode)))?;
+            let copies =
+                objects.into_iter().flatten().flat_map(|ObjectCopies { object, current, .. }| {
+                    current.into_iter().map(move |store| (store, object))
+                });
+            with_histories(namespace, copies)
+        };
+        let mut asked = self.leader.read(current_copies).await?;
+        asked.retain(|copy| self.is_up(copy.store));
+        self.call_stores(asked, None, call).await
     }
 
     /// EIO unless the stores still have a file that is about to replace another. Its writer may have looked long ago.
@@ -99,21 +120,26 @@ impl Stores {
         registering: Option<(StoreNumber, u64)>,
         call: impl Fn(ObjectList) -> ObjectCall,
     ) -> Result<StoreReplies, Error> {
-        let history = |namespace: &mut Namespace<_>| {
-            read_all(copies.iter().map(|(_, object)| namespace.history((*object).into())))
-        };
-        let (histories, mut lists) =
-            (self.leader.read(history).await?, BTreeMap::<StoreNumber, ObjectList>::new());
-        let mut answers = StoreReplies::default();
+        let asked = self.leader.read(|namespace| with_histories(namespace, copies.iter().copied())).await?;
+        self.call_stores(asked, registering, call).await
+    }
+
+    async fn call_stores(
+        &self,
+        asked: Vec<AskedCopy>,
+        registering: Option<(StoreNumber, u64)>,
+        call: impl Fn(ObjectList) -> ObjectCall,
+    ) -> Result<StoreReplies, Error> {
+        let (mut answers, mut lists) = (StoreReplies::default(), BTreeMap::<StoreNumber, ObjectList>::new());
         self.leader.namespace(|namespace| {
-            for ((store, object), history) in copies.into_iter().zip(histories) {
+            for AskedCopy { store, object, lives } in asked {
                 let list = lists.entry(store).or_default();
                 list.run = registering
                     .filter(|(new, _)| *new == store)
                     .map_or(namespace.store_record(store).run, |(_, run)| run);
-                list.objects.push(ObjectRef { version: history.version, ..object });
-                list.lives.push(history.lives);
-                answers.lives.insert(object.into(), history.lives);
+                list.objects.push(object);
+                list.lives.push(lives);
+                answers.lives.insert(object.into(), lives);
             }
             Ok(())
         })?;
