@@ -18,11 +18,33 @@ impl RunningRequests {
         RunningRequest { _held: self.0.lock().entry(node).or_default().subscribe() }
     }
 
-    /// Returns when the node's requests have ended that have begun since the last such call.
+    /// Returns when the node's requests have ended that have begun before this call.
     pub async fn await_earlier(&self, node: NodeId) {
-        let earlier = self.0.lock().remove(&node);
+        // A later call, such as the repetition of one that has timed out, waits for this one.
+        let (later, _held) = watch::channel(());
+        let earlier = self.0.lock().insert(node, later);
         if let Some(earlier) = earlier {
             earlier.closed().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::pin::pin;
+
+    #[test]
+    fn a_repeated_wait_lasts_as_long_as_the_first() {
+        let (requests, node) = (RunningRequests::default(), NodeId(1));
+        let early = requests.begin(node);
+        let (mut first, mut second) =
+            (pin!(requests.await_earlier(node)), pin!(requests.await_earlier(node)));
+        let mut have_ended = || [&mut first, &mut second].map(|wait| wait.now_or_never().is_some());
+        assert_eq!(have_ended(), [false, false]);
+        let _late = requests.begin(node);
+        drop(early);
+        assert_eq!(have_ended(), [true, true]);
     }
 }
