@@ -3,6 +3,7 @@
 pub mod growth;
 mod locked_pages;
 pub mod queued_pages;
+mod tails;
 pub mod unmappings;
 
 use super::state::CacheState;
@@ -54,6 +55,7 @@ impl KernelCache {
     /// As [`KernelCache::invalidate_pages`], but also waits for a page that a write keeps locked while its file moves.
     async fn invalidate_all_of(&self, ino: u64, range: Range<u64>) {
         let unmapping = Arc::new(self.unmappings.begin().await);
+        self.with_paged_file(ino, |file| file.last_page.note_drop(&range));
         // The closure owns the unmapping, because the kernel goes on even if the caller stops waiting.
         let invalidate = move |to: &fuse::Notifier| (&unmapping, to.invalidate_pages(ino, range.clone())).1;
         self.notify_blocking(invalidate).await;

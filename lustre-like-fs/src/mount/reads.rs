@@ -51,7 +51,10 @@ impl RequestTask {
                     Box::pin(correction.correct_size(self.requester(), descriptor)).await?;
                     continue;
                 }
-                self.requester().with_paged_file(|file| file.note_padding(offset + length as u64));
+                self.requester().with_paged_file(|file| {
+                    file.note_padding(offset + length as u64);
+                    file.last_page.note_fill(offset + length as u64);
+                });
             }
             if !is_writable {
                 break (lock, pieces, fill);

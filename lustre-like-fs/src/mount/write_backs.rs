@@ -8,6 +8,7 @@ use crate::host::has_canary;
 use crate::model::Error;
 use crate::rpc::IoAccessMode;
 use bytes::Bytes;
+use rangemap::RangeSet;
 use rustix::io::Errno;
 use std::ops::Range;
 
@@ -16,14 +17,24 @@ impl RequestTask {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u32);
         self.mount.mappings.note_writable_pages(ino, handle);
         client.cache().inspect(|cache| drop(cache.kernel.unmappings.note()));
+        let range = offset..offset + u64::from(length);
+        let suspects =
+            client.cache().map(|cache| cache.kernel.note_write_back(ino, &range)).unwrap_or_default();
         let _stuck = client.stuck(ino);
-        self.store_pages(handle, offset, &data)
+        self.store_pages(handle, offset, &data, &suspects)
             .await
             .inspect_err(|error| self.requester().record_lost_pages(error))?;
         Ok(Box::new(move |reply| reply.written(length)))
     }
 
-    async fn store_pages(&self, handle: u64, offset: u64, data: &Bytes) -> Result<(), Error> {
+    /// The zeros in `suspects` may be the kernel's, and are left out.
+    async fn store_pages(
+        &self,
+        handle: u64,
+        offset: u64,
+        data: &Bytes,
+        suspects: &[Range<u64>],
+    ) -> Result<(), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
         let need = LockDemand { is_urgent: true, ..LockDemand::new(now().steady, ino, IoAccessMode::Write) };
         let (lock, range) = (self.requester().lock(&need).await?, offset..offset + length);
@@ -43,23 +54,60 @@ impl RequestTask {
             }
             charge => charge?,
         };
-        // The kernel may take a short write for a whole one.
-        if !was_executed && self.store_data(lock.as_ref(), handle, offset, data, 0).await?.end < range.end {
-            return Err(Errno::NOSPC.into());
+        match suspects {
+            _ if was_executed => {}
+            // The kernel may take a short write for a whole one.
+            [] => {
+                let written = self.store_data(lock.as_ref(), handle, offset, data, 0).await?;
+                (written.end >= range.end).then_some(()).ok_or(Errno::NOSPC)?
+            }
+            _ => Box::pin(self.store_around_zeros(handle, offset, data, suspects)).await?,
         }
         Box::pin(self.repeat_direct_writes(&range)).await
     }
 
-    /// After a write-back of `range`, under its lock: see [`super::direct_writes`].
-    async fn repeat_direct_writes(&self, range: &Range<u64>) -> Result<(), Error> {
-        let (client, ino) = (self.client(), self.header.nodeid);
-        for (offset, bytes) in self.mount.direct_writes.within(ino, range) {
-            client.drain(ino).await;
-            let length = bytes.len() as u64;
-            let written = client.write_open(ino, offset, &bytes.into()).await;
-            client.cache().inspect(|cache| cache.state().set_extent(ino, None));
-            (written? == length).then_some(()).ok_or(Errno::NOSPC)?;
+    /// Of `suspects`, stores only the bytes that are not zero and that the file does not have.
+    async fn store_around_zeros(
+        &self,
+        handle: u64,
+        offset: u64,
+        data: &Bytes,
+        suspects: &[Range<u64>],
+    ) -> Result<(), Error> {
+        let (client, ino, range) = (self.client(), self.header.nodeid, offset..offset + data.len() as u64);
+        self.before_write(handle, range.clone()).await?;
+        client.drain(ino).await;
+        let mut parts = RangeSet::from_iter([range]);
+        for suspect in suspects {
+            let stored =
+                client.read_pooled(ino, suspect.start, (suspect.end - suspect.start) as u32).await?.concat();
+            for (at, old) in suspect.clone().zip(stored) {
+                if [0, old].contains(&data[(at - offset) as usize]) {
+                    parts.remove(at..at + 1);
+                }
+            }
+        }
+        for part in parts {
+            let bytes = data.slice((part.start - offset) as usize..(part.end - offset) as usize);
+            self.write_through(part.start, bytes).await?;
         }
         Ok(())
+    }
+
+    /// After a write-back of `range`, under its lock: see [`super::direct_writes`].
+    async fn repeat_direct_writes(&self, range: &Range<u64>) -> Result<(), Error> {
+        for (offset, bytes) in self.mount.direct_writes.within(self.header.nodeid, range) {
+            self.write_through(offset, bytes).await?;
+        }
+        Ok(())
+    }
+
+    /// Unlike [`RequestTask::store_data`], this takes bytes that are not the request's whole payload.
+    async fn write_through(&self, offset: u64, bytes: Bytes) -> Result<(), Error> {
+        let (client, ino, length) = (self.client(), self.header.nodeid, bytes.len() as u64);
+        client.drain(ino).await;
+        let written = client.write_open(ino, offset, &bytes.into()).await;
+        client.cache().inspect(|cache| cache.state().set_extent(ino, None));
+        Ok((written? == length).then_some(()).ok_or(Errno::NOSPC)?)
     }
 }

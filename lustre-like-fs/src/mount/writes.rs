@@ -99,9 +99,14 @@ impl RequestTask {
         if let Some(cache) = client.cache().filter(|_| !is_paged) {
             cache.kernel.outwait_readers(ino, offset + length).await;
         }
-        self.requester().with_paged_file(|file| file.note_write(offset + length, is_paged));
         self.mount.announcements.outdate(ino);
         client.cache().inspect(|cache| cache.state().inodes.note_growth(ino, offset + length));
+        if let Some(cache) = client.cache()
+            && let Some(tail) = cache.kernel.note_write(ino, offset + length, is_paged)
+        {
+            let _parked = self.pending.park();
+            Box::pin(cache.kernel.outgrow(ino, tail, offset + length, is_paged)).await;
+        }
         // O_SYNC includes this bit. After a direct write the kernel sends no FSYNC.
         if flags & libc::O_DSYNC != 0 {
             Box::pin(self.sync(handle)).await?;

@@ -8,6 +8,7 @@
 //! outside that step. It grows by a write or a notification, which zero nothing.
 
 use super::KernelCache;
+use super::tails::LastPage;
 use crate::host;
 use crate::model::Attr;
 use base::status::StatusFile;
@@ -48,6 +49,7 @@ pub struct PagedFile {
     is_pending: bool,
     /// Those that the kernel has. `None` once they have changed, because it then needs a reply that it does not ignore.
     permissions: Option<Permissions>,
+    pub last_page: LastPage,
 }
 
 impl PagedFile {
@@ -75,6 +77,10 @@ impl PagedFile {
                 self.note_padding(end);
             }
         }
+    }
+
+    pub(super) fn size_bound(&self) -> u64 {
+        self.bound
     }
 
     pub fn grows_to(&self, size: u64) -> bool {
@@ -112,6 +118,7 @@ impl KernelCache {
             bound,
             is_pending: false,
             permissions: given.as_ref().map(Permissions::of),
+            last_page: LastPage::default(),
         });
         file.readers.entry(handle).or_default().extend(thread);
     }
@@ -135,10 +142,14 @@ impl KernelCache {
         let Some((added, may_ignore_reply)) = plan.flatten() else { return };
         // A direct write on this node shows in the size before it has dropped its pages.
         if !added.is_empty() && self.state().has_pages(attr.ino, &added) {
-            Box::pin(self.invalidate_pages(attr.ino, added)).await;
+            Box::pin(self.invalidate_pages(attr.ino, added.clone())).await;
         }
         if may_ignore_reply {
+            let tail = self.with_paged_file(attr.ino, |file| file.last_page.suspect(added.start)).flatten();
             Box::pin(self.raise_size(attr.ino, attr.size)).await;
+            if let Some(tail) = tail.filter(|_| !added.is_empty()) {
+                Box::pin(self.drop_tail(attr.ino, tail)).await;
+            }
         } else {
             self.outwait_readers(attr.ino, attr.size).await;
             self.with_paged_file(attr.ino, |file| file.note_write(attr.size, true));

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// A page that is not locked is gone long before this.
-const INVALIDATION_WAIT: Duration = Duration::from_millis(500);
+pub(super) const INVALIDATION_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, PartialEq)]
 struct Page {

@@ -71,6 +71,47 @@ fn writes_to_a_page_that_a_mapping_keeps_dirtying_are_not_lost() {
     assert_eq!(ran.out, "0 100\n0 100\n", "{ran:?}");
 }
 
+/// A child keeps storing into the last finished record and has its page written back. For each way to add records,
+/// prints how many bytes of the file are zero.
+const STORES_BESIDE_GROWTH: &str = r#"
+import ctypes, mmap, os, time
+for flags in os.O_APPEND, os.O_APPEND | os.O_SYNC, os.O_SYNC, None:
+    path = f"/ssi/growing{flags}"
+    with open(path, "wb") as new:
+        new.write(b"x" * 100)
+    file = os.open(path, os.O_RDWR)
+    writer = file if flags is None else os.open(path, os.O_WRONLY | flags)
+    os.lseek(writer, 100, os.SEEK_SET)
+    shared = memoryview(mmap.mmap(-1, 16)).cast("Q")
+    shared[0] = 100
+    if os.fork() == 0:
+        libc = ctypes.CDLL(None)
+        libc.mmap.restype = ctypes.c_void_p
+        address = libc.mmap(None, ctypes.c_size_t(1 << 20), 3, mmap.MAP_SHARED, file, ctypes.c_long(0))
+        while end := shared[0]:
+            ctypes.memset(address + end - 1, ord("s"), 1)
+            os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
+            shared[1] += 1
+            time.sleep(0.0002)
+        os._exit(0)
+    while shared[1] < 2:
+        time.sleep(0.001)
+    for _ in range(150):
+        shared[0] += os.write(writer, b"x" * 100)
+    shared[0] = 0
+    assert os.wait()[1] == 0
+    os.fsync(file)
+    print(os.pread(file, 1 << 20, 0).count(0), end=" ")
+"#;
+
+#[test]
+fn records_that_extend_a_page_stay_although_a_mapping_keeps_dirtying_it() {
+    let cluster = cluster!(2);
+    let ran = cluster.on(1, &["python3", "-c", STORES_BESIDE_GROWTH]);
+    assert_eq!(ran.out, "0 0 0 0 ", "{ran:?}");
+    assert_eq!(cluster.ok(2, "cat /ssi/growing* | tr -cd xs | wc -c"), (4 * 15_100).to_string());
+}
+
 #[test]
 fn a_node_that_keeps_dirtying_pages_gives_the_file_up() {
     let cluster = cluster!(2);
