@@ -103,6 +103,8 @@ pub enum CanaryBug {
     TrustsEarlierLife,
     /// A copy that a rebuild has begun on an empty disk counts as one that has lost its stamp.
     SuspectsHalfBuiltCopy,
+    /// A recovery takes the names that an earlier one is putting back for conflicts.
+    TrustsOutdatedRecords,
     /// A revocation does not wait for the write-backs that an old kernel has queued.
     LeavesQueuedWriteBacks,
     /// The pages keep the bytes of a write that has failed.
@@ -125,7 +127,7 @@ pub enum CanaryBug {
     AppendsBesideOtherWriter,
 }
 
-const CANARIES: [CanaryBug; 41] = [
+const CANARIES: [CanaryBug; 42] = [
     CanaryBug::IgnoresLostWrites,
     CanaryBug::EmptiesTarget,
     CanaryBug::IgnoresRollback,
@@ -156,6 +158,7 @@ const CANARIES: [CanaryBug; 41] = [
     CanaryBug::TrustsRecordedSize,
     CanaryBug::LeavesRemovalUnsynced,
     CanaryBug::TrustsEarlierLife,
+    CanaryBug::TrustsOutdatedRecords,
     CanaryBug::SuspectsHalfBuiltCopy,
     CanaryBug::LeavesQueuedWriteBacks,
     CanaryBug::KeepsRefusedPages,
@@ -617,6 +620,11 @@ mod undo {
     }
 
     #[test]
+    fn the_names_that_an_earlier_recovery_is_putting_back_are_no_conflicts() {
+        run(272, None).unwrap_or_else(|output| panic!("{output}"));
+    }
+
+    #[test]
     #[ignore = "long"]
     fn a_breach_of_each_invariant_is_caught() {
         for (canary, symptom) in [
@@ -624,6 +632,7 @@ mod undo {
             (CanaryBug::OverlooksOtherWriter, "another writer's work is lost"),
             (CanaryBug::RecoversBesideOldRun, "the old run writes"),
             (CanaryBug::LeaksOldData, "outlives its anchor"),
+            (CanaryBug::TrustsOutdatedRecords, "a refusal without another writer"),
         ] {
             let is_caught = |seed| run(seed, Some(canary)).is_err_and(|output| output.contains(symptom));
             assert!((0..300).any(is_caught), "{canary:?} goes unnoticed");

@@ -10,6 +10,7 @@ pub use survey::{Conflicts, KeptPath};
 
 use super::Client;
 use super::paths::User;
+use crate::host::has_canary;
 use crate::model::Error;
 use crate::model::undo::{ChangedFile, Obstacle};
 use crate::peers::until_executed;
@@ -69,6 +70,25 @@ impl Client {
         Ok(Survey::of(self, kept, self.list_undo(anchor, UndoCall::Conflicts).await?).await?.conflicts)
     }
 
+    /// An earlier recovery can outlive its caller or its daemon. The names that it puts back meanwhile look as if they were
+    /// taken, so conflicts count only if the records are still those that were checked.
+    async fn survey(&self, user: User, anchor: u64, kept: &[KeptPath]) -> Result<Survey<'_>, Error> {
+        // Reading the inodes makes other writers flush their conflicts.
+        let mut changes = self.list_undo(anchor, UndoCall::Changes).await?;
+        loop {
+            let conflicts = self.list_undo(anchor, UndoCall::Conflicts).await?;
+            let mut survey = Survey::of(self, kept, [changes.clone(), conflicts].concat()).await?;
+            survey.check_names(user).await?;
+            if survey.conflicts.is_empty() || has_canary!(TrustsOutdatedRecords) {
+                return Ok(survey);
+            }
+            let checked = std::mem::replace(&mut changes, self.list_undo(anchor, UndoCall::Changes).await?);
+            if checked.iter().map(|file| &file.record).eq(changes.iter().map(|file| &file.record)) {
+                return Ok(survey);
+            }
+        }
+    }
+
     /// It can be interrupted at any point, and repeated. EAGAIN while the job may still write.
     ///
     /// The client must have no cache, so that its changes revoke what its own node's kernel has cached.
@@ -79,11 +99,7 @@ impl Client {
         kept: &[KeptPath],
     ) -> Result<Recovery, Error> {
         let is_undoing = self.call_undo(anchor, UndoCall::Seal(())).await?.is_undoing;
-        // Reading the inodes makes other writers flush their conflicts.
-        let mut files = self.list_undo(anchor, UndoCall::Changes).await?;
-        files.extend(self.list_undo(anchor, UndoCall::Conflicts).await?);
-        let mut survey = Survey::of(self, kept, files).await?;
-        survey.check_names(user).await?;
+        let survey = self.survey(user, anchor, kept).await?;
         if !survey.conflicts.is_empty() {
             self.call_undo(anchor, UndoCall::Refuse(())).await?;
             return Ok(match is_undoing {

@@ -140,6 +140,7 @@ pub async fn run(seed: u64) -> u64 {
     within("setting up", run.set_up()).await;
     let save = within("the job", run.run_until(seed * 97 % STEPS)).await;
     match world.below(3) {
+        _ if seed.is_multiple_of(4) => within("two recoveries", run.recover_twice_at_once(save)).await,
         0 => within("the recovery beside another writer", run.recover_beside_writer(save)).await,
         _ => within("the recovery", run.recover_exactly(save)).await,
     }
@@ -245,6 +246,20 @@ impl JobRun {
         );
         *self.is_recovered.lock() = true;
         self.await_old_run().await;
+        assert_same(&self.tree().await, &saved, "not as at the save");
+    }
+
+    /// The first goes on although its launcher has been killed.
+    async fn recover_twice_at_once(&mut self, (anchor, saved): Save) {
+        self.await_old_run().await;
+        let world = &self.mounts.world;
+        await_health(&world.observer(), |_| false).await;
+        let second = async {
+            sleep(Duration::from_millis(world.below(300))).await;
+            self.process(3, 0).recover(anchor, Vec::new()).await
+        };
+        let conflicts = tokio::join!(biased; self.process(4, 0).recover(anchor, Vec::new()), second);
+        assert_eq!([conflicts.0, conflicts.1].concat(), [""; 0], "a refusal without another writer");
         assert_same(&self.tree().await, &saved, "not as at the save");
     }
 
