@@ -288,11 +288,11 @@ fn a_request_that_waits_for_30_s_is_logged_and_reported() {
     let (mut reader, networks) = (Python::on(&cluster, 2, "f"), halt(&cluster, &[3]));
     reader.start("len(os.read(f, 100000))");
     wait_until("it is reported", 2 * PATIENCE, || has_cause(&status(&cluster, 1), "slow_requests"));
-    assert!(
+    wait_until("it is logged", PATIENCE, || {
         data_log(&cluster, 2)
             .lines()
             .any(|line| line.contains("for the store of node 3") && line.contains("\"/f\""))
-    );
+    });
     cluster.start_node(&networks[0]);
     assert_eq!(reader.result(), "100000");
 }
